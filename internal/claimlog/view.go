@@ -74,23 +74,6 @@ func (v *View) Marker(offset, producerID int64, committed bool) {
 	v.SkipTo(offset + 1)
 }
 
-// Progress says how far a group has come in a partition.
-type Progress struct {
-	// Start is the first offset that the group still has to deliver. Records below are never
-	// delivered again, unless somebody resets the group's offsets. Brokers move it late: the
-	// last acknowledgements do not show in it.
-	Start int64
-	// Finished is Start and the number of offsets behind it that are acknowledged. It never
-	// falls, unless the group is reset.
-	Finished int64
-}
-
-// Came notes how far a group has come.
-func (v *View) Came(group string, p Partition, to Progress) {
-	done := v.done[group]
-	v.learn(group, Done{Generation: done.Generation, Partitions: map[Partition]DoneOffsets{p: {Floor: to.Start, Finished: to.Finished}}})
-}
-
 // learn adds what is known to be done. Only the latest generation of a group counts.
 func (v *View) learn(group string, more Done) {
 	have, known := v.done[group]
@@ -112,32 +95,8 @@ func (v *View) learn(group string, more Done) {
 	}
 }
 
-// Unclaimed returns how many offsets a group has passed since Came was last called, if it begins
-// at start now, and on how many of these nobody had a claim.
-func (v *View) Unclaimed(group string, p Partition, start int64) (passed, unclaimed int64) {
-	known := v.done[group].Partitions[p]
-	if known.Floor == 0 || start <= known.Floor {
-		return 0, 0
-	}
-	passed = start - known.Floor
-	unclaimed = passed
-	for _, r := range known.Above.Common(Ranges{{known.Floor, start - 1}}) {
-		unclaimed -= r.Last - r.First + 1
-	}
-	return passed, unclaimed
-}
-
 // Generation returns the group's generation, which a new claim has to carry.
 func (v *View) Generation(group string) int64 { return v.done[group].Generation }
-
-// LastDone returns the last offset of a partition that is done, and -1 if there is none.
-func (v *View) LastDone(group string, p Partition) int64 {
-	known := v.done[group].Partitions[p]
-	if n := len(known.Above); n > 0 {
-		return known.Above[n-1].Last
-	}
-	return known.Floor - 1
-}
 
 // Done returns which of the records are done: committed by this or another member.
 func (v *View) Done(group string, p Partition, records Ranges) Ranges {
@@ -161,18 +120,6 @@ func (v *View) Claimed(group string, p Partition, records Ranges) (claimed Range
 		}
 	}
 	return claimed
-}
-
-// WasReset reports whether a group that is at now has gone back to records that are done for good.
-// known is false if the group knows nothing of the partition, as after somebody has deleted it.
-func (v *View) WasReset(group string, p Partition, now Progress, known bool) bool {
-	had := v.done[group].Partitions[p]
-	if !known {
-		return had.Finished > 0 || len(had.Above) > 0
-	}
-	// After a reset nothing behind the start is acknowledged. Otherwise the number of those may
-	// look too small for a moment.
-	return now.Start < had.Floor || now.Finished <= now.Start && now.Finished < had.Finished
 }
 
 // Judgement says whether a transaction with a claim may be committed.
