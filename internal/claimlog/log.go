@@ -38,10 +38,13 @@ type Log struct {
 
 	turn chan struct{} // held by who reads the topic
 
-	shortening sync.WaitGroup
-	closing    context.Context
-	close      context.CancelFunc
-	spread     float64 // how much later than others this member writes checkpoints
+	noStartSince time.Time // see startPatience; outlasts a CheckProgress whose context ends
+
+	shortening   sync.WaitGroup
+	warnedLongAt time.Time // used by who shortens the log
+	closing      context.Context
+	close        context.CancelFunc
+	spread       float64 // how much later than others this member writes checkpoints
 
 	mu        sync.Mutex // guards what follows
 	id        [16]byte   // of the topic
@@ -95,7 +98,7 @@ func (l *Log) Open(ctx context.Context) error {
 func (l *Log) isOpen() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.view != nil && !l.view.IsNew()
+	return l.view != nil && !l.view.IsNew() && !l.view.HasGap()
 }
 
 func (l *Log) take(ctx context.Context) error {
@@ -110,15 +113,16 @@ func (l *Log) take(ctx context.Context) error {
 func (l *Log) release() { <-l.turn }
 
 // fetchWait is how long a broker may hold a Fetch at the end of the log. What is waited for is
-// written there, so that it ends the wait.
-const fetchWait = 500 * time.Millisecond
+// written there, so that it ends the wait. It is short, since the Fetches of all members on one
+// netclient share a connection.
+const fetchWait = 100 * time.Millisecond
 
 // readUntil reads the log until done holds, which is called with mu.
 func (l *Log) readUntil(ctx context.Context, done func() bool) error {
 	holds := func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return done()
+		return !l.view.HasGap() && done() // read reports a gap
 	}
 	for !holds() {
 		if err := l.take(ctx); err != nil {
@@ -146,7 +150,7 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 			return err
 		}
 		l.mu.Lock()
-		done := l.lastAtEnd > before
+		done := l.lastAtEnd > before && !l.view.IsNew() && !l.view.HasGap()
 		l.mu.Unlock()
 		var err error
 		if !done {
@@ -196,6 +200,9 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 		}
 	}
 	l.view.SkipTo(next)
+	if l.view.HasGap() {
+		return fmt.Errorf("%w: records of topic %q were deleted that no checkpoint covers, by retention or by hand", ErrLost, l.topic)
+	}
 	if next >= fp.HighWatermark {
 		l.lastAtEnd = this
 	}
@@ -248,6 +255,9 @@ func (l *Log) begin(ctx context.Context) error {
 // Judge waits until it is known whether a transaction with a claim may be committed, which the
 // producer id has written at offset.
 func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64) (j Judgement, err error) {
+	if offset < 0 { // as with DUPLICATE_SEQUENCE_NUMBER: no claim would count as an earlier one
+		return j, fmt.Errorf("the broker has not said at which offset of topic %q it wrote the claim; Abort, and try again", l.topic)
+	}
 	if _, err := l.leader(ctx); err != nil {
 		return j, err // the claim may have been written to a new topic of the same name
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -37,8 +38,8 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (ma
 	}
 	progress := make(map[Partition]Progress)
 	for p, at := range came {
-		now := Progress{at.StartOffset, at.StartOffset}
-		if end, ok := ends[p]; ok && at.Lag >= 0 { // Kafka 4.1 tells no lag
+		now := Progress{at.StartOffset, -1}
+		if end, ok := ends[p]; ok && at.StartOffset >= 0 && at.Lag >= 0 { // Kafka 4.1 tells no lag
 			now.Finished = max(now.Start, end-at.Lag)
 		}
 		progress[p] = now
@@ -79,9 +80,10 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 	for _, g := range res.Resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
 		for _, t := range g.Topics {
 			for _, p := range t.Partitions {
-				if p.ErrorCode == 0 && p.StartOffset >= 0 {
-					starts[Partition{t.TopicID, p.Partition}] = p
+				if p.ErrorCode != 0 {
+					p.StartOffset = -1
 				}
+				starts[Partition{t.TopicID, p.Partition}] = p
 			}
 		}
 	}
@@ -118,14 +120,20 @@ func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, e
 // learnProgress notes how far the group has come in the topics that CheckProgress was called with.
 func (l *Log) learnProgress(ctx context.Context) error {
 	l.mu.Lock()
-	topics := slices.Collect(maps.Keys(l.topics))
+	topics, generation := slices.Collect(maps.Keys(l.topics)), l.view.Generation(l.group)
 	l.mu.Unlock()
 	progress, err := l.progress(ctx, topics, true)
+	if err == nil {
+		err = l.ReadToEnd(ctx) // for the claims on what the group has passed
+	}
 	if err != nil {
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.view.Generation(l.group) != generation {
+		return nil // the answer may be older than a reset, and would have the new generation skip records
+	}
 	var passed, unclaimed int64
 	for p, now := range progress {
 		all, missing := l.view.Unclaimed(l.group, p, now.Start)
@@ -141,38 +149,74 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	return nil
 }
 
+// startPatience is how long the brokers may tell no start offset for a partition that had one.
+// They answer so while its share coordinator moves, and also for a group that was made again.
+const startPatience = 20 * time.Second
+
 // CheckProgress returns an ErrConfig if the group has gone back, in one of the topics, to records
-// that are done: all of them would be skipped.
+// that are done: all of them would be skipped. Calls must not overlap.
 func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
+	wait := transport.NewWaitLog(l.tc.Logger(), "the share group's start offsets")
+	for {
+		err := l.compareProgress(ctx, topics)
+		if !errors.Is(err, errNoStart) {
+			l.noStartSince = time.Time{}
+			return err
+		}
+		if l.noStartSince.IsZero() {
+			l.noStartSince = time.Now()
+		}
+		if time.Since(l.noStartSince) > startPatience {
+			return fmt.Errorf("%w: %w", errReset, err)
+		}
+		wait.Failed(err, "group", l.group)
+		select {
+		case <-time.After(200 * time.Millisecond):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+var errNoStart = errors.New("the brokers tell no start offset")
+
+// compareProgress looks at the log first and at the group afterwards. The other way round, other
+// members could go on in between, and the group would seem to be behind the log.
+func (l *Log) compareProgress(ctx context.Context, topics []string) error {
+	if err := l.ReadToEnd(ctx); err != nil { // it may have a new generation
+		return err
+	}
+	l.mu.Lock()
+	reached := l.view.reached(l.group)
+	l.mu.Unlock()
 	progress, err := l.progress(ctx, topics, false)
 	if err != nil {
 		return err
 	}
 	for _, name := range topics {
 		t, err := l.tc.Topic(ctx, name)
-		if err == nil {
-			err = l.checkProgressIn(t, progress)
-		}
 		if err != nil {
 			return err
 		}
+		for i := range t.Partitions {
+			p := Partition{t.ID, int32(i)}
+			had, anyDone := reached[p]
+			now, inGroup := progress[p]
+			switch {
+			case !anyDone, inGroup && !had.isAheadOf(now):
+			case !inGroup:
+				return fmt.Errorf("%w: the group does not know partition %d of topic %q, which is done up to offset %d", errReset, i, name, had.lastDone)
+			case now.Start < 0:
+				return fmt.Errorf("%w for partition %d of topic %q, which is done up to offset %d", errNoStart, i, name, had.lastDone)
+			default:
+				return fmt.Errorf("%w: partition %d of topic %q begins at offset %d, and is done up to offset %d", errReset, i, name, now.Start, had.lastDone)
+			}
+		}
 	}
-	return nil
-}
-
-func (l *Log) checkProgressIn(t *transport.Topic, progress map[Partition]Progress) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := range t.Partitions {
-		p := Partition{t.ID, int32(i)}
-		now, known := progress[p]
-		if l.view.WasReset(l.group, p, now, known) {
-			return fmt.Errorf("%w: partition %d of topic %q begins at offset %d, and is done up to offset %d", errReset, i, t.Name, now.Start, l.view.LastDone(l.group, p))
-		}
-		if known {
-			l.view.Came(l.group, p, Progress{now.Start, now.Start})
-		}
+	for _, name := range topics {
+		l.topics[name] = true
 	}
-	l.topics[t.Name] = true
 	return nil
 }

@@ -43,6 +43,8 @@ type Record struct {
 	// Checkpoint has all that its writer knew to be done, by group, so that older records can
 	// be deleted. It was true when it was written, whatever becomes of the transaction.
 	Checkpoint map[string]Done
+	// Covers belongs to the checkpoint: the entries below this offset may be deleted.
+	Covers int64
 }
 
 // format is the first byte of a record. What one release has written, every later one reads.
@@ -77,6 +79,7 @@ func (r Record) Encode() []byte {
 		}
 	}
 	if flags&hasCheckpoint != 0 {
+		e.number(r.Covers)
 		e.number(int64(len(r.Checkpoint)))
 		for group, done := range sortedGroups(r.Checkpoint) {
 			e.text(group)
@@ -113,7 +116,7 @@ func Decode(value []byte) (Record, error) {
 		}
 	}
 	if flags&hasCheckpoint != 0 {
-		r.Checkpoint = make(map[string]Done)
+		r.Covers, r.Checkpoint = d.number(), make(map[string]Done)
 		for range d.count() {
 			group, done := d.text(), Done{Generation: d.number(), Partitions: make(map[Partition]DoneOffsets)}
 			for range d.count() {

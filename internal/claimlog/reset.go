@@ -4,17 +4,18 @@ package claimlog
 type Progress struct {
 	// Start is the first offset that the group still has to deliver. Records below are never
 	// delivered again, unless somebody resets the group's offsets. Brokers move it late: the
-	// last acknowledgements do not show in it.
+	// last acknowledgements do not show in it. It is -1 until they have stored one, and while
+	// they cannot read it.
 	Start int64
 	// Finished is Start and the number of offsets behind it that are acknowledged. It never
-	// falls, unless the group is reset.
+	// falls, unless the group is reset. It is -1 if the brokers do not tell it.
 	Finished int64
 }
 
 // Came notes how far a group has come.
 func (v *View) Came(group string, p Partition, to Progress) {
 	done := v.done[group]
-	v.learn(group, Done{Generation: done.Generation, Partitions: map[Partition]DoneOffsets{p: {Floor: to.Start, Finished: to.Finished}}})
+	v.learn(group, Done{Generation: done.Generation, Partitions: map[Partition]DoneOffsets{p: {Floor: to.Start, Finished: max(to.Start, to.Finished)}}})
 }
 
 // Unclaimed returns how many offsets a group has passed since Came was last called, if it begins
@@ -32,23 +33,34 @@ func (v *View) Unclaimed(group string, p Partition, start int64) (passed, unclai
 	return passed, unclaimed
 }
 
-// LastDone returns the last offset of a partition that is done, and -1 if there is none.
-func (v *View) LastDone(group string, p Partition) int64 {
-	known := v.done[group].Partitions[p]
-	if n := len(known.Above); n > 0 {
-		return known.Above[n-1].Last
-	}
-	return known.Floor - 1
+// reached is how far the log knows a group to have come in a partition.
+type reached struct {
+	Progress
+
+	lastDone int64 // the highest offset that is done
 }
 
-// WasReset reports whether a group that is at now has gone back to records that are done for good.
-// known is false if the group knows nothing of the partition, as after somebody has deleted it.
-func (v *View) WasReset(group string, p Partition, now Progress, known bool) bool {
-	had := v.done[group].Partitions[p]
-	if !known {
-		return had.Finished > 0 || len(had.Above) > 0
+// reached returns how far the group has come in each partition in which something is done.
+func (v *View) reached(group string) map[Partition]reached {
+	all := make(map[Partition]reached)
+	for p, known := range v.done[group].Partitions {
+		last := max(known.Floor, known.Finished) - 1
+		if n := len(known.Above); n > 0 {
+			last = max(last, known.Above[n-1].Last)
+		}
+		if last >= 0 {
+			all[p] = reached{Progress{known.Floor, known.Finished}, last}
+		}
+	}
+	return all
+}
+
+// isAheadOf reports whether a group that is at now has gone back to records that are done.
+func (had reached) isAheadOf(now Progress) bool {
+	if now.Start < 0 {
+		return had.Finished > 0 // else records were committed, and none is acknowledged yet
 	}
 	// After a reset nothing behind the start is acknowledged. Otherwise the number of those may
 	// look too small for a moment.
-	return now.Start < had.Floor || now.Finished <= now.Start && now.Finished < had.Finished
+	return now.Start < had.Start || now.Finished == now.Start && now.Finished < had.Finished
 }

@@ -33,6 +33,7 @@ const (
 	// of what is written.
 	checkpointShare = 16
 	shortenTimeout  = 10 * time.Second
+	warnEvery       = 10 * time.Minute
 )
 
 func (g *growth) add(r Record, size int) {
@@ -61,7 +62,8 @@ func (l *Log) shortenIfDue() {
 		ctx, cancel := context.WithTimeout(l.closing, shortenTimeout)
 		defer cancel()
 		err := l.Shorten(ctx)
-		if err != nil && l.closing.Err() == nil {
+		if err != nil && l.closing.Err() == nil && time.Since(l.warnedLongAt) > warnEvery {
+			l.warnedLongAt = time.Now()
 			l.tc.Logger().Log(kgo.LogLevelWarn, "unable to shorten the claim log; it grows, and a new member has to read all of it", "topic", l.topic, "group", l.group, "err", err)
 		}
 		l.mu.Lock()
@@ -75,24 +77,41 @@ func (l *Log) shortenIfDue() {
 
 // Shorten writes a checkpoint, and deletes what it covers.
 func (l *Log) Shorten(ctx context.Context) error {
+	covers, err := l.writeCheckpoint(ctx)
+	if err != nil {
+		return err
+	}
+	return l.deleteBelow(ctx, covers)
+}
+
+// writeCheckpoint returns the offset below which the checkpoint covers the log.
+func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
 	if err := l.learnProgress(ctx); err != nil {
-		return err
+		return 0, err
 	}
-	l.mu.Lock()
-	done, deleteBelow := l.view.Checkpoint()
-	value := Record{Checkpoint: done}.Encode()
-	l.mu.Unlock()
-	if err := l.write(ctx, value); err != nil {
-		return err
+	var covers int64
+	var value []byte
+	err := l.readUntil(ctx, func() bool {
+		if l.view.IsNew() { // its checkpoint could hide a gap
+			return false
+		}
+		var done map[string]Done
+		done, covers = l.view.Checkpoint()
+		value = Record{Checkpoint: done, Covers: covers}.Encode()
+		return true
+	})
+	if err != nil {
+		return 0, err
 	}
-	return l.deleteBelow(ctx, deleteBelow)
+	return covers, l.write(ctx, value)
 }
 
 // write appends a record outside of any transaction.
 func (l *Log) write(ctx context.Context, value []byte) error {
 	l.mu.Lock()
 	if l.writer == nil {
-		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
+		// A checkpoint may be there twice.
+		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()), kgo.DisableIdempotentWrite(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
 		if err != nil {
 			l.mu.Unlock()
 			return err
@@ -101,7 +120,16 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 	}
 	w := l.writer
 	l.mu.Unlock()
-	if err := w.ProduceSync(ctx, &kgo.Record{Value: value}).FirstErr(); err != nil {
+	// Not ProduceSync, which waits for a request in flight whatever ctx says.
+	written := make(chan error, 1)
+	w.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { written <- err })
+	var err error
+	select {
+	case err = <-written:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
 		return l.explain("writing", err)
 	}
 	return nil
@@ -151,15 +179,11 @@ func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
 func (l *Log) Close(ctx context.Context, claimed bool) error {
 	var err error
 	if claimed {
-		if err = l.learnProgress(ctx); err == nil {
-			l.mu.Lock()
-			done, _ := l.view.Checkpoint()
-			value := Record{Checkpoint: done}.Encode()
-			l.mu.Unlock()
-			err = l.write(ctx, value)
-		}
+		_, err = l.writeCheckpoint(ctx)
 	}
-	l.close()
+	l.mu.Lock()
+	l.close() // under the lock, so that shortenIfDue starts nothing after the Wait
+	l.mu.Unlock()
 	l.shortening.Wait()
 	l.mu.Lock()
 	w := l.writer

@@ -7,6 +7,7 @@ import "math"
 type View struct {
 	next   int64 // offset of the next entry to be read
 	behind int64 // nothing may be judged before the entries below this offset are read
+	gap    int64 // the log's start, until a checkpoint has covered what was deleted below it; then 0
 	done   map[string]Done
 	open   map[int64][]openClaim // by the producer id of their transaction
 	broken rule
@@ -34,7 +35,7 @@ type openClaim struct {
 // excluded. It judges nothing before it has read them: a checkpoint among them may have what
 // was deleted before start.
 func NewView(start, end int64) *View {
-	return &View{next: start, behind: end, done: make(map[string]Done), open: make(map[int64][]openClaim)}
+	return &View{next: start, behind: end, gap: start, done: make(map[string]Done), open: make(map[int64][]openClaim)}
 }
 
 // Next returns the offset of the next entry that the view has to read. If the log begins after
@@ -49,6 +50,9 @@ func (v *View) SkipTo(offset int64) { v.next = max(v.next, offset) }
 func (v *View) Record(offset, producerID int64, r Record) {
 	for group, done := range r.Checkpoint {
 		v.learn(group, done)
+	}
+	if r.Covers >= v.gap {
+		v.gap = 0
 	}
 	if r.Claim != nil && producerID >= 0 {
 		v.open[producerID] = append(v.open[producerID], openClaim{offset, r.Claim})
@@ -209,3 +213,7 @@ func (v *View) Checkpoint() (done map[string]Done, deleteBelow int64) {
 
 // IsNew reports whether the view has still to read what the log had when the view began.
 func (v *View) IsNew() bool { return v.next < v.behind }
+
+// HasGap reports whether entries were deleted that no checkpoint covers, by retention or by hand.
+// The view then does not know all that is done.
+func (v *View) HasGap() bool { return v.gap > 0 && !v.IsNew() }
