@@ -16,7 +16,7 @@ func (p *partition) findLeader() {
 	w := p.tx.w
 	metadata := w.cluster.CachedTopic(p.topic.name) // nil if the topic was not used for long
 	if metadata != nil && p.recreated(metadata) && !p.switchTopic(metadata.ID) {
-		p.tx.fail(p.errorf(errRecreated), false)
+		p.tx.fail(p.topic.refused(p.errorf(errRecreated)), false)
 		return
 	}
 	leader, err := int32(-1), error(nil)
@@ -39,7 +39,7 @@ func (p *partition) findLeader() {
 		err = kerr.LeaderNotAvailable
 	}
 	if permanent(err) {
-		p.tx.fail(p.errorf(err), false)
+		p.tx.fail(p.topic.refused(p.errorf(err)), false)
 		return
 	}
 	fresh := metadata != p.countedMetadata
@@ -67,7 +67,7 @@ func (p *partition) noLeader(err error, fresh bool) {
 			p.unknown++
 		}
 		if w.opts.UnknownRetries >= 0 && p.unknown > w.opts.UnknownRetries {
-			p.tx.fail(p.errorf(err), false)
+			p.tx.fail(p.topic.refused(p.errorf(err)), false)
 			return
 		}
 		if p.unknown > 1 { // as long as lookUpTopic does, because they are limited by number

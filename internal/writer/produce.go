@@ -17,6 +17,8 @@ type SourceOptions struct {
 	Topic       string // for records without a topic
 	TopicAlways bool   // Topic is for all records
 	NeverWaits  bool   // records take space even if the buffer is full
+	// Explain, if set, says what it means for this user that brokers have refused its records.
+	Explain func(error) error
 }
 
 // Source is one user of a writer: a producer. It is safe for concurrent use.
@@ -161,7 +163,11 @@ func (s *Source) topic(name string) *topic {
 	if s.last != nil && s.last.topic.name == name {
 		return s.last.topic
 	}
-	return s.w.topic(name)
+	t := s.w.topic(name)
+	if s.o.Explain != nil {
+		t.explain = s.o.Explain
+	}
+	return t
 }
 
 // Close closes the source: from then on Produce is refused with

@@ -239,7 +239,7 @@ func (b *batch) retry(err error) bool {
 
 // failTransaction ends b without success, and with it the transaction.
 func (b *batch) failTransaction(err error) {
-	err = b.p.errorf(err)
+	err = b.p.topic.refused(b.p.errorf(err))
 	b.fail(err)
 	b.p.tx.fail(err, b.maybeSent)
 }

@@ -15,8 +15,9 @@ import (
 // topic is a topic that records were produced to. Writer.mu guards it.
 type topic struct {
 	name     string
-	order    int // of first use; requests sort their batches by it
-	maxBytes int // of a batch
+	order    int               // of first use; requests sort their batches by it
+	maxBytes int               // of a batch
+	explain  func(error) error // see SourceOptions
 
 	metadata   *transport.Topic // nil while it is unknown
 	writable   []int            // partitions with a leader
@@ -125,7 +126,7 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 		}
 		if fatal {
 			tx.missingTopic = t
-			tx.fail(t.errorf(err), false)
+			tx.fail(t.refused(t.errorf(err)), false)
 		}
 		w.unlockAndSend()
 		if fatal || !sleep(tx.ctx, w.backoff(try)) {
@@ -197,7 +198,7 @@ func (tx *transaction) checkTopics() {
 			continue
 		}
 		if t := tx.w.cluster.CachedTopic(p.topic.name); t != nil && p.recreated(t) {
-			tx.fail(p.errorf(errRecreated), false)
+			tx.fail(p.topic.refused(p.errorf(errRecreated)), false)
 			return
 		}
 	}
@@ -216,6 +217,14 @@ func (t *topic) errorf(err error) error { return fmt.Errorf("topic %q: %w", t.na
 
 func (p *partition) errorf(err error) error {
 	return fmt.Errorf("partition %d of topic %q: %w", p.id, p.topic.name, err)
+}
+
+// refused returns the error for records that the brokers have refused for good.
+func (t *topic) refused(err error) error {
+	if t.explain != nil {
+		return t.explain(err)
+	}
+	return err
 }
 
 // sleep waits for d, and reports whether ctx still lives.
