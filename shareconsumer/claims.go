@@ -52,7 +52,9 @@ var errOutdated = errors.New("BumpGeneration was called since the records were d
 //
 // The first Poll reads the log and fails with [ErrClaimLogConfig] if something is
 // not as it must be.
-func ClaimLog(topic string) Opt { return opt{func(c *config) { c.claimLog = topic }} }
+func ClaimLog(topic string) Opt {
+	return opt{func(c *config) { c.claimLog, c.claims = topic, true }}
+}
 
 // CreateClaimLog makes the topic for a [ClaimLog]: with one partition, without
 // retention, and with as many replicas as the transaction log has. configs
@@ -105,6 +107,7 @@ type claims struct {
 	deciding bool            // decide runs
 	arrived  bool            // some of doubtful are newer than what was read of the log
 	skipped  []Range         // for the next Poll
+	warnedAt time.Time       // see warnOfFirstDelivery
 }
 
 // writtenClaim is a claim that was produced.
@@ -146,6 +149,12 @@ func (cl *claims) prepare(ctx context.Context) error {
 	topics, isReady := unchecked() // another Poll may have prepared it
 	if isReady {
 		return nil
+	}
+	switch version, err := c.tc.TransactionVersion(ctx, "", true); {
+	case err != nil:
+		return err
+	case version < 2:
+		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsOldRules)
 	}
 	if err := cl.log.Open(ctx); err != nil {
 		return err
@@ -233,7 +242,7 @@ func (w claimWriter) Flush(ctx context.Context) error {
 		c.mu.Unlock()
 		return nil
 	}
-	written := &writtenClaim{claim: cl.log.Claim(records)}
+	written := &writtenClaim{claim: cl.log.Claim(records), offset: -1}
 	cl.written[w.s] = append(cl.written[w.s], written)
 	c.mu.Unlock()
 
@@ -241,7 +250,7 @@ func (w claimWriter) Flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	src := out.Source(writer.SourceOptions{Partitioner: kgo.ManualPartitioner(), Topic: cl.log.Topic(), NeverWaits: true})
+	src := out.Source(writer.SourceOptions{Partitioner: kgo.ManualPartitioner(), Topic: cl.log.Topic(), NeverWaits: true, Explain: cl.log.ExplainWrite})
 	// A Commit whose context ends may be repeated, but a record whose context ends fails the
 	// transaction.
 	src.Produce(context.WithoutCancel(ctx), &kgo.Record{Value: claimlog.Record{Claim: written.claim}.Encode()}, func(r *kgo.Record, err error) {

@@ -98,10 +98,7 @@ func TestClaimLogNeedsNewRules(t *testing.T) {
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, log, nil))
 	k.produce(1)
 	c := k.consumer(shareconsumer.ClaimLog(log))
-	s := k.session("id")
-	recs := k.poll(c, 1)
-	require.NoError(t, s.Begin(k.Ctx()))
-	err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
+	_, err := c.Poll(k.Ctx(), 1)
 	require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
 	require.ErrorContains(t, err, "transaction.version")
 }

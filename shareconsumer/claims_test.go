@@ -19,25 +19,29 @@ import (
 type claimKit struct {
 	*kit
 
-	log string
+	log  string
+	said *lines // by the members
 }
 
 // eachClaims runs a test with a claim log on every kind of cluster. Locks last 15 s, the least that
 // a stock broker allows.
 func eachClaims(t *testing.T, test func(*claimKit)) {
 	t.Helper()
-	each(t, func(k *kit) {
-		ck := &claimKit{kit: k, log: "claims-" + k.group}
-		k.Topic = k.newTopic() // all members read from its one partition
-		require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, ck.log, nil))
-		test(ck)
-	})
+	each(t, func(k *kit) { test(withClaimLog(k)) })
+}
+
+func withClaimLog(k *kit) *claimKit {
+	k.Helper()
+	ck := &claimKit{kit: k, log: "claims-" + k.group, said: &lines{level: kgo.LogLevelInfo}}
+	k.Topic = k.newTopic() // all members read from its one partition
+	require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, ck.log, nil))
+	return ck
 }
 
 // member returns a consumer and a session of a process of its own.
 func (k *claimKit) member(id string, opts ...shareconsumer.Opt) (*shareconsumer.Consumer, *txnsession.Session) {
 	k.Helper()
-	nc := k.Client()
+	nc := k.Client(kgo.WithLogger(k.said))
 	c, err := shareconsumer.New(nc, k.group, append([]shareconsumer.Opt{shareconsumer.Topics(k.Topic), shareconsumer.ClaimLog(k.log)}, opts...)...)
 	require.NoError(k, err)
 	k.Cleanup(func() { _ = c.Close(context.Background()) })
@@ -174,15 +178,7 @@ func TestPollNoticesAReset(t *testing.T) {
 		}
 		process()
 		adm := kadm.NewClient(k.raw)
-		reset := func() {
-			var to kadm.Offsets
-			to.Add(kadm.Offset{Topic: k.Topic})
-			require.Eventually(k, func() bool {
-				rs, err := adm.AlterShareGroupOffsets(k.Ctx(), k.group, to)
-				return err == nil && rs.Error() == nil
-			}, 30*time.Second, 50*time.Millisecond)
-		}
-		for generation, undo := range []func(){reset, func() {
+		for generation, undo := range []func(){k.resetGroup, func() {
 			require.Eventually(k, func() bool {
 				rs, err := adm.DeleteGroups(k.Ctx(), k.group)
 				return err == nil && rs.Error() == nil

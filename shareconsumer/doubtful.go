@@ -69,6 +69,7 @@ func (cl *claims) sort() {
 		switch {
 		case len(done) > 0:
 			committed = append(committed, r)
+			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
 		case len(claimed) > 0:
 			open = append(open, r)
@@ -90,6 +91,19 @@ func (cl *claims) sort() {
 	}
 	cl.acknowledge(committed)
 	c.mark(kgo.AckRelease, release)
+}
+
+// warnOfFirstDelivery warns, once a minute, if a record is skipped that the group delivers for
+// the first time. That is the only sign of a reset which the start offsets do not show, because
+// no member has noted them since the record was committed. c.mu is held.
+func (cl *claims) warnOfFirstDelivery(r *lockedRecord, now time.Time) {
+	if r.deliveryCount > 1 || !r.returnedAt.IsZero() || now.Sub(cl.warnedAt) < time.Minute {
+		return
+	}
+	cl.warnedAt = now
+	p := r.from.partition
+	cl.c.log.Log(kgo.LogLevelWarn, "records are skipped in their first delivery, because the claim log has them as done; that is right after a change of leader, but after a reset of the group's offsets call BumpGeneration",
+		"group", cl.c.group, "topic", p.topic, "partition", p.key.partition, "offset", r.offset)
 }
 
 // drop tells the hooks that no Poll returns a record.

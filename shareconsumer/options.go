@@ -35,6 +35,7 @@ type config struct {
 	onNoRenewals func(why error)
 
 	releaseOnAbort bool
+	claims         bool
 	claimLog       string
 }
 
@@ -58,6 +59,8 @@ func newConfig(opts []Opt) (config, error) {
 	switch {
 	case slices.Contains(cfg.topics, ""):
 		return cfg, errors.New("Topics contains an empty name")
+	case cfg.claims && cfg.claimLog == "":
+		return cfg, errors.New("the topic of ClaimLog is empty")
 	case cfg.maxRecords < 1:
 		return cfg, fmt.Errorf("MaxRecords is %d; it must be at least 1", cfg.maxRecords)
 	case cfg.maxWait < 0 || cfg.maxWait.Milliseconds() > math.MaxInt32:

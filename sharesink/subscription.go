@@ -41,7 +41,7 @@ func (r *runner) subscribeByRegex() (stop func()) {
 			}
 			retries.succeeded()
 			maps.DeleteFunc(all, func(topic string, err error) bool {
-				return err != nil || strings.HasPrefix(topic, "__") || topic == r.cfg.DeadLetterTopic || !matches.MatchString(topic)
+				return err != nil || strings.HasPrefix(topic, "__") || topic == r.cfg.DeadLetterTopic || topic == r.claimLog || !matches.MatchString(topic)
 			})
 			topics := slices.Sorted(maps.Keys(all))
 			if !slices.Equal(topics, subscribed) {

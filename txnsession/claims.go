@@ -10,10 +10,7 @@ import (
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
-var (
-	errClaimsOldRules = errors.New("the cluster's transactions have transaction.version below 2, under which a late copy of a commit would commit the next transaction: raise it with kafka-features.sh upgrade --feature transaction.version=2")
-	errClaimsTwoPhase = errors.New("a session with TwoPhaseCommit has transactions without a time limit, and others would wait without end for the records of a member that has died")
-)
+var errClaimsTwoPhase = errors.New("a session with TwoPhaseCommit has transactions without a time limit, and others would wait without end for the records of a member that has died")
 
 // addClaims makes records of a share group part of t whose acknowledgements follow after the
 // commit. Until then a claim log has them: the participants write and judge their claim.
@@ -23,7 +20,7 @@ func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) 
 	}
 	switch {
 	case !t.newRules():
-		return refuse(errClaimsOldRules)
+		return refuse(shareack.ErrClaimsOldRules)
 	case s.cfg.twoPhase:
 		return refuse(errClaimsTwoPhase)
 	}

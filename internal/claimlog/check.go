@@ -1,6 +1,7 @@
 package claimlog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,17 @@ import (
 const transactionLog = "__transaction_state"
 
 // check returns an ErrConfig if the topic may lose claims.
-func (l *Log) check(ctx context.Context, t *transport.Topic) error {
+func (l *Log) check(ctx context.Context) error {
+	shapes, err := describeTopics(ctx, l.tc, l.topic, transactionLog)
+	ours := shapes[l.topic]
+	switch want := shapes[transactionLog].replicas; {
+	case err != nil, ours.err != nil:
+		return l.explain("checking", cmp.Or(err, ours.err))
+	case ours.partitions != 1:
+		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: make a topic with CreateClaimLog", ErrConfig, l.topic, ours.partitions)
+	case ours.replicas < want:
+		return fmt.Errorf("%w: topic %q has a replication factor of %d, and the transaction log of %d: give it as many replicas, or claims are lost that a transaction was committed with", ErrConfig, l.topic, ours.replicas, want)
+	}
 	configs, err := describeConfigs(ctx, l.tc, kmsg.ConfigResourceTypeTopic, l.topic)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		l.tc.Logger().Log(kgo.LogLevelWarn, "the settings of the claim log cannot be checked without DESCRIBE_CONFIGS", "topic", l.topic, "err", err)
@@ -30,14 +41,7 @@ func (l *Log) check(ctx context.Context, t *transport.Topic) error {
 		return l.explain("checking", err)
 	}
 	if err := checkConfigs(configs); err != nil {
-		return fmt.Errorf("%w: topic %q: %w", ErrConfig, t.Name, err)
-	}
-	replicas, err := replicaCounts(ctx, l.tc, l.topic, transactionLog)
-	if err != nil {
-		return l.explain("checking", err)
-	}
-	if have, want := replicas[l.topic], replicas[transactionLog]; have < want {
-		return fmt.Errorf("%w: topic %q has %d replicas, and the transaction log %d: give it as many, or claims are lost that a transaction was committed with", ErrConfig, l.topic, have, want)
+		return fmt.Errorf("%w: topic %q: %w", ErrConfig, l.topic, err)
 	}
 	theirs, err := describeConfigs(ctx, l.tc, kmsg.ConfigResourceTypeTopic, transactionLog)
 	if err != nil { // it is internal, and hidden from many users
@@ -113,9 +117,14 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 	return configs, nil
 }
 
-// replicaCounts returns how many replicas topics have, 0 for those that do not exist or that the
-// user may not see.
-func replicaCounts(ctx context.Context, tc *transport.Client, topics ...string) (map[string]int, error) {
+// topicShape has the partitions and replicas of a topic, or why the brokers do not tell them.
+type topicShape struct {
+	partitions, replicas int
+	err                  error
+}
+
+// describeTopics asks for topics, and has none of them made.
+func describeTopics(ctx context.Context, tc *transport.Client, topics ...string) (map[string]topicShape, error) {
 	res := tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.AnyNode(),
 		New: func() kmsg.Request {
@@ -131,11 +140,17 @@ func replicaCounts(ctx context.Context, tc *transport.Client, topics ...string) 
 	if res.Err != nil {
 		return nil, res.Err
 	}
-	counts := make(map[string]int)
+	shapes := make(map[string]topicShape)
 	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
-		if t.Topic != nil && len(t.Partitions) > 0 {
-			counts[*t.Topic] = len(t.Partitions[0].Replicas)
+		shape := topicShape{partitions: len(t.Partitions), err: kerr.ErrorForCode(t.ErrorCode)}
+		for i, p := range t.Partitions {
+			if i == 0 || len(p.Replicas) < shape.replicas { // one that is being moved has more
+				shape.replicas = len(p.Replicas)
+			}
+		}
+		if t.Topic != nil {
+			shapes[*t.Topic] = shape
 		}
 	}
-	return counts, nil
+	return shapes, nil
 }

@@ -64,17 +64,14 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			return kerr.UnknownServerError.Code, ""
 		},
 	})
-	if errors.Is(res.Err, kerr.TopicAlreadyExists) {
-		t, err := l.existing(ctx)
-		if err == nil {
-			err = l.check(ctx, t)
-		}
-		return err
+	existed := errors.Is(res.Err, kerr.TopicAlreadyExists)
+	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) { // brokers say that of an existing topic too
+		existed, _ = Exists(ctx, tc, topic)
 	}
-	if res.Err != nil {
+	if res.Err != nil && !existed {
 		return fmt.Errorf("creating topic %q: %w", topic, res.Err)
 	}
-	if _, err := l.existing(ctx); err != nil {
+	if _, err := l.find(ctx); err != nil || existed {
 		return err
 	}
 	// The first record says what the topic is for: see BumpGeneration.
@@ -84,8 +81,8 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 // Exists reports whether the user can see a topic. Unlike other questions, this one does not make the
 // topic where the brokers do that on demand.
 func Exists(ctx context.Context, tc *transport.Client, topic string) (bool, error) {
-	replicas, err := replicaCounts(ctx, tc, topic)
-	return replicas[topic] > 0, err
+	shapes, err := describeTopics(ctx, tc, topic)
+	return shapes[topic].partitions > 0, err
 }
 
 // transactionLogSafety returns the replicas of the transaction log, and how many of them must
@@ -99,7 +96,7 @@ func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, 
 	if len(nodes) == 0 {
 		return -1, 0, nil
 	}
-	counts, err := replicaCounts(ctx, tc, transactionLog)
+	shapes, err := describeTopics(ctx, tc, transactionLog)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -107,7 +104,7 @@ func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, 
 	if err != nil && !errors.Is(err, kerr.ClusterAuthorizationFailed) {
 		return 0, 0, err
 	}
-	replicas = counts[transactionLog]
+	replicas = shapes[transactionLog].replicas
 	if replicas == 0 {
 		replicas = number(configs["transaction.state.log.replication.factor"])
 	}

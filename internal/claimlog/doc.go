@@ -11,6 +11,6 @@
 //
 // So the log decides, and the locks of the share group only make conflicts rare.
 //
-// This package has the parts without I/O: the format of the log's records, and the [View] that
-// a reader has of the log.
+// The format of the log's records and the [View] that a reader has of the log do no I/O. A [Log]
+// reads the topic into a view, checks its settings, and shortens it.
 package claimlog

@@ -74,11 +74,8 @@ func (l *Log) Open(ctx context.Context) error {
 	if l.isOpen() {
 		return nil
 	}
-	t, err := l.existing(ctx)
+	t, err := l.find(ctx)
 	if err != nil {
-		return err
-	}
-	if err := l.check(ctx, t); err != nil {
 		return err
 	}
 	if err := l.take(ctx); err != nil {
@@ -179,18 +176,17 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	this := l.fetches
 	from := transport.Position{Topic: l.topic, TopicID: l.id, Offset: l.view.Next()}
 	l.mu.Unlock()
-	leader, err := l.leader(ctx)
-	if err != nil {
-		return err
-	}
-	fp, next, err := l.tc.Fetch(ctx, leader, from, wait)
+	var fp kgo.FetchPartition
+	var next int64
+	err := l.atLeader(ctx, "reading", func(leader int32) (moved bool, err error) {
+		fp, next, err = l.tc.Fetch(ctx, leader, from, wait)
+		return errors.Is(err, transport.ErrLeaderMoved), err
+	})
 	switch {
-	case errors.Is(err, transport.ErrLeaderMoved):
-		return l.refresh(ctx)
 	case errors.Is(err, kerr.OffsetOutOfRange):
 		return l.begin(ctx) // another member has deleted what this one has not read
 	case err != nil:
-		return l.explain("reading", err)
+		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -170,10 +170,8 @@ func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
 			return fmt.Errorf("%w: %w", errReset, err)
 		}
 		wait.Failed(err, "group", l.group)
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		if ended := pause(ctx, 200*time.Millisecond); ended != nil {
+			return fmt.Errorf("%w: %w", ended, err)
 		}
 	}
 }

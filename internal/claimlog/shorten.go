@@ -137,11 +137,7 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 
 // deleteBelow deletes the entries below an offset.
 func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
-	for {
-		leader, err := l.leader(ctx)
-		if err != nil {
-			return err
-		}
+	return l.atLeader(ctx, "shortening", func(leader int32) (bool, error) {
 		res := l.tc.Lookup().Do(ctx, transport.Call{
 			Target: transport.Node(leader),
 			New: func() kmsg.Request {
@@ -161,17 +157,13 @@ func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
 				}
 				return kerr.UnknownServerError.Code, ""
 			},
+			Give: func(transport.Result) bool { return true }, // another node may lead by now
 		})
-		switch {
-		case res.Err == nil, errors.Is(res.Err, kerr.OffsetOutOfRange): // the latter: another member has deleted more
-			return nil
-		case res.Class != transport.ClassRefresh:
-			return l.explain("shortening", res.Err)
+		if errors.Is(res.Err, kerr.OffsetOutOfRange) { // another member has deleted more
+			return false, nil
 		}
-		if err := l.refresh(ctx); err != nil {
-			return err
-		}
-	}
+		return res.Class.Retries(), res.Err
+	})
 }
 
 // Close ends what goes on in the background. If the member has claimed anything, it first notes

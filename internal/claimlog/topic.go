@@ -16,22 +16,53 @@ import (
 // hear later of a new topic than others.
 const topicPatience = 2 * time.Second
 
+// errMissing is the cause if there is no such topic.
+var errMissing = errors.New("does not exist")
+
+func isMissing(err error) bool {
+	return errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.UnknownTopicID)
+}
+
+// find returns the topic as it is now, and checks its settings. The client may still know one of
+// the same name that was deleted since.
+func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
+	for began := time.Now(); ; {
+		// This comes first: with kgo.AllowAutoTopicCreation, refresh would make a missing topic,
+		// with the wrong settings.
+		err := l.check(ctx)
+		switch {
+		case err == nil:
+			if err := l.refresh(ctx); err != nil {
+				return nil, err
+			}
+			return l.existing(ctx)
+		case !isMissing(err):
+			return nil, err
+		case time.Since(began) > topicPatience:
+			return nil, l.missing(kerr.UnknownTopicOrPartition)
+		}
+		if err := pause(ctx, 100*time.Millisecond); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (l *Log) missing(answer error) error {
+	return fmt.Errorf("%w: topic %q %w: make it with CreateClaimLog: %w", ErrConfig, l.topic, errMissing, answer)
+}
+
 // existing returns the topic, which must exist.
 func (l *Log) existing(ctx context.Context) (*transport.Topic, error) {
 	for began := time.Now(); ; {
 		t, err := l.tc.Topic(ctx, l.topic)
-		if err != nil {
-			return nil, err
-		}
-		missing := errors.Is(t.Err, kerr.UnknownTopicOrPartition) || errors.Is(t.Err, kerr.UnknownTopicID)
 		switch {
-		case t.Err == nil && len(t.Partitions) != 1:
-			return nil, fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: make a topic with CreateClaimLog", ErrConfig, l.topic, len(t.Partitions))
-		case t.Err == nil:
+		case err != nil:
+			return nil, err
+		case t.Err == nil && len(t.Partitions) > 0:
 			return t, nil
-		case missing && time.Since(began) > topicPatience:
-			return nil, fmt.Errorf("%w: topic %q does not exist: make it with CreateClaimLog: %w", ErrConfig, l.topic, t.Err)
-		case !missing && !errors.Is(t.Err, kerr.LeaderNotAvailable):
+		case isMissing(t.Err) && time.Since(began) > topicPatience:
+			return nil, l.missing(t.Err)
+		case t.Err != nil && !isMissing(t.Err) && !errors.Is(t.Err, kerr.LeaderNotAvailable):
 			return nil, l.explain("finding", t.Err)
 		}
 		if err := l.refresh(ctx); err != nil {
@@ -48,14 +79,41 @@ func (l *Log) leader(ctx context.Context) (int32, error) {
 	id := l.id
 	l.mu.Unlock()
 	switch {
-	case errors.Is(err, ErrConfig):
-		return 0, fmt.Errorf("%w: topic %q was deleted: %w", ErrLost, l.topic, err)
+	case errors.Is(err, errMissing):
+		return 0, fmt.Errorf("%w: topic %q was deleted", ErrLost, l.topic)
 	case err != nil:
 		return 0, err
 	case t.ID != id:
 		return 0, fmt.Errorf("%w: topic %q was deleted and made again", ErrLost, l.topic)
 	}
 	return t.Partitions[0].Leader, nil
+}
+
+// atLeader calls ask with the leader of the log, and again as long as ask reports that the node
+// does not lead it, or does not answer.
+func (l *Log) atLeader(ctx context.Context, doing string, ask func(leader int32) (moved bool, err error)) error {
+	wait := transport.NewWaitLog(l.tc.Logger(), "the leader of the claim log")
+	for {
+		leader, err := l.leader(ctx)
+		if err != nil {
+			return err
+		}
+		moved, err := true, error(kerr.LeaderNotAvailable)
+		if leader >= 0 {
+			moved, err = ask(leader)
+		}
+		if err == nil {
+			wait.Over()
+			return nil
+		}
+		if !moved {
+			return l.explain(doing, err)
+		}
+		wait.Failed(err, "topic", l.topic)
+		if ended := l.refresh(ctx); ended != nil {
+			return l.explain(doing, fmt.Errorf("%w; the last attempt: %w", ended, err))
+		}
+	}
 }
 
 // refresh has the leader looked up again, after a short pause.
@@ -65,8 +123,12 @@ func (l *Log) refresh(ctx context.Context) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+	return pause(ctx, 20*time.Millisecond)
+}
+
+func pause(ctx context.Context, d time.Duration) error {
 	select {
-	case <-time.After(20 * time.Millisecond):
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -81,6 +143,14 @@ func (l *Log) explain(doing string, err error) error {
 	return fmt.Errorf("%s the claim log in topic %q: %w", doing, l.topic, err)
 }
 
+// ExplainWrite says what it means that a claim could not be written.
+func (l *Log) ExplainWrite(err error) error {
+	if isMissing(err) {
+		return fmt.Errorf("%w: topic %q was deleted: %w", ErrLost, l.topic, err)
+	}
+	return l.explain("writing", err)
+}
+
 // Timestamps by which ListOffsets finds the ends of a partition.
 const (
 	earliest = -2
@@ -89,21 +159,18 @@ const (
 
 // offset returns the offset of one end of the log. Unlike the high watermark in the answer to a
 // Fetch, it is never that of a leader which does not know yet what was written before it led.
-func (l *Log) offset(ctx context.Context, which int64) (int64, error) {
-	for {
-		leader, err := l.leader(ctx)
-		if err != nil {
-			return 0, err
-		}
+func (l *Log) offset(ctx context.Context, which int64) (offset int64, err error) {
+	err = l.atLeader(ctx, "reading", func(leader int32) (bool, error) {
 		res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, l.topic, which, 0))
-		switch {
-		case res.Err == nil:
-			return res.Resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].Offset, nil
-		case res.Class != transport.ClassRefresh:
-			return 0, l.explain("reading", res.Err)
+		if res.Err != nil {
+			return res.Class == transport.ClassRefresh, res.Err
 		}
-		if err := l.refresh(ctx); err != nil {
-			return 0, err
+		for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range t.Partitions {
+				offset = p.Offset
+			}
 		}
-	}
+		return false, nil
+	})
+	return offset, err
 }

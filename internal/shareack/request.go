@@ -138,3 +138,6 @@ func deref(s *string) string {
 	}
 	return *s
 }
+
+// ErrClaimsOldRules is why a claim log is refused under the old rules.
+var ErrClaimsOldRules = errors.New("the cluster's transactions have transaction.version below 2, under which a late copy of a commit would commit the next transaction: raise it with kafka-features.sh upgrade --feature transaction.version=2")

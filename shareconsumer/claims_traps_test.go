@@ -1,0 +1,220 @@
+package shareconsumer_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func embeddedClaims(t *testing.T, opts ...txntest.Opt) *claimKit {
+	t.Helper()
+	return withClaimLog(embedded(t, opts...))
+}
+
+// process commits the next n records in one transaction.
+func (k *claimKit) process(c *shareconsumer.Consumer, s *txnsession.Session, n int) error {
+	k.Helper()
+	recs := k.poll(c, n)
+	require.NoError(k, s.Begin(k.Ctx()))
+	k.stage(c, s, recs...)
+	return s.Commit(k.Ctx())
+}
+
+// processAndLeave has a member process two new records, each by itself, and leave a checkpoint.
+func (k *claimKit) processAndLeave() {
+	k.Helper()
+	c, s := k.member("a")
+	for range 2 {
+		k.write("done")
+		require.NoError(k, k.process(c, s, 1))
+	}
+	require.NoError(k, c.Close(k.Ctx()))
+}
+
+func (k *claimKit) logStart() int64 {
+	starts, _ := kadm.NewClient(k.raw).ListStartOffsets(k.Ctx(), k.log)
+	start, _ := starts.Lookup(k.log, 0)
+	return start.Offset
+}
+
+func (k *claimKit) resetGroup() {
+	k.Helper()
+	var to kadm.Offsets
+	to.Add(kadm.Offset{Topic: k.Topic})
+	require.Eventually(k, func() bool {
+		rs, err := kadm.NewClient(k.raw).AlterShareGroupOffsets(k.Ctx(), k.group, to)
+		return err == nil && rs.Error() == nil
+	}, 30*time.Second, 50*time.Millisecond)
+}
+
+func TestCommitSaysThatTheClaimLogWasDeleted(t *testing.T) {
+	eachClaims(t, func(k *claimKit) {
+		k.write("0", "1")
+		c, s := k.member("a")
+		recs := k.poll(c, 2)
+		_, err := kadm.NewClient(k.raw).DeleteTopic(k.Ctx(), k.log)
+		require.NoError(k, err)
+		require.Eventually(k, func() bool {
+			topics, err := kadm.NewClient(k.raw).ListTopics(k.Ctx(), k.log)
+			return err == nil && !topics.Has(k.log)
+		}, 30*time.Second, 20*time.Millisecond)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs...)
+		require.ErrorIs(k, s.Commit(k.Ctx()), shareconsumer.ErrClaimLogLost)
+	})
+}
+
+// Retention or an operator deletes claims that no checkpoint has.
+func TestDeletedClaimsAreNoticed(t *testing.T) {
+	eachClaims(t, func(k *claimKit) {
+		k.processAndLeave()
+		var all kadm.Offsets
+		all.Add(kadm.Offset{Topic: k.log, At: -1})
+		rs, err := kadm.NewClient(k.raw).DeleteRecords(k.Ctx(), all)
+		require.NoError(k, err)
+		require.NoError(k, rs.Error())
+		k.write("next")
+		c, _ := k.member("b")
+		for range 2 {
+			_, err = c.Poll(k.Ctx(), 1)
+			require.ErrorIs(k, err, shareconsumer.ErrClaimLogLost)
+		}
+	})
+}
+
+// A member has not read the log for so long that another one has shortened it. It learns from the
+// checkpoint that its record is done.
+func TestShortenedLogStillHasWhatIsDone(t *testing.T) {
+	k := embeddedClaims(t)
+	k.write("0")
+	slow, sa := k.member("a")
+	recs := k.poll(slow, 1)
+	k.emb.LoseShareState(k.group)
+	quick, sb := k.member("b")
+	for began := time.Now(); k.logStart() < 3; k.write(make([]string, 50)...) {
+		require.NoError(t, k.process(quick, sb, 1))
+		require.Less(t, time.Since(began), time.Minute, "the log is not shortened")
+	}
+	require.NoError(t, sa.Begin(k.Ctx()))
+	k.stage(slow, sa, recs...)
+	require.ErrorIs(t, sa.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+}
+
+// A group has no start offset until its first acknowledgement.
+func TestCommitWithoutAcknowledgementIsNoReset(t *testing.T) {
+	eachClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		require.NoError(k, k.process(c, s, 1))
+		next, _ := k.member("b")
+		k.write("1")
+		require.Equal(k, "1", string(k.poll(next, 1)[0].Value))
+	})
+}
+
+// While a share coordinator moves, brokers answer -1 or an error for the start offset.
+func TestMissingStartOffsetIsNoReset(t *testing.T) {
+	k := embeddedClaims(t)
+	k.processAndLeave()
+	missing := k.Net.Inject(faultnet.Fault{
+		Key: int16(kmsg.DescribeShareGroupOffsets), Node: faultnet.Any, Times: 2, Action: faultnet.Rewrite,
+		Edit: func(_ kmsg.Request, resp kmsg.Response) {
+			resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics[0].Partitions[0].StartOffset = -1
+		},
+	})
+	k.write("next")
+	c, _ := k.member("b")
+	k.poll(c, 1)
+	require.Equal(t, 2, missing.Hits())
+}
+
+func TestRefusedMemberGoesOnAfterBumpGeneration(t *testing.T) {
+	k := embeddedClaims(t)
+	k.processAndLeave()
+	k.resetGroup()
+	c, s := k.member("b")
+	_, err := c.Poll(k.Ctx(), 0)
+	require.ErrorContains(t, err, "BumpGeneration")
+	_, err = shareconsumer.BumpGeneration(k.Ctx(), k.nc, k.log, k.group)
+	require.NoError(t, err)
+	require.NoError(t, k.process(c, s, 2))
+}
+
+// No checkpoint says how far the group had come, so the reset cannot be told from acknowledgements
+// that were lost.
+func TestResetWithoutACheckpointIsLogged(t *testing.T) {
+	k := embeddedClaims(t)
+	k.write("0")
+	c, s := k.member("a")
+	require.NoError(t, k.process(c, s, 1))
+	refused := k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.InvalidRecord.Code)
+	require.NoError(t, c.Close(k.Ctx()))
+	require.Equal(t, 1, refused.Hits())
+	k.resetGroup()
+	c, _ = k.member("b")
+	b, err := c.Poll(k.Ctx(), 0)
+	require.NoError(t, err)
+	require.Len(t, b.Skipped, 1)
+	require.Equal(t, 1, k.said.having("WARN", "BumpGeneration"))
+}
+
+func TestRecordsFinishedWithoutClaimsAreLogged(t *testing.T) {
+	k := embeddedClaims(t)
+	k.processAndLeave()
+	require.Zero(t, k.said.having("without a claim"))
+	k.write(make([]string, 1200)...)
+	plain := k.consumer()
+	plain.MarkAcks(kgo.AckAccept, k.poll(plain, 1200)...)
+	require.NoError(t, plain.Close(k.Ctx()))
+	k.processAndLeave()
+	require.Equal(t, 1, k.said.having("WARN", "without a claim"))
+}
+
+// Without its offset, a claim cannot be compared with those before it.
+func TestClaimWithoutAnOffsetIsNotCommitted(t *testing.T) {
+	k := embeddedClaims(t)
+	k.write("0")
+	c, s := k.member("a")
+	edited := k.edit(kmsg.Produce, func(_ kmsg.Request, resp kmsg.Response) {
+		resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].BaseOffset = -1
+	})
+	require.True(t, txnsession.IsNotCommitted(k.process(c, s, 1)))
+	require.Positive(t, edited.Hits())
+}
+
+func TestCloseDoesNotWaitForAnUnansweredCheckpoint(t *testing.T) {
+	k := embeddedClaims(t)
+	k.write("0")
+	c, s := k.member("a")
+	require.NoError(t, k.process(c, s, 1))
+	held := k.inject(kmsg.Produce, faultnet.Delay, 1, 0)
+	ctx, cancel := context.WithCancel(k.Ctx())
+	go func() { _ = c.Close(ctx) }()
+	require.Eventually(t, func() bool { return held.Hits() == 1 }, 10*time.Second, time.Millisecond)
+	cancel()
+	require.Eventually(t, func() bool { return k.said.having("unable to note") == 1 }, 10*time.Second, time.Millisecond)
+}
+
+// A topic that the brokers make on demand would have their retention.
+func TestMissingClaimLogIsNotMadeOnDemand(t *testing.T) {
+	k := embedded(t, txntest.KfakeOpts(kfake.AllowAutoTopicCreation()))
+	k.nc = k.Client(kgo.AllowAutoTopicCreation())
+	c := k.consumer(shareconsumer.ClaimLog("claims"))
+	_, err := c.Poll(k.Ctx(), 1)
+	require.ErrorContains(t, err, "does not exist")
+	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "claims", nil))
+	_, err = shareconsumer.New(k.nc, k.group, shareconsumer.ClaimLog(""))
+	require.ErrorContains(t, err, "empty")
+}
