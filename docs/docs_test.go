@@ -164,10 +164,12 @@ func TestGuidesCodeIsCompiled(t *testing.T) {
 		require.NoError(t, err)
 		source = append(source, part...)
 	}
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages(t)["docs/guide.md"], -1)
-	require.NotEmpty(t, blocks)
-	for _, b := range blocks {
-		require.Contains(t, string(source), b[1], "docs/guide.md has code that is in none of the files guide*_test.go")
+	for _, name := range []string{"docs/guide.md", "docs/exactly-once-share-groups.md"} {
+		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages(t)[name], -1)
+		require.NotEmpty(t, blocks)
+		for _, b := range blocks {
+			require.Contains(t, string(source), b[1], "%s has code that is in none of the files guide*_test.go", name)
+		}
 	}
 }
 

@@ -47,18 +47,22 @@ func consumeShared(ctx context.Context, nc *netclient.Client) error {
 	return err
 }
 
-func shareExactlyOnce(ctx context.Context, session *txnsession.Session, bills *producer.Producer, consumer *shareconsumer.Consumer) error {
-	switch ok, err := session.Client().Supports(ctx, netclient.TxnShareAcks); {
-	case err != nil:
-		return err
-	case !ok:
-		return shareconsumer.ErrTransactionalAcksUnsupported // before anything is consumed
+func joinWithClaims(ctx context.Context, nc *netclient.Client) (*shareconsumer.Consumer, error) {
+	// Every process may call this: a topic that exists is only checked.
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
+		return nil, err
 	}
+	return shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+}
+
+func shareExactlyOnce(ctx context.Context, session *txnsession.Session, bills *producer.Producer, consumer *shareconsumer.Consumer) error {
 	for {
 		batch, err := consumer.Poll(ctx, 100)
 		switch {
 		case ctx.Err() != nil, errors.Is(err, shareconsumer.ErrClosed):
 			return nil // Close gives back what is held
+		case errors.Is(err, shareconsumer.ErrClaimLogConfig), errors.Is(err, shareconsumer.ErrClaimLogLost):
+			return err
 		case err != nil:
 			slog.Warn("unable to poll", "err", err) // there may still be records
 		}

@@ -153,7 +153,7 @@ func runSink(ctx context.Context, nc *netclient.Client) error {
 	worker, err := sharesink.New(nc, sharesink.Config{
 		Group:                 "invoices",
 		Topics:                []string{"orders"},
-		Mode:                  sharesink.ExactlyOnce, // unreleased in Kafka; leave it out for at least once
+		Mode:                  sharesink.ExactlyOnce, // needs a claim log; leave it out for at least once
 		TransactionalIDPrefix: "invoices-host1",      // unique to this worker, and the same after a restart
 		DeadLetterTopic:       "orders-unreadable",
 		Tasks:                 2,
@@ -375,5 +375,5 @@ func invoiceFor(r *shareconsumer.Record) (*kgo.Record, error) {
 var _ = []any{
 	connect, connectLike, setUp, writeAll, joinGroup, readProcessWrite, runSink, prepare, commitThem, resume,
 	bothOrNeither, recoverBoth, recoverKeeping, commit, whatHappened, run, shutDown, cleanUp, enlist,
-	consumeShared, shareExactlyOnce, longTransactions, heartbeatAlarm{}, commitWhenDecided,
+	consumeShared, joinWithClaims, shareExactlyOnce, longTransactions, heartbeatAlarm{}, commitWhenDecided,
 }

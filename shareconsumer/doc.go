@@ -34,6 +34,16 @@
 // (KIP-1222, Kafka 4.2 and later). If the connection to a leader is lost, so
 // are all its locks: acknowledgements then fail with [ErrNotHeld].
 //
+// # Exactly once
+//
+// [Consumer.AcknowledgeTransactionally] ties records to the transaction that
+// writes their results. On released brokers (Kafka 4.2 and later) every member
+// of the group needs the same [ClaimLog] for that, a topic that [CreateClaimLog]
+// makes. At most one transaction then commits with each record, and Poll skips
+// a committed record that is delivered again. The group's delivery limit still
+// applies. After a reset of the group's offsets, call [BumpGeneration].
+// Conditions and cost are in docs/exactly-once-share-groups.md.
+//
 // # Concurrency
 //
 // All methods may be called by several goroutines at once. A consumer has its
