@@ -49,6 +49,21 @@ func (b *recordBuffer) returnedFirst() {
 	})
 }
 
+// sortPartitions orders the records of each partition by offset, within the places that the
+// partition has in the buffer.
+func (b *recordBuffer) sortPartitions() {
+	recs := b.recs[b.head:]
+	sorted := make(map[partitionKey][]*lockedRecord)
+	for _, r := range slices.SortedStableFunc(slices.Values(recs), byOffset) {
+		key := r.from.partition.key
+		sorted[key] = append(sorted[key], r)
+	}
+	for i, r := range recs {
+		key := r.from.partition.key
+		recs[i], sorted[key] = sorted[key][0], sorted[key][1:]
+	}
+}
+
 // isWanted reports whether Poll returns records of a topic: it is subscribed to and not
 // paused. c.mu is held.
 func (c *Consumer) isWanted(topic string) bool {

@@ -48,7 +48,8 @@ var errOutdated = errors.New("BumpGeneration was called since the records were d
 // record first. It waits for a transaction that has claimed the same records
 // before, until that ends. A session without a TransactionTimeout gets one as
 // long as the lock of a record, since others wait that long for the records of a
-// member that has died.
+// member that has died. The consumer renews the locks of records that wait for
+// such a transaction, also without [AutoRenew].
 //
 // The first Poll reads the log and fails with [ErrClaimLogConfig] if something is
 // not as it must be.
@@ -92,12 +93,12 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 }
 
 // claims is what a consumer with a claim log has more than others. The consumer's mu guards its
-// fields, but for log and opening.
+// fields, but for log.
 type claims struct {
-	c       *Consumer
-	log     *claimlog.Log
-	opening chan struct{} // held by the Poll that prepares the log
+	c   *Consumer
+	log *claimlog.Log
 
+	check     *claimCheck     // runs, or has an error that no call has returned yet
 	opened    bool            // the log was read
 	checked   map[string]bool // topics of which it is known that the group has not gone back in them
 	written   map[*txnsession.Session][]*writtenClaim
@@ -119,56 +120,9 @@ type writtenClaim struct {
 
 func newClaims(c *Consumer) *claims {
 	return &claims{
-		c: c, log: claimlog.New(c.tc, c.cfg.claimLog, c.group), opening: make(chan struct{}, 1),
+		c: c, log: claimlog.New(c.tc, c.cfg.claimLog, c.group),
 		checked: make(map[string]bool), written: make(map[*txnsession.Session][]*writtenClaim),
 	}
-}
-
-// prepare reads the log before the first Poll, and compares it with where the group is in the
-// topics.
-func (cl *claims) prepare(ctx context.Context) error {
-	c := cl.c
-	unchecked := func() (topics []string, isReady bool) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		topics = slices.DeleteFunc(slices.Clone(c.topics), func(t string) bool { return cl.checked[t] })
-		return topics, cl.opened && len(topics) == 0
-	}
-	if _, isReady := unchecked(); isReady {
-		return nil
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer context.AfterFunc(c.closing, func() { cancel(ErrClosed) })()
-	select {
-	case cl.opening <- struct{}{}:
-		defer func() { <-cl.opening }()
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	topics, isReady := unchecked() // another Poll may have prepared it
-	if isReady {
-		return nil
-	}
-	switch version, err := c.tc.TransactionVersion(ctx, "", true); {
-	case err != nil:
-		return err
-	case version < 2:
-		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsOldRules)
-	}
-	if err := cl.log.Open(ctx); err != nil {
-		return err
-	}
-	if err := cl.log.CheckProgress(ctx, topics); err != nil {
-		return err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	cl.opened = true
-	for _, t := range topics {
-		cl.checked[t] = true
-	}
-	return nil
 }
 
 // close notes in the log how far the group has come.

@@ -68,7 +68,6 @@ func (c *Consumer) Close(ctx context.Context) error {
 		}
 	}
 	defer close(c.closed)
-	c.leaveSiblings()
 	c.beginClosing()
 	stop := context.AfterFunc(ctx, c.endLife)
 	defer stop()

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -40,7 +39,6 @@ type Consumer struct {
 	heartbeatNow    chan struct{} // wakes the heartbeat loop
 	heartbeatsEnded chan struct{} // closed when the heartbeat loop has ended
 	work            sync.WaitGroup
-	hasSiblings     atomic.Bool // it is one of siblings
 
 	mu      sync.Mutex // guards what follows; never held across I/O or callbacks
 	phase   phase

@@ -18,19 +18,24 @@ func (p *sharePartition) logKey() claimlog.Partition {
 	return claimlog.Partition{TopicID: p.key.topicID, Index: p.key.partition}
 }
 
+// hasDoubtful reports whether records wait for the claim log. c.mu is held.
+func (c *Consumer) hasDoubtful() bool { return c.claims != nil && len(c.claims.doubtful) > 0 }
+
 // doubts returns what tells which of the records of a fetch are doubtful. A delivery count of 1 is
 // no proof, because a broker that was killed counts anew. So what was read of the log counts too. A
 // record that another member has committed since is returned by Poll, and its Commit fails.
 func (cl *claims) doubts(p *sharePartition, recs []lockedRecord) func(*lockedRecord) bool {
 	all := claimlog.Ranges{{First: recs[0].offset, Last: recs[len(recs)-1].offset}}
 	done, claimed := cl.log.Known(p.logKey(), all)
+	unchecked := !cl.checked[p.topic] // Subscribe has added it during a Poll
 	return func(r *lockedRecord) bool {
-		return r.deliveryCount > 1 || done.Has(r.offset) || claimed.Has(r.offset)
+		return unchecked || r.deliveryCount > 1 || done.Has(r.offset) || claimed.Has(r.offset)
 	}
 }
 
 // doubt has a record wait until the log says whether it is done. c.mu is held.
 func (cl *claims) doubt(r *lockedRecord) {
+	r.doubtful = true
 	cl.doubtful = append(cl.doubtful, r)
 	cl.arrived = true
 	cl.startDeciding()
@@ -50,6 +55,7 @@ func (cl *claims) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.R
 			continue
 		}
 		r.stage, r.returnedAt, r.record, r.claimed = buffered, now, fresh, false
+		r.doubtful = true
 		cl.doubtful = append(cl.doubtful, r)
 	}
 }
@@ -60,20 +66,25 @@ func (cl *claims) sort() {
 	c, now := cl.c, cl.c.now()
 	var open, committed, free, release []*lockedRecord
 	for _, r := range cl.doubtful {
-		if r.stage != buffered || r.isGone(now) {
+		r.doubtful = false
+		if r.stage == buffered && r.isGone(now) {
 			r.finish()
+		}
+		if r.stage != buffered { // also if the application has marked it after an abort
 			cl.drop(r)
 			continue
 		}
 		done, claimed := cl.log.Known(r.from.partition.logKey(), claimlog.Ranges{{First: r.offset, Last: r.offset}})
+		topic := r.from.partition.topic
 		switch {
-		case len(done) > 0:
+		case len(done) > 0 && cl.checked[topic]:
 			committed = append(committed, r)
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
-		case len(claimed) > 0:
+		case len(claimed) > 0, c.subscribed[topic] && !cl.checked[topic]:
+			r.doubtful = true
 			open = append(open, r)
-		case r.record == nil || !c.isWanted(r.from.partition.topic):
+		case r.record == nil || !c.isWanted(topic):
 			r.stage = delivered
 			release = append(release, r)
 			cl.drop(r)
@@ -85,7 +96,10 @@ func (cl *claims) sort() {
 	for _, r := range free {
 		c.buffer.push(r)
 	}
-	c.buffer.returnedFirst()
+	if len(free) > 0 {
+		c.buffer.returnedFirst()
+		c.buffer.sortPartitions() // later records have not waited
+	}
 	for _, a := range ackRanges(committed) {
 		cl.skipped = append(cl.skipped, a.recs[0].from.partition.rangeOf(a))
 	}
@@ -164,7 +178,10 @@ func (cl *claims) decide() {
 		}
 		c.mu.Unlock()
 
-		err := read(c.closing)
+		err := cl.prepare(c.closing)
+		if err == nil {
+			err = read(c.closing)
+		}
 		c.mu.Lock()
 		if err == nil {
 			failures = 0
@@ -172,7 +189,7 @@ func (cl *claims) decide() {
 				cl.sort()
 			}
 			c.goOn()
-		} else {
+		} else if !c.isClosing() {
 			failures++
 			cl.arrived = true
 			c.pollErr = err

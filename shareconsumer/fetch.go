@@ -93,7 +93,7 @@ func (c *Consumer) addAcquired(f *flight, p *sharePartition, got *decodedPartiti
 		c.pace.refilled()
 	}
 	isDoubtful := func(*lockedRecord) bool { return false }
-	if c.claims != nil {
+	if c.claims != nil && !c.isLeaving() {
 		isDoubtful = c.claims.doubts(p, got.recs)
 	}
 	for i := range acq.recs {

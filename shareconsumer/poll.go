@@ -25,10 +25,11 @@ func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 	if maxRecords <= 0 {
 		maxRecords = int(c.cfg.maxRecords)
 	}
-	err := c.joinSiblings(ctx)
-	if err == nil && c.claims != nil {
-		err = c.claims.prepare(ctx)
+	prepare := c.checkSiblings
+	if c.claims != nil {
+		prepare = c.claims.prepare
 	}
+	err := prepare(ctx)
 	if err != nil {
 		return Batch{}, c.fail(op, err)
 	}

@@ -42,6 +42,7 @@ type lockedRecord struct {
 	txn           *txnsession.Session // whose transaction has staged it
 	unconfirmed   bool                // the call that staged it has failed, and may be repeated
 	redelivered   bool                // it was delivered again while it was staged, and must not be committed
+	doubtful      bool                // it waits until the claim log says whether it is done
 	claimed       bool                // the claim of its transaction has it
 	committed     bool                // the claim log has it as done, whatever becomes of its acknowledgement
 	returnedAt    time.Time           // when its transaction ended without a commit

@@ -96,9 +96,17 @@ func (c *Consumer) finishRenewal(p *sharePartition, a ackRange, until time.Time,
 	}
 }
 
-// autoRenews reports whether AutoRenew applies to the node's locks. c.mu is held.
+// autoRenews reports whether the consumer renews some of the node's locks by itself. c.mu is held.
 func (n *node) autoRenews() bool {
-	return n.c.cfg.autoRenew && !n.session.cannotRenew && !n.c.isClosing()
+	return (n.c.cfg.autoRenew || n.c.hasDoubtful()) && !n.session.cannotRenew && !n.c.isClosing()
+}
+
+// needsRenewal reports whether the consumer renews the record's lock by itself. It does for a
+// doubtful record even without AutoRenew: the claim of a dead member may stay open for several
+// locks, each expiry counts as a delivery, and the group would give up a record that nobody has
+// processed (TestWaitingForAnOpenClaimUsesUpNoDeliveries). c.mu is held.
+func (r *lockedRecord) needsRenewal(now time.Time) bool {
+	return (r.from.c.cfg.autoRenew || r.doubtful) && r.isUnacked() && r.deadline.After(now)
 }
 
 // autoRenew queues the renewals that are due. c.mu is held.
@@ -113,7 +121,7 @@ func (c *Consumer) autoRenew(now time.Time) {
 			}
 			var due []*lockedRecord
 			for i := range acq.recs {
-				if r := &acq.recs[i]; r.isUnacked() && r.deadline.After(now) {
+				if r := &acq.recs[i]; r.needsRenewal(now) {
 					due = append(due, r)
 				}
 			}
@@ -140,7 +148,7 @@ func (acq *acquisition) renewAt(now time.Time) (at time.Time, ok bool) {
 	acq.firstExpiry, acq.firstExpiryKnown = time.Time{}, true
 	for i := range acq.recs {
 		r := &acq.recs[i]
-		if r.isUnacked() && r.deadline.After(now) && (acq.firstExpiry.IsZero() || r.deadline.Before(acq.firstExpiry)) {
+		if r.needsRenewal(now) && (acq.firstExpiry.IsZero() || r.deadline.Before(acq.firstExpiry)) {
 			acq.firstExpiry = r.deadline
 		}
 	}

@@ -3,52 +3,75 @@ package shareconsumer
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 )
 
-// siblings are the consumers of this process that have polled and are not closed, by group.
-var siblings struct {
-	sync.Mutex
-	byGroup map[string][]*Consumer
-}
+// siblings are the consumers of this process that use a claim log, each with the id of its
+// cluster. A consumer of the same group with another claim log, or none, is refused: some records
+// would be processed twice. Members in other processes cannot be seen.
+//
+// No consumer uses a sibling's client: its cluster may be down, or in another synctest bubble.
+var siblings = struct {
+	sync.RWMutex
 
-// joinSiblings refuses a consumer if another one of its group has another claim log, or none: some
-// records would be processed twice. Members in other processes cannot be seen.
+	clusters map[*Consumer]string
+}{clusters: make(map[*Consumer]string)}
+
+// joinSiblings adds a consumer with a claim log, until it or its client is closed. It runs as part
+// of c.work.
 func (c *Consumer) joinSiblings(ctx context.Context) error {
-	if c.hasSiblings.Load() {
-		return nil
-	}
-	siblings.Lock()
-	others, _ := split(siblings.byGroup[c.group], func(o *Consumer) bool { return o.cfg.claimLog != c.cfg.claimLog })
-	siblings.Unlock()
-	for _, o := range others {
-		same, err := c.isOnClusterOf(ctx, o.tc)
-		if err != nil {
-			return err
-		}
-		if same {
-			return fmt.Errorf("%w: this consumer has claim log %q, and another one of group %q in this process has %q; all members need the same", ErrClaimLogConfig, c.cfg.claimLog, c.group, o.cfg.claimLog)
-		}
+	cluster, err := c.tc.ClusterID(ctx)
+	if err != nil {
+		return err
 	}
 	siblings.Lock()
 	defer siblings.Unlock()
-	if siblings.byGroup == nil {
-		siblings.byGroup = make(map[string][]*Consumer)
+	if _, joined := siblings.clusters[c]; joined {
+		return nil
 	}
-	if !c.hasSiblings.Swap(true) {
-		siblings.byGroup[c.group] = append(siblings.byGroup[c.group], c)
+	if err := c.siblingConflict(cluster); err != nil {
+		return err
 	}
+	siblings.clusters[c] = cluster
+	c.work.Go(func() {
+		select {
+		case <-c.closing.Done():
+		case <-c.tc.Done():
+		}
+		siblings.Lock()
+		defer siblings.Unlock()
+		delete(siblings.clusters, c)
+	})
 	return nil
 }
 
-// leaveSiblings is called when the consumer is closed.
-func (c *Consumer) leaveSiblings() {
-	c.hasSiblings.Store(true) // a Poll that comes now does not join them
-	siblings.Lock()
-	defer siblings.Unlock()
-	left := slices.DeleteFunc(siblings.byGroup[c.group], func(o *Consumer) bool { return o == c })
-	if siblings.byGroup[c.group] = left; len(left) == 0 {
-		delete(siblings.byGroup, c.group)
+// checkSiblings refuses a consumer without a claim log while a member of its group uses one,
+// whichever of them began first.
+func (c *Consumer) checkSiblings(ctx context.Context) error {
+	sameName := false
+	siblings.RLock()
+	for other := range siblings.clusters {
+		sameName = sameName || other.group == c.group
 	}
+	siblings.RUnlock()
+	if !sameName || c.closing.Err() != nil {
+		return nil
+	}
+	cluster, err := c.tc.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+	siblings.RLock()
+	defer siblings.RUnlock()
+	return c.siblingConflict(cluster)
+}
+
+// siblingConflict returns an error if a member of the group has another claim log. siblings is locked.
+func (c *Consumer) siblingConflict(cluster string) error {
+	for other, theirs := range siblings.clusters {
+		if theirs == cluster && other.group == c.group && other.cfg.claimLog != c.cfg.claimLog {
+			return fmt.Errorf("%w: this consumer has claim log %q, and another one of group %q in this process has %q; all members need the same", ErrClaimLogConfig, c.cfg.claimLog, c.group, other.cfg.claimLog)
+		}
+	}
+	return nil
 }

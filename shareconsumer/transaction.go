@@ -160,23 +160,19 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 }
 
 func (c *Consumer) sameCluster(ctx context.Context, s *txnsession.Session) error {
-	same, err := c.isOnClusterOf(ctx, link.Transport(s.Client()))
-	if err == nil && !same {
-		err = ErrOtherCluster
+	other := link.Transport(s.Client())
+	if other == c.tc {
+		return nil
+	}
+	ours, err := c.tc.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+	theirs, err := other.ClusterID(ctx)
+	if err == nil && theirs != ours {
+		return ErrOtherCluster
 	}
 	return err
-}
-
-func (c *Consumer) isOnClusterOf(ctx context.Context, other *transport.Client) (bool, error) {
-	if other == c.tc {
-		return true, nil
-	}
-	a, err := c.tc.ClusterID(ctx)
-	if err != nil {
-		return false, err
-	}
-	b, err := other.ClusterID(ctx)
-	return a == b, err
 }
 
 // stager is the consumer as the participant of a session. What is staged in its

@@ -13,6 +13,7 @@ var (
 	errNotSubscribed = errors.New("no topics are subscribed to")
 	errNotAnswered   = errors.New("the group's coordinator has not answered")
 	errNotAssigned   = errors.New("the group has assigned no partitions to this member")
+	errDoubtful      = errors.New("records wait until the claim log says whether a transaction has committed them")
 )
 
 // waitReason returns why no records can come, with the broker's last answer about it. It
@@ -68,7 +69,11 @@ func (c *Consumer) noLeader(key partitionKey) error {
 
 // withWaitReason adds the reason for a wait to the error that has ended it. c.mu is held.
 func (c *Consumer) withWaitReason(err error) error {
-	if reason := c.waitReason(); reason != nil && !errors.Is(err, ErrClosed) {
+	reason := c.waitReason()
+	if reason == nil && c.hasDoubtful() {
+		reason = errDoubtful
+	}
+	if reason != nil && !errors.Is(err, ErrClosed) {
 		return fmt.Errorf("%w: %w", err, reason)
 	}
 	return err

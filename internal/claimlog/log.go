@@ -55,6 +55,7 @@ type Log struct {
 	topics    map[string]bool // that the group reads
 	writer    *kgo.Client     // of checkpoints
 
+	generation      int64 // of the group in earlier views, for claims made before the new one is read
 	warnedUnclaimed bool
 }
 
@@ -244,6 +245,9 @@ func (l *Log) begin(ctx context.Context) error {
 	if l.view != nil && l.view.Next() > end {
 		return fmt.Errorf("%w: topic %q ends at offset %d, but has had records up to %d; was there an unclean election?", ErrLost, l.topic, end, l.view.Next())
 	}
+	if l.view != nil {
+		l.generation = max(l.generation, l.view.Generation(l.group))
+	}
 	l.view = NewView(start, end)
 	return nil
 }
@@ -274,10 +278,14 @@ func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64)
 	return j, err
 }
 
-// Known returns which of the records are done, and which an open transaction has claimed.
+// Known returns which of the records are done, and which an open transaction has claimed. While the
+// log is read from its start again, nothing is known, and all count as claimed.
 func (l *Log) Known(p Partition, records Ranges) (done, claimed Ranges) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.view.IsNew() || l.view.HasGap() {
+		return nil, records
+	}
 	return l.view.Done(l.group, p, records), l.view.Claimed(l.group, p, records)
 }
 
@@ -285,5 +293,5 @@ func (l *Log) Known(p Partition, records Ranges) (done, claimed Ranges) {
 func (l *Log) Claim(records map[Partition]Ranges) *Claim {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return &Claim{Group: l.group, Generation: l.view.Generation(l.group), Records: records}
+	return &Claim{Group: l.group, Generation: max(l.generation, l.view.Generation(l.group)), Records: records}
 }

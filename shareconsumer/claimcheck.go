@@ -1,0 +1,93 @@
+package shareconsumer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/shareack"
+)
+
+var errChecking = errors.New("the claim log is still being read and compared with the group's offsets")
+
+// claimCheck is one attempt to read the claim log and to compare it with the group's offsets.
+type claimCheck struct {
+	done chan struct{}
+	err  error // set before done is closed
+}
+
+// prepare waits until the log is read, and compared with where the group is in the subscribed
+// topics. The work goes on if ctx ends: otherwise Polls with a short timeout would begin it again
+// and again, and never finish.
+func (cl *claims) prepare(ctx context.Context) error {
+	c := cl.c
+	c.mu.Lock()
+	check := cl.startCheck()
+	c.mu.Unlock()
+	if check == nil {
+		return nil
+	}
+	select {
+	case <-check.done:
+	case <-ctx.Done():
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosing() {
+		return ErrClosed
+	}
+	select {
+	case <-check.done:
+		if cl.check == check {
+			cl.check = nil
+		}
+		return check.err
+	default:
+		return fmt.Errorf("%w: %w", context.Cause(ctx), errChecking)
+	}
+}
+
+// startCheck returns the check to wait for, or nil if none is needed. c.mu is held.
+func (cl *claims) startCheck() *claimCheck {
+	c := cl.c
+	topics := slices.DeleteFunc(slices.Clone(c.topics), func(t string) bool { return cl.checked[t] })
+	switch {
+	case c.isClosing(), cl.opened && len(topics) == 0:
+		return nil
+	case cl.check != nil:
+		return cl.check
+	}
+	check := &claimCheck{done: make(chan struct{})}
+	cl.check = check
+	c.work.Go(func() {
+		defer close(check.done)
+		if check.err = cl.runCheck(c.closing, topics); check.err != nil {
+			return
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		cl.opened, cl.check = true, nil
+		for _, t := range topics {
+			cl.checked[t] = true
+		}
+	})
+	return check
+}
+
+func (cl *claims) runCheck(ctx context.Context, topics []string) error {
+	c := cl.c
+	switch version, err := c.tc.TransactionVersion(ctx, "", true); {
+	case err != nil:
+		return err
+	case version < 2:
+		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsOldRules)
+	}
+	if err := cl.log.Open(ctx); err != nil {
+		return err
+	}
+	if err := cl.log.CheckProgress(ctx, topics); err != nil {
+		return err
+	}
+	return c.joinSiblings(ctx)
+}
