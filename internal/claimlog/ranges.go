@@ -11,18 +11,22 @@ type Ranges []Range
 // Add adds the offsets of r.
 func (rs *Ranges) Add(r Range) {
 	// All ranges from i to j touch r or are next to it.
-	i, _ := slices.BinarySearchFunc(*rs, r.First, func(have Range, first int64) int {
-		if have.Last+1 < first {
+	i, _ := slices.BinarySearchFunc(*rs, r, func(have, r Range) int {
+		if gapBetween(have, r) {
 			return -1
 		}
 		return 1
 	})
 	j := i
-	for ; j < len(*rs) && (*rs)[j].First <= r.Last+1; j++ {
+	for ; j < len(*rs) && !gapBetween(r, (*rs)[j]); j++ {
 		r.First, r.Last = min(r.First, (*rs)[j].First), max(r.Last, (*rs)[j].Last)
 	}
 	*rs = slices.Replace(*rs, i, j, r)
 }
+
+// gapBetween reports whether an offset lies after a and before b. The first comparison keeps the
+// second from overflowing.
+func gapBetween(a, b Range) bool { return a.Last < b.First && a.Last+1 < b.First }
 
 // Has reports whether an offset is in the set.
 func (rs Ranges) Has(offset int64) bool {
