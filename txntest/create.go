@@ -21,7 +21,8 @@ func byPartitions[T any](topics []T, partitions func(T) int) (fit, large []T) {
 	return fit, large
 }
 
-// handleCreateTopics refuses topics with too many partitions.
+// handleCreateTopics refuses topics with too many partitions. Any node takes the request, as in
+// Kafka, where it is forwarded to the controller. In kfake the others answer NOT_CONTROLLER.
 func handleCreateTopics(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.CreateTopicsRequest)
 	for _, t := range req.Topics {
@@ -32,11 +33,13 @@ func handleCreateTopics(c *conn, r *request) (kmsg.Response, action) {
 	fit, large := byPartitions(req.Topics, func(t kmsg.CreateTopicsRequestTopic) int {
 		return max(int(t.NumPartitions), len(t.ReplicaAssignment))
 	})
-	if len(large) == 0 {
-		return nil, pass
-	}
 	req.Topics = fit
-	kresp, err := c.askHere(req)
+	kresp, err := c.ask(req)
+	for _, n := range c.cluster.nodes {
+		if err == nil && n != c.node && misdirected(kresp) {
+			kresp, err = c.askNode(n.id, req)
+		}
+	}
 	if err != nil {
 		return nil, hangup
 	}
