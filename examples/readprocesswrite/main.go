@@ -8,10 +8,9 @@
 //	go run ./examples/readprocesswrite -source group            a consumer group and its offsets
 //	go run ./examples/readprocesswrite -input FILE              your text; - is stdin
 //
-// With -source share, the default inside the process, a share group reads, and
-// its acknowledgements are in the transactions (KIP-1289, which no released
-// broker has); with -source group, the default on -brokers, a consumer group, and
-// its offsets.
+// A share group reads if the cluster has share groups and transaction.version 2, and
+// otherwise a consumer group. On -brokers the share group has a claim log, which the
+// program creates. The cluster inside the process needs none: it has KIP-1289.
 //
 // worker.go shows how it is done, with group.go or share.go. This file starts and
 // kills the workers, and proof.go proves the result.
@@ -54,7 +53,7 @@ type config struct {
 func main() {
 	var cfg config
 	flag.StringVar(&cfg.brokers, "brokers", "", "brokers as host:port,...; by default a cluster is started inside the process")
-	flag.StringVar(&cfg.source, "source", "", "share or group; the default is share, or group with -brokers")
+	flag.StringVar(&cfg.source, "source", "", "share or group; the default is share where the cluster allows it")
 	flag.StringVar(&cfg.input, "input", "", "text file, or - for stdin; the default is a poem")
 	flag.IntVar(&cfg.workers, "workers", 3, "members of the group")
 	flag.IntVar(&cfg.batch, "batch", 3, "maximum number of lines in a transaction")
@@ -80,13 +79,7 @@ type app struct {
 // run reads the text, lets the workers count the words, and checks the counts. It returns an
 // error if they are wrong or could not be checked.
 func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
-	if cfg.source == "" {
-		cfg.source = "share"
-		if cfg.brokers != "" {
-			cfg.source = "group"
-		}
-	}
-	if cfg.source != "share" && cfg.source != "group" {
+	if cfg.source != "" && cfg.source != "share" && cfg.source != "group" {
 		return proof{}, fmt.Errorf("-source must be share or group, not %q", cfg.source)
 	}
 	lines, err := readLines(cfg.input)
@@ -98,9 +91,18 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 		return proof{}, err
 	}
 	defer cluster.Close()
+	nc, err := netclient.New(cluster.Opts()...)
+	if err != nil {
+		return proof{}, err
+	}
+	defer nc.Close()
+	shared, err := readsShared(ctx, nc, cfg.source)
+	if err != nil {
+		return proof{}, err
+	}
 	name := examplekit.Unique("wordcount")
 	a := &app{cluster: cluster, job: job{
-		name: name, in: name + "-lines", out: name + "-counts", batch: cfg.batch, shared: cfg.source == "share",
+		name: name, in: name + "-lines", out: name + "-counts", batch: cfg.batch, shared: shared,
 		progress: newProgress(len(lines), cfg.fail, cfg.kill),
 		say:      func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
 	}}
@@ -111,12 +113,13 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 		// session timeout, 45 s.
 		partitions = 1
 	}
-	if err := cluster.CreateTopics(ctx, partitions, nil, a.in, a.out); err != nil {
+	topics := []string{a.in, a.out}
+	if err := cluster.CreateTopics(ctx, partitions, nil, topics...); err != nil {
 		return proof{}, err
 	}
 	if !cfg.keep {
 		defer func() {
-			if err := cluster.DeleteTopics(context.WithoutCancel(ctx), a.in, a.out); err != nil {
+			if err := cluster.DeleteTopics(context.WithoutCancel(ctx), topics...); err != nil {
 				a.say("cleanup   %v", err)
 			}
 		}()
@@ -125,8 +128,16 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 		return proof{}, fmt.Errorf("writing the input: %w", err)
 	}
 	a.say("input     %d lines in topic %s, read by a %s group", len(lines), a.in, map[bool]string{true: "share", false: "consumer"}[a.shared])
+	if a.shared && cfg.brokers != "" {
+		a.claimLog = name + "-claims"
+		if err := shareconsumer.CreateClaimLog(ctx, nc, a.claimLog, nil); err != nil {
+			return proof{}, err
+		}
+		topics = append(topics, a.claimLog)
+		a.say("claims    in topic %s, so that no line is committed twice", a.claimLog)
+	}
 	if a.shared {
-		if err := a.readFromStart(ctx); err != nil {
+		if err := shareconsumer.SetGroupConfig(ctx, nc, name, map[string]string{"share.auto.offset.reset": "earliest"}); err != nil {
 			return proof{}, err
 		}
 	}
@@ -151,14 +162,19 @@ func (a *app) load(ctx context.Context, lines []string) error {
 	return cl.ProduceSync(ctx, records...).FirstErr()
 }
 
-// readFromStart has the share group begin with the oldest record.
-func (a *app) readFromStart(ctx context.Context) error {
-	nc, err := netclient.New(a.cluster.Opts()...)
-	if err != nil {
-		return err
+// readsShared reports whether a share group reads the lines, by -source and by what the cluster has.
+func readsShared(ctx context.Context, nc *netclient.Client, source string) (bool, error) {
+	if source == "group" {
+		return false, nil
 	}
-	defer nc.Close()
-	return shareconsumer.SetGroupConfig(ctx, nc, a.name, map[string]string{"share.auto.offset.reset": "earliest"})
+	ok, err := nc.Supports(ctx, netclient.ShareGroups)
+	if ok {
+		ok, err = nc.Supports(ctx, netclient.TransactionsV2)
+	}
+	if err == nil && !ok && source == "share" {
+		err = errors.New("-source share needs a cluster with share groups and transaction.version 2")
+	}
+	return ok, err
 }
 
 // work runs the workers until every line is committed. It replaces one that is killed, as a

@@ -12,14 +12,13 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
-	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 var defaults = config{workers: 3, batch: 3, fail: true, kill: true}
 
 // requireExact checks what a run with both faults must have come to. That the
-// counts are right, run has proved.
-func requireExact(t *testing.T, cfg config) {
+// counts are right, run has proved. It returns the output.
+func requireExact(t *testing.T, cfg config) string {
 	t.Helper()
 	var out strings.Builder
 	p, err := run(t.Context(), cfg, &out)
@@ -30,6 +29,7 @@ func requireExact(t *testing.T, cfg config) {
 	require.GreaterOrEqual(t, p.committed, p.lines/cfg.batch)
 	require.Greater(t, p.seen, p.visible, "what the killed worker wrote is in the topic and invisible")
 	require.Contains(t, out.String(), "proof     exact")
+	return out.String()
 }
 
 func TestEmbedded(t *testing.T) {
@@ -42,13 +42,12 @@ func TestEmbedded(t *testing.T) {
 	}
 }
 
-// A released Kafka has no acknowledgements in transactions: the program says so.
-func TestShareGroupOnRealKafka(t *testing.T) {
+func TestImpossibleSourceIsRefused(t *testing.T) {
 	cfg := defaults
 	cfg.source = "share"
-	cfg.brokers = strings.Join(kafkatest.Shared(t, kafkatest.Latest()).Seeds(), ",")
+	cfg.brokers = strings.Join(kafkatest.Shared(t, kafkatest.OldRules()).Seeds(), ",")
 	_, err := run(t.Context(), cfg, &strings.Builder{})
-	require.ErrorIs(t, err, shareconsumer.ErrTransactionalAcksUnsupported)
+	require.ErrorContains(t, err, "transaction.version 2")
 
 	cfg.source = "neither"
 	_, err = run(t.Context(), cfg, &strings.Builder{})
@@ -56,13 +55,19 @@ func TestShareGroupOnRealKafka(t *testing.T) {
 }
 
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{
-		"latest": kafkatest.Latest(), "old rules": kafkatest.OldRules(), "3.9": kafkatest.Kafka39(),
+	for name, c := range map[string]struct {
+		spec         kafkatest.Spec
+		source, want string
+	}{
+		"latest":        {kafkatest.Latest(), "", "read by a share group\nclaims"},
+		"latest, group": {kafkatest.Latest(), "group", "read by a consumer group"},
+		"old rules":     {kafkatest.OldRules(), "", "read by a consumer group"},
+		"3.9":           {kafkatest.Kafka39(), "", "read by a consumer group"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := defaults
-			cfg.brokers = strings.Join(kafkatest.Shared(t, spec).Seeds(), ",")
-			requireExact(t, cfg)
+			cfg.brokers, cfg.source = strings.Join(kafkatest.Shared(t, c.spec).Seeds(), ","), c.source
+			require.Contains(t, requireExact(t, cfg), c.want)
 		})
 	}
 }

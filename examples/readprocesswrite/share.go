@@ -2,16 +2,14 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 // share reads as a member of a share group. The acknowledgements of the lines are part of the
-// transaction (KIP-1289).
+// transaction, by a claim log or by KIP-1289.
 type share struct {
 	w        *worker
 	consumer *shareconsumer.Consumer
@@ -19,18 +17,16 @@ type share struct {
 	joined   bool                // they are part of the transaction
 }
 
-func newShare(ctx context.Context, w *worker) (*share, error) {
-	switch ok, err := w.nc.Supports(ctx, netclient.TxnShareAcks); {
-	case err != nil:
-		return nil, err
-	case !ok:
-		return nil, fmt.Errorf("-source share: %w", shareconsumer.ErrTransactionalAcksUnsupported)
-	}
-	consumer, err := shareconsumer.New(w.nc, w.name,
+func newShare(w *worker) (*share, error) {
+	opts := []shareconsumer.Opt{
 		shareconsumer.Topics(w.in),
 		// The lines of one transaction, so that the other members get some too.
 		shareconsumer.MaxRecords(int32(w.batch)), shareconsumer.MaxRecordsStrict(),
-	)
+	}
+	if w.claimLog != "" {
+		opts = append(opts, shareconsumer.ClaimLog(w.claimLog))
+	}
+	consumer, err := shareconsumer.New(w.nc, w.name, opts...)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -29,6 +30,7 @@ type job struct {
 	in, out  string // topics
 	batch    int    // lines in a transaction at most
 	shared   bool   // a share group reads, not a consumer group
+	claimLog string // the topic of its claims; empty on a cluster with KIP-1289
 	progress *progress
 	say      func(format string, args ...any)
 }
@@ -80,6 +82,9 @@ func (w *worker) run(ctx context.Context) error {
 			return errors.Join(ctx.Err(), w.stop(ctx))
 		}
 		for _, err := range errs {
+			if errors.Is(err, shareconsumer.ErrClaimLogConfig) || errors.Is(err, shareconsumer.ErrClaimLogLost) {
+				return errors.Join(fmt.Errorf("worker %d: %w", w.number, err), w.stop(ctx)) // the next poll would fail too
+			}
 			w.say("worker %d  %v", w.number, err)
 		}
 	}
@@ -103,7 +108,7 @@ func (w *worker) start(ctx context.Context) (err error) {
 	}
 	var src source
 	if w.shared {
-		src, err = newShare(ctx, w)
+		src, err = newShare(w)
 	} else {
 		src, err = newGroup(w)
 	}

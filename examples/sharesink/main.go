@@ -6,9 +6,9 @@
 //	go run ./examples/sharesink                          on a cluster inside the process
 //	go run ./examples/sharesink -brokers host:9092,...   on yours
 //
-// The cluster inside the process has transactional acknowledgements (KIP-1289).
-// No released Kafka has them. There the workers copy at least once, and the program only
-// checks that no record is missing.
+// The workers copy exactly once with a claim log, which the program creates. On a cluster with
+// transaction.version below 2 they copy at least once, and the program only checks that no
+// record is missing.
 //
 // mirror.go shows how it is done. killed.go kills a worker, and this file proves the
 // result.
@@ -70,7 +70,7 @@ func main() {
 func run(ctx context.Context, opts options, out io.Writer) (r result, err error) {
 	brokers := opts.brokers
 	if brokers == "" {
-		embedded, err := txntest.Start(txntest.KIP1289(txntest.LocksHeld))
+		embedded, err := txntest.Start()
 		if err != nil {
 			return r, err
 		}
@@ -83,14 +83,15 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	}
 	defer cluster.Close()
 	name := examplekit.Unique("sharesink")
-	m := &mirror{name: name, input: name + "-orders", output: name + "-cents", letters: name + "-unreadable"}
+	m := &mirror{name: name, input: name + "-orders", output: name + "-cents", letters: name + "-unreadable", claims: name + "-claims"}
+	topics := []string{m.input, m.output, m.letters}
 	// One partition is enough for any number of workers: they share its records.
-	if err := cluster.CreateTopics(ctx, 1, nil, m.input, m.output, m.letters); err != nil {
+	if err := cluster.CreateTopics(ctx, 1, nil, topics...); err != nil {
 		return r, err
 	}
 	if opts.brokers != "" && !opts.keep {
 		defer func() {
-			err = errors.Join(err, cluster.DeleteTopics(context.WithoutCancel(ctx), m.input, m.output, m.letters))
+			err = errors.Join(err, cluster.DeleteTopics(context.WithoutCancel(ctx), topics...))
 		}()
 	}
 	if err := write(ctx, cluster, m.input, opts.orders); err != nil {
@@ -106,6 +107,9 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 		return r, err
 	}
 	r.exact = exact
+	if exact {
+		topics = append(topics, m.claims)
+	}
 
 	if r.killed, err = m.workAndDie(ctx, cfg, opts.orders/2, cluster.Opts()); err != nil {
 		return r, err
@@ -115,9 +119,10 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	defer stop()
 	done := make(chan error, 1)
 	go func() {
+		defer stop() // nothing is left to wait for if the worker fails
 		done <- work(wctx, nc, cfg, func() sharesink.Task { return &task{output: m.output} })
 	}()
-	err = m.await(ctx, cluster, opts.orders)
+	err = m.await(wctx, cluster, opts.orders)
 	stop()
 	if err := errors.Join(err, <-done); err != nil {
 		return r, err
@@ -217,7 +222,7 @@ func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders i
 		}
 	}
 	if !r.exact {
-		fmt.Fprintf(out, "proof: none of %d orders is lost; %d were copied again (this Kafka has no transactional acknowledgements)\n", orders, r.again)
+		fmt.Fprintf(out, "proof: none of %d orders is lost; %d were copied again (this Kafka has transaction.version below 2)\n", orders, r.again)
 		return r, nil
 	}
 	fmt.Fprintf(out, "proof: each of %d orders has exactly one effect: %d are in the output, %d among the dead letters; %d more records were written and aborted\n",

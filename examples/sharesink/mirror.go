@@ -18,6 +18,7 @@ type mirror struct {
 	input   string
 	output  string
 	letters string // the topic of the records that cannot be read
+	claims  string // the topic of the claim log
 }
 
 // configure returns the configuration of the workers. It reports whether the
@@ -31,7 +32,7 @@ func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg share
 	if err != nil {
 		return cfg, false, err
 	}
-	if exact, err = nc.Supports(ctx, netclient.TxnShareAcks); err != nil {
+	if exact, err = nc.Supports(ctx, netclient.TransactionsV2); err != nil {
 		return cfg, false, err
 	}
 	props := map[string]string{
@@ -41,6 +42,10 @@ func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg share
 		"consumer.override.max.poll.records": "40",
 	}
 	if exact {
+		if err := shareconsumer.CreateClaimLog(ctx, nc, m.claims, nil); err != nil {
+			return cfg, false, err
+		}
+		props["claim.log"] = m.claims
 		props["processing.guarantee"] = "exactly_once"
 		// A worker that takes another one's place has the same prefix, and so
 		// aborts the transaction that the other one has left open.

@@ -22,17 +22,17 @@ func TestEmbedded(t *testing.T) {
 	require.Contains(t, out.String(), "exactly one effect")
 }
 
-// A released Kafka has no transactional acknowledgements; 4.1 renews no locks either.
+// The old rules allow no claim log. Kafka 4.1 renews no locks.
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41()} {
+	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "old rules": kafkatest.OldRules()} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
 			r, err := run(t.Context(), options{brokers: strings.Join(kafkatest.Shared(t, spec).Seeds(), ","), orders: 200}, &out)
 			require.NoError(t, err, out.String())
-			require.False(t, r.exact)
+			require.Equal(t, name != "old rules", r.exact)
 			require.Positive(t, r.killed)
 			require.GreaterOrEqual(t, r.visible, 190)
-			require.Contains(t, out.String(), "none of 200 orders is lost")
+			require.Contains(t, out.String(), map[bool]string{true: "exactly one effect", false: "none of 200 orders is lost"}[r.exact])
 		})
 	}
 }
