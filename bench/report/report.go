@@ -28,16 +28,29 @@ func Begin() *Run {
 	return &Run{time.Now(), cpuTime(), m.Mallocs}
 }
 
+// Usage is what the process has used since Begin.
+type Usage struct {
+	Wall, CPU time.Duration
+	Allocs    uint64
+}
+
+// Usage returns the figures so far.
+func (r *Run) Usage() Usage {
+	wall, cpu := time.Since(r.began), cpuTime()-r.cpu
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return Usage{wall, cpu, m.Mallocs - r.mallocs}
+}
+
 // End prints the figures for n pieces of work of size bytes each to standard
 // output. extra is merged in.
 func (r *Run) End(name string, n, size int, extra map[string]any) error {
-	sec, cpu := time.Since(r.began).Seconds(), (cpuTime() - r.cpu).Seconds()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
+	u := r.Usage()
+	sec, cpu := u.Wall.Seconds(), u.CPU.Seconds()
 	line := map[string]any{
 		"name": name, "n": n, "sec": round(sec, 3), "per_s": round(float64(n)/sec, 0),
 		"mb_s": round(float64(n)*float64(size)/sec/1e6, 1), "cpu_s": round(cpu, 2),
-		"cpu_us_per": round(cpu*1e6/float64(n), 2), "allocs_per": round(float64(m.Mallocs-r.mallocs)/float64(n), 2),
+		"cpu_us_per": round(cpu*1e6/float64(n), 2), "allocs_per": round(float64(u.Allocs)/float64(n), 2),
 		"rss_peak_mb": peakMB(), "goroutines": runtime.NumGoroutine(),
 	}
 	maps.Copy(line, extra)
@@ -49,6 +62,13 @@ func Percentiles(ds []time.Duration) map[string]any {
 	slices.Sort(ds)
 	at := func(p float64) int64 { return ds[int(p*float64(len(ds)-1))].Microseconds() }
 	return map[string]any{"p50_us": at(.5), "p90_us": at(.9), "p99_us": at(.99), "max_us": at(1)}
+}
+
+// Spread sorts xs and returns its median and its range, rounded to so many digits.
+func Spread(xs []float64, digits int) map[string]float64 {
+	slices.Sort(xs)
+	n := len(xs)
+	return map[string]float64{"median": round((xs[(n-1)/2]+xs[n/2])/2, digits), "min": round(xs[0], digits), "max": round(xs[n-1], digits)}
 }
 
 func cpuTime() time.Duration {
