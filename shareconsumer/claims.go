@@ -47,9 +47,8 @@ var errOutdated = errors.New("BumpGeneration was called since the records were d
 // do without. Commit fails with [ErrDuplicate] if another member has processed a
 // record first. It waits for a transaction that has claimed the same records
 // before, until that ends. A session without a TransactionTimeout gets one as
-// long as the lock of a record, since others wait that long for the records of a
-// member that has died. The consumer renews the locks of records that wait for
-// such a transaction, also without [AutoRenew].
+// long as the lock of a record, from its second transaction on, since others wait
+// that long for the records of a member that has died.
 //
 // The first Poll reads the log and fails with [ErrClaimLogConfig] if something is
 // not as it must be.
@@ -75,8 +74,10 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 
 // BumpGeneration has a share group process records again that its [ClaimLog] has as
 // done. Call it after you have set the group's offsets back on purpose, or have
-// deleted the group. Without it, Poll refuses to go on, since it would skip all
-// these records. Stop the members before. It returns the new generation.
+// deleted the group. Without it these records are skipped: Poll fails if it can
+// tell, and otherwise logs a warning. Stop the members before, and call it only if
+// the reset has succeeded, or what is committed and not yet acknowledged is
+// processed twice. It returns the new generation.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
 	if nc == nil || link.Transport(nc) == nil {
@@ -208,13 +209,25 @@ func (w claimWriter) Flush(ctx context.Context) error {
 	// A Commit whose context ends may be repeated, but a record whose context ends fails the
 	// transaction.
 	src.Produce(context.WithoutCancel(ctx), &kgo.Record{Value: claimlog.Record{Claim: written.claim}.Encode()}, func(r *kgo.Record, err error) {
-		if err == nil { // else the transaction has failed
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			written.producerID, written.offset = r.ProducerID, r.Offset
+		if err != nil { // the transaction has failed
+			cl.tellPollIfLost(err)
+			return
 		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		written.producerID, written.offset = r.ProducerID, r.Offset
 	}, true)
 	return nil
+}
+
+// tellPollIfLost has the next Poll report a lost log too. The error of the Commit is abortable, and
+// would have a loop process the same records again and again.
+func (cl *claims) tellPollIfLost(err error) {
+	if errors.Is(err, ErrClaimLogLost) {
+		cl.c.mu.Lock()
+		defer cl.c.mu.Unlock()
+		cl.c.pollErr = err
+	}
 }
 
 // Settle leaves everything to the claimJudge.
@@ -234,6 +247,7 @@ func (j claimJudge) Flush(ctx context.Context) error {
 		verdict, err := cl.log.Judge(ctx, w.claim, w.producerID, w.offset)
 		switch {
 		case err != nil:
+			cl.tellPollIfLost(err)
 			return err
 		case verdict.Outdated:
 			return errOutdated

@@ -73,6 +73,9 @@ func TestCommitSaysThatTheClaimLogWasDeleted(t *testing.T) {
 		require.NoError(k, s.Begin(k.Ctx()))
 		k.stage(c, s, recs...)
 		require.ErrorIs(k, s.Commit(k.Ctx()), shareconsumer.ErrClaimLogLost)
+		require.NoError(k, s.Abort(k.Ctx()))
+		_, err = c.Poll(k.Ctx(), 1)
+		require.ErrorIs(k, err, shareconsumer.ErrClaimLogLost)
 	})
 }
 

@@ -96,6 +96,10 @@ func (c *Consumer) GroupMetadata() txnsession.ShareGroupMetadata {
 // acknowledgements, or abort. If a lock expires, the broker may give the record
 // to another member. A later Commit is not sent: it fails with
 // [ErrLockExpired], which is abortable.
+//
+// No released broker has KIP-1289: use a [ClaimLog] there. This call then sends
+// nothing, and an expired lock is no error. Commit fails with [ErrDuplicate]
+// instead, if another member has committed the record.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
 	const op = "acknowledge in a transaction"
 	switch {

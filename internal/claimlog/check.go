@@ -28,7 +28,7 @@ func (l *Log) check(ctx context.Context) error {
 	case err != nil, ours.err != nil:
 		return l.explain("checking", cmp.Or(err, ours.err))
 	case ours.partitions != 1:
-		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: make a topic with CreateClaimLog", ErrConfig, l.topic, ours.partitions)
+		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: call CreateClaimLog with another name", ErrConfig, l.topic, ours.partitions)
 	case ours.replicas < want:
 		return fmt.Errorf("%w: topic %q has a replication factor of %d, and the transaction log of %d: give it as many replicas, or claims are lost that a transaction was committed with", ErrConfig, l.topic, ours.replicas, want)
 	}
