@@ -2,6 +2,7 @@ package shareconsumer_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -220,4 +222,13 @@ func TestMissingClaimLogIsNotMadeOnDemand(t *testing.T) {
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "claims", nil))
 	_, err = shareconsumer.New(k.nc, k.group, shareconsumer.ClaimLog(""))
 	require.ErrorContains(t, err, "empty")
+}
+
+// Unlike Kafka's, the brokers of kfake pass nothing on to the controller.
+func TestClaimLogIsCreatedAtTheController(t *testing.T) {
+	t.Parallel()
+	k := testkit.Embedded.Start(t, 1, kfake.NumBrokers(3))
+	for i := range 5 {
+		require.NoError(t, shareconsumer.CreateClaimLog(k.Within(10*time.Second), k.Client(), fmt.Sprint("claims-", i), nil))
+	}
 }

@@ -71,6 +71,13 @@ func checkConfigs(configs map[string]string) error {
 	return nil
 }
 
+func text(s *string) string {
+	if s == nil {
+		return ""
+	}
+	return *s
+}
+
 func number(s string) int {
 	n, _ := strconv.Atoi(s) // what is not known counts as 0
 	return n
@@ -93,10 +100,7 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, r := range r.(*kmsg.DescribeConfigsResponse).Resources {
-				if r.ErrorMessage != nil {
-					return r.ErrorCode, *r.ErrorMessage
-				}
-				return r.ErrorCode, ""
+				return r.ErrorCode, text(r.ErrorMessage)
 			}
 			return kerr.UnknownServerError.Code, ""
 		},

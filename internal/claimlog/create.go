@@ -39,8 +39,8 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	if err := checkConfigs(all); err != nil {
 		return fmt.Errorf("%w: topic %q: %w", ErrConfig, topic, err)
 	}
-	res := tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.AnyNode(), // which passes it on to the controller
+	call := transport.Call{
+		Give: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrCreateTopicsRequest()
 			req.TimeoutMillis = int32(createTimeout / time.Millisecond)
@@ -56,14 +56,16 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, t := range r.(*kmsg.CreateTopicsResponse).Topics {
-				if t.ErrorMessage != nil {
-					return t.ErrorCode, *t.ErrorMessage
-				}
-				return t.ErrorCode, ""
+				return t.ErrorCode, text(t.ErrorMessage)
 			}
 			return kerr.UnknownServerError.Code, ""
 		},
-	})
+	}
+	res := tc.Lookup().Do(ctx, call)
+	if res.Code == kerr.NotController.Code {
+		call.Target, call.Give = controller(ctx, tc), nil
+		res = tc.Lookup().Do(ctx, call)
+	}
 	existed := errors.Is(res.Err, kerr.TopicAlreadyExists)
 	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) { // brokers say that of an existing topic too
 		existed, _ = Exists(ctx, tc, topic)
@@ -76,6 +78,17 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	}
 	// The first record says what the topic is for: see BumpGeneration.
 	return l.write(ctx, Record{Checkpoint: make(map[string]Done)}.Encode())
+}
+
+// controller returns the node that the cluster names for requests to its controller. Any broker of
+// Kafka would pass them on, but not those of kfake.
+func controller(ctx context.Context, tc *transport.Client) transport.Target {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{} // none
+	if resp, err := req.RequestWith(ctx, tc.LookupClient()); err == nil && resp.ControllerID >= 0 {
+		return transport.Node(resp.ControllerID)
+	}
+	return transport.AnyNode()
 }
 
 // Exists reports whether the user can see a topic. Unlike other questions, this one does not make the

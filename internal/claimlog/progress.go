@@ -60,17 +60,14 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, g := range r.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
-				if g.ErrorMessage != nil {
-					return g.ErrorCode, *g.ErrorMessage
-				}
-				return g.ErrorCode, ""
+				return g.ErrorCode, text(g.ErrorMessage)
 			}
 			return kerr.UnknownServerError.Code, ""
 		},
 	})
 	switch {
 	case errors.Is(res.Err, kerr.GroupIDNotFound):
-		return nil, nil
+		return nil, nil //nolint:nilnil // an empty map
 	case errors.Is(res.Err, kerr.GroupAuthorizationFailed):
 		return nil, fmt.Errorf("%w: DESCRIBE on group %q is needed: %w", ErrConfig, l.group, res.Err)
 	case res.Err != nil:
