@@ -151,13 +151,14 @@ func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *
 // the consumer has lost, and one that was delivered again. The claim has a record only once, but its
 // output would be there twice. c.mu is held.
 func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error {
+	now := cl.c.now()
+	if !slices.ContainsFunc(staged, func(r *lockedRecord) bool { return r.isGone(now) }) &&
+		!slices.ContainsFunc(acks, func(a lockedAck) bool { return a.rec.isGone(now) }) {
+		return nil
+	}
 	recs := slices.Clone(staged)
 	for _, a := range acks {
 		recs = append(recs, a.rec)
-	}
-	now := cl.c.now()
-	if !slices.ContainsFunc(recs, func(r *lockedRecord) bool { return r.isGone(now) }) {
-		return nil
 	}
 	type place struct {
 		partitionKey
@@ -183,16 +184,7 @@ type claimWriter struct{ stager }
 func (w claimWriter) Flush(ctx context.Context) error {
 	c, cl := w.c, w.c.claims
 	c.mu.Lock()
-	records := make(map[claimlog.Partition]claimlog.Ranges)
-	for _, r := range c.staged[w.s] {
-		if !r.claimed {
-			r.claimed = true
-			p := r.from.partition.logKey()
-			ranges := records[p]
-			ranges.Add(claimlog.Range{First: r.offset, Last: r.offset})
-			records[p] = ranges
-		}
-	}
+	records := claimNew(c.staged[w.s])
 	if len(records) == 0 {
 		c.mu.Unlock()
 		return nil
@@ -218,6 +210,25 @@ func (w claimWriter) Flush(ctx context.Context) error {
 		written.producerID, written.offset = r.ProducerID, r.Offset
 	}, true)
 	return nil
+}
+
+// claimNew notes records as claimed, and returns the offsets of those that were not. c.mu is held.
+func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
+	offsets := make(map[claimlog.Partition]claimlog.Ranges)
+	for len(recs) > 0 {
+		first, n := recs[0], 0
+		for ; n < len(recs) && !recs[n].claimed && recs[n].from == first.from && recs[n].offset == first.offset+int64(n); n++ {
+			recs[n].claimed = true
+		}
+		if n > 0 {
+			p := first.from.partition.logKey()
+			ranges := offsets[p]
+			ranges.Add(claimlog.Range{First: first.offset, Last: recs[n-1].offset})
+			offsets[p] = ranges
+		}
+		recs = recs[max(n, 1):]
+	}
+	return offsets
 }
 
 // tellPollIfLost has the next Poll report a lost log too. The error of the Commit is abortable, and

@@ -85,6 +85,7 @@ type Consumer struct {
 	failedAcks       AckResults // for the next FlushAcks
 	staged           map[*txnsession.Session][]*lockedRecord
 	claims           *claims   // with ClaimLog, else nil
+	checks           uint32    // counts the calls of stageable, which finds a record that is listed twice by it
 	commitsKnownAt   time.Time // when brokers have the markers of all commits
 
 	// What notify tells the application.

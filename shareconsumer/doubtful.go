@@ -139,7 +139,7 @@ func (cl *claims) dropAll() {
 // come again, and are skipped. c.mu is held.
 func (cl *claims) acknowledge(recs []*lockedRecord) {
 	c, now := cl.c, cl.c.now()
-	byStatus := make(map[kgo.AckStatus][]*lockedRecord)
+	earlier := false
 	for _, r := range recs {
 		r.committed = true
 		if r.isGone(now) {
@@ -152,10 +152,10 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 			status = r.status
 		}
 		r.stage = delivered
-		byStatus[status] = append(byStatus[status], r)
+		earlier = c.markOne(status, r) || earlier
 	}
-	for status, recs := range byStatus {
-		c.mark(status, recs)
+	if earlier {
+		c.sendPending() // sets the timer
 	}
 }
 

@@ -45,6 +45,7 @@ type lockedRecord struct {
 	doubtful      bool                // it waits until the claim log says whether it is done
 	claimed       bool                // the claim of its transaction has it
 	committed     bool                // the claim log has it as done, whatever becomes of its acknowledgement
+	checked       uint32              // Consumer.checks when stageable last saw it
 	returnedAt    time.Time           // when its transaction ended without a commit
 }
 

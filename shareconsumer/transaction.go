@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -123,13 +122,14 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 	}
 	member := c.GroupMetadata()
 	r := &shareack.Request{Group: member.Group, MemberID: member.MemberID, MemberEpoch: member.MemberEpoch, NewerEpoch: c.newerEpoch}
-	r.Acks, r.Topics = stagedRanges(staging)
 	var taken []*lockedRecord
 	isStaged := false
 	began := c.now()
 	participant, claims := txnsession.Participant(stager{c, s}), (*shareack.Claims)(nil)
 	if c.claims != nil {
 		participant, claims = c.claims.participants(s)
+	} else {
+		r.Acks, r.Topics = stagedRanges(staging)
 	}
 	err = link.AddShareAcks(ctx, s, participant, &shareack.Work{
 		Request: r, Capability: transport.CapTxnShareAcks, Claims: claims,
@@ -207,7 +207,7 @@ func (c *Consumer) stageable(s *txnsession.Session, acks []lockedAck) error {
 		return ErrClosed
 	}
 	now := c.now()
-	seen := make(map[*lockedRecord]bool, len(acks))
+	c.checks = max(c.checks+1, 1) // 0 is that of a new record
 	for i, a := range acks {
 		r := a.rec
 		switch {
@@ -220,10 +220,10 @@ func (c *Consumer) stageable(s *txnsession.Session, acks []lockedAck) error {
 			return r.notHeld()
 		case now.After(r.deadline) && c.claims == nil:
 			return fmt.Errorf("%w: offset %d of partition %d of topic %q", ErrLockExpired, r.offset, r.from.partition.key.partition, r.from.partition.topic)
-		case seen[r]:
+		case r.checked == c.checks:
 			return fmt.Errorf("%w: offset %d of partition %d of topic %q is listed twice", ErrNotHeld, r.offset, r.from.partition.key.partition, r.from.partition.topic)
 		}
-		seen[r] = true
+		r.checked = c.checks
 	}
 	if c.claims != nil {
 		return c.claims.deliveredOnce(c.staged[s], acks)
@@ -239,6 +239,7 @@ func (c *Consumer) stage(s *txnsession.Session, acks []lockedAck) (taken []*lock
 	if err := c.stageable(s, acks); err != nil {
 		return nil, err
 	}
+	taken = make([]*lockedRecord, 0, len(acks))
 	for _, a := range acks {
 		if r := a.rec; r.stage == delivered {
 			r.stage, r.txn, r.status, r.unconfirmed = staged, s, a.status, false
@@ -293,99 +294,4 @@ func stagedRanges(acks []lockedAck) ([]shareack.Ack, map[[16]byte]string) {
 		out = append(out, shareack.Ack{TopicID: key.topicID, Partition: key.partition, First: offset, Last: offset, Status: a.status})
 	}
 	return out, topics
-}
-
-// Discard has nothing to wait for: requests are the session's.
-func (stager) Discard(context.Context) error { return nil }
-
-// Settle gives the records back, or ends them.
-func (st stager) Settle(v txnsession.Verdict) {
-	c := st.c
-	back := v == txnsession.Aborted || v == txnsession.Nothing
-	copies := st.copiesToReturn(back)
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	recs := c.takeStaged(st.s)
-	if back {
-		c.giveBack(recs, copies)
-	} else {
-		c.noteCommit(recs)
-		for _, r := range recs {
-			r.acked = true
-			r.finish()
-		}
-	}
-	c.goOn()
-}
-
-// takeStaged takes the records out of the session's transaction. c.mu is held.
-func (c *Consumer) takeStaged(s *txnsession.Session) []*lockedRecord {
-	recs := c.staged[s]
-	delete(c.staged, s)
-	for _, r := range recs {
-		r.txn, r.unconfirmed, r.from.firstExpiryKnown = nil, false, false
-	}
-	return recs
-}
-
-// isGone reports whether the consumer can do nothing any more for a record that a transaction had.
-func (r *lockedRecord) isGone(now time.Time) bool {
-	return r.from.lost() || now.After(r.deadline) || r.redelivered || r.from.c.isClosing()
-}
-
-// giveBack has Poll return records of a transaction that was not committed, in new copies. Those
-// without a copy are released. c.mu is held.
-func (c *Consumer) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
-	now := c.now()
-	var release []*lockedRecord
-	for _, r := range recs {
-		fresh := copies[r]
-		switch {
-		case r.isGone(now):
-			r.finish()
-		case fresh == nil || !c.isWanted(r.from.partition.topic):
-			r.stage, r.returnedAt = delivered, now
-			release = append(release, r)
-		default:
-			r.stage, r.returnedAt, r.record = buffered, now, fresh
-			c.buffer.push(r)
-			continue
-		}
-		if fresh != nil { // it has changed since
-			c.unbuffered = append(c.unbuffered, fresh)
-		}
-	}
-	c.buffer.returnedFirst()
-	c.mark(kgo.AckRelease, release)
-}
-
-// goOn goes on after the end of a transaction. c.mu is held.
-func (c *Consumer) goOn() {
-	c.sendPending()
-	c.closeWhenSettled()
-	c.wakeWaiters()
-}
-
-// copiesToReturn returns the records that Poll is to return again as they were read, since the
-// application may have changed its own. It tells the hooks of them, before Poll can.
-func (st stager) copiesToReturn(back bool) map[*lockedRecord]*kgo.Record {
-	c := st.c
-	if !back || c.cfg.releaseOnAbort {
-		return nil
-	}
-	var recs []*lockedRecord
-	c.mu.Lock()
-	for _, r := range c.staged[st.s] {
-		if c.isWanted(r.from.partition.topic) && !c.isClosing() {
-			recs = append(recs, r)
-		}
-	}
-	c.mu.Unlock()
-	copies := c.reread(recs, true) // the broker sends the others again
-	for _, h := range c.hooks.onBuffered {
-		for _, rec := range copies {
-			h.OnFetchRecordBuffered(rec)
-		}
-	}
-	return copies
 }

@@ -98,14 +98,14 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareac
 		return err
 	}
 	defer t.leave()
+	if acks.Claims != nil {
+		return s.addClaims(t, p, acks)
+	}
 	if err := acks.Validate(); err != nil {
 		return s.fail(opShareAcks, isNeverSent, false, err)
 	}
 	if len(acks.Acks) == 0 {
 		return nil
-	}
-	if acks.Claims != nil {
-		return s.addClaims(t, p, acks)
 	}
 	w := &work{
 		op: opShareAcks, key: wire.TxnShareAcknowledgeKey,
