@@ -93,6 +93,9 @@ func billShared(ctx context.Context, session *txnsession.Session, bills *produce
 		if err := session.Abort(ctx); err != nil {
 			return err
 		}
+		if errors.Is(err, shareconsumer.ErrTransactionalAcksUnsupported) || errors.Is(err, shareconsumer.ErrClaimLogConfig) {
+			return err // further tries would use up the deliveries
+		}
 		consumer.MarkAcks(kgo.AckRelease, records...) // delivered again, to this member or another
 		return fmt.Errorf("%w: %w", errAgain, err)
 	}
