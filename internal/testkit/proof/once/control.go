@@ -1,0 +1,114 @@
+package once
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// jobEnv is the environment variable in which a worker's process gets its job.
+const jobEnv = "KTXN_ONCE_JOB"
+
+// job is what a worker's process needs to know.
+type job struct {
+	Seeds      []string
+	Worker     int
+	NoClaimLog bool
+}
+
+// point is a place in a transaction where a worker can halt. Without a claim log, nothing happens
+// between afterClaim and beforeCommit.
+type point string
+
+const (
+	nowhere      point = "at random"
+	afterPoll    point = "after the poll"
+	afterOutput  point = "after the output"
+	afterClaim   point = "after the claim"
+	beforeCommit point = "just before the commit"
+	afterCommit  point = "between commit and acknowledgement"
+)
+
+// event is what a worker reports, as a line of JSON on its stdout.
+type event struct {
+	Figure     Figure // grows by N
+	N          int
+	Delivery   int32  // the highest delivery count in a transaction
+	HaltedWith string // the value of a record that the worker holds
+	Warning    string // of the library, without its details
+	Log        string
+}
+
+// IsWorker reports whether [Run] has started this process. It must then call [Work].
+func IsWorker() bool { return os.Getenv(jobEnv) != "" }
+
+// Work is the main function of a worker's process, and returns its exit code. The worker ends when
+// its stdin does, so it does not outlive the run.
+func Work() int {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	c := &control{haltAt: nowhere}
+	c.changed = sync.NewCond(&c.mu)
+	go func() {
+		for orders := bufio.NewScanner(os.Stdin); orders.Scan(); {
+			c.order(point(orders.Text()))
+		}
+		c.order(nowhere)
+		cancel()
+	}()
+	var j job
+	err := json.Unmarshal([]byte(os.Getenv(jobEnv)), &j)
+	if err == nil {
+		err = copyRecords(ctx, j, c)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+// control is a worker's connection with the run. It is the logger of the worker's clients too.
+type control struct {
+	mu      sync.Mutex
+	changed *sync.Cond
+	haltAt  point
+}
+
+func (c *control) order(haltAt point) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.haltAt = haltAt
+	c.changed.Broadcast()
+}
+
+// reach halts the worker for as long as the run aims at this point.
+func (c *control) reach(at point, held *kgo.Record) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.haltAt == at {
+		c.report(event{HaltedWith: string(held.Value)})
+	}
+	for c.haltAt == at {
+		c.changed.Wait()
+	}
+}
+
+func (*control) report(e event) {
+	_ = json.NewEncoder(os.Stdout).Encode(e) // fails only when the run has ended
+}
+
+// Level asks for warnings and errors.
+func (*control) Level() kgo.LogLevel { return kgo.LogLevelWarn }
+
+// Log reports a warning of the library.
+func (c *control) Log(level kgo.LogLevel, msg string, keyvals ...any) {
+	if level <= kgo.LogLevelWarn {
+		c.report(event{Warning: msg, Log: fmt.Sprintf("%v %s %v", level, msg, keyvals)})
+	}
+}

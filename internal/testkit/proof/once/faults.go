@@ -1,0 +1,125 @@
+package once
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	faultEvery = 2 * time.Second
+	// overtakeLimit bounds each wait of a stop after the poll. Nodes may be away meanwhile.
+	overtakeLimit = 20 * time.Second
+)
+
+// fault is what is done to a worker.
+type fault struct {
+	kind  Figure // kills or stops
+	at    point
+	lasts time.Duration // if it is a stop
+}
+
+// aimed has the faults that take turns as every third one. The first one makes a redelivery that
+// must be suppressed, and the second one a duplicate that must be aborted.
+var aimed = []fault{
+	{kind: kills, at: afterCommit},
+	{kind: stops, at: afterPoll},
+	{kind: kills, at: afterClaim},
+	{kind: stops, at: beforeCommit},
+	{kind: kills, at: afterCommit},
+	{kind: stops, at: afterPoll},
+	{kind: kills, at: afterOutput},
+	{kind: kills, at: beforeCommit},
+	{kind: stops, at: afterClaim},
+	{kind: kills, at: afterCommit},
+}
+
+// chooseFault returns the i-th fault. Some stops outlast the group's session timeout too.
+func chooseFault(rng *rand.Rand, i int) fault {
+	f := fault{kind: kills, at: nowhere}
+	if i%3 == 0 {
+		f = aimed[i/3%len(aimed)]
+	} else if rng.IntN(3) == 0 {
+		f.kind = stops
+	}
+	f.lasts = lock + lock/4 + time.Duration(rng.Int64N(int64(3*time.Second)))
+	return f
+}
+
+// disturbWorkers begins a fault every faultEvery until input ends. Faults overlap, but a worker has
+// one at a time. All workers run when it returns nil.
+func (r *run) disturbWorkers(ctx, input context.Context) error {
+	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
+	var faults errgroup.Group
+	var taken [workers]atomic.Bool
+	began := time.Now()
+	for i := 0; pause(input, time.Until(began.Add(time.Duration(i+1)*faultEvery))); i++ {
+		f, order := chooseFault(rng, i), rng.Perm(workers)
+		free := -1
+		if !await(input, r.cfg.Duration, func() bool {
+			free = slices.IndexFunc(order, func(n int) bool { return !taken[n].Load() && !r.isSpared(n, f) })
+			return free >= 0
+		}) {
+			break
+		}
+		n := order[free]
+		taken[n].Store(true)
+		faults.Go(func() error {
+			defer taken[n].Store(false)
+			return r.inflict(ctx, input, n, f)
+		})
+	}
+	return faults.Wait()
+}
+
+// isSpared keeps worker 0 alive until the first trim. A log that grows slowly is trimmed only by a
+// member that has lived for up to 20 s, which a short run would leave to luck.
+func (r *run) isSpared(n int, f fault) bool {
+	return n == 0 && f.kind == kills && !r.cfg.NoClaimLog && r.figure(trims) == 0
+}
+
+// inflict does a fault to worker n. An aimed one is left out if the input ends before the worker
+// has come to its point.
+func (r *run) inflict(ctx, input context.Context, n int, f fault) error {
+	p := r.workers[n]
+	var held string
+	if f.at != nowhere {
+		p.haltAt(f.at)
+		select {
+		case held = <-p.halted:
+			r.add(f.kind.at(f.at), 1)
+		case <-input.Done():
+			p.haltAt(nowhere)
+			return nil
+		}
+	}
+	r.add(f.kind, 1)
+	if f.kind == kills {
+		r.cfg.Log("worker %d is killed %s", n, f.at)
+		p.kill()
+		return r.startWorker(n)
+	}
+
+	r.cfg.Log("worker %d is stopped %s", n, f.at)
+	if err := p.stop(); err != nil {
+		return err
+	}
+	pause(ctx, f.lasts)
+	if f.at == afterPoll { // the worker wakes with a record that another one has committed
+		await(ctx, overtakeLimit, func() bool { return r.isInOutput(held) })
+	}
+	r.cfg.Log("worker %d wakes", n)
+	before := p.transactions.Load()
+	p.haltAt(nowhere)
+	if err := p.resume(); err != nil {
+		return err
+	}
+	if f.at == afterPoll { // no kill may keep it from trying to commit the record again
+		await(ctx, overtakeLimit, func() bool { return p.transactions.Load() > before })
+	}
+	return nil
+}

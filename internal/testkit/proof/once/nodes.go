@@ -1,0 +1,62 @@
+package once
+
+import (
+	"context"
+	"time"
+)
+
+// disturbNodes kills and restarts the nodes in turn, until input ends. The next kill waits until
+// the node is in sync again. All nodes run when it returns nil.
+func (r *run) disturbNodes(ctx, input context.Context) error {
+	began := time.Now()
+	for round := 0; pause(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
+		if err := r.disturbNode(ctx, round); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// disturbNode restarts a node. It leads nothing then, so it gets a partition and a coordinator from
+// nodes that keep running.
+func (r *run) disturbNode(ctx context.Context, round int) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	node := 1 + round%r.c.Spec().Nodes
+	r.cfg.Log("node %d is killed", node)
+	r.add(nodeKills, 1)
+	if err := r.c.Restart(ctx, node); err != nil {
+		return err
+	}
+	r.cfg.Log("node %d serves again", node)
+	if r.c.Spec().Nodes == 1 {
+		return nil
+	}
+
+	topic := []string{claimTopic, inputTopic, outputTopic, inputTopic}[round%4]
+	if topic == claimTopic && r.cfg.NoClaimLog {
+		topic = outputTopic
+	}
+	if err := r.c.MoveLeader(ctx, topic, 0, node); err != nil {
+		return err
+	}
+	r.add(leaderMoves, 1)
+
+	var coordinator string
+	var err error
+	switch round % 3 {
+	case 0:
+		coordinator, err = "the share coordinator", r.c.MoveLeader(ctx, "__share_group_state", 0, node)
+	case 1:
+		coordinator, err = "the group's coordinator", r.c.MoveLeader(ctx, "__consumer_offsets", 0, node)
+	default:
+		id := transactionalID(round % workers)
+		coordinator, err = "the coordinator of "+id, r.c.MoveCoordinator(ctx, id, node)
+	}
+	if err != nil {
+		return err
+	}
+	r.add(coordinatorMoves, 1)
+	r.cfg.Log("node %d has become the leader of %s-0 and %s", node, topic, coordinator)
+	return nil
+}

@@ -1,0 +1,120 @@
+package once
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// process is a worker's process, as the run sees it.
+type process struct {
+	cmd          *exec.Cmd
+	orders       io.WriteCloser
+	halted       chan string   // gets the value of a record that the halted worker holds
+	exited       chan struct{} // closed when the process has ended and its events are counted
+	transactions atomic.Int64  // that have ended, in whatever way
+	killed       atomic.Bool
+	askedToEnd   atomic.Bool
+}
+
+// startWorker starts a new process for worker n. The run fails if the process ends by itself, or
+// writes to stderr. That is how a data race is noticed in a process that is killed later.
+func (r *run) startWorker(n int) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	env, err := json.Marshal(job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog})
+	if err != nil {
+		return err
+	}
+	p := &process{cmd: exec.Command(self), halted: make(chan string, 1), exited: make(chan struct{})}
+	var stderr strings.Builder
+	p.cmd.Env, p.cmd.Stderr, p.cmd.SysProcAttr = append(os.Environ(), jobEnv+"="+string(env)), &stderr, workerAttr()
+	if p.orders, err = p.cmd.StdinPipe(); err != nil {
+		return err
+	}
+	events, err := p.cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := p.cmd.Start(); err != nil {
+		return err
+	}
+	r.workers[n] = p
+	go func() {
+		defer close(p.exited)
+		r.readEvents(n, p, events)
+		err := p.cmd.Wait()
+		if expected := p.killed.Load() || p.askedToEnd.Load() && err == nil; !expected || stderr.Len() > 0 {
+			r.fail(fmt.Errorf("worker %d has failed (%v): %s", n, p.cmd.ProcessState, stderr.String()))
+		}
+	}()
+	return nil
+}
+
+// readEvents takes what worker n reports, until its process has ended.
+func (r *run) readEvents(n int, p *process, events io.Reader) {
+	for dec := json.NewDecoder(events); ; {
+		var e event
+		if dec.Decode(&e) != nil {
+			return
+		}
+		switch {
+		case e.HaltedWith != "":
+			p.halted <- e.HaltedWith
+		case e.Warning != "":
+			r.update(func(p *Report) { p.Warnings[e.Warning]++ })
+		case e.Figure != "":
+			r.add(e.Figure, e.N)
+			r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })
+			if e.Figure != suppressed {
+				p.transactions.Add(1)
+			}
+		}
+		if e.Log != "" {
+			r.cfg.Log("worker %d: %s", n, e.Log)
+		}
+	}
+}
+
+// haltAt tells the worker where to halt. With nowhere, a halted worker goes on.
+func (p *process) haltAt(at point) { fmt.Fprintln(p.orders, at) }
+
+// kill sends SIGKILL, and waits until the process has ended.
+func (p *process) kill() {
+	p.killed.Store(true)
+	_ = p.cmd.Process.Kill() // it may have ended before
+	<-p.exited
+}
+
+func (r *run) killWorkers() {
+	for _, p := range r.workers {
+		if p != nil {
+			p.kill()
+		}
+	}
+}
+
+// endWorkers has the workers close their clients and exit.
+func (r *run) endWorkers(ctx context.Context) error {
+	for _, p := range r.workers {
+		p.askedToEnd.Store(true)
+		p.orders.Close()
+	}
+	for n, p := range r.workers {
+		select {
+		case <-p.exited:
+		case <-ctx.Done():
+		case <-time.After(patience):
+			return fmt.Errorf("worker %d does not end", n)
+		}
+	}
+	return context.Cause(ctx)
+}
