@@ -84,7 +84,7 @@ func enlistable(p Participant, phase Phase) error {
 	case !reflect.ValueOf(p).Comparable():
 		return fmt.Errorf("participants are compared with ==, which %T does not allow: pass a pointer", p)
 	case phase >= numPhases:
-		return fmt.Errorf("unknown phase %d: it must be PhaseWork or PhaseSend", phase)
+		return fmt.Errorf("unknown phase %d: it must be PhaseWork, PhaseSend or PhaseVerify", phase)
 	}
 	return nil
 }
