@@ -280,8 +280,11 @@ func (j claimJudge) Settle(v txnsession.Verdict) {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
 	recs := c.takeStaged(j.s)
-	delete(cl.written, j.s)
+	defer delete(cl.written, j.s)
 	if v == txnsession.Committed {
+		for _, w := range cl.written[j.s] {
+			cl.log.Committed(w.producerID, w.offset)
+		}
 		cl.committed = true
 		cl.acknowledge(recs)
 	} else {

@@ -232,3 +232,23 @@ func TestClaimLogIsCreatedAtTheController(t *testing.T) {
 		require.NoError(t, shareconsumer.CreateClaimLog(k.Within(10*time.Second), k.Client(), fmt.Sprint("claims-", i), nil))
 	}
 }
+
+// A member that is alone in the log knows what it has. It reads again once another one has claimed.
+func TestLogIsReadOnlyIfOthersHaveWritten(t *testing.T) {
+	k := embeddedClaims(t)
+	k.write("0", "1", "2", "3")
+	c, s := k.member("a")
+	require.NoError(t, k.process(c, s, 1))
+	fetches := k.Requests(kmsg.Fetch)
+	require.NoError(t, k.process(c, s, 1))
+	require.NoError(t, k.process(c, s, 1))
+	require.Equal(t, fetches, k.Requests(kmsg.Fetch))
+
+	last := k.poll(c, 1)
+	k.emb.LoseShareState(k.group)
+	other, otherSession := k.member("b")
+	require.NoError(t, k.process(other, otherSession, 1))
+	require.NoError(t, s.Begin(k.Ctx()))
+	k.stage(c, s, last...)
+	require.ErrorIs(t, s.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+}

@@ -52,6 +52,7 @@ type Log struct {
 	fetches   int        // how many have begun
 	lastAtEnd int        // the last of them that found nothing more
 	growth    growth
+	committed *ownClaim       // the member's last claim that was
 	topics    map[string]bool // that the group reads
 	writer    *kgo.Client     // of checkpoints
 
@@ -261,6 +262,7 @@ func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64)
 	if _, err := l.leader(ctx); err != nil {
 		return j, err // the claim may have been written to a new topic of the same name
 	}
+	l.takeOwn(claim, ownClaim{producerID, offset})
 	wait := transport.NewWaitLog(l.tc.Logger(), "another transaction to end")
 	err = l.readUntil(ctx, func() bool {
 		j = l.view.Judge(claim, producerID, offset)
