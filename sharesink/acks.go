@@ -1,13 +1,13 @@
 package sharesink
 
 import (
-	"context"
 	"maps"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -31,28 +31,10 @@ func (r *runner) onAcks(results shareconsumer.AckResults) {
 		}
 	}
 	if failed > 0 {
-		r.report(Failure{Op: "acknowledge", Records: failed, Err: results.FirstErr()})
+		r.Failed(loop.Failure{Op: "acknowledge", Records: failed, Err: results.FirstErr()})
 	}
 	c.Age = time.Duration(time.Now().UnixNano() - r.pendingSince.Load())
 	r.reportCommit(c)
-}
-
-// sendAcks sends the acknowledgements that are marked, instead of leaving them to the
-// next fetch. If it can't in time, the records come back when their locks end.
-func (r *runner) sendAcks() {
-	ctx, cancel := context.WithTimeout(r.cleanUpCtx, cleanUpLimit)
-	defer cancel()
-	_, _ = r.consumer.FlushAcks(ctx)
-}
-
-// ackOfRejected returns how rejected records are acknowledged. Those with a dead letter
-// are accepted: from Kafka 4.4 on a group can have a dead letter topic of its own, and
-// the broker would write there whatever is rejected, a second time.
-func (r *runner) ackOfRejected() kgo.AckStatus {
-	if r.cfg.DeadLetterTopic != "" {
-		return kgo.AckAccept
-	}
-	return kgo.AckReject
 }
 
 // deadLetterSet remembers which of the records that are being accepted have a dead
@@ -68,7 +50,7 @@ func (s *deadLetterSet) add(recs []*shareconsumer.Record) {
 	if s.at == nil {
 		s.at = make(map[position]bool)
 	}
-	for _, rec := range asRead(recs) {
+	for _, rec := range loop.AsRead(recs) {
 		s.at[positionOf(rec)] = true
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -39,18 +40,16 @@ func newAtLeastOnce(r *runner) (*atLeastOnce, error) {
 	return &atLeastOnce{r: r, cl: cl, writes: newWrites()}, nil
 }
 
-func (*atLeastOnce) open(context.Context) error { return nil }
-
-// beginPut forgets the failure of what the task has produced between two Puts: the next
+// Begin forgets the failure of what the task has produced between two Puts: the next
 // batch must not be put again for it.
-func (a *atLeastOnce) beginPut(context.Context) error {
+func (a *atLeastOnce) Begin(context.Context) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.writes.err = nil
 	return nil
 }
 
-func (a *atLeastOnce) produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
+func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	a.mu.Lock()
 	writes := a.writes
 	writes.unanswered++
@@ -63,7 +62,7 @@ func (a *atLeastOnce) produce(ctx context.Context, rec *kgo.Record, promise func
 		defer a.mu.Unlock()
 		writes.unanswered--
 		if err != nil && writes.err == nil {
-			writes.err = &outputError{rec.Topic, err}
+			writes.err = &loop.OutputError{Topic: rec.Topic, Err: err}
 		}
 		if writes.unanswered == 0 {
 			select {
@@ -94,21 +93,23 @@ func (a *atLeastOnce) flush(ctx context.Context) error {
 	}
 }
 
-func (a *atLeastOnce) settle(ctx context.Context, accept []*shareconsumer.Record, reject []rejection) error {
+// Settle acknowledges at once, unless the task has still to flush. After the error of a dead letter
+// only those of reject are left to settle that are still locked, after another error all records.
+func (a *atLeastOnce) Settle(ctx context.Context, accept []*shareconsumer.Record, reject []rejection) error {
 	if err := a.flush(ctx); err != nil {
 		return err
 	}
 	if a.r.flusher != nil {
-		a.r.pending.accept = append(a.r.pending.accept, accept...)
+		a.r.m.Pending.Accept = append(a.r.m.Pending.Accept, accept...)
 	} else {
-		a.r.consumer.MarkAcks(kgo.AckAccept, accept...)
+		a.r.share.Consumer.MarkAcks(kgo.AckAccept, accept...)
 	}
 	done, err := a.writeDeadLetters(ctx, reject)
-	done = stillLocked(done) // a lock may have ended before its dead letter was written
+	done = loop.StillLocked(done) // a lock may have ended before its dead letter was written
 	if a.r.cfg.DeadLetterTopic != "" {
 		a.r.deadLetters.add(done)
 	}
-	a.r.consumer.MarkAcks(a.r.ackOfRejected(), done...)
+	a.r.share.Consumer.MarkAcks(a.r.share.AckOfRejected(), done...)
 	return err
 }
 
@@ -116,53 +117,51 @@ func (a *atLeastOnce) settle(ctx context.Context, accept []*shareconsumer.Record
 // them. It returns the records that can be acknowledged, also with an error: one broker
 // may take its dead letters while another refuses them (TestDeadLettersAreWrittenOnce).
 func (a *atLeastOnce) writeDeadLetters(ctx context.Context, reject []rejection) (done []*shareconsumer.Record, err error) {
-	letters := a.r.newDeadLetters(reject)
+	letters := a.r.m.DeadLetters(reject)
 	if len(letters) == 0 {
-		return recordsOf(reject), nil
+		return loop.RecordsOf(reject), nil
 	}
 	var written []*shareconsumer.Record // guarded by a.mu
 	for i, letter := range letters {
-		a.produce(ctx, letter, func(_ *kgo.Record, err error) {
+		a.Produce(ctx, letter, func(_ *kgo.Record, err error) {
 			if err == nil {
 				a.mu.Lock()
 				defer a.mu.Unlock()
-				written = append(written, reject[i].rec)
+				written = append(written, reject[i].Record)
 			}
 		})
 	}
 	if err = a.flush(ctx); err != nil {
-		err = &deadLetterError{err}
+		err = &loop.DeadLetterError{Err: err}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(written), err // a copy, since promises still run if ctx has ended
 }
 
-// commit sends the acknowledgements and waits for their results, which onAcks reports.
-func (a *atLeastOnce) commit(ctx context.Context) error {
+// Commit sends the acknowledgements and waits for their results, which onAcks reports.
+func (a *atLeastOnce) Commit(ctx context.Context) error {
 	if err := a.flush(ctx); err != nil {
 		return err
 	}
-	a.r.consumer.MarkAcks(kgo.AckAccept, a.r.pending.accept...)
-	_, err := a.r.consumer.FlushAcks(ctx)
-	a.r.pending = pending{}
+	a.r.share.Consumer.MarkAcks(kgo.AckAccept, a.r.m.Pending.Accept...)
+	_, err := a.r.share.Consumer.FlushAcks(ctx)
+	a.r.m.Pending.Take()
 	return err
 }
 
-func (a *atLeastOnce) abort() []*shareconsumer.Record {
-	a.undoPut()
-	recs := a.r.pending.records()
-	a.r.pending = pending{}
-	return recs
+func (a *atLeastOnce) Abort() []*shareconsumer.Record {
+	a.UndoBatch()
+	return a.r.m.Pending.Take()
 }
 
-// undoPut cannot take back what is written. It drops what is still unanswered, or its
+// UndoBatch cannot take back what is written. It drops what is still unanswered, or its
 // failure would count against the next batch (TestOutputOfAnEarlierPut).
-func (a *atLeastOnce) undoPut() []*shareconsumer.Record {
+func (a *atLeastOnce) UndoBatch() []*shareconsumer.Record {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.writes = newWrites()
 	return nil
 }
 
-func (a *atLeastOnce) close() { a.cl.Close() }
+func (a *atLeastOnce) Close() { a.cl.Close() }

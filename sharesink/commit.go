@@ -1,9 +1,10 @@
 package sharesink
 
 import (
-	"errors"
-	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 // acceptsAtCommit reports whether records that Put has taken are accepted by the next
@@ -13,71 +14,53 @@ func (r *runner) acceptsAtCommit() bool { return r.cfg.Mode == ExactlyOnce || r.
 // scheduleCommit sets when to commit the pending records, now that those of b are among
 // them: CommitInterval after the first Put, and sooner if half of a lock would be over.
 func (r *runner) scheduleCommit(began time.Time, b batch) {
-	p := &r.pending
-	if p.since.IsZero() {
-		p.since, p.commitAt = began, time.Now().Add(r.cfg.CommitInterval)
+	p := &r.m.Pending
+	p.CommitBy(began, time.Now().Add(r.cfg.CommitInterval))
+	if p.Size() >= r.cfg.TransactionRecords {
+		p.CommitAt = time.Now()
 	}
-	p.retries = max(p.retries, b.retries)
-	if p.retries > 0 && r.acceptsAtCommit() {
-		p.commitAt = time.Now() // before others join a postponed batch: see nextBatch
+	p.Retries = max(p.Retries, b.Retries)
+	if p.Retries > 0 && r.acceptsAtCommit() {
+		p.CommitAt = time.Now() // before others join a postponed batch: see Next
 	}
-	for _, rec := range b.records {
-		if half := began.Add(rec.AcquisitionDeadline().Sub(began) / 2); half.Before(p.commitAt) {
-			p.commitAt = half
+	for _, rec := range b.Records {
+		if half := began.Add(rec.AcquisitionDeadline().Sub(began) / 2); half.Before(p.CommitAt) {
+			p.CommitAt = half
 		}
 	}
 }
 
-func (r *runner) commitDue() bool {
-	return !r.pending.since.IsZero() && (r.pending.size() >= r.cfg.TransactionRecords || !time.Now().Before(r.pending.commitAt))
+// OutputRefused rejects the pending records if no broker accepts their output.
+func (r *runner) OutputRefused(err error) (bool, error) {
+	if !loop.IsUnwritable(err) {
+		return false, nil
+	}
+	return true, r.reject("produce", verdict{reject: rejectAll(r.m.Pending.Take(), err), fatal: true, err: err})
 }
 
-// commit has the task flush, and commits the pending records. An error ends the task.
-func (r *runner) commit() error {
-	if r.flusher != nil && len(r.pending.accept) > 0 {
-		if ok, err := r.flush(); !ok {
-			return err
-		}
-	}
-	if err := r.out.commit(r.commitCtx); err != nil {
-		return r.commitFailed(err)
-	}
-	r.work.failures = 0
-	if !slices.ContainsFunc(r.kept, isPostponed) {
-		r.work.log.succeeded()
-	}
-	return nil
+// Committed reports a committed transaction.
+func (r *runner) Committed(p loop.Pending[*shareconsumer.Record], _ time.Duration) {
+	r.reportCommit(Commit{Accepted: len(p.Accept), Rejected: len(p.Reject), Age: time.Since(p.Since)})
 }
 
-// commitFailed undoes what is pending and cannot be committed.
-func (r *runner) commitFailed(err error) error {
-	recs := r.pending.records()
-	if isUnwritable(err) && !isDeadLetter(err) {
-		r.pending = pending{} // they are rejected, and not put again
-		return r.reject("produce", verdict{reject: rejectAll(recs, err), fatal: true, err: err})
-	}
-	r.abort(err)
-	if _, ok := errors.AsType[*outputError](err); ok {
-		return r.outputFailed(len(recs), err)
-	}
-	return r.retryOrEnd(&r.work, Failure{Op: "commit", Records: len(recs), Err: err})
-}
-
-// flush calls the task's Flush. ok is false if the pending records must not be committed:
+// BeforeCommit calls the task's Flush. ok is false if the pending records must not be committed:
 // they are kept then, or rejected.
-func (r *runner) flush() (ok bool, err error) {
-	// What Put has taken by the end of taskCtx is finished work, and there is still time
+func (r *runner) BeforeCommit() (ok bool, err error) {
+	if r.flusher == nil || len(r.m.Pending.Accept) == 0 {
+		return true, nil
+	}
+	// What Put has taken by the end of WorkCtx is finished work, and there is still time
 	// to flush it.
-	err = r.call(r.commitCtx, r.flusher.Flush)
-	if err != nil && r.taskCtx.Err() != nil {
-		return false, r.interrupted("flush", r.out.abort(), err)
+	err = r.call(r.m.CommitCtx, r.flusher.Flush)
+	if err != nil && r.m.WorkCtx.Err() != nil {
+		return false, r.interrupted("flush", r.m.Output.Abort(), err)
 	}
 	if r.isOfTransaction(err) {
-		f := Failure{Op: "flush", Records: r.pending.size(), Err: err}
-		r.abort(err)
-		return false, r.retryOrEnd(&r.work, f)
+		f := loop.Failure{Op: "flush", Records: r.m.Pending.Size(), Err: err}
+		r.m.Abort(err)
+		return false, r.m.RetryOrEnd(f)
 	}
-	v := verdictOf(r.pending.accept, err)
+	v := verdictOf(r.m.Pending.Accept, err)
 	if v.err == nil {
 		return true, nil
 	}
@@ -88,12 +71,12 @@ func (r *runner) flush() (ok bool, err error) {
 // other pending records are put again at once: nobody but the task knows how much a
 // failed Flush has written.
 func (r *runner) flushFailed(v verdict) error {
-	flushed := batch{retries: r.pending.retries}
-	r.pending.accept = v.accept
-	r.abort(v.err)
+	flushed := batch{Retries: r.m.Pending.Retries}
+	r.m.Pending.Accept = v.accept
+	r.m.Abort(v.err)
 	if len(v.reject) > 0 {
 		if err := r.reject("flush", v); err != nil {
-			r.putAgain(v.retry, v.errOf(v.retry))
+			r.m.Keep(v.retry, v.errOf(v.retry))
 			return err
 		}
 	}

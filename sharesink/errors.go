@@ -4,12 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/shareconsumer"
-	"github.com/ktxn/ktxn/txnsession"
 )
 
 // Errors to use with errors.Is.
@@ -80,61 +74,4 @@ func (e *PanicError) Error() string {
 func (e *PanicError) Unwrap() error {
 	err, _ := e.Value.(error)
 	return err
-}
-
-func isAny(err error, targets ...error) bool {
-	for _, t := range targets {
-		if errors.Is(err, t) {
-			return true
-		}
-	}
-	return false
-}
-
-// isPermanent reports whether no retry can succeed, whatever the records: somebody has to
-// change rights, the configuration or the cluster.
-func isPermanent(err error) bool {
-	return isMissingTopic(err) || txnsession.IsFatal(err) || txnsession.IsFenced(err) || isAny(err,
-		shareconsumer.ErrTransactionalAcksUnsupported, shareconsumer.ErrClaimLogConfig, shareconsumer.ErrClaimLogLost, shareconsumer.ErrClosed, shareconsumer.ErrOtherCluster,
-		kgo.ErrClientClosed, kerr.UnsupportedVersion, kerr.InvalidGroupID, kerr.InvalidTopicException,
-		kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed, kerr.ClusterAuthorizationFailed,
-		kerr.TransactionalIDAuthorizationFailed, kerr.SaslAuthenticationFailed, kerr.InvalidTransactionTimeout)
-}
-
-// outputError is the error of a record that could not be written.
-type outputError struct {
-	topic string // "": unknown
-	err   error
-}
-
-func (e *outputError) Error() string {
-	if e.topic == "" {
-		return e.err.Error()
-	}
-	return fmt.Sprintf("topic %q: %v", e.topic, e.err)
-}
-func (e *outputError) Unwrap() error { return e.err }
-
-// isMissingTopic reports whether a record could not be written because its topic does not
-// exist. The same error of a Poll is temporary.
-func isMissingTopic(err error) bool {
-	_, ok := errors.AsType[*outputError](err)
-	return ok && errors.Is(err, kerr.UnknownTopicOrPartition)
-}
-
-// isUnwritable reports whether no broker accepts the record, for example because it is too
-// large.
-func isUnwritable(err error) bool {
-	return isAny(err, kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp)
-}
-
-// deadLetterError is the error of a dead letter that could not be written.
-type deadLetterError struct{ err error }
-
-func (e *deadLetterError) Error() string { return "dead letter: " + e.err.Error() }
-func (e *deadLetterError) Unwrap() error { return e.err }
-
-func isDeadLetter(err error) bool {
-	_, ok := errors.AsType[*deadLetterError](err)
-	return ok
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/loop"
 )
 
 // Commit is the progress of a task: acknowledgements that a broker has
@@ -80,16 +81,16 @@ func (r *runner) reportCommit(c Commit) {
 
 // reportNoRenewals reports, once for all tasks, that locks cannot be renewed.
 func (r *runner) reportNoRenewals(why error) {
-	r.w.noRenewals.Do(func() { r.report(Failure{Op: "renew", Err: why}) })
+	r.w.noRenewals.Do(func() { r.Failed(loop.Failure{Op: "renew", Err: why}) })
 }
 
-// report tells the log and the hooks about a failure.
-func (r *runner) report(f Failure) {
-	f.Worker, f.Group, f.Task = r.cfg.Name, r.cfg.Group, r.id
+// Failed tells the log and the hooks about a failure.
+func (r *runner) Failed(of loop.Failure) {
+	f := Failure{Worker: r.cfg.Name, Group: r.cfg.Group, Task: r.id, Op: of.Op, Records: of.Records, Backoff: of.Backoff, Fatal: of.Fatal, Err: of.Err}
 	level := kgo.LogLevelWarn
 	switch {
 	case f.Backoff > 0:
-		level = kgo.LogLevelInfo // retryLog warns if the retries go on
+		level = kgo.LogLevelInfo // the member warns if the retries go on
 	case f.Fatal:
 		level = kgo.LogLevelError
 	}

@@ -40,9 +40,9 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 		case isRetriable(recErr):
 			v.retry = append(v.retry, rec)
 		case recErr == nil:
-			v.reject = append(v.reject, rejection{rec, errors.New("the task returned no error for this record")})
+			v.reject = append(v.reject, newRejection(rec, errors.New("the task returned no error for this record")))
 		default:
-			v.reject = append(v.reject, rejection{rec, recErr})
+			v.reject = append(v.reject, newRejection(rec, recErr))
 		}
 	}
 	switch named := len(v.retry) + len(v.reject); {
@@ -65,4 +65,20 @@ func (v verdict) errOf(recs []*shareconsumer.Record) error {
 		errs[rec] = v.named[rec]
 	}
 	return errs
+}
+
+func newRejection(rec *shareconsumer.Record, err error) rejection {
+	r := rejection{Record: rec, Err: err}
+	if p, ok := errors.AsType[*PanicError](err); ok {
+		r.Stack = p.Stack
+	}
+	return r
+}
+
+func rejectAll(recs []*shareconsumer.Record, err error) []rejection {
+	rs := make([]rejection, len(recs))
+	for i, rec := range recs {
+		rs[i] = newRejection(rec, err)
+	}
+	return rs
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -72,9 +73,13 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer w.running.Store(false)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	claimLog, err := w.findClaimLog(ctx)
+	var claimLog string
+	var err error
+	if w.cfg.Mode == ExactlyOnce {
+		claimLog, err = loop.FindClaimLog(ctx, w.nc, w.cfg.ClaimLog)
+	}
 	switch {
-	case endedBy(ctx, err):
+	case loop.EndedBy(ctx, err):
 		return nil
 	case err != nil:
 		return &Error{Worker: w.cfg.Name, Op: "start", Err: err}

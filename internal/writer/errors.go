@@ -57,7 +57,8 @@ func (w *Writer) tooLarge(t *topic, size int) error {
 
 func toInt32(n int) int32 { return int32(min(n, 1<<31-1)) }
 
-var errNoTopic = errors.New("the record has no topic and the producer has no kgo.DefaultProduceTopic")
+// ErrNoTopic is the error of a record without a topic.
+var ErrNoTopic = errors.New("the record has no topic and the producer has no kgo.DefaultProduceTopic")
 
 // noPartitionError is the error of a record for a partition that the topic does not have.
 type noPartitionError struct{ index, partitions int }
@@ -77,7 +78,8 @@ type droppedError struct {
 func (e *droppedError) Error() string { return e.text + e.cause.Error() }
 func (e *droppedError) Unwrap() error { return e.cause }
 
-func dropped(err error) bool {
+// Dropped reports whether a record has failed because of another one.
+func Dropped(err error) bool {
 	_, ok := errors.AsType[*droppedError](err)
 	return ok
 }

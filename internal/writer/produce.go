@@ -139,7 +139,7 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 	switch {
 	case err != nil: // refused, as in kgo: else it would depend on the timing whether r is written
 	case rec.r.Topic == "":
-		err = errNoTopic
+		err = ErrNoTopic
 	case w.opts.MaxBufferedBytes > 0 && rec.size > w.opts.MaxBufferedBytes:
 		err = &TooLargeError{Topic: rec.r.Topic, Size: toInt32(int(rec.size)), Limit: toInt32(int(w.opts.MaxBufferedBytes)), Option: optMaxBufferedBytes}
 	default:

@@ -84,7 +84,7 @@ func (c *syncCall) add(r *kgo.Record, err error) {
 	case err == nil:
 	case c.failed < 0:
 		c.failed = last
-	case dropped(c.results[c.failed].Err) && !dropped(err):
+	case Dropped(c.results[c.failed].Err) && !Dropped(err):
 		c.results[c.failed], c.results[last] = c.results[last], c.results[c.failed]
 	}
 }
@@ -95,7 +95,7 @@ func (c *syncCall) all(rs []*kgo.Record) kgo.ProduceResults {
 		return c.results
 	}
 	first := &c.results[c.failed]
-	if e, ok := first.Err.(*txnsession.Error); ok && !dropped(e) { //nolint:errorlint // the outermost alone
+	if e, ok := first.Err.(*txnsession.Error); ok && !Dropped(e) { //nolint:errorlint // the outermost alone
 		numbered := *e
 		numbered.Err = fmt.Errorf("record %d of %d: %w", slices.Index(rs, first.Record)+1, len(rs), e.Err)
 		first.Err = &numbered

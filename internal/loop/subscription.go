@@ -1,4 +1,4 @@
-package sharesink
+package loop
 
 import (
 	"context"
@@ -6,61 +6,50 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// topicsInterval is how often TopicsRegex is matched with the topics of the cluster.
+// topicsInterval is how often a regular expression is matched with the topics of the cluster.
 const topicsInterval = 30 * time.Second
 
-// subscribeByRegex keeps the consumer subscribed to the topics that TopicsRegex matches,
-// until stop is called: a share group knows topics only by name.
-func (r *runner) subscribeByRegex() (stop func()) {
-	if r.cfg.TopicsRegex == "" {
-		return func() {}
-	}
-	matches := regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$") // New has compiled it
-	ctx, cancel := context.WithCancel(r.ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
+// SubscribeMatching keeps the consumer subscribed to the topics that match: a share group knows topics
+// only by name.
+func (s *Share) SubscribeMatching(pattern *regexp.Regexp) {
+	m := s.m
+	s.background.Go(func() {
 		var subscribed []string
-		var retries retryLog
-		for ctx.Err() == nil {
-			all, err := r.lookUpTopics(ctx)
+		var retries Streak
+		for m.Ctx.Err() == nil {
+			all, err := m.lookUpTopics(m.Ctx)
 			if err != nil {
-				if ctx.Err() == nil {
-					r.reportAndPause(ctx, &retries, Failure{Op: "list topics", Err: err, Backoff: backoff(4, r.cfg.MaxBackoff)})
+				if m.Ctx.Err() == nil {
+					m.reportAndPause(m.Ctx, &retries, Failure{Op: "list topics", Err: err, Backoff: m.Backoff(4)})
 				}
 				continue
 			}
 			retries.succeeded()
 			maps.DeleteFunc(all, func(topic string, err error) bool {
-				return err != nil || strings.HasPrefix(topic, "__") || topic == r.cfg.DeadLetterTopic || topic == r.claimLog || !matches.MatchString(topic)
+				return err != nil || strings.HasPrefix(topic, "__") || topic == m.DeadLetterTopic || topic == s.cfg.ClaimLog || !pattern.MatchString(topic)
 			})
 			topics := slices.Sorted(maps.Keys(all))
 			if !slices.Equal(topics, subscribed) {
 				subscribed = topics
-				r.consumer.Subscribe(topics...)
+				s.Consumer.Subscribe(topics...)
 			}
-			pause(ctx, topicsInterval)
+			Pause(m.Ctx, topicsInterval)
 		}
 	})
-	return func() {
-		cancel()
-		watching.Wait()
-	}
 }
 
 // lookUpTopics asks a broker for topics, all if none is named. It returns the error of
 // each by name, nil for those that can be read.
-func (r *runner) lookUpTopics(ctx context.Context, names ...string) (map[string]error, error) {
-	res := link.Transport(r.w.nc).Lookup().Do(ctx, transport.Call{
+func (m *Member[R]) lookUpTopics(ctx context.Context, names ...string) (map[string]error, error) {
+	res := m.tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.AnyNode(),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrMetadataRequest()
