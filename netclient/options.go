@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/optname"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -47,12 +48,12 @@ func (cfg *config) add(who string, o kgo.Opt) error {
 	case opt:
 		return o.set(cfg)
 	case kgo.ProducerOpt:
-		name := nameOf(o)
+		name := optname.Of(o)
 		return errors.New(name + " given to " + who + ": " + placeOf(name))
 	case kgo.GroupOpt:
-		return errors.New(nameOf(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
+		return errors.New(optname.Of(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
 	case kgo.ConsumerOpt:
-		return errors.New(nameOf(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
+		return errors.New(optname.Of(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
 	}
 	cfg.kgo = append(cfg.kgo, o)
 	return nil
@@ -134,4 +135,15 @@ type Proof struct {
 	// and "AddShareAcksToTxn", of which one is enough. The capabilities of
 	// KIP-939 have none.
 	Keys map[string]int16
+}
+
+// placeOf says where a producer option of kgo belongs, for error texts.
+func placeOf(name string) string {
+	switch name {
+	case "kgo.TransactionalID":
+		return "the transactional id belongs to a session: pass it to txnsession.New"
+	case "kgo.TransactionTimeout":
+		return "the timeout belongs to a session: pass txnsession.TransactionTimeout to txnsession.New"
+	}
+	return "producer options belong to producer.New"
 }

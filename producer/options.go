@@ -27,6 +27,9 @@ type sessionOpts struct {
 	opts []txnsession.Opt
 }
 
+// OptionName is for errors that refuse the option.
+func (sessionOpts) OptionName() string { return "producer." + sessionOptsName }
+
 // settings are the values of the options.
 type settings struct {
 	writer  writer.Options
