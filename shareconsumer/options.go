@@ -34,6 +34,7 @@ type config struct {
 	onAcks       func(AckResults)
 	onNoRenewals func(why error)
 
+	prefersStrict  bool
 	releaseOnAbort bool
 	claims         bool
 	claimLog       string
@@ -143,6 +144,11 @@ func WithDecompressor(d kgo.Decompressor) Opt {
 func OnAcks(fn func(AckResults)) Opt { return opt{func(c *config) { c.onAcks = fn }} }
 
 func init() {
+	link.StrictIfPossible = func() any { return opt{func(c *config) { c.prefersStrict = true }} }
+	link.ClaimLogOf = func(opts any) (string, error) {
+		cfg, err := newConfig(opts.([]Opt))
+		return cfg.claimLog, err
+	}
 	link.Held = func(record any) bool { return record.(*Record).held() }
 	link.AsRead = func(records any) any { return asRead(records.([]*Record)) }
 	link.Drain = func(ctx context.Context, c any) any { return c.(*Consumer).drain(ctx) }

@@ -103,7 +103,7 @@ func (f *flight) buildFetch(now time.Time) {
 	req.MinBytes, req.MaxBytes = c.cfg.minBytes, c.cfg.maxBytes
 	req.MaxRecords, req.BatchSize = c.pace.limit, c.pace.limit
 	f.req, f.fetch, f.strict = req, true, c.cfg.strict
-	if f.strict || c.pace.isSlow() { // in version 1 the field is missing, and whole batches come
+	if f.strict || c.cfg.prefersStrict || c.pace.isSlow() { // in version 1 the field is missing, and whole batches come
 		req.ShareAcquireMode = 1
 	}
 	n.forgetExpired(now)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
@@ -34,7 +35,7 @@ func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) 
 func (s *Session) limitTimeout(lock time.Duration) {
 	s.mu.Lock()
 	long := s.timeoutLocked() > lock && lock > 0
-	warn := long && s.cfg.txnTimeoutSet && !s.warnedTimeout
+	warn := long && s.cfg.txnTimeoutSet && !s.warnedTimeout && !s.cfg.abortedByOthers
 	s.warnedTimeout = s.warnedTimeout || warn
 	if long && !s.cfg.txnTimeoutSet {
 		s.claimTimeout, s.mustInit = lock, true // InitProducerId carries it
@@ -52,4 +53,8 @@ func (s *Session) timeoutLocked() time.Duration {
 		return s.claimTimeout
 	}
 	return s.cfg.txnTimeout
+}
+
+func init() {
+	link.AbortedByOthers = func() any { return sessionOpt{func(c *config) { c.abortedByOthers = true }} }
 }

@@ -33,6 +33,18 @@ var (
 	// renewed. Set by shareconsumer.
 	OnNoRenewals func(fn func(why error)) (opt any)
 
+	// StrictIfPossible returns a shareconsumer.Opt like MaxRecordsStrict, which older
+	// brokers ignore. Set by shareconsumer.
+	StrictIfPossible func() (opt any)
+
+	// ClaimLogOf checks a []shareconsumer.Opt, and returns the topic of its ClaimLog, if
+	// any. Set by shareconsumer.
+	ClaimLogOf func(opts any) (string, error)
+
+	// AbortedByOthers returns a txnsession.Opt for a session whose transaction others abort
+	// if its process dies. A long timeout is no reason for a warning then. Set by txnsession.
+	AbortedByOthers func() (opt any)
+
 	// Held reports whether a *shareconsumer.Record that Poll has returned is
 	// locked, as far as is known, and neither acknowledged nor to be returned by
 	// Poll again. Set by shareconsumer.

@@ -159,3 +159,11 @@ func (s *Share) describe(ctx context.Context, of transport.Target, kind kmsg.Con
 	}
 	return settings, res.Node, err
 }
+
+// GiveUp releases records whose processing does not end, so that other members get them. Those in
+// their last delivery stay.
+func (s *Share) GiveUp(recs []*shareconsumer.Record) {
+	limit := cmp.Or(s.deliveryLimit, defaultDeliveryLimit)
+	s.Consumer.MarkAcks(kgo.AckRelease, slices.DeleteFunc(StillLocked(recs), func(rec *shareconsumer.Record) bool { return rec.DeliveryCount() >= limit })...)
+	s.SendAcks()
+}

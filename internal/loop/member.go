@@ -20,6 +20,8 @@ type Source[R any] interface {
 	Poll(ctx context.Context, limit int) ([]R, error)
 	// AsRead returns records as they were read, whatever the application has made of them.
 	AsRead(recs []R) []*kgo.Record
+	// Sort puts records into the order in which they must be processed, if there is one.
+	Sort(recs []R)
 	// Acknowledge has the session's transaction say that the pending records are done.
 	Acknowledge(ctx context.Context, s *txnsession.Session) error
 	// Settle is called if that transaction was committed, or if nobody can tell.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -23,7 +25,9 @@ func AsRead(recs []*shareconsumer.Record) []*shareconsumer.Record {
 }
 
 // ComparePositions orders records by topic, partition and offset.
-func ComparePositions(a, b *shareconsumer.Record) int {
+func ComparePositions(a, b *shareconsumer.Record) int { return compareRecords(a.Record, b.Record) }
+
+func compareRecords(a, b *kgo.Record) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 }
 

@@ -110,6 +110,9 @@ func (*Share) AsRead(recs []*shareconsumer.Record) []*kgo.Record {
 	return read
 }
 
+// Sort does nothing: a share group has no order.
+func (*Share) Sort([]*shareconsumer.Record) {}
+
 // Acknowledge stages the acknowledgements. After an abort the consumer returns the records again, and
 // DropLost removes the kept ones.
 func (s *Share) Acknowledge(ctx context.Context, session *txnsession.Session) error {

@@ -2,6 +2,8 @@ package loop
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -72,4 +74,14 @@ func (m *Member[R]) lookUpTopics(ctx context.Context, names ...string) (map[stri
 		}
 	}
 	return found, nil
+}
+
+// ReportMissing reports the topics that do not exist. kgo waits for them without a word.
+func (m *Member[R]) ReportMissing(topics []string) error {
+	found, err := m.lookUpTopics(m.Ctx, topics...)
+	maps.DeleteFunc(found, func(_ string, err error) bool { return !errors.Is(err, kerr.UnknownTopicOrPartition) })
+	if len(found) > 0 {
+		m.Worker.Failed(Failure{Op: "find topics", Err: fmt.Errorf("waiting for %q to be created: %w", slices.Sorted(maps.Keys(found)), kerr.UnknownTopicOrPartition)})
+	}
+	return err
 }

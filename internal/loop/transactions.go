@@ -105,9 +105,13 @@ func (t *Transactions[R]) Begin(ctx context.Context) error {
 // dropFailedSession closes a session that cannot go on, so that NextSession makes a new one.
 func (t *Transactions[R]) dropFailedSession() {
 	if t.m.ReplaceSessions && t.state() == txnsession.StateFatalError {
-		t.close(t.current.Load())
-		t.producers[t.turn] = nil
+		t.dropSession()
 	}
+}
+
+func (t *Transactions[R]) dropSession() {
+	t.close(t.current.Load())
+	t.producers[t.turn] = nil
 }
 
 // Produce writes a record in the open transaction.
@@ -196,10 +200,18 @@ func (t *Transactions[R]) Commit(ctx context.Context) error {
 	return nil
 }
 
+// unknownTries is after how many answers that do not decide a commit it is left to the source: the
+// group's offsets, or its deliveries, show what is done.
+const unknownTries = 3
+
 func (t *Transactions[R]) commitUntilKnown(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		err := t.Session().Commit(ctx)
 		if !txnsession.IsOutcomeUnknown(err) || txnsession.IsFatal(err) || ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed) {
+			return err
+		}
+		if t.m.ReplaceSessions && failures == unknownTries {
+			t.dropSession()
 			return err
 		}
 		t.m.reportAndPause(ctx, &t.m.Work, Failure{Op: "commit", Err: err, Backoff: t.m.Backoff(failures)})
@@ -218,7 +230,12 @@ func (t *Transactions[R]) Abort() []R {
 		}
 	}
 	t.dropFailedSession()
-	return t.m.Pending.Take()
+	mixed := len(t.m.Pending.Reject) > 0
+	recs := t.m.Pending.Take()
+	if mixed { // the rejected ones come last
+		t.m.Source.Sort(recs)
+	}
+	return recs
 }
 
 // UndoBatch aborts, since the transaction may have a part of the batch's output.
