@@ -1,0 +1,101 @@
+package txnloop
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop"
+)
+
+// Errors to use with errors.Is.
+var (
+	// ErrRunning is returned by Run if another Run of the loop is still going on.
+	ErrRunning = errors.New("the loop is already running")
+	// ErrTxDone is the error of a [Tx] whose handler has returned. The call had no effect.
+	ErrTxDone = errors.New("the handler has returned, and its Tx takes nothing more")
+	// ErrStuck is returned by Run if the handler has not returned a second after
+	// [StopTimeout]. Its goroutine is left behind, and nothing of the call is committed.
+	ErrStuck = errors.New("the handler did not return after its context had ended")
+	// ErrGroupNotSetUp is returned by Run if nobody has said where a [ShareGroup] begins, or
+	// whether it reads aborted records. Nothing was read.
+	ErrGroupNotSetUp = loop.ErrGroupNotSetUp
+)
+
+// Error is the error type of New and Run.
+type Error struct {
+	// Op is what failed, such as "start", "handle" or "commit".
+	Op string
+	// Group is the loop's group.
+	Group string
+	// Err is the cause.
+	Err error
+}
+
+// Error returns what failed and why.
+func (e *Error) Error() string {
+	// Joined errors stay on one line.
+	return fmt.Sprintf("txnloop: %s in group %q: %s", e.Op, e.Group, strings.ReplaceAll(fmt.Sprint(e.Err), "\n", "; "))
+}
+
+// Unwrap returns the cause.
+func (e *Error) Unwrap() error { return e.Err }
+
+func (l *Loop) fail(op string, err error) error { return &Error{Op: op, Group: l.group, Err: err} }
+
+// RecordError says which record could not be processed. [Each] returns it, and so may any
+// handler that knows the record.
+type RecordError struct {
+	// Topic, Partition and Offset are where the record was read.
+	Topic     string
+	Partition int32
+	Offset    int64
+	// Err is the cause.
+	Err error
+}
+
+// Error returns where the record is, and the cause.
+func (e *RecordError) Error() string {
+	return fmt.Sprintf("offset %d of partition %d of topic %q: %v", e.Offset, e.Partition, e.Topic, e.Err)
+}
+
+// Unwrap returns the cause.
+func (e *RecordError) Unwrap() error { return e.Err }
+
+// names reports whether the error, which may be nil, is of the record.
+func (e *RecordError) names(r *kgo.Record) bool {
+	return e != nil && e.Offset == r.Offset && e.Partition == r.Partition && e.Topic == r.Topic
+}
+
+// errorOf returns err as an error that names the record once.
+func errorOf(r *kgo.Record, err error) error {
+	if e, _ := errors.AsType[*RecordError](err); e.names(r) {
+		return err
+	}
+	return &RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err}
+}
+
+// PanicError is a panic of the handler. It counts as any other of its errors.
+type PanicError struct {
+	// Value is what the handler panicked with, or nil if it ended its goroutine.
+	Value any
+	// Stack is the stack of the panic.
+	Stack []byte
+}
+
+// Error returns the value; the log and the dead letter have the stack.
+func (e *PanicError) Error() string {
+	if e.Value == nil {
+		return "the handler ended its goroutine (runtime.Goexit)"
+	}
+	return fmt.Sprintf("the handler panicked: %v", e.Value)
+}
+
+func stackOf(err error) []byte {
+	if p, ok := errors.AsType[*PanicError](err); ok {
+		return p.Stack
+	}
+	return nil
+}

@@ -1,0 +1,203 @@
+package txnloop_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// The handler overwrites its records and fails. Then it forwards them, with a context that it cancels.
+func TestRecordsComeAgainAsTheyWereRead(t *testing.T) {
+	on(t, alsoKafka, 2, func(k *kit) {
+		k.produce(10)
+		calls := 0
+		var written, dropped atomic.Int32
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			ctx, cancel := context.WithCancel(ctx)
+			cancel()
+			calls++
+			for _, r := range recs {
+				assert.Equal(k, k.in+"v", r.Topic+string(r.Headers[0].Value))
+				assert.Nil(k, r.Key)
+				r.Topic, r.Context, r.Headers[0].Value[0] = "", ctx, 'x'
+				if calls == 1 {
+					r.Value[0] = '7'
+				}
+				tx.Produce(ctx, r, func(_ *kgo.Record, err error) {
+					map[error]*atomic.Int32{nil: &written, kgo.ErrAborting: &dropped}[err].Add(1)
+				})
+			}
+			if calls == 1 {
+				return errBad
+			}
+			return nil
+		}, txnloop.ProducerOpts(kgo.DefaultProduceTopic(k.out)))
+		k.finished()
+		require.EqualValues(k, 10, written.Load())
+		require.Positive(k, dropped.Load())
+	})
+}
+
+func TestMisuseOfTxEndsRun(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		for want, misuse := range map[string]func(*txnloop.Tx, *kgo.Record){
+			"set its Topic":       func(tx *txnloop.Tx, r *kgo.Record) { tx.Produce(k.Context(), r, nil) },
+			"is nil":              func(tx *txnloop.Tx, _ *kgo.Record) { tx.Produce(k.Context(), nil, nil) },
+			"DefaultProduceTopic": func(tx *txnloop.Tx, _ *kgo.Record) { tx.Produce(k.Context(), new(kgo.Record), nil) },
+			"none of this call's": func(tx *txnloop.Tx, _ *kgo.Record) { tx.Reject(new(kgo.Record), nil) },
+			"no DeadLetters":      func(tx *txnloop.Tx, r *kgo.Record) { tx.Reject(r, errBad) },
+		} {
+			err := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				misuse(tx, recs[0])
+				return k.mirror(ctx, tx, recs)
+			}).wait()
+			require.ErrorContains(k, err, want)
+		}
+		require.Empty(k, k.read(k.out))
+		require.Len(k, k.read(k.in), 1)
+	})
+}
+
+type participant struct{ verdicts chan txnsession.Verdict }
+
+func (participant) Flush(context.Context) error   { return nil }
+func (participant) Discard(context.Context) error { return nil }
+func (p participant) Settle(v txnsession.Verdict) { p.verdicts <- v }
+
+func TestTxFailsOnceTheHandlerHasReturned(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		kept := make(chan *txnloop.Tx, 1)
+		p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			kept <- tx
+			return k.mirror(ctx, tx, recs)
+		})
+		k.finished()
+		for _, tx := range []*txnloop.Tx{<-kept, new(txnloop.Tx)} {
+			var err error
+			tx.Produce(k.Context(), &kgo.Record{Topic: k.out}, func(_ *kgo.Record, e error) { err = e })
+			require.ErrorIs(k, err, txnloop.ErrTxDone)
+			_, err = tx.Enlist(participant{}, txnsession.PhaseWork)
+			require.ErrorIs(k, err, txnloop.ErrTxDone)
+			tx.Reject(nil, nil)
+		}
+		require.Len(k, p.said("Reject had no effect"), 1)
+	})
+}
+
+// The second call of a transaction enlists a participant and fails, which undoes the first too.
+func TestParticipantsShareTheFateOfTheCall(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(2)
+		db, failed := participant{make(chan txnsession.Verdict, 2)}, false
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			_ = k.mirror(ctx, tx, recs)
+			if number(recs[0]) == 0 {
+				return nil
+			}
+			_, err := tx.Enlist(db, txnsession.PhaseWork)
+			if k.pass(time.Second); !failed {
+				failed, err = true, errBad
+			}
+			return err
+		}, txnloop.MaxRecords(1))
+		k.finished()
+		require.Equal(k, txnsession.Aborted, <-db.verdicts)
+		require.Equal(k, txnsession.Committed, <-db.verdicts)
+	})
+}
+
+func TestNoTransactionIsOpenWhileTheHandlerWorks(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(2)
+		p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			_ = k.mirror(ctx, tx, recs)
+			k.pass(time.Duration(number(recs[0])) * 5 * time.Minute)
+			return ctx.Err()
+		}, txnloop.MaxRecords(1), txnloop.HandlerTimeout(time.Hour))
+		k.pass(4 * time.Minute)
+		require.Empty(k, k.ids("Ongoing"))
+		require.Equal(k, []int{0}, k.read(k.out))
+		k.finished()
+		require.Zero(k, p.Stats().Retries)
+	})
+}
+
+// The commit of record 0 fails while the handler works on record 1.
+func TestSlowCallDoesNotOvertakeAnAbortedOne(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(2)
+		p := k.process()
+		refused := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
+		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			k.pass(time.Duration(number(recs[0])) * time.Second)
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.MaxRecords(1))
+		k.finished()
+		require.Equal(k, 1, refused.Hits())
+	})
+}
+
+func TestLargeOutputIsNotHeldInMemory(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if len(k.ids()) > 0 {
+				return k.mirror(ctx, tx, recs)
+			}
+			value, written := make([]byte, 1<<19), make(chan error, 130)
+			for range cap(written) {
+				tx.Produce(ctx, &kgo.Record{Topic: k.letters, Value: value}, func(_ *kgo.Record, err error) { written <- err })
+			}
+			assert.NoError(k, <-written)
+			return errBad
+		})
+		k.finished()
+	})
+}
+
+// The handler hangs. Another process does its work, and the first commits nothing when it wakes.
+func TestHandlerOutlastsTheRebalanceTimeout(t *testing.T) {
+	on(t, []setup{cooperative, embeddedGroups[1], kafkaGroup, withClaims, withKIP1289}, 1, func(k *kit) {
+		k.produce(3)
+		var hung atomic.Bool
+		wake, letWake := context.WithCancel(k.Context())
+		slow := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			hung.Store(true)
+			<-wake.Done()
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.HandlerTimeout(time.Second))
+		k.eventually("it hangs", hung.Load)
+		other := k.run(k.mirror, txnloop.HandlerTimeout(time.Second))
+		k.finished()
+		require.Len(k, slow.said("rebalance timeout"), 1)
+		require.NoError(k, other.stop())
+		letWake()
+		k.produce(1)
+		k.finished()
+	})
+}
+
+func TestBatchThatTakesTooLongIsDivided(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(10)
+		p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			k.pass(30 * time.Millisecond)
+			return k.mirror(ctx, tx, recs)
+		}), txnloop.HandlerTimeout(100*time.Millisecond))
+		k.finished()
+		require.Len(k, p.said("HandlerTimeout"), 1)
+	})
+}

@@ -1,0 +1,361 @@
+package txnloop_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/goleak"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "4") // they mostly wait; go test's -parallel comes after this
+	goleak.VerifyTestMain(kafkatest.Main(m))
+}
+
+// setup is a kind of cluster and a kind of group.
+type setup struct {
+	name          string
+	kafka         *kafkatest.Spec // nil: embedded, in a synctest bubble
+	cluster       []txntest.Opt
+	share, claims bool
+	consumer      []kgo.Opt
+}
+
+var (
+	eagerOpts  = []kgo.Opt{kgo.Balancers(kgo.RangeBalancer())}
+	kip848Opts = []kgo.Opt{kgo.ServerSideBalancer()}
+
+	cooperative = setup{name: "cooperative"}
+	withClaims  = setup{name: "share group with claims", share: true, claims: true}
+	withKIP1289 = setup{name: "share group with KIP-1289", share: true, cluster: []txntest.Opt{txntest.KIP1289(txntest.LocksHeld)}}
+	kafkaGroup  = setup{name: "kafka 4.4, cooperative", kafka: new(kafkatest.Latest())}
+	kafkaShare  = setup{name: "kafka 4.4, share group", kafka: new(kafkatest.Latest()), share: true, claims: true}
+
+	embeddedGroups = []setup{
+		cooperative,
+		{name: "eager, old rules", consumer: eagerOpts, cluster: []txntest.Opt{txntest.TransactionVersion(0)}},
+		{name: "KIP-848", consumer: kip848Opts},
+	}
+	groups = append([]setup{
+		kafkaGroup,
+		{name: "kafka 3.9, eager", kafka: new(kafkatest.Kafka39()), consumer: eagerOpts},
+		{name: "kafka 4.4, KIP-848", kafka: new(kafkatest.Latest()), consumer: kip848Opts},
+	}, embeddedGroups...)
+	embedded   = []setup{cooperative, withClaims, withKIP1289}
+	alsoKafka  = append([]setup{kafkaGroup, kafkaShare}, embedded...)
+	everywhere = append([]setup{withClaims, withKIP1289, kafkaShare}, groups...)
+)
+
+func on(t *testing.T, setups []setup, partitions int, test func(*kit)) {
+	t.Helper()
+	t.Parallel()
+	for _, s := range setups {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			if s.kafka != nil {
+				test(newKit(t, s, partitions))
+				return
+			}
+			synctest.Test(t, func(t *testing.T) { test(newKit(t, s, partitions)) })
+		})
+	}
+}
+
+// kit is a cluster with a group, and topics for input, output and dead letters. The input is a row of
+// numbers.
+type kit struct {
+	*testing.T
+	setup
+
+	opts                    []kgo.Opt
+	nc                      *netclient.Client
+	raw                     *kgo.Client
+	admin                   *kadm.Client
+	group, in, out, letters string
+	partitions, sent        int
+}
+
+const sessionTimeout = 6 * time.Second
+
+func newKit(t *testing.T, s setup, partitions int) *kit {
+	t.Helper()
+	k := &kit{T: t, setup: s, partitions: partitions, group: kafkatest.UniqueID(t)}
+	timing := make(map[string]string)
+	for _, kind := range []string{"consumer", "share"} {
+		if s.kafka == nil {
+			kind = "group." + kind
+		}
+		timing[kind+".heartbeat.interval.ms"], timing[kind+".session.timeout.ms"] = "500", fmt.Sprint(sessionTimeout.Milliseconds())
+	}
+	if s.kafka != nil {
+		c := kafkatest.Shared(t, *s.kafka)
+		k.opts = c.Opts()
+		k.in, k.out, k.letters = kafkatest.Topic(t, c, partitions), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
+	} else {
+		k.in, k.out, k.letters = "in", "out", "letters"
+		k.opts = txntest.NewCluster(t, append([]txntest.Opt{
+			txntest.InMemory(), txntest.NumBrokers(1), txntest.KfakeOpts(kfake.BrokerConfigs(timing)),
+			txntest.SeedTopics(int32(partitions), k.in), txntest.SeedTopics(1, k.out, k.letters),
+		}, s.cluster...)...).Opts()
+	}
+	k.nc, k.raw = k.client(), k.kgo()
+	k.admin = kadm.NewClient(k.raw)
+	if s.kafka != nil && *s.kafka == kafkatest.Latest() {
+		k.config(timing)
+	}
+	if s.share {
+		k.config(map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"})
+	}
+	if s.claims {
+		require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), k.nc, k.claimLog(), nil))
+	}
+	return k
+}
+
+func (k *kit) claimLog() string { return "claims-" + k.in }
+
+func (k *kit) config(settings map[string]string) {
+	k.Helper()
+	require.NoError(k, shareconsumer.SetGroupConfig(k.Context(), k.nc, k.group, settings))
+}
+
+func (k *kit) client(opts ...kgo.Opt) *netclient.Client {
+	k.Helper()
+	nc, err := netclient.New(slices.Concat(k.opts, opts)...)
+	require.NoError(k, err)
+	k.Cleanup(nc.Close)
+	return nc
+}
+
+func (k *kit) kgo(opts ...kgo.Opt) *kgo.Client {
+	k.Helper()
+	cl, err := kgo.NewClient(slices.Concat(k.opts, opts, []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner())})...)
+	require.NoError(k, err)
+	k.Cleanup(cl.Close)
+	return cl
+}
+
+// produce writes the next n numbers, in turn to the partitions.
+func (k *kit) produce(n int) { k.produceBy(k.raw, n) }
+
+func (k *kit) produceBy(cl *kgo.Client, n int) {
+	k.Helper()
+	recs := make([]*kgo.Record, n)
+	for i := range recs {
+		recs[i] = &kgo.Record{Topic: k.in, Partition: int32(k.sent % k.partitions), Value: fmt.Append(nil, k.sent), Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("v")}}}
+		k.sent++
+	}
+	require.NoError(k, cl.ProduceSync(k.Context(), recs...).FirstErr())
+}
+
+func number(r *kgo.Record) int {
+	n, _ := strconv.Atoi(string(r.Value))
+	return n
+}
+
+// mirror is a handler that writes each number to the output.
+func (k *kit) mirror(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+	for _, r := range recs {
+		tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: r.Value}, nil)
+	}
+	return nil
+}
+
+var errBad = errors.New("the endpoint says no")
+
+// failing returns mirror, which then fails if it had one of the bad numbers.
+func (k *kit) failing(bad func(n int) bool) txnloop.Handler {
+	return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		_ = k.mirror(ctx, tx, recs)
+		if slices.ContainsFunc(recs, func(r *kgo.Record) bool { return bad(number(r)) }) {
+			return errBad
+		}
+		return nil
+	}
+}
+
+func oneOf(numbers ...int) func(int) bool {
+	return func(n int) bool { return slices.Contains(numbers, n) }
+}
+
+func oneByOne(h txnloop.Handler) txnloop.Handler {
+	return txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error { return h(ctx, tx, []*kgo.Record{r}) })
+}
+
+func (k *kit) source() txnloop.Source {
+	switch {
+	case k.claims:
+		return txnloop.ShareGroup(k.group, []string{k.in}, shareconsumer.ClaimLog(k.claimLog()))
+	case k.share:
+		return txnloop.ShareGroup(k.group, []string{k.in})
+	}
+	return txnloop.ConsumerGroup(k.group, []string{k.in}, append(slices.Clip(k.consumer), kgo.SessionTimeout(sessionTimeout))...)
+}
+
+func (k *kit) records(topic string) []*kgo.Record {
+	k.Helper()
+	recs, err := readback.Visible(k.Context(), k.opts, topic)
+	require.NoError(k, err)
+	return recs
+}
+
+func (k *kit) read(topic string) (numbers []int) {
+	k.Helper()
+	for _, r := range k.records(topic) {
+		numbers = append(numbers, number(r))
+	}
+	return numbers
+}
+
+func (k *kit) eventually(what string, holds func() bool) {
+	k.Helper()
+	for began := time.Now(); !holds(); <-time.After(100 * time.Millisecond) {
+		require.Less(k, time.Since(began), 90*time.Second, what)
+	}
+}
+
+// pass lets time pass.
+func (k *kit) pass(d time.Duration) {
+	require.Nil(k, k.kafka)
+	time.Sleep(d) // the bubble's clock
+}
+
+// finished waits until the output has each number once, in the order of its partition if the group
+// has one, but for those that are dead letters.
+func (k *kit) finished(dead ...int) {
+	k.Helper()
+	k.eventually("all is done", func() bool { return len(k.read(k.out))+len(k.read(k.letters)) >= k.sent })
+	require.ElementsMatch(k, dead, k.read(k.letters))
+	got, last := k.read(k.out), make(map[int]int)
+	for _, n := range got {
+		require.True(k, k.share || n >= last[n%k.partitions], "%d is out of order", n)
+		last[n%k.partitions] = n
+	}
+	got = slices.Sorted(slices.Values(append(got, dead...)))
+	require.Len(k, got, k.sent)
+	for i, n := range got {
+		require.Equal(k, i, n)
+	}
+}
+
+// ids returns the group's transactional ids in one of the states, or all.
+func (k *kit) ids(states ...string) []string {
+	k.Helper()
+	listed, err := k.admin.ListTransactions(k.Context(), nil, states)
+	require.NoError(k, err)
+	return slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return !strings.Contains(id, k.group) })
+}
+
+// process is a loop with a network, a netclient, a log and hooks of its own.
+type process struct {
+	*txnloop.Loop
+
+	k      *kit
+	net    *faultnet.Net
+	nc     *netclient.Client
+	cancel context.CancelFunc
+	ended  chan struct{}
+	err    error
+
+	mu       sync.Mutex
+	lines    []string
+	commits  []txnloop.Commit
+	failures []txnloop.Failure
+}
+
+func (k *kit) process() *process {
+	dial := k.raw.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
+	p := &process{k: k, net: faultnet.New(faultnet.WithDialer(dial)), ended: make(chan struct{})}
+	k.Cleanup(p.net.Close)
+	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p))
+	return p
+}
+
+func (k *kit) run(h txnloop.Handler, opts ...txnloop.Opt) *process {
+	return k.process().run(k.source(), h, opts...)
+}
+
+func (p *process) run(in txnloop.Source, h txnloop.Handler, opts ...txnloop.Opt) *process {
+	var err error
+	p.Loop, err = txnloop.New(p.nc, in, h, opts...)
+	require.NoError(p.k, err)
+	ctx, cancel := context.WithCancel(context.Background())
+	p.cancel = cancel
+	go func() {
+		defer close(p.ended)
+		p.err = p.Run(ctx)
+	}()
+	p.k.Cleanup(func() {
+		if err := p.stop(); p.k.Failed() {
+			p.k.Logf("Run: %v, %+v\n%s", err, p.Stats(), strings.Join(p.said(""), "\n"))
+		}
+	})
+	return p
+}
+
+func (p *process) stop() error {
+	p.cancel()
+	return p.wait()
+}
+
+func (p *process) wait() error {
+	select {
+	case <-p.ended:
+	case <-time.After(90 * time.Second):
+		require.Fail(p.k, "Run does not return")
+	}
+	return p.err
+}
+
+func (p *process) inject(key kmsg.Key, a faultnet.Action, times int, code int16) *faultnet.Injection {
+	return p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code})
+}
+
+func (*process) Level() kgo.LogLevel { return kgo.LogLevelWarn }
+
+func (p *process) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lines = append(p.lines, fmt.Sprint(msg, keyvals))
+}
+
+func (p *process) said(word string) []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(p.lines), func(line string) bool { return !strings.Contains(line, word) })
+}
+
+func (p *process) OnLoopCommit(c txnloop.Commit) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.commits = append(p.commits, c)
+}
+
+func (p *process) OnLoopFailure(f txnloop.Failure) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.failures = append(p.failures, f)
+}

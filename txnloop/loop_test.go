@@ -1,0 +1,233 @@
+package txnloop_test
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+func TestEachRecordIsProcessedOnce(t *testing.T) {
+	on(t, everywhere, 4, func(k *kit) {
+		k.produce(1000)
+		p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			assert.LessOrEqual(k, len(recs), 50)
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.Members(3), txnloop.MaxRecords(50))
+		k.finished()
+		require.ErrorIs(k, p.Run(k.Context()), txnloop.ErrRunning)
+		require.NoError(k, p.stop())
+		require.EqualValues(k, 1000, p.Stats().Records)
+		k.produce(4)
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+func TestCallsShareATransactionUpToCommitEvery(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		for every, transactions := range map[time.Duration]int{0: 12, 400 * time.Millisecond: 3, time.Hour: 1} {
+			k.produce(60)
+			p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				k.pass(90 * time.Millisecond)
+				return k.mirror(ctx, tx, recs)
+			}, txnloop.MaxRecords(5), txnloop.CommitEvery(every))
+			k.finished()
+			require.NoError(k, p.stop())
+			require.Len(k, p.commits, transactions, every)
+			require.EqualValues(k, transactions, p.Stats().Transactions)
+			require.Equal(k, 60/transactions, p.commits[0].Records)
+			require.GreaterOrEqual(k, p.Stats().HandlerTime, 1080*time.Millisecond)
+			require.Empty(k, p.said(""))
+		}
+	})
+}
+
+func TestTwoIDsOfTheLowestPartitionAreUsedInTurn(t *testing.T) {
+	on(t, []setup{cooperative}, 3, func(k *kit) {
+		k.produce(6)
+		k.run(k.mirror, txnloop.TransactionalIDs("team."), txnloop.MaxRecords(1), txnloop.CommitEvery(0))
+		k.finished()
+		require.ElementsMatch(k, []string{"team." + k.group + "/in/0/0", "team." + k.group + "/in/0/1"}, k.ids())
+		out := k.records(k.out)
+		for i := range out[1:] {
+			require.NotEqual(k, out[i].ProducerID, out[i+1].ProducerID)
+		}
+	})
+}
+
+func TestLagGoesToZeroAfterTransactionalInput(t *testing.T) {
+	on(t, []setup{cooperative, kafkaGroup}, 2, func(k *kit) {
+		k.run(k.mirror, txnloop.MaxRecords(3))
+		cl := k.kgo(kgo.TransactionalID(k.in))
+		for _, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort} {
+			require.NoError(k, cl.BeginTransaction())
+			k.produceBy(cl, 6)
+			require.NoError(k, cl.EndTransaction(k.Context(), end))
+			k.eventually("the group is behind the markers", func() bool {
+				at, _ := k.admin.FetchOffsets(k.Context(), k.group)
+				return at[k.in][0].At+at[k.in][1].At == int64(k.sent/6*8)
+			})
+		}
+		k.sent = 6
+		k.finished()
+	})
+}
+
+func TestNewPartitionsAndMatchingTopicsAreFound(t *testing.T) {
+	on(t, []setup{cooperative, withKIP1289}, 1, func(k *kit) {
+		const pattern = "^(in|letters)"
+		in := txnloop.ConsumerGroup(k.group, []string{pattern}, kgo.ConsumeRegex())
+		if k.share {
+			in = txnloop.ShareGroupMatching(k.group, regexp.MustCompile(pattern))
+		}
+		k.process().run(in, k.failing(oneOf(0)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(0))
+		k.produce(2)
+		k.finished(0)
+		_, err := k.admin.CreatePartitions(k.Context(), 1, k.in)
+		require.NoError(k, err)
+		k.partitions = 2
+		k.produceBy(k.kgo(), 2)
+		k.finished(0)
+		k.in = "in-too"
+		_, err = k.admin.CreateTopic(k.Context(), 2, 1, nil, k.in)
+		require.NoError(k, err)
+		k.produce(2)
+		k.finished(0)
+	})
+}
+
+func TestStopCommitsTheCallAndLeavesTheGroup(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(3)
+		p := k.process()
+		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			p.cancel()
+			k.pass(5 * time.Second)
+			return errors.Join(ctx.Err(), k.mirror(ctx, tx, recs))
+		})
+		require.NoError(k, p.wait())
+		k.finished()
+		groups, err := k.admin.ListGroups(k.Context())
+		require.NoError(k, err)
+		require.Equal(k, "Empty", groups[k.group].State)
+	})
+}
+
+func TestStopIsBounded(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		for _, c := range []struct {
+			then func(context.Context, *process) error
+			want error
+		}{
+			{then: func(ctx context.Context, _ *process) error { <-ctx.Done(); return ctx.Err() }},
+			{then: func(context.Context, *process) error { <-k.Context().Done(); return nil }, want: txnloop.ErrStuck},
+			{then: func(_ context.Context, p *process) error { p.net.BlackholeAll(); return nil }},
+		} {
+			k.produce(1)
+			p, called := k.process(), make(chan struct{})
+			p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				close(called)
+				return errors.Join(k.mirror(ctx, tx, recs), c.then(ctx, p))
+			}, txnloop.StopTimeout(time.Second))
+			<-called
+			began := time.Now()
+			require.ErrorIs(k, p.stop(), c.want)
+			require.Less(k, time.Since(began), 13*time.Second)
+			require.Empty(k, k.read(k.out))
+		}
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+func TestRunEndsWithItsNetclient(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(1)
+		p := k.run(k.mirror)
+		k.finished()
+		p.nc.Close()
+		require.ErrorIs(k, p.wait(), kgo.ErrClientClosed)
+	})
+}
+
+func TestShareGroupMustBeSetUp(t *testing.T) {
+	on(t, []setup{withClaims, kafkaShare}, 1, func(k *kit) {
+		k.group += "-new"
+		k.produce(3)
+		for setting, value := range map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_uncommitted"} {
+			err := k.run(k.mirror).wait()
+			require.ErrorIs(k, err, txnloop.ErrGroupNotSetUp)
+			require.Regexp(k, "SetGroupConfig.*"+setting, err)
+			k.config(map[string]string{setting: value})
+		}
+		err := k.process().run(txnloop.ShareGroup(k.group, []string{k.in}), k.mirror).wait()
+		require.ErrorContains(k, err, "CreateClaimLog")
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+func TestMissingTopicsAreNamed(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		require.ErrorContains(k, k.run(k.mirror, txnloop.DeadLetters("no-letters")).wait(), "no-letters")
+		k.produce(1)
+		k.out = "no-output"
+		p := k.run(k.mirror)
+		k.eventually("the output is named", func() bool { return len(p.said("no-output")) > 0 })
+		require.NoError(k, p.stop())
+		k.in, k.claims = "no-input", false
+		if k.name != withClaims.name {
+			p = k.run(k.mirror)
+			k.eventually("the input is named", func() bool { return len(p.said("no-input")) > 0 })
+		}
+	})
+}
+
+func TestNewRefusesOptionsByName(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		p, topics := k.process(), []string{k.in}
+		refused := func(names string, in txnloop.Source, opts ...txnloop.Opt) {
+			_, err := txnloop.New(p.nc, in, k.mirror, opts...)
+			require.ErrorAs(k, err, new(*txnloop.Error), names)
+			for name := range strings.FieldsSeq(names) {
+				require.ErrorContains(k, err, name)
+			}
+		}
+		refused("SeedBrokers ConsumerGroup ConsumeTopics DisableAutoCommit AutoCommitMarks BlockRebalanceOnPoll KeepControlRecords RebalanceTimeout TransactionalID",
+			txnloop.ConsumerGroup("g", topics, kgo.SeedBrokers("x"), kgo.ConsumerGroup("x"), kgo.ConsumeTopics("x"), kgo.DisableAutoCommit(), kgo.AutoCommitMarks(),
+				kgo.BlockRebalanceOnPoll(), kgo.KeepControlRecords(), kgo.RebalanceTimeout(time.Minute), kgo.TransactionalID("x")))
+		refused("Topics ImplicitAcks AutoRenew ReleaseOnAbort MaxRecords", txnloop.ShareGroup("g", topics,
+			shareconsumer.Topics("x"), shareconsumer.ImplicitAcks(), shareconsumer.AutoRenew(), shareconsumer.ReleaseOnAbort(), shareconsumer.MaxRecords(1)))
+		refused("ManualFlushing SessionOpts TransactionTimeout", k.source(), txnloop.ProducerOpts(kgo.ManualFlushing(), producer.SessionOpts(), kgo.TransactionTimeout(time.Minute)))
+		refused("RequiredAcks", k.source(), txnloop.ProducerOpts(kgo.RequiredAcks(kgo.LeaderAck())))
+		refused("Members MaxRecords HandlerTimeout CommitEvery RetryFor StopTimeout DeadLetters", k.source(),
+			txnloop.Members(0), txnloop.MaxRecords(0), txnloop.HandlerTimeout(0), txnloop.CommitEvery(-1), txnloop.RetryFor(-1), txnloop.StopTimeout(-1), txnloop.DeadLetters(""))
+		refused("DeadLetters", k.source(), txnloop.DeadLetters(k.in))
+		refused("ProducerLinger ProducerOpts", txnloop.ConsumerGroup("g", topics, kgo.ProducerLinger(0)))
+		refused("MinBytes", txnloop.ShareGroup("g", topics, shareconsumer.MinBytes(-1)))
+		refused("regular", txnloop.ConsumerGroup("g", []string{"("}, kgo.ConsumeRegex()))
+		refused("topics", txnloop.ConsumerGroup("g", nil))
+		refused("name", txnloop.ShareGroup("", topics))
+		refused("nil", nil)
+		refused("nil", k.source(), nil)
+		refused("nil", txnloop.ConsumerGroup("g", topics, nil))
+		_, err := txnloop.New(nil, k.source(), k.mirror)
+		require.ErrorContains(k, err, "netclient")
+		_, err = txnloop.New(p.nc, k.source(), txnloop.Each(nil))
+		require.ErrorContains(k, err, "handler")
+		_, err = txnloop.New(p.nc, k.source(), k.mirror)
+		require.NoError(k, err)
+		require.Empty(k, p.net.Log(), "New does no I/O")
+	})
+}

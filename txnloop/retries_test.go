@@ -1,0 +1,176 @@
+package txnloop_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+func header(r *kgo.Record, name string) string {
+	for _, h := range r.Headers {
+		if h.Key == "__connect.errors."+name {
+			return string(h.Value)
+		}
+	}
+	return ""
+}
+
+func TestRecordThatFailsWhileOthersSucceedIsADeadLetter(t *testing.T) {
+	bad := []int{0, 41, 43, 70}
+	for name, c := range map[string]struct {
+		handler func(*kit) txnloop.Handler
+		message string
+	}{
+		"batch": {func(k *kit) txnloop.Handler { return k.failing(oneOf(bad...)) }, errBad.Error()},
+		"each":  {func(k *kit) txnloop.Handler { return oneByOne(k.failing(oneOf(bad...))) }, errBad.Error()},
+		"panic": {func(k *kit) txnloop.Handler {
+			return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				if err := k.failing(oneOf(bad...))(ctx, tx, recs); err != nil {
+					panic(err)
+				}
+				return nil
+			}
+		}, "panicked"},
+		"large output": {func(k *kit) txnloop.Handler {
+			return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				if k.failing(oneOf(bad...))(ctx, tx, recs) != nil {
+					tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: make([]byte, 2<<20)}, nil)
+				}
+				return nil
+			}
+		}, "too large"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, alsoKafka, 2, func(k *kit) {
+				k.produce(100)
+				p := k.run(c.handler(k), txnloop.DeadLetters(k.letters), txnloop.RetryFor(200*time.Millisecond))
+				k.finished(bad...)
+				for _, r := range k.records(k.letters) {
+					require.Equal(k, fmt.Sprint(k.in, number(r)%2, number(r)/2), header(r, "topic")+header(r, "partition")+" "+header(r, "offset"))
+					require.Contains(k, header(r, "exception.message"), c.message)
+					require.Equal(k, name == "panic", header(r, "exception.stacktrace") != "")
+				}
+				require.NoError(k, p.stop())
+				require.EqualValues(k, len(bad), p.Stats().DeadLetters)
+				require.Len(k, p.said("give up"), len(bad))
+			})
+		})
+	}
+}
+
+func TestBadRecordEndsRunWithoutDeadLetters(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(10)
+		began := time.Now()
+		err := k.run(k.failing(oneOf(4))).wait()
+		require.ErrorIs(k, err, errBad)
+		var named *txnloop.RecordError
+		require.ErrorAs(k, err, &named)
+		require.EqualValues(k, 4, named.Offset)
+		require.Greater(k, time.Since(began), time.Minute)
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+// The transaction with the dead letters is aborted once. Its records come again in order.
+func TestRejectedRecordsAreDeadLettersOfTheSameTransaction(t *testing.T) {
+	on(t, alsoKafka, 1, func(k *kit) {
+		k.produce(9)
+		p := k.process()
+		refused := p.inject(kmsg.Produce, faultnet.Answer, 1, kerr.TransactionAbortable.Code)
+		p.run(k.source(), oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if r := recs[0]; number(r) == 1 || number(r) == 8 {
+				r.Value = nil
+				tx.Reject(r, errBad)
+				return nil
+			}
+			return k.mirror(ctx, tx, recs)
+		}), txnloop.DeadLetters(k.letters), txnloop.MaxRecords(3))
+		k.finished(1, 8)
+		require.Equal(k, 1, refused.Hits())
+		require.NoError(k, p.stop())
+		k.produce(1)
+		k.run(k.mirror)
+		k.finished(1, 8)
+	})
+}
+
+// Everything is down for much longer than RetryFor, and some endpoints a little longer than others.
+func TestOutageMakesNoDeadLetters(t *testing.T) {
+	on(t, embedded, 2, func(k *kit) {
+		k.produce(1500)
+		began := time.Now()
+		p := k.run(oneByOne(k.failing(func(n int) bool {
+			return time.Since(began) < 150*time.Second || n%10 < 2 && time.Since(began) < 157*time.Second
+		})), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		k.pass(149 * time.Second)
+		require.Less(k, p.Stats().Retries, int64(400), "it backs off")
+		require.Len(k, p.said(errBad.Error()), 3, "once a minute")
+		k.finished()
+	})
+}
+
+// A record fails while others succeed, but not for long: then all fail.
+func TestOutageDoesNotCountAgainstARecord(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(5)
+		began := time.Now()
+		k.run(k.failing(func(n int) bool {
+			s := time.Since(began).Seconds()
+			return n == 0 && s < 36 || s > 5 && s < 30
+		}), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		k.finished()
+	})
+}
+
+func TestRecordWithNothingToCompareIsRetried(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(1)
+		k.run(k.failing(oneOf(1)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+		k.finished()
+		k.produce(1)
+		k.pass(time.Minute)
+		require.Empty(k, k.read(k.letters))
+		k.produce(1)
+		k.finished(1)
+	})
+}
+
+func TestOtherRecordsGoOnWhileOneFails(t *testing.T) {
+	on(t, []setup{cooperative, withClaims}, 2, func(k *kit) {
+		var mended atomic.Bool
+		k.produce(3000)
+		k.run(k.failing(func(n int) bool { return n == 0 && !mended.Load() }), txnloop.RetryFor(time.Hour))
+		want := 1500 // the other partition
+		if k.share {
+			want = 1998 // Kafka gives out only so many records behind one that is not done
+		}
+		k.eventually("the others are done", func() bool { return len(k.read(k.out)) >= want })
+		mended.Store(true)
+		k.finished()
+	})
+}
+
+func TestLastDeliveryIsNotLost(t *testing.T) {
+	on(t, []setup{withClaims, withKIP1289}, 1, func(k *kit) {
+		k.config(map[string]string{"share.delivery.count.limit": "2"})
+		k.produce(1)
+		for range 2 {
+			p := k.run(k.failing(oneOf(0)), txnloop.DeadLetters(k.letters))
+			k.eventually("it fails", func() bool { return p.Stats().Retries > 5 })
+			require.NoError(k, p.stop())
+		}
+		k.finished(0)
+	})
+}

@@ -1,0 +1,175 @@
+package txnloop_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// The transaction timeout is five minutes, which the test does not wait for.
+func TestTransactionOfAKilledProcessIsAborted(t *testing.T) {
+	on(t, everywhere, 2, func(k *kit) {
+		k.produce(10)
+		killed := k.process()
+		commit := killed.inject(kmsg.EndTxn, faultnet.CutBefore, faultnet.Forever, 0)
+		killed.run(k.source(), k.mirror, txnloop.HandlerTimeout(5*time.Minute), txnloop.StopTimeout(0))
+		require.NoError(k, commit.WaitHits(k.Context(), 1))
+		killed.net.DownAll()
+		killed.cancel()
+		require.Len(k, k.ids("Ongoing"), 1)
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+func TestTakeOverWithoutDescribeTransactions(t *testing.T) {
+	on(t, []setup{cooperative}, 3, func(k *kit) {
+		k.produce(3)
+		killed := k.kgo(kgo.TransactionalID(k.group+"/in/2/1"), kgo.TransactionTimeout(5*time.Minute))
+		require.NoError(k, killed.BeginTransaction())
+		require.NoError(k, killed.ProduceSync(k.Context(), &kgo.Record{Topic: k.out}).FirstErr())
+		p := k.process()
+		refused := p.inject(kmsg.DescribeTransactions, faultnet.Answer, faultnet.Forever, kerr.UnsupportedVersion.Code)
+		p.run(k.source(), k.mirror)
+		k.finished()
+		require.Positive(k, refused.Hits())
+	})
+}
+
+// Processes come and go while transactions are open and records wait for their retry.
+func TestRebalancesInMidTransaction(t *testing.T) {
+	on(t, groups, 4, func(k *kit) {
+		var assigned, revoked, calls atomic.Int32
+		count := func(n *atomic.Int32) func(context.Context, *kgo.Client, map[string][]int32) {
+			return func(_ context.Context, _ *kgo.Client, ps map[string][]int32) { n.Add(int32(len(ps[k.in]))) }
+		}
+		k.consumer = append(slices.Clip(k.consumer), kgo.OnPartitionsAssigned(count(&assigned)), kgo.OnPartitionsRevoked(count(&revoked)), kgo.OnPartitionsLost(count(&revoked)))
+		var mended atomic.Bool
+		start := func() *process {
+			p := k.run(k.failing(func(n int) bool {
+				<-time.After(time.Millisecond)
+				return n == 23 && !mended.Load() || calls.Add(1)%200 == 0
+			}), txnloop.MaxRecords(10), txnloop.CommitEvery(time.Second), txnloop.RetryFor(time.Hour))
+			k.eventually("it has work", func() bool {
+				k.produce(40)
+				return p.Stats().Records > 0
+			})
+			return p
+		}
+		last := start()
+		for range 3 {
+			next := start()
+			require.NoError(k, last.stop())
+			last = next
+		}
+		mended.Store(true)
+		k.finished()
+		require.NoError(k, last.stop())
+		require.Greater(k, assigned.Load(), int32(4))
+		require.GreaterOrEqual(k, revoked.Load(), assigned.Load())
+	})
+}
+
+// A member's JoinGroup takes so long that the group goes on without it. It comes back to the same
+// partition, with a record that another member has processed since.
+func TestMemberIsExpelledWhileItJoins(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		var mended atomic.Bool
+		p := k.run(k.failing(func(int) bool { return !mended.Load() }))
+		k.eventually("it keeps the record", func() bool { return p.Stats().Retries > 0 })
+		join := p.inject(kmsg.JoinGroup, faultnet.DelayRequest, 1, 0)
+		other := k.run(k.mirror)
+		k.finished()
+		require.NoError(k, other.stop())
+		require.Equal(k, 1, join.Hits())
+		join.Release()
+		k.pass(5 * time.Second)
+		mended.Store(true)
+		k.produce(1)
+		k.pass(10 * time.Second)
+		k.finished()
+	})
+}
+
+// A commit succeeds without an answer, and then somebody takes the id. The transaction has no output
+// whose marker could show the outcome.
+func TestCommitWithUnknownOutcomeIsNotRepeated(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(1)
+		var calls atomic.Int32
+		p := k.process()
+		lost := p.net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutAfter, Delay: 2 * time.Second})
+		p.run(k.source(), func(_ context.Context, _ *txnloop.Tx, recs []*kgo.Record) error {
+			calls.Add(int32(len(recs)))
+			return nil
+		})
+		require.NoError(k, lost.WaitHits(k.Context(), 1))
+		k.pass(time.Second)
+		k.fenceAll()
+		k.produce(1)
+		k.pass(20 * time.Second)
+		require.EqualValues(k, 2, calls.Load())
+		require.NoError(k, p.stop())
+	})
+}
+
+func (k *kit) fenceAll() {
+	for _, id := range k.ids() {
+		s, err := txnsession.New(k.nc, id)
+		require.NoError(k, err)
+		require.NoError(k, errors.Join(s.Initialize(k.Context()), s.Close(k.Context())))
+	}
+}
+
+func TestFencedSessionsAreReplaced(t *testing.T) {
+	on(t, everywhere, 1, func(k *kit) {
+		p := k.run(k.mirror)
+		for range 3 {
+			k.produce(2)
+			k.finished()
+			k.fenceAll()
+		}
+		require.Positive(k, p.Stats().Retries)
+	})
+}
+
+func TestAllBrokersAreDownForMinutes(t *testing.T) {
+	on(t, append([]setup{withClaims, withKIP1289}, embeddedGroups...), 2, func(k *kit) {
+		p := k.run(k.mirror, txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+		for _, at := range []kmsg.Key{kmsg.InitProducerID, kmsg.Produce, kmsg.EndTxn} {
+			held := p.inject(at, faultnet.Delay, 1, 0)
+			k.produce(10)
+			require.NoError(k, held.WaitHits(k.Context(), 1))
+			p.net.DownAll()
+			k.pass(2 * time.Minute)
+			p.net.UpAll()
+			k.produce(10)
+			k.finished()
+		}
+	})
+}
+
+func TestMissingRightEndsRun(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(1)
+		for key, denied := range map[kmsg.Key]*kerr.Error{kmsg.InitProducerID: kerr.TransactionalIDAuthorizationFailed, kmsg.Produce: kerr.TopicAuthorizationFailed} {
+			p := k.process()
+			p.inject(key, faultnet.Answer, faultnet.Forever, denied.Code)
+			require.ErrorIs(k, p.run(k.source(), k.mirror).wait(), denied)
+			require.True(k, slices.ContainsFunc(p.failures, func(f txnloop.Failure) bool { return f.Fatal }))
+		}
+	})
+}
