@@ -1,0 +1,87 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/bench/report"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// meter measures one run of a new group, from commit to commit. Joining and the first transactions
+// are left out.
+type meter struct {
+	cfg   config
+	group string
+	stop  context.CancelFunc
+
+	mu                    sync.Mutex // guards what follows
+	ready                 map[*kgo.Client]bool
+	commits, done         int
+	began                 time.Time
+	run                   *report.Run
+	records, transactions int
+	usage                 report.Usage
+}
+
+func measure(ctx context.Context, cfg config, run func(context.Context, *meter) error) (*meter, error) {
+	runtime.GC()
+	ctx, stop := context.WithTimeout(ctx, cfg.window+time.Minute)
+	defer stop()
+	m := &meter{cfg: cfg, group: fmt.Sprint("bench-", time.Now().UnixNano()), stop: stop, ready: make(map[*kgo.Client]bool)}
+	err := run(ctx, m)
+	if err == nil && m.usage.Wall == 0 {
+		err = errors.New("the run has ended before it was measured")
+	}
+	return m, err
+}
+
+// consumerOpts are the same for both clients.
+func (m *meter) consumerOpts() []kgo.Opt {
+	return []kgo.Opt{
+		kgo.Balancers(kgo.RangeBalancer()), kgo.HeartbeatInterval(200 * time.Millisecond), kgo.OnPartitionsAssigned(m.assigned),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100 * time.Millisecond),
+	}
+}
+
+// assigned lets no member fetch before each has its share.
+func (m *meter) assigned(_ context.Context, cl *kgo.Client, assigned map[string][]int32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	cl.PauseFetchTopics(m.cfg.in)
+	if len(assigned[m.cfg.in]) == partitions/m.cfg.members {
+		m.ready[cl] = true
+	}
+	if len(m.ready) == m.cfg.members {
+		for cl := range m.ready {
+			cl.ResumeFetchTopics(m.cfg.in)
+		}
+	}
+}
+
+// OnLoopCommit counts a transaction of txnloop.
+func (m *meter) OnLoopCommit(c txnloop.Commit) { m.committed(c.Records) }
+
+func (m *meter) committed(records int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.commits++
+	m.done += records
+	switch {
+	case m.commits == 3*m.cfg.members:
+		m.began, m.run = time.Now(), report.Begin()
+	case m.run != nil:
+		m.records += records
+		m.transactions++
+		if time.Since(m.began) > m.cfg.window || m.done > m.cfg.n*3/4 { // before a member runs dry
+			m.usage, m.run = m.run.Usage(), nil
+			m.stop()
+		}
+	}
+}
