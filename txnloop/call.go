@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -36,41 +35,38 @@ const slowCall = time.Second
 func (w *worker[R]) call(records []R) *call[R] {
 	ctx, cancel := context.WithTimeout(w.m.WorkCtx, w.l.cfg.handlerTimeout)
 	defer cancel()
-	tx, given := w.newTx(ctx, records)
+	tx := w.newTx(ctx, records)
 	c := &call[R]{w: w, records: records, tx: tx, cancel: cancel, began: time.Now()}
 	c.wait(loop.Go(func() error {
 		defer tx.end()
-		return w.l.handle(ctx, tx, given)
+		defer func() { w.noteCall(time.Since(c.began)) }()
+		return w.l.handle(ctx, tx, tx.copyInput())
 	}, func(v any, stack []byte) error { return &PanicError{Value: v, Stack: stack} }))
 	tx.end()
-	w.noteCall(time.Since(c.began))
 	return c
 }
 
-func (w *worker[R]) newTx(ctx context.Context, records []R) (tx *Tx, given []*kgo.Record) {
-	tx = &Tx{
-		ctx: ctx, values: context.WithoutCancel(ctx), late: w.reportLate, running: true, read: make([]*kgo.Record, len(records)),
+func (w *worker[R]) newTx(ctx context.Context, records []R) *Tx {
+	tx := &Tx{
+		ctx: ctx, values: context.WithoutCancel(ctx), late: w.reportLate, running: true, oneTopic: w.l.cfg.oneTopic, read: make([]*kgo.Record, len(records)),
 		requests: make(chan func(*txnsession.Session, error)), done: make(chan struct{}),
 	}
 	for i, r := range records {
 		tx.read[i] = w.record(r)
-		if topic := tx.read[i].Topic; !w.l.cfg.oneTopic && !slices.Contains(tx.topics, topic) {
-			tx.topics = append(tx.topics, topic)
-		}
 	}
-	tx.copies, given = copyRecords(tx.read), make([]*kgo.Record, len(records))
-	for i := range given {
-		given[i] = &tx.copies[i]
-	}
-	return tx, given
+	return tx
 }
 
 // wait waits for the handler, and meanwhile does what cannot wait for it.
 func (c *call[R]) wait(returned <-chan error) {
 	m := c.w.m
 	var commit, overdue, expelled, stuck <-chan time.Time
-	if m.Pending.Any() {
-		commit = time.After(min(time.Until(m.Pending.CommitAt), slowCall))
+	switch left := time.Until(m.Pending.CommitAt); {
+	case !m.Pending.Any():
+	case left <= 0:
+		c.commitEarlierCalls()
+	default:
+		commit = time.After(min(left, slowCall))
 	}
 	ended, stopped := c.tx.ctx.Done(), m.WorkCtx.Done()
 	for {
@@ -93,7 +89,9 @@ func (c *call[R]) wait(returned <-chan error) {
 			deadline, _ := c.tx.ctx.Deadline()
 			ended, overdue, expelled = nil, time.After(time.Until(deadline)+overdueAfter), time.After(time.Until(deadline)+commitMargin)
 		case <-overdue:
-			c.reportOverdue()
+			if len(returned) == 0 { // else it was a commit that took so long
+				c.reportOverdue()
+			}
 		case <-expelled:
 			c.giveUp()
 		case <-stopped:

@@ -1,6 +1,23 @@
 package txnloop
 
-import "github.com/twmb/franz-go/pkg/kgo"
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// copyInput returns the records for the handler.
+func (t *Tx) copyInput() []*kgo.Record {
+	t.copies = copyRecords(t.read)
+	given := make([]*kgo.Record, len(t.copies))
+	for i := range given {
+		given[i] = &t.copies[i]
+		if topic := given[i].Topic; !t.oneTopic && !slices.Contains(t.topics, topic) {
+			t.topics = append(t.topics, topic)
+		}
+	}
+	return given
+}
 
 // copyRecords returns copies that share no memory with the records, in three allocations.
 func copyRecords(recs []*kgo.Record) []kgo.Record {

@@ -89,13 +89,12 @@ func (f *figures) update(change func(*figures)) {
 }
 
 func (w *worker[R]) noteCall(took time.Duration) {
-	w.handlerTime += took
+	w.handlerTime.Add(int64(took))
 	w.l.figures.update(func(f *figures) { f.HandlerTime += took })
 }
 
 func (w *worker[R]) reportCommit(c Commit) {
-	c.Group, c.Member, c.HandlerTime = w.l.group, w.m.Number, w.handlerTime
-	w.handlerTime = 0
+	c.Group, c.Member, c.HandlerTime = w.l.group, w.m.Number, time.Duration(w.handlerTime.Swap(0))
 	w.l.figures.update(func(f *figures) {
 		f.Transactions++
 		f.Records += int64(c.Records)

@@ -55,7 +55,7 @@ func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handle
 
 // CommitEvery sets for how long calls of the handler share a transaction, up to a minute. It
 // is committed sooner if no records wait. The default is 100 ms. With 0, each call is a
-// transaction.
+// transaction. The next call may begin while one is committed.
 func CommitEvery(d time.Duration) Opt {
 	return opt(func(c *config) { c.commitEvery = min(d, time.Minute) })
 }
@@ -77,7 +77,8 @@ func RetryFor(d time.Duration) Opt { return opt(func(c *config) { c.retryFor = d
 func StopTimeout(d time.Duration) Opt { return opt(func(c *config) { c.stopTimeout = d }) }
 
 // ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New refuses
-// those that [producer.New] does, and kgo.ManualFlushing.
+// those that [producer.New] does, and kgo.ManualFlushing. The default kgo.ProducerLinger is
+// 10 ms, for which no commit waits.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {
 	opts = slices.Clone(opts)
 	return opt(func(c *config) { c.producerOpts = append(c.producerOpts, opts...) })

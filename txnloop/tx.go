@@ -18,10 +18,11 @@ import (
 type Tx struct {
 	ctx, values context.Context // of the handler, and the same without its end
 
-	late   func(error)   // reports a call after the end that has no other way to
-	read   []*kgo.Record // the input as it was read
-	copies []kgo.Record  // the input as the handler has it
-	topics []string      // of the input, to which it must not be forwarded
+	late     func(error)   // reports a call after the end that has no other way to
+	read     []*kgo.Record // the input as it was read
+	copies   []kgo.Record  // the input as the handler has it
+	topics   []string      // of the input, to which it must not be forwarded
+	oneTopic bool          // the producer ignores the Topic of records
 
 	// The member's goroutine does all that needs the session. For each function that it receives it
 	// begins the transaction, writes what is held, and calls the function.

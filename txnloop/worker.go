@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -28,8 +29,9 @@ type worker[R comparable] struct {
 	giveUp   func([]R)           // may be nil
 
 	commits     int
-	lastTaken   moment        // when the last call began that has accepted records
-	handlerTime time.Duration // since the last commit
+	enlisted    bool         // some call has joined its transaction early
+	lastTaken   moment       // when the last call began that has accepted records
+	handlerTime atomic.Int64 // nanoseconds since the last commit
 }
 
 func newWorker[R comparable](ctx context.Context, l *Loop, number int, record func(R) *kgo.Record) *worker[R] {
@@ -39,9 +41,13 @@ func newWorker[R comparable](ctx context.Context, l *Loop, number int, record fu
 	return w
 }
 
+// linger keeps the first record of a call from leaving in a request of its own. A commit does not wait
+// for it.
+const linger = 10 * time.Millisecond
+
 func (w *worker[R]) run(source loop.Source[R], ids func() *loop.IDs) error {
-	opts := []txnsession.Opt{w.l.cfg.transactionTimeout(), link.AbortedByOthers().(txnsession.Opt)}
-	w.txns = loop.NewTransactions(w.m, ids, opts, w.l.cfg.producerOpts)
+	opts := []txnsession.Opt{w.l.cfg.transactionTimeout(), link.LoopSession().(txnsession.Opt)}
+	w.txns = loop.NewTransactions(w.m, ids, opts, append([]kgo.ProducerOpt{kgo.ProducerLinger(linger)}, w.l.cfg.producerOpts...))
 	defer w.txns.Close()
 	w.m.Source, w.m.Output = source, w.txns
 	return w.m.Run()
@@ -56,7 +62,7 @@ func (w *worker[R]) Next() (b loop.Batch[R], err error) {
 			b.Records, err = w.pollMore()
 		}
 		if len(b.Records) == 0 {
-			m.Pending.CommitAt = time.Now()
+			m.Pending.CommitAt, m.Pending.WorkerCommits = time.Now(), false
 		}
 		return b, err
 	}
@@ -100,6 +106,7 @@ func (w *worker[R]) Process(b loop.Batch[R]) error {
 	case len(reject) > 0 && m.DeadLetterTopic == "":
 		return w.endWith(c, errNoDeadLetters(errorOf(w.record(reject[0].Record), reject[0].Err)))
 	}
+	enlisted := c.joined
 	err := c.write()
 	if err == nil {
 		err = m.Output.Settle(m.CommitCtx, accept, reject)
@@ -112,6 +119,10 @@ func (w *worker[R]) Process(b loop.Batch[R]) error {
 	}
 	m.Pending.Retries = max(m.Pending.Retries, b.Retries)
 	m.Pending.CommitBy(c.began, c.began.Add(w.l.cfg.commitEvery))
+	// A consumer group has fetched ahead, so that the next call can work while this one is
+	// committed. Not so after Enlist: a participant expects one transaction at a time.
+	w.enlisted = w.enlisted || enlisted
+	m.Pending.WorkerCommits = w.retries.ordered && !w.enlisted
 	return nil
 }
 

@@ -35,7 +35,7 @@ func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) 
 func (s *Session) limitTimeout(lock time.Duration) {
 	s.mu.Lock()
 	long := s.timeoutLocked() > lock && lock > 0
-	warn := long && s.cfg.txnTimeoutSet && !s.warnedTimeout && !s.cfg.abortedByOthers
+	warn := long && s.cfg.txnTimeoutSet && !s.warnedTimeout && !s.cfg.ofLoop
 	s.warnedTimeout = s.warnedTimeout || warn
 	if long && !s.cfg.txnTimeoutSet {
 		s.claimTimeout, s.mustInit = lock, true // InitProducerId carries it
@@ -56,5 +56,5 @@ func (s *Session) timeoutLocked() time.Duration {
 }
 
 func init() {
-	link.AbortedByOthers = func() any { return sessionOpt{func(c *config) { c.abortedByOthers = true }} }
+	link.LoopSession = func() any { return sessionOpt{func(c *config) { c.ofLoop = true }} }
 }

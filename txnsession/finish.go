@@ -133,7 +133,9 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse) {
 	}
 	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
 		s.adoptLocked(identity{resp.ProducerID, resp.ProducerEpoch})
-		s.markers = newMarkerWait()
+		if !s.cfg.ofLoop {
+			s.markers = newMarkerWait()
+		}
 	} else if t.newRules() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}

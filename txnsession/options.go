@@ -23,7 +23,7 @@ type config struct {
 	twoPhase         bool
 	resumeOldRules   bool
 	ownConnection    bool
-	abortedByOthers  bool // see link.AbortedByOthers
+	ofLoop           bool // see link.LoopSession
 }
 
 // TransactionTimeout sets how long a transaction may stay open before the

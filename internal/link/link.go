@@ -41,9 +41,10 @@ var (
 	// any. Set by shareconsumer.
 	ClaimLogOf func(opts any) (string, error)
 
-	// AbortedByOthers returns a txnsession.Opt for a session whose transaction others abort
-	// if its process dies. A long timeout is no reason for a warning then. Set by txnsession.
-	AbortedByOthers func() (opt any)
+	// LoopSession returns a txnsession.Opt for a session of txnloop. It takes turns with
+	// another one, and so need not ask for its last markers. And other members abort its
+	// transaction if it dies, so that a long timeout needs no warning. Set by txnsession.
+	LoopSession func() (opt any)
 
 	// Held reports whether a *shareconsumer.Record that Poll has returned is
 	// locked, as far as is known, and neither acknowledged nor to be returned by

@@ -20,6 +20,8 @@ type Pending[R any] struct {
 	Since    time.Time // when the first batch began; zero: nothing is pending
 	CommitAt time.Time
 	Retries  int // the most that one of the batches had
+	// WorkerCommits leaves it to the worker to call Commit at CommitAt.
+	WorkerCommits bool
 
 	last    bool // Reject is in its last delivery: nobody gets it again, locked or not
 	markers bool // a consumer group has read past markers, which is worth a commit without records
@@ -46,7 +48,9 @@ func (p *Pending[R]) CommitBy(began, at time.Time) {
 	p.Since, p.CommitAt = Sooner(p.Since, began), Sooner(p.CommitAt, at)
 }
 
-func (p *Pending[R]) isDue() bool { return p.Any() && !time.Now().Before(p.CommitAt) }
+func (p *Pending[R]) isDue() bool {
+	return p.Any() && !p.WorkerCommits && !time.Now().Before(p.CommitAt)
+}
 
 // Rejection is a record that must not be delivered again, and why.
 type Rejection[R any] struct {
