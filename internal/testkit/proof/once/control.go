@@ -19,6 +19,8 @@ type job struct {
 	Seeds      []string
 	Worker     int
 	NoClaimLog bool
+	Loop       Group
+	Records    int
 }
 
 // point is a place in a transaction where a worker can halt. Without a claim log, nothing happens
@@ -32,6 +34,10 @@ const (
 	afterClaim   point = "after the claim"
 	beforeCommit point = "just before the commit"
 	afterCommit  point = "between commit and acknowledgement"
+	// inTransaction is where a loop has written its output and its offsets or its claim.
+	inTransaction point = "with an open transaction"
+	// inOutage halts nothing: a loop's handler fails for as long as it has this order.
+	inOutage point = "in an outage"
 )
 
 // event is what a worker reports, as a line of JSON on its stdout.
@@ -64,7 +70,11 @@ func Work() int {
 	var j job
 	err := json.Unmarshal([]byte(os.Getenv(jobEnv)), &j)
 	if err == nil {
-		err = copyRecords(ctx, j, c)
+		work := copyRecords
+		if j.Loop != "" {
+			work = runLoop
+		}
+		err = work(ctx, j, c)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -85,6 +95,12 @@ func (c *control) order(haltAt point) {
 	defer c.mu.Unlock()
 	c.haltAt = haltAt
 	c.changed.Broadcast()
+}
+
+func (c *control) ordered() point {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.haltAt
 }
 
 // reach halts the worker for as long as the run aims at this point.

@@ -18,9 +18,9 @@ const (
 
 // fault is what is done to a worker.
 type fault struct {
-	kind  Figure // kills or stops
+	kind  Figure // kills or stops; for loops see loopFaults
 	at    point
-	lasts time.Duration // if it is a stop
+	lasts time.Duration // if it is a stop or an outage
 }
 
 // aimed has the faults that take turns as every third one. The first one makes a redelivery that
@@ -100,8 +100,12 @@ func (r *run) inflict(ctx, input context.Context, n int, f fault) error {
 	r.add(f.kind, 1)
 	if f.kind == kills {
 		r.cfg.Log("worker %d is killed %s", n, f.at)
+		killedAt := time.Now()
 		p.kill()
-		return r.startWorker(n)
+		if err := r.startWorker(n); err != nil || f.at != inTransaction {
+			return err
+		}
+		return r.measureStandstill(ctx, killedAt, held)
 	}
 
 	r.cfg.Log("worker %d is stopped %s", n, f.at)

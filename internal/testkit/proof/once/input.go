@@ -9,9 +9,24 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// writeInput writes the numbers from 0 on, evenly over the run's duration.
+// keys is a multiple of the number of partitions, so that each key stays in one.
+const keys = 60
+
+// tailStart returns where the last part of a loop's input begins, which has no poison: a loop gives
+// a record up only while others succeed.
+func tailStart(records int) int { return records - min(records/5, 5000) }
+
+// isPoison reports whether a loop's handler always fails at input n. The distance is a prime, so
+// that all partitions get some.
+func isPoison(n, records int) bool { return n%3001 == 1000 && n < tailStart(records) }
+
+// isRejected reports whether a loop's handler rejects input n.
+func isRejected(n, records int) bool { return n%499 == 100 && !isPoison(n, records) }
+
+// writeInput writes the numbers from 0 on, evenly over the run's duration. On a slow machine the
+// tail of a loop's input only trickles, for as long as the run needs records to arrive.
 func (r *run) writeInput(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Duration+patience)
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Duration+4*patience)
 	defer cancel()
 	written := func(_ *kgo.Record, err error) {
 		if err != nil && ctx.Err() == nil {
@@ -24,9 +39,29 @@ func (r *run) writeInput(ctx context.Context) error {
 			return fmt.Errorf("writing the input: %w", context.Cause(ctx))
 		}
 		share := min(1, float64(time.Since(began))/float64(r.cfg.Duration))
-		for due := int(share * float64(r.cfg.Records)); n < due; n++ {
-			r.cl.Produce(ctx, &kgo.Record{Topic: inputTopic, Partition: int32(n % partitions), Value: []byte(strconv.Itoa(n))}, written)
+		due := int(share * float64(r.cfg.Records))
+		if tail := tailStart(r.cfg.Records); due > tail && r.needsInput() {
+			due = min(due, max(tail, n+1))
+		}
+		for ; n < due; n++ {
+			r.cl.Produce(ctx, &kgo.Record{Topic: inputTopic, Partition: int32(n % r.cfg.partitions()), Key: []byte(strconv.Itoa(n % keys)), Value: []byte(strconv.Itoa(n))}, written)
 		}
 	}
 	return r.cl.Flush(ctx)
+}
+
+// needsInput reports whether a run of loops still lacks a kind of fault, or a poison record is not
+// yet given up.
+func (r *run) needsInput() bool {
+	if r.cfg.Loop == "" {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for n, times := range r.output.times {
+		if times == 0 && isPoison(n, r.cfg.Records) {
+			return true
+		}
+	}
+	return !r.hadEachFault.Load()
 }

@@ -2,12 +2,15 @@ package once
 
 import (
 	"context"
+	"math"
 	"time"
 )
 
 // disturbNodes kills and restarts the nodes in turn, until input ends. The next kill waits until
 // the node is in sync again. All nodes run when it returns nil.
 func (r *run) disturbNodes(ctx, input context.Context) error {
+	input, cancel := context.WithTimeout(input, r.cfg.Duration) // an input that is late must not get later
+	defer cancel()
 	began := time.Now()
 	for round := 0; pause(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
 		if err := r.disturbNode(ctx, round); err != nil {
@@ -25,6 +28,8 @@ func (r *run) disturbNode(ctx context.Context, round int) error {
 	node := 1 + round%r.c.Spec().Nodes
 	r.cfg.Log("node %d is killed", node)
 	r.add(nodeKills, 1)
+	r.nodesCalmAt.Store(math.MaxInt64)
+	defer func() { r.nodesCalmAt.Store(time.Now().UnixNano()) }()
 	if err := r.c.Restart(ctx, node); err != nil {
 		return err
 	}
@@ -34,7 +39,7 @@ func (r *run) disturbNode(ctx context.Context, round int) error {
 	}
 
 	topic := []string{claimTopic, inputTopic, outputTopic, inputTopic}[round%4]
-	if topic == claimTopic && r.cfg.NoClaimLog {
+	if topic == claimTopic && !r.cfg.hasClaimLog() {
 		topic = outputTopic
 	}
 	if err := r.c.MoveLeader(ctx, topic, 0, node); err != nil {
@@ -44,13 +49,13 @@ func (r *run) disturbNode(ctx context.Context, round int) error {
 
 	var coordinator string
 	var err error
-	switch round % 3 {
-	case 0:
+	switch {
+	case round%3 == 0 && !r.cfg.Loop.isConsumerGroup():
 		coordinator, err = "the share coordinator", r.c.MoveLeader(ctx, "__share_group_state", 0, node)
-	case 1:
+	case round%3 == 1:
 		coordinator, err = "the group's coordinator", r.c.MoveLeader(ctx, "__consumer_offsets", 0, node)
 	default:
-		id := transactionalID(round % workers)
+		id := transactionalID(round % workers) // the ids of loops in the same partition move too
 		coordinator, err = "the coordinator of "+id, r.c.MoveCoordinator(ctx, id, node)
 	}
 	if err != nil {

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -17,6 +19,8 @@ import (
 type Config struct {
 	Duration time.Duration // in which the input arrives
 	Records  int           // of the input
+	// Loop, if set, has the workers run txnloop on that kind of group.
+	Loop Group
 	// KillNodeEvery is the time from the kill of one node to that of the next; 0: none is killed.
 	KillNodeEvery time.Duration
 	// NoClaimLog has the workers acknowledge after the commit, without claims. The run then
@@ -29,13 +33,29 @@ type Config struct {
 	Log func(format string, args ...any)
 }
 
+// Validate returns an error if no run can have the configuration.
+func (c Config) Validate() error {
+	switch {
+	case c.Duration <= 0 || c.Records <= 0:
+		return errors.New("the duration and the number of records must be positive")
+	case c.Loop != "" && c.Loop != Share && !c.Loop.isConsumerGroup():
+		return fmt.Errorf("the loop's group is %q; it must be eager, cooperative, kip848 or share", c.Loop)
+	case c.Loop != "" && c.NoClaimLog:
+		return errors.New("the run without a claim log has no loops")
+	}
+	return nil
+}
+
 // run is one run of the proof.
 type run struct {
 	cfg     Config
 	c       *kafkatest.Cluster
 	cl      *kgo.Client // writes the input, and follows the committed output
 	fail    context.CancelCauseFunc
-	workers [workers]*process // nil: not started; a fault that has taken a number may replace its process
+	workers []*process // nil: not started; a fault that has taken a number may replace its process
+
+	hadEachFault atomic.Bool  // of the first round of loopFaults
+	nodesCalmAt  atomic.Int64 // when the last fault of a node ended, in Unix nanoseconds; the maximum during one
 
 	mu     sync.Mutex
 	report Report
@@ -45,8 +65,8 @@ type run struct {
 // Run runs the proof on c, which must be a new cluster of a [Spec]. The error says what the report
 // fails to show, or why the run could not be finished. ctx ends the run early.
 func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) {
-	if cfg.Duration <= 0 || cfg.Records <= 0 {
-		return Report{}, errors.New("the duration and the number of records must be positive")
+	if err := cfg.Validate(); err != nil {
+		return Report{}, err
 	}
 	cfg.Seed = cmp.Or(cfg.Seed, uint64(time.Now().UnixNano()))
 	if cfg.Log == nil {
@@ -54,14 +74,14 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	r := &run{cfg: cfg, c: c, fail: fail, report: newReport(cfg, c.Spec()), output: newTally(cfg.Records)}
+	r := &run{cfg: cfg, c: c, fail: fail, report: newReport(cfg, c.Spec()), output: newTally(cfg), workers: make([]*process, cfg.workers())}
 	if err := r.setUp(ctx); err != nil {
 		return r.report, err
 	}
 	var err error
 	r.cl, err = kgo.NewClient(append(c.Opts(), kgo.DisableClientMetrics(), kgo.MetadataMinAge(250*time.Millisecond),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(32<<10),
-		kgo.ConsumeTopics(outputTopic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
+		kgo.ConsumeTopics(cfg.outputTopics()...), kgo.FetchMaxWait(500*time.Millisecond), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
 	if err != nil {
 		return r.report, err
 	}
@@ -83,11 +103,11 @@ func (r *run) process(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watchers.Go(func() { r.followOutput(ctx) })
-	if !r.cfg.NoClaimLog {
+	if r.cfg.hasClaimLog() {
 		watchers.Go(func() { r.countTrims(ctx) })
 	}
 	defer r.killWorkers()
-	for n := range workers {
+	for n := range r.workers {
 		if err := r.startWorker(n); err != nil {
 			return err
 		}
@@ -102,7 +122,11 @@ func (r *run) process(ctx context.Context) error {
 		defer r.update(func(p *Report) { p.UnderFaults = r.output.distinct })
 		return r.writeInput(working)
 	})
-	work.Go(func() error { return r.disturbWorkers(working, input) })
+	disturb := r.disturbWorkers
+	if r.cfg.Loop != "" {
+		disturb = r.disturbLoops
+	}
+	work.Go(func() error { return disturb(working, input) })
 	if r.cfg.KillNodeEvery > 0 {
 		work.Go(func() error { return r.disturbNodes(working, input) })
 	}

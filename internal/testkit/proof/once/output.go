@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,57 +17,12 @@ import (
 // patience is how long the run waits for something that must happen.
 const patience = 90 * time.Second
 
-// tally counts how often each input is in the output.
-type tally struct {
-	times    []int
-	distinct int
-	foreign  int
-}
-
-func newTally(records int) *tally { return &tally{times: make([]int, records)} }
-
-// number returns the input that has a value, if there is one.
-func (t *tally) number(value string) (int, bool) {
-	n, err := strconv.Atoi(value)
-	return n, err == nil && n >= 0 && n < len(t.times)
-}
-
-func (t *tally) add(value string) {
-	n, ok := t.number(value)
-	if !ok {
-		t.foreign++
-		return
-	}
-	if t.times[n]++; t.times[n] == 1 {
-		t.distinct++
-	}
-}
-
-func (t *tally) count(reader string) Count {
-	c := Count{Reader: reader, Foreign: t.foreign}
-	for n, times := range t.times {
-		switch times {
-		case 1:
-			c.Once++
-			continue
-		case 0:
-			c.Missing++
-		default:
-			c.Duplicated++
-		}
-		if len(c.Examples) < 5 {
-			c.Examples = append(c.Examples, fmt.Sprintf("input %d %d times", n, times))
-		}
-	}
-	return c
-}
-
 // followOutput reads the committed output until ctx ends. It only tells how far the workers are.
 func (r *run) followOutput(ctx context.Context) {
 	for pause(ctx, 100*time.Millisecond) {
 		fetches := r.cl.PollFetches(ctx)
 		r.mu.Lock()
-		fetches.EachRecord(func(rec *kgo.Record) { r.output.add(string(rec.Value)) })
+		fetches.EachRecord(func(rec *kgo.Record) { r.output.add(rec.Topic, string(rec.Value)) })
 		r.mu.Unlock()
 	}
 }
@@ -98,9 +52,9 @@ func (r *run) countTrims(ctx context.Context) {
 	}
 }
 
-// sumOffsets adds up the offsets that list returns for the partitions of a topic.
-func sumOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topic string) (sum int64, err error) {
-	listed, err := list(ctx, topic)
+// sumOffsets adds up the offsets that list returns for the partitions of topics.
+func sumOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (sum int64, err error) {
+	listed, err := list(ctx, topics...)
 	if err != nil {
 		return 0, err
 	}
@@ -125,6 +79,9 @@ func (r *run) awaitGroup(ctx context.Context) error {
 
 // groupFinished returns an error unless the group has no lag in any partition.
 func (r *run) groupFinished(ctx context.Context) error {
+	if r.cfg.Loop.isConsumerGroup() {
+		return r.consumerGroupFinished(ctx)
+	}
 	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 	req.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}
 	resp, err := req.RequestWith(ctx, r.cl)
@@ -147,36 +104,53 @@ func (r *run) groupFinished(ctx context.Context) error {
 	return nil
 }
 
+func (r *run) consumerGroupFinished(ctx context.Context) error {
+	offsets, err := kadm.NewClient(r.cl).FetchOffsets(ctx, group)
+	if err != nil {
+		return err
+	}
+	lag := int64(r.cfg.Records)
+	offsets.Each(func(o kadm.OffsetResponse) { lag -= o.At })
+	if lag != 0 {
+		return fmt.Errorf("the group's offsets are %+v", offsets)
+	}
+	return nil
+}
+
 // countOutput has each reader count the committed output from its beginning.
 func (r *run) countOutput(ctx context.Context) error {
 	adm := kadm.NewClient(r.cl)
 	if !await(ctx, patience, func() bool {
-		stable, err1 := sumOffsets(ctx, adm.ListCommittedOffsets, outputTopic)
-		end, err2 := sumOffsets(ctx, adm.ListEndOffsets, outputTopic)
+		stable, err1 := sumOffsets(ctx, adm.ListCommittedOffsets, r.cfg.outputTopics()...)
+		end, err2 := sumOffsets(ctx, adm.ListEndOffsets, r.cfg.outputTopics()...)
 		return err1 == nil && err2 == nil && stable == end
 	}) {
 		return errors.New("a transaction stays open, and hides the end of the output")
 	}
-	recs, err := readback.Committed(ctx, r.c.Opts(), outputTopic)
-	if err != nil {
+	err := r.countBy("kgo", func(topic string) (values []string, err error) {
+		recs, err := readback.Committed(ctx, r.c.Opts(), topic)
+		for _, rec := range recs {
+			values = append(values, string(rec.Value))
+		}
+		return values, err
+	})
+	if err != nil || !r.cfg.Java {
 		return err
 	}
-	byKgo := newTally(r.cfg.Records)
-	for _, rec := range recs {
-		byKgo.add(string(rec.Value))
+	return r.countBy("Java's console consumer", func(topic string) ([]string, error) { return kafkatest.ConsoleConsume(ctx, r.c, topic) })
+}
+
+func (r *run) countBy(reader string, read func(topic string) ([]string, error)) error {
+	t := newTally(r.cfg)
+	for _, topic := range r.cfg.outputTopics() {
+		values, err := read(topic)
+		if err != nil {
+			return err
+		}
+		for _, value := range values {
+			t.add(topic, value)
+		}
 	}
-	r.report.Counts = append(r.report.Counts, byKgo.count("kgo"))
-	if !r.cfg.Java {
-		return nil
-	}
-	lines, err := kafkatest.ConsoleConsume(ctx, r.c, outputTopic)
-	if err != nil {
-		return err
-	}
-	byJava := newTally(r.cfg.Records)
-	for _, line := range lines {
-		byJava.add(line)
-	}
-	r.report.Counts = append(r.report.Counts, byJava.count("Java's console consumer"))
+	r.report.Counts = append(r.report.Counts, t.count(reader))
 	return nil
 }

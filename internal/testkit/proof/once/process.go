@@ -30,7 +30,7 @@ func (r *run) startWorker(n int) error {
 	if err != nil {
 		return err
 	}
-	env, err := json.Marshal(job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog})
+	env, err := json.Marshal(job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records})
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (r *run) readEvents(n int, p *process, events io.Reader) {
 		case e.Figure != "":
 			r.add(e.Figure, e.N)
 			r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })
-			if e.Figure != suppressed {
+			if e.Figure == committed || e.Figure == duplicates || e.Figure == failed {
 				p.transactions.Add(1)
 			}
 		}
@@ -108,13 +108,20 @@ func (r *run) endWorkers(ctx context.Context) error {
 		p.askedToEnd.Store(true)
 		p.orders.Close()
 	}
-	for n, p := range r.workers {
-		select {
-		case <-p.exited:
-		case <-ctx.Done():
-		case <-time.After(patience):
-			return fmt.Errorf("worker %d does not end", n)
+	for n := range r.workers {
+		if err := r.awaitExit(ctx, n); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func (r *run) awaitExit(ctx context.Context, n int) error {
+	select {
+	case <-r.workers[n].exited:
+	case <-ctx.Done():
+	case <-time.After(patience):
+		return fmt.Errorf("worker %d does not end", n)
 	}
 	return context.Cause(ctx)
 }

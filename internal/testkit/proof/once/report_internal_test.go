@@ -1,6 +1,8 @@
 package once
 
 import (
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -14,9 +16,10 @@ func reportOf(cfg Config, output string) Report {
 	for f := range r.Figures {
 		r.Figures[f] = 1
 	}
-	read := newTally(3)
+	cfg.Records = 3
+	read := newTally(cfg)
 	for value := range strings.FieldsSeq(output) {
-		read.add(value)
+		read.add(outputTopic, value)
 	}
 	r.Counts = []Count{read.count("kgo")}
 	return r
@@ -42,4 +45,57 @@ func TestRunFailsIfAFigureIsZero(t *testing.T) {
 		r.Figures[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))
 	}
+}
+
+// loopReport returns the report of a faultless run of loops, after change has had its topics.
+func loopReport(g Group, change func(topics map[string][]int)) Report {
+	cfg := Config{Loop: g, Records: 2000}
+	topics := map[string][]int{deadTopic: {100, 599, 1000, 1098, 1597}}
+	for n := range cfg.Records {
+		if !slices.Contains(topics[deadTopic], n) {
+			topics[outputTopic] = append(topics[outputTopic], n)
+		}
+	}
+	change(topics)
+	r, read := reportOf(cfg, ""), newTally(cfg)
+	for topic, inputs := range topics {
+		for _, n := range inputs {
+			read.add(topic, strconv.Itoa(n))
+		}
+	}
+	r.Counts = []Count{read.count("kgo")}
+	return r
+}
+
+func TestOnlyConsumerGroupsMustKeepTheOrderOfAKey(t *testing.T) {
+	swapFirstWith := func(n int) func(map[string][]int) {
+		return func(topics map[string][]int) { topics[outputTopic][0], topics[outputTopic][n] = n, 0 }
+	}
+	require.NoError(t, loopReport(Eager, swapFirstWith(1)).check())
+	require.NoError(t, loopReport(Share, swapFirstWith(keys)).check())
+	require.ErrorContains(t, loopReport(Eager, swapFirstWith(keys)).check(), "input 0 after 60")
+}
+
+func TestExactlyTheBadInputsMustBeDeadLetters(t *testing.T) {
+	moveFirst := func(from, to string) func(map[string][]int) {
+		return func(topics map[string][]int) {
+			topics[to], topics[from] = append(topics[to], topics[from][0]), topics[from][1:]
+		}
+	}
+	require.ErrorContains(t, loopReport(Share, moveFirst(outputTopic, deadTopic)).check(), "input 0 in "+deadTopic)
+	require.ErrorContains(t, loopReport(Share, moveFirst(deadTopic, outputTopic)).check(), "input 100 in "+outputTopic)
+}
+
+func TestRunOfLoopsFailsIfAFaultIsMissing(t *testing.T) {
+	for _, f := range []Figure{kills.at(inTransaction), longStops.at(afterPoll), terms, outages, failedByChance} {
+		r := loopReport(Eager, func(map[string][]int) {})
+		r.Figures[f] = 0
+		require.ErrorContains(t, r.check(), "it had no "+string(f))
+	}
+}
+
+func TestRunOfLoopsFailsIfWorkWaitsForTheTransactionTimeout(t *testing.T) {
+	r := loopReport(Eager, func(map[string][]int) {})
+	r.Standstills = []time.Duration{loopTransactionTimeout, sessionTimeout, loopTransactionTimeout}
+	require.ErrorContains(t, r.check(), "waited for the transaction timeout")
 }

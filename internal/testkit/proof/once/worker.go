@@ -212,7 +212,7 @@ func (*inCommit) Discard(context.Context) error { return nil }
 
 // Settle of the first participant is the last moment at which no acknowledgement can have left.
 func (p *inCommit) Settle(v txnsession.Verdict) {
-	if v == txnsession.Committed && p.flushAt == afterClaim {
+	if v == txnsession.Committed && p.flushAt != beforeCommit {
 		p.reach(afterCommit)
 	}
 }

@@ -1,8 +1,9 @@
 // Command once copies records through a share group with a claim log, while the workers' processes
 // are killed and stopped. Then kgo and Java's console consumer count each input in the committed
-// output. See package once.
+// output. With -loop the workers run txnloop, on a consumer group or a share group. See package once.
 //
 //	go run ./internal/testkit/proof/cmd/once -nodes 3 -kill-nodes 20s
+//	go run ./internal/testkit/proof/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
 //
 // It exits with 1 if the run has not shown what it should. It needs Java 17 and Maven.
 package main
@@ -34,7 +35,8 @@ func main() {
 func command(ctx context.Context, args []string) int {
 	cfg := once.Config{Java: true}
 	fs := flag.NewFlagSet("once", flag.ContinueOnError)
-	version := fs.String("version", kafkatest.Latest().Version, "of Kafka, 4.2.0 or later")
+	version := fs.String("version", kafkatest.Latest().Version, "of Kafka, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
+	fs.StringVar((*string)(&cfg.Loop), "loop", "", "run txnloop on this kind of group: eager, cooperative, kip848 or share")
 	nodes := fs.Int("nodes", 1, "1 or 3")
 	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "in which the input arrives")
 	fs.IntVar(&cfg.Records, "records", 1_000_000, "of the input")
@@ -47,8 +49,12 @@ func command(ctx context.Context, args []string) int {
 		return 0
 	case err != nil:
 		return 2
-	case fs.NArg() > 0 || cfg.Duration <= 0 || cfg.Records <= 0:
-		fmt.Fprintln(os.Stderr, "once takes only flags, and -duration and -records must be positive")
+	case fs.NArg() > 0:
+		fmt.Fprintln(os.Stderr, "once takes only flags")
+		return 2
+	}
+	if err := cfg.Validate(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 2
 	}
 	if !*quiet {

@@ -1,0 +1,129 @@
+package once
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/signal"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+const (
+	// retryFor is much shorter than an outage, which must make no dead letters all the same.
+	retryFor = time.Second
+	// loopTransactionTimeout follows from txnloop's defaults.
+	loopTransactionTimeout = 40*time.Second + 100*time.Millisecond
+	// failEvery is the number of calls from one failure by chance to the next. With failures that are
+	// independent, a good record could fail so often in a row that it is rightly given up.
+	failEvery = 50
+)
+
+var errInjected = errors.New("the handler fails on purpose")
+
+// loopWorker copies the input to the output with txnloop. It is the loop's handler and its hooks.
+type loopWorker struct {
+	job     job
+	control *control
+	calls   int
+}
+
+// runLoop works until ctx ends or SIGTERM comes. An error fails the run.
+func runLoop(ctx context.Context, j job, c *control) error {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
+	defer stop()
+	w := &loopWorker{job: j, control: c}
+	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(w))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	loop, err := txnloop.New(nc, j.Loop.source(), w.handle, txnloop.DeadLetters(deadTopic), txnloop.RetryFor(retryFor))
+	if err != nil {
+		return err
+	}
+	return loop.Run(ctx)
+}
+
+func (g Group) source() txnloop.Source {
+	topics := []string{inputTopic}
+	switch g {
+	case Share:
+		return txnloop.ShareGroup(group, topics, shareconsumer.ClaimLog(claimTopic))
+	case KIP848:
+		return txnloop.ConsumerGroup(group, topics, kgo.ServerSideBalancer())
+	case Eager:
+		return txnloop.ConsumerGroup(group, topics, kgo.SessionTimeout(sessionTimeout), kgo.Balancers(kgo.RangeBalancer()))
+	default:
+		return txnloop.ConsumerGroup(group, topics, kgo.SessionTimeout(sessionTimeout), kgo.Balancers(kgo.CooperativeStickyBalancer()))
+	}
+}
+
+// handle fails only after it has produced, so that there is output to drop.
+func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+	err := txnloop.Each(w.copyRecord)(ctx, tx, recs)
+	w.calls++
+	at := w.control.ordered()
+	switch {
+	case at == inOutage:
+		return w.fail(failedInOutage)
+	case errors.Is(err, errInjected) && w.job.Worker == 0:
+		return errInjected // without the record's name, the loop must search for it
+	case err != nil:
+		return err
+	case w.calls%failEvery == 10: // early enough for a process with a short life
+		return w.fail(failedByChance)
+	}
+	reach := func(at point) { w.control.reach(at, recs[0]) }
+	reach(afterPoll)
+	if at == inTransaction || at == afterCommit { // not always: Enlist has the loop write sooner than it would
+		_, err = tx.Enlist(&inCommit{reach, inTransaction}, txnsession.PhaseVerify)
+	}
+	return err
+}
+
+func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	n, err := strconv.Atoi(string(r.Value))
+	if err != nil {
+		return err
+	}
+	if isRejected(n, w.job.Records) {
+		tx.Reject(r, errInjected)
+		return nil
+	}
+	tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, nil)
+	if isPoison(n, w.job.Records) {
+		return w.fail(failedAtPoison)
+	}
+	return nil
+}
+
+func (w *loopWorker) fail(why Figure) error {
+	w.control.report(event{Figure: why, N: 1})
+	return errInjected
+}
+
+// OnLoopCommit counts a transaction.
+func (w *loopWorker) OnLoopCommit(txnloop.Commit) { w.control.report(event{Figure: committed, N: 1}) }
+
+// OnLoopFailure reports the failures that are not the handler's.
+func (w *loopWorker) OnLoopFailure(f txnloop.Failure) {
+	e := event{Figure: Figure("failures of the loop: " + f.Op), N: 1, Log: fmt.Sprintf("%s of %d records: %v", f.Op, f.Records, f.Err)}
+	switch {
+	case errors.Is(f.Err, errInjected):
+		return
+	case errors.Is(f.Err, shareconsumer.ErrDuplicate):
+		e.Figure = duplicates
+	case f.Op == "commit":
+		e.Figure = failed
+	}
+	w.control.report(e)
+}
