@@ -94,7 +94,7 @@ func (r *runner) poll(limit int) (batch, error) {
 
 // maxPollRecords is how many records a Poll may return.
 func (r *runner) maxPollRecords() int {
-	if n, err := parseInt32(r.cfg.Consumer["max.poll.Records"], 1); err == nil {
+	if n, err := parseInt32(r.cfg.Consumer["max.poll.records"], 1); err == nil {
 		return int(n)
 	}
 	return 500

@@ -183,3 +183,19 @@ func TestClusterFailuresUseUpNoDeliveries(t *testing.T) {
 		})
 	}
 }
+
+func TestPutGetsMaxPollRecords(t *testing.T) {
+	bothModesOn(t, []backend{embedded}, func(k *kit, cfg sharesink.Config) {
+		k.produce(700)
+		cfg.Consumer["max.poll.records"] = "600"
+		most := 0
+		sink := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			most = max(most, len(rs))
+			return nil
+		}}
+		r := k.run(k.nc, cfg, only(sink))
+		k.eventually(func() bool { return sink.count() == 700 }, "all are taken")
+		require.NoError(k, r.stop())
+		require.Equal(k, 600, most)
+	})
+}
