@@ -173,3 +173,23 @@ func TestMissingRightEndsRun(t *testing.T) {
 		}
 	})
 }
+
+func TestDeletedTopicDoesNotHoldUpTheOthers(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		_, err := k.admin.CreateTopic(k.Context(), 1, 1, nil, "old")
+		require.NoError(k, err)
+		require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: "old"}).FirstErr())
+		// kfake answers a fetch session with a deleted topic at once, and the bubble's clock would stand.
+		in := txnloop.ConsumerGroup(k.group, []string{k.in, "old"}, kgo.DisableFetchSessions())
+		k.process().run(in, oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if recs[0].Topic == "old" {
+				_, _ = k.admin.DeleteTopic(ctx, "old")
+				return nil
+			}
+			return k.mirror(ctx, tx, recs)
+		}))
+		k.pass(5 * time.Second)
+		k.produce(5)
+		k.finished()
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/txnsession"
@@ -197,7 +198,13 @@ func (g *Group) Acknowledge(ctx context.Context, s *txnsession.Session) error {
 		}
 		offsets[p.Topic][p.Index], g.sent[p] = next, next.Offset
 	}
-	return s.SendOffsets(ctx, offsets, member)
+	err := s.SendOffsets(ctx, offsets, member)
+	if isAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) {
+		// A topic was deleted, and kgo keeps its partitions. Its records would fail each
+		// transaction, and hold up those of the other topics.
+		g.mustJoin = true
+	}
+	return err
 }
 
 // nextOffsets returns where the group is to go on once the pending records are committed.
