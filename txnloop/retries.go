@@ -35,6 +35,7 @@ type retries[R comparable] struct {
 	good        R // the kept record that has last succeeded as a probe, if any
 	goodSince   time.Time
 	lastSuccess moment
+	stalledAt   time.Time // when the first new suspect after lastSuccess failed, if there is one
 	events      int
 	wantsProbe  bool
 
@@ -51,6 +52,9 @@ type suspect struct {
 	failed   moment // the last time
 	since    moment // step 2; zero: it has not come
 	rejected bool   // by the handler, as a probe
+	// outOfTurn is set while it has failed only as a probe, behind another record of its partition.
+	// It is not retried there, so the time that it waits does not count.
+	outOfTurn bool
 }
 
 // moment is a time, and its place among the events of a member: two may have the same time.
@@ -87,14 +91,19 @@ func (r *retries[R]) isGuilty(rec R) bool {
 		r.lastSuccess.n > s.failed.n && r.lastSuccess.at.Sub(s.since.at) >= r.retryFor
 }
 
-// succeeded notes the success of a call that began at a moment.
+// succeeded notes the success of a call that began at a moment. The time in which more records have
+// failed and none has succeeded was an outage, and does not count toward RetryFor.
 func (r *retries[R]) succeeded(began moment) {
 	r.lastSuccess, r.ofSuspects, r.ofOthers = began, backoff{}, backoff{}
 	for _, s := range r.suspects {
-		if s.since.n == 0 && s.failed.n < began.n {
+		switch {
+		case s.since.n == 0 && s.failed.n < began.n && !s.outOfTurn:
 			s.since = began
+		case s.since.n > 0 && !r.stalledAt.IsZero():
+			s.since.at = s.since.at.Add(max(0, began.at.Sub(r.stalledAt)))
 		}
 	}
+	r.stalledAt = time.Time{}
 }
 
 // failed keeps the records of a batch that has failed, and returns how long they wait.
@@ -146,9 +155,9 @@ func (r *retries[R]) suspect(rec R) time.Duration {
 	s := r.suspects[rec]
 	if s == nil {
 		s = new(suspect)
-		r.suspects[rec] = s
+		r.suspects[rec], r.stalledAt = s, loop.Sooner(r.stalledAt, time.Now())
 	}
-	s.failed = r.now()
+	s.failed, s.outOfTurn = r.now(), false
 	return s.fail()
 }
 
@@ -166,6 +175,6 @@ func (r *retries[R]) probeFailed(rec R, rejected bool) time.Duration {
 		of = &r.ofSuspects
 	}
 	r.suspect(rec)
-	r.suspects[rec].rejected = rejected
+	r.suspects[rec].rejected, r.suspects[rec].outOfTurn = rejected, r.ordered
 	return of.fail()
 }

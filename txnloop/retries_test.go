@@ -3,6 +3,7 @@ package txnloop_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -131,6 +132,39 @@ func TestOutageDoesNotCountAgainstARecord(t *testing.T) {
 			return n == 0 && s < 36 || s > 5 && s < 30
 		}), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
 		k.finished()
+	})
+}
+
+// The same with records that keep arriving in another partition, so that no probe is needed.
+func TestOutageUnderLoadDoesNotCountAgainstARecord(t *testing.T) {
+	on(t, []setup{cooperative}, 2, func(k *kit) {
+		k.produce(2)
+		began := time.Now()
+		k.run(oneByOne(k.failing(func(n int) bool {
+			s := time.Since(began).Seconds()
+			return n == 0 && s < 36 || s > 5 && s < 30
+		})), txnloop.DeadLetters(k.letters), txnloop.RetryFor(20*time.Second))
+		for range 40 {
+			k.pass(time.Second)
+			k.produce(2)
+		}
+		k.finished()
+	})
+}
+
+// Record 1 fails as a probe in a short outage, waits behind record 0 for RetryFor, and in its turn
+// fails for two seconds.
+func TestTimeBehindAnotherRecordDoesNotCount(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(2)
+		turn := sync.OnceValue(time.Now)
+		p := k.process()
+		p.run(k.source(), k.failing(func(n int) bool {
+			return n == 0 || n == 1 && (p.Stats().DeadLetters == 0 || time.Since(turn()) < 2*time.Second)
+		}), txnloop.DeadLetters(k.letters), txnloop.RetryFor(20*time.Second))
+		k.pass(5 * time.Second)
+		k.produce(1)
+		k.finished(0)
 	})
 }
 
