@@ -17,7 +17,7 @@ import (
 )
 
 // library are the packages that users import.
-var library = []string{"txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink"}
+var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink"}
 
 // pages returns the Markdown files of the repository by their path from its
 // root.
@@ -94,9 +94,13 @@ func TestEveryErrorIsDocumented(t *testing.T) {
 	page := pages(t)["docs/errors.md"]
 	found := 0
 	for _, pkg := range library {
+		section := page // packages have errors of the same name
+		if _, rest, ok := strings.Cut(page, "## Errors of "+pkg); ok {
+			section, _, _ = strings.Cut(strings.ReplaceAll(rest, "*"+pkg+".", ""), "\n## ")
+		}
 		for _, name := range exportedErrors(t, pkg) {
 			found++
-			require.Contains(t, page, "`"+name+"`", "%s.%s is not on docs/errors.md", pkg, name)
+			require.Contains(t, section, "`"+name+"`", "%s.%s is not on docs/errors.md", pkg, name)
 		}
 	}
 	require.Greater(t, found, 15, "the search finds the errors")
@@ -113,7 +117,7 @@ func TestNoErrorIsMadeUp(t *testing.T) {
 	for _, name := range []string{"ErrAborting", "ErrMaxBuffered"} { // kgo's
 		known[name] = true
 	}
-	for _, m := range regexp.MustCompile("`(?:txnsession|producer|heartbeat|netclient|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
+	for _, m := range regexp.MustCompile("`(?:txnloop|txnsession|producer|heartbeat|netclient|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
 		FindAllStringSubmatch(pages(t)["docs/errors.md"], -1) {
 		require.True(t, known[m[1]], "docs/errors.md has %s, and no package has", m[1])
 	}
@@ -156,19 +160,19 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	}
 }
 
-// TestGuidesCodeIsCompiled compares the guide's code with the file that has it.
+// TestGuidesCodeIsCompiled compares the code on the pages with the files that have it.
 func TestGuidesCodeIsCompiled(t *testing.T) {
 	var source []byte
-	for _, name := range []string{"guide_test.go", "guide_share_test.go"} {
+	for _, name := range []string{"guide_test.go", "guide_share_test.go", "testing_your_code_test.go", "cmd/billing/main.go", "cmd/billing/main_test.go"} {
 		part, err := os.ReadFile(name)
 		require.NoError(t, err)
 		source = append(source, part...)
 	}
-	for _, name := range []string{"docs/guide.md", "docs/exactly-once-share-groups.md"} {
+	for _, name := range []string{"docs/guide.md", "docs/txnloop.md", "docs/testing-your-code.md", "docs/exactly-once-share-groups.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages(t)[name], -1)
 		require.NotEmpty(t, blocks)
 		for _, b := range blocks {
-			require.Contains(t, string(source), b[1], "%s has code that is in none of the files guide*_test.go", name)
+			require.Contains(t, string(source), b[1], "%s has code that is in none of the Go files of docs", name)
 		}
 	}
 }

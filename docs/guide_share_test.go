@@ -3,16 +3,12 @@ package docs_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
-	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txnloop"
 )
 
 func consumeShared(ctx context.Context, nc *netclient.Client) error {
@@ -55,52 +51,19 @@ func joinWithClaims(ctx context.Context, nc *netclient.Client) (*shareconsumer.C
 	return shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
 }
 
-func shareExactlyOnce(ctx context.Context, session *txnsession.Session, bills *producer.Producer, consumer *shareconsumer.Consumer) error {
-	for {
-		batch, err := consumer.Poll(ctx, 100)
-		switch {
-		case ctx.Err() != nil, errors.Is(err, shareconsumer.ErrClosed):
-			return nil // Close gives back what is held
-		case errors.Is(err, shareconsumer.ErrClaimLogConfig), errors.Is(err, shareconsumer.ErrClaimLogLost):
-			return err
-		case err != nil:
-			slog.Warn("unable to poll", "err", err) // there may still be records
-		}
-		if len(batch.Records) == 0 {
-			continue
-		}
-		err = billShared(ctx, session, bills, consumer, batch.Records)
-		switch {
-		case err == nil:
-		case errors.Is(err, errAgain):
-			slog.Warn("transaction aborted", "err", err)
-			pause(ctx)
-		default:
-			return err
-		}
-	}
-}
-
-func billShared(ctx context.Context, session *txnsession.Session, bills *producer.Producer, consumer *shareconsumer.Consumer, records []*shareconsumer.Record) error {
-	ctx, cancel := outlive(ctx, 10*time.Second) // to finish what has begun
-	defer cancel()
-	if err := session.Begin(ctx); err != nil {
+func billShared(ctx context.Context, nc *netclient.Client, bill txnloop.Handler) error {
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
 		return err
 	}
-	// Do this before writing anything: if something fails later, the abort gives the
-	// records back without counting a delivery.
-	if err := consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(records...)...); err != nil {
-		if err := session.Abort(ctx); err != nil {
-			return err
-		}
-		if errors.Is(err, shareconsumer.ErrTransactionalAcksUnsupported) || errors.Is(err, shareconsumer.ErrClaimLogConfig) {
-			return err // further tries would use up the deliveries
-		}
-		consumer.MarkAcks(kgo.AckRelease, records...) // delivered again, to this member or another
-		return fmt.Errorf("%w: %w", errAgain, err)
+	if err := shareconsumer.SetGroupConfig(ctx, nc, "shared-billing", map[string]string{
+		"share.auto.offset.reset": "earliest",       // Kafka's default skips what the topics have
+		"share.isolation.level":   "read_committed", // and delivers aborted records
+	}); err != nil {
+		return err
 	}
-	for _, r := range records {
-		bills.Produce(ctx, billFor(r.Record), nil)
+	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill)
+	if err != nil {
+		return err
 	}
-	return commit(ctx, session) // see below
+	return loop.Run(ctx)
 }

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -60,71 +57,11 @@ func writeAll(ctx context.Context, session *txnsession.Session, orders *producer
 	return session.Commit(ctx)
 }
 
-func joinGroup(brokers []string) (*kgo.Client, error) {
-	consumer, err := kgo.NewClient(
-		kgo.SeedBrokers(brokers...),
-		kgo.ConsumerGroup("billing"),
-		kgo.ConsumeTopics("orders"),
-		kgo.DisableAutoCommit(),                      // offsets go into the transactions
-		kgo.BlockRebalanceOnPoll(),                   // a rebalance waits for the transaction
-		kgo.Balancers(kgo.StickyBalancer()),          // cooperative ones do not wait
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), // only what is committed
-		kgo.FetchMaxWait(500*time.Millisecond),       // an empty partition delays the others of its broker
-	)
-	return consumer, err
-}
-
-func readProcessWrite(ctx context.Context, session *txnsession.Session, bills *producer.Producer, consumer *kgo.Client) error {
-	for ; ; consumer.AllowRebalance() {
-		fetches := consumer.PollRecords(ctx, 500)
-		if ctx.Err() != nil || fetches.IsClientClosed() {
-			return nil
-		}
-		polled := txnsession.PolledBy(consumer, fetches)
-		fetches.EachError(func(topic string, partition int32, err error) {
-			slog.Warn("unable to fetch", "topic", topic, "partition", partition, "err", err) // kgo tries again
-		})
-		if fetches.Empty() {
-			continue
-		}
-		err := bill(ctx, session, bills, polled, fetches.Records())
-		if errors.Is(err, errAgain) {
-			slog.Warn("transaction aborted", "err", err)
-			polled.Rewind() // the next poll returns the records again
-			pause(ctx)
-		} else if err != nil {
-			return err
-		}
-	}
-}
-
-func bill(ctx context.Context, session *txnsession.Session, bills *producer.Producer, polled txnsession.Polled, records []*kgo.Record) error {
-	ctx, cancel := outlive(ctx, 10*time.Second) // to finish what has begun
-	defer cancel()
-	if err := session.Begin(ctx); err != nil {
-		return err
-	}
-	for _, r := range records {
-		bills.Produce(ctx, billFor(r), nil)
-	}
-	if err := session.SendOffsets(ctx, polled.Offsets, polled.Group); err != nil && !txnsession.IsAbortable(err) {
-		return err
-	}
-	return commit(ctx, session) // aborts if something has failed: see below
-}
-
 // outlive returns a context that ends some time after ctx does.
 func outlive(ctx context.Context, by time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(by, cancel) })
 	return longer, func() { stop(); cancel() }
-}
-
-func pause(ctx context.Context) {
-	select {
-	case <-time.After(time.Second): // the cause may have passed by then
-	case <-ctx.Done():
-	}
 }
 
 type invoices struct{ tc sharesink.TaskContext }
@@ -282,35 +219,6 @@ func whatHappened(ctx context.Context, session *txnsession.Session) error {
 	return nil
 }
 
-func run(session *txnsession.Session, bills *producer.Producer, consumer *kgo.Client, nc *netclient.Client) error {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	err := readProcessWrite(ctx, session, bills, consumer)
-	if txnsession.IsFenced(err) {
-		slog.Info("another process has taken over", "err", err)
-		err = nil // that process does the work
-	}
-	return errors.Join(err, shutDown(consumer, bills, session, nc)) // only now: the loop must have returned
-}
-
-func shutDown(consumer *kgo.Client, orders *producer.Producer, session *txnsession.Session, nc *netclient.Client) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	err := errors.Join(
-		orders.Close(ctx),  // unsent records fail, and their transaction with them
-		session.Close(ctx), // tries once to abort an open transaction
-	)
-	consumer.AllowRebalance()
-	if left := consumer.LeaveGroupContext(ctx); left == nil {
-		consumer.Close()
-	} else { // most likely the group rebalances, and waits for another member
-		err = errors.Join(err, fmt.Errorf("unable to leave the group: %w", left))
-		go consumer.Close() // would wait too, for up to a minute
-	}
-	nc.Close() // after everything that uses it
-	return err
-}
-
 func cleanUp(ctx context.Context, committer *txnsession.Committer) error {
 	left, err := committer.Leftovers(ctx, "sink-7-") // open transactions of these ids
 	if err != nil {
@@ -366,14 +274,12 @@ var errAgain = errors.New("the transaction was aborted")
 
 func handleOrder(*shareconsumer.Record) kgo.AckStatus { return kgo.AckAccept }
 
-func billFor(r *kgo.Record) *kgo.Record { return &kgo.Record{Value: r.Value} }
-
 func invoiceFor(r *shareconsumer.Record) (*kgo.Record, error) {
 	return &kgo.Record{Topic: "invoices", Value: r.Value}, nil
 }
 
 var _ = []any{
-	connect, connectLike, setUp, writeAll, joinGroup, readProcessWrite, runSink, prepare, commitThem, resume,
-	bothOrNeither, recoverBoth, recoverKeeping, commit, whatHappened, run, shutDown, cleanUp, enlist,
-	consumeShared, joinWithClaims, shareExactlyOnce, longTransactions, heartbeatAlarm{}, commitWhenDecided,
+	connect, connectLike, setUp, writeAll, runSink, prepare, commitThem, resume,
+	bothOrNeither, recoverBoth, recoverKeeping, commit, whatHappened, cleanUp, enlist,
+	consumeShared, joinWithClaims, longTransactions, heartbeatAlarm{}, commitWhenDecided,
 }

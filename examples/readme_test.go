@@ -14,12 +14,34 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/examplekit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// readme is the program of the README.
+// readmeLoop is the first program of the README.
+func readmeLoop(ctx context.Context, billFor func(*kgo.Record) []byte, brokers ...string) error {
+	logger := kgo.BasicLogger(os.Stderr, kgo.LogLevelError, nil)
+	nc, err := netclient.New(kgo.SeedBrokers(brokers...), kgo.WithLogger(logger))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}),
+		func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
+			for _, o := range orders {
+				tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: billFor(o)}, nil)
+			}
+			return nil // after an error, the orders come again
+		})
+	if err != nil {
+		return err
+	}
+	return loop.Run(ctx) // until ctx ends
+}
+
+// readme is the second program of the README.
 func readme(ctx context.Context, brokers ...string) error {
 	nc, err := netclient.New(kgo.SeedBrokers(brokers...)) // shared by any number of sessions
 	if err != nil {
@@ -58,7 +80,7 @@ func Example() {
 		return
 	}
 	defer cluster.Close()
-	if err := cluster.CreateTopics(ctx, 1, nil, "orders"); err != nil {
+	if err := cluster.CreateTopics(ctx, 1, nil, "orders", "bills"); err != nil {
 		fmt.Println(err)
 		return
 	}
@@ -66,7 +88,19 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	records, err := cluster.ReadCommitted(ctx, "orders")
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	billFor := func(order *kgo.Record) []byte {
+		if string(order.Value) == "one cake" {
+			stop()
+		}
+		return fmt.Appendf(nil, "a bill for %s", order.Value)
+	}
+	if err := readmeLoop(running, billFor, strings.Split(cluster.Brokers(), ",")...); err != nil {
+		fmt.Println(err)
+		return
+	}
+	records, err := cluster.ReadCommitted(ctx, "bills")
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -75,8 +109,8 @@ func Example() {
 		fmt.Println(string(r.Value))
 	}
 	// Output:
-	// two coffees
-	// one cake
+	// a bill for two coffees
+	// a bill for one cake
 }
 
 // TestReadmeHasThisProgram compares the README's code with the program here, which also
@@ -84,10 +118,12 @@ func Example() {
 func TestReadmeHasThisProgram(t *testing.T) {
 	text, err := os.ReadFile("../README.md")
 	require.NoError(t, err)
-	_, rest, found := strings.Cut(string(text), "```go\n")
-	require.True(t, found, "the README has no Go code")
-	code, _, _ := strings.Cut(rest, "```")
+	blocks := strings.Split(string(text), "```go\n")[1:]
+	require.NotEmpty(t, blocks, "the README has no Go code")
 	here, err := os.ReadFile("readme_test.go")
 	require.NoError(t, err)
-	require.Contains(t, strings.ReplaceAll(string(here), "\tif err != nil {\n\t\treturn err\n\t}\n", ""), code)
+	for _, block := range blocks {
+		code, _, _ := strings.Cut(block, "```")
+		require.Contains(t, strings.ReplaceAll(string(here), "\tif err != nil {\n\t\treturn err\n\t}\n", ""), code)
+	}
 }
