@@ -14,14 +14,11 @@ import (
 var copied = map[string][]string{
 	"committer/commit": {"committer/commit.go"},
 	"committer/writer": {"committer/writer.go"},
-	"readprocesswrite": {
-		"readprocesswrite/worker.go", "readprocesswrite/progress.go", "readprocesswrite/source.go",
-		"readprocesswrite/group.go", "readprocesswrite/share.go",
-	},
-	"sharesink":   {"sharesink/mirror.go"},
-	"sourcetask":  {"sourcetask/task.go"},
-	"streamstask": {"streamstask/task.go"},
-	"twophase":    {"twophase/bank.go", "twophase/journal.go"},
+	"readprocesswrite": {"readprocesswrite/wordcount.go"},
+	"sharesink":        {"sharesink/mirror.go"},
+	"sourcetask":       {"sourcetask/task.go"},
+	"streamstask":      {"streamstask/task.go"},
+	"twophase":         {"twophase/bank.go", "twophase/journal.go"},
 }
 
 // Users copy these files into their own modules, where nothing below internal can

@@ -6,7 +6,7 @@
 // them; main.go names them. The other files run them, let them fail and prove the
 // result.
 //
-//   - readprocesswrite: a share group or a consumer group, exactly once, with a failure and a killed worker
+//   - readprocesswrite: txnloop on a share group or a consumer group, exactly once, with a failure and a killed worker
 //   - committer: one process prepares transactions and is killed, another one commits them
 //   - twophase: Kafka and a journal commit both or neither, whenever the process dies
 //   - streamstask: a task with a state store, which asks the session whether a transaction is open

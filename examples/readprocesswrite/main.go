@@ -1,6 +1,6 @@
 // Command readprocesswrite counts words exactly once. The workers of a group read lines.
 // Each transaction has the word counts of some lines, and their offsets or
-// acknowledgements. One transaction fails, and one worker is killed during a transaction.
+// acknowledgements. One batch fails, and one worker is killed during a transaction.
 // In the end the program compares the counts with the text.
 //
 //	go run ./examples/readprocesswrite                          on a cluster inside the process
@@ -12,8 +12,11 @@
 // otherwise a consumer group. On -brokers the share group has a claim log, which the
 // program creates. The cluster inside the process needs none: it has KIP-1289.
 //
-// worker.go shows how it is done, with group.go or share.go. This file starts and
-// kills the workers, and proof.go proves the result.
+// The proof waits until the killed worker's transaction is aborted. With a share group on a
+// stock broker that takes up to 21 s: the transaction's timeout, and the broker's next check.
+//
+// wordcount.go shows how it is done, with txnloop. faults.go starts and kills the workers, and
+// proof.go proves the result.
 package main
 
 import (
@@ -24,16 +27,18 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/signal"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit/examplekit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 //go:embed raven.txt
@@ -73,7 +78,11 @@ func main() {
 // app is a run of the program.
 type app struct {
 	job
-	cluster *examplekit.Cluster
+	cfg      config
+	cluster  *examplekit.Cluster
+	lines    int64 // of the input
+	progress progress
+	say      func(format string, args ...any)
 }
 
 // run reads the text, lets the workers count the words, and checks the counts. It returns an
@@ -82,15 +91,33 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 	if cfg.source != "" && cfg.source != "share" && cfg.source != "group" {
 		return proof{}, fmt.Errorf("-source must be share or group, not %q", cfg.source)
 	}
+	if cfg.workers < 1 || cfg.batch < 1 {
+		return proof{}, errors.New("-workers and -batch must be at least 1")
+	}
 	lines, err := readLines(cfg.input)
 	if err != nil {
 		return proof{}, err
 	}
-	cluster, err := examplekit.Open(ctx, cfg.brokers)
+	brokers := cfg.brokers
+	if brokers == "" {
+		own, err := txntest.Start(txntest.KIP1289(txntest.LocksHeld), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
+			"group.share.heartbeat.interval.ms": "100", "group.share.session.timeout.ms": "1000", // a killed worker is soon missed
+		})))
+		if err != nil {
+			return proof{}, err
+		}
+		defer own.Close()
+		brokers = strings.Join(own.ListenAddrs(), ",")
+	}
+	cluster, err := examplekit.Open(ctx, brokers)
 	if err != nil {
 		return proof{}, err
 	}
 	defer cluster.Close()
+	return runOn(ctx, cluster, cfg, lines, out)
+}
+
+func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines []string, out io.Writer) (proof, error) {
 	nc, err := netclient.New(cluster.Opts()...)
 	if err != nil {
 		return proof{}, err
@@ -101,10 +128,8 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 		return proof{}, err
 	}
 	name := examplekit.Unique("wordcount")
-	a := &app{cluster: cluster, job: job{
+	a := &app{cfg: cfg, cluster: cluster, lines: int64(len(lines)), say: log.New(out, "", 0).Printf, job: job{
 		name: name, in: name + "-lines", out: name + "-counts", batch: cfg.batch, shared: shared,
-		progress: newProgress(len(lines), cfg.fail, cfg.kill),
-		say:      func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
 	}}
 	partitions := int32(6)
 	if a.shared {
@@ -137,11 +162,11 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 		a.say("claims    in topic %s, so that no line is committed twice", a.claimLog)
 	}
 	if a.shared {
-		if err := shareconsumer.SetGroupConfig(ctx, nc, name, map[string]string{"share.auto.offset.reset": "earliest"}); err != nil {
+		if err := shareconsumer.SetGroupConfig(ctx, nc, name, map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}); err != nil {
 			return proof{}, err
 		}
 	}
-	if err := a.work(ctx, cfg.workers); err != nil {
+	if err := a.work(ctx, nc); err != nil {
 		return proof{}, err
 	}
 	return a.prove(ctx, lines)
@@ -175,45 +200,6 @@ func readsShared(ctx context.Context, nc *netclient.Client, source string) (bool
 		err = errors.New("-source share needs a cluster with share groups and transaction.version 2")
 	}
 	return ok, err
-}
-
-// work runs the workers until every line is committed. It replaces one that is killed, as a
-// process manager would restart the process.
-func (a *app) work(ctx context.Context, workers int) error {
-	group, ctx := errgroup.WithContext(ctx)
-	for i := range workers {
-		group.Go(func() error {
-			for {
-				if err := a.workOnce(ctx, i); !errors.Is(err, errKilled) {
-					return err
-				}
-			}
-		})
-	}
-	return group.Wait()
-}
-
-// workOnce runs one worker, and lets it fail or kills it if progress says so.
-func (a *app) workOnce(ctx context.Context, number int) error {
-	var plug examplekit.Plug
-	w := &worker{job: &a.job, number: number, brokers: append(a.cluster.Opts(), plug.Dialer())}
-	w.written = func(ctx context.Context, lines int) error {
-		switch a.progress.fate() {
-		case fails:
-			return errors.New("a deliberate failure in the middle of the transaction")
-		case dies:
-			if err := w.producer.Flush(ctx); err != nil {
-				return err
-			}
-			plug.Pull()
-			w.say("worker %d  killed in the middle of a transaction: counts of %d lines written, neither committed nor aborted", number, lines)
-			return errKilled
-		}
-		return nil
-	}
-	defer w.free()
-	defer plug.Pull() // runs before free, so that a killed worker sends nothing when it is closed
-	return w.run(ctx)
 }
 
 func readLines(input string) ([]string, error) {

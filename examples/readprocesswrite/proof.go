@@ -9,10 +9,10 @@ import (
 
 // proof is the result of a run.
 type proof struct {
-	lines, words, distinct     int // of the input
-	committed, aborted, killed int // transactions
-	seen                       int // records in the output topic, also those of aborted transactions
-	visible                    int // those that a read_committed consumer gets
+	lines, words, distinct    int // of the input
+	committed, failed, killed int // transactions, batches, workers
+	seen                      int // records in the output topic, also those of aborted transactions
+	visible                   int // those that a read_committed consumer gets
 }
 
 // prove compares the counts in the output topic with those of the text.
@@ -43,11 +43,10 @@ func (a *app) prove(ctx context.Context, lines []string) (proof, error) {
 	}
 	p := proof{
 		lines: len(lines), words: words, distinct: len(got),
-		committed: a.progress.committed, aborted: a.progress.aborted, killed: a.progress.killed,
+		committed: int(a.progress.transactions.Load()), failed: int(a.progress.failed.Load()), killed: int(a.progress.killed.Load()),
 		seen: len(seen), visible: len(visible),
 	}
-	a.say("txns      %d committed, %d aborted by a worker, %d left open by a killed worker and aborted by its successor",
-		p.committed, p.aborted, p.killed)
+	a.say("txns      %d committed, %d left open by a killed worker and aborted since", p.committed, p.killed)
 	a.say("output    %d records written, %d of them committed; read_committed readers do not see the other %d",
 		p.seen, p.visible, p.seen-p.visible)
 	if !maps.Equal(got, want) {

@@ -24,7 +24,7 @@ func requireExact(t *testing.T, cfg config) string {
 	p, err := run(t.Context(), cfg, &out)
 	require.NoError(t, err, out.String())
 	require.Equal(t, 60, p.lines)
-	require.Equal(t, 1, p.aborted)
+	require.Equal(t, 1, p.failed)
 	require.Equal(t, 1, p.killed)
 	require.GreaterOrEqual(t, p.committed, p.lines/cfg.batch)
 	require.Greater(t, p.seen, p.visible, "what the killed worker wrote is in the topic and invisible")
@@ -77,7 +77,7 @@ func TestWithoutFaultsNothingIsAborted(t *testing.T) {
 	cfg.fail, cfg.kill, cfg.workers = false, false, 1
 	p, err := run(t.Context(), cfg, &strings.Builder{})
 	require.NoError(t, err)
-	require.Zero(t, p.aborted+p.killed)
+	require.Zero(t, p.failed+p.killed)
 	require.Equal(t, p.seen, p.visible)
 }
 
@@ -104,7 +104,7 @@ func TestProofFindsADoubleCount(t *testing.T) {
 	cluster, err := examplekit.Open(t.Context(), "")
 	require.NoError(t, err)
 	defer cluster.Close()
-	a := &app{cluster: cluster, job: job{out: "counts", progress: newProgress(1, false, false), say: t.Logf}}
+	a := &app{cluster: cluster, job: job{out: "counts"}, say: t.Logf}
 	require.NoError(t, cluster.CreateTopics(t.Context(), 1, nil, a.out))
 	cl, err := kgo.NewClient(append(cluster.Opts(), kgo.DefaultProduceTopic(a.out))...)
 	require.NoError(t, err)

@@ -1,0 +1,113 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// progress counts what the workers have committed, and the faults.
+type progress struct{ lines, transactions, failed, killed atomic.Int64 }
+
+func (p *progress) OnLoopCommit(c txnloop.Commit) {
+	p.transactions.Add(1)
+	p.lines.Add(int64(c.Records))
+}
+
+// work runs the workers until every line is committed and no transaction is open.
+func (a *app) work(ctx context.Context, nc *netclient.Client) error {
+	committer, err := txnsession.NewCommitter(nc)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	workers, ctx := errgroup.WithContext(ctx)
+	for number := range a.cfg.workers {
+		workers.Go(func() error { return a.runMortal(ctx, workers, number) })
+	}
+	workers.Go(func() error {
+		for tick := time.Tick(100 * time.Millisecond); ctx.Err() == nil; <-tick {
+			if a.progress.lines.Load() < a.lines {
+				continue
+			}
+			if open, err := committer.Leftovers(ctx, a.name+"/"); err != nil || len(open) == 0 {
+				stop()
+				return err
+			}
+		}
+		return ctx.Err()
+	})
+	return workers.Wait()
+}
+
+// onWritten is a hook for each record that a broker has taken. The commit comes later.
+type onWritten func(*kgo.Record)
+
+func (f onWritten) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
+	if err == nil {
+		f(r)
+	}
+}
+
+var errKilled = errors.New("the worker was killed")
+
+// runMortal runs a worker. After a quarter of the lines, a batch of one worker fails. After half
+// of them one is killed, and started again as a process manager would.
+func (a *app) runMortal(ctx context.Context, workers *errgroup.Group, number int) error {
+	p := &a.progress
+	life, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	var plug examplekit.Plug
+	var nc *netclient.Client
+	kill := onWritten(func(r *kgo.Record) {
+		if !a.cfg.kill || r.Topic != a.out || p.lines.Load() < a.lines/2 || !p.killed.CompareAndSwap(0, 1) {
+			return
+		}
+		plug.Pull() // from here on the worker sends nothing, not even an abort
+		end(errKilled)
+		a.say("worker %d  killed in the middle of a transaction: counts written, neither committed nor aborted", number)
+		a.say("waiting   %s", a.whoAborts())
+		workers.Go(func() error {
+			nc.Close()
+			return a.runMortal(ctx, workers, number)
+		})
+	})
+	nc, err := netclient.New(append(a.cluster.Opts(), plug.Dialer(), netclient.WithHooks(p, kill))...)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	err = a.runWorker(life, nc, number, func(ctx context.Context, tx *txnloop.Tx, lines []*kgo.Record) error {
+		err := a.countWords(ctx, tx, lines)
+		if a.cfg.fail && p.lines.Load() >= a.lines/4 && p.failed.CompareAndSwap(0, 1) {
+			a.say("worker %d  fails after counting %d lines: the counts are dropped, and the lines come again", number, len(lines))
+			return errors.New("a deliberate failure")
+		}
+		return err
+	})
+	if errors.Is(context.Cause(life), errKilled) {
+		return nil
+	}
+	return err
+}
+
+// whoAborts says what ends the killed worker's transaction, behind which readers wait.
+func (a *app) whoAborts() string {
+	switch {
+	case !a.shared:
+		return "for the next owner of its partitions to abort that transaction"
+	case a.cfg.brokers == "":
+		return "for the group's session timeout, 1 s here; then another worker aborts that transaction"
+	}
+	return "for that transaction to time out: 11 to 21 s on a stock broker, which keeps a dead member for 45 s"
+}
