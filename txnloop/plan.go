@@ -13,6 +13,7 @@ import (
 type plan[R any] struct {
 	batch loop.Batch[R] // no longer kept, unless it is a probe
 	probe bool
+	alone R         // a suspect that wants a probe, for which no kept record will do
 	poll  bool      // it takes new records while it waits
 	until time.Time // zero: it waits without end
 }
@@ -24,6 +25,10 @@ type survey[R any] struct {
 	suspect R             // the one to try next, if any
 	waiting []R           // behind a suspect of their partition
 }
+
+// aloneAfter is after how many failures of suspects a share group is taken to have no other record
+// for the member.
+const aloneAfter = 3
 
 func (r *retries[R]) plan() plan[R] {
 	var none R
@@ -37,6 +42,9 @@ func (r *retries[R]) plan() plan[R] {
 		r.wantsProbe = false
 		if rec := r.chooseProbe(s.waiting); rec != none {
 			return probeOf(rec)
+		}
+		if !r.ordered && s.suspect != none && len(s.ready.Records) == 0 && r.ofSuspects.failures >= aloneAfter {
+			return plan[R]{alone: s.suspect, until: now}
 		}
 	}
 	var suspectAt, readyAt time.Time

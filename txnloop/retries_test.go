@@ -196,6 +196,25 @@ func TestOtherRecordsGoOnWhileOneFails(t *testing.T) {
 	})
 }
 
+// While one member works on record 0, the other one finishes all that the broker gives out behind it.
+func TestBadRecordAloneInItsWindowIsADeadLetter(t *testing.T) {
+	on(t, []setup{withClaims, withKIP1289}, 1, func(k *kit) {
+		k.produce(1)
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if number(recs[0]) == 0 {
+				k.pass(5 * time.Second)
+			}
+			return k.failing(oneOf(0))(ctx, tx, recs)
+		}, txnloop.Members(2), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		k.pass(3 * time.Second)
+		k.produce(2100)
+		k.pass(30 * time.Second)
+		require.Len(k, k.read(k.out), 1999)
+		k.pass(30 * time.Second)
+		k.finished(0)
+	})
+}
+
 func TestLastDeliveryIsNotLost(t *testing.T) {
 	on(t, []setup{withClaims, withKIP1289}, 1, func(k *kit) {
 		k.config(map[string]string{"share.delivery.count.limit": "2"})

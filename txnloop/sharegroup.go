@@ -94,7 +94,8 @@ func (g *shareGroup) run(ctx context.Context, number int, claimLog string) error
 		share.WatchMembers(prefix)
 	}
 	ids := share.MemberIDs(prefix)
-	w.giveUp, w.pollMore = share.GiveUp, func() ([]*shareconsumer.Record, error) { return g.pollMore(m) }
+	w.giveUp, w.peek = share.GiveUp, share.PeekBehind
+	w.pollMore = func() ([]*shareconsumer.Record, error) { return g.pollMore(m) }
 	return w.run(share, func() *loop.IDs { return ids })
 }
 

@@ -27,6 +27,7 @@ type worker[R comparable] struct {
 	record   func(R) *kgo.Record
 	pollMore func() ([]R, error) // returns records that wait, for the open transaction
 	giveUp   func([]R)           // may be nil
+	peek     func(R) R           // returns a record that waits behind one in a share group, or nil
 
 	commits     int
 	enlisted    bool         // some call has joined its transaction early
@@ -72,6 +73,11 @@ func (w *worker[R]) Next() (b loop.Batch[R], err error) {
 		return b, w.probe(p.batch.Records[0])
 	case len(p.batch.Records) > 0:
 		return p.batch, nil
+	case p.alone != *new(R):
+		if r := w.peek(p.alone); r != *new(R) {
+			err = w.probe(r)
+		}
+		return b, err
 	}
 	ctx, cancel := m.Until(p.until)
 	defer cancel()

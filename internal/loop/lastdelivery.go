@@ -114,16 +114,22 @@ func (s *Share) learnDeliveryLimit(recs []*shareconsumer.Record) {
 	}
 	ctx, cancel := context.WithTimeout(s.m.cleanUpCtx, time.Second)
 	defer cancel()
-	limit, node := s.readSetting(ctx, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.cfg.Group, "share.delivery.count.limit")
-	if limit == 0 && node >= 0 { // before Kafka 4.3 only the brokers have the setting
-		limit, node = s.readSetting(ctx, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), "group.share.delivery.count.limit")
-	}
+	limit, node := s.readGroupSetting(ctx, "share.delivery.count.limit")
 	switch {
 	case limit > 0:
 		s.deliveryLimit = limit
 	case node >= 0: // the worker has no right to read it
 		s.deliveryLimit = defaultDeliveryLimit
 	}
+}
+
+// readGroupSetting is readSetting for the group.
+func (s *Share) readGroupSetting(ctx context.Context, key string) (value, node int32) {
+	value, node = s.readSetting(ctx, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.cfg.Group, key)
+	if value == 0 && node >= 0 { // before Kafka 4.3 only the brokers have the setting
+		value, node = s.readSetting(ctx, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), "group."+key)
+	}
+	return value, node
 }
 
 // readSetting returns a number among the settings of a resource, or 0 if it is not there

@@ -35,6 +35,7 @@ type Share struct {
 	m             *Member[*shareconsumer.Record]
 	cfg           ShareConfig
 	deliveryLimit int32          // of the group, as last answered; 0: unknown
+	peekedAt      time.Time      // by PeekBehind
 	background    sync.WaitGroup // ends with the member's Ctx
 }
 
