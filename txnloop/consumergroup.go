@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/internal/optname"
@@ -31,7 +33,7 @@ func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 			return nil, err
 		}
 		g := &consumerGroup{l: l, topics: topics}
-		return func(context.Context) (memberFunc, error) { return g.run, nil }, g.configure(opts)
+		return g.prepare, g.configure(opts)
 	}}
 }
 
@@ -89,7 +91,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	}
 	defer cl.Close()
 	type callback = func(context.Context, *kgo.Client, map[string][]int32)
-	g.cfg.Values = cl.Context()
+	g.cfg.Values = cl.Context() //nolint:fatcontext // it is set once
 	g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(callback)
 	g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(callback)
 	g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(callback)
@@ -97,6 +99,21 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	g.regex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
 	return nil
+}
+
+// prepare refuses a cluster that would commit the offsets of a member that has lost its partitions.
+func (g *consumerGroup) prepare(ctx context.Context) (memberFunc, error) {
+	const withGeneration = 3 // the first such version of TxnOffsetCommit
+	res := g.l.tc.Lookup().Do(ctx, transport.Call{New: func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() }, MaxVersion: 2})
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	for _, k := range res.Resp.(*kmsg.ApiVersionsResponse).ApiKeys {
+		if k.ApiKey == int16(kmsg.TxnOffsetCommit) && k.MaxVersion < withGeneration {
+			return nil, fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
+		}
+	}
+	return g.run, nil
 }
 
 func (g *consumerGroup) run(ctx context.Context, number int) error {

@@ -113,21 +113,34 @@ func (w *worker[R]) reportLate(err error) { w.Failed(loop.Failure{Op: "use Tx", 
 // warnEvery is how often failures of one kind are a warning. The others are logged at DEBUG.
 const warnEvery = time.Minute
 
+func (f *figures) levelOf(op string) kgo.LogLevel {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.warnedAt[op]) <= warnEvery {
+		return kgo.LogLevelDebug
+	}
+	f.warnedAt[op] = time.Now()
+	return kgo.LogLevelWarn
+}
+
+// logRejected keeps a handler from emptying a topic into the dead letters without a word.
+func (w *worker[R]) logRejected(reject []loop.Rejection[R]) {
+	if len(reject) > 0 {
+		w.l.tc.Logger().Log(w.l.figures.levelOf("reject"), "the handler rejects records", "group", w.l.group, "member", w.m.Number,
+			"records", len(reject), "topic", w.m.DeadLetterTopic, "err", errorOf(w.record(reject[0].Record), reject[0].Err))
+	}
+}
+
 // Failed tells the log and the hooks about a failure.
 func (w *worker[R]) Failed(of loop.Failure) {
 	f := Failure{Group: w.l.group, Member: w.m.Number, Op: of.Op, Records: of.Records, Backoff: of.Backoff, Fatal: of.Fatal, Err: of.Err}
-	level := kgo.LogLevelDebug
-	w.l.figures.update(func(sums *figures) {
-		if f.Backoff > 0 && f.Records > 0 {
-			sums.Retries++
-		}
-		switch {
-		case f.Fatal:
-			level = kgo.LogLevelError
-		case time.Since(sums.warnedAt[f.Op]) > warnEvery:
-			level, sums.warnedAt[f.Op] = kgo.LogLevelWarn, time.Now()
-		}
-	})
+	if f.Backoff > 0 && f.Records > 0 {
+		w.l.figures.update(func(sums *figures) { sums.Retries++ })
+	}
+	level := kgo.LogLevelError
+	if !f.Fatal {
+		level = w.l.figures.levelOf(f.Op)
+	}
 	keyvals := []any{"group", f.Group, "member", f.Member, "op", f.Op, "records", f.Records, "backoff", f.Backoff, "err", f.Err}
 	if stack := stackOf(f.Err); stack != nil {
 		keyvals = append(keyvals, "stack", string(stack))

@@ -110,10 +110,10 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-l.tc.Done():
 		}
-		if ctx.Err() != nil {
-			return nil
+		if ctx.Err() == nil {
+			return l.fail("run", kgo.ErrClientClosed)
 		}
-		return l.fail("run", kgo.ErrClientClosed)
+		return nil
 	})
 	for number := range l.cfg.members {
 		members.Go(func() error { return runMember(ctx, number) })

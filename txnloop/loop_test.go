@@ -10,8 +10,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -230,4 +233,11 @@ func TestNewRefusesOptionsByName(t *testing.T) {
 		require.NoError(k, err)
 		require.Empty(k, p.net.Log(), "New does no I/O")
 	})
+}
+
+func TestBrokerThatFencesNoOffsetsIsRefused(t *testing.T) {
+	k := testkit.Embedded.Start(t, 1, kfake.MaxVersions(kversion.V2_4_0()))
+	l, err := txnloop.New(k.Client(), txnloop.ConsumerGroup("g", []string{k.Topic}), new(kit).mirror)
+	require.NoError(t, err)
+	require.ErrorContains(t, l.Run(k.Within(10*time.Second)), "Kafka 2.5")
 }

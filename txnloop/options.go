@@ -10,6 +10,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -97,6 +98,23 @@ func (c *config) rebalanceTimeout() time.Duration { return c.handlerTimeout + co
 
 func (c *config) transactionTimeout() txnsession.Opt {
 	return txnsession.TransactionTimeout(min(c.rebalanceTimeout()+c.commitEvery, maxTransactionTimeout))
+}
+
+// allProducerOpts returns the loop's defaults and the user's options.
+func (c *config) allProducerOpts() []kgo.ProducerOpt {
+	standard := writer.DefaultOptions().BatchMaxBytes
+	return append([]kgo.ProducerOpt{
+		// Or the first record of a call would leave in a request of its own.
+		kgo.ProducerLinger(10 * time.Millisecond),
+		// A dead letter is larger than its record, which may have failed for its size. Only the
+		// broker's limit counts for it.
+		kgo.ProducerBatchMaxBytesFn(func(topic string) int32 {
+			if topic == c.deadLetters {
+				return maxHeldBytes
+			}
+			return standard(topic)
+		}),
+	}, c.producerOpts...)
 }
 
 var errNilOption = errors.New("an option is nil")

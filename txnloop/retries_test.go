@@ -100,6 +100,7 @@ func TestRejectedRecordsAreDeadLettersOfTheSameTransaction(t *testing.T) {
 		}), txnloop.DeadLetters(k.letters), txnloop.MaxRecords(3))
 		k.finished(1, 8)
 		require.Equal(k, 1, refused.Hits())
+		require.Len(k, p.said("rejects records"), 1)
 		require.NoError(k, p.stop())
 		k.produce(1)
 		k.run(k.mirror)
@@ -224,6 +225,34 @@ func TestLastDeliveryIsNotLost(t *testing.T) {
 			k.eventually("it fails", func() bool { return p.Stats().Retries > 5 })
 			require.NoError(k, p.stop())
 		}
+		k.finished(0)
+	})
+}
+
+// Record 0 is rejected in a transaction that is aborted, and succeeds the next time.
+func TestRejectedRecordKeepsItsPlaceAfterAnAbort(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(3)
+		p := k.process()
+		refused := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
+		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if refused.Hits() == 0 {
+				tx.Reject(recs[0], errBad)
+			}
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.DeadLetters(k.letters))
+		k.finished()
+	})
+}
+
+func TestLargestRecordFitsIntoADeadLetter(t *testing.T) {
+	on(t, []setup{cooperative, kafkaGroup}, 1, func(k *kit) {
+		require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: k.in, Value: make([]byte, 999_900)}).FirstErr())
+		k.sent++
+		k.run(func(_ context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			tx.Reject(recs[0], errBad)
+			return nil
+		}, txnloop.DeadLetters(k.letters), txnloop.ProducerOpts(kgo.ProducerBatchCompression(kgo.NoCompression())))
 		k.finished(0)
 	})
 }

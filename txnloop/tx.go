@@ -148,7 +148,8 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 
 // Enlist adds a participant to the transaction, as [txnsession.Session.Enlist] does. Several
 // calls of the handler may share a transaction. Enlist begins it if need be, and it is not
-// committed before the handler returns.
+// committed before the handler returns. An error of the participant's Flush counts against
+// no record: the transaction is repeated until it succeeds.
 func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (txn *txnsession.Txn, err error) {
 	if t.done == nil {
 		return nil, ErrTxDone

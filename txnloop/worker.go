@@ -42,13 +42,9 @@ func newWorker[R comparable](ctx context.Context, l *Loop, number int, record fu
 	return w
 }
 
-// linger keeps the first record of a call from leaving in a request of its own. A commit does not wait
-// for it.
-const linger = 10 * time.Millisecond
-
 func (w *worker[R]) run(source loop.Source[R], ids func() *loop.IDs) error {
 	opts := []txnsession.Opt{w.l.cfg.transactionTimeout(), link.LoopSession().(txnsession.Opt)}
-	w.txns = loop.NewTransactions(w.m, ids, opts, append([]kgo.ProducerOpt{kgo.ProducerLinger(linger)}, w.l.cfg.producerOpts...))
+	w.txns = loop.NewTransactions(w.m, ids, opts, w.l.cfg.allProducerOpts())
 	defer w.txns.Close()
 	w.m.Source, w.m.Output = source, w.txns
 	return w.m.Run()
@@ -120,6 +116,7 @@ func (w *worker[R]) Process(b loop.Batch[R]) error {
 	if err != nil {
 		return m.BeginFailed(b.Records, err)
 	}
+	w.logRejected(reject)
 	if len(accept) > 0 {
 		w.lastTaken = began
 	}
@@ -151,7 +148,7 @@ func (w *worker[R]) failed(op string, b loop.Batch[R], err error, undo func()) e
 		m.Keep(b.Records, err)
 		undo()
 		w.Failed(loop.Failure{Op: op, Records: len(b.Records), Err: err})
-		return nil
+		return nil //nolint:nilerr // the stop is no error
 	}
 	if len(b.Records) == 1 && w.retries.isGuilty(b.Records[0]) {
 		undo()
@@ -209,7 +206,7 @@ func (w *worker[R]) probe(r R) error {
 		return nil
 	}
 	w.Failed(loop.Failure{Op: "handle", Records: 1, Backoff: w.retries.probeFailed(r, c.tx.misuse != nil || len(c.tx.rejected) > 0), Err: refused})
-	return nil
+	return nil //nolint:nilerr // the failure is reported, and the member goes on
 }
 
 // isOfRecords reports whether output was refused for what it is, and not for a failure of the cluster

@@ -30,10 +30,10 @@ type GroupConfig struct {
 // but not for kept ones: those of a revoked partition are dropped, and its next owner reads them
 // again.
 type Group struct {
+	*membership
+
 	m   *Member[*kgo.Record]
 	cfg GroupConfig
-
-	*membership
 
 	read     map[Partition]*position // of the partitions that records were polled from
 	ahead    map[*position]bool      // those that were read further than is committed
