@@ -61,7 +61,7 @@ func billShared(ctx context.Context, nc *netclient.Client, bill txnloop.Handler)
 	}); err != nil {
 		return err
 	}
-	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill)
+	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill, txnloop.DeadLetters("bad-orders"))
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func TestInABubble(t *testing.T) {
 }
 
 func TestShareService(t *testing.T) {
-	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders", "bills"))
+	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders", "bills", "bad-orders"))
 	nc, err := cluster.NewClient()
 	require.NoError(t, err)
 	defer nc.Close()

@@ -54,6 +54,9 @@ func (w *worker[R]) newTx(ctx context.Context, records []R) *Tx {
 	for i, r := range records {
 		tx.read[i] = w.record(r)
 	}
+	if w.l.isEach {
+		tx.timeLimit = min(slowCall, w.l.cfg.handlerTimeout/4)
+	}
 	return tx
 }
 
@@ -73,7 +76,7 @@ func (c *call[R]) wait(returned <-chan error) {
 		select {
 		case c.err = <-returned:
 			if c.err != nil && errors.Is(c.tx.ctx.Err(), context.DeadlineExceeded) {
-				c.err = fmt.Errorf("HandlerTimeout of %v is over: %w", c.w.l.cfg.handlerTimeout, c.err)
+				c.err = fmt.Errorf("HandlerTimeout of %v is over (raise it, or lower MaxRecords): %w", c.w.l.cfg.handlerTimeout, c.err)
 			}
 			return
 		case request := <-c.tx.requests:
@@ -109,7 +112,7 @@ func (c *call[R]) wait(returned <-chan error) {
 // fails, this call must not be committed either: it would overtake the records before it.
 func (c *call[R]) commitEarlierCalls() {
 	m := c.w.m
-	m.Keep(c.records, nil) // so that they stand behind those that an abort keeps
+	m.Keep(c.records, kgo.ErrAborting) // so that they stand behind those that an abort keeps
 	commits := c.w.commits
 	if c.endErr = m.Commit(); c.w.commits > commits {
 		m.Kept = m.Kept[1:]
@@ -168,10 +171,11 @@ func (c *call[R]) undo() {
 
 // verdicts returns the records that the handler has not rejected, and those that it has.
 func (c *call[R]) verdicts() (accept []R, reject []loop.Rejection[R]) {
+	done := c.records[:len(c.records)-c.tx.left]
 	if len(c.tx.rejected) == 0 {
-		return c.records, nil
+		return done, nil
 	}
-	for i, r := range c.records {
+	for i, r := range done {
 		if cause := c.tx.rejected[i]; cause != nil {
 			reject = append(reject, loop.Rejection[R]{Record: r, Err: cause})
 		} else {

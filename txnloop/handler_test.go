@@ -2,6 +2,7 @@ package txnloop_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -193,11 +194,35 @@ func TestHandlerOutlastsTheRebalanceTimeout(t *testing.T) {
 func TestBatchThatTakesTooLongIsDivided(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(10)
-		p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		slow := oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 			k.pass(30 * time.Millisecond)
-			return k.mirror(ctx, tx, recs)
-		}), txnloop.HandlerTimeout(100*time.Millisecond))
+			return ctx.Err()
+		})
+		p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			return errors.Join(k.mirror(ctx, tx, recs), slow(ctx, tx, recs)) // this Each must not end early
+		}, txnloop.HandlerTimeout(100*time.Millisecond))
 		k.finished()
 		require.Len(k, p.said("HandlerTimeout"), 1)
+	})
+}
+
+// A whole poll would take longer than HandlerTimeout and StopTimeout.
+func TestEachCommitsSlowRecordsAsItGoes(t *testing.T) {
+	on(t, embedded, 2, func(k *kit) {
+		k.produce(80)
+		var calls atomic.Int32
+		slow := oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			calls.Add(1)
+			k.pass(400 * time.Millisecond)
+			return k.mirror(ctx, tx, recs)
+		})
+		p := k.run(slow)
+		k.pass(5 * time.Second)
+		require.NoError(k, p.stop())
+		require.NotEmpty(k, k.read(k.out))
+		k.run(slow)
+		k.pass(25 * time.Second)
+		k.finished()
+		require.EqualValues(k, 80, calls.Load())
 	})
 }

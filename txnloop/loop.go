@@ -21,28 +21,9 @@ import (
 //
 // Records may come again, even after nil, since a transaction may be aborted: only what is
 // written with tx happens exactly once. Each call gets them as they were read, in copies
-// that it may change and keep. In a consumer group, the records of a partition are in order.
+// that it may change and keep. In a consumer group, the records of a partition are in order,
+// except that one may be tried early, with its output aborted, while an earlier one fails.
 type Handler func(ctx context.Context, tx *Tx, records []*kgo.Record) error
-
-// Each returns a handler that calls handle for one record after the other. It stops at the
-// first error, and returns a [*RecordError], by which the loop knows which record fails.
-func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
-	if handle == nil {
-		return nil
-	}
-	return func(ctx context.Context, tx *Tx, records []*kgo.Record) error {
-		for _, r := range records {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			topic, partition, offset := r.Topic, r.Partition, r.Offset // handle may change them
-			if err := handle(ctx, tx, r); err != nil {
-				return &RecordError{Topic: topic, Partition: partition, Offset: offset, Err: err}
-			}
-		}
-		return nil
-	}
-}
 
 // Loop runs a handler on the records of a group. Create one with New.
 type Loop struct {
@@ -50,6 +31,7 @@ type Loop struct {
 	tc      *transport.Client
 	group   string
 	handle  Handler
+	isEach  bool // Each has made the handler
 	cfg     config
 	prepare prepareFunc
 	running atomic.Bool
@@ -61,7 +43,7 @@ type Loop struct {
 // [ProducerOpts].
 func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, error) {
 	src, _ := in.(source)
-	l := &Loop{nc: nc, tc: link.Transport(nc), group: src.group, handle: handle, figures: figures{warnedAt: make(map[string]time.Time)}}
+	l := &Loop{nc: nc, tc: link.Transport(nc), group: src.group, handle: handle, isEach: isEach(handle), figures: figures{warnedAt: make(map[string]time.Time)}}
 	var err error
 	switch {
 	case l.tc == nil:
@@ -85,7 +67,7 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 }
 
 // Run processes records until ctx ends. Then it lets the handler finish, commits, leaves the
-// group, and returns nil. That takes at most [StopTimeout] and 12 s, whatever the brokers do.
+// group, and returns nil. That takes at most [StopTimeout] plus 12 s, whatever the brokers do.
 // What could not be committed by then is processed by another member, or by the next Run.
 //
 // Run waits out brokers that are down, rebalances and errors of the handler. It returns an

@@ -3,6 +3,7 @@ package txnloop
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"time"
@@ -78,7 +79,7 @@ func (g *shareGroup) run(ctx context.Context, number int, claimLog string) error
 	w := newWorker(ctx, l, number, func(r *shareconsumer.Record) *kgo.Record { return r.Record })
 	m := w.m
 	defer m.EndContexts()
-	share, err := loop.NewShare(m, loop.ShareConfig{Group: l.group, ClaimLog: claimLog, Opts: g.opts, EndsAtLoss: true})
+	share, err := loop.NewShare(m, loop.ShareConfig{Group: l.group, ClaimLog: claimLog, Opts: g.opts, EndsAtLoss: true, ErrorsOf: errorsOf})
 	if err != nil {
 		return m.StartFailed(err)
 	}
@@ -97,6 +98,18 @@ func (g *shareGroup) run(ctx context.Context, number int, claimLog string) error
 	w.giveUp, w.peek = share.GiveUp, share.PeekBehind
 	w.pollMore = func() ([]*shareconsumer.Record, error) { return g.pollMore(m) }
 	return w.run(share, func() *loop.IDs { return ids })
+}
+
+// errorsOf keeps the dead letter of a last delivery from having another record's error as its own.
+func errorsOf(b loop.Batch[*shareconsumer.Record]) map[*shareconsumer.Record]error {
+	errs := make(map[*shareconsumer.Record]error)
+	named, _ := errors.AsType[*RecordError](b.Err)
+	for _, r := range b.Records {
+		if named != nil && !named.names(r.Record) {
+			errs[r] = fmt.Errorf("another record of the same call has failed: %w", b.Err)
+		}
+	}
+	return errs
 }
 
 const (

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -35,7 +36,9 @@ type Tx struct {
 	heldBytes int
 	index     map[*kgo.Record]int // of copies; made when it is needed
 	rejected  map[int]error
-	misuse    error // ends Run
+	misuse    error         // ends Run
+	timeLimit time.Duration // see Each
+	left      int           // records at the end of the input that Each has not begun
 
 }
 

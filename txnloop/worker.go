@@ -82,6 +82,7 @@ func (w *worker[R]) Next() (b loop.Batch[R], err error) {
 		return b, nil
 	}
 	if b.Records, err = m.Poll(ctx, w.l.cfg.maxRecords); len(m.Kept) > 0 && len(b.Records) > 0 {
+		b.Err = errNotBegun
 		m.Kept = append(m.Kept, b) // they may have to wait for kept ones
 		return loop.Batch[R]{}, err
 	}
@@ -116,6 +117,7 @@ func (w *worker[R]) Process(b loop.Batch[R]) error {
 	if err != nil {
 		return m.BeginFailed(b.Records, err)
 	}
+	m.Keep(b.Records[len(b.Records)-c.tx.left:], errNotBegun)
 	w.logRejected(reject)
 	if len(accept) > 0 {
 		w.lastTaken = began
@@ -128,6 +130,8 @@ func (w *worker[R]) Process(b loop.Batch[R]) error {
 	m.Pending.WorkerCommits = w.retries.ordered && !w.enlisted
 	return nil
 }
+
+var errNotBegun = errors.New("the handler has not come to it")
 
 func errNoDeadLetters(err error) error {
 	return fmt.Errorf("a record cannot be processed, and there is no DeadLetters topic: %w", err)

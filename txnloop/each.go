@@ -1,0 +1,69 @@
+package txnloop
+
+import (
+	"context"
+	"reflect"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// Each returns a handler that calls handle for one record after the other. It stops at the
+// first error, and returns a [*RecordError], by which the loop knows which record fails. The
+// records before it in the same call come again too.
+//
+// If you give the result to New as it is, a call takes no further record after a second, or a
+// quarter of [HandlerTimeout]. What is done is committed, and the rest comes with the next call.
+// So slow records need no lower [MaxRecords], and delay neither a rebalance nor a stop.
+func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
+	if handle == nil {
+		return nil
+	}
+	return each(handle).call
+}
+
+type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
+
+// isEach reports whether Each has made the handler. One that only calls such a handler may have done
+// something for all its records, and must not get some of them again.
+func isEach(h Handler) bool {
+	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer()
+}
+
+func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) error {
+	began, limit := time.Now(), tx.takeTimeLimit()
+	for i, r := range records {
+		if i > 0 && limit > 0 && time.Since(began) > limit {
+			tx.leave(len(records) - i)
+			return nil
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		topic, partition, offset := r.Topic, r.Partition, r.Offset // handle may change them
+		if err := handle(ctx, tx, r); err != nil {
+			return &RecordError{Topic: topic, Partition: partition, Offset: offset, Err: err}
+		}
+	}
+	return nil
+}
+
+// takeTimeLimit returns after how long Each may end the call, or 0. Another Each within it gets 0.
+func (t *Tx) takeTimeLimit() (limit time.Duration) {
+	if t == nil {
+		return 0
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	limit, t.timeLimit = t.timeLimit, 0
+	return limit
+}
+
+// leave leaves the last n records for the next call.
+func (t *Tx) leave(n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.running {
+		t.left = n
+	}
+}
