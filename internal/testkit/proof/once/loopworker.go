@@ -22,8 +22,7 @@ const (
 	retryFor = time.Second
 	// loopTransactionTimeout follows from txnloop's defaults.
 	loopTransactionTimeout = 40*time.Second + 100*time.Millisecond
-	// failEvery is the number of calls from one failure by chance to the next. With failures that are
-	// independent, a good record could fail so often in a row that it is rightly given up.
+	// failEvery is the number of calls from one failure by chance to the next.
 	failEvery = 50
 )
 
@@ -34,13 +33,16 @@ type loopWorker struct {
 	job     job
 	control *control
 	calls   int
+	// unlucky has the first records of the calls that have failed by chance. None does so twice: after
+	// an outage its tries are retryFor apart, and two such failures would rightly make it a dead letter.
+	unlucky map[string]bool
 }
 
 // runLoop works until ctx ends or SIGTERM comes. An error fails the run.
 func runLoop(ctx context.Context, j job, c *control) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
-	w := &loopWorker{job: j, control: c}
+	w := &loopWorker{job: j, control: c, unlucky: make(map[string]bool)}
 	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(w))
 	if err != nil {
 		return err
@@ -79,7 +81,8 @@ func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Rec
 		return errInjected // without the record's name, the loop must search for it
 	case err != nil:
 		return err
-	case w.calls%failEvery == 10: // early enough for a process with a short life
+	case w.calls%failEvery == 10 && !w.unlucky[string(recs[0].Value)]: // early enough for a process with a short life
+		w.unlucky[string(recs[0].Value)] = true
 		return w.fail(failedByChance)
 	}
 	reach := func(at point) { w.control.reach(at, recs[0]) }
