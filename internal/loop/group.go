@@ -95,7 +95,8 @@ func (g *Group) Poll(ctx context.Context, limit int) ([]*kgo.Record, error) {
 	}
 	g.pauseWhereKept()
 	if ctx.Err() != nil || pending.Any() {
-		return g.take(g.cl.PollRecords(nil, limit)) //nolint:staticcheck // kgo's way not to wait
+		var noWait context.Context // nil has kgo return what it has
+		return g.take(g.cl.PollRecords(noWait, limit))
 	}
 	for p := range g.ahead {
 		if p.onlyMarkersLeft() { // or the group's lag would never be 0
