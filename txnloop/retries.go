@@ -98,7 +98,7 @@ func (r *retries[R]) succeeded(began moment) {
 	for _, s := range r.suspects {
 		switch {
 		case s.since.n == 0 && s.failed.n < began.n && !s.outOfTurn:
-			s.since = began
+			s.since, s.backoff = began, backoff{} // that of an outage would leave it only a few tries
 		case s.since.n > 0 && !r.stalledAt.IsZero():
 			s.since.at = s.since.at.Add(max(0, began.at.Sub(r.stalledAt)))
 		}

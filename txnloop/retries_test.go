@@ -256,3 +256,20 @@ func TestLargestRecordFitsIntoADeadLetter(t *testing.T) {
 		k.finished(0)
 	})
 }
+
+// A record's back-off has grown to RetryFor in an outage. A few failures by chance after that must not
+// be all the tries that it gets.
+func TestRecordIsTriedOftenAfterAnOutage(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(2)
+		began, unlucky := time.Now(), 4
+		k.run(k.failing(func(n int) bool {
+			down := time.Since(began) < 10*time.Second
+			if !down && n == 0 {
+				unlucky--
+			}
+			return down || n == 0 && unlucky >= 0
+		}), txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+		k.finished()
+	})
+}
