@@ -58,7 +58,7 @@ func runSession(ctx context.Context, m *meter, id string) error {
 	for finish := context.WithoutCancel(ctx); ; {
 		fetches := s.PollRecords(ctx, cfg.txn)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the run is over
+			return nil
 		}
 		if err := errors.Join(fetches.Err(), s.Begin()); err != nil {
 			return err
