@@ -100,7 +100,7 @@ func (r *run) outage(input context.Context, lasts time.Duration) {
 // transaction. For that the transaction must be aborted, and the record processed again.
 func (r *run) measureStandstill(ctx context.Context, killedAt time.Time, held string) error {
 	if !await(ctx, 2*patience, func() bool { return r.isInOutput(held) }) {
-		return fmt.Errorf("input %s of a killed worker does not come into the output", held)
+		return fmt.Errorf("input %s of a killed worker does not come into the output\n%s", held, r.describeStall(ctx, held))
 	}
 	took := time.Since(killedAt)
 	r.cfg.Log("the killed worker's input %s is in the output after %.1f s", held, took.Seconds())
