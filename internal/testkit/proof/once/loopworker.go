@@ -33,8 +33,8 @@ type loopWorker struct {
 	job     job
 	control *control
 	calls   int
-	// unlucky has the first records of the calls that have failed by chance. None does so twice: after
-	// an outage its tries are retryFor apart, and two such failures would rightly make it a dead letter.
+	// unlucky has the first records of the calls that have failed by chance. None does so twice: with
+	// so short a retryFor, a few such failures would rightly make it a dead letter.
 	unlucky map[string]bool
 }
 
