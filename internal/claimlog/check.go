@@ -129,18 +129,7 @@ type topicShape struct {
 
 // describeTopics asks for topics, and has none of them made.
 func describeTopics(ctx context.Context, tc *transport.Client, topics ...string) (map[string]topicShape, error) {
-	res := tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.AnyNode(),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrMetadataRequest()
-			for _, name := range topics {
-				t := kmsg.NewMetadataRequestTopic()
-				t.Topic = kmsg.StringPtr(name)
-				req.Topics = append(req.Topics, t)
-			}
-			return req
-		},
-	})
+	res := tc.Lookup().Do(ctx, transport.TopicMetadata(topics...))
 	if res.Err != nil {
 		return nil, res.Err
 	}

@@ -51,19 +51,9 @@ func (s *Share) SubscribeMatching(pattern *regexp.Regexp) {
 // lookUpTopics asks a broker for topics, all if none is named. It returns the error of
 // each by name, nil for those that can be read.
 func (m *Member[R]) lookUpTopics(ctx context.Context, names ...string) (map[string]error, error) {
-	res := m.tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.AnyNode(),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrMetadataRequest()
-			for _, name := range names {
-				t := kmsg.NewMetadataRequestTopic()
-				t.Topic = kmsg.StringPtr(name)
-				req.Topics = append(req.Topics, t)
-			}
-			return req
-		},
-		Code: func(resp kmsg.Response) (int16, string) { return resp.(*kmsg.MetadataResponse).ErrorCode, "" },
-	})
+	call := transport.TopicMetadata(names...)
+	call.Code = func(resp kmsg.Response) (int16, string) { return resp.(*kmsg.MetadataResponse).ErrorCode, "" }
+	res := m.tc.Lookup().Do(ctx, call)
 	if res.Err != nil {
 		return nil, res.Err
 	}

@@ -112,3 +112,20 @@ func (c *Client) Ping(ctx context.Context) error {
 	}
 	return err
 }
+
+// TopicMetadata is the call that asks any broker for topics, for all if none is named. Unlike
+// [Client.Topic] it caches nothing, and has no topic made.
+func TopicMetadata(names ...string) Call {
+	return Call{
+		Target: AnyNode(),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrMetadataRequest()
+			for _, name := range names {
+				t := kmsg.NewMetadataRequestTopic()
+				t.Topic = kmsg.StringPtr(name)
+				req.Topics = append(req.Topics, t)
+			}
+			return req
+		},
+	}
+}
