@@ -52,7 +52,7 @@ type Log struct {
 	fetches   int        // how many have begun
 	lastAtEnd int        // the last of them that found nothing more
 	growth    growth
-	committed *ownClaim       // the member's last claim that was
+	committed *ownClaim       // the member's last committed claim
 	topics    map[string]bool // that the group reads
 	writer    *kgo.Client     // of checkpoints
 
@@ -97,7 +97,7 @@ func (l *Log) Open(ctx context.Context) error {
 func (l *Log) isOpen() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.view != nil && !l.view.IsNew() && !l.view.HasGap()
+	return l.view != nil && l.view.isWhole()
 }
 
 func (l *Log) take(ctx context.Context) error {
@@ -149,7 +149,7 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 			return err
 		}
 		l.mu.Lock()
-		done := l.lastAtEnd > before && !l.view.IsNew() && !l.view.HasGap()
+		done := l.lastAtEnd > before && l.view.isWhole()
 		l.mu.Unlock()
 		var err error
 		if !done {
@@ -285,7 +285,7 @@ func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64)
 func (l *Log) Known(p Partition, records Ranges) (done, claimed Ranges) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.view.IsNew() || l.view.HasGap() {
+	if !l.view.isWhole() {
 		return nil, records
 	}
 	return l.view.Done(l.group, p, records), l.view.Claimed(l.group, p, records)

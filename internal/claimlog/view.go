@@ -217,3 +217,6 @@ func (v *View) IsNew() bool { return v.next < v.behind }
 // HasGap reports whether entries were deleted that no checkpoint covers, by retention or by hand.
 // The view then does not know all that is done.
 func (v *View) HasGap() bool { return v.gap > 0 && !v.IsNew() }
+
+// isWhole reports whether the view knows all that was done before it began.
+func (v *View) isWhole() bool { return !v.IsNew() && !v.HasGap() }
