@@ -78,7 +78,7 @@ func probeOf[R any](rec R) plan[R] {
 	return plan[R]{batch: loop.Batch[R]{Records: []R{rec}}, probe: true}
 }
 
-// needsGood reports whether a good record is to be found and set aside. Where the order is free, no
+// needsGood reports whether the member must find a good record and set it aside. In a share group no
 // record waits behind a suspect, and once all others are committed nothing would be left to compare
 // it with. After RetryFor another one takes its place.
 func (r *retries[R]) needsGood(now time.Time) bool {

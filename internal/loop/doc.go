@@ -6,7 +6,7 @@
 //
 //	the worker   the application is processing it
 //	Pending      it is processed, and waits for the commit
-//	Kept         it is to be processed again, after a failure or an abort
+//	Kept         it waits for another try, after a failure or an abort
 //
 // The sources are [Group] and [Share], and the output is [Transactions], unless a share sink works
 // at least once. What an error of the application means is the worker's business.
