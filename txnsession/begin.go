@@ -121,3 +121,12 @@ func (m *markerWait) wait(ctx, txn context.Context) error {
 		return context.Cause(txn)
 	}
 }
+
+// awaitMarkers waits until the markers of the last transaction are written.
+func (s *Session) awaitMarkers(ctx context.Context) error {
+	s.mu.Lock()
+	m := s.markers
+	m.start(s)
+	s.mu.Unlock()
+	return m.wait(ctx, s.closing)
+}

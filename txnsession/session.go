@@ -46,8 +46,7 @@ type Session struct {
 
 	work sync.WaitGroup // every goroutine of the session
 
-	attachOnce sync.Once
-	attached   any // the writer that the session's producers share
+	attached attachments
 
 	// mu guards what follows. It is never held while a broker is asked, or while a method
 	// of the application runs.
@@ -287,12 +286,4 @@ func (s *Session) tell(c StateChange) {
 	s.tc.Logger().Log(kgo.LogLevelDebug, "transaction session changed state",
 		"transactional_id", c.TransactionalID, "from", c.From.String(), "to", c.To.String(),
 		"producer_id", c.ProducerID, "producer_epoch", c.ProducerEpoch, "err", c.Err)
-}
-
-func init() {
-	link.Attach = func(session any, make func() any) any {
-		s := session.(*Session)
-		s.attachOnce.Do(func() { s.attached = make() })
-		return s.attached
-	}
 }
