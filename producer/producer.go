@@ -13,12 +13,15 @@ import (
 )
 
 // Producer sends records in the transactions of a session. Create one with New
-// or NewTransactional, and close it after use. It is safe for concurrent use.
+// or NewTransactional, and close it after use; or get that of a session with For.
+// It is safe for concurrent use.
 type Producer struct {
 	session       *txnsession.Session
 	src           *writer.Source
 	hasOwnSession bool // created by NewTransactional
 }
+
+var errNilSession = errors.New("the session is nil")
 
 // New returns a producer for the transactions of s. You still own s and close
 // it yourself. New does no I/O, and may be called in any state of s.
@@ -37,7 +40,7 @@ type Producer struct {
 // A transaction always behaves as with StopProducerOnDataLossDetected.
 func New(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	if s == nil {
-		return nil, newError("new", nil, errors.New("the session is nil"))
+		return nil, newError("new", nil, errNilSession)
 	}
 	set, err := readOptions(opts)
 	if err == nil && set.session != nil {
@@ -149,6 +152,7 @@ func (p *Producer) TransactionSession() *txnsession.Session { return p.session }
 func (p *Producer) Close(ctx context.Context) error {
 	bounded, cancel := closing.Context(ctx)
 	defer cancel()
+	p.detach()
 	err := p.src.Close(bounded)
 	if err != nil {
 		err = newError("close", p.session, err)

@@ -26,9 +26,14 @@ const closeGrace = 100 * time.Millisecond
 // aborts the transaction when it times out) or that the wait was cut short. The
 // session is closed in any case.
 func (s *Session) Close(ctx context.Context) error {
-	const op = "close"
 	ctx, cancel := closing.Context(ctx)
 	defer cancel()
+	return s.closeWithin(ctx)
+}
+
+// closeWithin is Close with no other time limit than that of ctx.
+func (s *Session) closeWithin(ctx context.Context) error {
+	const op = "close"
 	s.mu.Lock()
 	first := !s.closeBegun
 	s.closeBegun = true
@@ -72,7 +77,7 @@ func (s *Session) Close(ctx context.Context) error {
 		s.work.Wait()
 		close(joined)
 	}()
-	err = errors.Join(err, awaitClose(ctx, joined))
+	err = errors.Join(err, awaitClose(ctx, joined), s.closeProducer(ctx))
 	if s.closeLane != nil {
 		s.closeLane()
 	}

@@ -16,6 +16,11 @@ var (
 	// make makes it at the first call. Set by txnsession.
 	Attach func(session any, make func() any) any
 
+	// SwapProducer sets the producer that a *txnsession.Session closes with itself to
+	// next, if that is old, and returns the one that the session has then. Each may be
+	// nil. It fails once the session's Close has begun. Set by txnsession.
+	SwapProducer func(session any, old, next Closer) (Closer, error)
+
 	// Enlist joins a txnsession.Participant to the open transaction of a
 	// *txnsession.Session in PhaseSend and returns its *txnsession.Txn. It is
 	// as Session.Enlist, but the context of a PhaseWork Flush passes the gate
@@ -69,6 +74,11 @@ var (
 	// fetch under way. Set by shareconsumer.
 	Drain func(ctx context.Context, consumer any) any
 )
+
+// Closer is what a session closes with itself.
+type Closer interface {
+	Close(ctx context.Context) error
+}
 
 // NewPartitionsHolder is a txnsession.Participant that can put off partitions which
 // are new to the transaction.

@@ -1,0 +1,49 @@
+package producer
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// For returns the one producer that belongs to s, for sessions that you only
+// borrow, as from a [txnsession.Pool]. The first call creates it as [New] does.
+// Later calls return the same producer and do not look at opts. Pass the same
+// options to every call, since any call may be the first for a session of a pool.
+//
+// Closing s closes the producer, and For then fails with [txnsession.ErrClosed].
+// You need not close the producer; if you do, the next For creates another one.
+// For does no I/O, and is safe for concurrent use.
+func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
+	const op = "for"
+	if s == nil {
+		return nil, newError(op, nil, errNilSession)
+	}
+	current, err := link.SwapProducer(s, nil, nil)
+	if current == nil && err == nil {
+		var p *Producer
+		if p, err = New(s, opts...); err != nil {
+			return nil, err
+		}
+		// If another call was faster, p is dropped. It has nothing to close yet.
+		current, err = link.SwapProducer(s, nil, attached{p})
+	}
+	if err != nil {
+		return nil, newError(op, s, err)
+	}
+	return current.(attached).producer, nil
+}
+
+// attached is a producer as its session keeps it.
+type attached struct{ producer *Producer }
+
+// Close closes the producer within the time that the session's Close has left.
+func (a attached) Close(ctx context.Context) error { return a.producer.src.Close(ctx) }
+
+// detach keeps For from returning p again.
+func (p *Producer) detach() {
+	_, _ = link.SwapProducer(p.session, attached{p}, nil) // For returns nothing for a closed session.
+}

@@ -1,0 +1,326 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/closing"
+	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/netclient"
+)
+
+// Pool lends sessions to callers that each run their own transaction, such as
+// the handlers of a server. Create one with NewPool. It is safe for concurrent
+// use.
+//
+// Its transactional ids are used in turn, so the coordinator writes the markers
+// of one transaction while the next runs with another id. A pool orders nothing
+// across its ids: readers may see a transaction before one that was committed
+// earlier.
+type Pool struct {
+	nc     *netclient.Client
+	tc     *transport.Client
+	prefix string
+	opts   []Opt
+	ids    []*poolID
+
+	idle         chan *poolID  // has room for all ids, so that a send never blocks
+	initializing chan struct{} // holds one value while Initialize runs
+
+	lending     context.Context // ends when the pool is fenced or Close begins
+	stopLending context.CancelFunc
+	closed      chan struct{} // closed when Close has done its work
+
+	mu          sync.Mutex // guards what follows, and the fields of each poolID; locked before Session.mu
+	lent        map[*Session]*poolID
+	initialized bool
+	closeBegun  bool
+	fenced      *Error // what Acquire returns once another owner has taken over an id
+}
+
+// poolID is one transactional id of a pool. It is idle, lent, or being restored.
+type poolID struct {
+	session  *Session
+	restored chan struct{} // closed when restore returns; nil if restore does not run
+	err      error         // why the last step of restore failed
+}
+
+var (
+	errPoolClosed        = &worded{"the pool is closed", []error{ErrClosed}}
+	errPoolUninitialized = &worded{"the pool is not initialized: call Pool.Initialize first", []error{ErrState}}
+)
+
+// NewPool returns a pool of n sessions with the transactional ids prefix-0 to
+// prefix-(n-1), each with opts. It does no I/O; Initialize does.
+//
+// Give each process its own prefix, and the same one after a restart. If n is
+// lower after a crash, transactions of the ids that are no longer used stay open
+// until they time out.
+func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, error) {
+	const op = "new pool"
+	switch {
+	case prefix == "":
+		return nil, &Error{Op: op, Err: &worded{"the prefix of the transactional ids is empty", []error{ErrEmptyID}}, flags: isNeverSent}
+	case n < 1:
+		return nil, &Error{Op: op, Err: fmt.Errorf("the number of sessions is %d; it must be at least 1", n), flags: isNeverSent}
+	}
+	ids := make([]*poolID, n)
+	for i := range slices.Backward(ids) { // If the longest id is accepted, all are.
+		s, err := newSession(op, nc, prefix+"-"+strconv.Itoa(i), opts)
+		if err != nil {
+			return nil, err
+		}
+		ids[i] = &poolID{session: s}
+	}
+	p := &Pool{
+		nc: nc, tc: link.Transport(nc), prefix: prefix, opts: slices.Clone(opts), ids: ids,
+		idle: make(chan *poolID, n), initializing: make(chan struct{}, 1),
+		closed: make(chan struct{}), lent: make(map[*Session]*poolID),
+	}
+	p.lending, p.stopLending = context.WithCancel(context.Background())
+	return p, nil
+}
+
+// initializeAtOnce is how many sessions of a pool are initialised at the same time.
+const initializeAtOnce = 256
+
+// Initialize takes over all transactional ids of the pool, as
+// [Session.Initialize] does: it fences their previous owner and aborts the
+// transactions that are open. Commit stored prepared transactions before.
+//
+// The error is that of the first session that failed, also if ctx has ended. Some
+// ids may have been taken over then; call Initialize again for the others. After
+// a success, further calls do nothing.
+func (p *Pool) Initialize(ctx context.Context) error {
+	const op = "initialize pool"
+	select {
+	case p.initializing <- struct{}{}:
+	case <-ctx.Done():
+		return &Error{Op: op, Err: context.Cause(ctx), flags: isNeverSent}
+	}
+	defer func() { <-p.initializing }()
+	p.mu.Lock()
+	done, err := p.initialized, p.stoppedLocked(op)
+	p.mu.Unlock()
+	if done || err != nil {
+		return err
+	}
+
+	g, failed := errgroup.WithContext(context.WithoutCancel(ctx))
+	g.SetLimit(initializeAtOnce)
+	for _, id := range p.ids {
+		if failed.Err() == nil && id.session.State() != StateReady {
+			g.Go(func() error { return id.session.Initialize(ctx) })
+		}
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.initialized = true
+	for _, id := range p.ids {
+		p.idle <- id
+	}
+	return nil
+}
+
+// Acquire returns the session that has been idle longest. It is in StateReady,
+// and the markers of its last transaction are written, unless the coordinator
+// does not show that within a second. The session is yours until you call Release.
+//
+// If no session is idle, Acquire waits for one, behind earlier callers. ctx
+// limits only the wait. The error is [ErrState] before Initialize has succeeded,
+// and [ErrClosed] once Close has begun. After another owner has taken over one
+// of the ids and that session was released, every Acquire fails with [IsFenced]:
+// close the pool, since a newer process does the work.
+func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
+	for {
+		if err := p.refuseAcquire(ctx); err != nil {
+			return nil, err
+		}
+		s := p.lendNext(ctx)
+		if s == nil {
+			continue
+		}
+		// The last user may have closed the session after releasing it.
+		if s.awaitMarkers(ctx) == nil && s.isIdle() && p.lending.Err() == nil {
+			return s, nil
+		}
+		p.Release(s)
+	}
+}
+
+// lendNext waits for an idle session. It returns nil if refuseAcquire has an error by now.
+func (p *Pool) lendNext(ctx context.Context) *Session {
+	var id *poolID
+	select {
+	case id = <-p.idle:
+	case <-ctx.Done():
+		return nil
+	case <-p.lending.Done():
+		return nil
+	case <-p.tc.Done():
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lent[id.session] = id
+	return id.session
+}
+
+// refuseAcquire returns why Acquire cannot go on, or nil.
+func (p *Pool) refuseAcquire(ctx context.Context) error {
+	const op = "acquire"
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch err := p.stoppedLocked(op); {
+	case err != nil:
+		return err
+	case !p.initialized:
+		return &Error{Op: op, Err: errPoolUninitialized, flags: isNeverSent}
+	case ctx.Err() != nil:
+		return &Error{Op: op, Err: fmt.Errorf("%w (%s)", context.Cause(ctx), p.usageLocked()), flags: isNeverSent}
+	}
+	return nil
+}
+
+// stoppedLocked returns the error of op if the pool will never lend a session again.
+func (p *Pool) stoppedLocked(op string) error {
+	switch {
+	case p.closeBegun:
+		return &Error{Op: op, State: StateClosed, Err: errPoolClosed, flags: isNeverSent}
+	case p.fenced != nil:
+		e := *p.fenced
+		e.Op = op
+		return &e
+	}
+	select {
+	case <-p.tc.Done():
+		return &Error{Op: op, State: StateFatalError, Err: kgo.ErrClientClosed, flags: isFatal | isNeverSent}
+	default:
+		return nil
+	}
+}
+
+// usageLocked says where the sessions are, for a caller who has got none.
+func (p *Pool) usageLocked() string {
+	text := fmt.Sprintf("pool %q: %d of %d sessions are acquired and not released", p.prefix, len(p.lent), len(p.ids))
+	for _, id := range p.ids {
+		switch {
+		case id.err != nil:
+			return fmt.Sprintf("%s; %s is not ready: %s", text, id.session.id, causeText(id.err))
+		case id.restored != nil:
+			return fmt.Sprintf("%s; %s is %s and waits for its coordinator", text, id.session.id, id.session.State())
+		}
+	}
+	return text
+}
+
+// Release gives a session back, in any state. Do not use the session or its
+// producer afterwards. Release does not block: if the session is not in
+// StateReady, the pool does this in the background, until it succeeds or the pool
+// is closed.
+//
+//   - An open or failed transaction is aborted.
+//   - An unresolved commit or abort is repeated. So a transaction whose Commit
+//     failed with [IsOutcomeUnknown] is committed if it still can be.
+//   - A prepared transaction is left to whoever has stored it. Its id is not lent
+//     until a [Committer], a resumed session or the timeout has ended it.
+//   - A closed session, or one in StateFatalError, is replaced by a new one with
+//     the same id, unless the coordinator shows that the id has another owner.
+//   - A fenced session is never replaced: see Acquire.
+//
+// Release ignores nil, and sessions that are not acquired from this pool at the
+// time. Still, release only once: a second call would take the session from
+// whoever has acquired it in between.
+func (p *Pool) Release(s *Session) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	id := p.lent[s]
+	delete(p.lent, s)
+	switch {
+	case id == nil, p.closeBegun:
+	case s.isIdle():
+		p.idle <- id
+	case IsFenced(s.Err()):
+		p.fenceLocked(s, s.Err())
+	default:
+		id.restored = make(chan struct{})
+		go p.restore(id)
+	}
+}
+
+// isIdle reports whether Begin may be called and no other call is in progress.
+func (s *Session) isIdle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state == StateReady && !s.busy && !s.closeBegun
+}
+
+// fenceLocked stops the whole pool, because a successor takes over all of its ids.
+func (p *Pool) fenceLocked(s *Session, cause error) {
+	if p.fenced == nil {
+		p.fenced = &Error{TransactionalID: s.id, State: StateFatalError, Err: cause, flags: isFenced | isFatal | isNeverSent}
+	}
+	p.stopLending()
+}
+
+// Close closes all sessions as [Session.Close] does, also those that are acquired:
+// it aborts their open transactions, and their calls fail with [ErrClosed]. To let
+// transactions finish, wait for their callers first. Close does wait for the
+// aborts and commits that Release has started. It is idempotent, and every call
+// waits for the first to finish.
+//
+// ctx limits the wait as for Session.Close. An error means that a transaction may
+// stay open until it times out. The pool is closed in any case.
+func (p *Pool) Close(ctx context.Context) error {
+	ctx, cancel := closing.Context(ctx)
+	defer cancel()
+	p.mu.Lock()
+	first := !p.closeBegun
+	p.closeBegun = true
+	p.mu.Unlock()
+	if !first {
+		if err := awaitClose(ctx, p.closed); err != nil {
+			return &Error{Op: "close pool", State: StateClosed, Err: err}
+		}
+		return nil
+	}
+	defer close(p.closed)
+	p.stopLending()
+
+	errs := make([]error, len(p.ids))
+	var wg sync.WaitGroup
+	for i, id := range p.ids {
+		wg.Go(func() { errs[i] = p.closeID(ctx, id) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// closeID closes the session of id after restore has returned. Otherwise this happens:
+// Release starts an abort, Close cuts it short, and readers wait for the timeout.
+func (p *Pool) closeID(ctx context.Context, id *poolID) error {
+	p.mu.Lock()
+	s, restored := id.session, id.restored
+	p.mu.Unlock()
+	if restored == nil {
+		return s.closeWithin(ctx)
+	}
+	cutShort := awaitClose(ctx, restored)
+	err := s.closeWithin(ctx)
+	if cutShort != nil && err == nil {
+		_ = awaitClose(ctx, restored) // Closing the session has ended the call that restore waited for.
+		return s.fail("close", 0, true, cutShort)
+	}
+	return err
+}

@@ -1,0 +1,231 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// The pause after a failed step of restore doubles from the first to the longest.
+const (
+	firstRestorePause   = 5 * time.Millisecond
+	longestRestorePause = time.Second
+)
+
+var (
+	errStillPrepared = errors.New("its prepared transaction is open: commit or abort that with a Committer or ResumePrepared")
+	errNotSeenEnded  = errors.New("nothing shows yet that its last transaction has ended")
+)
+
+// restore brings the id of a released session back to StateReady and makes it idle. It gives
+// up only if the pool is fenced or closed. Nothing else changes id.session.
+func (p *Pool) restore(id *poolID) {
+	released := time.Now()
+	warned := false
+	for pause := firstRestorePause; ; {
+		err := p.restoreStep(id, released)
+		if p.finishRestore(id, err) {
+			return
+		}
+		if err == nil {
+			continue
+		}
+		if pause == longestRestorePause && !warned && !errors.Is(err, errStillPrepared) {
+			warned = true
+			p.tc.Logger().Log(kgo.LogLevelWarn, "a released session is not ready yet; the pool keeps trying",
+				"transactional_id", id.session.id, "err", err)
+		}
+		select {
+		case <-time.After(pause):
+		case <-p.lending.Done():
+		case <-p.tc.Done():
+		}
+		pause = min(2*pause, longestRestorePause)
+	}
+}
+
+// finishRestore notes the result of a step, and reports whether that was the last one.
+func (p *Pool) finishRestore(id *poolID, err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case IsFenced(err):
+		p.fenceLocked(id.session, err)
+	case id.session.isIdle():
+		p.idle <- id
+	case p.stoppedLocked("release") == nil:
+		id.err = err
+		return false
+	}
+	close(id.restored)
+	id.restored, id.err = nil, nil
+	return true
+}
+
+// restoreStep makes the one call that the session's state asks for.
+func (p *Pool) restoreStep(id *poolID, released time.Time) error {
+	s := id.session
+	// Commit and Abort go on when the pool stops lending, since readers wait for them.
+	// Closing the session ends them.
+	switch s.stateAfterCall() {
+	case StateReady:
+		return nil
+	case StateInTransaction, StateAbortableError, StateAborting:
+		return s.Abort(context.Background())
+	case StateCommitting:
+		err := s.Commit(context.Background())
+		if IsOutcomeUnknown(err) && s.State() == StateCommitting {
+			// If the transaction has ended and nothing shows how, no Commit will ever resolve it.
+			if found, _ := s.inquire(p.lending, s.leftOpen().txn); found.Verdict == Unknown && found.owner != ownerUnclear {
+				return p.replace(p.lending, id, released)
+			}
+		}
+		return err
+	case StateUninitialized:
+		return s.Initialize(p.lending)
+	}
+	return p.replace(p.lending, id, released)
+}
+
+// stateAfterCall waits for the call that moves the session, if any, and returns the state.
+// Otherwise the pool could abort a transaction that a running Prepare is about to return.
+func (s *Session) stateAfterCall() State {
+	select {
+	case s.op <- struct{}{}:
+		<-s.op
+	case <-s.closing.Done():
+	}
+	s.mu.Lock()
+	closeBegun := s.closeBegun
+	s.mu.Unlock()
+	if closeBegun {
+		<-s.closed
+	}
+	return s.State()
+}
+
+// replace gives id a new session, which continues with the identity of the old one.
+//
+// A plain new session would do this: a newer process takes over the ids, a caller in this
+// process closes its session, and the replacement fences the newer process
+// (TestPoolDoesNotFenceItsSuccessor).
+func (p *Pool) replace(ctx context.Context, id *poolID, released time.Time) error {
+	old := id.session
+	if err := old.Err(); IsFenced(err) {
+		return err
+	}
+	ident, err := old.identityToPassOn(ctx, released)
+	if err != nil {
+		return err
+	}
+	_ = old.closeWithin(ctx) // It has no open transaction, and is closed whatever the error.
+	s, err := New(p.nc, old.id, p.opts...)
+	if err != nil {
+		return err
+	}
+	s.ident = ident
+	p.mu.Lock()
+	if err = p.stoppedLocked("release"); err == nil {
+		id.session = s
+	}
+	p.mu.Unlock()
+	if err != nil {
+		return errors.Join(err, s.closeWithin(ctx))
+	}
+	return s.Initialize(ctx)
+}
+
+// identityToPassOn returns the identity with which a session that replaces s is to initialise.
+// It fails while the last transaction of s may be open, since Initialize would abort that.
+func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (identity, error) {
+	s.mu.Lock()
+	held := s.ident
+	s.mu.Unlock()
+	if held == noIdentity {
+		return noIdentity, nil
+	}
+	var found finding
+	var err error
+	if left := s.leftOpen(); left.mayBeOpen {
+		found, err = s.endLeftOpen(ctx, left, released)
+	} else {
+		found.owner, found.now, err = s.whoOwns(ctx, held)
+	}
+	switch {
+	case found.owner == ownerOther:
+		return noIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
+	case found.owner == ownerNobody:
+		return noIdentity, nil
+	case err != nil && !errors.Is(err, kerr.UnsupportedVersion):
+		return noIdentity, err
+	case err == nil && held.leadsTo(found.now):
+		return found.now, nil
+	}
+	return held, nil // The coordinator refuses it if the id has another owner.
+}
+
+// leftTransaction is the last transaction of a session that the pool replaces.
+type leftTransaction struct {
+	txn              *transaction
+	mayBeOpen        bool
+	commitUnresolved bool
+	prepared         bool // and this session has not begun to end it
+	timeout          time.Duration
+}
+
+func (s *Session) leftOpen() leftTransaction {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.txn
+	if t == nil {
+		return leftTransaction{}
+	}
+	return leftTransaction{
+		txn: t,
+		// Close marks a transaction as ended without any evidence.
+		mayBeOpen:        t.worked && t.ident == s.ident && (t.stage != stageEnded || t.evidence.Source == "none"),
+		commitUnresolved: t.ending == committing || t.ending == commitQueued,
+		prepared:         t.prepared && t.ending == notEnding,
+		timeout:          s.timeoutLocked(),
+	}
+}
+
+// endLeftOpen asks what became of a transaction, and returns no error if the id may be
+// initialised. If the transaction is open and not prepared, endLeftOpen ends it for s.
+func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, released time.Time) (finding, error) {
+	t := left.txn
+	found, err := s.inquire(ctx, t)
+	switch {
+	case err != nil:
+		return finding{}, err
+	case found.Verdict == Unknown:
+		epochMoved := found.owner != ownerUnclear && found.now != t.ident
+		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
+		if (left.prepared || left.commitUnresolved) && !epochMoved && !timedOut {
+			return found, errNotSeenEnded
+		}
+		return found, nil
+	case found.Verdict != Open:
+		return found, nil
+	case left.prepared:
+		return found, errStillPrepared
+	}
+	// The old rules are safe here: s begins no later transaction with this epoch.
+	r, err := Resume(s.nc, s.id, t.ident.id, t.ident.epoch, AllowResumeOldRules())
+	if err != nil {
+		return found, err
+	}
+	end := r.Abort
+	if left.commitUnresolved {
+		end = r.Commit
+	}
+	err = end(ctx)
+	_ = r.closeWithin(ctx)            // A resumed session sends nothing when it is closed.
+	if err != nil && !IsFenced(err) { // The next step asks who has the id.
+		return found, err
+	}
+	return found, errNotSeenEnded
+}
