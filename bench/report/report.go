@@ -51,7 +51,7 @@ func (r *Run) End(name string, n, size int, extra map[string]any) error {
 		"name": name, "n": n, "sec": round(sec, 3), "per_s": round(float64(n)/sec, 0),
 		"mb_s": round(float64(n)*float64(size)/sec/1e6, 1), "cpu_s": round(cpu, 2),
 		"cpu_us_per": round(cpu*1e6/float64(n), 2), "allocs_per": round(float64(u.Allocs)/float64(n), 2),
-		"rss_peak_mb": peakMB(), "goroutines": runtime.NumGoroutine(),
+		"rss_peak_mb": PeakRSS() >> 20, "goroutines": runtime.NumGoroutine(),
 	}
 	maps.Copy(line, extra)
 	return json.NewEncoder(os.Stdout).Encode(line)
@@ -79,8 +79,8 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// peakMB is the largest resident size so far; 0 where the system does not tell.
-func peakMB() int {
+// PeakRSS returns the largest resident size so far in bytes; 0 where the system does not tell.
+func PeakRSS() int {
 	b, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		return 0
@@ -88,7 +88,7 @@ func peakMB() int {
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 1 && f[0] == "VmHWM:" {
 			kb, _ := strconv.Atoi(f[1])
-			return kb / 1024
+			return kb << 10
 		}
 	}
 	return 0

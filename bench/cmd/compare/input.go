@@ -1,0 +1,67 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/bench/internal/worker"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// payloadSize is more than a batch holds, so that no codec finds a value twice.
+const payloadSize = 2_000_000
+
+// payload returns the JSON that all workers cut their values from. It is always the same.
+func payload() []byte {
+	random := rand.New(rand.NewPCG(1, 1))
+	states := []string{"ordered", "paid", "packed", "shipped", "returned"}
+	var b []byte
+	for len(b) < payloadSize {
+		b = fmt.Appendf(b, `{"order":"%016x","customer":%d,"state":%q,"article":%d,"cents":%d}`,
+			random.Uint64(), random.IntN(1e7), states[random.IntN(len(states))], random.IntN(1e5), random.IntN(1e5))
+	}
+	return b[:payloadSize]
+}
+
+// prepare leaves job.IDs transactions of one record open, and lists them in job.Prepared.
+func prepare(ctx context.Context, job worker.Job, prefix string) error {
+	nc, err := netclient.New(kgo.SeedBrokers(job.Brokers...))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	lines := make([][]byte, job.IDs)
+	err = worker.Each(job.IDs, 128, func(i int) error {
+		txn, err := prepareOne(ctx, nc, fmt.Sprintf("%s-%d", prefix, i), &kgo.Record{Topic: job.Topic, Value: make([]byte, job.Size)})
+		lines[i] = fmt.Appendln(nil, txn.TransactionalID, txn.ProducerID, txn.ProducerEpoch, txn)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(job.Prepared, bytes.Join(lines, nil), 0o600)
+}
+
+func prepareOne(ctx context.Context, nc *netclient.Client, id string, r *kgo.Record) (txnsession.PreparedTxn, error) {
+	p, err := producer.NewTransactional(nc, id,
+		kgo.ProducerBatchCompression(kgo.NoCompression()), producer.SessionOpts(txnsession.TransactionTimeout(stepTimeout)))
+	if err != nil {
+		return txnsession.PreparedTxn{}, err
+	}
+	defer p.Close(ctx) // leaves a prepared transaction open
+	if err := p.Initialize(ctx); err != nil {
+		return txnsession.PreparedTxn{}, err
+	}
+	if err := p.Begin(ctx); err != nil {
+		return txnsession.PreparedTxn{}, err
+	}
+	p.Produce(ctx, r, nil)
+	return p.Prepare(ctx)
+}

@@ -1,0 +1,108 @@
+// Command compare measures ktxn and other clients in turn on a real Kafka, prints a table
+// of the ratios and draws a plot. bench/run builds and starts it, and docs/performance.md
+// explains the method.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/ktxn/ktxn/bench/internal/result"
+)
+
+const usage = `usage: bench/run [flags]               measure, print the table, draw the plot
+       bench/run [-plot FILE] FILE...  make table and plot of earlier results; later rows replace earlier ones
+`
+
+type config struct {
+	all, list                      bool
+	rows, peers, brokers           string
+	rounds                         int
+	warmUp                         time.Duration
+	module, results, plot, profile string
+}
+
+func main() {
+	var cfg config
+	flag.BoolVar(&cfg.all, "all", false, "measure all rows, not only the headline rows")
+	flag.StringVar(&cfg.rows, "rows", "", "measure those of all rows whose names match `regexp`")
+	flag.StringVar(&cfg.peers, "peers", "kgo,librdkafka,java", "the `workers` to compare with; kgo, which also sends raw EndTxn, always runs")
+	flag.BoolVar(&cfg.list, "list", false, "print the names of the chosen rows, and measure nothing")
+	flag.IntVar(&cfg.rounds, "rounds", 0, "rounds of each row (default 10, and 3 for the slowest rows)")
+	flag.StringVar(&cfg.brokers, "brokers", "", "use the Kafka at `host:port,...` instead of starting one")
+	flag.DurationVar(&cfg.warmUp, "warm-up", 40*time.Second, "how long to warm up each Kafka that is started")
+	flag.StringVar(&cfg.results, "results", "", "append the results to `file` (default bench/out/TIME.jsonl)")
+	flag.StringVar(&cfg.plot, "plot", "", "draw the plot into `file`, .svg or .png (default bench/out/performance.svg)")
+	flag.StringVar(&cfg.profile, "profile", "", "write a CPU profile of ktxn for each round into `directory`; this slows ktxn down")
+	flag.StringVar(&cfg.module, "module", ".", "the `directory` of the bench module; bench/run sets it")
+	flag.Usage = func() {
+		fmt.Fprint(os.Stderr, usage)
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	cfg.results = cmp.Or(cfg.results, filepath.Join(cfg.module, "out", time.Now().Format("20060102-150405")+".jsonl"))
+	cfg.plot = cmp.Or(cfg.plot, filepath.Join(cfg.module, "out", "performance.svg"))
+	log.SetFlags(log.Ltime)
+
+	if err := run(cfg, flag.Args()); err != nil {
+		fmt.Fprintln(os.Stderr, "bench/run:", err)
+		os.Exit(1)
+	}
+}
+
+func run(cfg config, files []string) error {
+	if len(files) > 0 {
+		results, err := result.Read(files...)
+		if err != nil {
+			return err
+		}
+		return show(results, cfg.plot)
+	}
+	if cfg.rounds < 0 {
+		return errors.New("-rounds must not be negative")
+	}
+	rows, err := chooseRows(cfg.all, cfg.rows)
+	if err != nil {
+		return err
+	}
+	if cfg.list {
+		for _, r := range rows {
+			fmt.Printf("%-22s %s\n", r.name, r.title)
+		}
+		return nil
+	}
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait for the clean-up
+	c := comparison{cfg: cfg}
+	err = c.run(ctx, rows)
+	if len(c.results) > 0 {
+		log.Println("the results are in", cfg.results)
+		err = errors.Join(err, show(c.results, cfg.plot))
+	} else if err == nil {
+		err = errors.New("no row was measured")
+	}
+	for _, what := range c.leftOut {
+		fmt.Printf("\nLeft out: %s\n", what)
+	}
+	return err
+}
+
+func show(results []result.Row, plot string) error {
+	fmt.Print(result.Table(results))
+	if err := result.Plot(results, plot); err != nil {
+		return err
+	}
+	log.Println("the plot is in", plot)
+	return nil
+}

@@ -1,0 +1,95 @@
+// Package result stores the samples of a comparison, and makes its table and its plot.
+package result
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"github.com/ktxn/ktxn/bench/internal/worker"
+)
+
+// Figure says by what the sides of a row are compared.
+type Figure string
+
+const (
+	Rate       Figure = "rate"        // units a second
+	RecordRate Figure = "record_rate" // records a second
+	Time       Figure = "time"        // of one unit
+	Memory     Figure = "memory"
+)
+
+// Row is one workload, measured with several clients. It is one line of a results file.
+type Row struct {
+	Name   string `json:"name"`
+	Title  string `json:"title"`
+	Figure Figure `json:"figure"`
+	Sides  []Side `json:"sides"` // ktxn, then its peers
+}
+
+// Side has a sample of one client for each round.
+type Side struct {
+	Name    string          `json:"name"`
+	Samples []worker.Sample `json:"samples"`
+}
+
+// Read reads results files. A row takes the place of an earlier one with the same name.
+func Read(paths ...string) ([]Row, error) {
+	var rows []Row
+	for _, path := range paths {
+		more, err := readFile(path)
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range more {
+			if i := slices.IndexFunc(rows, func(r Row) bool { return r.Name == row.Name }); i >= 0 {
+				rows[i] = row
+			} else {
+				rows = append(rows, row)
+			}
+		}
+	}
+	return rows, nil
+}
+
+func readFile(path string) ([]Row, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	var rows []Row
+	for lines := json.NewDecoder(f); ; {
+		var row Row
+		err := lines.Decode(&row)
+		if errors.Is(err, io.EOF) {
+			return rows, nil
+		}
+		if err == nil {
+			err = row.Validate()
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s:%d: %w", path, len(rows)+1, err)
+		}
+		rows = append(rows, row)
+	}
+}
+
+// Validate returns an error if the row has no ratios. Table and Plot take only valid rows.
+func (r Row) Validate() error {
+	if len(r.Sides) < 2 || len(r.Sides[0].Samples) == 0 {
+		return errors.New("a row needs two sides and a round")
+	}
+	for _, side := range r.Sides {
+		if got, want := len(side.Samples), len(r.Sides[0].Samples); got != want {
+			return fmt.Errorf("%s has %d rounds, want %d", side.Name, got, want)
+		}
+		if slices.ContainsFunc(side.Samples, func(s worker.Sample) bool { return r.units(s) <= 0 || r.cost(s) <= 0 }) {
+			return fmt.Errorf("%s has a round in which nothing was measured", side.Name)
+		}
+	}
+	return nil
+}

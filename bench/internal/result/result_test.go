@@ -1,0 +1,78 @@
+package result_test
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/bench/internal/result"
+	"github.com/ktxn/ktxn/bench/internal/worker"
+)
+
+// side has a round of one second for each number of units.
+func side(name string, units ...int) result.Side {
+	s := result.Side{Name: name}
+	for _, n := range units {
+		s.Samples = append(s.Samples, worker.Sample{Units: n, Records: 1000 * n, Wall: time.Second, CPU: time.Second, Memory: n})
+	}
+	return s
+}
+
+func row(name string, figure result.Figure, sides ...result.Side) result.Row {
+	return result.Row{Name: name, Title: name, Figure: figure, Sides: sides}
+}
+
+func save(t *testing.T, rows ...result.Row) string {
+	f, err := os.Create(filepath.Join(t.TempDir(), "results"))
+	require.NoError(t, err)
+	defer f.Close()
+	for _, r := range rows {
+		require.NoError(t, json.NewEncoder(f).Encode(r))
+	}
+	return f.Name()
+}
+
+func TestTableHasTheMedianOfEachRoundsRatio(t *testing.T) {
+	// The ratio of the medians would be 1.
+	ours, theirs := side("ktxn", 1000, 2004, 4000), side("kgo", 500, 4008, 2000)
+	for figure, want := range map[result.Figure]string{
+		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  | 499 / 500 |  | 2.00 / 2.00 | 3 |\n",
+		result.RecordRate: "**2.00** (0.50 to 2.00) | 2.00 / 2.00 M records/s |  | 0.50 / 0.50 |",
+		result.Time:       "**2.00** (0.50 to 2.00) | 0.50 / 0.50 ms |",
+		result.Memory:     "**0.50** (0.50 to 2.00) | 2.00 / 2.00 KB |",
+	} {
+		require.Contains(t, result.Table([]result.Row{row("a", figure, ours, theirs)}), want)
+	}
+}
+
+func TestLaterRowsReplaceEarlierOnes(t *testing.T) {
+	measured := func(name string, n int) result.Row { return row(name, result.Rate, side("ktxn", n), side("kgo", 1)) }
+	rows, err := result.Read(save(t, measured("a", 1), measured("b", 1)), save(t, measured("c", 2), measured("a", 2)))
+	require.NoError(t, err)
+	require.Equal(t, []result.Row{measured("a", 2), measured("b", 1), measured("c", 2)}, rows)
+}
+
+func TestReadRefusesRowsWithoutRatios(t *testing.T) {
+	for want, sides := range map[string][]result.Side{
+		"needs two sides":      {side("ktxn", 1)},
+		"has 2 rounds, want 1": {side("ktxn", 1), side("kgo", 1, 1)},
+		"nothing was measured": {side("ktxn", 1), side("kgo", 0)},
+	} {
+		_, err := result.Read(save(t, row("a", result.Rate, sides...)))
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestPlotLabelsEachRatio(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "plot.svg")
+	require.Error(t, result.Plot(nil, path))
+	require.NoError(t, result.Plot([]result.Row{row("a", result.Rate, side("ktxn", 2), side("kgo", 1), side("Java", 4))}, path))
+	svg, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Contains(t, string(svg), "2.00 × kgo")
+	require.Contains(t, string(svg), "0.50 × Java")
+}

@@ -1,0 +1,61 @@
+package topic_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/bench/internal/topic"
+)
+
+func newTopic(t *testing.T, opts ...kgo.Opt) (*topic.Topic, *kgo.Client) {
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
+	require.NoError(t, err)
+	t.Cleanup(cluster.Close)
+	tp, err := topic.Create(t.Context(), cluster.ListenAddrs(), 3)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, tp.Delete(t.Context())) }) // the context has ended by then
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.DefaultProduceTopic(tp.Name))...)
+	require.NoError(t, err)
+	t.Cleanup(cl.Close)
+	return tp, cl
+}
+
+func writeTwo(t *testing.T, cl *kgo.Client) {
+	require.NoError(t, cl.ProduceSync(t.Context(), kgo.StringRecord("one"), kgo.StringRecord("two")).FirstErr())
+}
+
+func TestCheckWantsExactlyTheCommittedRecords(t *testing.T) {
+	tp, cl := newTopic(t, kgo.TransactionalID("a"))
+	require.NoError(t, tp.Check(t.Context(), 0, 3))
+	for _, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryCommit, kgo.TryAbort} {
+		require.NoError(t, cl.BeginTransaction())
+		writeTwo(t, cl)
+		require.NoError(t, cl.EndTransaction(t.Context(), end))
+	}
+	require.NoError(t, tp.AwaitMarkers(t.Context()))
+	require.NoError(t, tp.Check(t.Context(), 4, 3))
+	require.EqualError(t, tp.Check(t.Context(), 3, 3), "read 4 committed records, want 3")
+	require.EqualError(t, tp.Check(t.Context(), 6, 3), "read 4 committed records, want 6")
+	require.ErrorContains(t, tp.Check(t.Context(), 4, 100), "has 3 bytes, want 100")
+}
+
+func TestCheckFindsAnOpenTransaction(t *testing.T) {
+	tp, cl := newTopic(t, kgo.TransactionalID("a"))
+	require.NoError(t, cl.BeginTransaction())
+	writeTwo(t, cl)
+	require.ErrorContains(t, tp.Check(t.Context(), 0, 3), "open transaction")
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	require.ErrorIs(t, tp.AwaitMarkers(ctx), context.DeadlineExceeded)
+}
+
+func TestCheckFindsRecordsOutsideOfTransactions(t *testing.T) {
+	tp, cl := newTopic(t)
+	writeTwo(t, cl)
+	require.ErrorContains(t, tp.Check(t.Context(), 2, 3), "in no transaction")
+}

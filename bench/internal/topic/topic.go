@@ -1,0 +1,66 @@
+// Package topic creates the topic of a benchmark and checks what was written to it. It
+// uses only kgo, so that ktxn does not vouch for itself.
+package topic
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// partitionsAtOnce stays below the controller's limit for one request.
+const partitionsAtOnce = 5000
+
+// Topic is a topic with a random name.
+type Topic struct {
+	Name string
+
+	brokers    []string
+	partitions int
+	admin      *kadm.Client
+}
+
+// Create creates a topic and waits until all its partitions answer. The caller deletes it.
+func Create(ctx context.Context, brokers []string, partitions int) (*Topic, error) {
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(brokers...), kgo.MetadataMinAge(50*time.Millisecond))
+	if err != nil {
+		return nil, err
+	}
+	t := &Topic{"bench-" + rand.Text()[:8], brokers, partitions, admin}
+	if err := t.create(ctx); err != nil {
+		_ = t.Delete(ctx) // the topic may not exist
+		return nil, fmt.Errorf("create topic %s: %w", t.Name, err)
+	}
+	return t, nil
+}
+
+func (t *Topic) create(ctx context.Context) error {
+	// By default the files of a deleted topic stay for a minute, which adds up to many GB.
+	configs := map[string]*string{"file.delete.delay.ms": new("0")}
+	if _, err := t.admin.CreateTopic(ctx, int32(min(t.partitions, partitionsAtOnce)), -1, configs, t.Name); err != nil {
+		return err
+	}
+	for left := t.partitions - partitionsAtOnce; left > 0; left -= partitionsAtOnce {
+		resp, err := t.admin.CreatePartitions(ctx, min(left, partitionsAtOnce), t.Name)
+		if err := errors.Join(err, resp.Error()); err != nil {
+			return err
+		}
+	}
+	return t.AwaitMarkers(ctx)
+}
+
+// Delete deletes the topic, even if ctx has ended.
+func (t *Topic) Delete(ctx context.Context) error {
+	defer t.admin.Close()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 20*time.Second)
+	defer cancel()
+	if _, err := t.admin.DeleteTopic(ctx, t.Name); err != nil {
+		return fmt.Errorf("delete topic %s: %w", t.Name, err)
+	}
+	return nil
+}

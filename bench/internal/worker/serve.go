@@ -1,0 +1,91 @@
+package worker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+)
+
+// Client is the library that a worker measures. Nothing closes it: the process ends.
+type Client interface {
+	// Producer creates a producer and initialises its transactional id. It is called
+	// from several goroutines.
+	Producer(ctx context.Context, id string) (Producer, error)
+}
+
+// Producer commits one transaction with a record for each value.
+type Producer func(ctx context.Context, values [][]byte) error
+
+// Committer is a Client that can commit the transactions of other processes.
+type Committer interface {
+	// Load parses the lines of [Job.Prepared]. Only the function that it returns is timed.
+	Load(lines []string) (commit func(context.Context) error, err error)
+}
+
+// Main is the main function of a worker. It calls connect once, with the first job.
+func Main(connect func(Job) (Client, error)) {
+	if err := Serve(context.Background(), os.Stdin, os.Stdout, connect); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+// Serve does the jobs from in until in ends or a job fails.
+func Serve(ctx context.Context, in io.Reader, out io.Writer, connect func(Job) (Client, error)) error {
+	w := worker{connect: connect}
+	jobs, samples := json.NewDecoder(in), json.NewEncoder(out)
+	for {
+		var job Job
+		if err := jobs.Decode(&job); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("read a job: %w", err)
+		}
+		sample, err := w.do(ctx, job)
+		if err != nil {
+			return err
+		}
+		if err := samples.Encode(sample); err != nil {
+			return err
+		}
+	}
+}
+
+// worker has what is kept between jobs.
+type worker struct {
+	connect   func(Job) (Client, error)
+	client    Client
+	producers []Producer
+	values    values
+	baseline  int // live bytes before there was a client
+}
+
+func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
+	if w.client == nil {
+		if w.values, err = readValues(job); err != nil {
+			return Sample{}, err
+		}
+		w.baseline = liveBytes()
+		if job.Kind == Start {
+			return w.start(ctx, job) // connects in its timed part
+		}
+		if w.client, err = w.connect(job); err != nil {
+			return Sample{}, err
+		}
+	}
+	switch job.Kind {
+	case Produce:
+		return w.produce(ctx, job)
+	case Commit:
+		return w.commit(ctx, job)
+	case Idle:
+		return w.idle(ctx, job)
+	case Start:
+		return Sample{}, errors.New("a start must be the first job of its process")
+	default:
+		return Sample{}, fmt.Errorf("unknown kind of job %q", job.Kind)
+	}
+}

@@ -1,0 +1,32 @@
+package bench;
+
+import java.util.List;
+import java.util.Properties;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
+
+/** The fields of Go's worker.Job that this worker needs. The duration is in nanoseconds. */
+record Job(
+    String kind,
+    List<String> brokers,
+    String topic,
+    long duration,
+    int ids,
+    String prefix,
+    int records,
+    String payload,
+    int size,
+    String codec,
+    String prepared) {
+
+  Properties producerConfig() {
+    var config = new Properties();
+    config.setProperty("bootstrap.servers", String.join(",", brokers));
+    config.setProperty("key.serializer", ByteArraySerializer.class.getName());
+    config.setProperty("value.serializer", ByteArraySerializer.class.getName());
+    config.setProperty("compression.type", codec);
+    if (records > 1) {
+      config.setProperty("batch.size", "1000000"); // the other clients' default; Java's is 16 KB
+    }
+    return config;
+  }
+}

@@ -1,0 +1,9 @@
+package bench;
+
+/** The fields of Go's worker.Sample that this worker measures. Times are in nanoseconds. */
+record Sample(int units, int records, long wall, long cpu, long p99) {
+  /** Returns the CPU time that all threads of this process have used. */
+  static long cpuTime() {
+    return ProcessHandle.current().info().totalCpuDuration().orElseThrow().toNanos();
+  }
+}

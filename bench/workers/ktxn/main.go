@@ -1,0 +1,102 @@
+// Command ktxn is the worker that measures ktxn: one netclient with its defaults, and a
+// session with a producer for each transactional id.
+package main
+
+import (
+	"context"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/bench/internal/kgoopts"
+	"github.com/ktxn/ktxn/bench/internal/worker"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+func main() { worker.Main(connect) }
+
+type client struct {
+	nc       *netclient.Client
+	opts     []kgo.ProducerOpt
+	poolSize int
+}
+
+func connect(job worker.Job) (worker.Client, error) {
+	opts, err := kgoopts.For(job)
+	if err != nil {
+		return nil, err
+	}
+	nc, err := netclient.New(kgo.SeedBrokers(job.Brokers...))
+	if err != nil {
+		return nil, err
+	}
+	return &client{nc, opts, job.Pool}, nil
+}
+
+func (c *client) Producer(ctx context.Context, id string) (worker.Producer, error) {
+	if c.poolSize > 0 {
+		return c.pool(ctx, id)
+	}
+	s, err := txnsession.New(c.nc, id)
+	if err != nil {
+		return nil, err
+	}
+	p, err := producer.New(s, c.opts...)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.Initialize(ctx); err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context, values [][]byte) error { return transact(ctx, s, p, values) }, nil
+}
+
+func (c *client) pool(ctx context.Context, prefix string) (worker.Producer, error) {
+	pool, err := txnsession.NewPool(c.nc, prefix, c.poolSize)
+	if err != nil {
+		return nil, err
+	}
+	if err := pool.Initialize(ctx); err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context, values [][]byte) error {
+		s, err := pool.Acquire(ctx)
+		if err != nil {
+			return err
+		}
+		defer pool.Release(s)
+		p, err := producer.For(s, c.opts...)
+		if err != nil {
+			return err
+		}
+		return transact(ctx, s, p, values)
+	}, nil
+}
+
+// transact needs no promise: Commit fails if a record has failed.
+func transact(ctx context.Context, s *txnsession.Session, p *producer.Producer, values [][]byte) error {
+	if err := s.Begin(ctx); err != nil {
+		return err
+	}
+	for i, v := range values {
+		p.Produce(ctx, &kgo.Record{Value: v, Partition: int32(i)}, nil) // only ManualPartitioner reads Partition
+	}
+	return s.Commit(ctx)
+}
+
+func (c *client) Load(lines []string) (func(context.Context) error, error) {
+	committer, err := txnsession.NewCommitter(c.nc)
+	if err != nil {
+		return nil, err
+	}
+	txns := make([]txnsession.PreparedTxn, len(lines))
+	for i, line := range lines {
+		fields := strings.SplitN(line, " ", 4)
+		if txns[i], err = txnsession.ParsePreparedTxn(fields[len(fields)-1]); err != nil {
+			return nil, err
+		}
+	}
+	return func(ctx context.Context) error { return committer.Commit(ctx, txns).FirstErr() }, nil
+}
