@@ -68,26 +68,28 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 // restoreStep makes the one call that the session's state asks for.
 func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	s := id.session
-	// Commit and Abort go on when the pool stops lending, since readers wait for them.
-	// Closing the session ends them.
-	switch s.stateAfterCall() {
-	case StateReady:
+	state, left := s.stateAfterCall(), s.leftOpen()
+	end := s.Abort
+	switch {
+	case state == StateReady:
 		return nil
-	case StateInTransaction, StateAbortableError, StateAborting:
-		return s.Abort(context.Background())
-	case StateCommitting:
-		err := s.Commit(context.Background())
-		if IsOutcomeUnknown(err) && s.State() == StateCommitting {
-			// If the transaction has ended and nothing shows how, no Commit will ever resolve it.
-			if found, _ := s.inquire(p.lending, s.leftOpen().txn); found.Verdict == Unknown && found.owner != ownerUnclear {
-				return p.replace(p.lending, id, released)
-			}
-		}
-		return err
-	case StateUninitialized:
+	case state == StateUninitialized && !left.commitUnresolved:
 		return s.Initialize(p.lending)
+	case state == StateUninitialized, state == StateClosed, state == StateFatalError, left.prepared:
+		return p.replace(p.lending, id, released)
+	case state == StateCommitting:
+		end = s.Commit
 	}
-	return p.replace(p.lending, id, released)
+	// The call goes on when the pool stops lending, since readers wait for it. Closing the
+	// session ends it.
+	err := end(context.Background())
+	if IsOutcomeUnknown(err) {
+		// If the transaction has ended and nothing shows how, no repetition resolves it.
+		if found, _ := s.inquire(p.lending, left.txn); found.Verdict == Unknown && found.owner != ownerUnclear {
+			return p.replace(p.lending, id, released)
+		}
+	}
+	return err
 }
 
 // stateAfterCall waits for the call that moves the session, if any, and returns the state.
@@ -167,7 +169,7 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	return held, nil // The coordinator refuses it if the id has another owner.
 }
 
-// leftTransaction is the last transaction of a session that the pool replaces.
+// leftTransaction is the last transaction of a released session.
 type leftTransaction struct {
 	txn              *transaction
 	mayBeOpen        bool
@@ -183,11 +185,12 @@ func (s *Session) leftOpen() leftTransaction {
 	if t == nil {
 		return leftTransaction{}
 	}
+	// Close marks a transaction as ended without any evidence.
+	mayBeOpen := t.worked && t.ident == s.ident && (t.stage != stageEnded || t.evidence.Source == "none")
 	return leftTransaction{
-		txn: t,
-		// Close marks a transaction as ended without any evidence.
-		mayBeOpen:        t.worked && t.ident == s.ident && (t.stage != stageEnded || t.evidence.Source == "none"),
-		commitUnresolved: t.ending == committing || t.ending == commitQueued,
+		txn:              t,
+		mayBeOpen:        mayBeOpen,
+		commitUnresolved: mayBeOpen && (t.ending == committing || t.ending == commitQueued),
 		prepared:         t.prepared && t.ending == notEnding,
 		timeout:          s.timeoutLocked(),
 	}

@@ -1,0 +1,71 @@
+package producer_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+func TestForReturnsOneProducer(t *testing.T) {
+	_, err := producer.For(nil)
+	require.ErrorContains(t, err, "the session is nil")
+	s := offline(t)
+	_, err = producer.For(s, kgo.DisableIdempotentWrite())
+	require.ErrorAs(t, err, new(*producer.OptionError))
+
+	var got [8]*producer.Producer
+	var wg sync.WaitGroup
+	for i := range got {
+		wg.Go(func() { got[i], _ = producer.For(s, kgo.DefaultProduceTopic("t")) })
+	}
+	wg.Wait()
+	another, err := producer.New(s)
+	require.NoError(t, err)
+	require.NoError(t, another.Close(t.Context()))
+	later, err := producer.For(s, kgo.DisableIdempotentWrite())
+	require.NoError(t, err, "later options are not read")
+	for _, p := range got {
+		require.Same(t, later, p)
+	}
+}
+
+func TestForReplacesClosedProducer(t *testing.T) {
+	k := newKit(t, testkit.Embedded)
+	s := k.session()
+	for range 2 {
+		p, err := producer.For(s)
+		require.NoError(t, err)
+		k.write(p, k.rec(0, "a"))
+		require.NoError(t, p.Close(k.Ctx()))
+	}
+}
+
+func TestForProducerIsClosedWithItsSession(t *testing.T) {
+	s := offline(t)
+	p, err := producer.For(s)
+	require.NoError(t, err)
+	// The record is refused, so no abort waits for its promise: only the producer's Close does.
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	running, goOn := make(chan struct{}), make(chan struct{})
+	p.Produce(t.Context(), &kgo.Record{Topic: "t"}, func(*kgo.Record, error) {
+		close(running)
+		<-goOn
+	})
+	<-running
+	err = s.Close(ctx)
+	close(goOn)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+
+	require.ErrorIs(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr(), txnsession.ErrClosed)
+	_, err = producer.For(s)
+	require.ErrorIs(t, err, txnsession.ErrClosed)
+}

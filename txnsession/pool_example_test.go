@@ -1,0 +1,61 @@
+package txnsession_test
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// Each order is a transaction of its own. Any number of goroutines may call place.
+func ExamplePool() {
+	cluster, nc, err := shop()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer cluster.Close()
+	defer nc.Close()
+
+	ctx := context.Background()
+	pool, err := txnsession.NewPool(nc, "shop", 2)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer pool.Close(ctx)
+	if err := pool.Initialize(ctx); err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	place := func(order string) error {
+		session, err := pool.Acquire(ctx)
+		if err != nil {
+			return err
+		}
+		defer pool.Release(session) // This aborts a transaction that is still open.
+		p, err := producer.For(session, kgo.DefaultProduceTopic("orders"))
+		if err != nil {
+			return err
+		}
+		if err := session.Begin(ctx); err != nil {
+			return err
+		}
+		fmt.Println(order, "with", session.TransactionalID())
+		p.Produce(ctx, kgo.StringRecord(order), nil)
+		return session.Commit(ctx)
+	}
+	for _, order := range []string{"order 1", "order 2", "order 3"} {
+		if err := place(order); err != nil {
+			fmt.Println(err)
+		}
+	}
+	// Output:
+	// order 1 with shop-0
+	// order 2 with shop-1
+	// order 3 with shop-0
+}

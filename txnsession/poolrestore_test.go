@@ -1,0 +1,189 @@
+package txnsession_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+func TestPoolRestoresEveryState(t *testing.T) {
+	// cutShort ends the context of a call whose requests never arrive.
+	cutShort := func(k *kit, key kmsg.Key, call func(context.Context) error) {
+		cut := k.inject(key, faultnet.CutBefore, forever, 0)
+		defer cut.Remove()
+		require.Error(k, call(k.until(cut, 2)))
+	}
+	fail := func(k *kit, s *txnsession.Session, err error) {
+		txn, enlistErr := s.Enlist(&part{}, txnsession.PhaseSend)
+		require.NoError(k, enlistErr)
+		txn.Fail(err)
+	}
+	cases := []struct {
+		name      string
+		state     txnsession.State
+		committed bool
+		leave     func(*kit, *txnsession.Session)
+	}{
+		{"open", txnsession.StateInTransaction, false, func(*kit, *txnsession.Session) {}},
+		{"failed", txnsession.StateAbortableError, false, func(k *kit, s *txnsession.Session) { fail(k, s, kerr.MessageTooLarge) }},
+		{"commit lost", txnsession.StateCommitting, true, func(k *kit, s *txnsession.Session) { k.leaveUnresolved(s, faultnet.CutBefore) }},
+		{"answer lost", txnsession.StateCommitting, true, func(k *kit, s *txnsession.Session) { k.leaveUnresolved(s, faultnet.CutAfter) }},
+		{"abort lost", txnsession.StateAborting, false, func(k *kit, s *txnsession.Session) { cutShort(k, kmsg.EndTxn, s.Abort) }},
+		{"initialize lost", txnsession.StateUninitialized, false, func(k *kit, s *txnsession.Session) {
+			fail(k, s, kerr.MessageTooLarge)
+			cutShort(k, kmsg.InitProducerID, s.Initialize)
+		}},
+		{"closed", txnsession.StateClosed, false, func(k *kit, s *txnsession.Session) { require.NoError(k, s.Close(k.Ctx())) }},
+		{"closed, abort lost", txnsession.StateClosed, false, func(k *kit, s *txnsession.Session) { cutShort(k, kmsg.EndTxn, s.Close) }},
+		{"closed, commit lost", txnsession.StateClosed, true, func(k *kit, s *txnsession.Session) {
+			k.leaveUnresolved(s, faultnet.CutBefore)
+			require.NoError(k, s.Close(k.Ctx()))
+		}},
+		{"fatal", txnsession.StateFatalError, false, func(k *kit, s *txnsession.Session) {
+			defer k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, kerr.TransactionalIDNotFound.Code).Remove()
+			fail(k, s, kerr.InvalidProducerIDMapping)
+		}},
+	}
+	each(t, func(t *testing.T, k *kit) {
+		p := k.pool(1, txnsession.TransactionTimeout(3*time.Minute))
+		var want []string
+		for _, c := range cases {
+			t.Log(c.name)
+			s := k.acquireOpen(p, c.name)
+			c.leave(k, s)
+			require.Equal(t, c.state, s.State())
+			p.Release(s)
+			require.Eventually(t, func() bool { return k.describe("p-0").State != "Ongoing" },
+				30*time.Second, 10*time.Millisecond, "the transaction ends without another Acquire")
+			if c.committed {
+				want = append(want, c.name)
+			}
+		}
+		k.commitNext(k.acquire(p), "last")
+		require.Equal(t, append(want, "last"), k.committed())
+		require.EqualValues(t, 180_000, k.describe("p-0").TimeoutMillis, "a replacement has the pool's options")
+	})
+}
+
+func TestPoolReplacesSessionClosedAfterRelease(t *testing.T) {
+	k := newKit(t)
+	p := k.pool(1)
+	s := k.acquire(p)
+	p.Release(s)
+	require.NoError(t, s.Close(k.Ctx()))
+	require.NotSame(t, s, k.acquire(p))
+}
+
+func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		for _, how := range []string{"released", "closed and released", "pool closed"} {
+			s := k.acquireOpen(p, how)
+			stored, err := s.Prepare(k.Ctx())
+			require.NoError(t, err)
+			if how == "closed and released" {
+				require.NoError(t, s.Close(k.Ctx()))
+			}
+			p.Release(s)
+			require.EventuallyWithT(t, func(t *assert.CollectT) {
+				_, err := p.Acquire(ended())
+				require.ErrorContains(t, err, "its prepared transaction is open")
+			}, 30*time.Second, time.Millisecond)
+			if how == "pool closed" {
+				require.NoError(t, p.Close(k.Ctx()))
+			}
+			require.NoError(t, k.resume(stored).Commit(k.Ctx()))
+		}
+		require.Len(t, k.committed(), 3)
+	})
+}
+
+func TestPoolWaitsForRunningPrepareAndItsTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		p := k.pool(1, txnsession.TransactionTimeout(10*time.Second))
+		s, flushed := k.acquireOpen(p, "a"), make(chan error)
+		_, err := s.Enlist(&part{flush: func(context.Context) error { return <-flushed }}, txnsession.PhaseWork)
+		require.NoError(t, err)
+		prepared := queue(k.Ctx(), func(ctx context.Context) error {
+			_, err := s.Prepare(ctx)
+			return err
+		})
+		p.Release(s)
+		synctest.Wait()
+		close(flushed)
+		require.NoError(t, <-prepared)
+		k.acquire(p)
+		require.Zero(t, k.Requests(kmsg.EndTxn))
+	})
+}
+
+func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		for _, how := range []string{"fenced", "open", "prepared", "closed"} {
+			t.Log(how)
+			p := k.pool(2)
+			s, other := k.acquireOpen(p, "old"), k.acquire(p)
+			switch how {
+			case "prepared":
+				_, err := s.Prepare(k.Ctx())
+				require.NoError(t, err)
+			case "closed":
+				require.NoError(t, s.Close(k.Ctx()))
+			}
+			next := k.takeOver("p-0")
+			require.NoError(t, next.Begin(k.Ctx()))
+			require.NoError(t, k.writer(next).write(0, how))
+			if how == "fenced" {
+				require.True(t, txnsession.IsFenced(s.Commit(k.Ctx())))
+			}
+			for _, s := range []*txnsession.Session{s, other} {
+				p.Release(s)
+				_, err := p.Acquire(k.Ctx())
+				require.True(t, txnsession.IsFenced(err), "%v", err)
+			}
+			require.NoError(t, p.Close(k.Ctx()))
+			require.NoError(t, next.Commit(k.Ctx()))
+		}
+		require.Equal(t, []string{"fenced", "open", "prepared", "closed"}, k.committed())
+	})
+}
+
+func TestPoolDoesNotFenceSuccessorThatComesDuringReplacement(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		require.NoError(t, s.Close(k.Ctx()))
+		held := k.inject(kmsg.InitProducerID, faultnet.DelayRequest, 1, 0)
+		p.Release(s)
+		require.NoError(t, held.WaitHits(k.Ctx(), 1))
+		next := k.takeOver("p-0")
+		held.Release()
+		_, err := p.Acquire(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		k.commitNext(next, "a")
+	})
+}
+
+func TestPoolSaysWhyItCannotRestoreAndKeepsTrying(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		require.NoError(t, s.Close(k.Ctx()))
+		denied := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
+		p.Release(s)
+		_, err := p.Acquire(k.Within(10 * time.Second))
+		require.ErrorContains(t, err, "p-0 is not ready: initialize: WRITE on the transactional id is not granted")
+		require.Less(t, denied.Hits(), 30, "the pool backs off")
+		denied.Remove()
+		k.commitNext(k.acquire(p), "a")
+	})
+}
