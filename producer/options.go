@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"reflect"
+	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -54,29 +57,27 @@ func (noCompressor) Compress(_ *bytes.Buffer, src []byte, _ ...kgo.CompressFlag)
 // readOptions returns the values of options, or an error for those that a session's
 // producer cannot support.
 func readOptions(opts []kgo.ProducerOpt) (*settings, error) {
-	var set settings
+	var session []txnsession.Opt
 	var given []kgo.Opt
 	for _, o := range opts {
 		switch o := o.(type) {
 		case nil:
 			return nil, errors.New("an option is nil")
 		case sessionOpts:
-			set.session = append(set.session, o.opts...)
+			session = append(session, o.opts...)
 		default:
 			given = append(given, o)
 		}
 	}
-	if err := set.read(given); err != nil {
-		return nil, err
-	}
-	return &set, set.readIdempotency(given)
+	set, err := readOrReuse(given)
+	set.session = session
+	return &set, err
 }
 
 // apply makes a kgo client with options, because their values can only be read from
-// one. The client connects to no broker. The options in defaults are overridden by
-// those given; the ones in overrides keep kgo from refusing a combination, so that it
-// is refused here, by the option's name.
-func apply(defaults, given, overrides []kgo.Opt) (cl *kgo.Client, err error) {
+// one. The client connects to no broker. The overrides keep kgo from refusing a
+// combination, so that it is refused here, by the option's name.
+func apply(given []kgo.Opt, overrides ...kgo.Opt) (cl *kgo.Client, err error) {
 	defer func() { // kgo calls functions that are options, and one may be nil
 		if v := recover(); v != nil {
 			err = fmt.Errorf("invalid option for kgo: %v", v)
@@ -84,6 +85,10 @@ func apply(defaults, given, overrides []kgo.Opt) (cl *kgo.Client, err error) {
 	}()
 	// The netclient's BrokerMaxWriteBytes counts. Here it is the largest that kgo takes.
 	common := []kgo.Opt{kgo.DisableClientMetrics(), kgo.BrokerMaxWriteBytes(1 << 30)}
+	defaults := []kgo.Opt{
+		kgo.ProducerLinger(0), kgo.RecordPartitioner(unsetPartitioner), kgo.WithCompressor(unsetCompressor),
+		kgo.TransactionTimeout(unsetTimeout), kgo.MaxProduceRequestsInflightPerBroker(writer.MaxInflight),
+	}
 	return kgo.NewClient(slices.Concat(common, defaults, given, overrides)...)
 }
 
@@ -95,19 +100,22 @@ func value[T any](cl *kgo.Client, option any, otherwise T) T {
 	return otherwise
 }
 
-// read reads all options but those of readIdempotency.
+// read reads the options from a client that is not idempotent, because kgo refuses
+// MaxProduceRequestsInflightPerBroker for any other.
 func (set *settings) read(given []kgo.Opt) error {
-	cl, err := apply(
-		[]kgo.Opt{
-			kgo.ProducerLinger(0), kgo.RecordPartitioner(unsetPartitioner),
-			kgo.WithCompressor(unsetCompressor), kgo.TransactionTimeout(unsetTimeout),
-		}, given,
-		[]kgo.Opt{kgo.RequiredAcks(kgo.AllISRAcks()), kgo.MaxProduceRequestsInflightPerBroker(1)},
-	)
+	cl, err := apply(given, kgo.DisableIdempotentWrite())
 	if err != nil {
-		return err
+		if refused := refuseForIdempotentClient(given); refused != nil {
+			return refused
+		}
+		return &OptionError{inflightName, err.Error()} // the other client has accepted all others
 	}
 	defer cl.Close()
+	if slices.ContainsFunc(given, mayDisableIdempotency) {
+		if err := refuseForIdempotentClient(given); err != nil {
+			return err
+		}
+	}
 	if err := refuseUnsupported(cl); err != nil {
 		return err
 	}
@@ -130,6 +138,9 @@ func (set *settings) read(given []kgo.Opt) error {
 		RecordRetries:      value(cl, kgo.RecordRetries, int64(0)),
 		UnknownRetries:     value(cl, kgo.UnknownTopicRetries, int64(0)),
 	}
+	if err := set.readIdempotency(cl); err != nil {
+		return err
+	}
 	return set.readCompression(cl)
 }
 
@@ -141,34 +152,47 @@ func (set *settings) readCompression(cl *kgo.Client) error {
 		o.Compressor = c
 		return nil
 	}
-	codecs := value[[]kgo.CompressionCodec](cl, kgo.ProducerBatchCompression, nil)
-	o.Codecs = append(make([]kgo.CompressionCodec, 0, len(codecs)), codecs...) // never nil
-	var err error
-	o.Compressor, err = kgo.DefaultCompressor(slices.Clone(codecs)...) // it writes to its arguments
+	shared, err := compressorFor(value[[]kgo.CompressionCodec](cl, kgo.ProducerBatchCompression, nil))
+	o.Codecs, o.Compressor = shared.codecs, shared.compressor
 	return err
 }
 
-// readIdempotency reads RequiredAcks and MaxProduceRequestsInflightPerBroker. kgo
-// refuses some of their values for an idempotent producer, so this one is not.
-func (set *settings) readIdempotency(given []kgo.Opt) error {
-	const inflight = "MaxProduceRequestsInflightPerBroker"
-	cl, err := apply(
-		[]kgo.Opt{kgo.MaxProduceRequestsInflightPerBroker(writer.MaxInflight)}, given,
-		[]kgo.Opt{kgo.DisableIdempotentWrite()},
-	)
-	if err != nil { // read has accepted all others
-		return &OptionError{inflight, err.Error()}
-	}
-	defer cl.Close()
+const inflightName = "MaxProduceRequestsInflightPerBroker"
+
+// readIdempotency reads RequiredAcks and MaxProduceRequestsInflightPerBroker.
+func (set *settings) readIdempotency(cl *kgo.Client) error {
 	if acks, ok := cl.OptValue(kgo.RequiredAcks).(kgo.Acks); !ok || acks != kgo.AllISRAcks() {
 		return &OptionError{"RequiredAcks", "a transaction needs the acknowledgement of all replicas"}
 	}
 	n := value(cl, kgo.MaxProduceRequestsInflightPerBroker, 0)
 	if n > writer.MaxInflight {
-		return &OptionError{inflight, fmt.Sprintf("%d is more than %d, the number of batches in which a broker recognises a duplicate", n, writer.MaxInflight)}
+		return &OptionError{inflightName, fmt.Sprintf("%d is more than %d, the number of batches in which a broker recognises a duplicate", n, writer.MaxInflight)}
 	}
 	set.writer.MaxInflight = n
 	return nil
+}
+
+// mayDisableIdempotency reports whether o may be kgo.DisableIdempotentWrite, which only a
+// second client can show. kgo's options hold a function that is named after them.
+func mayDisableIdempotency(o kgo.Opt) bool {
+	v := reflect.ValueOf(o)
+	if v.Kind() != reflect.Struct || v.NumField() != 1 || v.Field(0).Kind() != reflect.Func {
+		return true
+	}
+	return strings.Contains(runtime.FuncForPC(v.Field(0).Pointer()).Name(), "DisableIdempotentWrite")
+}
+
+// refuseForIdempotentClient returns the errors that the client of read cannot show.
+func refuseForIdempotentClient(given []kgo.Opt) error {
+	cl, err := apply(given, kgo.RequiredAcks(kgo.AllISRAcks()), kgo.MaxProduceRequestsInflightPerBroker(1))
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	if value(cl, kgo.DisableIdempotentWrite, false) {
+		return &OptionError{"DisableIdempotentWrite", "a transaction needs idempotent writes"}
+	}
+	return refuseUnsupported(cl)
 }
 
 // refuseUnsupported returns an error for the first option that a session's producer
@@ -187,7 +211,6 @@ func refuseUnsupported(cl *kgo.Client) error {
 			"TransactionTimeout", value(cl, kgo.TransactionTimeout, unsetTimeout) != unsetTimeout,
 			"the timeout belongs to the session: use txnsession.TransactionTimeout",
 		},
-		{"DisableIdempotentWrite", value(cl, kgo.DisableIdempotentWrite, false), "a transaction needs idempotent writes"},
 		{"AllowIdempotentProduceCancellation", value(cl, kgo.AllowIdempotentProduceCancellation, false), "a transaction fails if it gives up a record: abort it instead"},
 		{
 			"ProducerOnDataLossDetected", value[func(string, int32)](cl, kgo.ProducerOnDataLossDetected, nil) != nil,

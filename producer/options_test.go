@@ -46,7 +46,7 @@ var honouredOptions = []string{
 	"ProducerLinger", "ManualFlushing", "RecordDeliveryTimeout", "MaxProduceRequestsInflightPerBroker", "RequiredAcks",
 }
 
-func offline(t *testing.T) *txnsession.Session {
+func offline(t testing.TB) *txnsession.Session {
 	t.Helper()
 	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1"))
 	require.NoError(t, err)

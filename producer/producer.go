@@ -38,6 +38,9 @@ var errNilSession = errors.New("the session is nil")
 //     comment)
 //
 // A transaction always behaves as with StopProducerOnDataLossDetected.
+//
+// To create thousands of producers, build the options once and pass the same
+// values to each call. Reading new options takes most of the time of New.
 func New(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	if s == nil {
 		return nil, newError("new", nil, errNilSession)

@@ -1,0 +1,77 @@
+package producer
+
+import (
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// Reading options takes a kgo client, which costs far more than the rest of a
+// producer. So the values of no options, and those of the last options, are kept.
+var (
+	defaultsRead atomic.Pointer[optionsRead]
+	lastRead     atomic.Pointer[optionsRead]
+)
+
+type optionsRead struct {
+	given  []kgo.Opt
+	values settings
+}
+
+// readOrReuse returns the values of the given options.
+func readOrReuse(given []kgo.Opt) (settings, error) {
+	kept := &lastRead
+	if len(given) == 0 {
+		kept = &defaultsRead
+	}
+	if r := kept.Load(); r != nil && slices.EqualFunc(r.given, given, isCopy) {
+		return r.values, nil
+	}
+	r := &optionsRead{given: given}
+	if err := r.values.read(given); err != nil {
+		return settings{}, err
+	}
+	kept.Store(r)
+	return r.values, nil
+}
+
+var kgoOptionType = reflect.TypeOf(kgo.ManualFlushing())
+
+// isCopy reports whether a and b are the result of the same call of one of kgo's options.
+// They hold functions, so a == b would panic. Two reflect.Values are equal only if they
+// refer to the same memory.
+func isCopy(a, b kgo.Opt) bool {
+	return reflect.TypeOf(a) == kgoOptionType && reflect.ValueOf(a) == reflect.ValueOf(b) //nolint:govet // identity is meant
+}
+
+// compressors has one compressor for each list of codecs that was asked for. A compressor
+// keeps a pool of encoders, which all producers should share.
+var compressors struct {
+	sync.Mutex
+	all []sharedCompressor
+}
+
+type sharedCompressor struct {
+	codecs     []kgo.CompressionCodec // never nil
+	compressor kgo.Compressor
+}
+
+func compressorFor(codecs []kgo.CompressionCodec) (sharedCompressor, error) {
+	compressors.Lock()
+	defer compressors.Unlock()
+	for _, c := range compressors.all {
+		if slices.Equal(c.codecs, codecs) {
+			return c, nil
+		}
+	}
+	compressor, err := kgo.DefaultCompressor(slices.Clone(codecs)...) // it writes to its arguments
+	if err != nil {
+		return sharedCompressor{}, err
+	}
+	c := sharedCompressor{append([]kgo.CompressionCodec{}, codecs...), compressor}
+	compressors.all = append(compressors.all, c)
+	return c, nil
+}
