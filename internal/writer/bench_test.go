@@ -76,6 +76,21 @@ func BenchmarkEncode(b *testing.B) {
 	}
 }
 
+// BenchmarkEncodeBatch measures a whole batch of 100 records with keys and headers. An
+// allocation for each batch shows here; BenchmarkEncode rounds it away.
+func BenchmarkEncodeBatch(b *testing.B) {
+	values := benchValues(100)[:100]
+	r := &kgo.Record{Key: []byte("key"), Headers: []kgo.RecordHeader{{Key: "trace", Value: []byte("1")}}, Timestamp: time.Now()}
+	var e writer.Encoder
+	b.ReportAllocs()
+	for b.Loop() {
+		for _, r.Value = range values {
+			e.Add(r)
+		}
+		e.Finish()
+	}
+}
+
 // BenchmarkProduce measures the whole path of a record except the network, in transactions
 // of 10,000 records.
 func BenchmarkProduce(b *testing.B) {

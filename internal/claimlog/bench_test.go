@@ -1,0 +1,55 @@
+package claimlog_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/ktxn/ktxn/internal/claimlog"
+)
+
+// nthClaim returns a claim on the nth hundred records.
+func nthClaim(n int64) *claimlog.Claim {
+	return claimOf(claimlog.Range{First: 100 * n, Last: 100*n + 99})
+}
+
+// BenchmarkJudge measures the judgement of a claim that may commit. Each other member has
+// committed one claim and has another one open.
+func BenchmarkJudge(b *testing.B) {
+	for _, others := range []int64{1, 64} {
+		b.Run(fmt.Sprintf("others=%d", others), func(b *testing.B) {
+			v := claimlog.NewView(0, 0)
+			v.Came("g", part, claimlog.Progress{Start: 100, Finished: 100})
+			for id := int64(1); id <= others; id++ {
+				v.Record(v.Next(), id, claimlog.Record{Claim: nthClaim(2 * id)})
+				v.Marker(v.Next(), id, true)
+				v.Record(v.Next(), id, claimlog.Record{Claim: nthClaim(2*id - 1)})
+			}
+			own, offset := nthClaim(2*others+1), v.Next()
+			v.Record(offset, 0, claimlog.Record{Claim: own})
+			b.ReportAllocs()
+			for b.Loop() {
+				if !v.Judge(own, 0, offset).MayCommit() {
+					b.Fatal("the claim is refused")
+				}
+			}
+		})
+	}
+}
+
+// BenchmarkClaim measures the whole life of a claim: it is encoded, read, judged and committed.
+func BenchmarkClaim(b *testing.B) {
+	v := claimlog.NewView(0, 0)
+	b.ReportAllocs()
+	for n := int64(0); b.Loop(); n++ {
+		own, offset := nthClaim(n), v.Next()
+		r, err := claimlog.Decode(claimlog.Record{Claim: own}.Encode())
+		if err != nil {
+			b.Fatal(err)
+		}
+		v.Record(offset, 1, r)
+		if !v.Judge(own, 1, offset).MayCommit() {
+			b.Fatal("the claim is refused")
+		}
+		v.Marker(v.Next(), 1, true)
+	}
+}
