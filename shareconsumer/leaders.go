@@ -1,6 +1,7 @@
 package shareconsumer
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -104,9 +105,31 @@ func (c *Consumer) leaderMoved(p *sharePartition, leader, epoch int32, err error
 	}
 	c.tc.LeaderHint(p.topic, p.key.partition, leader, epoch)
 	if leader < 0 || leader == p.node.id || c.cachedLeader(p.topic, p.key.partition) != leader {
-		c.leaderUnknown[p.key] = err
+		c.leaderUnknown[p.key] = &notLeaderError{p.node.id, err}
 	}
 	c.followLeaders()
+}
+
+// notLeaderError is a node's answer that it does not lead a partition.
+type notLeaderError struct {
+	node int32
+	err  error
+}
+
+func (e *notLeaderError) Error() string { return e.err.Error() }
+func (e *notLeaderError) Unwrap() error { return e.err }
+
+// keepRefusals gives partitions their last error back if the metadata names the node that has
+// refused them. Otherwise this happens: the node's state is dropped while the leader is
+// unknown, the same node is asked again, and a Poll that ends before its answer gives no
+// reason. c.mu is held.
+func (c *Consumer) keepRefusals(wereUnknown map[partitionKey]error) {
+	for key, err := range wereUnknown {
+		refusal, ok := errors.AsType[*notLeaderError](err)
+		if p := c.partitions[key]; ok && p != nil && p.node.id == refusal.node {
+			p.err = refusal.err
+		}
+	}
 }
 
 // leadersUnknown has new leaders found for the partitions of a node that may be down. c.mu
@@ -124,7 +147,7 @@ func (c *Consumer) leadersUnknown(n *node, err error) {
 func (c *Consumer) findLeaders() {
 	for attempt := 1; ; attempt++ {
 		c.mu.Lock()
-		unknown := slices.Collect(maps.Keys(c.leaderUnknown))
+		unknown := maps.Clone(c.leaderUnknown)
 		topics := slices.Clone(c.topics)
 		c.mu.Unlock()
 		select {
@@ -133,10 +156,11 @@ func (c *Consumer) findLeaders() {
 			return
 		}
 		c.mu.Lock()
-		for _, key := range unknown { // not those that were added meanwhile
+		for key := range unknown { // not those that were added meanwhile
 			delete(c.leaderUnknown, key)
 		}
 		c.followLeaders()
+		c.keepRefusals(unknown)
 		again := len(c.partitions) < len(c.assignment) && !c.isClosing()
 		c.findingLeaders = again
 		c.unlockAndNotify()

@@ -260,6 +260,22 @@ func TestEndedPollSaysWhatItWaitedFor(t *testing.T) {
 	}
 }
 
+func TestEndedPollNamesRefusalWhileSameLeaderIsAskedAgain(t *testing.T) {
+	k := embedded(t)
+	refused := k.inject(kmsg.ShareFetch, faultnet.Answer, 3, kerr.NotLeaderForPartition.Code)
+	held := k.inject(kmsg.ShareFetch, faultnet.DelayRequest, 1, 0)
+	defer held.Release()
+	ctx, cancel := context.WithCancel(k.Ctx())
+	go func() {
+		_ = held.WaitHits(ctx, 1)
+		cancel()
+	}()
+	_, err := k.consumer().Poll(ctx, 1)
+	require.Equal(t, 3, refused.Hits())
+	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorIs(t, err, kerr.NotLeaderForPartition)
+}
+
 // The log says how long there have been no partitions to read from. The time counts from
 // the first failure, not from the last heartbeat before it.
 func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
