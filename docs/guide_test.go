@@ -57,6 +57,35 @@ func writeAll(ctx context.Context, session *txnsession.Session, orders *producer
 	return session.Commit(ctx)
 }
 
+func startPool(ctx context.Context, nc *netclient.Client, instance string) (*txnsession.Pool, error) {
+	pool, err := txnsession.NewPool(nc, "shop-"+instance, 8) // shop-a-0 to shop-a-7
+	if err != nil {
+		return nil, err
+	}
+	if err := pool.Initialize(ctx); err != nil {
+		return nil, errors.Join(err, pool.Close(ctx))
+	}
+	return pool, nil
+}
+
+func placeOrder(ctx context.Context, pool *txnsession.Pool, order, payment *kgo.Record) error {
+	session, err := pool.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer pool.Release(session)
+	p, err := producer.For(session)
+	if err != nil {
+		return err
+	}
+	if err := session.Begin(ctx); err != nil {
+		return err
+	}
+	p.Produce(ctx, order, nil)
+	p.Produce(ctx, payment, nil)
+	return session.Commit(ctx)
+}
+
 // outlive returns a context that ends some time after ctx does.
 func outlive(ctx context.Context, by time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -279,7 +308,7 @@ func invoiceFor(r *shareconsumer.Record) (*kgo.Record, error) {
 }
 
 var _ = []any{
-	connect, connectLike, setUp, writeAll, runSink, prepare, commitThem, resume,
+	connect, connectLike, setUp, writeAll, startPool, placeOrder, runSink, prepare, commitThem, resume,
 	bothOrNeither, recoverBoth, recoverKeeping, commit, whatHappened, cleanUp, enlist,
 	consumeShared, joinWithClaims, longTransactions, heartbeatAlarm{}, commitWhenDecided,
 }
