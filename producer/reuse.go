@@ -44,7 +44,7 @@ var kgoOptionType = reflect.TypeOf(kgo.ManualFlushing())
 // They hold functions, so a == b would panic. Two reflect.Values are equal only if they
 // refer to the same memory.
 func isCopy(a, b kgo.Opt) bool {
-	return reflect.TypeOf(a) == kgoOptionType && reflect.ValueOf(a) == reflect.ValueOf(b) //nolint:govet // identity is meant
+	return reflect.TypeOf(a) == kgoOptionType && reflect.ValueOf(a) == reflect.ValueOf(b)
 }
 
 // compressors has one compressor for each list of codecs that was asked for. A compressor
