@@ -68,7 +68,8 @@ func (p program) build(ctx context.Context, module string) ([]string, error) {
 		build = exec.CommandContext(ctx, "mvn", "-B", "-q", "-f", "workers/java", "compile", "dependency:copy-dependencies")
 		target := filepath.Join(module, "workers", "java", "target")
 		// The parallel collector is the one for throughput.
-		command = []string{"java", "-Xms1g", "-Xmx1g", "-XX:+AlwaysPreTouch", "-XX:+UseParallelGC", "-cp", target + "/classes:" + target + "/dependency/*", "bench.Worker"}
+		command = strings.Fields("java -Xms1g -Xmx1g -XX:+UseParallelGC " + warmJVM)
+		command = append(command, "-cp", target+"/classes:"+target+"/dependency/*", "bench.Worker")
 	case librdkafkaWorker:
 		build = exec.CommandContext(ctx, "go", "build", "-modfile=workers/_librdkafka/deps.mod", "-o", binary, "./workers/_librdkafka")
 		build.Env = append(build.Environ(), "CGO_ENABLED=1") // so that the error names a missing C compiler

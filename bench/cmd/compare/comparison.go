@@ -81,16 +81,26 @@ func (c *comparison) onOwnKafka(ctx context.Context, rows []row, oldRules bool) 
 		return err
 	}
 	defer kafka.Close()
-	log.Println("warming up Kafka for", c.cfg.warmUp)
-	warm := runner{comparison: c, brokers: kafka.Seeds()}
-	for began := time.Now(); time.Since(began) < c.cfg.warmUp; {
-		// A new topic and new connections make the JVM discard code that it compiled
-		// without having seen them. So the warm-up is many short rows, not a long one.
-		if _, err := warm.measure(ctx, manyIDs(64, 2*time.Second, kgoClients), 0); err != nil {
-			return fmt.Errorf("warm up Kafka: %w", err)
-		}
+	if err := c.warmUpKafka(ctx, kafka.Seeds(), oldRules); err != nil {
+		return fmt.Errorf("warm up Kafka: %w", err)
 	}
 	return c.measureRows(ctx, kafka.Seeds(), rows)
+}
+
+// warmUpKafka runs rows without rounds. They are of each kind, because the JVM discards
+// compiled code when a request takes a path that it has not seen.
+func (c *comparison) warmUpKafka(ctx context.Context, brokers []string, oldRules bool) error {
+	log.Println("warming up Kafka for", c.cfg.warmUp)
+	run := runner{comparison: c, brokers: brokers}
+	rows := []row{large("none"), large("lz4"), commits(raw), manyIDs(64, 4*time.Second, kgoClients)}
+	for i, began := 0, time.Now(); time.Since(began) < c.cfg.warmUp; i++ {
+		r := rows[i%len(rows)]
+		r.job.OldRules = oldRules
+		if _, err := run.measure(ctx, r, 0); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // measureRows goes on after a row has failed, and keeps no figures of that row.

@@ -12,9 +12,13 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
-// serverJVM has a fixed heap, whose page faults happen at the start, and the collector of
-// Kafka's start script.
-const serverJVM = "-Xms2g -Xmx2g -XX:+AlwaysPreTouch -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35"
+// warmJVM moves a JVM's own work out of the rounds: the page faults of its heap, and
+// compiling. On a busy machine with few cores, the default of one optimising compiler
+// thread is behind for minutes.
+const warmJVM = "-XX:+AlwaysPreTouch -XX:CICompilerCount=6"
+
+// serverJVM has the collector's settings from Kafka's start script.
+const serverJVM = warmJVM + " -Xms2g -Xmx2g -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35"
 
 const serverProperties = `
 # Kafka's defaults, where kafkatest has other values for quick tests.

@@ -39,9 +39,9 @@ func main() {
 	flag.BoolVar(&cfg.list, "list", false, "print the names of the chosen rows, and measure nothing")
 	flag.IntVar(&cfg.rounds, "rounds", 0, "rounds of each row (default 10, and 3 for the slowest rows)")
 	flag.StringVar(&cfg.brokers, "brokers", "", "use the Kafka at `host:port,...` instead of starting one")
-	flag.DurationVar(&cfg.warmUp, "warm-up", 40*time.Second, "how long to warm up each Kafka that is started")
+	flag.DurationVar(&cfg.warmUp, "warm-up", 50*time.Second, "how long to warm up each Kafka that is started")
 	flag.StringVar(&cfg.results, "results", "", "append the results to `file` (default bench/out/TIME.jsonl)")
-	flag.StringVar(&cfg.plot, "plot", "", "draw the plot into `file`, .svg or .png (default bench/out/performance.svg)")
+	flag.StringVar(&cfg.plot, "plot", "", "draw the plot into `file`, .svg or .png (default bench/out/performance.png)")
 	flag.StringVar(&cfg.profile, "profile", "", "write a CPU profile of ktxn for each round into `directory`; this slows ktxn down")
 	flag.StringVar(&cfg.module, "module", ".", "the `directory` of the bench module; bench/run sets it")
 	flag.Usage = func() {
@@ -50,7 +50,7 @@ func main() {
 	}
 	flag.Parse()
 	cfg.results = cmp.Or(cfg.results, filepath.Join(cfg.module, "out", time.Now().Format("20060102-150405")+".jsonl"))
-	cfg.plot = cmp.Or(cfg.plot, filepath.Join(cfg.module, "out", "performance.svg"))
+	cfg.plot = cmp.Or(cfg.plot, filepath.Join(cfg.module, "out", "performance.png"))
 	log.SetFlags(log.Ltime)
 
 	if err := run(cfg, flag.Args()); err != nil {

@@ -74,7 +74,7 @@ func allRows() []row {
 		start(1, kgoClients), start(100, kgoClients), start(1000, kgoClients), start(10_000, kgoFewer).slow(),
 		// The broker is busy for a while after so many partitions are deleted, so these
 		// are the last rows on their Kafka.
-		spread(1), spread(100), spread(1000), spread(10_000).slow(),
+		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second).slow(),
 
 		manyIDs(64, time.Second, kgoClients).oldRules().headline(),
 		manyIDs(1, brief, kgoClients, kgoTuned).oldRules().headline(),
@@ -117,7 +117,7 @@ func manyIDs(n int, d time.Duration, peers ...side) row {
 func pool() row {
 	return newRow("pool", "one-record transactions, pool of 4",
 		worker.Job{Kind: worker.Produce, IDs: 1, Pool: 4, Records: 1, Duration: time.Second},
-		side{name: "4 kgo clients in turn", program: kgoWorker})
+		side{name: "kgo, 4 clients in turn", program: kgoWorker})
 }
 
 func large(codec string, peers ...side) row {
@@ -160,9 +160,9 @@ func start(n int, peer side) row {
 	return r
 }
 
-func spread(n int) row {
+func spread(n int, d time.Duration) row {
 	r := newRow(fmt.Sprintf("partitions/%d", n), "a transaction over "+count(n, "partition"),
-		worker.Job{Kind: worker.Produce, IDs: 1, Records: n, Spread: true, Duration: 500 * time.Millisecond}, kgoClients)
+		worker.Job{Kind: worker.Produce, IDs: 1, Records: n, Spread: true, Duration: d}, kgoClients)
 	r.figure, r.partitions = result.Time, n
 	return r
 }

@@ -42,6 +42,7 @@ func Plot(rows []Row, path string) error {
 
 	p := plot.New()
 	p.Title.Text = "How many times better ktxn is than each peer: median and range of the rounds"
+	p.Title.Padding = 10
 	p.X.Label.Text = "left of 1, the peer is better"
 	for _, style := range []*text.Style{&p.Title.TextStyle, &p.X.Label.TextStyle, &p.X.Tick.Label, &p.Y.Tick.Label} {
 		style.Font.Variant = "Sans"

@@ -45,8 +45,8 @@ func (t *Topic) create(ctx context.Context) error {
 	if _, err := t.admin.CreateTopic(ctx, int32(min(t.partitions, partitionsAtOnce)), -1, configs, t.Name); err != nil {
 		return err
 	}
-	for left := t.partitions - partitionsAtOnce; left > 0; left -= partitionsAtOnce {
-		resp, err := t.admin.CreatePartitions(ctx, min(left, partitionsAtOnce), t.Name)
+	for have := partitionsAtOnce; have < t.partitions; have += partitionsAtOnce {
+		resp, err := t.admin.UpdatePartitions(ctx, min(have+partitionsAtOnce, t.partitions), t.Name)
 		if err := errors.Join(err, resp.Error()); err != nil {
 			return err
 		}
