@@ -111,5 +111,5 @@ func (k Kind) forbids(s State, c Call) bool {
 
 // May reports whether c is legal in s.
 func May(s State, k Kind, c Call) bool {
-	return slices.Contains(Allowed(s, k), c)
+	return s < numStates && slices.Contains(legal[s], c) && !k.forbids(s, c)
 }
