@@ -3,6 +3,7 @@ package wire
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -32,14 +33,39 @@ func (e *VersionError) Unwrap() error { return kerr.UnsupportedVersion }
 func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, error) {
 	b := t.base()
 	if b.minVersion() > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithCancel(ctx)
-		defer cancel()
-		b.refuse = cancel
+		b.ctx.Context = ctx
+		ctx = &b.ctx
 	}
 	resp, err := to.Request(ctx, t)
 	if t.TooOld() {
 		return nil, &VersionError{Key: t.Key(), Version: t.GetVersion(), Needed: b.minVersion()}
 	}
 	return resp, err
+}
+
+// sendContext is the caller's context, which also counts as canceled once the version is
+// refused. kgo looks at it between setting the version and writing, so nobody has to be
+// woken. A context of context.WithCancel would have kgo watch it during each write and
+// read, which costs a Produce more allocations than all the rest of it.
+type sendContext struct {
+	context.Context
+	refused atomic.Bool
+}
+
+var closedChan = make(chan struct{})
+
+func init() { close(closedChan) }
+
+func (c *sendContext) Done() <-chan struct{} {
+	if c.refused.Load() {
+		return closedChan
+	}
+	return c.Context.Done()
+}
+
+func (c *sendContext) Err() error {
+	if c.refused.Load() {
+		return context.Canceled
+	}
+	return c.Context.Err()
 }

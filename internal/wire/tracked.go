@@ -60,55 +60,53 @@ type Tracked interface {
 //     must not be tracked.
 //   - SyncGroup has the default timeout instead of that of the last JoinGroup.
 func Track(req kmsg.Request) Tracked {
-	t := &tracked{req: req, highest: math.MaxInt16}
-	if n, ok := req.(interface{ NeededVersion() int16 }); ok {
-		t.needed = n.NeededVersion
+	var t Tracked
+	if _, ok := timeoutOf(req); ok {
+		t = new(timedTracked)
+	} else {
+		t = new(tracked)
 	}
-	t.self = t
-	if timeout := timeoutOf(req); timeout != nil {
-		t.self = &timedTracked{t, timeout}
-	}
-	return t.self
+	*t.base() = tracked{req: req, self: t, highest: math.MaxInt16}
+	return t
 }
 
-// timeoutOf returns a function for how long req lets a broker take, which kgo
-// adds to its own timeout; nil if req does not say. kgo reads that time from the
+// timeoutOf returns how long req lets a broker take, which kgo
+// adds to its own timeout; false if req does not say. kgo reads that time from the
 // TimeoutRequest interface, and for requests that long-poll from their Go types.
 // It sends every TimeoutRequest over its connection for slow requests, but those
 // that long-poll have connections of their own, which kgo picks by their keys.
-func timeoutOf(req kmsg.Request) func() int32 {
+func timeoutOf(req kmsg.Request) (millis int32, ok bool) {
 	switch req := req.(type) {
 	case kmsg.TimeoutRequest:
-		return req.Timeout
+		return req.Timeout(), true
 	case *kmsg.FetchRequest:
-		return func() int32 { return req.MaxWaitMillis }
+		return req.MaxWaitMillis, true
 	case *kmsg.ShareFetchRequest:
-		return func() int32 { return req.MaxWaitMillis }
+		return req.MaxWaitMillis, true
 	case *kmsg.JoinGroupRequest:
-		return func() int32 { return req.RebalanceTimeoutMillis }
+		return req.RebalanceTimeoutMillis, true
 	}
-	return nil
+	return 0, false
 }
 
 // timedTracked is a tracked request with a timeout. If tracked itself had the
 // method Timeout, kgo would send every request over the connection for slow ones,
 // where it would wait behind those.
-type timedTracked struct {
-	*tracked
-	timeout func() int32
-}
+type timedTracked struct{ tracked }
 
 // Timeout makes it a kmsg.TimeoutRequest.
-func (t *timedTracked) Timeout() int32 { return t.timeout() }
+func (t *timedTracked) Timeout() int32 {
+	millis, _ := timeoutOf(t.req)
+	return millis
+}
 
 type tracked struct {
 	req  kmsg.Request
 	self Tracked // what Track returned
 
-	highest  int16        // by CapVersion
-	required int16        // by RequireVersion
-	needed   func() int16 // NeededVersion of req, nil if it has none
-	refuse   func()       // keeps the request from being sent; nil without Send
+	highest  int16       // by CapVersion
+	required int16       // by RequireVersion
+	ctx      sendContext // that Send has given to kgo
 
 	onWritten func()
 	written   atomic.Bool
@@ -147,16 +145,16 @@ func (t *tracked) MaxVersion() int16 {
 
 // minVersion returns the lowest version that may be written.
 func (t *tracked) minVersion() int16 {
-	if t.needed == nil {
-		return t.required
+	if n, ok := t.req.(interface{ NeededVersion() int16 }); ok {
+		return max(t.required, n.NeededVersion())
 	}
-	return max(t.required, t.needed())
+	return t.required
 }
 
 func (t *tracked) SetVersion(version int16) {
 	t.req.SetVersion(version)
-	if t.checkVersion() && t.refuse != nil {
-		t.refuse()
+	if t.checkVersion() {
+		t.ctx.refused.Store(true)
 	}
 }
 
