@@ -57,12 +57,12 @@ func TestTimestamps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.begin()
-		for i := range 50 {
+		for i := range 200 { // enough for the clock to start its timer
 			rc := rec(0, "v")
 			r.src.Produce(bg, rc, nil, true)
 			require.LessOrEqual(t, time.Since(rc.Timestamp).Abs(), time.Millisecond)
 			pass(700 * time.Microsecond)
-			if i == 48 {
+			if i == 100 {
 				pass(time.Hour) // the clock stops
 			}
 		}

@@ -12,9 +12,13 @@ const tick = time.Millisecond
 // clock is a clock that is cheap to read: time.Now for each record took a sixth of the
 // time that a small record takes. It has a timer only while it is being read.
 type clock struct {
-	millis atomic.Int64 // 0 while there is no timer
-	read   atomic.Bool  // since the last tick
+	millis    atomic.Int64  // 0 while there is no timer
+	read      atomic.Bool   // since the last tick
+	slowReads atomic.Uint32 // while there was no timer
 }
+
+// readsPerTimer is after how many reads a timer is started: for a few it is not worth it.
+const readsPerTimer = 64
 
 func (c *clock) now() time.Time {
 	if ms := c.millis.Load(); ms != 0 {
@@ -24,7 +28,7 @@ func (c *clock) now() time.Time {
 		return time.UnixMilli(ms)
 	}
 	now := time.Now().Truncate(tick)
-	if c.millis.CompareAndSwap(0, now.UnixMilli()) {
+	if c.slowReads.Add(1)%readsPerTimer == 0 && c.millis.CompareAndSwap(0, now.UnixMilli()) {
 		time.AfterFunc(tick, c.tick)
 	}
 	return now

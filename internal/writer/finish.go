@@ -18,6 +18,9 @@ var scratch = make(chan *bytes.Buffer, cap(finishSlots))
 // that takes less time than handing it to a worker.
 const smallBatch = 16 << 10
 
+// tinyBatch is the largest that is also compressed under mu.
+const tinyBatch = 1 << 10
+
 // finish brings a closed batch nearer to being ready. It is compressed at once, and
 // gets its header and checksum when it has its sequence number.
 func (w *Writer) finish(b *batch) {
@@ -25,6 +28,10 @@ func (w *Writer) finish(b *batch) {
 		return
 	}
 	if w.opts.Compressor == nil {
+		b.compressed = true
+	}
+	if kgos := w.opts.Codecs != nil; kgos && !b.compressed && len(b.buf) <= tinyBatch {
+		b.compress(w.opts.Compressor) // a user's own compressor never runs under mu
 		b.compressed = true
 	}
 	if b.compressed && !b.numbered {
@@ -47,12 +54,7 @@ func (w *Writer) finish(b *batch) {
 func (w *Writer) finishBatches(c kgo.Compressor) {
 	w.mu.Lock()
 	for len(w.unfinishedBatches) > 0 {
-		b := w.unfinishedBatches[0]
-		w.unfinishedBatches[0] = nil
-		w.unfinishedBatches = w.unfinishedBatches[1:]
-		if len(w.unfinishedBatches) == 0 {
-			w.unfinishedBatches = nil
-		}
+		b := popFirst(&w.unfinishedBatches)
 		w.unlockAndSend()
 		finishSlots <- struct{}{}
 		w.finishBatch(b, c)
@@ -83,9 +85,7 @@ func (w *Writer) finishBatch(b *batch, c kgo.Compressor) {
 		b.freeBuf()
 	case final && b.numbered && b.seq == seq:
 		b.state = batchReady
-		if s := b.p.sink; s != nil {
-			s.send()
-		}
+		b.p.sendIfDue()
 	default:
 		w.finish(b) // it may have got its number, or another one, meanwhile
 	}

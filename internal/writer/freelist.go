@@ -9,7 +9,7 @@ import (
 // The capacities of kept slices grow by a factor of four from class to class, so that a
 // batch that fills up is copied a third of its size in all.
 const (
-	classes   = 7
+	classes   = 9
 	classStep = 2 // bits
 )
 
@@ -32,8 +32,8 @@ type freeList[T any] struct {
 const sweepInterval = 5 * time.Second
 
 var (
-	buffers = &freeList[byte]{smallest: 4 << 10, limit: 64 << 20}
-	records = &freeList[promisedRecord]{smallest: 16, limit: 1 << 20, clear: func(s []promisedRecord) { clear(s) }}
+	buffers = &freeList[byte]{smallest: 256, limit: 64 << 20}
+	records = &freeList[promisedRecord]{smallest: 4, limit: 1 << 20, clear: func(s []promisedRecord) { clear(s) }}
 )
 
 // class returns the class of slices with room for n elements, -1 if none is so large.

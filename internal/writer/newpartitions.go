@@ -30,7 +30,7 @@ func (q *request) addsPartitions() bool {
 // beginAdding has new partitions wait for q.
 func (q *request) beginAdding() {
 	tx := q.tx
-	tx.adding, q.added = q, make(chan struct{})
+	tx.adding = q
 	q.addTimer = time.AfterFunc(addTimeout, func() {
 		tx.w.mu.Lock()
 		defer tx.w.unlockAndSend()
@@ -47,7 +47,9 @@ func (q *request) endAdding() bool {
 	}
 	q.tx.adding = nil
 	q.addTimer.Stop()
-	close(q.added)
+	if q.added != nil {
+		close(q.added)
+	}
 	return true
 }
 
@@ -61,6 +63,9 @@ func (tx *transaction) HoldNewPartitions(ctx context.Context) (release func()) {
 	w.mu.Lock()
 	tx.holds++
 	adding := tx.adding
+	if adding != nil && adding.added == nil {
+		adding.added = make(chan struct{})
+	}
 	w.unlockAndSend()
 	release = sync.OnceFunc(func() {
 		w.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -36,7 +37,11 @@ type Options struct {
 const MaxInflight = 5
 
 // DefaultOptions returns the options of a writer that nobody has configured.
-func DefaultOptions() Options {
+func DefaultOptions() Options { return defaultOptions() }
+
+var defaultOptions = sync.OnceValue(newDefaultOptions) // all writers share the compressor
+
+func newDefaultOptions() Options {
 	codecs := []kgo.CompressionCodec{kgo.SnappyCompression(), kgo.NoCompression()}
 	snappy, err := kgo.DefaultCompressor(slices.Clone(codecs)...)
 	if err != nil {

@@ -25,33 +25,65 @@ func (p *partition) askToOwn(topicID [16]byte) {
 	}
 }
 
+// ownCall is a call of Txn.Own, and its result.
+type ownCall struct {
+	p       *partition
+	topicID [16]byte
+	seq     int32
+	err     error
+}
+
 // ownPartitions calls Txn.Own for partitions until none is left.
+//
+// Under the new rules, the results for all that wait take effect together. Otherwise some
+// would be sent at once, and the others would have to wait for the answer to that request
+// (TestNewPartitionsLeaveTogether).
 func (w *Writer) ownPartitions() {
+	calls := make([]ownCall, 0, 8)
 	w.mu.Lock()
-	due := false
 	for len(w.unowned) > 0 {
-		p := w.unowned[0]
-		id := p.topicID
-		w.unowned = w.unowned[1:]
+		p := popFirst(&w.unowned)
+		call := ownCall{p: p, topicID: p.topicID}
 		w.unlockAndSend()
-		seq, err := p.tx.txn.Own(p.tx.ctx, p.topic.name, id, p.id)
+		call.seq, call.err = p.tx.txn.Own(p.tx.ctx, p.topic.name, call.topicID, p.id)
 		w.mu.Lock()
-		if err == nil && p.topicID != id { // see switchTopic
+		calls = append(calls, call)
+		if len(w.unowned) == 0 || !p.tx.newRules {
+			w.ownReturned(calls)
+			calls = calls[:0]
+		}
+	}
+	w.owners--
+	w.unlockAndSend()
+}
+
+// ownReturned takes the results of calls, and sends what has waited for them.
+func (w *Writer) ownReturned(calls []ownCall) {
+	due := false
+	for _, call := range calls {
+		p := call.p
+		if call.err == nil && p.topicID != call.topicID { // see switchTopic
 			w.unowned = append(w.unowned, p)
 			continue
 		}
-		p.ownAnswered(seq, err)
+		p.ownAnswered(call.seq, call.err)
 		due = due || p.due()
-		// Under the new rules, new partitions are sent together: a second request
-		// with such would have to wait for the answer to the first.
-		if due && (len(w.unowned) == 0 || !p.tx.newRules) {
-			w.sendAll()
-			due = false
-		}
 	}
-	w.unowned = nil
-	w.owners--
-	w.unlockAndSend()
+	if due {
+		w.sendAll()
+	}
+}
+
+// popFirst removes the first element of a queue. The room of the last one is used again, so
+// that a queue which has one element at a time allocates only once.
+func popFirst[T any](queue *[]*T) *T {
+	q := *queue
+	first := q[0]
+	q[0], *queue = nil, q[1:]
+	if len(q) == 1 {
+		*queue = q[:0]
+	}
+	return first
 }
 
 // ownAnswered takes what Txn.Own has returned for p.

@@ -15,8 +15,9 @@ type partition struct {
 	topic *topic
 	id    int32
 
-	batches  []*batch // whose promises have not been queued, oldest first; the last one may be open
-	buffered int64    // records in batches
+	batches  []*batch  // whose promises have not been queued, oldest first; the last one may be open
+	one      [1]*batch // room for the first of them
+	buffered int64     // records in batches
 
 	own     ownership
 	topicID [16]byte // as the session was asked to add it
@@ -141,7 +142,7 @@ func (p *partition) sendIfDue() {
 // ask for it when something else will make the sink look in time.
 func (p *partition) due() bool {
 	s, w := p.sink, p.tx.w
-	if s == nil || !p.accepted && p.tx.newPartitionsWait() { // it looks when they no longer wait
+	if s == nil || p.own != owned || !p.accepted && p.tx.newPartitionsWait() { // it looks when that wait is over
 		return false
 	}
 	b := p.nextBatch()

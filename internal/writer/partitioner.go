@@ -21,12 +21,17 @@ func (s *Source) partitioner(t *topic) *topicPartitioner {
 	if s.last != nil && s.last.topic == t {
 		return s.last
 	}
+	if s.last != nil && s.partitioners == nil {
+		s.partitioners = map[*topic]*topicPartitioner{s.last.topic: s.last}
+	}
 	tp := s.partitioners[t]
 	if tp == nil {
 		tp = &topicPartitioner{topic: t, p: s.o.Partitioner.ForTopic(t.name)}
 		tp.byBackup, _ = tp.p.(kgo.TopicBackupPartitioner)
 		tp.onNewBatch, _ = tp.p.(kgo.TopicPartitionerOnNewBatch)
-		s.partitioners[t] = tp
+		if s.partitioners != nil {
+			s.partitioners[t] = tp
+		}
 	}
 	s.last = tp
 	return tp
@@ -37,13 +42,14 @@ func (s *Source) partitioner(t *topic) *topicPartitioner {
 func (tp *topicPartitioner) choose(tx *transaction, r *kgo.Record) (int, *noPartitionError) {
 	t := tp.topic
 	choice, n := t.writable, len(t.writable)
-	if n == 0 || n == len(t.metadata.Partitions) || tp.p.RequiresConsistency(r) {
+	if n == 0 || tp.p.RequiresConsistency(r) {
 		choice, n = nil, len(t.metadata.Partitions)
 	}
 	var i int
 	if tp.byBackup != nil {
 		tp.backup = backupIter{tx, t, choice, n}
 		i = tp.byBackup.PartitionByBackup(r, n, &tp.backup)
+		tp.backup.tx = nil // else it would stay in memory after its end
 	} else {
 		i = tp.p.Partition(r, n)
 	}

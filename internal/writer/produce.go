@@ -30,8 +30,8 @@ type Source struct {
 
 	// Writer.mu guards what follows.
 	closed       bool
-	partitioners map[*topic]*topicPartitioner
-	last         *topicPartitioner // of the last record
+	partitioners map[*topic]*topicPartitioner // nil until there is a second topic
+	last         *topicPartitioner            // of the last record
 }
 
 // promisedRecord is a record that was handed to Produce, with its promise.
@@ -48,12 +48,7 @@ func (w *Writer) Source(o SourceOptions) *Source {
 	if o.Partitioner == nil {
 		o.Partitioner = DefaultPartitioner()
 	}
-	return &Source{w: w, o: o, partitioners: make(map[*topic]*topicPartitioner)}
-}
-
-// DefaultPartitioner returns kgo's default.
-func DefaultPartitioner() kgo.Partitioner {
-	return kgo.UniformBytesPartitioner(64<<10, true, true, nil)
+	return &Source{w: w, o: o}
 }
 
 // Records returns the number of records whose promise has not returned.

@@ -19,7 +19,8 @@ import (
 type request struct {
 	tx         *transaction
 	sink       *sink
-	batches    []*batch // sorted by topic
+	batches    []*batch  // sorted by topic
+	one        [1]*batch // room for the first of them
 	topics     int
 	size       int // at most, without the transactional id and the fields before the topics
 	since      time.Time
@@ -30,7 +31,7 @@ type request struct {
 	contents atomic.Uint32
 
 	// If new partitions wait for the request: see newpartitions.go.
-	added    chan struct{}
+	added    chan struct{} // closed when they no longer do; nil unless the session waits too
 	addTimer *time.Timer
 
 	// Set under Writer.mu when the request has ended.

@@ -1,7 +1,6 @@
 package writer
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -16,7 +15,6 @@ type sink struct {
 	partitions []*partition // that may have something to send
 	inflight   []*request   // handed to the lane, oldest first
 	encoding   *request     // the last of inflight, if it has not been encoded
-	noAnswer   error        // why records in flight have not been written: see waitreason.go
 }
 
 // maxRequest limits the bytes of a request. Larger ones gained nothing.
@@ -28,11 +26,13 @@ const fillTime = 10 * time.Millisecond
 
 // sink returns the sink of a broker.
 func (w *Writer) sink(node int32) *sink {
-	s := w.sinks[node]
-	if s == nil {
-		s = &sink{w: w, node: node, noAnswer: fmt.Errorf("no answer from broker %d yet", node)}
-		w.sinks[node] = s
+	for _, s := range w.sinks {
+		if s.node == node {
+			return s
+		}
 	}
+	s := &sink{w: w, node: node}
+	w.sinks = append(w.sinks, s)
 	return s
 }
 
@@ -43,6 +43,13 @@ func (s *sink) add(p *partition) {
 		p.listedIn = s
 		s.partitions = append(s.partitions, p)
 	}
+}
+
+// forget drops the partitions of a transaction that has ended, also from the unused end of
+// the list, so that an idle writer does not keep it in memory.
+func (s *sink) forget(tx *transaction) {
+	s.partitions = slices.DeleteFunc(s.partitions, func(p *partition) bool { return p.tx == tx })
+	clear(s.partitions[len(s.partitions):cap(s.partitions)])
 }
 
 // sendAll has every broker's sink send what it may.
@@ -144,6 +151,7 @@ func (s *sink) newRequest() *request {
 		}
 		if q == nil {
 			q = &request{tx: p.tx, sink: s, since: time.Now(), timeout: int32(w.opts.RequestTimeout.Milliseconds())}
+			q.batches = q.one[:0]
 		}
 		q.add(b)
 		served = append(served, p)

@@ -13,10 +13,14 @@ const deadlineInterval = 100 * time.Millisecond
 
 // watchDeadlines sets the timer for checkDeadlines.
 func (w *Writer) watchDeadlines() {
-	if !w.deadlineTimerSet {
-		w.deadlineTimerSet = true
-		time.AfterFunc(deadlineInterval, w.checkDeadlines)
+	switch {
+	case w.deadlineTimerSet:
+	case w.deadlineTimer == nil:
+		w.deadlineTimer = time.AfterFunc(deadlineInterval, w.checkDeadlines)
+	default:
+		w.deadlineTimer.Reset(deadlineInterval)
 	}
+	w.deadlineTimerSet = true
 }
 
 // checkDeadlines fails the transaction if a record has waited longer than it may. It
@@ -27,6 +31,7 @@ func (w *Writer) checkDeadlines() {
 	w.deadlineTimerSet = false
 	tx := w.tx
 	if tx == nil {
+		w.deadlineTimer = nil
 		return
 	}
 	now := time.Now()

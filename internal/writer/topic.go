@@ -20,7 +20,7 @@ type topic struct {
 	explain  func(error) error // see SourceOptions
 
 	metadata   *transport.Topic // nil while it is unknown
-	writable   []int            // partitions with a leader
+	writable   []int            // partitions with a leader; empty if all have one, or none
 	partitions []*partition     // by id; nil, or of an older transaction, where the present one has written nothing
 
 	// Records that wait until metadata names the topic, or a partition that it lacked.
@@ -69,6 +69,9 @@ func (t *topic) useCachedMetadata(w *Writer) bool {
 			t.writable = append(t.writable, i)
 		}
 	}
+	if len(t.writable) == len(cached.Partitions) {
+		t.writable = nil
+	}
 	for len(t.partitions) < len(cached.Partitions) {
 		t.partitions = append(t.partitions, nil)
 	}
@@ -80,6 +83,7 @@ func (t *topic) partitionIn(tx *transaction, i int) *partition {
 	p := t.partitions[i]
 	if p == nil || p.tx != tx {
 		p = &partition{tx: tx, topic: t, id: int32(i)}
+		p.batches = p.one[:0]
 		t.partitions[i] = p
 		tx.partitions = append(tx.partitions, p)
 	}

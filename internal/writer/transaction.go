@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -17,7 +18,8 @@ import (
 // participant that the session calls when the transaction ends. Each transaction has
 // a new one, so that a late answer cannot change the next.
 type transaction struct {
-	w *Writer
+	w     *Writer
+	began time.Time
 
 	// Set when the session has enlisted it.
 	txn      sessionTxn
@@ -35,6 +37,7 @@ type transaction struct {
 	err          error  // why it takes no more records; nil while it is txActive
 	missingTopic *topic // if that is the reason for err
 	partitions   []*partition
+	one          [1]*partition      // room for the first of them
 	unfinished   int64              // records whose promise has not returned
 	wrote        bool               // Txn.Wrote has been called
 	mayArrive    bool               // a batch was given up that a broker may still get, or has
@@ -56,7 +59,8 @@ const (
 var errEnded error = &rewordedError{"the transaction has ended", txnsession.ErrState}
 
 func newTransaction(w *Writer) *transaction {
-	tx := &transaction{w: w}
+	tx := &transaction{w: w, began: time.Now()}
+	tx.partitions = tx.one[:0]
 	tx.ctx, tx.cancel = context.WithCancel(context.Background())
 	return tx
 }
@@ -249,7 +253,10 @@ func (tx *transaction) Discard(ctx context.Context) error {
 	return err
 }
 
-var errUnanswered = errors.New("no answer to a Produce request that may have been sent")
+var (
+	errUnanswered = errors.New("no answer to a Produce request that may have been sent")
+	errAbandoned  = fmt.Errorf("%w: %w", kgo.ErrAborting, errUnanswered)
+)
 
 // Settle ends the transaction. If the session was closed without waiting, there may
 // still be records, which fail.
@@ -264,7 +271,7 @@ func (tx *transaction) Settle(txnsession.Verdict) {
 		tx.logWaitOver()
 	}
 	tx.abort()
-	tx.abandonInFlight(fmt.Errorf("%w: %w", kgo.ErrAborting, errUnanswered))
+	tx.abandonInFlight(errAbandoned)
 	tx.state.Store(txSettled)
 	for _, p := range tx.partitions {
 		if all := p.topic.partitions; all[p.id] == p {
@@ -272,6 +279,9 @@ func (tx *transaction) Settle(txnsession.Verdict) {
 		}
 	}
 	tx.partitions = nil
+	for _, s := range w.sinks {
+		s.forget(tx)
+	}
 	if w.tx == tx {
 		w.tx = nil
 	}

@@ -2,6 +2,7 @@ package writer
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/transport"
@@ -14,6 +15,11 @@ type waitReason struct {
 }
 
 var errNotAdded = errors.New("the partition is not in the transaction yet")
+
+// noAnswerError names the broker that has not answered a request yet.
+type noAnswerError int32
+
+func (e noAnswerError) Error() string { return fmt.Sprintf("no answer from broker %d yet", int32(e)) }
 
 // noteFailure notes why p's oldest batch has to be sent again, or cannot be sent.
 func (p *partition) noteFailure(err error) {
@@ -32,7 +38,7 @@ func (p *partition) waitReason() waitReason {
 	case p.lastFailure.err != nil:
 		return p.lastFailure
 	case b.state == batchSent:
-		return waitReason{b.req.sink.noAnswer, b.req.since}
+		return waitReason{noAnswerError(b.req.sink.node), b.req.since}
 	case p.own == owning:
 		return waitReason{errNotAdded, b.since}
 	}
@@ -61,6 +67,9 @@ func (tx *transaction) waitReason() waitReason {
 
 // logWait tells the user's logger if records wait for long, and when they no longer do.
 func (tx *transaction) logWait(now time.Time) {
+	if now.Sub(tx.began) < transport.LongWait {
+		return
+	}
 	reason := tx.waitReason()
 	if reason.err == nil || now.Sub(reason.since) < transport.LongWait {
 		tx.logWaitOver()

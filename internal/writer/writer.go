@@ -89,7 +89,7 @@ type Writer struct {
 	configured bool
 	tx         *transaction // the one that takes records, nil if there is none
 	topics     map[string]*topic
-	sinks      map[int32]*sink
+	sinks      []*sink
 	outbox     []*request        // handed to the lane by unlockAndSend
 	retries    []transport.Retry // reported to hooks by unlockAndSend
 
@@ -111,7 +111,8 @@ type Writer struct {
 	unowned           []*partition // that the session is to add to the transaction
 	owners            int          // goroutines that ask it to
 
-	deadlineTimerSet bool // for checkDeadlines
+	deadlineTimer    *time.Timer // for checkDeadlines
+	deadlineTimerSet bool
 	lingerTimerSet   bool // for lingerOver
 }
 
@@ -129,7 +130,7 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 func newWriter(s session, c cluster, l lane) *Writer {
 	w := &Writer{
 		session: s, cluster: c, lane: l, log: c.Logger(), transactionalID: s.TransactionalID(),
-		opts: DefaultOptions(), topics: make(map[string]*topic), sinks: make(map[int32]*sink),
+		opts: DefaultOptions(), topics: make(map[string]*topic),
 	}
 	c.EachHook(w.hooks.add)
 	w.backoffFn, _ = c.OptValue(kgo.RetryBackoffFn).(func(int) time.Duration)
@@ -165,8 +166,13 @@ func (w *Writer) configure(o *Options) error {
 // requests in the outbox to the lane. Requests to one broker keep their order,
 // because a sink makes the next one only when this one has been encoded.
 func (w *Writer) unlockAndSend() {
-	requests, retries := w.outbox, w.retries
-	w.outbox, w.retries = nil, nil
+	if len(w.outbox) == 0 && len(w.retries) == 0 {
+		w.mu.Unlock()
+		return
+	}
+	requests, retries := append(make([]*request, 0, 4), w.outbox...), w.retries // on the stack
+	clear(w.outbox)
+	w.outbox, w.retries = w.outbox[:0], nil
 	w.mu.Unlock()
 	for _, r := range retries {
 		w.cluster.Retried(r)
