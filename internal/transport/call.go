@@ -72,6 +72,10 @@ type Call struct {
 	// If broker and client agree only on a lower one, nothing is sent and the
 	// error is kerr.UnsupportedVersion.
 	MinVersion int16
+	// SharedAs, if set, lets calls with the same value share their attempts at a broker.
+	// It is for equal, read-only requests. Each answer is newer than the attempt that
+	// gets it, and must not be changed.
+	SharedAs string
 	// Before, if set, is called right before each attempt is sent. An error ends
 	// the call with ClassFatal.
 	Before func(context.Context) error

@@ -73,6 +73,7 @@ type Client struct {
 
 	coordinators coordinators
 	turns        turns
+	markerAskers sync.Map // of node id to *markerAsker
 	versions     versionCache
 	topics       topicCache
 	brokerMetas  sync.Map // of node id to kgo.BrokerMetadata

@@ -11,8 +11,9 @@ import (
 // sessions of one consumer. It has one connection to each broker that it sends to. It is
 // safe for concurrent use.
 type Lane struct {
-	c    *Client
-	lazy *lazyClient
+	c      *Client
+	lazy   *lazyClient
+	shared rounds[sharedKey, exchange]
 }
 
 func (c *Client) newLane() *Lane { return &Lane{c: c, lazy: newLazyClient(c)} }

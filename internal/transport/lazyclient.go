@@ -20,6 +20,7 @@ type lazyClient struct {
 
 	closing sync.Once
 
+	brokers     sync.Map      // of node id to *kgo.Broker, which kgo would allocate for each request
 	firstBroker uint32        // where broker begins to choose one
 	skips       atomic.Uint32 // how often nextBroker was called
 	refreshing  atomic.Bool
@@ -141,7 +142,11 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) {
 // chooses a seed once, since the discovered brokers may all have been replaced.
 func (lc *lazyClient) broker(cl *kgo.Client, node int32) *kgo.Broker {
 	if node >= 0 {
-		return cl.Broker(int(node))
+		b, ok := lc.brokers.Load(node)
+		if !ok {
+			b, _ = lc.brokers.LoadOrStore(node, cl.Broker(int(node)))
+		}
+		return b.(*kgo.Broker)
 	}
 	all, skips := cl.DiscoveredBrokers(), lc.skips.Load()
 	n := uint32(len(all))

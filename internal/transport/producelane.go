@@ -55,7 +55,7 @@ func (l *ProduceLane) send(node int32, t wire.Tracked) (kmsg.Response, error) {
 		return nil, err
 	}
 	l.lazy.discover(l.c.ctx, cl)
-	resp, err := wire.Send(context.Background(), cl.Broker(int(node)), t)
+	resp, err := wire.Send(context.Background(), l.lazy.broker(cl, node), t)
 	if err == nil {
 		return resp, nil
 	}

@@ -120,7 +120,7 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	r.res.Node = node
 	r.res.Attempts++
-	resp, err := r.send(ctx, r.l.lazy.broker(cl, node), req)
+	req, resp, err := r.sendOrShare(ctx, r.l.lazy.broker(cl, node), req)
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
 		r.res.Sent, r.res.Unanswered = true, true
@@ -146,6 +146,38 @@ func (r *run) track() wire.Tracked {
 		req.RequireVersion(r.call.MinVersion)
 	}
 	return req
+}
+
+// sharedKey says which attempts may share a request: see Call.SharedAs.
+type sharedKey struct {
+	node int32
+	as   string
+}
+
+// exchange is a request that has ended, with its answer if there is one.
+type exchange struct {
+	req  wire.Tracked
+	resp kmsg.Response
+}
+
+// sendOrShare sends req, or waits for the equal request of another call. It returns the one
+// that was sent.
+func (r *run) sendOrShare(ctx context.Context, to *kgo.Broker, req wire.Tracked) (wire.Tracked, kmsg.Response, error) {
+	if r.call.SharedAs == "" {
+		resp, err := r.send(ctx, to, req)
+		return req, resp, err
+	}
+	x, err := r.l.shared.share(ctx, r.l.c, sharedKey{r.res.Node, r.call.SharedAs}, func(ctx context.Context, _ sharedKey) (exchange, error) {
+		resp, err := wire.Send(ctx, to, req)
+		return exchange{req, resp}, err
+	})
+	switch {
+	case x.req != nil:
+		return x.req, x.resp, err
+	case ctx.Err() != nil:
+		err = errDetached
+	}
+	return req, nil, err
 }
 
 // send sends req and waits until it is answered or ctx ends.

@@ -53,7 +53,8 @@ const anyNode int32 = -1
 // versionCache has the last answer of each node. It drops the answer when a connection to
 // the node begins or ends, since the node may have restarted with another version.
 type versionCache struct {
-	c *Client
+	c     *Client
+	fresh rounds[int32, *NodeVersions]
 
 	mu    sync.Mutex // guards what follows
 	nodes map[int32]*nodeEntry
@@ -101,7 +102,7 @@ func (vc *versionCache) forget(node int32) {
 func (c *Client) NodeVersions(ctx context.Context, node int32, fresh bool) (*NodeVersions, error) {
 	node = max(node, anyNode)
 	if fresh {
-		return c.versions.ask(ctx, node)
+		return c.versions.fresh.share(ctx, c, node, c.versions.ask)
 	}
 	v, request := c.versions.cached(node)
 	if v != nil {

@@ -1,0 +1,43 @@
+package transport
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// OpenTransactionStart returns the first offset of the transaction that a producer has open
+// in a partition, or -1. The answer is newer than the call.
+//
+// A leader answers with all producers of the partition. So calls at the same time share a
+// request; else a committer of 10,000 transactions would fetch 100 million entries.
+func (c *Client) OpenTransactionStart(ctx context.Context, leader int32, topic string, partition int32, producerID int64) (int64, Result) {
+	var producers []kmsg.DescribeProducersResponseTopicPartitionActiveProducer
+	res := c.lookup.Do(ctx, Call{
+		Target:   Node(leader),
+		SharedAs: fmt.Sprintf("producers of %s/%d", topic, partition),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrDescribeProducersRequest()
+			rt := kmsg.NewDescribeProducersRequestTopic()
+			rt.Topic, rt.Partitions = topic, []int32{partition}
+			req.Topics = append(req.Topics, rt)
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			for _, rt := range r.(*kmsg.DescribeProducersResponse).Topics {
+				for _, rp := range rt.Partitions {
+					producers = rp.ActiveProducers
+					return rp.ErrorCode, ""
+				}
+			}
+			return 0, ""
+		},
+	})
+	for i := range producers {
+		if producers[i].ProducerID == producerID {
+			return producers[i].CurrentTxnStartOffset, res
+		}
+	}
+	return -1, res
+}
