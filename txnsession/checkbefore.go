@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -152,24 +151,7 @@ func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool
 	if !hasPartition(st, w) {
 		return false, nil
 	}
-	res := s.tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.Node(info.Partitions[w.Partition].Leader),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeProducersRequest()
-			rt := kmsg.NewDescribeProducersRequestTopic()
-			rt.Topic, rt.Partitions = w.Topic, []int32{w.Partition}
-			req.Topics = append(req.Topics, rt)
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) {
-			for _, rt := range r.(*kmsg.DescribeProducersResponse).Topics {
-				for _, rp := range rt.Partitions {
-					return rp.ErrorCode, ""
-				}
-			}
-			return 0, ""
-		},
-	})
+	start, res := s.tc.OpenTransactionStart(ctx, info.Partitions[w.Partition].Leader, w.Topic, w.Partition, t.ident.id)
 	switch res.Class {
 	case transport.ClassNone:
 	case transport.ClassDenied, transport.ClassUnsupported:
@@ -178,16 +160,7 @@ func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool
 		s.tc.RefreshTopics(w.Topic)
 		return false, res.Err
 	}
-	for _, rt := range res.Resp.(*kmsg.DescribeProducersResponse).Topics {
-		for _, rp := range rt.Partitions {
-			for _, p := range rp.ActiveProducers {
-				if p.ProducerID == t.ident.id {
-					return p.CurrentTxnStartOffset >= 0 && p.CurrentTxnStartOffset <= w.Offset, nil
-				}
-			}
-		}
-	}
-	return false, nil
+	return start >= 0 && start <= w.Offset, nil
 }
 
 func hasPartition(st txnState, w Witness) bool {

@@ -301,7 +301,11 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit bool) CommitR
 		r.Err = err
 		return r
 	}
-	defer s.Close(context.WithoutCancel(ctx))
+	defer func() {
+		if s.State() != StateClosed || s.closeLane != nil { // else nothing is left to close
+			_ = s.Close(context.WithoutCancel(ctx))
+		}
+	}()
 	if commit {
 		r.Err = s.Commit(ctx)
 	} else {

@@ -84,9 +84,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	if err != nil {
 		return err
 	}
-	ctx, done := s.bound(ctx)
-	defer done()
-	return s.endWithSlot(ctx, op, t, commit, d)
+	return s.endWithSlot(s.bound(ctx), op, t, commit, d)
 }
 
 // endedMeanwhileLocked reports whether the call that this one has waited for leaves it

@@ -87,7 +87,7 @@ func (s *Session) killLocked(op string, f flags, err error) *Error {
 	e := s.moveLocked(statemachine.Kill, op, f, false, err)
 	if s.txn != nil {
 		s.txn.closeGateLocked()
-		s.txn.cancel()
+		s.txn.cancel(ErrState)
 	}
 	s.stopHeartbeatsLocked()
 	return e

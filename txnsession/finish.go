@@ -78,7 +78,7 @@ func (s *Session) refusedLocked(op string, t *transaction, c conclusion, f flags
 func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f flags, r reply) error {
 	switch {
 	case c.applied:
-		s.adoptNextLocked(t, r.resp)
+		s.adoptNextLocked(t, r.resp, r.node)
 	case c.next == goOn:
 		if r.found.owner == ownerUs && !s.kind.Resumed {
 			s.adoptLocked(r.found.now)
@@ -127,15 +127,15 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 
 // adoptNextLocked takes the identity of the next transaction from the answer to an EndTxn.
 // s.mu is held.
-func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse) {
+func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, node int32) {
 	if s.kind.Resumed {
 		return // it belongs to the writer
 	}
+	if !s.cfg.ofLoop {
+		s.markers = s.tc.NewMarkers(node, s.id, t.began, s.markers)
+	}
 	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
 		s.adoptLocked(identity{resp.ProducerID, resp.ProducerEpoch})
-		if !s.cfg.ofLoop {
-			s.markers = newMarkerWait()
-		}
 	} else if t.newRules() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}
@@ -152,10 +152,11 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 	}
 	t.closeGateLocked()
 	t.stage, t.verdict, t.evidence = stageEnded, out.Verdict, out.Evidence
-	t.cancel()
+	t.cancel(ErrState)
 	s.stopHeartbeatsLocked()
 	parts := t.parts
-	t.parts = nil
+	t.parts, t.adding = nil, nil
+	ownerMaps.free(&t.owners)
 	return func(err error) {
 		for _, p := range parts {
 			p.p.Settle(out.Verdict)

@@ -40,7 +40,7 @@ func (s *Session) beginEndLocked(op string, commit bool) (drain, error) {
 		return t.drainLocked(needFlush), nil
 	case !commit && (s.state == StateInTransaction || s.state == StateAbortableError):
 		t.closeGateLocked()
-		t.cancel()
+		t.cancel(ErrState)
 		return t.drainLocked(needDiscard), nil
 	}
 	return t.drainLocked(drained), nil
@@ -63,8 +63,9 @@ func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain)
 		s.mu.Lock()
 		idle := t.idleLocked() // participants may have begun work and not have waited for it
 		if idle == nil {
-			defer s.mu.Unlock()
-			return s.sealLocked(op, t)
+			d, err = s.sealLocked(op, t)
+			s.mu.Unlock()
+			return d, err
 		}
 		s.mu.Unlock()
 		err = await(ctx, idle)
@@ -178,12 +179,15 @@ func (s *Session) discard(ctx context.Context, t *transaction, d drain) error {
 	return nil
 }
 
+func hasLastLook(parts []*Txn) bool {
+	return slices.ContainsFunc(parts, func(p *Txn) bool { return p.phase == PhaseVerify })
+}
+
 // lastLook asks the participants of PhaseVerify before each attempt to send a commit:
 // a coordinator may have to be looked for, and attempts to reach it may fail, for longer
 // than what they have seen stays true. Once a commit may have left it is too late.
 func (s *Session) lastLook(ctx context.Context, t *transaction, parts []*Txn) error {
-	inPhase := func(p *Txn) bool { return p.phase == PhaseVerify }
-	if !slices.ContainsFunc(parts, inPhase) {
+	if !hasLastLook(parts) {
 		return nil
 	}
 	s.mu.Lock()

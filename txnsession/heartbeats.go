@@ -45,7 +45,7 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	s.mu.Unlock()
-	ctx, done := s.bound(ctx)
+	ctx, done := joinContext(ctx, s.closing)
 	defer done()
 	// What was shown once is believed: to ask every broker each time would end the
 	// transaction because of one that has no part in it.

@@ -48,8 +48,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 		return err
 	}
 	defer s.releaseSlot()
-	ctx, done := s.bound(ctx)
-	defer done()
+	ctx = s.bound(ctx)
 
 	s.mu.Lock()
 	t := s.txn
@@ -100,8 +99,7 @@ func (s *Session) InitializeKeepPrepared(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	s.mu.Unlock()
-	ctx, done := s.bound(ctx)
-	defer done()
+	ctx = s.bound(ctx)
 	return s.initialize(ctx, op, true, nil)
 }
 
@@ -252,7 +250,7 @@ func (s *Session) setSendsHeartbeats(ok bool) error {
 // adoptLocked moves the session to id; sequence numbers start again.
 func (s *Session) adoptLocked(id identity) {
 	if id != s.ident {
-		clear(s.seqs)
+		sequenceMaps.free(&s.seqs)
 	}
 	s.ident = id
 }

@@ -57,7 +57,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	t.worked = true
 	markers := s.markers
 	s.mu.Unlock()
-	if err := markers.wait(ctx, t.ctx); err != nil {
+	if err := markers.Wait(ctx, t.ctx); err != nil {
 		return s.fail(opPartitions, isNeverSent, false, err)
 	}
 	if t.newRules() {

@@ -29,8 +29,7 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 		return PreparedTxn{}, err
 	}
 	defer s.releaseSlot()
-	ctx, done := s.bound(ctx)
-	defer done()
+	ctx = s.bound(ctx)
 	s.mu.Lock()
 	t := s.txn
 	if t.staged {
@@ -158,7 +157,7 @@ func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 		return Nothing
 	}
 	t := s.storedTransaction(stored)
-	defer t.cancel()
+	defer t.cancel(ErrState)
 	out, err := s.inquire(ctx, t)
 	if err != nil {
 		return Unknown // that nothing is open is a success all the same

@@ -15,6 +15,7 @@ import (
 type reply struct {
 	answer answer
 	resp   *kmsg.EndTxnResponse // of answerDone and answerDoubtful
+	node   int32                // that gave resp
 	err    error                // of the others: why
 	found  finding              // what was found out after an answer that does not decide
 }
@@ -30,7 +31,7 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 		r.err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 	}
 	if r.answer == answerDone {
-		r.resp = res.Resp.(*kmsg.EndTxnResponse)
+		r.resp, r.node = res.Resp.(*kmsg.EndTxnResponse), res.Node
 		if t.newRules() || !s.perhapsFromMemory(t, res.Node) {
 			return r
 		}

@@ -13,25 +13,25 @@ import (
 // StateCommitting or StateAborting when the first request is written. A reply was found
 // between two attempts: the transaction has ended, or another attempt could hit a later one.
 func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (transport.Result, *reply, error) {
-	var (
+	var stopped struct {
 		refused error  // by the last look
 		found   *reply // by checkBeforeEnd
-	)
+	}
 	call := transport.Call{
 		Target: transport.TxnCoordinator(s.id),
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrEndTxnRequest()
+			req := &writtenEnd{kmsg.NewEndTxnRequest(), t}
 			req.TransactionalID, req.Commit = s.id, commit
 			req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
-			return writtenEnd{req, func() { s.endWritten(t, commit) }}
+			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
-		Before: func(ctx context.Context) error {
-			if commit {
-				refused = s.lastLook(ctx, t, parts)
-			}
-			return refused
-		},
+	}
+	if commit && hasLastLook(parts) {
+		call.Before = func(ctx context.Context) error {
+			stopped.refused = s.lastLook(ctx, t, parts)
+			return stopped.refused
+		}
 	}
 	if t.newRules() {
 		call.MinVersion = 5
@@ -42,9 +42,9 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		call.Again = func(ctx context.Context, res transport.Result) bool {
 			s.noteUnanswered(t, res) // what is found out now depends on it
 			if s.kind.Resumed {
-				found = s.checkBeforeEnd(ctx, t, commit)
+				stopped.found = s.checkBeforeEnd(ctx, t, commit)
 			}
-			return found == nil
+			return stopped.found == nil
 		}
 	}
 	if commit {
@@ -57,10 +57,10 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		s.noteUnanswered(t, res)
 		s.unqueueCommit(t)
 	}
-	if refused != nil {
-		return res, nil, s.flushFailed(ctx, op, refused)
+	if stopped.refused != nil {
+		return res, nil, s.flushFailed(ctx, op, stopped.refused)
 	}
-	return res, found, nil
+	return res, stopped.found, nil
 }
 
 // queueCommit notes that the lane may write t's commit at any moment from now on. Once the
@@ -77,16 +77,16 @@ func (s *Session) queueCommit(op string, t *transaction) error {
 	return nil
 }
 
-// writtenEnd is an EndTxnRequest that calls written when it is encoded: from then on it may
+// writtenEnd is an EndTxnRequest that tells the session when it is encoded: from then on it may
 // have reached the coordinator.
 type writtenEnd struct {
-	*kmsg.EndTxnRequest
-	written func()
+	kmsg.EndTxnRequest
+	t *transaction
 }
 
 // AppendTo is called by the connection when it writes.
-func (r writtenEnd) AppendTo(dst []byte) []byte {
-	r.written()
+func (r *writtenEnd) AppendTo(dst []byte) []byte {
+	r.t.s.endWritten(r.t, r.Commit)
 	return r.EndTxnRequest.AppendTo(dst)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -38,11 +39,12 @@ type Session struct {
 
 	// op holds one value while a call moves the session (Begin, Commit, Close and the
 	// like), also while that call waits for a broker.
-	op chan struct{}
+	op         chan struct{}
+	callCancel atomic.Value // the context.CancelCauseFunc of that call; see bound
 
-	closing      context.Context // ends when Close begins, with ErrClosed
-	beginClosing context.CancelCauseFunc
-	closed       chan struct{} // closed when Close has done its work
+	closing       context.Context // ends when Close begins, with ErrClosed
+	cancelClosing context.CancelCauseFunc
+	closed        chan struct{} // closed when Close has done its work
 
 	work sync.WaitGroup // every goroutine of the session
 
@@ -63,8 +65,8 @@ type Session struct {
 	lostInit identity            // that an InitProducerId without an answer was sent with
 	mustInit bool                // Begin must move the epoch first: a late request could join the next transaction
 
-	txn     *transaction // the open one, or the last
-	markers *markerWait  // for the last transaction's; nil: there is nothing to wait for
+	txn     *transaction       // the open one, or the last
+	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for
 
 	sendsHeartbeats    bool // by itself, while a transaction is open
 	stopHeartbeats     context.CancelFunc
@@ -113,9 +115,8 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		op:     make(chan struct{}, 1),
 		closed: make(chan struct{}),
 		ident:  noIdentity, lostInit: noIdentity,
-		seqs: make(map[partition]int32),
 	}
-	s.closing, s.beginClosing = context.WithCancelCause(context.Background())
+	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())
 	s.tc.EachHook(func(h kgo.Hook) {
 		_, ok := h.(HookStateChange)
 		s.hasStateHook = s.hasStateHook || ok
@@ -232,6 +233,7 @@ func (s *Session) slot(ctx context.Context, c statemachine.Call, op string) erro
 }
 
 func (s *Session) releaseSlot() {
+	s.cancelCall(nil)
 	s.mu.Lock()
 	s.busy = false
 	s.unlockAndTell()
@@ -249,9 +251,39 @@ func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
 	return s.errorLocked(op, f, maybeSent, err)
 }
 
-// bound returns a context that also ends when the session is closed.
-func (s *Session) bound(ctx context.Context) (context.Context, func()) {
-	return joinContext(ctx, s.closing)
+// bound returns a context for the call that has the slot. It also ends when Close begins,
+// and with releaseSlot.
+func (s *Session) bound(ctx context.Context) context.Context {
+	if ctx == context.Background() {
+		return s.closing
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	s.callCancel.Store(cancel)
+	if s.closing.Err() != nil { // beginClosing may have missed it
+		cancel(ErrClosed)
+	}
+	return ctx
+}
+
+// cancelCall ends the context that bound has returned last.
+func (s *Session) cancelCall(cause error) {
+	var none context.CancelCauseFunc
+	if cancel, _ := s.callCancel.Swap(none).(context.CancelCauseFunc); cancel != nil {
+		cancel(cause)
+	}
+}
+
+// beginClosing ends all waits of the session. The contexts of calls and transactions are
+// no children of s.closing, which would cost each small transaction a dozen allocations.
+func (s *Session) beginClosing(cause error) {
+	s.cancelClosing(cause)
+	s.cancelCall(cause)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.txn != nil {
+		s.txn.cancel(cause)
+	}
+	s.markers.Drop()
 }
 
 // joinContext returns ctx, ended by other as well, with the cause of that.

@@ -68,7 +68,7 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 	default:
 		s.err = nil
 	}
-	if from != s.state {
+	if listened := s.hasStateHook || s.tc.Logger().Level() >= kgo.LogLevelDebug; listened && from != s.state {
 		s.changes = append(s.changes, StateChange{
 			TransactionalID: s.id, From: from, To: s.state,
 			ProducerID: s.ident.id, ProducerEpoch: s.ident.epoch, Err: s.err,
@@ -80,9 +80,6 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 // unlockAndTell releases s.mu and tells the hooks what has changed, in order and by
 // one goroutine at a time.
 func (s *Session) unlockAndTell() {
-	if !s.hasStateHook && s.tc.Logger().Level() < kgo.LogLevelDebug { // nobody listens
-		s.changes = s.changes[:0]
-	}
 	if s.telling || len(s.changes) == 0 {
 		s.mu.Unlock()
 		return

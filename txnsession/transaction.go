@@ -14,10 +14,10 @@ type transaction struct {
 	ident      identity
 	began      time.Time
 	ctx        context.Context // ends when the transaction ends or is being aborted: ErrState, or ErrClosed
-	cancel     func()
+	cancel     context.CancelCauseFunc
 	gateClosed chan struct{}
 
-	turn chan struct{} // held by takeTurn's caller
+	turn chan struct{} // held by takeTurn's caller; nil under the new rules
 
 	// The session's mu guards what follows.
 
@@ -33,16 +33,16 @@ type transaction struct {
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
-	worked         bool  // something was sent that the coordinator may have heard of
-	registered     bool  // the coordinator has heard of it, as an answer has shown
-	registrar      int32 // the node that answered so, below transaction.version 2; -1: none
-	failed         bool  // at some time it could only be aborted
-	prepared       bool  // another process may commit or abort it
-	unanswered     bool  // an EndTxn of this session got no answer
-	unansweredWork bool  // a request that adds work got no answer, and may still arrive
-	seenOpen       bool  // the coordinator had it open a moment before InitProducerId
-	checked        bool  // checkResumed need not look again
-	owners         map[partition]*ownership
+	worked         bool                    // something was sent that the coordinator may have heard of
+	registered     bool                    // the coordinator has heard of it, as an answer has shown
+	registrar      int32                   // the node that answered so, below transaction.version 2; -1: none
+	failed         bool                    // at some time it could only be aborted
+	prepared       bool                    // another process may commit or abort it
+	unanswered     bool                    // an EndTxn of this session got no answer
+	unansweredWork bool                    // a request that adds work got no answer, and may still arrive
+	seenOpen       bool                    // the coordinator had it open a moment before InitProducerId
+	checked        bool                    // checkResumed need not look again
+	owners         map[partition]ownership // nil once it has ended
 	adding         *adding
 	offsets        []*offsetsCall      // interrupted: Commit is refused until they are repeated
 	groups         []string            // whose offsets are part of it
@@ -84,11 +84,12 @@ type ownership struct {
 func (s *Session) newTransaction(id identity, version int16) *transaction {
 	t := &transaction{
 		s: s, ident: id, version: version, began: time.Now(),
-		gateClosed: make(chan struct{}), turn: make(chan struct{}, 1), owners: make(map[partition]*ownership),
-		registrar: -1, verdict: Open,
+		gateClosed: make(chan struct{}), registrar: -1, verdict: Open,
 	}
-	ctx, cancel := context.WithCancelCause(s.closing)
-	t.ctx, t.cancel = ctx, func() { cancel(ErrState) }
+	if !t.newRules() {
+		t.turn = make(chan struct{}, 1)
+	}
+	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
 }
 

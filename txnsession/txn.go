@@ -54,14 +54,14 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 		defer s.mu.Unlock()
 		return 0, s.stateErrorLocked("own")
 	}
-	o := tx.owners[key]
+	o, owned := tx.owners[key]
 	switch {
-	case o != nil && o.by != t && (o.id == topicID || o.id == [16]byte{} || topicID == [16]byte{}):
+	case owned && o.by != t && (o.id == topicID || o.id == [16]byte{} || topicID == [16]byte{}):
 		defer s.mu.Unlock()
 		return 0, s.errorLocked("own", isNeverSent, false, fmt.Errorf("partition %d of topic %q: %w", part, topic, ErrPartitionOwned))
-	case o == nil || o.id != topicID: // the topic was deleted and created again
-		o = &ownership{by: t, id: topicID}
-		tx.owners[key] = o
+	case !owned || o.id != topicID: // the topic was deleted and created again
+		o = ownership{by: t, id: topicID}
+		ownerMaps.set(&tx.owners, key, o)
 		tx.worked = true
 		tx.warnOfLoopLocked(topic)
 	case o.registered:
@@ -71,7 +71,7 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	markers := s.markers
 	s.mu.Unlock()
 
-	if err := markers.wait(ctx, tx.ctx); err != nil {
+	if err := markers.Wait(ctx, tx.ctx); err != nil {
 		return 0, s.fail("own", isNeverSent, false, err)
 	}
 	if !tx.newRules() {
@@ -84,7 +84,10 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	if tx.stage >= stageSealed || s.txn != tx {
 		return 0, s.stateErrorLocked("own")
 	}
-	o.registered = true
+	if tx.owners[key] == o { // no other topic of this name has come meanwhile
+		o.registered = true
+		ownerMaps.set(&tx.owners, key, o)
+	}
 	return s.seqs[key], nil
 }
 
@@ -101,7 +104,7 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	}
 	tx.registered = true
 	// Sequence numbers wrap from MaxInt32 to 0.
-	s.seqs[key] = int32((int64(s.seqs[key]) + int64(records)) % (math.MaxInt32 + 1))
+	sequenceMaps.set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
 }
 
 // Wrote reports an acknowledged record of this transaction, to be the witness
@@ -113,11 +116,7 @@ func (t *Txn) Wrote(topic string, part int32, offset int64) {
 	if tx.stage == stageEnded || tx.witness.Topic != "" || offset < 0 {
 		return
 	}
-	w := Witness{Topic: topic, Partition: part, Offset: offset}
-	if o := tx.owners[partition{topic, part}]; o != nil {
-		w.TopicID = o.id
-	}
-	tx.witness = w
+	tx.witness = Witness{Topic: topic, TopicID: tx.owners[partition{topic, part}].id, Partition: part, Offset: offset}
 }
 
 // SendOffsets is Session.SendOffsets for a participant. It is also accepted

@@ -44,7 +44,7 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	t.worked = true
 	markers := s.markers
 	s.mu.Unlock()
-	if err := markers.wait(ctx, t.ctx); err != nil {
+	if err := markers.Wait(ctx, t.ctx); err != nil {
 		return s.workFailed(ctx, t, w, transport.Result{Err: err})
 	}
 	res := w.send(ctx)

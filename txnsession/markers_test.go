@@ -1,0 +1,140 @@
+package txnsession_test
+
+import (
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// firstWork begins a transaction and returns when its work may be sent.
+func (k *kit) firstWork(s *txnsession.Session) error {
+	if err := s.Begin(k.Ctx()); err != nil {
+		return err
+	}
+	return s.AddPartitions(k.Ctx(), map[string][]int32{topic: {0}})
+}
+
+// justCommitted returns a session whose transaction has just ended.
+func (k *kit) justCommitted(id string) *txnsession.Session {
+	s := k.ready(id)
+	k.commitNext(s, id)
+	return s
+}
+
+func TestSessionsShareTheQuestionsForMarkers(t *testing.T) {
+	for name, version := range map[string]int16{"new rules": 2, "old rules": 0} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				sessions := make([]*txnsession.Session, 60)
+				for i := range sessions {
+					sessions[i] = k.justCommitted(strconv.Itoa(i))
+					require.NoError(t, k.firstWork(sessions[i]))
+					require.NoError(t, k.sendOffsets(k.Ctx(), sessions[i]))
+				}
+				time.Sleep(30 * time.Millisecond) // the bubble's clock
+				resume := k.cluster.StallMarkers()
+				requests := func() int { return k.Requests(kmsg.DescribeTransactions) + k.Requests(kmsg.AddPartitionsToTxn) }
+				before := requests()
+				var g errgroup.Group
+				for _, s := range sessions {
+					require.NoError(t, s.Commit(k.Ctx()))
+					g.Go(func() error { return k.firstWork(s) })
+				}
+				time.Sleep(50 * time.Millisecond) // the bubble's clock
+				asked := requests() - before
+				resume()
+				require.NoError(t, g.Wait())
+				require.InDelta(t, 3, asked, 2, "requests for 60 sessions")
+			}, txntest.TransactionVersion(version))
+		})
+	}
+}
+
+func TestSlowMarkersDelayNoOtherSession(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, resp kmsg.Response) {
+			states := resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
+			for i := range states {
+				if states[i].TransactionalID == k.id("slow") {
+					states[i].State = "PrepareCommit"
+				}
+			}
+		})
+		slow, began := k.justCommitted("slow"), time.Now()
+		var g errgroup.Group
+		g.Go(func() error { return k.firstWork(slow) })
+		time.Sleep(500 * time.Millisecond) // the bubble's clock
+
+		quick := k.justCommitted("quick")
+		ended := time.Now()
+		require.NoError(t, k.firstWork(quick))
+		require.Zero(t, time.Since(ended))
+
+		require.NoError(t, g.Wait())
+		require.WithinDuration(t, began.Add(time.Second), time.Now(), 50*time.Millisecond)
+	})
+}
+
+func TestQuestionsFollowTheTimeThatMarkersTake(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		const take = 30 * time.Millisecond
+		s := k.begun("id")
+		var questions []int
+		for range 60 {
+			require.NoError(t, k.sendOffsets(k.Ctx(), s))
+			time.AfterFunc(take, k.cluster.StallMarkers())
+			before, ended := k.Requests(kmsg.DescribeTransactions), time.Now()
+			require.NoError(t, s.Commit(k.Ctx()))
+			require.NoError(t, k.firstWork(s))
+			require.WithinRange(t, time.Now(), ended.Add(take), ended.Add(take+take/4))
+			questions = append(questions, k.Requests(kmsg.DescribeTransactions)-before)
+		}
+		require.Greater(t, questions[0], 10)
+		require.LessOrEqual(t, questions[len(questions)-1], 3)
+	})
+}
+
+func TestNobodyAsksForOldMarkers(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		s := k.justCommitted("id")
+		time.Sleep(time.Second) // the bubble's clock
+		k.commitNext(s, "later")
+		require.Zero(t, k.Requests(kmsg.DescribeTransactions))
+	})
+}
+
+func TestCloseEndsTheQuestionsForMarkers(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		defer k.cluster.StallMarkers()()
+		s := k.justCommitted("id")
+		require.NoError(t, s.Begin(k.Ctx()))
+		synctest.Wait()
+		require.NoError(t, s.Close(k.Ctx()))
+		asked := k.Requests(kmsg.DescribeTransactions)
+		require.Positive(t, asked)
+		time.Sleep(time.Second) // the bubble's clock
+		require.Equal(t, asked, k.Requests(kmsg.DescribeTransactions))
+	})
+}
+
+func TestWorkGoesOnIfTheCoordinatorDoesNotTell(t *testing.T) {
+	for _, action := range []faultnet.Action{faultnet.Answer, faultnet.CutBefore} {
+		inBubble(t, func(t *testing.T, k *kit) {
+			s, ended := k.justCommitted("id"), time.Now()
+			refused := k.inject(kmsg.DescribeTransactions, action, forever, kerr.NotCoordinator.Code)
+			require.NoError(t, k.firstWork(s))
+			require.Equal(t, 1, refused.Hits())
+			require.Zero(t, time.Since(ended))
+		})
+	}
+}
