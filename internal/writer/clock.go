@@ -29,7 +29,7 @@ func (c *clock) now() time.Time {
 	}
 	now := time.Now().Truncate(tick)
 	if c.slowReads.Add(1)%readsPerTimer == 0 && c.millis.CompareAndSwap(0, now.UnixMilli()) {
-		time.AfterFunc(tick, c.tick)
+		c.tickAfter(now)
 	}
 	return now
 }
@@ -39,6 +39,10 @@ func (c *clock) tick() {
 		c.millis.Store(0)
 		return
 	}
-	c.millis.Store(time.Now().UnixMilli())
-	time.AfterFunc(tick, c.tick)
+	now := time.Now().Truncate(tick)
+	c.millis.Store(now.UnixMilli())
+	c.tickAfter(now)
 }
+
+// tickAfter sets the timer for the end of the millisecond that begins at now.
+func (c *clock) tickAfter(now time.Time) { time.AfterFunc(time.Until(now.Add(tick)), c.tick) }
