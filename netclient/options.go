@@ -73,6 +73,10 @@ func CoordinatorLanes(n int) Opt {
 // ProduceLanes sets how many kgo clients send Produce requests. The default is
 // 4, the minimum 1. Each producer uses one of them, with one connection to each
 // broker.
+//
+// A broker serves one request of a connection at a time. If more than about 16
+// sessions are busy at once, give each a lane, up to 64, and set CoordinatorLanes
+// to a quarter of that.
 func ProduceLanes(n int) Opt {
 	return newOpt(func(cfg *config) error {
 		cfg.produceLanes = n
