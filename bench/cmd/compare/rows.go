@@ -50,8 +50,10 @@ func allRows() []row {
 	const brief = 700 * time.Millisecond
 	rows := []row{
 		// The busy rows come first: one id alone takes minutes to warm up a JVM.
-		manyIDs(1000, 2*time.Second, kgoClients).headline(),
-		manyIDs(64, time.Second, kgoClients, librdkafka, java).headline(),
+		manyIDs(64, time.Second, kgoClients).headline(),
+		manyIDs(1000, 2*time.Second, kgoClients),
+		manyIDs(1000, 2*time.Second, kgoClients).moreLanes().headline(),
+		manyIDs(64, time.Second, kgoClients, librdkafka, java).moreLanes().headline(),
 		manyIDs(16, brief, kgoClients),
 		manyIDs(4, brief, kgoClients),
 		manyIDs(1, brief, kgoClients, librdkafka, java).headline(),
@@ -68,6 +70,7 @@ func allRows() []row {
 	return append(rows,
 		largeValues(),
 		commits(raw, rawPipelined, flink).headline(),
+		commits(rawPipelined).eightLanes(),
 		commitMemory().slow(),
 		idle("initialised", "just initialised", 0).slow(),
 		idle("used", "after a transaction", 1).slow(),
@@ -76,7 +79,8 @@ func allRows() []row {
 		// are the last rows on their Kafka.
 		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second).slow(),
 
-		manyIDs(64, time.Second, kgoClients).oldRules().headline(),
+		manyIDs(64, time.Second, kgoClients).oldRules(),
+		manyIDs(64, time.Second, kgoClients).moreLanes().oldRules().headline(),
 		manyIDs(1, brief, kgoClients, kgoTuned).oldRules().headline(),
 		large("none", kgoClients, kgoTuned).oldRules().headline(),
 		commits(raw).oldRules().headline(),
@@ -179,6 +183,19 @@ func (r row) slow() row {
 
 func (r row) gogc400() row {
 	r.name, r.title, r.gogc = r.name+"/gogc400", r.title+", GOGC=400", 400
+	return r
+}
+
+// moreLanes gives ktxn the connections that the guide advises for many busy sessions.
+func (r row) moreLanes() row {
+	r.name, r.title = r.name+"/lanes", r.title+", more lanes"
+	r.job.ProduceLanes, r.job.CoordinatorLanes = 64, 16
+	return r
+}
+
+// eightLanes gives ktxn as many connections as raw EndTxn has.
+func (r row) eightLanes() row {
+	r.name, r.title, r.job.CoordinatorLanes = r.name+"/lanes", r.title+", 8 lanes", 8
 	return r
 }
 

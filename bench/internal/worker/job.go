@@ -37,6 +37,10 @@ type Job struct {
 	Pool    int           `json:"pool"`    // if not 0, a producer uses so many ids in turn
 	Backoff time.Duration `json:"backoff"` // if not 0, kgo's ConcurrentTransactionsBackoff
 
+	// If not 0, ktxn's options of these names.
+	ProduceLanes     int `json:"produce_lanes"`
+	CoordinatorLanes int `json:"coordinator_lanes"`
+
 	Records int    `json:"records"` // in each transaction
 	Spread  bool   `json:"spread"`  // record i of a transaction goes to partition i
 	Payload string `json:"payload"` // a file that is cut into values

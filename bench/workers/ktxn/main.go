@@ -1,4 +1,4 @@
-// Command ktxn is the worker that measures ktxn: one netclient with its defaults, and a
+// Command ktxn is the worker that measures ktxn: one netclient, and a
 // session with a producer for each transactional id.
 package main
 
@@ -28,7 +28,14 @@ func connect(job worker.Job) (worker.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	nc, err := netclient.New(kgo.SeedBrokers(job.Brokers...))
+	netOpts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...)}
+	if job.ProduceLanes > 0 {
+		netOpts = append(netOpts, netclient.ProduceLanes(job.ProduceLanes))
+	}
+	if job.CoordinatorLanes > 0 {
+		netOpts = append(netOpts, netclient.CoordinatorLanes(job.CoordinatorLanes))
+	}
+	nc, err := netclient.New(netOpts...)
 	if err != nil {
 		return nil, err
 	}
