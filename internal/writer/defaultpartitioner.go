@@ -36,7 +36,8 @@ func (s *stickyBytes) PartitionByBackup(r *kgo.Record, n int, backup kgo.TopicBa
 	if r.Key != nil {
 		return s.Partition(r, n)
 	}
-	size := bodyLen(r, 0, 0)
+	const overhead = 7 // about that of an encoded record
+	size := int(userSize(r)) + overhead
 	if size >= s.bytesLeft || s.partition >= n {
 		s.partition, s.bytesLeft = preferIdle(backup), bytesPerChoice
 	}
