@@ -1,6 +1,7 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,8 @@ type Pool struct {
 
 	lending     context.Context // ends when the pool is fenced or Close begins
 	stopLending context.CancelFunc
+	ending      context.Context // for the commits and aborts of restore; ends when Close's time is up
+	stopEnding  context.CancelFunc
 	closed      chan struct{} // closed when Close has done its work
 
 	mu          sync.Mutex // guards what follows, and the fields of each poolID; locked before Session.mu
@@ -86,6 +89,7 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		closed: make(chan struct{}), lent: make(map[*Session]*poolID),
 	}
 	p.lending, p.stopLending = context.WithCancel(context.Background())
+	p.ending, p.stopEnding = context.WithCancel(context.Background())
 	return p, nil
 }
 
@@ -97,8 +101,8 @@ const initializeAtOnce = 256
 // transactions that are open. Commit stored prepared transactions before.
 //
 // The error is that of the first session that failed, also if ctx has ended. Some
-// ids may have been taken over then; call Initialize again for the others. After
-// a success, further calls do nothing.
+// ids may have been taken over then; call Initialize again for the others, or
+// after [IsFatal] create a new pool. After a success, further calls do nothing.
 func (p *Pool) Initialize(ctx context.Context) error {
 	const op = "initialize pool"
 	select {
@@ -141,7 +145,8 @@ func (p *Pool) Initialize(ctx context.Context) error {
 // limits only the wait. The error is [ErrState] before Initialize has succeeded,
 // and [ErrClosed] once Close has begun. After another owner has taken over one
 // of the ids and that session was released, every Acquire fails with [IsFenced]:
-// close the pool, since a newer process does the work.
+// close the pool, since a newer process does the work. The pool also stops like
+// this if, after lost answers, it cannot tell its own epoch from a successor's.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	for {
 		if err := p.refuseAcquire(ctx); err != nil {
@@ -250,7 +255,7 @@ func (p *Pool) Release(s *Session) {
 	switch {
 	case id == nil, p.closeBegun:
 	case s.isIdle():
-		s.lastMarkers().Mention() // the question of one Acquire then serves the next ones too
+		s.lastMarkers().JoinNextQuestion() // the question of one Acquire then serves the next ones too
 		p.idle <- id
 	case IsFenced(s.Err()):
 		p.fenceLocked(s, s.Err())
@@ -297,6 +302,7 @@ func (p *Pool) Close(ctx context.Context) error {
 		return nil
 	}
 	defer close(p.closed)
+	context.AfterFunc(ctx, p.stopEnding)
 	p.stopLending()
 
 	errs := make([]error, len(p.ids))
@@ -314,14 +320,15 @@ func (p *Pool) closeID(ctx context.Context, id *poolID) error {
 	p.mu.Lock()
 	s, restored := id.session, id.restored
 	p.mu.Unlock()
-	if restored == nil {
-		return s.closeWithin(ctx)
+	if restored != nil {
+		if cutShort := awaitClose(ctx, restored); cutShort != nil {
+			err := s.closeWithin(ctx)
+			_ = awaitClose(ctx, restored) // Closing the session has ended the call that restore waited for.
+			return cmp.Or(err, s.fail("close", 0, true, cutShort))
+		}
 	}
-	cutShort := awaitClose(ctx, restored)
 	err := s.closeWithin(ctx)
-	if cutShort != nil && err == nil {
-		_ = awaitClose(ctx, restored) // Closing the session has ended the call that restore waited for.
-		return s.fail("close", 0, true, cutShort)
-	}
-	return err
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return cmp.Or(err, id.err)
 }

@@ -3,6 +3,7 @@ package txnsession
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -51,6 +52,7 @@ func (p *Pool) restore(id *poolID) {
 func (p *Pool) finishRestore(id *poolID, err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	id.err = nil
 	switch {
 	case IsFenced(err):
 		p.fenceLocked(id.session, err)
@@ -59,9 +61,11 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 	case p.stoppedLocked("release") == nil:
 		id.err = err
 		return false
+	case id.session.leftOpen().mustEnd() && !errors.Is(err, errNotSeenEnded) && !errors.Is(err, errPoolClosed):
+		id.err = err // for Close
 	}
 	close(id.restored)
-	id.restored, id.err = nil, nil
+	id.restored = nil
 	return true
 }
 
@@ -76,7 +80,7 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	case state == StateUninitialized && !left.commitUnresolved:
 		return s.Initialize(p.lending)
 	case state == StateUninitialized, state == StateClosed, state == StateFatalError, left.prepared:
-		return p.replace(p.lending, id, released)
+		return p.replace(id, released)
 	case state == StateCommitting:
 		end = s.Commit
 	}
@@ -86,7 +90,7 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	if IsOutcomeUnknown(err) {
 		// If the transaction has ended and nothing shows how, no repetition resolves it.
 		if found, _ := s.inquire(p.lending, left.txn); found.Verdict == Unknown && found.owner != ownerUnclear {
-			return p.replace(p.lending, id, released)
+			return p.replace(id, released)
 		}
 	}
 	return err
@@ -114,16 +118,20 @@ func (s *Session) stateAfterCall() State {
 // A plain new session would do this: a newer process takes over the ids, a caller in this
 // process closes its session, and the replacement fences the newer process
 // (TestPoolDoesNotFenceItsSuccessor).
-func (p *Pool) replace(ctx context.Context, id *poolID, released time.Time) error {
+func (p *Pool) replace(id *poolID, released time.Time) error {
 	old := id.session
 	if err := old.Err(); IsFenced(err) {
 		return err
+	}
+	ctx := p.lending
+	if old.leftOpen().mustEnd() {
+		ctx = p.ending
 	}
 	ident, err := old.identityToPassOn(ctx, released)
 	if err != nil {
 		return err
 	}
-	_ = old.closeWithin(ctx) // It has no open transaction, and is closed whatever the error.
+	_ = old.closeWithin(ctx) // It is closed whatever the error.
 	s, err := New(p.nc, old.id, p.opts...)
 	if err != nil {
 		return err
@@ -137,7 +145,7 @@ func (p *Pool) replace(ctx context.Context, id *poolID, released time.Time) erro
 	if err != nil {
 		return errors.Join(err, s.closeWithin(ctx))
 	}
-	return s.Initialize(ctx)
+	return s.Initialize(p.lending)
 }
 
 // identityToPassOn returns the identity with which a session that replaces s is to initialise.
@@ -146,12 +154,10 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	s.mu.Lock()
 	held := s.ident
 	s.mu.Unlock()
-	if held == noIdentity {
-		return noIdentity, nil
-	}
 	var found finding
 	var err error
-	if left := s.leftOpen(); left.mayBeOpen {
+	left := s.leftOpen()
+	if left.mayBeOpen {
 		found, err = s.endLeftOpen(ctx, left, released)
 	} else {
 		found.owner, found.now, err = s.whoOwns(ctx, held)
@@ -160,13 +166,30 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	case found.owner == ownerOther:
 		return noIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == ownerNobody:
-		return noIdentity, nil
+		// A coordinator accepts any identity for an id that it does not know. Without one,
+		// a retry would take the id from a successor that has come meanwhile.
+		return held, nil
 	case err != nil && !errors.Is(err, kerr.UnsupportedVersion):
 		return noIdentity, err
-	case err == nil && held.leadsTo(found.now):
+	case found.owner == ownerUs:
 		return found.now, nil
+	case err == nil && left.startMillis != 0:
+		return s.identityAfterTimeout(ctx, held, left.startMillis)
 	}
-	return held, nil // The coordinator refuses it if the id has another owner.
+	// A newer epoch may be a successor's. Initialize asks again, and then reports a fence.
+	return held, nil
+}
+
+// identityAfterTimeout returns the identity after held if the coordinator has aborted the
+// prepared transaction with this start time, and else held. Under the old rules nothing else
+// tells that abort from one by a successor.
+func (s *Session) identityAfterTimeout(ctx context.Context, held identity, startMillis int64) (identity, error) {
+	st, err := describeAnew(ctx, s.tc, s.id)
+	now := identity{st.ProducerID, st.ProducerEpoch}
+	if strings.HasSuffix(st.State, "Abort") && st.StartTimestamp == startMillis && held.leadsTo(now) {
+		return now, nil
+	}
+	return held, err
 }
 
 // leftTransaction is the last transaction of a released session.
@@ -174,9 +197,13 @@ type leftTransaction struct {
 	txn              *transaction
 	mayBeOpen        bool
 	commitUnresolved bool
-	prepared         bool // and this session has not begun to end it
+	prepared         bool  // and this session has not begun to end it
+	startMillis      int64 // as Prepare has noted it, or 0
 	timeout          time.Duration
 }
+
+// mustEnd reports whether it is for the pool to commit or abort the transaction.
+func (l leftTransaction) mustEnd() bool { return l.mayBeOpen && !l.prepared }
 
 func (s *Session) leftOpen() leftTransaction {
 	s.mu.Lock()
@@ -185,13 +212,14 @@ func (s *Session) leftOpen() leftTransaction {
 	if t == nil {
 		return leftTransaction{}
 	}
-	// Close marks a transaction as ended without any evidence.
-	mayBeOpen := t.worked && t.ident == s.ident && (t.stage != stageEnded || t.evidence.Source == "none")
+	seenEnded := t.stage == stageEnded && t.evidence.Source != "none" // Close ends it without evidence
+	mayBeOpen := t.worked && t.ident == s.ident && !seenEnded
 	return leftTransaction{
 		txn:              t,
 		mayBeOpen:        mayBeOpen,
 		commitUnresolved: mayBeOpen && (t.ending == committing || t.ending == commitQueued),
 		prepared:         t.prepared && t.ending == notEnding,
+		startMillis:      t.stored.StartMillis,
 		timeout:          s.timeoutLocked(),
 	}
 }

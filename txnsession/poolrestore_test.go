@@ -187,3 +187,100 @@ func TestPoolSaysWhyItCannotRestoreAndKeepsTrying(t *testing.T) {
 		k.commitNext(k.acquire(p), "a")
 	})
 }
+
+func TestPoolDoesNotAdoptAnEpochThatMayBeASuccessors(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		cut := k.inject(kmsg.InitProducerID, faultnet.CutBefore, forever, 0)
+		require.Error(t, s.Initialize(k.until(cut, 2)))
+		cut.Remove()
+		next := k.takeOver("p-0")
+		p.Release(s)
+		_, err := p.Acquire(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		k.commitNext(next, "a")
+	})
+}
+
+func TestPoolDoesNotAbortWhatFollowsItsPreparedTransaction(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "a")
+		stored, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		require.NoError(t, k.resume(stored).Abort(k.Ctx()))
+		next := k.takeOver("p-0")
+		require.NoError(t, next.Begin(k.Ctx()))
+		require.NoError(t, k.writer(next).write(0, "b"))
+		p.Release(s)
+		_, err = p.Acquire(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		require.NoError(t, next.Commit(k.Ctx()))
+	})
+}
+
+func TestPoolGoesOnAfterAPreparedTransactionTimedOut(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		p := k.pool(1, txnsession.TransactionTimeout(2*time.Second))
+		s := k.acquireOpen(p, "a")
+		_, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		p.Release(s)
+		require.Greater(t, k.acquire(p).ProducerEpoch(), s.ProducerEpoch())
+	})
+}
+
+func TestPoolDoesNotTakeAForgottenIDFromASuccessor(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		require.NoError(t, s.Close(k.Ctx()))
+		forgotten := k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, kerr.TransactionalIDNotFound.Code)
+		denied := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
+		p.Release(s)
+		require.NoError(t, denied.WaitHits(k.Ctx(), 10))
+		synctest.Wait()
+		forgotten.Remove()
+		denied.Remove()
+		next := k.takeOver("p-0")
+		_, err := p.Acquire(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		k.commitNext(next, "a")
+	})
+}
+
+// The pool relies on this when an idle id has expired.
+func TestUnknownIDAcceptsAnyIdentity(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		req := kmsg.NewPtrInitProducerIDRequest()
+		req.TransactionalID, req.TransactionTimeoutMillis = new(k.id("expired")), 10_000
+		req.ProducerID, req.ProducerEpoch = 123_456_789, 7
+		resp, err := req.RequestWith(k.Ctx(), k.raw)
+		require.NoError(t, err)
+		require.NoError(t, kerr.ErrorForCode(resp.ErrorCode))
+	})
+}
+
+func TestPoolCloseRepeatsTheCommitOfAClosedSession(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "a")
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		require.NoError(t, s.Close(k.Ctx()))
+		p.Release(s)
+		require.NoError(t, p.Close(k.Ctx()))
+		require.Contains(t, k.describe("p-0").State, "Commit")
+	})
+}
+
+func TestPoolCloseReportsATransactionThatStaysOpen(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "a")
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
+		p.Release(s)
+		require.ErrorIs(t, p.Close(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
+	})
+}

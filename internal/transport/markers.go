@@ -58,8 +58,8 @@ func (m *Markers) Pending() bool {
 	}
 }
 
-// AmongMany reports whether so many sessions end transactions that they will share a question.
-func (m *Markers) AmongMany() bool { return m != nil && m.slack > 0 }
+// SharesQuestion reports whether so many sessions end transactions that they will share a question.
+func (m *Markers) SharesQuestion() bool { return m != nil && m.slack > 0 }
 
 // Watch has the coordinator asked, in the background, until it has written the markers.
 func (m *Markers) Watch() { m.ifPending((*markerAsker).watch) }
@@ -76,8 +76,8 @@ func (m *Markers) WatchIfRecent() {
 	})
 }
 
-// Mention adds the markers to the next question that is asked for others, if there is one.
-func (m *Markers) Mention() { m.ifPending((*markerAsker).list) }
+// JoinNextQuestion adds the markers to the next question that is asked for others, if there is one.
+func (m *Markers) JoinNextQuestion() { m.ifPending((*markerAsker).list) }
 
 // Drop ends the wait.
 func (m *Markers) Drop() { m.ifPending(func(_ *markerAsker, m *Markers) { close(m.done) }) }
@@ -94,7 +94,8 @@ func (m *Markers) ifPending(fn func(*markerAsker, *Markers)) {
 	}
 }
 
-// Wait waits for markers that are watched, unless one of the contexts ends first.
+// Wait waits for the markers, unless one of the contexts ends first. They must be watched or
+// dropped: nothing else ends the wait.
 func (m *Markers) Wait(ctx, other context.Context) error {
 	if !m.Pending() {
 		return nil
@@ -215,8 +216,8 @@ func (a *markerAsker) appendDue(due []*Markers, now time.Time) ([]*Markers, time
 	return due, deadline
 }
 
-// ask returns the ids whose markers are missing, sorted: none if the coordinator does not
-// tell. The question takes the look-up lane, where it waits behind no EndTxn.
+// ask returns the ids whose markers are missing, sorted: all if the deadline comes first,
+// and none after another error. On the look-up lane the question waits behind no EndTxn.
 func (a *markerAsker) ask(due []*Markers, deadline time.Time) (missing []string) {
 	ctx, cancel := context.WithDeadline(a.c.ctx, deadline)
 	defer cancel()
