@@ -58,6 +58,7 @@ const (
 // phase; participants are compared with ==, so pass a pointer. It is refused if
 // no transaction is open, or if its end has begun. It does not block.
 func (s *Session) Enlist(p Participant, phase Phase) (*Txn, error) {
+	s.hasAppParticipant.Store(true)
 	return s.enlist(context.Background(), "enlist", p, phase)
 }
 

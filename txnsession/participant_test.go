@@ -144,3 +144,15 @@ func TestSettleComesBeforeReady(t *testing.T) {
 		})
 	}
 }
+
+func TestContextOfFlushEndsWithTheCommit(t *testing.T) {
+	s := newKit(t).begun("id")
+	var ctxErr func() error
+	_, err := s.Enlist(&part{flush: func(ctx context.Context) error {
+		ctxErr = ctx.Err
+		return nil
+	}}, txnsession.PhaseWork)
+	require.NoError(t, err)
+	require.NoError(t, s.Commit(context.Background()))
+	require.ErrorIs(t, ctxErr(), context.Canceled)
+}

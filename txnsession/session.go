@@ -48,7 +48,8 @@ type Session struct {
 
 	work sync.WaitGroup // every goroutine of the session
 
-	attached attachments
+	attached          attachments
+	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
 
 	// mu guards what follows. It is never held while a broker is asked, or while a method
 	// of the application runs.
@@ -252,9 +253,9 @@ func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
 }
 
 // bound returns a context for the call that has the slot. It also ends when Close begins,
-// and with releaseSlot.
+// and with releaseSlot if an application's participant may see it.
 func (s *Session) bound(ctx context.Context) context.Context {
-	if ctx == context.Background() {
+	if ctx == context.Background() && !s.hasAppParticipant.Load() {
 		return s.closing
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
