@@ -45,5 +45,5 @@ func (a attached) Close(ctx context.Context) error { return a.producer.src.Close
 
 // detach keeps For from returning p again.
 func (p *Producer) detach() {
-	_, _ = link.SwapProducer(p.session, attached{p}, nil) // For returns nothing for a closed session.
+	_, _ = link.SwapProducer(p.session, attached{p}, nil) // It fails only if the session is closed, and then For fails too.
 }

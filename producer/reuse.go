@@ -10,7 +10,8 @@ import (
 )
 
 // Reading options takes a kgo client, which costs far more than the rest of a
-// producer. So the values of no options, and those of the last options, are kept.
+// producer. So the values of no options, and those of the last options, are kept,
+// and with them the last partitioner and compressor.
 var (
 	defaultsRead atomic.Pointer[optionsRead]
 	lastRead     atomic.Pointer[optionsRead]

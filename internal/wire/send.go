@@ -47,6 +47,9 @@ func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, err
 // refused. kgo looks at it between setting the version and writing, so nobody has to be
 // woken. A context of context.WithCancel would have kgo watch it during each write and
 // read, which costs a Produce more allocations than all the rest of it.
+//
+// A derived context would not see the refusal, so kgo must use this one itself
+// (TestSendRefusesALowVersion).
 type sendContext struct {
 	context.Context
 	refused atomic.Bool

@@ -30,7 +30,7 @@ func (w *Writer) finish(b *batch) {
 	if w.opts.Compressor == nil {
 		b.compressed = true
 	}
-	if kgos := w.opts.Codecs != nil; kgos && !b.compressed && len(b.buf) <= tinyBatch {
+	if builtIn := w.opts.Codecs != nil; builtIn && !b.compressed && len(b.buf) <= tinyBatch {
 		b.compress(w.opts.Compressor) // a user's own compressor never runs under mu
 		b.compressed = true
 	}
