@@ -89,7 +89,7 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		closed: make(chan struct{}), lent: make(map[*Session]*poolID),
 	}
 	p.lending, p.stopLending = context.WithCancel(context.Background())
-	p.ending, p.stopEnding = context.WithCancel(context.Background())
+	p.ending, p.stopEnding = context.WithCancel(context.Background()) //nolint:gosec // Close cancels it
 	return p, nil
 }
 

@@ -3,7 +3,6 @@ package txnsession
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -173,23 +172,9 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 		return noIdentity, err
 	case found.owner == ownerUs:
 		return found.now, nil
-	case err == nil && left.startMillis != 0:
-		return s.identityAfterTimeout(ctx, held, left.startMillis)
 	}
 	// A newer epoch may be a successor's. Initialize asks again, and then reports a fence.
 	return held, nil
-}
-
-// identityAfterTimeout returns the identity after held if the coordinator has aborted the
-// prepared transaction with this start time, and else held. Under the old rules nothing else
-// tells that abort from one by a successor.
-func (s *Session) identityAfterTimeout(ctx context.Context, held identity, startMillis int64) (identity, error) {
-	st, err := describeAnew(ctx, s.tc, s.id)
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	if strings.HasSuffix(st.State, "Abort") && st.StartTimestamp == startMillis && held.leadsTo(now) {
-		return now, nil
-	}
-	return held, err
 }
 
 // leftTransaction is the last transaction of a released session.
@@ -197,8 +182,7 @@ type leftTransaction struct {
 	txn              *transaction
 	mayBeOpen        bool
 	commitUnresolved bool
-	prepared         bool  // and this session has not begun to end it
-	startMillis      int64 // as Prepare has noted it, or 0
+	prepared         bool // and this session has not begun to end it
 	timeout          time.Duration
 }
 
@@ -219,7 +203,6 @@ func (s *Session) leftOpen() leftTransaction {
 		mayBeOpen:        mayBeOpen,
 		commitUnresolved: mayBeOpen && (t.ending == committing || t.ending == commitQueued),
 		prepared:         t.prepared && t.ending == notEnding,
-		startMillis:      t.stored.StartMillis,
 		timeout:          s.timeoutLocked(),
 	}
 }

@@ -52,7 +52,8 @@ func (rs *rounds[K, V]) join(c *Client, key K, ask func(context.Context, K) (V, 
 	}
 	if r == nil {
 		r = &round[K, V]{ask: ask, done: make(chan struct{})}
-		r.ctx, r.cancel = context.WithCancel(context.Background()) // Close ends the request by closing its lane
+		// Close ends the request by closing its lane.
+		r.ctx, r.cancel = context.WithCancel(context.Background()) //nolint:gosec // run or leave cancels it
 		if rs.next == nil {
 			rs.next = make(map[K]*round[K, V])
 		}

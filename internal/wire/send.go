@@ -33,7 +33,7 @@ func (e *VersionError) Unwrap() error { return kerr.UnsupportedVersion }
 func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, error) {
 	b := t.base()
 	if b.minVersion() > 0 {
-		b.ctx.Context = ctx
+		b.ctx.Context = ctx //nolint:fatcontext // a Tracked is sent once
 		ctx = &b.ctx
 	}
 	resp, err := to.Request(ctx, t)
