@@ -80,10 +80,10 @@ func allRows() []row {
 		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second).slow(),
 
 		manyIDs(64, time.Second, kgoClients).oldRules(),
-		manyIDs(64, time.Second, kgoClients).moreLanes().oldRules().headline(),
+		manyIDs(64, time.Second, kgoClients, kgoTuned).moreLanes().oldRules().headline(),
 		manyIDs(1, brief, kgoClients, kgoTuned).oldRules().headline(),
 		large("none", kgoClients, kgoTuned).oldRules().headline(),
-		commits(raw).oldRules().headline(),
+		commits(raw, rawPipelined).oldRules().headline(),
 	)
 }
 
@@ -119,7 +119,7 @@ func manyIDs(n int, d time.Duration, peers ...side) row {
 }
 
 func pool() row {
-	return newRow("pool", "one-record transactions, pool of 4",
+	return newRow("pool", "one-record transactions, pool of 4, one caller",
 		worker.Job{Kind: worker.Produce, IDs: 1, Pool: 4, Records: 1, Duration: time.Second},
 		side{name: "kgo, 4 clients in turn", program: kgoWorker})
 }
