@@ -83,7 +83,7 @@ func placeOrder(ctx context.Context, pool *txnsession.Pool, order, payment *kgo.
 	}
 	p.Produce(ctx, order, nil)
 	p.Produce(ctx, payment, nil)
-	return session.Commit(ctx)
+	return session.Commit(ctx) // after IsOutcomeUnknown, do not place the order again
 }
 
 // outlive returns a context that ends some time after ctx does.

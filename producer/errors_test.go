@@ -1,6 +1,7 @@
 package producer_test
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 
@@ -86,4 +87,21 @@ func TestErrorOfARecordWhosePartitionIsRefused(t *testing.T) {
 	require.EqualError(t, err, "txnsession: produce: the transaction of orders-0 is not committed: dropped, because the transaction has failed: "+why)
 	require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err))
 	require.EqualError(t, p.Commit(t.Context()), "txnsession: commit: the transaction of orders-0 is not committed: "+why)
+}
+
+func TestRecordBeforeBeginIsLoggedIfItHasNoPromise(t *testing.T) {
+	cluster := txntest.NewCluster(t, txntest.NumBrokers(1))
+	var log bytes.Buffer
+	nc, err := cluster.NewClient(kgo.WithLogger(kgo.BasicLogger(&log, kgo.LogLevelWarn, nil)))
+	require.NoError(t, err)
+	defer nc.Close()
+	p, err := producer.NewTransactional(nc, "id")
+	require.NoError(t, err)
+	require.NoError(t, p.Initialize(t.Context()))
+	p.Produce(t.Context(), &kgo.Record{Topic: "promised"}, func(*kgo.Record, error) {})
+	p.Produce(t.Context(), &kgo.Record{Topic: "first"}, nil)
+	p.Produce(t.Context(), &kgo.Record{Topic: "second"}, nil)
+	require.NoError(t, p.Close(t.Context()))
+	require.Equal(t, 1, strings.Count(log.String(), "between Begin and Commit"))
+	require.Contains(t, log.String(), "topic: first")
 }

@@ -30,6 +30,7 @@ type Source struct {
 
 	// Writer.mu guards what follows.
 	closed       bool
+	warnedOfLoss bool
 	partitioners map[*topic]*topicPartitioner // nil until there is a second topic
 	last         *topicPartitioner            // of the last record
 }
@@ -70,7 +71,8 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	if promise == nil {
+	unwatched := promise == nil
+	if unwatched {
 		promise = noPromise
 	}
 	w := s.w
@@ -96,6 +98,9 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 	w.unfinished++
 	tx, err := s.admit(ctx, rec, block)
 	if err != nil {
+		if unwatched && tx == nil {
+			s.warnOfLoss(r, err)
+		}
 		w.queueFailure(tx, rec, err)
 		w.unlockAndSlowDown(ctx, block)
 		return nil
@@ -110,6 +115,17 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 }
 
 func noPromise(*kgo.Record, error) {}
+
+// warnOfLoss logs, once for the source, a record that was refused outside of a transaction
+// and has no promise. No Commit fails for it, so nobody else would tell. Writer.mu is held.
+func (s *Source) warnOfLoss(r *kgo.Record, err error) {
+	if s.warnedOfLoss || s.w.session.State() != txnsession.StateReady {
+		return
+	}
+	s.warnedOfLoss = true
+	s.w.log.Log(kgo.LogLevelWarn, "a record without a promise was dropped; call Produce between Begin and Commit",
+		"transactional_id", s.w.transactionalID, "topic", r.Topic, "err", err)
+}
 
 // admit joins the open transaction and takes buffer space for a record. Once the
 // record has joined, the transaction fails if the record does, except for
