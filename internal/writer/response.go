@@ -63,6 +63,7 @@ func (s *sink) handle(q *request) {
 			p.sink.send()
 		}
 	}
+	q.batches, q.resp = nil, nil // the runtime may keep the stopped addTimer, and with it q
 	if q.retry.Attempt > 0 {
 		q.retry.Key, q.retry.Node, q.retry.MaybeSent = keyProduce, s.node, q.err == nil || q.maybeSent
 		w.retries = append(w.retries, q.retry)
@@ -76,7 +77,7 @@ func (s *sink) handle(q *request) {
 func (q *request) assignAnswers() {
 	for i := range q.resp.Topics {
 		rt := &q.resp.Topics[i]
-		t := q.tx.w.topics[rt.Topic]
+		t := q.tx.w.knownTopic(rt.Topic)
 		if q.resp.Version >= 13 {
 			t = q.topicByID(rt.TopicID)
 		}

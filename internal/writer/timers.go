@@ -31,7 +31,7 @@ func (w *Writer) checkDeadlines() {
 	w.deadlineTimerSet = false
 	tx := w.tx
 	if tx == nil {
-		w.deadlineTimer = nil
+		w.shrink()
 		return
 	}
 	now := time.Now()

@@ -41,12 +41,26 @@ type waitingRecord struct {
 
 // topic returns the topic with this name, and makes it at its first use.
 func (w *Writer) topic(name string) *topic {
-	t := w.topics[name]
-	if t == nil {
-		t = &topic{name: name, order: len(w.topics), maxBytes: w.batchLimit(name)}
-		w.topics[name] = t
+	if t := w.knownTopic(name); t != nil {
+		return t
 	}
+	t := &topic{name: name, order: len(w.topics), maxBytes: w.batchLimit(name)}
+	if len(w.topics) == 1 {
+		w.topicIndex = map[string]*topic{w.topics[0].name: w.topics[0]}
+	}
+	if w.topicIndex != nil {
+		w.topicIndex[name] = t
+	}
+	w.topics = append(w.topics, t)
 	return t
+}
+
+// knownTopic returns the topic with this name, or nil if it has not been used.
+func (w *Writer) knownTopic(name string) *topic {
+	if len(w.topics) == 1 && w.topics[0].name == name {
+		return w.topics[0]
+	}
+	return w.topicIndex[name]
 }
 
 // batchLimit returns how large a batch for a topic may become. A batch that fits into no

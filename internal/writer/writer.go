@@ -2,6 +2,7 @@ package writer
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -88,7 +89,8 @@ type Writer struct {
 	opts       Options
 	configured bool
 	tx         *transaction // the one that takes records, nil if there is none
-	topics     map[string]*topic
+	topics     []*topic
+	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
 	outbox     []*request        // handed to the lane by unlockAndSend
 	retries    []transport.Retry // reported to hooks by unlockAndSend
@@ -130,7 +132,7 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 func newWriter(s session, c cluster, l lane) *Writer {
 	w := &Writer{
 		session: s, cluster: c, lane: l, log: c.Logger(), transactionalID: s.TransactionalID(),
-		opts: DefaultOptions(), topics: make(map[string]*topic),
+		opts: DefaultOptions(),
 	}
 	c.EachHook(w.hooks.add)
 	w.backoffFn, _ = c.OptValue(kgo.RetryBackoffFn).(func(int) time.Duration)
@@ -182,6 +184,14 @@ func (w *Writer) unlockAndSend() {
 		w.lane.Produce(s.node, q, func() { s.encoded(q) }, func(resp kmsg.Response, maybeSent bool, err error) {
 			s.answered(q, resp, maybeSent, err)
 		})
+	}
+}
+
+// shrink frees what only a writer with a transaction needs.
+func (w *Writer) shrink() {
+	w.deadlineTimer = nil
+	if !slices.ContainsFunc(w.sinks, func(s *sink) bool { return len(s.inflight) > 0 }) {
+		w.sinks = nil
 	}
 }
 
