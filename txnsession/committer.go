@@ -301,6 +301,7 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit bool) CommitR
 		r.Err = err
 		return r
 	}
+	s.ofCommitter = true
 	defer func() {
 		if s.State() != StateClosed || s.closeLane != nil { // else nothing is left to close
 			_ = s.Close(context.WithoutCancel(ctx))

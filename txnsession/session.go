@@ -33,6 +33,7 @@ type Session struct {
 	lane         *transport.Lane
 	closeLane    func() // nil: the lane is shared
 	hasStateHook bool
+	ofCommitter  bool // nobody else has the session, so Close never runs beside another call
 	id           string
 	cfg          config
 	kind         statemachine.Kind
@@ -255,6 +256,9 @@ func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
 // bound returns a context for the call that has the slot. It also ends when Close begins,
 // and with releaseSlot if an application's participant may see it.
 func (s *Session) bound(ctx context.Context) context.Context {
+	if s.ofCommitter {
+		return ctx
+	}
 	if ctx == context.Background() && !s.hasAppParticipant.Load() {
 		return s.closing
 	}
