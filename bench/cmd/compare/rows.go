@@ -70,7 +70,7 @@ func allRows() []row {
 	return append(rows,
 		largeValues(),
 		commits(raw, rawPipelined, flink).headline(),
-		commits(rawPipelined).eightLanes(),
+		commits(raw, rawPipelined).eightLanes(),
 		commitMemory().slow(),
 		idle("initialised", "just initialised", 0).slow(),
 		idle("used", "after a transaction", 1).slow(),
