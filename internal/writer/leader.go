@@ -86,14 +86,24 @@ func (p *partition) pauseAfterMetadata() time.Duration {
 	return p.tx.w.retryAfter(p.fails-1, 0)
 }
 
-// backOff pauses p for d.
-func (p *partition) backOff(d time.Duration) {
+// backOff pauses p, whose batch in q was refused, for d. The partitions of a request with the
+// same pause share a timer. With one each, the first would be sent alone, and the sink would
+// look at all of them once for each (TestRefusedPartitionsAreSentAgainTogether).
+func (q *request) backOff(p *partition, d time.Duration) {
 	p.paused, p.pause = true, d
+	if q.backingOff == nil {
+		q.backingOff = make(map[time.Duration][]*partition)
+	}
+	if q.backingOff[d] = append(q.backingOff[d], p); len(q.backingOff[d]) > 1 {
+		return
+	}
 	time.AfterFunc(d, func() {
-		w := p.tx.w
+		w := q.tx.w
 		w.mu.Lock()
 		defer w.unlockAndSend()
-		p.resume()
+		for _, p := range q.backingOff[d] {
+			p.resume()
+		}
 		w.sendAll()
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -196,5 +197,23 @@ func TestSessionHoldsNewPartitions(t *testing.T) {
 		synctest.Wait()
 		p.require(1, nil)
 		r.commit()
+	})
+}
+
+func TestRefusedPartitionsAreSentAgainTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.cluster.set("t", 1, 1, 1, 1, 1, 1, 1)
+		r.brokers.first(1, reply{code: kerr.ConcurrentTransactions.Code})
+		written := r.session.holdMarkers()
+		r.begin()
+		p := &promised{r: r}
+		for i := range int32(6) {
+			p.produce(i, "v")
+		}
+		written()
+		r.commit()
+		p.require(6, nil)
+		require.Len(t, r.brokers.sent(), 2)
 	})
 }

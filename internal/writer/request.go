@@ -35,11 +35,12 @@ type request struct {
 	addTimer *time.Timer
 
 	// Set under Writer.mu when the request has ended.
-	answered  bool
-	resp      *kmsg.ProduceResponse
-	maybeSent bool
-	err       error
-	retry     transport.Retry // the batches that are sent again; Attempt is 0 if none are
+	answered   bool
+	resp       *kmsg.ProduceResponse
+	maybeSent  bool
+	err        error
+	retry      transport.Retry                // the batches that are sent again; Attempt is 0 if none are
+	backingOff map[time.Duration][]*partition // by their pause
 }
 
 // What a request is encoded with. A request may wait long for its connection. If its

@@ -182,7 +182,7 @@ func (b *batch) refused(q *request, code int16) {
 		}
 		if b.retry(err) {
 			p.fails++
-			p.backOff(w.retryAfter(p.fails, code))
+			q.backOff(p, w.retryAfter(p.fails, code))
 		}
 	case class == transport.ClassRefresh:
 		leader := b.answer.CurrentLeader
