@@ -77,7 +77,7 @@ func allRows() []row {
 		start(1, kgoClients), start(100, kgoClients), start(1000, kgoClients), start(10_000, kgoFewer).slow(),
 		// The broker is busy for a while after so many partitions are deleted, so these
 		// are the last rows on their Kafka.
-		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second).slow(),
+		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second),
 
 		manyIDs(64, time.Second, kgoClients).oldRules(),
 		manyIDs(64, time.Second, kgoClients, kgoTuned).moreLanes().oldRules().headline(),
