@@ -155,6 +155,9 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 		case !view.newRules && found.Verdict == Committed:
 			claim.mayBeOpen, claim.notCommitted = false, false // and a commit has not moved it at all
 			found.owner = claim.owner(st, err)
+		case !view.newRules && !view.prepared:
+			claim.notCommitted = true // no other process could abort it without moving the epoch
+			found.owner = claim.owner(st, err)
 		}
 		return found, nil
 	case ctx.Err() != nil:

@@ -164,3 +164,16 @@ func TestSessionGoesOnAfterAPreparedTransactionTimedOut(t *testing.T) {
 		require.Equal(t, []string{"next"}, k.committed())
 	})
 }
+
+// Under the old rules only the marker shows that the timeout has moved the epoch, and not a
+// successor that came after the commit.
+func TestTimeoutAfterAnUnansweredCommitIsNoFence(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("unanswered", "lost", txnsession.TransactionTimeout(2*time.Second))
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		k.timeOut(s)
+		require.NoError(t, s.Initialize(k.Ctx()))
+		k.commitNext(s, "next")
+		require.Equal(t, []string{"next"}, k.committed())
+	})
+}
