@@ -163,7 +163,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 // TestGuidesCodeIsCompiled compares the code on the pages with the files that have it.
 func TestGuidesCodeIsCompiled(t *testing.T) {
 	var source []byte
-	for _, name := range []string{"guide_test.go", "guide_share_test.go", "testing_your_code_test.go", "cmd/billing/main.go", "cmd/billing/main_test.go"} {
+	for _, name := range []string{"guide_test.go", "guide_share_test.go", "testing_your_code_test.go", "../examples/billing/main.go", "../examples/billing/main_test.go"} {
 		part, err := os.ReadFile(name)
 		require.NoError(t, err)
 		source = append(source, part...)

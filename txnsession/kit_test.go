@@ -15,7 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/testkit"
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -26,7 +26,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if examplekit.IsChild() {
+	if child.IsChild() {
 		runChild()
 		return
 	}

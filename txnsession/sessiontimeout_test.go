@@ -15,7 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/heartbeat"
 	"github.com/ktxn/ktxn/internal/testkit"
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/wire"
 	"github.com/ktxn/ktxn/netclient"
@@ -92,7 +92,7 @@ func TestKilledWriterWithoutASessionTimeout(t *testing.T) {
 // The same with a process of its own, which dies as by kill -9.
 func TestKilledProcess(t *testing.T) {
 	k := newKit(t, txntest.KIP1309())
-	killed, err := examplekit.Child(k.Ctx(), new(bytes.Buffer), strings.Join(k.Seeds, ","))
+	killed, err := child.Run(k.Ctx(), new(bytes.Buffer), strings.Join(k.Seeds, ","))
 	require.NoError(t, err)
 	require.True(t, killed)
 	k.produceOutside(topic, 0, "behind it")
@@ -106,8 +106,8 @@ func TestKilledProcess(t *testing.T) {
 // decides.
 const childSessionTimeout = 2 * time.Minute
 
-// child is the process that dies in a transaction, on the cluster at args[0].
-func child(args []string) error {
+// childMain is the process that dies in a transaction, on the cluster at args[0].
+func childMain(args []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(args[0], ",")...))
@@ -126,13 +126,13 @@ func child(args []string) error {
 	if err := errors.Join(s.Initialize(ctx), s.Begin(ctx), p.ProduceSync(ctx, kgo.StringRecord("torn")).FirstErr(), s.Heartbeat(ctx)); err != nil {
 		return err
 	}
-	examplekit.Die()
+	child.Die()
 	return nil
 }
 
 // runChild is main for the process of TestKilledProcess. It does not return if all went well.
 func runChild() {
-	if err := child(os.Args[1:]); err != nil {
+	if err := childMain(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
 }

@@ -8,13 +8,13 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
 func TestMain(m *testing.M) {
-	if examplekit.IsChild() {
-		if err := child(os.Args[1:]); err != nil {
+	if child.IsChild() {
+		if err := childMain(os.Args[1:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(2)
 		}

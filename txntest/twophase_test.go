@@ -17,16 +17,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// child is the main function of another process: it does args[0] in a session on the
+// childMain is the main function of another process: it does args[0] in a session on the
 // cluster at args[1].
-func child(args []string) error {
+func childMain(args []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(args[1], ",")...))
@@ -55,7 +55,7 @@ func child(args []string) error {
 			return err
 		}
 		fmt.Fprint(os.Stdout, prepared)
-		examplekit.Die()
+		child.Die()
 	case "complete":
 		stored, err := txnsession.ParsePreparedTxn(args[2])
 		if err != nil {
@@ -77,7 +77,7 @@ func child(args []string) error {
 func preparedByAnother(t *testing.T, c *txntest.Cluster, value string) txnsession.PreparedTxn {
 	t.Helper()
 	var out bytes.Buffer
-	killed, err := examplekit.Child(ctxOf(t), &out, "prepare", strings.Join(c.ListenAddrs(), ","), value)
+	killed, err := child.Run(ctxOf(t), &out, "prepare", strings.Join(c.ListenAddrs(), ","), value)
 	require.NoError(t, err)
 	require.True(t, killed)
 	p, err := txnsession.ParsePreparedTxn(out.String())
@@ -192,7 +192,7 @@ func TestCompletingProcessIsKilled(t *testing.T) {
 				defer kill()
 				done := make(chan error, 1)
 				go func() {
-					_, err := examplekit.Child(ctx, new(bytes.Buffer), "complete", strings.Join(c.ListenAddrs(), ","), stored.String())
+					_, err := child.Run(ctx, new(bytes.Buffer), "complete", strings.Join(c.ListenAddrs(), ","), stored.String())
 					done <- err
 				}()
 				require.Eventually(t, func() bool {

@@ -24,7 +24,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -93,7 +94,7 @@ func writeAndDie(ctx context.Context, cfg config, out io.Writer) error {
 		return err
 	}
 	fmt.Fprintf(out, "writer %d: prepared and stored %d transactions, prepared one more, and was killed\n", os.Getpid(), cfg.txns)
-	examplekit.Die()
+	child.Die()
 	return nil
 }
 
@@ -119,7 +120,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		defer func() { err = errors.Join(err, cluster.DeleteTopics(context.WithoutCancel(ctx), cfg.topic)) }()
 	}
 	process := func(name string) (killed bool, err error) {
-		return examplekit.Child(ctx, out, name, "-brokers", cluster.Brokers(), "-n", strconv.Itoa(cfg.txns),
+		return child.Run(ctx, out, name, "-brokers", cluster.Brokers(), "-n", strconv.Itoa(cfg.txns),
 			"-topic", cfg.topic, "-prefix", cfg.prefix, "-file", cfg.file)
 	}
 

@@ -28,7 +28,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txntest"

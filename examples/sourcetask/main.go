@@ -17,7 +17,7 @@ import (
 	"os"
 	"os/signal"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 )
 
 type config struct {

@@ -21,7 +21,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 )
 
 type config struct {

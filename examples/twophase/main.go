@@ -24,7 +24,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 )
 
 type config struct {
@@ -90,7 +91,7 @@ func work(ctx context.Context, cfg config, out io.Writer) error {
 		if step == cfg.dieAfter && transfer == cfg.upTo {
 			say("bank: transfer %d is prepared in Kafka and %s; killed", transfer,
 				map[int]string{prepared: "not in the journal", decided: "in the journal"}[step])
-			examplekit.Die()
+			child.Die()
 		}
 	}
 	return b.work(ctx, strings.Split(cfg.brokers, ","), cfg.upTo)
@@ -120,7 +121,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	// The first process leaves a transfer that must be committed, the second one
 	// a transfer that must be aborted.
 	for _, life := range []struct{ upTo, dieAfter int }{{3, decided}, {6, prepared}, {7, 0}} {
-		killed, err := examplekit.Child(ctx, out, "bank", "-brokers", cluster.Brokers(), "-topic", cfg.topic,
+		killed, err := child.Run(ctx, out, "bank", "-brokers", cluster.Brokers(), "-topic", cfg.topic,
 			"-id", cfg.id, "-journal", cfg.journal, "-2pc="+strconv.FormatBool(cfg.twoPhase),
 			"-upto", strconv.Itoa(life.upTo), "-die", strconv.Itoa(life.dieAfter))
 		if err != nil {

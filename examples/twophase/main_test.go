@@ -5,12 +5,12 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/ktxn/ktxn/internal/testkit/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
 func TestMain(m *testing.M) {
-	if examplekit.IsChild() {
+	if child.IsChild() {
 		main()
 		return
 	}

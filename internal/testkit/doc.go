@@ -5,8 +5,7 @@
 //   - faultnet is a network that breaks at a chosen request
 //   - faulttable tests each request that a client sends with each fault
 //   - readback reads records and offsets back
-//   - examplekit is the cluster around an example
-//   - proof has the tests in which other people's clients judge this module
+//   - child runs the current program in a process that can be killed
 //
 // The embedded cluster is in the package txntest, because users test with it too.
 package testkit

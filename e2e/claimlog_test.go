@@ -1,0 +1,102 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+)
+
+// wordCounter is a logger that counts the warnings with a word.
+type wordCounter struct {
+	word  string
+	lines atomic.Int32
+}
+
+func (*wordCounter) Level() kgo.LogLevel { return kgo.LogLevelWarn }
+
+func (c *wordCounter) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
+	if strings.Contains(fmt.Sprint(msg, keyvals), c.word) {
+		c.lines.Add(1)
+	}
+}
+
+// Each right that is missing on the claim log is named. Without DELETE the work goes on.
+func TestRightsOnAClaimLog(t *testing.T) {
+	t.Parallel()
+	l := newLoop(t)
+	log, admin := "claims-"+l.user, l.Kgo(kgo.DefaultProduceTopic(l.input), kgo.ProducerLinger(0))
+	super, err := netclient.New(l.Kafka.Opts()...)
+	require.NoError(t, err)
+	defer super.Close()
+	require.NoError(t, shareconsumer.CreateClaimLog(l.Ctx(), super, log, nil))
+	require.NoError(t, shareconsumer.SetGroupConfig(l.Ctx(), super, l.group.name, map[string]string{"share.auto.offset.reset": "earliest"}))
+	l.allow(l.txn, l.group, l.read)
+
+	warned := &wordCounter{word: "DELETE"}
+	nc := l.securedClient(l.user, kgo.WithLogger(warned))
+	c, err := shareconsumer.New(nc, l.group.name, shareconsumer.Topics(l.input), shareconsumer.ClaimLog(log))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close(context.Background()) })
+	s := l.Session(nc, l.txn.name)
+	require.NoError(t, s.Initialize(l.Ctx()))
+	process := func() error {
+		require.NoError(t, admin.ProduceSync(l.Ctx(), kgo.StringRecord("in")).FirstErr())
+		b, err := c.Poll(l.Ctx(), 0)
+		if err != nil {
+			return err
+		}
+		require.NoError(t, s.Begin(l.Ctx()))
+		require.NoError(t, c.AcknowledgeTransactionally(l.Ctx(), s, shareconsumer.Accept(b.Records...)...))
+		if err = s.Commit(l.Ctx()); err != nil {
+			require.NoError(t, s.Abort(l.Ctx()))
+		}
+		return err
+	}
+	for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite} {
+		err := process()
+		require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
+		require.ErrorContains(t, err, op.String())
+		l.allow(right{kmsg.ACLResourceTypeTopic, log, op})
+	}
+	require.NoError(t, shareconsumer.CreateClaimLog(l.Ctx(), nc, log, nil), "it exists, so CREATE is not needed")
+	for began := time.Now(); warned.lines.Load() == 0; {
+		require.NoError(t, process())
+		require.Less(t, time.Since(began), time.Minute, "nothing says that the log grows")
+	}
+	require.NoError(t, process())
+}
+
+// A claim log must keep its records as safely as the transaction log.
+func TestReplicasOfAClaimLog(t *testing.T) {
+	k := onKafka(t, kafkatest.ThreeNodes(), 1)
+	nc, adm := k.Client(), kadm.NewClient(k.Kgo())
+	require.NoError(t, k.Session(nc, kafkatest.UniqueID(t)).Initialize(k.Ctx())) // makes the transaction log
+	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), nc, kafkatest.UniqueID(t), nil))
+	for want, c := range map[string]struct {
+		replicas       int16
+		setting, value string
+	}{
+		"replication factor of 1":            {1, "min.insync.replicas", "1"},
+		"set min.insync.replicas to 2":       {3, "min.insync.replicas", "1"},
+		"set unclean.leader.election.enable": {3, "unclean.leader.election.enable", "true"},
+	} {
+		topic := kafkatest.UniqueID(t)
+		_, err := adm.CreateTopic(k.Ctx(), 1, c.replicas, map[string]*string{"retention.ms": new("-1"), c.setting: &c.value}, topic)
+		require.NoError(t, err)
+		err = shareconsumer.CreateClaimLog(k.Ctx(), nc, topic, nil)
+		require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
+		require.ErrorContains(t, err, want)
+	}
+}

@@ -1,0 +1,79 @@
+// Command once copies records through a share group with a claim log, while the workers' processes
+// are killed and stopped. Then kgo and Java's console consumer count each input in the committed
+// output. With -loop the workers run txnloop, on a consumer group or a share group. See package once.
+//
+//	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
+//	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
+//
+// It exits with 1 if the run has not shown what it should. It needs Java 17 and Maven.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/ktxn/ktxn/e2e/once"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+)
+
+func main() {
+	if once.IsWorker() {
+		os.Exit(once.Work())
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	code := command(ctx, os.Args[1:])
+	stop()
+	os.Exit(code)
+}
+
+func command(ctx context.Context, args []string) int {
+	cfg := once.Config{Java: true}
+	fs := flag.NewFlagSet("once", flag.ContinueOnError)
+	version := fs.String("version", kafkatest.Latest().Version, "of Kafka, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
+	fs.StringVar((*string)(&cfg.Loop), "loop", "", "run txnloop on this kind of group: eager, cooperative, kip848 or share")
+	nodes := fs.Int("nodes", 1, "1 or 3")
+	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "in which the input arrives")
+	fs.IntVar(&cfg.Records, "records", 1_000_000, "of the input")
+	fs.DurationVar(&cfg.KillNodeEvery, "kill-nodes", 0, "kill a node this often, such as 20s; on three nodes also move leaders and coordinators")
+	fs.BoolVar(&cfg.NoClaimLog, "no-claim-log", false, "acknowledge after the commit, without claims; the output must have duplicates")
+	fs.Uint64Var(&cfg.Seed, "seed", 0, "of what is chosen at random; 0: any")
+	quiet := fs.Bool("quiet", false, "print the summary only")
+	switch err := fs.Parse(args); {
+	case errors.Is(err, flag.ErrHelp):
+		return 0
+	case err != nil:
+		return 2
+	case fs.NArg() > 0:
+		fmt.Fprintln(os.Stderr, "once takes only flags")
+		return 2
+	}
+	if err := cfg.Validate(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 2
+	}
+	if !*quiet {
+		cfg.Log = func(format string, args ...any) {
+			fmt.Fprintf(os.Stderr, "%s  %s\n", time.Now().UTC().Format("15:04:05.000"), fmt.Sprintf(format, args...))
+		}
+	}
+	c, err := kafkatest.Start(ctx, once.Spec(*version, *nodes))
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer c.Close()
+	report, err := once.Run(ctx, c, cfg)
+	fmt.Print(report)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "FAILED:", err)
+		return 1
+	}
+	fmt.Println("passed")
+	return 0
+}

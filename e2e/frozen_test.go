@@ -1,0 +1,151 @@
+package e2e_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// A node coordinates twenty sessions and has committed a transaction of each. It is
+// frozen, another node takes over, and each session writes its second transaction
+// and commits it: the EndTxn waits in the frozen node's socket. The node wakes and
+// answers by its old state, in which the second transaction never began and the first
+// one is committed at the second one's epoch. No session may take that for an answer
+// about its second transaction, nor report another owner of its id.
+func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
+	if testing.Short() {
+		t.Skip("half a minute: go test -run TestFrozenCoordinatorIsNotBelieved ./e2e")
+	}
+	const frozen, other, sessions = 1, 2, 20
+	c := kafkatest.Own(t, kafkatest.ThreeNodes())
+	k := &kit{testkit.On(t, c, 1)}
+	require.NoError(t, c.MoveLeader(k.Ctx(), k.Topic, 0, other))
+	nc := k.Client()
+	var owners []*owner
+	for i := 0; len(owners) < sessions; i++ {
+		id := fmt.Sprint("owner-", i)
+		node, err := c.CoordinatorOf(k.Ctx(), id)
+		require.NoError(t, err)
+		if node == frozen {
+			s := k.Session(nc, id)
+			owners = append(owners, &owner{s: s, p: k.producer(s), prepares: len(owners)%2 == 0})
+		}
+	}
+	require.NoError(t, each(owners, func(o *owner) error { return o.first(k) }))
+
+	require.NoError(t, c.Stop(frozen))
+	require.Eventually(t, func() bool {
+		node, err := c.CoordinatorOf(k.Ctx(), owners[0].s.TransactionalID())
+		return err == nil && node != frozen
+	}, quiet, 100*time.Millisecond, "another node takes over")
+	before := k.Requests(kmsg.EndTxn)
+	var commits errgroup.Group
+	commits.Go(func() error { return each(owners, func(o *owner) error { return o.second(k) }) })
+	require.Eventually(t, func() bool { return k.Requests(kmsg.EndTxn) >= before+sessions }, quiet, 10*time.Millisecond,
+		"each session has sent its commit")
+	require.NoError(t, c.Continue(frozen))
+	woken := time.Now()
+	require.NoError(t, commits.Wait())
+	t.Logf("every commit was resolved %v after the frozen node had woken", time.Since(woken))
+
+	// New sessions abort the transactions that are still open.
+	require.NoError(t, each(owners, func(o *owner) error { return k.Session(nc, o.s.TransactionalID()).Initialize(k.Ctx()) }))
+	seen := testkit.Values(k.Committed())
+	committed := 0
+	var wrong []string
+	for _, o := range owners {
+		visible := slices.Contains(seen, o.value(2))
+		if o.err == nil {
+			committed++
+		}
+		if txnsession.IsFenced(o.err) || o.err == nil && !visible || txnsession.IsNotCommitted(o.err) && (visible || o.open) {
+			wrong = append(wrong, fmt.Sprintf("%s: prepared %t, visible %t, still open %t: Commit returned %v; the evidence: %s",
+				o.s.TransactionalID(), o.prepares, visible, o.open, o.err, o.evidence))
+		}
+	}
+	if len(wrong) > 0 {
+		t.Errorf("the results are wrong:\n%s", strings.Join(wrong, "\n"))
+	}
+	require.Positive(t, committed)
+}
+
+// owner is one of the sessions, with the result of its second commit.
+type owner struct {
+	s        *txnsession.Session
+	p        *producer.Producer
+	prepares bool
+	err      error
+	evidence string
+	open     bool // at the coordinator, after the Commit
+}
+
+func (o *owner) value(transaction int) string {
+	return fmt.Sprintf("%s transaction %d", o.s.TransactionalID(), transaction)
+}
+
+// first commits a transaction and returns when its markers are written.
+func (o *owner) first(k *kit) error {
+	if err := o.s.Initialize(k.Ctx()); err != nil {
+		return err
+	}
+	if err := o.write(k, 1); err != nil {
+		return err
+	}
+	if err := o.s.Commit(k.Ctx()); err != nil {
+		return err
+	}
+	_, err := kafkatest.AwaitTxn(k.Ctx(), k.Kafka, o.s.TransactionalID())
+	return err
+}
+
+// second commits another transaction, again while the outcome is unknown.
+func (o *owner) second(k *kit) error {
+	if err := o.write(k, 2); err != nil {
+		return err
+	}
+	if o.prepares {
+		if _, err := o.s.Prepare(k.Ctx()); err != nil {
+			return err
+		}
+	}
+	ctx := k.Ctx()
+	o.err = o.s.Commit(ctx)
+	for txnsession.IsOutcomeUnknown(o.err) && ctx.Err() == nil && o.s.State() == txnsession.StateCommitting {
+		o.err = o.s.Commit(ctx)
+	}
+	out, err := o.s.Outcome(k.Ctx())
+	if err != nil {
+		return err
+	}
+	o.evidence = out.Evidence.Text
+	now, err := kafkatest.DescribeTxn(k.Ctx(), k.Kafka, o.s.TransactionalID())
+	o.open = now.State == "Ongoing"
+	return err
+}
+
+func (o *owner) write(k *kit, transaction int) error {
+	if err := o.s.Begin(k.Ctx()); err != nil {
+		return err
+	}
+	return o.p.ProduceSync(k.Ctx(), record(0, o.value(transaction))).FirstErr()
+}
+
+// each does something for all owners at once.
+func each(owners []*owner, do func(*owner) error) error {
+	var all errgroup.Group
+	for _, o := range owners {
+		all.Go(func() error { return do(o) })
+	}
+	return all.Wait()
+}

@@ -1,0 +1,11 @@
+package e2e_test
+
+import (
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }

@@ -1,0 +1,39 @@
+package once_test
+
+import (
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/e2e/once"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+)
+
+func TestEachInputIsCommittedOnceWhileWorkersAreKilledAndStopped(t *testing.T) {
+	prove(t, kafkatest.Latest().Version, once.Config{Records: 30_000})
+}
+
+// Not on Kafka 4.4.0, which can lose the markers of a commit when its only node is killed: see
+// docs/brokers.md.
+func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T) {
+	for _, group := range []once.Group{once.Cooperative, once.Share} {
+		t.Run(string(group), func(t *testing.T) {
+			t.Parallel()
+			prove(t, "4.2.0", once.Config{Loop: group, Records: 15_000, KillNodeEvery: 45 * time.Second})
+		})
+	}
+}
+
+// prove does a run of a minute on one node.
+func prove(t *testing.T, version string, cfg once.Config) {
+	if testing.Short() || runtime.GOOS == "windows" {
+		t.Skip("needs SIGSTOP and a minute: go test ./e2e/once, or longer: go run ./e2e/cmd/once")
+	}
+	cfg.Duration, cfg.Log = time.Minute, t.Logf
+	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(version, 1)), cfg)
+	t.Log(report)
+	require.NoError(t, err)
+	require.Equal(t, cfg.Records, report.Counts[0].Once)
+}

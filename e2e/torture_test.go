@@ -1,0 +1,37 @@
+package e2e_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/e2e/torture"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+)
+
+// Nodes are frozen and killed under twelve sessions, for half a minute under the new
+// transaction rules and half a minute under the old ones. The long form is
+//
+//	go run ./e2e/cmd/torture -duration 10m
+func TestTorture(t *testing.T) {
+	if testing.Short() {
+		t.Skip("two minutes: go test -run TestTorture ./e2e, or longer: go run ./e2e/cmd/torture -duration 10m")
+	}
+	oldRules := kafkatest.ThreeNodes()
+	oldRules.TransactionVersion = 0
+	for name, spec := range map[string]kafkatest.Spec{"new rules": kafkatest.ThreeNodes(), "old rules": oldRules} {
+		t.Run(name, func(t *testing.T) {
+			report, err := torture.Run(t.Context(), kafkatest.Own(t, spec), torture.Config{
+				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 2 * time.Second, Log: t.Logf,
+			})
+			t.Log(report)
+			require.NoError(t, err)
+			require.Positive(t, report.Committed)
+			require.Positive(t, report.Aborted)
+			require.Positive(t, report.Prepared)
+			require.Positive(t, report.Unknown, "some calls were cut short")
+			require.Positive(t, report.Visible)
+		})
+	}
+}
