@@ -75,7 +75,7 @@ func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 // Under the old rules, transactional id, producer id and epoch do not identify one
 // transaction. Commit refuses them without a request, unless AllowResumeOldRules is set.
 func TestJavaBeginsUnderOldRules(t *testing.T) {
-	k := onKafka(t, kafkatest.OldRules(), 1)
+	k := onKafka(t, kafkatest.TV0(), 1)
 	nc := k.Client()
 	open, err := kafkatest.JavaOpenTxn(k.Ctx(), k.Kafka, kafkatest.UniqueID(t), k.Topic, 3)
 	require.NoError(t, err)

@@ -36,7 +36,7 @@ func TestEndTxnDoesNotWaitBehindProduce(t *testing.T) {
 		require.NoError(t, a.Commit(k.Ctx()))
 		require.True(t, k.last(kmsg.EndTxn, a.TransactionalID()).Served)
 		require.Equal(t, 1, held.Hits())
-		require.False(t, k.last(kmsg.Produce, "").Answered)
+		require.False(t, k.last(kmsg.Produce, "").Responded)
 
 		held.Release()
 		require.NoError(t, b.Commit(k.Ctx()))
@@ -55,7 +55,7 @@ func TestEndTxnDoesNotWaitBehindAThrottledProducer(t *testing.T) {
 	p := k.producer(b, kgo.ProducerBatchCompression(kgo.NoCompression()))
 	for throttle := int32(0); throttle == 0; { // the quota takes a moment to be known
 		require.NoError(t, p.ProduceSync(k.Ctx(), record(0, string(make([]byte, 100_000)))).FirstErr())
-		resp, err := k.last(kmsg.Produce, "").DecodeAnswer()
+		resp, err := k.last(kmsg.Produce, "").DecodeResponse()
 		require.NoError(t, err)
 		throttle = resp.(*kmsg.ProduceResponse).ThrottleMillis
 	}
@@ -206,7 +206,7 @@ func TestEndTxnDoesNotWaitBehindAStalledSocket(t *testing.T) {
 			both(t, 1, func(k *kit) {
 				t := k.T
 				testkit.AnnounceHeartbeats(k.Net)
-				testkit.AnswerHeartbeats(k.Net)
+				testkit.ServeHeartbeats(k.Net)
 				nc := k.Client(netclient.CoordinatorLanes(c.lanes))
 				a, b := k.pair(nc, c.opts...)
 				require.NoError(t, k.producer(b).ProduceSync(k.Ctx(), record(0, "b")).FirstErr())
@@ -223,7 +223,7 @@ func TestEndTxnDoesNotWaitBehindAStalledSocket(t *testing.T) {
 					require.NoError(t, <-ended)
 				} else {
 					require.NoError(t, a.Heartbeat(k.Ctx()))
-					require.True(t, k.last(kmsg.Key(wire.TxnHeartbeatKey), a.TransactionalID()).Answered)
+					require.True(t, k.last(kmsg.Key(wire.TxnHeartbeatKey), a.TransactionalID()).Responded)
 					require.NoError(t, a.Commit(k.Ctx()))
 					require.True(t, k.last(kmsg.EndTxn, a.TransactionalID()).Served)
 					require.False(t, k.last(kmsg.EndTxn, b.TransactionalID()).Delivered)

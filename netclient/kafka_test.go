@@ -28,7 +28,7 @@ func TestCapabilitiesOfKafka(t *testing.T) {
 		can  []netclient.Capability
 	}{
 		"4.4":                    {kafkatest.Latest(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups}},
-		"4.4, old rules":         {kafkatest.OldRules(), 0, []netclient.Capability{netclient.ShareGroups}},
+		"4.4, old rules":         {kafkatest.TV0(), 0, []netclient.Capability{netclient.ShareGroups}},
 		"4.4, unstable versions": {kafkatest.Prepared(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups, netclient.TwoPhaseCommit}},
 		"3.9":                    {kafkatest.Kafka39(), 0, nil},
 	} {

@@ -98,7 +98,7 @@ func TestRefusedRecordFailsTheTransaction(t *testing.T) {
 				require.NoError(t, p.Flush(k.Ctx()))
 				late.require(t, 1, txnsession.ErrState)
 				require.NotZero(t, k.Requests(kmsg.EndTxn))
-				if !k.Backend.OldRules {
+				if !k.Backend.TV0 {
 					require.Equal(t, epoch+1, s.ProducerEpoch(), "by the EndTxn alone")
 				}
 				k.write(p, k.rec(0, "again"), k.rec(1, "again"), k.rec(2, "again"), k.rec(3, "again"))
@@ -126,7 +126,7 @@ func TestFenced(t *testing.T) {
 		require.NoError(t, p.Flush(k.Ctx()))
 		for call, err := range map[string]error{"Produce": zombie.errs[0], "Commit": committed, "Commit again": s.Commit(k.Ctx())} {
 			require.Error(t, err, call)
-			if k.Kafka != nil || !k.Backend.OldRules { // else kfake answers INVALID_TXN_STATE
+			if k.Kafka != nil || !k.Backend.TV0 { // else kfake answers INVALID_TXN_STATE
 				require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err), "%s: %v", call, err)
 				require.Equal(t, txnsession.StateFatalError, s.State())
 			}

@@ -32,7 +32,7 @@ func each(t *testing.T, test func(t *testing.T, k *kit)) {
 func eachWithOldRules(t *testing.T, test func(t *testing.T, k *kit)) {
 	t.Helper()
 	for _, b := range testkit.Backends {
-		if b.OldRules {
+		if b.TV0 {
 			t.Run(b.Name, func(t *testing.T) { test(t, newKit(t, b)) })
 		}
 	}

@@ -54,7 +54,7 @@ func TestCommitAndAbort(t *testing.T) {
 		require.NoError(t, p.Close(k.Ctx()))
 		require.Equal(t, want, k.committed())
 		require.Equal(t, inits, k.Requests(kmsg.InitProducerID))
-		require.Equal(t, k.Backend.OldRules, k.Requests(kmsg.AddPartitionsToTxn) > 0)
+		require.Equal(t, k.Backend.TV0, k.Requests(kmsg.AddPartitionsToTxn) > 0)
 	})
 }
 
@@ -124,7 +124,7 @@ func TestProduceAndSendOffsetsDoNotCollide(t *testing.T) {
 		keys [2]kmsg.Key
 	}{
 		{testkit.Embedded, [2]kmsg.Key{kmsg.Produce, kmsg.TxnOffsetCommit}},
-		{testkit.EmbeddedOldRules, [2]kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn}},
+		{testkit.EmbeddedTV0, [2]kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn}},
 	} {
 		t.Run(tc.Name, func(t *testing.T) {
 			k := newKit(t, tc.Backend)

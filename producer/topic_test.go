@@ -62,10 +62,10 @@ func (k *kit) refresh() {
 
 // answersUnknown reports whether r is an answer that the topic does not exist.
 func (k *kit) answersUnknown(r faultnet.Request) bool {
-	if r.Key != int16(kmsg.Metadata) || !r.Answered {
+	if r.Key != int16(kmsg.Metadata) || !r.Responded {
 		return false
 	}
-	resp, err := r.DecodeAnswer()
+	resp, err := r.DecodeResponse()
 	require.NoError(k, err)
 	return slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Topics, func(topic kmsg.MetadataResponseTopic) bool {
 		return topic.Topic != nil && *topic.Topic == k.Topic && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code
@@ -126,7 +126,7 @@ func TestTopicDeletedDuringATransaction(t *testing.T) {
 				require.Less(t, time.Since(begun), 15*time.Second)
 				require.Len(t, out.errs, 2)
 				want := []string{"c"}
-				if err == nil && recreated && k.Backend.OldRules {
+				if err == nil && recreated && k.Backend.TV0 {
 					// Under the old rules topics have only names: the broker takes the
 					// records for the new one, until the producer sees new metadata.
 					out.require(t, 2, nil)

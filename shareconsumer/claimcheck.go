@@ -81,7 +81,7 @@ func (cl *claims) runCheck(ctx context.Context, topics []string) error {
 	case err != nil:
 		return err
 	case version < 2:
-		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsOldRules)
+		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsNeedTV2)
 	}
 	if err := cl.log.Open(ctx); err != nil {
 		return err

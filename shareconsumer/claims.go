@@ -144,7 +144,7 @@ func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *
 	lock := cl.c.lockDuration
 	cl.c.mu.Unlock()
 	st := stager{cl.c, s}
-	return claimJudge{st}, &shareack.Claims{Writer: claimWriter{st}, Lock: lock, Refused: ErrClaimLogConfig}
+	return claimJudge{st}, &shareack.Claims{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
 }
 
 // deliveredOnce returns an error if a transaction would have two copies of a record: one whose lock
@@ -255,7 +255,7 @@ func (j claimJudge) Flush(ctx context.Context) error {
 	c.mu.Unlock()
 	began := time.Now()
 	for _, w := range written {
-		verdict, err := cl.log.Judge(ctx, w.claim, w.producerID, w.offset)
+		verdict, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
 		switch {
 		case err != nil:
 			cl.tellPollIfLost(err)

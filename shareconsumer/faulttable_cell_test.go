@@ -232,7 +232,7 @@ func (c *cell) passed(ctx context.Context) {
 	require.NoError(c, c.Net.Wait(ctx, func(log []faultnet.Request) bool {
 		for _, r := range slices.Backward(log) {
 			if r.Action != 0 {
-				return r.Answered
+				return r.Responded
 			}
 		}
 		return false

@@ -159,7 +159,7 @@ func faultsOf(sc *scenario) []fault {
 	for _, at := range sc.levels {
 		key := levelKey(sc, at)
 		seen := make(map[transport.Row]bool)
-		for _, a := range faulttable.Answers(key) {
+		for _, a := range faulttable.Responses(key) {
 			kind := transport.Row{Class: a.Row.Class, MaybeApplied: a.Row.MaybeApplied}
 			isSpecial := slices.ContainsFunc(special, func(e *kerr.Error) bool { return e.Code == a.Code })
 			if !seen[kind] || isSpecial {

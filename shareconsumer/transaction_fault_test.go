@@ -112,7 +112,7 @@ func TestStaleMemberEpoch(t *testing.T) {
 		go func() { done <- c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...) }()
 		require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
 			for _, r := range log {
-				if r.Key == int16(stageKey) && r.Answered {
+				if r.Key == int16(stageKey) && r.Responded {
 					return true
 				}
 			}

@@ -55,7 +55,7 @@ func (s *Session) Begin(ctx context.Context) error {
 // Begin calls it, not the Commit before: a session that commits only once sends no more
 // than its EndTxn. s.mu is held.
 func (s *Session) watchMarkersLocked(t *transaction) {
-	if t.newRules() || s.markers.SharesQuestion() {
+	if t.newRules() || s.markers.SharesDescribe() {
 		s.markers.WatchIfRecent()
 		return
 	}

@@ -17,11 +17,11 @@ var errClaimsTwoPhase = errors.New("a session with TwoPhaseCommit has transactio
 // commit. Until then a claim log has them: the participants write and judge their claim.
 func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) error {
 	refuse := func(why error) error {
-		return s.fail(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Refused, why))
+		return s.fail(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Rejected, why))
 	}
 	switch {
 	case !t.newRules():
-		return refuse(shareack.ErrClaimsOldRules)
+		return refuse(shareack.ErrClaimsNeedTV2)
 	case s.cfg.twoPhase:
 		return refuse(errClaimsTwoPhase)
 	}

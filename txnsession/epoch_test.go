@@ -119,7 +119,7 @@ func TestTransactionAtEpoch32767(t *testing.T) {
 // A coordinator that restarts forgets the epoch before the current one. That makes no other
 // owner: a session goes on after a timeout, and after a commit without an answer.
 func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
-	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.OldRules()} {
+	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.TV0()} {
 		onOwnKafka(t, spec, func(t *testing.T, k *kit) {
 			timedOut, _ := k.open("timed out", "timed out", txnsession.TransactionTimeout(time.Second))
 			k.timeOut(timedOut)

@@ -247,7 +247,7 @@ func (s *Session) kindLocked() statemachine.Kind {
 	if t == nil {
 		return kind
 	}
-	kind.OffsetsUnanswered, kind.AcksUnanswered = len(t.offsets) > 0, len(t.shareAcks) > 0
+	kind.OffsetsInDoubt, kind.AcksInDoubt = len(t.offsets) > 0, len(t.shareAcks) > 0
 	kind.GateClosed, kind.AcksStaged, kind.Open = t.stage > stageWorking, t.staged, t.stage != stageEnded
 	kind.WasPrepared = t.prepared
 	if s.state == StateClosed { // by Close, it knows no end

@@ -116,7 +116,7 @@ func secondFaults(row transport.Row, code int16) []fault {
 func faultsOf(sc *scenario) []fault {
 	fs := networkFaults()
 	seen := make(map[transport.Row]bool)
-	for _, a := range faulttable.Answers(sc.key) {
+	for _, a := range faulttable.Responses(sc.key) {
 		kind := transport.Row{Class: a.Row.Class, MaybeApplied: a.Row.MaybeApplied}
 		if sc.brief && (a.Row.Class.Retries() && seen[kind] || a.Code == faulttable.UnknownCode) {
 			continue

@@ -16,7 +16,7 @@ func beating(c *cell, ctx context.Context) {
 
 // answerHeartbeats answers the heartbeats that the fault does not match: no broker knows
 // them.
-func answerHeartbeats(c *cell) { testkit.AnswerHeartbeats(c.net) }
+func answerHeartbeats(c *cell) { testkit.ServeHeartbeats(c.net) }
 
 func callHeartbeat(c *cell, ctx context.Context) error { return c.s.Heartbeat(ctx) }
 

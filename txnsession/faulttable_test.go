@@ -49,7 +49,7 @@ func TestFaultTableOnKafka(t *testing.T) {
 		t.Run(b.Name, func(t *testing.T) {
 			c := kafkatest.Shared(t, *b.Kafka)
 			rules := int16(2)
-			if b.OldRules {
+			if b.TV0 {
 				rules = 0
 			}
 			bench := benchOn(t, c.Seeds(), rules)

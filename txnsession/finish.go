@@ -70,7 +70,7 @@ func (s *Session) refusedLocked(op string, t *transaction, c conclusion, f flags
 		err = fmt.Errorf("it has been aborted, as the coordinator does after TransactionTimeout (%v): %w", s.timeoutLocked(), err)
 	}
 	t.ending, t.unanswered = notEnding, false // the abort that follows is the next EndTxn
-	return s.moveLocked(statemachine.Refused, op, f, false, err)
+	return s.moveLocked(statemachine.Rejected, op, f, false, err)
 }
 
 // finishAndUnlock ends t as c says, and the session with it if c.next is giveUp. s.mu is held; it

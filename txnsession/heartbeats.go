@@ -69,7 +69,7 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	case !endsHeartbeats(res) || t.stage >= stageSealed || !errors.As(res.Err, &ke):
 		// Nothing is decided, or its end finds out.
-		return s.errorLocked(op, flagIf(!res.Sent, isNeverSent), res.Unanswered, res.Err)
+		return s.errorLocked(op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
 	s.stopHeartbeatsLocked()
 	return s.failLocked(op, wire.TxnHeartbeatKey, res.Err, who)

@@ -262,7 +262,7 @@ func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) e
 	}
 	if res.Class == transport.ClassFenced || res.Class == transport.ClassFatal && !errors.Is(err, kgo.ErrClientClosed) {
 		e := s.killLocked(op, flagIf(res.Class == transport.ClassFenced, isFenced)|flagIf(!res.Sent, isNeverSent), err)
-		e.MaybeSent = res.Unanswered
+		e.MaybeSent = res.NoResponse
 		return e
 	}
 	switch {
@@ -278,7 +278,7 @@ func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) e
 		f = isNeverSent
 	}
 	s.setState(statemachine.GaveUp, nil)
-	e := s.errorLocked(op, f, res.Unanswered, err)
+	e := s.errorLocked(op, f, res.NoResponse, err)
 	s.err = e
 	return e
 }

@@ -67,10 +67,10 @@ func kitOf(t *testing.T, b testkit.Backend) *kit {
 	t.Helper()
 	if b.Kafka != nil {
 		k := start(b.Start(t, 4), nil)
-		k.mark, k.old = kafkatest.UniqueID(t)+"-", b.OldRules
+		k.mark, k.old = kafkatest.UniqueID(t)+"-", b.TV0
 		return k
 	}
-	if b.OldRules {
+	if b.TV0 {
 		return oldKit(t)
 	}
 	return newKit(t)
@@ -145,7 +145,7 @@ func dialer(c *txntest.Cluster) faultnet.DialFunc {
 // again returns another kit on a cluster of the same kind.
 func (k *kit) again(t *testing.T) *kit {
 	t.Helper()
-	return kitOf(t, testkit.Backend{Kafka: k.Backend.Kafka, OldRules: k.old})
+	return kitOf(t, testkit.Backend{Kafka: k.Backend.Kafka, TV0: k.old})
 }
 
 // id returns a transactional id of this test's own.

@@ -124,8 +124,8 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		op: opOffsets, key: int16(kmsg.TxnOffsetCommit),
 		explain: func(res transport.Result) error { return offsetsError(group.Group, res) },
 		interrupted: func(_ context.Context, res transport.Result) bool {
-			cut := res.Class.Retries() || res.Class == transport.ClassUnknown && res.Unanswered || res.Class == transport.ClassNone
-			return cut && (res.Code == 0 || res.Unanswered)
+			cut := res.Class.Retries() || res.Class == transport.ClassUnknown && res.NoResponse || res.Class == transport.ClassNone
+			return cut && (res.Code == 0 || res.NoResponse)
 		},
 		remember: func(t *transaction) {
 			if !slices.ContainsFunc(t.offsets, func(o *offsetsCall) bool { return o.covers(call) }) {
@@ -282,7 +282,7 @@ func offsetsCode(r kmsg.Response, asked int) (int16, string) {
 			worst = transport.WorseCode(int16(kmsg.TxnOffsetCommit), worst, rp.ErrorCode)
 		}
 	}
-	return transport.WholeAnswer(worst, "", answered, asked)
+	return transport.CheckComplete(worst, "", answered, asked)
 }
 
 // offsetsError says what an answer means for the offsets of a group.

@@ -247,5 +247,5 @@ func addPartitionsCode(r kmsg.Response, asked int) (int16, string) {
 			worst = transport.WorseCode(int16(kmsg.AddPartitionsToTxn), worst, rp.ErrorCode)
 		}
 	}
-	return transport.WholeAnswer(worst, "", answered, asked)
+	return transport.CheckComplete(worst, "", answered, asked)
 }

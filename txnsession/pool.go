@@ -255,7 +255,7 @@ func (p *Pool) Release(s *Session) {
 	switch {
 	case id == nil, p.closeBegun:
 	case s.isIdle():
-		s.lastMarkers().JoinNextQuestion() // the question of one Acquire then serves the next ones too
+		s.lastMarkers().AddToNextDescribe() // the question of one Acquire then serves the next ones too
 		p.idle <- id
 	case IsFenced(s.Err()):
 		p.fenceLocked(s, s.Err())

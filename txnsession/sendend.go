@@ -53,7 +53,7 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		}
 	}
 	res := s.lane.Do(ctx, call)
-	if res.Unanswered || !res.Sent {
+	if res.NoResponse || !res.Sent {
 		s.noteUnanswered(t, res)
 		s.unqueueCommit(t)
 	}
@@ -122,5 +122,5 @@ func (s *Session) unqueueCommit(t *transaction) {
 func (s *Session) noteUnanswered(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.unanswered = t.unanswered || res.Unanswered
+	t.unanswered = t.unanswered || res.NoResponse
 }

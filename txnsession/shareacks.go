@@ -81,7 +81,7 @@ func (s *Session) AddShareAcks(ctx context.Context, group ShareGroupMetadata, ac
 				return registered
 			}
 			res := r.Send(ctx, t)
-			res.Sent, res.Unanswered = res.Sent || registered.Sent, res.Unanswered || registered.Unanswered
+			res.Sent, res.NoResponse = res.Sent || registered.Sent, res.NoResponse || registered.NoResponse
 			return res
 		},
 	})

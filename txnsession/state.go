@@ -54,7 +54,7 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 		return false
 	}
 	s.state = State(to)
-	if s.txn != nil && (e == statemachine.Fail || e == statemachine.Refused) {
+	if s.txn != nil && (e == statemachine.Fail || e == statemachine.Rejected) {
 		s.txn.failed = true
 	}
 	switch e {
@@ -62,7 +62,7 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 		if s.err == nil || from != StateAbortableError {
 			s.err = err
 		}
-	case statemachine.Kill, statemachine.Refused, statemachine.GaveUp:
+	case statemachine.Kill, statemachine.Rejected, statemachine.GaveUp:
 		s.err = err
 	case statemachine.Close:
 	default:

@@ -74,7 +74,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 			call.Give = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
 		}
 		again := lane.Do(ctx, call)
-		again.Sent, again.Unanswered = again.Sent || res.Sent, again.Unanswered || res.Unanswered
+		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse
 		res = again
 		s.noteInit(send, res)
 		refused, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
@@ -108,7 +108,7 @@ func (s *Session) noteInit(sent identity, res transport.Result) {
 	defer s.mu.Unlock()
 	if res.Err == nil {
 		s.lostInit = noIdentity
-	} else if res.Unanswered {
+	} else if res.NoResponse {
 		s.lostInit = sent
 	}
 }

@@ -72,7 +72,7 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 	defer s.unlockAndTell()
 	if t.stage == stageEnded || s.txn != t || s.state != StateInTransaction && who != ownerOther {
 		e := s.stateErrorLocked(w.op)
-		e.MaybeSent = res.Unanswered
+		e.MaybeSent = res.NoResponse
 		if res.Sent {
 			e.flags &^= isNeverSent
 		}
@@ -82,10 +82,10 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 		if w.remember != nil {
 			w.remember(t)
 		}
-		return s.errorLocked(w.op, flagIf(!res.Sent, isNeverSent), res.Unanswered, res.Err)
+		return s.errorLocked(w.op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
 	e := s.failLocked(w.op, w.key, res.Err, who)
-	e.MaybeSent = res.Unanswered
+	e.MaybeSent = res.NoResponse
 	return e
 }
 
@@ -101,5 +101,5 @@ func (s *Session) noteRegistered(t *transaction, res transport.Result) {
 func (s *Session) noteUnansweredWork(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.unansweredWork = t.unansweredWork || res.Unanswered
+	t.unansweredWork = t.unansweredWork || res.NoResponse
 }

@@ -82,7 +82,7 @@ var judges = []struct {
 		return newRaw(t, txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"), txntest.TransactionVersion(0)), "id")
 	}},
 	{"Kafka 4.4.0", 5, func(t *testing.T) *raw { t.Helper(); return onKafka(t, kafkatest.Latest()) }},
-	{"Kafka 4.4.0, transaction.version 0", 4, func(t *testing.T) *raw { t.Helper(); return onKafka(t, kafkatest.OldRules()) }},
+	{"Kafka 4.4.0, transaction.version 0", 4, func(t *testing.T) *raw { t.Helper(); return onKafka(t, kafkatest.TV0()) }},
 }
 
 func onKafka(t *testing.T, spec kafkatest.Spec) *raw {

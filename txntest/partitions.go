@@ -84,7 +84,7 @@ func (c *conn) refuse(req kmsg.Request, code int16) (kmsg.Response, action) {
 	case denied:
 		return resp, answer
 	}
-	return faultnet.ErrorAnswer(req, code), answer
+	return faultnet.ErrorResponse(req, code), answer
 }
 
 // denied finds out whether the client has the rights for a request: it sends the

@@ -46,7 +46,7 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 		if acks == 0 {
 			return nil, hangup // with acks 0 there is no other way to refuse
 		}
-		return faultnet.ErrorAnswer(r.req, code), answer
+		return faultnet.ErrorResponse(r.req, code), answer
 	}
 	if acks == 0 {
 		if !c.forwardSilent(r) {

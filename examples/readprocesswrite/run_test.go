@@ -45,7 +45,7 @@ func TestEmbedded(t *testing.T) {
 func TestImpossibleSourceIsRefused(t *testing.T) {
 	cfg := defaults
 	cfg.source = "share"
-	cfg.brokers = strings.Join(kafkatest.Shared(t, kafkatest.OldRules()).Seeds(), ",")
+	cfg.brokers = strings.Join(kafkatest.Shared(t, kafkatest.TV0()).Seeds(), ",")
 	_, err := run(t.Context(), cfg, &strings.Builder{})
 	require.ErrorContains(t, err, "transaction.version 2")
 
@@ -61,7 +61,7 @@ func TestRealKafka(t *testing.T) {
 	}{
 		"latest":        {kafkatest.Latest(), "", "read by a share group\nclaims"},
 		"latest, group": {kafkatest.Latest(), "group", "read by a consumer group"},
-		"old rules":     {kafkatest.OldRules(), "", "read by a consumer group"},
+		"old rules":     {kafkatest.TV0(), "", "read by a consumer group"},
 		"3.9":           {kafkatest.Kafka39(), "", "read by a consumer group"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -24,7 +24,7 @@ func TestEmbedded(t *testing.T) {
 
 // The old rules allow no claim log. Kafka 4.1 renews no locks.
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "old rules": kafkatest.OldRules()} {
+	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "old rules": kafkatest.TV0()} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
 			r, err := run(t.Context(), options{brokers: strings.Join(kafkatest.Shared(t, spec).Seeds(), ","), orders: 200}, &out)

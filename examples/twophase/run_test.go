@@ -31,7 +31,7 @@ func TestRealKafka(t *testing.T) {
 		twoPhase bool
 	}{
 		"latest":    {kafkatest.Latest(), false},
-		"old rules": {kafkatest.OldRules(), false},
+		"old rules": {kafkatest.TV0(), false},
 		"KIP-939":   {kafkatest.Prepared(), true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -28,7 +28,7 @@ func BenchmarkJudge(b *testing.B) {
 			v.Record(offset, 0, claimlog.Record{Claim: own})
 			b.ReportAllocs()
 			for b.Loop() {
-				if !v.Judge(own, 0, offset).MayCommit() {
+				if !v.Validate(own, 0, offset).MayCommit() {
 					b.Fatal("the claim is refused")
 				}
 			}
@@ -47,7 +47,7 @@ func BenchmarkClaim(b *testing.B) {
 			b.Fatal(err)
 		}
 		v.Record(offset, 1, r)
-		if !v.Judge(own, 1, offset).MayCommit() {
+		if !v.Validate(own, 1, offset).MayCommit() {
 			b.Fatal("the claim is refused")
 		}
 		v.Marker(v.Next(), 1, true)

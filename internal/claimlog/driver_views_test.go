@@ -66,7 +66,7 @@ type frozenView struct {
 	done       recordSet
 	after      map[entryID]*frozenView
 	skipped    map[int]*frozenView
-	judgements map[ownClaim]claimlog.Judgement
+	judgements map[ownClaim]claimlog.Validation
 	folded     map[startOffsets]foldedView
 }
 
@@ -90,7 +90,7 @@ func (d *driver) freeze(v *claimlog.View) *frozenView {
 		f := &frozenView{
 			view: v, next: int(v.Next()), hasGap: v.HasGap(),
 			after: make(map[entryID]*frozenView), skipped: make(map[int]*frozenView),
-			judgements: make(map[ownClaim]claimlog.Judgement), folded: make(map[startOffsets]foldedView),
+			judgements: make(map[ownClaim]claimlog.Validation), folded: make(map[startOffsets]foldedView),
 		}
 		for i, p := range inputs {
 			done := v.Done("g", p, claimlog.Ranges{{First: 0, Last: perPartition - 1}})
@@ -134,9 +134,9 @@ func (d *driver) skipTo(f *frozenView, offset int) *frozenView {
 	})
 }
 
-func (f *frozenView) judge(c ownClaim) claimlog.Judgement {
-	return remember(f.judgements, c, func() claimlog.Judgement {
-		return f.view.Judge(c.records.claim(), int64(c.producer), int64(c.offset))
+func (f *frozenView) judge(c ownClaim) claimlog.Validation {
+	return remember(f.judgements, c, func() claimlog.Validation {
+		return f.view.Validate(c.records.claim(), int64(c.producer), int64(c.offset))
 	})
 }
 

@@ -253,9 +253,9 @@ func (l *Log) begin(ctx context.Context) error {
 	return nil
 }
 
-// Judge waits until it is known whether a transaction with a claim may be committed, which the
+// Validate waits until it is known whether a transaction with a claim may be committed, which the
 // producer id has written at offset.
-func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64) (j Judgement, err error) {
+func (l *Log) Validate(ctx context.Context, claim *Claim, producerID, offset int64) (j Validation, err error) {
 	if offset < 0 { // as with DUPLICATE_SEQUENCE_NUMBER: no claim would count as an earlier one
 		return j, fmt.Errorf("the broker has not said at which offset of topic %q it wrote the claim; Abort, and try again", l.topic)
 	}
@@ -265,7 +265,7 @@ func (l *Log) Judge(ctx context.Context, claim *Claim, producerID, offset int64)
 	l.takeOwn(claim, ownClaim{producerID, offset})
 	wait := transport.NewWaitLog(l.tc.Logger(), "another transaction to end")
 	err = l.readUntil(ctx, func() bool {
-		j = l.view.Judge(claim, producerID, offset)
+		j = l.view.Validate(claim, producerID, offset)
 		open := j.Waiting && len(j.Done) == 0 && !j.Outdated
 		if open {
 			wait.Failed(errWaiting, "group", l.group)

@@ -126,8 +126,8 @@ func (v *View) Claimed(group string, p Partition, records Ranges) (claimed Range
 	return claimed
 }
 
-// Judgement says whether a transaction with a claim may be committed.
-type Judgement struct {
+// Validation says whether a transaction with a claim may be committed.
+type Validation struct {
 	// Unread: the view has not read all entries before the claim, and says nothing yet.
 	Unread bool
 	// Outdated: the group has a newer generation. Abort, and claim again with that.
@@ -141,18 +141,18 @@ type Judgement struct {
 }
 
 // MayCommit reports whether nothing is against the commit.
-func (j Judgement) MayCommit() bool {
+func (j Validation) MayCommit() bool {
 	return !j.Unread && !j.Outdated && !j.Waiting && len(j.Done) == 0
 }
 
-// Judge judges a claim of an open transaction, which the producer id has written at offset. It
+// Validate judges a claim of an open transaction, which the producer id has written at offset. It
 // is compared with every earlier claim, also with earlier ones of the same member: a commit of
 // which the member does not know the outcome is one of these.
-func (v *View) Judge(claim *Claim, producerID, offset int64) Judgement {
+func (v *View) Validate(claim *Claim, producerID, offset int64) Validation {
 	if v.next <= offset && v.broken != readToClaim || v.next < v.behind && v.broken != readToEnd {
-		return Judgement{Unread: true}
+		return Validation{Unread: true}
 	}
-	j := Judgement{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
+	j := Validation{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
 	for p, records := range claim.Records {
 		if done := v.Done(claim.Group, p, records); len(done) > 0 {
 			j.Done[p] = done

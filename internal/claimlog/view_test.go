@@ -25,30 +25,30 @@ func TestJudge(t *testing.T) {
 	own := claimOf(claimlog.Range{First: 5, Last: 9})
 	for name, c := range map[string]struct {
 		before func(log)
-		want   func(claimlog.Judgement) bool
+		want   func(claimlog.Validation) bool
 	}{
-		"nobody else":                            {func(log) {}, claimlog.Judgement.MayCommit},
-		"another record":                         {func(v log) { v.Record(0, b, claimlog.Record{Claim: claimOf(claimlog.Range{First: 1, Last: 4})}) }, claimlog.Judgement.MayCommit},
-		"an earlier claim is open":               {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}) }, func(j claimlog.Judgement) bool { return j.Waiting }},
-		"it was aborted":                         {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}); v.Marker(1, b, false) }, claimlog.Judgement.MayCommit},
-		"it was committed":                       {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}); v.Marker(1, b, true) }, func(j claimlog.Judgement) bool { return len(j.Done[part]) == 1 && !j.MayCommit() }},
-		"an earlier one of the same transaction": {func(v log) { v.Record(0, a, claimlog.Record{Claim: own}) }, func(j claimlog.Judgement) bool { return len(j.Done[part]) == 1 && !j.Waiting }},
-		"an own earlier one, committed":          {func(v log) { v.Record(0, a, claimlog.Record{Claim: own}); v.Marker(1, a, true) }, func(j claimlog.Judgement) bool { return len(j.Done[part]) == 1 }},
+		"nobody else":                            {func(log) {}, claimlog.Validation.MayCommit},
+		"another record":                         {func(v log) { v.Record(0, b, claimlog.Record{Claim: claimOf(claimlog.Range{First: 1, Last: 4})}) }, claimlog.Validation.MayCommit},
+		"an earlier claim is open":               {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}) }, func(j claimlog.Validation) bool { return j.Waiting }},
+		"it was aborted":                         {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}); v.Marker(1, b, false) }, claimlog.Validation.MayCommit},
+		"it was committed":                       {func(v log) { v.Record(0, b, claimlog.Record{Claim: own}); v.Marker(1, b, true) }, func(j claimlog.Validation) bool { return len(j.Done[part]) == 1 && !j.MayCommit() }},
+		"an earlier one of the same transaction": {func(v log) { v.Record(0, a, claimlog.Record{Claim: own}) }, func(j claimlog.Validation) bool { return len(j.Done[part]) == 1 && !j.Waiting }},
+		"an own earlier one, committed":          {func(v log) { v.Record(0, a, claimlog.Record{Claim: own}); v.Marker(1, a, true) }, func(j claimlog.Validation) bool { return len(j.Done[part]) == 1 }},
 		"the group was reset": {func(v log) {
 			v.Record(0, -1, claimlog.Record{Checkpoint: map[string]claimlog.Done{"g": {Generation: 1}}})
-		}, func(j claimlog.Judgement) bool { return j.Outdated }},
-		"below the group's start": {func(v log) { v.Came("g", part, claimlog.Progress{Start: 6, Finished: 6}) }, func(j claimlog.Judgement) bool { return j.Done[part][0] == claimlog.Range{First: 5, Last: 5} }},
+		}, func(j claimlog.Validation) bool { return j.Outdated }},
+		"below the group's start": {func(v log) { v.Came("g", part, claimlog.Progress{Start: 6, Finished: 6}) }, func(j claimlog.Validation) bool { return j.Done[part][0] == claimlog.Range{First: 5, Last: 5} }},
 	} {
 		v := claimlog.NewView(0, 0)
 		c.before(v)
 		v.Record(10, a, claimlog.Record{Claim: own})
-		require.True(t, c.want(v.Judge(own, a, 10)), "%s: %+v", name, v.Judge(own, a, 10))
+		require.True(t, c.want(v.Validate(own, a, 10)), "%s: %+v", name, v.Validate(own, a, 10))
 	}
 	v := claimlog.NewView(0, 12)
 	v.Record(10, a, claimlog.Record{Claim: own})
-	require.True(t, v.Judge(own, a, 10).Unread, "what came before the view began is in what it has not read")
+	require.True(t, v.Validate(own, a, 10).Unread, "what came before the view began is in what it has not read")
 	v.SkipTo(12)
-	require.True(t, v.Judge(own, a, 10).MayCommit())
+	require.True(t, v.Validate(own, a, 10).MayCommit())
 }
 
 // A view that begins at a checkpoint knows the same as one that has read everything.
@@ -102,6 +102,6 @@ func TestCheckpointReplacesWhatItCovers(t *testing.T) {
 		for _, v := range []*claimlog.View{all, late} {
 			v.Record(at, 9, claimlog.Record{Claim: own})
 		}
-		require.Equal(t, all.Judge(own, 9, at), late.Judge(own, 9, at))
+		require.Equal(t, all.Validate(own, 9, at), late.Validate(own, 9, at))
 	})
 }

@@ -69,8 +69,8 @@ type Claims struct {
 	Writer any
 	// Lock is how long other members wait at most for the records of a member that has died.
 	Lock time.Duration
-	// Refused is the cause if the session's transactions do not go with a claim log.
-	Refused error
+	// Rejected is the cause if the session's transactions do not go with a claim log.
+	Rejected error
 }
 
 // Same reports whether r repeats o, a request that was interrupted.
@@ -139,5 +139,5 @@ func deref(s *string) string {
 	return *s
 }
 
-// ErrClaimsOldRules is why a claim log is refused under the old rules.
-var ErrClaimsOldRules = errors.New("the cluster's transactions have transaction.version below 2, under which a late copy of a commit would commit the next transaction: raise it with kafka-features.sh upgrade --feature transaction.version=2")
+// ErrClaimsNeedTV2 is why a claim log is refused under the old rules.
+var ErrClaimsNeedTV2 = errors.New("the cluster's transactions have transaction.version below 2, under which a late copy of a commit would commit the next transaction: raise it with kafka-features.sh upgrade --feature transaction.version=2")

@@ -57,7 +57,7 @@ type sending struct {
 	left     []Ack     // not taken yet
 	until    time.Time // leaders that have moved are looked for
 	renewals int
-	all      transport.Result // Sent and Unanswered are those of every round
+	all      transport.Result // Sent and NoResponse are those of every round
 }
 
 // round asks each leader once. moved and stale are why some acknowledgements are left.
@@ -75,7 +75,7 @@ func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, s
 	asking.Wait()
 	s.left = nil
 	for i, res := range results {
-		s.all.Unanswered = s.all.Unanswered || res.Unanswered
+		s.all.NoResponse = s.all.NoResponse || res.NoResponse
 		s.all.Sent = s.all.Sent || res.Sent
 		switch {
 		case res.Err == nil:
@@ -143,7 +143,7 @@ func (s *sending) call(node int32, acks []Ack) transport.Call {
 					}
 				}
 			}
-			return transport.WholeAnswer(code, message, answered, asked)
+			return transport.CheckComplete(code, message, answered, asked)
 		},
 	}
 }

@@ -42,9 +42,9 @@ type Kind struct {
 	// TwoPhase: an Initialize while a commit or abort is unresolved would abort the
 	// transaction if it is still open, although other systems may have committed theirs.
 	TwoPhase bool
-	// OffsetsUnanswered and AcksUnanswered: a SendOffsets or AddShareAcks was interrupted.
+	// OffsetsInDoubt and AcksInDoubt: a SendOffsets or AddShareAcks was interrupted.
 	// The transaction may lack what it was to add, until the call is repeated.
-	OffsetsUnanswered, AcksUnanswered bool
+	OffsetsInDoubt, AcksInDoubt bool
 	// GateClosed: Commit, Abort or Prepare has begun, and no new work is accepted.
 	GateClosed bool
 	// AcksStaged: the transaction has acknowledgements of a share group. Their locks would
@@ -96,15 +96,15 @@ func (k Kind) forbids(s State, c Call) bool {
 	case CallAddPartitions:
 		return k.GateClosed
 	case CallSendOffsets:
-		return k.GateClosed && !k.OffsetsUnanswered
+		return k.GateClosed && !k.OffsetsInDoubt
 	case CallAddShareAcks:
-		return k.GateClosed && !k.AcksUnanswered
+		return k.GateClosed && !k.AcksInDoubt
 	case CallPrepare:
-		return k.OffsetsUnanswered || k.AcksUnanswered || k.AcksStaged
+		return k.OffsetsInDoubt || k.AcksInDoubt || k.AcksStaged
 	case CallComplete:
 		return !k.WasPrepared && (s == Committing || s == Aborting || s == Closed)
 	case CallCommit:
-		return (k.OffsetsUnanswered || k.AcksUnanswered) && s == InTransaction
+		return (k.OffsetsInDoubt || k.AcksInDoubt) && s == InTransaction
 	}
 	return false
 }

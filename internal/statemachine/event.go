@@ -15,7 +15,7 @@ const (
 	SendAbort                 // EndTxn(abort) was written for the first time
 	Ended                     // the transaction has ended, or there was nothing to end
 	Fail                      // part of the work failed: the transaction can only be aborted
-	Refused                   // the coordinator has certainly not committed
+	Rejected                  // the coordinator has certainly not committed
 	Kill                      // fenced, or another error that only a new session gets over
 	Close                     // the session was closed
 	numEvents

@@ -35,7 +35,7 @@ var edges = []edge{
 	{Prepared, Fail, AbortableError},
 
 	{Committing, Ended, Ready},
-	{Committing, Refused, AbortableError},
+	{Committing, Rejected, AbortableError},
 
 	{Aborting, Ended, Ready},
 

@@ -97,7 +97,7 @@ func TestNoAbortFollowsAnUnresolvedCommit(t *testing.T) {
 					rt.Fatalf("%s while %s is unresolved, in %s", e, sent, s)
 				}
 				sent, unresolved = e, true
-			case sm.Ended, sm.Refused, sm.Initialized, sm.KeptPrepared, sm.Kill, sm.Close, sm.GaveUp:
+			case sm.Ended, sm.Rejected, sm.Initialized, sm.KeptPrepared, sm.Kill, sm.Close, sm.GaveUp:
 				unresolved = false
 			}
 			s = to
@@ -129,7 +129,7 @@ func TestAllowed(t *testing.T) {
 	require.NotContains(t, sm.Allowed(sm.Uninitialized, sm.Kind{Open: true}), sm.CallInitializeKeepPrepared)
 	require.Contains(t, sm.Allowed(sm.Uninitialized, sm.Kind{}), sm.CallInitializeKeepPrepared)
 	require.NotContains(t, sm.Allowed(sm.Committing, sm.Kind{}), sm.CallAbort)
-	for _, k := range []sm.Kind{{OffsetsUnanswered: true}, {AcksUnanswered: true}} {
+	for _, k := range []sm.Kind{{OffsetsInDoubt: true}, {AcksInDoubt: true}} {
 		require.NotContains(t, sm.Allowed(sm.InTransaction, k), sm.CallCommit)
 		require.NotContains(t, sm.Allowed(sm.InTransaction, k), sm.CallPrepare)
 		require.Contains(t, sm.Allowed(sm.Committing, k), sm.CallCommit)
@@ -141,8 +141,8 @@ func TestAllowed(t *testing.T) {
 		want []sm.Call
 	}{
 		{sm.Kind{GateClosed: true}, nil},
-		{sm.Kind{GateClosed: true, OffsetsUnanswered: true}, []sm.Call{sm.CallSendOffsets}},
-		{sm.Kind{GateClosed: true, AcksUnanswered: true}, []sm.Call{sm.CallAddShareAcks}},
+		{sm.Kind{GateClosed: true, OffsetsInDoubt: true}, []sm.Call{sm.CallSendOffsets}},
+		{sm.Kind{GateClosed: true, AcksInDoubt: true}, []sm.Call{sm.CallAddShareAcks}},
 	} {
 		for _, c := range work {
 			require.Equal(t, slices.Contains(k.want, c), sm.May(sm.InTransaction, k.kind, c), "%s in %+v", c, k.kind)

@@ -8,7 +8,7 @@ import (
 )
 
 // AnnounceHeartbeats has a network add TxnHeartbeat (KIP-1309), which no release has, to what
-// brokers announce. AnswerHeartbeats has it answer them.
+// brokers announce. ServeHeartbeats has it answer them.
 func AnnounceHeartbeats(nw *faultnet.Net) {
 	nw.RegisterRequest(func() kmsg.Request { return wire.NewTxnHeartbeatRequest() })
 	nw.Inject(faultnet.Fault{
@@ -26,8 +26,8 @@ func AnnounceHeartbeats(nw *faultnet.Net) {
 	})
 }
 
-// AnswerHeartbeats has a network answer each TxnHeartbeat that no earlier fault matches.
-func AnswerHeartbeats(nw *faultnet.Net) {
+// ServeHeartbeats has a network answer each TxnHeartbeat that no earlier fault matches.
+func ServeHeartbeats(nw *faultnet.Net) {
 	nw.Inject(faultnet.Fault{
 		Key: wire.TxnHeartbeatKey, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer,
 	})

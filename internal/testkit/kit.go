@@ -20,20 +20,20 @@ import (
 
 // Backend is a kind of cluster that tests run on.
 type Backend struct {
-	Name     string
-	OldRules bool
-	Kafka    *kafkatest.Spec // nil: kfake
+	Name  string
+	TV0   bool
+	Kafka *kafkatest.Spec // nil: kfake
 }
 
 // The backends with kfake, and all.
 var (
-	Embedded         = Backend{Name: "embedded"}
-	EmbeddedOldRules = Backend{Name: "embedded old rules", OldRules: true}
-	Backends         = []Backend{
-		Embedded, EmbeddedOldRules,
+	Embedded    = Backend{Name: "embedded"}
+	EmbeddedTV0 = Backend{Name: "embedded old rules", TV0: true}
+	Backends    = []Backend{
+		Embedded, EmbeddedTV0,
 		{Name: "kafka 4.4.0", Kafka: new(kafkatest.Latest())},
-		{Name: "kafka 4.4.0 old rules", OldRules: true, Kafka: new(kafkatest.OldRules())},
-		{Name: "kafka 3.9", OldRules: true, Kafka: new(kafkatest.Kafka39())},
+		{Name: "kafka 4.4.0 old rules", TV0: true, Kafka: new(kafkatest.TV0())},
+		{Name: "kafka 3.9", TV0: true, Kafka: new(kafkatest.Kafka39())},
 	}
 )
 
@@ -61,7 +61,7 @@ func (b Backend) Start(t *testing.T, partitions int, opts ...kfake.Opt) *Kit {
 	}
 	const topic = "t"
 	opts = append([]kfake.Opt{kfake.NumBrokers(1), kfake.SeedTopics(int32(partitions), topic)}, opts...)
-	if b.OldRules {
+	if b.TV0 {
 		opts = append(opts, kfake.MaxVersions(kversion.V3_9_0()))
 	}
 	c, err := kfake.NewCluster(opts...)

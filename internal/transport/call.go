@@ -103,16 +103,16 @@ type Result struct {
 	// context's cause and the last error before that.
 	Err error
 	// Class is the class of Err. When a context ended the call it is
-	// ClassUnknown if Unanswered, else ClassRetriable. A request that a broker
+	// ClassUnknown if NoResponse, else ClassRetriable. A request that a broker
 	// answers with UNKNOWN_SERVER_ERROR for some seconds has the class of
 	// ClassifyLasting.
 	Class Class
 	// Sent is false only if no byte of any attempt left the process.
 	Sent bool
-	// Unanswered is true if an attempt that may have been sent got no answer,
+	// NoResponse is true if an attempt that may have been sent got no answer,
 	// or one after which it may still have been applied. A later retriable
 	// answer does not clear it.
-	Unanswered bool
+	NoResponse bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int
 }

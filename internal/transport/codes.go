@@ -33,9 +33,9 @@ func WorseCode(key, a, b int16) int16 {
 	return a
 }
 
-// WholeAnswer returns the code and message, or others if the answer refuses nothing and
+// CheckComplete returns the code and message, or others if the answer refuses nothing and
 // leaves partitions out: the broker may not have taken them.
-func WholeAnswer(code int16, message string, answered, asked int) (int16, string) {
+func CheckComplete(code int16, message string, answered, asked int) (int16, string) {
 	if code == 0 && answered < asked {
 		return kerr.UnknownServerError.Code, fmt.Sprintf("the answer covers only %d of %d partitions", answered, asked)
 	}

@@ -86,7 +86,7 @@ func TestOwnLane(t *testing.T) {
 	r := <-res
 	require.ErrorIs(t, r.Err, kgo.ErrClientClosed)
 	require.Equal(t, transport.ClassFatal, r.Class)
-	require.True(t, r.Unanswered)
+	require.True(t, r.NoResponse)
 	held.Remove()
 	r = own.Do(within(t), initCall("id"))
 	require.ErrorIs(t, r.Err, kgo.ErrClientClosed)

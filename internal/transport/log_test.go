@@ -91,7 +91,7 @@ func TestLongRetries(t *testing.T) {
 		require.ErrorIs(t, r.Err, kerr.UnknownServerError)
 		require.ErrorContains(t, r.Err, "the same answer each time")
 		require.Equal(t, transport.ClassUnknown, r.Class)
-		require.True(t, r.Unanswered, "it may have been applied")
+		require.True(t, r.NoResponse, "it may have been applied")
 		require.GreaterOrEqual(t, never.Hits(), 5)
 		require.Len(t, log.having("still waiting for", "EndTxn", "stuck", "UNKNOWN_SERVER_ERROR"), 1)
 		require.Empty(t, append(log.having("DEBUG"), log.having("INFO")...), "no line is above the user's level")

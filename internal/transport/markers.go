@@ -58,8 +58,8 @@ func (m *Markers) Pending() bool {
 	}
 }
 
-// SharesQuestion reports whether so many sessions end transactions that they will share a question.
-func (m *Markers) SharesQuestion() bool { return m != nil && m.slack > 0 }
+// SharesDescribe reports whether so many sessions end transactions that they will share a question.
+func (m *Markers) SharesDescribe() bool { return m != nil && m.slack > 0 }
 
 // Watch has the coordinator asked, in the background, until it has written the markers.
 func (m *Markers) Watch() { m.ifPending((*markerAsker).watch) }
@@ -76,8 +76,8 @@ func (m *Markers) WatchIfRecent() {
 	})
 }
 
-// JoinNextQuestion adds the markers to the next question that is asked for others, if there is one.
-func (m *Markers) JoinNextQuestion() { m.ifPending((*markerAsker).list) }
+// AddToNextDescribe adds the markers to the next question that is asked for others, if there is one.
+func (m *Markers) AddToNextDescribe() { m.ifPending((*markerAsker).list) }
 
 // Drop ends the wait.
 func (m *Markers) Drop() { m.ifPending(func(_ *markerAsker, m *Markers) { close(m.done) }) }

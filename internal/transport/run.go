@@ -87,7 +87,7 @@ func (r *run) endedBy(ctx context.Context, last error) bool {
 	}
 	r.res.Err = newContextError(ctx, last)
 	r.res.Class = ClassRetriable
-	if r.res.Unanswered {
+	if r.res.NoResponse {
 		r.res.Class = ClassUnknown
 	}
 	return false
@@ -123,7 +123,7 @@ func (r *run) once(ctx context.Context) *failure {
 	req, resp, err := r.sendOrShare(ctx, r.l.lazy.broker(cl, node), req)
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
-		r.res.Sent, r.res.Unanswered = true, true
+		r.res.Sent, r.res.NoResponse = true, true
 		return &failure{class: ClassRetriable, err: ctx.Err(), sent: true}
 	}
 	if req.Written() {
@@ -236,7 +236,7 @@ func (r *run) answer(key int16, resp kmsg.Response) *failure {
 		return nil
 	}
 	if row.MaybeApplied {
-		r.res.Unanswered = true
+		r.res.NoResponse = true
 	}
 	if !row.Class.Retries() {
 		return &failure{code: code, class: row.Class, err: codeError(code, msg)}
@@ -285,7 +285,7 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
-		r.res.Unanswered = true
+		r.res.NoResponse = true
 	}
 	switch {
 	case ctx.Err() != nil:

@@ -24,7 +24,7 @@ func TestDoAsksTheCoordinator(t *testing.T) {
 	require.Equal(t, int16(5), r.Version)
 	require.Equal(t, 1, r.Attempts)
 	require.True(t, r.Sent)
-	require.False(t, r.Unanswered)
+	require.False(t, r.NoResponse)
 	require.IsType(t, (*kmsg.InitProducerIDResponse)(nil), r.Resp)
 	require.Empty(t, e.retried())
 }
@@ -51,7 +51,7 @@ func TestDoRetriesALostAnswer(t *testing.T) {
 			require.NoError(t, r.Err)
 			require.Equal(t, 1, cut.Hits())
 			require.True(t, r.Sent)
-			require.True(t, r.Unanswered, "one attempt has no answer")
+			require.True(t, r.NoResponse, "one attempt has no answer")
 			require.Equal(t, 2, r.Attempts)
 			retries := e.retried()
 			require.Len(t, retries, 1)
@@ -84,7 +84,7 @@ func TestDoKeepsUnansweredOverLaterAnswers(t *testing.T) {
 	require.ErrorIs(t, r.Err, kerr.ProducerFenced)
 	require.Equal(t, transport.ClassFenced, r.Class)
 	require.Equal(t, kerr.ProducerFenced.Code, r.Code)
-	require.True(t, r.Unanswered, "the first attempt still has no answer")
+	require.True(t, r.NoResponse, "the first attempt still has no answer")
 	require.Equal(t, 3, busy.Hits())
 	require.Equal(t, 1, fenced.Hits())
 	require.Equal(t, 5, r.Attempts)
@@ -102,7 +102,7 @@ func TestDoNotesAnswersAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
 			r := e.c.Lane().Do(within(t), endCall("id"))
 			require.Equal(t, 1, once.Hits())
 			require.ErrorIs(t, r.Err, kerr.InvalidProducerEpoch)
-			require.True(t, r.Unanswered)
+			require.True(t, r.NoResponse)
 		})
 	}
 	t.Run("an answer that is definite", func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestDoNotesAnswersAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
 		r := e.c.Lane().Do(within(t), endCall("id"))
 		require.ErrorIs(t, r.Err, kerr.InvalidTxnState)
 		require.Equal(t, transport.ClassAbortable, r.Class)
-		require.False(t, r.Unanswered)
+		require.False(t, r.NoResponse)
 	})
 	t.Run("a code that nobody knows", func(t *testing.T) {
 		e := start(t)
@@ -121,7 +121,7 @@ func TestDoNotesAnswersAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
 		require.ErrorIs(t, r.Err, kerr.UnknownServerError)
 		require.ErrorContains(t, r.Err, "1234")
 		require.Equal(t, transport.ClassUnknown, r.Class)
-		require.True(t, r.Unanswered)
+		require.True(t, r.NoResponse)
 	})
 }
 

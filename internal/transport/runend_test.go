@@ -30,7 +30,7 @@ func TestDoEndsWithItsContextBeforeTheWrite(t *testing.T) {
 	cancel(cause)
 	r := <-res
 	require.False(t, r.Sent)
-	require.False(t, r.Unanswered)
+	require.False(t, r.NoResponse)
 	require.ErrorIs(t, r.Err, cause)
 	require.ErrorIs(t, r.Err, context.Canceled)
 	require.Equal(t, transport.ClassRetriable, r.Class)
@@ -49,7 +49,7 @@ func TestDoEndsWithItsContextAfterTheWrite(t *testing.T) {
 	cancel(cause)
 	r := <-res
 	require.True(t, r.Sent)
-	require.True(t, r.Unanswered)
+	require.True(t, r.NoResponse)
 	require.ErrorIs(t, r.Err, cause)
 	require.Equal(t, transport.ClassUnknown, r.Class)
 	require.Equal(t, 1, r.Attempts)
@@ -79,7 +79,7 @@ func TestDoEndsWithItsContextBetweenAttempts(t *testing.T) {
 	require.ErrorIs(t, r.Err, context.Canceled)
 	require.ErrorIs(t, r.Err, kerr.ConcurrentTransactions, "what kept it from succeeding")
 	require.Equal(t, transport.ClassRetriable, r.Class)
-	require.False(t, r.Unanswered)
+	require.False(t, r.NoResponse)
 	require.Equal(t, 1, busy.Hits())
 }
 
@@ -104,7 +104,7 @@ func TestDoEndsWithTheClient(t *testing.T) {
 	r := <-res
 	require.ErrorIs(t, r.Err, kgo.ErrClientClosed)
 	require.Equal(t, transport.ClassFatal, r.Class)
-	require.True(t, r.Unanswered)
+	require.True(t, r.NoResponse)
 
 	r = lane.Do(within(t), initCall("id"))
 	require.ErrorIs(t, r.Err, kgo.ErrClientClosed)
@@ -156,5 +156,5 @@ func TestDoDetachesAFetchFromItsContext(t *testing.T) {
 	r = <-second
 	require.NoError(t, r.Err)
 	require.Equal(t, 1, r.Attempts, "the other Fetch was not cut off")
-	require.False(t, r.Unanswered)
+	require.False(t, r.NoResponse)
 }

@@ -50,9 +50,9 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	return ClassRetriable, err
 }
 
-// Refused reports whether a request was never sent because TLS or SASL failed, so that a retry
+// IsHandshakeError reports whether a request was never sent because TLS or SASL failed, so that a retry
 // is of no use.
-func Refused(err error) bool {
+func IsHandshakeError(err error) bool {
 	var code *kerr.Error
 	return untrusted(err) || errors.As(err, &code) && Classify(keyAPIVersions, code.Code) == ClassDenied
 }

@@ -49,7 +49,7 @@ func TestDoSendsNothingBelowTheVersionNeeded(t *testing.T) {
 			require.ErrorIs(t, r.Err, kerr.UnsupportedVersion)
 			require.Equal(t, transport.ClassUnsupported, r.Class)
 			require.False(t, r.Sent)
-			require.False(t, r.Unanswered)
+			require.False(t, r.NoResponse)
 			require.Zero(t, e.nw.Requests(initProducerID))
 		})
 	}

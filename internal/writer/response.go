@@ -117,7 +117,7 @@ func (b *batch) handleAnswer(q *request) {
 	switch {
 	case q.err != nil:
 		b.maybeSent = b.maybeSent || q.maybeSent
-		b.unanswered(q.err, !q.maybeSent && transport.Refused(q.err))
+		b.unanswered(q.err, !q.maybeSent && transport.IsHandshakeError(q.err))
 	case b.answer == nil:
 		b.maybeSent = b.maybeSent || q.maybeWritten()
 		b.unanswered(errNoAnswer, false)

@@ -140,7 +140,7 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 			unknown++
 			fatal = w.opts.UnknownRetries >= 0 && unknown > w.opts.UnknownRetries
 		case err != nil:
-			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.Refused(err)
+			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
 		}
 		if fatal {
 			tx.missingTopic = t

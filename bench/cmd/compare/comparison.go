@@ -95,7 +95,7 @@ func (c *comparison) warmUpKafka(ctx context.Context, brokers []string, oldRules
 	rows := []row{large("none"), large("lz4"), commits(raw), manyIDs(64, 4*time.Second, kgoClients)}
 	for i, began := 0, time.Now(); time.Since(began) < c.cfg.warmUp; i++ {
 		r := rows[i%len(rows)]
-		r.job.OldRules = oldRules
+		r.job.TV0 = oldRules
 		if _, err := run.measure(ctx, r, 0); err != nil {
 			return err
 		}

@@ -38,7 +38,7 @@ log.initial.task.delay.ms=1000
 func startKafka(ctx context.Context, oldRules bool) (*kafkatest.Cluster, error) {
 	spec := kafkatest.Latest()
 	if oldRules {
-		spec = kafkatest.OldRules()
+		spec = kafkatest.TV0()
 	}
 	log.Println("starting", spec)
 	spec.JVM, spec.Overrides = serverJVM, serverProperties

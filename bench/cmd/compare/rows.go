@@ -102,7 +102,7 @@ func chooseRows(all bool, pattern string) ([]row, error) {
 }
 
 func withRules(rows []row, oldRules bool) []row {
-	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.job.OldRules != oldRules })
+	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.job.TV0 != oldRules })
 }
 
 func newRow(name, title string, job worker.Job, peers ...side) row {
@@ -200,7 +200,7 @@ func (r row) eightLanes() row {
 }
 
 func (r row) oldRules() row {
-	r.name, r.title, r.job.OldRules = "old/"+r.name, "old rules: "+r.title, true
+	r.name, r.title, r.job.TV0 = "old/"+r.name, "old rules: "+r.title, true
 	return r
 }
 

@@ -27,7 +27,7 @@ const (
 type Job struct {
 	Kind     Kind          `json:"kind"`
 	Brokers  []string      `json:"brokers"`
-	OldRules bool          `json:"old_rules"` // transaction.version is below 2
+	TV0      bool          `json:"old_rules"` // transaction.version is below 2
 	Topic    string        `json:"topic"`
 	Duration time.Duration `json:"duration"`
 	Profile  string        `json:"profile"` // a file for the CPU profile of the timed part

@@ -18,7 +18,7 @@ const connections = 8
 
 func (c *client) Load(lines []string) (func(context.Context) error, error) {
 	versions := kversion.Stable()
-	if c.job.OldRules {
+	if c.job.TV0 {
 		// The broker offers version 5 under the old rules too, and then refuses it.
 		versions.SetMaxKeyVersion(kmsg.EndTxn.Int16(), 4)
 	}

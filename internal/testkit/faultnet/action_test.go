@@ -31,7 +31,7 @@ func TestCutBeforeKeepsTheRequestFromTheBroker(t *testing.T) {
 	require.Equal(t, faultnet.CutBefore, got.Action)
 	require.False(t, got.Delivered)
 	require.False(t, got.Served)
-	require.False(t, got.Answered)
+	require.False(t, got.Responded)
 
 	require.Equal(t, before+1, w.epoch(), "the request was applied")
 	require.Equal(t, 1, inj.Hits(), "the fault outlived its times")
@@ -51,7 +51,7 @@ func TestCutAfterAppliesTheRequest(t *testing.T) {
 	require.Equal(t, faultnet.CutAfter, got.Action)
 	require.True(t, got.Delivered)
 	require.True(t, got.Served)
-	require.False(t, got.Answered)
+	require.False(t, got.Responded)
 
 	require.Equal(t, before+2, w.epoch(), "the request was not applied")
 }
@@ -135,11 +135,11 @@ func TestDelayHoldsTheAnswerUntilRelease(t *testing.T) {
 	require.Eventually(t, func() bool { return w.seen[initKey].Load() == 2 }, longTime, time.Millisecond,
 		"the broker never saw the delayed request")
 	require.Empty(t, answer)
-	require.False(t, w.last(initKey).Answered)
+	require.False(t, w.last(initKey).Responded)
 
 	inj.Release()
 	require.Equal(t, before+1, <-answer)
-	require.True(t, w.last(initKey).Answered)
+	require.True(t, w.last(initKey).Responded)
 }
 
 func TestDelayRequestHoldsTheRequest(t *testing.T) {
@@ -201,10 +201,10 @@ func TestAnswerKeepsTheRequestFromTheBroker(t *testing.T) {
 	}
 	require.Equal(t, 2, inj.Hits())
 	got := w.last(initKey)
-	require.True(t, got.Answered)
+	require.True(t, got.Responded)
 	require.False(t, got.Served)
 	require.False(t, got.Delivered)
-	answer, err := got.DecodeAnswer()
+	answer, err := got.DecodeResponse()
 	require.NoError(t, err)
 	require.Equal(t, f.Code, answer.(*kmsg.InitProducerIDResponse).ErrorCode)
 	require.Equal(t, before+1, w.epoch())

@@ -18,7 +18,7 @@ func (n *Net) buildAnswer(req Request, f *Fault) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("faultnet: an answer needs the decoded request: %w", err)
 	}
-	resp := ErrorAnswer(kreq, f.Code, brokers...)
+	resp := ErrorResponse(kreq, f.Code, brokers...)
 	if f.Edit != nil {
 		f.Edit(kreq, resp)
 	}
@@ -30,10 +30,10 @@ func (n *Net) buildAnswer(req Request, f *Fault) ([]byte, error) {
 	return responseFrame(req.CorrelationID, req.flexibleAnswer(), body), nil
 }
 
-// ErrorAnswer returns an answer to req, in its version, that has code in each
+// ErrorResponse returns an answer to req, in its version, that has code in each
 // place where the protocol has one for that request. brokers are those that a
 // Metadata answer names.
-func ErrorAnswer(req kmsg.Request, code int16, brokers ...kmsg.MetadataResponseBroker) kmsg.Response {
+func ErrorResponse(req kmsg.Request, code int16, brokers ...kmsg.MetadataResponseBroker) kmsg.Response {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	fillErrors(req, resp, code)

@@ -82,7 +82,7 @@ func TestAnswersInPieces(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, stream, got, name)
 		for _, r := range nw.Log() {
-			require.True(t, r.Answered)
+			require.True(t, r.Responded)
 		}
 	}
 }

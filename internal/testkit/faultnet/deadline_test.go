@@ -37,7 +37,7 @@ func TestLateRequestOutlivesTheClientsDeadlines(t *testing.T) {
 		_, err = broker.Write(bytes.Join([][]byte{answerFrame(77, "of another"), answerFrame(1, "late")}, nil))
 		require.NoError(t, err)
 		require.NoError(t, nw.Wait(t.Context(), func(log []faultnet.Request) bool { return log[0].Served }))
-		require.False(t, nw.Log()[0].Answered)
+		require.False(t, nw.Log()[0].Responded)
 		_, err = broker.Read(make([]byte, 1))
 		require.ErrorIs(t, err, io.EOF, "the connection outlived its purpose")
 	})

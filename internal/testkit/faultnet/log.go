@@ -92,7 +92,7 @@ func (n *Net) answered(rec *record, frame []byte, served bool) {
 		}
 	}
 	n.update(rec, func(r *Request) {
-		r.Answered, r.Answer = true, answer
+		r.Responded, r.Answer = true, answer
 		r.Served = r.Served || served
 	})
 }

@@ -28,20 +28,20 @@ func TestLogTellsWhatWasSentAndAnswered(t *testing.T) {
 	require.False(t, got.At.IsZero())
 	require.True(t, got.Delivered)
 	require.True(t, got.Served)
-	require.True(t, got.Answered)
+	require.True(t, got.Responded)
 	require.Zero(t, got.Action)
 
 	req, err := got.Decode()
 	require.NoError(t, err)
 	require.Equal(t, "txn", *req.(*kmsg.InitProducerIDRequest).TransactionalID)
-	resp, err := got.DecodeAnswer()
+	resp, err := got.DecodeResponse()
 	require.NoError(t, err)
 	require.Positive(t, resp.(*kmsg.InitProducerIDResponse).ProducerID)
 
 	log := w.net.Log()
 	require.Equal(t, apiVersionsKey, log[0].Key)
 	require.EqualValues(t, faultnet.Any, log[0].Node, "the node was known before anybody named it")
-	_, err = log[0].DecodeAnswer()
+	_, err = log[0].DecodeResponse()
 	require.NoError(t, err)
 	require.Equal(t, len(log), w.net.Requests(faultnet.Any))
 	require.Equal(t, 1, w.net.Requests(initKey))
@@ -58,7 +58,7 @@ func TestDataBodiesAreKeptOnRequest(t *testing.T) {
 		cl := w.newClient()
 		require.NoError(t, cl.ProduceSync(w.ctx, &kgo.Record{Topic: "topic", Value: []byte("v")}).FirstErr())
 		got := w.last(produceKey)
-		require.True(t, got.Answered)
+		require.True(t, got.Responded)
 		req, err := got.Decode()
 		if !kept {
 			require.ErrorIs(t, err, faultnet.ErrNoBody)
@@ -67,7 +67,7 @@ func TestDataBodiesAreKeptOnRequest(t *testing.T) {
 		}
 		require.NoError(t, err)
 		require.Len(t, req.(*kmsg.ProduceRequest).Topics, 1)
-		_, err = got.DecodeAnswer()
+		_, err = got.DecodeResponse()
 		require.NoError(t, err)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ErrNoBody is returned by Decode and DecodeAnswer when the log did not keep
+// ErrNoBody is returned by Decode and DecodeResponse when the log did not keep
 // the body: it is too large, of a data request (see WithDataBodies), or
 // has not arrived.
 var ErrNoBody = errors.New("faultnet: body not kept")
@@ -41,8 +41,8 @@ type Request struct {
 	Delivered bool
 	// Served means that the broker has answered, whether or not the client got that.
 	Served bool
-	// Answered means that the client got an answer, the broker's or another.
-	Answered bool
+	// Responded means that the client got an answer, the broker's or another.
+	Responded bool
 
 	// Body is the encoded request without its header, nil if not kept. It is
 	// shared: do not change it.
@@ -70,8 +70,8 @@ func (r Request) Decode() (kmsg.Request, error) {
 	return req, nil
 }
 
-// DecodeAnswer returns the decoded answer that the client got.
-func (r Request) DecodeAnswer() (kmsg.Response, error) {
+// DecodeResponse returns the decoded answer that the client got.
+func (r Request) DecodeResponse() (kmsg.Response, error) {
 	req, err := r.empty()
 	if err != nil {
 		return nil, err

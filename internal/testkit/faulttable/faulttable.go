@@ -51,8 +51,8 @@ func KeyName(key kmsg.Key) string {
 	return key.Name()
 }
 
-// Answer is an error code that a broker may answer with.
-type Answer struct {
+// Response is an error code that a broker may answer with.
+type Response struct {
 	Code int16
 	Row  transport.Row // of the retry table: what the code means
 }
@@ -60,10 +60,10 @@ type Answer struct {
 // UnknownCode is a code that no client knows.
 const UnknownCode = 9999
 
-// Answers returns an answer for each row of a request's retry table. The row of all other
+// Responses returns an answer for each row of a request's retry table. The row of all other
 // codes has two: one that Kafka has, and UnknownCode.
-func Answers(key kmsg.Key) []Answer {
-	var answers []Answer
+func Responses(key kmsg.Key) []Response {
+	var answers []Response
 	listed := make(map[int16]bool)
 	var rest transport.Row
 	for _, row := range transport.Rows() {
@@ -73,7 +73,7 @@ func Answers(key kmsg.Key) []Answer {
 			rest = row
 		default:
 			listed[row.Code] = true
-			answers = append(answers, Answer{row.Code, row})
+			answers = append(answers, Response{row.Code, row})
 		}
 	}
 	if !rest.Rest {
@@ -81,11 +81,11 @@ func Answers(key kmsg.Key) []Answer {
 	}
 	for _, e := range []*kerr.Error{kerr.InvalidReplicationFactor, kerr.InvalidPartitions} {
 		if !listed[e.Code] {
-			answers = append(answers, Answer{e.Code, rest})
+			answers = append(answers, Response{e.Code, rest})
 			break
 		}
 	}
-	return append(answers, Answer{UnknownCode, rest})
+	return append(answers, Response{UnknownCode, rest})
 }
 
 // CodeName returns the name that Kafka has for a code.

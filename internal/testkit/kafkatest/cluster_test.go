@@ -89,7 +89,7 @@ func TestDefaultFeatures(t *testing.T) {
 
 func TestOldRulesAreFinalized(t *testing.T) {
 	t.Parallel()
-	c := kafkatest.Shared(t, kafkatest.OldRules())
+	c := kafkatest.Shared(t, kafkatest.TV0())
 	require.NotContains(t, finalized(t, client(t, c.Opts())), "transaction.version")
 }
 

@@ -11,7 +11,7 @@ import (
 const Default = -1
 
 // Spec says which cluster a test needs. [Shared] returns the same cluster for equal specs,
-// so use one that other tests use too. Start from [Latest], [OldRules] or another function
+// so use one that other tests use too. Start from [Latest], [TV0] or another function
 // below: the zero value has TransactionVersion 0, which means the old rules.
 type Spec struct {
 	// Version is the release of Apache Kafka, 3.9.0 or newer ("4.4.0").
@@ -48,8 +48,8 @@ func Latest() Spec {
 	return Spec{Version: "4.4.0", Nodes: 1, TransactionVersion: Default, ShareVersion: Default}
 }
 
-// OldRules is Latest with transaction.version 0.
-func OldRules() Spec {
+// TV0 is Latest with transaction.version 0.
+func TV0() Spec {
 	s := Latest()
 	s.TransactionVersion = 0
 	return s
