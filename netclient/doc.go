@@ -26,7 +26,7 @@
 //
 // Requests are repeated until an answer decides or the caller's context ends;
 // attempts are not counted. Only records have limits of their own, see package
-// producer. docs/retries.md lists what each answer means. [HookRetry] is called
+// producer. docs/reference/retries.md lists what each answer means. [HookRetry] is called
 // for every retry, and the logger gets a line at WARN for what takes more than
 // 5 s. An attempt whose answer was lost may have been applied; the session that
 // made it reports that.

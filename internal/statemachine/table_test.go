@@ -16,7 +16,7 @@ import (
 	sm "github.com/ktxn/ktxn/internal/statemachine"
 )
 
-var update = flag.Bool("update", false, "write docs/state-machine.md instead of comparing it")
+var update = flag.Bool("update", false, "write docs/reference/state-machine.md instead of comparing it")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -176,14 +176,14 @@ func TestNames(t *testing.T) {
 }
 
 func TestPage(t *testing.T) {
-	path := filepath.Join("..", "..", "docs", "state-machine.md")
+	path := filepath.Join("..", "..", "docs", "reference", "state-machine.md")
 	page := render()
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(page), 0o644))
 	}
 	have, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, page, string(have), "docs/state-machine.md is not what the table says: go test ./internal/statemachine -update")
+	require.Equal(t, page, string(have), "docs/reference/state-machine.md is not what the table says: go test ./internal/statemachine -update")
 }
 
 // meaning says what a state is for a user.

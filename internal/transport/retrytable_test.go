@@ -17,10 +17,10 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-var update = flag.Bool("update", false, "write docs/retries.md")
+var update = flag.Bool("update", false, "write docs/reference/retries.md")
 
 func TestRetriesDocument(t *testing.T) {
-	path := filepath.Join("..", "..", "docs", "retries.md")
+	path := filepath.Join("..", "..", "docs", "reference", "retries.md")
 	want := renderRetries()
 	if *update {
 		require.NoError(t, os.WriteFile(path, want, 0o644))
