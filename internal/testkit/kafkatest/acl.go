@@ -12,7 +12,7 @@ import (
 
 var errNotSecure = errors.New("kafkatest: the cluster has no users: its Spec is not Secure")
 
-// AddUser adds a user without any rights, whose client has the options that
+// AddUser adds a user without any ACLs, whose client has the options that
 // [Cluster.UserOpts] returns. It returns when all running nodes know the user. On a shared
 // cluster, take a new name ([UniqueID]).
 func (c *Cluster) AddUser(ctx context.Context, name string) error {

@@ -126,7 +126,7 @@ func boot(ctx context.Context, inst *installation, spec Spec, jvm []string) (_ *
 // Spec returns the cluster's specification, with defaults filled in.
 func (c *Cluster) Spec() Spec { return c.spec }
 
-// Seeds returns the addresses of the nodes, in the order of their ids.
+// Seeds returns the addresses of the nodes, in the order of their IDs.
 func (c *Cluster) Seeds() []string { return append([]string(nil), c.seeds...) }
 
 // Opts returns the options of a client that connects as the super user: the

@@ -2,7 +2,8 @@ package kafkatest_test
 
 import (
 	"context"
-	"errors"
+	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -87,7 +88,7 @@ func TestDefaultFeatures(t *testing.T) {
 	require.NotZero(t, fs["share.version"])
 }
 
-func TestOldRulesAreFinalized(t *testing.T) {
+func TestTV0IsFinalized(t *testing.T) {
 	t.Parallel()
 	c := kafkatest.Shared(t, kafkatest.TV0())
 	require.NotContains(t, finalized(t, client(t, c.Opts())), "transaction.version")
@@ -146,7 +147,7 @@ func TestKillAndRestartKeepTheData(t *testing.T) {
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"before", "after"}, values(got))
 
-	// A stopped node keeps its connections and answers nobody.
+	// A stopped node keeps its connections open and does not respond.
 	require.NoError(t, c.Stop(1))
 	mute, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -159,7 +160,7 @@ func TestKillAndRestartKeepTheData(t *testing.T) {
 	require.Error(t, c.Continue(1))
 }
 
-func TestStartRefusesWhatNoClusterCanBe(t *testing.T) {
+func TestStartRejectsInvalidSpecs(t *testing.T) {
 	for name, spec := range map[string]kafkatest.Spec{
 		"version":             {Version: "latest"},
 		"too old":             {Version: "3.8.0"},
@@ -176,11 +177,11 @@ func TestStartRefusesWhatNoClusterCanBe(t *testing.T) {
 }
 
 func TestStartSaysWhyItFailed(t *testing.T) {
+	kafkatest.Require(t)
 	t.Parallel()
 	spec := kafkatest.Latest()
 	spec.Overrides = "listeners=CLIENT://127.0.0.1:1"
 	_, err := kafkatest.Start(bounded(t), spec)
-	skipWithoutTools(t, err)
 	require.ErrorContains(t, err, "controller.listener.names")
 
 	spec.Overrides = "metric.reporters=nosuch.Reporter"
@@ -198,10 +199,15 @@ func TestStartWithoutTools(t *testing.T) {
 	require.ErrorAs(t, kafkatest.Available(t.Context()), &missing)
 }
 
-// skipWithoutTools skips a test that starts a cluster by itself.
-func skipWithoutTools(t *testing.T, err error) {
-	t.Helper()
-	if missing, ok := errors.AsType[*kafkatest.MissingError](err); ok {
-		t.Skipf("%v; install it, then: go test -run '^%s$'", missing, t.Name())
+func TestMissingJavaFailsOnlyInCI(t *testing.T) {
+	for _, tt := range []struct{ ci, short, want string }{
+		{"", "false", `(?s)needs java.*--- SKIP`},
+		{"true", "false", `(?s)needs java.*--- FAIL`},
+		{"true", "true", `(?s)without -short.*--- SKIP`},
+	} {
+		cmd := exec.CommandContext(bounded(t), os.Args[0], "-test.v", "-test.short="+tt.short, "-test.run=^TestTV0IsFinalized$")
+		cmd.Env = append(os.Environ(), "PATH="+t.TempDir(), "CI="+tt.ci)
+		out, _ := cmd.CombinedOutput()
+		require.Regexp(t, tt.want, string(out))
 	}
 }

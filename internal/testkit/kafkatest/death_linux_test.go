@@ -17,9 +17,7 @@ import (
 
 func TestNodesDieWithTheirOwner(t *testing.T) {
 	t.Parallel()
-	if err := kafkatest.Available(t.Context()); err != nil {
-		skipWithoutTools(t, err)
-	}
+	kafkatest.Require(t)
 	cmd := exec.CommandContext(bounded(t), os.Args[0])
 	cmd.Env = append(os.Environ(), ownerEnv+"=1")
 	out, err := cmd.StdoutPipe()

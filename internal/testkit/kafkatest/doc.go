@@ -2,12 +2,12 @@
 // each version once. The nodes are child processes of the test binary, or of a server
 // that several test binaries share.
 //
-// # Which cluster a test takes
+// # Which cluster to use
 //
 // [Shared] returns the one cluster of a [Spec] that all tests of a process use. Under
 // ./test, all processes use it: the environment variable KTXN_KAFKATEST has the address
 // of a server that runs the nodes (kafkatest exec starts it). So a test uses topics and
-// transactional ids of its own ([Topic], [UniqueID]), and Kill, Stop, Continue and
+// transactional IDs of its own ([Topic], [UniqueID]), and Kill, Stop, Continue and
 // Restart return [ErrShared]. A test that kills nodes starts a cluster by [Own], which
 // ends with the test.
 //
@@ -24,7 +24,7 @@
 //
 // Java 17 or newer (java) and Maven (mvn) must be on the PATH, and Maven must reach its
 // repository in the first run of each version. Without Java or Maven, Start returns a
-// [*MissingError], and Shared and Own skip the test. The jars are in the directory ktxn
+// [*MissingError], and tests skip or fail (see [Require]). The jars are in the directory ktxn
 // of the user's cache directory, or in KTXN_KAFKA_CACHE. You may delete them while no
 // test runs.
 //

@@ -22,7 +22,7 @@ func (c *Cluster) Kill(id int) error {
 }
 
 // Stop freezes a node with SIGSTOP until Continue: its connections stay open, and it
-// answers no request. On a shared cluster the error is [ErrShared].
+// does not respond. On a shared cluster the error is [ErrShared].
 func (c *Cluster) Stop(id int) error {
 	return c.disturb(id, func(n *node) error { return n.signal(pause, true) })
 }
@@ -34,7 +34,7 @@ func (c *Cluster) Continue(id int) error {
 
 // Restart starts a node again with the same ports and data, after killing it if it
 // runs. It returns when the node serves and is in sync, which takes some seconds: the
-// controller refuses the node until the session that it had before has expired. ctx
+// controller rejects the node until its previous session has expired. ctx
 // bounds the wait. On a shared cluster the error is [ErrShared].
 func (c *Cluster) Restart(ctx context.Context, id int) error {
 	return c.disturb(id, func(n *node) error {

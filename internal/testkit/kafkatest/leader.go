@@ -93,12 +93,12 @@ func (p peer) elect(ctx context.Context, topic string, partition int32) error {
 	return err
 }
 
-// CoordinatorOf returns the node that coordinates a transactional id.
+// CoordinatorOf returns the node that coordinates a transactional ID.
 func (c *Cluster) CoordinatorOf(ctx context.Context, transactionalID string) (int, error) {
 	return c.findCoordinator(ctx, 1, transactionalID)
 }
 
-// MoveCoordinator makes node the coordinator of a transactional id, and of all ids in
+// MoveCoordinator makes node the coordinator of a transactional ID, and of all IDs in
 // the same partition of __transaction_state. It returns when the node serves as such. On
 // a shared cluster, other tests may move the coordinator again.
 func (c *Cluster) MoveCoordinator(ctx context.Context, transactionalID string, node int) error {
@@ -120,14 +120,14 @@ func (c *Cluster) MoveCoordinator(ctx context.Context, transactionalID string, n
 		return poll(ctx, fmt.Sprintf("node %d coordinates %s", node, transactionalID), func(ctx context.Context) error {
 			_, err := p.describeTxn(ctx, transactionalID)
 			if errors.Is(err, kerr.TransactionalIDNotFound) {
-				return nil // the node is the coordinator, and the id is new
+				return nil // the node is the coordinator, and the ID is new
 			}
 			return err
 		})
 	})
 }
 
-// partitionOf returns the partition of __transaction_state that has an id: Java's
+// partitionOf returns the partition of __transaction_state that stores an ID: Java's
 // String.hashCode modulo the number of partitions.
 func partitionOf(id string, partitions int) int32 {
 	var h int32

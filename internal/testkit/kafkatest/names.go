@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// UniqueID returns a new name for a transactional id, a group or a user. It starts with
+// UniqueID returns a new name for a transactional ID, a group or a user. It starts with
 // the test's name.
 func UniqueID(tb testing.TB) string {
 	name := strings.Map(func(r rune) rune {

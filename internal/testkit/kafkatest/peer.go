@@ -30,7 +30,7 @@ func (p peer) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 	return p.cl.SeedBrokers()[0].Request(ctx, req)
 }
 
-// do sends a request and returns the first error code of the answer as an error.
+// do sends a request and returns the first error code of the response as an error.
 func (p peer) do(ctx context.Context, req kmsg.Request) error {
 	resp, err := p.Request(ctx, req)
 	if err != nil {
@@ -137,10 +137,10 @@ func (p peer) leaders(ctx context.Context, topic string) (map[int32]int, error) 
 	return leaders, nil
 }
 
-// sole returns the only element of s. A request about one thing has one in its answer.
+// sole returns the only element of s. A request about one thing has one in its response.
 func sole[T any](s []T) (*T, error) {
 	if len(s) != 1 {
-		return nil, fmt.Errorf("%d of %T in the answer, want 1", len(s), *new(T))
+		return nil, fmt.Errorf("%d of %T in the response, want 1", len(s), *new(T))
 	}
 	return &s[0], nil
 }

@@ -50,7 +50,7 @@ func (p *process) kill() {
 	<-p.exited
 }
 
-// run runs a command, and kills it when ctx ends. The error has the last lines that the
+// run runs a command, and kills it when ctx is done. The error has the last lines that the
 // command printed.
 func run(ctx context.Context, dir, name string, args ...string) (stdout []byte, err error) {
 	cmd := exec.Command(name, args...)

@@ -14,7 +14,7 @@ func (p *properties) set(key string, value any) {
 
 func (p properties) String() string { return strings.Join(p, "\n") + "\n" }
 
-// serverProperties returns the server.properties of node id. ports has those of all
+// serverProperties returns the server.properties of one node. ports has those of all
 // nodes.
 func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec *security) string {
 	var p properties
@@ -52,7 +52,7 @@ func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec 
 	p.set("group.initial.rebalance.delay.ms", 0)
 	p.set("transaction.abort.timed.out.transaction.cleanup.interval.ms", 1000)
 
-	// The controller refuses a restarted node until the session from before has expired.
+	// The controller rejects a restarted node until its previous session has expired.
 	p.set("broker.session.timeout.ms", 3000)
 	p.set("broker.heartbeat.interval.ms", 500)
 	p.set("unclean.leader.election.enable", false)

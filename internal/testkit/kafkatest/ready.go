@@ -16,7 +16,7 @@ const pollEvery = 20 * time.Millisecond
 // pollTime bounds poll, so that a test whose context has no deadline does not hang.
 const pollTime = 2 * time.Minute
 
-// poll calls f until it returns nil. When ctx or pollTime ends, the error includes f's
+// poll calls f until it returns nil. When ctx is done or pollTime elapses, the error includes f's
 // last one.
 func poll(ctx context.Context, what string, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, pollTime)
@@ -40,7 +40,7 @@ func poll(ctx context.Context, what string, f func(context.Context) error) error
 	}
 }
 
-// awaitNodes waits until each of these nodes is ready. It returns at once if the process
+// awaitNodes waits until each of these nodes is ready. It returns immediately if the process
 // of one ends.
 func (c *Cluster) awaitNodes(ctx context.Context, nodes []*node) error {
 	for _, n := range nodes {
@@ -108,7 +108,7 @@ func (c *Cluster) awaitCoordinators(ctx context.Context) error {
 	err := c.anyNode(ctx, func(ctx context.Context, p peer) error {
 		finalized, err := p.finalized(ctx)
 		if finalized["share.version"] > 0 {
-			// A share coordinator's key is group:topic id:partition.
+			// A share coordinator's key is group:topicID:partition.
 			keys[2] = "group:AAAAAAAAAAAAAAAAAAAAAQ:0"
 		}
 		return err

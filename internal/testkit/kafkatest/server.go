@@ -11,10 +11,10 @@ import (
 )
 
 // A process that needs a cluster opens a connection to the server, sends this request and
-// gets a leaseAnswer. The server keeps the cluster while the connection is open.
+// gets a leaseResponse. The server keeps the cluster while the connection is open.
 type leaseRequest struct{ Spec Spec }
 
-type leaseAnswer struct {
+type leaseResponse struct {
 	Seeds    []string
 	Security *security
 	Error    string
@@ -22,7 +22,7 @@ type leaseAnswer struct {
 }
 
 // Server runs clusters for several processes: one for each Spec, which it starts when the
-// first process asks. Make one with [Listen].
+// first process requests it. Create one with [Listen].
 type Server struct {
 	// Idle is how long a cluster runs on when no process uses it. The default is 3
 	// minutes; change it before Serve.
@@ -56,7 +56,7 @@ func Listen() (*Server, error) {
 // Addr returns the value that KTXN_KAFKATEST must have in processes that use the server.
 func (s *Server) Addr() string { return s.listener.Addr().String() }
 
-// Serve runs the server until ctx ends. It then closes all clusters.
+// Serve runs the server until ctx is done. It then closes all clusters.
 func (s *Server) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -87,14 +87,14 @@ func (s *Server) Serve(ctx context.Context) error {
 		wg.Go(func() {
 			defer conn.Close()
 			if s.track(ctx, conn) {
-				s.answer(ctx, conn)
+				s.handle(ctx, conn)
 				s.untrack(conn)
 			}
 		})
 	}
 }
 
-// track has the end of ctx close the connection. It reports whether ctx still runs.
+// track registers conn to be closed when ctx is done, and reports whether ctx is still live.
 func (s *Server) track(ctx context.Context, conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,21 +108,21 @@ func (s *Server) untrack(conn net.Conn) {
 	delete(s.conns, conn)
 }
 
-// answer answers one process and waits until its connection is closed.
-func (s *Server) answer(ctx context.Context, conn net.Conn) {
+// handle serves one lease request and waits until its connection is closed.
+func (s *Server) handle(ctx context.Context, conn net.Conn) {
 	var req leaseRequest
 	if err := json.NewDecoder(conn).Decode(&req); err != nil {
 		return
 	}
 	spec, err := req.Spec.check()
 	if err != nil {
-		_ = json.NewEncoder(conn).Encode(leaseAnswer{Error: err.Error()})
+		_ = json.NewEncoder(conn).Encode(leaseResponse{Error: err.Error()})
 		return
 	}
 	l := s.join(spec)
 	defer s.leave(l)
 	c, err := l.get(ctx, spec)
-	var a leaseAnswer
+	var a leaseResponse
 	if err != nil {
 		a.Error = err.Error()
 		errors.As(err, &a.Missing)
@@ -161,7 +161,7 @@ func (s *Server) leave(l *leased) {
 		s.mu.Lock()
 		used := l.users > 0
 		s.mu.Unlock()
-		// A process that asks from now on waits for starting, and starts the cluster
+		// A later request waits for starting, and starts the cluster
 		// again.
 		if !used {
 			l.end()
@@ -218,7 +218,7 @@ func (s *Server) end() {
 	}
 }
 
-// lease asks a server for a cluster, which runs until release is called.
+// lease requests a cluster from a server. It runs until release is called.
 func lease(ctx context.Context, addr string, spec Spec) (_ *Cluster, release func(), err error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", addr)
@@ -232,12 +232,12 @@ func lease(ctx context.Context, addr string, spec Spec) (_ *Cluster, release fun
 			conn.Close()
 		}
 	}()
-	var a leaseAnswer
+	var a leaseResponse
 	if err := errors.Join(json.NewEncoder(conn).Encode(leaseRequest{spec}), json.NewDecoder(conn).Decode(&a)); err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return nil, nil, fmt.Errorf("kafkatest: ask the server at %s: %w", addr, err)
+		return nil, nil, fmt.Errorf("kafkatest: request a cluster from %s: %w", addr, err)
 	}
 	switch {
 	case a.Missing != nil:

@@ -47,9 +47,7 @@ func refused(t *testing.T, addr string) {
 
 func TestServerStartsOnceAndEndsWhatNobodyUses(t *testing.T) {
 	t.Parallel()
-	if err := kafkatest.Available(t.Context()); err != nil {
-		skipWithoutTools(t, err)
-	}
+	kafkatest.Require(t)
 	addr, end := serve(t, 10*time.Millisecond)
 	ctx := bounded(t)
 	spec := kafkatest.Latest()
@@ -71,7 +69,7 @@ func TestServerStartsOnceAndEndsWhatNobodyUses(t *testing.T) {
 	releaseB()
 	refused(t, b.Seeds()[0])
 
-	// Asked for again it starts again.
+	// The next lease restarts it.
 	c, releaseC, err := kafkatest.Lease(ctx, addr, spec)
 	require.NoError(t, err)
 	defer releaseC()

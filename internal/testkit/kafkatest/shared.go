@@ -18,26 +18,32 @@ const provideTime = 8 * time.Minute
 // Shared returns the cluster of a Spec that all tests use: that of the server whose
 // address is in KTXN_KAFKATEST, or else one of this process, which the first call starts
 // and [Main] ends. If the cluster does not start, all tests that call Shared fail.
-// Without Java or Maven the test is skipped.
+// See [Require] for when the test is skipped.
 func Shared(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	Require(tb)
 	spec, err := spec.check()
 	if err != nil {
 		tb.Fatal(err)
 	}
 	c, err := shared.get(spec)
-	skipOrFail(tb, err)
+	if err != nil {
+		tb.Fatal(err)
+	}
 	return c
 }
 
 // Own starts a cluster for this test alone, which ends with the test. If the test fails,
-// it logs the last lines of the nodes' logs. Without Java or Maven the test is skipped.
+// it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	Require(tb)
 	ctx, cancel := context.WithTimeout(context.Background(), provideTime)
 	defer cancel()
 	c, err := Start(ctx, spec)
-	skipOrFail(tb, err)
+	if err != nil {
+		tb.Fatal(err)
+	}
 	tb.Cleanup(func() {
 		if tb.Failed() {
 			for _, n := range c.nodes {
@@ -49,16 +55,24 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 	return c
 }
 
-func skipOrFail(tb testing.TB, err error) {
+// Require skips the test with -short, or if Java or Maven is missing. If the environment
+// variable CI is set, a missing tool fails the test instead, so that a misconfigured runner
+// cannot pass without a broker. Shared and Own call Require.
+func Require(tb testing.TB) {
 	tb.Helper()
-	var missing *MissingError
-	switch {
-	case errors.As(err, &missing):
-		tb.Skipf("%v; install it, then: go test -run '^%s$'", missing, tb.Name())
-	case err != nil:
+	if testing.Short() {
+		tb.Skip("needs a real broker: run without -short")
+	}
+	switch err := toolsAvailable(); {
+	case err == nil:
+	case errors.As(err, new(*MissingError)) && os.Getenv("CI") == "":
+		tb.Skipf("%v; install it, then: go test -run '^%s$'", err, tb.Name())
+	default:
 		tb.Fatal(err)
 	}
 }
+
+var toolsAvailable = sync.OnceValue(func() error { return Available(context.Background()) })
 
 // Main wraps a package's tests. The clusters that they share end after the last test, and
 // before goleak looks for leaked goroutines:

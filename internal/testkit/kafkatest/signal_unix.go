@@ -14,5 +14,5 @@ func resume(p *os.Process) error { return p.Signal(syscall.SIGCONT) }
 // killTree kills a child and its children: mvn is a script that starts Java.
 func killTree(p *os.Process) error { return syscall.Kill(-p.Pid, syscall.SIGKILL) }
 
-// terminate asks a process to end.
+// terminate sends SIGTERM.
 func terminate(p *os.Process) error { return p.Signal(syscall.SIGTERM) }

@@ -12,13 +12,13 @@ const Default = -1
 
 // Spec says which cluster a test needs. [Shared] returns the same cluster for equal specs,
 // so use one that other tests use too. Start from [Latest], [TV0] or another function
-// below: the zero value has TransactionVersion 0, which means the old rules.
+// below: the zero value has TransactionVersion 0.
 type Spec struct {
 	// Version is the release of Apache Kafka, 3.9.0 or newer ("4.4.0").
 	Version string
-	// Nodes is 1 or 3. Each node is broker and controller. Node ids start at 1.
+	// Nodes is 1 or 3. Each node is broker and controller. Node IDs start at 1.
 	Nodes int
-	// TransactionVersion is the finalized transaction.version: 0 (old rules), 1,
+	// TransactionVersion is the finalized transaction.version: 0, 1,
 	// 2, or Default. Brokers before 4.0 do not have the feature: 0 and Default
 	// mean the same there.
 	TransactionVersion int
@@ -28,12 +28,12 @@ type Spec struct {
 	// UnstableAPIs makes brokers offer API versions that may still change
 	// (unstable.api.versions.enable).
 	UnstableAPIs bool
-	// TwoPhaseCommit lets producers ask for transactions without a timeout
-	// (transaction.two.phase.commit.enable). The request that asks for it needs
+	// TwoPhaseCommit lets producers run transactions without a timeout
+	// (transaction.two.phase.commit.enable). InitProducerId v6 needs
 	// UnstableAPIs too.
 	TwoPhaseCommit bool
 	// Secure makes clients use SASL_SSL with SCRAM-SHA-256. Only the super user has
-	// rights, until [Cluster.Allow] gives some to a user of [Cluster.AddUser].
+	// permissions, until [Cluster.Allow] grants some to a user of [Cluster.AddUser].
 	Secure bool
 	// JVM replaces the flags of each node's Java. By default they choose a small heap
 	// and a fast start, at the cost of speed later. Set JVM for benchmarks.

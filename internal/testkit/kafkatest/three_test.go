@@ -42,7 +42,7 @@ func TestThreeNodes(t *testing.T) {
 		require.Equal(t, node, got)
 	}
 
-	// The leader and coordinator dies: the others go on without it.
+	// The leader and coordinator dies: the others continue without it.
 	txn := client(t, c.Opts(), kgo.TransactionalID(id), kgo.TransactionTimeout(5*time.Minute))
 	require.NoError(t, txn.BeginTransaction())
 	produce(t, txn, topic, "before")

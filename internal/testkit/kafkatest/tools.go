@@ -6,11 +6,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strconv"
 )
 
-// MissingError says that Java or Maven is missing. Tests that need a broker are skipped
-// then.
+// MissingError reports that Java or Maven is missing.
 type MissingError struct {
 	// Tool is the program: "java", "mvn".
 	Tool string
@@ -23,8 +23,13 @@ func (e *MissingError) Error() string {
 	return fmt.Sprintf("kafkatest: a real broker needs %s: %s", e.Tool, e.Reason)
 }
 
+var errNotUnix = &MissingError{Tool: "a unix system", Reason: "this is " + runtime.GOOS}
+
 // Available returns a [*MissingError] if Java or Maven is missing.
 func Available(ctx context.Context) error {
+	if runtime.GOOS == "windows" {
+		return errNotUnix
+	}
 	if _, _, err := findJava(ctx); err != nil {
 		return err
 	}
@@ -46,7 +51,7 @@ func findJava(ctx context.Context) (path, version string, err error) {
 		return "", "", err
 	case err != nil || m == nil:
 		// Java 8 does not know the flag.
-		return "", "", &MissingError{Tool: "java", Reason: path + " does not tell its version, 17 or newer is needed"}
+		return "", "", &MissingError{Tool: "java", Reason: path + " does not report its version, 17 or newer is needed"}
 	default:
 		if major, _ := strconv.Atoi(string(m[1])); major < 17 {
 			return "", "", &MissingError{Tool: "java", Reason: path + " is Java " + string(m[1]) + ", 17 or newer is needed"}

@@ -17,7 +17,7 @@ func (c *Cluster) CreateTopic(ctx context.Context, name string, partitions int) 
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = name, int32(partitions), int16(c.spec.Nodes)
 	req.Topics = append(req.Topics, t)
-	var refused error
+	var rejected error
 	tries := 0
 	err := poll(ctx, "topic "+name+" is created", func(ctx context.Context) error {
 		tries++
@@ -28,13 +28,13 @@ func (c *Cluster) CreateTopic(ctx context.Context, name string, partitions int) 
 			case errors.Is(err, kerr.TopicAlreadyExists) && tries > 1:
 				return nil // an earlier attempt has created it
 			case errors.As(err, &code) && !code.Retriable:
-				refused = fmt.Errorf("kafkatest: create topic %s: %w", name, err)
+				rejected = fmt.Errorf("kafkatest: create topic %s: %w", name, err)
 				return nil
 			}
 			return err
 		})
 	})
-	if err := errors.Join(refused, err); err != nil {
+	if err := errors.Join(rejected, err); err != nil {
 		return err
 	}
 	return c.eachNode(ctx, func(ctx context.Context, n peer) error {

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Txn is a coordinator's description of a transactional id.
+// Txn is a coordinator's description of a transactional ID.
 type Txn struct {
 	TransactionalID string
 	State           string // "Ongoing", "PrepareCommit", "CompleteCommit", ..., "Empty"
@@ -21,8 +21,8 @@ type Txn struct {
 // ending reports whether the coordinator still writes the markers.
 func (t Txn) ending() bool { return t.State == "PrepareCommit" || t.State == "PrepareAbort" }
 
-// DescribeTxn asks the coordinator to describe a transactional id, and waits while the
-// coordinator moves or loads. For an unknown id the error is
+// DescribeTxn sends DescribeTransactions for a transactional ID, and waits while the
+// coordinator moves or loads. For an unknown ID the error is
 // kerr.TransactionalIDNotFound.
 func DescribeTxn(ctx context.Context, c *Cluster, transactionalID string) (Txn, error) {
 	var txn Txn

@@ -44,7 +44,7 @@ func TestDescribeTxnAndConsoleConsume(t *testing.T) {
 	require.Equal(t, want, console)
 	console, err = c.Console(ctx, topic, len(want), time.Millisecond, 5*time.Second)
 	require.NoError(t, err)
-	require.Equal(t, want, console, "one that gives up before it has everything is run again")
+	require.Equal(t, want, console, "a consumer that times out early is run again")
 }
 
 func TestDescribeAnUnknownTxn(t *testing.T) {

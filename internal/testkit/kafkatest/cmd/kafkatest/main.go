@@ -30,7 +30,7 @@ usage:
   kafkatest run [flags]         runs one cluster until Ctrl-C and prints its
                                 bootstrap servers; run -h lists the flags
   kafkatest exec -- CMD ARGS    runs CMD, whose tests share clusters that are
-                                started when one asks; exits with CMD's code
+                                started on demand; exits with CMD's code
 `
 
 // codes of the shell: misuse, and a failure of our own rather than of CMD.

@@ -60,9 +60,7 @@ func TestExecGivesTheServerAndTheCode(t *testing.T) {
 }
 
 func TestRunEndsWithASignal(t *testing.T) {
-	if err := kafkatest.Available(t.Context()); err != nil {
-		t.Skipf("%v; install it, then: go test -run '^%s$'", err, t.Name())
-	}
+	kafkatest.Require(t)
 	cmd := command(t, "run", "-transaction-version", "0")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
