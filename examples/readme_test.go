@@ -33,12 +33,12 @@ func readmeLoop(ctx context.Context, billFor func(*kgo.Record) []byte, brokers .
 			for _, o := range orders {
 				tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: billFor(o)}, nil)
 			}
-			return nil // after an error, the orders come again
+			return nil // after an error, the orders are retried
 		})
 	if err != nil {
 		return err
 	}
-	return loop.Run(ctx) // until ctx ends
+	return loop.Run(ctx) // until ctx is canceled
 }
 
 // readme is the second program of the README.
@@ -52,7 +52,7 @@ func readme(ctx context.Context, brokers ...string) error {
 	if err != nil {
 		return err
 	}
-	defer session.Close(ctx) // aborts what is still open
+	defer session.Close(ctx) // aborts an open transaction
 	orders, err := producer.New(session, kgo.DefaultProduceTopic("orders"))
 	if err != nil {
 		return err

@@ -1,0 +1,106 @@
+package ktxn_test
+
+import (
+	"archive/zip"
+	"bytes"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+const (
+	module  = "github.com/ktxn/ktxn"
+	version = "v0.1.0"
+)
+
+// The README's install line must be all that a new module needs to build the getting-started
+// service and to import any public package.
+func TestInstallLineIsEnoughToBuild(t *testing.T) {
+	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "README.md"))
+	require.NotNil(t, line, "the README has no install line")
+
+	// Dependencies come from the download cache, so the test needs no network.
+	downloads := filepath.Join(goCommand(t, ".", "env", "GOMODCACHE"), "cache", "download")
+	t.Setenv("GOPROXY", "file://"+publish(t)+",file://"+downloads)
+	t.Setenv("GONOPROXY", "none")
+	t.Setenv("GOSUMDB", "off")
+	t.Setenv("GOMODCACHE", t.TempDir())
+	t.Setenv("GOFLAGS", "-modcacherw -trimpath")
+	t.Setenv("GOWORK", "off")
+
+	app := t.TempDir()
+	goCommand(t, app, "mod", "init", "example.com/billing")
+	goCommand(t, app, strings.Fields(string(line[1]))...)
+
+	write(t, filepath.Join(app, "main.go"), read(t, "examples/billing/main.go"))
+	public := regexp.MustCompile(`\[(`+module+`/\S+)\]`).FindAllSubmatch(read(t, "doc.go"), -1)
+	require.NotEmpty(t, public)
+	build := []string{"build", "."}
+	for _, link := range public {
+		build = append(build, string(link[1]))
+	}
+	goCommand(t, app, build...)
+}
+
+// publish returns a directory that serves the working tree as a module proxy.
+func publish(t *testing.T) string {
+	t.Helper()
+	var zipped bytes.Buffer
+	archive := zip.NewWriter(&zipped)
+	require.NoError(t, fs.WalkDir(os.DirFS("."), ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && name != "." && name[0] == '.':
+			return fs.SkipDir
+		case name != "go.mod" && path.Ext(name) != ".go":
+			return nil
+		}
+		w, err := archive.CreateHeader(&zip.FileHeader{Name: module + "@" + version + "/" + name})
+		if err == nil {
+			_, err = w.Write(read(t, name))
+		}
+		return err
+	}))
+	require.NoError(t, archive.Close())
+
+	proxy := t.TempDir()
+	for name, content := range map[string][]byte{
+		"list":            []byte(version + "\n"),
+		version + ".info": []byte(`{"Version":"` + version + `"}`),
+		version + ".mod":  read(t, "go.mod"),
+		version + ".zip":  zipped.Bytes(),
+	} {
+		write(t, filepath.Join(proxy, module, "@v", name), content)
+	}
+	return proxy
+}
+
+func goCommand(t *testing.T, dir string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", args...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "go %s\n%s", strings.Join(args, " "), out)
+	return strings.TrimSpace(string(out))
+}
+
+func read(t *testing.T, name string) []byte {
+	t.Helper()
+	content, err := os.ReadFile(name)
+	require.NoError(t, err)
+	return content
+}
+
+func write(t *testing.T, name string, content []byte) {
+	t.Helper()
+	require.NoError(t, os.MkdirAll(filepath.Dir(name), 0o700))
+	require.NoError(t, os.WriteFile(name, content, 0o600))
+}
