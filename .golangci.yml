@@ -1,4 +1,4 @@
-# golangci-lint v2; .ci/run has the version. Everything is on but what is listed
+# golangci-lint v2; .ci/lint has the version. Everything is on but what is listed
 # here, each with its reason.
 version: "2"
 
@@ -9,7 +9,7 @@ linters:
     # what they start must outlive the call that started it.
     - containedctx
     - contextcheck
-    # Complexity is judged by one measure, gocognit; the others count the cases
+    # Complexity has one measure, gocognit; the others count the cases
     # of a flat switch.
     - cyclop
     - gocyclo
@@ -23,7 +23,7 @@ linters:
     - exhaustive
     - exhaustruct
     - exhaustruct_v5
-    # The type of an answer follows from that of the request that was sent.
+    # The type of a response follows from that of the request that was sent.
     - forcetypeassert
     # A type's methods stand in the order in which they are read.
     - funcorder
@@ -61,6 +61,7 @@ linters:
           files:
             - "!$test"
             - "!**/examples/**"
+            - "!**/e2e/**"
             - "!**/cmd/**"
             - "!**/bench/**"
             - "!**/txntest/**"
@@ -75,6 +76,102 @@ linters:
             - github.com/twmb/franz-go/pkg/kversion
             - github.com/twmb/franz-go/pkg/sasl
             - golang.org/x/sync
+        # The layers of docs/design.md, from the bottom up. Each may import only the
+        # packages of this module that it lists.
+        layer-1-protocol:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/heartbeat/*.go"]
+          deny: &module
+            - pkg: github.com/ktxn/ktxn
+              desc: a package imports only the layers below it
+        layer-2-transport:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/claimlog/*.go", "**/internal/link/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/wire
+            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/closing
+            - github.com/ktxn/ktxn/internal/optname
+            - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/shareack
+            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/link
+        layer-3-netclient:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/netclient/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/wire
+            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/closing
+            - github.com/ktxn/ktxn/internal/optname
+            - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/shareack
+            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/link
+        layer-4-session:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/txnsession/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/wire
+            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/closing
+            - github.com/ktxn/ktxn/internal/optname
+            - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/shareack
+            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/netclient
+        layer-5-participants:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/internal/writer/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/wire
+            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/closing
+            - github.com/ktxn/ktxn/internal/optname
+            - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/shareack
+            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/netclient
+            - github.com/ktxn/ktxn/txnsession
+            - github.com/ktxn/ktxn/internal/writer
+        layer-6-loops:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "**/internal/loop/*.go", "**/txnloop/*.go", "**/sharesink/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/wire
+            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/closing
+            - github.com/ktxn/ktxn/internal/optname
+            - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/shareack
+            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/netclient
+            - github.com/ktxn/ktxn/txnsession
+            - github.com/ktxn/ktxn/internal/writer
+            - github.com/ktxn/ktxn/producer
+            - github.com/ktxn/ktxn/shareconsumer
+            - github.com/ktxn/ktxn/internal/loop
+        programs:
+          list-mode: lax
+          files: ["$all", "!**/e2e/**", "!**/examples/**"]
+          deny:
+            - pkg: github.com/ktxn/ktxn/e2e
+              desc: e2e is the top layer
+            - pkg: github.com/ktxn/ktxn/examples
+              desc: examples are the top layer
     embeddedstructfieldcheck:
       empty-line: false
     gomoddirectives:
@@ -163,7 +260,7 @@ linters:
       disable:
         - compares # True with a message may say more than NotEqual of two booleans
         - require-error # an assert that lets the test say more is a choice
-        - useless-assert # to ask twice for the same is how to see that it is the same
+        - useless-assert # comparing two identical calls tests idempotence
   exclusions:
     generated: strict
     presets:
@@ -182,7 +279,7 @@ linters:
       - path: docs/guide(_share)?_test\.go$
         linters: [errcheck, forbidigo, nilerr]
       # Tests may be long tables, and are not what is to be fast or secret.
-      - path: (_test\.go$|internal/testkit/)
+      - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)
         linters: [dupl, errchkjson, funlen, gocognit, gosec, inamedparam, nilnil, noctx, perfsprint, prealloc, thelper, unparam]
       # In a testing/synctest bubble a sleep moves the bubble's clock, no other.
       - path: (heartbeat|internal/testkit/faultnet|internal/transport/cache_internal).*_test\.go$

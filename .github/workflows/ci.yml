@@ -1,0 +1,61 @@
+# The checks live in scripts, so that they run the same way on any machine.
+name: CI
+
+on:
+  push:
+  pull_request:
+  merge_group:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  short:
+    if: github.event_name == 'push'
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    steps:
+      - &checkout
+        uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # apidiff needs the released commits
+          persist-credentials: false
+      - &go
+        uses: actions/setup-go@v6
+        with:
+          go-version: 1.26.x
+          cache-dependency-path: "**/go.sum"
+      - run: .ci/lint
+      - run: ./test -short
+
+  full:
+    if: github.event_name == 'pull_request' || github.event_name == 'merge_group'
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - *checkout
+      - *go
+      - &java
+        uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "17"
+          cache: maven
+      - run: .ci/run
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [load, random, fuzz, torture, once]
+    steps:
+      - *checkout
+      - *go
+      - *java
+      - run: .ci/nightly ${{ matrix.group }}
