@@ -142,7 +142,7 @@ func faultsOf(sc *scenario) []fault {
 // transaction whose end was answered as if it were another's.
 func partForReal(_ *scenario, f fault) bool {
 	switch f.name {
-	case "cut after", "duplicated", "answer delayed, out of time":
+	case "cut after", "duplicated", "response delayed, out of time":
 		return true
 	}
 	return f.first == firstLost && (f.code == kerr.ProducerFenced.Code || f.code == kerr.InvalidTxnState.Code)

@@ -1,5 +1,5 @@
-// Package testkit has what only tests and examples use. A [Kit] is a cluster with a topic, a
-// network with faults and clients, for one test. The packages below have the parts:
+// Package testkit contains helpers for tests and examples. A [Kit] gives one test a cluster,
+// a topic, a fault-injecting network and clients. The subpackages provide the parts:
 //
 //   - kafkatest runs a real Kafka
 //   - faultnet is a network that breaks at a chosen request

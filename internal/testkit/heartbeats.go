@@ -7,8 +7,8 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// AnnounceHeartbeats has a network add TxnHeartbeat (KIP-1309), which no release has, to what
-// brokers announce. ServeHeartbeats has it answer them.
+// AnnounceHeartbeats makes nw add TxnHeartbeat (KIP-1309), which no Kafka release supports,
+// to ApiVersions responses. Use ServeHeartbeats to respond to the heartbeats.
 func AnnounceHeartbeats(nw *faultnet.Net) {
 	nw.RegisterRequest(func() kmsg.Request { return wire.NewTxnHeartbeatRequest() })
 	nw.Inject(faultnet.Fault{
@@ -26,7 +26,7 @@ func AnnounceHeartbeats(nw *faultnet.Net) {
 	})
 }
 
-// ServeHeartbeats has a network answer each TxnHeartbeat that no earlier fault matches.
+// ServeHeartbeats makes nw respond to every TxnHeartbeat that no earlier fault matches.
 func ServeHeartbeats(nw *faultnet.Net) {
 	nw.Inject(faultnet.Fault{
 		Key: wire.TxnHeartbeatKey, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer,

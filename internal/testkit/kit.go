@@ -25,20 +25,20 @@ type Backend struct {
 	Kafka *kafkatest.Spec // nil: kfake
 }
 
-// The backends with kfake, and all.
+// The two kfake backends, and the list of all backends.
 var (
 	Embedded    = Backend{Name: "embedded"}
-	EmbeddedTV0 = Backend{Name: "embedded old rules", TV0: true}
+	EmbeddedTV0 = Backend{Name: "embedded TV0", TV0: true}
 	Backends    = []Backend{
 		Embedded, EmbeddedTV0,
 		{Name: "kafka 4.4.0", Kafka: new(kafkatest.Latest())},
-		{Name: "kafka 4.4.0 old rules", TV0: true, Kafka: new(kafkatest.TV0())},
+		{Name: "kafka 4.4.0 TV0", TV0: true, Kafka: new(kafkatest.TV0())},
 		{Name: "kafka 3.9", TV0: true, Kafka: new(kafkatest.Kafka39())},
 	}
 )
 
-// Kit is a cluster with a topic, for one test, and a network with faults between the
-// cluster and the clients of this module. Everything ends with the test.
+// Kit is a cluster and a topic for one test, with a fault-injecting network between the
+// cluster and this module's clients. Everything is cleaned up when the test finishes.
 type Kit struct {
 	*testing.T
 
@@ -88,13 +88,13 @@ func On(t *testing.T, c *kafkatest.Cluster, partitions int) *Kit {
 	return k
 }
 
-// NewNet replaces the network, for the clients that are made from now on.
+// NewNet replaces the network for clients created from now on.
 func (k *Kit) NewNet(opts ...faultnet.Option) {
 	k.Net = faultnet.New(opts...)
 	k.Cleanup(k.Net.Close)
 }
 
-// Ctx returns a context that ends long after the test should have.
+// Ctx returns a context whose timeout is far longer than a test should take.
 func (k *Kit) Ctx() context.Context { return k.Within(2 * time.Minute) }
 
 // Within returns a context with a timeout.
@@ -113,8 +113,8 @@ func (k *Kit) Client(opts ...kgo.Opt) *netclient.Client {
 	return nc
 }
 
-// Kgo returns a client of franz-go, which does not use the network. On a secured cluster it
-// is the super user's.
+// Kgo returns a franz-go client that bypasses k.Net. On a secured cluster it authenticates as
+// the super user.
 func (k *Kit) Kgo(opts ...kgo.Opt) *kgo.Client {
 	k.Helper()
 	cl, err := kgo.NewClient(append(k.opts(), opts...)...)
@@ -140,8 +140,8 @@ func (k *Kit) Session(nc *netclient.Client, id string, opts ...txnsession.Opt) *
 	return s
 }
 
-// Committed returns the records of the topic that a read_committed consumer sees when the
-// markers are written.
+// Committed waits for the markers and returns the topic's records that a read_committed
+// consumer sees.
 func (k *Kit) Committed() []*kgo.Record {
 	k.Helper()
 	k.AwaitMarkers()
@@ -156,8 +156,8 @@ func (k *Kit) Visible() []*kgo.Record {
 	return records
 }
 
-// AwaitMarkers waits until the markers of the topic's transactions are written: coordinators
-// answer a commit or an abort before that.
+// AwaitMarkers waits until the markers of the topic's transactions are written. A coordinator
+// responds to EndTxn before it writes them.
 func (k *Kit) AwaitMarkers() {
 	k.Helper()
 	require.NoError(k, readback.AwaitMarkers(k.Ctx(), k.opts(), k.Topic))

@@ -11,24 +11,24 @@ import (
 	"os/exec"
 )
 
-// childEnv is set for the processes that an example starts of itself.
+// childEnv is set in the processes that Run starts.
 const childEnv = "KTXN_EXAMPLE_CHILD"
 
 // IsChild reports whether Run has started this process. A test binary then calls main
 // instead of running tests.
 func IsChild() bool { return os.Getenv(childEnv) != "" }
 
-// Run runs this program again with other arguments and writes its output to out. It returns
-// when the process has ended. killed reports whether Die or another signal has killed it.
+// Run runs this program again with args, writes its output to out, and waits for it to exit.
+// killed reports whether it was killed, by Die or from outside.
 func Run(ctx context.Context, out io.Writer, args ...string) (killed bool, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return false, err
 	}
-	var said bytes.Buffer
+	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, self, args...)
 	cmd.Env = append(os.Environ(), childEnv+"=1")
-	cmd.Stdout, cmd.Stderr = out, &said
+	cmd.Stdout, cmd.Stderr = out, &stderr
 	err = cmd.Run()
 	var exit *exec.ExitError
 	switch {
@@ -39,7 +39,7 @@ func Run(ctx context.Context, out io.Writer, args ...string) (killed bool, err e
 	case errors.As(err, &exit) && diedOfSignal(exit):
 		return true, nil
 	}
-	return false, fmt.Errorf("%s: %w: %s", args[0], err, said.String())
+	return false, fmt.Errorf("%s: %w: %s", args[0], err, stderr.String())
 }
 
 // Die kills the process, as kill -9 does: deferred calls do not run, and buffered data is

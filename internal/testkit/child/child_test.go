@@ -35,11 +35,11 @@ func TestChild(t *testing.T) {
 	}
 }
 
-func TestChildEndsWithItsContext(t *testing.T) {
+func TestChildStopsWhenContextIsDone(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	var out strings.Builder
 	killed, err := child.Run(ctx, &out, "waits")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.False(t, killed, "it was killed by its parent and not by itself")
+	require.False(t, killed, "a kill by the parent does not count")
 }

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// runChild is what the processes do that TestChild starts.
+// runChild is the main function of the processes that TestChild starts.
 func runChild(end string) {
 	fmt.Println("child", end)
 	switch end {

@@ -4,5 +4,5 @@ package child
 
 import "os/exec"
 
-// Kill ends a process with code 1 here.
+// On these platforms, a killed process exits with code 1.
 func diedOfSignal(exit *exec.ExitError) bool { return exit.ExitCode() == 1 }

@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// decide looks for a fault that matches a whole request, and acts accordingly. frame may
-// be the client's memory.
+// decide applies the first fault that matches a complete request, or forwards the request if
+// none does. frame may alias the client's buffer.
 func (c *conn) decide(frame []byte) error {
 	o := &c.out
 	req := c.net.snapshot(o.rec)
@@ -30,7 +30,7 @@ func (c *conn) decide(frame []byte) error {
 	return c.act(h, ex, req, frame)
 }
 
-// act does to a request what the fault says.
+// act applies a fault to a request.
 func (c *conn) act(h hit, ex *exchange, req Request, frame []byte) error {
 	rec := ex.rec
 	ex.hold = h.hold
@@ -47,14 +47,14 @@ func (c *conn) act(h hit, ex *exchange, req Request, frame []byte) error {
 		c.deliverLate(frame, rec, h.hold)
 		return errDropped
 	case DelayRequest:
-		ex.hold = nil // the request is held, not the answer
+		ex.hold = nil // the request is held, not the response
 		c.expect(ex)
 		return c.enqueue(outItem{b: bytes.Clone(frame), rec: rec, hold: h.hold})
 	case Answer, AnswerAfter:
-		if h.Action == Answer && wantsNoAnswer(req) {
+		if h.Action == Answer && expectsNoResponse(req) {
 			return nil
 		}
-		payload, err := c.net.buildAnswer(req, h.Fault)
+		payload, err := c.net.buildResponse(req, h.Fault)
 		if err != nil {
 			h.inj.fail(err)
 			c.cut()
@@ -70,7 +70,7 @@ func (c *conn) act(h hit, ex *exchange, req Request, frame []byte) error {
 		ex.kind = exCut
 	case Rewrite:
 		head := frame[:len(frame)-len(req.Body)]
-		req.Body = bytes.Clone(req.Body) // the client reuses it before the answer comes
+		req.Body = bytes.Clone(req.Body) // the client reuses it before the response comes
 		kreq, err := req.Decode()
 		if err != nil {
 			h.inj.fail(err)
@@ -92,7 +92,7 @@ func (c *conn) act(h hit, ex *exchange, req Request, frame []byte) error {
 		_, err := c.send(frame, rec)
 		return err
 	}
-	silent := wantsNoAnswer(req)
+	silent := expectsNoResponse(req)
 	c.expect(ex)
 	_, err := c.send(frame, rec)
 	if err == nil && silent && h.Action == CutAfter {
@@ -102,8 +102,8 @@ func (c *conn) act(h hit, ex *exchange, req Request, frame []byte) error {
 	return err
 }
 
-// wantsNoAnswer reports whether req is a Produce with acks 0.
-func wantsNoAnswer(req Request) bool {
+// expectsNoResponse reports whether req is a Produce with acks 0.
+func expectsNoResponse(req Request) bool {
 	if req.Key != produceKey {
 		return false
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// onInit is a fault of InitProducerId.
+// onInit returns a fault that matches InitProducerId.
 func onInit(a faultnet.Action) faultnet.Fault {
 	return faultnet.Fault{Key: initKey, Node: faultnet.Any, Action: a}
 }
@@ -85,7 +85,7 @@ func TestRefuseOfAnyKeyCountsDials(t *testing.T) {
 	require.NoError(t, conn.Close())
 }
 
-func TestRemoveForgivesOwedDials(t *testing.T) {
+func TestRemoveCancelsPendingDialFailures(t *testing.T) {
 	w := newWorld(t, 1)
 	inj := w.net.Inject(onInit(faultnet.Refuse))
 	_, err := w.initTxn()
@@ -95,7 +95,7 @@ func TestRemoveForgivesOwedDials(t *testing.T) {
 	w.epoch()
 }
 
-func TestCutLateDeliversAfterTheClientHasGoneOn(t *testing.T) {
+func TestCutLateDeliversAfterLaterRequests(t *testing.T) {
 	w := newWorld(t, 1)
 	before := w.epoch()
 	inj := w.net.Inject(onInit(faultnet.CutLate))
@@ -124,21 +124,21 @@ func TestCutLateNeverArrivesOnceItsBrokerIsDown(t *testing.T) {
 	require.Equal(t, before+1, w.epoch())
 }
 
-func TestDelayHoldsTheAnswerUntilRelease(t *testing.T) {
+func TestDelayHoldsTheResponseUntilRelease(t *testing.T) {
 	w := newWorld(t, 1)
 	before := w.epoch()
 	inj := w.net.Inject(onInit(faultnet.Delay))
 
-	answer := w.epochLater()
+	response := w.epochLater()
 	require.NoError(t, inj.WaitHits(w.ctx, 1))
-	// Another client sees the effect while the answer is held.
+	// Another client sees the effect while the response is held.
 	require.Eventually(t, func() bool { return w.seen[initKey].Load() == 2 }, longTime, time.Millisecond,
 		"the broker never saw the delayed request")
-	require.Empty(t, answer)
+	require.Empty(t, response)
 	require.False(t, w.last(initKey).Responded)
 
 	inj.Release()
-	require.Equal(t, before+1, <-answer)
+	require.Equal(t, before+1, <-response)
 	require.True(t, w.last(initKey).Responded)
 }
 
@@ -147,7 +147,7 @@ func TestDelayRequestHoldsTheRequest(t *testing.T) {
 	before := w.epoch()
 	inj := w.net.Inject(onInit(faultnet.DelayRequest))
 
-	answer := w.epochLater()
+	response := w.epochLater()
 	require.NoError(t, inj.WaitHits(w.ctx, 1))
 	other := w.newClient() // on connections of its own
 	_, err := initRequest().RequestWith(w.ctx, other)
@@ -156,7 +156,7 @@ func TestDelayRequestHoldsTheRequest(t *testing.T) {
 	require.False(t, w.last(initKey).Action == faultnet.DelayRequest && w.last(initKey).Delivered)
 
 	inj.Release()
-	require.Equal(t, before+2, <-answer)
+	require.Equal(t, before+2, <-response)
 }
 
 func TestDelayRequestIsDroppedWithItsConnection(t *testing.T) {
@@ -180,8 +180,8 @@ func TestDuplicateReachesTheBrokerTwice(t *testing.T) {
 
 	first := w.epoch()
 	require.Equal(t, 1, inj.Hits())
-	require.Equal(t, before+1, first, "the client was given the second answer")
-	require.Equal(t, before+3, w.epoch(), "on the same connection, the second answer was not dropped")
+	require.Equal(t, before+1, first, "the client was given the second response")
+	require.Equal(t, before+3, w.epoch(), "on the same connection, the second response was not dropped")
 	require.EqualValues(t, 4, w.seen[initKey].Load())
 	require.Equal(t, 3, w.net.Requests(initKey))
 }
@@ -204,9 +204,9 @@ func TestAnswerKeepsTheRequestFromTheBroker(t *testing.T) {
 	require.True(t, got.Responded)
 	require.False(t, got.Served)
 	require.False(t, got.Delivered)
-	answer, err := got.DecodeResponse()
+	response, err := got.DecodeResponse()
 	require.NoError(t, err)
-	require.Equal(t, f.Code, answer.(*kmsg.InitProducerIDResponse).ErrorCode)
+	require.Equal(t, f.Code, response.(*kmsg.InitProducerIDResponse).ErrorCode)
 	require.Equal(t, before+1, w.epoch())
 }
 
@@ -224,7 +224,7 @@ func TestAnswerAfterAppliesTheRequest(t *testing.T) {
 	require.Equal(t, before+2, w.epoch())
 }
 
-func TestRewriteEditsTheBrokersAnswer(t *testing.T) {
+func TestRewriteEditsTheResponse(t *testing.T) {
 	w := newWorld(t, 1)
 	before := w.epoch()
 	f := onInit(faultnet.Rewrite)
@@ -244,15 +244,15 @@ func TestRewriteEditsTheRequest(t *testing.T) {
 	before := w.epoch()
 	f := onInit(faultnet.Rewrite)
 	f.EditRequest = func(req kmsg.Request) {
-		req.(*kmsg.InitProducerIDRequest).TransactionalID = kmsg.StringPtr("an id of another length")
+		req.(*kmsg.InitProducerIDRequest).TransactionalID = kmsg.StringPtr("an ID of another length")
 	}
 	inj := w.net.Inject(f)
 	resp, err := w.initTxn()
 	require.NoError(t, err)
 	require.Zero(t, resp.ErrorCode)
-	require.Zero(t, resp.ProducerEpoch, "of the other id")
+	require.Zero(t, resp.ProducerEpoch, "of the other ID")
 	require.Equal(t, 1, inj.Hits())
-	require.Equal(t, before+1, w.epoch(), "the broker has got what was written")
+	require.Equal(t, before+1, w.epoch(), "the broker received the unedited request")
 }
 
 func TestSkipTimesAndOrderOfFaults(t *testing.T) {
@@ -287,7 +287,7 @@ func TestMatchSeesTheBody(t *testing.T) {
 	require.Zero(t, inj.Hits())
 	req := initRequest()
 	req.TransactionalID = kmsg.StringPtr("other")
-	resp, err := w.ask(req)
+	resp, err := w.request(req)
 	require.NoError(t, err)
 	require.EqualValues(t, 51, resp.(*kmsg.InitProducerIDResponse).ErrorCode)
 	require.Equal(t, 1, inj.Hits())

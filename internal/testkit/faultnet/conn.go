@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// conn is a client's connection. The goroutines that call Read and Write move the bytes.
-// Only while something that the client wrote is held back, there is another goroutine, the
-// pump.
+// conn is a client's connection. The goroutines that call Read and Write do the I/O. An extra
+// goroutine, the pump, runs only while data that the client wrote is held back.
 //
 // Lock order: wmu or rmu, then the Net's mutex, then mu. mu is held neither
 // across I/O nor while calling the Net.
@@ -19,7 +18,7 @@ type conn struct {
 	net   *Net
 	id    uint64
 	addr  string
-	inner net.Conn // what carries frames: raw, or TLS over it
+	inner net.Conn // carries the frames: raw, or TLS over it
 	raw   net.Conn
 
 	wmu sync.Mutex // one Write at a time
@@ -38,11 +37,11 @@ type conn struct {
 	readBy   time.Time
 	writeBy  time.Time
 	reading  bool          // a Read is inside inner.Read
-	woken    bool          // inner's read deadline is in the past to end that Read
-	pending  []*exchange   // requests without an answer, oldest first
+	woken    bool          // inner's read deadline is in the past to interrupt that Read
+	pending  []*exchange   // requests without a response, oldest first
 	queue    []outItem     // written by the client, not yet to the broker
 	queued   int           // bytes in queue
-	pumping  chan struct{} // closed when the pump ends; nil without one
+	pumping  chan struct{} // closed when the pump exits; nil without one
 }
 
 func newConn(n *Net, addr string, inner, raw net.Conn) *conn {
@@ -62,7 +61,7 @@ func (c *conn) Close() error {
 	c.mu.Lock()
 	pumping, detached := c.pumping, c.detached
 	c.mu.Unlock()
-	if pumping != nil && !detached { // the pump of a detached one goes on
+	if pumping != nil && !detached { // a detached connection's pump keeps running
 		<-pumping
 	}
 	return err
@@ -71,8 +70,8 @@ func (c *conn) Close() error {
 // cut closes the connection so that the client sees a broken network.
 func (c *conn) cut() { _ = c.end(io.EOF, c.raw) }
 
-// end ends the connection for both sides by closing closer; only the first call
-// does anything.
+// end shuts down both sides of the connection by closing closer. Only the first call has an
+// effect.
 func (c *conn) end(why error, closer io.Closer) error {
 	c.mu.Lock()
 	if c.overLocked() {
@@ -86,10 +85,10 @@ func (c *conn) end(why error, closer io.Closer) error {
 	return closer.Close()
 }
 
-// overLocked reports whether the client's connection has ended.
+// overLocked reports whether the connection is closed for the client.
 func (c *conn) overLocked() bool { return c.ended != nil }
 
-// sever cuts the connection and drops a late request that the broker has not got yet.
+// sever cuts the connection and drops a late request that the broker has not received yet.
 func (c *conn) sever() {
 	c.mu.Lock()
 	if c.ended != nil && !c.detached {
@@ -119,8 +118,8 @@ func (c *conn) notifyLocked() {
 	}
 }
 
-// wakeLocked does so too, and interrupts a Read that waits for the broker, so that it looks
-// at the connection's state again.
+// wakeLocked is like notifyLocked, but also interrupts a Read that is waiting for the broker,
+// so that it rechecks the connection's state.
 func (c *conn) wakeLocked() {
 	c.notifyLocked()
 	if c.reading && !c.woken {
@@ -173,7 +172,8 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.SetWriteDeadline(t)
 }
 
-// SetReadDeadline bounds present and future Reads, also those of a held answer.
+// SetReadDeadline sets the deadline for pending and future Reads, including those waiting for
+// a held response.
 func (c *conn) SetReadDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,7 +188,8 @@ func (c *conn) SetReadDeadline(t time.Time) error {
 	return c.inner.SetReadDeadline(t)
 }
 
-// SetWriteDeadline bounds present and future Writes, not what was taken before.
+// SetWriteDeadline sets the deadline for pending and future Writes. It does not affect data
+// that is already queued.
 func (c *conn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

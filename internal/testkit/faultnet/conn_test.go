@@ -56,8 +56,8 @@ func TestFramesInPiecesAndSeveralInOneWrite(t *testing.T) {
 	}
 }
 
-func TestAnswersInPieces(t *testing.T) {
-	stream := bytes.Join([][]byte{answerFrame(1, "one"), answerFrame(2, "two"), answerFrame(3, "three")}, nil)
+func TestResponsesInPieces(t *testing.T) {
+	stream := bytes.Join([][]byte{rawResponse(1, "one"), rawResponse(2, "two"), rawResponse(3, "three")}, nil)
 	for name, read := range map[string]func(io.Reader) io.Reader{
 		"whole":    func(r io.Reader) io.Reader { return r },
 		"one byte": iotest.OneByteReader,
@@ -87,7 +87,7 @@ func TestAnswersInPieces(t *testing.T) {
 	}
 }
 
-func TestAnswersMadeHereKeepTheOrder(t *testing.T) {
+func TestSyntheticResponsesStayInOrder(t *testing.T) {
 	nw, client, broker := pipe(t)
 	nw.Inject(faultnet.Fault{Key: 12, Node: faultnet.Any, Action: faultnet.Answer, Code: 25, Match: func(r faultnet.Request) bool {
 		return r.CorrelationID == 2
@@ -96,17 +96,17 @@ func TestAnswersMadeHereKeepTheOrder(t *testing.T) {
 	_, err := io.CopyN(io.Discard, broker, int64(2*len(frameOf(1, heartbeat("a")))))
 	require.NoError(t, err)
 	require.NoError(t, <-sent)
-	// The broker answers 1 and 3 together; 2 belongs between them.
-	answered := sendAll(broker, answerFrame(1, "one"), answerFrame(3, "three"))
+	// The broker responds to 1 and 3 together; 2 belongs between them.
+	responded := sendAll(broker, rawResponse(1, "one"), rawResponse(3, "three"))
 	buffered := bufio.NewReader(client)
 	for want := range int32(3) {
 		corr, _ := readFrame(t, buffered)
 		require.Equal(t, want+1, corr)
 	}
-	require.NoError(t, <-answered)
+	require.NoError(t, <-responded)
 }
 
-func TestAnswerMadeHereWakesARead(t *testing.T) {
+func TestSyntheticResponseWakesARead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nw, client, broker := pipe(t)
 		defer nw.Close()
@@ -135,13 +135,13 @@ func TestAnswerMadeHereWakesARead(t *testing.T) {
 		_, err = io.CopyN(io.Discard, broker, int64(len(frameOf(2, heartbeat("g")))))
 		require.NoError(t, err)
 		require.NoError(t, <-sent)
-		answered := sendAll(broker, answerFrame(2, "two"))
-		require.Equal(t, answerFrame(2, "two"), <-got)
-		require.NoError(t, <-answered)
+		responded := sendAll(broker, rawResponse(2, "two"))
+		require.Equal(t, rawResponse(2, "two"), <-got)
+		require.NoError(t, <-responded)
 	})
 }
 
-func TestProduceWithoutAnAnswer(t *testing.T) {
+func TestProduceWithoutAcks(t *testing.T) {
 	produce := at(9, kmsg.NewPtrProduceRequest())
 	produce.Acks = 0
 	frame := frameOf(1, produce)
@@ -170,13 +170,13 @@ func TestProduceWithoutAnAnswer(t *testing.T) {
 	require.Equal(t, 1, inj.Hits())
 	require.False(t, nw.Log()[0].Delivered)
 
-	// Let through, it does not stand in the way of the answers to others.
+	// A forwarded Produce does not block the responses to other requests.
 	own := faultnet.Fault{Key: 12, Node: faultnet.Any, Action: faultnet.Answer, Code: 25}
 	pass(client, broker, len(frame)+len(alive(2)), frame, alive(2))
-	answered := sendAll(broker, answerFrame(2, "two"))
+	responded := sendAll(broker, rawResponse(2, "two"))
 	corr, _ := readFrame(t, client)
 	require.EqualValues(t, 2, corr)
-	require.NoError(t, <-answered)
+	require.NoError(t, <-responded)
 	nw.Inject(own)
 	_, err = client.Write(alive(3))
 	require.NoError(t, err)
@@ -186,12 +186,12 @@ func TestProduceWithoutAnAnswer(t *testing.T) {
 	nw.Inject(own)
 	pass(client, broker, len(frame), frame)
 	pass(client, broker, len(alive(5)), alive(4), alive(5)) // 4 is not for the broker
-	answered = sendAll(broker, answerFrame(5, "five"))
+	responded = sendAll(broker, rawResponse(5, "five"))
 	for want := range int32(2) {
 		corr, _ = readFrame(t, client)
 		require.Equal(t, want+4, corr)
 	}
-	require.NoError(t, <-answered)
+	require.NoError(t, <-responded)
 }
 
 func TestRequestsBehindAHeldOneWait(t *testing.T) {
@@ -238,13 +238,13 @@ func TestSaslTokensWithoutFramesPass(t *testing.T) {
 	require.Len(t, nw.Log(), 1)
 }
 
-func TestHangUpInTheMiddleOfAnAnswer(t *testing.T) {
+func TestDisconnectInTheMiddleOfAResponse(t *testing.T) {
 	_, client, broker := pipe(t)
 	go func() {
-		_, _ = broker.Write(answerFrame(9, "answer")[:6])
+		_, _ = broker.Write(rawResponse(9, "response")[:6])
 		_ = broker.Close()
 	}()
 	got, err := io.ReadAll(client)
 	require.NoError(t, err)
-	require.Equal(t, answerFrame(9, "answer")[:6], got)
+	require.Equal(t, rawResponse(9, "response")[:6], got)
 }

@@ -34,7 +34,7 @@ func TestLateRequestOutlivesTheClientsDeadlines(t *testing.T) {
 		_, err = io.ReadFull(broker, make([]byte, len(frame)))
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
-		_, err = broker.Write(bytes.Join([][]byte{answerFrame(77, "of another"), answerFrame(1, "late")}, nil))
+		_, err = broker.Write(bytes.Join([][]byte{rawResponse(77, "of another"), rawResponse(1, "late")}, nil))
 		require.NoError(t, err)
 		require.NoError(t, nw.Wait(t.Context(), func(log []faultnet.Request) bool { return log[0].Served }))
 		require.False(t, nw.Log()[0].Responded)
@@ -49,13 +49,13 @@ func TestDeadlineInterruptsARead(t *testing.T) {
 		"blackhole": func(nw *faultnet.Net, _, _ net.Conn) {
 			nw.Blackhole("broker:9092")
 		},
-		"answer held": func(nw *faultnet.Net, client, broker net.Conn) {
+		"response held": func(nw *faultnet.Net, client, broker net.Conn) {
 			nw.Inject(forever(faultnet.Delay))
 			sendAll(client, frameOf(1, heartbeat("g")))
 			_, _ = io.CopyN(io.Discard, broker, int64(len(frameOf(1, heartbeat("g")))))
-			sendAll(broker, answerFrame(1, "late"))
+			sendAll(broker, rawResponse(1, "late"))
 		},
-		"own answer held": func(nw *faultnet.Net, client, _ net.Conn) {
+		"own response held": func(nw *faultnet.Net, client, _ net.Conn) {
 			f := forever(faultnet.Answer)
 			f.Delay = time.Hour
 			nw.Inject(f)
@@ -90,13 +90,13 @@ func TestDeadlineInterruptsARead(t *testing.T) {
 	}
 }
 
-func TestReadGoesOnAfterADeadline(t *testing.T) {
+func TestReadContinuesAfterADeadline(t *testing.T) {
 	nw, client, broker := pipe(t)
 	inj := nw.Inject(forever(faultnet.Delay))
 	sendAll(client, frameOf(1, heartbeat("g")))
 	_, err := io.CopyN(io.Discard, broker, int64(len(frameOf(1, heartbeat("g")))))
 	require.NoError(t, err)
-	sendAll(broker, answerFrame(1, "late"))
+	sendAll(broker, rawResponse(1, "late"))
 	require.NoError(t, client.SetReadDeadline(time.Now().Add(time.Millisecond)))
 	_, err = client.Read(make([]byte, 1))
 	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
@@ -122,7 +122,7 @@ func TestDelayLastsItsTime(t *testing.T) {
 			if action != faultnet.Answer {
 				_, err := io.CopyN(io.Discard, broker, int64(len(frameOf(1, heartbeat("g")))))
 				require.NoError(t, err)
-				sendAll(broker, answerFrame(1, "\x00body"))
+				sendAll(broker, rawResponse(1, "\x00body"))
 			}
 			readFrame(t, client)
 			require.Equal(t, time.Minute, time.Since(begin), action)
@@ -202,7 +202,7 @@ func TestWriteDeadline(t *testing.T) {
 	})
 }
 
-func TestWriteDeadlineSparesWhatWasTaken(t *testing.T) {
+func TestWriteDeadlineIgnoresQueuedData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nw, client, broker := pipe(t)
 		defer nw.Close()

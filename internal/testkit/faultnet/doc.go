@@ -1,8 +1,8 @@
-// Package faultnet is a network for tests that breaks at chosen requests and has a log of
-// all requests.
+// Package faultnet is a test network that injects faults at chosen requests and logs all
+// requests.
 //
-// A Kafka client gets a [Net] as its dialer. The Net knows where a request begins and
-// ends, so a fault names a request (the second EndTxn, any Produce to node 1):
+// A Kafka client uses a [Net] as its dialer. The Net parses request boundaries, so a fault
+// can target a specific request (the second EndTxn, any Produce to node 1):
 //
 //	nw := faultnet.New()
 //	defer nw.Close()
@@ -13,7 +13,7 @@
 //		Node:   faultnet.Any,
 //		Action: faultnet.CutAfter,
 //	})
-//	// ... the broker applies the next EndTxn, and the client gets no answer ...
+//	// ... the broker applies the next EndTxn, and the client gets no response ...
 //	require.Equal(t, 1, cut.Hits())
 //
 // Brokers need no change, so the same test runs on an embedded cluster and on a Kafka of
@@ -22,39 +22,38 @@
 //
 // # Faults
 //
-// [Fault] says which requests, [Action] what happens to them, and [Injection] counts
-// them: a test must check the count, or it may pass without the fault.
+// A [Fault] selects requests, its [Action] says what happens to them, and an [Injection]
+// counts them. A test must check the count, or it may pass without ever hitting the fault.
 //
 //	Refuse        the write fails; the broker does not get the request
 //	CutBefore     the connection breaks; the broker does not get the request
-//	CutAfter      the connection breaks when the broker has answered
+//	CutAfter      the connection breaks after the broker has responded
 //	CutLate       the connection breaks; the broker gets the request later
-//	Delay         the client gets the answer later
+//	Delay         the client gets the response later
 //	DelayRequest  the broker gets the request later
-//	Duplicate     the broker gets the request twice, the client one answer
+//	Duplicate     the broker gets the request twice, the client one response
 //	Answer        the client gets an error code; the broker does not get the request
-//	AnswerAfter   the client gets an error code in place of the broker's answer
-//	Rewrite       the client gets the broker's answer, edited
+//	AnswerAfter   the client gets an error code in place of the broker's response
+//	Rewrite       the client gets the broker's response, edited
 //
 // A client cannot tell CutBefore, CutAfter and CutLate apart. The other requests in
 // flight on the connection are lost too.
 //
 // [Net.Down] makes a whole broker unreachable. With [Net.Blackhole] it accepts bytes and
-// does not answer.
+// never responds.
 //
 // # Order and cost
 //
-// Answers have the order of their requests, as Kafka's do: those behind a delayed one
-// wait. Without faults, the Net only reads the headers and copies the bodies for the log,
-// those of Produce, Fetch and ShareFetch only with [WithDataBodies].
+// As in Kafka, responses arrive in request order, so a delayed one blocks those behind it.
+// Without faults, the Net only parses headers and copies bodies for the log. It copies
+// Produce, Fetch and ShareFetch bodies only with [WithDataBodies].
 //
 // # Limits
 //
-// The log keeps every request until [Net.Reset], about 400 bytes each and the
-// kept bodies.
+// The log retains every request until [Net.Reset], at about 400 bytes each plus the bodies.
 //
 // From the first byte that cannot belong to a request (as after SaslHandshake v0, which raw
 // tokens follow), a connection's bytes pass unchanged and are not in the log. Produce with
-// acks 0 has no answer: CutAfter then cuts after the write, and Answer only drops the
+// acks 0 has no response: CutAfter then cuts after the write, and Answer only drops the
 // request.
 package faultnet

@@ -6,12 +6,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// fillErrors puts code into each place that resp has for it: at the top, and in
-// one element for each topic, partition, group, transaction, coordinator or
-// resource that req names.
+// fillErrors sets code in every error code field of resp: at the top level, and in one
+// element for each topic, partition, group, transaction, coordinator or resource in req.
 //
-// It goes by the names of kmsg's fields, which are the same in requests and
-// responses, so that it holds for every key and version.
+// It relies on kmsg using the same field names in requests and responses, so it works for
+// every key and version.
 func fillErrors(req kmsg.Request, resp kmsg.Response, code int16) {
 	q, r := structOf(req), structOf(resp)
 	if !q.IsValid() || !r.IsValid() {
@@ -27,7 +26,7 @@ func fillErrors(req kmsg.Request, resp kmsg.Response, code int16) {
 }
 
 // elementsFirst reports whether a key's top-level code is about the session or the
-// connection. A client that finds one there ignores the rest of the answer.
+// connection. A client that finds one there ignores the rest of the response.
 func elementsFirst(key int16) bool {
 	switch key {
 	case fetchKey, metadataKey, shareFetchKey, shareAcknowledgeKey:
@@ -36,10 +35,10 @@ func elementsFirst(key int16) bool {
 	return false
 }
 
-// topOnly reports whether an answer of such a key has the code at the top.
+// topOnly reports whether a response of this key carries code only at the top level.
 func topOnly(key, code int16) bool {
 	switch code {
-	case 70, 71, 106, // fetch session: not found, epoch, topic id
+	case 70, 71, 106, // fetch session: not found, epoch, topic ID
 		122, 123, 133, // share session: not found, epoch, limit
 		25, 30, 35: // unknown member, group authorization, unsupported version
 		return elementsFirst(key)
@@ -47,8 +46,7 @@ func topOnly(key, code int16) bool {
 	return false
 }
 
-// sources are the fields of requests that a response's elements answer, where
-// their names differ.
+// sources maps response fields to the corresponding request fields, where the names differ.
 var sources = map[string][]string{
 	"Topics":            {"TopicNames"},       // DeleteTopics up to v5
 	"Groups":            {"GroupIDs"},         // ShareGroupDescribe
@@ -57,14 +55,14 @@ var sources = map[string][]string{
 	"Results":           {"Creations", "Filters", "Users", "FeatureUpdates", "Upsertions"},
 }
 
-// identity are the fields that an element of an answer takes over.
+// identity lists the fields that a response element copies from the request element.
 var identity = []string{
 	"Topic", "TopicID", "Partition", "Group", "GroupID", "TransactionalID", "ProducerID",
 	"MemberID", "InstanceID", "ResourceType", "ResourceName", "Name", "User", "Feature",
 }
 
-// fillElements makes the elements of r that answer those of q, and returns how
-// many places for a code they had.
+// fillElements adds an element to r for each element of q, and returns the number of error
+// codes it set.
 func fillElements(q, r reflect.Value, code int16) int {
 	set := 0
 	for _, f := range reflect.VisibleFields(r.Type()) {
@@ -81,12 +79,12 @@ func fillElements(q, r reflect.Value, code int16) int {
 			if d, ok := reflect.TypeAssert[interface{ Default() }](el); ok {
 				d.Default()
 			}
-			asked := reflect.Indirect(from.Index(i))
-			if asked.Kind() == reflect.Struct {
-				copyIdentity(asked, el.Elem())
-				set += fillElements(asked, el.Elem(), code)
+			requested := reflect.Indirect(from.Index(i))
+			if requested.Kind() == reflect.Struct {
+				copyIdentity(requested, el.Elem())
+				set += fillElements(requested, el.Elem(), code)
 			} else {
-				setFirst(el.Elem(), asked)
+				setFirst(el.Elem(), requested)
 			}
 			setInt16(el.Elem(), "AcknowledgeErrorCode", code) // of a ShareFetch: nothing is applied
 			if setInt16(el.Elem(), "ErrorCode", code) {
@@ -98,7 +96,7 @@ func fillElements(q, r reflect.Value, code int16) int {
 	return set
 }
 
-// source returns the slice of q that the response field answers.
+// source returns the slice of q that corresponds to the named response field.
 func source(q reflect.Value, name string) reflect.Value {
 	for _, name := range append([]string{name}, sources[name]...) {
 		if v := field(q, name); v.IsValid() && v.Kind() == reflect.Slice && v.Len() > 0 {
@@ -117,8 +115,8 @@ func copyIdentity(from, to reflect.Value) {
 	}
 }
 
-// setFirst puts an id that a request lists bare into the first field of its
-// type that is not a code.
+// setFirst stores ID, an element of a request's list of scalars, in the first field of the
+// same type other than ErrorCode.
 func setFirst(to, id reflect.Value) {
 	for i := range to.NumField() {
 		f := to.Type().Field(i)
@@ -129,20 +127,19 @@ func setFirst(to, id reflect.Value) {
 	}
 }
 
-// overwriteErrors sets every ErrorCode that a decoded answer has.
+// overwriteErrors sets every ErrorCode in resp.
 func overwriteErrors(resp kmsg.Response, code int16) {
 	eachError(structOf(resp), func(f reflect.Value) { f.SetInt(int64(code)) })
 }
 
-// ErrorCodes returns every error code that a decoded answer has, zeros included.
+// ErrorCodes returns every error code in resp, including zeros.
 func ErrorCodes(resp kmsg.Response) []int16 {
 	var codes []int16
 	eachError(structOf(resp), func(f reflect.Value) { codes = append(codes, int16(f.Int())) })
 	return codes
 }
 
-// carriesError tells whether an answer still has the code once it is encoded in
-// its version.
+// carriesError reports whether the code survives encoding resp in its version.
 func carriesError(resp kmsg.Response, encoded []byte, code int16) bool {
 	again := resp.RequestKind().ResponseKind()
 	again.SetVersion(resp.GetVersion())

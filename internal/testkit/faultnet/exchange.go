@@ -7,30 +7,30 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// exchange is a request without an answer yet, and says what the client is to get.
+// exchange is an in-flight request. It determines what the client receives in response.
 type exchange struct {
 	rec     *record // nil for the copy of a Duplicate
 	corr    int32
 	kind    exchangeKind
 	hold    *hold // nil: not held
 	hit     hit
-	req     kmsg.Request // of exRewrite
-	payload []byte       // frame that the client shall get, of exLocal and exReplace
+	req     kmsg.Request // for exRewrite
+	payload []byte       // the frame for the client, for exLocal and exReplace
 }
 
 type exchangeKind uint8
 
 const (
-	exPass    exchangeKind = iota // the broker's answer
+	exPass    exchangeKind = iota // the broker's response
 	exLocal                       // payload; the broker never saw the request
-	exReplace                     // payload, when the broker's answer has come
-	exRewrite                     // the broker's answer, edited
+	exReplace                     // payload, once the broker has responded
+	exRewrite                     // the broker's response, edited
 	exDrop                        // nothing
-	exCut                         // the end of the connection, when the answer has come
+	exCut                         // a closed connection, once the broker has responded
 )
 
-// expect adds an exchange behind those in flight. If its answer is made here, it wakes a
-// Read that waits for the broker.
+// expect appends an exchange to those in flight. If its response is synthetic, expect wakes a
+// Read that is waiting for the broker.
 func (c *conn) expect(ex *exchange) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,8 +48,7 @@ func (c *conn) forget(ex *exchange) {
 	}
 }
 
-// localHead returns the oldest exchange if its answer is made here and its hold
-// is over.
+// localHead returns the oldest exchange if its response is synthetic and no longer held.
 func (c *conn) localHead() *exchange {
 	c.mu.Lock()
 	var ex *exchange
@@ -63,10 +62,10 @@ func (c *conn) localHead() *exchange {
 	return ex
 }
 
-// specialHead returns the exchange that the frame at the front of b answers, nil
-// if none is known, and whether the frame may not pass as it is; it is special
-// and of no exchange when an answer made here must go before it. Nothing is
-// known of a b shorter than a header.
+// specialHead returns the exchange that the first frame in b belongs to, or nil if it is
+// unknown. special reports that the frame cannot be forwarded as is. The result is (nil,
+// true) if a synthetic response must be delivered first, and (nil, false) if b is shorter
+// than a header.
 func (c *conn) specialHead(b []byte) (ex *exchange, special bool) {
 	if c.in.left > 0 || c.in.opaque || len(b) < 8 {
 		return nil, false
@@ -80,8 +79,8 @@ func (c *conn) specialHead(b []byte) (ex *exchange, special bool) {
 	if at < 0 {
 		return nil, false
 	}
-	// A broker answers in order: what is before it gets no answer any more
-	// (Produce with acks 0), but for the answers made here, which go first.
+	// A broker responds in order, so earlier requests will never get a response (Produce with
+	// acks 0). The exception is synthetic responses, which are delivered first.
 	local := slices.IndexFunc(c.pending[:at], func(ex *exchange) bool { return ex.kind == exLocal })
 	if local >= 0 {
 		c.pending = slices.Delete(c.pending, 0, local)
@@ -92,7 +91,7 @@ func (c *conn) specialHead(b []byte) (ex *exchange, special bool) {
 	return ex, ex.kind != exPass || ex.hold != nil
 }
 
-// serve ends an exchange: frame is the broker's answer, nil if there is none.
+// serve completes an exchange. frame is the broker's response, or nil if there is none.
 func (c *conn) serve(ex *exchange, frame []byte) {
 	c.forget(ex)
 	served := frame != nil
@@ -108,7 +107,7 @@ func (c *conn) serve(ex *exchange, frame []byte) {
 		c.cut()
 		return
 	case exRewrite:
-		edited, err := c.net.rewriteAnswer(ex, frame)
+		edited, err := c.net.rewriteResponse(ex, frame)
 		if err != nil {
 			ex.hit.inj.fail(err)
 			c.net.update(ex.rec, func(r *Request) { r.Served = true })
@@ -117,5 +116,5 @@ func (c *conn) serve(ex *exchange, frame []byte) {
 		}
 		c.in.ready = edited
 	}
-	c.net.answered(ex.rec, c.in.ready, served)
+	c.net.responded(ex.rec, c.in.ready, served)
 }

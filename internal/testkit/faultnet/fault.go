@@ -27,31 +27,31 @@ const (
 	// CutBefore lets the write succeed and closes the connection. The broker never
 	// gets the request.
 	CutBefore
-	// CutAfter delivers the request, waits for the broker's answer, drops it and
+	// CutAfter delivers the request, waits for the broker's response, drops it and
 	// closes the connection: the broker has applied the request.
 	CutAfter
 	// CutLate lets the write succeed and closes the connection for the client only.
 	// The broker gets the request after Delay, or at Release if Delay is 0: the
-	// client has gone on, and its request is still in flight. The answer is dropped.
+	// request is still in flight while the client continues. The response is dropped.
 	CutLate
-	// Delay delivers the request and holds its answer for Delay, or until Release if
+	// Delay delivers the request and holds its response for Delay, or until Release if
 	// Delay is 0.
 	Delay
 	// DelayRequest lets the write succeed and holds the request for Delay, or until
-	// Release if Delay is 0. What the client writes next waits behind it. If the
-	// client closes the connection before, the broker never gets the request; use
-	// CutLate for a request that arrives all the same.
+	// Release if Delay is 0. Later writes are queued behind it. If the
+	// client closes the connection first, the broker never gets the request; use
+	// CutLate for a request that arrives anyway.
 	DelayRequest
 	// Duplicate writes the request twice, one copy behind the other, and drops
-	// the second answer.
+	// the second response.
 	Duplicate
-	// Answer answers the request with Code, in each place where the protocol has an
-	// error code for it. The broker does not get the request.
+	// Answer responds with Code in every error code field that the protocol has for the request.
+	// The broker does not get the request.
 	Answer
-	// AnswerAfter delivers the request, waits for the broker's answer, and
-	// gives the client the same as Answer would instead.
+	// AnswerAfter delivers the request, waits for the broker's response, and replaces it with
+	// the one that Answer would build.
 	AnswerAfter
-	// Rewrite delivers the request and passes the broker's decoded answer
+	// Rewrite delivers the request and passes the broker's decoded response
 	// through Edit. A Code other than 0 is set in it first.
 	Rewrite
 )
@@ -77,9 +77,9 @@ type Fault struct {
 	// Key is the request's API key, or Any. Any also matches the ApiVersions and SASL
 	// requests with which a client begins a connection.
 	Key int16
-	// Node is a broker's node id, or Any. The Net learns node ids from Metadata
-	// answers. A connection to an address that no answer has named yet, as often that
-	// of a seed, matches only Any.
+	// Node is a broker's node ID, or Any. The Net learns node IDs from Metadata responses. A
+	// connection to an address that no response has listed yet, which is common for a seed,
+	// matches only Any.
 	Node int32
 	// Skip lets that many matching requests pass first.
 	Skip int
@@ -89,21 +89,21 @@ type Fault struct {
 	Action Action
 	// Code is the error code of Answer, AnswerAfter and Rewrite.
 	Code int16
-	// Delay is the time of Delay, DelayRequest and CutLate; 0 means until Release.
+	// Delay is the duration of Delay, DelayRequest and CutLate; 0 means until Release.
 	// CutAfter, Answer, AnswerAfter and Rewrite act that much later.
 	Delay time.Duration
 	// Match, if set, must return true too. It is called in the goroutine that
 	// writes, for each request that Key and Node match, with the whole Body, which is
 	// valid only during the call. It may call the Net's methods, but not block.
 	Match func(Request) bool
-	// Edit, if set, changes the answer that Answer and AnswerAfter built, or
+	// Edit, if set, changes the response that Answer and AnswerAfter built, or
 	// that Rewrite received, before it is encoded. req is nil when the request
-	// could not be decoded. It runs in a goroutine of the client's and may not
+	// could not be decoded. It runs on one of the client's goroutines and must not
 	// block.
 	Edit func(req kmsg.Request, resp kmsg.Response)
-	// EditRequest, if set, changes the decoded request of Rewrite before the broker
-	// gets it, so that the broker does not apply what the edited answer refuses. The
-	// log has what the client wrote. It is called as Match is.
+	// EditRequest, if set, changes the decoded request of Rewrite before the broker gets it, so
+	// that the broker does not apply what the edited response rejects. The log records the
+	// original request. The same calling rules apply as for Match.
 	EditRequest func(req kmsg.Request)
 }
 
@@ -124,7 +124,7 @@ func (f *Fault) holds() bool {
 	}
 }
 
-// Injection is a fault in a Net. Its methods may be called by several goroutines.
+// Injection is a fault that was added to a Net. It is safe for concurrent use.
 type Injection struct {
 	owner *Net
 	fault Fault
@@ -132,14 +132,14 @@ type Injection struct {
 	// Guarded by owner.mu.
 	skipped int
 	hits    int
-	gone    bool           // matches no more: removed, or Times is reached
+	gone    bool           // no longer matches: removed, or Times is reached
 	release chan struct{}  // closed by Release, then replaced
-	refuse  map[string]int // how many next dials Refuse refuses, by address
+	refuse  map[string]int // number of upcoming dials to refuse, by address
 	err     error
 }
 
-// Inject adds a fault. The first one that matches a request is applied to it, in the
-// order of their injection; one that skips the request leaves it to the next.
+// Inject adds a fault. Faults are tried in injection order, and the first match applies. If a
+// fault skips a request, the next fault is tried.
 func (n *Net) Inject(f Fault) *Injection {
 	inj := &Injection{owner: n, fault: f, release: make(chan struct{})}
 	n.mu.Lock()
@@ -154,22 +154,22 @@ func (n *Net) Inject(f Fault) *Injection {
 	return inj
 }
 
-// Hits returns to how many requests the fault was applied (with Refuse and the Key Any,
-// also to how many dials).
+// Hits returns the number of requests that the fault was applied to. With Refuse and the Key
+// Any, dials count too.
 func (i *Injection) Hits() int {
 	i.owner.mu.Lock()
 	defer i.owner.mu.Unlock()
 	return i.hits
 }
 
-// WaitHits waits until Hits is n. A fault that delays then holds the n-th request; the log
-// may not say so yet ([Net.Wait] waits for that). If ctx ends first, it returns the cause.
+// WaitHits waits until Hits is at least n. A delaying fault then holds the nth request, but
+// the log may not show that yet; use [Net.Wait] to wait for the log. If ctx is done first,
+// WaitHits returns its cause.
 func (i *Injection) WaitHits(ctx context.Context, n int) error {
 	return i.owner.wait(ctx, func() bool { return i.hits >= n })
 }
 
-// Release ends the delay of everything that the fault holds now. Later requests are held
-// again.
+// Release releases everything that the fault currently holds. Later requests are still held.
 func (i *Injection) Release() {
 	i.owner.mu.Lock()
 	defer i.owner.mu.Unlock()
@@ -177,7 +177,7 @@ func (i *Injection) Release() {
 	i.release = make(chan struct{})
 }
 
-// Remove removes the fault and releases what it holds. It may be called again.
+// Remove removes the fault and releases what it holds. It is idempotent.
 func (i *Injection) Remove() {
 	i.owner.mu.Lock()
 	defer i.owner.mu.Unlock()
@@ -191,7 +191,7 @@ func (i *Injection) removeLocked() {
 	i.release = make(chan struct{})
 }
 
-// Err returns an error if the action is unknown or if no answer could be built, in which
+// Err returns an error if the action is unknown or if no response could be built, in which
 // case the connection was closed. Otherwise it returns nil.
 func (i *Injection) Err() error {
 	i.owner.mu.Lock()
@@ -207,21 +207,21 @@ func (i *Injection) fail(err error) {
 	}
 }
 
-// hold is one held request or answer.
+// hold is one held request or response.
 type hold struct {
 	release <-chan struct{}
 	delay   time.Duration // 0: until release
 	until   time.Time     // set when the waiting begins
 }
 
-// start starts the time of the delay, once.
+// start starts the delay, unless it is already running.
 func (h *hold) start() {
 	if h.delay > 0 && h.until.IsZero() {
 		h.until = time.Now().Add(h.delay)
 	}
 }
 
-// over reports whether the delay has ended.
+// over reports whether the delay has elapsed or was released.
 func (h *hold) over() bool {
 	select {
 	case <-h.release:

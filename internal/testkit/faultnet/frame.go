@@ -7,13 +7,13 @@ import "encoding/binary"
 const maxFrame = 1 << 30
 
 // minRequest is the smallest request after the size field: key, version,
-// correlation id, null client id.
+// correlation ID, null client ID.
 const minRequest = 10
 
 // header is the fixed part of a request frame.
 type header struct {
 	total   int // bytes of the whole frame, the size field included
-	body    int // offset of what follows the client id
+	body    int // offset of what follows the client ID
 	key     int16
 	version int16
 	corr    int32
@@ -51,10 +51,10 @@ func parseHeader(b []byte, limit int) (h header, need int, ok bool) {
 	}, 0, true
 }
 
-// clientID is the client id bytes of a frame whose header was parsed.
+// clientID is the client ID bytes of a frame whose header was parsed.
 func (h header) clientID(frame []byte) []byte { return frame[4+minRequest : h.body] }
 
-// responseFrame puts size, correlation id and, for flexible headers, an empty
+// responseFrame puts size, correlation ID and, for flexible headers, an empty
 // tag section before an encoded response body.
 func responseFrame(corr int32, flexible bool, body []byte) []byte {
 	n := 4 + len(body)

@@ -70,34 +70,34 @@ func (n *Net) keepBody(rec *record, body []byte) {
 	n.update(rec, func(r *Request) { r.Body = body })
 }
 
-// wantsAnswer reports whether the Net reads an answer of that many bytes.
-func (n *Net) wantsAnswer(rec *record, size int) bool {
+// capturesResponse reports whether the Net needs a copy of a response of this size.
+func (n *Net) capturesResponse(rec *record, size int) bool {
 	return rec.Key == metadataKey || n.keeps(rec.Key, size)
 }
 
-// answered logs that the client gets an answer: frame, or nil if the Net does not read
-// it. served means that the broker has answered.
-func (n *Net) answered(rec *record, frame []byte, served bool) {
-	var answer []byte
+// responded logs that the client received a response. frame is nil if the Net did not capture
+// it. served reports whether the broker responded.
+func (n *Net) responded(rec *record, frame []byte, served bool) {
+	var response []byte
 	if frame != nil {
-		answer = frame[8:]
+		response = frame[8:]
 		if rec.flex && rec.Key != apiVersionsKey {
-			answer = stripTags(answer)
+			response = stripTags(response)
 		}
 		if rec.Key == metadataKey && served {
-			n.learn(rec.Version, answer)
+			n.learn(rec.Version, response)
 		}
 		if !n.keeps(rec.Key, len(frame)-8) {
-			answer = nil
+			response = nil
 		}
 	}
 	n.update(rec, func(r *Request) {
-		r.Responded, r.Answer = true, answer
+		r.Responded, r.Response = true, response
 		r.Served = r.Served || served
 	})
 }
 
-// keeps reports whether the log has bodies of that key and size.
+// keeps reports whether the log retains bodies of this key and size.
 func (n *Net) keeps(key int16, size int) bool {
 	switch key {
 	case produceKey, fetchKey, shareFetchKey:
@@ -109,7 +109,7 @@ func (n *Net) keeps(key int16, size int) bool {
 }
 
 // Requests returns how many requests of a key the client has written since New or Reset,
-// also those that no broker got. Any counts those of all keys.
+// including those that never reached a broker. Any counts all keys.
 func (n *Net) Requests(key int16) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -123,7 +123,7 @@ func (n *Net) countLocked(key int16) int {
 	return n.counts[key]
 }
 
-// Log returns the requests since New or Reset, in the order of their writing.
+// Log returns the requests since New or Reset, in the order they were written.
 func (n *Net) Log() []Request {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,7 +139,7 @@ func (n *Net) logLocked() []Request {
 }
 
 // Wait calls done now and after each change of the log, until done returns true. If ctx
-// ends first, it returns the cause.
+// is done first, it returns the cause.
 func (n *Net) Wait(ctx context.Context, done func(log []Request) bool) error {
 	n.mu.Lock()
 	n.waiters++
@@ -199,7 +199,7 @@ func (n *Net) changedLocked() {
 	}
 }
 
-// Reset empties the log, removes all faults, and ends every Down and Blackhole.
+// Reset empties the log, removes all faults, and undoes every Down and Blackhole.
 // Connections stay open, registered types and known nodes stay known.
 func (n *Net) Reset() {
 	n.UpAll()

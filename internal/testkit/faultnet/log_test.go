@@ -16,7 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-func TestLogTellsWhatWasSentAndAnswered(t *testing.T) {
+func TestLogRecordsRequestsAndResponses(t *testing.T) {
 	w := newWorld(t, 1)
 	w.epoch()
 	got := w.last(initKey)
@@ -40,7 +40,7 @@ func TestLogTellsWhatWasSentAndAnswered(t *testing.T) {
 
 	log := w.net.Log()
 	require.Equal(t, apiVersionsKey, log[0].Key)
-	require.EqualValues(t, faultnet.Any, log[0].Node, "the node was known before anybody named it")
+	require.EqualValues(t, faultnet.Any, log[0].Node, "the node ID was known before any Metadata response")
 	_, err = log[0].DecodeResponse()
 	require.NoError(t, err)
 	require.Equal(t, len(log), w.net.Requests(faultnet.Any))
@@ -48,10 +48,10 @@ func TestLogTellsWhatWasSentAndAnswered(t *testing.T) {
 	require.Zero(t, w.net.Requests(endTxnKey))
 }
 
-func TestDataBodiesAreKeptOnRequest(t *testing.T) {
-	for _, kept := range []bool{false, true} {
+func TestDataBodiesAreOptIn(t *testing.T) {
+	for _, retained := range []bool{false, true} {
 		w := newWorld(t, 1)
-		if kept {
+		if retained {
 			w.net = faultnet.New(faultnet.WithDataBodies())
 			t.Cleanup(w.net.Close)
 		}
@@ -60,9 +60,9 @@ func TestDataBodiesAreKeptOnRequest(t *testing.T) {
 		got := w.last(produceKey)
 		require.True(t, got.Responded)
 		req, err := got.Decode()
-		if !kept {
+		if !retained {
 			require.ErrorIs(t, err, faultnet.ErrNoBody)
-			require.Nil(t, got.Answer)
+			require.Nil(t, got.Response)
 			continue
 		}
 		require.NoError(t, err)
@@ -72,7 +72,7 @@ func TestDataBodiesAreKeptOnRequest(t *testing.T) {
 	}
 }
 
-func TestWaitEndsWithItsContext(t *testing.T) {
+func TestWaitReturnsWhenContextIsDone(t *testing.T) {
 	w := newWorld(t, 1)
 	cause := errors.New("enough")
 	ctx, cancel := context.WithCancelCause(w.ctx)
@@ -84,7 +84,7 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 	require.NoError(t, w.net.Wait(ctx, func([]faultnet.Request) bool { return true }))
 }
 
-func TestWaitRequestsSeesTheRequestBeforeItsAnswer(t *testing.T) {
+func TestWaitRequestsReturnsBeforeTheResponse(t *testing.T) {
 	w := newWorld(t, 1)
 	inj := w.net.Inject(onInit(faultnet.Delay))
 	done := w.epochLater()
@@ -105,7 +105,7 @@ func TestResetForgetsLogAndFaults(t *testing.T) {
 	w.net.Blackhole("elsewhere:2")
 
 	w.net.Reset()
-	require.NotEqualValues(t, -1, <-done, "the held answer was not let go")
+	require.NotEqualValues(t, -1, <-done, "the held response was not released")
 	require.Zero(t, w.net.Requests(initKey))
 	w.epoch()
 	require.Equal(t, 1, w.net.Requests(initKey))
@@ -116,7 +116,7 @@ func TestResetForgetsLogAndFaults(t *testing.T) {
 	require.False(t, ok)
 }
 
-func TestTLSIsSpokenByTheNet(t *testing.T) {
+func TestWithTLS(t *testing.T) {
 	server := httptest.NewUnstartedServer(nil) // for its certificate
 	server.StartTLS()
 	pool := x509.NewCertPool()
@@ -143,7 +143,7 @@ func TestTLSIsSpokenByTheNet(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 51, resp.(*kmsg.InitProducerIDResponse).ErrorCode)
 	require.Equal(t, 1, inj.Hits())
-	// The same connection goes on, its broken-off TLS read unharmed.
+	// The connection is still usable after its TLS read was interrupted.
 	resp, err = cl.Broker(0).Request(ctx, initRequest())
 	require.NoError(t, err)
 	require.Zero(t, resp.(*kmsg.InitProducerIDResponse).ErrorCode)

@@ -66,13 +66,13 @@ func (n *Net) takeLocked(inj *Injection) (hit, bool) {
 	return h, true
 }
 
-// retireLocked lets the fault match no more. It still holds what it held.
+// retireLocked stops the fault from matching. It does not release what the fault holds.
 func (n *Net) retireLocked(inj *Injection) {
 	inj.gone = true
 	n.faults = slices.DeleteFunc(n.faults, func(o *Injection) bool { return o == inj })
 }
 
-// refuseNextDial has the fault refuse the next dial to addr.
+// refuseNextDial makes the fault refuse the next dial to addr.
 func (n *Net) refuseNextDial(inj *Injection, addr string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -21,7 +21,7 @@ const maxBody = 64 << 10
 // DialFunc opens a connection, as net.Dialer.DialContext does.
 type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// Net is a network. Its methods may be called by several goroutines. Make one with New.
+// Net is a fault-injecting network. It is safe for concurrent use. Create one with New.
 type Net struct {
 	dial       DialFunc
 	tls        *tls.Config
@@ -39,7 +39,7 @@ type Net struct {
 	lastConn   uint64
 	down       addrSet
 	stalled    addrSet
-	healed     chan struct{} // closed and replaced when a blackhole ends
+	healed     chan struct{} // closed and replaced when a blackhole heals
 	nodes      map[string]int32
 	brokers    []kmsg.MetadataResponseBroker
 	faults     []*Injection // those that may still match, in order
@@ -54,7 +54,7 @@ type Net struct {
 	changed    chan struct{} // closed and replaced on a change while somebody waits
 }
 
-// Option is an option of New.
+// Option configures a Net.
 type Option func(*Net)
 
 // WithDialer dials with fn instead of a net.Dialer. fn returns plain
@@ -63,8 +63,8 @@ func WithDialer(fn DialFunc) Option {
 	return func(n *Net) { n.dial = fn }
 }
 
-// WithTLS has the Net use TLS for its connections to brokers, and take an empty ServerName
-// from the address. The client must not use TLS itself, or the Net sees no requests.
+// WithTLS makes the Net use TLS for its connections to brokers. An empty ServerName defaults
+// to the dialed host. The client must not use TLS itself, or the Net cannot parse requests.
 func WithTLS(cfg *tls.Config) Option {
 	return func(n *Net) { n.tls = cfg.Clone() }
 }
@@ -74,13 +74,13 @@ func WithDataBodies() Option {
 	return func(n *Net) { n.dataBody = true }
 }
 
-// WithoutLog has the Net only count requests: Log is empty.
+// WithoutLog makes the Net only count requests. Log returns nothing.
 func WithoutLog() Option {
 	return func(n *Net) { n.noLog = true }
 }
 
-// WithMaxRequest sets the size of the largest request. What claims to be larger passes
-// unchanged, so that the broker can refuse it. The default is 1 GiB.
+// WithMaxRequest sets the maximum request size. A frame that declares a larger size is
+// forwarded unchanged, so that the broker can reject it. The default is 1 GiB.
 func WithMaxRequest(size int) Option {
 	return func(n *Net) { n.maxRequest = size }
 }
@@ -106,10 +106,10 @@ func New(opts ...Option) *Net {
 	return n
 }
 
-// Dial opens a connection to addr through the network; it has the shape of
+// Dial opens a connection to addr through the network; it has the signature of
 // kgo.Dialer. The context bounds the dial and, with TLS, the handshake, not the
 // connection. A refused dial fails with ECONNREFUSED; one into a blackhole
-// waits for the healing, and times out after 10 s.
+// waits for Heal, and times out after 10 s.
 func (n *Net) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	return n.dialWith(ctx, n.dial, network, addr)
 }
@@ -182,7 +182,7 @@ func (n *Net) handshake(ctx context.Context, raw net.Conn, addr string) (net.Con
 	return c, nil
 }
 
-// adopt adds a new connection, unless its address is down since the dial.
+// adopt adds a new connection, unless its address went down during the dial.
 func (n *Net) adopt(c *conn) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -214,7 +214,7 @@ func (n *Net) leave(c *conn, detached bool) {
 }
 
 // Close closes all connections, drops what faults hold, refuses new dials, and waits for
-// the Net's goroutines. It may be called again.
+// the Net's goroutines. It is idempotent.
 func (n *Net) Close() {
 	n.mu.Lock()
 	if !n.isClosed {
@@ -237,7 +237,7 @@ func (n *Net) Conns() int {
 	return len(n.conns)
 }
 
-// connsLocked returns the connections, also detached ones, to the addresses for which want
+// connsLocked returns the connections, including detached ones, to the addresses for which want
 // returns true, or all if want is nil.
 func (n *Net) connsLocked(want func(addr string) bool) []*conn {
 	var found []*conn

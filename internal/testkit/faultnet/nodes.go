@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// learn notes the node ids and addresses in the body of a Metadata answer.
+// learn records the node IDs and addresses in the body of a Metadata response.
 func (n *Net) learn(version int16, body []byte) {
 	resp := kmsg.NewPtrMetadataResponse()
 	resp.SetVersion(version)
@@ -33,15 +33,15 @@ func (n *Net) nodeLocked(addr string) int32 {
 	return Any
 }
 
-// Name sets the node id of an address, so that the Net need not learn it from a Metadata
-// answer.
+// Name sets the node ID of an address, so that the Net need not learn it from a Metadata
+// response.
 func (n *Net) Name(addr string, node int32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nodes[addr] = node
 }
 
-// Addr returns the address of a node in the last Metadata answer.
+// Addr returns the address of a node in the last Metadata response.
 func (n *Net) Addr(node int32) (addr string, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

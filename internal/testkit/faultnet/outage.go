@@ -30,14 +30,14 @@ func (n *Net) Down(addr string) {
 	severAll(hit)
 }
 
-// Up ends Down for addr, also after DownAll.
+// Up undoes Down or DownAll for addr.
 func (n *Net) Up(addr string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.down.set(addr, false)
 }
 
-// DownAll is Down for all addresses, also new ones.
+// DownAll is Down for all addresses, including new ones.
 func (n *Net) DownAll() {
 	n.mu.Lock()
 	n.down.setAll(true)
@@ -46,7 +46,7 @@ func (n *Net) DownAll() {
 	severAll(hit)
 }
 
-// UpAll ends every Down and DownAll.
+// UpAll undoes every Down and DownAll.
 func (n *Net) UpAll() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -58,20 +58,20 @@ func (n *Net) UpAll() {
 // that the client has closed meanwhile.
 func (n *Net) Blackhole(addr string) { n.stall(func(z *addrSet) { z.set(addr, true) }) }
 
-// Heal ends Blackhole for addr, also after BlackholeAll.
+// Heal undoes Blackhole or BlackholeAll for addr.
 func (n *Net) Heal(addr string) { n.stall(func(z *addrSet) { z.set(addr, false) }) }
 
-// BlackholeAll is Blackhole for all addresses, also new ones.
+// BlackholeAll is Blackhole for all addresses, including new ones.
 func (n *Net) BlackholeAll() { n.stall(func(z *addrSet) { z.setAll(true) }) }
 
-// HealAll ends every Blackhole and BlackholeAll.
+// HealAll undoes every Blackhole and BlackholeAll.
 func (n *Net) HealAll() { n.stall(func(z *addrSet) { z.setAll(false) }) }
 
 func (n *Net) stall(change func(*addrSet)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change(&n.stalled)
-	close(n.healed) // dials look again
+	close(n.healed) // wake blocked dials
 	n.healed = make(chan struct{})
 	for _, c := range n.connsLocked(nil) {
 		c.setStalled(n.stalled.has(c.addr))

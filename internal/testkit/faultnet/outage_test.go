@@ -55,7 +55,7 @@ func TestBlackholeStallsBothWaysUntilHealed(t *testing.T) {
 	require.NoError(t, <-sent)
 
 	nw.Blackhole("broker:9092")
-	sendAll(broker, answerFrame(1, "answer"))
+	sendAll(broker, rawResponse(1, "response"))
 	_, err = client.Write(frameOf(2, heartbeat("g")))
 	require.NoError(t, err)
 	require.NoError(t, broker.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
@@ -69,7 +69,7 @@ func TestBlackholeStallsBothWaysUntilHealed(t *testing.T) {
 	require.NoError(t, client.SetReadDeadline(time.Time{}))
 	nw.Heal("broker:9092")
 	_, body := readFrame(t, client)
-	require.Equal(t, "answer", string(body))
+	require.Equal(t, "response", string(body))
 	_, err = io.ReadFull(broker, make([]byte, len(frame)))
 	require.NoError(t, err)
 }
@@ -78,14 +78,14 @@ func TestDialIntoABlackhole(t *testing.T) {
 	w := newWorld(t, 1)
 	addr := w.cluster.ListenAddrs()[0]
 	w.net.BlackholeAll()
-	type dialled struct {
+	type dialed struct {
 		conn net.Conn
 		err  error
 	}
-	done := make(chan dialled, 1)
+	done := make(chan dialed, 1)
 	go func() {
 		conn, err := w.net.Dial(w.ctx, "tcp", addr)
-		done <- dialled{conn, err}
+		done <- dialed{conn, err}
 	}()
 	require.Never(t, func() bool { return len(done) > 0 }, 20*time.Millisecond, time.Millisecond)
 	w.net.HealAll()

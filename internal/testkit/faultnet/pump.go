@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// maxQueued is how many bytes a connection takes while they cannot be sent, like the
-// buffers of a socket. Then Write blocks.
+// maxQueued is the number of unsent bytes that a connection buffers, like a socket, before
+// Write blocks.
 const maxQueued = 4 << 20
 
-// outItem is a piece of what the client wrote, which waits in the queue.
+// outItem is a queued chunk of the client's data.
 type outItem struct {
 	b    []byte
 	rec  *record // of the frame that ends with b
 	hold *hold
-	late bool // of CutLate: the connection is closed after the answer
+	late bool // of CutLate: the connection is closed after the response
 }
 
 func (c *conn) enqueue(it outItem) error {
@@ -55,8 +55,8 @@ func (c *conn) pushLocked(it outItem) {
 	c.net.running.Go(c.pump)
 }
 
-// deliverLate closes the connection for the client only, and has the pump send the frame
-// later.
+// deliverLate closes the connection for the client only, and queues the frame for the pump to
+// send later.
 func (c *conn) deliverLate(frame []byte, rec *record, h *hold) {
 	c.net.leave(c, true)
 	c.mu.Lock()
@@ -72,7 +72,7 @@ func (c *conn) deliverLate(frame []byte, rec *record, h *hold) {
 	c.mu.Unlock()
 }
 
-// pump sends the queue to the broker until it is empty or the connection ends.
+// pump sis closed the queue to the broker until it is empty or the connection ends.
 func (c *conn) pump() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,9 +113,9 @@ func (c *conn) pump() {
 	}
 }
 
-// drain reads a detached connection until the answer to its late request.
+// drain reads a detached connection until the response to its late request.
 func (c *conn) drain(rec *record) error {
-	c.rmu.Lock() // the client's Read has been woken and finds the connection ended
+	c.rmu.Lock() // the client's Read has been woken and finds the connection closed
 	defer c.rmu.Unlock()
 	c.mu.Lock()
 	_ = c.inner.SetReadDeadline(time.Time{})

@@ -7,22 +7,22 @@ import (
 	"slices"
 )
 
-// incoming is the state of what comes from the broker, guarded by rmu.
+// incoming is the state of the broker-to-client direction, guarded by rmu.
 type incoming struct {
-	err    error  // inner's, once it has ended
-	opaque bool   // these are no answers of Kafka: everything passes
+	err    error  // the error that inner failed with
+	opaque bool   // not the Kafka protocol: forward everything
 	ready  []byte // for the client
-	raw    []byte // from the broker, not looked at yet; begins with a frame
+	raw    []byte // from the broker, not parsed yet; begins with a frame
 
-	// The frame that is passing.
+	// The frame being forwarded.
 	left int       // bytes still to come
-	cur  *exchange // nil: it answers no request
+	cur  *exchange // nil if the frame matches no request
 	tee  bool
 	copy []byte
 }
 
-// Read returns bytes of answers. It reads an answer that no fault concerns from the broker's
-// connection right into p.
+// Read reads response bytes. A response that no fault affects is read from the broker's
+// connection directly into p.
 func (c *conn) Read(p []byte) (int, error) {
 	c.rmu.Lock()
 	defer c.rmu.Unlock()
@@ -84,8 +84,8 @@ func (c *conn) readable() error {
 	}
 }
 
-// refill reads from the broker, into p if the client may have the bytes as they are, and
-// otherwise into raw. It returns 0 and nil if Read must look at the state again.
+// refill reads from the broker, into p if the bytes can be forwarded unchanged and otherwise
+// into raw. It returns 0 and nil if Read must recheck the state.
 func (c *conn) refill(p []byte) (int, error) {
 	in := &c.in
 	direct := len(in.raw) == 0
@@ -113,8 +113,8 @@ func (c *conn) refill(p []byte) (int, error) {
 	return passed, nil
 }
 
-// readInner reads once from the broker, unless there is an answer that the Net makes. A
-// read that wakeLocked interrupts returns no error.
+// readInner reads once from the broker, unless a synthetic response is next. A read that
+// wakeLocked interrupts returns no error.
 func (c *conn) readInner(buf []byte) (n int, stalled bool, err error) {
 	c.mu.Lock()
 	if c.ended != nil || c.in.left == 0 && len(c.pending) > 0 && c.pending[0].kind == exLocal {
@@ -141,8 +141,8 @@ func (c *conn) readInner(buf []byte) (n int, stalled bool, err error) {
 	return n, c.stalled, err
 }
 
-// digest moves bytes from raw to ready if they may pass, or completes the exchange of a
-// whole answer that a fault concerns. It reports whether it has done anything.
+// digest moves bytes from raw to ready if they can be forwarded, or completes the exchange of
+// a fully read response that a fault affects. It reports whether it made progress.
 func (c *conn) digest() bool {
 	in := &c.in
 	if n := c.scan(in.raw); n > 0 {
@@ -152,7 +152,7 @@ func (c *conn) digest() bool {
 	ex, special := c.specialHead(in.raw)
 	switch {
 	case special && ex == nil:
-		return true // an answer that the Net makes comes first
+		return true // a synthetic response comes first
 	case !special || c.missing() > 0:
 		return false
 	}
@@ -183,8 +183,7 @@ func (c *conn) missing() int {
 
 func frameSize(b []byte) int { return 4 + int(int32(binary.BigEndian.Uint32(b))) }
 
-// scan returns how many of the bytes, which come from the broker, may go to the client as
-// they are.
+// scan returns how many leading bytes of b can be forwarded to the client unchanged.
 func (c *conn) scan(b []byte) int {
 	in := &c.in
 	n := 0
@@ -209,8 +208,8 @@ func (c *conn) scan(b []byte) int {
 	return n
 }
 
-// openFrame lets the first frame of b pass. It returns false if a fault concerns the frame,
-// or if b is too short to tell.
+// openFrame starts forwarding the first frame of b. It returns false if a fault affects the
+// frame, or if b is too short to tell.
 func (c *conn) openFrame(b []byte) bool {
 	in := &c.in
 	if len(b) < 4 {
@@ -229,7 +228,7 @@ func (c *conn) openFrame(b []byte) bool {
 	}
 	in.left = frameSize(b)
 	in.cur = ex
-	in.tee = ex != nil && c.net.wantsAnswer(ex.rec, in.left-8)
+	in.tee = ex != nil && c.net.capturesResponse(ex.rec, in.left-8)
 	if in.tee {
 		in.copy = make([]byte, 0, min(in.left, 1<<20)) // the size that the broker sent may be wrong
 	}
@@ -247,7 +246,7 @@ func (c *conn) passedWhole() {
 		if in.tee {
 			frame = in.copy
 		}
-		c.net.answered(in.cur.rec, frame, true)
+		c.net.responded(in.cur.rec, frame, true)
 	}
 	in.cur, in.copy, in.tee = nil, nil, false
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // Relay connects a client, whose connection a server has accepted, with a broker: faults act
-// as if the client had dialled addr through the Net. dial opens the connection to the
+// as if the client had dialed addr through the Net. dial opens the connection to the
 // broker, and ctx bounds it. If the dial is refused, Relay closes the client's connection.
 // It returns when both connections are closed.
 func (n *Net) Relay(ctx context.Context, client net.Conn, addr string, dial DialFunc) error {
@@ -16,14 +16,14 @@ func (n *Net) Relay(ctx context.Context, client net.Conn, addr string, dial Dial
 	if err != nil {
 		return err
 	}
-	answers := make(chan struct{})
+	responses := make(chan struct{})
 	go func() {
-		defer close(answers)
+		defer close(responses)
 		_, _ = io.Copy(client, broker)
-		_ = client.Close() // ends the other direction
+		_ = client.Close() // stops the other direction
 	}()
 	_, err = io.Copy(broker, client)
 	_ = broker.Close()
-	<-answers
+	<-responses
 	return err
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// relayed is a connection that a client has made to a broker that the test
-// plays, carried through the network on the broker's side.
+// relayed returns both ends of a connection that goes through Relay. The test acts as the
+// broker.
 func relayed(t *testing.T, nw *faultnet.Net, addr string) (client, broker net.Conn, wait func() error) {
 	t.Helper()
 	client, accepted := net.Pipe()
@@ -45,17 +45,17 @@ func TestRelay(t *testing.T) {
 		require.NoError(t, <-sendAll(client, frame))
 		_, err := io.ReadFull(broker, make([]byte, len(frame)))
 		require.NoError(t, err)
-		sent := sendAll(broker, answerFrame(corr, "answer"))
+		sent := sendAll(broker, rawResponse(corr, "response"))
 		if corr == 1 {
 			break
 		}
 		got, body := readFrame(t, client)
 		require.Equal(t, corr, got)
-		require.Equal(t, "answer", string(body))
+		require.Equal(t, "response", string(body))
 		require.NoError(t, <-sent)
 	}
 	_, err := client.Read(make([]byte, 1))
-	require.ErrorIs(t, err, io.EOF, "the answer was dropped and the connection cut")
+	require.ErrorIs(t, err, io.EOF, "the response was dropped and the connection cut")
 	_ = wait()
 	require.Equal(t, 1, inj.Hits())
 	require.Zero(t, other.Hits())
@@ -71,7 +71,7 @@ func TestRelay(t *testing.T) {
 
 const heartbeatKey = int16(kmsg.Heartbeat)
 
-// A client that hangs up ends the broker's connection, and the other way round.
+// Closing either side closes the other.
 func TestRelayEnds(t *testing.T) {
 	nw := faultnet.New()
 	defer nw.Close()
@@ -100,7 +100,7 @@ func TestRelayRefused(t *testing.T) {
 	require.NotErrorIs(t, err, io.EOF)
 }
 
-// What is larger than any request is the broker's to refuse.
+// An oversized request is forwarded for the broker to reject.
 func TestMaxRequest(t *testing.T) {
 	nw := faultnet.New(faultnet.WithMaxRequest(100))
 	defer nw.Close()

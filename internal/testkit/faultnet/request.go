@@ -9,28 +9,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ErrNoBody is returned by Decode and DecodeResponse when the log did not keep
-// the body: it is too large, of a data request (see WithDataBodies), or
-// has not arrived.
-var ErrNoBody = errors.New("faultnet: body not kept")
+// ErrNoBody is returned by Decode and DecodeResponse when the body is not in the log: it is
+// too large, belongs to a data request (see WithDataBodies), or has not arrived.
+var ErrNoBody = errors.New("faultnet: body not logged")
 
-// Request is a request in the log. It does not change: call Log again to see what has
-// happened since.
+// Request is a snapshot of a log entry. Call Log again to see later changes.
 type Request struct {
-	// Seq numbers the requests of a Net from 1, in the order of their writing.
+	// Seq numbers the requests of a Net from 1, in the order they were written.
 	Seq uint64
 	// Conn numbers the connections of a Net from 1.
 	Conn uint64
-	// Addr is the address as the client dialled it.
+	// Addr is the address as the client dialed it.
 	Addr string
-	// Node is the broker's node id if a Metadata answer had named the address
+	// Node is the broker's node ID if a Metadata response had named the address
 	// by then, else Any (-1).
 	Node int32
 
 	Key           int16
 	Version       int16
 	CorrelationID int32
-	// ClientID is empty for a null client id as well.
+	// ClientID is empty for a null client ID as well.
 	ClientID string
 	// At is when the request's header had been written.
 	At time.Time
@@ -39,17 +37,17 @@ type Request struct {
 	Action Action
 	// Delivered means that all of the request was written to the broker's connection.
 	Delivered bool
-	// Served means that the broker has answered, whether or not the client got that.
+	// Served means that the broker responded, whether or not the client received the response.
 	Served bool
-	// Responded means that the client got an answer, the broker's or another.
+	// Responded means that the client received a response, real or synthetic.
 	Responded bool
 
-	// Body is the encoded request without its header, nil if not kept. It is
+	// Body is the encoded request without its header, nil if not logged. It is
 	// shared: do not change it.
 	Body []byte
-	// Answer is the encoded answer that the client got, without its header, nil if not
-	// kept. It is shared: do not change it.
-	Answer []byte
+	// Response is the encoded response that the client got, without its header, nil if not
+	// logged. It is shared: do not change it.
+	Response []byte
 
 	make func() kmsg.Request
 }
@@ -70,20 +68,20 @@ func (r Request) Decode() (kmsg.Request, error) {
 	return req, nil
 }
 
-// DecodeResponse returns the decoded answer that the client got.
+// DecodeResponse returns the decoded response that the client got.
 func (r Request) DecodeResponse() (kmsg.Response, error) {
 	req, err := r.empty()
 	if err != nil {
 		return nil, err
 	}
-	if r.Answer == nil {
+	if r.Response == nil {
 		return nil, ErrNoBody
 	}
-	return decodeResponse(req, r.Answer)
+	return decodeResponse(req, r.Response)
 }
 
-// decodeResponse reads the answer to req. A broker answers an ApiVersions
-// version that it does not know with error 35 in version 0.
+// decodeResponse decodes the response to req. A broker responds to an unknown ApiVersions
+// version with error 35 in version 0.
 func decodeResponse(req kmsg.Request, body []byte) (kmsg.Response, error) {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
@@ -91,7 +89,7 @@ func decodeResponse(req kmsg.Request, body []byte) (kmsg.Response, error) {
 		resp.SetVersion(0)
 	}
 	if err := resp.ReadFrom(body); err != nil {
-		return nil, fmt.Errorf("faultnet: decode answer to %s v%d: %w", kmsg.NameForKey(req.Key()), req.GetVersion(), err)
+		return nil, fmt.Errorf("faultnet: decode response to %s v%d: %w", kmsg.NameForKey(req.Key()), req.GetVersion(), err)
 	}
 	return resp, nil
 }
@@ -118,8 +116,8 @@ func (r Request) flexible() bool {
 	return err != nil || req.IsFlexible()
 }
 
-// flexibleAnswer reports the same of the answer's header.
-func (r Request) flexibleAnswer() bool {
+// flexibleResponse reports whether the response's header ends with tags.
+func (r Request) flexibleResponse() bool {
 	return r.Key != apiVersionsKey && r.flexible() // clients read it before they know versions
 }
 

@@ -79,15 +79,15 @@ func (w *world) newClient(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-// ask sends one request to node 0, one attempt.
-func (w *world) ask(req kmsg.Request) (kmsg.Response, error) {
+// request sends req to node 0 without retries.
+func (w *world) request(req kmsg.Request) (kmsg.Response, error) {
 	return w.client.Broker(0).Request(w.ctx, req)
 }
 
-// initTxn asks for a producer id under a transactional id: each one that is
-// applied moves the epoch by one.
+// initTxn sends InitProducerId with a transactional ID. Each applied request bumps the epoch
+// by one.
 func (w *world) initTxn() (*kmsg.InitProducerIDResponse, error) {
-	resp, err := w.ask(initRequest())
+	resp, err := w.request(initRequest())
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +149,7 @@ func at[R kmsg.Request](version int16, req R) R {
 	return req
 }
 
-// readFrame reads one answer: its correlation id and what follows it.
+// readFrame reads one response: its correlation ID and what follows it.
 func readFrame(t *testing.T, r io.Reader) (corr int32, body []byte) {
 	t.Helper()
 	head := make([]byte, 8)
@@ -161,8 +161,8 @@ func readFrame(t *testing.T, r io.Reader) (corr int32, body []byte) {
 	return int32(binary.BigEndian.Uint32(head[4:])), body
 }
 
-// answerFrame is an answer with any body.
-func answerFrame(corr int32, body string) []byte {
+// rawResponse is a response with any body.
+func rawResponse(corr int32, body string) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))
 	b = binary.BigEndian.AppendUint32(b, uint32(corr))
 	return append(b, body...)
@@ -182,12 +182,12 @@ func pipe(t *testing.T, opts ...faultnet.Option) (nw *faultnet.Net, client, brok
 	return nw, client, broker
 }
 
-// forever is a fault of any request that never wears out.
+// forever returns a fault that matches every request.
 func forever(a faultnet.Action) faultnet.Fault {
 	return faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Times: faultnet.Forever, Action: a}
 }
 
-// never is a fault that looks at every request in whole and takes none.
+// never returns a fault that inspects every complete request and matches none.
 func never() faultnet.Fault {
 	f := forever(faultnet.CutBefore)
 	f.Match = func(faultnet.Request) bool { return false }

@@ -8,12 +8,12 @@ import (
 	"syscall"
 )
 
-// outgoing is the state of what the client writes, guarded by wmu.
+// outgoing is the state of the client-to-broker direction, guarded by wmu.
 type outgoing struct {
 	err    error  // of an earlier Write, which may have written half a request
-	opaque bool   // these are no requests of Kafka: everything passes
+	opaque bool   // not the Kafka protocol: forward everything
 	head   []byte // the beginning of a header
-	id     string // the last client id, so as not to allocate the same string again
+	id     string // the last client ID, so as not to allocate the same string again
 	// rawNext: after this frame come SASL tokens without headers.
 	rawNext bool
 
@@ -30,7 +30,7 @@ type outgoing struct {
 // errDropped is returned for a request that the broker does not get. Write succeeds then.
 var errDropped = errors.New("the request was dropped")
 
-// Write sends p, but keeps back a header until it is complete, and a whole request if a
+// Write sends p, but buffers a header until it is complete, and a whole request if a
 // fault may match it. After an error all later calls fail.
 func (c *conn) Write(p []byte) (int, error) {
 	c.wmu.Lock()
@@ -52,7 +52,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			c.out.err = err
 			return taken, err
 		case taken == len(p):
-			return taken, nil // even if the connection has ended meanwhile
+			return taken, nil // even if the connection was closed meanwhile
 		}
 	}
 }
@@ -77,8 +77,8 @@ func (c *conn) writableLocked() error {
 
 var errReset = os.NewSyscallError("write", syscall.ECONNRESET)
 
-// take sends or keeps the first bytes of p, at most to the end of a frame. It returns how
-// many.
+// take sends or buffers the first bytes of p, up to the end of a frame, and returns their
+// number.
 func (c *conn) take(p []byte) (int, error) {
 	o := &c.out
 	switch {
@@ -181,7 +181,7 @@ func (c *conn) collect(piece []byte) (int, error) {
 		o.frame = append(o.frame, piece...)
 		return len(piece), nil
 	}
-	frame := piece // the client's memory, if it wrote the whole frame at once
+	frame := piece // aliases the client's buffer if the frame came in one Write
 	if len(o.frame) > 0 {
 		o.frame = append(o.frame, piece...)
 		frame, o.frame = o.frame, nil

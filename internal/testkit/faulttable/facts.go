@@ -41,7 +41,7 @@ func FactsOf(err error) (f Facts) {
 	return f
 }
 
-// String returns their names.
+// String returns the names of the predicates in f.
 func (f Facts) String() string {
 	var names []string
 	for i, p := range predicates {

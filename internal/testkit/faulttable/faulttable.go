@@ -24,10 +24,10 @@ type Cell struct {
 	Run      func(*testing.T)
 }
 
-// Run runs the cells as subtests, atOnce at a time: they wait more than they work.
-func Run(t *testing.T, atOnce int, cells []Cell) {
+// Run runs the cells as subtests, up to concurrency at a time, because they mostly wait.
+func Run(t *testing.T, concurrency int, cells []Cell) {
 	t.Helper()
-	slots := make(chan struct{}, atOnce)
+	slots := make(chan struct{}, concurrency)
 	var running sync.WaitGroup
 	for _, c := range cells {
 		slots <- struct{}{}
@@ -39,7 +39,7 @@ func Run(t *testing.T, atOnce int, cells []Cell) {
 	running.Wait()
 }
 
-// KeyName returns the name of a request, also of a draft.
+// KeyName returns the name of a request key, including draft keys.
 func KeyName(key kmsg.Key) string {
 	for _, draft := range []wire.Proof{wire.TxnHeartbeatProof, wire.TxnShareAcksProof} {
 		for name, k := range draft.Keys {
@@ -51,19 +51,19 @@ func KeyName(key kmsg.Key) string {
 	return key.Name()
 }
 
-// Response is an error code that a broker may answer with.
+// Response is an error code that a broker may return.
 type Response struct {
 	Code int16
-	Row  transport.Row // of the retry table: what the code means
+	Row  transport.Row // the code's row in the retry table
 }
 
 // UnknownCode is a code that no client knows.
 const UnknownCode = 9999
 
-// Responses returns an answer for each row of a request's retry table. The row of all other
-// codes has two: one that Kafka has, and UnknownCode.
+// Responses returns a response for each row of a request's retry table. The catch-all row
+// gets two: a code that Kafka defines, and UnknownCode.
 func Responses(key kmsg.Key) []Response {
-	var answers []Response
+	var responses []Response
 	listed := make(map[int16]bool)
 	var rest transport.Row
 	for _, row := range transport.Rows() {
@@ -73,22 +73,22 @@ func Responses(key kmsg.Key) []Response {
 			rest = row
 		default:
 			listed[row.Code] = true
-			answers = append(answers, Response{row.Code, row})
+			responses = append(responses, Response{row.Code, row})
 		}
 	}
 	if !rest.Rest {
-		return answers
+		return responses
 	}
 	for _, e := range []*kerr.Error{kerr.InvalidReplicationFactor, kerr.InvalidPartitions} {
 		if !listed[e.Code] {
-			answers = append(answers, Response{e.Code, rest})
+			responses = append(responses, Response{e.Code, rest})
 			break
 		}
 	}
-	return append(answers, Response{UnknownCode, rest})
+	return append(responses, Response{UnknownCode, rest})
 }
 
-// CodeName returns the name that Kafka has for a code.
+// CodeName returns Kafka's name for an error code.
 func CodeName(code int16) string {
 	if e := kerr.TypedErrorForCode(code); e != nil && e.Code == code {
 		return e.Message

@@ -13,7 +13,7 @@ import (
 type NetworkFault struct {
 	Name   string
 	Action faultnet.Action
-	// OutOfTime means that the caller's context ends before the fault does.
+	// OutOfTime means that the caller's context is canceled while the fault is still active.
 	OutOfTime bool
 }
 
@@ -27,18 +27,18 @@ var NetworkFaults = []NetworkFault{
 	{"refused, out of time", faultnet.Refuse, true},
 	{"cut before, out of time", faultnet.CutBefore, true},
 	{"cut after, out of time", faultnet.CutAfter, true},
-	{"answer delayed, out of time", faultnet.Delay, true},
+	{"response delayed, out of time", faultnet.Delay, true},
 	{"request delayed, out of time", faultnet.DelayRequest, true},
 }
 
-// Injected has the faults of a cell.
+// Injected holds the faults of a cell.
 type Injected []*faultnet.Injection
 
 // ErrOutOfTime is the cause with which CancelAtHit cancels a context.
-var ErrOutOfTime = errors.New("the caller has waited long enough")
+var ErrOutOfTime = errors.New("the caller timed out")
 
-// CancelAtHit cancels a context when the last fault has matched a request: the caller gives
-// up then, and the test needs no clock.
+// CancelAtHit cancels a context once the last fault has matched a request. This simulates the
+// caller's timeout without a clock.
 func (fs Injected) CancelAtHit(ctx context.Context, cancel context.CancelCauseFunc) {
 	last := fs[len(fs)-1]
 	go func() {
@@ -48,15 +48,15 @@ func (fs Injected) CancelAtHit(ctx context.Context, cancel context.CancelCauseFu
 	}()
 }
 
-// RequireHits asserts that each fault has matched a request, or waits for that.
+// RequireHits waits until every fault has matched a request, and fails the test otherwise.
 func (fs Injected) RequireHits(ctx context.Context, t require.TestingT) {
 	for _, inj := range fs {
-		require.NoError(t, inj.WaitHits(ctx, 1), "a request met the fault")
+		require.NoError(t, inj.WaitHits(ctx, 1), "no request matched the fault")
 		require.NoError(t, inj.Err())
 	}
 }
 
-// Remove removes the faults. What they held goes on.
+// Remove removes the faults and releases what they hold.
 func (fs Injected) Remove() {
 	for _, inj := range fs {
 		inj.Remove()

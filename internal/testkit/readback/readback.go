@@ -1,6 +1,5 @@
-// Package readback reads records and offsets, for tests and examples that check what
-// became of a transaction. It sends franz-go's requests and uses no code
-// that is under test.
+// Package readback reads records and offsets, for tests and examples that verify a
+// transaction's outcome. It uses only franz-go and none of the code under test.
 package readback
 
 import (
@@ -16,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Committed returns what Visible does once the markers are written: coordinators answer a
-// commit or an abort before that.
+// Committed is like Visible, but first waits for the markers. A coordinator responds to
+// EndTxn before it writes them.
 func Committed(ctx context.Context, opts []kgo.Opt, topic string) ([]*kgo.Record, error) {
 	if err := AwaitMarkers(ctx, opts, topic); err != nil {
 		return nil, err
@@ -51,10 +50,9 @@ func AwaitMarkers(ctx context.Context, opts []kgo.Opt, topic string) error {
 }
 
 const (
-	// attemptTime is how long a node may take that does not answer, until another
-	// one is asked.
+	// attemptTime is how long to wait for an unresponsive node before trying another.
 	attemptTime = 5 * time.Second
-	// readTime bounds the whole, so that no test hangs whose context has no deadline.
+	// readTime bounds all attempts together, so that a test without a deadline cannot hang.
 	readTime = 2 * time.Minute
 )
 
@@ -68,7 +66,7 @@ func newClient(opts []kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(append(slices.Clip(opts), kgo.DisableClientMetrics(), kgo.MetadataMinAge(10*time.Millisecond))...)
 }
 
-// retry calls do until it succeeds. It fails while leaders or coordinators move.
+// retry calls do until it succeeds. Attempts fail while leaders or coordinators move.
 func retry(ctx context.Context, opts []kgo.Opt, topic string, do func(context.Context, *reader) error) error {
 	ctx, cancel := context.WithTimeout(ctx, readTime)
 	defer cancel()
@@ -119,11 +117,11 @@ type listOffsets func(ctx context.Context, topics ...string) (kadm.ListedOffsets
 
 // read reads the topic from its start to the ends that listEnds returns.
 func (r *reader) read(ctx context.Context, isolation kgo.IsolationLevel, listEnds listOffsets) ([]*kgo.Record, error) {
-	asking, cancel := context.WithTimeout(ctx, attemptTime)
+	attemptCtx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
 	var offsets [2]kadm.ListedOffsets
 	for i, list := range []listOffsets{r.adm.ListStartOffsets, listEnds} {
-		listed, err := list(asking, r.topic)
+		listed, err := list(attemptCtx, r.topic)
 		if err == nil {
 			err = listed.Error()
 		}
@@ -132,7 +130,7 @@ func (r *reader) read(ctx context.Context, isolation kgo.IsolationLevel, listEnd
 		}
 		offsets[i] = listed
 	}
-	topics, err := r.adm.ListTopics(asking, r.topic)
+	topics, err := r.adm.ListTopics(attemptCtx, r.topic)
 	if err != nil {
 		return nil, err
 	}
@@ -149,9 +147,8 @@ func (r *reader) read(ctx context.Context, isolation kgo.IsolationLevel, listEnd
 	return found, nil
 }
 
-// partition reads from start to end with Fetch requests. A consumer would not do: it
-// does not tell that it has come to the end when the last records before it are
-// aborted.
+// partition reads from start to end with raw Fetch requests. A consumer cannot report that it
+// reached the end if the last records are aborted.
 func (r *reader) partition(ctx context.Context, id kadm.TopicID, p kadm.PartitionDetail, isolation kgo.IsolationLevel, start, end int64) ([]*kgo.Record, error) {
 	level := int8(0)
 	if isolation == kgo.ReadCommitted() {
@@ -167,8 +164,8 @@ func (r *reader) partition(ctx context.Context, id kadm.TopicID, p kadm.Partitio
 		rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = p.Partition, next, 50<<20
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
-		asking, cancel := context.WithTimeout(ctx, attemptTime)
-		resp, err := req.RequestWith(asking, r.cl.Broker(int(p.Leader)))
+		attemptCtx, cancel := context.WithTimeout(ctx, attemptTime)
+		resp, err := req.RequestWith(attemptCtx, r.cl.Broker(int(p.Leader)))
 		cancel()
 		if err != nil {
 			return nil, err
@@ -177,7 +174,7 @@ func (r *reader) partition(ctx context.Context, id kadm.TopicID, p kadm.Partitio
 			return nil, err
 		}
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-			return nil, errors.New("the answer to a Fetch has not the one partition that it asks for")
+			return nil, errors.New("the Fetch response does not contain exactly one partition")
 		}
 		got, after := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 			Offset: next, IsolationLevel: isolation, Topic: r.topic, Partition: p.Partition,
@@ -186,7 +183,7 @@ func (r *reader) partition(ctx context.Context, id kadm.TopicID, p kadm.Partitio
 			return nil, got.Err
 		}
 		for _, rec := range got.Records {
-			if rec.Offset < end { // a batch may go on behind the end
+			if rec.Offset < end { // a batch may extend past the end
 				records = append(records, rec)
 			}
 		}

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
 
-func TestReadersSeeWhatIsTheirs(t *testing.T) {
+func TestReadersHonorIsolationLevels(t *testing.T) {
 	t.Run("embedded", func(t *testing.T) {
 		c, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.SeedTopics(2, "t"))
 		require.NoError(t, err)

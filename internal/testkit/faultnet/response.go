@@ -9,14 +9,14 @@ import (
 
 const unsupportedVersion = 35
 
-// buildAnswer returns the frame of an answer to req with the fault's code.
-func (n *Net) buildAnswer(req Request, f *Fault) ([]byte, error) {
+// buildResponse returns the frame of a response to req with the fault's code.
+func (n *Net) buildResponse(req Request, f *Fault) ([]byte, error) {
 	n.mu.Lock()
 	brokers := n.brokers
 	n.mu.Unlock()
 	kreq, err := req.Decode()
 	if err != nil {
-		return nil, fmt.Errorf("faultnet: an answer needs the decoded request: %w", err)
+		return nil, fmt.Errorf("faultnet: cannot build a response without the decoded request: %w", err)
 	}
 	resp := ErrorResponse(kreq, f.Code, brokers...)
 	if f.Edit != nil {
@@ -24,28 +24,28 @@ func (n *Net) buildAnswer(req Request, f *Fault) ([]byte, error) {
 	}
 	body := resp.AppendTo(nil)
 	if f.Code != 0 && f.Edit == nil && !carriesError(resp, body, f.Code) {
-		return nil, fmt.Errorf("faultnet: the answer to this %s v%d has no place for an error code",
+		return nil, fmt.Errorf("faultnet: the response to this %s v%d has no error code field",
 			kmsg.NameForKey(req.Key), req.Version)
 	}
-	return responseFrame(req.CorrelationID, req.flexibleAnswer(), body), nil
+	return responseFrame(req.CorrelationID, req.flexibleResponse(), body), nil
 }
 
-// ErrorResponse returns an answer to req, in its version, that has code in each
-// place where the protocol has one for that request. brokers are those that a
-// Metadata answer names.
+// ErrorResponse returns a response to req, in the same version, with code in every error code
+// field that the protocol has for that request. brokers is the broker list of a Metadata
+// response.
 func ErrorResponse(req kmsg.Request, code int16, brokers ...kmsg.MetadataResponseBroker) kmsg.Response {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	fillErrors(req, resp, code)
-	likeBroker(resp, code, brokers)
+	fillBrokerDefaults(resp, code, brokers)
 	return resp
 }
 
-// rewriteAnswer returns the broker's answer after the fault's code and edit.
-func (n *Net) rewriteAnswer(ex *exchange, frame []byte) ([]byte, error) {
+// rewriteResponse applies the fault's Code and Edit to the broker's response.
+func (n *Net) rewriteResponse(ex *exchange, frame []byte) ([]byte, error) {
 	req := n.snapshot(ex.rec)
 	body := frame[8:]
-	if req.flexibleAnswer() {
+	if req.flexibleResponse() {
 		body = stripTags(body)
 	}
 	resp, err := decodeResponse(ex.req, body)
@@ -58,11 +58,11 @@ func (n *Net) rewriteAnswer(ex *exchange, frame []byte) ([]byte, error) {
 	if ex.hit.Edit != nil {
 		ex.hit.Edit(ex.req, resp)
 	}
-	return responseFrame(req.CorrelationID, req.flexibleAnswer(), resp.AppendTo(nil)), nil
+	return responseFrame(req.CorrelationID, req.flexibleResponse(), resp.AppendTo(nil)), nil
 }
 
-// likeBroker sets the other fields to the values that brokers send with an error.
-func likeBroker(resp kmsg.Response, code int16, brokers []kmsg.MetadataResponseBroker) {
+// fillBrokerDefaults sets the other fields to the values that brokers send with an error.
+func fillBrokerDefaults(resp kmsg.Response, code int16, brokers []kmsg.MetadataResponseBroker) {
 	switch resp := resp.(type) {
 	case *kmsg.ApiVersionsResponse:
 		if code == unsupportedVersion {
@@ -74,7 +74,7 @@ func likeBroker(resp kmsg.Response, code int16, brokers []kmsg.MetadataResponseB
 			resp.SetVersion(0)
 		}
 	case *kmsg.MetadataResponse:
-		// From an answer without brokers, a client would conclude that there are none.
+		// From a response without brokers, a client would conclude that there are none.
 		resp.Brokers = slices.Clone(brokers)
 	case *kmsg.ProduceResponse:
 		for i := range resp.Topics {

@@ -12,8 +12,8 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// answerTo lets the network answer req with code, and decodes what it said.
-func answerTo(t *testing.T, req kmsg.Request, code int16, opts ...func(*faultnet.Net)) kmsg.Response {
+// responseTo makes the network respond to req with code, and decodes the response.
+func responseTo(t *testing.T, req kmsg.Request, code int16, opts ...func(*faultnet.Net)) kmsg.Response {
 	t.Helper()
 	nw, client, _ := pipe(t)
 	defer nw.Close()
@@ -108,12 +108,12 @@ func TestAnswerIsWellFormedForEveryKeyAndVersion(t *testing.T) {
 			case key == 7 && version == 0:
 				continue // ControlledShutdown v0 has a header of its own
 			case key == 34, key == 35 && version < 3:
-				continue // answers in other terms than those of the request
+				continue // the response's structure does not mirror the request's
 			}
 			req := kmsg.RequestForKey(key)
 			fill(reflect.ValueOf(req).Elem())
 			req.SetVersion(version)
-			resp := answerTo(t, req, code)
+			resp := responseTo(t, req, code)
 			require.NotEmpty(t, places(reflect.ValueOf(resp), "", code), "%s v%d", kmsg.NameForKey(key), version)
 		}
 	}
@@ -155,37 +155,37 @@ func TestAnswerPutsTheCodeWhereTheProtocolHasIt(t *testing.T) {
 		req := kmsg.RequestForKey(c.key)
 		fill(reflect.ValueOf(req).Elem())
 		req.SetVersion(c.version)
-		resp := answerTo(t, req, c.code)
+		resp := responseTo(t, req, c.code)
 		require.Equal(t, c.want, places(reflect.ValueOf(resp), "", c.code), "%s v%d", kmsg.NameForKey(c.key), c.version)
 	}
 }
 
-func TestAnswerNamesWhatWasAsked(t *testing.T) {
+func TestAnswerEchoesRequestedResources(t *testing.T) {
 	describe := kmsg.NewPtrDescribeTransactionsRequest()
 	describe.TransactionalIDs = []string{"a", "b"}
-	states := answerTo(t, describe, 105).(*kmsg.DescribeTransactionsResponse).TransactionStates
+	states := responseTo(t, describe, 105).(*kmsg.DescribeTransactionsResponse).TransactionStates
 	require.Equal(t, "a", states[0].TransactionalID)
 	require.Equal(t, "b", states[1].TransactionalID)
 
 	find := at(6, kmsg.NewPtrFindCoordinatorRequest())
 	find.CoordinatorKeys = []string{"a", "b"}
-	coordinators := answerTo(t, find, 15).(*kmsg.FindCoordinatorResponse).Coordinators
+	coordinators := responseTo(t, find, 15).(*kmsg.FindCoordinatorResponse).Coordinators
 	require.Equal(t, "b", coordinators[1].Key)
 	require.EqualValues(t, -1, coordinators[1].NodeID)
 
 	add := at(3, kmsg.NewPtrAddPartitionsToTxnRequest())
 	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{4, 5}}}
-	topics := answerTo(t, add, 51).(*kmsg.AddPartitionsToTxnResponse).Topics
+	topics := responseTo(t, add, 51).(*kmsg.AddPartitionsToTxnResponse).Topics
 	require.Equal(t, "t", topics[0].Topic)
 	require.EqualValues(t, 5, topics[0].Partitions[1].Partition)
 
 	produce := at(13, kmsg.NewPtrProduceRequest())
 	produce.Acks = -1
 	produce.Topics = []kmsg.ProduceRequestTopic{{TopicID: [16]byte{9}, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: 2}}}}
-	answer := answerTo(t, produce, 6).(*kmsg.ProduceResponse).Topics[0]
-	require.Equal(t, [16]byte{9}, answer.TopicID)
-	require.EqualValues(t, 2, answer.Partitions[0].Partition)
-	require.EqualValues(t, -1, answer.Partitions[0].BaseOffset)
+	response := responseTo(t, produce, 6).(*kmsg.ProduceResponse).Topics[0]
+	require.Equal(t, [16]byte{9}, response.TopicID)
+	require.EqualValues(t, 2, response.Partitions[0].Partition)
+	require.EqualValues(t, -1, response.Partitions[0].BaseOffset)
 }
 
 func TestAnswerToMetadataKeepsTheKnownBrokers(t *testing.T) {
@@ -195,7 +195,7 @@ func TestAnswerToMetadataKeepsTheKnownBrokers(t *testing.T) {
 	topic := kmsg.NewMetadataRequestTopic()
 	topic.Topic = kmsg.StringPtr("topic")
 	req.Topics = append(req.Topics, topic)
-	resp, err := w.ask(req)
+	resp, err := w.request(req)
 	require.NoError(t, err)
 	require.Len(t, resp.(*kmsg.MetadataResponse).Brokers, 3)
 	require.EqualValues(t, 3, resp.(*kmsg.MetadataResponse).Topics[0].ErrorCode)
@@ -207,7 +207,7 @@ func TestUnsupportedVersionOfApiVersionsIsReadable(t *testing.T) {
 		Key: apiVersionsKey, Node: faultnet.Any, Action: faultnet.Answer, Code: 35,
 		Match: func(r faultnet.Request) bool { return r.Version > 0 },
 	})
-	require.NoError(t, w.newClient().Ping(w.ctx), "the client did not find its way to an older version")
+	require.NoError(t, w.newClient().Ping(w.ctx), "the client did not fall back to an older version")
 	require.Equal(t, 1, inj.Hits())
 	_, err := w.last(apiVersionsKey).Decode()
 	require.NoError(t, err)
@@ -224,7 +224,7 @@ func TestKeysThatKmsgDoesNotKnow(t *testing.T) {
 	register := func(nw *faultnet.Net) {
 		nw.RegisterRequest(func() kmsg.Request { return wire.NewTxnHeartbeatRequest() })
 	}
-	got := answerTo(t, beat("t"), 51, register).(*wire.TxnHeartbeatResponse)
+	got := responseTo(t, beat("t"), 51, register).(*wire.TxnHeartbeatResponse)
 	require.EqualValues(t, 51, got.ErrorCode)
 
 	nw, client, broker := pipe(t)
@@ -237,7 +237,7 @@ func TestKeysThatKmsgDoesNotKnow(t *testing.T) {
 	require.Equal(t, "t", req.(*wire.TxnHeartbeatRequest).TransactionalID)
 }
 
-func TestAnswerThatCannotBeBuiltIsReported(t *testing.T) {
+func TestResponseThatCannotBeBuiltIsReported(t *testing.T) {
 	for _, action := range []faultnet.Action{faultnet.Answer, faultnet.AnswerAfter, faultnet.Rewrite} {
 		nw, client, _ := pipe(t)
 		inj := nw.Inject(forever(action))
@@ -256,7 +256,7 @@ func TestAnswerWithoutAPlaceForTheCodeIsReported(t *testing.T) {
 	inj := nw.Inject(forever(faultnet.Answer))
 	_, err := client.Write(frameOf(1, kmsg.NewPtrAlterReplicaLogDirsRequest()))
 	require.NoError(t, err)
-	require.NoError(t, inj.Err(), "no code was asked for")
+	require.NoError(t, inj.Err(), "the fault has no error code")
 
 	f := forever(faultnet.Answer)
 	f.Code = 51
@@ -267,14 +267,14 @@ func TestAnswerWithoutAPlaceForTheCodeIsReported(t *testing.T) {
 	require.Error(t, inj.Err())
 }
 
-func TestRewriteOfAnUnreadableAnswerIsReported(t *testing.T) {
+func TestRewriteOfAMalformedResponseIsReported(t *testing.T) {
 	nw, client, broker := pipe(t)
 	inj := nw.Inject(forever(faultnet.Rewrite))
 	frame := frameOf(1, heartbeat("g"))
 	sendAll(client, frame)
 	_, err := io.ReadFull(broker, make([]byte, len(frame)))
 	require.NoError(t, err)
-	sendAll(broker, answerFrame(1, "\x00"))
+	sendAll(broker, rawResponse(1, "\x00"))
 	_, err = client.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
 	require.Error(t, inj.Err())
@@ -303,8 +303,8 @@ func TestRewriteKeepsItsOwnCopyOfTheRequest(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, <-read)
 	clear(frame) // as a client reuses its buffer
-	answered := sendAll(broker, answerFrame(1, "\x00"+string((&kmsg.ProduceResponse{Version: 9}).AppendTo(nil))))
+	responded := sendAll(broker, rawResponse(1, "\x00"+string((&kmsg.ProduceResponse{Version: 9}).AppendTo(nil))))
 	readFrame(t, client)
-	require.NoError(t, <-answered)
+	require.NoError(t, <-responded)
 	require.Equal(t, "records", string(records))
 }
