@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
@@ -31,6 +32,6 @@ func runChild(end string) {
 		fmt.Fprintln(os.Stderr, "the reason")
 		os.Exit(2)
 	case "waits":
-		select {}
+		<-time.After(time.Hour) // without cgo, the runtime reports select {} as a deadlock
 	}
 }
