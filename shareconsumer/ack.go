@@ -14,13 +14,13 @@ type AckResult struct {
 
 	// Status is how the records were acknowledged.
 	Status kgo.AckStatus
-	// Err is nil if the broker accepted the acknowledgement. The record is
-	// then done, but was not necessarily still held: brokers also accept a
-	// late acknowledgement of a record that another member has finished, if
-	// all before it are finished. (In a transaction that is an error.)
-	// Otherwise Err says why it was refused, and the records are delivered
-	// again, to any member, when their lock expires at the latest. If Err
-	// is a lost connection, the acknowledgement may have taken effect.
+	// Err is nil if the broker accepted the acknowledgement. The record is then
+	// done, but was not necessarily still held: brokers also accept a late
+	// acknowledgement of a record that another member has finished, if all earlier
+	// records are finished too. (In a transaction, that is an error.) Otherwise
+	// Err is the reason for the failure, and the records are redelivered, to any
+	// member, no later than when their locks expire. If Err is a connection error,
+	// the acknowledgement may have taken effect.
 	Err error
 }
 
@@ -38,11 +38,11 @@ func (rs AckResults) FirstErr() error {
 	return nil
 }
 
-// MarkAcks marks records with kgo.AckAccept (done), kgo.AckRelease (deliver
-// again), kgo.AckReject (never deliver again) or kgo.AckRenew (prolong the
-// lock; another mark must follow). It does not block. Marks are sent with the
-// next fetch, by FlushAcks, or when half of a lock is over; a Poll that returns
-// buffered records may not fetch.
+// MarkAcks marks records with kgo.AckAccept (done), kgo.AckRelease (redeliver),
+// kgo.AckReject (never redeliver) or kgo.AckRenew (extend the lock; another
+// mark must follow). It does not block. Marks are sent with the next fetch, by
+// FlushAcks, or once half of the lock duration has elapsed. A Poll that returns
+// buffered records might not fetch.
 //
 // Only the first mark of a record counts, as in kgo. Later marks are ignored,
 // and so are other statuses, nil, and records of another consumer. If a record
@@ -68,8 +68,8 @@ func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
 	}
 }
 
-// mark is MarkAcks for the consumer itself: an implicit Poll accepts the records of the last
-// one, and what an application may no longer have is released. c.mu is held.
+// mark is the internal form of MarkAcks. It is used to accept the previous Poll's records in
+// implicit mode, and to release records that must no longer be returned. c.mu is held.
 func (c *Consumer) mark(status kgo.AckStatus, rs []*lockedRecord) {
 	earlier := false
 	for _, r := range rs {
@@ -89,11 +89,11 @@ func (c *Consumer) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool)
 		// Only the first mark counts.
 	case r.from.lost():
 		r.finish()
-		c.refuseMark(r, status, errSessionLost)
-	case r.stage == done: // given up without a mark
-		c.refuseMark(r, status, ErrNotHeld)
+		c.failMark(r, status, errSessionLost)
+	case r.stage == done: // dropped without a mark
+		c.failMark(r, status, ErrNotHeld)
 	case r.stage == staged:
-		c.refuseMark(r, status, fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld))
+		c.failMark(r, status, fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld))
 	case status == kgo.AckRenew:
 		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: c.countMark()})
 	default:
@@ -104,8 +104,8 @@ func (c *Consumer) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool)
 	return false
 }
 
-// refuseMark gives a mark its result without a request.
-func (c *Consumer) refuseMark(r *lockedRecord, status kgo.AckStatus, err error) {
+// failMark fails a mark without sending a request.
+func (c *Consumer) failMark(r *lockedRecord, status kgo.AckStatus, err error) {
 	r.acked = r.stage == done && status != kgo.AckRenew
 	c.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: c.countMark()}, err)
 }
@@ -116,8 +116,8 @@ func (c *Consumer) countMark() int {
 	return c.round
 }
 
-// finishAck ends an acknowledgement with the result err. Its records are done, whatever
-// the result: a record that the broker did not take is delivered again.
+// finishAck completes an acknowledgement with the result err. Its records are done either
+// way: the broker redelivers a record whose acknowledgement failed.
 func (c *Consumer) finishAck(p *sharePartition, a ackRange, err error) {
 	for _, r := range a.recs {
 		r.finish()
@@ -131,17 +131,17 @@ func (c *Consumer) finishAck(p *sharePartition, a ackRange, err error) {
 	}
 }
 
-// maxFailedAcks bounds the failures that are kept for the next FlushAcks.
+// maxFailedAcks limits the failures saved for the next FlushAcks.
 const maxFailedAcks = 1000
 
-// reportResult hands the result of a mark to OnAcks and to the FlushAcks that waits for it.
-// A failure that neither gets is logged, and kept for the next FlushAcks.
+// reportResult passes the result of a mark to OnAcks and to the FlushAcks waiting for it. If
+// there is neither, a failure is logged and saved for the next FlushAcks.
 func (c *Consumer) reportResult(p *sharePartition, a ackRange, err error) {
 	res := AckResult{Range: p.rangeOf(a), Status: a.status, Err: err}
 	if c.unresolved[a.round] -= max(1, len(a.recs)); c.unresolved[a.round] == 0 {
 		delete(c.unresolved, a.round)
 	}
-	if len(a.recs) > 0 && a.recs[0].committed { // a record that comes again will be skipped
+	if len(a.recs) > 0 && a.recs[0].committed { // if redelivered, the record is skipped
 		if err != nil {
 			c.log.Log(kgo.LogLevelDebug, "acknowledgement of committed records failed", "group", c.group, "topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "err", err)
 		}
@@ -160,25 +160,26 @@ func (c *Consumer) reportResult(p *sharePartition, a ackRange, err error) {
 		if len(c.failedAcks) < maxFailedAcks {
 			c.failedAcks = append(c.failedAcks, res)
 		}
-		c.log.Log(kgo.LogLevelWarn, "acknowledgement failed; the records will be delivered again", "group", c.group,
+		c.log.Log(kgo.LogLevelWarn, "acknowledgement failed; the records will be redelivered", "group", c.group,
 			"topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "status", a.status.String(), "err", err)
 	}
 }
 
-// flush is a call of FlushAcks, which waits for the marks of its round and those before.
+// flush is a FlushAcks call waiting for the marks of its round and earlier rounds.
 type flush struct {
 	round   int
 	results AckResults
 }
 
 // FlushAcks sends all marks and waits for the results, including those of
-// acknowledgements in progress. It returns after OnAcks has been called with
-// them. Without an OnAcks, it also returns the failures since the last
-// FlushAcks. If ctx ends first, it returns the results so far, and the rest
-// goes on. The error is only the context's or [ErrClosed]; for refused
-// acknowledgements see [AckResults.FirstErr].
+// acknowledgements already in flight. It returns after OnAcks has been called
+// with them. If OnAcks is not set, it also returns the failures since the last
+// FlushAcks. If ctx is done first, it returns the results so far, and the
+// remaining acknowledgements continue in the background. The error is always a
+// context error or [ErrClosed]; to check for failed acknowledgements, use
+// [AckResults.FirstErr].
 //
-// It may have to wait for a fetch that the broker holds, for at most [MaxWait].
+// It may have to wait up to [MaxWait] for an in-flight fetch.
 //
 // With [ImplicitAcks] it accepts the records that the last Poll returned.
 func (c *Consumer) FlushAcks(ctx context.Context) (AckResults, error) {
@@ -208,7 +209,7 @@ func (c *Consumer) FlushAcks(ctx context.Context) (AckResults, error) {
 	return f.results, nil
 }
 
-// hasUnresolved reports whether marks of a round or of those before it have no result.
+// hasUnresolved reports whether any mark up to and including round still has no result.
 func (c *Consumer) hasUnresolved(round int) bool {
 	for r := range c.unresolved {
 		if r <= round {

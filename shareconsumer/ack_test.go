@@ -79,8 +79,8 @@ func TestImplicitWithTwoPolls(t *testing.T) {
 	k.nothing(k.consumer(), 500*time.Millisecond)
 }
 
-// Polls that find records in the buffer send no fetch that could carry the marks. The
-// consumer then sends the marks by themselves, before the locks end.
+// Polls served from the buffer send no fetch that could carry the marks. The consumer then
+// sends the marks separately, before the locks expire.
 func TestMarksAreSentBeforeTheirLocksEnd(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string][]shareconsumer.Opt{"explicit": nil, "implicit": {shareconsumer.ImplicitAcks()}} {
@@ -103,9 +103,9 @@ func TestMarksAreSentBeforeTheirLocksEnd(t *testing.T) {
 	}
 }
 
-// A leader refuses two marks because one of them is late. The consumer sends the other
-// one again at once, and does not wait for the next fetch.
-func TestRefusedForAnotherIsResentAtOnce(t *testing.T) {
+// A leader rejects two marks because one is late. The consumer resends the other immediately,
+// without waiting for the next fetch.
+func TestMarkRejectedWithAnotherIsResentImmediately(t *testing.T) {
 	each(t, func(k *kit) {
 		c, told := k.consumerWithResults()
 		good := k.locked(c, 30*time.Second, "good")
@@ -133,7 +133,7 @@ func TestRefusedForAnotherIsResentAtOnce(t *testing.T) {
 
 // A leader cannot take the acknowledgements of one partition for a while. The consumer
 // sends them again, and fetches from the other partitions meanwhile.
-func TestRetriesDoNotKeepFetchesBack(t *testing.T) {
+func TestRetriesDoNotBlockFetches(t *testing.T) {
 	k := embedded(t)
 	k.config("share.record.lock.duration.ms", "60000")
 	code := kerr.CoordinatorNotAvailable.Code
@@ -144,7 +144,7 @@ func TestRetriesDoNotKeepFetchesBack(t *testing.T) {
 			}
 		}
 	})
-	refused := k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
+	rejected := k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
 		for _, rt := range resp.(*kmsg.ShareAcknowledgeResponse).Topics {
 			for i := range rt.Partitions {
 				rt.Partitions[i].ErrorCode = code
@@ -158,17 +158,17 @@ func TestRetriesDoNotKeepFetchesBack(t *testing.T) {
 		require.NoError(t, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Partition: 1, Value: []byte("b")}).FirstErr())
 		require.Equal(t, "b", string(k.poll(c, 1)[0].Value))
 	}
-	require.Eventually(t, func() bool { return refused.Hits() > 2 }, 20*time.Second, 5*time.Millisecond, "it is sent again")
+	require.Eventually(t, func() bool { return rejected.Hits() > 2 }, 20*time.Second, 5*time.Millisecond, "it is sent again")
 	fetched.Remove()
-	refused.Remove()
+	rejected.Remove()
 	k.flush(c)
 }
 
-// The consumer has given up a record that nobody has acknowledged. The first mark of it
-// still has a result.
-func TestMarkAfterRecordIsGivenUp(t *testing.T) {
+// The first mark of an unacknowledged record gets a result even if the consumer has dropped
+// the record.
+func TestMarkAfterRecordIsDropped(t *testing.T) {
 	t.Parallel()
-	for name, giveUp := range map[string]func(*kit, *shareconsumer.Consumer, *shareconsumer.Record){
+	for name, drop := range map[string]func(*kit, *shareconsumer.Consumer, *shareconsumer.Record){
 		"aborted after the lock": func(k *kit, c *shareconsumer.Consumer, r *shareconsumer.Record) {
 			s := k.session("id-"+k.group, txnsession.TransactionTimeout(10*time.Minute))
 			require.NoError(k, s.Begin(k.Ctx()))
@@ -190,7 +190,7 @@ func TestMarkAfterRecordIsGivenUp(t *testing.T) {
 			k.produce(1)
 			c, told := k.consumerWithResults()
 			r := k.poll(c, 1)[0]
-			giveUp(k, c, r)
+			drop(k, c, r)
 			for len(told) > 0 {
 				<-told
 			}
@@ -254,7 +254,7 @@ func TestOnAcksBeforeFlush(t *testing.T) {
 }
 
 // The application marks a record while it holds a lock that OnAcks takes. If the result
-// is known at once, the mark must not call OnAcks itself.
+// is known immediately, the mark must not call OnAcks itself.
 func TestMarkUnderALockOfOnAcks(t *testing.T) {
 	k := embedded(t)
 	k.write("a", "b")

@@ -8,19 +8,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ackRange is one acknowledgement as a request carries it: neighbouring offsets of a
-// partition that were acquired together and get the same status.
+// ackRange is one acknowledgement batch of a request: consecutive offsets of a partition that
+// were acquired together and have the same status.
 type ackRange struct {
 	first, last int64
-	status      kgo.AckStatus   // 0 says that there are no records at the offsets
-	recs        []*lockedRecord // nil: the consumer has none at the offsets
+	status      kgo.AckStatus   // 0 marks a gap
+	recs        []*lockedRecord // nil if the consumer has no records at these offsets
 	round       int             // see Consumer.unresolved
 	renewal     *renewal        // the Renew that waits for it, or nil
 }
 
 func (a ackRange) isRenewal() bool { return a.status == kgo.AckRenew }
 
-// only returns the acknowledgement for some of its records.
+// only returns the acknowledgement restricted to recs.
 func (a ackRange) only(recs []*lockedRecord) []ackRange {
 	ranges := ackRanges(recs)
 	for i := range ranges {
@@ -29,7 +29,7 @@ func (a ackRange) only(recs []*lockedRecord) []ackRange {
 	return ranges
 }
 
-// batch returns the range as a ShareAcknowledge has it. That of a ShareFetch has the same
+// batch converts the range to a ShareAcknowledge batch. A ShareFetch batch has the same
 // fields.
 func (a ackRange) batch() kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch {
 	b := kmsg.NewShareAcknowledgeRequestTopicPartitionAcknowledgementBatch()
@@ -37,8 +37,8 @@ func (a ackRange) batch() kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgem
 	return b
 }
 
-// ackRanges gathers the marks of a partition's records into ranges. Records whose locks
-// end at different times are kept apart: the leader may refuse the one and take the other.
+// ackRanges merges the marks of a partition's records into ranges. Records whose locks expire
+// at different times are not merged, because the leader may accept only some of them.
 func ackRanges(recs []*lockedRecord) []ackRange {
 	if !slices.IsSortedFunc(recs, byOffset) {
 		slices.SortFunc(recs, byOffset)
@@ -62,7 +62,7 @@ func ackRanges(recs []*lockedRecord) []ackRange {
 
 func byOffset(a, b *lockedRecord) int { return cmp.Compare(a.offset, b.offset) }
 
-// split returns the elements for which is holds, and the others, in new slices.
+// split partitions all into two new slices: the elements that match and those that do not.
 func split[T any](all []T, is func(T) bool) (yes, no []T) {
 	for _, one := range all {
 		if is(one) {

@@ -65,7 +65,7 @@ func TestAutoRenewAfterARenewalByHand(t *testing.T) {
 	c := k.consumer(shareconsumer.AutoRenew())
 	recs := k.poll(c, 2)
 	half := recs[0].AcquisitionDeadline().Add(-1500 * time.Millisecond)
-	k.until(half, "before it is done by itself")
+	k.until(half, "before the automatic renewal")
 	require.NoError(k, c.Renew(k.Ctx(), recs[0]))
 	require.True(k, recs[0].AcquisitionDeadline().After(recs[1].AcquisitionDeadline()))
 	k.lives(recs[1], "the other one is renewed")
@@ -91,7 +91,7 @@ func TestAutoRenewBesideATransaction(t *testing.T) {
 	k.flush(c)
 }
 
-// An abort returns a record when its renewal is overdue. It is renewed at once.
+// An abort returns a record when its renewal is overdue. It is renewed immediately.
 func TestAutoRenewAfterALateAbort(t *testing.T) {
 	k := embedded(t)
 	k.config("share.record.lock.duration.ms", "1500")

@@ -20,7 +20,7 @@ func BenchmarkAcquire(b *testing.B) {
 		b.Run(fmt.Sprintf("headers=%d", headers), func(b *testing.B) {
 			const n = 500
 			rp := fetchedBatch(b, n, headers)
-			nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // asked for nothing
+			nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // never dialed
 			require.NoError(b, err)
 			defer nc.Close()
 			c, err := New(nc, "group", Topics("topic"))
@@ -37,7 +37,7 @@ func BenchmarkAcquire(b *testing.B) {
 	}
 }
 
-// fetchedBatch returns what a broker answers that has acquired n records of 100 bytes.
+// fetchedBatch returns a broker's response with n acquired records of 100 bytes.
 func fetchedBatch(b *testing.B, n, headers int) *kmsg.ShareFetchResponseTopicPartition {
 	b.Helper()
 	cluster := txntest.NewCluster(b, txntest.NumBrokers(1), txntest.SeedTopics(1, "topic"))
@@ -77,11 +77,11 @@ func fetchedBatch(b *testing.B, n, headers int) *kmsg.ShareFetchResponseTopicPar
 	return &out
 }
 
-// holding returns a consumer that holds n records of one broker, 500 from each fetch,
-// and has nothing to ask it.
+// holding returns a consumer that holds n records from one broker, 500 per fetch, and has no
+// requests to send.
 func holding(tb testing.TB, n int) (*Consumer, []*lockedRecord) {
 	tb.Helper()
-	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // asked for nothing
+	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // never dialed
 	require.NoError(tb, err)
 	tb.Cleanup(nc.Close)
 	c, err := New(nc, "group", Topics("topic"), AutoRenew())

@@ -7,8 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// recordBuffer is the fetched records that no Poll has returned, in the order in which Poll
-// returns them.
+// recordBuffer queues fetched records until Poll returns them.
 type recordBuffer struct {
 	recs []*lockedRecord
 	head int
@@ -31,8 +30,8 @@ func (b *recordBuffer) pop() *lockedRecord {
 	return r
 }
 
-// returnedFirst puts the records of aborted transactions before the others, since their
-// locks end earlier. They are sorted, because one partition's may come from several
+// returnedFirst moves the records of aborted transactions to the front, since their locks
+// expire earlier. It sorts them because a partition's records may come from several
 // transactions.
 func (b *recordBuffer) returnedFirst() {
 	slices.SortStableFunc(b.recs[b.head:], func(x, y *lockedRecord) int {
@@ -49,8 +48,8 @@ func (b *recordBuffer) returnedFirst() {
 	})
 }
 
-// sortPartitions orders the records of each partition by offset, within the places that the
-// partition has in the buffer.
+// sortPartitions sorts each partition's records by offset, within the buffer positions that
+// the partition already occupies.
 func (b *recordBuffer) sortPartitions() {
 	recs := b.recs[b.head:]
 	sorted := make(map[partitionKey][]*lockedRecord)
@@ -70,8 +69,8 @@ func (c *Consumer) isWanted(topic string) bool {
 	return c.subscribed[topic] && !c.paused[topic]
 }
 
-// releaseUnwanted releases the buffered records of topics that are not wanted any more.
-// c.mu is held.
+// releaseUnwanted releases the buffered records of paused and unsubscribed topics. c.mu is
+// held.
 func (c *Consumer) releaseUnwanted() {
 	var release []*lockedRecord
 	c.unbuffer(func(r *lockedRecord) bool {
@@ -86,17 +85,17 @@ func (c *Consumer) releaseUnwanted() {
 	c.mark(kgo.AckRelease, release)
 }
 
-// unbuffer takes records out of the buffer without returning them. c.mu is held.
+// unbuffer discards the matching records from the buffer. c.mu is held.
 func (c *Consumer) unbuffer(which func(*lockedRecord) bool) {
-	kept := c.buffer.recs[:0]
+	remaining := c.buffer.recs[:0]
 	for _, r := range c.buffer.recs[c.buffer.head:] {
 		if which(r) {
 			r.from.partition.node.buffered--
 			c.unbuffered = append(c.unbuffered, r.record)
 			continue
 		}
-		kept = append(kept, r)
+		remaining = append(remaining, r)
 	}
-	clear(c.buffer.recs[len(kept):])
-	c.buffer.recs, c.buffer.head = kept, 0
+	clear(c.buffer.recs[len(remaining):])
+	c.buffer.recs, c.buffer.head = remaining, 0
 }

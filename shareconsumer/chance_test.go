@@ -26,7 +26,7 @@ import (
 type chance struct {
 	*kit
 
-	once bool // leaders stay and keep their state: nothing that was accepted comes again
+	once bool // leaders are stable and keep their state, so no accepted record is redelivered
 
 	mu       sync.Mutex
 	returned map[place]int
@@ -49,7 +49,7 @@ type chanceMark struct {
 
 const chanceLock = time.Second
 
-// live is one member, until ctx ends: it polls, dawdles, marks as it likes, changes
+// live runs one member until ctx is done. It randomly polls, stalls, marks records, changes
 // its subscription and closes.
 func (c *chance) live(ctx context.Context, rnd *rand.Rand) {
 	var opts []shareconsumer.Opt
@@ -92,7 +92,7 @@ func (c *chance) live(ctx context.Context, rnd *rand.Rand) {
 	}
 }
 
-// result notes a result for the first mark of its kind that has none. c.mu is held.
+// result records a result for the first mark of its kind that has none. c.mu is held.
 func (c *chance) result(marks map[place][]*chanceMark, at place, r shareconsumer.AckResult) {
 	for _, m := range marks[at] {
 		if m.status != r.Status || m.results > 0 {
@@ -197,13 +197,12 @@ func (c *chance) disturb(rnd *rand.Rand) {
 	}
 }
 
-// Members that mark at random, dawdle, change their subscriptions and close, on a
-// cluster whose requests fail: each mark has one result, what was accepted with a result
-// of nil does not come again, no record is left out, and Close keeps to its limit. With
-// odd seeds leaders move and lose their state, too: records come to a second member
-// while the first has them, and both are told that they have accepted them (see
-// TestLateAcknowledgementOfWhatIsDone). Nothing runs beside it: on a busy machine, locks
-// would expire as often as the group allows. More of it, of other seeds:
+// Members randomly mark, stall, change subscriptions and close while requests fail. Each mark
+// must get one result, a successfully accepted record must not be redelivered, no record may
+// be missed, and Close must meet its deadline. With odd seeds, leaders also move and lose
+// their state, so two members can hold a record and both accept it successfully (see
+// TestLateAcknowledgementOfWhatIsDone). The test is not parallel: on a busy machine, locks
+// would expire until the delivery limit is reached. To run it longer, with other seeds:
 //
 //	KTXN_SHARE_SEEDS=100 go test -race -v -timeout 30m -run TestChance ./shareconsumer
 func TestChance(t *testing.T) {

@@ -17,9 +17,9 @@ type claimCheck struct {
 	err  error // set before done is closed
 }
 
-// prepare waits until the log is read, and compared with where the group is in the subscribed
-// topics. The work goes on if ctx ends: otherwise Polls with a short timeout would begin it again
-// and again, and never finish.
+// prepare waits until the log has been read and compared with the group's offsets in the
+// subscribed topics. The check continues if ctx is canceled; otherwise Polls with a short
+// timeout would keep restarting it and it would never finish.
 func (cl *claims) prepare(ctx context.Context) error {
 	c := cl.c
 	c.mu.Lock()

@@ -18,49 +18,49 @@ import (
 )
 
 var (
-	// ErrDuplicate is the cause if a Commit was not sent because another
-	// transaction with some of the records is committed. Call Abort: the next
-	// Poll returns the others. It needs a [ClaimLog].
-	ErrDuplicate = errors.New("a transaction with the same records is committed")
-	// ErrClaimLogLost is the cause if the topic of a [ClaimLog] was deleted or
-	// made again, or has lost records. Nobody knows any more which records were
-	// processed since the group last acknowledged some. Stop all members, and
-	// make the topic anew; some records may then be processed again.
+	// ErrDuplicate means that a commit was not sent because another transaction
+	// has already committed some of its records. Call Abort; the next Poll returns
+	// the remaining records. It occurs only with a [ClaimLog].
+	ErrDuplicate = errors.New("another transaction has already committed the same records")
+	// ErrClaimLogLost means that the [ClaimLog] topic was deleted or recreated, or
+	// has lost records. It is no longer known which records were processed since
+	// the group's last acknowledgements. Stop all members and recreate the topic;
+	// some records may then be processed again.
 	ErrClaimLogLost = claimlog.ErrLost
-	// ErrClaimLogConfig is the cause if a [ClaimLog] would not keep records
-	// from being processed twice, or would skip some. The text says what to
-	// change.
+	// ErrClaimLogConfig means that a [ClaimLog] is misconfigured, so that records
+	// could be processed twice or skipped. The error message says what to change.
 	ErrClaimLogConfig = claimlog.ErrConfig
 )
 
-// errOutdated is the cause if a transaction was not committed because of a BumpGeneration.
-var errOutdated = errors.New("BumpGeneration was called since the records were delivered; Abort, and process them again")
+// errOutdated means that a transaction was not committed because BumpGeneration was called.
+var errOutdated = errors.New("BumpGeneration was called after the records were delivered; call Abort and process them again")
 
-// ClaimLog makes [Consumer.AcknowledgeTransactionally] work on released brokers:
-// Kafka 4.2 and later with transaction.version 2. Make the topic with
-// [CreateClaimLog]. A transaction then writes to it which records it has
-// processed, and is committed only if no other one has committed them.
-// Acknowledgements follow after the commit. If one is lost, the record is
-// delivered again, recognised, and skipped ([Batch].Skipped).
+// ClaimLog makes [Consumer.AcknowledgeTransactionally] work on released
+// brokers: Kafka 4.2 and later with transaction.version 2. Create the topic
+// with [CreateClaimLog]. Each transaction writes a claim to the topic, listing
+// the records it has processed, and commits only if no other transaction has
+// committed them. Acknowledgements are sent after the commit. If one is lost,
+// the record is redelivered, recognized, and skipped ([Batch].Skipped).
 //
-// All members of a group must have the same claim log, also once the brokers can
-// do without. Commit fails with [ErrDuplicate] if another member has processed a
-// record first. It waits for a transaction that has claimed the same records
-// before, until that ends. A session without a TransactionTimeout gets one as
-// long as the lock of a record, from its second transaction on, since others wait
-// that long for the records of a member that has died.
+// All members of a group must use the same claim log, even once the brokers no
+// longer require one. Commit fails with [ErrDuplicate] if another member
+// processed a record first. If an open transaction claimed the same records
+// earlier, Commit waits for it to end. A session without a TransactionTimeout
+// uses the record lock duration as its timeout, starting with its second
+// transaction, because other members wait that long for a dead member's
+// records.
 //
-// The first Poll reads the log and fails with [ErrClaimLogConfig] if something is
-// not as it must be.
+// The first Poll reads the log and fails with [ErrClaimLogConfig] if it finds a
+// misconfiguration.
 func ClaimLog(topic string) Opt {
 	return opt{func(c *config) { c.claimLog, c.claims = topic, true }}
 }
 
-// CreateClaimLog makes the topic for a [ClaimLog]: with one partition, without
-// retention, and with as many replicas as the transaction log has. configs
-// override settings of the topic. If the topic exists, it is only checked, so
-// that every process may call CreateClaimLog when it starts. It needs CREATE on
-// the topic.
+// CreateClaimLog creates the topic for a [ClaimLog], with one partition,
+// unlimited retention, and the replication factor of the transaction log.
+// configs overrides topic settings. An existing topic is only validated, so
+// every process can call CreateClaimLog at startup. It requires the CREATE ACL
+// on the topic.
 func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, configs map[string]string) error {
 	const op = "create claim log"
 	if nc == nil || link.Transport(nc) == nil {
@@ -72,12 +72,12 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 	return nil
 }
 
-// BumpGeneration has a share group process records again that its [ClaimLog] has as
-// done. Call it after you have set the group's offsets back on purpose, or have
-// deleted the group. Without it these records are skipped: Poll fails if it can
-// tell, and otherwise logs a warning. Stop the members before, and call it only if
-// the reset has succeeded, or what is committed and not yet acknowledged is
-// processed twice. It returns the new generation.
+// BumpGeneration lets a share group reprocess records that its [ClaimLog] lists
+// as committed, and returns the new generation. Call it after deliberately
+// rewinding the group's offsets or deleting the group. Otherwise those records
+// are skipped: Poll fails if it can detect the reset, and logs a warning if
+// not. Stop the members first, and call it only if the reset succeeded, or
+// records that are committed but not yet acknowledged are processed twice.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
 	if nc == nil || link.Transport(nc) == nil {
@@ -93,23 +93,22 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 	return generation, nil
 }
 
-// claims is what a consumer with a claim log has more than others. The consumer's mu guards its
-// fields, but for log.
+// claims holds a consumer's claim log state. The consumer's mu guards all fields except log.
 type claims struct {
 	c   *Consumer
 	log *claimlog.Log
 
-	check     *claimCheck     // runs, or has an error that no call has returned yet
+	check     *claimCheck     // running, or failed with an error that no call has returned yet
 	opened    bool            // the log was read
-	checked   map[string]bool // topics of which it is known that the group has not gone back in them
+	checked   map[string]bool // topics whose group offsets are known not to have been rewound
 	written   map[*txnsession.Session][]*writtenClaim
-	committed bool // the consumer has had a transaction
+	committed bool // the consumer has committed a transaction
 
-	doubtful []*lockedRecord // may be done already: see doubt
-	deciding bool            // decide runs
-	arrived  bool            // some of doubtful are newer than what was read of the log
-	skipped  []Range         // for the next Poll
-	warnedAt time.Time       // see warnOfFirstDelivery
+	inDoubt   []*lockedRecord // may already be committed; see addInDoubt
+	resolving bool            // resolveLoop is running
+	arrived   bool            // some of inDoubt arrived after the log was last read
+	skipped   []Range         // for the next Poll
+	warnedAt  time.Time       // see warnOfFirstDelivery
 }
 
 // writtenClaim is a claim that was produced.
@@ -126,30 +125,30 @@ func newClaims(c *Consumer) *claims {
 	}
 }
 
-// close notes in the log how far the group has come.
+// close records the group's progress in the log.
 func (cl *claims) close(ctx context.Context) {
 	c := cl.c
 	c.mu.Lock()
 	committed := cl.committed
 	c.mu.Unlock()
 	if err := cl.log.Close(ctx, committed); err != nil {
-		c.log.Log(kgo.LogLevelInfo, "unable to note in the claim log how far the group has come; if its offsets are reset now, that may not be noticed", "group", c.group, "topic", cl.log.Topic(), "err", err)
+		c.log.Log(kgo.LogLevelInfo, "unable to record the group's progress in the claim log; an offset reset now may go undetected", "group", c.group, "topic", cl.log.Topic(), "err", err)
 	}
 }
 
-// participants returns what takes part in a transaction of s: first who writes the claim, and last
-// who judges it.
+// participants returns the two participants in a transaction of s: the claim validator, which
+// is flushed last, and the claim writer, which is flushed first.
 func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *shareack.Claims) {
 	cl.c.mu.Lock()
 	lock := cl.c.lockDuration
 	cl.c.mu.Unlock()
 	st := stager{cl.c, s}
-	return claimJudge{st}, &shareack.Claims{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
+	return claimValidator{st}, &shareack.Claims{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
 }
 
-// deliveredOnce returns an error if a transaction would have two copies of a record: one whose lock
-// the consumer has lost, and one that was delivered again. The claim has a record only once, but its
-// output would be there twice. c.mu is held.
+// deliveredOnce returns an error if a transaction would contain two copies of a record: one
+// whose lock was lost, and its redelivery. The claim would list the record once, but its
+// output would be written twice. c.mu is held.
 func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error {
 	now := cl.c.now()
 	if !slices.ContainsFunc(staged, func(r *lockedRecord) bool { return r.isGone(now) }) &&
@@ -169,18 +168,18 @@ func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error 
 	for _, r := range recs {
 		at := place{r.from.partition.key, r.offset}
 		if other := copies[at]; other != nil && other != r {
-			return fmt.Errorf("%w: offset %d of partition %d of topic %q was delivered twice, and the transaction would have both", ErrDuplicate, r.offset, at.partition, r.from.partition.topic)
+			return fmt.Errorf("%w: offset %d of partition %d of topic %q was delivered twice, and the transaction would contain both copies", ErrDuplicate, r.offset, at.partition, r.from.partition.topic)
 		}
 		copies[at] = r
 	}
 	return nil
 }
 
-// claimWriter writes what a transaction claims, when it is known which records are part of it.
+// claimWriter writes a transaction's claim once all of its records are known.
 type claimWriter struct{ stager }
 
-// Flush writes one claim. A Commit that was interrupted calls it again, and applications may have
-// acknowledged more since.
+// Flush writes one claim. It is called again when an interrupted Commit is retried, and the
+// application may have acknowledged more records by then.
 func (w claimWriter) Flush(ctx context.Context) error {
 	c, cl := w.c, w.c.claims
 	c.mu.Lock()
@@ -198,11 +197,10 @@ func (w claimWriter) Flush(ctx context.Context) error {
 		return err
 	}
 	src := out.Source(writer.SourceOptions{Partitioner: kgo.ManualPartitioner(), Topic: cl.log.Topic(), NeverWaits: true, Explain: cl.log.ExplainWrite})
-	// A Commit whose context ends may be repeated, but a record whose context ends fails the
-	// transaction.
+	// A canceled Commit can be retried, but canceling a record's context fails the transaction.
 	src.Produce(context.WithoutCancel(ctx), &kgo.Record{Value: claimlog.Record{Claim: written.claim}.Encode()}, func(r *kgo.Record, err error) {
 		if err != nil { // the transaction has failed
-			cl.tellPollIfLost(err)
+			cl.failPollIfLost(err)
 			return
 		}
 		c.mu.Lock()
@@ -212,7 +210,8 @@ func (w claimWriter) Flush(ctx context.Context) error {
 	return nil
 }
 
-// claimNew notes records as claimed, and returns the offsets of those that were not. c.mu is held.
+// claimNew marks records as claimed and returns the offsets of the newly claimed ones. c.mu
+// is held.
 func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 	offsets := make(map[claimlog.Partition]claimlog.Ranges)
 	for len(recs) > 0 {
@@ -231,9 +230,9 @@ func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 	return offsets
 }
 
-// tellPollIfLost has the next Poll report a lost log too. The error of the Commit is abortable, and
-// would have a loop process the same records again and again.
-func (cl *claims) tellPollIfLost(err error) {
+// failPollIfLost makes the next Poll report a lost log too. Commit's error is abortable, so a
+// processing loop would otherwise retry the same records forever.
+func (cl *claims) failPollIfLost(err error) {
 	if errors.Is(err, ErrClaimLogLost) {
 		cl.c.mu.Lock()
 		defer cl.c.mu.Unlock()
@@ -241,60 +240,61 @@ func (cl *claims) tellPollIfLost(err error) {
 	}
 }
 
-// Settle leaves everything to the claimJudge.
+// Settle does nothing; claimValidator settles the records.
 func (claimWriter) Settle(txnsession.Verdict) {}
 
-// claimJudge has the last look at a transaction with claims.
-type claimJudge struct{ stager }
+// claimValidator runs the pre-commit check of a transaction with claims.
+type claimValidator struct{ stager }
 
-// Flush waits until nothing speaks against the commit. The claims are written by now.
-func (j claimJudge) Flush(ctx context.Context) error {
-	c, cl := j.c, j.c.claims
+// Flush validates the claims, which are written by now, and waits until it is safe to commit.
+func (cv claimValidator) Flush(ctx context.Context) error {
+	c, cl := cv.c, cv.c.claims
 	c.mu.Lock()
-	written := cl.written[j.s]
+	written := cl.written[cv.s]
 	c.mu.Unlock()
 	began := time.Now()
 	for _, w := range written {
 		verdict, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
 		switch {
 		case err != nil:
-			cl.tellPollIfLost(err)
+			cl.failPollIfLost(err)
 			return err
 		case verdict.Outdated:
 			return errOutdated
 		}
 		for p, done := range verdict.Done {
-			return fmt.Errorf("%w: offset %d of partition %d, and maybe more", ErrDuplicate, done[0].First, p.Index)
+			return fmt.Errorf("%w: offset %d of partition %d, and possibly others", ErrDuplicate, done[0].First, p.Index)
 		}
 	}
 	if c.log.Level() >= kgo.LogLevelDebug {
-		c.log.Log(kgo.LogLevelDebug, "claim judged", "group", c.group, "wait", time.Since(began))
+		c.log.Log(kgo.LogLevelDebug, "claim validated", "group", c.group, "wait", time.Since(began))
 	}
 	return nil
 }
 
-// Settle acknowledges the records, or finds out which of them Poll has to return again.
-func (j claimJudge) Settle(v txnsession.Verdict) {
-	c, cl := j.c, j.c.claims
-	copies := j.copiesToReturn(v != txnsession.Committed)
+// Settle acknowledges committed records. For any other verdict, it determines which records
+// Poll must return again.
+func (cv claimValidator) Settle(v txnsession.Verdict) {
+	c, cl := cv.c, cv.c.claims
+	copies := cv.copiesToReturn(v != txnsession.Committed)
 	c.mu.Lock()
 	defer c.unlockAndNotify()
-	recs := c.takeStaged(j.s)
-	defer delete(cl.written, j.s)
+	recs := c.takeStaged(cv.s)
+	defer delete(cl.written, cv.s)
 	if v == txnsession.Committed {
-		for _, w := range cl.written[j.s] {
+		for _, w := range cl.written[cv.s] {
 			cl.log.Committed(w.producerID, w.offset)
 		}
 		cl.committed = true
 		cl.acknowledge(recs)
 	} else {
-		cl.giveBack(recs, copies)
+		cl.requeue(recs, copies)
 		if v == txnsession.Unknown {
-			cl.arrived = true // only the log can tell
+			cl.arrived = true // the outcome must be read from the log
 		} else {
-			cl.sort()
+			cl.resolve()
 		}
-		cl.startDeciding()
+		cl.startResolving()
 	}
-	c.goOn()
+	c.resume()
 }

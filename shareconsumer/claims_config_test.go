@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// A topic that could lose claims is refused, and the error says what to change.
+// A topic that could lose claims is rejected, and the error says what to change.
 func TestClaimLogIsChecked(t *testing.T) {
 	each(t, func(k *kit) {
 		for name, c := range map[string]struct {
@@ -90,9 +90,9 @@ func TestClaimLogIsLost(t *testing.T) {
 	})
 }
 
-// Below transaction.version 2 a late copy of a commit would commit the next transaction, which
-// nobody has judged.
-func TestClaimLogNeedsNewRules(t *testing.T) {
+// Before TV2, a delayed duplicate of a commit would commit the next transaction before its
+// claim is validated.
+func TestClaimLogNeedsTV2(t *testing.T) {
 	k := embedded(t, txntest.TransactionVersion(1))
 	log := "claims-" + k.group
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, log, nil))
@@ -132,7 +132,7 @@ func TestClaimsLimitTheTransactionTimeout(t *testing.T) {
 }
 
 // A member that acknowledges in the ordinary way makes duplicates in a group that claims.
-func TestMembersOfTwoKindsAreRefused(t *testing.T) {
+func TestMembersOfTwoKindsAreRejected(t *testing.T) {
 	eachClaims(t, func(k *claimKit) {
 		k.write("0")
 		c, _ := k.member("a")

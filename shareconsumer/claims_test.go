@@ -119,7 +119,7 @@ func TestSlowMemberIsADuplicate(t *testing.T) {
 		require.ErrorIs(k, err, shareconsumer.ErrDuplicate)
 		require.True(k, txnsession.IsAbortable(err) && txnsession.IsNotCommitted(err), err)
 		require.NoError(k, sa.Abort(k.Ctx()))
-		require.NoError(k, sa.Begin(k.Ctx()), "the session goes on")
+		require.NoError(k, sa.Begin(k.Ctx()), "the session continues")
 	})
 }
 
@@ -136,11 +136,11 @@ func TestClaimWaitsForAnEarlierOne(t *testing.T) {
 		again := k.poll(second, 2)
 		require.NoError(k, sa.Begin(k.Ctx()))
 		k.stage(first, sa, recs...)
-		claimed, refused := make(chan struct{}), make(chan struct{})
+		claimed, rejected := make(chan struct{}), make(chan struct{})
 		last := acknowledger(func(context.Context) error {
 			close(claimed)
-			<-refused
-			return errors.New("refused")
+			<-rejected
+			return errors.New("rejected")
 		})
 		_, err := sa.Enlist(&last, txnsession.PhaseVerify)
 		require.NoError(k, err)
@@ -153,8 +153,8 @@ func TestClaimWaitsForAnEarlierOne(t *testing.T) {
 		err = sb.Commit(k.Within(300 * time.Millisecond))
 		require.ErrorContains(k, err, "still open")
 		require.True(k, txnsession.NeverSent(err), err)
-		close(refused)
-		require.ErrorContains(k, <-committed, "refused")
+		close(rejected)
+		require.ErrorContains(k, <-committed, "rejected")
 		require.NoError(k, sa.Abort(k.Ctx()))
 		require.NoError(k, sb.Commit(k.Ctx()))
 	})

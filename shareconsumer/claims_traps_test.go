@@ -34,7 +34,8 @@ func (k *claimKit) process(c *shareconsumer.Consumer, s *txnsession.Session, n i
 	return s.Commit(k.Ctx())
 }
 
-// processAndLeave has a member process two new records, each by itself, and leave a checkpoint.
+// processAndLeave runs a member that processes two new records separately and writes a
+// checkpoint.
 func (k *claimKit) processAndLeave() {
 	k.Helper()
 	c, s := k.member("a")
@@ -99,9 +100,9 @@ func TestDeletedClaimsAreNoticed(t *testing.T) {
 	})
 }
 
-// A member has not read the log for so long that another one has shortened it. It learns from the
-// checkpoint that its record is done.
-func TestShortenedLogStillHasWhatIsDone(t *testing.T) {
+// Another member trims the log past this member's read position. This member learns from the
+// checkpoint that its record is committed.
+func TestTrimmedLogRetainsCommittedClaims(t *testing.T) {
 	k := embeddedClaims(t)
 	k.write("0")
 	slow, sa := k.member("a")
@@ -110,7 +111,7 @@ func TestShortenedLogStillHasWhatIsDone(t *testing.T) {
 	quick, sb := k.member("b")
 	for began := time.Now(); k.logStart() < 3; k.write(make([]string, 50)...) {
 		require.NoError(t, k.process(quick, sb, 1))
-		require.Less(t, time.Since(began), time.Minute, "the log is not shortened")
+		require.Less(t, time.Since(began), time.Minute, "the log is not trimmed")
 	}
 	require.NoError(t, sa.Begin(k.Ctx()))
 	k.stage(slow, sa, recs...)
@@ -129,7 +130,7 @@ func TestCommitWithoutAcknowledgementIsNoReset(t *testing.T) {
 	})
 }
 
-// While a share coordinator moves, brokers answer -1 or an error for the start offset.
+// While a share coordinator moves, brokers return -1 or an error for the start offset.
 func TestMissingStartOffsetIsNoReset(t *testing.T) {
 	k := embeddedClaims(t)
 	k.processAndLeave()
@@ -145,7 +146,7 @@ func TestMissingStartOffsetIsNoReset(t *testing.T) {
 	require.Equal(t, 2, missing.Hits())
 }
 
-func TestRefusedMemberGoesOnAfterBumpGeneration(t *testing.T) {
+func TestRejectedMemberContinuesAfterBumpGeneration(t *testing.T) {
 	k := embeddedClaims(t)
 	k.processAndLeave()
 	k.resetGroup()
@@ -164,9 +165,9 @@ func TestResetWithoutACheckpointIsLogged(t *testing.T) {
 	k.write("0")
 	c, s := k.member("a")
 	require.NoError(t, k.process(c, s, 1))
-	refused := k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.InvalidRecord.Code)
+	rejected := k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.InvalidRecord.Code)
 	require.NoError(t, c.Close(k.Ctx()))
-	require.Equal(t, 1, refused.Hits())
+	require.Equal(t, 1, rejected.Hits())
 	k.resetGroup()
 	c, _ = k.member("b")
 	b, err := c.Poll(k.Ctx(), 0)
@@ -199,7 +200,7 @@ func TestClaimWithoutAnOffsetIsNotCommitted(t *testing.T) {
 	require.Positive(t, edited.Hits())
 }
 
-func TestCloseDoesNotWaitForAnUnansweredCheckpoint(t *testing.T) {
+func TestCloseDoesNotWaitForCheckpointResponse(t *testing.T) {
 	k := embeddedClaims(t)
 	k.write("0")
 	c, s := k.member("a")
@@ -209,11 +210,11 @@ func TestCloseDoesNotWaitForAnUnansweredCheckpoint(t *testing.T) {
 	go func() { _ = c.Close(ctx) }()
 	require.Eventually(t, func() bool { return held.Hits() == 1 }, 10*time.Second, time.Millisecond)
 	cancel()
-	require.Eventually(t, func() bool { return k.said.having("unable to note") == 1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return k.said.having("unable to record") == 1 }, 10*time.Second, time.Millisecond)
 }
 
 // A topic that the brokers make on demand would have their retention.
-func TestMissingClaimLogIsNotMadeOnDemand(t *testing.T) {
+func TestMissingClaimLogIsNotAutoCreated(t *testing.T) {
 	k := embedded(t, txntest.KfakeOpts(kfake.AllowAutoTopicCreation()))
 	k.nc = k.Client(kgo.AllowAutoTopicCreation())
 	c := k.consumer(shareconsumer.ClaimLog("claims"))

@@ -8,41 +8,42 @@ import (
 	"github.com/ktxn/ktxn/internal/closing"
 )
 
-// phase says how far Close has come.
+// phase tracks the progress of Close.
 type phase uint8
 
 const (
 	phaseRunning phase = iota
 	phaseClosing       // calls fail with ErrClosed, and locks are no longer renewed
-	phaseLeaving       // the last acknowledgements are sent, and the share sessions ended
-	phaseLeft          // only share sessions that transactions need are left
+	phaseLeaving       // sending the last acknowledgements and closing the share sessions
+	phaseLeft          // only share sessions needed by transactions remain
 )
 
 func (c *Consumer) isClosing() bool { return c.phase >= phaseClosing }
 func (c *Consumer) isLeaving() bool { return c.phase >= phaseLeaving }
 
-// closeGrace is how much longer Close waits after its context has ended, so that what is
-// about to finish can.
+// closeGrace is how long Close keeps waiting after its context is done, so that nearly
+// complete work can finish.
 const closeGrace = 100 * time.Millisecond
 
-// Close leaves the group. It sends the remaining marks and releases all other
-// records at once, so that others need not wait for the locks. It accepts
-// nothing that was not marked. Calls in progress fail with [ErrClosed]. Close
-// is idempotent, and every call waits for the first to finish.
+// Close leaves the group. It sends the remaining marks and immediately releases
+// all other records, so that other members need not wait for the locks to
+// expire. It never accepts an unmarked record. Calls in progress fail with
+// [ErrClosed]. Close is idempotent, and every call waits for the first to
+// finish.
 //
 // Records that are acknowledged in a transaction stay with it, and you can still
 // commit or abort it. Until then, and for a few seconds after a commit, the
 // consumer's connections stay open, unless the netclient is closed.
 //
-// ctx limits the wait, which is at most 10 s. If ctx has ended before the call,
-// Close still has 2 s for its requests, so that a deferred Close(ctx) works
-// after SIGTERM has ended ctx. The error says what was interrupted or could not
-// be sent to a broker. Without an OnAcks, it includes the first mark that
-// failed. The consumer is closed in any case.
+// ctx limits the wait, which is at most 10 s. If ctx is already done, Close
+// still allows 2 s for its requests, so that a deferred Close(ctx) works after
+// SIGTERM has canceled ctx. The error describes what was interrupted or could
+// not be sent to a broker. If OnAcks is not set, it includes the first mark
+// that failed. The consumer is closed regardless of the error.
 //
-// Close waits for running OnAcks functions and hooks. If one of them calls
-// Close, that waits in vain until ctx ends. The goroutine that runs them ends
-// when they return, after it has reported the last results.
+// Close waits for running OnAcks callbacks and hooks, so calling it from one of
+// them blocks until ctx is done. The goroutine that runs them exits once they
+// have returned and the last results have been reported.
 func (c *Consumer) Close(ctx context.Context) error {
 	const op = "close"
 	ctx, cancel := closing.Context(ctx)
@@ -50,7 +51,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	c.mu.Lock()
 	first := !c.isClosing()
 	if first {
-		c.phase, c.failedAcks = phaseClosing, nil // the error has the marks that fail from now on
+		c.phase, c.failedAcks = phaseClosing, nil // Close reports only marks that fail from now on
 	}
 	c.wakeWaiters()
 	c.unlockAndNotify()
@@ -61,7 +62,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		select {
-		case <-c.closed: // select takes either if ctx had ended, too
+		case <-c.closed: // the select above picks at random if both are ready
 			return nil
 		default:
 			return c.fail(op, context.Cause(ctx))
@@ -73,7 +74,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	defer stop()
 
 	ended := make(chan error, 1)
-	go func() { ended <- c.leaveAll(ctx) }() // not here: it may wait for OnAcks and hooks
+	go func() { ended <- c.leaveAll(ctx) }() // it may block on OnAcks and hooks
 	var err error
 	select {
 	case err = <-ended:
@@ -91,7 +92,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	return nil
 }
 
-// leaveAll sends the last acknowledgements, ends the share sessions and the membership, and
+// leaveAll sends the last acknowledgements, closes the share sessions, leaves the group, and
 // waits for the consumer's goroutines.
 func (c *Consumer) leaveAll(ctx context.Context) error {
 	c.mu.Lock()
@@ -140,8 +141,8 @@ func (c *Consumer) leaveAll(ctx context.Context) error {
 	return errors.Join(err, c.failedAcks.FirstErr())
 }
 
-// hasSessions reports whether a request is in flight, or a share session must be ended.
-// c.mu is held.
+// hasSessions reports whether a request is in flight or a share session must be closed. c.mu
+// is held.
 func (c *Consumer) hasSessions() bool {
 	for _, n := range c.nodes {
 		if n.flight != nil || n.session.epoch > 0 && !n.neededByTransaction() {
@@ -166,17 +167,18 @@ func (c *Consumer) closeConnections() {
 	}
 }
 
-// closeWhenSettled closes the connections of a consumer that has left when no transaction
-// has its records any more and brokers have the markers of the last commit. c.mu is held.
+// closeWhenSettled closes the connections of a consumer that has left the group, once no
+// transaction holds its records and the brokers have the markers of the last commit. c.mu is
+// held.
 func (c *Consumer) closeWhenSettled() {
 	if c.phase == phaseLeft && len(c.staged) == 0 {
 		time.AfterFunc(c.commitsKnownAt.Sub(c.now()), c.closeLane)
 	}
 }
 
-// noteCommit keeps the share sessions of committed records until their brokers have the
-// markers: see neededByTransaction. c.mu is held.
-func (c *Consumer) noteCommit(recs []*lockedRecord) {
+// recordCommit keeps the share sessions of committed records open until their brokers have
+// the markers; see neededByTransaction. c.mu is held.
+func (c *Consumer) recordCommit(recs []*lockedRecord) {
 	if len(recs) == 0 {
 		return
 	}

@@ -57,8 +57,8 @@ func TestCloseReportsFailedMarks(t *testing.T) {
 	})
 }
 
-// Close returns when its context ends, although OnAcks does not return. The records are
-// released all the same.
+// Close returns when its context is done even if OnAcks blocks. The records are still
+// released.
 func TestCloseWhileOnAcksBlocks(t *testing.T) {
 	k := embedded(t)
 	k.write("marked", "held")
@@ -83,7 +83,7 @@ func TestCloseWhileOnAcksBlocks(t *testing.T) {
 	require.Equal(t, "held", string(k.poll(k.consumer(), 1)[0].Value))
 }
 
-// OnAcks calls Close, which would wait for OnAcks. It returns when its context ends.
+// OnAcks calls Close, which would wait for OnAcks. It returns when its context is done.
 func TestCloseFromOnAcks(t *testing.T) {
 	k := embedded(t)
 	k.write("marked", "held")
@@ -101,7 +101,7 @@ func TestCloseFromOnAcks(t *testing.T) {
 	require.Equal(t, "held", string(k.poll(k.consumer(), 1)[0].Value))
 }
 
-// Close returns when its context ends, although a hook does not return.
+// Close returns when its context is done, although a hook does not return.
 func TestCloseWhileAHookBlocks(t *testing.T) {
 	k := embedded(t)
 	k.write("a")
@@ -124,7 +124,7 @@ func TestCloseWhileAHookBlocks(t *testing.T) {
 
 // SIGTERM ends the context of main before the deferred Close(ctx) runs. Close still sends
 // the marks and releases the other records, so that nobody waits for their locks.
-func TestCloseWithEndedContextAcknowledges(t *testing.T) {
+func TestCloseWithCanceledContextAcknowledges(t *testing.T) {
 	each(t, func(k *kit) {
 		k.write("marked", "held")
 		c := k.consumer()
@@ -138,7 +138,7 @@ func TestCloseWithEndedContextAcknowledges(t *testing.T) {
 }
 
 // A second Close has nothing to wait for, so its context does not matter.
-func TestCloseAgainWithAnEndedContext(t *testing.T) {
+func TestCloseAgainWithCanceledContext(t *testing.T) {
 	k := embedded(t)
 	c := k.consumer()
 	require.NoError(t, c.Close(k.Ctx()))
@@ -188,7 +188,7 @@ func TestCloseBeforeAnyBrokerIsReached(t *testing.T) {
 	require.NoError(k, ctx.Err())
 }
 
-// A consumer is closed while its join has no answer. It leaves the group, which may know
+// A consumer is closed while its join has no response. It leaves the group, which may know
 // it.
 func TestCloseWhileJoining(t *testing.T) {
 	k := embedded(t)

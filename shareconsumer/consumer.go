@@ -31,65 +31,65 @@ type Consumer struct {
 	closeLane       func()          // closes shareLane
 	coordinatorLane *transport.Lane // for heartbeats
 
-	closing         context.Context // ends when Close begins
+	closing         context.Context // canceled when Close begins
 	beginClosing    context.CancelFunc
-	life            context.Context // ends when Close waits for no more answers
+	life            context.Context // canceled when Close stops waiting for responses
 	endLife         context.CancelFunc
 	closed          chan struct{} // closed when Close has finished
 	heartbeatNow    chan struct{} // wakes the heartbeat loop
-	heartbeatsEnded chan struct{} // closed when the heartbeat loop has ended
+	heartbeatsEnded chan struct{} // closed when the heartbeat loop exits
 	work            sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows; never held across I/O or callbacks
+	mu      sync.Mutex // guards the fields below; never held across I/O or callbacks
 	phase   phase
 	changed chan struct{} // closed by wakeWaiters
-	timer   *time.Timer   // for what is due next: see setTimer
+	timer   *time.Timer   // fires at the next deadline; see setTimer
 
 	// Membership.
 	heartbeating   bool // the heartbeat loop was started
 	topics         []string
-	subscribed     map[string]bool // the topics
-	topicsVersion  int             // counts the changes of topics
+	subscribed     map[string]bool // topics, as a set
+	topicsVersion  int             // incremented when topics changes
 	topicsKnown    int             // the version that the coordinator knows; -1: unknown
-	epoch          int32           // of the member
+	epoch          int32           // member epoch
 	heartbeatSent  bool            // the coordinator may know the member
 	heartbeatsDone int
-	heartbeatErr   error // of the last heartbeat, or of its last attempt
+	heartbeatErr   error // error of the last heartbeat or heartbeat attempt
 
 	// Partitions and their leaders.
 	assignment     map[partitionKey]bool
-	partitions     map[partitionKey]*sharePartition // the assigned ones, at their leaders
+	partitions     map[partitionKey]*sharePartition // assigned partitions at their current leaders
 	leaderUnknown  map[partitionKey]error           // why the known leader must not be used
-	findingLeaders bool                             // findLeaders runs
+	findingLeaders bool                             // findLeaders is running
 	nodes          map[int32]*node
-	lockDuration   time.Duration // of the group, as the last fetch said; 0: unknown
+	lockDuration   time.Duration // from the last fetch response; 0 if unknown
 
-	// Records on their way to the application.
+	// Records waiting for Poll.
 	buffer        recordBuffer
 	pace          pace
 	paused        map[string]bool // topics
 	drained       bool            // no more fetches: see drain
 	fetchingAhead bool            // sendPending also fetches from nodes that have no records in the buffer
 	pollsWaiting  int
-	polled        []*lockedRecord // with ImplicitAcks: what the next Poll accepts
-	pollErr       error           // of the group or a node, for the next Poll
+	polled        []*lockedRecord // with ImplicitAcks, the records that the next Poll accepts
+	pollErr       error           // group or node error for the next Poll to return
 	partitionErrs []PartitionError
-	longWait      *transport.WaitLog // while there is a reason to wait for partitions, else nil
+	longWait      *transport.WaitLog // non-nil while waiting for usable partitions
 
 	// Acknowledgements. Each FlushAcks ends a round of marks, and waits until no mark of
 	// this round or an earlier one is unresolved.
 	round            int
 	unresolved       map[int]int // how many marks of each round have no result
 	flushing         []*flush
-	flushedSincePoll bool       // nothing is fetched ahead then: see takeBuffered
+	flushedSincePoll bool       // disables fetching ahead; see takeBuffered
 	failedAcks       AckResults // for the next FlushAcks
 	staged           map[*txnsession.Session][]*lockedRecord
 	claims           *claims   // with ClaimLog, else nil
-	checks           uint32    // counts the calls of stageable, which finds a record that is listed twice by it
+	checks           uint32    // number of stageable calls, used to detect a record listed twice
 	commitsKnownAt   time.Time // when brokers have the markers of all commits
 
-	// What notify tells the application.
-	notifying          bool // notify runs
+	// Pending notifications for the application.
+	notifying          bool // notify is running
 	results            AckResults
 	unbuffered         []*kgo.Record // left the buffer without a Poll
 	noRenewalsErr      error
@@ -136,8 +136,8 @@ func New(nc *netclient.Client, group string, opts ...Opt) (*Consumer, error) {
 	return c, nil
 }
 
-// newMemberID returns a member id, which a share group's members make up
-// themselves: a random UUID in Kafka's notation.
+// newMemberID returns a random UUID in Kafka's encoding. Share group members generate their
+// own member IDs.
 func newMemberID() string {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
@@ -148,10 +148,9 @@ func newMemberID() string {
 // Group returns the name of the consumer's group.
 func (c *Consumer) Group() string { return c.group }
 
-// PauseFetchTopics stops fetching topics and returns all paused topics. Fetched
-// records of these topics that no Poll has returned are released, and so are
-// those that a running fetch or an aborted transaction still brings. It does
-// not block.
+// PauseFetchTopics stops fetching topics and returns all paused topics.
+// Buffered records of these topics are released, as are any that arrive later
+// from an in-flight fetch or an aborted transaction. It does not block.
 func (c *Consumer) PauseFetchTopics(topics ...string) []string {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
@@ -163,7 +162,7 @@ func (c *Consumer) PauseFetchTopics(topics ...string) []string {
 	return slices.AppendSeq(make([]string, 0, len(c.paused)), maps.Keys(c.paused))
 }
 
-// ResumeFetchTopics fetches paused topics again. It does not block.
+// ResumeFetchTopics resumes fetching paused topics. It does not block.
 func (c *Consumer) ResumeFetchTopics(topics ...string) {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
@@ -173,6 +172,6 @@ func (c *Consumer) ResumeFetchTopics(topics ...string) {
 	c.sendPending()
 }
 
-// now returns the time by which locks expire. It differs from time.Now only in tests that
+// now returns the current time for lock expiry. It differs from time.Now only in tests that
 // advance the clock of a txntest cluster.
 func (c *Consumer) now() time.Time { return time.Now().Add(c.tc.Ahead()) }

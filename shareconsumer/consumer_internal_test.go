@@ -15,7 +15,7 @@ import (
 
 // The iterator ends without an error, also if Close has only just begun.
 func TestRecordsEndsWithClose(t *testing.T) {
-	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // asked for nothing
+	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // requested for nothing
 	require.NoError(t, err)
 	defer nc.Close()
 	c, err := New(nc, "group", Topics("topic"))
@@ -24,7 +24,7 @@ func TestRecordsEndsWithClose(t *testing.T) {
 	c.phase = phaseClosing
 	c.mu.Unlock()
 	for r, err := range c.Records(t.Context()) {
-		require.Fail(t, "the iteration goes on", "with %v, %v", r, err)
+		require.Fail(t, "the iteration continues", "with %v, %v", r, err)
 	}
 	c.phase = phaseRunning
 	require.NoError(t, c.Close(t.Context()))
@@ -100,9 +100,9 @@ func TestPace(t *testing.T) {
 	require.EqualValues(t, 1, p.limit)
 }
 
-// Each code of the retry table, at each place of an answer, has a consequence for the mark
+// Each code of the retry table, at each place of a response, has a consequence for the mark
 // that was in the request, for the share session and for the next Poll.
-func TestEachCodeOfAnAnswer(t *testing.T) {
+func TestEachCodeOfAResponse(t *testing.T) {
 	const unknownCode = 9999
 	for _, row := range transport.Rows() {
 		if row.Key != keyShareFetch && row.Key != keyShareAcknowledge {
@@ -112,7 +112,7 @@ func TestEachCodeOfAnAnswer(t *testing.T) {
 		if row.Rest {
 			code = unknownCode
 		}
-		answered := func(handle func(c *Consumer, f *flight, p *sharePartition)) (c *Consumer, resent, lost bool) {
+		respond := func(handle func(c *Consumer, f *flight, p *sharePartition)) (c *Consumer, resent, lost bool) {
 			c, held := holding(t, 2)
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -128,22 +128,22 @@ func TestEachCodeOfAnAnswer(t *testing.T) {
 			return c, resent, held[1].from.lost()
 		}
 
-		c, resent, lost := answered(func(c *Consumer, f *flight, _ *sharePartition) {
-			require.False(t, c.acceptAnswer(f, row.Key, code, nil))
+		c, resent, lost := respond(func(c *Consumer, f *flight, _ *sharePartition) {
+			require.False(t, c.acceptResponse(f, row.Key, code, nil))
 		})
 		keepsLocks := code == kerr.InvalidShareSessionEpoch.Code
-		require.Equal(t, retries || keepsLocks, resent, "code %d of an answer", code)
-		require.Equal(t, row.Class == transport.ClassLost && !keepsLocks, lost, "code %d of an answer", code)
+		require.Equal(t, retries || keepsLocks, resent, "code %d of a response", code)
+		require.Equal(t, row.Class == transport.ClassLost && !keepsLocks, lost, "code %d of a response", code)
 		reported := !retries && row.Class != transport.ClassLost || code == kerr.ShareSessionLimitReached.Code
-		require.Equal(t, reported, c.pollErr != nil, "code %d of an answer", code)
+		require.Equal(t, reported, c.pollErr != nil, "code %d of a response", code)
 
 		if row.Key == keyShareAcknowledge {
-			_, resent, lost = answered(func(c *Consumer, f *flight, p *sharePartition) { c.acksAnswered(f, p, code, nil, 0) })
+			_, resent, lost = respond(func(c *Consumer, f *flight, p *sharePartition) { c.handleAckResponse(f, p, code, nil, 0) })
 			require.Equal(t, row.Class == transport.ClassRetriable, resent, "code %d of acknowledgements", code)
 			require.False(t, lost, "code %d of acknowledgements", code)
 			continue
 		}
-		c, _, lost = answered(func(c *Consumer, f *flight, p *sharePartition) {
+		c, _, lost = respond(func(c *Consumer, f *flight, p *sharePartition) {
 			f.failAcks(errOmitted)
 			c.fetchFailed(p, &kmsg.ShareFetchResponseTopicPartition{ErrorCode: code})
 		})

@@ -17,8 +17,8 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// damage has change see the batch that begins at offset 2 of partition 0, each time
-// it is fetched. What it returns is what remains of the answer from there on.
+// damage calls change on the batch at offset 2 of partition 0 each time it is fetched. The
+// result replaces the response from that batch onward.
 func (k *kit) damage(change func(batch, rest []byte) []byte) *faultnet.Injection {
 	return k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
 		for i := range resp.Topics {
@@ -142,7 +142,7 @@ func TestDamagedBatch(t *testing.T) {
 	}
 }
 
-// An answer with the maximum size may end in the middle of a batch. That is no damage.
+// A maximum-size response may end in the middle of a batch. That is not corruption.
 func TestFullFetch(t *testing.T) {
 	each(t, func(k *kit) {
 		const batches = 20
@@ -183,6 +183,6 @@ func TestFullFetch(t *testing.T) {
 		require.Equal(k, want, got)
 		k.flush(c)
 		k.beginsAt(c, batches)
-		k.Logf("%d answers end in the middle of a batch", cut.Load())
+		k.Logf("%d responses end in the middle of a batch", cut.Load())
 	})
 }

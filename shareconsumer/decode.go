@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// decodedPartition is what a fetch has acquired from a partition.
+// decodedPartition holds the records that a fetch acquired from a partition.
 type decodedPartition struct {
 	recs []lockedRecord
 	raw  rawRecords
@@ -18,7 +18,7 @@ type decodedPartition struct {
 	errs []PartitionError
 }
 
-// decodeFetch decodes the records of an answer and calls the hooks for them. c.mu is not
+// decodeFetch decodes the records of a response and calls the hooks for them. c.mu is not
 // held.
 func (c *Consumer) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 	if resp.ErrorCode != 0 {
@@ -44,8 +44,8 @@ func (c *Consumer) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 	}
 }
 
-// decodePartition decodes the records that the fetch has acquired. The batches may have
-// others, since brokers send whole batches, and may lack some of the acquired offsets.
+// decodePartition decodes the records that the fetch acquired. Brokers send whole batches,
+// which may contain other records and may lack some of the acquired offsets.
 func (c *Consumer) decodePartition(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition, deadline time.Time) *decodedPartition {
 	raw := rawRecords{rp.Records, rp.AcquiredRecords[0].FirstOffset}
 	recs, damaged := decoder{c: c, partition: p, checkCRC: true, callHooks: true}.decode(raw)
@@ -90,8 +90,7 @@ func (got *decodedPartition) addGaps(p *sharePartition, first, last int64, damag
 	}
 }
 
-// damagedRange is the offsets of a batch that cannot be read, and of what cannot be found
-// because of it.
+// damagedRange covers the offsets of a corrupt batch and any that it makes unreachable.
 type damagedRange struct {
 	first, last int64
 	err         error
@@ -100,7 +99,7 @@ type damagedRange struct {
 var errIncomplete = errors.New("the record batches are incomplete")
 
 // decoder decodes the record batches of a partition. It is used without c.mu, and reads only
-// what never changes of the consumer and the partition.
+// immutable fields of the consumer and the partition.
 type decoder struct {
 	c         *Consumer
 	partition *sharePartition
@@ -115,7 +114,7 @@ func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
 	recs := fp.Records
 	var damaged []damagedRange
 	if fp.Err != nil {
-		// kgo stops at a damaged batch. Those behind it are whole: decode one by one.
+		// kgo stops at a corrupt batch. Later batches are intact, so decode them one by one.
 		recs = nil
 		for i, b := range batches {
 			fp := d.process(from, b)
@@ -123,8 +122,8 @@ func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
 				recs = append(recs, fp.Records...)
 				continue
 			}
-			// The last offset in its header may be what is damaged, so the range ends where
-			// the next batch begins.
+			// The last offset in the header may itself be corrupt, so the range ends where the next
+			// batch begins.
 			bad := damagedRange{baseOffset(b), math.MaxInt64, fp.Err}
 			if i+1 < len(batches) && baseOffset(batches[i+1]) > bad.first {
 				bad.last = baseOffset(batches[i+1]) - 1
@@ -143,7 +142,7 @@ func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
 	return recs, damaged
 }
 
-// splitBatches returns the complete batches, and whether there is nothing else.
+// splitBatches returns the complete batches and whether they cover all of raw.
 func splitBatches(raw []byte) (batches [][]byte, complete bool) {
 	for len(raw) > 0 {
 		if len(raw) < batchHeader {
@@ -164,7 +163,7 @@ const batchHeader = 61
 
 func baseOffset(batch []byte) int64 { return int64(binary.BigEndian.Uint64(batch)) }
 
-// process has kgo decode batches.
+// process decodes batches with kgo.
 func (d decoder) process(from int64, raw []byte) kgo.FetchPartition {
 	c, topic, part := d.c, d.partition.topic, d.partition.key.partition
 	rp := kmsg.NewFetchResponseTopicPartition()

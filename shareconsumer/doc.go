@@ -2,9 +2,9 @@
 // acknowledgements can be part of a transaction.
 //
 // In a share group, all members share the records of a partition. Each record
-// goes to one member at a time, under a lock that expires. A record that the
-// member accepts is done. One that it releases, or keeps too long, is delivered
-// again.
+// is delivered to one member at a time, under a lock that expires. A record
+// that the member accepts is done. One that it releases, or holds too long, is
+// redelivered.
 //
 //	c, err := shareconsumer.New(nc, "group", shareconsumer.Topics("orders"))
 //	defer c.Close(ctx)
@@ -19,33 +19,33 @@
 // # Acknowledgements
 //
 // [Record.Ack] and [Consumer.MarkAcks] only mark records. The marks are sent
-// with the next fetch, by [Consumer.FlushAcks], or when half of a lock is over.
-// Each mark has one result: nil, or the reason why the broker refused it. After
-// an error the record is delivered again, unless only the answer was lost
+// with the next fetch, by [Consumer.FlushAcks], or once half of the lock
+// duration has elapsed. Each mark has one result: nil, or the reason it failed.
+// After an error the record is redelivered, unless only the response was lost
 // ([AckResult].Err). A nil result does not prove that the record was still
-// held: brokers silently accept acknowledgements of what was done long ago.
+// held: brokers silently accept acknowledgements of records finished long ago.
 //
-// With [ImplicitAcks], each Poll accepts the records of the one before.
+// With [ImplicitAcks], each Poll accepts the records of the previous Poll.
 //
 // # Locks
 //
 // The lock of a record starts with the fetch that acquired it and lasts until
-// [Record.AcquisitionDeadline]. [Consumer.Renew] and [AutoRenew] prolong it
+// [Record.AcquisitionDeadline]. [Consumer.Renew] and [AutoRenew] extend it
 // (KIP-1222, Kafka 4.2 and later). If the connection to a leader is lost, so
 // are all its locks: acknowledgements then fail with [ErrNotHeld].
 //
 // # Exactly once
 //
 // [Consumer.AcknowledgeTransactionally] ties records to the transaction that
-// writes their results. On released brokers (Kafka 4.2 and later) every member
-// of the group needs the same [ClaimLog] for that, a topic that [CreateClaimLog]
-// makes. At most one transaction then commits with each record, and Poll skips
-// a committed record that is delivered again. The group's delivery limit still
-// applies. After a reset of the group's offsets, call [BumpGeneration].
-// Conditions and cost are in docs/exactly-once-share-groups.md.
+// writes their results. On released brokers (Kafka 4.2 and later), this
+// requires every member of the group to use the same [ClaimLog], a topic
+// created by [CreateClaimLog]. At most one transaction then commits each
+// record, and Poll skips a committed record that is redelivered. The group's
+// delivery limit still applies. After resetting the group's offsets, call
+// [BumpGeneration]. See docs/share-groups.md for the requirements and costs.
 //
 // # Concurrency
 //
-// All methods may be called by several goroutines at once. A consumer has its
-// own connections and, from the first Poll on, a goroutine for its membership.
+// All methods are safe for concurrent use. A consumer has its own connections,
+// and the first Poll starts a goroutine that maintains its group membership.
 package shareconsumer

@@ -6,16 +6,16 @@ import (
 	"slices"
 )
 
-// drain stops fetching, waits for the fetches in flight and for the claim log, and returns the
+// drain stops fetching, waits for in-flight fetches and the claim log, and returns the
 // buffered records. Close would release them, and if this was their last delivery, the group
-// would give them up although no Poll had returned them.
+// would archive them even though no Poll had returned them.
 func (c *Consumer) drain(ctx context.Context) []*Record {
 	c.mu.Lock()
 	c.drained = true
 	for _, n := range c.nodes {
 		n.cancelLongPoll()
 	}
-	for waiting := true; waiting && (c.isRequesting() || c.hasDoubtful()) && !c.isClosing(); {
+	for waiting := true; waiting && (c.isRequesting() || c.hasInDoubt()) && !c.isClosing(); {
 		waiting = c.wait(ctx) == nil
 	}
 	recs := c.takeBuffered(math.MaxInt).Records

@@ -10,14 +10,12 @@ import (
 
 // Errors to use with errors.Is.
 var (
-	// ErrClosed is the cause if the consumer is closed, or if Close interrupted
-	// the call.
+	// ErrClosed means that the consumer is closed or Close interrupted the call.
 	ErrClosed = errors.New("the share consumer is closed")
-	// ErrNotHeld is the result if you acknowledge or renew a record that
-	// the consumer does not hold: its lock is known to be lost, it was
-	// acknowledged before, or it belongs to a transaction. This had no
-	// effect: nothing was sent, or the broker has forgotten the share
-	// session.
+	// ErrNotHeld is the result of acknowledging or renewing a record that the
+	// consumer does not hold: its lock is known to be lost, it was already
+	// acknowledged, or it belongs to a transaction. The attempt had no effect:
+	// nothing was sent, or the broker no longer has the share session.
 	ErrNotHeld = errors.New("the consumer does not hold the record")
 	// ErrRenewUnsupported is returned by Renew if the broker cannot renew
 	// locks (Kafka before 4.2). Nothing was sent.
@@ -26,28 +24,28 @@ var (
 
 // errRenewForbidden is the result of a renewal that the group's settings forbid. The record
 // is still held.
-var errRenewForbidden = errors.New("the group's settings forbid renewals (share.renew.acknowledge.enable); the lock lasts as long as before")
+var errRenewForbidden = errors.New("the group's settings forbid renewals (share.renew.acknowledge.enable); the lock deadline is unchanged")
 
-// errSessionLost is the result of an acknowledgement for a leader that has forgotten the
-// share session, and with it the locks.
+// errSessionLost is the result of an acknowledgement for a leader that has dropped the share
+// session and its locks.
 var errSessionLost = fmt.Errorf("%w: the share session with the partition's leader is lost", ErrNotHeld)
 
-// errDeliveredAgain is the result of a mark that was still unsent when the record was
-// delivered to this member again.
-var errDeliveredAgain = fmt.Errorf("%w: its lock expired, and it was delivered again", ErrNotHeld)
+// errRedelivered is the result of a mark that was still unsent when the record was
+// redelivered to this member.
+var errRedelivered = fmt.Errorf("%w: its lock expired and it was redelivered", ErrNotHeld)
 
 // CorruptRecordsError is wrapped by a [PartitionError] if acquired records
-// cannot be read, for example because their batch has a wrong checksum or is
-// incomplete. They are rejected, so that nobody gets them again; the offsets
-// tell where to find them. errors.Is finds kerr.CorruptMessage in it.
+// cannot be read, for example because their batch has a bad checksum or is
+// incomplete. The records are rejected so that they are not redelivered; use
+// the offsets to locate them. It matches kerr.CorruptMessage with errors.Is.
 type CorruptRecordsError struct {
-	// First and Last are the offsets, both included.
+	// First and Last are the inclusive range of offsets.
 	First, Last int64
-	// Err is what is wrong with them.
+	// Err is the decoding error.
 	Err error
 }
 
-// Error returns the offsets and what is wrong with them.
+// Error returns the offsets and the cause.
 func (e *CorruptRecordsError) Error() string {
 	return fmt.Sprintf("offsets %d to %d cannot be read and are rejected: %v", e.First, e.Last, e.Err)
 }

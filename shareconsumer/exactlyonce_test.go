@@ -61,7 +61,7 @@ type worker struct {
 	last   *attempt // whose end is not known
 }
 
-// live runs until ctx ends or the worker is to die, and says why it stopped.
+// live runs until ctx is done or the worker is killed, and returns why it stopped.
 func (w *worker) live(ctx context.Context, id string) error {
 	nc, err := netclient.New(kgo.SeedBrokers(w.Seeds...), kgo.Dialer(w.nw.Dial), kgo.WithHooks(w.cuts))
 	if err != nil {
@@ -134,7 +134,7 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, p *produce
 	if dies == stopped {
 		<-time.After(3200 * time.Millisecond)
 	}
-	w.ledger.ask(a)
+	w.ledger.beginCommit(a)
 	if err == nil && dies == inCommit {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
 		_ = s.Commit(ctx)
@@ -157,7 +157,7 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, p *produce
 	}
 	w.ledger.end(a, false)
 	w.last = nil
-	// What is not held any more comes again; what is, by the next Poll or here.
+	// Records no longer held are redelivered; the rest return here or in the next Poll.
 	c.MarkAcks(kgo.AckRelease, b.Records...)
 	return nil
 }
@@ -184,7 +184,7 @@ type torture struct {
 	dies   []chan moment
 	rng    *rand.Rand
 	kills  int
-	other  sync.WaitGroup // what ends by itself
+	other  sync.WaitGroup // goroutines that exit on their own
 }
 
 // Four workers, workers killed, leaders and coordinators moved, requests broken:
@@ -220,7 +220,7 @@ func TestExactlyOnce(t *testing.T) {
 	}, txntest.NumBrokers(3), txntest.SeedTopics(3, out),
 		txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{ // the dead keep their partitions so long
 			"group.share.session.timeout.ms": "3000", "group.share.heartbeat.interval.ms": "200",
-			"group.share.delivery.count.limit": "10000", // kills are many, and no record may be given up
+			"group.share.delivery.count.limit": "10000", // kills are frequent, and no record may reach the limit
 		})))
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Records of a share group, each acknowledged by itself. What is released is
-// delivered again, here or to another member.
+// This example acknowledges each record individually. A released record is redelivered, to
+// this member or another.
 func ExampleConsumer() {
 	cluster, nc, err := paintShop("red", "green", "blue")
 	if err != nil {
@@ -31,7 +31,7 @@ func ExampleConsumer() {
 		fmt.Println(err)
 		return
 	}
-	defer c.Close(ctx) // releases what is not acknowledged
+	defer c.Close(ctx) // releases unacknowledged records
 	for done := 0; done < 3; {
 		batch, err := c.Poll(ctx, 10)
 		if err != nil {
@@ -57,8 +57,8 @@ func ExampleConsumer() {
 	// <nil>
 }
 
-// Output and acknowledgements in one transaction: both happen, or neither. It
-// needs KIP-1289, which is in no released broker yet, but in txntest.
+// This example commits output and acknowledgements atomically. It requires KIP-1289, which
+// txntest supports but no released broker does.
 func ExampleConsumer_AcknowledgeTransactionally() {
 	cluster, nc, err := paintShop("red")
 	if err != nil {
@@ -107,7 +107,7 @@ func ExampleConsumer_AcknowledgeTransactionally() {
 	// 1 <nil>
 }
 
-// paintShop is a cluster inside this process with records in the topic paint.
+// paintShop starts an in-process cluster with records in the topic paint.
 func paintShop(paints ...string) (*txntest.Cluster, *netclient.Client, error) {
 	cluster, err := txntest.Start(txntest.SeedTopics(1, "paint", "doors"), txntest.KIP1289(txntest.LocksHeld))
 	if err != nil {

@@ -19,21 +19,21 @@ const (
 	keyShareAcknowledge = int16(kmsg.ShareAcknowledge)
 )
 
-// exchange sends a request and handles its answer. ctx is no caller's context: cancelling
-// the request closes the connection, and all locks are lost with it.
+// exchange sends a request and handles its response. ctx is never a caller's context:
+// canceling the request closes the connection, which loses all locks.
 func (c *Consumer) exchange(ctx context.Context, f *flight) {
 	call := transport.Call{
 		Target:     transport.Node(f.n.id),
 		New:        func() kmsg.Request { return f.req },
-		MinVersion: 1,                                           // version 0 was that of the early access in Kafka 4.0
-		Give:       func(transport.Result) bool { return true }, // no retry: that needs another session epoch
+		MinVersion: 1,                                           // version 0 is Kafka 4.0's early access
+		Give:       func(transport.Result) bool { return true }, // never retry: a retry needs a new session epoch
 	}
 	if f.renews || f.strict {
 		call.MinVersion = 2
 	}
 	sent := time.Now()
 	res := c.shareLane.Do(ctx, call)
-	f.locksFrom = sent.Add(c.tc.Ahead()) // as far as the clock is ahead now: a test may have advanced it meanwhile
+	f.locksFrom = sent.Add(c.tc.Ahead()) // read Ahead now: a test may have advanced the clock during the request
 	if resp, ok := res.Resp.(*kmsg.ShareFetchResponse); ok && res.Err == nil {
 		c.decodeFetch(f, resp) // not under the lock: it decompresses and calls hooks
 	}
@@ -41,7 +41,7 @@ func (c *Consumer) exchange(ctx context.Context, f *flight) {
 	defer c.unlockAndNotify()
 	switch {
 	case res.Err != nil:
-		c.handleUnanswered(f, res)
+		c.handleNoResponse(f, res)
 	case f.fetch:
 		c.handleFetch(f, res.Resp.(*kmsg.ShareFetchResponse))
 	default:
@@ -49,7 +49,7 @@ func (c *Consumer) exchange(ctx context.Context, f *flight) {
 	}
 	n := f.n
 	n.dropIdlePartitions()
-	n.flight = nil // only now: the functions above may call sendPending in the middle of the answer
+	n.flight = nil // cleared last: the handlers above may call sendPending partway through the response
 	if f.endsSession && n.isIdle() {
 		delete(c.nodes, n.id)
 	}
@@ -58,9 +58,9 @@ func (c *Consumer) exchange(ctx context.Context, f *flight) {
 	c.wakeWaiters()
 }
 
-// handleUnanswered handles a request without an answer. Its connection is broken, and
-// the share session lost with it.
-func (c *Consumer) handleUnanswered(f *flight, res transport.Result) {
+// handleNoResponse handles a request that got no response. Its connection is broken, so the
+// share session is lost.
+func (c *Consumer) handleNoResponse(f *flight, res transport.Result) {
 	if res.Class == transport.ClassUnsupported && !res.Sent {
 		c.handleUnsupported(f, res.Err)
 		return
@@ -70,15 +70,15 @@ func (c *Consumer) handleUnanswered(f *flight, res transport.Result) {
 	n.loseSession()
 	n.backOff(now, res.Err)
 	if f.fetch && res.Sent {
-		// The broker notices the end of the connection only when it answers the fetch that
-		// it holds. If the member has begun a new session by then, Kafka 4.4 does not
-		// release the records of the old one, and they stay locked until they expire.
+		// The broker detects the closed connection only when it responds to the pending fetch. If
+		// the member has opened a new session by then, Kafka 4.4 does not release the old session's
+		// records, and they stay locked until the locks expire.
 		if noticed := now.Add(min(time.Second, f.maxWait+50*time.Millisecond)); noticed.After(n.notBefore) {
 			n.notBefore = noticed
 		}
 	}
 	if !errors.Is(res.Err, kgo.ErrClientClosed) && c.life.Err() == nil && !c.isLeaving() {
-		c.log.Log(kgo.LogLevelWarn, "connection to a broker lost, and with it the locks of the records that came from there; they are delivered again", "group", c.group, "broker", n.id, "err", res.Err)
+		c.log.Log(kgo.LogLevelWarn, "connection to a broker lost along with its record locks; the records will be redelivered", "group", c.group, "broker", n.id, "err", res.Err)
 		c.leadersUnknown(n, res.Err)
 	}
 	if res.Class == transport.ClassDenied || res.Class == transport.ClassFatal {
@@ -89,7 +89,7 @@ func (c *Consumer) handleUnanswered(f *flight, res transport.Result) {
 // handleUnsupported handles a request that was not sent because the broker is too old.
 func (c *Consumer) handleUnsupported(f *flight, err error) {
 	if f.renews {
-		c.noteNoRenewals(ErrRenewUnsupported)
+		c.recordNoRenewals(ErrRenewUnsupported)
 		f.n.session.cannotRenew = true // the next session may be with the upgraded broker
 		for p, acks := range f.acks {
 			c.failRenewals(p, acks, ErrRenewUnsupported)
@@ -105,7 +105,7 @@ func (c *Consumer) handleUnsupported(f *flight, err error) {
 }
 
 func (c *Consumer) handleAcknowledge(f *flight, resp *kmsg.ShareAcknowledgeResponse) {
-	if !c.acceptAnswer(f, keyShareAcknowledge, resp.ErrorCode, resp.ErrorMessage) {
+	if !c.acceptResponse(f, keyShareAcknowledge, resp.ErrorCode, resp.ErrorMessage) {
 		return
 	}
 	lock := f.lockGranted(resp.AcquisitionLockTimeoutMillis)
@@ -116,7 +116,7 @@ func (c *Consumer) handleAcknowledge(f *flight, resp *kmsg.ShareAcknowledgeRespo
 			if p == nil {
 				continue
 			}
-			c.acksAnswered(f, p, rp.ErrorCode, rp.ErrorMessage, lock)
+			c.handleAckResponse(f, p, rp.ErrorCode, rp.ErrorMessage, lock)
 			if transport.Classify(keyShareAcknowledge, rp.ErrorCode) == transport.ClassRefresh {
 				c.leaderMoved(p, rp.CurrentLeader.LeaderID, rp.CurrentLeader.LeaderEpoch, codeError(rp.ErrorCode, rp.ErrorMessage))
 			}
@@ -129,15 +129,15 @@ func (c *Consumer) handleAcknowledge(f *flight, resp *kmsg.ShareAcknowledgeRespo
 	}
 }
 
-// acceptAnswer looks at the error code of a whole answer. If there is none, it moves the
-// share session to its next epoch and returns true. Otherwise the answer says nothing about
-// partitions, and acceptAnswer deals with the acknowledgements and the session.
-func (c *Consumer) acceptAnswer(f *flight, key, code int16, message *string) bool {
+// acceptResponse checks the top-level error code. On success, it advances the share session
+// epoch and returns true. Otherwise the response has no partition results, and acceptResponse
+// retries or fails the acknowledgements and updates the session.
+func (c *Consumer) acceptResponse(f *flight, key, code int16, message *string) bool {
 	n := f.n
 	if code == 0 {
 		n.err = nil
 		if n.session.epoch > 0 {
-			n.failures = 0 // after the first request only: a broker may accept that one and then forget the session
+			n.failures = 0 // not on the first request: a broker may accept it and then drop the session
 		}
 		if n.session.epoch == math.MaxInt32 {
 			n.session.epoch = 0
@@ -157,14 +157,14 @@ func (c *Consumer) acceptAnswer(f *flight, key, code int16, message *string) boo
 		f.failAcks(errors.Join(errSessionLost, err))
 		n.loseSession()
 		n.err = err
-		if n.failures++; n.failures > 1 { // a session that is lost once is replaced without a pause
+		if n.failures++; n.failures > 1 { // no backoff after the first lost session
 			n.notBefore = now.Add(backoff(n.failures - 1))
 		}
 		return false
 	case class == transport.ClassRetriable, class == transport.ClassRefresh:
 		f.resendAcks(err)
 		if code == kerr.ShareSessionLimitReached.Code {
-			c.pollErr = err // it can take long until another member leaves
+			c.pollErr = err // it may be a long time until another member leaves
 		}
 	default:
 		f.failAcks(err)

@@ -74,7 +74,8 @@ func newCell(t *testing.T, b *sharedCluster, sc *scenario, f fault) *cell {
 	c.nc = c.Client(opts...)
 	c.config("share.auto.offset.reset", "earliest")
 	if sc.opens && f.what.Action == faultnet.Duplicate {
-		// The copy, whose answer is dropped, may acquire the record. It comes again after the lock.
+		// The duplicate, whose response is dropped, may acquire the record. It is redelivered when
+		// the lock expires.
 		c.config("share.record.lock.duration.ms", "5000")
 	}
 	c.c = c.member()
@@ -110,7 +111,7 @@ func (c *cell) run() {
 	if !c.f.late {
 		c.injected.Remove()
 	}
-	c.sc.goOn(c, ctx, err)
+	c.sc.resume(c, ctx, err)
 	c.finish(ctx)
 }
 
@@ -152,7 +153,7 @@ func (c *cell) edits(f *faultnet.Fault) {
 	}
 }
 
-// codeAtTop leaves nothing in the answer but a code at its top.
+// codeAtTop reduces the response to a top-level error code.
 func codeAtTop(r kmsg.Response, code int16) {
 	switch r := r.(type) {
 	case *kmsg.ShareFetchResponse:
@@ -164,7 +165,7 @@ func codeAtTop(r kmsg.Response, code int16) {
 	}
 }
 
-// codeInPartition puts a code where the broker's answer has none.
+// codeInPartition puts a code where the broker's response has none.
 func codeInPartition(r kmsg.Response, id [16]byte, code int16, at level) {
 	switch r := r.(type) {
 	case *kmsg.ShareFetchResponse:
@@ -189,7 +190,7 @@ func codeInPartition(r kmsg.Response, id [16]byte, code int16, at level) {
 	}
 }
 
-// withoutAcks has a broker do nothing but go on with the share session.
+// withoutAcks edits a request so that it only advances the share session.
 func withoutAcks(r kmsg.Request) {
 	switch r := r.(type) {
 	case *kmsg.ShareFetchRequest:
@@ -213,8 +214,8 @@ func forgetting(r kmsg.Request) {
 	}
 }
 
-// act makes the call that carries the request. Where the fault is meant to last
-// longer than the caller waits, the caller's context ends once it is met.
+// act makes the call that sends the request. If the fault is meant to outlast the caller, the
+// caller's context is canceled once the fault is hit.
 func (c *cell) act(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -275,7 +276,7 @@ func (c *cell) delivered(recs []*shareconsumer.Record) []*shareconsumer.Record {
 	defer c.mu.Unlock()
 	for _, r := range recs {
 		require.Equal(c, fmt.Sprint(r.Offset), string(r.Value))
-		require.False(c, c.done[r.Offset], "offset %d is accepted and comes again", r.Offset)
+		require.False(c, c.done[r.Offset], "offset %d was redelivered after it was accepted", r.Offset)
 	}
 	return recs
 }

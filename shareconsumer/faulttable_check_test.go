@@ -47,13 +47,13 @@ func (c *cell) is(err, want error) {
 	}
 }
 
-// goOnNot: the consumer is closed.
-func goOnNot(*cell, context.Context, error) {}
+// resumeClosed does nothing, because the consumer is closed.
+func resumeClosed(*cell, context.Context, error) {}
 
-// goOnPlain has the consumer go on: it gets what comes next, and what is not taken
-// if the locks are gone, and all that it has is accepted.
-func goOnPlain(c *cell, ctx context.Context, _ error) {
-	if !(c.sc.opens && c.f.what.Action == faultnet.Duplicate) { // the copy, whose answer is dropped, might acquire it
+// resumePlain checks that the consumer still works: it receives new records, and the
+// unaccepted ones if the locks were lost, and can accept them all.
+func resumePlain(c *cell, ctx context.Context, _ error) {
+	if !(c.sc.opens && c.f.what.Action == faultnet.Duplicate) { // the copy, whose response is dropped, might acquire it
 		c.write(ctx, 1)
 	}
 	again := c.want.to == toSelf

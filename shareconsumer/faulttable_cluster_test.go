@@ -56,8 +56,8 @@ func newSharedCluster(k *testkit.Kit, emb *txntest.Cluster) *sharedCluster {
 	return &sharedCluster{Kit: k, emb: emb, raw: raw, claims: make(map[string]claim)}
 }
 
-// topics makes n topics at once, for as many cells: a topic that is made while
-// others run may move the epochs of their members.
+// topics creates the topics for n cells up front, because creating one while other cells run
+// may bump their member epochs.
 func (b *sharedCluster) topics(t *testing.T, n int) {
 	t.Helper()
 	ctx := tableContext(t)
@@ -102,9 +102,9 @@ func (b *sharedCluster) claim(topic string, c claim) {
 	b.claims[topic] = c
 }
 
-// judge compares what was said to be committed with what a reader of committed
-// records sees: each input of a cell once, and nothing else.
-func (b *sharedCluster) judge(t *testing.T) {
+// validate compares the reported commits with what a read_committed consumer sees: each input
+// of a cell once, and nothing else.
+func (b *sharedCluster) validate(t *testing.T) {
 	t.Helper()
 	if len(b.claims) == 0 {
 		return

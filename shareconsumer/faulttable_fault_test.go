@@ -18,15 +18,15 @@ type fault struct {
 	name    string
 	what    faultnet.Fault // the scenario says which request
 	effect  effect         // of the request that it meets, at the broker
-	passes  bool           // the client gets the broker's answer
-	timeout bool           // it lasts longer than the client waits for an answer
+	passes  bool           // the client gets the broker's response
+	timeout bool           // it lasts longer than the client waits for a response
 	late    bool           // a copy is under way until the cell's last step
-	cut     bool           // the caller's context ends while the fault lasts
+	cut     bool           // the caller's context is done while the fault lasts
 
 	code  int16
 	level level
 	row   *transport.Row // of the retry table, that the code stands for
-	lost  int            // tries before it were applied, and their answers lost
+	lost  int            // tries before it were applied, and their responses lost
 }
 
 // effect is whether the request was applied.
@@ -38,7 +38,7 @@ const (
 	maybeApplied
 )
 
-// level is where in an answer the code stands.
+// level is the position of the error code in a response.
 type level uint8
 
 const (
@@ -62,9 +62,9 @@ func networkFaults(sc *scenario) []fault {
 	do := func(a faultnet.Action) faultnet.Fault { return faultnet.Fault{Action: a} }
 	short := func(a faultnet.Action) faultnet.Fault { return faultnet.Fault{Action: a, Delay: shortly} }
 	fs := []fault{
-		{name: "answer delayed", what: short(faultnet.Delay), effect: applied, passes: true},
+		{name: "response delayed", what: short(faultnet.Delay), effect: applied, passes: true},
 		{name: "request delayed", what: short(faultnet.DelayRequest), effect: applied, passes: true},
-		{name: "answer delayed beyond the timeout", what: do(faultnet.Delay), effect: applied, timeout: true},
+		{name: "response delayed beyond the timeout", what: do(faultnet.Delay), effect: applied, timeout: true},
 		{name: "request delayed beyond the timeout", what: do(faultnet.DelayRequest), timeout: true},
 	}
 	for _, nf := range faulttable.NetworkFaults {
@@ -88,30 +88,31 @@ func networkFaults(sc *scenario) []fault {
 	return fs
 }
 
-// codeFaults are the answers with a code of one row, at one place of the answer.
+// codeFaults returns the faults that inject a code of one row at one level of the response.
 func codeFaults(sc *scenario, row transport.Row, code int16, at level) []fault {
-	name := "answered " + faulttable.CodeName(code) + levelNames[at]
-	refusal := fault{name: name, what: faultnet.Fault{Action: faultnet.Answer, Code: code}, code: code, level: at, row: &row}
+	name := "responds " + faulttable.CodeName(code) + levelNames[at]
+	rejection := fault{name: name, what: faultnet.Fault{Action: faultnet.Answer, Code: code}, code: code, level: at, row: &row}
 	if of := levelKey(sc, at); at != whole && of != kmsg.Key(wire.TxnShareAcknowledgeKey) {
-		// The session has gone on: the broker sees the request.
-		refusal.what.Action = faultnet.Rewrite
+		// The broker sees the request, so the session advances.
+		rejection.what.Action = faultnet.Rewrite
 	}
-	fs := []fault{refusal}
+	fs := []fault{rejection}
 	if row.MaybeApplied {
-		did := refusal
+		did := rejection
 		did.name, did.what.Action, did.effect = "applied, "+name, faultnet.AnswerAfter, applied
 		fs = append(fs, did)
 	}
 	if row.Class.Retries() && sc.cuts && !sc.later {
-		cut := refusal
+		cut := rejection
 		cut.name, cut.what.Times, cut.cut = name+", out of time", faultnet.Forever, true
 		fs = append(fs, cut)
 	}
 	return fs
 }
 
-// laterTries are answers after tries that were applied and whose answers are lost:
-// what is unanswered then must stay so, whatever comes later. One code of each class will do.
+// laterTries returns faults that follow applied attempts whose responses were lost. Those
+// attempts must still count as having no response, whatever follows. One code per class is
+// enough.
 func laterTries(fs []fault) []fault {
 	seen := make(map[transport.Class]bool)
 	var later []fault
@@ -123,7 +124,7 @@ func laterTries(fs []fault) []fault {
 		f.name, f.lost, f.effect = "lost, then "+of, 1, applied
 		later = append(later, f)
 		if len(seen) == 0 {
-			f.name, f.lost = "lost twice, then "+of, 2 // the node is given up then
+			f.name, f.lost = "lost twice, then "+of, 2 // the client then abandons the node
 			later = append(later, f)
 		}
 		seen[f.row.Class] = true
@@ -137,7 +138,7 @@ func (f fault) reachesBroker() bool {
 	return f.row == nil && (a == faultnet.CutAfter || a == faultnet.CutLate || a == faultnet.Duplicate)
 }
 
-// levelKey is the key whose rows judge the code.
+// levelKey is the key whose rows classify the code.
 func levelKey(sc *scenario, at level) kmsg.Key {
 	if at == ofAcks {
 		return kmsg.ShareAcknowledge
@@ -145,15 +146,15 @@ func levelKey(sc *scenario, at level) kmsg.Key {
 	return sc.key
 }
 
-// special are codes that the consumer treats by themselves, not by their class.
+// special lists the codes that the consumer handles individually rather than by class.
 var special = []*kerr.Error{
 	kerr.InvalidShareSessionEpoch, kerr.ShareSessionLimitReached, kerr.GroupIDNotFound, kerr.UnknownMemberID,
 	kerr.StaleMemberEpoch, kerr.InvalidProducerIDMapping,
 }
 
 // faultsOf returns the faults of a scenario: those of the network and, at each place where
-// the answer has a code, the special codes and one of each class of the retry table.
-// TestEachCodeOfAnAnswer has the others.
+// the response has a code, the special codes and one of each class of the retry table.
+// TestEachCodeOfAResponse has the others.
 func faultsOf(sc *scenario) []fault {
 	fs := networkFaults(sc)
 	for _, at := range sc.levels {

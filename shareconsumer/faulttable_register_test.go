@@ -14,7 +14,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// registered reports whether the coordinator has the share group in the id's
+// registered reports whether the coordinator has the share group in the ID's
 // transaction.
 func (k *kit) registered(id string) bool {
 	k.Helper()
@@ -54,7 +54,7 @@ func TestFaultTableOfRegistrations(t *testing.T) {
 					require.Equal(k, txnsession.StateAbortableError, s.State())
 					var e *txnsession.Error
 					require.ErrorAs(k, err, &e)
-					require.False(k, e.MaybeSent, "it was answered")
+					require.False(k, e.MaybeSent, "the broker responded")
 					require.Equal(k, later, k.registered(s.TransactionalID()), "nothing is registered by it")
 					k.abortable(c, s, append(before, recs...), err)
 				})

@@ -21,16 +21,16 @@ type scenario struct {
 	name   string
 	key    kmsg.Key
 	ours   func(faultnet.Request) bool // which requests of the key are meant
-	levels []level                     // where its answer has a code
+	levels []level                     // where its response has a code
 
-	setup func(c *cell, ctx context.Context)
-	call  func(c *cell, ctx context.Context) error
-	want  func(f fault) want
-	goOn  func(c *cell, ctx context.Context, err error)
-	skip  func(f fault) bool // faults that say nothing here
+	setup  func(c *cell, ctx context.Context)
+	call   func(c *cell, ctx context.Context) error
+	want   func(f fault) want
+	resume func(c *cell, ctx context.Context, err error)
+	skip   func(f fault) bool // faults that say nothing here
 
 	cuts    bool // the caller's context bounds the call
-	retried bool // the request is sent again until it is answered
+	retried bool // the request is retried until it gets a response
 	keeps   bool // the request acknowledges nothing
 	opens   bool // the request begins a share session
 	joins   bool // the request joins the group
@@ -48,7 +48,7 @@ type want struct {
 	effect effect
 	to     next    // who gets what was not taken
 	lost   session // what became of the share session
-	joins  bool    // the group is joined anew
+	joins  bool    // the member rejoins the group
 
 	// Of a transaction.
 	fails     bool
@@ -69,7 +69,7 @@ const (
 type session uint8
 
 const (
-	sessionKept session = iota
+	sessionIntact session = iota
 	sessionLost
 	sessionEither
 )
@@ -113,35 +113,35 @@ var (
 // plainScenarios are those of the requests that brokers have.
 var plainScenarios = []*scenario{
 	{name: "join", key: kmsg.ShareGroupHeartbeat, ours: beatOf(func(e int32) bool { return e == 0 }), levels: []level{whole},
-		call: callPoll, want: joinWant, goOn: goOnPlain, joins: true, opens: true},
+		call: callPoll, want: joinWant, resume: resumePlain, joins: true, opens: true},
 	{name: "keep", key: kmsg.ShareGroupHeartbeat, ours: beatOf(func(e int32) bool { return e > 0 }), levels: []level{whole},
-		setup: holding, call: callBeat, want: keepWant, goOn: goOnPlain, retried: true, later: true},
+		setup: holding, call: callBeat, want: keepWant, resume: resumePlain, retried: true, later: true},
 	{name: "leave", key: kmsg.ShareGroupHeartbeat, ours: beatOf(func(e int32) bool { return e < 0 }), levels: []level{whole},
-		setup: holding, call: callClose, want: leaveWant, goOn: goOnNot, retried: true, later: true},
+		setup: holding, call: callClose, want: leaveWant, resume: resumeClosed, retried: true, later: true},
 
 	{name: "open a share session", key: kmsg.ShareFetch, ours: opening, levels: []level{whole, ofPartition},
-		call: callPoll, want: fetchWant, goOn: goOnPlain, opens: true},
+		call: callPoll, want: fetchWant, resume: resumePlain, opens: true},
 	{name: "open another share session", key: kmsg.ShareFetch, ours: opening, levels: []level{whole, ofPartition},
-		setup: sessionCut, call: callPoll, want: fetchWant, goOn: goOnPlain, opens: true, later: true},
+		setup: sessionCut, call: callPoll, want: fetchWant, resume: resumePlain, opens: true, later: true},
 	{name: "fetch with acknowledgements", key: kmsg.ShareFetch, ours: carries, levels: []level{whole, ofPartition, ofAcks},
-		setup: polled, call: callPoll, want: fetchWant, goOn: goOnPlain, later: true},
+		setup: polled, call: callPoll, want: fetchWant, resume: resumePlain, later: true},
 	{name: "fetch with acknowledgements again", key: kmsg.ShareFetch, ours: carries, levels: []level{whole, ofPartition, ofAcks},
-		setup: polledAgain, call: callPoll, want: fetchWant, goOn: goOnPlain, later: true},
+		setup: polledAgain, call: callPoll, want: fetchWant, resume: resumePlain, later: true},
 
 	{name: "flush", key: kmsg.ShareAcknowledge, ours: acknowledges, levels: []level{whole, ofPartition},
-		setup: polled, call: callFlush, want: ackWant, goOn: goOnPlain, cuts: true, skip: onlyHeld},
+		setup: polled, call: callFlush, want: ackWant, resume: resumePlain, cuts: true, skip: onlyHeld},
 	{name: "flush again", key: kmsg.ShareAcknowledge, ours: acknowledges, levels: []level{whole, ofPartition},
-		setup: polledAgain, call: callFlush, want: ackWant, goOn: goOnPlain, cuts: true, later: true, skip: onlyHeld},
+		setup: polledAgain, call: callFlush, want: ackWant, resume: resumePlain, cuts: true, later: true, skip: onlyHeld},
 	{name: "renew", key: kmsg.ShareAcknowledge, ours: renews, levels: []level{whole, ofPartition},
-		setup: polled, call: callRenew, want: renewWant, goOn: goOnPlain, cuts: true, keeps: true, skip: onlyHeld},
+		setup: polled, call: callRenew, want: renewWant, resume: resumePlain, cuts: true, keeps: true, skip: onlyHeld},
 	{name: "close with marks", key: kmsg.ShareAcknowledge, ours: acknowledges, levels: []level{whole, ofPartition},
-		setup: polled, call: callClose, want: closeWant, goOn: goOnNot, skip: onlyHeld},
+		setup: polled, call: callClose, want: closeWant, resume: resumeClosed, skip: onlyHeld},
 	{name: "close ends the session", key: kmsg.ShareAcknowledge, ours: ends, levels: []level{whole},
-		setup: holding, call: callClose, want: endWant, goOn: goOnNot, later: true},
+		setup: holding, call: callClose, want: endWant, resume: resumeClosed, later: true},
 }
 
-// onlyHeld: only a request that is held, or its answer, outlasts the caller.
-// Another try of one that failed would be another request.
+// onlyHeld: only a delayed request or response outlasts the caller. Retrying a failed one
+// would be a different request.
 func onlyHeld(f fault) bool {
 	return f.cut && f.what.Action != faultnet.Delay && f.what.Action != faultnet.DelayRequest
 }
@@ -182,8 +182,8 @@ func sessionCut(c *cell, ctx context.Context) {
 	c.under = nil
 }
 
-// callPoll marks and polls. What is to be fetched is there before a fault of the
-// network, and comes after an answer with a code, whose fetch must not acquire it.
+// callPoll marks and polls. Records are produced before a network fault, but after an error
+// response, whose fetch must not acquire them.
 func callPoll(c *cell, ctx context.Context) error {
 	c.accept(c.c, c.under)
 	if c.f.code == 0 {
@@ -215,7 +215,7 @@ func callPoll(c *cell, ctx context.Context) error {
 	return got.err
 }
 
-// callBeat has a heartbeat sent at once.
+// callBeat triggers an immediate heartbeat.
 func callBeat(c *cell, ctx context.Context) error {
 	c.c.Subscribe(c.Topic)
 	c.injected.RequireHits(ctx, c)
@@ -276,7 +276,7 @@ func (f fault) otherEpoch() bool {
 	return f.code == kerr.InvalidShareSessionEpoch.Code && f.level == whole
 }
 
-// network reports whether the request has no answer.
+// network reports whether the request has no response.
 func (f fault) network() bool { return f.row == nil && !f.passes }
 
 // beatWant: errors of the way are retried, those of the group reported.
@@ -339,7 +339,7 @@ func ackWant(f fault) want {
 	case f.network():
 		w.acks, w.lost, w.to = errAny, sessionLost, toSelf
 	case f.row == nil: // it passes
-	case f.otherEpoch(): // the locks stand, and the next session goes on with them
+	case f.otherEpoch(): // the locks carry over to the next session
 		w.effect, w.lost = applied, sessionLost
 	case f.level == whole && f.class() == transport.ClassLost:
 		w.acks, w.lost, w.to = shareconsumer.ErrNotHeld, sessionLost, toSelf

@@ -9,7 +9,7 @@ import (
 
 // Each request of a share consumer meets each fault. The test checks what the caller
 // sees, whether the request took effect, what becomes of the share session and the
-// membership, and that the consumer goes on.
+// membership, and that the consumer continues.
 func TestFaultTable(t *testing.T) {
 	table(t, embeddedCluster(t), plainScenarios, func(fault) bool { return true })
 }
@@ -20,7 +20,7 @@ func TestFaultTableOfTransactions(t *testing.T) {
 	t.Run("locks held", func(t *testing.T) {
 		table(t, embeddedCluster(t, txntest.KIP1289(txntest.LocksHeld)), txnScenarios, func(fault) bool { return true })
 	})
-	// What is answered with a code does not come to where the modes differ.
+	// Injected error codes never reach the code in which the modes differ.
 	t.Run("locks expire", func(t *testing.T) {
 		table(t, embeddedCluster(t, txntest.KIP1289(txntest.LocksExpire)), txnScenarios, fault.reachesBroker)
 	})
@@ -32,11 +32,11 @@ func TestFaultTableOnKafka(t *testing.T) {
 	table(t, kafkaCluster(t), plainScenarios, fault.reachesBroker)
 }
 
-// atOnce is how many cells run at a time. They wait more than they work.
-const atOnce = 24
+// parallelCells is how many cells run at a time. They wait more than they work.
+const parallelCells = 24
 
-// table runs scenarios against those of their faults that only picks, and then has the
-// cluster judge. Nothing else runs beside it.
+// table runs scenarios against the faults that only selects, then validates the cluster's
+// records. It does not run in parallel with other tests.
 func table(t *testing.T, b *sharedCluster, of []*scenario, only func(fault) bool) {
 	t.Helper()
 	var cells []faulttable.Cell
@@ -49,8 +49,8 @@ func table(t *testing.T, b *sharedCluster, of []*scenario, only func(fault) bool
 		}
 	}
 	b.topics(t, len(cells))
-	faulttable.Run(t, atOnce, cells)
+	faulttable.Run(t, parallelCells, cells)
 	if !t.Failed() {
-		b.judge(t)
+		b.validate(t)
 	}
 }

@@ -39,7 +39,7 @@ var txnScenarios = []*scenario{
 
 func init() {
 	for _, sc := range txnScenarios {
-		sc.txn, sc.cuts, sc.want, sc.goOn = true, true, stageWant, goOnTxn
+		sc.txn, sc.cuts, sc.want, sc.resume = true, true, stageWant, resumeTxn
 	}
 }
 
@@ -51,7 +51,7 @@ func begun(c *cell, ctx context.Context) {
 	c.transform(c.under)
 }
 
-// owner is a session of the cell's id, initialised.
+// owner returns an initialized session with the cell's transactional ID.
 func (c *cell) owner() *txnsession.Session {
 	c.Helper()
 	s := c.session("id-" + c.group)
@@ -104,8 +104,8 @@ func callStage(c *cell, ctx context.Context) error {
 	return c.c.AcknowledgeTransactionally(ctx, c.s, shareconsumer.Accept(c.under...)...)
 }
 
-// stageWant: what is not retried makes the transaction abortable. A code that fences
-// does so too, since no other session has the id. A call that is cut short leaves it open.
+// stageWant: an error that is not retried makes the transaction abortable. So does a fencing
+// code, since no other session has the ID. A canceled call leaves the transaction open.
 func stageWant(f fault) want {
 	w := want{state: txnsession.StateInTransaction, maybeSent: f.row == nil || f.row.MaybeApplied || f.lost > 0}
 	switch class := f.class(); {
@@ -138,31 +138,30 @@ func (c *cell) checkTxn(err error) {
 	var e *txnsession.Error
 	require.ErrorAs(c, err, &e)
 	require.Equal(c, c.want.state, e.State, "the state that the error tells")
-	if c.want.maybeSent || !c.f.cut { // a context may end before the answer is there
-		require.Equal(c, c.want.maybeSent, e.MaybeSent, "a try without an answer: %v", err)
+	if c.want.maybeSent || !c.f.cut { // the context may be canceled before the response arrives
+		require.Equal(c, c.want.maybeSent, e.MaybeSent, "a try without a response: %v", err)
 	}
 }
 
-// goOnTxn does what the state after the call allows, and asserts that it works,
-// until what was made of the records is committed, once. Calls that are not
-// allowed are refused.
-func goOnTxn(c *cell, ctx context.Context, err error) {
+// resumeTxn makes the calls that the resulting state allows until the records' output is
+// committed exactly once. It asserts that they succeed and that other calls are rejected.
+func resumeTxn(c *cell, ctx context.Context, err error) {
 	all := append(append([]*shareconsumer.Record(nil), c.held...), c.under...)
 	switch c.s.State() {
 	case txnsession.StateInTransaction:
 		if err != nil {
-			c.refuses(ctx, "Begin", "Commit", "Prepare")
+			c.rejects(ctx, "Begin", "Commit", "Prepare")
 			c.injected.Remove()
 			require.NoError(c, c.sc.call(c, ctx), "the same call again")
 		} else {
-			c.refuses(ctx, "Begin", "Prepare")
+			c.rejects(ctx, "Begin", "Prepare")
 		}
 	case txnsession.StateAbortableError:
-		c.refuses(ctx, "Begin", "Commit", "Prepare")
+		c.rejects(ctx, "Begin", "Commit", "Prepare")
 		require.NoError(c, c.s.Abort(ctx))
 		c.again(ctx, all)
 	case txnsession.StateFatalError:
-		c.refuses(ctx, "Begin", "Commit", "Abort", "Prepare")
+		c.rejects(ctx, "Begin", "Commit", "Abort", "Prepare")
 		require.NoError(c, c.s.Close(ctx))
 		c.s = c.owner()
 		c.again(ctx, all)
@@ -190,7 +189,7 @@ func (c *cell) again(ctx context.Context, all []*shareconsumer.Record) {
 	c.begin(ctx)
 	if !strings.HasPrefix(c.sc.name, "add") {
 		all = c.take(ctx, c.c, c.upTo(all[0].Offset, all[len(all)-1].Offset+1))
-		require.EqualValues(c, 1, all[0].DeliveryCount(), "they were not delivered anew")
+		require.EqualValues(c, 1, all[0].DeliveryCount(), "they were not redelivered")
 	}
 	c.transform(all)
 	c.held, c.under = nil, all
@@ -208,8 +207,8 @@ func (c *cell) commit(ctx context.Context, recs []*shareconsumer.Record) {
 	}
 }
 
-// refuses asserts that calls are refused and send nothing.
-func (c *cell) refuses(ctx context.Context, calls ...string) {
+// rejects asserts that calls are rejected and send nothing.
+func (c *cell) rejects(ctx context.Context, calls ...string) {
 	c.Helper()
 	for _, name := range calls {
 		before := c.Requests(kmsg.EndTxn)

@@ -10,9 +10,9 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// handleFetch handles the answer to a ShareFetch, whose records are decoded already.
+// handleFetch handles a ShareFetch response whose records are already decoded.
 func (c *Consumer) handleFetch(f *flight, resp *kmsg.ShareFetchResponse) {
-	if !c.acceptAnswer(f, keyShareFetch, resp.ErrorCode, resp.ErrorMessage) {
+	if !c.acceptResponse(f, keyShareFetch, resp.ErrorCode, resp.ErrorMessage) {
 		return
 	}
 	lock := f.lockGranted(resp.AcquisitionLockTimeoutMillis)
@@ -20,7 +20,7 @@ func (c *Consumer) handleFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 		c.lockDuration = lock
 	}
 	for _, b := range f.before {
-		if b.partition.inSession { // even if the answer leaves it out, as one without records and errors
+		if b.partition.inSession { // the response may omit partitions without records or errors
 			b.partition.err = nil
 		}
 	}
@@ -31,14 +31,14 @@ func (c *Consumer) handleFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 			if p == nil {
 				continue
 			}
-			c.acksAnswered(f, p, rp.AcknowledgeErrorCode, rp.AcknowledgeErrorMessage, 0)
+			c.handleAckResponse(f, p, rp.AcknowledgeErrorCode, rp.AcknowledgeErrorMessage, 0)
 			if rp.ErrorCode != 0 {
 				c.fetchFailed(p, rp)
 				continue
 			}
 			p.failures = 0
 			if got := f.decoded[p.key]; got != nil {
-				delete(f.decoded, p.key) // a broken answer may have the partition twice
+				delete(f.decoded, p.key) // a malformed response may list the partition twice
 				c.addAcquired(f, p, got, lock)
 			}
 		}
@@ -49,9 +49,9 @@ func (c *Consumer) handleFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 // defaultLock is Kafka's default for group.share.record.lock.duration.ms.
 const defaultLock = 30 * time.Second
 
-// lockGranted returns how long the locks last that an answer grants. If the answer does not
-// say it, they are taken to last as long as before: with 0, every record would count as
-// expired, and no Poll would return any.
+// lockGranted returns the lock duration that a response grants. If the response has none, the
+// previous duration is assumed: with 0, every record would count as expired and Poll would
+// never return any.
 func (f *flight) lockGranted(millis int32) time.Duration {
 	switch {
 	case millis > 0:
@@ -92,20 +92,20 @@ func (c *Consumer) addAcquired(f *flight, p *sharePartition, got *decodedPartiti
 	if c.buffer.len() == 0 {
 		c.pace.refilled()
 	}
-	isDoubtful := func(*lockedRecord) bool { return false }
+	isInDoubt := func(*lockedRecord) bool { return false }
 	if c.claims != nil && !c.isLeaving() {
-		isDoubtful = c.claims.doubts(p, got.recs)
+		isInDoubt = c.claims.inDoubtFunc(p, got.recs)
 	}
 	for i := range acq.recs {
 		r := &acq.recs[i]
 		r.from = acq
-		if isDoubtful(r) {
-			c.claims.doubt(r)
+		if isInDoubt(r) {
+			c.claims.addInDoubt(r)
 			continue
 		}
 		c.buffer.push(r)
 	}
-	if c.ledElsewhere(p) { // the leader has moved while the answer was on its way
+	if c.ledElsewhere(p) { // the leader changed while the response was in flight
 		p.loseLocks()
 	}
 	switch {
@@ -117,22 +117,22 @@ func (c *Consumer) addAcquired(f *flight, p *sharePartition, got *decodedPartiti
 	}
 }
 
-// dropRedelivered gives up the earlier delivery of records that are delivered to this
-// member again. Its lock has expired, perhaps before the consumer expected it.
+// dropRedelivered drops the earlier delivery of records that were redelivered to this member.
+// Their locks have expired, possibly sooner than the consumer expected.
 //
-// A transaction that has staged the earlier delivery must not commit it. And a mark of the
-// earlier delivery that has not been sent must not be: the broker would take it for one of
-// the new delivery. Together with that one's mark, the request would also name an offset
-// twice, and the broker would refuse all of it.
+// A transaction that staged the earlier delivery must not commit it. An unsent mark of the
+// earlier delivery must not be sent either, because the broker would apply it to the new one.
+// If both deliveries were marked, the request would also list an offset twice, and the broker
+// would reject all of it.
 func (c *Consumer) dropRedelivered(p *sharePartition, recs []lockedRecord) {
-	comesAgain := func(r *lockedRecord) bool {
+	isRedelivered := func(r *lockedRecord) bool {
 		offset := r.offset
 		i := sort.Search(len(recs), func(i int) bool { return recs[i].offset >= offset })
 		return i < len(recs) && recs[i].offset == offset
 	}
 	for _, staged := range c.staged { // also those of an earlier leader or session
 		for _, r := range staged {
-			r.redelivered = r.redelivered || r.from.partition.key == p.key && comesAgain(r)
+			r.redelivered = r.redelivered || r.from.partition.key == p.key && isRedelivered(r)
 		}
 	}
 	for old := range p.node.session.acquisitions {
@@ -143,13 +143,13 @@ func (c *Consumer) dropRedelivered(p *sharePartition, recs []lockedRecord) {
 		for i := range old.recs {
 			r := &old.recs[i]
 			switch {
-			case !comesAgain(r):
+			case !isRedelivered(r):
 			case r.stage <= delivered:
 				r.finish()
-			case r.stage == marked, r.stage == sending: // the latter waits to be sent again
+			case r.stage == marked, r.stage == sending: // here, sending means queued for retry
 				unsent = append(unsent, r)
 			}
 		}
-		c.failAcks(p, p.withdraw(unsent), errDeliveredAgain)
+		c.failAcks(p, p.withdraw(unsent), errRedelivered)
 	}
 }

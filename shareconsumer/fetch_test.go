@@ -26,7 +26,7 @@ func TestFetchesAhead(t *testing.T) {
 	c, h := k.hooked(func(*shareconsumer.Consumer) {})
 	defer c.Close(k.Ctx())
 	ahead := false
-	for round := 0; round < 10 && !ahead; round++ { // the last answer may be read late
+	for round := 0; round < 10 && !ahead; round++ { // the last response may be read late
 		k.produce(2 * partitions)
 		k.poll(c, 1)[0].Ack(kgo.AckAccept)
 		require.Eventually(t, func() bool {
@@ -105,7 +105,7 @@ func TestFetchWhileTheClockIsAdvanced(t *testing.T) {
 }
 
 // The application never acknowledges some records. Once their locks have expired, they no
-// longer shorten the waits of later fetches.
+// longer reduce the max wait of later fetches.
 func TestForgottenRecordsDoNotSpin(t *testing.T) {
 	k := follower(t)
 	k.config("share.delivery.count.limit", "2")
@@ -119,9 +119,9 @@ func TestForgottenRecordsDoNotSpin(t *testing.T) {
 	require.Less(k, k.Requests(kmsg.ShareFetch)-before, 10, "no spin")
 }
 
-// An application takes one record at a time, and few in the time of a lock. It gets all
-// of them. If the consumer fetched more, their locks would expire in its buffer, and
-// after a few deliveries the group would give them up.
+// An application that polls one record at a time, and few per lock duration, gets every
+// record. If the consumer fetched more, their locks would expire in its buffer until they
+// reached the delivery limit.
 func TestSlowApplication(t *testing.T) {
 	k := embedded(t)
 	k.config("share.record.lock.duration.ms", "400")
@@ -144,15 +144,15 @@ func TestSlowApplication(t *testing.T) {
 	}
 }
 
-// A slow application empties the buffer at once when the consumer fetches only one
-// record. That does not make it a fast one: it counts when it comes back.
+// A slow application empties a one-record buffer immediately. That does not make it fast:
+// what counts is when it polls again.
 func TestSlowApplicationStaysSlow(t *testing.T) {
 	const lock = 400 * time.Millisecond
 	k := embedded(t)
 	k.config("share.record.lock.duration.ms", "400")
 	k.write("a", "b", "c", "d", "e", "f", "g", "h")
-	asked := make(chan int32, 1000)
-	k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { asked <- req.MaxRecords })
+	requested := make(chan int32, 1000)
+	k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { requested <- req.MaxRecords })
 	c := k.consumer()
 	take := func(until time.Duration) {
 		r := k.poll(c, 1)[0]
@@ -162,14 +162,14 @@ func TestSlowApplicationStaysSlow(t *testing.T) {
 	}
 	take(time.Millisecond) // meanwhile the others' locks end
 	take(-lock / 4)
-	for len(asked) > 0 {
-		<-asked
+	for len(requested) > 0 {
+		<-requested
 	}
 	for range 4 {
 		take(-lock / 4)
 	}
-	for len(asked) > 0 {
-		require.EqualValues(t, 1, <-asked)
+	for len(requested) > 0 {
+		require.EqualValues(t, 1, <-requested)
 	}
 }
 
@@ -249,9 +249,9 @@ func TestMaxRecordsStrict(t *testing.T) {
 	})
 }
 
-// Some answers do not say how long the locks last. Poll returns their records
+// Some responses do not say how long the locks last. Poll returns their records
 // nevertheless, and renewals work.
-func TestAnswerWithoutLockDuration(t *testing.T) {
+func TestResponseWithoutLockDuration(t *testing.T) {
 	t.Parallel()
 	for _, millis := range []int32{0, -1, -1 << 31} {
 		t.Run(fmt.Sprint(millis), func(t *testing.T) {

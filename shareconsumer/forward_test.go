@@ -95,7 +95,7 @@ func TestForwardedRecordsComeAsReadAfterAnAbort(t *testing.T) {
 			want[string(r.Value)] = as
 		}
 		old := recs
-		for range 2 { // what comes again may be changed again
+		for range 2 { // a requeued record may be modified again
 			require.NoError(k, s.Begin(k.Ctx()))
 			forward(k, other, recs, func(rs ...*kgo.Record) kgo.ProduceResults { return p.ProduceSync(k.Ctx(), rs...) })
 			k.stage(c, s, recs...)

@@ -54,7 +54,7 @@ func TestGroupDeletedWhileAway(t *testing.T) {
 		k.Net.HealAll()
 		k.produce(1)
 		got := make(map[string]int)
-		for ctx := k.Ctx(); got["6"] == 0; { // in the new group all come again, in this or that order
+		for ctx := k.Ctx(); got["6"] == 0; { // the new group redelivers all records, in any order
 			b, err := c.Poll(ctx, 10)
 			if ctx.Err() != nil {
 				require.NoError(k, err)
@@ -93,7 +93,7 @@ func TestNameOfAConsumerGroup(t *testing.T) {
 		_, err = c.Poll(k.Ctx(), 1)
 		require.ErrorIs(k, err, kerr.GroupIDNotFound)
 		require.ErrorContains(k, err, k.group)
-		require.ErrorContains(k, err, "a group of another type has this name")
+		require.ErrorContains(k, err, "in use by a group of another type")
 		require.NoError(k, k.deleteGroup())
 		for ctx := k.Ctx(); ; {
 			b, err := c.Poll(ctx, 1)
@@ -113,20 +113,20 @@ func TestMembershipForgotten(t *testing.T) {
 		c := k.consumer()
 		k.poll(c, 1)[0].Ack(kgo.AckAccept)
 		k.inject(kmsg.ShareGroupHeartbeat, faultnet.Answer, 1, kerr.UnknownMemberID.Code)
-		var refused, next faultnet.Request
+		var rejected, next faultnet.Request
 		require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
 			beats := slices.DeleteFunc(slices.Clone(log), func(r faultnet.Request) bool { return r.Key != int16(kmsg.ShareGroupHeartbeat) })
 			i := slices.IndexFunc(beats, func(r faultnet.Request) bool { return r.Action == faultnet.Answer })
 			if i < 0 || i+1 == len(beats) || beats[i+1].Body == nil {
 				return false
 			}
-			refused, next = beats[i], beats[i+1]
+			rejected, next = beats[i], beats[i+1]
 			return true
 		}))
 		req, err := next.Decode()
 		require.NoError(k, err)
 		require.Zero(k, req.(*kmsg.ShareGroupHeartbeatRequest).MemberEpoch)
-		require.Less(k, next.At.Sub(refused.At), quickInterval+3*time.Second)
+		require.Less(k, next.At.Sub(rejected.At), quickInterval+3*time.Second)
 		k.produce(3)
 		require.Len(k, k.poll(c, 3), 3)
 		require.Less(k, k.Requests(kmsg.ShareGroupHeartbeat), 40, "no spin")
@@ -134,9 +134,9 @@ func TestMembershipForgotten(t *testing.T) {
 	})
 }
 
-// The answer to a join is lost, so the coordinator knows the member already. The member
+// The response to a join is lost, so the coordinator knows the member already. The member
 // joins again without waiting until its old session times out.
-func TestJoinAnswerLost(t *testing.T) {
+func TestJoinResponseLost(t *testing.T) {
 	each(t, func(k *kit) {
 		k.produce(3)
 		lost := k.inject(kmsg.ShareGroupHeartbeat, faultnet.CutAfter, 1, 0)
@@ -145,7 +145,7 @@ func TestJoinAnswerLost(t *testing.T) {
 	})
 }
 
-// The answer with a new assignment is lost. The coordinator sends it again, because the
+// The response with a new assignment is lost. The coordinator sends it again, because the
 // next heartbeat names the topics.
 func TestAssignmentLost(t *testing.T) {
 	eachQuick(t, func(k *kit) {
@@ -202,8 +202,8 @@ func TestAssignedNoPartition(t *testing.T) {
 	k.flush(c)
 }
 
-// A partition is revoked while it has marks. The consumer sends them by themselves, since
-// a fetch with them would ask for the partition's records again.
+// A partition is revoked while it has marks. The consumer sends them separately, since a
+// fetch carrying them would request the partition's records again.
 func TestPartitionRevokedWithMarks(t *testing.T) {
 	eachQuick(t, func(k *kit) {
 		k.produce(9)
@@ -212,7 +212,7 @@ func TestPartitionRevokedWithMarks(t *testing.T) {
 		recs := k.poll(c, 9)
 		var mu sync.Mutex
 		var forgotten []int32
-		asked := 0
+		requested := 0
 		k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -222,7 +222,7 @@ func TestPartitionRevokedWithMarks(t *testing.T) {
 			for _, rt := range req.Topics {
 				for _, rp := range rt.Partitions {
 					if rp.Partition == 0 {
-						asked++
+						requested++
 					}
 				}
 			}
@@ -248,7 +248,7 @@ func TestPartitionRevokedWithMarks(t *testing.T) {
 		}, 30*time.Second, 5*time.Millisecond, "nobody had to flush")
 		mu.Lock()
 		require.Equal(k, []int32{0}, forgotten)
-		require.Zero(k, asked, "it does not come into the session by its acknowledgements")
+		require.Zero(k, requested, "it does not come into the session by its acknowledgements")
 		mu.Unlock()
 		require.NoError(k, c.Close(context.Background()))
 		k.produce(3)
@@ -257,7 +257,7 @@ func TestPartitionRevokedWithMarks(t *testing.T) {
 	})
 }
 
-// SetGroupConfig returns an error if the broker refuses the settings or does not confirm
+// SetGroupConfig returns an error if the broker rejects the settings or does not confirm
 // them.
 func TestSetGroupConfigFails(t *testing.T) {
 	k := embedded(t)

@@ -22,8 +22,9 @@ const groupResource kmsg.ConfigResourceType = 32
 // share.delivery.count.limit. They apply to all members until they are changed
 // again. The group need not exist yet.
 //
-// It needs ALTER_CONFIGS on the group. ctx limits the wait. If it ends first,
-// the settings may still be changed; you can repeat the call.
+// It requires the ALTER_CONFIGS ACL on the group. If ctx is done before the
+// response arrives, the settings may still be changed; the call is safe to
+// retry.
 func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, configs map[string]string) error {
 	const op = "set group config"
 	if nc == nil || link.Transport(nc) == nil {
@@ -57,7 +58,7 @@ func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, con
 	})
 	err := res.Err
 	if err == nil && len(res.Resp.(*kmsg.IncrementalAlterConfigsResponse).Resources) == 0 {
-		err = errors.New("the broker's answer does not include the group: the settings may not have been changed")
+		err = errors.New("the broker's response does not include the group: the settings may not have been changed")
 	}
 	if err != nil {
 		return &Error{Op: op, Group: group, Err: err}

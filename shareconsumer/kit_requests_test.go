@@ -16,20 +16,19 @@ func (k *kit) inject(key kmsg.Key, a faultnet.Action, times int, code int16) *fa
 	return k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: times, Action: a, Code: code})
 }
 
-// edit has fn see, and change, the answers to the requests of a key.
+// edit lets fn inspect and modify the responses for an API key.
 func (k *kit) edit(key kmsg.Key, fn func(kmsg.Request, kmsg.Response)) *faultnet.Injection {
 	return k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite, Edit: fn})
 }
 
-// onFetch has fn see each ShareFetch that is answered, and its answer, which fn may
-// change.
+// onFetch calls fn with each ShareFetch request and its response, which fn may modify.
 func (k *kit) onFetch(fn func(*kmsg.ShareFetchRequest, *kmsg.ShareFetchResponse)) *faultnet.Injection {
 	return k.edit(kmsg.ShareFetch, func(req kmsg.Request, resp kmsg.Response) {
 		fn(req.(*kmsg.ShareFetchRequest), resp.(*kmsg.ShareFetchResponse))
 	})
 }
 
-// partitionsOf returns the partitions of an answer.
+// partitionsOf returns the partitions of a response.
 func partitionsOf(resp *kmsg.ShareFetchResponse) (ps []*kmsg.ShareFetchResponseTopicPartition) {
 	for i := range resp.Topics {
 		for j := range resp.Topics[i].Partitions {
@@ -163,7 +162,7 @@ func (r *results) count() (all, good int) {
 }
 
 // batchesOf splits what a fetch returns of a partition. The batches are parts of
-// records: to change one changes the answer.
+// records: to change one changes the response.
 func batchesOf(records []byte) [][]byte {
 	var all [][]byte
 	for len(records) > 12 {

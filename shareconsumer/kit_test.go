@@ -279,8 +279,7 @@ func (l *lines) with(words ...string) (found []string) {
 // having returns how many lines have all of the words.
 func (l *lines) having(words ...string) int { return len(l.with(words...)) }
 
-// quickInterval is how often a member of eachQuick tells the coordinator of itself;
-// one that does not for quickSession is gone.
+// quickInterval is the heartbeat interval in eachQuick, and quickSession the session timeout.
 const (
 	quickInterval = 500 * time.Millisecond
 	quickSession  = 5 * time.Second
@@ -313,7 +312,7 @@ func (k *kit) startOffsets(topic string) map[int32]int64 {
 	groups, err := kadm.NewClient(k.raw).DescribeShareGroupOffsets(k.Ctx(), k.group)
 	starts := make(map[int32]int64)
 	if err != nil {
-		k.Log(err) // a coordinator that is down; the caller asks again
+		k.Log(err) // the coordinator is down; the caller retries
 		return starts
 	}
 	for _, o := range groups[k.group].Offsets[topic] {

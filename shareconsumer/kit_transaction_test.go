@@ -58,7 +58,7 @@ func (k *kit) abortable(c *shareconsumer.Consumer, s *txnsession.Session, recs [
 	k.Helper()
 	require.True(k, txnsession.IsAbortable(err) && txnsession.IsNotCommitted(err), err)
 	require.Equal(k, txnsession.StateAbortableError, s.State())
-	require.True(k, txnsession.IsNotCommitted(s.Commit(k.Ctx())), "a commit is refused")
+	require.True(k, txnsession.IsNotCommitted(s.Commit(k.Ctx())), "a commit is rejected")
 	require.NoError(k, s.Abort(k.Ctx()))
 	c.MarkAcks(kgo.AckRelease, recs...) // those that did not get into the transaction
 	again := k.poll(c, len(recs))
@@ -82,7 +82,7 @@ func (k *kit) stage(c *shareconsumer.Consumer, s *txnsession.Session, recs ...*s
 	require.NoError(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...))
 }
 
-// notCommitted asserts that a commit is refused for this reason before anything leaves.
+// notCommitted asserts that a commit fails for this reason before anything is sent.
 func (k *kit) notCommitted(s *txnsession.Session, reason error) {
 	k.Helper()
 	err := s.Commit(k.Ctx())
@@ -108,7 +108,7 @@ func allowed(k *kit, err error) []string {
 	return e.Allowed
 }
 
-// acknowledger is an application that acknowledges when it is asked to finish.
+// acknowledger is an application that acknowledges when it is flushed.
 type acknowledger func(context.Context) error
 
 func (a *acknowledger) Flush(ctx context.Context) error { return (*a)(ctx) }
@@ -167,7 +167,7 @@ func (k *kit) marker(producerID int64, epoch int16, commit bool) {
 	require.Zero(k, resp.Markers[0].Topics[0].Partitions[0].ErrorCode)
 }
 
-// coordinator returns the node that coordinates a transactional id.
+// coordinator returns the node that coordinates a transactional ID.
 func (k *kit) coordinator(id string) int32 {
 	k.Helper()
 	req := kmsg.NewPtrFindCoordinatorRequest()
@@ -184,8 +184,8 @@ func (k *kit) lead(node int32) {
 	}
 }
 
-// apart has the topic led by a node that is not id's coordinator, and returns it
-// and the third one.
+// apart moves the topic to a leader that is not the transaction coordinator, and returns that
+// node and the third one.
 func (k *kit) apart(id string) (leader, third int32) {
 	k.Helper()
 	at := k.coordinator(id)

@@ -40,7 +40,7 @@ func TestLeaderMoves(t *testing.T) {
 	}
 }
 
-// Brokers die and come back. The consumer goes on.
+// Brokers die and come back. The consumer continues.
 func TestNodeRestarts(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	c := k.consumer()
@@ -64,9 +64,9 @@ func TestNodeRestarts(t *testing.T) {
 	}
 }
 
-// An answer says that its first partition has another leader, and has records of the
-// other partitions. The consumer reads all of the answer before it sends the next fetch.
-func TestMovedInTheMiddleOfAnAnswer(t *testing.T) {
+// A response says that its first partition has another leader, and has records of the
+// other partitions. The consumer reads all of the response before it sends the next fetch.
+func TestMovedInTheMiddleOfAResponse(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(2))
 	k.lead(0)
 	k.produce(partitions)
@@ -91,8 +91,7 @@ func TestMovedInTheMiddleOfAnAnswer(t *testing.T) {
 	require.Equal(t, before+1, k.fetchesTo(0))
 }
 
-// learn has the netclient learn who leads the topic: it is asked by a member of another
-// group.
+// learn refreshes the netclient's leaders for the topic through a member of another group.
 func (k *kit) learn() {
 	k.Helper()
 	group := k.group
@@ -103,9 +102,9 @@ func (k *kit) learn() {
 	require.NotEmpty(k, recs)
 }
 
-// The leader moves while the answer of the old one is being read. The records in that
-// answer are not locked any more, so they come once, from the new leader.
-func TestAnswerOfAFormerLeader(t *testing.T) {
+// The leader moves while the response of the old one is being read. The records in that
+// response are not locked any more, so they come once, from the new leader.
+func TestResponseOfAFormerLeader(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	k.lead(0)
 	k.write("a")
@@ -127,7 +126,7 @@ func TestAnswerOfAFormerLeader(t *testing.T) {
 	k.lead(1)
 	k.produce(partitions)
 	k.learn()
-	c.Subscribe(k.Topic) // has the assignment come again
+	c.Subscribe(k.Topic) // makes the coordinator resend the assignment
 	recs := <-got
 	close(read)
 	for len(values(recs)) < 1+partitions {

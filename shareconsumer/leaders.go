@@ -17,8 +17,8 @@ func (c *Consumer) assign(assignment map[partitionKey]bool) {
 	c.followLeaders()
 }
 
-// followLeaders gives each assigned partition to the node that leads it. If a leader is not
-// known, it has findLeaders ask for metadata. c.mu is held.
+// followLeaders maps each assigned partition to its leader, and starts findLeaders if any
+// leader is unknown. c.mu is held.
 func (c *Consumer) followLeaders() {
 	names := make(map[[16]byte]string)
 	for _, topic := range c.topics {
@@ -45,7 +45,7 @@ func (c *Consumer) followLeaders() {
 	}
 	c.partitions = partitions
 	for _, n := range c.nodes {
-		for _, p := range n.partitions { // also those that are not assigned any more
+		for _, p := range n.partitions { // including those no longer assigned
 			p.assigned = partitions[p.key] == p
 			if c.ledElsewhere(p) {
 				p.loseLocks()
@@ -59,7 +59,7 @@ func (c *Consumer) followLeaders() {
 	c.sendPending()
 }
 
-// cachedLeader returns the leader by the last metadata, or a negative number.
+// cachedLeader returns the leader from cached metadata, or a negative number if unknown.
 func (c *Consumer) cachedLeader(topic string, part int32) int32 {
 	t := c.tc.CachedTopic(topic)
 	if t == nil || int(part) >= len(t.Partitions) {
@@ -68,10 +68,9 @@ func (c *Consumer) cachedLeader(topic string, part int32) int32 {
 	return t.Partitions[part].Leader
 }
 
-// ledElsewhere reports whether it is known that the partition's node does not lead it any
-// more. Its locks are void then: the new leader gives the records to other members. If the
-// partition is only not assigned to this member any more, the node may still lead it. c.mu is
-// held.
+// ledElsewhere reports whether the partition's node is known to have lost leadership. Its
+// locks are then void: the new leader delivers the records to other members. A partition that
+// was merely unassigned from this member may still have the same leader. c.mu is held.
 func (c *Consumer) ledElsewhere(p *sharePartition) bool {
 	current := c.partitions[p.key]
 	return current != p && (current != nil || c.leaderUnknown[p.key] != nil)
@@ -95,9 +94,8 @@ func (n *node) partition(key partitionKey, topic string) *sharePartition {
 	return p
 }
 
-// leaderMoved handles a node's answer err that it does not lead a partition any more. leader
-// and epoch are what the answer says of the new leader; a negative leader is none. c.mu is
-// held.
+// leaderMoved handles err, a node's response that it no longer leads a partition. leader and
+// epoch are the response's leader hint; leader is negative if there is none. c.mu is held.
 func (c *Consumer) leaderMoved(p *sharePartition, leader, epoch int32, err error) {
 	p.loseLocks()
 	if c.partitions[p.key] != p {
@@ -110,7 +108,7 @@ func (c *Consumer) leaderMoved(p *sharePartition, leader, epoch int32, err error
 	c.followLeaders()
 }
 
-// notLeaderError is a node's answer that it does not lead a partition.
+// notLeaderError is a node's response that it does not lead a partition.
 type notLeaderError struct {
 	node int32
 	err  error
@@ -119,20 +117,20 @@ type notLeaderError struct {
 func (e *notLeaderError) Error() string { return e.err.Error() }
 func (e *notLeaderError) Unwrap() error { return e.err }
 
-// keepRefusals gives partitions their last error back if the metadata names the node that has
-// refused them. Otherwise this happens: the node's state is dropped while the leader is
-// unknown, the same node is asked again, and a Poll that ends before its answer gives no
-// reason. c.mu is held.
-func (c *Consumer) keepRefusals(wereUnknown map[partitionKey]error) {
+// restoreLeaderErrors restores a partition's last error if the metadata still names the node
+// that returned it. Otherwise the node's state is dropped while the leader is unknown, the
+// same node is retried, and a Poll that times out before the response reports no reason. c.mu
+// is held.
+func (c *Consumer) restoreLeaderErrors(wereUnknown map[partitionKey]error) {
 	for key, err := range wereUnknown {
-		refusal, ok := errors.AsType[*notLeaderError](err)
-		if p := c.partitions[key]; ok && p != nil && p.node.id == refusal.node {
-			p.err = refusal.err
+		rejection, ok := errors.AsType[*notLeaderError](err)
+		if p := c.partitions[key]; ok && p != nil && p.node.id == rejection.node {
+			p.err = rejection.err
 		}
 	}
 }
 
-// leadersUnknown has new leaders found for the partitions of a node that may be down. c.mu
+// leadersUnknown starts leader discovery for the partitions of a node that may be down. c.mu
 // is held.
 func (c *Consumer) leadersUnknown(n *node, err error) {
 	for key, p := range n.partitions {
@@ -143,7 +141,7 @@ func (c *Consumer) leadersUnknown(n *node, err error) {
 	c.followLeaders()
 }
 
-// findLeaders asks for metadata until every assigned partition has a leader.
+// findLeaders refreshes metadata until every assigned partition has a leader.
 func (c *Consumer) findLeaders() {
 	for attempt := 1; ; attempt++ {
 		c.mu.Lock()
@@ -160,7 +158,7 @@ func (c *Consumer) findLeaders() {
 			delete(c.leaderUnknown, key)
 		}
 		c.followLeaders()
-		c.keepRefusals(unknown)
+		c.restoreLeaderErrors(unknown)
 		again := len(c.partitions) < len(c.assignment) && !c.isClosing()
 		c.findingLeaders = again
 		c.unlockAndNotify()

@@ -15,14 +15,14 @@ import (
 
 // attempt is a transaction of a worker that has tried to stage records.
 type attempt struct {
-	ident ident
-	asked time.Time // when its Commit was called
-	ended time.Time // when its fate was decided, at the latest
-	cuts  *cuts     // of its worker's connections
-	recs  map[string]input
+	ident    ident
+	commitAt time.Time // when its Commit was called
+	ended    time.Time // when its fate was decided, at the latest
+	cuts     *cuts     // of its worker's connections
+	recs     map[string]input
 }
 
-// ident is the producer id and epoch of a transaction, which its records tell.
+// ident is a transaction's producer ID and epoch, taken from its records.
 type ident struct {
 	id    int64
 	epoch int16
@@ -35,7 +35,7 @@ type input struct {
 	deadline  time.Time // of its lock
 }
 
-// cuts is a hook that notes when connections end. The ledger's mu guards it.
+// cuts is a hook that records when connections close. The ledger's mu guards it.
 type cuts struct {
 	ledger *ledger
 	at     []time.Time
@@ -77,13 +77,13 @@ func (l *ledger) open(of ident, by *cuts, b shareconsumer.Batch, polled time.Tim
 	return a
 }
 
-func (l *ledger) ask(a *attempt) {
+func (l *ledger) beginCommit(a *attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	a.asked = time.Now()
+	a.commitAt = time.Now()
 }
 
-// end notes that a has ended, and how as far as its worker knows.
+// end records that a has ended, and the outcome as far as its worker knows.
 func (l *ledger) end(a *attempt, committed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -99,14 +99,14 @@ func (l *ledger) note(what func()) {
 	what()
 }
 
-// The cases in which KIP-1289 v1 concedes a duplicate, by the numbers of its corner cases;
-// it has none for a member that is lost, whose records a leader gives back at once.
+// The cases in which KIP-1289 v1 allows a duplicate, numbered like its corner cases. It has
+// none for a lost member, whose records the leader releases immediately.
 const (
 	caseBroker    = "1: a node died with the staged record"
-	caseLock      = "6: the lock ran out between the last look and the end"
+	caseLock      = "6: the lock ran out between the pre-commit check and the end"
 	caseLeader    = "12: the leader moved between stage and end"
 	caseMarker    = "13: the marker came when the lock was over"
-	caseMember    = "a connection of the member broke between the last look and the marker"
+	caseMember    = "a connection of the member broke between the pre-commit check and the marker"
 	caseUnknown   = "unexplained"
 	caseUnmatched = "not of the attempts"
 )
@@ -136,7 +136,7 @@ func (l *ledger) between(first *attempt, in, again input) string {
 		return s.to.After(in.fetched) && s.from.Before(again.fetched) && (end.IsZero() || s.from.Before(end))
 	}
 	switch {
-	case first.asked.After(in.deadline):
+	case first.commitAt.After(in.deadline):
 		return caseUnknown // it was to see that
 	case slices.ContainsFunc(l.deaths[in.partition], open):
 		return caseBroker
@@ -178,8 +178,8 @@ func (l *ledger) history(value string) string {
 		if !ok {
 			continue
 		}
-		fmt.Fprintf(&b, "%s of partition %d in %v: fetched %s, locked until %s, commit asked %s, ended %s; moves",
-			value, in.partition, a.ident, at(in.fetched), at(in.deadline), at(a.asked), at(a.ended))
+		fmt.Fprintf(&b, "%s of partition %d in %v: fetched %s, locked until %s, commit called %s, ended %s; moves",
+			value, in.partition, a.ident, at(in.fetched), at(in.deadline), at(a.commitAt), at(a.ended))
 		for _, s := range slices.Concat(l.moves[in.partition], l.deaths[in.partition]) {
 			if s.to.After(in.fetched.Add(-time.Second)) && s.from.Before(in.deadline.Add(time.Second)) {
 				fmt.Fprintf(&b, " %s to %s", at(s.from), at(s.to))

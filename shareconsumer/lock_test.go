@@ -24,11 +24,11 @@ func (k *kit) locked(c *shareconsumer.Consumer, lock time.Duration, value string
 	k.config("share.record.lock.duration.ms", fmt.Sprint(lock.Milliseconds()))
 	k.write(value)
 	for {
-		asked := time.Now()
+		began := time.Now()
 		r := k.poll(c, 1)[0]
 		require.Equal(k, value, string(r.Value))
 		// A node hears of a group's configuration a moment later.
-		if d := r.AcquisitionDeadline().Sub(asked); d > lock/2 && d < 2*lock {
+		if d := r.AcquisitionDeadline().Sub(began); d > lock/2 && d < 2*lock {
 			return r
 		}
 		r.Ack(kgo.AckRelease)
@@ -149,20 +149,20 @@ func TestLateAcknowledgementOfWhatIsDone(t *testing.T) {
 }
 
 // A released record is delivered again until the group's limit is reached. Then the group
-// goes on without it.
+// continues without it.
 func TestDeliveryLimit(t *testing.T) {
 	each(t, func(k *kit) {
-		limit := 5 // of a broker that does not ask the group
+		limit := 5 // on a broker without the group-level setting
 		if !k.old() {
 			limit = 3
 			k.config("share.delivery.count.limit", strconv.Itoa(limit))
 		}
-		k.write("given up")
+		k.write("archived")
 		k.write("accepted at last")
 		c := k.consumer()
 		for n := 1; n <= limit; n++ {
 			recs := k.poll(c, 2)
-			require.Equal(k, map[string]int{"given up": 1, "accepted at last": 1}, values(recs))
+			require.Equal(k, map[string]int{"archived": 1, "accepted at last": 1}, values(recs))
 			for _, r := range recs {
 				require.EqualValues(k, n, r.DeliveryCount())
 				if n == limit && string(r.Value) == "accepted at last" {
@@ -179,7 +179,7 @@ func TestDeliveryLimit(t *testing.T) {
 		require.EqualValues(k, 1, next[0].DeliveryCount())
 		next[0].Ack(kgo.AckAccept)
 		k.flush(c)
-		require.Eventually(k, func() bool { return k.startOffsets(k.Topic)[0] >= 2 }, 30*time.Second, 20*time.Millisecond, "what was given up is done")
+		require.Eventually(k, func() bool { return k.startOffsets(k.Topic)[0] >= 2 }, 30*time.Second, 20*time.Millisecond, "the archived record is done")
 		require.NoError(k, c.Close(k.Ctx()))
 		k.nothing(k.consumer(), 700*time.Millisecond)
 	})

@@ -27,7 +27,7 @@ import (
 const (
 	crowdMembers    = 4
 	crowdPartitions = 6
-	crowdLimit      = 10 // deliveries: the most a group may ask for
+	crowdLimit      = 10 // the highest delivery limit a group may set
 )
 
 // crowd is several members that accept what they get, and give some of it back
@@ -40,7 +40,7 @@ type crowd struct {
 	released map[int]int // with a result of nil
 	accepted map[int]int // with a result of nil
 	unsure   map[int]int // accepted with a result that leaves it open
-	refused  int         // results with an error
+	rejected int         // results with an error
 	started  int
 }
 
@@ -76,7 +76,7 @@ func (c *crowd) startMember(ctx context.Context) *member {
 	return l
 }
 
-// live consumes until ctx ends.
+// live consumes until ctx is done.
 func (l *member) live(ctx context.Context) {
 	c := l.crowd
 	nc, err := netclient.New(kgo.SeedBrokers(c.Seeds...), kgo.Dialer(l.net.Dial))
@@ -95,9 +95,9 @@ func (l *member) live(ctx context.Context) {
 				n := numbers[place{r.Partition, o}]
 				switch {
 				case r.Err != nil:
-					c.refused++
+					c.rejected++
 					if r.Status == kgo.AckAccept && !errors.Is(r.Err, shareconsumer.ErrNotHeld) {
-						c.unsure[n]++ // applied, perhaps, and the answer lost
+						c.unsure[n]++ // applied, perhaps, and the response lost
 					}
 				case r.Status == kgo.AckRelease:
 					c.released[n]++
@@ -164,7 +164,7 @@ func (l *member) losePower() {
 	l.end()
 }
 
-// cutOff cuts a member off for as long as fn takes. Afterwards it goes on with the records
+// cutOff cuts a member off for as long as fn takes. Afterwards it continues with the records
 // that it had.
 func (l *member) cutOff(fn func()) {
 	l.net.BlackholeAll()
@@ -247,9 +247,9 @@ func (c *crowd) send(n int) {
 	require.NoError(c, c.raw.ProduceSync(c.Within(time.Minute), rs...).FirstErr())
 }
 
-// finish waits until the group has nothing left of what was sent before: what was
-// accepted with a lost answer and was not taken comes again. A start offset is
-// written with an acknowledgement, so there must be one behind all others.
+// finish waits until the group has finished all records produced so far: a record is
+// redelivered if its acknowledgement got no response and was not applied. The start offset is
+// written on acknowledgement, so one must follow all the others.
 func (c *crowd) finish(limit time.Duration) {
 	c.Helper()
 	sent := c.sent
@@ -350,10 +350,10 @@ func TestManyMembers(t *testing.T) {
 					}
 				}
 				if !faults {
-					require.Zero(t, c.refused)
+					require.Zero(t, c.rejected)
 				}
 				t.Logf("%d records in %v, %d members, %d kills of nodes, %d results that are errors, %d delivered again",
-					c.sent, took.Round(time.Millisecond), c.started, nodeKills, c.refused, again)
+					c.sent, took.Round(time.Millisecond), c.started, nodeKills, c.rejected, again)
 			})
 		}
 	}

@@ -18,8 +18,8 @@ import (
 // (group.share.heartbeat.interval.ms), and while the member has no partitions.
 const firstInterval = time.Second
 
-// heartbeats joins the group and stays in it until Close begins. The lane retries what can
-// be retried; heartbeats handles the other errors.
+// heartbeats joins the group and maintains membership until Close begins. The lane retries
+// transient errors; heartbeats handles the rest.
 func (c *Consumer) heartbeats() {
 	defer close(c.heartbeatsEnded)
 	interval := firstInterval
@@ -67,27 +67,27 @@ func (c *Consumer) heartbeats() {
 			}
 		case epoch == 0 && errors.Is(res.Err, kerr.GroupIDNotFound):
 			// Joining creates the share group, unless a group of another type has the name.
-			c.heartbeatRefused(fmt.Errorf("a group of another type has this name, such as a consumer group, which keeps it as long as it has members or offsets: %w", res.Err))
+			c.heartbeatRejected(fmt.Errorf("the name is in use by a group of another type, such as a consumer group that still has members or offsets: %w", res.Err))
 			timer.Reset(interval)
 		case res.Class == transport.ClassLost:
-			c.log.Log(kgo.LogLevelWarn, "the group no longer knows the member; joining again", "group", c.group, "member_id", c.memberID, "err", res.Err)
+			c.log.Log(kgo.LogLevelWarn, "the group no longer knows the member; rejoining", "group", c.group, "member_id", c.memberID, "err", res.Err)
 			if epoch == 0 && errors.Is(res.Err, kerr.FencedMemberEpoch) {
-				// The answer to a join was lost. Kafka 4.1 does not let a member join again
-				// before it has left or its session has timed out.
+				// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
+				// left or its session has timed out.
 				_, _ = c.heartbeat(c.closing, -1, nil, false)
 			}
 			c.forgetMembership()
 			rejoins++
 			timer.Reset(min(interval, backoff(rejoins)))
 		default:
-			c.heartbeatRefused(res.Err)
+			c.heartbeatRejected(res.Err)
 			timer.Reset(interval)
 		}
 	}
 }
 
-// heartbeat sends a heartbeat. Each retry names the topics. The lost answer may have had a
-// new assignment, and the coordinator repeats an assignment only to a member that names its
+// heartbeat sends a heartbeat. Every retry includes the topics: the lost response may have
+// carried a new assignment, which the coordinator resends only if the request lists the
 // topics.
 func (c *Consumer) heartbeat(ctx context.Context, epoch int32, topics []string, sendTopics bool) (*kmsg.ShareGroupHeartbeatResponse, transport.Result) {
 	res := c.coordinatorLane.Do(ctx, transport.Call{
@@ -123,8 +123,8 @@ func (c *Consumer) heartbeat(ctx context.Context, epoch int32, topics []string, 
 	return resp, res
 }
 
-// heartbeatAccepted takes over the epoch, and the assignment if there is a new one. version
-// is that of the topics that the coordinator knows now.
+// heartbeatAccepted stores the epoch and any new assignment. version is the topicsVersion
+// that the coordinator now has.
 func (c *Consumer) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, version int) (hasPartitions bool) {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
@@ -145,8 +145,8 @@ func (c *Consumer) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, ver
 	return len(c.assignment) > 0
 }
 
-// heartbeatRefused has the next Poll return the error of a heartbeat.
-func (c *Consumer) heartbeatRefused(err error) {
+// heartbeatRejected saves a heartbeat error for the next Poll to return.
+func (c *Consumer) heartbeatRejected(err error) {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
 	c.heartbeatsDone++
@@ -155,8 +155,8 @@ func (c *Consumer) heartbeatRefused(err error) {
 	c.wakeWaiters()
 }
 
-// forgetMembership has the next heartbeat join the group. The member keeps the records that
-// it holds, since the locks are the leaders' business.
+// forgetMembership makes the next heartbeat rejoin the group. The member keeps its records,
+// since locks are managed by the partition leaders.
 func (c *Consumer) forgetMembership() {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
@@ -166,8 +166,8 @@ func (c *Consumer) forgetMembership() {
 	c.assign(nil)
 }
 
-// warnOfMissingTopics logs subscribed topics that do not exist. Their names may be misspelt,
-// and the coordinator does not report them.
+// warnOfMissingTopics logs subscribed topics that do not exist. Their names may be
+// misspelled, and the coordinator does not report them.
 func (c *Consumer) warnOfMissingTopics(topics []string) {
 	select {
 	case <-c.tc.RefreshTopics(topics...):
@@ -181,10 +181,10 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 	}
 }
 
-// newerEpoch waits for another member epoch than one that a broker has called stale, and
-// returns it. The coordinator moves the epoch with a heartbeat whose answer may not have
-// arrived yet. If two heartbeats bring no other epoch, or ctx ends, newerEpoch returns the
-// stale one. (One is not enough: it may have been sent before the epoch moved.)
+// newerEpoch waits for a new member epoch after a broker rejected the current one as stale.
+// The coordinator bumps the epoch in a heartbeat whose response may still be in flight. If
+// two heartbeats bring no new epoch, or ctx is done, newerEpoch returns stale. (One heartbeat
+// is not enough: it may have been sent before the bump.)
 func (c *Consumer) newerEpoch(ctx context.Context, stale int32) int32 {
 	c.mu.Lock()
 	defer c.unlockAndNotify()
@@ -197,7 +197,7 @@ func (c *Consumer) newerEpoch(ctx context.Context, stale int32) int32 {
 	return c.epoch
 }
 
-// sendHeartbeat has the heartbeat loop send the next heartbeat now.
+// sendHeartbeat triggers an immediate heartbeat.
 func (c *Consumer) sendHeartbeat() {
 	select {
 	case c.heartbeatNow <- struct{}{}:
@@ -205,7 +205,7 @@ func (c *Consumer) sendHeartbeat() {
 	}
 }
 
-// leave tells the coordinator that the member leaves, if the coordinator may know it.
+// leave leaves the group if the member may have joined it.
 func (c *Consumer) leave(ctx context.Context) error {
 	c.mu.Lock()
 	heartbeating := c.heartbeating

@@ -17,8 +17,8 @@ type node struct {
 
 	buffered  int // its records in the consumer's buffer
 	notBefore time.Time
-	failures  int   // of requests, in a row
-	err       error // of the last request; nil if it was answered
+	failures  int   // consecutive failed requests
+	err       error // error of the last request, or nil
 }
 
 // sendNext sends the node's next request, unless there is nothing to send or one is in
@@ -42,9 +42,9 @@ func (n *node) sendNext(now time.Time) {
 	})
 }
 
-// cancelLongPoll ends a fetch that the broker may hold for long, by closing its connection.
-// It does nothing if records or acknowledgements would be lost with the connection. Records
-// that the broker acquires for the fetch after that are released when it notices.
+// cancelLongPoll cancels a long-polling fetch by closing its connection, unless that would
+// lose records or acknowledgements. If the broker later acquires records for the fetch, it
+// releases them when it detects the disconnect.
 func (n *node) cancelLongPoll() {
 	if acks, _, _ := n.pending(); n.flight != nil && n.flight.cancel != nil && len(n.session.acquisitions) == 0 && !acks && !n.neededByTransaction() {
 		n.flight.cancel()
@@ -84,8 +84,8 @@ func (n *node) nextFlight(now time.Time) *flight {
 	return nil
 }
 
-// lastFlight builds the next request while the consumer leaves: first what is still to be
-// acknowledged, then the end of the session.
+// lastFlight builds the next request during Close: first the remaining acknowledgements, then
+// the request that closes the session.
 func (n *node) lastFlight() *flight {
 	if n.session.epoch == 0 {
 		return nil
@@ -99,8 +99,7 @@ func (n *node) lastFlight() *flight {
 	return f.acknowledge()
 }
 
-// wantsFetch reports whether a Poll waits for records that the node may have, or whether
-// they are to be fetched ahead.
+// wantsFetch reports whether to fetch from the node, for a waiting Poll or to fetch ahead.
 func (n *node) wantsFetch(now time.Time) bool {
 	c := n.c
 	if c.drained || !(c.pollsWaiting > 0 && c.buffer.len() == 0 || c.fetchingAhead && n.buffered == 0) {
@@ -114,8 +113,7 @@ func (n *node) wantsFetch(now time.Time) bool {
 	return false
 }
 
-// isIdle reports whether the node leads no partition of this member any more and has
-// nothing to be sent again.
+// isIdle reports whether the node leads no assigned partition and has nothing to resend.
 func (n *node) isIdle() bool {
 	for _, p := range n.partitions {
 		if p.assigned || len(p.resend) > 0 {
@@ -125,10 +123,10 @@ func (n *node) isIdle() bool {
 	return true
 }
 
-// pending reports whether there is anything to acknowledge or to renew, and whether some
-// of the acknowledgements must not go with a fetch. They may be due before the next one.
-// And a partition whose acknowledgements are in a fetch is fetched from, which must not
-// happen if it is paused, say.
+// pending reports whether there is anything to acknowledge or renew, and whether some
+// acknowledgements cannot be piggybacked on a fetch. That is the case if they are due before
+// the next fetch, or if their partition must not be fetched, for example because it is
+// paused: including a partition's acknowledgements in a fetch also fetches from it.
 func (n *node) pending() (acks, renewals, notWithFetch bool) {
 	now := n.c.now()
 	for _, p := range n.partitions {
@@ -146,7 +144,7 @@ func (n *node) backOff(now time.Time, err error) {
 	n.notBefore = now.Add(backoff(n.failures))
 }
 
-// dropIdlePartitions forgets partitions about which nothing is left to send to the node.
+// dropIdlePartitions removes partitions that need no further requests to the node.
 func (n *node) dropIdlePartitions() {
 	for key, p := range n.partitions {
 		acks, renewals := p.pending()

@@ -2,7 +2,7 @@ package shareconsumer
 
 import "github.com/twmb/franz-go/pkg/kgo"
 
-// hooks are those of the user's hooks that have to do with fetching.
+// hooks holds the user's fetch-related hooks.
 type hooks struct {
 	onBuffered   []kgo.HookFetchRecordBuffered
 	onUnbuffered []kgo.HookFetchRecordUnbuffered
@@ -21,7 +21,7 @@ func (h *hooks) add(hook kgo.Hook) {
 	}
 }
 
-// polled tells the hooks that a Poll returns records.
+// polled notifies the hooks of the records that Poll returns.
 func (h *hooks) polled(recs []*Record) {
 	for _, hook := range h.onUnbuffered {
 		for _, r := range recs {
@@ -30,9 +30,9 @@ func (h *hooks) polled(recs []*Record) {
 	}
 }
 
-// unlockAndNotify releases c.mu. If there is anything to tell the application, a goroutine
-// calls OnAcks and the hooks. The caller does not: the application may have called it with
-// a lock that its OnAcks takes.
+// unlockAndNotify releases c.mu and, if notifications are pending, starts a goroutine to call
+// OnAcks and the hooks. Calling them inline could deadlock: the application may be holding a
+// lock that its OnAcks takes.
 func (c *Consumer) unlockAndNotify() {
 	if !c.notifying && c.hasNotices() {
 		c.notifying = true
@@ -45,8 +45,8 @@ func (c *Consumer) hasNotices() bool {
 	return len(c.results) > 0 || len(c.unbuffered) > 0 || c.noRenewalsErr != nil
 }
 
-// notify calls OnAcks and the hooks until there is nothing left to tell them. One goroutine
-// at a time does, so that the calls are in order.
+// notify calls OnAcks and the hooks until no notifications are pending. Only one goroutine
+// runs it at a time, so the calls stay in order.
 func (c *Consumer) notify() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -85,31 +85,31 @@ func Topics(topics ...string) Opt {
 // default of Kafka's Java client; here the default is explicit.
 func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 
-// AutoRenew renews the locks of records that are not acknowledged, when two
-// thirds of the lock time are over (KIP-1222). This includes records that wait
-// for the next Poll, so an application that does not come back for them keeps
-// them from others. If a broker cannot renew locks, or the group's settings
-// forbid it (share.renew.acknowledge.enable), that is logged once. The default
-// is off: a record that is held for ever is never delivered to another member.
+// AutoRenew renews the locks of unacknowledged records once two thirds of the
+// lock duration have elapsed (KIP-1222). This includes buffered records, so an
+// application that stops polling withholds them from other members. If a broker
+// cannot renew locks, or the group's settings forbid it
+// (share.renew.acknowledge.enable), that is logged once. It is off by default,
+// because a record that is held forever is never delivered to another member.
 func AutoRenew() Opt { return opt{func(c *config) { c.autoRenew = true }} }
 
 // MaxRecords sets how many records a Poll returns by default
-// (max.poll.records), and how many a fetch asks for. The default is 500. A
-// broker may return more, to hand out whole batches, unless MaxRecordsStrict is
-// set.
+// (max.poll.records), and how many a fetch requests. The default is 500. Unless
+// MaxRecordsStrict is set, a broker may return more in order to deliver whole
+// batches.
 //
-// Records are locked while they wait for a Poll, and a lock that expires counts
-// as a delivery. After that has happened, fetches ask for no more than was
-// taken before, and not for whole batches. Brokers before Kafka 4.2 always
-// return whole batches: without AutoRenew, write batches there that can be
-// processed within one lock, or records may be given up that no Poll has
-// returned.
+// Records are locked while they are buffered, and an expired lock counts as a
+// delivery. Once locks have expired in the buffer, fetches request no more
+// records than the application managed to poll, and no longer whole batches.
+// Brokers before Kafka 4.2 always return whole batches. On those, without
+// AutoRenew, produce batches small enough to process within one lock duration,
+// or records may reach the delivery limit before any Poll returns them.
 func MaxRecords(n int32) Opt { return opt{func(c *config) { c.maxRecords = n }} }
 
-// MaxRecordsStrict makes brokers acquire at most MaxRecords with a fetch
+// MaxRecordsStrict makes brokers acquire at most MaxRecords per fetch
 // (share.acquire.mode=record_limit, KIP-1206, Kafka 4.2 and later). The default
-// is batch_optimized. From a broker without support nothing is fetched, and
-// Poll returns UNSUPPORTED_VERSION.
+// is batch_optimized. If a broker does not support it, nothing is fetched from
+// that broker and Poll returns UNSUPPORTED_VERSION.
 func MaxRecordsStrict() Opt { return opt{func(c *config) { c.strict = true }} }
 
 // MaxWait sets how long a broker may hold a fetch until there are MinBytes
@@ -136,11 +136,11 @@ func WithDecompressor(d kgo.Decompressor) Opt {
 	return opt{func(c *config) { c.decompressor = d }}
 }
 
-// OnAcks sets a function that gets the result of each acknowledgement,
+// OnAcks sets a callback that receives the result of each acknowledgement,
 // whichever request carried it. Calls never overlap, and fn must be fast. It
-// may mark records, but must not wait for acknowledgements, nor call Close,
-// which would wait for fn until its context ends. Without an OnAcks, failures
-// that no FlushAcks waits for are logged.
+// may mark records, but must not wait for acknowledgements or call Close, which
+// would block on fn until its context is done. If OnAcks is not set, failures
+// that no FlushAcks is waiting for are logged.
 func OnAcks(fn func(AckResults)) Opt { return opt{func(c *config) { c.onAcks = fn }} }
 
 func init() {

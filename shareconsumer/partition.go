@@ -12,35 +12,34 @@ type partitionKey struct {
 	partition int32
 }
 
-// sharePartition is a partition as one leader serves it to the share group, with the
-// acknowledgements for that leader. When another broker becomes the leader, it gets a
-// sharePartition of its own, and the old one stays until the old leader has answered its
-// last acknowledgement. The consumer's mu guards it.
+// sharePartition is the state of a partition at one leader, including the acknowledgements
+// for that leader. A new leader gets its own sharePartition, and the old one remains until
+// the old leader has responded to its last acknowledgement. The consumer's mu guards it.
 type sharePartition struct {
 	key   partitionKey
 	topic string
 	node  *node
 
-	assigned  bool      // to this member, and the node leads it
+	assigned  bool      // assigned to this member and led by node
 	inSession bool      // the node's share session includes it
-	notBefore time.Time // the next fetch, after an error
-	failures  int       // of fetches, in a row
-	err       error     // of the last fetch, or nil
+	notBefore time.Time // earliest time of the next fetch after an error
+	failures  int       // consecutive failed fetches
+	err       error     // error of the last fetch, or nil
 
 	marked []*lockedRecord // their acknowledgements have not been sent
-	queued []ackRange      // gaps, damaged batches, renewals, and what Close releases
+	queued []ackRange      // gaps, corrupt batches, renewals, and releases by Close
 	sendBy time.Time       // when marks and gaps are sent even if there is no fetch to carry them
 
-	resend         [][]ackRange // what the leader has refused together; each goes into a request of its own
+	resend         [][]ackRange // groups of rejected acknowledgements; each is resent in its own request
 	resendAt       time.Time
-	resendFailures int // in a row
+	resendFailures int // consecutive
 }
 
 func (p *sharePartition) rangeOf(a ackRange) Range {
 	return Range{Topic: p.topic, TopicID: p.key.topicID, Partition: p.key.partition, First: a.first, Last: a.last}
 }
 
-// isFetchable reports whether the next fetch may ask for records of the partition.
+// isFetchable reports whether the next fetch may include the partition.
 func (p *sharePartition) isFetchable(now time.Time) bool {
 	return p.assigned && !now.Before(p.notBefore) && p.node.c.isWanted(p.topic)
 }
@@ -55,7 +54,7 @@ func (p *sharePartition) holdsRecords() bool {
 	return false
 }
 
-// loseLocks notes that the locks are lost because another broker leads the partition.
+// loseLocks marks the locks as lost because another broker leads the partition.
 func (p *sharePartition) loseLocks() {
 	for acq := range p.node.session.acquisitions {
 		if acq.partition == p {
@@ -75,22 +74,22 @@ func (p *sharePartition) pending() (acks, renewals bool) {
 	}
 	look(p.queued)
 	if p.canResend() {
-		for _, refused := range p.resend {
-			look(refused)
+		for _, rejected := range p.resend {
+			look(rejected)
 		}
 	}
 	return acks, renewals
 }
 
-// canResend reports whether refused acknowledgements can be sent again now. Close does
-// not wait for the back-off.
+// canResend reports whether rejected acknowledgements can be resent now. Close skips the
+// backoff.
 func (p *sharePartition) canResend() bool {
 	return len(p.resend) > 0 && (p.node.c.isLeaving() || !p.node.c.now().Before(p.resendAt))
 }
 
-// scheduleAcks has what is marked or queued sent before half of the lock is over that
-// ends at deadline. It reports whether that is earlier than before: the consumer's timer
-// must be set then.
+// scheduleAcks schedules marked and queued acknowledgements to be sent no later than halfway
+// through the lock that expires at deadline. It reports whether that is earlier than
+// previously scheduled, in which case the consumer's timer must be reset.
 func (p *sharePartition) scheduleAcks(deadline time.Time, lock time.Duration) (earlier bool) {
 	at := deadline.Add(-lock / 2)
 	if !p.sendBy.IsZero() && !at.Before(p.sendBy) {
@@ -100,25 +99,25 @@ func (p *sharePartition) scheduleAcks(deadline time.Time, lock time.Duration) (e
 	return true
 }
 
-// acksDue reports whether acknowledgements must not wait for a fetch that could carry
-// them: half of a lock is over, or they were refused because of another one's lock.
+// acksDue reports whether acknowledgements must be sent without waiting for a fetch: half of
+// a lock has elapsed, or they were rejected because of another record's lock.
 func (p *sharePartition) acksDue(now time.Time) bool {
 	return p.canResend() || !p.sendBy.IsZero() && !now.Before(p.sendBy)
 }
 
-// takeAcks removes the acknowledgements that the next request carries, and returns them.
-// Only a request for renewals carries those.
+// takeAcks removes and returns the acknowledgements for the next request. Renewals are
+// included only if forRenewals is set.
 func (p *sharePartition) takeAcks(forRenewals bool) []ackRange {
 	p.queued = p.dropSettledRenewals(p.queued)
 	for p.canResend() {
-		refused := p.dropSettledRenewals(p.resend[0])
-		if !forRenewals && slices.ContainsFunc(refused, ackRange.isRenewal) {
-			p.resend[0] = refused
+		rejected := p.dropSettledRenewals(p.resend[0])
+		if !forRenewals && slices.ContainsFunc(rejected, ackRange.isRenewal) {
+			p.resend[0] = rejected
 			return nil
 		}
 		p.resend = p.resend[1:]
-		if len(refused) > 0 {
-			return refused
+		if len(rejected) > 0 {
+			return rejected
 		}
 	}
 	taken := ackRanges(p.marked)
@@ -132,8 +131,8 @@ func (p *sharePartition) takeAcks(forRenewals bool) []ackRange {
 	return p.deferRepeatedRenewals(taken)
 }
 
-// deferRepeatedRenewals leaves the second renewal of a record for the next request: a
-// broker refuses a request that names an offset twice. taken is sorted.
+// deferRepeatedRenewals defers a record's second renewal to the next request, because brokers
+// reject a request that lists an offset twice. taken is sorted.
 func (p *sharePartition) deferRepeatedRenewals(taken []ackRange) []ackRange {
 	last := int64(-1)
 	return slices.DeleteFunc(taken, func(a ackRange) bool {
@@ -146,15 +145,15 @@ func (p *sharePartition) deferRepeatedRenewals(taken []ackRange) []ackRange {
 	})
 }
 
-// dropSettledRenewals removes from renewals the records that were acknowledged after they
-// were queued: the request would name their offsets twice. Once the consumer leaves, all
-// renewals fail.
+// dropSettledRenewals removes records from queued renewals if they have since been
+// acknowledged, because the request would list their offsets twice. Once the consumer is
+// leaving, all renewals fail.
 func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 	c := p.node.c
-	var kept []ackRange
+	var remaining []ackRange
 	for _, a := range ranges {
 		if !a.isRenewal() {
-			kept = append(kept, a)
+			remaining = append(remaining, a)
 			continue
 		}
 		if c.isLeaving() {
@@ -163,7 +162,7 @@ func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 		}
 		held, settled := split(a.recs, (*lockedRecord).isUnacked)
 		if len(settled) == 0 {
-			kept = append(kept, a)
+			remaining = append(remaining, a)
 			continue
 		}
 		renew, drop := a.only(held), a.only(settled)
@@ -171,13 +170,12 @@ func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 			a.renewal.left += len(renew) + len(drop) - 1
 		}
 		c.failAcks(p, drop, ErrNotHeld)
-		kept = append(kept, renew...)
+		remaining = append(remaining, renew...)
 	}
-	return kept
+	return remaining
 }
 
-// withdraw takes back the acknowledgements of records that are not in a request, and
-// returns them.
+// withdraw removes and returns the unsent acknowledgements of recs.
 func (p *sharePartition) withdraw(recs []*lockedRecord) []ackRange {
 	if len(recs) == 0 {
 		return nil
@@ -191,19 +189,19 @@ func (p *sharePartition) withdraw(recs []*lockedRecord) []ackRange {
 	if len(p.marked) == 0 && !slices.ContainsFunc(p.queued, func(a ackRange) bool { return !a.isRenewal() }) {
 		p.sendBy = time.Time{} // or scheduleAcks would not set the timer for the next marks
 	}
-	for i, refused := range p.resend {
-		var kept []ackRange
-		for _, a := range refused {
+	for i, rejected := range p.resend {
+		var remaining []ackRange
+		for _, a := range rejected {
 			if a.isRenewal() || !slices.ContainsFunc(a.recs, is) {
-				kept = append(kept, a)
+				remaining = append(remaining, a)
 				continue
 			}
 			_, others := split(a.recs, is)
-			kept = append(kept, ackRanges(others)...)
+			remaining = append(remaining, ackRanges(others)...)
 		}
-		p.resend[i] = kept
+		p.resend[i] = remaining
 	}
-	p.resend = slices.DeleteFunc(p.resend, func(refused []ackRange) bool { return len(refused) == 0 })
+	p.resend = slices.DeleteFunc(p.resend, func(rejected []ackRange) bool { return len(rejected) == 0 })
 	return ackRanges(recs)
 }
 

@@ -8,18 +8,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Poll returns at most maxRecords records (0 or less: the value of MaxRecords).
-// It waits until there are records, a partition has an error, or ctx ends.
-// Records that are already there are returned even if ctx has ended. The first
+// Poll returns at most maxRecords records, or MaxRecords if maxRecords is 0 or
+// less. It blocks until there are records, a partition has an error, or ctx is
+// done. Buffered records are returned even if ctx is already done. The first
 // Poll joins the group.
 //
-// A Batch can come with an error. If it is an error of the group or a broker
-// (no access, a broker that is too old, a consumer group with the same name),
-// the consumer keeps trying, and you can call Poll again. It is the
-// context's if ctx ended before there was anything, with what keeps records
-// away, if anything does: no coordinator, no assigned partitions, a leader that
-// does not answer. It is [ErrClosed] for good once the consumer is closed. If a
-// topic does not exist, the consumer logs a warning and waits for it.
+// Poll can return both a Batch and an error. After a group or broker error (a
+// missing ACL, a broker that is too old, a consumer group with the same name),
+// the consumer keeps retrying and you can call Poll again. If ctx is done
+// before anything arrives, the error wraps the context's error and any known
+// reason for the wait: no coordinator, no assigned partitions, or an
+// unresponsive leader. Once the consumer is closed, Poll always returns
+// [ErrClosed]. If a topic does not exist, the consumer logs a warning and waits
+// for it.
 func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 	const op = "poll"
 	if maxRecords <= 0 {
@@ -78,8 +79,8 @@ func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 	return b, nil
 }
 
-// takeBuffered returns records from the buffer, and errors of partitions. Records whose
-// locks have expired are left out, since another member may have them. c.mu is held.
+// takeBuffered returns buffered records and partition errors. It drops records whose locks
+// have expired, since another member may have acquired them. c.mu is held.
 func (c *Consumer) takeBuffered(limit int) Batch {
 	b := Batch{Errs: c.partitionErrs}
 	c.partitionErrs = nil
@@ -98,7 +99,7 @@ func (c *Consumer) takeBuffered(limit int) Batch {
 			}
 			r.finish()
 		}
-		if r.stage != buffered { // also if an abort has returned it, and it is marked by now
+		if r.stage != buffered { // includes records that were requeued by an abort and then marked
 			c.unbuffered = append(c.unbuffered, r.record)
 			continue
 		}
@@ -110,14 +111,14 @@ func (c *Consumer) takeBuffered(limit int) Batch {
 	c.pace.taken += len(b.Records)
 	if expired > 0 {
 		c.pace.expired()
-		c.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; they are delivered again, as often as the group allows", "group", c.group, "records", expired)
+		c.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; they will be redelivered, up to the group's delivery limit", "group", c.group, "records", expired)
 	}
 	if n := len(b.Records); n > 0 && c.buffer.len() == 0 {
 		c.pace.emptied(b.Records[n-1].lock)
 	}
-	// The application took the last record of a node within a quarter of its lock, so the
-	// node's next records will not wait for long in the buffer behind those of other nodes.
-	// But right after a FlushAcks the next one would have to wait for such a fetch.
+	// The application polled a node's last record within a quarter of its lock duration, so the
+	// node's next records will not wait long behind those of other nodes. Do not fetch ahead
+	// right after a FlushAcks, because the next FlushAcks would have to wait for that fetch.
 	if fetchAhead && c.buffer.len() > 0 && !c.pace.isSlow() && !c.flushedSincePoll {
 		c.fetchingAhead = true
 		c.sendPending()
@@ -141,9 +142,9 @@ func (c *Consumer) acceptPolled() {
 //		r.Ack(handle(r))
 //	}
 //
-// It ends when ctx ends or the consumer is closed. An error comes without a
-// record, and the iteration goes on after it. With [ImplicitAcks], a record is
-// accepted when you ask for the next one.
+// Iteration stops when ctx is done or the consumer is closed. Errors are
+// yielded with a nil record and do not stop the iteration. With [ImplicitAcks],
+// a record is accepted when the loop advances to the next one.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		for ctx.Err() == nil { // Poll returns buffered records even then
@@ -168,6 +169,6 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 		}
 		c.mu.Lock()
 		defer c.unlockAndNotify()
-		c.acceptPolled() // the application has asked for the next record
+		c.acceptPolled() // the application has advanced past the last record
 	}
 }

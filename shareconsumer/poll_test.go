@@ -61,7 +61,7 @@ func TestRecords(t *testing.T) {
 
 // The iterator ends with its context even if there are records in the buffer. Only the
 // record that was processed is accepted.
-func TestRecordsEndWithTheirContext(t *testing.T) {
+func TestRecordsStopsOnCancel(t *testing.T) {
 	k := embedded(t)
 	k.write("a", "b", "c")
 	c := k.consumer(shareconsumer.ImplicitAcks())
@@ -112,7 +112,7 @@ func TestPause(t *testing.T) {
 // unwanted are the ways not to want a topic's records any more, and to want them
 // again.
 var unwanted = map[string]struct {
-	stop, goOn func(*kit, *shareconsumer.Consumer)
+	stop, resume func(*kit, *shareconsumer.Consumer)
 }{
 	"paused": {
 		func(k *kit, c *shareconsumer.Consumer) { c.PauseFetchTopics(k.Topic) },
@@ -125,7 +125,7 @@ var unwanted = map[string]struct {
 }
 
 // A topic is paused or unsubscribed during a fetch. The records that the fetch brings are
-// released at once.
+// released immediately.
 func TestUnwantedWhileFetching(t *testing.T) {
 	t.Parallel()
 	for name, how := range unwanted {
@@ -146,7 +146,7 @@ func TestUnwantedWhileFetching(t *testing.T) {
 				require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), released))
 				cancel()
 				require.Empty(k, (<-got).Records)
-				how.goOn(k, c)
+				how.resume(k, c)
 				again := k.poll(c, 1)[0]
 				require.Equal(k, "second", string(again.Value))
 				require.EqualValues(k, 2, again.DeliveryCount(), "it was released")
@@ -167,7 +167,7 @@ func TestUnwantedAfterAbort(t *testing.T) {
 				require.NoError(k, s.Abort(k.Ctx()))
 				k.nothing(c, 300*time.Millisecond)
 				k.flush(c)
-				how.goOn(k, c)
+				how.resume(k, c)
 				again := k.poll(c, 3)
 				require.Equal(k, values(recs), values(again))
 				for _, r := range again {
@@ -191,7 +191,7 @@ func TestUnwantedWithoutAPoll(t *testing.T) {
 			released := k.Requests(kmsg.ShareAcknowledge) + 1
 			how.stop(k, c)
 			require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), released))
-			how.goOn(k, c)
+			how.resume(k, c)
 			again := k.poll(c, 1)[0]
 			require.Equal(k, "fetched", string(again.Value))
 			require.EqualValues(k, 2, again.DeliveryCount(), "it was released")
@@ -199,15 +199,15 @@ func TestUnwantedWithoutAPoll(t *testing.T) {
 	}
 }
 
-// A broker refuses the fetch that adds a partition to the share session. The next fetch
+// A broker rejects the fetch that adds a partition to the share session. The next fetch
 // adds it again.
-func TestRefusedFetchOfANewTopic(t *testing.T) {
+func TestRejectedFetchOfANewTopic(t *testing.T) {
 	k := embedded(t, txntest.SeedTopics(1, "more"))
 	c := k.consumer()
 	k.write("a")
 	k.poll(c, 1)[0].Ack(kgo.AckAccept)
 	k.flush(c)
-	refused := k.Net.Inject(faultnet.Fault{
+	rejected := k.Net.Inject(faultnet.Fault{
 		Key: int16(kmsg.ShareFetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.GroupAuthorizationFailed.Code,
 		Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch > 0 && len(r.Topics) > 0 }),
 	})
@@ -223,13 +223,13 @@ func TestRefusedFetchOfANewTopic(t *testing.T) {
 			got = string(r.Value)
 		}
 	}
-	require.Equal(k, 1, refused.Hits())
+	require.Equal(k, 1, rejected.Hits())
 }
 
-// The error of a Poll whose context has ended says why there are no records.
-func TestEndedPollSaysWhatItWaitedFor(t *testing.T) {
+// The error of a canceled Poll says why there are no records.
+func TestCanceledPollReportsWaitReason(t *testing.T) {
 	t.Parallel()
-	answers := func(key kmsg.Key, code *kerr.Error) func(*kit) {
+	failsWith := func(key kmsg.Key, code *kerr.Error) func(*kit) {
 		return func(k *kit) { k.inject(key, faultnet.Answer, faultnet.Forever, code.Code) }
 	}
 	for name, test := range map[string]struct {
@@ -238,10 +238,10 @@ func TestEndedPollSaysWhatItWaitedFor(t *testing.T) {
 		text     string
 	}{
 		"nothing but records":  {func(*kit) {}, nil, "deadline exceeded"},
-		"no coordinator":       {answers(kmsg.FindCoordinator, kerr.CoordinatorNotAvailable), kerr.CoordinatorNotAvailable, "has not joined the group yet"},
-		"a coordinator loads":  {answers(kmsg.ShareGroupHeartbeat, kerr.CoordinatorLoadInProgress), kerr.CoordinatorLoadInProgress, "has not joined the group yet"},
+		"no coordinator":       {failsWith(kmsg.FindCoordinator, kerr.CoordinatorNotAvailable), kerr.CoordinatorNotAvailable, "has not joined the group yet"},
+		"a coordinator loads":  {failsWith(kmsg.ShareGroupHeartbeat, kerr.CoordinatorLoadInProgress), kerr.CoordinatorLoadInProgress, "has not joined the group yet"},
 		"no such topic":        {func(k *kit) { k.Topic = "missing" }, kerr.UnknownTopicOrPartition, `topic "missing"`},
-		"the leader has moved": {answers(kmsg.ShareFetch, kerr.NotLeaderForPartition), kerr.NotLeaderForPartition, "partition"},
+		"the leader has moved": {failsWith(kmsg.ShareFetch, kerr.NotLeaderForPartition), kerr.NotLeaderForPartition, "partition"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := embedded(t)
@@ -250,7 +250,7 @@ func TestEndedPollSaysWhatItWaitedFor(t *testing.T) {
 			_, err := c.Poll(k.Within(2*time.Second), 1)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorContains(t, err, test.text)
-			k.Net.Reset() // or Close would wait for answers
+			k.Net.Reset() // or Close would wait for responses
 			if test.want == nil {
 				require.NotErrorAs(t, err, new(*kerr.Error))
 				return
@@ -260,9 +260,9 @@ func TestEndedPollSaysWhatItWaitedFor(t *testing.T) {
 	}
 }
 
-func TestEndedPollNamesRefusalWhileSameLeaderIsAskedAgain(t *testing.T) {
+func TestCanceledPollReportsErrorWhileRetryingSameLeader(t *testing.T) {
 	k := embedded(t)
-	refused := k.inject(kmsg.ShareFetch, faultnet.Answer, 3, kerr.NotLeaderForPartition.Code)
+	rejected := k.inject(kmsg.ShareFetch, faultnet.Answer, 3, kerr.NotLeaderForPartition.Code)
 	held := k.inject(kmsg.ShareFetch, faultnet.DelayRequest, 1, 0)
 	defer held.Release()
 	ctx, cancel := context.WithCancel(k.Ctx())
@@ -271,7 +271,7 @@ func TestEndedPollNamesRefusalWhileSameLeaderIsAskedAgain(t *testing.T) {
 		cancel()
 	}()
 	_, err := k.consumer().Poll(ctx, 1)
-	require.Equal(t, 3, refused.Hits())
+	require.Equal(t, 3, rejected.Hits())
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, kerr.NotLeaderForPartition)
 }

@@ -11,40 +11,39 @@ import (
 
 // Record is a record that is locked for this consumer.
 //
-// You may change the fields, for example to produce the record to another
-// topic: the consumer acknowledges what it has read, whatever they say. If the
-// record comes again, it comes as it was read. Only do not write into the bytes
-// of Key, Value and the headers' values.
+// You may modify the fields, for example to produce the record to another
+// topic: the consumer always acknowledges the record it fetched. If Poll
+// returns the record again, it has its original fields. Do not modify the bytes
+// of Key, Value or header values in place.
 type Record struct {
 	*kgo.Record
 
-	// TopicID is the topic's id. A topic that was deleted and created again
-	// has a new one.
+	// TopicID is the topic's ID. It changes if the topic is deleted and recreated.
 	TopicID [16]byte
 
-	lock *lockedRecord // nil: no consumer has returned the record
+	lock *lockedRecord // nil if the record did not come from a consumer
 }
 
-// lockedRecord is what the consumer knows of a record that it has acquired. The application
-// may change its Record as it likes: acknowledgements depend on the lockedRecord only.
+// lockedRecord is the consumer's state for an acquired record. Acknowledgements depend only
+// on the lockedRecord, so the application is free to modify its Record.
 type lockedRecord struct {
 	offset int64
-	record *kgo.Record // as hooks and the application get it
+	record *kgo.Record // passed to hooks and the application
 	from   *acquisition
 
 	// Guarded by the consumer's mu.
-	deadline      time.Time // the end of the lock
+	deadline      time.Time // when the lock expires
 	deliveryCount int16
 	stage         stage
 	status        kgo.AckStatus       // how it was acknowledged
-	round         int                 // of its mark: see Consumer.unresolved
-	acked         bool                // a mark of it has counted, or a commit: later marks are ignored
+	round         int                 // round of its mark; see Consumer.unresolved
+	acked         bool                // already marked or committed; later marks are ignored
 	txn           *txnsession.Session // whose transaction has staged it
-	unconfirmed   bool                // the call that staged it has failed, and may be repeated
-	redelivered   bool                // it was delivered again while it was staged, and must not be committed
-	doubtful      bool                // it waits until the claim log says whether it is done
-	claimed       bool                // the claim of its transaction has it
-	committed     bool                // the claim log has it as done, whatever becomes of its acknowledgement
+	unconfirmed   bool                // the call that staged it failed and may be retried
+	redelivered   bool                // redelivered while staged; must not be committed
+	inDoubt       bool                // withheld until the claim log shows whether it is committed
+	claimed       bool                // included in its transaction's claim
+	committed     bool                // committed in the claim log, even if its acknowledgement fails
 	checked       uint32              // Consumer.checks when stageable last saw it
 	returnedAt    time.Time           // when its transaction ended without a commit
 }
@@ -55,8 +54,8 @@ const (
 	buffered  stage = iota // fetched; no Poll has returned it
 	delivered              // a Poll has returned it
 	marked                 // its acknowledgement has not been sent
-	sending                // its acknowledgement is in a request, or waits to be sent again
-	staged                 // a transaction has its acknowledgement
+	sending                // its acknowledgement is in flight or queued for retry
+	staged                 // its acknowledgement is part of a transaction
 	done                   // acknowledged, or no longer held
 )
 
@@ -72,7 +71,7 @@ func (r *lockedRecord) notHeld() error {
 	return fmt.Errorf("%w: offset %d of partition %d of topic %q", ErrNotHeld, r.offset, r.from.partition.key.partition, r.from.partition.topic)
 }
 
-// finish notes that nothing is left to do for the record. c.mu is held.
+// finish moves the record to the done stage. c.mu is held.
 func (r *lockedRecord) finish() {
 	if r.stage == done {
 		return
@@ -83,8 +82,8 @@ func (r *lockedRecord) finish() {
 	}
 }
 
-// acquisition is the records that one fetch has acquired from one partition. Their locks
-// belong to the share session of that fetch, and are lost with it.
+// acquisition holds the records that one fetch acquired from one partition. Their locks
+// belong to that fetch's share session and are lost with it.
 type acquisition struct {
 	c           *Consumer
 	partition   *sharePartition
@@ -94,18 +93,18 @@ type acquisition struct {
 	unfinished  int // how many of them are not done
 	raw         rawRecords
 
-	lockDuration     time.Duration // when the locks were granted or last renewed
+	lockDuration     time.Duration // as of when the locks were granted or last renewed
 	autoRenewal      *renewal      // the last one by AutoRenew
 	renewNotBefore   time.Time     // after a renewal that failed
-	firstExpiry      time.Time     // of the locks that AutoRenew renews, or earlier; zero: there are none
-	firstExpiryKnown bool          // false: the records must be looked at again
+	firstExpiry      time.Time     // lower bound on the expiry of auto-renewed locks; zero if there are none
+	firstExpiryKnown bool          // false if firstExpiry must be recomputed
 }
 
 // lost reports whether the locks are known to be lost. c.mu is held.
 func (acq *acquisition) lost() bool { return acq.leaderMoved || acq.session.lost }
 
-// lockOf returns what the consumer knows of a record, or nil if the record does not come
-// from this consumer.
+// lockOf returns the consumer's state for a record, or nil if the record did not come from
+// this consumer.
 func (c *Consumer) lockOf(r *Record) *lockedRecord {
 	if r == nil || r.lock == nil || r.lock.from.c != c {
 		return nil
@@ -113,18 +112,17 @@ func (c *Consumer) lockOf(r *Record) *lockedRecord {
 	return r.lock
 }
 
-// Ack marks the record as [Consumer.MarkAcks] does. It replaces the method of
-// kgo's record, which has no effect here. It is ignored if no consumer has
-// returned the record.
+// Ack marks the record as [Consumer.MarkAcks] does. It shadows the method of
+// kgo.Record, which has no effect here. It does nothing if the record did not
+// come from a consumer.
 func (r *Record) Ack(status kgo.AckStatus) {
 	if r.lock != nil {
 		r.lock.from.c.MarkAcks(status, r)
 	}
 }
 
-// DeliveryCount returns how often the record was delivered, including this
-// time. Brokers keep the count in memory, so it may start again after a
-// restart.
+// DeliveryCount returns how many times the record has been delivered, including
+// this delivery. Brokers keep the count in memory, so a restart may reset it.
 func (r *Record) DeliveryCount() int32 {
 	if r.lock == nil {
 		return 0
@@ -132,9 +130,9 @@ func (r *Record) DeliveryCount() int32 {
 	return int32(r.lock.deliveryCount)
 }
 
-// AcquisitionDeadline returns when the record's lock expires. It is counted
-// from when the fetch was sent, so the lock may last a little longer. A renewal
-// moves it. It is zero if no consumer has returned the record.
+// AcquisitionDeadline returns when the record's lock expires. It is measured
+// from when the fetch was sent, so the lock may last slightly longer. A renewal
+// extends it. It is zero if the record did not come from a consumer.
 func (r *Record) AcquisitionDeadline() time.Time {
 	if r.lock == nil {
 		return time.Time{}
@@ -147,19 +145,19 @@ func (r *Record) AcquisitionDeadline() time.Time {
 
 // Batch is the result of a Poll.
 type Batch struct {
-	// Records are the records. Those of one partition are in order.
+	// Records holds the polled records, in order within each partition.
 	Records []*Record
-	// Errs are the partitions that could not be read completely. Damaged
-	// batches are rejected (CORRUPT_MESSAGE, with the offsets). The
-	// consumer goes on with these partitions.
+	// Errs lists the partitions that could not be read completely. Corrupt batches
+	// are rejected (CORRUPT_MESSAGE, with the offsets). The consumer continues to
+	// fetch these partitions.
 	Errs []PartitionError
-	// Skipped are records that were delivered again although a transaction
-	// with them is committed. Only a consumer with a [ClaimLog] has any. They
-	// are acknowledged; there is nothing to do for you.
+	// Skipped lists records that were redelivered after a transaction had
+	// committed them. It is set only with a [ClaimLog]. The consumer acknowledges
+	// them; no action is needed.
 	Skipped []Range
 }
 
-// PartitionError says why a partition could not be read.
+// PartitionError reports why a partition could not be read.
 type PartitionError struct {
 	Topic     string
 	Partition int32
@@ -180,8 +178,8 @@ type Range struct {
 	First, Last int64
 }
 
-// held reports whether the application can still acknowledge the record: a Poll has returned
-// it, nothing has acknowledged it, and its lock lasts as far as is known.
+// held reports whether the application can still acknowledge the record: it was polled, is
+// unacknowledged, and its lock is not known to be lost.
 func (r *Record) held() bool {
 	if r == nil || r.lock == nil {
 		return false
@@ -193,8 +191,8 @@ func (r *Record) held() bool {
 	return l.stage == delivered && !l.from.lost() && !c.now().After(l.deadline)
 }
 
-// lockLeft returns how long the application can keep the record if its lock is not
-// renewed, and whether the lock has ended before the application acknowledged the record.
+// lockLeft returns how long the application can hold the record without a renewal, and
+// whether the lock was lost before the application acknowledged the record.
 func (r *Record) lockLeft() (left time.Duration, lost bool) {
 	if r == nil || r.lock == nil {
 		return 0, false
@@ -207,7 +205,7 @@ func (r *Record) lockLeft() (left time.Duration, lost bool) {
 	switch l.stage {
 	case delivered:
 		lost = l.from.lost() || now.After(l.deadline)
-	case done: // its transaction was aborted after the end of the lock, or a fetch has noticed the end
+	case done: // its transaction was aborted after the lock was lost, or a fetch detected the expiry
 		lost = !l.acked && !l.redelivered
 	}
 	return l.deadline.Sub(now) - l.from.lockDuration/10, lost

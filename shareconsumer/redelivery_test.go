@@ -34,7 +34,7 @@ func TestRedeliveredToTheSameMember(t *testing.T) {
 	k.nothing(c, 300*time.Millisecond)
 }
 
-// A transaction has staged a record that is delivered again. Its commit is refused.
+// A transaction has staged a record that is delivered again. Its commit is rejected.
 func TestRedeliveredDuringTransaction(t *testing.T) {
 	k := embedded(t)
 	c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
@@ -105,9 +105,9 @@ func TestMarkedAfterDeliveredAgain(t *testing.T) {
 	}
 }
 
-// One answer refuses the marks of records and delivers the records again. The marks fail,
+// One response rejects the marks of records and delivers the records again. The marks fail,
 // and are not sent again for the second delivery.
-func TestRefusedAndDeliveredAgain(t *testing.T) {
+func TestRejectedAndDeliveredAgain(t *testing.T) {
 	k := embedded(t)
 	k.write("a", "b")
 	c, told := k.consumerWithResults()

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// renewal is a call of Renew, or what AutoRenew asks for at a time.
+// renewal tracks one Renew call or one automatic renewal.
 type renewal struct {
 	left int // acknowledgements without a result
 	err  error
@@ -22,16 +22,17 @@ func (r *renewal) failed(err error) {
 	}
 }
 
-// Renew prolongs the locks of records (KIP-1222, Kafka 4.2 and later) by the
-// group's lock duration (share.record.lock.duration.ms), counted from now.
-// [Record.AcquisitionDeadline] returns the new end. You must still acknowledge
-// the records. Renew may have to wait for a fetch that the broker holds, for at
-// most [MaxWait], and for less if a lock is about to expire.
+// Renew extends the locks of records (KIP-1222, Kafka 4.2 and later) to the
+// group's lock duration (share.record.lock.duration.ms) from now.
+// [Record.AcquisitionDeadline] returns the new deadline. You must still
+// acknowledge the records. Renew may have to wait up to [MaxWait] for an
+// in-flight fetch, or less if a lock is about to expire.
 //
-// The error is that of the first record that could not be renewed:
+// Renew returns the error of the first record that could not be renewed:
 // [ErrRenewUnsupported], [ErrNotHeld], INVALID_RECORD_STATE if the lock has
-// expired or the group's settings forbid renewals, or the context's. The others
-// are renewed in any case. If ctx ends first, a renewal may still happen.
+// expired or the group's settings forbid renewals, or a context error. The
+// other records are still renewed. If ctx is done first, the renewal may still
+// take effect.
 func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 	const op = "renew"
 	c.mu.Lock()
@@ -77,7 +78,7 @@ func (c *Consumer) queueRenewals(call *renewal, rs []*lockedRecord) {
 	}
 }
 
-// finishRenewal ends a renewal. If err is nil, the locks last until the given time.
+// finishRenewal completes a renewal. If err is nil, until is the new lock deadline.
 func (c *Consumer) finishRenewal(p *sharePartition, a ackRange, until time.Time, err error) {
 	if err == nil {
 		for _, r := range a.recs {
@@ -96,17 +97,17 @@ func (c *Consumer) finishRenewal(p *sharePartition, a ackRange, until time.Time,
 	}
 }
 
-// autoRenews reports whether the consumer renews some of the node's locks by itself. c.mu is held.
+// autoRenews reports whether any of the node's locks are renewed automatically. c.mu is held.
 func (n *node) autoRenews() bool {
-	return (n.c.cfg.autoRenew || n.c.hasDoubtful()) && !n.session.cannotRenew && !n.c.isClosing()
+	return (n.c.cfg.autoRenew || n.c.hasInDoubt()) && !n.session.cannotRenew && !n.c.isClosing()
 }
 
-// needsRenewal reports whether the consumer renews the record's lock by itself. It does for a
-// doubtful record even without AutoRenew: the claim of a dead member may stay open for several
-// locks, each expiry counts as a delivery, and the group would give up a record that nobody has
-// processed (TestWaitingForAnOpenClaimUsesUpNoDeliveries). c.mu is held.
+// needsRenewal reports whether the record's lock is renewed automatically. In-doubt records
+// are renewed even without AutoRenew: a dead member's claim may stay open for several lock
+// durations, each expiry counts as a delivery, and the group would archive a record that was
+// never processed (TestOpenClaimDoesNotIncrementDeliveryCount). c.mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
-	return (r.from.c.cfg.autoRenew || r.doubtful) && r.isUnacked() && r.deadline.After(now)
+	return (r.from.c.cfg.autoRenew || r.inDoubt) && r.isUnacked() && r.deadline.After(now)
 }
 
 // autoRenew queues the renewals that are due. c.mu is held.
@@ -131,12 +132,12 @@ func (c *Consumer) autoRenew(now time.Time) {
 	}
 }
 
-// renewAt returns when AutoRenew renews the locks: when two thirds of the first one are
-// over, or some time after a renewal that failed. ok is false if no lock needs it, or if a
+// renewAt returns when AutoRenew renews the locks: two thirds of the way through the earliest
+// one, or after a backoff if a renewal failed. ok is false if no lock needs renewing, or if a
 // renewal is queued or in flight.
 //
-// sendPending asks this after every change, so the records are looked at only if the answer
-// may have changed.
+// sendPending calls it after every change, so it scans the records only if the result may
+// have changed.
 func (acq *acquisition) renewAt(now time.Time) (at time.Time, ok bool) {
 	if acq.autoRenewal != nil && acq.autoRenewal.left > 0 {
 		return time.Time{}, false
@@ -155,7 +156,7 @@ func (acq *acquisition) renewAt(now time.Time) (at time.Time, ok bool) {
 	return acq.renewAtKnown()
 }
 
-// renewAtKnown is renewAt with firstExpiry as it is.
+// renewAtKnown is like renewAt but uses the cached firstExpiry.
 func (acq *acquisition) renewAtKnown() (at time.Time, ok bool) {
 	at = acq.firstExpiry.Add(-acq.lockDuration / 3)
 	if at.Before(acq.renewNotBefore) {
@@ -164,8 +165,9 @@ func (acq *acquisition) renewAtKnown() (at time.Time, ok bool) {
 	return at, !acq.firstExpiry.IsZero()
 }
 
-// noteNoRenewals has the user told once that AutoRenew has no effect, and why. c.mu is held.
-func (c *Consumer) noteNoRenewals(why error) {
+// recordNoRenewals queues a one-time notification of why AutoRenew has no effect. c.mu is
+// held.
+func (c *Consumer) recordNoRenewals(why error) {
 	if c.cfg.autoRenew && !c.noRenewalsReported {
 		c.noRenewalsReported, c.noRenewalsErr = true, why
 	}
@@ -177,18 +179,18 @@ func (c *Consumer) reportNoRenewals(why error) {
 		c.cfg.onNoRenewals(why)
 		return
 	}
-	c.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; records that are held too long are delivered again", "group", c.group, "err", why)
+	c.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; records that are held too long will be redelivered", "group", c.group, "err", why)
 }
 
-// forbidsRenewal reports whether a broker has refused a renewal because of the group's
-// settings. The error code is that of a lost lock. Only the text differs.
+// forbidsRenewal reports whether a broker rejected a renewal because of the group's settings.
+// The error code is the same as for a lost lock; only the message differs.
 func forbidsRenewal(err error) bool {
 	b, ok := errors.AsType[*brokerError](err)
 	return ok && errors.Is(b.err, kerr.InvalidRecordState) && strings.Contains(b.message, "not enabled")
 }
 
-// failRenewals fails the renewals of a request that was refused because of them. The other
-// acknowledgements in it are sent again.
+// failRenewals fails the renewals that caused a request to be rejected, and resends its other
+// acknowledgements.
 func (c *Consumer) failRenewals(p *sharePartition, acks []ackRange, err error) {
 	renewals, others := split(acks, ackRange.isRenewal)
 	c.failAcks(p, renewals, err)

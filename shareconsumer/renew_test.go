@@ -37,7 +37,7 @@ func TestRenew(t *testing.T) {
 }
 
 // A record is renewed twice, by one call or by several. No request names it twice, since
-// a broker would refuse that request.
+// a broker would reject that request.
 func TestRenewTwice(t *testing.T) {
 	each(t, func(k *kit) {
 		if k.old() {
@@ -90,7 +90,7 @@ func TestRenewalAmongAcknowledgements(t *testing.T) {
 		recs[1].Ack(kgo.AckAccept)
 		recs[2].Ack(kgo.AckRelease)
 		recs[3].Ack(kgo.AckReject)
-		recs[0].Ack(kgo.AckRenew) // leaves at once, and may be answered before the flush
+		recs[0].Ack(kgo.AckRenew) // sent immediately; the response may arrive before the flush
 		_, err := c.FlushAcks(k.Ctx())
 		require.NoError(k, err)
 		var rs shareconsumer.AckResults
@@ -115,8 +115,8 @@ func TestRenewalAmongAcknowledgements(t *testing.T) {
 }
 
 // Records are acknowledged while their renewal waits to be sent. The renewal leaves them
-// out: a broker refuses a request that names an offset twice.
-func TestAcknowledgedBeforeTheRenewalLeft(t *testing.T) {
+// out: a broker rejects a request that names an offset twice.
+func TestAcknowledgedBeforeRenewalIsSent(t *testing.T) {
 	t.Parallel()
 	for name, second := range map[string]func(*shareconsumer.Consumer, []*shareconsumer.Record){
 		"all":  func(c *shareconsumer.Consumer, recs []*shareconsumer.Record) { c.MarkAcks(kgo.AckAccept, recs...) },
@@ -131,7 +131,7 @@ func TestAcknowledgedBeforeTheRenewalLeft(t *testing.T) {
 				c := k.consumer()
 				recs := k.poll(c, 3)
 				held := k.inject(kmsg.ShareAcknowledge, faultnet.DelayRequest, 1, 0)
-				c.MarkAcks(kgo.AckRenew, recs...) // leaves at once
+				c.MarkAcks(kgo.AckRenew, recs...) // sent immediately
 				require.NoError(k, held.WaitHits(k.Ctx(), 1))
 				c.MarkAcks(kgo.AckRenew, recs...) // waits behind it
 				second(c, recs)
@@ -172,9 +172,9 @@ func TestMarksOfDifferentLocks(t *testing.T) {
 	}
 }
 
-// A leader refuses acknowledgements and a renewal together. Close sends the
+// A leader rejects acknowledgements and a renewal together. Close sends the
 // acknowledgements again, and no renewal.
-func TestCloseWithARenewalAmongRefused(t *testing.T) {
+func TestCloseWithARenewalAmongRejected(t *testing.T) {
 	k := follower(t)
 	k.write("late")
 	c := k.consumer()

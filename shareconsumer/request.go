@@ -9,25 +9,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// flight is one request in flight, with what is needed to understand its answer.
+// flight is an in-flight request and the state needed to handle its response.
 type flight struct {
 	n   *node
 	req kmsg.Request
 
 	fetch       bool // it is a ShareFetch, not a ShareAcknowledge
 	endsSession bool
-	renews      bool // renewals are in it
+	renews      bool // it contains renewals
 	strict      bool // MaxRecordsStrict
 
 	acks         map[*sharePartition][]ackRange // in the request, and without a result yet
 	before       map[partitionKey]partitionBefore
-	lockDuration time.Duration // of the group, as known when the request was built; 0: unknown
+	lockDuration time.Duration // the group's lock duration when the request was built; 0 if unknown
 
 	startedAt time.Time
 	maxWait   time.Duration // how long the broker may hold the request
-	cancel    func()        // closes the connection; nil if the consumer must wait for the answer
+	cancel    func()        // closes the connection; nil if the consumer must wait for the response
 
-	locksFrom time.Time // what the answer brings is locked since then
+	locksFrom time.Time // start time of the locks that the response grants
 	decoded   map[partitionKey]*decodedPartition
 }
 
@@ -41,7 +41,7 @@ func (n *node) newFlight() *flight {
 	return &flight{n: n, lockDuration: n.c.lockDuration, acks: make(map[*sharePartition][]ackRange)}
 }
 
-// take moves the acknowledgements of a partition that can go now into the request.
+// take moves a partition's sendable acknowledgements into the request.
 func (f *flight) take(p *sharePartition) {
 	if acks := p.takeAcks(f.renews); len(acks) > 0 {
 		f.acks[p] = acks
@@ -86,10 +86,10 @@ func (f *flight) fetchRecords(now time.Time) *flight {
 	return f
 }
 
-// fetchNothing makes f the first request of a session that replaces another one. It asks for
-// no records, so that the acknowledgements, which may not be in the first request, can follow
-// at once. It names the partitions nevertheless. At the end of a session a broker releases
-// the locks in the session's partitions only; in others they would last until they expire.
+// fetchNothing makes f the first request of a replacement session. It requests no records, so
+// that the acknowledgements, which are not allowed in the first request, can follow
+// immediately. It still lists the partitions: when a session closes, the broker releases
+// locks only in that session's partitions, and any others would be held until they expire.
 func (f *flight) fetchNothing(now time.Time) *flight {
 	f.buildFetch(now)
 	f.req.(*kmsg.ShareFetchRequest).MaxRecords = 0
@@ -103,13 +103,13 @@ func (f *flight) buildFetch(now time.Time) {
 	req.MinBytes, req.MaxBytes = c.cfg.minBytes, c.cfg.maxBytes
 	req.MaxRecords, req.BatchSize = c.pace.limit, c.pace.limit
 	f.req, f.fetch, f.strict = req, true, c.cfg.strict
-	if f.strict || c.cfg.prefersStrict || c.pace.isSlow() { // in version 1 the field is missing, and whole batches come
+	if f.strict || c.cfg.prefersStrict || c.pace.isSlow() { // version 1 lacks the field and returns whole batches
 		req.ShareAcquireMode = 1
 	}
 	n.forgetExpired(now)
 
-	// The session keeps its partitions: a fetch names those that are new, or have
-	// acknowledgements, and those to be removed.
+	// Share sessions are incremental: a fetch lists only the partitions that are new, have
+	// acknowledgements, or are being removed.
 	var named, removed []*sharePartition
 	f.before = make(map[partitionKey]partitionBefore, len(n.partitions))
 	for key, p := range n.partitions {
@@ -163,13 +163,13 @@ func byTopic(partitions iter.Seq[*sharePartition]) map[[16]byte][]*sharePartitio
 // the session: acknowledgements, renewals and Close wait behind the fetch.
 const maxWaitHolding = 2 * time.Second
 
-// allowedWait returns how long the broker may hold the fetch until there are records. Other
-// requests to it wait as long, renewals among them. And the records that come in the end are
-// locked since the fetch was sent, so little would be left of their locks.
+// allowedWait returns how long the broker may hold the fetch while waiting for records. Other
+// requests to the broker, including renewals, wait behind it. Locks are also measured from
+// when the fetch was sent, so a long wait would leave little lock time.
 func (f *flight) allowedWait(now time.Time) time.Duration {
 	n := f.n
 	if n.c.fetchingAhead {
-		return 0 // nobody waits for it, and acknowledgements may soon wait behind it
+		return 0 // no Poll is waiting, and it could delay acknowledgements
 	}
 	const least = 10 * time.Millisecond
 	wait := n.c.cfg.maxWait
@@ -183,7 +183,7 @@ func (f *flight) allowedWait(now time.Time) time.Duration {
 		for i := range acq.recs {
 			if r := &acq.recs[i]; r.stage != done && r.deadline.After(now) {
 				wait = min(wait, max(r.deadline.Sub(now)/8, least))
-				break // the others' locks end at about the same time
+				break // the other locks expire at about the same time
 			}
 		}
 	}

@@ -2,16 +2,16 @@ package shareconsumer
 
 import "github.com/twmb/franz-go/pkg/kgo"
 
-// rawRecords is the record batches of a partition as a fetch has brought them. They are
-// decoded again if the application is to get a record once more, since it may have changed
-// the one it has. That is rare. To keep a copy of each record instead would cost a fifth of
-// a core at a million records a second.
+// rawRecords holds a partition's record batches as fetched. They are decoded again when a
+// record must be returned a second time, since the application may have modified its copy.
+// That is rare, whereas copying every record up front would cost a fifth of a core at a
+// million records per second.
 type rawRecords struct {
 	bytes []byte
-	first int64 // acquired offset
+	first int64 // first acquired offset
 }
 
-// reread returns new copies of records, as they were read.
+// reread returns fresh copies of records as they were fetched.
 //
 // If a batch is not compressed, Key and Value point into the bytes that are decoded here,
 // and an application may have written into them. With checkCRC, the records of such a batch
@@ -36,8 +36,8 @@ func (c *Consumer) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecord
 	return copies
 }
 
-// asRead returns records as they were read, with the same locks. Records that no consumer
-// has returned are returned as they are.
+// asRead returns records as they were fetched, with the same locks. Records that did not come
+// from a consumer are returned unchanged.
 func asRead(recs []*Record) []*Record {
 	byConsumer := make(map[*Consumer][]*lockedRecord)
 	for _, r := range recs {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// sendPending sends every node its next request, if there is anything to send and none is
-// in flight. Whoever changes the state calls it. c.mu is held.
+// sendPending sends every node its next request, if it has one and none is in flight. It must
+// be called after every state change. c.mu is held.
 func (c *Consumer) sendPending() {
 	if c.life.Err() != nil {
 		return
@@ -18,9 +18,9 @@ func (c *Consumer) sendPending() {
 	c.setTimer(now)
 }
 
-// setTimer sets the timer for what is due next: the end of a back-off, marks that no fetch
-// has carried, a renewal, a request that keeps a connection alive, or the end of a session
-// that a commit has kept alive. c.mu is held.
+// setTimer sets the timer to the next deadline: ending a backoff, sending marks that no fetch
+// has carried, renewing locks, sending a keepalive, or closing a session held open for a
+// commit. c.mu is held.
 func (c *Consumer) setTimer(now time.Time) {
 	var next time.Time
 	at := func(t time.Time) {
@@ -47,7 +47,7 @@ func (c *Consumer) setTimer(now time.Time) {
 		for acq := range n.session.acquisitions {
 			if t, ok := acq.renewAt(now); ok && t.After(now) {
 				at(t)
-			} else if ok { // overdue: an abort has returned the records late, say
+			} else if ok { // overdue, for example because an abort requeued the records late
 				at(now.Add(1))
 			}
 		}
@@ -70,8 +70,8 @@ func (c *Consumer) onTimer() {
 	c.sendPending()
 }
 
-// wait releases c.mu until something has changed, and locks it again. It returns an error if
-// ctx has ended or Close has finished. c.mu is held.
+// wait releases c.mu until the state changes, then reacquires it. It returns an error if ctx
+// is done or Close has finished. c.mu is held.
 func (c *Consumer) wait(ctx context.Context) error { return c.waitUnless(ctx, c.closed) }
 
 // waitUnless is wait, but returns ErrClosed when ended is closed. If ended is nil, it waits
@@ -90,7 +90,7 @@ func (c *Consumer) waitUnless(ctx context.Context, ended <-chan struct{}) error 
 	}
 }
 
-// wakeWaiters ends all calls of wait. c.mu is held.
+// wakeWaiters wakes all goroutines blocked in wait. c.mu is held.
 func (c *Consumer) wakeWaiters() {
 	close(c.changed)
 	c.changed = make(chan struct{})

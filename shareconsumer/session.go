@@ -9,42 +9,40 @@ import (
 // session is a share session with one broker. If it ends before its records are
 // acknowledged, the broker releases them.
 type session struct {
-	epoch        int32 // of the next request; 0 begins the session
-	lost         bool  // with all of its locks
+	epoch        int32 // epoch of the next request; 0 opens the session
+	lost         bool  // the session and all its locks are lost
 	acquisitions map[*acquisition]struct{}
 
-	confirmedAt    time.Time // when the broker last had the session, as its answers show
+	confirmedAt    time.Time // when a response last confirmed the session
 	commitsKnownAt time.Time // when the broker has the markers of commits with its records
-	cannotRenew    bool      // the broker's version has no renewals
+	cannotRenew    bool      // the broker is too old to renew locks
 }
 
 func newSession() *session { return &session{acquisitions: make(map[*acquisition]struct{})} }
 
-// loseSession notes that the broker has forgotten the share session, or that the
-// connection is broken, which has the same effect: nothing that was acquired in it is held
-// any more.
+// loseSession marks the share session as lost, because the broker dropped it or the
+// connection broke. No record acquired in it is held any longer.
 func (n *node) loseSession() {
 	n.session.lost = true
 	n.failUnsent()
 	n.session = newSession()
 }
 
-// failUnsent gives every acknowledgement that is in no request the result that the session
-// is lost.
+// failUnsent fails every unsent acknowledgement with errSessionLost.
 func (n *node) failUnsent() {
 	for _, p := range n.partitions {
 		n.c.failAcks(p, append(ackRanges(p.marked), p.queued...), errSessionLost)
-		for _, refused := range p.resend {
-			n.c.failAcks(p, refused, errSessionLost)
+		for _, rejected := range p.resend {
+			n.c.failAcks(p, rejected, errSessionLost)
 		}
 		p.marked, p.queued, p.resend, p.inSession, p.sendBy = nil, nil, nil, false, time.Time{}
 	}
 }
 
-// neededByTransaction reports whether the share session must not end because of a
-// transaction. A broker releases the records of a session that ends, so they would be
-// delivered again although a transaction has staged them. The same happens if the
-// transaction has just committed and the broker does not have the marker yet. c.mu is held.
+// neededByTransaction reports whether the share session must stay open for a transaction. A
+// broker releases the records of a closed session, so they would be redelivered even though a
+// transaction has staged them. The same happens if the transaction has just committed and the
+// broker does not have the marker yet. c.mu is held.
 func (n *node) neededByTransaction() bool {
 	if n.c.now().Before(n.session.commitsKnownAt) {
 		return true
@@ -59,9 +57,9 @@ func (n *node) neededByTransaction() bool {
 	return false
 }
 
-// releaseHeld queues a release of every record that is not acknowledged, for Close to send.
-// At the end of a share session a broker releases by itself only what belongs to the
-// partitions that are still in it. Those of a paused topic are not (request.go), and their
+// releaseHeld queues a release of every unacknowledged record, for Close to send. When a
+// share session closes, the broker automatically releases only the records of partitions
+// still in the session. Paused partitions are removed from it (see buildFetch), so their
 // records would stay locked until the locks expire.
 func (n *node) releaseHeld() {
 	for acq := range n.session.acquisitions {
@@ -80,8 +78,8 @@ func (n *node) releaseHeld() {
 	}
 }
 
-// forgetExpired gives up records that nobody has acknowledged in twice the time of their
-// locks. Otherwise they would stay in memory, and shorten the wait of every later fetch.
+// forgetExpired drops records that are still unacknowledged after twice their lock duration.
+// Otherwise they would stay in memory and reduce the max wait of every later fetch.
 func (n *node) forgetExpired(now time.Time) {
 	for acq := range n.session.acquisitions {
 		for i := range acq.recs {
@@ -106,22 +104,22 @@ func (n *node) keepAliveAt() (at time.Time, ok bool) {
 	return n.session.confirmedAt.Add(keepAlive), true
 }
 
-// mayReplaceSession reports whether the consumer keeps its locks when the broker answers
-// INVALID_SHARE_SESSION_EPOCH. That answer means that the broker has a share session of
-// this member, with the locks, at another epoch: a request that the consumer had given up
-// came late, say, and took the epoch.
+// mayReplaceSession reports whether the consumer keeps its locks after
+// INVALID_SHARE_SESSION_EPOCH. That error means that the broker has this member's share
+// session and locks at a different epoch, for example because an abandoned request arrived
+// late and consumed the epoch.
 //
-// With records of a transaction that is too dangerous. The late request may have begun the
-// broker's session on the old connection. If that connection ends before the consumer has
-// begun another session, the broker releases the records, and the consumer does not notice.
-// An acknowledgement would then fail, as it should, but a transaction would commit records
-// that another member has. The session and its locks are therefore given up, as they are
-// when the broker refuses two sessions in a row.
+// Keeping the locks is unsafe if records are in a transaction. The late request may have
+// opened the broker's session on the old connection. If that connection closes before the
+// consumer opens another session, the broker releases the records without the consumer
+// noticing. A plain acknowledgement would then correctly fail, but a transaction would commit
+// records that another member holds. The session and its locks are therefore abandoned, as
+// they are when the broker rejects two sessions in a row.
 func (n *node) mayReplaceSession() bool {
 	return n.failures == 0 && !n.c.isLeaving() && !n.neededByTransaction()
 }
 
-// replaceSession has the next request begin a new share session, in which the member keeps
+// replaceSession makes the next request open a new share session, in which the member keeps
 // its locks.
 func (n *node) replaceSession(err error) {
 	n.session.epoch = 0

@@ -21,7 +21,7 @@ import (
 )
 
 // The broker has forgotten the share session. Each acknowledgement fails once, none is in
-// the first request of the next session, and the consumer goes on.
+// the first request of the next session, and the consumer continues.
 func TestSessionForgotten(t *testing.T) {
 	each(t, func(k *kit) {
 		k.produce(9)
@@ -50,7 +50,7 @@ func TestSessionForgotten(t *testing.T) {
 }
 
 // The broker has forgotten the share session, and no partition has a leader for a while.
-// Marks fail at once, FlushAcks does not wait for leaders, and the consumer goes on when
+// Marks fail immediately, FlushAcks does not wait for leaders, and the consumer continues when
 // there are some.
 func TestSessionForgottenWhileNobodyLeads(t *testing.T) {
 	each(t, func(k *kit) {
@@ -91,10 +91,10 @@ func TestSessionForgottenWhileNobodyLeads(t *testing.T) {
 	})
 }
 
-// Records are marked during a fetch, whose connection then breaks. Each mark fails once
-// and is not sent in the next session. The records come again long before their locks
-// would end: the consumer begins the next session only when the broker has noticed the
-// end of the old connection.
+// Records are marked during a fetch whose connection then breaks. Each mark fails once and is
+// not sent in the next session. The records are redelivered long before their locks would
+// expire, because the consumer opens the next session only after the broker has detected the
+// disconnect.
 func TestMarkedWhileTheConnectionBreaks(t *testing.T) {
 	each(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "60000")
@@ -131,7 +131,7 @@ func TestMarkedWhileTheConnectionBreaks(t *testing.T) {
 	})
 }
 
-// The broker answers INVALID_SHARE_SESSION_EPOCH and has the locks. The consumer begins
+// The broker returns INVALID_SHARE_SESSION_EPOCH and has the locks. The consumer begins
 // another share session, and can still acknowledge its records.
 func TestLocksOutlastAnInvalidSessionEpoch(t *testing.T) {
 	each(t, func(k *kit) {
@@ -143,9 +143,9 @@ func TestLocksOutlastAnInvalidSessionEpoch(t *testing.T) {
 		recs := k.poll(c, 9)
 		begun, _ := sent(0)
 		c.MarkAcks(kgo.AckAccept, recs[:3]...)
-		refused := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.ShareAcknowledge), Node: faultnet.Any, Action: faultnet.Rewrite, EditRequest: atAnotherEpoch})
+		rejected := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.ShareAcknowledge), Node: faultnet.Any, Action: faultnet.Rewrite, EditRequest: atAnotherEpoch})
 		k.flush(c)
-		require.Equal(k, 1, refused.Hits())
+		require.Equal(k, 1, rejected.Hits())
 		c.MarkAcks(kgo.AckAccept, recs[3:8]...)
 		k.flush(c)
 		all, good := told.count()
@@ -158,7 +158,7 @@ func TestLocksOutlastAnInvalidSessionEpoch(t *testing.T) {
 	})
 }
 
-// A broker forgets each share session at once, or after its first request. The consumer
+// A broker forgets each share session immediately, or after its first request. The consumer
 // pauses before it begins another one.
 func TestLostSessionsDoNotSpin(t *testing.T) {
 	t.Parallel()
@@ -192,7 +192,7 @@ func newSessionLimitKit(t *testing.T, b testkit.Backend) *kit {
 	return newKitOn(t, b, kafkatest.Shared(t, limited))
 }
 
-// A leader takes no more share sessions. Poll says so, and the consumer goes on when
+// A leader takes no more share sessions. Poll says so, and the consumer continues when
 // there is room.
 func TestSessionLimit(t *testing.T) {
 	t.Parallel()

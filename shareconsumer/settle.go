@@ -9,10 +9,10 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Discard has nothing to wait for: requests are the session's.
+// Discard has nothing to wait for, because the session owns the requests.
 func (stager) Discard(context.Context) error { return nil }
 
-// Settle gives the records back, or ends them.
+// Settle requeues or finishes the staged records, depending on the verdict.
 func (st stager) Settle(v txnsession.Verdict) {
 	c := st.c
 	back := v == txnsession.Aborted || v == txnsession.Nothing
@@ -21,15 +21,15 @@ func (st stager) Settle(v txnsession.Verdict) {
 	defer c.unlockAndNotify()
 	recs := c.takeStaged(st.s)
 	if back {
-		c.giveBack(recs, copies)
+		c.requeue(recs, copies)
 	} else {
-		c.noteCommit(recs)
+		c.recordCommit(recs)
 		for _, r := range recs {
 			r.acked = true
 			r.finish()
 		}
 	}
-	c.goOn()
+	c.resume()
 }
 
 // takeStaged takes the records out of the session's transaction. c.mu is held.
@@ -42,14 +42,15 @@ func (c *Consumer) takeStaged(s *txnsession.Session) []*lockedRecord {
 	return recs
 }
 
-// isGone reports whether the consumer can do nothing any more for a record that a transaction had.
+// isGone reports whether a record from a transaction can no longer be acknowledged or
+// requeued.
 func (r *lockedRecord) isGone(now time.Time) bool {
 	return r.from.lost() || now.After(r.deadline) || r.redelivered || r.from.c.isClosing()
 }
 
-// giveBack has Poll return records of a transaction that was not committed, in new copies. Those
+// requeue buffers fresh copies of an uncommitted transaction's records for Poll. Records
 // without a copy are released. c.mu is held.
-func (c *Consumer) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
+func (c *Consumer) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
 	now := c.now()
 	var release []*lockedRecord
 	for _, r := range recs {
@@ -65,7 +66,7 @@ func (c *Consumer) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.
 			c.buffer.push(r)
 			continue
 		}
-		if fresh != nil { // it has changed since
+		if fresh != nil { // the state changed after the record was copied
 			c.unbuffered = append(c.unbuffered, fresh)
 		}
 	}
@@ -73,15 +74,16 @@ func (c *Consumer) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.
 	c.mark(kgo.AckRelease, release)
 }
 
-// goOn goes on after the end of a transaction. c.mu is held.
-func (c *Consumer) goOn() {
+// resume continues work that was waiting for a transaction to end. c.mu is held.
+func (c *Consumer) resume() {
 	c.sendPending()
 	c.closeWhenSettled()
 	c.wakeWaiters()
 }
 
-// copiesToReturn returns the records that Poll is to return again as they were read, since the
-// application may have changed its own. It tells the hooks of them, before Poll can.
+// copiesToReturn returns fresh copies of the records that Poll must return again, since the
+// application may have modified the originals. It calls the buffered hooks before Poll can
+// return the copies.
 func (st stager) copiesToReturn(back bool) map[*lockedRecord]*kgo.Record {
 	c := st.c
 	if !back || c.cfg.releaseOnAbort {
@@ -95,7 +97,7 @@ func (st stager) copiesToReturn(back bool) map[*lockedRecord]*kgo.Record {
 		}
 	}
 	c.mu.Unlock()
-	copies := c.reread(recs, true) // the broker sends the others again
+	copies := c.reread(recs, true) // the broker redelivers any that cannot be copied
 	for _, h := range c.hooks.onBuffered {
 		for _, rec := range copies {
 			h.OnFetchRecordBuffered(rec)

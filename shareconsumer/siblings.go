@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// siblings are the consumers of this process that use a claim log, each with the id of its
-// cluster. A consumer of the same group with another claim log, or none, is refused: some records
-// would be processed twice. Members in other processes cannot be seen.
+// siblings maps each consumer in this process that uses a claim log to its cluster ID. A
+// consumer of the same group with a different claim log, or none, is rejected, because some
+// records would be processed twice. Members in other processes cannot be detected.
 //
 // No consumer uses a sibling's client: its cluster may be down, or in another synctest bubble.
 var siblings = struct {
@@ -45,8 +45,8 @@ func (c *Consumer) joinSiblings(ctx context.Context) error {
 	return nil
 }
 
-// checkSiblings refuses a consumer without a claim log while a member of its group uses one,
-// whichever of them began first.
+// checkSiblings rejects a consumer without a claim log while a member of its group uses one,
+// regardless of which started first.
 func (c *Consumer) checkSiblings(ctx context.Context) error {
 	sameName := false
 	siblings.RLock()
@@ -66,11 +66,12 @@ func (c *Consumer) checkSiblings(ctx context.Context) error {
 	return c.siblingConflict(cluster)
 }
 
-// siblingConflict returns an error if a member of the group has another claim log. siblings is locked.
+// siblingConflict returns an error if a member of the group has another claim log. siblings
+// is locked.
 func (c *Consumer) siblingConflict(cluster string) error {
 	for other, theirs := range siblings.clusters {
 		if theirs == cluster && other.group == c.group && other.cfg.claimLog != c.cfg.claimLog {
-			return fmt.Errorf("%w: this consumer has claim log %q, and another one of group %q in this process has %q; all members need the same", ErrClaimLogConfig, c.cfg.claimLog, c.group, other.cfg.claimLog)
+			return fmt.Errorf("%w: this consumer uses claim log %q, but another member of group %q in this process uses %q; all members must use the same claim log", ErrClaimLogConfig, c.cfg.claimLog, c.group, other.cfg.claimLog)
 		}
 	}
 	return nil

@@ -27,7 +27,7 @@ func TestCloseBeforeAnyPollOfTheProcess(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
-func TestMemberWithAClosedClientRefusesNobody(t *testing.T) {
+func TestMemberWithAClosedClientRejectsNobody(t *testing.T) {
 	k := embeddedClaims(t)
 	k.write("0")
 	c, s := k.member("a")
@@ -37,7 +37,7 @@ func TestMemberWithAClosedClientRefusesNobody(t *testing.T) {
 	k.poll(k.consumer(), 1)
 }
 
-func TestMemberWithAMissingClaimLogRefusesNobody(t *testing.T) {
+func TestMemberWithAMissingClaimLogRejectsNobody(t *testing.T) {
 	k := embeddedClaims(t)
 	k.write("0")
 	_, err := k.consumer(shareconsumer.ClaimLog("missing")).Poll(k.Ctx(), 1)
@@ -47,7 +47,7 @@ func TestMemberWithAMissingClaimLogRefusesNobody(t *testing.T) {
 }
 
 // Another cluster has a group of the same name, and is down.
-func TestMemberOnAnotherClusterRefusesNobody(t *testing.T) {
+func TestMemberOnAnotherClusterRejectsNobody(t *testing.T) {
 	k := embeddedClaims(t)
 	other := newKit(t, backends[0])
 	other.group = k.group
@@ -61,7 +61,7 @@ func TestMemberOnAnotherClusterRefusesNobody(t *testing.T) {
 	k.poll(c, 1)
 }
 
-func TestMemberWithAClaimLogRefusesAllOtherKinds(t *testing.T) {
+func TestMemberWithAClaimLogRejectsAllOtherKinds(t *testing.T) {
 	k := embeddedClaims(t)
 	k.write("0")
 	plain := k.consumer()
@@ -72,6 +72,6 @@ func TestMemberWithAClaimLogRefusesAllOtherKinds(t *testing.T) {
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "second", nil))
 	for _, other := range []*shareconsumer.Consumer{plain, k.consumer(shareconsumer.ClaimLog("second"))} {
 		_, err := other.Poll(k.Ctx(), 1)
-		require.ErrorContains(t, err, "all members need the same")
+		require.ErrorContains(t, err, "all members must use the same")
 	}
 }

@@ -50,7 +50,7 @@ func TestTransactionChangesWhileAcknowledging(t *testing.T) {
 }
 
 // A record that is acknowledged in another way before the session hears of the call
-// is not taken into the transaction, which goes on without it.
+// is not taken into the transaction, which continues without it.
 func TestAcknowledgedWhileAcknowledging(t *testing.T) {
 	k := newKit(t, backends[0], txntest.KIP1289(txntest.LocksExpire))
 	c, s, recs := k.begun(1)

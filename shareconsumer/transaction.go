@@ -21,9 +21,9 @@ var (
 	// support acknowledgements in transactions (KIP-1289 on every broker).
 	// No acknowledgement was sent. It wraps kerr.UnsupportedVersion.
 	ErrTransactionalAcksUnsupported = txnsession.ErrShareAcksUnsupported
-	// ErrLockExpired is the cause if a record's lock has expired, so that
-	// its acknowledgement was not added to a transaction, or a commit was
-	// not sent. Another member may have the record.
+	// ErrLockExpired means that an acknowledgement was not added to a transaction,
+	// or a commit was not sent, because a record's lock has expired. Another
+	// member may have acquired the record.
 	ErrLockExpired = errors.New("the record's acquisition lock has expired")
 	// ErrImplicitAcks is returned by AcknowledgeTransactionally in implicit
 	// mode, because the next Poll accepts the same records.
@@ -60,8 +60,8 @@ func acks(status kgo.AckStatus, rs []*Record) []Ack {
 // count as a delivery.
 func ReleaseOnAbort() Opt { return opt{func(c *config) { c.releaseOnAbort = true }} }
 
-// GroupMetadata returns the metadata by which the group knows the consumer.
-// Before the first Poll, and while the consumer joins, the epoch is 0.
+// GroupMetadata returns the metadata that identifies the consumer in its group.
+// The epoch is 0 before the first Poll and while the consumer is joining.
 func (c *Consumer) GroupMetadata() txnsession.ShareGroupMetadata {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,34 +71,34 @@ func (c *Consumer) GroupMetadata() txnsession.ShareGroupMetadata {
 // AcknowledgeTransactionally adds acknowledgements to the session's open
 // transaction (KIP-1289). If it commits, the records are done. If it aborts,
 // the next Poll returns them again, or [ReleaseOnAbort] releases them. Until
-// then no other acknowledgement applies to them. If the session has failed for
-// good, for example because it was fenced, its Close gives them back. You can
-// also end the transaction after [Consumer.Close]; an Abort then gives the
-// records back to the group.
+// then, no other acknowledgement applies to them. If the session has failed
+// permanently, for example because it was fenced, closing the session returns
+// them to the consumer. You can also end the transaction after
+// [Consumer.Close]; Abort then releases the records to the group.
 //
-// Legal while a transaction is open. These errors mean that nothing was sent
-// and the transaction goes on: [ErrNotHeld] if a record is not held,
+// A transaction must be open. These errors mean that nothing was sent and the
+// transaction can continue: [ErrNotHeld] if a record is not held,
 // [ErrLockExpired] if its lock has expired, and INVALID_RECORD_STATE for any
-// status but accept and reject. These make it abortable (call Abort, then
-// Begin): [ErrTransactionalAcksUnsupported], an unknown member, a member epoch
-// that stays outdated, and records that the broker does not consider held by
-// this consumer.
+// status other than accept and reject. These make it abortable (call Abort,
+// then Begin): [ErrTransactionalAcksUnsupported], an unknown member, a member
+// epoch that remains stale, and records that the broker does not consider held
+// by this consumer.
 //
-// Records that an error kept out of the transaction are still held: no Poll
-// returns them again, and [AutoRenew] holds them until you acknowledge or
-// release them. To release them, call MarkAcks with kgo.AckRelease after the
-// Abort. This also releases records that were part of the transaction, which
-// the next Poll would return. Before the Abort, the result for those is
-// [ErrNotHeld].
+// Records that were not added to the transaction because of an error are still
+// held: Poll does not return them again, and [AutoRenew] renews them until you
+// acknowledge or release them. To release them, call MarkAcks with
+// kgo.AckRelease after Abort. This also releases records that were part of the
+// transaction, which the next Poll would otherwise return. Before Abort,
+// marking those fails with [ErrNotHeld].
 //
-// If ctx ends first, Commit is refused until you repeat the call with the same
-// acknowledgements, or abort. If a lock expires, the broker may give the record
-// to another member. A later Commit is not sent: it fails with
+// If ctx is done first, Commit fails until you retry the call with the same
+// acknowledgements, or abort. If a lock expires, the broker may deliver the
+// record to another member. A later Commit is then not sent: it fails with
 // [ErrLockExpired], which is abortable.
 //
-// No released broker has KIP-1289: use a [ClaimLog] there. This call then sends
-// nothing, and an expired lock is no error. Commit fails with [ErrDuplicate]
-// instead, if another member has committed the record.
+// No released broker supports KIP-1289, so use a [ClaimLog] with those. This
+// call then sends nothing, and an expired lock is not an error. Instead, Commit
+// fails with [ErrDuplicate] if another member has committed the record.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
 	const op = "acknowledge in a transaction"
 	switch {
@@ -149,7 +149,7 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 		for _, a := range staging {
 			a.rec.unconfirmed = err != nil
 			if s := a.rec.from.session; err == nil && began.After(s.confirmedAt) {
-				s.confirmedAt = began // the leader has found the locks since
+				s.confirmedAt = began // the leader has confirmed the locks since then
 			}
 		}
 		c.mu.Unlock()
@@ -179,16 +179,16 @@ func (c *Consumer) sameCluster(ctx context.Context, s *txnsession.Session) error
 	return err
 }
 
-// stager is the consumer as the participant of a session. What is staged in its
-// open transaction is in the consumer's staged.
+// stager adapts the consumer to txnsession.Participant. The records of the session's open
+// transaction are in c.staged[s].
 type stager struct {
 	c *Consumer
 	s *txnsession.Session
 }
 
-// lockedAck is an Ack with what the consumer keeps of its record.
+// lockedAck is an Ack resolved to the consumer's state for its record.
 type lockedAck struct {
-	rec    *lockedRecord // nil: the consumer has not returned it
+	rec    *lockedRecord // nil if the record did not come from this consumer
 	status kgo.AckStatus
 }
 
@@ -200,22 +200,22 @@ func (c *Consumer) lockedAcks(acks []Ack) []lockedAck {
 	return as
 }
 
-// stageable looks whether every record may be acknowledged in the session's
-// transaction. c.mu is held.
+// stageable checks that every record can be acknowledged in the session's transaction. c.mu
+// is held.
 func (c *Consumer) stageable(s *txnsession.Session, acks []lockedAck) error {
 	if c.isClosing() {
 		return ErrClosed
 	}
 	now := c.now()
-	c.checks = max(c.checks+1, 1) // 0 is that of a new record
+	c.checks = max(c.checks+1, 1) // 0 is reserved for new records
 	for i, a := range acks {
 		r := a.rec
 		switch {
 		case a.status != kgo.AckAccept && a.status != kgo.AckReject:
 			return fmt.Errorf("%v is not allowed in a transaction, only accept and reject: %w", a.status, kerr.InvalidRecordState)
 		case r == nil:
-			return fmt.Errorf("%w: record %d of %d was not returned by it", ErrNotHeld, i+1, len(acks))
-		case r.stage == staged && r.txn == s && r.unconfirmed && r.status == a.status: // repeated
+			return fmt.Errorf("%w: record %d of %d did not come from this consumer", ErrNotHeld, i+1, len(acks))
+		case r.stage == staged && r.txn == s && r.unconfirmed && r.status == a.status: // a retry
 		case r.stage != delivered || r.from.lost() && c.claims == nil:
 			return r.notHeld()
 		case now.After(r.deadline) && c.claims == nil:
@@ -231,8 +231,7 @@ func (c *Consumer) stageable(s *txnsession.Session, acks []lockedAck) error {
 	return nil
 }
 
-// stage takes records out of the plain path, into the session's transaction. It returns
-// those that were not there before.
+// stage moves records into the session's transaction and returns the newly staged ones.
 func (c *Consumer) stage(s *txnsession.Session, acks []lockedAck) (taken []*lockedRecord, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,7 +251,8 @@ func (c *Consumer) stage(s *txnsession.Session, acks []lockedAck) (taken []*lock
 	return taken, nil
 }
 
-// unstage takes stage back, unless Settle has done so: the transaction takes no more records.
+// unstage reverts stage when the transaction accepts no more records, unless Settle already
+// has.
 func (c *Consumer) unstage(s *txnsession.Session, taken []*lockedRecord) {
 	c.mu.Lock()
 	defer c.unlockAndNotify()

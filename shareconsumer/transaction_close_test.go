@@ -24,7 +24,7 @@ func (k *kit) closed() (s *txnsession.Session, staged []*shareconsumer.Record, n
 	require.NoError(k, c.Close(k.Ctx()))
 	next = k.consumer()
 	rest := k.poll(next, 4)
-	require.Equal(k, values(recs[5:]), values(rest), "the rest is released at once")
+	require.Equal(k, values(recs[5:]), values(rest), "the rest is released immediately")
 	next.MarkAcks(kgo.AckAccept, rest...)
 	require.NoError(k, c.Close(k.Ctx()), "once more")
 	return s, recs[:3], next
@@ -35,7 +35,7 @@ func (k *kit) closed() (s *txnsession.Session, staged []*shareconsumer.Record, n
 func TestCommitAfterClose(t *testing.T) {
 	modes(t, func(k *kit) {
 		s, _, c := k.closed()
-		resume := k.emb.StallMarkers() // as with Kafka, which answers before they are written
+		resume := k.emb.StallMarkers() // as with Kafka, which responds before they are written
 		require.NoError(k, s.Commit(k.Ctx()))
 		k.nothing(c, 300*time.Millisecond)
 		resume()

@@ -17,7 +17,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Corner case 3 of KIP-1289: another owner has the transactional id.
+// Corner case 3 of KIP-1289: another owner has the transactional ID.
 func TestAcknowledgeAfterFence(t *testing.T) {
 	modes(t, func(k *kit) {
 		c, s, recs := k.begun(3)
@@ -91,12 +91,12 @@ func TestAcknowledgeForWrongMember(t *testing.T) {
 	}
 }
 
-// Another member joins, and the coordinator moves this member's epoch. A leader refuses
-// the old epoch while the heartbeat with the new one has no answer. The acknowledgement
-// waits for that answer.
+// Another member joins, and the coordinator bumps this member's epoch. A leader rejects the
+// old epoch while the heartbeat response with the new one is in flight. The acknowledgement
+// waits for that response.
 func TestStaleMemberEpoch(t *testing.T) {
 	modes(t, func(k *kit) {
-		c, s, recs := k.begun(3, txnsession.OwnConnection()) // not behind the answer that is held
+		c, s, recs := k.begun(3, txnsession.OwnConnection()) // not behind the response that is held
 		before := c.GroupMetadata()
 		other := k.consumer()
 		k.nothing(other, 2*shortly)
@@ -107,7 +107,7 @@ func TestStaleMemberEpoch(t *testing.T) {
 		})
 		c.Subscribe(k.Topic)
 		require.NoError(k, held.WaitHits(k.Ctx(), 1))
-		require.Eventually(k, func() bool { return k.memberEpoch(before.MemberID) > before.MemberEpoch }, 30*time.Second, 5*time.Millisecond, "the coordinator has moved the epoch")
+		require.Eventually(k, func() bool { return k.memberEpoch(before.MemberID) > before.MemberEpoch }, 30*time.Second, 5*time.Millisecond, "the coordinator has bumped the epoch")
 		done := make(chan error, 1)
 		go func() { done <- c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...) }()
 		require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
@@ -127,7 +127,7 @@ func TestStaleMemberEpoch(t *testing.T) {
 	})
 }
 
-// A leader refuses every member epoch. The acknowledgement fails after two heartbeats.
+// A leader rejects every member epoch. The acknowledgement fails after two heartbeats.
 func TestStaleMemberEpochStays(t *testing.T) {
 	modes(t, func(k *kit) {
 		c, s, recs := k.begun(3)
@@ -140,24 +140,24 @@ func TestStaleMemberEpochStays(t *testing.T) {
 		require.ErrorIs(k, err, kerr.StaleMemberEpoch)
 		require.True(k, txnsession.IsAbortable(err), err)
 		require.Equal(k, 1, stale.Hits())
-		require.LessOrEqual(k, k.Requests(kmsg.ShareGroupHeartbeat)-beats, 3, "the group was asked")
+		require.LessOrEqual(k, k.Requests(kmsg.ShareGroupHeartbeat)-beats, 3, "heartbeats sent for a new epoch")
 		stale.Remove()
 		k.abortable(c, s, recs, err)
 	})
 }
 
-// Corner case 11 of KIP-1289: one leader stages its records and another refuses. After
-// the abort all of them are delivered again.
-func TestOneOfSeveralLeadersRefuses(t *testing.T) {
+// Corner case 11 of KIP-1289: one leader stages its records and another fails. After the
+// abort, all of them are delivered again.
+func TestOneOfSeveralLeadersRejects(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	for p := range int32(partitions) {
 		require.NoError(k, k.emb.MoveLeader(k.Topic, p, p))
 	}
 	c, s, recs := k.begun(9)
-	refused := k.emb.Inject(txntest.Fault{Key: wire.TxnShareAcknowledgeKey, Node: 1, Action: txntest.Answer, Code: kerr.InvalidRecordState.Code})
+	rejected := k.emb.Inject(txntest.Fault{Key: wire.TxnShareAcknowledgeKey, Node: 1, Action: txntest.Answer, Code: kerr.InvalidRecordState.Code})
 	err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
 	require.ErrorIs(k, err, kerr.InvalidRecordState)
-	require.Equal(k, 1, refused.Hits())
+	require.Equal(k, 1, rejected.Hits())
 	k.abortable(c, s, recs, err)
 }
 
@@ -179,7 +179,7 @@ func TestAbortWithLateMarkers(t *testing.T) {
 }
 
 // Corner case 14 of KIP-1289: an acknowledgement of the old owner arrives when the new
-// owner has staged the records. It is refused and changes nothing.
+// owner has staged the records. It is rejected and changes nothing.
 func TestLateAcknowledgementOfFencedOwner(t *testing.T) {
 	eachMode(t, func(k *kit, _ txntest.LockMode) {
 		k.apart("id-" + k.group)
@@ -207,8 +207,8 @@ func TestLateAcknowledgementOfFencedOwner(t *testing.T) {
 	}, txntest.NumBrokers(3))
 }
 
-// The context of AcknowledgeTransactionally ends before the answer. Commit is refused
-// until the call is repeated.
+// AcknowledgeTransactionally is canceled before the response arrives. Commit fails until the
+// call is retried.
 func TestInterruptedAcknowledgementBlocksCommit(t *testing.T) {
 	modes(t, func(k *kit) {
 		c, s, recs := k.begun(3)
@@ -247,20 +247,19 @@ func TestCommitWaitsForAcknowledgements(t *testing.T) {
 	})
 }
 
-// The context of AcknowledgeTransactionally ends before the call has found out whether
-// the cluster supports it. A Commit is refused, whether it comes later or at the same
-// time.
+// AcknowledgeTransactionally is canceled before it knows whether the cluster supports it. A
+// later or concurrent Commit fails.
 func TestInterruptedAcknowledgementWithoutRequest(t *testing.T) {
 	t.Parallel()
 	for _, when := range []string{"after", "beside"} {
 		t.Run(when, func(t *testing.T) {
 			modes(t, func(k *kit) {
 				c, s, recs := k.begun(2)
-				asked := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.ApiVersions), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay})
+				delayed := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.ApiVersions), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay})
 				ctx, cancel := context.WithCancel(k.Ctx())
 				acked := make(chan error, 1)
 				go func() { acked <- c.AcknowledgeTransactionally(ctx, s, shareconsumer.Accept(recs...)...) }()
-				require.NoError(k, asked.WaitHits(k.Ctx(), 1))
+				require.NoError(k, delayed.WaitHits(k.Ctx(), 1))
 				var committed <-chan error
 				if when == "beside" {
 					committed = k.beside(s)
@@ -278,7 +277,7 @@ func TestInterruptedAcknowledgementWithoutRequest(t *testing.T) {
 				require.True(k, txnsession.NeverSent(err), err)
 				require.Contains(k, allowed(k, err), "AddShareAcks")
 
-				asked.Remove()
+				delayed.Remove()
 				k.stage(c, s, recs...)
 				require.NoError(k, s.Commit(k.Ctx()))
 				k.nothingLeft(c)

@@ -31,7 +31,7 @@ func TestTransactionAborts(t *testing.T) {
 		require.NoError(k, s.Abort(k.Ctx()))
 		again := k.poll(c, 6)
 		require.Equal(k, values(recs), values(again))
-		require.Equal(k, int32(1), again[0].DeliveryCount(), "they were not delivered anew")
+		require.Equal(k, int32(1), again[0].DeliveryCount(), "they were not redelivered")
 		require.NoError(k, s.Begin(k.Ctx()))
 		k.stage(c, s, again[:3]...)
 		c.MarkAcks(kgo.AckAccept, again[3:]...)
@@ -59,8 +59,8 @@ func TestAbortedComeFirst(t *testing.T) {
 	require.Equal(t, "abcde", got)
 }
 
-// After an abort, MarkAcks releases both the records that were in the transaction and
-// those that an error kept out of it.
+// After an abort, MarkAcks releases both the records that were in the transaction and those
+// that failed to be added.
 func TestReleaseAfterAbort(t *testing.T) {
 	modes(t, func(k *kit) {
 		k.produce(6)
@@ -131,7 +131,7 @@ func TestTransactionUnsupportedByOneNode(t *testing.T) {
 	k.flush(c)
 }
 
-// AcknowledgeTransactionally on a closed consumer fails, and the transaction goes on.
+// AcknowledgeTransactionally on a closed consumer fails, and the transaction continues.
 func TestAcknowledgeAfterClose(t *testing.T) {
 	k := embedded(t)
 	c, s, recs := k.begun(1)
@@ -149,7 +149,7 @@ func TestAddShareAcks(t *testing.T) {
 		_, err := s.Prepare(k.Ctx())
 		require.ErrorIs(k, err, txnsession.ErrState)
 		require.True(k, txnsession.NeverSent(err))
-		require.Equal(k, txnsession.StateInTransaction, s.State(), "the transaction goes on")
+		require.Equal(k, txnsession.StateInTransaction, s.State(), "the transaction continues")
 		allowed := allowed(k, err)
 		require.NotContains(k, allowed, "Prepare")
 		require.Contains(k, allowed, "Commit")
@@ -183,9 +183,9 @@ func TestTransactionTakesOnlyAcceptAndReject(t *testing.T) {
 	})
 }
 
-// AcknowledgeTransactionally refuses a session on another cluster, and a consumer with
+// AcknowledgeTransactionally rejects a session on another cluster, and a consumer with
 // ImplicitAcks.
-func TestTransactionRefusedWithoutRequest(t *testing.T) {
+func TestTransactionRejectedWithoutRequest(t *testing.T) {
 	k := embedded(t)
 	c, _, recs := k.begun(1)
 	other := newKit(t, backends[0], txntest.KIP1289(txntest.LocksExpire))
@@ -199,9 +199,9 @@ func TestTransactionRefusedWithoutRequest(t *testing.T) {
 	require.Error(k, c.AcknowledgeTransactionally(k.Ctx(), nil))
 }
 
-// An application acknowledges records while Prepare flushes it. Prepare is refused, since
+// An application acknowledges records while Prepare flushes it. Prepare is rejected, since
 // such a transaction cannot be prepared, and Commit is still possible.
-func TestPrepareRefusesWhatItsFlushStages(t *testing.T) {
+func TestPrepareRejectsWhatItsFlushStages(t *testing.T) {
 	modes(t, func(k *kit) {
 		c, s, recs := k.begun(2)
 		app := acknowledger(func(ctx context.Context) error {

@@ -11,13 +11,13 @@ import (
 
 var (
 	errNotSubscribed = errors.New("no topics are subscribed to")
-	errNotAnswered   = errors.New("the group's coordinator has not answered")
+	errNoResponse    = errors.New("no response from the group coordinator")
 	errNotAssigned   = errors.New("the group has assigned no partitions to this member")
-	errDoubtful      = errors.New("records wait until the claim log says whether a transaction has committed them")
+	errInDoubt       = errors.New("waiting for the claim log to show whether fetched records are already committed")
 )
 
-// waitReason returns why no records can come, with the broker's last answer about it. It
-// returns nil if the only reason is that there are no new records. c.mu is held.
+// waitReason returns why no records can be fetched, wrapping the broker's last error. It
+// returns nil if there are simply no new records. c.mu is held.
 func (c *Consumer) waitReason() error {
 	switch {
 	case len(c.topics) == 0:
@@ -28,7 +28,7 @@ func (c *Consumer) waitReason() error {
 			err = c.tc.GroupCoordinatorErr(c.group)
 		}
 		if err == nil {
-			err = errNotAnswered
+			err = errNoResponse
 		}
 		return fmt.Errorf("the consumer has not joined the group yet: %w", err)
 	case len(c.assignment) == 0:
@@ -67,11 +67,11 @@ func (c *Consumer) noLeader(key partitionKey) error {
 	return fmt.Errorf("the leader of an assigned partition is not known: %w", err)
 }
 
-// withWaitReason adds the reason for a wait to the error that has ended it. c.mu is held.
+// withWaitReason adds the reason for a wait to the error that interrupted it. c.mu is held.
 func (c *Consumer) withWaitReason(err error) error {
 	reason := c.waitReason()
-	if reason == nil && c.hasDoubtful() {
-		reason = errDoubtful
+	if reason == nil && c.hasInDoubt() {
+		reason = errInDoubt
 	}
 	if reason != nil && !errors.Is(err, ErrClosed) {
 		return fmt.Errorf("%w: %w", err, reason)
@@ -79,8 +79,8 @@ func (c *Consumer) withWaitReason(err error) error {
 	return err
 }
 
-// logWaitReason logs a reason to wait that lasts long. It is called after each heartbeat and
-// each answer of a leader; the lane logs requests that are not answered. c.mu is held.
+// logWaitReason logs the reason for a prolonged wait. It is called after each heartbeat and
+// each response from a leader; the lane logs requests that get no response. c.mu is held.
 func (c *Consumer) logWaitReason() {
 	if c.isClosing() {
 		return

@@ -1,5 +1,5 @@
-// Package shareack acknowledges records of a share group in a transaction (KIP-1289,
-// KIP-1310). txnsession.AddShareAcks and the share consumer stand on it.
+// Package shareack acknowledges share group records in a transaction (KIP-1289,
+// KIP-1310). It is used by txnsession.AddShareAcks and the share consumer.
 package shareack
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// Ack acknowledges a range of offsets, First and Last included.
+// Ack acknowledges the offsets from First to Last, inclusive.
 type Ack struct {
 	TopicID     [16]byte
 	Partition   int32
@@ -25,15 +25,16 @@ type Ack struct {
 	Status      kgo.AckStatus
 }
 
-// Request is what one call wants to acknowledge.
+// Request holds the acknowledgements of one call.
 type Request struct {
 	Group, MemberID string
 	MemberEpoch     int32
 	Acks            []Ack
-	Topics          map[[16]byte]string // their names, as far as the caller knows them
+	Topics          map[[16]byte]string // topic names by ID, where the caller knows them
 
-	// NewerEpoch waits for another member epoch than one that a leader calls stale. It
-	// returns the same if there is none. nil: nobody can tell.
+	// NewerEpoch waits for a new member epoch after a leader rejected the current
+	// one as stale. It returns stale if there is no newer epoch. It is nil if the
+	// caller does not track the epoch.
 	NewerEpoch func(ctx context.Context, stale int32) int32
 }
 
@@ -46,30 +47,34 @@ type Txn struct {
 	Lane            *transport.Lane // the session's
 }
 
-// Work is a Request on its way into a transaction. The session runs Begin, then Send.
+// Work describes how to add a Request to a transaction. The session calls
+// Begin, then Send.
 type Work struct {
 	*Request
 	// Capability is what every broker must support; see transport.Client.Supports.
 	Capability string
-	// Begin notes that the records belong to the transaction. An error refuses them: the
-	// transaction goes on without them.
+	// Begin stages the records in the transaction. If it fails, the transaction
+	// continues without them.
 	Begin func() error
-	// Undo takes Begin back: the transaction was failed, aborted or closed meanwhile.
+	// Undo reverts Begin if the transaction failed, was aborted or was closed in
+	// the meantime.
 	Undo func()
-	// Send tells the brokers.
+	// Send sends the acknowledgements to the brokers.
 	Send func(ctx context.Context, t Txn) transport.Result
-	// Claims, if set, stands for Capability and Send: no broker is told.
+	// Claims, if set, replaces Capability and Send: no request is sent.
 	Claims *Claims
 }
 
-// Claims has acknowledgements written to a claim log, as part of the transaction.
+// Claims describes how to write acknowledgements to a claim log as part of the
+// transaction.
 type Claims struct {
-	// Writer is a txnsession.Participant that writes them when everything else that is part of
+	// Writer is a txnsession.Participant that writes the claims once the rest of
 	// the transaction is known.
 	Writer any
-	// Lock is how long other members wait at most for the records of a member that has died.
+	// Lock is the longest that other members wait for a dead member's records.
 	Lock time.Duration
-	// Rejected is the cause if the session's transactions do not go with a claim log.
+	// Rejected is the error to wrap if the session's transactions are incompatible
+	// with a claim log.
 	Rejected error
 }
 
@@ -78,13 +83,13 @@ func (r *Request) Same(o *Request) bool {
 	return r.Group == o.Group && r.MemberID == o.MemberID && slices.Equal(r.Acks, o.Acks)
 }
 
-// Validate says why no broker could take the request.
+// Validate returns an error if no broker could accept the request.
 func (r *Request) Validate() error {
 	switch {
 	case r.Group == "":
 		return errors.New("the share group's name is empty")
 	case r.MemberID == "":
-		return errors.New("the member id is empty: the consumer has not joined its share group")
+		return errors.New("the member ID is empty: the consumer has not joined its share group")
 	}
 	for _, a := range r.Acks {
 		if a.Status != kgo.AckAccept && a.Status != kgo.AckReject {
@@ -97,8 +102,9 @@ func (r *Request) Validate() error {
 	return nil
 }
 
-// Register tells the coordinator of the request, if the cluster has AddShareAcksToTxn
-// (KIP-1310). Otherwise the leaders tell it when they are asked.
+// Register adds the request's partitions to the transaction if the cluster
+// supports AddShareAcksToTxn (KIP-1310). Otherwise the leaders register them
+// with the coordinator when they receive the acknowledgements.
 func (r *Request) Register(ctx context.Context, t Txn) transport.Result {
 	key := t.Client.DraftKey("AddShareAcksToTxn")
 	if key < 0 {
@@ -139,5 +145,5 @@ func deref(s *string) string {
 	return *s
 }
 
-// ErrClaimsNeedTV2 is why a claim log is refused under the old rules.
-var ErrClaimsNeedTV2 = errors.New("the cluster's transactions have transaction.version below 2, under which a late copy of a commit would commit the next transaction: raise it with kafka-features.sh upgrade --feature transaction.version=2")
+// ErrClaimsNeedTV2 reports that a claim log requires transaction version 2 (TV2).
+var ErrClaimsNeedTV2 = errors.New("the cluster has transaction.version below 2, so a delayed duplicate of a commit could commit the next transaction: upgrade with kafka-features.sh upgrade --feature transaction.version=2")

@@ -15,16 +15,15 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// maxRenewals bounds how often a member epoch may turn out to be stale.
+// maxRenewals limits the retries after a stale member epoch.
 const maxRenewals = 3
 
-// topicBound is how long a leader is looked for: not for the whole of the caller's budget,
-// since the topic may be gone.
+// topicBound limits leader discovery. The topic may have been deleted, so retrying until the
+// caller's deadline could be futile.
 const topicBound = 5 * time.Second
 
-// Send sends TxnShareAcknowledge to every leader. It repeats that for leaders that have
-// moved, and for those that know a newer epoch of the member. A leader answers a repeated
-// request like the first.
+// Send sends TxnShareAcknowledge to every leader. It retries if a leader has
+// changed or reports a stale member epoch. The request is idempotent.
 func (r *Request) Send(ctx context.Context, t Txn) transport.Result {
 	s := sending{t: t, r: r, left: r.Acks, until: time.Now().Add(topicBound)}
 	for attempt := 1; ; attempt++ {
@@ -44,35 +43,36 @@ func (r *Request) Send(ctx context.Context, t Txn) transport.Result {
 			continue
 		}
 		if err := s.refreshLeaders(ctx, attempt); err != nil {
-			s.all.Err, s.all.Class = endedAfter(ctx, moved), transport.ClassRetriable
+			s.all.Err, s.all.Class = canceledAfter(ctx, moved), transport.ClassRetriable
 			return s.all
 		}
 	}
 }
 
-// sending is a request on its way to the leaders.
+// sending holds the state of one Send call.
 type sending struct {
 	t        Txn
 	r        *Request
-	left     []Ack     // not taken yet
-	until    time.Time // leaders that have moved are looked for
+	left     []Ack     // not yet accepted
+	until    time.Time // deadline for finding new leaders
 	renewals int
-	all      transport.Result // Sent and NoResponse are those of every round
+	all      transport.Result // Sent and NoResponse accumulate over all rounds
 }
 
-// round asks each leader once. moved and stale are why some acknowledgements are left.
+// round sends one request to each leader. moved and stale are the errors of the
+// acknowledgements that must be retried.
 func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, stale error) {
 	nodes := slices.Collect(maps.Keys(byLeader))
 	results := make([]transport.Result, len(nodes))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, node := range nodes {
 		if node < 0 {
 			results[i] = transport.Result{Err: kerr.LeaderNotAvailable, Class: transport.ClassRefresh}
 			continue
 		}
-		asking.Go(func() { results[i] = s.t.Lane.Do(ctx, s.call(node, byLeader[node])) })
+		wg.Go(func() { results[i] = s.t.Lane.Do(ctx, s.call(node, byLeader[node])) })
 	}
-	asking.Wait()
+	wg.Wait()
 	s.left = nil
 	for i, res := range results {
 		s.all.NoResponse = s.all.NoResponse || res.NoResponse
@@ -86,21 +86,20 @@ func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, s
 		case s.all.Err == nil || s.all.Class.Retries():
 			s.all.Err, s.all.Class, s.all.Code = res.Err, res.Class, res.Code
 			if res.Class == transport.ClassRefresh && ctx.Err() != nil {
-				s.all.Err = endedAfter(ctx, res.Err)
+				s.all.Err = canceledAfter(ctx, res.Err)
 			}
 		}
 	}
 	return moved, stale
 }
 
-// renewEpoch waits for the member epoch that a leader knows already. It reports false if
-// there is none.
+// renewEpoch waits for a newer member epoch. It returns false if there is none.
 func (s *sending) renewEpoch(ctx context.Context, stale error) bool {
 	s.renewals++
 	epoch := s.r.NewerEpoch(ctx, s.r.MemberEpoch)
 	switch {
 	case ctx.Err() != nil:
-		s.all.Err, s.all.Class = endedAfter(ctx, stale), transport.ClassRetriable
+		s.all.Err, s.all.Class = canceledAfter(ctx, stale), transport.ClassRetriable
 		return false
 	case epoch == s.r.MemberEpoch, epoch <= 0:
 		s.all.Err, s.all.Class, s.all.Code = stale, transport.ClassAbortable, kerr.StaleMemberEpoch.Code
@@ -110,15 +109,15 @@ func (s *sending) renewEpoch(ctx context.Context, stale error) bool {
 	return true
 }
 
-// endedAfter is the error of a wait that ctx ended, after a leader's refusal.
-func endedAfter(ctx context.Context, last error) error {
+// canceledAfter wraps the cause of ctx and the last error from a leader.
+func canceledAfter(ctx context.Context, last error) error {
 	return fmt.Errorf("%w; the last attempt: %w", context.Cause(ctx), last)
 }
 
 func (s *sending) call(node int32, acks []Ack) transport.Call {
-	topics, asked := requestTopics(acks), 0
+	topics, requested := requestTopics(acks), 0
 	for _, rt := range topics {
-		asked += len(rt.Partitions)
+		requested += len(rt.Partitions)
 	}
 	return transport.Call{
 		Target: transport.Node(node),
@@ -134,16 +133,16 @@ func (s *sending) call(node int32, acks []Ack) transport.Call {
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*wire.TxnShareAcknowledgeResponse)
 			code, message := resp.ErrorCode, deref(resp.ErrorMessage)
-			answered := 0
+			returned := 0
 			for _, rt := range resp.Topics {
-				answered += len(rt.Partitions)
+				returned += len(rt.Partitions)
 				for _, rp := range rt.Partitions {
 					if w := transport.WorseCode(wire.TxnShareAcknowledgeKey, code, rp.ErrorCode); w != code {
 						code, message = w, deref(rp.ErrorMessage)
 					}
 				}
 			}
-			return transport.CheckComplete(code, message, answered, asked)
+			return transport.CheckComplete(code, message, returned, requested)
 		},
 	}
 }
@@ -169,14 +168,14 @@ func requestTopics(acks []Ack) []kmsg.ShareAcknowledgeRequestTopic {
 	return topics
 }
 
-// leaders groups the acknowledgements that are left by the leaders of their partitions, -1
-// for those that have none.
+// leaders groups the remaining acknowledgements by partition leader, using -1 for partitions
+// without one.
 func (s *sending) leaders(ctx context.Context) (map[int32][]Ack, error) {
 	if err := s.nameTopics(ctx); err != nil {
 		return nil, err
 	}
 	by := make(map[int32][]Ack)
-	known := make(map[[16]byte]*transport.Topic) // a deleted one would be loaded at each question
+	known := make(map[[16]byte]*transport.Topic) // avoids reloading a deleted topic on every lookup
 	for _, a := range s.left {
 		leader := int32(-1)
 		info := known[a.TopicID]
@@ -195,7 +194,7 @@ func (s *sending) leaders(ctx context.Context) (map[int32][]Ack, error) {
 	return by, nil
 }
 
-// nameTopics finds out the names of topics of which the caller knows only the ids.
+// nameTopics resolves the names of topics that the caller knows only by ID.
 func (s *sending) nameTopics(ctx context.Context) error {
 	var unknown [][16]byte
 	for _, a := range s.r.Acks {
@@ -215,14 +214,14 @@ func (s *sending) nameTopics(ctx context.Context) error {
 	}
 	for _, id := range unknown {
 		if names[id] == "" {
-			return fmt.Errorf("topic id %x: %w", id, kerr.UnknownTopicID)
+			return fmt.Errorf("topic ID %x: %w", id, kerr.UnknownTopicID)
 		}
 		s.r.Topics[id] = names[id]
 	}
 	return nil
 }
 
-// refreshLeaders backs off and asks for metadata.
+// refreshLeaders refreshes the metadata and backs off.
 func (s *sending) refreshLeaders(ctx context.Context, attempt int) error {
 	for _, name := range s.r.Topics {
 		select {

@@ -32,7 +32,7 @@ func (l *waitLogger) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 	if level <= kgo.LogLevelWarn {
 		fmt.Fprintln(os.Stderr, msg, keyvals)
 	}
-	if msg != "claim judged" {
+	if msg != "claim validated" {
 		return
 	}
 	l.mu.Lock()
@@ -48,7 +48,7 @@ func (l *waitLogger) percentiles() (map[string]any, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.waits) == 0 {
-		return nil, errors.New(`the consumers have logged no "claim judged" with a wait`)
+		return nil, errors.New(`the consumers have logged no "claim validated" with a wait`)
 	}
 	figures := report.Percentiles(l.waits)
 	figures["n"] = len(l.waits)

@@ -19,8 +19,8 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// The locks of staged records expire. The commit is refused, and no EndTxn is sent.
-func TestLastLookAfterExpiry(t *testing.T) {
+// The locks of staged records expire. The commit is rejected, and no EndTxn is sent.
+func TestPreCommitCheckAfterExpiry(t *testing.T) {
 	k := follower(t)
 	c, s, recs := k.begun(2, txnsession.TransactionTimeout(10*time.Minute))
 	k.stage(c, s, recs[0])
@@ -33,7 +33,7 @@ func TestLastLookAfterExpiry(t *testing.T) {
 
 // A Commit is interrupted before it has sent anything. The lock expires, and Commit is
 // called again. It looks again.
-func TestLastLookOfTheSecondCommit(t *testing.T) {
+func TestPreCommitCheckOfTheSecondCommit(t *testing.T) {
 	k := embedded(t)
 	c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
 	ended, cancel := context.WithCancel(k.Ctx())
@@ -46,7 +46,7 @@ func TestLastLookOfTheSecondCommit(t *testing.T) {
 
 // The coordinator cannot be reached until the lock has expired. The waiting Commit must
 // not send its EndTxn then.
-func TestLastLookWhenTheCoordinatorIsBack(t *testing.T) {
+func TestPreCommitCheckWhenTheCoordinatorIsBack(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	k.nc = k.Client(netclient.CoordinatorLanes(1))
 	leader, third := k.apart("id-" + k.group)
@@ -67,7 +67,7 @@ func TestLastLookWhenTheCoordinatorIsBack(t *testing.T) {
 	require.Error(k, beside.Commit(k.Within(300*time.Millisecond)), "the connection is known to be gone")
 	done := make(chan error, 1)
 	go func() { done <- s.Commit(k.Ctx()) }()
-	require.Equal(k, recs[0].Value, k.poll(c, 1)[0].Value, "it comes again")
+	require.Equal(k, recs[0].Value, k.poll(c, 1)[0].Value, "it is redelivered")
 	require.Equal(k, txnsession.StateInTransaction, s.State(), "no EndTxn was written")
 	k.Net.Up(addr)
 	require.ErrorIs(k, <-done, shareconsumer.ErrLockExpired)
@@ -75,7 +75,7 @@ func TestLastLookWhenTheCoordinatorIsBack(t *testing.T) {
 }
 
 // The consumer's netclient is closed, and the share sessions are lost with it. The commit
-// of their records is refused.
+// of their records is rejected.
 func TestCommitAfterNetclientIsClosed(t *testing.T) {
 	k := embedded(t)
 	k.produce(3)
@@ -91,9 +91,9 @@ func TestCommitAfterNetclientIsClosed(t *testing.T) {
 	require.Equal(t, values(recs), values(k.poll(k.consumer(), 3)))
 }
 
-// The leader has lost the share session, and the consumer has not noticed, since it has
-// sent nothing for a while. The last look asks the leader, and the commit is refused.
-func TestLastLookAfterASilentLoss(t *testing.T) {
+// The leader has lost the share session, and the idle consumer has not noticed. The
+// pre-commit check queries the leader and fails the commit.
+func TestPreCommitCheckAfterASilentLoss(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		code   *kerr.Error
@@ -127,7 +127,7 @@ func TestLastLookAfterASilentLoss(t *testing.T) {
 
 // A commit right after the acknowledgements needs no request to the leader. A later one
 // needs one.
-func TestLastLookAsksOnce(t *testing.T) {
+func TestPreCommitCheckQueriesOnce(t *testing.T) {
 	k := follower(t)
 	c, s, recs := k.begun(2)
 	for _, r := range recs {
@@ -139,16 +139,16 @@ func TestLastLookAsksOnce(t *testing.T) {
 	require.Equal(t, before+1, k.Requests(kmsg.ShareAcknowledge))
 }
 
-// A leader cannot answer the last look for a while. The consumer pauses between its
-// requests.
-func TestLastLookBacksOff(t *testing.T) {
+// A leader temporarily fails the pre-commit check's requests. The consumer backs off between
+// them.
+func TestPreCommitCheckBacksOff(t *testing.T) {
 	k := follower(t)
 	_, s, _ := k.staged(1)
 	k.emb.Advance(time.Second)
-	refused := k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, kerr.CoordinatorLoadInProgress.Code)
+	rejected := k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, kerr.CoordinatorLoadInProgress.Code)
 	require.ErrorIs(t, s.Commit(k.Ctx()), shareconsumer.ErrNotHeld)
-	require.Positive(t, refused.Hits())
-	require.Less(t, refused.Hits(), 100)
+	require.Positive(t, rejected.Hits())
+	require.Less(t, rejected.Hits(), 100)
 }
 
 // The cluster keeps staged records until their transaction ends. Then expired locks,
@@ -182,7 +182,7 @@ func TestCommitWithHeldLocks(t *testing.T) {
 	}
 }
 
-// The cluster keeps staged records, but their leader is dead. The commit is refused.
+// The cluster keeps staged records, but their leader is dead. The commit is rejected.
 func TestHeldLocksOfADeadNode(t *testing.T) {
 	k := follower(t, txntest.NumBrokers(3), txntest.KIP1289(txntest.LocksHeld))
 	leader, _ := k.apart("id-" + k.group)

@@ -11,11 +11,11 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-var errOmitted = errors.New("the broker's answer does not include the partition")
+var errOmitted = errors.New("the broker's response does not include the partition")
 
-// acksAnswered handles the answer to a partition's acknowledgements in f. lock is how long
-// renewed locks last.
-func (c *Consumer) acksAnswered(f *flight, p *sharePartition, code int16, message *string, lock time.Duration) {
+// handleAckResponse handles the response to a partition's acknowledgements in f. lock is the
+// duration of renewed locks.
+func (c *Consumer) handleAckResponse(f *flight, p *sharePartition, code int16, message *string, lock time.Duration) {
 	acks := f.acks[p]
 	delete(f.acks, p)
 	if len(acks) == 0 {
@@ -38,16 +38,16 @@ func (c *Consumer) acksAnswered(f *flight, p *sharePartition, code int16, messag
 	switch {
 	case forbidsRenewal(err):
 		err = fmt.Errorf("%w: %w", errRenewForbidden, err)
-		c.noteNoRenewals(err)
+		c.recordNoRenewals(err)
 		c.failRenewals(p, acks, err)
 	case invalid && acks[0].justReturned():
 		c.resendLater(p, acks, err)
 	case invalid && len(acks) == 1 && acks[0].isRenewal() && !allUnacked(acks[0].recs):
-		// Some of the records were acknowledged after the renewal left. takeAcks leaves
-		// them out of the next one.
+		// Some of the records were acknowledged after the renewal was sent. takeAcks omits them
+		// from the retry.
 		p.resendFirst(acks)
 	case invalid && len(acks) > 1:
-		c.splitRefused(p, acks, err)
+		c.splitRejected(p, acks, err)
 	case transport.Classify(keyShareAcknowledge, code) == transport.ClassRetriable:
 		c.resendLater(p, acks, err)
 	default:
@@ -59,11 +59,11 @@ func allUnacked(recs []*lockedRecord) bool {
 	return !slices.ContainsFunc(recs, func(r *lockedRecord) bool { return !r.isUnacked() })
 }
 
-// splitRefused finds out which acknowledgement a leader means. It refuses all of a
-// partition in a request if one of them is for a record that is not locked for this member.
-// Those whose locks have expired fail, and the others are sent again. If no lock has
-// expired, each half of them is sent by itself.
-func (c *Consumer) splitRefused(p *sharePartition, acks []ackRange, err error) {
+// splitRejected isolates the acknowledgement that caused a rejection. A leader rejects all of
+// a partition's acknowledgements in a request if one is for a record that this member does
+// not hold. Those with expired locks fail and the rest are resent. If no lock has expired,
+// the two halves are resent separately.
+func (c *Consumer) splitRejected(p *sharePartition, acks []ackRange, err error) {
 	now := c.now()
 	late, others := split(acks, func(a ackRange) bool { return len(a.recs) > 0 && now.After(a.recs[0].deadline) })
 	c.failAcks(p, late, err)
@@ -75,22 +75,22 @@ func (c *Consumer) splitRefused(p *sharePartition, acks []ackRange, err error) {
 	}
 }
 
-func (p *sharePartition) resendFirst(refused ...[]ackRange) {
-	p.resend = slices.Insert(p.resend, 0, refused...)
+func (p *sharePartition) resendFirst(rejected ...[]ackRange) {
+	p.resend = slices.Insert(p.resend, 0, rejected...)
 }
 
 // markerDelay is how long a broker may take to learn that a transaction has ended: the
-// coordinator answers EndTxn before it writes the markers.
+// coordinator responds to EndTxn before it writes the markers.
 const markerDelay = 5 * time.Second
 
-// justReturned reports whether the records were in a transaction that was aborted a moment
-// ago. The leader refuses their acknowledgements until it has the marker.
+// justReturned reports whether the records were in a recently aborted transaction. The leader
+// rejects their acknowledgements until it receives the marker.
 func (a ackRange) justReturned() bool {
 	return len(a.recs) > 0 && !a.recs[0].returnedAt.IsZero() && a.recs[0].from.c.now().Sub(a.recs[0].returnedAt) < markerDelay
 }
 
-// resendLater has acknowledgements sent again after a pause, if their locks still last.
-// The others fail.
+// resendLater queues acknowledgements for retry after a backoff if their locks are still
+// valid, and fails the rest.
 func (c *Consumer) resendLater(p *sharePartition, acks []ackRange, err error) {
 	now := c.now()
 	again, failed := split(acks, func(a ackRange) bool {
@@ -110,7 +110,7 @@ func (f *flight) resendAcks(err error) {
 	}
 }
 
-// failAcks gives the acknowledgements in the request that have no result yet an error.
+// failAcks fails every acknowledgement in the request that has no result yet.
 func (f *flight) failAcks(err error) {
 	for p, acks := range f.acks {
 		f.n.c.failAcks(p, acks, err)
@@ -135,7 +135,7 @@ func codeError(code int16, message *string) error {
 	return err
 }
 
-// brokerError is an error code with the text that the broker has sent with it.
+// brokerError is an error code together with the broker's error message.
 type brokerError struct {
 	err     error
 	message string

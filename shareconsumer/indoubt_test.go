@@ -23,14 +23,14 @@ func (k *claimKit) claimOnly(c *shareconsumer.Consumer, s *txnsession.Session, r
 	k.Helper()
 	require.NoError(k, s.Begin(k.Ctx()))
 	k.stage(c, s, recs...)
-	last := acknowledger(func(context.Context) error { return errors.New("refused") })
+	last := acknowledger(func(context.Context) error { return errors.New("rejected") })
 	_, err := s.Enlist(&last, txnsession.PhaseVerify)
 	require.NoError(k, err)
-	require.ErrorContains(k, s.Commit(k.Ctx()), "refused")
+	require.ErrorContains(k, s.Commit(k.Ctx()), "rejected")
 }
 
 // A claim stays open for longer than all deliveries of its record would last.
-func TestWaitingForAnOpenClaimUsesUpNoDeliveries(t *testing.T) {
+func TestOpenClaimDoesNotIncrementDeliveryCount(t *testing.T) {
 	k := embeddedClaims(t)
 	k.config("share.record.lock.duration.ms", "3000")
 	k.config("share.delivery.count.limit", "2")
@@ -55,7 +55,8 @@ func TestDrainWaitsForTheClaimLog(t *testing.T) {
 	require.Len(t, link.Drain(k.Ctx(), c), 1)
 }
 
-// The application releases a record that waits for the log. The other one of its fetch is still held.
+// The application releases a record that waits for the log. The other one of its fetch is
+// still held.
 func TestReleaseAfterAbortKeepsOtherLocksRenewed(t *testing.T) {
 	k := embeddedClaims(t)
 	k.config("share.record.lock.duration.ms", "4000")

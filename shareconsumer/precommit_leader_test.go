@@ -35,7 +35,7 @@ func TestLeaderRestartBeforeCommit(t *testing.T) {
 	}, txntest.NumBrokers(3))
 }
 
-// commitDuring commits, and calls fn after the last look, before the coordinator gets the
+// commitDuring commits, and calls fn after the pre-commit check, before the coordinator gets the
 // EndTxn.
 func (k *kit) commitDuring(s *txnsession.Session, fn func()) {
 	k.Helper()
@@ -48,9 +48,9 @@ func (k *kit) commitDuring(s *txnsession.Session, fn func()) {
 	require.NoError(k, <-committed)
 }
 
-// Corner case 1 of KIP-1289: the leader restarts between the last look and the end. The
+// Corner case 1 of KIP-1289: the leader restarts between the pre-commit check and the end. The
 // transaction commits, and the records are delivered again. KIP-1289 v1 accepts that.
-func TestLeaderRestartAfterLastLook(t *testing.T) {
+func TestLeaderRestartAfterPreCommitCheck(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	leader, _ := k.apart("id-" + k.group)
 	c, s, recs := k.staged(3)
@@ -61,9 +61,9 @@ func TestLeaderRestartAfterLastLook(t *testing.T) {
 	k.flush(c)
 }
 
-// Corner case 12 of KIP-1289: the leader moves between the last look and the end. The
+// Corner case 12 of KIP-1289: the leader moves between the pre-commit check and the end. The
 // transaction commits. The records are delivered again, unless the cluster keeps staged records.
-func TestLeaderMovesAfterLastLook(t *testing.T) {
+func TestLeaderMovesAfterPreCommitCheck(t *testing.T) {
 	eachMode(t, func(k *kit, mode txntest.LockMode) {
 		_, third := k.apart("id-" + k.group)
 		c, s, recs := k.staged(3)
@@ -77,8 +77,8 @@ func TestLeaderMovesAfterLastLook(t *testing.T) {
 }
 
 // A leader moves away and back, and has forgotten the staged records. The consumer has
-// noticed it, so the commit is refused.
-func TestLastLookAfterALeaderWasAway(t *testing.T) {
+// noticed it, so the commit is rejected.
+func TestPreCommitCheckAfterALeaderWasAway(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	k.lead(0)
 	c, s, _ := k.staged(3)
@@ -117,8 +117,8 @@ func TestAbortAfterALeaderMoved(t *testing.T) {
 }
 
 // The leader is cut off while it seems to hold a fetch, and another member has the
-// records. The fetch without an answer does not count as a confirmation.
-func TestLastLookWhileTheLeaderIsCutOff(t *testing.T) {
+// records. The fetch without a response does not count as a confirmation.
+func TestPreCommitCheckWhileTheLeaderIsCutOff(t *testing.T) {
 	k := follower(t, txntest.NumBrokers(3))
 	leader, third := k.apart("id-" + k.group)
 	c, s, recs := k.staged(3)
@@ -149,8 +149,8 @@ func TestLastLookWhileTheLeaderIsCutOff(t *testing.T) {
 	k.Net.HealAll() // or Close would wait for the leader
 }
 
-// unassigned has a member lose its partitions, until what it returns is removed: the
-// group does not know it, and the answer to its join is held.
+// unassigned takes away a member's partitions until the returned fault is removed: the group
+// reports an unknown member, and the join response is delayed.
 func (k *kit) unassigned(c *shareconsumer.Consumer) *faultnet.Injection {
 	k.Helper()
 	beat := func(join bool) func(faultnet.Request) bool {
@@ -167,7 +167,7 @@ func (k *kit) unassigned(c *shareconsumer.Consumer) *faultnet.Injection {
 }
 
 // The leader moves while the partition is not assigned to this member. The commit of the
-// staged records is refused.
+// staged records is rejected.
 func TestLeaderMovesWhileUnassigned(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	k.lead(0)
@@ -180,8 +180,8 @@ func TestLeaderMovesWhileUnassigned(t *testing.T) {
 	k.notCommitted(s, shareconsumer.ErrNotHeld)
 }
 
-// The answer to an acknowledgement says that the leader has moved. The commit of the
-// staged records is refused.
+// The response to an acknowledgement says that the leader has moved. The commit of the
+// staged records is rejected.
 func TestLeaderMovedSaysAnAcknowledgement(t *testing.T) {
 	k := embedded(t, txntest.NumBrokers(3))
 	k.lead(0)

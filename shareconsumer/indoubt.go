@@ -9,22 +9,23 @@ import (
 	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
-// This file is about records that a transaction may have committed already, of a consumer with a
-// claim log. Two kinds are doubtful: those that were delivered before, and those of a transaction
-// that this consumer has not committed, or of which it does not know the outcome. Poll does not
-// return them before the log says that they are free.
+// With a claim log, a record is in doubt if a transaction may already have committed it. That
+// applies to redelivered records, and to records of a transaction that this consumer did not
+// commit or whose outcome is unknown. Poll withholds them until the log shows that they are
+// neither committed nor claimed.
 
 func (p *sharePartition) logKey() claimlog.Partition {
 	return claimlog.Partition{TopicID: p.key.topicID, Index: p.key.partition}
 }
 
-// hasDoubtful reports whether records wait for the claim log. c.mu is held.
-func (c *Consumer) hasDoubtful() bool { return c.claims != nil && len(c.claims.doubtful) > 0 }
+// hasInDoubt reports whether any records are waiting for the claim log. c.mu is held.
+func (c *Consumer) hasInDoubt() bool { return c.claims != nil && len(c.claims.inDoubt) > 0 }
 
-// doubts returns what tells which of the records of a fetch are doubtful. A delivery count of 1 is
-// no proof, because a broker that was killed counts anew. So what was read of the log counts too. A
-// record that another member has committed since is returned by Poll, and its Commit fails.
-func (cl *claims) doubts(p *sharePartition, recs []lockedRecord) func(*lockedRecord) bool {
+// inDoubtFunc returns a function that reports whether a fetched record is in doubt. A
+// delivery count of 1 proves nothing, because a broker crash resets the count, so the view of
+// the log is checked too. If another member has committed a record since the log was read,
+// Poll returns the record and its Commit fails.
+func (cl *claims) inDoubtFunc(p *sharePartition, recs []lockedRecord) func(*lockedRecord) bool {
 	all := claimlog.Ranges{{First: recs[0].offset, Last: recs[len(recs)-1].offset}}
 	done, claimed := cl.log.Known(p.logKey(), all)
 	unchecked := !cl.checked[p.topic] // Subscribe has added it during a Poll
@@ -33,17 +34,17 @@ func (cl *claims) doubts(p *sharePartition, recs []lockedRecord) func(*lockedRec
 	}
 }
 
-// doubt has a record wait until the log says whether it is done. c.mu is held.
-func (cl *claims) doubt(r *lockedRecord) {
-	r.doubtful = true
-	cl.doubtful = append(cl.doubtful, r)
+// addInDoubt withholds a record until the log shows whether it is committed. c.mu is held.
+func (cl *claims) addInDoubt(r *lockedRecord) {
+	r.inDoubt = true
+	cl.inDoubt = append(cl.inDoubt, r)
 	cl.arrived = true
-	cl.startDeciding()
+	cl.startResolving()
 }
 
-// giveBack makes the records of a transaction doubtful that was not committed, as far as is known.
-// Poll gets new copies of them, and those without one are released. c.mu is held.
-func (cl *claims) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
+// requeue puts in doubt the records of a transaction that is not known to have committed.
+// Poll returns fresh copies of them; records without a copy are released. c.mu is held.
+func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
 	now := cl.c.now()
 	for _, r := range recs {
 		fresh := copies[r]
@@ -55,18 +56,18 @@ func (cl *claims) giveBack(recs []*lockedRecord, copies map[*lockedRecord]*kgo.R
 			continue
 		}
 		r.stage, r.returnedAt, r.record, r.claimed = buffered, now, fresh, false
-		r.doubtful = true
-		cl.doubtful = append(cl.doubtful, r)
+		r.inDoubt = true
+		cl.inDoubt = append(cl.inDoubt, r)
 	}
 }
 
-// sort looks which of the doubtful records are done or free, by what was read of the log. c.mu is
-// held.
-func (cl *claims) sort() {
+// resolve uses the current view of the log to skip the in-doubt records that are committed
+// and to buffer those that are unclaimed. c.mu is held.
+func (cl *claims) resolve() {
 	c, now := cl.c, cl.c.now()
 	var open, committed, free, release []*lockedRecord
-	for _, r := range cl.doubtful {
-		r.doubtful = false
+	for _, r := range cl.inDoubt {
+		r.inDoubt = false
 		if r.stage == buffered && r.isGone(now) {
 			r.finish()
 		}
@@ -82,7 +83,7 @@ func (cl *claims) sort() {
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
 		case len(claimed) > 0, c.subscribed[topic] && !cl.checked[topic]:
-			r.doubtful = true
+			r.inDoubt = true
 			open = append(open, r)
 		case r.record == nil || !c.isWanted(topic):
 			r.stage = delivered
@@ -92,13 +93,13 @@ func (cl *claims) sort() {
 			free = append(free, r)
 		}
 	}
-	cl.doubtful = open
+	cl.inDoubt = open
 	for _, r := range free {
 		c.buffer.push(r)
 	}
 	if len(free) > 0 {
 		c.buffer.returnedFirst()
-		c.buffer.sortPartitions() // later records have not waited
+		c.buffer.sortPartitions() // later records may already be buffered
 	}
 	for _, a := range ackRanges(committed) {
 		cl.skipped = append(cl.skipped, a.recs[0].from.partition.rangeOf(a))
@@ -107,36 +108,36 @@ func (cl *claims) sort() {
 	c.mark(kgo.AckRelease, release)
 }
 
-// warnOfFirstDelivery warns, once a minute, if a record is skipped that the group delivers for
-// the first time. That is the only sign of a reset which the start offsets do not show, because
-// no member has noted them since the record was committed. c.mu is held.
+// warnOfFirstDelivery warns, at most once a minute, if a record is skipped on its first
+// delivery. That is the only sign of an offset reset if no member has recorded the start
+// offsets since the record was committed. c.mu is held.
 func (cl *claims) warnOfFirstDelivery(r *lockedRecord, now time.Time) {
 	if r.deliveryCount > 1 || !r.returnedAt.IsZero() || now.Sub(cl.warnedAt) < time.Minute {
 		return
 	}
 	cl.warnedAt = now
 	p := r.from.partition
-	cl.c.log.Log(kgo.LogLevelWarn, "records are skipped in their first delivery, because the claim log has them as done; that is right after a change of leader, but after a reset of the group's offsets call BumpGeneration",
+	cl.c.log.Log(kgo.LogLevelWarn, "skipping records on their first delivery because the claim log lists them as committed; this is expected after a leader change, but if the group's offsets were reset, call BumpGeneration",
 		"group", cl.c.group, "topic", p.topic, "partition", p.key.partition, "offset", r.offset)
 }
 
-// drop tells the hooks that no Poll returns a record.
+// drop notifies the hooks that a record is discarded without being polled.
 func (cl *claims) drop(r *lockedRecord) {
 	if r.record != nil {
 		cl.c.unbuffered = append(cl.c.unbuffered, r.record)
 	}
 }
 
-// dropAll forgets the doubtful records, which Close releases. c.mu is held.
+// dropAll discards the in-doubt records, which Close releases. c.mu is held.
 func (cl *claims) dropAll() {
-	for _, r := range cl.doubtful {
+	for _, r := range cl.inDoubt {
 		cl.drop(r)
 	}
-	cl.doubtful = nil
+	cl.inDoubt = nil
 }
 
-// acknowledge acknowledges records that are committed, in the ordinary way. If that fails, they
-// come again, and are skipped. c.mu is held.
+// acknowledge marks committed records for a non-transactional acknowledgement. If that fails,
+// they are redelivered and skipped. c.mu is held.
 func (cl *claims) acknowledge(recs []*lockedRecord) {
 	c, now := cl.c, cl.c.now()
 	earlier := false
@@ -159,16 +160,16 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 	}
 }
 
-// startDeciding has decide run if there is something to decide. c.mu is held.
-func (cl *claims) startDeciding() {
-	if len(cl.doubtful) > 0 && !cl.deciding && !cl.c.isClosing() {
-		cl.deciding = true
-		cl.c.work.Go(cl.decide)
+// startResolving starts resolveLoop if any records are in doubt. c.mu is held.
+func (cl *claims) startResolving() {
+	if len(cl.inDoubt) > 0 && !cl.resolving && !cl.c.isClosing() {
+		cl.resolving = true
+		cl.c.work.Go(cl.resolveLoop)
 	}
 }
 
-// decide reads the log until it says of every doubtful record whether that is done.
-func (cl *claims) decide() {
+// resolveLoop reads the log until no record is in doubt.
+func (cl *claims) resolveLoop() {
 	c := cl.c
 	for failures := 0; ; {
 		c.mu.Lock()
@@ -185,18 +186,18 @@ func (cl *claims) decide() {
 		c.mu.Lock()
 		if err == nil {
 			failures = 0
-			if !cl.arrived { // else some records may be claimed by what was not read
-				cl.sort()
+			if !cl.arrived { // otherwise the unread part of the log may claim some records
+				cl.resolve()
 			}
-			c.goOn()
+			c.resume()
 		} else if !c.isClosing() {
 			failures++
 			cl.arrived = true
 			c.pollErr = err
 			c.wakeWaiters()
 		}
-		done := len(cl.doubtful) == 0 || c.isClosing()
-		cl.deciding = !done
+		done := len(cl.inDoubt) == 0 || c.isClosing()
+		cl.resolving = !done
 		c.unlockAndNotify()
 		if done {
 			return

@@ -12,17 +12,17 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Flush is the last look before the session sends EndTxn. It prevents that records are
-// processed twice:
+// Flush is the pre-commit check, run before the session sends EndTxn. It prevents this
+// sequence, in which records are processed twice:
 //
 //  1. The transaction stages records.
 //  2. Their locks expire, or their leader moves, or the connection to it breaks. The broker
 //     gives the records to another member.
-//  3. The transaction commits. By KIP-1289 v1 this succeeds: the coordinator does not know
+//  3. The transaction commits. Under KIP-1289 v1 this succeeds: the coordinator does not know
 //     that the acknowledgements are void.
 //
-// Flush returns an error if step 2 has happened. Some clusters keep staged records for their
-// transaction until it ends. There it only matters that the leader is alive.
+// Flush returns an error if step 2 has happened. Some clusters hold staged records until
+// their transaction ends; on those, the leader only has to be alive.
 func (st stager) Flush(ctx context.Context) error {
 	nodes, err := st.lostRecords()
 	if err == nil {
@@ -32,7 +32,7 @@ func (st stager) Flush(ctx context.Context) error {
 		}
 	}
 	switch {
-	case len(nodes) == 0: // all is well, or the records are lost in any case
+	case len(nodes) == 0: // either nothing is lost, or the records are lost on any cluster
 		return err
 	case st.clusterKeepsStaged(ctx, nodes):
 		return nil
@@ -43,21 +43,19 @@ func (st stager) Flush(ctx context.Context) error {
 }
 
 const (
-	// confirmedFor is how long the last answer of a leader counts. A transaction that is
-	// committed sooner after its acknowledgements needs no more requests.
+	// confirmedFor is how long a leader's response confirms its share session. A transaction
+	// that commits within this time of its acknowledgements needs no extra requests.
 	confirmedFor = 100 * time.Millisecond
-	// longPollAfter is when a fetch without an answer counts as one that the leader holds
-	// until there are records.
+	// longPollAfter is how long a fetch must be in flight to count as a long poll.
 	longPollAfter = 50 * time.Millisecond
-	// confirmTimeout bounds the questions of a last look: a broker that does not answer may
-	// be the one that has lost the records.
+	// confirmTimeout limits the requests of a pre-commit check: an unresponsive broker may be
+	// the one that lost the records.
 	confirmTimeout = 2 * time.Second
 )
 
-// confirmSessions asks the leaders whether they still have the share sessions in which the
-// transaction's records were acquired. A connection may have been broken for a long time if
-// nothing was sent on it, and the leader has given the records to others since.
-// confirmSessions returns the nodes that do not answer.
+// confirmSessions verifies that the leaders still have the share sessions in which the
+// transaction's records were acquired. An idle connection may have broken long ago, and the
+// leader may have redelivered the records since. It returns the nodes that do not respond.
 func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error) {
 	c := st.c
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
@@ -78,7 +76,7 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 				pinged[n] = true
 				go n.ping(ctx)
 			case n.flight == nil && !c.now().Before(n.notBefore):
-				n.askForSession()
+				n.checkSession()
 			}
 		}
 		if len(sessions) == 0 {
@@ -91,13 +89,13 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 			for _, n := range sessions {
 				silent = append(silent, n.id)
 			}
-			return silent, fmt.Errorf("%w: broker %d does not confirm within %v that it still keeps the acknowledged records for this consumer", ErrNotHeld, silent[0], confirmTimeout)
+			return silent, fmt.Errorf("%w: broker %d did not confirm within %v that this consumer still holds the acknowledged records", ErrNotHeld, silent[0], confirmTimeout)
 		}
 	}
 }
 
-// isLongPolling reports whether the leader seems to hold a fetch until there are records.
-// c.mu is held.
+// isLongPolling reports whether the leader appears to be holding a fetch until records
+// arrive. c.mu is held.
 func (n *node) isLongPolling() bool {
 	if n.flight == nil {
 		return false
@@ -106,10 +104,10 @@ func (n *node) isLongPolling() bool {
 	return since > longPollAfter && since < n.flight.maxWait
 }
 
-// ping confirms the share session of a node that holds a fetch. On that connection every
-// other request would wait behind the fetch, so ping uses another one. If the node answers
-// there and the fetch still has no answer, the session stands: without it, the node would
-// have refused the fetch at once. A node that is frozen or cut off does not answer.
+// ping confirms the share session of a node during a long poll. It uses another connection,
+// because a request on the same one would wait behind the fetch. If the node responds and the
+// fetch is still pending, the session is valid: otherwise the node would have rejected the
+// fetch immediately. A frozen or partitioned node does not respond.
 func (n *node) ping(ctx context.Context) {
 	c, began := n.c, n.c.now()
 	res := c.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request {
@@ -125,17 +123,17 @@ func (n *node) ping(ctx context.Context) {
 	}
 }
 
-// askForSession sends an acknowledgement request, even if there is nothing to acknowledge:
-// the answer tells whether the share session stands. c.mu is held.
-func (n *node) askForSession() {
+// checkSession sends a ShareAcknowledge even if there is nothing to acknowledge: the response
+// shows whether the share session is still valid. c.mu is held.
+func (n *node) checkSession() {
 	f := n.newFlight().acknowledge()
 	n.flight, f.startedAt = f, n.c.now()
-	go n.c.exchange(context.Background(), f) // ends with the lane, which Close keeps for the transaction
+	go n.c.exchange(context.Background(), f) // bounded by the lane, which Close keeps open for the transaction
 }
 
-// lostRecords returns an error if another member may have records of the transaction. nodes
-// are the leaders that have them nevertheless if the cluster keeps staged records. There are
-// none if the records are lost in any case.
+// lostRecords returns an error if another member may have acquired records of the
+// transaction. nodes lists the leaders that still hold them if the cluster keeps staged
+// records. It is empty if the records are lost regardless.
 func (st stager) lostRecords() (nodes []int32, err error) {
 	c := st.c
 	c.mu.Lock()
@@ -170,7 +168,7 @@ func (r *lockedRecord) whyLost(expired bool) error {
 	case expired:
 		return fmt.Errorf("%w: offset %d of partition %d of topic %q, locked until %v", ErrLockExpired, r.offset, p.key.partition, p.topic, r.deadline.Format(time.RFC3339))
 	case r.from.leaderMoved:
-		return fmt.Errorf("%w: partition %d of topic %q has moved to another leader, which does not know the acknowledgement", ErrNotHeld, p.key.partition, p.topic)
+		return fmt.Errorf("%w: partition %d of topic %q has moved to another leader, which does not have the acknowledgement", ErrNotHeld, p.key.partition, p.topic)
 	}
 	return fmt.Errorf("%w: offset %d of partition %d of topic %q", errSessionLost, r.offset, p.key.partition, p.topic)
 }
