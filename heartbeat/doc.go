@@ -1,38 +1,38 @@
 // Package heartbeat calls a function periodically until a deadline passes
-// without a success, and tells why it stopped.
+// without a success, and reports why it stopped.
 //
-// A [Loop] calls a function, the beat, to keep something alive that another
-// party lets expire: a transaction session at its coordinator, a membership, a
-// lock. It knows the interval between beats, the deadline by which one has to
-// succeed, and how much time is left. It does no I/O and knows nothing about
-// Kafka.
+// A [Loop] calls a function, the beat, to keep alive something that a peer
+// would otherwise expire: a transaction session on its coordinator, a
+// membership, a lock. It tracks the interval between beats, the deadline by
+// which one must succeed, and the time remaining. It does no I/O and is
+// independent of Kafka.
 //
 // # Lifecycle
 //
-// [Start] starts the loop. It ends for exactly one reason: somebody called
-// [Loop.Stop], the context ended, the deadline passed without a success, or the
-// beat returned an error marked by [Permanent]. [Loop.Done] says when,
-// [Loop.Err] says why. The first reason stands.
+// [Start] starts the loop. It stops for exactly one reason: [Loop.Stop] was
+// called, the context is done, the deadline passed without a success, or the
+// beat returned an error marked by [Permanent]. [Loop.Done] signals that it has
+// stopped and [Loop.Err] reports why. The first reason wins.
 //
 // # Timing
 //
-// Starting counts as a success, because whoever starts a loop has just proven
-// to be alive. So the first beat comes one interval later. Each success moves
-// the deadline, counted from the moment before the beat was called and not from
-// its answer. The other party received the beat in between and may count from
-// any of these moments; only the earliest is safe to rely on.
+// Starting counts as a success, because the caller has just proven that it is
+// alive, so the first beat comes one interval later. Each success extends the
+// deadline, measured from just before the beat was called rather than from its
+// response. The peer may have restarted its own timer at any point in between,
+// and only the earliest is safe to rely on.
 //
-// The interval runs between the starts of beats. If a beat takes longer, the
-// next one follows at once. A wait is never longer than two thirds of the
-// deadline, whatever interval or override you ask for. A failed beat is tried
-// again after at most a third of the time that was left when the first of the
-// series failed. So there is always room for two more tries, if failures are
-// fast. The context of a beat lasts as long as the deadline: a beat that is to
-// be tried again after a hang has to set its own limit.
+// The interval is measured between the starts of beats. If a beat takes longer,
+// the next one follows immediately. A wait never exceeds two thirds of the
+// deadline, regardless of the interval or an override. A failed beat is retried
+// after at most a third of the time that remained at the first consecutive
+// failure, which leaves room for two more attempts if failures are fast. A
+// beat's context lasts until the deadline, so a beat that should be retried
+// when it hangs must set its own timeout.
 //
 // # Concurrency
 //
 // A loop is one goroutine, which calls the beat and the [OnMiss] function one
-// at a time. Any goroutine may call the methods of a Loop, but these two
-// functions must not call Stop (see there).
+// at a time. The methods of a Loop are safe for concurrent use, but those two
+// functions must not call [Loop.Stop].
 package heartbeat

@@ -3,18 +3,17 @@ package heartbeat
 import "errors"
 
 var (
-	// ErrStopped is the reason if [Loop.Stop] ended the loop.
+	// ErrStopped means that the loop was stopped by [Loop.Stop].
 	ErrStopped = errors.New("heartbeat: stopped")
 
-	// ErrDeadline is the reason if the deadline passed without a successful
-	// beat. [Loop.Err] then also wraps the error of the last beat that
-	// failed before the deadline, if there is one. ErrDeadline is also the
-	// cause (context.Cause) if the deadline ends a beat's context.
-	ErrDeadline = errors.New("heartbeat: none succeeded before the deadline")
+	// ErrDeadline means that the deadline passed without a successful beat.
+	// [Loop.Err] then also wraps the error of the last beat that failed before the
+	// deadline, if any. ErrDeadline is also the context.Cause of a beat's context
+	// that expired at the deadline.
+	ErrDeadline = errors.New("heartbeat: no beat succeeded before the deadline")
 )
 
-// ArgumentError is the reason if [Start] got an invalid argument. No beat was
-// called.
+// ArgumentError reports an invalid argument to [Start]. No beat was called.
 type ArgumentError struct {
 	Argument string // the parameter of Start
 	Problem  string // what is wrong with it
@@ -30,10 +29,10 @@ type permanentError struct{ err error }
 func (e *permanentError) Error() string { return e.err.Error() }
 func (e *permanentError) Unwrap() error { return e.err }
 
-// Permanent marks an error that more beats cannot fix, such as having been
-// fenced. If a beat returns it, wrapped or not, the loop ends, and [Loop.Err]
-// returns the beat's error, which unwraps to err. Permanent(nil) is nil, hence
-// a success.
+// Permanent marks an error that retrying cannot fix, such as being fenced. If a
+// beat returns it, wrapped or not, the loop stops and [Loop.Err] returns the
+// beat's error, which unwraps to err. Permanent(nil) is nil, which counts as a
+// success.
 func Permanent(err error) error {
 	if err == nil {
 		return nil

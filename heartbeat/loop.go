@@ -7,39 +7,38 @@ import (
 	"time"
 )
 
-// abandonAfter is how long the end of a loop waits for a beat, or an OnMiss
-// function, that ignores that its context has ended.
+// abandonAfter is how long a stopping loop waits for a beat or an OnMiss
+// function that ignores cancellation.
 const abandonAfter = time.Second
 
-// Loop calls a beat periodically until it ends. Create one with [Start].
+// Loop calls a beat periodically until it stops. Create one with [Start].
 type Loop struct {
 	beat     func(context.Context) (time.Duration, error)
 	onMiss   onMissOpt
 	interval time.Duration
 	deadline time.Duration
 
-	cancel context.CancelCauseFunc // nil if the arguments were refused
+	cancel context.CancelCauseFunc // nil if the arguments were invalid
 	done   chan struct{}
 	end    sync.Once
 	err    error // set before done is closed, never after
 }
 
-// Start starts a loop that calls beat every interval, for the first time after
-// one interval. The loop ends if no beat succeeds for as long as deadline. See
-// the package comment for the exact times.
+// Start starts a loop that calls beat every interval, beginning one interval
+// from now. The loop stops if no beat succeeds within deadline. See the package
+// comment for the exact timing.
 //
-// beat returns nil if the other party has confirmed it. A success that is
-// returned after the deadline does not revive the loop. An error marked by
-// [Permanent] ends the loop. If next is positive, it replaces the interval
-// until the next beat, or until the next try if err is not nil. The context of
-// a beat ends with the loop and at the latest at the deadline, which is also
-// its Deadline.
+// beat returns nil if the peer confirmed it. A success returned after the
+// deadline does not revive the loop. An error marked by [Permanent] stops the
+// loop. If next is positive, it overrides the interval before the next beat, or
+// before the retry if err is not nil. A beat's context is canceled when the
+// loop stops, and its Deadline is the loop's current deadline.
 //
-// If ctx ends, the loop ends with context.Cause(ctx) as its reason.
+// When ctx is done, the loop stops with context.Cause(ctx) as its reason.
 //
 // Start does not block and always returns a Loop. If interval is not positive,
 // deadline is less than interval, or ctx or beat is nil, the Loop has already
-// ended, with an [*ArgumentError] as its reason.
+// stopped, with an [*ArgumentError] as its reason.
 func Start(ctx context.Context, interval, deadline time.Duration, beat func(context.Context) (next time.Duration, err error), opts ...Opt) *Loop {
 	l := &Loop{beat: beat, interval: interval, deadline: deadline, done: make(chan struct{})}
 	for _, opt := range opts {
@@ -62,7 +61,7 @@ func checkArguments(ctx context.Context, interval, deadline time.Duration, beat 
 	case ctx == nil:
 		return &ArgumentError{"ctx", "is nil"}
 	case interval <= 0:
-		return &ArgumentError{"interval", "must be above 0, not " + interval.String()}
+		return &ArgumentError{"interval", "must be positive, got " + interval.String()}
 	case deadline < interval:
 		return &ArgumentError{"deadline", "of " + deadline.String() + " is less than the interval of " + interval.String()}
 	case beat == nil:
@@ -71,17 +70,17 @@ func checkArguments(ctx context.Context, interval, deadline time.Duration, beat 
 	return nil
 }
 
-// Done returns a channel that is closed when the loop has ended. [Loop.Err]
-// then has the reason, and no beat and no OnMiss function is called any more.
-// One that ignores its context may still be running: after one second the loop
-// ends without it. What it returns later is ignored, and its goroutine ends
-// with it.
+// Done returns a channel that is closed when the loop has stopped. After that,
+// [Loop.Err] returns the reason, and neither the beat nor the OnMiss function
+// is called again. A call that ignores its context may still be running,
+// because the loop abandons it after one second. When it returns, its result is
+// discarded and its goroutine exits.
 func (l *Loop) Done() <-chan struct{} { return l.done }
 
-// Err returns why the loop has ended: [ErrStopped], [ErrDeadline] (wrapped
+// Err returns why the loop stopped: [ErrStopped], [ErrDeadline] (wrapped
 // together with the last failure), an error that a beat marked as [Permanent],
 // the cause of Start's context, or an [*ArgumentError]. Use errors.Is and
-// errors.As. Err is nil until Done is closed, and does not change afterwards.
+// errors.As. Err is nil until Done is closed, and does not change afterward.
 func (l *Loop) Err() error {
 	select {
 	case <-l.done:
@@ -91,15 +90,15 @@ func (l *Loop) Err() error {
 	}
 }
 
-// Stop ends the loop, if it is running, and returns when Done is closed. It
-// ends the context of a running beat and waits for that beat, for at most one
-// second: see [Loop.Done]. A beat that was interrupted may have reached the other
-// party.
+// Stop stops the loop, if it is running, and returns when Done is closed. It
+// cancels the context of a running beat and waits up to one second for the beat
+// to return; see [Loop.Done]. An interrupted beat may still have reached the
+// peer.
 //
 // Stop may be called repeatedly and concurrently; each call waits. Do not call
-// it inside a beat or an OnMiss function: it would wait for its own caller, and
-// return only after that second. To end the loop there, return a [Permanent]
-// error or cancel the context given to Start.
+// it from a beat or an OnMiss function: it would wait the full second for its
+// own caller. To stop the loop from there, return a [Permanent] error or cancel
+// the context passed to Start.
 func (l *Loop) Stop() {
 	if l.cancel == nil {
 		return
@@ -108,7 +107,7 @@ func (l *Loop) Stop() {
 	<-l.done
 }
 
-// finish ends the loop for reason, unless it has ended.
+// finish stops the loop with reason. Only the first call has an effect.
 func (l *Loop) finish(reason error) {
 	l.end.Do(func() {
 		l.err = reason
@@ -122,8 +121,8 @@ func (l *Loop) run(ctx context.Context) {
 	s := schedule{interval: l.interval, deadline: l.deadline}
 	due := s.succeeded(time.Now(), 0)
 
-	// While a beat does not return, run cannot end the loop. The watchdog ends it
-	// then, abandonAfter after the deadline or after the end of ctx.
+	// run cannot stop the loop while it is blocked in a beat. The watchdog does so
+	// instead, abandonAfter after the deadline passes or ctx is done.
 	watchdog := time.AfterFunc(time.Until(s.expires.Add(abandonAfter)), func() { l.abandon(ctx) })
 	defer watchdog.Stop()
 	defer context.AfterFunc(ctx, func() { watchdog.Reset(abandonAfter) })()
@@ -136,14 +135,14 @@ func (l *Loop) run(ctx context.Context) {
 		case <-timer.C:
 		}
 		sent := time.Now()
-		if reason := s.over(ctx, sent); reason != nil {
+		if reason := s.stopReason(ctx, sent); reason != nil {
 			l.finish(reason)
 			return
 		}
 
 		next, err := l.callBeat(ctx, s.expires)
 		now := time.Now()
-		if reason := s.over(ctx, now); reason != nil {
+		if reason := s.stopReason(ctx, now); reason != nil {
 			l.finish(reason)
 			return
 		}
@@ -164,19 +163,20 @@ func (l *Loop) run(ctx context.Context) {
 	}
 }
 
-// callBeat calls beat once, with a context that ends at expires. With a shorter one, the loop
-// would fail although the other party answers slowly but in time.
+// callBeat calls beat once, with expires as the context deadline. With a
+// shorter timeout, the loop would fail against a peer that responds slowly but
+// in time.
 func (l *Loop) callBeat(ctx context.Context, expires time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, expires, ErrDeadline)
 	defer cancel()
 	return l.beat(ctx)
 }
 
-// abandon ends the loop while a beat or an OnMiss function still runs.
+// abandon stops the loop while a beat or an OnMiss function is still running.
 func (l *Loop) abandon(ctx context.Context) {
 	reason := ErrDeadline
 	if ctx.Err() != nil {
 		reason = context.Cause(ctx)
 	}
-	l.finish(fmt.Errorf("%w; a call that ignores its context was left behind", reason))
+	l.finish(fmt.Errorf("%w; abandoned a call that ignores its context", reason))
 }

@@ -65,7 +65,7 @@ func TestBeatTimes(t *testing.T) {
 		{"the first beat comes after the interval, then one each interval", 2 * s, 10 * s, []step{{}}, 7 * s, []float64{2, 4, 6}, heartbeat.ErrStopped},
 		{"stop before the first beat", 2 * s, 10 * s, []step{{}}, 1 * s, nil, heartbeat.ErrStopped},
 		{"the time a beat takes does not stretch the interval", 2 * s, 10 * s, []step{{takes: s}}, 7500 * time.Millisecond, []float64{2, 4, 6}, heartbeat.ErrStopped},
-		{"a beat slower than the interval is followed by the next at once", 2 * s, 10 * s, []step{{takes: 3 * s}}, 9500 * time.Millisecond, []float64{2, 5, 8}, heartbeat.ErrStopped},
+		{"a beat slower than the interval is followed by the next immediately", 2 * s, 10 * s, []step{{takes: 3 * s}}, 9500 * time.Millisecond, []float64{2, 5, 8}, heartbeat.ErrStopped},
 		{"next holds for one beat", 2 * s, 10 * s, []step{{next: 5 * s}, {next: s}, {}}, 13500 * time.Millisecond, []float64{2, 7, 8, 10, 12}, heartbeat.ErrStopped},
 		{"a negative next keeps the interval", 2 * s, 10 * s, []step{{next: -s}}, 5 * s, []float64{2, 4}, heartbeat.ErrStopped},
 		{"next never takes more than two thirds of the deadline", 2 * s, 9 * s, []step{{next: time.Hour}}, 15 * s, []float64{2, 8, 14}, heartbeat.ErrStopped},
@@ -112,7 +112,7 @@ func TestDeadlineMoment(t *testing.T) {
 		{"from Start if there never was a success", 2 * s, []step{{err: errBoom}}, 10 * s, errBoom},
 		{"and not a moment later because of the last try", 4 * s, []step{{err: errBoom}}, 10 * s, errBoom},
 		{"from Start if the first beat hangs", 2 * s, []step{{takes: time.Hour}}, 10 * s, nil},
-		{"from the call of the last success, not its answer", 2 * s, []step{{takes: 1500 * time.Millisecond}, {takes: time.Hour}}, 12 * s, nil},
+		{"from the call of the last success, not its response", 2 * s, []step{{takes: 1500 * time.Millisecond}, {takes: time.Hour}}, 12 * s, nil},
 		{"a success after a miss resets it", 2 * s, []step{{err: errBoom}, {}, {takes: time.Hour}}, 14 * s, nil},
 		{"a success that comes after it is too late", 2 * s, []step{{takes: 8500 * time.Millisecond, stuck: true}, {}}, 10500 * time.Millisecond, nil},
 	}
@@ -184,7 +184,7 @@ func TestBeatContext(t *testing.T) {
 
 func TestReasons(t *testing.T) {
 	fenced := errors.New("fenced")
-	cause := errors.New("why the context ended")
+	cause := errors.New("cancellation cause")
 	tests := []struct {
 		name string
 		beat func(stop func(), cancel context.CancelCauseFunc) (time.Duration, error)
@@ -265,7 +265,7 @@ func TestReasons(t *testing.T) {
 	}
 }
 
-func TestContextEndsWhileWaiting(t *testing.T) {
+func TestContextCanceledWhileWaiting(t *testing.T) {
 	cause := errors.New("why")
 	for _, before := range []bool{true, false} {
 		t.Run(fmt.Sprintf("before Start: %v", before), func(t *testing.T) {
@@ -346,8 +346,8 @@ func TestBadArguments(t *testing.T) {
 		argument, text     string
 	}{
 		{"no context", nil, 1, 1, ok, "ctx", "heartbeat: ctx is nil"},
-		{"interval 0", t.Context(), 0, time.Second, ok, "interval", "heartbeat: interval must be above 0, not 0s"},
-		{"interval below 0", t.Context(), -time.Second, time.Second, ok, "interval", "heartbeat: interval must be above 0, not -1s"},
+		{"interval 0", t.Context(), 0, time.Second, ok, "interval", "heartbeat: interval must be positive, got 0s"},
+		{"interval below 0", t.Context(), -time.Second, time.Second, ok, "interval", "heartbeat: interval must be positive, got -1s"},
 		{"deadline before the interval", t.Context(), time.Second, time.Millisecond, ok, "deadline", "heartbeat: deadline of 1ms is less than the interval of 1s"},
 		{"no beat", t.Context(), time.Second, time.Second, nil, "beat", "heartbeat: beat is nil"},
 	}

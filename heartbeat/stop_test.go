@@ -81,7 +81,7 @@ func TestDeadlineEndsTheLoopDuringABeat(t *testing.T) {
 	})
 }
 
-func TestContextEndsTheLoopDuringABeat(t *testing.T) {
+func TestCancellationStopsTheLoopDuringABeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cause := errors.New("why")
 		ctx, cancel := context.WithCancelCause(t.Context())
