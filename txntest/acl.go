@@ -9,9 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// coordinate returns the transaction of an id, and holds it, for a request that only
-// its coordinator serves and that needs WRITE on the id. Otherwise it returns the error
-// code to answer. If it returns neither, the connection has to end.
+// coordinate returns the transaction for id, held, for a request that must go
+// to the coordinator and requires WRITE on the ID. On failure it returns the
+// error code for the response. If it returns neither, the caller must close the
+// connection.
 func (c *conn) coordinate(id string) (*transaction, int16) {
 	may, err := c.mayWrite(id)
 	switch {
@@ -38,27 +39,29 @@ func (c *conn) takeHere(id string) (*transaction, int16) {
 	return t, 0
 }
 
-// mayWrite reports whether the client has WRITE on a transactional id. It sends kfake
-// an EndTxn with an identity that nobody has, for which kfake checks that right first.
+// mayWrite reports whether the client has WRITE on a transactional ID. It sends
+// kfake an EndTxn with an invalid identity, relying on kfake to check the ACL
+// first.
 func (c *conn) mayWrite(id string) (bool, error) {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.Version = min(3, c.cluster.kfakeKeys[req.Key()].MaxVersion)
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch = id, -1, -1
-	resp, err := c.ask(req)
+	resp, err := c.call(req)
 	if err != nil {
 		return false, err
 	}
 	return resp.(*kmsg.EndTxnResponse).ErrorCode != kerr.TransactionalIDAuthorizationFailed.Code, nil
 }
 
-// opTwoPhaseCommit is TWO_PHASE_COMMIT of KIP-939, which kfake does not know. kfake
-// keeps its ACLs as IDEMPOTENT_WRITE, which has no meaning for a transactional id.
+// opTwoPhaseCommit is KIP-939's TWO_PHASE_COMMIT, which kfake does not support.
+// Its ACLs are stored in kfake as IDEMPOTENT_WRITE, which has no meaning for a
+// transactional ID.
 const (
 	opTwoPhaseCommit kmsg.ACLOperation = 15
 	opStandIn                          = kmsg.ACLOperationIdempotentWrite
 )
 
-// mayTwoPhase reports whether the client may enable two-phase commit for an id: KIP939
+// mayTwoPhase reports whether the client may enable two-phase commit for an ID: KIP939
 // is on, and the client has TWO_PHASE_COMMIT.
 func (c *conn) mayTwoPhase(id string) (bool, error) {
 	if !c.cluster.cfg.kip939 {
@@ -69,7 +72,7 @@ func (c *conn) mayTwoPhase(id string) (bool, error) {
 	req.ResourceType = kmsg.ACLResourceTypeTransactionalId
 	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
 	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
-	kresp, err := c.node.admin.ask(req)
+	kresp, err := c.node.admin.call(req)
 	if err != nil {
 		return false, err
 	}
@@ -77,8 +80,9 @@ func (c *conn) mayTwoPhase(id string) (bool, error) {
 	if allowed, known := c.decide(acls, id, opTwoPhaseCommit); known {
 		return allowed, nil
 	}
-	// Without an ACL a superuser still may, and if ACLs are off, everybody is one. A
-	// client is one if it may write to a random id, which no ACL names.
+	// A superuser needs no ACL, and with ACLs disabled every client is a
+	// superuser. Detect that by checking for WRITE on a random ID that no ACL
+	// names.
 	random := rand.Text()
 	may, err := c.mayWrite(random)
 	if err != nil || !may {
@@ -88,8 +92,8 @@ func (c *conn) mayTwoPhase(id string) (bool, error) {
 	return !byACL, nil
 }
 
-// decide reports whether ACLs allow an operation on a transactional id, and whether any
-// concerns it.
+// decide reports whether the ACLs allow an operation on a transactional ID, and
+// whether any ACL matches it.
 func (c *conn) decide(acls *kmsg.DescribeACLsResponse, id string, op kmsg.ACLOperation) (allowed, known bool) {
 	host, _, err := net.SplitHostPort(c.remote.String())
 	if err != nil {
@@ -119,8 +123,8 @@ func (c *conn) decide(acls *kmsg.DescribeACLsResponse, id string, op kmsg.ACLOpe
 	return allowed, known
 }
 
-// handleCreateACLs, handleDescribeACLs and handleDeleteACLs replace TWO_PHASE_COMMIT by
-// opStandIn, and back.
+// handleCreateACLs, handleDescribeACLs and handleDeleteACLs translate between
+// TWO_PHASE_COMMIT and opStandIn.
 func handleCreateACLs(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.CreateACLsRequest)
 	for i, acl := range req.Creations {
@@ -128,7 +132,7 @@ func handleCreateACLs(c *conn, r *request) (kmsg.Response, action) {
 			req.Creations[i].Operation = opStandIn
 		}
 	}
-	return c.answerOf(req)
+	return c.respondFromKfake(req)
 }
 
 func handleDescribeACLs(c *conn, r *request) (kmsg.Response, action) {
@@ -136,8 +140,8 @@ func handleDescribeACLs(c *conn, r *request) (kmsg.Response, action) {
 	if req.Operation == opTwoPhaseCommit {
 		req.Operation = opStandIn
 	}
-	resp, act := c.answerOf(req)
-	if act == answer {
+	resp, act := c.respondFromKfake(req)
+	if act == respond {
 		for _, res := range resp.(*kmsg.DescribeACLsResponse).Resources {
 			for i, acl := range res.ACLs {
 				if res.ResourceType == kmsg.ACLResourceTypeTransactionalId && acl.Operation == opStandIn {
@@ -156,14 +160,15 @@ func handleDeleteACLs(c *conn, r *request) (kmsg.Response, action) {
 			req.Filters[i].Operation = opStandIn
 		}
 	}
-	return c.answerOf(req)
+	return c.respondFromKfake(req)
 }
 
-// answerOf returns kfake's answer to a request that the handler has changed.
-func (c *conn) answerOf(req kmsg.Request) (kmsg.Response, action) {
-	resp, err := c.ask(req)
+// respondFromKfake returns kfake's response to a request that the handler has
+// modified.
+func (c *conn) respondFromKfake(req kmsg.Request) (kmsg.Response, action) {
+	resp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
-	return resp, answer
+	return resp, respond
 }

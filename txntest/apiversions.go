@@ -14,7 +14,7 @@ import (
 
 const featureTxnVersion = "transaction.version"
 
-// proofs are those of the KIPs that the options switch on.
+// proofs returns the features that advertise the enabled KIPs.
 func (cfg *config) proofs() []wire.Proof {
 	var on []wire.Proof
 	for _, kip := range []struct {
@@ -33,7 +33,7 @@ func (cfg *config) proofs() []wire.Proof {
 	return on
 }
 
-// handleAPIVersions adds the keys and features of the KIPs to those of kfake.
+// handleAPIVersions adds the KIPs' API keys and features to kfake's response.
 func handleAPIVersions(c *conn, r *request) (kmsg.Response, action) {
 	kresp, err := c.forwardDecoded(r)
 	if err != nil {
@@ -41,12 +41,12 @@ func handleAPIVersions(c *conn, r *request) (kmsg.Response, action) {
 	}
 	resp := kresp.(*kmsg.ApiVersionsResponse)
 	if resp.ErrorCode == 0 && !c.node.old {
-		c.node.announce(resp)
+		c.node.advertise(resp)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-func (n *node) announce(resp *kmsg.ApiVersionsResponse) {
+func (n *node) advertise(resp *kmsg.ApiVersionsResponse) {
 	for _, key := range slices.Sorted(maps.Keys(handlers)) {
 		added := n.added(key)
 		if added < 0 {
@@ -72,12 +72,12 @@ func (n *node) announce(resp *kmsg.ApiVersionsResponse) {
 	}
 }
 
-// learnVersions asks kfake which keys and versions it supports, and sets transaction.version.
-func (c *Cluster) learnVersions() error {
+// loadVersions queries kfake's supported API versions and sets transaction.version.
+func (c *Cluster) loadVersions() error {
 	admin := c.nodes[0].admin
-	resp, err := admin.ask(kmsg.NewPtrApiVersionsRequest()) // v0: every node has it
+	resp, err := admin.call(kmsg.NewPtrApiVersionsRequest()) // every node supports v0
 	if err != nil {
-		return fmt.Errorf("txntest: kfake does not answer (kfake.TLS is not for KfakeOpts, use TLS): %w", err)
+		return fmt.Errorf("txntest: no response from kfake (if KfakeOpts includes kfake.TLS, use TLS instead): %w", err)
 	}
 	c.kfakeKeys = make(map[int16]kmsg.ApiVersionsResponseApiKey)
 	for _, k := range resp.(*kmsg.ApiVersionsResponse).ApiKeys {
@@ -88,19 +88,19 @@ func (c *Cluster) learnVersions() error {
 			return err
 		}
 	}
-	return c.learnTxnVersion()
+	return c.loadTxnVersion()
 }
 
 func (c *Cluster) setTxnVersion(level int16) error {
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	if c.kfakeKeys[req.Key()].MaxVersion < 1 {
-		return errors.New("txntest: TransactionVersion: kfake.MaxVersions leaves UpdateFeatures out")
+		return errors.New("txntest: TransactionVersion requires UpdateFeatures v1, which kfake.MaxVersions excludes")
 	}
 	req.Version = 1
 	up := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
 	up.Feature, up.MaxVersionLevel, up.UpgradeType = featureTxnVersion, level, 3 // unsafe downgrade
 	req.FeatureUpdates = append(req.FeatureUpdates, up)
-	kresp, err := c.askKfake(req)
+	kresp, err := c.callKfake(req)
 	if err != nil {
 		return err
 	}
@@ -117,12 +117,12 @@ func (c *Cluster) setTxnVersion(level int16) error {
 	return nil
 }
 
-// learnTxnVersion asks kfake for the finalized transaction.version.
-func (c *Cluster) learnTxnVersion() error {
+// loadTxnVersion reads the finalized transaction.version from kfake.
+func (c *Cluster) loadTxnVersion() error {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "txntest", "1"
 	req.Version = min(3, c.kfakeKeys[req.Key()].MaxVersion)
-	kresp, err := c.askKfake(req)
+	kresp, err := c.callKfake(req)
 	if err != nil {
 		return err
 	}
@@ -136,11 +136,11 @@ func (c *Cluster) learnTxnVersion() error {
 	return nil
 }
 
-// handleUpdateFeatures notices a change of transaction.version.
+// handleUpdateFeatures tracks changes to transaction.version.
 func handleUpdateFeatures(c *conn, r *request) (kmsg.Response, action) {
-	resp, err := c.ask(r.req)
-	if err != nil || c.cluster.learnTxnVersion() != nil {
+	resp, err := c.call(r.req)
+	if err != nil || c.cluster.loadTxnVersion() != nil {
 		return nil, hangup
 	}
-	return resp, answer
+	return resp, respond
 }

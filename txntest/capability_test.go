@@ -34,7 +34,7 @@ func TestClusterAnnouncesItsKIPs(t *testing.T) {
 		{"KIP-1289", []txntest.Opt{txntest.KIP1289(txntest.LocksHeld)}, with(netclient.TxnShareAcks)},
 		{"all", []txntest.Opt{txntest.KIP939(), txntest.KIP1309(), txntest.KIP1289(txntest.LocksExpire)}, all},
 		{"one old node", []txntest.Opt{txntest.KIP939(), txntest.KIP1309(), txntest.KIP1289(txntest.LocksExpire), txntest.OldNode(1)}, kafkas},
-		{"old rules", []txntest.Opt{txntest.TransactionVersion(0)}, kafkas[1:]},
+		{"TV0", []txntest.Opt{txntest.TransactionVersion(0)}, kafkas[1:]},
 		{"transaction.version 1", []txntest.Opt{txntest.TransactionVersion(1)}, kafkas[1:]},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestOldNodeClosesOnUnknownRequests(t *testing.T) {
 	versions := func() *kmsg.ApiVersionsResponse {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.ClientSoftwareName, req.ClientSoftwareVersion = "x", "1"
-		return r.ask(capped{req, 4}).(*kmsg.ApiVersionsResponse)
+		return r.call(capped{req, 4}).(*kmsg.ApiVersionsResponse)
 	}
 	highest := func(v *kmsg.ApiVersionsResponse, key int16) int16 {
 		for _, k := range v.ApiKeys {
@@ -129,7 +129,7 @@ type anyVersion struct {
 
 func (a anyVersion) GetVersion() int16 { return a.version }
 
-// A feature that is finalized while the cluster runs counts at once.
+// A feature finalized while the cluster is running takes effect immediately.
 func TestUpdateTransactionVersion(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.TransactionVersion(0))
@@ -138,7 +138,7 @@ func TestUpdateTransactionVersion(t *testing.T) {
 	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
 	f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", 2, 1
 	up.FeatureUpdates = append(up.FeatureUpdates, f)
-	require.Zero(t, r.ask(up).(*kmsg.UpdateFeaturesResponse).ErrorCode)
+	require.Zero(t, r.call(up).(*kmsg.UpdateFeaturesResponse).ErrorCode)
 	o := r.init()
 	r.work(o, 0, "x", 5)
 	code, _ := r.endTxn(o, true, 5)
@@ -178,10 +178,10 @@ func TestStagingOnAnOldNode(t *testing.T) {
 				acknowledge, add := keys(t, cl, node)
 				require.Equal(t, have, acknowledge)
 				require.Equal(t, have, add)
-				// kgo refuses to send what is not announced: send it all the
-				// same, as a client that does not look.
-				require.Equal(t, have, answers(t, c, node, wire.NewTxnShareAcknowledgeRequest()))
-				require.Equal(t, have, answers(t, c, node, wire.NewAddShareAcksToTxnRequest()))
+				// kgo does not send requests that the broker does not advertise. Send them
+				// anyway, like a client that does not check.
+				require.Equal(t, have, responds(t, c, node, wire.NewTxnShareAcknowledgeRequest()))
+				require.Equal(t, have, responds(t, c, node, wire.NewAddShareAcksToTxnRequest()))
 			}
 		})
 	}

@@ -148,8 +148,7 @@ func copyExactlyOnce(ctx context.Context, t *testing.T, c *txntest.Cluster, id s
 	}
 }
 
-// copyUntilBroken returns when the session's producer cannot go on, and a new one has
-// to take over.
+// copyUntilBroken returns when the session's producer fails and must be replaced.
 func copyUntilBroken(ctx context.Context, s *kgo.GroupTransactSession) {
 	for ctx.Err() == nil {
 		fetches := s.PollRecords(ctx, 100)
@@ -166,7 +165,7 @@ func copyUntilBroken(ctx context.Context, s *kgo.GroupTransactSession) {
 	}
 }
 
-// breakThings breaks something every few milliseconds until ctx ends, and then repairs it.
+// breakThings breaks something every few milliseconds until ctx is done, and then repairs it.
 func breakThings(ctx context.Context, t *testing.T, c *txntest.Cluster) {
 	t.Helper()
 	keys := []kmsg.Key{

@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// clock is the time of transactions, sessions and locks: the real time, plus what
-// advance has added. It has one timer for all alarms, and none without alarms.
+// clock is the time source for transactions, sessions and locks: real time plus
+// the offset added by advance. All alarms share one timer, which runs only
+// while an alarm is set.
 type clock struct {
 	mu      sync.Mutex
 	ahead   time.Duration
-	alarms  []*alarm // the first one to go off comes first
+	alarms  []*alarm // earliest first
 	timer   *time.Timer
 	closed  bool
-	running sync.WaitGroup // of callbacks
-	ringing sync.Mutex     // held by ring: advance waits for a ring that the timer has begun
+	running sync.WaitGroup // callbacks in progress
+	ringing sync.Mutex     // held by ring, so that advance waits for a ring started by the timer
 }
 
-// alarm is a callback with its time.
+// alarm is a scheduled callback.
 type alarm struct {
 	clock *clock
 	at    time.Time
@@ -40,9 +41,9 @@ func (k *clock) lead() time.Duration {
 
 func (k *clock) nowLocked() time.Time { return time.Now().Add(k.ahead) }
 
-// after has fn called when d has passed, by the timer's goroutine or by advance. fn may
-// wait for locks and for kfake. It may still run after stop, so it has to check whether
-// there is anything left to do.
+// after schedules fn to run after d, on the timer's goroutine or in advance. fn
+// may block on locks and on kfake. It can still run after stop, so it must
+// check whether its work is still needed.
 func (k *clock) after(d time.Duration, fn func()) *alarm {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -60,7 +61,7 @@ func (k *clock) after(d time.Duration, fn func()) *alarm {
 	return a
 }
 
-// stop cancels the alarm, unless it has gone off. The alarm may be nil.
+// stop cancels the alarm, unless it has fired. The alarm may be nil.
 func (a *alarm) stop() {
 	if a == nil {
 		return
@@ -85,7 +86,7 @@ func (k *clock) setLocked() {
 	}
 }
 
-// ring calls the callbacks that are due, one after another in the order of their times.
+// ring runs the callbacks that are due, sequentially and earliest first.
 func (k *clock) ring() {
 	k.ringing.Lock()
 	defer k.ringing.Unlock()

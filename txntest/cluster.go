@@ -24,20 +24,20 @@ import (
 // safe for concurrent use.
 type Cluster struct {
 	cfg   config
-	admin credentials // of the layer's own requests to kfake
+	admin credentials // for the proxy's own requests to kfake
 	fake  *kfake.Cluster
 	mem   *memNetwork // nil: the nodes listen on real addresses
 	net   *faultnet.Net
 	clock *clock
 	txns  *coordinator
 	share *shareGroups
-	nodes []*node // by id; does not change after Start
+	nodes []*node // by ID; does not change after Start
 
 	kfakeKeys     map[int16]kmsg.ApiVersionsResponseApiKey // does not change after Start
 	txnVersion    atomic.Int32                             // finalized transaction.version
 	configs       sync.Map                                 // the user's values of ownConfigs, by name
 	topics        sync.Map                                 // topicRules by name
-	groups        groupSettings                            // values that kfake does not keep
+	groups        groupSettings                            // group configs that kfake does not store
 	logAppendTime atomic.Bool                              // a topic has LogAppendTime
 	down          atomic.Int32                             // how many nodes are down
 
@@ -47,12 +47,13 @@ type Cluster struct {
 	running sync.WaitGroup
 }
 
-// adminUser is the superuser as whom the layer asks kfake. Its name never changes: a
-// kfake.DataDir has the users of the last run, and kfake knows only those.
-var adminUser = credentials{method: "PLAIN", user: "txntest.layer", pass: "txntest.layer"} //nolint:gosec // of an embedded cluster
+// adminUser is the superuser for the proxy's own requests to kfake. Its name
+// must be constant, because kfake knows only the previous run's users when it
+// loads a kfake.DataDir.
+var adminUser = credentials{method: "PLAIN", user: "txntest.layer", pass: "txntest.layer"} //nolint:gosec // credentials of an embedded test cluster
 
 // NewCluster starts a cluster and closes it at the end of the test. If the
-// cluster cannot start, the test fails at once.
+// cluster cannot start, the test fails immediately.
 func NewCluster(tb testing.TB, opts ...Opt) *Cluster {
 	tb.Helper()
 	c, err := Start(opts...)
@@ -63,7 +64,7 @@ func NewCluster(tb testing.TB, opts ...Opt) *Cluster {
 	return c
 }
 
-// Start starts a cluster outside of a test. Call Close to end it.
+// Start starts a cluster outside of a test. Call Close to shut it down.
 func Start(opts ...Opt) (*Cluster, error) {
 	cfg, err := newConfig(opts)
 	if err != nil {
@@ -97,18 +98,18 @@ func Start(opts ...Opt) (*Cluster, error) {
 	return c, nil
 }
 
-// boot asks kfake what it supports, and then accepts clients.
+// boot queries kfake's capabilities and then starts accepting clients.
 func (c *Cluster) boot() error {
 	for node := range c.cfg.oldNodes {
 		if node < 0 || int(node) >= len(c.nodes) {
-			return fmt.Errorf("txntest: OldNode(%d): the nodes are 0 to %d", node, len(c.nodes)-1)
+			return fmt.Errorf("txntest: OldNode(%d): node ID must be between 0 and %d", node, len(c.nodes)-1)
 		}
 	}
-	if err := c.learnVersions(); err != nil {
+	if err := c.loadVersions(); err != nil {
 		return err
 	}
 	if c.cfg.kip1289 && c.kfakeKeys[int16(kmsg.ShareAcknowledge)].MaxVersion < 2 { // shareGroup.stage renews locks
-		return errors.New("txntest: KIP1289 needs ShareAcknowledge v2, which kfake.MaxVersions leaves out")
+		return errors.New("txntest: KIP1289 requires ShareAcknowledge v2, which kfake.MaxVersions excludes")
 	}
 	if err := c.takeConfigs(); err != nil {
 		return err
@@ -133,7 +134,7 @@ func (c *Cluster) spawn(fn func()) bool {
 	return true
 }
 
-// unlessClosed calls fn, which uses kfake, and has Close wait for it.
+// unlessClosed calls fn, which uses kfake, and blocks Close until it returns.
 func (c *Cluster) unlessClosed(fn func() error) error {
 	c.life.RLock()
 	defer c.life.RUnlock()
@@ -143,7 +144,7 @@ func (c *Cluster) unlessClosed(fn func() error) error {
 	return fn()
 }
 
-// Close ends the cluster and everything it runs. Close is idempotent.
+// Close shuts down the cluster and all its goroutines. Close is idempotent.
 func (c *Cluster) Close() {
 	c.life.Lock()
 	wasClosed := c.closed
@@ -165,7 +166,7 @@ func (c *Cluster) Close() {
 	}
 }
 
-// ListenAddrs returns the addresses of the nodes, ordered by id.
+// ListenAddrs returns the addresses of the nodes, ordered by ID.
 func (c *Cluster) ListenAddrs() []string {
 	addrs := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
@@ -175,8 +176,8 @@ func (c *Cluster) ListenAddrs() []string {
 }
 
 // Opts returns the options that a kgo client needs to connect to the cluster:
-// the seeds, and what [TLS], [Superuser] and [InMemory] require. Each call
-// returns a new slice.
+// the seed brokers, plus any required by [TLS], [Superuser] and [InMemory].
+// Each call returns a new slice.
 func (c *Cluster) Opts() []kgo.Opt {
 	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}
 	dial := (&net.Dialer{}).DialContext

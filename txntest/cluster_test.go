@@ -106,14 +106,14 @@ func TestInvalidOptions(t *testing.T) {
 	for name, o := range map[string]txntest.Opt{
 		"nil":                      nil,
 		"no broker":                txntest.NumBrokers(0),
-		"unknown rules":            txntest.TransactionVersion(3),
-		"negative rules":           txntest.TransactionVersion(-1),
+		"unknown txn version":      txntest.TransactionVersion(3),
+		"negative txn version":     txntest.TransactionVersion(-1),
 		"unknown lock mode":        txntest.KIP1289(2),
 		"nil for kfake":            txntest.KfakeOpts(nil),
 		"nil TLS":                  txntest.TLS(nil),
 		"unknown SASL":             txntest.Superuser("GSSAPI", "u", "p"),
 		"no password":              txntest.Superuser("PLAIN", "u", ""),
-		"rules of another Kafka":   txntest.KfakeOpts(kfake.MaxVersions(kversion.V2_3_0())),
+		"txn version on old Kafka": txntest.KfakeOpts(kfake.MaxVersions(kversion.V2_3_0())),
 		"kfake's own":              txntest.KfakeOpts(kfake.User("NTLM", "u", "p")),
 		"a port that nobody takes": txntest.KfakeOpts(kfake.Ports(-1)),
 		"an old node too many":     txntest.OldNode(3),
@@ -136,7 +136,7 @@ func TestListenAddrsAreOrderedByNode(t *testing.T) {
 	require.Len(t, c.ListenAddrs(), 2, "kfake's option counts as well")
 }
 
-// Which Kafka 4.1 does not have.
+// Kafka 4.1 does not support lock renewals.
 func TestKIP1289NeedsRenewals(t *testing.T) {
 	t.Parallel()
 	_, err := txntest.Start(txntest.KIP1289(txntest.LocksExpire), txntest.KfakeOpts(kfake.MaxVersions(kversion.V4_1_0())))
@@ -154,7 +154,7 @@ func TestIdempotentProducers(t *testing.T) {
 		if version > 5 {
 			req.TransactionSessionTimeoutMillis = 1
 		}
-		resp := r.ask(capped{req, version}).(*wire.InitProducerIDResponse)
+		resp := r.call(capped{req, version}).(*wire.InitProducerIDResponse)
 		require.Zero(t, resp.ErrorCode)
 		require.Equal(t, version, resp.Version)
 		require.False(t, seen[resp.ProducerID])

@@ -15,10 +15,11 @@ const (
 	lockSweepConfig     = "share.record.lock.sweep.interval.ms"
 )
 
-// ownConfigs are broker configurations that the layer applies instead of kfake. By the
-// user's values kfake would end transactions and locks while the layer's clock says
-// that they go on, and would archive records that the layer is to deliver again. So
-// kfake gets values by which it does nothing. standard is Kafka's default.
+// ownConfigs are the broker configs that the proxy enforces instead of kfake.
+// Given the user's values, kfake would expire transactions and locks that are
+// still valid by the proxy's clock, and archive records that the proxy must
+// redeliver. kfake therefore gets values that disable this. standard is Kafka's
+// default.
 var ownConfigs = map[string]struct{ kfake, standard int32 }{
 	maxTimeoutConfig:    {math.MaxInt32 - 1, 900_000},
 	deliveryLimitConfig: {math.MaxInt32 - 1, 5},
@@ -33,15 +34,15 @@ func (c *Cluster) config(name string) int32 {
 	return ownConfigs[name].standard
 }
 
-// takeConfigs looks whether the user has set any of ownConfigs in kfake. It remembers those
-// values, and sets kfake's back.
+// takeConfigs checks whether the user has set any of ownConfigs in kfake. It
+// saves those values and resets kfake's.
 func (c *Cluster) takeConfigs() error {
 	admin := c.nodes[0].admin
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceTypeBroker, ""
 	req.Resources = append(req.Resources, res)
-	kresp, err := admin.ask(req)
+	kresp, err := admin.call(req)
 	if err != nil {
 		return err
 	}
@@ -68,16 +69,16 @@ func (c *Cluster) takeConfigs() error {
 		to.Configs = append(to.Configs, cfg)
 	}
 	alter.Resources = append(alter.Resources, to)
-	if kresp, err = admin.ask(alter); err != nil {
+	if kresp, err = admin.call(alter); err != nil {
 		return err
 	}
 	if code := kresp.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode; code != 0 {
-		return fmt.Errorf("txntest: configurations of kfake: %w", kerr.ErrorForCode(code))
+		return fmt.Errorf("txntest: resetting kfake's broker configs: %w", kerr.ErrorForCode(code))
 	}
 	return nil
 }
 
-// canAlterConfigs reports whether kfake.MaxVersions leaves the request for that.
+// canAlterConfigs reports whether kfake.MaxVersions allows IncrementalAlterConfigs.
 func (c *Cluster) canAlterConfigs() bool {
 	_, ok := c.kfakeKeys[int16(kmsg.IncrementalAlterConfigs)]
 	return ok
@@ -90,31 +91,31 @@ func handleAlterConfigs(c *conn, r *request) (kmsg.Response, action) {
 	case *kmsg.AlterConfigsRequest:
 		for _, res := range req.Resources {
 			for _, cfg := range res.Configs {
-				c.cluster.noteLogAppendTime(cfg.Name, cfg.Value)
+				c.cluster.recordLogAppendTime(cfg.Name, cfg.Value)
 			}
 		}
 	case *kmsg.IncrementalAlterConfigsRequest:
 		for _, res := range req.Resources {
 			for _, cfg := range res.Configs {
-				c.cluster.noteLogAppendTime(cfg.Name, cfg.Value)
+				c.cluster.recordLogAppendTime(cfg.Name, cfg.Value)
 			}
 		}
 		apply = c.cluster.alterGroups(req)
 	}
-	resp, err := c.ask(r.req)
+	resp, err := c.call(r.req)
 	if err != nil || c.cluster.takeConfigs() != nil {
 		return nil, hangup
 	}
 	if resp, ok := resp.(*kmsg.IncrementalAlterConfigsResponse); ok {
 		apply(resp)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// handleDescribeConfigs corrects the values that kfake does not have.
+// handleDescribeConfigs fills in the values that kfake does not store.
 func handleDescribeConfigs(c *conn, r *request) (kmsg.Response, action) {
-	resp, act := c.answerOf(r.req)
-	if act != answer {
+	resp, act := c.respondFromKfake(r.req)
+	if act != respond {
 		return nil, act
 	}
 	c.cluster.describeGroups(r.req.(*kmsg.DescribeConfigsRequest), resp.(*kmsg.DescribeConfigsResponse))
@@ -125,5 +126,5 @@ func handleDescribeConfigs(c *conn, r *request) (kmsg.Response, action) {
 			}
 		}
 	}
-	return resp, answer
+	return resp, respond
 }

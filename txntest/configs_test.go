@@ -96,12 +96,12 @@ func TestAlteredBrokerConfigsDoNotReachKfake(t *testing.T) {
 	})
 }
 
-// A refused renewal leaves the lock as it is.
+// A rejected renewal leaves the lock unchanged.
 func TestGroupThatForbidsRenewals(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, map[string]string{"share.renew.acknowledge.enable": "false"}, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, map[string]string{"share.renew.acknowledge.enable": "false"}, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		require.Equal(t, []got{{0, 0, 0, 1}}, a.await())
 		resp := a.tryAck(a.next, true, acks(a, one(0, renew)))
 		a.next++
@@ -170,16 +170,16 @@ func TestGroupSettingsByRelease(t *testing.T) {
 // The name is taken even if the consumer group has offsets only.
 func TestShareGroupNamedLikeAConsumerGroup(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		cl, err := kgo.NewClient(j.opts...)
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		cl, err := kgo.NewClient(be.opts...)
 		require.NoError(t, err)
 		defer cl.Close()
-		group := j.group + "-taken"
+		group := be.group + "-taken"
 		var offsets kadm.Offsets
-		offsets.AddOffset(j.topic, 0, 1, -1)
+		offsets.AddOffset(be.topic, 0, 1, -1)
 		require.NoError(t, kadm.NewClient(cl).CommitAllOffsets(ctxOf(t), group, offsets))
 		req := kmsg.NewPtrShareGroupHeartbeatRequest()
-		req.GroupID, req.MemberID, req.SubscribedTopicNames = group, "00000000-0000-0000-0000-000000000001", []string{j.topic}
+		req.GroupID, req.MemberID, req.SubscribedTopicNames = group, "00000000-0000-0000-0000-000000000001", []string{be.topic}
 		resp, err := cl.Request(ctxOf(t), req)
 		require.NoError(t, err)
 		require.Equal(t, kerr.GroupIDNotFound.Code, resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)

@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// conn serves one client, one request after another, as a broker does.
+// conn serves one client connection, one request at a time, as a broker does.
 //
-// One goroutine runs the handlers. Another one reads, so that it notices while a
-// request is being served that the client has closed the connection.
+// One goroutine runs the handlers. A second one reads, so that a client
+// disconnect is detected while a request is being served.
 type conn struct {
 	login
 
@@ -23,21 +23,22 @@ type conn struct {
 	client net.Conn // to faultnet, which relays it to the client
 	remote net.Addr // the client's address
 
-	// writing holds a token from when a frame was read until kfake has it. A
-	// client may send a Produce with acks 0 and close: the connection to kfake
-	// must not end before the frame is there (TestProduceWithoutAcksArrives).
+	// writing holds a token from when a frame is read until kfake has received it.
+	// A client may send a Produce with acks=0 and disconnect, and the connection
+	// to kfake must stay open until that frame is delivered
+	// (TestProduceWithoutAcksArrives).
 	writing  chan struct{}
-	hasToken bool // the handler has to give the token of its frame back
+	hasToken bool // the handler must release its frame's token
 
-	// pinned holds a token while the connections to kfake must not end, because
-	// a handler is in the middle of several requests: see pin.
+	// pinned holds a token while a handler is partway through a sequence of
+	// requests and needs the connections to kfake to stay open; see pin.
 	pinned chan struct{}
 
-	done  chan struct{} // closed when the connection has ended
+	done  chan struct{} // closed when the connection closes
 	ended atomic.Bool
 
 	mu     sync.Mutex
-	ups    map[int32]*upstream // by node of kfake
+	ups    map[int32]*upstream // by kfake node ID
 	onEnds []func()
 }
 
@@ -51,11 +52,11 @@ func newConn(n *node, client net.Conn, remote net.Addr) *conn {
 	}
 }
 
-// onEnd has fn called on the goroutine of the handlers once the connection has
-// ended. Only handlers may call onEnd.
+// onEnd registers fn to run on the handler goroutine after the connection
+// closes. Only handlers may call onEnd.
 func (c *conn) onEnd(fn func()) { c.onEnds = append(c.onEnds, fn) }
 
-// serve returns when the connection has ended.
+// serve handles requests until the connection closes.
 func (c *conn) serve() {
 	frames := make(chan []byte)
 	read := make(chan struct{})
@@ -86,7 +87,7 @@ func (c *conn) read(frames chan<- []byte) {
 	in := bufio.NewReader(c.client)
 	for {
 		frame, err := readFrame(in, maxRequest)
-		c.writing <- struct{}{} // now kfake has the frame before this one
+		c.writing <- struct{}{} // wait until kfake has the previous frame
 		if err != nil {
 			<-c.writing
 			c.end()
@@ -94,7 +95,7 @@ func (c *conn) read(frames chan<- []byte) {
 		}
 		select {
 		case frames <- frame:
-		case <-c.cluster.closing: // this goroutine cannot notice here that the connection is closed
+		case <-c.cluster.closing: // a closed connection cannot be detected while blocked here
 			<-c.writing
 			c.end()
 			return
@@ -102,7 +103,7 @@ func (c *conn) read(frames chan<- []byte) {
 	}
 }
 
-// delivered gives back the token of the handler's frame: kfake has it.
+// delivered releases the current frame's token once kfake has received the frame.
 func (c *conn) delivered() {
 	if c.hasToken {
 		c.hasToken = false
@@ -126,12 +127,12 @@ func (c *conn) end() {
 	}
 }
 
-// pin keeps the connections to kfake open until unpin. end waits for that, so between
-// the two a handler may wait for kfake only.
+// pin keeps the connections to kfake open until unpin. Because end waits for
+// unpin, a handler must not block on anything but kfake in between.
 func (c *conn) pin()   { c.pinned <- struct{}{} }
 func (c *conn) unpin() { <-c.pinned }
 
-// handle serves one request. If it returns false, the connection has to end.
+// handle serves one request. If it returns false, the connection must be closed.
 func (c *conn) handle(frame []byte) bool {
 	c.hasToken = true
 	if !c.node.awake() {
@@ -151,8 +152,8 @@ func (c *conn) handle(frame []byte) bool {
 	}
 	var out []byte
 	switch act {
-	case answer:
-		out = appendAnswer(nil, resp, r.corr)
+	case respond:
+		out = appendResponse(nil, resp, r.corr)
 	case pass:
 		if out, err = c.forward(r); err != nil {
 			return false
@@ -174,8 +175,8 @@ func (c *conn) write(frame []byte) bool {
 	return err == nil
 }
 
-// forward sends a request to kfake's broker of this node, as it came, and returns the
-// frame of the answer.
+// forward sends a request unchanged to this node's kfake broker and returns the
+// response frame.
 func (c *conn) forward(r *request) ([]byte, error) {
 	up, err := c.upstream(c.node.id)
 	if err != nil {
@@ -184,36 +185,37 @@ func (c *conn) forward(r *request) ([]byte, error) {
 	return up.roundTrip(r.frame, c.delivered)
 }
 
-// forwardDecoded is forward for a request whose answer the handler corrects.
+// forwardDecoded is like forward, but decodes the response so that the handler
+// can modify it.
 func (c *conn) forwardDecoded(r *request) (kmsg.Response, error) {
 	frame, err := c.forward(r)
 	if err != nil {
 		return nil, err
 	}
-	return decodeAnswer(r.req, frame)
+	return decodeResponse(r.req, frame)
 }
 
-// forwardSilent is forward for a request that gets no answer.
+// forwardSilent is like forward, for a request that gets no response.
 func (c *conn) forwardSilent(r *request) bool {
 	up, err := c.upstream(c.node.id)
 	return err == nil && up.send(r.frame) == nil
 }
 
-// ask sends a request of a handler to kfake's broker of this node, in the version that is
-// set. It is sent as the client's, so that kfake checks the client's ACLs. After an error
-// the handler has to return hangup.
-func (c *conn) ask(req kmsg.Request) (kmsg.Response, error) { return c.askNode(c.node.id, req) }
+// call sends req, at the version already set, to this node's kfake broker. It
+// uses the client's connection, so kfake checks the client's ACLs. On error the
+// handler must return hangup.
+func (c *conn) call(req kmsg.Request) (kmsg.Response, error) { return c.callNode(c.node.id, req) }
 
-// askNode is ask for another broker of kfake.
-func (c *conn) askNode(node int32, req kmsg.Request) (kmsg.Response, error) {
+// callNode is like call, but sends to the given kfake broker.
+func (c *conn) callNode(node int32, req kmsg.Request) (kmsg.Response, error) {
 	up, err := c.upstream(node)
 	if err != nil {
 		return nil, err
 	}
-	return up.ask(req, c.delivered)
+	return up.call(req, c.delivered)
 }
 
-// upstream returns the client's connection to a broker of kfake.
+// upstream returns the client's connection to a kfake broker.
 func (c *conn) upstream(node int32) (*upstream, error) {
 	c.mu.Lock()
 	up := c.ups[node]

@@ -13,14 +13,14 @@ var errClosed = errors.New("txntest: the cluster is closed")
 
 func (c *Cluster) node(id int32) (*node, error) {
 	if id < 0 || int(id) >= len(c.nodes) {
-		return nil, fmt.Errorf("txntest: no node %d", id)
+		return nil, fmt.Errorf("txntest: node %d does not exist", id)
 	}
 	return c.nodes[id], nil
 }
 
-// MoveLeader makes node the leader of a partition. What the old leader kept in
-// memory is lost: the locks of share groups, and acknowledgements that wait for
-// the end of a transaction. The group gets those records again.
+// MoveLeader makes node the leader of a partition. The old leader's in-memory
+// state is lost: share group locks, and acknowledgements staged in a
+// transaction. Those records are redelivered to the group.
 func (c *Cluster) MoveLeader(topic string, partition, node int32) error {
 	n, err := c.node(node)
 	if err != nil {
@@ -32,9 +32,9 @@ func (c *Cluster) MoveLeader(topic string, partition, node int32) error {
 	return c.moveLeader(topic, partition, node, node)
 }
 
-// moveLeader makes node the leader of a partition. The former leader hands its staged
-// acknowledgements over to the node to (LocksHeld), or to nobody if to is -1, because
-// it is down.
+// moveLeader makes node the leader of a partition. With LocksHeld, to is the
+// node that inherits the old leader's staged acknowledgements, or -1 if the old
+// leader is down.
 func (c *Cluster) moveLeader(topic string, partition, node, to int32) error {
 	err := c.unlessClosed(func() error { return c.fake.MoveTopicPartition(topic, partition, node) })
 	if err != nil {
@@ -44,14 +44,14 @@ func (c *Cluster) moveLeader(topic string, partition, node, to int32) error {
 	return nil
 }
 
-// MoveCoordinator makes node the transaction coordinator of an id. The old
-// coordinator answers NOT_COORDINATOR. So does the first registration of a share
-// group that each node makes by itself.
+// MoveCoordinator makes node the coordinator of a transactional ID. The old
+// coordinator responds with NOT_COORDINATOR, and each node's first broker-side
+// registration of a share group fails with the same error.
 //
-// The new one knows all but the id's previous epoch, which no coordinator writes
-// down: if the answer to an InitProducerId was lost, the same request again is
-// refused with PRODUCER_FENCED, although nobody else has taken the id. The same
-// holds after [Cluster.KillNode] and [Cluster.RestartNode].
+// The new coordinator has all state except the ID's previous epoch, which
+// coordinators do not persist. If an InitProducerId response was lost, the
+// retry fails with PRODUCER_FENCED even though no other producer has taken the
+// ID. The same applies after [Cluster.KillNode] and [Cluster.RestartNode].
 func (c *Cluster) MoveCoordinator(transactionalID string, node int32) error {
 	if _, err := c.node(node); err != nil {
 		return err
@@ -74,7 +74,7 @@ func (c *Cluster) MoveCoordinator(transactionalID string, node int32) error {
 	return nil
 }
 
-// takeTxn is coordinator.take for calls of the user.
+// takeTxn wraps coordinator.take for the exported methods.
 func (c *Cluster) takeTxn(transactionalID string) (*transaction, error) {
 	select {
 	case <-c.closing:
@@ -87,7 +87,7 @@ func (c *Cluster) takeTxn(transactionalID string) (*transaction, error) {
 	return nil, errClosed
 }
 
-// placed returns the coordinator of an id: the one that MoveCoordinator has chosen, or
+// placed returns the coordinator of an ID: the one that MoveCoordinator has chosen, or
 // else node.
 func (co *coordinator) placed(id string, node int32) int32 {
 	co.mu.Lock()
@@ -98,10 +98,10 @@ func (co *coordinator) placed(id string, node int32) int32 {
 	return node
 }
 
-// KillNode cuts all connections to a node and refuses new ones. Another node
-// that is alive takes over its partitions and its roles as coordinator and
-// controller. What the node kept in memory is lost, as with MoveLeader. It is
-// an error if the node is already down.
+// KillNode closes all connections to a node and stops accepting new ones. A
+// live node takes over its partitions and its coordinator and controller roles.
+// The node's in-memory state is lost, as with MoveLeader. KillNode returns an
+// error if the node is already down.
 func (c *Cluster) KillNode(node int32) error {
 	n, err := c.node(node)
 	if err != nil {
@@ -120,13 +120,13 @@ func (c *Cluster) KillNode(node int32) error {
 	return c.takeOver(n)
 }
 
-// takeOver gives what a node leads to other nodes, now that it is down or frozen.
+// takeOver moves leadership away from a node that is down or frozen.
 func (c *Cluster) takeOver(n *node) error {
 	c.down.Add(1)
-	if c.deputy(n.id) != n.id {
+	if c.failoverNode(n.id) != n.id {
 		req := kmsg.NewPtrMetadataRequest()
 		req.Version = min(9, c.kfakeKeys[req.Key()].MaxVersion)
-		kresp, err := n.admin.ask(req)
+		kresp, err := n.admin.call(req)
 		if err != nil {
 			return errClosed
 		}
@@ -156,9 +156,8 @@ func (c *Cluster) RestartNode(node int32) error {
 	return c.txns.reload(node)
 }
 
-// reload leaves of the ids that node coordinates what the log has, as for a coordinator
-// that has just started: they are not poisoned, and their previous epochs are
-// forgotten.
+// reload resets the IDs that node coordinates to their persisted state, as a
+// coordinator restart does: it clears the poisoned flag and the previous epoch.
 func (co *coordinator) reload(node int32) error {
 	return co.each(func(t *transaction) error {
 		if co.nodeOf(t) == node {
@@ -168,11 +167,11 @@ func (co *coordinator) reload(node int32) error {
 	})
 }
 
-// StallMarkers holds back the markers of ending transactions until you call
-// resume. EndTxn is answered meanwhile, and the transaction stays in
-// PrepareCommit or PrepareAbort. resume writes the markers and returns when
-// that is done; calling it again does nothing. If several stalls overlap, the
-// last resume writes them.
+// StallMarkers delays transaction markers until you call resume. In the
+// meantime EndTxn still gets a response, and the transaction stays in
+// PrepareCommit or PrepareAbort. resume writes the markers before it returns;
+// calling it again does nothing. If several stalls overlap, the last resume
+// writes them.
 func (c *Cluster) StallMarkers() (resume func()) {
 	co := c.txns
 	co.mu.Lock()
@@ -198,12 +197,12 @@ func (c *Cluster) StallMarkers() (resume func()) {
 	})
 }
 
-// LoseShareState makes the nodes forget what they keep in memory for a share
-// group: locks, and acknowledgements that wait for the end of a transaction.
-// The group gets those records again.
+// LoseShareState discards the nodes' in-memory state for a share group: locks,
+// and acknowledgements staged in a transaction. Those records are redelivered
+// to the group.
 func (c *Cluster) LoseShareState(group string) { c.share.loseState(group) }
 
-// Advance moves the clocks of transactions, transaction sessions and
-// acquisition locks forward, and returns when everything that is then due is
-// done. Other clocks (group sessions, retention) are not affected.
+// Advance moves the clock for transactions, transaction sessions and
+// acquisition locks forward, and returns once all resulting timeouts have been
+// handled. Other clocks (group sessions, retention) are not affected.
 func (c *Cluster) Advance(d time.Duration) { c.clock.advance(d) }

@@ -63,8 +63,8 @@ func TestMoveCoordinator(t *testing.T) {
 	require.Error(t, c.MoveLeader("t", 7, 0))
 }
 
-// The log has no previous epochs. So after a lost answer the same InitProducerId succeeds
-// again, but not with another coordinator, or with the same one after a restart.
+// Previous epochs are not persisted. Retrying InitProducerId after a lost
+// response succeeds, but not on another coordinator or after a restart.
 func TestNewCoordinatorForgetsPreviousEpoch(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*txntest.Cluster) error{
@@ -82,7 +82,7 @@ func TestNewCoordinatorForgetsPreviousEpoch(t *testing.T) {
 			require.Equal(t, second, r.init(first))
 			next := newRaw(t, c, "id")
 			next.node = 1
-			next.describe() // learns of the nodes while all of them answer
+			next.describe() // discover the nodes while all of them are up
 			require.NoError(t, change(c))
 			if r = next; name == "restarted" {
 				r = newRaw(t, c, "id")
@@ -120,7 +120,7 @@ func TestKillAndRestartNode(t *testing.T) {
 		brokers, err := adm.ListBrokers(ctxOf(t))
 		require.NoError(t, err)
 		require.Len(t, brokers, 2)
-		described := rawOn(t, c.Opts(), int(node+1)%3, "", "").ask(kmsg.NewPtrDescribeClusterRequest()).(*kmsg.DescribeClusterResponse)
+		described := rawOn(t, c.Opts(), int(node+1)%3, "", "").call(kmsg.NewPtrDescribeClusterRequest()).(*kmsg.DescribeClusterResponse)
 		require.Len(t, described.Brokers, 2)
 		require.NotEqual(t, node, described.ControllerID)
 		made, err := adm.CreateTopic(ctxOf(t), 6, -1, nil, "new-"+id)
@@ -187,9 +187,9 @@ func brief(t *testing.T) context.Context {
 	return ctx
 }
 
-// A request of the new rules makes the transactional id unusable until its coordinator is
+// A TV2 request makes the transactional ID unusable until its coordinator is
 // restarted.
-func TestNewRulesPoisonAnOldCluster(t *testing.T) {
+func TestTV2RequestPoisonsIDOnTV0Cluster(t *testing.T) {
 	t.Parallel()
 	for name, poison := range map[string]func(*raw, owner) int16{
 		"EndTxn":          func(r *raw, o owner) int16 { code, _ := r.endTxn(o, true, 5); return code },
@@ -215,7 +215,7 @@ func TestNewRulesPoisonAnOldCluster(t *testing.T) {
 	}
 }
 
-// The deputy lists its groups.
+// The failover node lists the dead node's groups.
 func TestListGroupsWhileANodeIsDown(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.SeedTopics(1, "t"))
@@ -237,13 +237,13 @@ func TestListGroupsWhileANodeIsDown(t *testing.T) {
 	}
 }
 
-// One of the nodes is down, and the other is its deputy.
+// One node is down and has failed over to the other.
 func TestGroupsOfTwoNodesInOneRequest(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.SeedTopics(1, "t"))
 	client := func() *kadm.Client {
 		adm := kadm.NewClient(kgoClient(t, c, kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryTimeout(5*time.Second)))
-		_, err := adm.ListBrokers(ctxOf(t)) // so that it asks no seed that is down
+		_, err := adm.ListBrokers(ctxOf(t)) // so that it does not contact a seed that is down
 		require.NoError(t, err)
 		return adm
 	}

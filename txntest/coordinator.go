@@ -9,21 +9,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// coordinator is the transaction coordinator of all nodes. It decides what each request gets
-// for an answer, and has kfake write the markers.
+// coordinator is the transaction coordinator for all nodes. It decides the
+// response to each request and uses kfake to write the markers.
 type coordinator struct {
 	c *Cluster
 
-	mu      sync.Mutex // guards the fields below; nobody waits while holding it
+	mu      sync.Mutex // guards the fields below; never held while blocking
 	txns    map[string]*transaction
 	moved   map[string]int32 // coordinators that MoveCoordinator chose
 	stalls  int
 	waiting []*transaction // whose markers are stalled
-	refuse  refusal
+	reject  rejection
 }
 
-// refusal is the error code for the next registrations of share groups.
-type refusal struct {
+// rejection is the error to return for upcoming share group registrations.
+type rejection struct {
 	code  int16
 	times int
 }
@@ -32,8 +32,8 @@ func newCoordinator(c *Cluster) *coordinator {
 	return &coordinator{c: c, txns: make(map[string]*transaction), moved: make(map[string]int32)}
 }
 
-// take returns the transaction of an id and holds it: call release. It returns nil if done is
-// closed first, or if the cluster is being closed.
+// take returns the transaction for id, held; the caller must release it. It
+// returns nil if done is closed first or the cluster is closing.
 func (co *coordinator) take(id string, done <-chan struct{}) *transaction {
 	co.mu.Lock()
 	t := co.txns[id]
@@ -55,11 +55,12 @@ func (co *coordinator) take(id string, done <-chan struct{}) *transaction {
 	return t
 }
 
-// load asks kfake for the state of the id, which may come from a kfake.DataDir.
+// load reads the ID's state from kfake, which may have restored it from a
+// kfake.DataDir.
 func (co *coordinator) load(t *transaction) error {
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.Version, find.CoordinatorKey, find.CoordinatorType = 1, t.id, 1
-	kresp, err := co.c.askKfake(find)
+	kresp, err := co.c.callKfake(find)
 	if err != nil {
 		return err
 	}
@@ -72,7 +73,7 @@ func (co *coordinator) load(t *transaction) error {
 	}
 	desc := kmsg.NewPtrDescribeTransactionsRequest()
 	desc.TransactionalIDs = []string{t.id}
-	if kresp, err = co.adminAt(t).ask(desc); err != nil {
+	if kresp, err = co.adminAt(t).call(desc); err != nil {
 		return err
 	}
 	for _, s := range kresp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
@@ -84,7 +85,7 @@ func (co *coordinator) load(t *transaction) error {
 		t.timeout = time.Minute
 		if s.State == stateOngoing.String() {
 			if co.c.cfg.kip939 {
-				t.timeout = 0 // it may be a two-phase one, which must not time out
+				t.timeout = 0 // it may be a two-phase transaction, which must not time out
 			}
 			co.begin(t)
 		}
@@ -95,7 +96,7 @@ func (co *coordinator) load(t *transaction) error {
 // adminAt returns the superuser's connection to the broker where kfake coordinates t.
 func (co *coordinator) adminAt(t *transaction) *adminConn { return co.c.nodes[t.kfakeNode].admin }
 
-// nodeOf returns the node that clients have for the coordinator of t. t is held.
+// nodeOf returns the node that clients see as the coordinator of t. t is held.
 func (co *coordinator) nodeOf(t *transaction) int32 {
 	co.mu.Lock()
 	node, ok := co.moved[t.id]
@@ -103,7 +104,7 @@ func (co *coordinator) nodeOf(t *transaction) int32 {
 	if !ok {
 		node = t.kfakeNode
 	}
-	return co.c.deputy(node)
+	return co.c.failoverNode(node)
 }
 
 // begin begins a transaction, unless one is ongoing. t is held.
@@ -141,8 +142,8 @@ func (co *coordinator) watch(t *transaction, alarm int, from time.Time, limit ti
 	t.alarms[alarm] = co.c.clock.after(from.Add(limit).Sub(co.c.clock.now()), func() { over(t, serial) })
 }
 
-// timedOut aborts a transaction after its timeout, if it is still ongoing. serial tells
-// it from later ones.
+// timedOut aborts a transaction that is still ongoing at its timeout. serial
+// distinguishes it from later transactions.
 func (co *coordinator) timedOut(t *transaction, serial uint64) {
 	if !t.hold(co.c.closing) {
 		return
@@ -169,9 +170,9 @@ func (co *coordinator) sessionLost(t *transaction, serial uint64) {
 	co.abort(t)
 }
 
-// abort aborts an ongoing transaction without being asked. It moves the epoch under
-// both rules. Under the new ones the owner may still abort or send InitProducerId;
-// under the old ones it is fenced. t is held.
+// abort performs a coordinator-initiated abort of an ongoing transaction, which
+// bumps the epoch at every transaction version. At version 0 the owner is
+// fenced; otherwise it may still abort or send InitProducerId. t is held.
 func (co *coordinator) abort(t *transaction) int16 {
 	owner := t.owner
 	code := co.end(t, false, true)
@@ -182,7 +183,7 @@ func (co *coordinator) abort(t *transaction) int16 {
 	return code
 }
 
-// addPartitions adds partitions to the transaction that kfake does not have.
+// addPartitions adds partitions that do not exist in kfake to the transaction.
 // DescribeTransactions shows them, and EndTxn finds an ongoing transaction even if
 // kfake has none.
 func (co *coordinator) addPartitions(t *transaction, topic string, partitions ...int32) {

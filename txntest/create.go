@@ -5,11 +5,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// maxPartitions is how many partitions a topic may have. kfake creates all of them in
-// its only loop, so one mistyped number would stop the cluster (TestTooManyPartitions).
+// maxPartitions limits the partitions per topic. kfake creates them in its
+// single event loop, so a mistyped count would stall the cluster
+// (TestTooManyPartitions).
 const maxPartitions = 10_000
 
-// byPartitions returns the topics that have few enough partitions, and the others.
+// byPartitions splits topics into those within maxPartitions and those above it.
 func byPartitions[T any](topics []T, partitions func(T) int) (fit, large []T) {
 	for _, t := range topics {
 		if partitions(t) > maxPartitions {
@@ -21,23 +22,24 @@ func byPartitions[T any](topics []T, partitions func(T) int) (fit, large []T) {
 	return fit, large
 }
 
-// handleCreateTopics refuses topics with too many partitions. Any node takes the request, as in
-// Kafka, where it is forwarded to the controller. In kfake the others answer NOT_CONTROLLER.
+// handleCreateTopics rejects topics with too many partitions. Any node accepts
+// the request, as in Kafka, which forwards it to the controller. kfake alone
+// would return NOT_CONTROLLER.
 func handleCreateTopics(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.CreateTopicsRequest)
 	for _, t := range req.Topics {
 		for _, cfg := range t.Configs {
-			c.cluster.noteLogAppendTime(cfg.Name, cfg.Value)
+			c.cluster.recordLogAppendTime(cfg.Name, cfg.Value)
 		}
 	}
 	fit, large := byPartitions(req.Topics, func(t kmsg.CreateTopicsRequestTopic) int {
 		return max(int(t.NumPartitions), len(t.ReplicaAssignment))
 	})
 	req.Topics = fit
-	kresp, err := c.ask(req)
+	kresp, err := c.call(req)
 	for _, n := range c.cluster.nodes {
 		if err == nil && n != c.node && misdirected(kresp) {
-			kresp, err = c.askNode(n.id, req)
+			kresp, err = c.callNode(n.id, req)
 		}
 	}
 	if err != nil {
@@ -49,10 +51,10 @@ func handleCreateTopics(c *conn, r *request) (kmsg.Response, action) {
 		rt.Topic, rt.ErrorCode = t.Topic, kerr.InvalidPartitions.Code
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// handleCreatePartitions refuses to give a topic too many partitions.
+// handleCreatePartitions rejects partition counts above maxPartitions.
 func handleCreatePartitions(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.CreatePartitionsRequest)
 	fit, large := byPartitions(req.Topics, func(t kmsg.CreatePartitionsRequestTopic) int { return int(t.Count) })
@@ -60,7 +62,7 @@ func handleCreatePartitions(c *conn, r *request) (kmsg.Response, action) {
 		return nil, pass
 	}
 	req.Topics = fit
-	kresp, err := c.askHere(req)
+	kresp, err := c.callWithFailover(req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -70,5 +72,5 @@ func handleCreatePartitions(c *conn, r *request) (kmsg.Response, action) {
 		rt.Topic, rt.ErrorCode = t.Topic, kerr.InvalidPartitions.Code
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return resp, answer
+	return resp, respond
 }

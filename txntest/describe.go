@@ -9,10 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// handleDescribeTransactions asks kfake, so that the client's ACLs count, and corrects
-// what kfake does not know.
+// handleDescribeTransactions queries kfake, so that the client's ACLs apply,
+// and fills in the state that kfake does not track.
 func handleDescribeTransactions(c *conn, r *request) (kmsg.Response, action) {
-	kresp, err := c.ask(r.req)
+	kresp, err := c.call(r.req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -45,7 +45,7 @@ func handleDescribeTransactions(c *conn, r *request) (kmsg.Response, action) {
 			return nil, hangup
 		}
 	}
-	return resp, answer
+	return resp, respond
 }
 
 // hideTopics removes the topics that the client may not describe from a description.
@@ -61,7 +61,7 @@ func (c *conn) hideTopics(s *kmsg.DescribeTransactionsResponseTransactionState) 
 		t.Topic = kmsg.StringPtr(topic.Topic)
 		req.Topics = append(req.Topics, t)
 	}
-	kresp, err := c.ask(req)
+	kresp, err := c.call(req)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (c *conn) hideTopics(s *kmsg.DescribeTransactionsResponseTransactionState) 
 func (c *conn) describeAtHome(t *transaction, s *kmsg.DescribeTransactionsResponseTransactionState) error {
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{t.id}
-	resp, err := c.askNode(t.kfakeNode, req)
+	resp, err := c.callNode(t.kfakeNode, req)
 	if err == nil {
 		if states := resp.(*kmsg.DescribeTransactionsResponse).TransactionStates; len(states) == 1 {
 			*s = states[0]
@@ -87,13 +87,13 @@ func (c *conn) describeAtHome(t *transaction, s *kmsg.DescribeTransactionsRespon
 	return err
 }
 
-// describe corrects a description of kfake's.
+// describe overlays t's state on kfake's description.
 func (t *transaction) describe(s *kmsg.DescribeTransactionsResponseTransactionState) {
 	s.State = t.state.String()
 	s.ProducerID, s.ProducerEpoch = t.owner.id, t.owner.epoch
 	s.TimeoutMillis = t.timeoutMillis()
 	s.StartTimestamp = -1
-	if !t.started.IsZero() { // also of a transaction that is complete
+	if !t.started.IsZero() { // also set for a completed transaction
 		s.StartTimestamp = t.started.UnixMilli()
 	}
 	if t.outdated {
@@ -111,13 +111,13 @@ func (t *transaction) describe(s *kmsg.DescribeTransactionsResponseTransactionSt
 	}
 }
 
-// handleListTransactions lists the ids that the node coordinates. kfake lists all ids
-// on every node; their states and times are the layer's.
+// handleListTransactions lists the IDs that the node coordinates. kfake lists
+// all IDs on every node. States and durations come from the proxy.
 func handleListTransactions(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.ListTransactionsRequest)
 	states, longer := req.StateFilters, time.Duration(req.DurationFilterMillis)*time.Millisecond
-	req.StateFilters, req.DurationFilterMillis = nil, -1 // kfake knows other states and times
-	kresp, err := c.ask(req)
+	req.StateFilters, req.DurationFilterMillis = nil, -1 // kfake's states and durations differ from the proxy's
+	kresp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -145,7 +145,7 @@ func handleListTransactions(c *conn, r *request) (kmsg.Response, action) {
 			resp.UnknownStateFilters = append(resp.UnknownStateFilters, name)
 		}
 	}
-	return resp, answer
+	return resp, respond
 }
 
 // runningFor returns how long the transaction has been running, or -1 if it is complete.

@@ -11,14 +11,14 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// listed returns the ids that all nodes list, with their states.
+// listed returns the IDs that all nodes list, with their states.
 func listed(t *testing.T, c *txntest.Cluster, states []string, pids ...int64) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
 	for node := range c.ListenAddrs() {
 		req := kmsg.NewPtrListTransactionsRequest()
 		req.StateFilters, req.ProducerIDFilters = states, pids
-		resp := rawOn(t, c.Opts(), node, "", "t").ask(req).(*kmsg.ListTransactionsResponse)
+		resp := rawOn(t, c.Opts(), node, "", "t").call(req).(*kmsg.ListTransactionsResponse)
 		require.Zero(t, resp.ErrorCode)
 		for _, s := range resp.TransactionStates {
 			require.NotContains(t, all, s.TransactionalID, "each is its coordinator's alone")
@@ -70,7 +70,7 @@ func TestListTransactionsByDuration(t *testing.T) {
 	long := func(than time.Duration) (ids []string) {
 		req := kmsg.NewPtrListTransactionsRequest()
 		req.DurationFilterMillis = than.Milliseconds()
-		resp := newRaw(t, c, "looker").ask(req).(*kmsg.ListTransactionsResponse)
+		resp := newRaw(t, c, "looker").call(req).(*kmsg.ListTransactionsResponse)
 		require.Zero(t, resp.ErrorCode)
 		for _, s := range resp.TransactionStates {
 			ids = append(ids, s.TransactionalID)

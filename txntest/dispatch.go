@@ -8,25 +8,26 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// Clients connect to a layer in front of kfake: node accepts them, and conn serves their
-// requests. Most requests go on to kfake as they came. The others have a handler, which
-// answers by itself or corrects what kfake answers.
+// Clients connect to a proxy in front of kfake: node accepts connections and
+// conn serves their requests. Most requests are forwarded to kfake unchanged.
+// The rest have a handler, which either builds the response or corrects
+// kfake's.
 
 // action is what conn does with a request after its handler.
 type action uint8
 
 const (
-	answer action = iota // send the handler's response
-	pass                 // let kfake answer the request as it came
-	silent               // send nothing
-	hangup               // close the connection, as a broker does when it cannot answer
+	respond action = iota // send the handler's response
+	pass                  // forward the request to kfake unchanged
+	silent                // send nothing
+	hangup                // close the connection, as a broker does when it cannot respond
 )
 
 // handler serves a request. It runs on the goroutine of the connection and may
 // wait for kfake. Its response is sent in the version of the request.
 type handler func(*conn, *request) (kmsg.Response, action)
 
-// entry says how the layer serves a key.
+// entry describes how the proxy serves an API key.
 type entry struct {
 	handle handler
 	// make returns an empty request; nil means kmsg's type.
@@ -38,10 +39,11 @@ type entry struct {
 	raw bool
 }
 
-// handlers has the keys that do not just pass through to kfake.
+// handlers lists the API keys that are not simply forwarded to kfake.
 var handlers map[int16]entry
 
-// The handlers read the table too, so its initializer cannot name them.
+// The handlers read the table, so a variable initializer would be an
+// initialization cycle.
 func init() {
 	handlers = map[int16]entry{
 		int16(kmsg.ApiVersions):    {handle: handleAPIVersions},
@@ -101,7 +103,7 @@ func newRequest(key int16) kmsg.Request {
 func flexible(key, version int16) bool {
 	req := newRequest(key)
 	if req == nil {
-		return true // will be refused
+		return true // the request will be rejected
 	}
 	req.SetVersion(version)
 	return req.IsFlexible()

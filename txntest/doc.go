@@ -1,49 +1,49 @@
-// Package txntest runs a Kafka cluster inside the process, for tests. It is
-// kfake, with the features added that no released broker has yet.
+// Package txntest runs an in-process Kafka cluster for tests. It extends kfake
+// with features that no released broker has yet.
 //
 //	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders"), txntest.KIP939())
 //	nc, err := cluster.NewClient()
 //
-// Any Kafka client can connect to ListenAddrs. Clients of franz-go use Opts.
+// Any Kafka client can connect to ListenAddrs. For franz-go clients, use Opts.
 //
-// # What is added
+// # Additions to kfake
 //
 //	KIP939   InitProducerId v6: Enable2Pc, KeepPreparedTxn
 //	KIP1289  TxnShareAcknowledge, AddShareAcksToTxn
 //	KIP1309  InitProducerId v7: a session timeout; TxnHeartbeat
 //
-// Each is off unless you give its option. The cluster announces it in
-// ApiVersions by keys and finalized features that no real broker uses;
-// netclient knows them. [OldNode] makes a node without them.
+// Each KIP is disabled unless you pass its option. The cluster advertises it in
+// ApiVersions with API keys and finalized features that no real broker uses and
+// that netclient recognizes. [OldNode] disables them on one node.
 //
-// Where kfake's transaction coordinator answers differently from Kafka's, the
-// answers are corrected: the states Prepare* and Complete*, repeated and
-// opposite ends, recovery with a stale epoch, transaction timeouts. Topics refuse
-// records as Kafka's do: without a key if they are compacted, and from more than an
-// hour ahead.
+// Where kfake's transaction coordinator differs from Kafka's, txntest corrects
+// the responses: the Prepare* and Complete* states, repeated and conflicting
+// EndTxn requests, recovery with a stale epoch, and transaction timeouts. As in
+// Kafka, a record is rejected if it has no key and the topic is compacted, or
+// if its timestamp is more than an hour in the future.
 //
-// The acquisition locks of share groups are txntest's own. They follow the
-// group's configuration (share.record.lock.duration.ms,
-// share.delivery.count.limit, share.renew.acknowledge.enable) and expire by the
-// clock that [Cluster.Advance] moves. An older Kafka (kfake.MaxVersions) does not
-// know the settings that came later.
+// txntest implements share group acquisition locks. They follow the group's
+// configuration (share.record.lock.duration.ms, share.delivery.count.limit,
+// share.renew.acknowledge.enable) and expire on the clock that
+// [Cluster.Advance] moves. A cluster that emulates an older Kafka
+// (kfake.MaxVersions) does not support settings added in later releases.
 //
-// Everything else (records, groups, ACLs, SASL, quotas, storage) is kfake's.
+// kfake handles everything else: records, groups, ACLs, SASL, quotas, storage.
 //
-// What txntest adds is kept in memory only. A cluster that is started again on
-// the same kfake.DataDir has the records, the ids with their epochs and the
-// open transactions. It has forgotten how the last transactions ended (a
-// repeated EndTxn is fenced, where Kafka repeats its answer), who keeps a
-// prepared one, sessions, timeouts and what is staged.
+// txntest's own state is in memory only. A cluster restarted on the same
+// kfake.DataDir retains records, transactional IDs with their epochs, and open
+// transactions. It loses the outcomes of the last transactions (a repeated
+// EndTxn is fenced, whereas Kafka repeats its response), the new owner of a
+// prepared transaction, sessions, timeouts and staged acknowledgements.
 //
 // # Control
 //
-// [Cluster.Inject] breaks requests on command, and [Cluster.Requests] counts
-// them. [Cluster.StallMarkers], [Cluster.MoveLeader],
+// [Cluster.Inject] injects faults into requests, and [Cluster.Requests] counts
+// requests. [Cluster.StallMarkers], [Cluster.MoveLeader],
 // [Cluster.MoveCoordinator], [Cluster.KillNode], [Cluster.RestartNode],
 // [Cluster.FreezeNode], [Cluster.WakeNode], [Cluster.SetEpoch],
-// [Cluster.LoseShareState] and [Cluster.Advance] do what a test would otherwise
-// have to wait for.
+// [Cluster.LoseShareState] and [Cluster.Advance] trigger events that a test
+// would otherwise have to wait for.
 //
-// The methods of a Cluster may be called by several goroutines at once.
+// A Cluster is safe for concurrent use.
 package txntest

@@ -7,8 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// newRules is the first version of EndTxn that moves the epoch.
-const newRules = 5
+// endTxnTV2 is the first EndTxn version that uses transaction version 2 (TV2)
+// and so bumps the epoch.
+const endTxnTV2 = 5
 
 func handleEndTxn(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.EndTxnRequest)
@@ -18,18 +19,18 @@ func handleEndTxn(c *conn, r *request) (kmsg.Response, action) {
 		return nil, hangup
 	}
 	if t != nil {
-		code = c.cluster.txns.endTxn(t, identity{req.ProducerID, req.ProducerEpoch}, req.Commit, req.Version >= newRules)
-		if code == 0 && req.Version >= newRules {
+		code = c.cluster.txns.endTxn(t, identity{req.ProducerID, req.ProducerEpoch}, req.Commit, req.Version >= endTxnTV2)
+		if code == 0 && req.Version >= endTxnTV2 {
 			resp.ProducerID, resp.ProducerEpoch = t.owner.id, t.owner.epoch
 		}
 		t.release()
 	}
 	resp.ErrorCode = code
-	return resp, answer
+	return resp, respond
 }
 
-// endTxn returns Kafka's error code for an EndTxn, and ends the transaction if that is
-// 0. bump says that the request moves the epoch. t is held.
+// endTxn returns Kafka's error code for an EndTxn, and ends the transaction if
+// the code is 0. bump is true if the request bumps the epoch. t is held.
 func (co *coordinator) endTxn(t *transaction, who identity, commit, bump bool) int16 {
 	if bump && co.c.txnVersion.Load() == 0 {
 		t.poisoned = true
@@ -44,7 +45,7 @@ func (co *coordinator) endTxn(t *transaction, who identity, commit, bump bool) i
 		return kerr.InvalidProducerIDMapping.Code
 	case !repeated && who.epoch != t.owner.epoch:
 		return kerr.ProducerFenced.Code
-	case t.state == stateOngoing: // and not repeated, since begin forgets the last EndTxn
+	case t.state == stateOngoing: // and not repeated, since begin clears the last EndTxn
 		return co.end(t, commit, bump)
 	case t.preparing() && commit == t.committed():
 		return kerr.ConcurrentTransactions.Code
@@ -56,14 +57,15 @@ func (co *coordinator) endTxn(t *transaction, who identity, commit, bump bool) i
 		}
 		return kerr.InvalidTxnState.Code
 	case bump && !commit:
-		return co.end(t, false, true) // without a transaction it still moves the epoch
+		return co.end(t, false, true) // bumps the epoch even without a transaction
 	case !bump && t.complete() && commit == t.committed():
 		return 0
 	}
 	return kerr.InvalidTxnState.Code
 }
 
-// end commits or aborts the transaction, if one is ongoing. bump moves the epoch. t is held.
+// end commits or aborts the ongoing transaction, if any, and bumps the epoch if
+// bump is set. t is held.
 func (co *coordinator) end(t *transaction, commit, bump bool) int16 {
 	if t.outdated {
 		return kerr.NotCoordinator.Code
@@ -78,7 +80,7 @@ func (co *coordinator) end(t *transaction, commit, bump bool) int16 {
 		t.previous = t.owner
 	}
 	t.pending = &txnOutcome{transactionalID: t.id, producer: t.inKfake, commit: commit}
-	newProducerID := t.inKfake.epoch >= lastEpoch // kfake chooses it, and the answer needs it: no stall
+	newProducerID := t.inKfake.epoch >= lastEpoch // cannot stall: the response needs the ID that kfake assigns
 	if bump && t.owner.epoch < math.MaxInt16 {
 		t.owner.epoch++
 	}
@@ -92,7 +94,7 @@ func (co *coordinator) end(t *transaction, commit, bump bool) int16 {
 	return co.writeMarkers(t, bump)
 }
 
-// stall has t wait for its markers if StallMarkers is in force, and returns whether it is.
+// stall queues t's markers if StallMarkers is active, and reports whether it did.
 func (co *coordinator) stall(t *transaction) bool {
 	co.mu.Lock()
 	defer co.mu.Unlock()
@@ -102,8 +104,8 @@ func (co *coordinator) stall(t *transaction) bool {
 	return co.stalls > 0
 }
 
-// writeMarkers has kfake write the markers of t.pending, and tells the share groups.
-// bump moves kfake's epoch too.
+// writeMarkers writes the markers for t.pending through kfake and notifies the
+// share groups. If bump is set, it also bumps kfake's epoch.
 func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
 	outcome := *t.pending
 	t.pending = nil
@@ -120,43 +122,43 @@ func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
 	return 0
 }
 
-// endInKfake ends kfake's transaction, if it has one, and moves kfake's epoch to that
-// of the owner.
+// endInKfake ends kfake's transaction, if any, and bumps kfake's epoch to match
+// the owner's.
 func (co *coordinator) endInKfake(t *transaction, commit, bump bool) int16 {
 	admin := co.adminAt(t)
 	highest := co.c.kfakeKeys[int16(kmsg.EndTxn)].MaxVersion
-	ask := func(commit bool) (*kmsg.EndTxnResponse, int16) {
+	call := func(commit bool) (*kmsg.EndTxnResponse, int16) {
 		req := kmsg.NewPtrEndTxnRequest()
-		req.Version = min(highest, newRules-1)
+		req.Version = min(highest, endTxnTV2-1)
 		if bump {
-			req.Version = min(highest, newRules)
+			req.Version = min(highest, endTxnTV2)
 		}
 		req.TransactionalID, req.Commit = t.id, commit
 		req.ProducerID, req.ProducerEpoch = t.inKfake.id, t.inKfake.epoch
-		kresp, err := admin.ask(req)
+		kresp, err := admin.call(req)
 		if err != nil {
 			return nil, kerr.UnknownServerError.Code
 		}
 		resp := kresp.(*kmsg.EndTxnResponse)
 		return resp, resp.ErrorCode
 	}
-	resp, code := ask(commit)
+	resp, code := call(commit)
 	if code == kerr.InvalidTxnState.Code {
-		code = 0 // kfake has no ongoing transaction, but its epoch may have to move
+		code = 0 // kfake has no ongoing transaction, but its epoch may need a bump
 	}
-	if code == 0 && bump && highest >= newRules && resp.ProducerID < 0 {
-		resp, code = ask(false) // without a transaction, an abort still moves it
+	if code == 0 && bump && highest >= endTxnTV2 && resp.ProducerID < 0 {
+		resp, code = call(false) // an abort bumps the epoch even without a transaction
 	}
 	if code != 0 {
 		return code
 	}
-	if bump && highest >= newRules {
+	if bump && highest >= endTxnTV2 {
 		t.inKfake = identity{resp.ProducerID, resp.ProducerEpoch}
 	}
 	return co.realign(t)
 }
 
-// realign moves kfake's epoch on to the owner's.
+// realign bumps kfake's epoch until it matches the owner's.
 func (co *coordinator) realign(t *transaction) int16 {
 	for t.inKfake.id == t.owner.id && t.inKfake.epoch < t.owner.epoch {
 		next, code := co.initKfake(t, t.inKfake)
@@ -168,16 +170,16 @@ func (co *coordinator) realign(t *transaction) int16 {
 	return 0
 }
 
-// initKfake sends InitProducerId to kfake, with a timeout that never passes.
+// initKfake sends InitProducerId to kfake, with a timeout that never expires.
 func (co *coordinator) initKfake(t *transaction, who identity) (identity, int16) {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.Version = co.c.kfakeKeys[req.Key()].MaxVersion
 	req.TransactionalID, req.TransactionTimeoutMillis = &t.id, ownConfigs[maxTimeoutConfig].kfake
 	if !co.c.canAlterConfigs() {
-		req.TransactionTimeoutMillis = co.c.config(maxTimeoutConfig) // all that it takes
+		req.TransactionTimeoutMillis = co.c.config(maxTimeoutConfig) // the most that kfake accepts
 	}
 	req.ProducerID, req.ProducerEpoch = who.id, who.epoch
-	kresp, err := co.adminAt(t).ask(req)
+	kresp, err := co.adminAt(t).call(req)
 	if err != nil {
 		return noIdentity, kerr.UnknownServerError.Code
 	}

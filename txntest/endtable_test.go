@@ -8,20 +8,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Only first answers that do not depend on how fast the markers are written.
-func TestEndTxnAnswers(t *testing.T) {
+// Covers only first responses that do not depend on how fast markers are written.
+func TestEndTxnResponses(t *testing.T) {
 	t.Parallel()
-	const anyRules, oldRules, newRules = 0, 4, 5
+	const anyTV, preTV2, tv2 = 0, 4, 5
 	for _, c := range []struct {
-		name  string
-		rules int16
-		run   func(t *testing.T, r *raw, o owner, v int16)
+		name    string
+		version int16
+		run     func(t *testing.T, r *raw, o owner, v int16)
 	}{
-		{"commit, again, abort", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"commit, again, abort", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			code, next := r.endTxn(o, true, v)
 			require.Zero(t, code)
-			if v >= newRules {
+			if v >= tv2 {
 				require.Equal(t, o.plus(1), next)
 			}
 			code, again := r.endTxnUntilDone(o, true, v)
@@ -30,7 +30,7 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ = r.endTxn(o, false, v)
 			require.EqualValues(t, 48, code)
 		}},
-		{"abort, again, commit", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"abort, again, commit", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			code, next := r.endTxn(o, false, v)
 			require.Zero(t, code)
@@ -40,20 +40,20 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ = r.endTxn(o, true, v)
 			require.EqualValues(t, 48, code)
 		}},
-		{"nothing, commit", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"nothing, commit", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			code, _ := r.endTxn(o, true, v)
 			require.EqualValues(t, 48, code)
 		}},
-		{"nothing, abort", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"nothing, abort", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			code, next := r.endTxn(o, false, v)
 			require.Zero(t, code)
 			require.Equal(t, o.plus(1), next)
 		}},
-		{"nothing, abort", oldRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"nothing, abort", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			code, _ := r.endTxn(o, false, v)
 			require.EqualValues(t, 48, code)
 		}},
-		{"the next epoch with nothing open", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"the next epoch with nothing open", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.endTxnUntilDone(o, true, v)
@@ -63,7 +63,7 @@ func TestEndTxnAnswers(t *testing.T) {
 			require.Zero(t, code)
 			require.Equal(t, o.plus(2), next)
 		}},
-		{"the last epoch once the next transaction has begun, and has ended", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"the last epoch once the next transaction has begun, and has ended", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.work(o.plus(1), 0, "y", v)
@@ -73,7 +73,7 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ = r.endTxnUntilDone(o, true, v)
 			require.EqualValues(t, 90, code)
 		}},
-		{"a late copy under old rules ends the next transaction", oldRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a late copy before TV2 ends the next transaction", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.work(o, 1, "y", v)
@@ -82,7 +82,7 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ = r.endTxnUntilDone(o, false, v)
 			require.EqualValues(t, 48, code)
 		}},
-		{"after another InitProducerId during a transaction", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"after another InitProducerId during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.EqualValues(t, 51, r.tryInit().ErrorCode)
 			next := r.init()
@@ -95,14 +95,14 @@ func TestEndTxnAnswers(t *testing.T) {
 			}
 			require.EqualValues(t, 47, r.produce(o, 1, "z", 11))
 		}},
-		{"committed, then another InitProducerId", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"committed, then another InitProducerId", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.init()
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.EqualValues(t, 90, code)
 		}},
-		{"strangers", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"strangers", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			code, _ := r.endTxn(owner{o.id + 1, o.epoch}, true, v)
 			require.EqualValues(t, 49, code)
@@ -115,14 +115,14 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ = r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
-		{"a zombie's InitProducerId with its own epoch", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a zombie's InitProducerId with its own epoch", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			next := r.init()
 			require.Equal(t, o.plus(1), next)
 			require.EqualValues(t, 90, r.tryInit(o).ErrorCode)
 			require.Equal(t, next.plus(1), r.init(next))
-			require.Equal(t, next.plus(1), r.init(next), "the answer was lost, and it asks again")
+			require.Equal(t, next.plus(1), r.init(next), "a retry after a lost response")
 		}},
-		{"an answer of InitProducerId that was lost, and transactions since", oldRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a lost InitProducerId response, followed by transactions", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			next := r.init(o)
 			require.Equal(t, o.plus(1), next)
 			r.work(next, 0, "x", v)
@@ -132,64 +132,64 @@ func TestEndTxnAnswers(t *testing.T) {
 			require.Zero(t, code)
 			require.Equal(t, next, r.init(o))
 		}},
-		{"its own InitProducerId during a transaction", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"its own InitProducerId during a transaction", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.EqualValues(t, 51, r.tryInit(o).ErrorCode)
 			require.Equal(t, o.plus(1), r.init(o))
 		}},
-		{"its own InitProducerId during a transaction", oldRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"its own InitProducerId during a transaction", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.EqualValues(t, 51, r.tryInit(o).ErrorCode)
-			require.EqualValues(t, 90, r.refused(o))
+			require.EqualValues(t, 90, r.initError(o))
 			require.Equal(t, "CompleteAbort", r.describe().State)
 			require.Equal(t, o.plus(1), ownerOf(r.describe()))
 		}},
-		{"a zombie's InitProducerId during a transaction", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a zombie's InitProducerId during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			next := r.init(r.init())
 			r.work(next, 0, "x", v)
 			require.EqualValues(t, 51, r.tryInit(o).ErrorCode, "it aborts what is not its own")
-			require.EqualValues(t, 90, r.refused(o))
+			require.EqualValues(t, 90, r.initError(o))
 			require.Equal(t, "CompleteAbort", r.describe().State)
 			require.Equal(t, next.plus(1), ownerOf(r.describe()))
 			code, _ := r.endTxn(next, true, v)
-			require.Contains(t, map[int16][]int16{oldRules: {90}, newRules: {48}}[v], code)
+			require.Contains(t, map[int16][]int16{preTV2: {90}, tv2: {48}}[v], code)
 		}},
-		{"an InitProducerId from the future during a transaction", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"an InitProducerId from the future during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.EqualValues(t, 51, r.tryInit(o.plus(1)).ErrorCode)
 			require.Equal(t, o.plus(2), r.init(o.plus(1)))
 		}},
-		{"InitProducerId without an identity during a transaction", anyRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"InitProducerId without an identity during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.EqualValues(t, 90, r.tryInit(owner{o.id + 1, o.epoch}).ErrorCode)
 			require.Equal(t, "Ongoing", r.describe().State)
 		}},
-		{"InitProducerId after the timeout", anyRules, func(t *testing.T, r *raw, _ owner, v int16) {
+		{"InitProducerId after the timeout", anyTV, func(t *testing.T, r *raw, _ owner, v int16) {
 			r.timeout = time.Second
 			o := r.init()
 			r.work(o, 0, "x", v)
 			require.Eventually(t, func() bool { return r.describe().State == "CompleteAbort" },
 				20*time.Second, 20*time.Millisecond, "the coordinator aborts it")
-			if v == oldRules {
+			if v == preTV2 {
 				require.EqualValues(t, 90, r.tryInit(o).ErrorCode)
 			} else {
 				require.Equal(t, o.plus(1), r.init(o))
 			}
 		}},
-		{"a held identity of an id that is new", anyRules, func(t *testing.T, r *raw, o owner, _ int16) {
+		{"a held identity of a new ID", anyTV, func(t *testing.T, r *raw, o owner, _ int16) {
 			other := *r
 			other.id += "-other"
 			held := owner{o.id, 4}
 			first := other.init(held)
 			require.NotEqual(t, o.id, first.id)
 			require.Zero(t, first.epoch)
-			require.EqualValues(t, 90, other.refused(held))
+			require.EqualValues(t, 90, other.initError(held))
 		}},
-		{"half an identity", anyRules, func(t *testing.T, r *raw, o owner, _ int16) {
+		{"half an identity", anyTV, func(t *testing.T, r *raw, o owner, _ int16) {
 			require.EqualValues(t, 42, r.tryInit(owner{o.id, -1}).ErrorCode)
 			require.EqualValues(t, 42, r.tryInit(owner{-1, o.epoch}).ErrorCode)
 		}},
-		{"offsets", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"offsets", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Eventually(t, func() bool { return commitOffset(r, o, 5, 1) == 0 },
 				20*time.Second, 20*time.Millisecond, "the group's coordinator takes them")
 			require.Equal(t, "Ongoing", r.describe().State)
@@ -198,13 +198,13 @@ func TestEndTxnAnswers(t *testing.T) {
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
-		{"offsets of a group that was not added", oldRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"offsets of a group that was not added", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			require.Eventually(t, func() bool { return commitOffset(r, o, 4, 1) == 120 },
-				20*time.Second, 20*time.Millisecond, "the group's coordinator refuses them")
+				20*time.Second, 20*time.Millisecond, "the group's coordinator rejects them")
 			require.EqualValues(t, 48, commitOffset(r, o, 3, 1))
 		}},
-		{"states", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"states", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Equal(t, "Empty", r.describe().State)
 			r.work(o, 0, "x", v)
 			s := r.describe()
@@ -227,7 +227,7 @@ func TestEndTxnAnswers(t *testing.T) {
 			other.id += "-other"
 			require.EqualValues(t, 105, other.describe().ErrorCode)
 		}},
-		{"a Produce that is refused has registered its partition", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a rejected Produce has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.endTxnUntilDone(o, true, v)
@@ -239,48 +239,48 @@ func TestEndTxnAnswers(t *testing.T) {
 			require.Zero(t, code)
 			require.Equal(t, o.plus(2), next)
 		}},
-		{"a Produce that is too large has registered its partition", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a Produce that is too large has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.EqualValues(t, 10, r.produce(o, 0, strings.Repeat("x", 2<<20), 12))
 			require.Equal(t, "Ongoing", r.describe().State)
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
-		{"a Produce that is corrupt has registered its partition", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a Produce that is corrupt has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			batch := encode(o, 0, "x")
 			batch[len(batch)-2]++
 			require.EqualValues(t, 2, r.produceBatch(batch, 12))
 			require.Equal(t, "Ongoing", r.describe().State)
 		}},
-		{"a Produce to no partition has registered nothing", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"a Produce to no partition has registered nothing", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			other := *r
 			other.topic += "-other"
 			require.EqualValues(t, 3, other.produce(o, 0, "x", 12))
 			require.Equal(t, "Empty", r.describe().State)
 		}},
-		{"offsets that are refused have registered their group", newRules, func(t *testing.T, r *raw, o owner, v int16) {
+		{"rejected offsets have registered their group", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Eventually(t, func() bool { return commitOffsetAs(r, o, 5, 1, "nobody") == 22 },
-				20*time.Second, 20*time.Millisecond, "the group's coordinator refuses them")
+				20*time.Second, 20*time.Millisecond, "the group's coordinator rejects them")
 			require.Equal(t, "Ongoing", r.describe().State)
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
-		{"unregistered Produce", oldRules, func(t *testing.T, r *raw, o owner, _ int16) {
+		{"unregistered Produce", preTV2, func(t *testing.T, r *raw, o owner, _ int16) {
 			require.EqualValues(t, 120, r.produce(o, 0, "x", 11))
 		}},
-		{"timeout out of range", anyRules, func(t *testing.T, r *raw, _ owner, _ int16) {
+		{"timeout out of range", anyTV, func(t *testing.T, r *raw, _ owner, _ int16) {
 			r.timeout = 16 * time.Minute
 			require.EqualValues(t, 50, r.tryInit().ErrorCode)
 			r.timeout = 0
 			require.EqualValues(t, 50, r.tryInit().ErrorCode)
 		}},
 	} {
-		for _, j := range judges {
-			if c.rules != anyRules && c.rules != j.version {
+		for _, be := range backends {
+			if c.version != anyTV && c.version != be.version {
 				continue
 			}
-			t.Run(c.name+"/"+j.name, func(t *testing.T) {
-				r := j.raw(t)
-				c.run(t, r, r.init(), j.version)
+			t.Run(c.name+"/"+be.name, func(t *testing.T) {
+				r := be.raw(t)
+				c.run(t, r, r.init(), be.version)
 			})
 		}
 	}

@@ -7,14 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// lastEpoch is the last epoch that a producer id gives to an owner.
+// lastEpoch is the highest epoch that is issued to a producer.
 const lastEpoch = math.MaxInt16 - 1
 
-// SetEpoch moves a transactional id on to an epoch, as if it had been through as
-// many transactions: its producer id changes after epoch 32766. The next
-// InitProducerId answers with the epoch after it, or with a new producer id.
-// Whoever owned the id is fenced. An id that nobody has used yet is created. It is
-// an error if the id is at a later epoch or has a transaction open.
+// SetEpoch advances a transactional ID to epoch, as if it had run that many
+// transactions. The next InitProducerId returns the following epoch, or a new
+// producer ID after epoch 32766. The current owner is fenced. An unused ID is
+// created. SetEpoch returns an error if the ID is at a later epoch or has an
+// open transaction.
 func (c *Cluster) SetEpoch(transactionalID string, epoch int16) error {
 	t, err := c.takeTxn(transactionalID)
 	if err != nil {
@@ -22,7 +22,7 @@ func (c *Cluster) SetEpoch(transactionalID string, epoch int16) error {
 	}
 	defer t.release()
 	if epoch < t.owner.epoch || epoch > lastEpoch || t.state == stateOngoing || t.preparing() {
-		return fmt.Errorf("txntest: SetEpoch(%q, %d): the id is at epoch %d, %s", transactionalID, epoch, t.owner.epoch, t.state)
+		return fmt.Errorf("txntest: SetEpoch(%q, %d): requires an epoch from the current one (%d) to 32766 and no open transaction (state is %s)", transactionalID, epoch, t.owner.epoch, t.state)
 	}
 	for t.inKfake.id < 0 || t.inKfake.epoch < epoch {
 		next, code := c.txns.initKfake(t, noIdentity)

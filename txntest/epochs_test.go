@@ -10,8 +10,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// The former owner is told that the producer id is not its own, and not that its epoch
-// is old.
+// The former owner gets a producer ID mapping error rather than a stale epoch error.
 func TestNewProducerIDAfterTheLastEpoch(t *testing.T) {
 	c := oneNode(t)
 	old := newRaw(t, c, "id")
@@ -36,7 +35,7 @@ func TestNewProducerIDAfterTheLastEpoch(t *testing.T) {
 	for _, zombie := range []owner{o, last.plus(-1)} {
 		code, _ = old.endTxn(zombie, true, 5)
 		require.EqualValues(t, 49, code)
-		require.EqualValues(t, 47, old.produce(zombie, 1, "x", 12), "the partition knows the producer id")
+		require.EqualValues(t, 47, old.produce(zombie, 1, "x", 12), "the partition knows the producer ID")
 		require.EqualValues(t, 49, commitOffset(old, zombie, 5, 1))
 		require.EqualValues(t, 90, old.tryInit(zombie).ErrorCode)
 	}
@@ -54,7 +53,7 @@ func TestSetEpochOfANewID(t *testing.T) {
 	require.Error(t, c.SetEpoch("id", 32767))
 }
 
-// transcript has a line for each answer about an id near its last epoch. Producer ids
+// transcript has a line for each response about an ID near its last epoch. Producer IDs
 // are letters, in the order in which they appear.
 type transcript struct {
 	*raw
@@ -110,14 +109,15 @@ func (s *transcript) logState() {
 	s.logf("%s %s", d.State, s.name(ownerOf(d)))
 }
 
-// timedOut begins a transaction and has it time out.
+// timedOut begins a transaction and lets it time out.
 func (s *transcript) timedOut(o owner) {
 	s.logProduce(o)
 	s.cluster.Advance(2 * time.Minute)
 	s.logState()
 }
 
-// The answers are those of Kafka 4.4.0, which needs 32,000 requests to get there.
+// The expected responses come from Kafka 4.4.0, which takes 32,000 requests to
+// reach these epochs.
 func TestLastEpochs(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -141,7 +141,7 @@ func TestLastEpochs(t *testing.T) {
 			"init as A/32765: -1 -",
 			"init as A/32766: 0 B/0",
 		}},
-		{"the successor takes another producer id", 32765, func(s *transcript, o owner) {
+		{"the successor takes another producer ID", 32765, func(s *transcript, o owner) {
 			s.logProduce(o)
 			s.logInit()
 			s.logState()

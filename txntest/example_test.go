@@ -12,8 +12,8 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// A commit whose answer is lost: the session asks again, and nothing is written
-// twice. In a test NewCluster takes the place of Start and Close.
+// When the response to a commit is lost, the session retries and nothing is
+// written twice. In a test, use NewCluster instead of Start and Close.
 func Example() {
 	ctx := context.Background()
 	cluster, err := txntest.Start(txntest.SeedTopics(1, "orders"))
@@ -51,8 +51,8 @@ func Example() {
 	}
 	records, err := cluster.ReadCommitted(ctx, "orders")
 	fmt.Println(len(records), err)
-	fmt.Println("answers lost:", lost.Hits())
+	fmt.Println("responses lost:", lost.Hits())
 	// Output:
 	// 1 <nil>
-	// answers lost: 1
+	// responses lost: 1
 }

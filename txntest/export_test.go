@@ -17,8 +17,8 @@ func (c *Cluster) Clients() (open int) {
 	return open
 }
 
-// SetKeptEpoch gives the owner of a kept transaction an epoch.
-func (c *Cluster) SetKeptEpoch(id string, epoch int16) {
+// SetRecoveredEpoch sets the epoch of a recovered transaction's owner.
+func (c *Cluster) SetRecoveredEpoch(id string, epoch int16) {
 	t := c.txns.take(id, c.closing)
 	defer t.release()
 	t.owner.epoch = epoch
@@ -30,7 +30,7 @@ func (c *Cluster) WaitingFetches() int { return int(c.share.waits.fetches.Load()
 // ShareStatePartition is the partition of __share_group_state of a group.
 func ShareStatePartition(group string) int32 { return groupPartition(group) }
 
-// CountKfake starts to count the requests that reach kfake, the layer's own
+// CountKfake starts to count the requests that reach kfake, the proxy's own
 // included.
 func (c *Cluster) CountKfake() func() int64 {
 	n := new(atomic.Int64)

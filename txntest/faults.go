@@ -13,21 +13,21 @@ type Action uint8
 
 const (
 	// Refuse closes the connection before it reads the request, and closes
-	// the next connection to that node as soon as it is made.
+	// the next connection to that node as soon as it is established.
 	Refuse Action = iota + 1
 	// CutBefore reads the request and closes the connection. Nothing is
 	// applied.
 	CutBefore
-	// CutAfter applies the request, drops the answer and closes the connection.
+	// CutAfter applies the request, drops the response and closes the connection.
 	CutAfter
-	// Delay applies the request and holds the answer for Fault.Delay, or
-	// until Remove if that is 0.
+	// Delay applies the request and holds the response for Fault.Delay, or until
+	// Remove if that is 0.
 	Delay
 	// Duplicate applies the request twice. The client gets the first
-	// answer.
+	// response.
 	Duplicate
-	// Answer applies nothing and answers with Fault.Code, wherever the
-	// answer has room for an error code.
+	// Answer does not apply the request, and responds with Fault.Code in every
+	// error code field of the response.
 	Answer
 )
 
@@ -36,34 +36,34 @@ var actions = map[Action]faultnet.Action{
 	Delay: faultnet.Delay, Duplicate: faultnet.Duplicate, Answer: faultnet.Answer,
 }
 
-// Values that match everything.
+// Wildcards for [Fault].
 const (
-	// AnyKey as Key of a fault matches requests of every kind.
+	// AnyKey as Fault.Key matches every API key.
 	AnyKey int16 = -1
-	// AnyNode as Node of a fault matches requests to every node.
+	// AnyNode as Fault.Node matches every node.
 	AnyNode int32 = -1
 )
 
-// Fault says which requests from clients are affected, and how. The cluster's
-// own requests never are.
+// Fault describes which client requests to affect, and how. The cluster's
+// internal requests are never affected.
 type Fault struct {
-	// Key is the API key of the requests, or -1 ([AnyKey]) for all,
-	// including those with which a client opens a connection.
+	// Key is the API key to match, or -1 ([AnyKey]) for all, including the
+	// requests that set up a connection.
 	Key int16
-	// Node is the node that they are sent to, or -1 ([AnyNode]) for all. 0
-	// is a node.
+	// Node is the destination node to match, or -1 ([AnyNode]) for all. The zero
+	// value matches only node 0.
 	Node int32
-	// Skip is how many matching requests pass first.
+	// Skip is the number of matching requests to let through first.
 	Skip int
 	// Times is how many requests are affected after that: 0 means one, -1
 	// all.
 	Times int
-	// Action is what happens.
+	// Action is applied to each affected request.
 	Action Action
 	// Code is the error code for Answer.
 	Code int16
-	// Delay is how long Delay holds the answer. It also delays CutAfter and
-	// Answer.
+	// Delay is how long the Delay action holds the response. It also delays
+	// CutAfter and Answer.
 	Delay time.Duration
 }
 
@@ -87,16 +87,16 @@ func (c *Cluster) Inject(f Fault) *Injection {
 }
 
 // Hits returns how many requests the fault has affected. Always assert it in
-// your test: a fault that no request met proves nothing.
+// your test: a fault that matched no request proves nothing.
 func (i *Injection) Hits() int { return i.inj.Hits() }
 
-// Remove ends the fault and releases the answers that it holds. Remove is
-// idempotent.
+// Remove deactivates the fault and releases any responses it is holding. Remove
+// is idempotent.
 func (i *Injection) Remove() { i.inj.Remove() }
 
-// Err returns why the fault could not do its work, or nil if it could. The
-// action may be unknown, or the answer may have no room for an error code; then
-// the connection was closed instead.
+// Err returns why the fault could not be applied, or nil. Either the action is
+// unknown, or the response has no error code field, in which case the
+// connection was closed instead.
 func (i *Injection) Err() error { return cmp.Or(i.err, i.inj.Err()) }
 
 // Requests returns how many requests with this API key clients have sent since

@@ -18,18 +18,18 @@ const endTxnKey = int16(kmsg.EndTxn)
 func TestInject(t *testing.T) {
 	t.Parallel()
 	for _, a := range []struct {
-		name    string
-		fault   txntest.Fault
-		answer  bool
-		code    int16
-		applied bool
+		name     string
+		fault    txntest.Fault
+		responds bool
+		code     int16
+		applied  bool
 	}{
-		{"refuse", txntest.Fault{Action: txntest.Refuse}, false, 0, false},
+		{"Refuse", txntest.Fault{Action: txntest.Refuse}, false, 0, false},
 		{"cut before", txntest.Fault{Action: txntest.CutBefore}, false, 0, false},
 		{"cut after", txntest.Fault{Action: txntest.CutAfter}, false, 0, true},
 		{"delay", txntest.Fault{Action: txntest.Delay, Delay: 20 * time.Millisecond}, true, 0, true},
 		{"duplicate", txntest.Fault{Action: txntest.Duplicate}, true, 0, true},
-		{"answer", txntest.Fault{Action: txntest.Answer, Code: 51}, true, 51, false},
+		{"Answer", txntest.Fault{Action: txntest.Answer, Code: 51}, true, 51, false},
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			c := oneNode(t)
@@ -42,11 +42,11 @@ func TestInject(t *testing.T) {
 			req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = r.id, o.id, o.epoch, true
 			begin := time.Now()
 			resp, err := r.try(req)
-			require.Equal(t, a.answer, err == nil, err)
+			require.Equal(t, a.responds, err == nil, err)
 			require.Equal(t, 1, inj.Hits())
 			require.NoError(t, inj.Err())
 			require.Equal(t, 1, c.Requests(endTxnKey))
-			if a.answer {
+			if a.responds {
 				require.Equal(t, a.code, resp.(*kmsg.EndTxnResponse).ErrorCode)
 			}
 			if a.fault.Delay > 0 {
@@ -105,7 +105,7 @@ func awaitDisconnects(t *testing.T, c *txntest.Cluster) {
 	for node := range c.ListenAddrs() {
 		conn := dialNode(t, c, node) // the last one that the node accepts
 		conn.send(1, kmsg.NewPtrApiVersionsRequest())
-		conn.answer()
+		conn.readResponse()
 		require.NoError(t, conn.Close())
 	}
 	require.Eventually(t, func() bool { return c.Clients() == 0 }, 20*time.Second, time.Millisecond, "connections stay open")

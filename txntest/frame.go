@@ -12,12 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// maxRequest is the largest frame, without its size, that a node takes:
-// socket.request.max.bytes of Kafka.
+// maxRequest is the largest frame that a node accepts, excluding the size
+// prefix. It matches Kafka's socket.request.max.bytes.
 const maxRequest = 100 << 20
 
-// maxAnswer is the largest frame that the layer reads from kfake.
-const maxAnswer = 1 << 30
+// maxResponse is the largest frame that the proxy reads from kfake.
+const maxResponse = 1 << 30
 
 var errFrame = errors.New("txntest: invalid frame")
 
@@ -45,23 +45,23 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	return frame, nil
 }
 
-// request is a request of a client.
+// request is a client request.
 type request struct {
 	key, version int16
 	corr         int32
-	frame        []byte // as it came, size included
+	frame        []byte // as received, including the size prefix
 	body         []byte // without the header
 
 	// req is the decoded request, if the key has a handler.
 	req kmsg.Request
 }
 
-// parse reads the header of a request. flexible reports whether that of a key and version
-// ends in tags.
+// parse reads a request header. flexible reports whether the header for a key
+// and version has tagged fields.
 func parse(frame []byte, flexible func(key, version int16) bool) (*request, error) {
 	b := kbin.Reader{Src: frame[4:]}
 	r := &request{frame: frame, key: b.Int16(), version: b.Int16(), corr: b.Int32()}
-	b.NullableString() // the client id
+	b.NullableString() // the client ID
 	if b.Complete() == nil && flexible(r.key, r.version) {
 		kmsg.SkipTags(&b)
 	}
@@ -72,11 +72,11 @@ func parse(frame []byte, flexible func(key, version int16) bool) (*request, erro
 	return r, nil
 }
 
-// appendAnswer appends the frame of a response. corr is the request's correlation id.
-func appendAnswer(dst []byte, resp kmsg.Response, corr int32) []byte {
+// appendResponse appends the frame of a response. corr is the request's correlation ID.
+func appendResponse(dst []byte, resp kmsg.Response, corr int32) []byte {
 	dst = append(dst, 0, 0, 0, 0)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(corr))
-	if flexibleAnswer(resp) {
+	if flexibleResponse(resp) {
 		dst = append(dst, 0)
 	}
 	dst = resp.AppendTo(dst)
@@ -84,20 +84,21 @@ func appendAnswer(dst []byte, resp kmsg.Response, corr int32) []byte {
 	return dst
 }
 
-// flexibleAnswer reports whether the header of a response ends in tags. That of ApiVersions
-// never does: clients read it before they know any version.
-func flexibleAnswer(resp kmsg.Response) bool {
+// flexibleResponse reports whether a response header has tagged fields. The
+// ApiVersions header never does, because clients read it before negotiating
+// versions.
+func flexibleResponse(resp kmsg.Response) bool {
 	return resp.Key() != int16(kmsg.ApiVersions) && resp.RequestKind().IsFlexible()
 }
 
-// decodeAnswer decodes the frame of the response to req.
-func decodeAnswer(req kmsg.Request, frame []byte) (kmsg.Response, error) {
+// decodeResponse decodes the frame of the response to req.
+func decodeResponse(req kmsg.Request, frame []byte) (kmsg.Response, error) {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	b := kbin.Reader{Src: frame[8:]}
 	if resp.Key() == int16(kmsg.ApiVersions) {
 		if len(b.Src) > 1 && int16(binary.BigEndian.Uint16(b.Src)) == kerr.UnsupportedVersion.Code {
-			resp.SetVersion(0) // kfake answers a version that is too high in v0
+			resp.SetVersion(0) // kfake responds in v0 if the requested version is too high
 		}
 	} else if req.IsFlexible() {
 		kmsg.SkipTags(&b)
@@ -106,7 +107,7 @@ func decodeAnswer(req kmsg.Request, frame []byte) (kmsg.Response, error) {
 		}
 	}
 	if err := resp.ReadFrom(b.Src); err != nil {
-		return nil, fmt.Errorf("decode answer to %s v%d: %w", kmsg.NameForKey(req.Key()), req.GetVersion(), err)
+		return nil, fmt.Errorf("decode response to %s v%d: %w", kmsg.NameForKey(req.Key()), req.GetVersion(), err)
 	}
 	return resp, nil
 }

@@ -41,8 +41,8 @@ func (c *rawConn) send(corr int32, req kmsg.Request) {
 	require.NoError(c.t, err)
 }
 
-// answer reads a frame and returns its correlation id.
-func (c *rawConn) answer() int32 {
+// readResponse reads a frame and returns its correlation ID.
+func (c *rawConn) readResponse() int32 {
 	c.t.Helper()
 	head := make([]byte, 8)
 	_, err := io.ReadFull(c, head)
@@ -62,33 +62,33 @@ func (c *rawConn) closed(why string) {
 	}
 }
 
-// They close their own connection and no other.
+// A malformed frame closes only its own connection.
 func TestMalformedFrames(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t)
 	bystander := dialNode(t, c, 0)
 	for name, b := range map[string][]byte{
-		"negative size":      {0xff, 0xff, 0xff, 0xff},
-		"size of nothing":    {0, 0, 0, 0},
-		"too short":          {0, 0, 0, 3, 1, 2, 3},
-		"no header":          {0, 0, 0, 4, 0, 0, 0, 0},
-		"half a header":      {0, 0, 0, 8, 0, 3, 0, 9, 0, 0, 0, 1},
-		"over 100 MiB":       {0x06, 0x40, 0, 1},
-		"not Kafka":          []byte("GET / HTTP/1.1\r\nHost: kafka\r\n\r\n"),
-		"client id too long": {0, 0, 0, 12, 0, 3, 0, 9, 0, 0, 0, 1, 0x7f, 0xff, 'x', 'y'},
-		"body truncated":     truncated(frameOf(1, kmsg.NewPtrMetadataRequest())),
-		"negative version":   frameOf(1, anyVersion{kmsg.NewPtrListGroupsRequest(), -1}),
-		"header without end": {0, 0, 0, 10, 0, 18, 0, 3, 0, 0, 0, 1, 0xff, 0xff},
+		"negative size":       {0xff, 0xff, 0xff, 0xff},
+		"size of nothing":     {0, 0, 0, 0},
+		"too short":           {0, 0, 0, 3, 1, 2, 3},
+		"no header":           {0, 0, 0, 4, 0, 0, 0, 0},
+		"half a header":       {0, 0, 0, 8, 0, 3, 0, 9, 0, 0, 0, 1},
+		"over 100 MiB":        {0x06, 0x40, 0, 1},
+		"not Kafka":           []byte("GET / HTTP/1.1\r\nHost: kafka\r\n\r\n"),
+		"client ID too long":  {0, 0, 0, 12, 0, 3, 0, 9, 0, 0, 0, 1, 0x7f, 0xff, 'x', 'y'},
+		"body truncated":      truncated(frameOf(1, kmsg.NewPtrMetadataRequest())),
+		"negative version":    frameOf(1, anyVersion{kmsg.NewPtrListGroupsRequest(), -1}),
+		"unterminated header": {0, 0, 0, 10, 0, 18, 0, 3, 0, 0, 0, 1, 0xff, 0xff},
 	} {
 		conn := dialNode(t, c, 0)
 		conn.send(1, kmsg.NewPtrApiVersionsRequest())
-		require.EqualValues(t, 1, conn.answer(), name)
+		require.EqualValues(t, 1, conn.readResponse(), name)
 		_, err := conn.Write(b)
 		require.NoError(t, err)
 		conn.closed(name)
 	}
 	bystander.send(7, kmsg.NewPtrApiVersionsRequest())
-	require.EqualValues(t, 7, bystander.answer())
+	require.EqualValues(t, 7, bystander.readResponse())
 }
 
 // truncated returns a frame without its last byte, and with the size that fits.
@@ -112,7 +112,7 @@ func TestTruncatedFrames(t *testing.T) {
 	require.NoError(t, kgoPing(t, c))
 }
 
-// They are answered in order, whether kfake or the layer answers.
+// Responses arrive in request order, whether they come from kfake or the proxy.
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t)
@@ -136,7 +136,7 @@ func TestPipelinedRequests(t *testing.T) {
 		}
 	}
 	for corr := range int32(20) {
-		require.Equal(t, corr, conn.answer())
+		require.Equal(t, corr, conn.readResponse())
 	}
 }
 

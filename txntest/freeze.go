@@ -14,21 +14,21 @@ type freeze struct {
 	killed bool          // the node was killed meanwhile; read it only once over is closed
 }
 
-// txnSnapshot is the state of the transactional ids that a node coordinated when it was
-// frozen. When the node wakes, it answers from there, though another node coordinates
-// them by now.
+// txnSnapshot is the state of the transactional IDs that a node coordinated
+// when it was frozen. After waking, the node responds from this state even
+// though another node is now the coordinator.
 type txnSnapshot struct {
 	mu   sync.Mutex
 	txns map[string]*transaction
-	left int // how many requests are still to be answered from it; -1: all
+	left int // requests still to be served from the snapshot; -1: all
 }
 
-// FreezeNode stops a node as SIGSTOP stops a broker: its connections stay open,
-// it accepts new ones, and answers nothing until [Cluster.WakeNode]. Another
-// node that is alive takes over its partitions and its roles as coordinator and
-// controller. What the node kept in memory for share groups is lost, as with
-// [Cluster.KillNode], which also ends a frozen node, with all requests that wait
-// in it. It is an error if the node is down or frozen.
+// FreezeNode pauses a node as SIGSTOP pauses a broker: connections stay open
+// and new ones are accepted, but the node does not respond until
+// [Cluster.WakeNode]. A live node takes over its partitions and its coordinator
+// and controller roles. Its in-memory share group state is lost, as with
+// [Cluster.KillNode]. Killing a frozen node drops its pending requests.
+// FreezeNode returns an error if the node is down or already frozen.
 func (c *Cluster) FreezeNode(node int32) error {
 	n, err := c.node(node)
 	if err != nil {
@@ -54,15 +54,16 @@ func (c *Cluster) FreezeNode(node int32) error {
 	return c.takeOver(n)
 }
 
-// WakeNode lets a frozen node go on with the requests that have come meanwhile.
-// It does not know at first that it has been replaced: it answers the next
-// requests to a transaction coordinator, this many (-1: all until it is
-// restarted), from what it knew when it was frozen. Those are EndTxn,
-// DescribeTransactions, InitProducerId and the like, for ids that it coordinated
-// then. What it would have to write down is refused with NOT_COORDINATOR, as
-// everything is after that many. Meanwhile it also names itself to clients that
-// ask it for the coordinator. The ids and partitions that it lost stay where they
-// are.
+// WakeNode resumes a frozen node, which then serves the requests that arrived
+// in the meantime. The IDs and partitions that it lost are not moved back.
+//
+// At first the node is unaware that it was replaced. outdated is the number of
+// transaction coordinator requests (EndTxn, DescribeTransactions,
+// InitProducerId and so on, for the IDs it used to coordinate) that it serves
+// from its state at the time of the freeze; -1 means all until it is restarted.
+// During that time it also returns itself from FindCoordinator. Requests that
+// require a write to the transaction log fail with NOT_COORDINATOR, as do all
+// of them once the count is exhausted.
 func (c *Cluster) WakeNode(node int32, outdated int) error {
 	n, err := c.node(node)
 	if err != nil {
@@ -114,8 +115,8 @@ func (n *node) awake() bool {
 	}
 }
 
-// fromSnapshot returns the transaction of an id as it was when the node was frozen, and
-// holds it. It returns nil if the node has no such id, or has given as many answers as
+// fromSnapshot returns the transaction for id as of the freeze, held. It
+// returns nil if the snapshot lacks the ID or has served as many requests as
 // WakeNode allowed.
 func (n *node) fromSnapshot(id string, done <-chan struct{}) *transaction {
 	n.mu.Lock()
@@ -138,8 +139,8 @@ func (n *node) fromSnapshot(id string, done <-chan struct{}) *transaction {
 	return t
 }
 
-// seemsCoordinator reports whether a node that was woken still takes itself for the
-// coordinator of an id.
+// seemsCoordinator reports whether a woken node still considers itself the
+// coordinator of id.
 func (n *node) seemsCoordinator(id string) bool {
 	n.mu.Lock()
 	snapshot := n.snapshot
@@ -152,7 +153,7 @@ func (n *node) seemsCoordinator(id string) bool {
 	return snapshot.left != 0 && snapshot.txns[id] != nil
 }
 
-// takeSnapshot copies the state of the ids that node coordinates.
+// takeSnapshot copies the state of the IDs that node coordinates.
 func (co *coordinator) takeSnapshot(node int32) (*txnSnapshot, error) {
 	snapshot := &txnSnapshot{txns: make(map[string]*transaction)}
 	err := co.each(func(t *transaction) error {
@@ -183,14 +184,14 @@ func (co *coordinator) takeSnapshot(node int32) (*txnSnapshot, error) {
 func (co *coordinator) partitionsOf(t *transaction) ([]kmsg.DescribeTransactionsResponseTransactionStateTopic, error) {
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{t.id}
-	resp, err := co.adminAt(t).ask(req)
+	resp, err := co.adminAt(t).call(req)
 	if err != nil {
 		return nil, err
 	}
 	return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].Topics, nil
 }
 
-// settleAt has the ids that node has lost stay with the nodes that coordinate them now.
+// settleAt pins the IDs that node has lost to their current coordinators.
 func (co *coordinator) settleAt(node int32) error {
 	return co.each(func(t *transaction) error {
 		now := co.nodeOf(t)

@@ -12,17 +12,17 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// coordinator returns the coordinator that r's node names. A frozen node would not answer.
+// coordinator returns the coordinator that r's node names. A frozen node would not respond.
 func (r *raw) coordinator() int32 {
 	r.t.Helper()
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorType, find.CoordinatorKeys = 1, []string{r.id}
-	return r.ask(find).(*kmsg.FindCoordinatorResponse).Coordinators[0].NodeID
+	return r.call(find).(*kmsg.FindCoordinatorResponse).Coordinators[0].NodeID
 }
 
-// It describes the last transaction. Under the old rules it even takes the commit of the next
-// one for a repeated commit of the last one.
-func TestWokenNodeAnswersFromItsSnapshot(t *testing.T) {
+// A woken node describes the previous transaction. Before TV2 it even mistakes
+// the next transaction's commit for a retry of the previous one.
+func TestWokenNodeRespondsFromItsSnapshot(t *testing.T) {
 	t.Parallel()
 	for version, toCommit := range map[int16]int16{5: 48, 4: 0} {
 		t.Run("EndTxn v"+strconv.Itoa(int(version)), func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestWokenNodeAnswersFromItsSnapshot(t *testing.T) {
 				codes <- code
 			}()
 			require.Eventually(t, func() bool { return c.Requests(int16(kmsg.EndTxn)) > before },
-				20*time.Second, time.Millisecond, "the request is on its way")
+				20*time.Second, time.Millisecond, "the request is in flight")
 			require.Empty(t, codes)
 
 			require.NoError(t, c.WakeNode(1, 3))
@@ -65,7 +65,7 @@ func TestWokenNodeAnswersFromItsSnapshot(t *testing.T) {
 			require.Equal(t, toCommit, <-codes)
 			require.Equal(t, "CompleteCommit", one.describe().State)
 			require.Equal(t, o, ownerOf(one.describe()))
-			require.EqualValues(t, 16, one.describe().ErrorCode, "it has learnt that another node coordinates the id")
+			require.EqualValues(t, 16, one.describe().ErrorCode, "it has learned that another node coordinates the ID")
 			require.EqualValues(t, 2, two.coordinator())
 			require.Equal(t, "Ongoing", two.describe().State)
 			code, _ = two.endTxn(o, true, version)
@@ -102,7 +102,7 @@ func TestWokenNodeWritesNothing(t *testing.T) {
 	require.Equal(t, []string{"x"}, committed(t, c))
 }
 
-// The requests that wait in it get no answer.
+// The node's pending requests get no response.
 func TestKillFrozenNode(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.SeedTopics(1, "t"))
@@ -125,5 +125,5 @@ func TestKillFrozenNode(t *testing.T) {
 	require.NoError(t, c.RestartNode(0))
 	require.NoError(t, c.FreezeNode(0))
 	require.NoError(t, c.RestartNode(0))
-	require.Zero(t, newRaw(t, c, "id").ask(kmsg.NewPtrListTransactionsRequest()).(*kmsg.ListTransactionsResponse).ErrorCode)
+	require.Zero(t, newRaw(t, c, "id").call(kmsg.NewPtrListTransactionsRequest()).(*kmsg.ListTransactionsResponse).ErrorCode)
 }

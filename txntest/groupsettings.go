@@ -13,7 +13,7 @@ const (
 	deliveryLimitSetting = "share.delivery.count.limit"
 )
 
-// groupSetting is a setting of groups that older releases of Kafka do not have.
+// groupSetting is a group config that older Kafka releases lack.
 type groupSetting struct {
 	since    release
 	standard string // Kafka's default, if kfake does not have the setting
@@ -31,7 +31,7 @@ var newGroupSettings = map[string]groupSetting{
 	"errors.deadletterqueue.copy.record.enable": {since: kafka44, standard: "false", boolean: true},
 }
 
-// release is a release of Kafka that added settings of groups.
+// release is a Kafka release that added group configs.
 type release uint8
 
 const (
@@ -40,8 +40,9 @@ const (
 	kafka44
 )
 
-// release returns which release the cluster behaves as: an older one by
-// kfake.MaxVersions. Two requests whose versions changed tell the releases apart.
+// release returns the release that the cluster emulates, which
+// kfake.MaxVersions can lower. It is inferred from the maximum versions of two
+// APIs.
 func (c *Cluster) release() release {
 	switch {
 	case c.kfakeKeys[int16(kmsg.TxnOffsetCommit)].MaxVersion >= 6:
@@ -52,7 +53,7 @@ func (c *Cluster) release() release {
 	return kafkaOlder
 }
 
-// groupSettings has the values of the settings that kfake does not have.
+// groupSettings stores the group configs that kfake does not support.
 type groupSettings struct {
 	mu     sync.Mutex
 	values map[[2]string]string // by group and name
@@ -80,9 +81,10 @@ func (s *groupSettings) set(group, name string, value *string) {
 	}
 }
 
-// alterGroups removes the settings that kfake does not have from a request, and renames
-// those that this release does not have, so that kfake refuses them. Call apply with
-// kfake's answer: it stores what was removed, unless kfake has refused the rest.
+// alterGroups removes the settings that kfake does not support from a request,
+// and renames those that the emulated release lacks so that kfake rejects them.
+// Call apply with kfake's response: it stores the removed settings unless kfake
+// rejected the rest.
 func (c *Cluster) alterGroups(req *kmsg.IncrementalAlterConfigsRequest) (apply func(*kmsg.IncrementalAlterConfigsResponse)) {
 	type change struct {
 		group, name string
@@ -102,7 +104,7 @@ func (c *Cluster) alterGroups(req *kmsg.IncrementalAlterConfigsRequest) (apply f
 			if cfg.Op == kmsg.IncrementalAlterConfigOpDelete {
 				cfg.Value = nil
 			} else if setting.boolean && (cfg.Value == nil || *cfg.Value != "true" && *cfg.Value != "false") {
-				return false // kfake refuses it, because it does not know the name
+				return false // kfake rejects the unknown name
 			}
 			changes = append(changes, change{res.ResourceName, cfg.Name, cfg.Value})
 			return true
@@ -124,8 +126,8 @@ func (c *Cluster) alterGroups(req *kmsg.IncrementalAlterConfigsRequest) (apply f
 	}
 }
 
-// describeGroups adds the settings that kfake does not have to its answer, and removes
-// those that this release does not have.
+// describeGroups adds the settings that kfake does not support to its response,
+// and removes those that the emulated release lacks.
 func (c *Cluster) describeGroups(req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
 	for i := range resp.Resources {
 		res := &resp.Resources[i]
@@ -141,7 +143,7 @@ func (c *Cluster) describeGroups(req *kmsg.DescribeConfigsRequest, resp *kmsg.De
 			}
 		}
 		for name, setting := range newGroupSettings {
-			if setting.inKfake || setting.since > c.release() || !asked(req, res.ResourceName, name) {
+			if setting.inKfake || setting.since > c.release() || !requested(req, res.ResourceName, name) {
 				continue
 			}
 			cfg := kmsg.NewDescribeConfigsResponseResourceConfig()
@@ -155,8 +157,8 @@ func (c *Cluster) describeGroups(req *kmsg.DescribeConfigsRequest, resp *kmsg.De
 	}
 }
 
-// asked reports whether the request asks for a setting of a group.
-func asked(req *kmsg.DescribeConfigsRequest, group, name string) bool {
+// requested reports whether req includes the named group setting.
+func requested(req *kmsg.DescribeConfigsRequest, group, name string) bool {
 	for _, res := range req.Resources {
 		if res.ResourceType == kmsg.ConfigResourceTypeGroupConfig && res.ResourceName == group {
 			return res.ConfigNames == nil || slices.Contains(res.ConfigNames, name)

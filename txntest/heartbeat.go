@@ -16,7 +16,7 @@ func heartbeatAdded(cfg *config) int16 {
 	return -1
 }
 
-// handleTxnHeartbeat keeps the session of a transactional id alive.
+// handleTxnHeartbeat keeps the session of a transactional ID alive.
 func handleTxnHeartbeat(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*wire.TxnHeartbeatRequest)
 	resp := req.ResponseKind().(*wire.TxnHeartbeatResponse)
@@ -29,11 +29,12 @@ func handleTxnHeartbeat(c *conn, r *request) (kmsg.Response, action) {
 		t.release()
 	}
 	resp.ErrorCode = code
-	return resp, answer
+	return resp, respond
 }
 
-// heartbeat notes a heartbeat. The owner of a transaction that the coordinator has
-// aborted is told to abort, and not that it is fenced: nobody else has the id.
+// heartbeat records a heartbeat. If the coordinator has aborted the
+// transaction, the owner gets TRANSACTION_ABORTABLE rather than
+// PRODUCER_FENCED, because no other producer has the ID.
 func (co *coordinator) heartbeat(t *transaction, who identity) int16 {
 	if t.timedOut == who && who != noIdentity {
 		return kerr.TransactionAbortable.Code

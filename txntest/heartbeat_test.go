@@ -34,7 +34,7 @@ func TestSessionTimeoutAbortsTheTransaction(t *testing.T) {
 	require.Zero(t, r.produce(o, 1, "y", 12), "a Produce is no heartbeat")
 	c.Advance(10 * time.Second)
 	require.Equal(t, "CompleteAbort", r.describe().State)
-	require.EqualValues(t, 120, r.heartbeat(o), "abort, and go on")
+	require.EqualValues(t, 120, r.heartbeat(o), "the owner must abort and can then continue")
 	code, next := r.endTxn(o, true, 5)
 	require.EqualValues(t, 48, code)
 	require.Zero(t, next.id+1)
@@ -50,11 +50,11 @@ func TestSessionTimeoutAbortsTheTransaction(t *testing.T) {
 	require.Equal(t, []string{"z"}, committed(t, c))
 }
 
-func TestHeartbeatAnswers(t *testing.T) {
+func TestHeartbeatResponses(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP1309())
 	r := newRaw(t, c, "id")
-	require.EqualValues(t, 49, r.heartbeat(owner{1, 0}), "nobody has the id")
+	require.EqualValues(t, 49, r.heartbeat(owner{1, 0}), "the ID has no owner")
 	o := r.init()
 	require.EqualValues(t, 49, r.heartbeat(owner{o.id + 1, o.epoch}))
 	require.EqualValues(t, 90, r.heartbeat(o.plus(1)))
@@ -68,7 +68,7 @@ func TestHeartbeatAnswers(t *testing.T) {
 	resume()
 }
 
-func TestKeptTransactionHasTheNewSession(t *testing.T) {
+func TestRecoveredTransactionHasTheNewSession(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP939(), txntest.KIP1309())
 	both := func(d time.Duration) func(*wire.InitProducerIDRequest) {
@@ -79,10 +79,10 @@ func TestKeptTransactionHasTheNewSession(t *testing.T) {
 	r.work(r.init(), 0, "x", 5)
 	c.Advance(time.Minute)
 	r.edit = both(4 * time.Minute)
-	kept := identityOf(r.tryInit())
+	recovered := identityOf(r.tryInit())
 	c.Advance(3 * time.Minute)
 	require.Equal(t, "Ongoing", r.describe().State)
-	require.Zero(t, r.heartbeat(kept))
+	require.Zero(t, r.heartbeat(recovered))
 	c.Advance(3 * time.Minute)
 	require.Equal(t, "Ongoing", r.describe().State)
 	r.edit = both(20 * time.Second)

@@ -34,7 +34,7 @@ func handleInitProducerID(c *conn, r *request) (kmsg.Response, action) {
 	}
 	if t == nil {
 		resp.ErrorCode = code
-		return resp, answer
+		return resp, respond
 	}
 	defer t.release()
 	if req.Enable2Pc {
@@ -44,34 +44,35 @@ func handleInitProducerID(c *conn, r *request) (kmsg.Response, action) {
 		}
 		if !may {
 			resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
-			return resp, answer
+			return resp, respond
 		}
 	}
 	resp.ErrorCode = c.cluster.txns.initProducerID(t, req, resp)
 	if resp.ErrorCode == 0 {
 		resp.ProducerID, resp.ProducerEpoch = t.owner.id, t.owner.epoch
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// initIdempotent has kfake answer an idempotent producer, in a version that kfake knows.
+// initIdempotent forwards an idempotent producer's request, at a version that
+// kfake supports.
 func (c *conn) initIdempotent(req *wire.InitProducerIDRequest, resp *wire.InitProducerIDResponse) (kmsg.Response, action) {
 	plain := req.InitProducerIDRequest
 	plain.Version = min(plain.Version, c.cluster.kfakeKeys[req.Key()].MaxVersion)
-	kresp, err := c.ask(&plain)
+	kresp, err := c.call(&plain)
 	if err != nil {
 		return nil, hangup
 	}
 	got := kresp.(*kmsg.InitProducerIDResponse)
 	resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = got.ErrorCode, got.ProducerID, got.ProducerEpoch
-	return resp, answer
+	return resp, respond
 }
 
-// initProducerID answers InitProducerId as Kafka does. t is held.
+// initProducerID handles InitProducerId as Kafka does. t is held.
 func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRequest, resp *wire.InitProducerIDResponse) int16 {
 	timeout := time.Duration(req.TransactionTimeoutMillis) * time.Millisecond
 	who := identity{req.ProducerID, req.ProducerEpoch}
-	isRecovery := who.id >= 0 && t.owner.id >= 0 // Kafka ignores who for an id that is new
+	isRecovery := who.id >= 0 && t.owner.id >= 0 // Kafka ignores the identity for a new transactional ID
 	switch {
 	case (who.id == -1) != (who.epoch == -1):
 		return kerr.InvalidRequest.Code
@@ -94,7 +95,7 @@ func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRe
 			return code
 		}
 	case t.state == stateOngoing:
-		// Kafka aborts in the background, and the client asks again.
+		// Kafka aborts in the background, and the client retries.
 		if code := co.abort(t); code != 0 {
 			return code
 		}
@@ -109,7 +110,7 @@ func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRe
 	if req.Enable2Pc {
 		t.timeout = 0
 	}
-	if t.state == stateOngoing { // a kept transaction now depends on the new owner's session
+	if t.state == stateOngoing { // a recovered transaction now depends on the new owner's session
 		co.watchTimeout(t)
 		t.heartbeatAt = co.c.clock.now()
 		co.watchSession(t)
@@ -117,23 +118,24 @@ func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRe
 	return 0
 }
 
-// nextOwner gives the id its next identity, while no transaction is ongoing. who is the
-// identity that the owner recovers with (KIP-360), if it does.
+// nextOwner assigns the next identity when no transaction is ongoing. If
+// isRecovery is set, who is the identity that the owner is recovering with
+// (KIP-360).
 func (co *coordinator) nextOwner(t *transaction, who identity, isRecovery bool) int16 {
 	if isRecovery && who == t.previous && who.id == t.owner.id && t.owner.epoch == lastEpoch {
-		return kerr.UnknownServerError.Code // as from Kafka, which would have to move the epoch past the last one
+		return kerr.UnknownServerError.Code // like Kafka, which cannot bump past the last epoch
 	}
 	t.last, t.timedOut = nil, noIdentity
 	t.state, t.started = stateEmpty, time.Time{}
 	if isRecovery && who == t.previous {
-		return 0 // it has not heard of the current identity: the answer was lost, or the coordinator aborted
+		return 0 // the owner missed the current identity: the response was lost, or the coordinator aborted
 	}
 	recoverAs := noIdentity
 	if isRecovery {
 		recoverAs = t.inKfake
 	}
 	next, code := co.initKfake(t, recoverAs)
-	if code == kerr.InvalidProducerIDMapping.Code && isRecovery { // the id has expired in kfake
+	if code == kerr.InvalidProducerIDMapping.Code && isRecovery { // the ID has expired in kfake
 		isRecovery = false
 		next, code = co.initKfake(t, noIdentity)
 	}
@@ -148,15 +150,16 @@ func (co *coordinator) nextOwner(t *transaction, who identity, isRecovery bool) 
 	return 0
 }
 
-// keepPrepared gives a prepared transaction to a new owner (KIP-939), which can only
-// commit or abort it. The owner gets the next epoch, or another producer id after the
-// last one. kfake's transaction keeps its own until then.
+// keepPrepared transfers a prepared transaction to a new owner (KIP-939), which
+// can only commit or abort it. The owner gets the next epoch, or a new producer
+// ID if epochs are exhausted. kfake's transaction retains the old identity
+// until it ends.
 func (co *coordinator) keepPrepared(t *transaction) int16 {
 	next := identity{t.owner.id, t.owner.epoch + 1}
 	if t.owner.epoch >= lastEpoch {
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.Version = min(4, co.c.kfakeKeys[req.Key()].MaxVersion)
-		kresp, err := co.adminAt(t).ask(req)
+		kresp, err := co.adminAt(t).call(req)
 		if err != nil {
 			return kerr.UnknownServerError.Code
 		}

@@ -29,11 +29,11 @@ func TestKeepPrepared(t *testing.T) {
 			require.Equal(t, o.plus(1), identityOf(resp))
 			resp = r.tryInit() // the recovering process died as well
 			require.Equal(t, o, ongoing(resp), "the pair that ran the transaction")
-			kept := identityOf(resp)
-			require.Equal(t, o.plus(2), kept)
+			recovered := identityOf(resp)
+			require.Equal(t, o.plus(2), recovered)
 			s := r.describe()
 			require.Equal(t, "Ongoing", s.State)
-			require.Equal(t, kept, ownerOf(s))
+			require.Equal(t, recovered, ownerOf(s))
 
 			for _, old := range []owner{o, o.plus(1)} {
 				code, _ := r.endTxn(old, commit, v)
@@ -43,25 +43,25 @@ func TestKeepPrepared(t *testing.T) {
 			}
 			require.Empty(t, committed(t, c))
 
-			code, next := r.endTxn(kept, commit, v)
+			code, next := r.endTxn(recovered, commit, v)
 			require.Zero(t, code)
 			want := []string{"x"}
 			if !commit {
 				want = nil
 			}
 			require.Equal(t, want, nilIfEmpty(committed(t, c)))
-			code, again := r.endTxn(kept, commit, v)
+			code, again := r.endTxn(recovered, commit, v)
 			require.Zero(t, code, "an end may be repeated")
 			require.Equal(t, next, again)
-			code, _ = r.endTxn(kept, !commit, v)
+			code, _ = r.endTxn(recovered, !commit, v)
 			require.EqualValues(t, 48, code)
 			if v < 5 {
-				next = kept
+				next = recovered
 			} else {
-				require.Equal(t, kept.plus(1), next)
+				require.Equal(t, recovered.plus(1), next)
 			}
 
-			// kfake's epoch has followed: ordinary work goes on.
+			// kfake's epoch has caught up, so ordinary transactions work again.
 			r.work(next, 0, "y", v)
 			code, _ = r.endTxn(next, true, v)
 			require.Zero(t, code)
@@ -95,8 +95,8 @@ func TestKeepPreparedWithoutATransaction(t *testing.T) {
 	require.Equal(t, o.plus(2), identityOf(resp))
 }
 
-// Its markers would not end what the new identity writes.
-func TestKeptTransactionAcceptsNoWork(t *testing.T) {
+// The transaction's markers would not cover the new identity's writes.
+func TestRecoveredTransactionAcceptsNoWork(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP939(), txntest.KIP1309())
 	r := newRaw(t, c, "id")
@@ -115,7 +115,7 @@ func TestKeptTransactionAcceptsNoWork(t *testing.T) {
 	require.Equal(t, []string{"a"}, committed(t, c))
 }
 
-// The new owner gets another producer id.
+// The new owner gets another producer ID.
 func TestKeepPreparedAtTheLastEpoch(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP939())
@@ -124,7 +124,7 @@ func TestKeepPreparedAtTheLastEpoch(t *testing.T) {
 	r.work(o, 0, "a", 5)
 	r.edit = keep
 	require.Equal(t, o.plus(1), identityOf(r.tryInit()))
-	c.SetKeptEpoch("id", math.MaxInt16-2)
+	c.SetRecoveredEpoch("id", math.MaxInt16-2)
 	n := identityOf(r.tryInit())
 	require.Equal(t, owner{o.id, math.MaxInt16 - 1}, n)
 	resp := r.tryInit()
@@ -153,7 +153,7 @@ func TestTwoPhaseCommitWithoutTheOption(t *testing.T) {
 	require.Equal(t, "Ongoing", r.describe().State, "left alone")
 }
 
-// Two-phase transactions have none.
+// Two-phase transactions have no timeout.
 func TestTransactionTimeouts(t *testing.T) {
 	t.Parallel()
 	for _, v := range []int16{4, 5} {
@@ -195,7 +195,7 @@ func TestTransactionTimeouts(t *testing.T) {
 	}
 }
 
-// kfake forgets an id that is not used. Its owner gets a new identity.
+// kfake forgets an ID that is not used. Its owner gets a new identity.
 func TestExpiredTransactionalID(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -2,7 +2,7 @@ package txntest
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// handleJoinGroup removes a member's second protocol of the same name: kfake panics at it.
+// handleJoinGroup removes protocols with duplicate names, which make kfake panic.
 func handleJoinGroup(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.JoinGroupRequest)
 	seen := make(map[string]bool, len(req.Protocols))
@@ -17,9 +17,9 @@ func handleJoinGroup(c *conn, r *request) (kmsg.Response, action) {
 		return nil, pass
 	}
 	req.Protocols = unique
-	resp, err := c.askHere(req)
+	resp, err := c.callWithFailover(req)
 	if err != nil {
 		return nil, hangup
 	}
-	return resp, answer
+	return resp, respond
 }

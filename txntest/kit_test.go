@@ -67,8 +67,8 @@ func createTopic(t *testing.T, opts []kgo.Opt, topic string) {
 
 var unique atomic.Int64
 
-// judges are clusters that have to give the same answers.
-var judges = []struct {
+// backends are clusters that must return the same responses.
+var backends = []struct {
 	name    string
 	version int16 // of EndTxn
 	raw     func(*testing.T) *raw

@@ -2,12 +2,13 @@ package txntest
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// handleOffsetForLeaderEpoch prevents that consumers read a partition again from the
-// start: its leader moves, a consumer asks for the end of the old leader's epoch, and
-// kfake does not know that epoch until the new leader has written something.
+// handleOffsetForLeaderEpoch keeps consumers from rereading a partition from
+// the start. After a leader change, a consumer requests the end offset of the
+// old leader's epoch, which kfake reports as unknown until the new leader has
+// written something.
 func handleOffsetForLeaderEpoch(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.OffsetForLeaderEpochRequest)
-	kresp, err := c.ask(req)
+	kresp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -19,20 +20,20 @@ func handleOffsetForLeaderEpoch(c *conn, r *request) (kmsg.Response, action) {
 			if rp.ErrorCode != 0 || rp.EndOffset >= 0 {
 				continue
 			}
-			asked := epochAsked(req, rt.Topic, rp.Partition)
+			requested := requestedEpoch(req, rt.Topic, rp.Partition)
 			current, end, err := c.node.logEnd(rt.Topic, rp.Partition)
 			if err != nil {
 				return nil, hangup
 			}
-			if asked >= 0 && asked < current {
-				rp.LeaderEpoch, rp.EndOffset = asked, end
+			if requested >= 0 && requested < current {
+				rp.LeaderEpoch, rp.EndOffset = requested, end
 			}
 		}
 	}
-	return resp, answer
+	return resp, respond
 }
 
-func epochAsked(req *kmsg.OffsetForLeaderEpochRequest, topic string, partition int32) int32 {
+func requestedEpoch(req *kmsg.OffsetForLeaderEpochRequest, topic string, partition int32) int32 {
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
 			if rt.Topic == topic && rp.Partition == partition {
@@ -55,7 +56,7 @@ func (n *node) logEnd(topic string, partition int32) (epoch int32, end int64, er
 	rp.Partition, rp.CurrentLeaderEpoch, rp.Timestamp = partition, -1, -1
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	kresp, err := n.admin.ask(req)
+	kresp, err := n.admin.call(req)
 	if err != nil {
 		return -1, -1, err
 	}

@@ -9,8 +9,9 @@ import (
 	"syscall"
 )
 
-// pipeListener is the listener of one of kfake's brokers. It accepts the pipes that dial
-// makes. Its address is that of the listener for clients, so that kfake announces that one.
+// pipeListener is the listener of a kfake broker. It accepts the pipes created
+// by dial. It reports the client-facing listener's address so that kfake
+// advertises that address.
 type pipeListener struct {
 	addr   net.Addr
 	pipes  chan net.Conn
@@ -38,11 +39,11 @@ func (l *pipeListener) Close() error {
 	return nil
 }
 
-// Addr returns the address of the listener for clients.
+// Addr returns the address of the client-facing listener.
 func (l *pipeListener) Addr() net.Addr { return l.addr }
 
-// dial connects to the broker. To kfake the connection comes from remote, since ACLs may name
-// hosts.
+// dial connects to the broker. kfake sees remote as the peer address, because
+// ACLs can match on hosts.
 func (l *pipeListener) dial(remote net.Addr) (net.Conn, error) {
 	ours, theirs := net.Pipe()
 	select {
@@ -74,7 +75,7 @@ func newMemNetwork() *memNetwork {
 	return &memNetwork{listeners: make(map[string]*pipeListener)}
 }
 
-// listen listens on an address. Port 0 stands for one that is free.
+// listen listens on an address. Port 0 picks a free port.
 func (m *memNetwork) listen(addr *net.TCPAddr) (net.Listener, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -8,11 +8,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// login is who the client is. kfake authenticates it, and the layer reads along.
+// login is the client's authentication state. kfake authenticates the client,
+// and the proxy observes the exchange.
 type login struct {
 	mechanism string
 	user      string // "": not authenticated
-	token     []byte // what the client has sent for PLAIN, which other brokers accept too
+	token     []byte // the client's PLAIN message, which can be replayed to other brokers
 }
 
 // principal returns the client's name in ACLs.
@@ -23,9 +24,9 @@ func (l *login) principal() string {
 	return "User:" + l.user
 }
 
-// loginTo authenticates the client at another broker of kfake. What a client sends for
-// SCRAM cannot be sent again. Such a client gets a superuser's rights there: its own
-// node has checked those it has.
+// loginTo authenticates the client to another kfake broker. A SCRAM exchange
+// cannot be replayed, so a SCRAM client is logged in there as the superuser;
+// its own node has already checked its ACLs.
 func (c *conn) loginTo(up *upstream) error {
 	switch {
 	case c.user == "":
@@ -43,21 +44,21 @@ func handleSASLHandshake(c *conn, r *request) (kmsg.Response, action) {
 
 func handleSASLAuthenticate(c *conn, r *request) (kmsg.Response, action) {
 	token := r.req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes
-	resp, err := c.ask(r.req)
-	if err != nil { // kfake closes the connection of a client that it refuses; Kafka answers first
-		refusal := r.req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-		refusal.ErrorCode = kerr.SaslAuthenticationFailed.Code
-		c.write(appendAnswer(nil, refusal, r.corr))
+	resp, err := c.call(r.req)
+	if err != nil { // on failed authentication kfake just disconnects; Kafka responds first
+		rejection := r.req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+		rejection.ErrorCode = kerr.SaslAuthenticationFailed.Code
+		c.write(appendResponse(nil, rejection, r.corr))
 		return nil, hangup
 	}
 	if resp.(*kmsg.SASLAuthenticateResponse).ErrorCode == 0 {
-		c.noteUser(token)
+		c.recordUser(token)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// noteUser reads the user from a message that kfake has accepted.
-func (l *login) noteUser(token []byte) {
+// recordUser reads the user from a message that kfake has accepted.
+func (l *login) recordUser(token []byte) {
 	if l.mechanism == "PLAIN" {
 		if parts := bytes.Split(token, []byte{0}); len(parts) == 3 {
 			l.user, l.token = string(parts[1]), bytes.Clone(token)

@@ -27,7 +27,7 @@ type node struct {
 	clients  map[net.Conn]struct{}
 }
 
-// newNode makes the listener of kfake's next broker, and the node in front of it.
+// newNode creates the listener for kfake's next broker, and the node in front of it.
 func (c *Cluster) newNode(address string) (net.Listener, error) {
 	front, err := c.listen(address)
 	if err != nil {
@@ -45,7 +45,7 @@ func (c *Cluster) newNode(address string) (net.Listener, error) {
 	return n.kfake, nil
 }
 
-// alive reports whether the node answers clients.
+// alive reports whether the node responds to clients.
 func (n *node) alive() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -77,12 +77,12 @@ func (n *node) added(key int16) int16 {
 	return -1
 }
 
-// supports reports whether the node supports a version of a key. kfake panics at a key
-// that it does not know, so such a request must not reach it.
+// supports reports whether the node supports a version of an API key. Unknown
+// keys must not reach kfake, which panics on them.
 func (n *node) supports(key, version int16) bool {
 	lowest, highest, ok := n.versions(key)
 	if key == int16(kmsg.ApiVersions) {
-		return ok && version >= 0 // the answer to one that is too high names the highest
+		return ok && version >= 0 // a version that is too high gets a response with the supported maximum
 	}
 	return ok && version >= lowest && version <= highest
 }
@@ -114,7 +114,7 @@ func (n *node) start() {
 	})
 }
 
-// serve starts to serve a client.
+// serve starts serving a client.
 func (n *node) serve(raw net.Conn) {
 	n.mu.Lock()
 	up := n.front != nil
@@ -127,7 +127,7 @@ func (n *node) serve(raw net.Conn) {
 	}
 }
 
-// relay connects a client to a new conn, by way of the faults.
+// relay connects a client to a new conn through the fault injector.
 func (n *node) relay(raw net.Conn) {
 	defer func() {
 		n.mu.Lock()
@@ -149,8 +149,8 @@ func (n *node) relay(raw net.Conn) {
 	})
 }
 
-// stop refuses new clients and closes the connections of the others. It returns
-// whether the node was running until then, and whether it was frozen.
+// stop closes the listener and all client connections. It reports whether the
+// node was running and whether it was frozen.
 func (n *node) stop() (stopped, wasFrozen bool) {
 	n.mu.Lock()
 	front := n.front

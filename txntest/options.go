@@ -56,7 +56,7 @@ func (cfg *config) kfakeOpts(admin credentials) []kfake.Opt {
 		configs[name] = strconv.Itoa(int(mine.kfake))
 	}
 	opts := []kfake.Opt{
-		kfake.ClusterID(rand.Text()), // clients tell clusters apart by it
+		kfake.ClusterID(rand.Text()), // clients use it to distinguish clusters
 		kfake.BrokerConfigs(configs),
 		kfake.Superuser(admin.method, admin.user, admin.pass),
 	}
@@ -71,12 +71,12 @@ func (cfg *config) kfakeOpts(admin credentials) []kfake.Opt {
 	return opts
 }
 
-// NumBrokers sets the number of nodes. Their ids start at 0. The default is
+// NumBrokers sets the number of nodes. Their IDs start at 0. The default is
 // kfake's, 3.
 func NumBrokers(n int) Opt {
 	return opt(func(cfg *config) error {
 		if n < 1 {
-			return fmt.Errorf("NumBrokers(%d): at least 1 is needed", n)
+			return fmt.Errorf("NumBrokers(%d): must be at least 1", n)
 		}
 		cfg.brokers = n
 		return nil
@@ -89,15 +89,16 @@ func SeedTopics(partitions int32, topics ...string) Opt {
 	return KfakeOpts(kfake.SeedTopics(partitions, topics...))
 }
 
-// TransactionVersion sets the finalized level of transaction.version. For this
-// module, 0 and 1 mean the old rules, and 2, the default, means the new ones.
-// With 0, the cluster refuses a request of the new rules as Kafka does: with
-// UNSUPPORTED_VERSION, after which the transactional id answers everything with
-// CONCURRENT_TRANSACTIONS until its coordinator is restarted.
+// TransactionVersion sets the finalized level of transaction.version. The
+// default is transaction version 2 (TV2); this module's clients treat 0 and 1
+// alike. At level 0, the cluster rejects a TV2 request with
+// UNSUPPORTED_VERSION, as Kafka does. Every later request for that
+// transactional ID then fails with CONCURRENT_TRANSACTIONS until its
+// coordinator is restarted.
 func TransactionVersion(v int16) Opt {
 	return opt(func(cfg *config) error {
 		if v < 0 || v > 2 {
-			return fmt.Errorf("TransactionVersion(%d): it must be 0, 1 or 2", v)
+			return fmt.Errorf("TransactionVersion(%d): must be 0, 1 or 2", v)
 		}
 		cfg.txnVersion = v
 		return nil
@@ -105,7 +106,7 @@ func TransactionVersion(v int16) Opt {
 }
 
 // KIP939 adds two-phase commit: InitProducerId v6 with Enable2Pc and
-// KeepPreparedTxn. Without it, Enable2Pc is refused, as by a Kafka with
+// KeepPreparedTxn. Without it, Enable2Pc is rejected, as by a broker with
 // transaction.two.phase.commit.enable=false.
 func KIP939() Opt {
 	return opt(func(cfg *config) error { cfg.kip939 = true; return nil })
@@ -117,19 +118,18 @@ func KIP1309() Opt {
 	return opt(func(cfg *config) error { cfg.kip1309 = true; return nil })
 }
 
-// LockMode says what happens to a pending transactional acknowledgement when
+// LockMode controls what happens to a pending transactional acknowledgement when
 // the acquisition lock of its record expires.
 type LockMode uint8
 
 const (
-	// LocksExpire is KIP-1289 v1: the record goes back to the group, and
-	// may be delivered again although the transaction commits.
+	// LocksExpire follows KIP-1289 v1: the record is released to the group and may
+	// be redelivered even if the transaction commits.
 	LocksExpire LockMode = iota
-	// LocksHeld keeps the record until the transaction ends, whatever
-	// happens to the member, its connection and the lock. A leader that
-	// moves hands it over. A node that dies loses it all the same. Brokers
-	// announce this mode, and a share consumer then commits although the lock
-	// has expired.
+	// LocksHeld keeps the record locked until the transaction ends, regardless of
+	// the member, its connection and the lock timeout. The lock survives a leader
+	// move, but not a node crash. Brokers advertise this mode, and a share
+	// consumer then commits even if the lock has expired.
 	LocksHeld
 )
 
@@ -145,7 +145,7 @@ func KIP1289(m LockMode) Opt {
 	})
 }
 
-// OldNode makes a node that supports none of the KIPs, whatever the other nodes
+// OldNode disables all the KIPs on one node, regardless of what the other nodes
 // support. It may be given more than once.
 func OldNode(node int32) Opt {
 	return opt(func(cfg *config) error { cfg.oldNodes[node] = true; return nil })
@@ -166,8 +166,8 @@ func KfakeOpts(opts ...kfake.Opt) Opt {
 	})
 }
 
-// TLS makes the listeners use TLS. Clients with Opts trust the certificates of
-// c.
+// TLS enables TLS on the listeners. Clients that use [Cluster.Opts] trust the
+// certificates in c.
 func TLS(c *tls.Config) Opt {
 	return opt(func(cfg *config) error {
 		if c == nil {
@@ -178,9 +178,9 @@ func TLS(c *tls.Config) Opt {
 	})
 }
 
-// Superuser requires SASL and adds a user to whom ACLs do not apply. The method
-// is PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. Clients with Opts log in as that
-// user. Add more users with kfake's option: KfakeOpts(kfake.User(...)).
+// Superuser requires SASL and adds a user that bypasses ACLs. The method is
+// PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. Clients that use [Cluster.Opts]
+// authenticate as that user. Add more users with KfakeOpts(kfake.User(...)).
 func Superuser(method, user, pass string) Opt {
 	return opt(func(cfg *config) error {
 		if _, err := mechanism(credentials{method, user, pass}); err != nil {
@@ -191,9 +191,9 @@ func Superuser(method, user, pass string) Opt {
 	})
 }
 
-// InMemory makes the cluster reachable only from within the process, over
-// pipes, by clients with Opts, which include a dialer for it. Use it with
-// testing/synctest, where a network connection never counts as blocked.
+// InMemory makes the cluster reachable only over in-process pipes, through the
+// dialer in [Cluster.Opts]. Use it with testing/synctest, where a goroutine
+// waiting on a network connection never counts as durably blocked.
 func InMemory() Opt {
 	return opt(func(cfg *config) error { cfg.inMemory = true; return nil })
 }

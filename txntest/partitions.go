@@ -9,8 +9,8 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// handleAddPartitionsToTxn serves producers of the old rules. From v4 on only brokers
-// send the request.
+// handleAddPartitionsToTxn serves producers before TV2. Only brokers send v4
+// and later.
 func handleAddPartitionsToTxn(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.AddPartitionsToTxnRequest)
 	if req.Version >= 4 {
@@ -24,9 +24,10 @@ func handleAddOffsetsToTxn(c *conn, r *request) (kmsg.Response, action) {
 	return c.addToTxn(req, req.TransactionalID, &req.ProducerID, &req.ProducerEpoch)
 }
 
-// noteWork notes that kfake has added something to the transaction. The offsets of a
-// group are written to a partition of __consumer_offsets, which kfake does not have.
-func (co *coordinator) noteWork(t *transaction, req kmsg.Request) {
+// recordWork records that kfake has added something to the transaction. Group
+// offsets are written to a partition of __consumer_offsets, which does not
+// exist in kfake.
+func (co *coordinator) recordWork(t *transaction, req kmsg.Request) {
 	switch req := req.(type) {
 	case *kmsg.AddOffsetsToTxnRequest:
 		co.addPartitions(t, offsetsTopic, groupPartition(req.Group))
@@ -39,57 +40,57 @@ func (co *coordinator) noteWork(t *transaction, req kmsg.Request) {
 
 const offsetsTopic = "__consumer_offsets"
 
-// addToTxn has kfake add something to a transaction. id, pid and epoch are fields of
-// the request.
+// addToTxn forwards a request that adds partitions or offsets to a transaction.
+// id, pid and epoch are fields of req.
 func (c *conn) addToTxn(req kmsg.Request, id string, pid *int64, epoch *int16) (kmsg.Response, action) {
 	t, code := c.takeHere(id)
 	switch {
 	case t == nil && code == 0:
 		return nil, hangup
 	case t == nil:
-		return c.refuse(req, code)
+		return c.reject(req, code)
 	}
 	defer t.release()
 	who := identity{*pid, *epoch}
 	if code := t.checkWork(who); code != 0 {
-		return c.refuse(req, code)
+		return c.reject(req, code)
 	}
-	if t.kfakeNode != c.node.id { // there the client may have more rights: see loginTo
+	if t.kfakeNode != c.node.id { // the client may have more permissions there; see loginTo
 		resp, denied, err := c.denied(req)
 		switch {
 		case err != nil:
 			return nil, hangup
 		case denied:
-			return resp, answer
+			return resp, respond
 		}
 		*pid, *epoch = who.id, who.epoch // denied has changed them
 	}
-	resp, err := c.askNode(t.kfakeNode, req)
+	resp, err := c.callNode(t.kfakeNode, req)
 	if err != nil {
 		return nil, hangup
 	}
 	if hasSuccess(resp) {
-		c.cluster.txns.noteWork(t, req)
+		c.cluster.txns.recordWork(t, req)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// refuse answers with an error code, or with kfake's if the client lacks a right: Kafka
-// checks those first.
-func (c *conn) refuse(req kmsg.Request, code int16) (kmsg.Response, action) {
+// reject responds with code, or with kfake's error if the client lacks an ACL,
+// because Kafka checks ACLs first.
+func (c *conn) reject(req kmsg.Request, code int16) (kmsg.Response, action) {
 	resp, denied, err := c.denied(req)
 	switch {
 	case err != nil:
 		return nil, hangup
 	case denied:
-		return resp, answer
+		return resp, respond
 	}
-	return faultnet.ErrorResponse(req, code), answer
+	return faultnet.ErrorResponse(req, code), respond
 }
 
-// denied finds out whether the client has the rights for a request: it sends the
-// request with an identity that nobody has, and looks whether kfake finds anything else
-// wrong.
+// denied reports whether the client lacks the ACLs for a request. It sends the
+// request with an invalid identity and checks whether kfake returns any other
+// error.
 func (c *conn) denied(req kmsg.Request) (resp kmsg.Response, denied bool, err error) {
 	switch req := req.(type) {
 	case *kmsg.AddPartitionsToTxnRequest:
@@ -99,7 +100,7 @@ func (c *conn) denied(req kmsg.Request) (resp kmsg.Response, denied bool, err er
 	case *kmsg.TxnOffsetCommitRequest:
 		req.ProducerID, req.ProducerEpoch = -1, -1
 	}
-	if resp, err = c.ask(req); err != nil {
+	if resp, err = c.call(req); err != nil {
 		return nil, false, err
 	}
 	denied = slices.ContainsFunc(faultnet.ErrorCodes(resp), func(code int16) bool {
@@ -108,8 +109,8 @@ func (c *conn) denied(req kmsg.Request) (resp kmsg.Response, denied bool, err er
 	return resp, denied, nil
 }
 
-// handleTxnOffsetCommit answers as the coordinator of the group, which asks that of the
-// transaction.
+// handleTxnOffsetCommit acts as the group coordinator, which verifies the
+// request with the transaction coordinator.
 func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.TxnOffsetCommitRequest)
 	co := c.cluster.txns
@@ -128,25 +129,25 @@ func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 		code = kerr.UnsupportedVersion.Code
 	}
 	if code != 0 {
-		return c.refuse(req, code)
+		return c.reject(req, code)
 	}
 	if sizeOfOffsets(req) > maxOffsetsBatch {
 		if registers {
-			co.noteWork(t, req) // the group is registered before the log refuses the batch
+			co.recordWork(t, req) // the group is registered before the log rejects the batch
 		}
-		return c.refuse(req, kerr.UnknownServerError.Code)
+		return c.reject(req, kerr.UnknownServerError.Code)
 	}
-	resp, err := c.askHere(req)
+	resp, err := c.callWithFailover(req)
 	if err != nil {
 		return nil, hangup
 	}
-	if hasSuccess(resp) || registers && slices.ContainsFunc(faultnet.ErrorCodes(resp), refusedByGroup) {
-		co.noteWork(t, req)
+	if hasSuccess(resp) || registers && slices.ContainsFunc(faultnet.ErrorCodes(resp), rejectedByGroup) {
+		co.recordWork(t, req)
 	}
 	if req.Version == 4 {
 		nameUnregistered(resp.(*kmsg.TxnOffsetCommitResponse))
 	}
-	return resp, answer
+	return resp, respond
 }
 
 // maxOffsetsBatch is Kafka's default of max.message.bytes, for __consumer_offsets.
@@ -168,9 +169,9 @@ func sizeOfOffsets(req *kmsg.TxnOffsetCommitRequest) int {
 	return size
 }
 
-// refusedByGroup reports whether a code comes from the group. By then the group is
-// registered in the transaction.
-func refusedByGroup(code int16) bool {
+// rejectedByGroup reports whether code comes from the group's own checks, which
+// run after the group is registered in the transaction.
+func rejectedByGroup(code int16) bool {
 	switch code {
 	case kerr.IllegalGeneration.Code, kerr.UnknownMemberID.Code, kerr.FencedInstanceID.Code, kerr.StaleMemberEpoch.Code, kerr.GroupIDNotFound.Code:
 		return true
@@ -178,8 +179,8 @@ func refusedByGroup(code int16) bool {
 	return false
 }
 
-// nameUnregistered replaces the code for a group that was not added to the transaction
-// by the one that Kafka has for newer clients.
+// nameUnregistered replaces the error for a group that was not added to the
+// transaction with the one that Kafka returns to newer clients.
 func nameUnregistered(resp *kmsg.TxnOffsetCommitResponse) {
 	for i := range resp.Topics {
 		for j := range resp.Topics[i].Partitions {
@@ -190,7 +191,7 @@ func nameUnregistered(resp *kmsg.TxnOffsetCommitResponse) {
 	}
 }
 
-// hasSuccess reports whether kfake has done at least a part of a request.
+// hasSuccess reports whether kfake applied at least part of a request.
 func hasSuccess(resp kmsg.Response) bool {
 	done := false
 	switch resp := resp.(type) {

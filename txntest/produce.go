@@ -10,16 +10,16 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// handleProduce has kfake append records, after it has checked the identity in
-// transactional batches. kfake would begin a transaction for the batch of a zombie, and
-// would take over the epoch of a batch that is ahead
-// (TestKfakeBeginsTransactionsForZombies, TestKfakeTakesOverLaterEpochs).
+// handleProduce checks the identity in transactional batches before forwarding
+// them. kfake alone would begin a transaction for a zombie's batch, and adopt a
+// batch's higher epoch (TestKfakeBeginsTransactionsForZombies,
+// TestKfakeTakesOverLaterEpochs).
 func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 	id, acks, err := readProduceHead(r.version, r.body)
 	if err != nil || r.decode() != nil {
 		return nil, hangup
 	}
-	refused, err := c.cluster.applyTopicRules(r.req.(*kmsg.ProduceRequest))
+	rejected, err := c.cluster.applyTopicRules(r.req.(*kmsg.ProduceRequest))
 	if err != nil {
 		return nil, hangup
 	}
@@ -28,10 +28,10 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 		producers = producersOf(r.req.(*kmsg.ProduceRequest))
 	}
 	switch {
-	case len(producers) == 0 && acks != 0 && refused == nil:
+	case len(producers) == 0 && acks != 0 && rejected == nil:
 		return nil, pass
 	case len(producers) == 0 && acks != 0:
-		return c.appendSome(r, refused)
+		return c.appendSome(r, rejected)
 	case len(producers) == 0 && c.forwardSilent(r):
 		return nil, silent
 	case len(producers) == 0:
@@ -44,32 +44,32 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 	defer t.release()
 	if code := c.cluster.txns.checkProduce(t, producers, r.version); code != 0 {
 		if acks == 0 {
-			return nil, hangup // with acks 0 there is no other way to refuse
+			return nil, hangup // the only way to signal an error with acks=0
 		}
-		return faultnet.ErrorResponse(r.req, code), answer
+		return faultnet.ErrorResponse(r.req, code), respond
 	}
 	if acks == 0 {
 		if !c.forwardSilent(r) {
 			return nil, hangup
 		}
-		c.cluster.txns.begin(t) // nobody learns whether kfake has appended it
+		c.cluster.txns.begin(t) // with no response, assume that kfake appended it
 		return nil, silent
 	}
-	resp, act := c.appendSome(r, refused)
-	if act == answer {
+	resp, act := c.appendSome(r, rejected)
+	if act == respond {
 		c.cluster.txns.produced(t, resp.(*kmsg.ProduceResponse))
 	}
 	return resp, act
 }
 
-// appendSome forwards a Produce, and corrects the codes of the refused records.
-func (c *conn) appendSome(r *request, refused refusedRecords) (kmsg.Response, action) {
+// appendSome forwards a Produce, and corrects the codes of the rejected records.
+func (c *conn) appendSome(r *request, rejected rejectedRecords) (kmsg.Response, action) {
 	resp, err := c.forwardDecoded(r)
 	if err != nil {
 		return nil, hangup
 	}
-	refused.setCodes(resp.(*kmsg.ProduceResponse))
-	return resp, answer
+	rejected.setCodes(resp.(*kmsg.ProduceResponse))
+	return resp, respond
 }
 
 // readProduceHead reads the first fields of a Produce request.
@@ -100,7 +100,7 @@ type writer struct {
 	tp
 }
 
-// written is a producer id that has written to a partition.
+// written is a producer ID that has written to a partition.
 type written struct {
 	tp
 	producerID int64
@@ -128,7 +128,7 @@ func (co *coordinator) checkProduce(t *transaction, producers []writer, version 
 		switch code := t.checkWork(who.identity); {
 		case code == 0:
 		case code == kerr.ProducerFenced.Code, code == kerr.InvalidProducerIDMapping.Code && t.wrote[written{who.tp, who.id}]:
-			return kerr.InvalidProducerEpoch.Code // the leader compares with its log before it asks the coordinator
+			return kerr.InvalidProducerEpoch.Code // the leader checks its log before contacting the coordinator
 		default:
 			return code
 		}
@@ -140,7 +140,8 @@ func (co *coordinator) checkProduce(t *transaction, producers []writer, version 
 	return 0
 }
 
-// produced notes which batches are in the transaction, by the answer to a Produce.
+// produced records which batches are in the transaction, based on the Produce
+// response.
 func (co *coordinator) produced(t *transaction, resp *kmsg.ProduceResponse) {
 	for i := range resp.Topics {
 		for j := range resp.Topics[i].Partitions {
@@ -154,16 +155,16 @@ func (co *coordinator) produced(t *transaction, resp *kmsg.ProduceResponse) {
 				}
 				t.wrote[written{tp{resp.Topics[i].Topic + string(resp.Topics[i].TopicID[:]), rp.Partition}, t.inKfake.id}] = true
 			}
-			if rp.ErrorCode == 0 || resp.Version >= 12 && refusedByLog(rp.ErrorCode) {
+			if rp.ErrorCode == 0 || resp.Version >= 12 && rejectedByLog(rp.ErrorCode) {
 				co.begin(t)
 			}
 		}
 	}
 }
 
-// refusedByLog reports whether a code comes from the log. By then the partition is
-// registered in the transaction.
-func refusedByLog(code int16) bool {
+// rejectedByLog reports whether code comes from the log append, which happens
+// after the partition is registered in the transaction.
+func rejectedByLog(code int16) bool {
 	switch code {
 	case kerr.OutOfOrderSequenceNumber.Code, kerr.CorruptMessage.Code, kerr.MessageTooLarge.Code, kerr.InvalidTimestamp.Code, kerr.InvalidRecord.Code:
 		return true

@@ -11,12 +11,12 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// What kfake does otherwise than Kafka. Each test runs on kfake alone and behind the
-// layer, which corrects it. Once kfake answers like Kafka, its test fails, and the
-// layer's part can go.
+// These tests cover where kfake differs from Kafka. Each runs against bare
+// kfake and through the proxy, which corrects the difference. Once kfake
+// matches Kafka, the test fails and the workaround can be removed.
 
-// both runs a test on kfake alone and behind the layer.
-func both(t *testing.T, run func(t *testing.T, r *raw, move func(node int32), layer bool)) {
+// both runs a test on kfake alone and behind the proxy.
+func both(t *testing.T, run func(t *testing.T, r *raw, move func(node int32), proxied bool)) {
 	t.Helper()
 	t.Run("kfake", func(t *testing.T) {
 		k, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
@@ -25,25 +25,25 @@ func both(t *testing.T, run func(t *testing.T, r *raw, move func(node int32), la
 		r := rawOn(t, []kgo.Opt{kgo.SeedBrokers(k.ListenAddrs()...)}, 0, "id", "t")
 		run(t, r, func(node int32) { require.NoError(t, k.MoveTopicPartition("t", 0, node)) }, false)
 	})
-	t.Run("layer", func(t *testing.T) {
+	t.Run("proxy", func(t *testing.T) {
 		c := oneNode(t)
 		run(t, newRaw(t, c, "id"), func(node int32) { require.NoError(t, c.MoveLeader("t", 0, node)) }, true)
 	})
 }
 
-// pick returns what to expect: right of the layer, and kfakes of kfake alone.
-func pick[T any](layer bool, right, kfakes T) T {
-	if layer {
-		return right
+// pick returns the expected value: correct through the proxy, quirk on bare kfake.
+func pick[T any](proxied bool, correct, quirk T) T {
+	if proxied {
+		return correct
 	}
-	return kfakes
+	return quirk
 }
 
-// A consumer that asks for the end of that epoch is told that it is unknown, and reads the
+// A consumer that requests that epoch's end offset gets none, and rereads the
 // partition from the start.
 func TestKfakeForgetsTheLastLeadersEpoch(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, move func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, move func(int32), proxied bool) {
 		o := r.init()
 		r.work(o, 0, "x", 5)
 		move(0)
@@ -55,102 +55,102 @@ func TestKfakeForgetsTheLastLeadersEpoch(t *testing.T) {
 		p.CurrentLeaderEpoch, p.LeaderEpoch = 1, 0
 		topic.Partitions = append(topic.Partitions, p)
 		req.Topics = append(req.Topics, topic)
-		got := r.ask(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
+		got := r.call(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
 		require.Zero(t, got.ErrorCode)
-		require.EqualValues(t, pick(layer, 1, -1), got.EndOffset)
-		require.EqualValues(t, pick(layer, 0, -1), got.LeaderEpoch)
+		require.EqualValues(t, pick(proxied, 1, -1), got.EndOffset)
+		require.EqualValues(t, pick(proxied, 0, -1), got.LeaderEpoch)
 	})
 }
 
-// By that a zombie would fence the owner.
+// This would let a zombie fence the owner.
 func TestKfakeLetsZombiesRecover(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.init()
-		require.EqualValues(t, pick(layer, 90, 0), r.tryInit(o).ErrorCode)
+		require.EqualValues(t, pick(proxied, 90, 0), r.tryInit(o).ErrorCode)
 	})
 }
 
-// It begins one before it compares the epoch in the batch.
+// kfake begins a transaction before checking the batch's epoch.
 func TestKfakeBeginsTransactionsForZombies(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.init()
 		require.EqualValues(t, 47, r.produce(o, 0, "x", 12))
-		require.Equal(t, pick(layer, "Empty", "Ongoing"), r.describe().State)
+		require.Equal(t, pick(proxied, "Empty", "Ongoing"), r.describe().State)
 	})
 }
 
 func TestKfakeTakesOverLaterEpochs(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
-		require.EqualValues(t, pick(layer, 47, 0), r.produce(o.plus(5), 0, "x", 12))
-		require.EqualValues(t, pick(layer, 0, 5), r.describe().ProducerEpoch)
+		require.EqualValues(t, pick(proxied, 47, 0), r.produce(o.plus(5), 0, "x", 12))
+		require.EqualValues(t, pick(proxied, 0, 5), r.describe().ProducerEpoch)
 	})
 }
 
-// It takes a commit without a transaction for the last one repeated, and accepts the abort of
-// a fenced owner.
+// kfake treats a commit without a transaction as a retry of the last one, and
+// accepts an abort from a fenced owner.
 func TestKfakeMistakesEndTxn(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.work(o, 0, "x", 5)
 		r.endTxn(o, true, 5)
 		code, _ := r.endTxn(o.plus(1), true, 5)
-		require.EqualValues(t, pick(layer, 48, 0), code)
+		require.EqualValues(t, pick(proxied, 48, 0), code)
 		o = r.init()
 		r.work(o, 0, "y", 5)
 		r.init()
 		code, _ = r.endTxn(o, false, 5)
-		require.EqualValues(t, pick(layer, 90, 0), code)
+		require.EqualValues(t, pick(proxied, 90, 0), code)
 	})
 }
 
 func TestKfakeAcceptsForeignProducerIDs(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.work(o, 0, "x", 5)
 		other := *r
 		other.id = "other"
 		code, _ := other.endTxn(o, true, 5)
-		require.EqualValues(t, pick(layer, 49, 0), code)
+		require.EqualValues(t, pick(proxied, 49, 0), code)
 	})
 }
 
-// It also knows two states only.
+// kfake also has only two transaction states.
 func TestKfakeKeepsTheFirstTimeout(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		r.init()
 		r.timeout /= 2
 		r.init()
-		require.EqualValues(t, pick(layer, 30_000, 60_000), r.describe().TimeoutMillis)
+		require.EqualValues(t, pick(proxied, 30_000, 60_000), r.describe().TimeoutMillis)
 		o := r.init()
 		r.work(o, 0, "x", 5)
 		r.endTxn(o, true, 5)
-		require.Equal(t, pick(layer, "CompleteCommit", "Empty"), r.describe().State)
+		require.Equal(t, pick(proxied, "CompleteCommit", "Empty"), r.describe().State)
 	})
 }
 
-// Kafka answers InitProducerId with CONCURRENT_TRANSACTIONS first.
+// Kafka responds to InitProducerId with CONCURRENT_TRANSACTIONS first.
 func TestKfakeAbortsInline(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		r.work(r.init(), 0, "x", 5)
-		require.EqualValues(t, pick(layer, 51, 0), r.tryInit().ErrorCode)
+		require.EqualValues(t, pick(proxied, 51, 0), r.tryInit().ErrorCode)
 	})
 }
 
 func TestKfakeCodeForUnregisteredPartitions(t *testing.T) {
 	t.Parallel()
-	both(t, func(t *testing.T, r *raw, _ func(int32), layer bool) {
+	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
-		require.EqualValues(t, pick(layer, 120, 48), r.produce(o, 0, "x", 11))
+		require.EqualValues(t, pick(proxied, 120, 48), r.produce(o, 0, "x", 11))
 	})
 }
 
@@ -165,7 +165,7 @@ func TestJoinGroupWithOneProtocolTwice(t *testing.T) {
 		p.Name, p.Metadata = "range", []byte(metadata)
 		req.Protocols = append(req.Protocols, p)
 	}
-	resp := newRaw(t, c, "").ask(capped{req, 3}).(*kmsg.JoinGroupResponse)
+	resp := newRaw(t, c, "").call(capped{req, 3}).(*kmsg.JoinGroupResponse)
 	require.Zero(t, resp.ErrorCode)
 	require.Equal(t, "range", *resp.Protocol)
 	require.Len(t, resp.Members, 1)

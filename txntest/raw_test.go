@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// owner is a producer id and its epoch.
+// owner is a producer ID and its epoch.
 type owner struct {
 	id    int64
 	epoch int16
@@ -21,7 +21,7 @@ type owner struct {
 
 func (o owner) plus(epochs int16) owner { return owner{o.id, o.epoch + epochs} }
 
-// raw sends single requests for one transactional id to a node.
+// raw sends single requests for one transactional ID to a node.
 type raw struct {
 	t     *testing.T
 	cl    *kgo.Client
@@ -42,7 +42,7 @@ func rawOn(t *testing.T, opts []kgo.Opt, node int, id, topic string) *raw {
 	return &raw{t: t, cl: cl, node: node, id: id, topic: topic, timeout: time.Minute}
 }
 
-func (r *raw) ask(req kmsg.Request) kmsg.Response {
+func (r *raw) call(req kmsg.Request) kmsg.Response {
 	r.t.Helper()
 	resp, err := r.try(req)
 	require.NoError(r.t, err)
@@ -75,7 +75,7 @@ func (r *raw) tryInit(held ...owner) *wire.InitProducerIDResponse {
 	if r.edit != nil {
 		r.edit(req)
 	}
-	return r.ask(req).(*wire.InitProducerIDResponse)
+	return r.call(req).(*wire.InitProducerIDResponse)
 }
 
 // init is tryInit, repeated until the last transaction is complete.
@@ -90,8 +90,8 @@ func (r *raw) init(held ...owner) owner {
 	return owner{resp.ProducerID, resp.ProducerEpoch}
 }
 
-// refused returns the error code of InitProducerId once the last transaction is complete.
-func (r *raw) refused(held owner) (code int16) {
+// initError returns the error code of InitProducerId once the last transaction is complete.
+func (r *raw) initError(held owner) (code int16) {
 	r.t.Helper()
 	require.Eventually(r.t, func() bool {
 		code = r.tryInit(held).ErrorCode
@@ -112,12 +112,12 @@ func identityOf(resp *wire.InitProducerIDResponse) owner {
 	return owner{resp.ProducerID, resp.ProducerEpoch}
 }
 
-// endTxn sends EndTxn in a version, and returns the identity in the answer.
+// endTxn sends EndTxn in a version, and returns the identity in the response.
 func (r *raw) endTxn(o owner, commit bool, version int16) (int16, owner) {
 	r.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = r.id, o.id, o.epoch, commit
-	resp := r.ask(capped{req, version}).(*kmsg.EndTxnResponse)
+	resp := r.call(capped{req, version}).(*kmsg.EndTxnResponse)
 	return resp.ErrorCode, owner{resp.ProducerID, resp.ProducerEpoch}
 }
 
@@ -142,11 +142,12 @@ func (r *raw) add(o owner) int16 {
 	topic := kmsg.NewAddPartitionsToTxnRequestTopic()
 	topic.Topic, topic.Partitions = r.topic, []int32{0}
 	req.Topics = append(req.Topics, topic)
-	resp := r.ask(capped{req, 3}).(*kmsg.AddPartitionsToTxnResponse)
+	resp := r.call(capped{req, 3}).(*kmsg.AddPartitionsToTxnResponse)
 	return resp.Topics[0].Partitions[0].ErrorCode
 }
 
-// work begins a transaction with one record, by the rules of a version of EndTxn.
+// work begins a transaction with one record, using the protocol that matches an
+// EndTxn version.
 func (r *raw) work(o owner, sequence int32, value string, version int16) {
 	r.t.Helper()
 	if version < 5 {
@@ -181,7 +182,7 @@ func (r *raw) produceBatch(batch []byte, version int16) int16 {
 	partition.Records = batch
 	topic.Partitions = append(topic.Partitions, partition)
 	req.Topics = append(req.Topics, topic)
-	resp := r.ask(capped{req, version}).(*kmsg.ProduceResponse)
+	resp := r.call(capped{req, version}).(*kmsg.ProduceResponse)
 	return resp.Topics[0].Partitions[0].ErrorCode
 }
 
@@ -209,7 +210,7 @@ func batchOf(o owner, sequence int32, value string, attributes int16) []byte {
 func addOffsets(r *raw, o owner) int16 {
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = r.id, o.id, o.epoch, "g-"+r.id
-	return r.ask(capped{req, 3}).(*kmsg.AddOffsetsToTxnResponse).ErrorCode
+	return r.call(capped{req, 3}).(*kmsg.AddOffsetsToTxnResponse).ErrorCode
 }
 
 func commitOffset(r *raw, o owner, version int16, offset int64) int16 {
@@ -229,14 +230,14 @@ func commitOffsetAs(r *raw, o owner, version int16, offset int64, member string)
 	p.Offset = offset
 	topic.Partitions = append(topic.Partitions, p)
 	req.Topics = append(req.Topics, topic)
-	return r.ask(capped{req, version}).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+	return r.call(capped{req, version}).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 }
 
 func (r *raw) describe() kmsg.DescribeTransactionsResponseTransactionState {
 	r.t.Helper()
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{r.id}
-	return r.ask(req).(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+	return r.call(req).(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
 }
 
 // ownerOf returns the identity in a description.
@@ -248,5 +249,5 @@ func (r *raw) heartbeat(o owner) int16 {
 	r.t.Helper()
 	req := wire.NewTxnHeartbeatRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch = r.id, o.id, o.epoch
-	return r.ask(req).(*wire.TxnHeartbeatResponse).ErrorCode
+	return r.call(req).(*wire.TxnHeartbeatResponse).ErrorCode
 }

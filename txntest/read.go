@@ -31,14 +31,14 @@ func (c *Cluster) directOpts() []kgo.Opt {
 		kgo.DisableClientMetrics(),
 		kgo.Dialer(func(_ context.Context, network, addr string) (net.Conn, error) {
 			n := byAddr[addr]
-			refused := &net.OpError{Op: "dial", Net: network, Err: net.ErrClosed}
+			dialErr := &net.OpError{Op: "dial", Net: network, Err: net.ErrClosed}
 			if n == nil || !n.alive() {
-				return nil, refused
+				return nil, dialErr
 			}
 			ours, theirs := net.Pipe()
 			cn := newConn(n, theirs, n.kfake.addr)
 			if !c.spawn(cn.serve) {
-				return nil, refused
+				return nil, dialErr
 			}
 			return ours, nil
 		}),

@@ -21,7 +21,7 @@ type topicRules struct {
 	logAppendTime bool  // the broker's time replaces the records'
 }
 
-// rulesOf returns the rules of a topic, asking kfake if they may have changed.
+// rulesOf returns a topic's rules, reloading them from kfake if they may have changed.
 func (c *Cluster) rulesOf(topic string) (topicRules, error) {
 	altered := c.share.altered.Load()
 	if known, ok := c.topics.Load(topic); ok && known.(topicRules).altered == altered {
@@ -33,7 +33,7 @@ func (c *Cluster) rulesOf(topic string) (topicRules, error) {
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 	res.ConfigNames = []string{"cleanup.policy", "message.timestamp.type"}
 	req.Resources = append(req.Resources, res)
-	resp, err := c.askKfake(req)
+	resp, err := c.callKfake(req)
 	if err != nil {
 		return rules, err
 	}
@@ -50,23 +50,23 @@ func (c *Cluster) rulesOf(topic string) (topicRules, error) {
 	return rules, nil
 }
 
-// noteLogAppendTime notes that a client has set LogAppendTime. Until then no answer to
-// a Fetch has to be decoded.
-func (c *Cluster) noteLogAppendTime(name string, value *string) {
+// recordLogAppendTime records that a client has set LogAppendTime. Until then,
+// Fetch responses need not be decoded.
+func (c *Cluster) recordLogAppendTime(name string, value *string) {
 	if (name == "message.timestamp.type" || name == "log.message.timestamp.type") && value != nil && *value == "LogAppendTime" {
 		c.logAppendTime.Store(true)
 	}
 }
 
-// refusedRecords has the error codes of the partitions whose records the topic does not
-// accept.
-type refusedRecords map[tp]int16
+// rejectedRecords maps each partition whose records violate the topic's rules
+// to its error code.
+type rejectedRecords map[tp]int16
 
-// applyTopicRules checks the records of a Produce as a partition leader does, which
-// kfake does not. The other checks come first and are kfake's. So a batch that has to
-// be refused gets a wrong checksum here, in the frame of the request; kfake refuses it
-// last of all, and setCodes corrects the error code.
-func (c *Cluster) applyTopicRules(req *kmsg.ProduceRequest) (refused refusedRecords, err error) {
+// applyTopicRules validates produced records as a partition leader does, which
+// kfake omits. kfake's own checks must take precedence, so an invalid batch has
+// its checksum corrupted in the request frame. kfake verifies the checksum last
+// and rejects the batch, and setCodes then corrects the error code.
+func (c *Cluster) applyTopicRules(req *kmsg.ProduceRequest) (rejected rejectedRecords, err error) {
 	for _, rt := range req.Topics {
 		name := rt.Topic
 		if req.Version >= 13 {
@@ -82,7 +82,7 @@ func (c *Cluster) applyTopicRules(req *kmsg.ProduceRequest) (refused refusedReco
 		for _, rp := range rt.Partitions {
 			batch := rp.Records
 			if len(batch) < batchHead || batch[16] != 2 {
-				continue // kfake refuses it
+				continue // kfake rejects it
 			}
 			code := rules.check(batch)
 			if code == 0 && !rules.logAppendTime || binary.BigEndian.Uint32(batch[batchCRC:]) != batchSum(batch) {
@@ -94,13 +94,13 @@ func (c *Cluster) applyTopicRules(req *kmsg.ProduceRequest) (refused refusedReco
 				continue
 			}
 			batch[batchCRC]++
-			if refused == nil {
-				refused = make(refusedRecords)
+			if rejected == nil {
+				rejected = make(rejectedRecords)
 			}
-			refused[tp{rt.Topic + string(rt.TopicID[:]), rp.Partition}] = code
+			rejected[tp{rt.Topic + string(rt.TopicID[:]), rp.Partition}] = code
 		}
 	}
-	return refused, nil
+	return rejected, nil
 }
 
 // check returns the error code for a batch, or 0.
@@ -115,19 +115,19 @@ func (rules topicRules) check(batch []byte) int16 {
 	return 0
 }
 
-// tp is a partition in a Produce, which has the topic's name or its id.
+// tp is a partition in a Produce, which identifies the topic by name or by ID.
 type tp struct {
 	topic     string
 	partition int32
 }
 
-// setCodes gives the batches with a wrong checksum of applyTopicRules their own error codes.
-func (refused refusedRecords) setCodes(resp *kmsg.ProduceResponse) {
+// setCodes sets the real error codes for the batches that applyTopicRules corrupted.
+func (rejected rejectedRecords) setCodes(resp *kmsg.ProduceResponse) {
 	for i := range resp.Topics {
 		rt := &resp.Topics[i]
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
-			if code := refused[tp{rt.Topic + string(rt.TopicID[:]), rp.Partition}]; code != 0 && rp.ErrorCode == kerr.CorruptMessage.Code {
+			if code := rejected[tp{rt.Topic + string(rt.TopicID[:]), rp.Partition}]; code != 0 && rp.ErrorCode == kerr.CorruptMessage.Code {
 				rp.ErrorCode, rp.ErrorMessage = code, kmsg.StringPtr(kerr.ErrorForCode(code).Error())
 			}
 		}
@@ -164,7 +164,7 @@ func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 			}
 		}
 	}
-	return resp, answer
+	return resp, respond
 }
 
 // markLogAppendTime marks batches in place if their topic has LogAppendTime.
@@ -179,7 +179,7 @@ func (c *Cluster) markLogAppendTime(topic string, batches []byte) error {
 	for len(batches) >= batchHead {
 		size := 12 + int(binary.BigEndian.Uint32(batches[8:]))
 		if size > len(batches) {
-			return nil // the answer has only a part of the last batch
+			return nil // the last batch in the response is truncated
 		}
 		batch := batches[:size]
 		if batch[batchAttrs+1]&0x20 == 0 { // not a control batch

@@ -16,7 +16,8 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// A topic refuses records, or changes their time, by its configuration.
+// A topic rejects records or overrides their timestamps according to its
+// configuration.
 func TestTopicRules(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string]func(*testing.T) []kgo.Opt{
@@ -63,7 +64,7 @@ func TestTopicRules(t *testing.T) {
 	}
 }
 
-// kfake would be busy with creating them, and answer nothing else.
+// Creating that many partitions would block kfake from serving other requests.
 func TestTooManyPartitions(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t)
@@ -87,8 +88,8 @@ func TestTooManyPartitions(t *testing.T) {
 	require.NotContains(t, topics, "large")
 }
 
-// Offsets that do not fit into a batch of the group's log are refused with an error
-// that says nothing, however often they come.
+// Offsets that do not fit in one batch of the group's log fail with a generic
+// error on every attempt.
 func TestOffsetsTooLargeForTheLog(t *testing.T) {
 	t.Parallel()
 	r := newRaw(t, oneNode(t), "id")
@@ -105,7 +106,7 @@ func TestOffsetsTooLargeForTheLog(t *testing.T) {
 			topic.Partitions = append(topic.Partitions, p)
 		}
 		req.Topics = append(req.Topics, topic)
-		return r.ask(capped{req, 5}).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+		return r.call(capped{req, 5}).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}
 	for range 3 {
 		require.EqualValues(t, -1, commit(300))
@@ -116,13 +117,13 @@ func TestOffsetsTooLargeForTheLog(t *testing.T) {
 	require.Zero(t, code)
 }
 
-// What is refused closes the connection.
+// A rejected request closes the connection.
 func TestTransactionalProduceWithoutAcks(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP939())
 	r := newRaw(t, c, "id")
 	o := r.init()
-	unanswered := func(o owner, sequence int32, value string) *rawConn {
+	produceWithoutAcks := func(o owner, sequence int32, value string) *rawConn {
 		req := kmsg.NewPtrProduceRequest()
 		req.Version, req.TransactionID, req.Acks = 12, &r.id, 0
 		topic := kmsg.NewProduceRequestTopic()
@@ -137,15 +138,15 @@ func TestTransactionalProduceWithoutAcks(t *testing.T) {
 	}
 	alive := func(conn *rawConn) {
 		conn.send(2, kmsg.NewPtrApiVersionsRequest())
-		require.EqualValues(t, 2, conn.answer(), "the first answer is to the second request")
+		require.EqualValues(t, 2, conn.readResponse(), "the first response is to the second request")
 	}
-	alive(unanswered(o, 0, "a"))
+	alive(produceWithoutAcks(o, 0, "a"))
 	require.Equal(t, "Ongoing", r.describe().State)
 	require.Zero(t, r.produce(o, 1, "b", 12))
 	r.edit = keep
 	n := identityOf(r.tryInit())
-	unanswered(n, 0, "c").closed("kept")
-	unanswered(o, 2, "zombie").closed("fenced")
+	produceWithoutAcks(n, 0, "c").closed("recovered")
+	produceWithoutAcks(o, 2, "zombie").closed("fenced")
 	code, _ := r.endTxn(n, true, 5)
 	require.Zero(t, code)
 	require.Equal(t, []string{"a", "b"}, committed(t, c))

@@ -11,17 +11,17 @@ type registration struct {
 
 const shareStateTopic = "__share_group_state"
 
-// addShareGroup registers a share group with the coordinator for node, which leads a
-// partition of the group and is about to stage acknowledgements. Brokers do that among
-// themselves, so that faults do not affect it. It returns an error code if the
-// transaction accepts no work, if RefuseRegistrations says so, or if node has not
-// noticed yet that the coordinator has moved.
+// addShareGroup registers a share group with the coordinator on behalf of node,
+// which leads one of the group's partitions and is about to stage
+// acknowledgements. This is inter-broker traffic, so faults do not affect it.
+// It returns an error code if the transaction accepts no work, if
+// RefuseRegistrations is in effect, or if node has a stale coordinator cached.
 //
 // stage is called after the checks. The transaction is held, so that it cannot be
 // committed before the acknowledgements are staged; stage must not use the coordinator.
-// If it returns another code than 0, nothing is registered.
+// If it returns a nonzero code, nothing is registered.
 func (co *coordinator) addShareGroup(node int32, reg registration, stage func() int16) int16 {
-	if code := co.refused(); code != 0 {
+	if code := co.nextRejection(); code != 0 {
 		return code
 	}
 	t := co.take(reg.transactionalID, co.c.closing)
@@ -30,7 +30,7 @@ func (co *coordinator) addShareGroup(node int32, reg registration, stage func() 
 	}
 	defer t.release()
 	if t.stale[node] {
-		delete(t.stale, node) // now node looks for the new one
+		delete(t.stale, node) // node now looks up the new coordinator
 		return kerr.NotCoordinator.Code
 	}
 	return co.join(t, reg, stage)
@@ -51,23 +51,24 @@ func (co *coordinator) join(t *transaction, reg registration, stage func() int16
 	return 0
 }
 
-// refused returns the error code of RefuseRegistrations for the next registration, or 0.
-func (co *coordinator) refused() int16 {
+// nextRejection returns the RefuseRegistrations error code for the next
+// registration, or 0.
+func (co *coordinator) nextRejection() int16 {
 	co.mu.Lock()
 	defer co.mu.Unlock()
-	if co.refuse.times <= 0 {
+	if co.reject.times <= 0 {
 		return 0
 	}
-	co.refuse.times--
-	return co.refuse.code
+	co.reject.times--
+	return co.reject.code
 }
 
-// RefuseRegistrations makes the next registrations of share groups with the
-// transaction coordinator fail with an error code, this many times. It applies
-// to those that nodes make by themselves (KIP-1289); for requests of clients
-// use [Cluster.Inject].
+// RefuseRegistrations makes share group registrations with the transaction
+// coordinator fail with code, the given number of times. It applies to
+// broker-side registrations (KIP-1289); for client requests use
+// [Cluster.Inject].
 func (c *Cluster) RefuseRegistrations(code int16, times int) {
 	c.txns.mu.Lock()
 	defer c.txns.mu.Unlock()
-	c.txns.refuse = refusal{code, times}
+	c.txns.reject = rejection{code, times}
 }

@@ -74,7 +74,7 @@ func TestTLSAndSASL(t *testing.T) {
 			defer bare.Close()
 			require.Error(t, bare.Ping(brief(t)))
 
-			// Another node's coordinators, with the client's rights.
+			// Another node's coordinators, with the client's ACLs.
 			require.NoError(t, c.MoveCoordinator("id", (coordinatorOf(t, c, "id")+1)%3))
 			require.NoError(t, cl.BeginTransaction())
 			require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("y")).FirstErr())
@@ -84,7 +84,8 @@ func TestTLSAndSASL(t *testing.T) {
 	}
 }
 
-// Who cannot log in is told so, as by Kafka; kfake only closes the connection.
+// Failed authentication gets an error response, as in Kafka; kfake only closes
+// the connection.
 func TestWrongPassword(t *testing.T) {
 	t.Parallel()
 	for _, as := range []func(user, pass string) sasl.Mechanism{
@@ -101,15 +102,15 @@ func TestWrongPassword(t *testing.T) {
 	}
 }
 
-func TestKfakeTLSIsRefused(t *testing.T) {
+func TestKfakeTLSIsRejected(t *testing.T) {
 	t.Parallel()
 	_, err := txntest.Start(txntest.KfakeOpts(kfake.TLS(certificate(t))))
 	require.ErrorContains(t, err, "use TLS")
 }
 
-// B25: two-phase commit needs TWO_PHASE_COMMIT on top of WRITE, and can be
+// Two-phase commit needs TWO_PHASE_COMMIT on top of WRITE, and can be
 // granted while the cluster runs.
-func TestTwoPhaseCommitNeedsItsRight(t *testing.T) {
+func TestTwoPhaseCommitNeedsItsACL(t *testing.T) {
 	t.Parallel()
 	user := func(acls ...kfake.ACL) txntest.Opt {
 		return txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("SCRAM-SHA-256", "u", "p", acls...))
@@ -158,13 +159,13 @@ func TestTwoPhaseCommitNeedsItsRight(t *testing.T) {
 	creation.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 	creation.Principal, creation.Host, creation.Operation, creation.PermissionType = "User:u", "*", twoPC, kmsg.ACLPermissionTypeAllow
 	create.Creations = append(create.Creations, creation)
-	require.Zero(t, admin.ask(create).(*kmsg.CreateACLsResponse).Results[0].ErrorCode)
+	require.Zero(t, admin.call(create).(*kmsg.CreateACLsResponse).Results[0].ErrorCode)
 	require.Zero(t, r.tryInit().ErrorCode, "granted meanwhile")
 
 	desc := kmsg.NewPtrDescribeACLsRequest()
 	desc.ResourceType, desc.ResourcePatternType = kmsg.ACLResourceTypeTransactionalId, kmsg.ACLResourcePatternTypeAny
 	desc.Operation, desc.PermissionType = twoPC, kmsg.ACLPermissionTypeAny
-	found := admin.ask(desc).(*kmsg.DescribeACLsResponse).Resources
+	found := admin.call(desc).(*kmsg.DescribeACLsResponse).Resources
 	require.Len(t, found, 1)
 	require.Equal(t, twoPC, found[0].ACLs[0].Operation)
 
@@ -173,13 +174,13 @@ func TestTwoPhaseCommitNeedsItsRight(t *testing.T) {
 	filter.ResourceType, filter.ResourcePatternType = kmsg.ACLResourceTypeTransactionalId, kmsg.ACLResourcePatternTypeAny
 	filter.Operation, filter.PermissionType = twoPC, kmsg.ACLPermissionTypeAny
 	del.Filters = append(del.Filters, filter)
-	require.Len(t, admin.ask(del).(*kmsg.DeleteACLsResponse).Results[0].MatchingACLs, 1)
+	require.Len(t, admin.call(del).(*kmsg.DeleteACLsResponse).Results[0].MatchingACLs, 1)
 	require.EqualValues(t, 53, r.tryInit().ErrorCode, "taken away")
 }
 
-// What the layer answers by itself is refused as kfake would: a right to the
-// transactional id comes first.
-func TestRightsOfTransactionalIDs(t *testing.T) {
+// Requests that the proxy handles are authorized as in kfake: the ACL on the
+// transactional ID is checked first.
+func TestTransactionalIDACLs(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP1309(), txntest.Superuser("PLAIN", "admin", "secret"),
 		txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", "u", "p")))
@@ -201,7 +202,7 @@ func TestRightsOfTransactionalIDs(t *testing.T) {
 	_, err := rawOn(t, userOpts(c, plain.Auth{User: "u", Pass: "wrong"}.AsMechanism()), 0, "id", "t").try(kmsg.NewPtrMetadataRequest())
 	require.Error(t, err)
 
-	// Nobody gets an answer before having authenticated.
+	// An unauthenticated client gets no response.
 	conn := dialNode(t, c, 0)
 	heartbeat := wire.NewTxnHeartbeatRequest()
 	heartbeat.TransactionalID = "id"
@@ -209,8 +210,8 @@ func TestRightsOfTransactionalIDs(t *testing.T) {
 	conn.closed("not authenticated")
 }
 
-// At a coordinator that was moved the client's own rights count.
-func TestRightsAtAMovedCoordinator(t *testing.T) {
+// The client's own ACLs still apply after the coordinator moves.
+func TestACLsAtAMovedCoordinator(t *testing.T) {
 	t.Parallel()
 	for method, login := range map[string]sasl.Mechanism{
 		"PLAIN":         plain.Auth{User: "u", Pass: "p"}.AsMechanism(),

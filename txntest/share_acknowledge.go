@@ -8,7 +8,7 @@ import (
 )
 
 // shareMember returns the group and member of a request, and an error code if the
-// member id is invalid.
+// member ID is invalid.
 func shareMember(group, member *string) (g, m string, code int16) {
 	if group != nil {
 		g = *group
@@ -33,34 +33,34 @@ func handleShareAcknowledge(c *conn, r *request) (kmsg.Response, action) {
 	var s *shareSession
 	switch {
 	case code != 0:
-	case req.ShareSessionEpoch == 0: // only a fetch makes a session
+	case req.ShareSessionEpoch == 0: // only a fetch creates a session
 		code = kerr.InvalidShareSessionEpoch.Code
 	default:
 		s, code = g.session(shareSessionKey{member, c.node.id}, req.ShareSessionEpoch)
 	}
 	if code != 0 { // a client without READ on the group must not learn of its sessions
-		denied, err := storeProbe(c.ask, group)
+		denied, err := storeProbe(c.call, group)
 		if err != nil {
 			return nil, hangup
 		}
 		if resp.ErrorCode = denied; denied == 0 {
 			resp.ErrorCode = code
 		}
-		return resp, answer
+		return resp, respond
 	}
 	resp.AcquisitionLockTimeoutMillis = int32(g.configured().lock.Milliseconds())
 	all := acksOfAcknowledge(req.Topics)
-	answers, code, err := g.acknowledge(c.ask, member, maxAckType(req.Version, req.IsRenewAck), all)
+	results, code, err := g.acknowledge(c.call, member, maxAckType(req.Version, req.IsRenewAck), all)
 	if err != nil {
 		return nil, hangup
 	}
 	if code != 0 {
 		resp.ErrorCode = code
-		return resp, answer
+		return resp, respond
 	}
 	for i, acks := range all {
-		addShareAnswer(&resp.Topics, acks.sharePart, answers[i])
-		if answers[i].leader.LeaderID >= 0 && resp.NodeEndpoints == nil {
+		addAckResult(&resp.Topics, acks.sharePart, results[i])
+		if results[i].leader.LeaderID >= 0 && resp.NodeEndpoints == nil {
 			resp.NodeEndpoints = c.cluster.ackEndpoints()
 		}
 	}
@@ -69,11 +69,11 @@ func handleShareAcknowledge(c *conn, r *request) (kmsg.Response, action) {
 	} else {
 		s.nextEpoch()
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// addShareAnswer adds the answer of a partition to those of its topic.
-func addShareAnswer(topics *[]kmsg.ShareAcknowledgeResponseTopic, part sharePart, a ackAnswer) {
+// addAckResult appends a partition's result to its topic in the response.
+func addAckResult(topics *[]kmsg.ShareAcknowledgeResponseTopic, part sharePart, a ackResult) {
 	at := slices.IndexFunc(*topics, func(t kmsg.ShareAcknowledgeResponseTopic) bool { return t.TopicID == part.topic })
 	if at < 0 {
 		t := kmsg.NewShareAcknowledgeResponseTopic()
@@ -94,7 +94,7 @@ func maxAckType(version int16, renew bool) int8 {
 	return ackReject
 }
 
-// ackEndpoints returns the addresses of all nodes, for an answer that names a leader.
+// ackEndpoints returns the addresses of all nodes, for a response that names a leader.
 func (c *Cluster) ackEndpoints() (nodes []kmsg.ShareAcknowledgeResponseNodeEndpoint) {
 	for _, n := range c.nodes {
 		e := kmsg.NewShareAcknowledgeResponseNodeEndpoint()
@@ -137,10 +137,10 @@ func appendAcks[B kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch | kms
 	return append(all, acks)
 }
 
-// acknowledge acknowledges records of a member: of each element of all either all
-// records or none. It returns an answer for each element, or one error code.
-func (g *shareGroup) acknowledge(ask asker, member string, maxType int8, all []partAcks) (answers []ackAnswer, code int16, err error) {
-	answers = make([]ackAnswer, len(all))
+// acknowledge applies a member's acknowledgements, atomically for each element
+// of all. It returns a result for each element, or a top-level error code.
+func (g *shareGroup) acknowledge(call callFunc, member string, maxType int8, all []partAcks) (results []ackResult, code int16, err error) {
+	results = make([]ackResult, len(all))
 	var passed []partAcks
 	var at []int
 	for i, acks := range all {
@@ -148,26 +148,26 @@ func (g *shareGroup) acknowledge(ask asker, member string, maxType int8, all []p
 		if code == 0 {
 			code = g.locks.checkAcks(member, acks, g.ends[acks.sharePart])
 		}
-		answers[i] = newAckAnswer(code)
+		results[i] = newAckResult(code)
 		switch {
 		case code != 0:
 		case acks.renews() && g.all.c.groups.get(g.name, renewSetting) == "false":
-			answers[i].code, answers[i].text = kerr.InvalidRecordState.Code, &renewalsOff
+			results[i].code, results[i].text = kerr.InvalidRecordState.Code, &renewalsOff
 		default:
 			passed, at = append(passed, g.rejectLast(acks)), append(at, i)
 		}
 	}
 	if len(passed) == 0 {
-		code, err = storeProbe(ask, g.name) // kfake has not checked the client's rights yet
-		return answers, code, err
+		code, err = storeProbe(call, g.name) // kfake has not checked the client's ACLs yet
+		return results, code, err
 	}
-	stored, code, err := g.storeAck(ask, passed)
+	stored, code, err := g.storeAck(call, passed)
 	if err != nil || code != 0 {
 		return nil, code, err
 	}
 	wake := false
 	for i, acks := range passed {
-		if answers[at[i]] = stored[i]; stored[i].code == 0 {
+		if results[at[i]] = stored[i]; stored[i].code == 0 {
 			wake = wake || g.makesAvailable(acks)
 			g.locks.ack(acks, g.now().Add(g.configured().lock))
 		}
@@ -175,7 +175,7 @@ func (g *shareGroup) acknowledge(ask asker, member string, maxType int8, all []p
 	if wake {
 		g.all.waits.wake(func(w *shareWait) bool { return w.group == g.name })
 	}
-	return answers, 0, nil
+	return results, 0, nil
 }
 
 // renewalsOff is Kafka's message for a renewal that the group does not allow. The
@@ -203,8 +203,8 @@ func (g *shareGroup) makesAvailable(acks partAcks) bool {
 func (g *shareGroup) rejectLast(acks partAcks) partAcks {
 	limit := g.configured().deliveries
 	last := make(map[int64]bool)
-	// kfake refuses a batch that goes beyond all that was ever acquired. It may claim any
-	// number of offsets, so don't go through them.
+	// kfake rejects a batch that extends past the last record ever acquired. Such
+	// a batch can span any number of offsets, so do not iterate over it.
 	if acks.batches[len(acks.batches)-1].last < g.ends[acks.sharePart] {
 		g.locks.eachIn(acks, func(b ackBatch, offset int64, lock shareLock) {
 			if b.typeAt(offset) == ackRelease && lock.deliveries >= limit {

@@ -12,9 +12,9 @@ import (
 
 func TestShareAcknowledgeWhatIsNotOurs(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, lapsing, func(t *testing.T, j *shareJudge) {
-		a, b := j.sharer(), j.sharer()
-		j.produce("0", "1", "2")
+	onShareBackends(t, lapsing, func(t *testing.T, be *shareBackend) {
+		a, b := be.sharer(), be.sharer()
+		be.produce("0", "1", "2")
 		a.await()
 		b.fetch()
 		require.EqualValues(t, invalidRecordState, b.ack(one(0, accept)), "another member's")
@@ -23,7 +23,7 @@ func TestShareAcknowledgeWhatIsNotOurs(t *testing.T) {
 		require.Zero(t, a.ack(one(0, accept)))
 		require.Zero(t, a.ack(one(0, accept)), "twice, below the start offset: nothing is said")
 		require.EqualValues(t, invalidRequest, a.ack(one(9, accept)), "what nobody has acquired")
-		j.expire()
+		be.expire()
 		require.Eventually(t, func() bool { return a.ack(one(2, accept)) == invalidRecordState }, 10*time.Second, time.Millisecond,
 			"the lock has run out")
 	})
@@ -31,9 +31,9 @@ func TestShareAcknowledgeWhatIsNotOurs(t *testing.T) {
 
 func TestShareOneBadBatch(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0", "1", "2")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0", "1", "2")
 		a.await()
 		require.Zero(t, a.ack(one(1, accept)))
 		require.EqualValues(t, invalidRecordState, a.ack(one(0, accept), one(1, accept), one(2, accept)))
@@ -43,9 +43,9 @@ func TestShareOneBadBatch(t *testing.T) {
 
 func TestShareRenew(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0", "1")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0", "1")
 		a.await()
 		resp := a.tryAck(a.next, false, acks(a, one(0, renew)))
 		require.Zero(t, resp.ErrorCode)
@@ -78,11 +78,11 @@ func TestShareRenewLasts(t *testing.T) {
 
 func TestShareRenewByFetch(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
-		j.produce("1")
+		be.produce("1")
 		renewal := func(edit func(*kmsg.ShareFetchRequest)) *kmsg.ShareFetchResponse {
 			return a.tryFetch(a.next, func(req *kmsg.ShareFetchRequest) {
 				req.IsRenewAck = true
@@ -105,12 +105,12 @@ func TestShareRenewByFetch(t *testing.T) {
 	})
 }
 
-// However long a range is that a request claims, it is refused.
+// An invalid offset range is rejected no matter how large it is.
 func TestShareHugeRanges(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, map[string]string{"share.delivery.count.limit": "2"}, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, map[string]string{"share.delivery.count.limit": "2"}, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
 		require.Zero(t, a.ack(one(0, release)))
 		require.Equal(t, []got{{0, 0, 0, 2}}, a.await()) // the last time

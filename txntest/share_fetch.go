@@ -16,10 +16,10 @@ type shareFetch struct {
 	resp *kmsg.ShareFetchResponse
 
 	isNew     bool  // the session has not been added to the group yet
-	nextEpoch int32 // the session's, unless another request comes before the answer
+	nextEpoch int32 // the session's epoch, unless another request arrives before the response
 
-	parts   []sharePart // those in answers, in their order
-	answers map[sharePart]*kmsg.ShareFetchResponseTopicPartition
+	parts   []sharePart // the keys of results, in order
+	results map[sharePart]*kmsg.ShareFetchResponseTopicPartition
 }
 
 // handleShareFetch acquires records for a member.
@@ -27,7 +27,7 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.ShareFetchRequest)
 	f := &shareFetch{
 		c: c, req: req, resp: req.ResponseKind().(*kmsg.ShareFetchResponse),
-		answers: make(map[sharePart]*kmsg.ShareFetchResponseTopicPartition),
+		results: make(map[sharePart]*kmsg.ShareFetchResponseTopicPartition),
 	}
 	group, member, code := shareMember(req.GroupID, req.MemberID)
 	if code == 0 {
@@ -40,7 +40,7 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 		f.s, code = f.session(shareSessionKey{member, c.node.id})
 	}
 	if code != 0 { // a client without READ on the group must not learn of its sessions
-		denied, err := storeProbe(c.ask, group)
+		denied, err := storeProbe(c.call, group)
 		if err != nil {
 			return nil, hangup
 		}
@@ -66,7 +66,7 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 }
 
 // lock locks the group and keeps the connection to kfake open. The connection could
-// otherwise end between storeFetch and storeReset, and kfake would release what all
+// otherwise close between storeFetch and storeReset, and kfake would release what all
 // members have acquired (TestKfakeReleasesRecordsWhenASessionEnds).
 func (f *shareFetch) lock() {
 	f.g.lock()
@@ -99,8 +99,8 @@ func checkRenewal(req *kmsg.ShareFetchRequest) int16 {
 	return 0
 }
 
-// session returns the session of the request, or a new one. acquire adds that to the
-// group once kfake has let the member fetch.
+// session returns the request's session, or a new one. acquire adds a new
+// session to the group once kfake has authorized the fetch.
 func (f *shareFetch) session(key shareSessionKey) (*shareSession, int16) {
 	if f.req.ShareSessionEpoch != 0 {
 		s, code := f.g.session(key, f.req.ShareSessionEpoch)
@@ -127,27 +127,27 @@ func (f *shareFetch) session(key shareSessionKey) (*shareSession, int16) {
 func (f *shareFetch) acknowledge() (code int16, err error) {
 	all := acksOfFetch(f.req.Topics)
 	if len(all) == 0 && f.req.ShareSessionEpoch != -1 {
-		return 0, nil // kfake checks the client's rights when it fetches
+		return 0, nil // kfake checks the client's ACLs when it fetches
 	}
-	answers, code, err := f.g.acknowledge(f.c.ask, f.s.member, maxAckType(f.req.Version, f.req.IsRenewAck), all)
+	results, code, err := f.g.acknowledge(f.c.call, f.s.member, maxAckType(f.req.Version, f.req.IsRenewAck), all)
 	if err != nil || code != 0 {
 		return code, err
 	}
 	for i, acks := range all {
-		p := f.answerFor(acks.sharePart)
+		p := f.resultFor(acks.sharePart)
 		if p.AcknowledgeErrorCode == 0 {
-			p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage = answers[i].code, answers[i].text
+			p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage = results[i].code, results[i].text
 		}
 	}
 	return 0, nil
 }
 
-// fetch answers as soon as there are records, or when MaxWaitMillis is over.
+// fetch responds as soon as there are records, or after MaxWaitMillis.
 func (f *shareFetch) fetch() (kmsg.Response, action) {
 	timedOut := f.req.MaxWaitMillis <= 0
 	var timeout *time.Timer
 	for {
-		found, code, err := f.look()
+		found, code, err := f.poll()
 		switch {
 		case err != nil:
 			return nil, hangup
@@ -165,25 +165,26 @@ func (f *shareFetch) fetch() (kmsg.Response, action) {
 		case f.c.ended.Load():
 			return nil, hangup
 		case f.g.sessions[f.s.shareSessionKey] != f.s: // the session has ended, or another one has replaced it
-			return f.resp, answer
+			return f.resp, respond
 		case f.s.epoch != f.nextEpoch: // the session has had another request
 			return f.fail(kerr.InvalidShareSessionEpoch.Code)
 		}
 	}
 }
 
-// lookAgain is how long a fetch relies on being woken. After that it asks kfake again.
-const lookAgain = 5 * time.Second
+// repollAfter is how long an idle session relies on being woken before it
+// queries kfake again.
+const repollAfter = 5 * time.Second
 
-// look is acquire, unless there was nothing the last time and the session was not woken
-// since.
-func (f *shareFetch) look() (found bool, code int16, err error) {
+// poll calls acquire, unless the last attempt found nothing and the session has
+// not been woken since.
+func (f *shareFetch) poll() (found bool, code int16, err error) {
 	s, sg := f.s, f.c.cluster.share
-	if s.idle != nil && !s.idle.takeToken() && time.Since(s.lookedAt) < lookAgain {
+	if s.idle != nil && !s.idle.takeToken() && time.Since(s.polledAt) < repollAfter {
 		return false, 0, nil
 	}
 	sg.waits.remove(s.idle)
-	s.idle, s.lookedAt = sg.addWait(f.g.name, s.parts), time.Now() // before acquire, or records that come right after it would wake nobody
+	s.idle, s.polledAt = sg.addWait(f.g.name, s.parts), time.Now() // before acquire, to avoid a lost wakeup
 	found, code, err = f.acquire()
 	if found || code != 0 || err != nil {
 		s.endIdle()
@@ -201,7 +202,7 @@ func (f *shareFetch) wait(timeout <-chan time.Time) bool {
 	defer fetches.Add(-1)
 	select {
 	case <-w.token:
-		w.wake() // put the token back for look
+		w.wake() // put the token back for poll
 		return true
 	case <-timeout:
 	case <-f.c.done:
@@ -210,7 +211,7 @@ func (f *shareFetch) wait(timeout <-chan time.Time) bool {
 	return false
 }
 
-// acquire acquires and locks records. found reports whether there is anything to answer.
+// acquire acquires and locks records. found reports whether there is anything to return.
 func (f *shareFetch) acquire() (found bool, code int16, err error) {
 	if f.isNew && f.g.tooManySessions(f.s) {
 		return false, kerr.ShareSessionLimitReached.Code, nil
@@ -219,7 +220,7 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 	if f.req.MaxRecords <= 0 {   // for kfake 0 means no limit
 		parts, empty = nil, len(parts)
 	}
-	resp, err := storeFetch(f.c.ask, f.g.name, f.req, parts)
+	resp, err := storeFetch(f.c.call, f.g.name, f.req, parts)
 	if err != nil || resp.ErrorCode != 0 {
 		if err == nil {
 			code = resp.ErrorCode
@@ -239,7 +240,7 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 				empty++
 				continue
 			}
-			p := f.answerFor(part)
+			p := f.resultFor(part)
 			p.ErrorCode, p.ErrorMessage = got.ErrorCode, got.ErrorMessage
 			p.Records, p.AcquiredRecords = got.Records, got.AcquiredRecords
 			if name, ok := f.g.all.topicName(part.topic); ok {
@@ -253,7 +254,7 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 				found = true
 			case kerr.NotLeaderForPartition.Code:
 				p.CurrentLeader = got.CurrentLeader
-				found = true // so that the client learns of the new leader at once
+				found = true // so that the client learns of the new leader immediately
 				f.g.apply(f.g.locks.handOver(got.CurrentLeader.LeaderID, func(p sharePart, node int32) bool { return p == part && node == f.c.node.id }))
 			}
 		}
@@ -272,35 +273,36 @@ func (f *shareFetch) lockRecords(part sharePart, ranges []kmsg.ShareFetchRespons
 	f.g.expireAt(lock.deadline)
 }
 
-// answerFor returns the answer of a partition, to fill in.
-func (f *shareFetch) answerFor(part sharePart) *kmsg.ShareFetchResponseTopicPartition {
-	if p := f.answers[part]; p != nil {
+// resultFor returns a partition's entry in the response, creating it if needed.
+func (f *shareFetch) resultFor(part sharePart) *kmsg.ShareFetchResponseTopicPartition {
+	if p := f.results[part]; p != nil {
 		return p
 	}
 	p := kmsg.NewShareFetchResponseTopicPartition()
 	p.Partition = part.partition
 	p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = -1, -1
 	f.parts = append(f.parts, part)
-	f.answers[part] = &p
+	f.results[part] = &p
 	return &p
 }
 
-// fail answers with an error code. The next request then has the same epoch as this one.
+// fail responds with an error code. The next request then has the same epoch as this one.
 func (f *shareFetch) fail(code int16) (kmsg.Response, action) {
 	if f.s != nil && f.s.epoch == f.nextEpoch {
 		f.s.epoch = f.req.ShareSessionEpoch
 	}
 	f.resp.ErrorCode = code
-	return f.resp, answer
+	return f.resp, respond
 }
 
-// done returns the answer. It has the partitions with records, acknowledgements or
-// errors, and each partition once after it was added to the session or had an error.
+// done builds the response. It includes the partitions with records,
+// acknowledgements or errors, and each partition once after it was added to the
+// session or had an error.
 func (f *shareFetch) done() (kmsg.Response, action) {
 	if f.req.ShareSessionEpoch != -1 && !f.renews() {
 		for _, part := range f.s.parts {
-			if f.s.mustAnswer[part] {
-				f.answerFor(part)
+			if f.s.mustInclude[part] {
+				f.resultFor(part)
 			}
 		}
 	}
@@ -314,11 +316,11 @@ func (f *shareFetch) done() (kmsg.Response, action) {
 			t.TopicID = part.topic
 			f.resp.Topics = append(f.resp.Topics, t)
 		}
-		p := f.answers[part]
+		p := f.results[part]
 		f.resp.Topics[i].Partitions = append(f.resp.Topics[i].Partitions, *p)
-		if _, ok := f.s.mustAnswer[part]; ok {
-			f.s.mustAnswer[part] = p.ErrorCode != 0
+		if _, ok := f.s.mustInclude[part]; ok {
+			f.s.mustInclude[part] = p.ErrorCode != 0
 		}
 	}
-	return f.resp, answer
+	return f.resp, respond
 }

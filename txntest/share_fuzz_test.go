@@ -12,8 +12,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Whatever the requests of the share part say, it is an answer or the end of
-// their connection.
+// Any share request results in either a response or a closed connection.
 func FuzzShareRequests(f *testing.F) {
 	c, err := txntest.Start(txntest.NumBrokers(1), txntest.SeedTopics(1, "t"), txntest.KIP1289(txntest.LocksHeld))
 	require.NoError(f, err)

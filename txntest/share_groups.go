@@ -11,29 +11,30 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// shareGroups has the share groups of a cluster.
+// shareGroups holds the share groups of a cluster.
 type shareGroups struct {
 	c     *Cluster
 	waits shareWaits
 
-	// altered counts the requests that may have changed a configuration: what was read
-	// at a lower count has to be read again.
+	// altered counts the requests that may have changed a config. Values cached at
+	// a lower count are stale.
 	altered atomic.Int64
 
 	mu       sync.Mutex
 	groups   map[string]*shareGroup
-	conns    map[*conn]struct{} // those that have made a share session
+	conns    map[*conn]struct{} // connections that have created a share session
 	sessions map[int32]int      // the number of sessions, by node
 }
 
-// shareGroup has the share sessions and the locks of a share group. kfake has its members,
+// shareGroup holds a share group's sessions and locks. kfake holds its members,
 // assignments and offsets.
 type shareGroup struct {
 	all  *shareGroups
 	name string
 
-	// busy holds a token while somebody uses the other fields. It is also held while
-	// kfake is asked: otherwise the locks here and the records there could differ.
+	// busy holds a token while the other fields are in use. It stays held across
+	// requests to kfake, so that the locks here and the record states there cannot
+	// diverge.
 	busy chan struct{}
 
 	locks    *shareLocks
@@ -50,7 +51,7 @@ type shareGroup struct {
 type shareSettings struct {
 	altered    int64         // shareGroups.altered when they were read
 	lock       time.Duration // how long a record stays locked
-	deliveries int16         // how often a record is delivered
+	deliveries int16         // the delivery count limit
 	sessions   int           // how many share sessions a node may have
 	window     int64         // how many offsets of a partition may be locked
 }
@@ -62,7 +63,7 @@ func newShareGroups(c *Cluster) *shareGroups {
 	}
 }
 
-// get returns the group of a name, whether or not kfake has it.
+// get returns the named group, whether or not kfake has it.
 func (sg *shareGroups) get(name string) *shareGroup {
 	sg.mu.Lock()
 	defer sg.mu.Unlock()
@@ -117,7 +118,7 @@ func (g *shareGroup) expire(now time.Time) {
 	}
 }
 
-// expireAt has expire called at a time, or earlier.
+// expireAt schedules expire to run no later than at.
 func (g *shareGroup) expireAt(at time.Time) {
 	if !g.alarmAt.IsZero() && !at.Before(g.alarmAt) {
 		return
@@ -130,9 +131,9 @@ func (g *shareGroup) expireAt(at time.Time) {
 	})
 }
 
-// apply has kfake accept, release or reject records that are no longer locked. The
-// leader of a partition may have moved since a record was acquired, so apply also tries
-// the new one.
+// apply accepts, releases or rejects unlocked records in kfake. A partition's
+// leader may have changed since a record was acquired, so apply also tries the
+// new leader.
 func (g *shareGroup) apply(ops []shareOp) {
 	if len(ops) == 0 {
 		return
@@ -159,21 +160,21 @@ func (g *shareGroup) apply(ops []shareOp) {
 	g.all.waits.wake(func(w *shareWait) bool { return w.group == g.name })
 }
 
-// applyAt is apply at one node. It returns the leaders of the partitions that the node
-// does not lead. Other errors mean that a record is deleted. kfake then refuses all
-// records of the partition, so applyAt tries each half by itself.
+// applyAt is apply for one node. It returns the leaders of the partitions that
+// the node does not lead. Other errors mean that a record was deleted. kfake
+// then fails the whole partition, so applyAt retries each half separately.
 func (g *shareGroup) applyAt(node int32, all []partAcks) (leaders map[sharePart]int32) {
 	nodes := g.all.c.nodes
 	if node < 0 || int(node) >= len(nodes) {
 		return nil
 	}
-	answers, code, err := g.storeAck(nodes[node].admin.ask, all)
+	results, code, err := g.storeAck(nodes[node].admin.call, all)
 	if err != nil || code != 0 {
 		return nil
 	}
 	leaders = make(map[sharePart]int32)
 	for i, acks := range all {
-		switch a := answers[i]; {
+		switch a := results[i]; {
 		case a.code == kerr.NotLeaderForPartition.Code && a.leader.LeaderID != node:
 			leaders[acks.sharePart] = a.leader.LeaderID
 		case a.code == kerr.InvalidRecordState.Code, a.code == kerr.InvalidRequest.Code:
@@ -200,7 +201,7 @@ func (g *shareGroup) configured() shareSettings {
 		res.ResourceType, res.ResourceName = r.typ, r.name
 		req.Resources = append(req.Resources, res)
 	}
-	resp, err := g.all.c.askKfake(req)
+	resp, err := g.all.c.callKfake(req)
 	if err != nil {
 		return g.settings
 	}
@@ -231,8 +232,8 @@ func (g *shareGroup) configured() shareSettings {
 	return s
 }
 
-// leaderMoved releases what the former leader of a partition had locked. The node to gets the
-// staged records that are held, or nobody if to is -1.
+// leaderMoved releases the locks of a partition's former leader. to is the node
+// that inherits held staged records, or -1 for none.
 func (sg *shareGroups) leaderMoved(topic string, partition, to int32) {
 	id, ok := sg.topicID(topic)
 	sg.each(func(g *shareGroup) {
@@ -256,7 +257,7 @@ func (sg *shareGroups) nodeDown(node int32) {
 	sg.waits.wake(nil)
 }
 
-// loseState does the work of LoseShareState.
+// loseState implements LoseShareState.
 func (sg *shareGroups) loseState(group string) {
 	g := sg.get(group)
 	g.lock()

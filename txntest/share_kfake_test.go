@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// What the layer relies on in kfake's share groups. Each test names what would
+// What the proxy relies on in kfake's share groups. Each test names what would
 // go wrong.
 
-// kfakeSharer is a sharer of a bare kfake of one node, as the layer is one: it
+// kfakeSharer is a sharer of a bare kfake of one node, as the proxy is one: it
 // is no member of the group.
 func kfakeSharer(t *testing.T, opts ...kfake.Opt) *sharer {
 	t.Helper()
@@ -37,7 +37,7 @@ func kfakeSharer(t *testing.T, opts ...kfake.Opt) *sharer {
 	return s
 }
 
-// reset is what the layer does after each fetch and before acknowledgements.
+// reset is what the proxy does after each fetch and before acknowledgements.
 func (s *sharer) reset() {
 	s.t.Helper()
 	resp := s.tryFetch(0, func(req *kmsg.ShareFetchRequest) { req.Topics = nil })
@@ -60,7 +60,7 @@ func TestKfakeLetsNonMembersFetch(t *testing.T) {
 	require.Equal(t, []got{{0, 0, 0, 1}, {0, 1, 1, 1}, {0, 2, 2, 1}}, split(s.fetch()))
 }
 
-// Otherwise each fetch would give back what the fetches before it have acquired.
+// Otherwise each fetch would release the records acquired by earlier fetches.
 func TestKfakeKeepsRecordsWhenASessionIsReplaced(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
@@ -72,7 +72,7 @@ func TestKfakeKeepsRecordsWhenASessionIsReplaced(t *testing.T) {
 	require.Zero(t, s.ack(one(1, accept)))
 }
 
-// Otherwise the end of one client's connection would give back what others have.
+// Otherwise one client's disconnect would release other clients' records.
 func TestKfakeKeepsRecordsWhenAnEmptySessionEnds(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
@@ -87,8 +87,8 @@ func TestKfakeKeepsRecordsWhenAnEmptySessionEnds(t *testing.T) {
 	require.Zero(t, s.ack(one(0, accept)), "by another connection")
 }
 
-// The danger that conn.pin averts: a session with partitions that ends gives
-// back all that its member has, whoever acquired it.
+// This is why conn.pin exists: closing a session that has partitions releases
+// all of its member's records, whichever client acquired them.
 func TestKfakeReleasesRecordsWhenASessionEnds(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
@@ -97,7 +97,7 @@ func TestKfakeReleasesRecordsWhenASessionEnds(t *testing.T) {
 	require.Len(t, split(s.as("other").await()), 3)
 }
 
-// Otherwise locks would end behind the layer's back.
+// Otherwise locks would expire without the proxy knowing.
 func TestKfakeDoesNotSweep(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t) // locks of 1 ms
@@ -121,7 +121,7 @@ func TestKfakeReleasesByMemberOnly(t *testing.T) {
 	require.Empty(t, s.as("other").fetch())
 }
 
-// Otherwise staging would change what it only asks for.
+// Otherwise the renewal that staging uses as a check would have side effects.
 func TestKfakeRenewalChangesNothing(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
@@ -133,8 +133,8 @@ func TestKfakeRenewalChangesNothing(t *testing.T) {
 	require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}, {0, 2, 2, 2}}, split(s.as("other").fetch()))
 }
 
-// Otherwise a client without rights could learn of groups and sessions.
-func TestKfakeChecksRightsBeforeEpochs(t *testing.T) {
+// Otherwise a client without ACLs could learn of groups and sessions.
+func TestKfakeChecksACLsBeforeEpochs(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
 	require.Equal(t, kerr.GroupIDNotFound.Code, s.tryAck(0, false).ErrorCode)
@@ -146,7 +146,7 @@ func TestKfakeChecksRightsBeforeEpochs(t *testing.T) {
 	require.Equal(t, kerr.GroupAuthorizationFailed.Code, denied.tryAck(0, false).ErrorCode)
 }
 
-// kfakeOutsider is a client of a bare kfake without any rights.
+// kfakeOutsider is a client of a bare kfake without any ACLs.
 func kfakeOutsider(t *testing.T) *sharer {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableACLs())
@@ -158,8 +158,8 @@ func kfakeOutsider(t *testing.T) *sharer {
 	return s
 }
 
-// Otherwise AddShareAcksToTxn could not tell whose rights are missing.
-func TestKfakeChecksRightsBeforeOffsets(t *testing.T) {
+// Otherwise AddShareAcksToTxn could not tell which ACLs are missing.
+func TestKfakeChecksACLsBeforeOffsets(t *testing.T) {
 	t.Parallel()
 	code := func(s *sharer) int16 {
 		req := kmsg.NewPtrFetchRequest()
@@ -170,7 +170,7 @@ func TestKfakeChecksRightsBeforeOffsets(t *testing.T) {
 		rp.FetchOffset = 1 << 62
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
-		resp := s.ask(capped{req, 13}).(*kmsg.FetchResponse)
+		resp := s.call(capped{req, 13}).(*kmsg.FetchResponse)
 		return resp.Topics[0].Partitions[0].ErrorCode
 	}
 	s := kfakeSharer(t)
@@ -181,7 +181,7 @@ func TestKfakeChecksRightsBeforeOffsets(t *testing.T) {
 }
 
 // Otherwise a fetch could hold the group for as long as it waits.
-func TestKfakeAnswersAtOnce(t *testing.T) {
+func TestKfakeRespondsImmediately(t *testing.T) {
 	t.Parallel()
 	s := kfakeSharer(t)
 	require.Len(t, split(s.fetch()), 3)
@@ -201,12 +201,12 @@ func TestKfakeHasNoShareGroupState(t *testing.T) {
 	topic.Topic, topic.Partitions = "__share_group_state", []int32{0}
 	m.Topics = append(m.Topics, topic)
 	req.Markers = append(req.Markers, m)
-	resp := s.ask(req).(*kmsg.WriteTxnMarkersResponse)
+	resp := s.call(req).(*kmsg.WriteTxnMarkersResponse)
 	require.Equal(t, kerr.UnknownTopicOrPartition.Code, resp.Markers[0].Topics[0].Partitions[0].ErrorCode)
 }
 
-// Otherwise what was pending in a cluster that was closed would be locked for
-// ever in the next one that has its directory.
+// Otherwise records pending when a cluster closed would stay locked forever in
+// the next cluster that uses its data directory.
 func TestKfakeReleasesTheAliasOnLoad(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

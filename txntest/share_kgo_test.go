@@ -54,23 +54,23 @@ func (p *killableNet) kill() {
 	}
 }
 
-// fastHeartbeats has members learn of their partitions sooner than in five seconds.
+// fastHeartbeats makes members receive their assignments in less than five seconds.
 func fastHeartbeats() txntest.Opt {
 	return txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.heartbeat.interval.ms": "200"}))
 }
 
-// shortSessions has the group notice a killed member after three seconds.
+// shortSessions makes the group notice a killed member after three seconds.
 func shortSessions() txntest.Opt {
 	return txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.session.timeout.ms": "3000"}))
 }
 
-// manyDeliveries has records delivered often enough although members are killed.
+// manyDeliveries raises the delivery limit so that records survive killed members.
 func manyDeliveries() txntest.Opt {
 	return txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.delivery.count.limit": "30000"}))
 }
 
 // Members join, leave and die while kgo's share consumers release and reject records. No
-// record is lost, a rejected one does not come again, and an aborted one is never seen.
+// record is lost, a rejected one is not redelivered, and an aborted one is never seen.
 func TestKgoShareGroup(t *testing.T) {
 	const records, partitions = 3000, 6
 	c := txntest.NewCluster(t, txntest.SeedTopics(partitions, "t"), fastHeartbeats(), shortSessions(), manyDeliveries())
@@ -106,7 +106,7 @@ func TestKgoShareGroup(t *testing.T) {
 
 	var (
 		mu       sync.Mutex
-		done     = make(map[string]bool) // accepted or rejected, the last that was said
+		done     = make(map[string]bool) // the latest acknowledgement was accept or reject
 		rejected = make(map[string]bool)
 		left     atomic.Int64
 	)

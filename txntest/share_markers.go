@@ -20,16 +20,16 @@ func (sg *shareGroups) resolve(txn shareTxn, commit bool) {
 		}
 		g.apply(g.locks.resolve(txn, commit, g.now(), g.hasSession))
 		if next := g.locks.nextExpiry(); !next.IsZero() {
-			g.expireAt(next) // a member may have records again whose locks expire
+			g.expireAt(next) // records returned to a member have locks that can expire again
 		}
 	})
 }
 
-// handleWriteTxnMarkers serves a request that brokers send each other. The layer
+// handleWriteTxnMarkers serves a request that brokers send each other. The proxy
 // handles the markers for __share_group_state, and kfake the others.
 func handleWriteTxnMarkers(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.WriteTxnMarkersRequest)
-	kresp, err := c.ask(req)
+	kresp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -49,11 +49,11 @@ func handleWriteTxnMarkers(c *conn, r *request) (kmsg.Response, action) {
 			}
 		}
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// producerOf returns the identity in the records that a marker is for. Under the new
-// rules the marker has the next epoch.
+// producerOf returns the identity of the records that a marker applies to. With
+// TV2 the marker's epoch is one higher.
 func (c *Cluster) producerOf(m kmsg.WriteTxnMarkersRequestMarker) shareTxn {
 	txn := shareTxn{m.ProducerID, m.ProducerEpoch}
 	if c.txnVersion.Load() >= 2 {

@@ -26,7 +26,7 @@ type modelRecord struct {
 }
 
 // shareModel is a simple share group: with one partition, two members and two
-// transactional ids.
+// transactional IDs.
 type shareModel struct {
 	held    bool
 	now     time.Duration

@@ -69,14 +69,14 @@ func (s *sharer) connect() {
 	s.cl = cl
 }
 
-// reconnect closes the connection and makes another.
+// reconnect closes the connection and opens another.
 func (s *sharer) reconnect() {
 	s.t.Helper()
 	s.cl.Close()
 	s.connect()
 }
 
-func (s *sharer) ask(req kmsg.Request) kmsg.Response {
+func (s *sharer) call(req kmsg.Request) kmsg.Response {
 	s.t.Helper()
 	resp, err := s.cl.Broker(s.node).Request(s.ctx(), req)
 	require.NoError(s.t, err)
@@ -97,7 +97,7 @@ func (s *sharer) heartbeat(epoch int32) *kmsg.ShareGroupHeartbeatResponse {
 }
 
 // join joins the group and waits until its partitions can be fetched: a group first has to
-// initialise them.
+// initialize them.
 func (s *sharer) join() {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
@@ -109,7 +109,7 @@ func (s *sharer) join() {
 		return resp.Assignment != nil && len(resp.Assignment.TopicPartitions) > 0
 	}, 30*time.Second, 2*time.Millisecond, "the group gives the member nothing")
 	require.Eventually(s.t, func() bool { return s.probe() == 0 }, 30*time.Second, 2*time.Millisecond,
-		"the share partition is not initialised")
+		"the share partition is not initialized")
 }
 
 // probe returns the error code of a fetch of no records.
@@ -117,7 +117,7 @@ func (s *sharer) probe() int16 {
 	s.t.Helper()
 	req := s.newFetch(0)
 	req.MemberID = kmsg.StringPtr("probe")
-	resp := s.ask(req).(*kmsg.ShareFetchResponse)
+	resp := s.call(req).(*kmsg.ShareFetchResponse)
 	code := resp.ErrorCode
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
@@ -177,7 +177,7 @@ func (s *sharer) tryFetch(epoch int32, edit func(*kmsg.ShareFetchRequest)) *kmsg
 	if edit != nil {
 		edit(req)
 	}
-	return s.ask(req).(*kmsg.ShareFetchResponse)
+	return s.call(req).(*kmsg.ShareFetchResponse)
 }
 
 // got is a range of acquired records.
@@ -239,7 +239,7 @@ func (s *sharer) tryAck(epoch int32, renewal bool, topics ...kmsg.ShareAcknowled
 	req := kmsg.NewPtrShareAcknowledgeRequest()
 	req.GroupID, req.MemberID, req.ShareSessionEpoch, req.IsRenewAck = &s.group, &s.member, epoch, renewal
 	req.Topics = topics
-	return s.ask(req).(*kmsg.ShareAcknowledgeResponse)
+	return s.call(req).(*kmsg.ShareAcknowledgeResponse)
 }
 
 // ack acknowledges records of partition 0, and returns its error code.
@@ -264,7 +264,7 @@ func (s *sharer) stage(r *raw, o owner, topics ...kmsg.ShareAcknowledgeRequestTo
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch = r.id, o.id, o.epoch
 	req.GroupID, req.MemberID, req.MemberEpoch = s.group, s.member, s.epoch
 	req.Topics = topics
-	return s.ask(req).(*wire.TxnShareAcknowledgeResponse)
+	return s.call(req).(*wire.TxnShareAcknowledgeResponse)
 }
 
 // mustStage is stage for partition 0, and asserts that it succeeds.
@@ -273,7 +273,7 @@ func (s *sharer) mustStage(r *raw, o owner, batches ...ack) {
 	require.Equal(s.t, "0: [0]", codes(s.stage(r, o, acks(s, batches...))))
 }
 
-// codes returns the error code of an answer, and those of its partitions.
+// codes formats a response's top-level and per-partition error codes.
 func codes(resp *wire.TxnShareAcknowledgeResponse) string {
 	var parts []int16
 	for _, t := range resp.Topics {
@@ -284,8 +284,8 @@ func codes(resp *wire.TxnShareAcknowledgeResponse) string {
 	return fmt.Sprint(resp.ErrorCode, ": ", parts)
 }
 
-// refused returns codes of an answer with a single error.
-func refused(err *kerr.Error) string { return fmt.Sprint(err.Code, ": []") }
+// topLevelError returns the output of codes for a response that failed with err.
+func topLevelError(err *kerr.Error) string { return fmt.Sprint(err.Code, ": []") }
 
 // groupConfigs sets configurations of a group.
 func groupConfigs(t *testing.T, opts []kgo.Opt, group string, configs map[string]string) {

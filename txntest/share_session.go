@@ -15,33 +15,34 @@ type shareSessionKey struct {
 	node   int32
 }
 
-// shareSession is a share session. It ends with the connection that made it, even if
-// requests come on another one.
+// shareSession is a share session. It closes with the connection that created
+// it, even if later requests arrive on another one.
 type shareSession struct {
 	shareSessionKey
 
 	epoch int32
 	conn  *conn
 	parts []sharePart // in the order in which they were added
-	// mustAnswer has the same partitions, and whether the next answer must include each
-	// of them even without records.
-	mustAnswer map[sharePart]bool
+	// mustInclude maps the same partitions to whether the next response must
+	// include them even without records.
+	mustInclude map[sharePart]bool
 
-	// idle is set once a fetch has found no records. Until it is woken there are none,
-	// and kfake need not be asked.
+	// idle is set once a fetch has found no records. Until it is woken, there is
+	// no need to query kfake.
 	idle     *shareWait
-	lookedAt time.Time // when a fetch last asked kfake, by the real clock
+	polledAt time.Time // when a fetch last queried kfake, in real time
 	waits    *shareWaits
 }
 
 func newShareSession(key shareSessionKey, c *conn) *shareSession {
 	return &shareSession{
 		shareSessionKey: key, conn: c, waits: &c.cluster.share.waits,
-		mustAnswer: make(map[sharePart]bool),
+		mustInclude: make(map[sharePart]bool),
 	}
 }
 
-// endIdle has the next fetch ask kfake for records, and also one that is waiting.
+// endIdle makes the next fetch, or one that is already waiting, query kfake for
+// records.
 func (s *shareSession) endIdle() {
 	if s.idle != nil {
 		s.waits.remove(s.idle)
@@ -50,17 +51,17 @@ func (s *shareSession) endIdle() {
 	}
 }
 
-// nextEpoch moves to the epoch of the next request. After the highest one comes 1.
+// nextEpoch advances to the epoch of the next request, wrapping around to 1.
 func (s *shareSession) nextEpoch() { s.epoch = max(s.epoch+1, 1) }
 
 func (s *shareSession) add(topics []kmsg.ShareFetchRequestTopic) {
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			part := sharePart{t.TopicID, p.Partition}
-			if _, ok := s.mustAnswer[part]; !ok {
+			if _, ok := s.mustInclude[part]; !ok {
 				s.endIdle()
 				s.parts = append(s.parts, part)
-				s.mustAnswer[part] = true
+				s.mustInclude[part] = true
 			}
 		}
 	}
@@ -69,11 +70,11 @@ func (s *shareSession) add(topics []kmsg.ShareFetchRequestTopic) {
 func (s *shareSession) forget(topics []kmsg.ShareFetchRequestForgottenTopicsData) {
 	for _, t := range topics {
 		for _, p := range t.Partitions {
-			delete(s.mustAnswer, sharePart{t.TopicID, p})
+			delete(s.mustInclude, sharePart{t.TopicID, p})
 		}
 	}
 	s.parts = slices.DeleteFunc(s.parts, func(part sharePart) bool {
-		_, ok := s.mustAnswer[part]
+		_, ok := s.mustInclude[part]
 		return !ok
 	})
 }
@@ -111,7 +112,7 @@ func (g *shareGroup) addSession(s *shareSession) {
 	}
 }
 
-// tooManySessions reports whether the node may have no further session.
+// tooManySessions reports whether the node is at its session limit.
 func (g *shareGroup) tooManySessions(s *shareSession) bool {
 	limit := g.configured().sessions
 	g.all.mu.Lock()
@@ -119,7 +120,7 @@ func (g *shareGroup) tooManySessions(s *shareSession) bool {
 	return g.sessions[s.shareSessionKey] == nil && g.all.sessions[s.node] >= limit
 }
 
-// endSession ends a session and releases what its member has acquired in it.
+// endSession closes a session and releases the records that its member acquired in it.
 func (g *shareGroup) endSession(s *shareSession) {
 	delete(g.sessions, s.shareSessionKey)
 	g.all.mu.Lock()
@@ -127,12 +128,12 @@ func (g *shareGroup) endSession(s *shareSession) {
 	g.all.mu.Unlock()
 	s.endIdle()
 	g.apply(g.locks.release(s.member, func(p sharePart, node int32) bool {
-		_, ok := s.mustAnswer[p]
+		_, ok := s.mustInclude[p]
 		return ok && node == s.node
 	}))
 }
 
-// connEnded ends the sessions that a connection has made.
+// connEnded closes the sessions that a connection created.
 func (sg *shareGroups) connEnded(c *conn) {
 	sg.mu.Lock()
 	delete(sg.conns, c)

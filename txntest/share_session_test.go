@@ -13,13 +13,13 @@ import (
 
 func TestShareSessionEndsWithItsConnection(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a, b := j.sharer(), j.sharer()
-		j.produce("0", "1")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a, b := be.sharer(), be.sharer()
+		be.produce("0", "1")
 		require.Equal(t, []got{{0, 0, 0, 1}, {0, 1, 1, 1}}, split(a.await()))
 		b.fetchesNothing()
 		a.reconnect()
-		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}}, split(b.await()), "at once, not when the lock runs out")
+		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}}, split(b.await()), "immediately, not when the lock expires")
 		require.EqualValues(t, sessionNotFound, a.tryFetch(a.next, nil).ErrorCode)
 		require.EqualValues(t, sessionNotFound, a.tryAck(a.next, false, acks(a, one(0, accept))).ErrorCode)
 		require.EqualValues(t, sessionNotFound, a.tryAck(-1, false).ErrorCode)
@@ -38,9 +38,9 @@ func split(all []got) (each []got) {
 
 func TestShareAcknowledgeOnAnotherConnection(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
 		other := *a
 		other.connect()
@@ -50,13 +50,13 @@ func TestShareAcknowledgeOnAnotherConnection(t *testing.T) {
 
 func TestShareMemberThatLeavesKeepsItsLocks(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, lapsing, func(t *testing.T, j *shareJudge) {
-		a, b := j.sharer(), j.sharer()
-		j.produce("0")
+	onShareBackends(t, lapsing, func(t *testing.T, be *shareBackend) {
+		a, b := be.sharer(), be.sharer()
+		be.produce("0")
 		a.await()
 		require.Zero(t, a.heartbeat(-1).ErrorCode)
 		b.fetchesNothing()
-		j.expire()
+		be.expire()
 		require.Equal(t, []got{{0, 0, 0, 2}}, b.await())
 	})
 }
@@ -65,9 +65,9 @@ func TestShareFinalEpoch(t *testing.T) {
 	t.Parallel()
 	for _, by := range []string{"ShareFetch", "ShareAcknowledge"} {
 		t.Run(by, func(t *testing.T) {
-			onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-				a, b := j.sharer(), j.sharer()
-				j.produce("0", "1")
+			onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+				a, b := be.sharer(), be.sharer()
+				be.produce("0", "1")
 				a.await()
 				if by == "ShareFetch" {
 					resp := a.tryFetch(-1, func(req *kmsg.ShareFetchRequest) {
@@ -83,18 +83,18 @@ func TestShareFinalEpoch(t *testing.T) {
 					require.Zero(t, resp.ErrorCode)
 					require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 				}
-				require.Equal(t, []got{{0, 1, 1, 2}}, b.await(), "what was not acknowledged comes back at once")
+				require.Equal(t, []got{{0, 1, 1, 2}}, b.await(), "unacknowledged records are redelivered immediately")
 				require.EqualValues(t, sessionNotFound, a.tryFetch(a.next, nil).ErrorCode)
 			})
 		})
 	}
 }
 
-func TestShareEpochsAreRefused(t *testing.T) {
+func TestInvalidShareEpochsAreRejected(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
 		a.fetch()
 		for _, epoch := range []int32{0, a.next - 1, a.next + 1} {
@@ -109,15 +109,15 @@ func TestShareEpochsAreRefused(t *testing.T) {
 			req.Topics[0].Partitions[0].AcknowledgementBatches = append(req.Topics[0].Partitions[0].AcknowledgementBatches, b)
 		})
 		require.EqualValues(t, invalidRequest, resp.ErrorCode)
-		require.Zero(t, a.ack(one(0, accept)), "the session goes on")
+		require.Zero(t, a.ack(one(0, accept)), "the session remains usable")
 	})
 }
 
 func TestShareNewSessionKeepsTheRecords(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
 		a.next = 0
 		require.Empty(t, a.fetch())
@@ -129,11 +129,11 @@ func TestShareNewSessionKeepsTheRecords(t *testing.T) {
 // them. A fetch of no records also begins a session.
 func TestShareSessionReleasesItsPartitions(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a, b := j.sharer(), j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a, b := be.sharer(), be.sharer()
+		be.produce("0")
 		a.await()
-		j.produce("1")
+		be.produce("1")
 		replace := func(edit func(*kmsg.ShareFetchRequest)) {
 			a.next = 0
 			require.Empty(t, a.fetch(func(req *kmsg.ShareFetchRequest) { req.MaxRecords = 0 }, edit))
@@ -142,7 +142,7 @@ func TestShareSessionReleasesItsPartitions(t *testing.T) {
 		replace(func(req *kmsg.ShareFetchRequest) { req.Topics = nil })
 		require.Equal(t, []got{{0, 1, 1, 1}}, b.await())
 		b.fetchesNothing()
-		j.produce("2")
+		be.produce("2")
 		replace(func(*kmsg.ShareFetchRequest) {})
 		all := split(b.await())
 		if len(all) < 2 {
@@ -154,8 +154,8 @@ func TestShareSessionReleasesItsPartitions(t *testing.T) {
 
 func TestShareMemberIDs(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
 		for _, id := range []string{"", "0123456789012345678901234567890123456"} {
 			a.member = id
 			require.Equal(t, kerr.InvalidRequest.Code, a.tryFetch(0, nil).ErrorCode)

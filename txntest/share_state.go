@@ -52,14 +52,15 @@ type shareTxn struct {
 // shareLock is the lock of a record that a member has acquired.
 type shareLock struct {
 	member     string
-	node       int32 // the leader from which the member has it
+	node       int32 // the leader that granted the lock
 	deadline   time.Time
 	deliveries int16
 	txn        shareTxn // if it is staged
 	staged     int8     // ackAccept or ackReject once it is staged (TX_PENDING in KIP-1289)
 }
 
-// shareOp says what kfake has to do with a record that is no longer locked.
+// shareOp is the acknowledgement to send to kfake for a record that is no
+// longer locked.
 type shareOp struct {
 	sharePart
 	node       int32
@@ -68,13 +69,13 @@ type shareOp struct {
 	ack        int8 // ackAccept, ackReject or ackRelease
 }
 
-// shareLocks has the locks of one share group: the records that members have acquired,
-// and which of them a transaction has staged. It does no I/O: shareGroup.apply does
-// what its methods return.
+// shareLocks holds one share group's locks: the records that members have
+// acquired, and which of them are staged in a transaction. It does no I/O;
+// shareGroup.apply executes the operations that its methods return.
 type shareLocks struct {
 	held  bool // LocksHeld: a staged record stays locked until its transaction ends
 	parts map[sharePart]map[int64]shareLock
-	txns  map[shareTxn]struct{} // those that have staged something, and have not ended
+	txns  map[shareTxn]struct{} // open transactions with staged acknowledgements
 }
 
 func newShareLocks(held bool) *shareLocks {
@@ -186,9 +187,8 @@ func (s *shareLocks) checkStage(member string, txn shareTxn, acks partAcks) int1
 	return 0
 }
 
-// stage puts all acknowledgements into the transaction. If one of the codes that it
-// returns is not 0, it has staged none. To stage a record again in the same way has no
-// effect.
+// stage adds all acknowledgements to the transaction, or none if any returned
+// code is nonzero. Staging the same acknowledgement again has no effect.
 func (s *shareLocks) stage(member string, txn shareTxn, all []partAcks) (codes []int16) {
 	ok := true
 	codes = make([]int16, len(all))
@@ -215,10 +215,9 @@ func (s *shareLocks) stage(member string, txn shareTxn, all []partAcks) (codes [
 	return codes
 }
 
-// resolve applies the outcome of a transaction to what it has staged. After a commit
-// the records are accepted or rejected. After an abort the member has them again, if it
-// still has its share session and the lock has not expired; otherwise they are
-// released.
+// resolve applies a transaction's outcome to its staged records. On commit they
+// are accepted or rejected. On abort they return to the member if it still has
+// its share session and the lock has not expired; otherwise they are released.
 func (s *shareLocks) resolve(txn shareTxn, commit bool, now time.Time, hasSession func(member string, node int32) bool) []shareOp {
 	if !s.hasStaged(txn) {
 		return nil
@@ -279,8 +278,8 @@ func (s *shareLocks) lose(which func(part sharePart, node int32) bool) []shareOp
 	})
 }
 
-// handOver releases the locks of a broker that no longer leads a partition. Staged
-// records that are held stay locked, and the node to leads them.
+// handOver releases the locks of a broker that no longer leads a partition.
+// Held staged records stay locked and move to the new leader, to.
 func (s *shareLocks) handOver(to int32, which func(part sharePart, node int32) bool) []shareOp {
 	for part, locks := range s.parts {
 		for offset, lock := range locks {
@@ -298,8 +297,8 @@ func (s *shareLocks) handOver(to int32, which func(part sharePart, node int32) b
 // isHeld reports whether a record stays locked until its transaction ends.
 func (s *shareLocks) isHeld(lock shareLock) bool { return s.held && lock.staged != 0 }
 
-// sweep removes the locks that take chooses, and returns what kfake has to do with
-// their records.
+// sweep removes the locks selected by take and returns the operations to apply
+// in kfake.
 func (s *shareLocks) sweep(take func(sharePart, int64, shareLock) (ack int8, ok bool)) (ops []shareOp) {
 	for part, locks := range s.parts {
 		for offset, lock := range locks {
@@ -326,8 +325,8 @@ func (s *shareLocks) remove(part sharePart, offset int64) {
 	}
 }
 
-// eachIn calls f with each locked record that acks names. A batch may claim far more
-// offsets than are locked, so eachIn goes through whichever is shorter.
+// eachIn calls f for each locked record in acks. A batch may span far more
+// offsets than are locked, so eachIn iterates over the smaller of the two sets.
 func (s *shareLocks) eachIn(acks partAcks, f func(ackBatch, int64, shareLock)) {
 	locks := s.parts[acks.sharePart]
 	for _, batch := range acks.batches {

@@ -51,7 +51,7 @@ func TestCheckBatches(t *testing.T) {
 	}
 }
 
-func TestStageRefuses(t *testing.T) {
+func TestStageRejectsInvalidAcks(t *testing.T) {
 	p := part(1, 0)
 	mine, theirs := shareTxn{7, 3}, shareTxn{8, 3}
 	fresh := func() *shareLocks {
@@ -148,16 +148,16 @@ func (m *shareModel) find(p sharePart, offset int64) *modelLock {
 // take removes what pick picks.
 func (m *shareModel) take(pick func(*modelLock) int8) map[shareOp]bool {
 	ops := make(map[shareOp]bool)
-	var kept []modelLock
+	var remaining []modelLock
 	for i := range m.locks {
 		l := &m.locks[i]
 		if ack := pick(l); ack != 0 {
 			ops[shareOp{l.part, l.node, l.offset, l.deliveries, ack}] = true
 		} else {
-			kept = append(kept, *l)
+			remaining = append(remaining, *l)
 		}
 	}
-	m.locks = kept
+	m.locks = remaining
 	return ops
 }
 
@@ -342,7 +342,7 @@ func TestShareLocksAgainstModel(t *testing.T) {
 			"": func(t *rapid.T) {
 				n, next := 0, time.Time{}
 				for p, locks := range s.parts {
-					require.NotEmpty(t, locks, "no partition without a lock is kept")
+					require.NotEmpty(t, locks, "partitions without locks are removed")
 					for offset, lock := range locks {
 						n++
 						l := m.find(p, offset)
@@ -363,7 +363,7 @@ func TestShareLocksAgainstModel(t *testing.T) {
 	})
 }
 
-// Records that kfake refuses together are tried apart, each once.
+// Records that kfake rejects as a batch are retried separately, once each.
 func TestHalves(t *testing.T) {
 	var single func(partAcks) []int64
 	single = func(p partAcks) (offsets []int64) {

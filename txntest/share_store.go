@@ -5,20 +5,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kfake stores the states of the records: which are available, acquired or
-// acknowledged, and how often each was delivered. For kfake, a single member has
-// acquired everything that is locked, the alias. The alias never joins the group, and
-// its share session has no partitions but during a fetch. So kfake releases nothing by
-// itself when a client's connection or a member ends: that is up to shareLocks.
+// kfake stores the record states (available, acquired or acknowledged) and
+// delivery counts. As kfake sees it, a single member, the alias, has acquired
+// every locked record. The alias never joins the group, and its share session
+// has partitions only during a fetch. kfake therefore releases nothing
+// automatically when a client disconnects or a member leaves; shareLocks
+// handles that.
 
 var shareAlias = "txntest"
 
-// asker sends a request to one of kfake's brokers, for a client or as a superuser.
-type asker func(kmsg.Request) (kmsg.Response, error)
+// callFunc sends a request to a kfake broker, as a client or as the superuser.
+type callFunc func(kmsg.Request) (kmsg.Response, error)
 
-// storeFetch acquires records for the alias, and then resets its session. like has the
-// limits.
-func storeFetch(ask asker, group string, like *kmsg.ShareFetchRequest, parts []sharePart) (*kmsg.ShareFetchResponse, error) {
+// storeFetch acquires records for the alias and then resets its session. The
+// fetch limits are copied from like.
+func storeFetch(call callFunc, group string, like *kmsg.ShareFetchRequest, parts []sharePart) (*kmsg.ShareFetchResponse, error) {
 	req := kmsg.NewPtrShareFetchRequest()
 	req.Version, req.GroupID, req.MemberID = like.Version, &group, &shareAlias
 	req.MinBytes, req.MaxBytes, req.MaxRecords = like.MinBytes, like.MaxBytes, like.MaxRecords
@@ -31,12 +32,12 @@ func storeFetch(ask asker, group string, like *kmsg.ShareFetchRequest, parts []s
 		t.Partitions = append(t.Partitions, tp)
 		req.Topics = append(req.Topics, t)
 	}
-	resp, err := ask(req)
+	resp, err := call(req)
 	if err != nil {
 		return nil, err
 	}
 	if len(parts) > 0 {
-		if _, err := storeReset(ask, group); err != nil {
+		if _, err := storeReset(call, group); err != nil {
 			return nil, err
 		}
 	}
@@ -44,11 +45,11 @@ func storeFetch(ask asker, group string, like *kmsg.ShareFetchRequest, parts []s
 }
 
 // storeReset gives the alias a new session without partitions, at epoch 1. kfake
-// releases no records for that, nor when the connection ends.
-func storeReset(ask asker, group string) (code int16, err error) {
+// releases no records for that, nor when the connection closes.
+func storeReset(call callFunc, group string) (code int16, err error) {
 	req := kmsg.NewPtrShareFetchRequest()
 	req.Version, req.GroupID, req.MemberID = 1, &group, &shareAlias
-	resp, err := ask(req)
+	resp, err := call(req)
 	if err != nil {
 		return 0, err
 	}
@@ -57,10 +58,10 @@ func storeReset(ask asker, group string) (code int16, err error) {
 
 // storeProbe returns GROUP_AUTHORIZATION_FAILED if the client has no READ on the group,
 // or 0. It changes nothing.
-func storeProbe(ask asker, group string) (code int16, err error) {
-	req := kmsg.NewPtrShareAcknowledgeRequest() // epoch 0 is refused, but only after the ACLs
+func storeProbe(call callFunc, group string) (code int16, err error) {
+	req := kmsg.NewPtrShareAcknowledgeRequest() // epoch 0 is rejected, but only after the ACL check
 	req.Version, req.GroupID, req.MemberID = 1, &group, &shareAlias
-	resp, err := ask(req)
+	resp, err := call(req)
 	if err != nil {
 		return 0, err
 	}
@@ -70,33 +71,33 @@ func storeProbe(ask asker, group string) (code int16, err error) {
 	return 0, nil
 }
 
-// ackAnswer is the answer to the acknowledgements of one partition.
-type ackAnswer struct {
+// ackResult is the result of one partition's acknowledgements.
+type ackResult struct {
 	code   int16
 	leader kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader
 	text   *string
 }
 
-func newAckAnswer(code int16) ackAnswer {
-	a := ackAnswer{code: code}
+func newAckResult(code int16) ackResult {
+	a := ackResult{code: code}
 	a.leader.LeaderID, a.leader.LeaderEpoch = -1, -1
 	return a
 }
 
-// storeAck acknowledges records that the alias has acquired. It returns an answer for
-// each element of all, or one error code.
-func (g *shareGroup) storeAck(ask asker, all []partAcks) (answers []ackAnswer, code int16, err error) {
-	if code, err = storeReset(ask, g.name); err != nil || code != 0 {
+// storeAck acknowledges records that the alias has acquired. It returns a
+// result for each element of all, or a top-level error code.
+func (g *shareGroup) storeAck(call callFunc, all []partAcks) (results []ackResult, code int16, err error) {
+	if code, err = storeReset(call, g.name); err != nil || code != 0 {
 		return nil, code, err
 	}
 	req := kmsg.NewPtrShareAcknowledgeRequest()
 	req.Version = min(2, g.all.c.kfakeKeys[req.Key()].MaxVersion)
 	req.GroupID, req.MemberID, req.ShareSessionEpoch = &g.name, &shareAlias, 1
-	req.IsRenewAck = true // or kfake would refuse ackRenew
+	req.IsRenewAck = true // or kfake would reject ackRenew
 	for _, acks := range all {
 		req.Topics = append(req.Topics, acks.topicOf())
 	}
-	kresp, err := ask(req)
+	kresp, err := call(req)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -104,7 +105,7 @@ func (g *shareGroup) storeAck(ask asker, all []partAcks) (answers []ackAnswer, c
 	if resp.ErrorCode != 0 {
 		return nil, resp.ErrorCode, nil
 	}
-	return answersOf(resp, all), 0, nil
+	return ackResultsOf(resp, all), 0, nil
 }
 
 func (p partAcks) topicOf() kmsg.ShareAcknowledgeRequestTopic {
@@ -121,24 +122,24 @@ func (p partAcks) topicOf() kmsg.ShareAcknowledgeRequestTopic {
 	return t
 }
 
-// answersOf returns the answers of a response in the order of the request, which may
-// have a partition more than once.
-func answersOf(resp *kmsg.ShareAcknowledgeResponse, all []partAcks) []ackAnswer {
-	got := make(map[sharePart][]ackAnswer)
+// ackResultsOf returns the results in resp in request order. The request may
+// list a partition more than once.
+func ackResultsOf(resp *kmsg.ShareAcknowledgeResponse, all []partAcks) []ackResult {
+	got := make(map[sharePart][]ackResult)
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			part := sharePart{t.TopicID, p.Partition}
-			got[part] = append(got[part], ackAnswer{code: p.ErrorCode, leader: p.CurrentLeader})
+			got[part] = append(got[part], ackResult{code: p.ErrorCode, leader: p.CurrentLeader})
 		}
 	}
-	answers := make([]ackAnswer, len(all))
+	results := make([]ackResult, len(all))
 	for i, acks := range all {
-		answers[i] = newAckAnswer(kerr.UnknownServerError.Code)
+		results[i] = newAckResult(kerr.UnknownServerError.Code)
 		if next := got[acks.sharePart]; len(next) > 0 {
-			answers[i], got[acks.sharePart] = next[0], next[1:]
+			results[i], got[acks.sharePart] = next[0], next[1:]
 		}
 	}
-	return answers
+	return results
 }
 
 // halves splits acknowledgements in two. It returns nil for a single record.
@@ -157,7 +158,7 @@ func (p partAcks) halves() []partAcks {
 	}
 }
 
-// batchesOf returns the acknowledgements that do ops, by node.
+// batchesOf converts ops to acknowledgements, grouped by node.
 func batchesOf(ops []shareOp) map[int32][]partAcks {
 	nodes := make(map[int32][]partAcks)
 	for _, op := range ops { // by partition and offset

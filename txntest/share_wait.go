@@ -7,19 +7,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// shareWaits has the sessions whose last fetch has found no records. They do not poll
-// kfake. Each request that may make records available wakes those that could get them.
+// shareWaits tracks the sessions whose last fetch found no records. They do not
+// poll kfake; any request that may make records available wakes the affected
+// sessions.
 type shareWaits struct {
 	n       atomic.Int32 // len(all)
 	fetches atomic.Int32 // how many fetches are waiting now
 
 	mu    sync.Mutex
 	all   map[*shareWait]struct{}
-	names map[[16]byte]string    // of topics, by id
-	inTxn map[string]shareTopics // those that a transaction has written to, by transactional id
+	names map[[16]byte]string    // topic names by ID
+	inTxn map[string]shareTopics // topics written in each open transaction, by transactional ID
 }
 
-// shareTopics is a set of topics. Of some only the name is known, or only the id.
+// shareTopics is a set of topics, some known only by name or only by ID.
 type shareTopics struct {
 	ids   map[[16]byte]bool
 	names map[string]bool
@@ -56,7 +57,7 @@ func (ts shareTopics) intersects(other shareTopics) bool {
 // shareWait is a session in shareWaits.
 type shareWait struct {
 	group  string
-	topics shareTopics   // those that it fetches
+	topics shareTopics   // the topics that it fetches
 	token  chan struct{} // has a token once the session is woken
 }
 
@@ -111,7 +112,7 @@ func (ws *shareWaits) remove(w *shareWait) {
 	}
 }
 
-// wake wakes the sessions that which chooses, or all if it is nil.
+// wake wakes the sessions that match the predicate, or all if it is nil.
 func (ws *shareWaits) wake(which func(*shareWait) bool) {
 	if ws.n.Load() == 0 {
 		return
@@ -126,10 +127,9 @@ func (ws *shareWaits) wake(which func(*shareWait) bool) {
 }
 
 // served wakes the sessions for which a client's request may have made records
-// available. It is called on the connection's goroutine, before the answer is sent.
-// unanswered says that there is none, so that kfake may not have served the request
-// yet.
-func (sg *shareGroups) served(c *conn, r *request, unanswered bool) {
+// available. It runs on the connection's goroutine before the response is sent.
+// If noResponse is set, kfake may not have processed the request yet.
+func (sg *shareGroups) served(c *conn, r *request, noResponse bool) {
 	switch kmsg.Key(r.key) {
 	case kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs:
 		sg.altered.Add(1)
@@ -137,29 +137,29 @@ func (sg *shareGroups) served(c *conn, r *request, unanswered bool) {
 	case kmsg.CreateTopics:
 		sg.altered.Add(1)
 	case kmsg.Produce:
-		sg.produced(c, r, unanswered)
+		sg.produced(c, r, noResponse)
 	case kmsg.DeleteTopics, kmsg.DeleteRecords, kmsg.DeleteGroups, kmsg.AlterShareGroupOffsets, kmsg.DeleteShareGroupOffsets,
 		kmsg.CreateACLs, kmsg.DeleteACLs, kmsg.ElectLeaders, kmsg.AlterPartitionAssignments, kmsg.WriteTxnMarkers:
-		sg.waits.wake(nil) // offsets, leaders or rights have changed
+		sg.waits.wake(nil) // offsets, leaders or ACLs have changed
 	}
 }
 
-// produced wakes the sessions that fetch the topics of a Produce, and notes the topics
+// produced wakes the sessions that fetch the topics of a Produce, and records the topics
 // until its transaction ends.
-func (sg *shareGroups) produced(c *conn, r *request, unanswered bool) {
+func (sg *shareGroups) produced(c *conn, r *request, noResponse bool) {
 	req, ok := r.req.(*kmsg.ProduceRequest)
 	anyWaits := sg.waits.n.Load() > 0
 	if ok && req.TransactionID != nil {
-		sg.waits.noteTopics(req)
+		sg.waits.recordTopics(req)
 	}
 	if !anyWaits {
 		return
 	}
-	if unanswered {
-		// kfake serves the requests of a connection in order. Once it answers another
-		// one, it has served this one.
-		if _, err := c.ask(kmsg.NewPtrApiVersionsRequest()); err != nil {
-			return // the connection has ended
+	if noResponse {
+		// kfake serves a connection's requests in order, so a response to a later
+		// request proves that it has processed this one.
+		if _, err := c.call(kmsg.NewPtrApiVersionsRequest()); err != nil {
+			return // the connection is closed
 		}
 	}
 	if !ok {
@@ -174,8 +174,8 @@ func (sg *shareGroups) produced(c *conn, r *request, unanswered bool) {
 	sg.waits.wake(func(w *shareWait) bool { return topics.intersects(w.topics) })
 }
 
-// noteTopics notes the topics that a transaction has written to.
-func (ws *shareWaits) noteTopics(req *kmsg.ProduceRequest) {
+// recordTopics records the topics that a transaction has written to.
+func (ws *shareWaits) recordTopics(req *kmsg.ProduceRequest) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.inTxn == nil {
@@ -210,14 +210,14 @@ func (sg *shareGroups) topicName(id [16]byte) (string, bool) {
 	}
 	t := kmsg.NewMetadataRequestTopic()
 	t.TopicID = id
-	return sg.learnTopic(t, func(t kmsg.MetadataResponseTopic) bool { return t.TopicID == id })
+	return sg.lookupTopic(t, func(t kmsg.MetadataResponseTopic) bool { return t.TopicID == id })
 }
 
-// topicID returns the id that a topic has now.
+// topicID returns the ID that a topic has now.
 func (sg *shareGroups) topicID(name string) (id [16]byte, ok bool) {
 	t := kmsg.NewMetadataRequestTopic()
 	t.Topic = &name
-	_, ok = sg.learnTopic(t, func(t kmsg.MetadataResponseTopic) bool {
+	_, ok = sg.lookupTopic(t, func(t kmsg.MetadataResponseTopic) bool {
 		if t.Topic == nil || *t.Topic != name {
 			return false
 		}
@@ -227,12 +227,13 @@ func (sg *shareGroups) topicID(name string) (id [16]byte, ok bool) {
 	return id, ok
 }
 
-// learnTopic asks kfake for a topic, and notes its name. is chooses it in the answer.
-func (sg *shareGroups) learnTopic(t kmsg.MetadataRequestTopic, is func(kmsg.MetadataResponseTopic) bool) (string, bool) {
+// lookupTopic fetches a topic's metadata from kfake and caches its name. The
+// predicate selects the topic in the response.
+func (sg *shareGroups) lookupTopic(t kmsg.MetadataRequestTopic, is func(kmsg.MetadataResponseTopic) bool) (string, bool) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Version = 12
 	req.Topics = append(req.Topics, t)
-	resp, err := sg.c.askKfake(req)
+	resp, err := sg.c.callKfake(req)
 	if err != nil {
 		return "", false
 	}

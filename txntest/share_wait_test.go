@@ -14,24 +14,25 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// waiting sends a fetch that waits for up to 20 s. answer returns what it got.
-func (s *sharer) waiting() (answer func(why string) []got) {
+// waiting sends a fetch that waits for up to 20 s. result returns the acquired
+// records.
+func (s *sharer) waiting() (result func(why string) []got) {
 	s.t.Helper()
-	answers := make(chan *kmsg.ShareFetchResponse, 1)
+	responses := make(chan *kmsg.ShareFetchResponse, 1)
 	req := s.newFetch(s.next)
 	s.next++
 	req.MaxWaitMillis = 20_000
 	ctx := s.ctx()
 	go func() {
-		defer close(answers)
+		defer close(responses)
 		if resp, err := s.cl.Broker(s.node).Request(ctx, req); err == nil {
-			answers <- resp.(*kmsg.ShareFetchResponse)
+			responses <- resp.(*kmsg.ShareFetchResponse)
 		}
 	}()
 	return func(why string) []got {
 		s.t.Helper()
 		select {
-		case resp, ok := <-answers:
+		case resp, ok := <-responses:
 			require.True(s.t, ok)
 			require.Zero(s.t, resp.ErrorCode)
 			return split(acquired(resp))
@@ -42,37 +43,37 @@ func (s *sharer) waiting() (answer func(why string) []got) {
 	}
 }
 
-// Until there are records, or its time is over.
+// A fetch waits until there are records or it times out.
 func TestShareFetchWaits(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
 		require.Empty(t, a.fetch())
-		answer := a.waiting()
-		j.produce("0")
-		require.Equal(t, []got{{0, 0, 0, 1}}, answer("produced"))
+		result := a.waiting()
+		be.produce("0")
+		require.Equal(t, []got{{0, 0, 0, 1}}, result("produced"))
 		start := time.Now()
 		require.Empty(t, a.fetch(func(req *kmsg.ShareFetchRequest) { req.MaxWaitMillis = 300 }))
 		require.GreaterOrEqual(t, time.Since(start), 250*time.Millisecond)
 	})
 }
 
-// By another connection. The answer of the fetch is then an error.
+// If another connection uses the session, the waiting fetch fails.
 func TestShareSessionIsUsedWhileItsFetchWaits(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		a.await()
 		req := a.newFetch(a.next)
 		req.MaxWaitMillis = 20_000
 		a.next++
-		answers := make(chan int16, 1)
+		responses := make(chan int16, 1)
 		ctx := a.ctx()
 		go func() {
-			defer close(answers)
+			defer close(responses)
 			if resp, err := a.cl.Broker(a.node).Request(ctx, req); err == nil {
-				answers <- resp.(*kmsg.ShareFetchResponse).ErrorCode
+				responses <- resp.(*kmsg.ShareFetchResponse).ErrorCode
 			}
 		}()
 		other := *a
@@ -81,16 +82,16 @@ func TestShareSessionIsUsedWhileItsFetchWaits(t *testing.T) {
 			code := other.tryAck(a.next, false, acks(a, one(0, accept))).ErrorCode
 			require.Contains(t, []int16{0, invalidEpoch}, code) // the fetch may be behind
 			return code == 0
-		}, 10*time.Second, time.Millisecond, "the next epoch is refused")
+		}, 10*time.Second, time.Millisecond, "the next epoch is rejected")
 		other.next++
-		j.produce("1")
-		code, ok := <-answers
+		be.produce("1")
+		code, ok := <-responses
 		require.True(t, ok)
 		require.EqualValues(t, invalidEpoch, code)
 	})
 }
 
-// Kafka 4.4.0 answers a waiting fetch only at the end of its time.
+// Kafka 4.4.0 responds to the waiting fetch only when it times out.
 func TestShareFetchGetsReleasedRecords(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
@@ -118,10 +119,10 @@ func TestShareFetchGetsReleasedRecords(t *testing.T) {
 		offset := int64(i)
 		produceTo(t, c.Opts(), "t", 0, "x")
 		require.Equal(t, []got{{0, offset, offset, 1}}, a.await(), tt.why)
-		answer := b.waiting()
+		result := b.waiting()
 		awaitFetches(t, c, 1)
 		tt.give()
-		require.Equal(t, []got{{0, offset, offset, 2}}, answer(tt.why))
+		require.Equal(t, []got{{0, offset, offset, 2}}, result(tt.why))
 		require.Zero(t, b.ack(one(offset, accept)))
 	}
 }
@@ -159,7 +160,7 @@ func awaitFetches(t *testing.T, c *txntest.Cluster, n int) {
 	require.Eventually(t, func() bool { return c.WaitingFetches() == n }, 10*time.Second, time.Millisecond, "the fetch does not wait")
 }
 
-// Whichever way they are written.
+// Every kind of Produce wakes a waiting fetch.
 func TestShareFetchGetsNewRecords(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t", "other"))
@@ -185,7 +186,7 @@ func TestShareFetchGetsNewRecords(t *testing.T) {
 			conn.send(1, req)
 			return
 		}
-		resp := r.ask(capped{req, version}).(*kmsg.ProduceResponse)
+		resp := r.call(capped{req, version}).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 	}
 	o, next := r.init(), int64(0)
@@ -194,14 +195,14 @@ func TestShareFetchGetsNewRecords(t *testing.T) {
 		write func()
 	}{
 		{"by name", func() { plain(9, 1, "t") }},
-		{"by id", func() { plain(13, 1, "") }},
-		{"without an answer", func() { plain(9, 0, "t") }},
+		{"by ID", func() { plain(13, 1, "") }},
+		{"with acks=0", func() { plain(9, 0, "t") }},
 		{"in a transaction, committed", func() {
 			r.work(o, 0, "x", 5)
 			awaitFetches(t, c, 1) // again: it is not committed
 			_, o = r.endTxnUntilDone(o, true, 5)
 		}},
-		{"in one of the old rules", func() {
+		{"in a transaction before TV2", func() {
 			r.work(o, 0, "x", 4)
 			awaitFetches(t, c, 1) // again: it is not committed
 			code, _ := r.endTxnUntilDone(o, true, 4)
@@ -209,11 +210,11 @@ func TestShareFetchGetsNewRecords(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			answer := a.waiting()
+			result := a.waiting()
 			awaitFetches(t, c, 1)
 			plain(9, 1, "other")
 			tt.write()
-			all := answer(tt.name)
+			all := result(tt.name)
 			require.NotEmpty(t, all)
 			require.Equal(t, next, all[0].first)
 			for _, g := range all {
@@ -234,24 +235,24 @@ func TestShareFetchLearnsOfANewLeader(t *testing.T) {
 	require.NoError(t, c.MoveLeader("t", 0, 0))
 	a := shareOn(t, c.Opts(), 0, "g", "t")
 	require.Empty(t, a.fetch())
-	ask := func() <-chan *kmsg.ShareFetchResponse {
+	startFetch := func() <-chan *kmsg.ShareFetchResponse {
 		req := a.newFetch(a.next)
 		a.next++
 		req.MaxWaitMillis = 20_000
-		answers := make(chan *kmsg.ShareFetchResponse, 1)
+		responses := make(chan *kmsg.ShareFetchResponse, 1)
 		ctx := a.ctx()
 		go func() {
-			defer close(answers)
+			defer close(responses)
 			if resp, err := a.cl.Broker(0).Request(ctx, req); err == nil {
-				answers <- resp.(*kmsg.ShareFetchResponse)
+				responses <- resp.(*kmsg.ShareFetchResponse)
 			}
 		}()
 		awaitFetches(t, c, 1)
-		return answers
+		return responses
 	}
-	code := func(answers <-chan *kmsg.ShareFetchResponse) kmsg.ShareFetchResponseTopicPartition {
+	code := func(responses <-chan *kmsg.ShareFetchResponse) kmsg.ShareFetchResponseTopicPartition {
 		select {
-		case resp := <-answers:
+		case resp := <-responses:
 			require.NotNil(t, resp)
 			require.Zero(t, resp.ErrorCode)
 			return resp.Topics[0].Partitions[0]
@@ -260,18 +261,18 @@ func TestShareFetchLearnsOfANewLeader(t *testing.T) {
 			return kmsg.ShareFetchResponseTopicPartition{}
 		}
 	}
-	answers := ask()
+	responses := startFetch()
 	require.NoError(t, c.MoveLeader("t", 0, 1))
-	p := code(answers)
+	p := code(responses)
 	require.Equal(t, kerr.NotLeaderForPartition.Code, p.ErrorCode)
 	require.EqualValues(t, 1, p.CurrentLeader.LeaderID)
 
 	require.NoError(t, c.MoveLeader("t", 0, 0))
 	require.Empty(t, a.fetch())
-	answers = ask()
+	responses = startFetch()
 	_, err := kadm.NewClient(a.cl).DeleteTopics(a.ctx(), "t")
 	require.NoError(t, err)
-	require.Equal(t, kerr.UnknownTopicID.Code, code(answers).ErrorCode)
+	require.Equal(t, kerr.UnknownTopicID.Code, code(responses).ErrorCode)
 }
 
 // The first locked record is far behind the last. The group gets no more until it is
@@ -286,8 +287,8 @@ func TestShareGroupLocksLimitedOffsets(t *testing.T) {
 	require.Len(t, split(a.fetch()), 3)
 	require.Zero(t, a.ack(one(1, accept), one(2, accept)))
 	require.Empty(t, b.fetch())
-	answer := b.waiting()
+	result := b.waiting()
 	awaitFetches(t, c, 1)
 	require.Zero(t, a.ack(one(0, accept)))
-	require.Equal(t, []got{{0, 3, 3, 1}}, answer("the window is free"))
+	require.Equal(t, []got{{0, 3, 3, 1}}, result("the window is free"))
 }

@@ -78,15 +78,15 @@ func TestStallsOverlap(t *testing.T) {
 	code, next := r.endTxn(o, false, 5)
 	require.Zero(t, code)
 
-	// A kept transaction's end as well.
+	// A recovered transaction's markers are stalled too.
 	r.timeout = time.Minute
 	r.work(next, 0, "y", 5)
 	r.edit = keep
-	kept := identityOf(r.tryInit())
+	recovered := identityOf(r.tryInit())
 	resume := c.StallMarkers()
-	code, after := r.endTxn(kept, true, 5)
+	code, after := r.endTxn(recovered, true, 5)
 	require.Zero(t, code)
-	require.Equal(t, kept.plus(1), after)
+	require.Equal(t, recovered.plus(1), after)
 	require.EqualValues(t, 51, r.tryInit().ErrorCode)
 	resume()
 	require.Equal(t, []string{"y"}, committed(t, c))

@@ -47,7 +47,7 @@ func TestTransactionsInABubble(t *testing.T) {
 	})
 }
 
-// Not even if the next request has arrived does Close wait for it.
+// Close does not wait for the fetch, even if the next request has already arrived.
 func TestCloseWhileAFetchWaits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// txnState is the state of a transactional id in DescribeTransactions.
+// txnState is the state of a transactional ID in DescribeTransactions.
 type txnState uint8
 
 const (
@@ -24,7 +24,7 @@ func (s txnState) String() string {
 	return [...]string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"}[s]
 }
 
-// identity is a producer id and its epoch.
+// identity is a producer ID and its epoch.
 type identity struct {
 	id    int64
 	epoch int16
@@ -36,55 +36,55 @@ var noIdentity = identity{-1, -1}
 type txnOutcome struct {
 	transactionalID string
 	// producer is the identity in the transaction's records. The epoch of Kafka's
-	// markers is one higher under the new rules.
+	// markers is one higher with TV2.
 	producer identity
 	commit   bool
 }
 
-// transaction is what the layer knows of a transactional id and its last transaction.
+// transaction is the proxy's state for a transactional ID and its latest transaction.
 //
-// kfake has a transaction of its own below it, in which Kafka's states, share groups and
-// the new owner of a prepared transaction are missing.
+// It is backed by a kfake transaction, which lacks Kafka's states, share groups
+// and the new owner of a prepared transaction.
 type transaction struct {
 	id        string
 	kfakeNode int32         // the coordinator in kfake
-	busy      chan struct{} // holds a token while somebody holds the transaction
+	busy      chan struct{} // holds a token while the transaction is held
 
-	// The other fields belong to the holder.
+	// The remaining fields are guarded by busy.
 	loaded bool
 	state  txnState
 	// owner is the identity that the coordinator knows, and inKfake the one that
 	// kfake knows. They differ while a new owner keeps a prepared transaction.
 	owner, inKfake identity
-	// previous is the identity that the owner had before. If the answer with the new
-	// one was lost, the owner still has it, and may recover by InitProducerId.
+	// previous is the owner's prior identity. If the response with the new one was
+	// lost, the owner can still recover by sending this one in InitProducerId.
 	previous identity
 	// last is the last EndTxn, which may be repeated. It is nil once another
 	// transaction has begun.
 	last *endTxnCall
 	// pending is set while the markers are stalled.
 	pending *txnOutcome
-	// poisoned is set by a request of rules that are not in force.
+	// poisoned is set by a TV2 request at transaction version 0.
 	poisoned bool
 
 	timeout     time.Duration             // 0: none, for two-phase commit
 	session     time.Duration             // the session timeout; 0: none
 	started     time.Time                 // when the last transaction began
-	heartbeatAt time.Time                 // when the session was last heard of
+	heartbeatAt time.Time                 // time of the last heartbeat
 	serial      uint64                    // changes when a transaction begins and ends
 	alarms      [2]*alarm                 // for timeout and session
-	partitions  map[string]map[int32]bool // added ones that kfake does not have, by topic
-	stale       map[int32]bool            // nodes that still look for the coordinator at its old place
+	partitions  map[string]map[int32]bool // added partitions that do not exist in kfake, by topic
+	stale       map[int32]bool            // nodes that still have the old coordinator cached
 	timedOut    identity                  // the owner of a transaction that the coordinator has aborted
 	wrote       map[written]bool
 
-	// outdated is true in the snapshot of a frozen node. Its answers may come from
-	// there, but nothing can be written to the log.
+	// outdated is true in a frozen node's snapshot, which can serve responses but
+	// cannot write to the log.
 	outdated bool
 	topics   []kmsg.DescribeTransactionsResponseTransactionStateTopic // of the snapshot
 }
 
-// endTxnCall is an EndTxn that was answered.
+// endTxnCall is an EndTxn that the coordinator accepted.
 type endTxnCall struct {
 	who    identity
 	commit bool
@@ -116,10 +116,11 @@ func (t *transaction) committed() bool {
 	return t.state == statePrepareCommit || t.state == stateCompleteCommit
 }
 
-// kept reports whether the ongoing transaction is a prepared one that a new owner has kept.
-func (t *transaction) kept() bool { return t.state == stateOngoing && t.inKfake != t.owner }
+// recovered reports whether a new owner has taken over the ongoing transaction
+// with KeepPreparedTxn.
+func (t *transaction) recovered() bool { return t.state == stateOngoing && t.inKfake != t.owner }
 
-// checkOwner returns the error code for a request of who, or 0 if that is the owner.
+// checkOwner returns the error code for a request from who, or 0 if that is the owner.
 func (t *transaction) checkOwner(who identity) int16 {
 	switch {
 	case t.poisoned:
@@ -132,9 +133,10 @@ func (t *transaction) checkOwner(who identity) int16 {
 	return 0
 }
 
-// checkWork returns the error code for a request of who that adds to the transaction,
-// or 0. Nothing can be added to a kept one: its markers have the epoch of the former
-// owner, and would not end what the new one writes.
+// checkWork returns the error code for a request from who that adds to the
+// transaction, or 0. Nothing can be added to a recovered transaction: its
+// markers carry the former owner's epoch and would not cover the new owner's
+// writes.
 func (t *transaction) checkWork(who identity) int16 {
 	code := t.checkOwner(who)
 	switch {
@@ -142,7 +144,7 @@ func (t *transaction) checkWork(who identity) int16 {
 		return code
 	case t.preparing():
 		return kerr.ConcurrentTransactions.Code
-	case t.kept():
+	case t.recovered():
 		return kerr.InvalidTxnState.Code
 	case t.outdated:
 		return kerr.NotCoordinator.Code
@@ -150,9 +152,9 @@ func (t *transaction) checkWork(who identity) int16 {
 	return 0
 }
 
-// mayInit reports whether InitProducerId may be sent with an identity. While a
-// transaction is ongoing Kafka does not compare epochs, unless the transaction is to be
-// kept: a former owner can have it aborted, and is fenced only after that.
+// mayInit reports whether InitProducerId accepts an identity. While a
+// transaction is ongoing, Kafka compares epochs only if KeepPreparedTxn is set.
+// A former owner can therefore trigger an abort, and is fenced only afterward.
 func (t *transaction) mayInit(who identity, keep bool) bool {
 	switch {
 	case t.state != stateOngoing:

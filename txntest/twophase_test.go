@@ -85,7 +85,7 @@ func preparedByAnother(t *testing.T, c *txntest.Cluster, value string) txnsessio
 	return p
 }
 
-// recovering returns a session of this process for the same id.
+// recovering returns a session of this process for the same ID.
 func recovering(t *testing.T, c *txntest.Cluster) *txnsession.Session {
 	t.Helper()
 	nc, err := c.NewClient()
@@ -123,7 +123,7 @@ func TestAnotherProcessCompletes(t *testing.T) {
 	twoPhaseClusters(t, func(t *testing.T, c *txntest.Cluster) {
 		t.Run("ongoing is the stored one", func(t *testing.T) {
 			stored := preparedByAnother(t, c, "same")
-			c.Advance(24 * time.Hour) // a prepared transaction waits for ever
+			c.Advance(24 * time.Hour) // a prepared transaction waits forever
 			s := recovering(t, c)
 			require.NoError(t, s.InitializeKeepPrepared(ctxOf(t)))
 			require.Equal(t, txnsession.StatePrepared, s.State())
@@ -175,8 +175,8 @@ func TestAnotherProcessCompletes(t *testing.T) {
 	})
 }
 
-// It dies between its EndTxn and the answer. A third process completes the transaction,
-// whether or not the EndTxn was applied.
+// The process dies before its EndTxn response arrives. A third process
+// completes the transaction, whether or not the EndTxn was applied.
 func TestCompletingProcessIsKilled(t *testing.T) {
 	t.Parallel()
 	for _, applied := range []bool{true, false} {
@@ -200,7 +200,7 @@ func TestCompletingProcessIsKilled(t *testing.T) {
 				}, time.Minute, time.Millisecond, "the other process sends its EndTxn")
 				kill()
 				require.ErrorIs(t, <-done, context.Canceled)
-				awaitDisconnects(t, c) // or the dead one's last EndTxn may still be on its way
+				awaitDisconnects(t, c) // or the dead process's last EndTxn may still be in flight
 				inj.Remove()
 
 				s := recovering(t, c)
@@ -222,7 +222,7 @@ func TestCompletingProcessIsKilled(t *testing.T) {
 	}
 }
 
-func TestCompleteAfterALostAnswer(t *testing.T) {
+func TestCompleteAfterALostResponse(t *testing.T) {
 	t.Parallel()
 	twoPhaseClusters(t, func(t *testing.T, c *txntest.Cluster) {
 		stored := preparedByAnother(t, c, "x")
@@ -238,8 +238,8 @@ func TestCompleteAfterALostAnswer(t *testing.T) {
 	})
 }
 
-// The cluster or one of its nodes does not have it. Then no request is sent that could abort
-// the transaction, and it can still be resumed.
+// If the cluster or one of its nodes lacks KIP-939, no request is sent that
+// could abort the transaction, and it can still be resumed.
 func TestPreparedTransactionWithoutKIP939(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string][]txntest.Opt{
@@ -281,9 +281,9 @@ func TestPreparedTransactionWithoutKIP939(t *testing.T) {
 	}
 }
 
-// Once TWO_PHASE_COMMIT is granted, the same session goes on. Without rights on a group or
-// topic, only the transaction has to be aborted.
-func TestMissingRightsOfTwoPhaseCommit(t *testing.T) {
+// Once TWO_PHASE_COMMIT is granted, the same session can continue. A missing
+// ACL on a group or topic only requires aborting the transaction.
+func TestTwoPhaseCommitWithMissingACLs(t *testing.T) {
 	t.Parallel()
 	grant := func(what kmsg.ACLResourceType, name string, op kmsg.ACLOperation) kfake.ACL {
 		return kfake.ACL{Resource: what, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: op, Allow: true}

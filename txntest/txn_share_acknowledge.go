@@ -40,7 +40,7 @@ func handleTxnShareAcknowledge(c *conn, r *request) (kmsg.Response, action) {
 		// acknowledgements cannot be staged.
 		g := c.cluster.share.get(req.GroupID)
 		code = c.cluster.txns.addShareGroup(c.node.id, registrationOf(req.TransactionalID, s.txn, req.GroupID), func() int16 {
-			if err = g.stage(c.ask, &s); err != nil {
+			if err = g.stage(c.call, &s); err != nil {
 				return kerr.UnknownServerError.Code
 			}
 			return 0
@@ -50,10 +50,10 @@ func handleTxnShareAcknowledge(c *conn, r *request) (kmsg.Response, action) {
 		return nil, hangup
 	}
 	if resp.ErrorCode = code; code == 0 {
-		s.answer(resp)
+		s.fillResponse(resp)
 		c.addEndpoints(resp)
 	}
-	return resp, answer
+	return resp, respond
 }
 
 func registrationOf(transactionalID string, txn shareTxn, group string) registration {
@@ -77,14 +77,14 @@ func groupPartition(group string) int32 {
 	return max(hash, -hash) % 50
 }
 
-// mayStage returns an error code if the client lacks WRITE on the transactional id or
+// mayStage returns an error code if the client lacks WRITE on the transactional ID or
 // READ on the group.
 func (c *conn) mayStage(transactionalID, group string) (code int16, err error) {
 	may, err := c.mayWrite(transactionalID)
 	if err != nil || !may {
 		return kerr.TransactionalIDAuthorizationFailed.Code, err
 	}
-	return storeProbe(c.ask, group)
+	return storeProbe(c.call, group)
 }
 
 // checkMember returns an error code if a share group has no such member at that epoch.
@@ -92,7 +92,7 @@ func (sg *shareGroups) checkMember(group, member string, epoch int32) (code int1
 	for range 3 { // the coordinator may move in between
 		find := kmsg.NewPtrFindCoordinatorRequest()
 		find.Version, find.CoordinatorKey, find.CoordinatorType = 1, group, 0
-		kresp, err := sg.c.askKfake(find)
+		kresp, err := sg.c.callKfake(find)
 		if err != nil {
 			return 0, err
 		}
@@ -102,7 +102,7 @@ func (sg *shareGroups) checkMember(group, member string, epoch int32) (code int1
 		}
 		req := kmsg.NewPtrShareGroupDescribeRequest()
 		req.Version, req.GroupIDs = 1, []string{group}
-		if kresp, err = sg.c.nodes[at].admin.ask(req); err != nil {
+		if kresp, err = sg.c.nodes[at].admin.call(req); err != nil {
 			return 0, err
 		}
 		for _, g := range kresp.(*kmsg.ShareGroupDescribeResponse).Groups {
@@ -124,24 +124,24 @@ func (sg *shareGroups) checkMember(group, member string, epoch int32) (code int1
 	return kerr.CoordinatorNotAvailable.Code, nil
 }
 
-// staging is a TxnShareAcknowledge with its answers.
+// staging is a TxnShareAcknowledge with its per-partition results.
 type staging struct {
 	member  string
 	txn     shareTxn
 	all     []partAcks
-	answers []ackAnswer // for each element of all
+	results []ackResult // for each element of all
 }
 
 // checkForm sets the error codes of malformed acknowledgements.
 func (s *staging) checkForm() {
-	s.answers = make([]ackAnswer, len(s.all))
+	s.results = make([]ackResult, len(s.all))
 	for i, acks := range s.all {
-		s.answers[i] = newAckAnswer(checkStaged(acks.batches))
+		s.results[i] = newAckResult(checkStaged(acks.batches))
 	}
 }
 
 func (s *staging) failed() bool {
-	for _, a := range s.answers {
+	for _, a := range s.results {
 		if a.code != 0 {
 			return true
 		}
@@ -150,15 +150,15 @@ func (s *staging) failed() bool {
 }
 
 // stage stages all of the acknowledgements or none.
-func (g *shareGroup) stage(ask asker, s *staging) error {
+func (g *shareGroup) stage(call callFunc, s *staging) error {
 	g.lock()
 	defer g.unlock()
 	if len(s.all) == 0 {
 		return nil
 	}
-	// kfake checks whether the client may read the topics, whether this node leads the
-	// partitions, and whether the records are acquired. It does so for a renewal, which
-	// changes nothing.
+	// Send a renewal, which changes nothing, so that kfake checks that the client
+	// may read the topics, that this node leads the partitions, and that the
+	// records are acquired.
 	probe := make([]partAcks, len(s.all))
 	for i, acks := range s.all {
 		probe[i].sharePart = acks.sharePart
@@ -166,17 +166,17 @@ func (g *shareGroup) stage(ask asker, s *staging) error {
 			probe[i].batches = append(probe[i].batches, ackBatch{b.first, b.last, []int8{ackRenew}})
 		}
 	}
-	stored, code, err := g.storeAck(ask, probe)
+	stored, code, err := g.storeAck(call, probe)
 	if err != nil {
 		return err
 	}
 	for i, acks := range s.all {
 		switch {
 		case code != 0:
-			s.answers[i] = newAckAnswer(code)
+			s.results[i] = newAckResult(code)
 		default:
-			if s.answers[i] = stored[i]; stored[i].code == 0 {
-				s.answers[i].code = g.locks.checkStage(s.member, s.txn, acks)
+			if s.results[i] = stored[i]; stored[i].code == 0 {
+				s.results[i].code = g.locks.checkStage(s.member, s.txn, acks)
 			}
 		}
 	}
@@ -184,21 +184,21 @@ func (g *shareGroup) stage(ask asker, s *staging) error {
 		return nil
 	}
 	for i, code := range g.locks.stage(s.member, s.txn, s.all) {
-		s.answers[i].code = code
+		s.results[i].code = code
 	}
 	return nil
 }
 
-// answer adds the answers to the response. If one partition has failed, none was
+// fillResponse adds the results to resp. If any partition failed, none was
 // staged, and the others get OPERATION_NOT_ATTEMPTED.
-func (s *staging) answer(resp *wire.TxnShareAcknowledgeResponse) {
+func (s *staging) fillResponse(resp *wire.TxnShareAcknowledgeResponse) {
 	failed := s.failed()
 	for i, acks := range s.all {
-		a := s.answers[i]
+		a := s.results[i]
 		if failed && a.code == 0 {
 			a.code = kerr.OperationNotAttempted.Code
 		}
-		addShareAnswer(&resp.Topics, acks.sharePart, a)
+		addAckResult(&resp.Topics, acks.sharePart, a)
 	}
 }
 

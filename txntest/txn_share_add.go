@@ -33,7 +33,7 @@ func handleAddShareAcksToTxn(c *conn, r *request) (kmsg.Response, action) {
 		}
 	}
 	resp.ErrorCode = code
-	return resp, answer
+	return resp, respond
 }
 
 // mayRead returns an error code if a topic does not exist or the client has no READ on it.
@@ -49,7 +49,7 @@ func (c *conn) mayRead(topics []wire.AddShareAcksToTxnRequestTopic) (code int16,
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
 	}
-	kresp, err := c.ask(req)
+	kresp, err := c.call(req)
 	if err != nil {
 		return 0, err
 	}

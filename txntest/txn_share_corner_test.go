@@ -31,11 +31,11 @@ func TestBrokerCrashesWhileAcksAreStaged(t *testing.T) {
 }
 
 // Corner case 2.
-func TestRegistrationIsRefused(t *testing.T) {
+func TestRegistrationIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string
-		refuse func(*testing.T, *scene)
+		reject func(*testing.T, *scene)
 		want   *kerr.Error
 	}{
 		{"COORDINATOR_NOT_AVAILABLE", func(_ *testing.T, s *scene) {
@@ -51,8 +51,8 @@ func TestRegistrationIsRefused(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newScene(t)
-			tt.refuse(t, s)
-			require.Equal(t, refused(tt.want), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
+			tt.reject(t, s)
+			require.Equal(t, topLevelError(tt.want), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
 			s.nothingStaged()
 			require.Empty(t, s.registered())
 			s.a.mustStage(s.r, s.o, one(0, accept))
@@ -67,11 +67,11 @@ func TestProducerIsFencedWhileStaging(t *testing.T) {
 	bothModes(t, func(t *testing.T, mode txntest.LockMode) {
 		s := newScene(t, txntest.KIP1289(mode))
 		other := rawOn(t, s.c.Opts(), 0, "id", "out").init()
-		require.Equal(t, refused(kerr.ProducerFenced), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
+		require.Equal(t, topLevelError(kerr.ProducerFenced), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
 		s.nothingStaged()
 		require.Empty(t, s.registered())
 
-		// Markers of other identities pass by what is staged.
+		// Markers for other identities do not affect staged records.
 		s.a.mustStage(s.r, other, one(0, accept))
 		for _, ran := range []owner{s.o, other.plus(1), {other.id + 1, other.epoch}} {
 			require.Zero(t, s.marker(ran, true))
@@ -84,11 +84,11 @@ func TestProducerIsFencedWhileStaging(t *testing.T) {
 // Corner case 5.
 func TestMarkersAreWrittenTwice(t *testing.T) {
 	t.Parallel()
-	for _, rules := range []int16{0, 2} {
+	for _, txnVersion := range []int16{0, 2} {
 		for _, commit := range []bool{true, false} {
-			t.Run(map[int16]string{0: "old rules", 2: "new rules"}[rules]+map[bool]string{true: ", commit", false: ", abort"}[commit], func(t *testing.T) {
-				s := newScene(t, txntest.TransactionVersion(rules))
-				if rules == 0 {
+			t.Run(map[int16]string{0: "TV0", 2: "TV2"}[txnVersion]+map[bool]string{true: ", commit", false: ", abort"}[commit], func(t *testing.T) {
+				s := newScene(t, txntest.TransactionVersion(txnVersion))
+				if txnVersion == 0 {
 					s.v = 4
 				}
 				ran := s.o
@@ -170,7 +170,7 @@ func TestTransactionTimesOutWhileAcksAreStaged(t *testing.T) {
 		require.Equal(t, []got{{1, 0, 0, 2}}, s.b.await())
 		s.b.fetchesNothing()
 		s.c.Advance(s.r.timeout)
-		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}, {0, 2, 2, 2}}, split(s.b.fetch()), "at once")
+		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}, {0, 2, 2, 2}}, split(s.b.fetch()), "redelivered immediately")
 	})
 }
 
@@ -192,7 +192,7 @@ func TestStagingWithAStaleMemberEpoch(t *testing.T) {
 			s := newScene(t)
 			other := *s.a
 			tt.edit(&other)
-			require.Equal(t, refused(tt.want), codes(other.stage(s.r, s.o, acks(&other, one(0, accept)))))
+			require.Equal(t, topLevelError(tt.want), codes(other.stage(s.r, s.o, acks(&other, one(0, accept)))))
 			s.nothingStaged()
 			require.Empty(t, s.registered())
 		})
@@ -205,13 +205,13 @@ func TestStagingWithAStaleMemberEpoch(t *testing.T) {
 		require.Greater(t, s.a.epoch, old)
 		other := *s.a
 		other.epoch = old
-		require.Equal(t, refused(kerr.StaleMemberEpoch), codes(other.stage(s.r, s.o, acks(&other, one(0, accept)))))
+		require.Equal(t, topLevelError(kerr.StaleMemberEpoch), codes(other.stage(s.r, s.o, acks(&other, one(0, accept)))))
 		s.a.mustStage(s.r, s.o, one(0, accept))
 	})
 	t.Run("the member has left", func(t *testing.T) {
 		s := newScene(t)
 		require.Zero(t, s.a.heartbeat(-1).ErrorCode)
-		require.Equal(t, refused(kerr.UnknownMemberID), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
+		require.Equal(t, topLevelError(kerr.UnknownMemberID), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
 	})
 }
 
@@ -287,7 +287,7 @@ func TestLeaderMovesWhileAcksAreStaged(t *testing.T) {
 	t.Run("the leader of the share partition", func(t *testing.T) {
 		bothModes(t, func(t *testing.T, mode txntest.LockMode) {
 			s := newScene(t, txntest.NumBrokers(2), txntest.KIP1289(mode))
-			require.Equal(t, refused(kerr.NotCoordinator), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "it has moved")
+			require.Equal(t, topLevelError(kerr.NotCoordinator), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "it has moved")
 			s.a.mustStage(s.r, s.o, ack{0, 2, []int8{accept}})
 			require.NoError(t, s.c.MoveLeader("t", 0, 1))
 			resp := s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))
@@ -339,7 +339,7 @@ func TestAbortWhileMarkersAreStalled(t *testing.T) {
 		code, _ := s.r.endTxn(s.o, true, 5)
 		require.Zero(t, code)
 		require.True(t, s.isStaged(0), "the marker has not come")
-		require.Equal(t, refused(kerr.ConcurrentTransactions), codes(s.a.stage(s.r, s.o.plus(1), s.a.acksOf(1, one(0, accept)))))
+		require.Equal(t, topLevelError(kerr.ConcurrentTransactions), codes(s.a.stage(s.r, s.o.plus(1), s.a.acksOf(1, one(0, accept)))))
 		resume()
 		require.Zero(t, s.a.ack(one(0, accept)), "below the start offset")
 	})
@@ -354,7 +354,7 @@ func TestStagingWithAnOldEpoch(t *testing.T) {
 		s.a.mustStage(s.r, s.o, one(0, accept))
 		s.end(true)
 		s.a.mustStage(s.r, s.o, one(1, accept))
-		require.Equal(t, refused(kerr.ProducerFenced), codes(s.a.stage(s.r, old, acks(s.a, one(2, accept)))))
+		require.Equal(t, topLevelError(kerr.ProducerFenced), codes(s.a.stage(s.r, old, acks(s.a, one(2, accept)))))
 		require.False(t, s.isStaged(2))
 		require.Zero(t, s.marker(old, true))
 		require.Zero(t, s.marker(old, false))

@@ -43,7 +43,7 @@ func (w *worker) step(t *testing.T) {
 		return
 	}
 	if rand.IntN(10) == 0 {
-		w.drop() // with records in hand: the staging will be refused
+		w.drop() // while holding records, so staging will fail
 	}
 	var topics []kmsg.ShareAcknowledgeRequestTopic
 	for _, g := range all {
@@ -60,7 +60,7 @@ func (w *worker) step(t *testing.T) {
 	commit := code == "0: [0]" || code == "0: [0 0]"
 	if commit && rand.IntN(4) == 0 {
 		again := codes(w.s.stage(w.r, w.o, topics...))
-		require.Contains(t, []string{code, refused(kerr.ProducerFenced)}, again, "a duplicate")
+		require.Contains(t, []string{code, topLevelError(kerr.ProducerFenced)}, again, "a duplicate")
 		commit = again == code // else the transaction has timed out
 	}
 	switch rand.IntN(10) {

@@ -77,10 +77,10 @@ func (s *scene) marker(ran owner, commit bool) int16 {
 	topic.Topic, topic.Partitions = "__share_group_state", []int32{txntest.ShareStatePartition("g")}
 	m.Topics = append(m.Topics, topic)
 	req.Markers = append(req.Markers, m)
-	return s.r.ask(req).(*kmsg.WriteTxnMarkersResponse).Markers[0].Topics[0].Partitions[0].ErrorCode
+	return s.r.call(req).(*kmsg.WriteTxnMarkersResponse).Markers[0].Topics[0].Partitions[0].ErrorCode
 }
 
-// isStaged reports whether a renewal is refused because the record is staged.
+// isStaged reports whether a renewal is rejected because the record is staged.
 func (s *scene) isStaged(offset int64) bool {
 	s.t.Helper()
 	code := s.a.ack(one(offset, renew))
@@ -114,8 +114,9 @@ func (s *scene) registered() []string {
 	return topics
 }
 
-// answers reports whether a node answers a request, instead of closing the connection.
-func answers(t *testing.T, c *txntest.Cluster, node int, req kmsg.Request) bool {
+// responds reports whether a node responds to a request instead of closing the
+// connection.
+func responds(t *testing.T, c *txntest.Cluster, node int, req kmsg.Request) bool {
 	t.Helper()
 	conn := dialNode(t, c, node)
 	conn.send(1, req)

@@ -16,19 +16,19 @@ import (
 
 func TestStagedAcksFollowTheOutcome(t *testing.T) {
 	t.Parallel()
-	for _, rules := range []int16{0, 1, 2} {
+	for _, txnVersion := range []int16{0, 1, 2} {
 		for _, commit := range []bool{true, false} {
-			t.Run(fmt.Sprintf("transaction.version %d, commit %t", rules, commit), func(t *testing.T) {
+			t.Run(fmt.Sprintf("transaction.version %d, commit %t", txnVersion, commit), func(t *testing.T) {
 				bothModes(t, func(t *testing.T, mode txntest.LockMode) {
-					s := newScene(t, txntest.KIP1289(mode), txntest.TransactionVersion(rules))
-					if rules < 2 {
+					s := newScene(t, txntest.KIP1289(mode), txntest.TransactionVersion(txnVersion))
+					if txnVersion < 2 {
 						s.v = 4
 					}
 					s.a.mustStage(s.r, s.o, one(0, accept), one(1, reject))
 					require.Equal(t, "0: [0]", codes(s.a.stage(s.r, s.o, s.a.acksOf(1, one(0, accept)))), "in several requests")
 					s.end(commit)
 					if !commit {
-						s.nothingStaged() // at once, and the member's still
+						s.nothingStaged() // immediately, and the member still holds the records
 						return
 					}
 					require.Zero(t, s.a.ack(one(2, release)))
@@ -83,7 +83,7 @@ func TestStagingNothing(t *testing.T) {
 	s.nothingStaged()
 }
 
-func TestStagedRecordRefusesPlainAcks(t *testing.T) {
+func TestStagedRecordRejectsPlainAcks(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	s.a.mustStage(s.r, s.o, one(0, accept))
@@ -176,7 +176,7 @@ func TestMemberDisconnectsWhileAcksAreStaged(t *testing.T) {
 	})
 }
 
-func TestKeptTransactionDecidesItsStagedAcks(t *testing.T) {
+func TestRecoveredTransactionDecidesItsStagedAcks(t *testing.T) {
 	t.Parallel()
 	for _, commit := range []bool{true, false} {
 		t.Run(fmt.Sprintf("commit %t", commit), func(t *testing.T) {
@@ -185,7 +185,7 @@ func TestKeptTransactionDecidesItsStagedAcks(t *testing.T) {
 			s.r.edit = func(req *wire.InitProducerIDRequest) { req.KeepPreparedTxn = true }
 			old := s.o
 			s.o = s.r.init()
-			require.Equal(t, refused(kerr.ProducerFenced), codes(s.a.stage(s.r, old, acks(s.a, one(1, accept)))))
+			require.Equal(t, topLevelError(kerr.ProducerFenced), codes(s.a.stage(s.r, old, acks(s.a, one(1, accept)))))
 			require.True(t, s.isStaged(0))
 			s.end(commit)
 			if commit {
@@ -224,8 +224,8 @@ func TestClientRegistersTheGroup(t *testing.T) {
 	s.c.RefuseRegistrations(kerr.CoordinatorNotAvailable.Code, 1)
 	require.Zero(t, s.add(s.o, 0, nil), "a client's own registration is not the node's")
 	require.Equal(t, []string{"__share_group_state"}, s.registered())
-	require.Equal(t, refused(kerr.CoordinatorNotAvailable), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
-	require.Equal(t, refused(kerr.NotCoordinator), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "moved by newScene")
+	require.Equal(t, topLevelError(kerr.CoordinatorNotAvailable), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))))
+	require.Equal(t, topLevelError(kerr.NotCoordinator), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "moved by newScene")
 	s.nothingStaged()
 	s.a.mustStage(s.r, s.o, ack{0, 2, []int8{accept}})
 	s.end(true)
@@ -233,7 +233,7 @@ func TestClientRegistersTheGroup(t *testing.T) {
 	require.Equal(t, []got{{1, 0, 0, 2}}, s.b.fetch())
 }
 
-func TestStagingNeedsRights(t *testing.T) {
+func TestStagingNeedsACLs(t *testing.T) {
 	t.Parallel()
 	acl := func(res kmsg.ACLResourceType, name string, op kmsg.ACLOperation) kfake.ACL {
 		return kfake.ACL{Resource: res, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: op, Allow: true}
@@ -249,9 +249,9 @@ func TestStagingNeedsRights(t *testing.T) {
 		stage string
 		add   int16
 	}{
-		{"none", nil, refused(kerr.TransactionalIDAuthorizationFailed), 53},
-		{"no WRITE on the id", []kfake.ACL{group, topic}, refused(kerr.TransactionalIDAuthorizationFailed), 53},
-		{"no READ on the group", []kfake.ACL{id, topic}, refused(kerr.GroupAuthorizationFailed), 30},
+		{"none", nil, topLevelError(kerr.TransactionalIDAuthorizationFailed), 53},
+		{"no WRITE on the ID", []kfake.ACL{group, topic}, topLevelError(kerr.TransactionalIDAuthorizationFailed), 53},
+		{"no READ on the group", []kfake.ACL{id, topic}, topLevelError(kerr.GroupAuthorizationFailed), 30},
 		{"no READ on the topic", []kfake.ACL{id, group}, "0: [29]", 29},
 		{"all", []kfake.ACL{id, group, topic}, "0: [0]", 0},
 	} {
@@ -269,7 +269,7 @@ func TestStagingNeedsRights(t *testing.T) {
 	}
 }
 
-func TestPlainAcksNeedRights(t *testing.T) {
+func TestPlainAcksNeedACLs(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, txntest.Superuser("PLAIN", "admin", "secret"),
 		txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", "u", "p")))

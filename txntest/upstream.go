@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// upstream is a connection to a node of kfake. One goroutine at a time may use it; any may
+// upstream is a connection to a kfake broker. One goroutine at a time may use it; any may
 // call close.
 type upstream struct {
 	conn net.Conn
@@ -30,14 +30,14 @@ func newUpstream(conn net.Conn) *upstream {
 
 func (u *upstream) close() { _ = u.conn.Close() }
 
-// send writes the frame of a request that kfake does not answer.
+// send writes a request frame that gets no response.
 func (u *upstream) send(frame []byte) error {
 	_, err := u.conn.Write(frame)
 	return err
 }
 
-// roundTrip writes the frame of a request and returns that of the answer. written is called
-// once the request is written.
+// roundTrip writes a request frame and returns the response frame. written is
+// called once the request is written.
 func (u *upstream) roundTrip(frame []byte, written func()) ([]byte, error) {
 	_, err := u.conn.Write(frame)
 	if written != nil {
@@ -46,32 +46,33 @@ func (u *upstream) roundTrip(frame []byte, written func()) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer, err := readFrame(u.in, maxAnswer)
+	resp, err := readFrame(u.in, maxResponse)
 	if err != nil {
 		return nil, err
 	}
-	if corr := binary.BigEndian.Uint32(answer[4:]); corr != binary.BigEndian.Uint32(frame[8:]) {
-		return nil, fmt.Errorf("%w: kfake answered another request", errFrame)
+	if corr := binary.BigEndian.Uint32(resp[4:]); corr != binary.BigEndian.Uint32(frame[8:]) {
+		return nil, fmt.Errorf("%w: correlation ID mismatch in kfake's response", errFrame)
 	}
-	return answer, nil
+	return resp, nil
 }
 
-// ask sends a request of the layer, in the version that is set. written is as for roundTrip.
-func (u *upstream) ask(req kmsg.Request, written func()) (kmsg.Response, error) {
+// call sends a request built by the proxy, at the version already set. See
+// roundTrip for written.
+func (u *upstream) call(req kmsg.Request, written func()) (kmsg.Response, error) {
 	u.corr++
 	u.out = kmsg.NewRequestFormatter(kmsg.FormatterClientID("txntest")).AppendRequest(u.out[:0], req, u.corr)
-	answer, err := u.roundTrip(u.out, written)
+	resp, err := u.roundTrip(u.out, written)
 	if err != nil {
 		return nil, err
 	}
-	return decodeAnswer(req, answer)
+	return decodeResponse(req, resp)
 }
 
-// plainLogin authenticates by PLAIN. token is what a client sends for it.
+// plainLogin authenticates with SASL/PLAIN. token is the client's message.
 func (u *upstream) plainLogin(token []byte) error {
 	shake := kmsg.NewPtrSASLHandshakeRequest()
 	shake.Version, shake.Mechanism = 1, "PLAIN"
-	resp, err := u.ask(shake, nil)
+	resp, err := u.call(shake, nil)
 	if err != nil {
 		return err
 	}
@@ -80,7 +81,7 @@ func (u *upstream) plainLogin(token []byte) error {
 	}
 	auth := kmsg.NewPtrSASLAuthenticateRequest()
 	auth.SASLAuthBytes = token
-	resp, err = u.ask(auth, nil)
+	resp, err = u.call(auth, nil)
 	if err != nil {
 		return err
 	}
@@ -90,7 +91,7 @@ func (u *upstream) plainLogin(token []byte) error {
 	return nil
 }
 
-// plainToken returns what a client sends to authenticate by PLAIN.
+// plainToken returns the SASL/PLAIN message for the credentials.
 func plainToken(c credentials) []byte {
 	return []byte("\x00" + c.user + "\x00" + c.pass)
 }
@@ -98,7 +99,7 @@ func plainToken(c credentials) []byte {
 // mechanism returns kgo's mechanism for the credentials.
 func mechanism(c credentials) (sasl.Mechanism, error) {
 	if c.user == "" || c.pass == "" {
-		return nil, errors.New("user and password are needed")
+		return nil, errors.New("user and password are required")
 	}
 	switch c.method {
 	case "PLAIN":
@@ -111,14 +112,15 @@ func mechanism(c credentials) (sasl.Mechanism, error) {
 	return nil, fmt.Errorf("unknown SASL method %q", c.method)
 }
 
-// adminConn is a connection of the layer to a node of kfake, as a superuser. Its first
-// request opens it. Faults do not affect its requests, and Requests does not count them.
+// adminConn is the proxy's superuser connection to a kfake broker, opened on
+// first use. Faults do not affect its requests, and Requests does not count
+// them.
 type adminConn struct {
 	node  *node
 	admin credentials
-	busy  chan struct{} // holds one token while somebody uses the connection
+	busy  chan struct{} // holds a token while the connection is in use
 
-	up   *upstream // belongs to the holder of the token
+	up   *upstream // guarded by busy
 	live atomic.Pointer[upstream]
 	dead atomic.Bool
 }
@@ -127,8 +129,8 @@ func newAdminConn(n *node, admin credentials) *adminConn {
 	return &adminConn{node: n, admin: admin, busy: make(chan struct{}, 1)}
 }
 
-// ask sends a request. An error means that the cluster is being closed.
-func (i *adminConn) ask(req kmsg.Request) (kmsg.Response, error) {
+// call sends a request. An error means that the cluster is closing.
+func (i *adminConn) call(req kmsg.Request) (kmsg.Response, error) {
 	i.busy <- struct{}{}
 	defer func() { <-i.busy }()
 	if i.up == nil {
@@ -138,7 +140,7 @@ func (i *adminConn) ask(req kmsg.Request) (kmsg.Response, error) {
 		}
 		i.up = up
 	}
-	resp, err := i.up.ask(req, nil)
+	resp, err := i.up.call(req, nil)
 	if err != nil {
 		i.up.close()
 		i.up = nil
@@ -146,8 +148,10 @@ func (i *adminConn) ask(req kmsg.Request) (kmsg.Response, error) {
 	return resp, err
 }
 
-// askKfake sends a request that any node of kfake can answer, as a superuser.
-func (c *Cluster) askKfake(req kmsg.Request) (kmsg.Response, error) { return c.nodes[0].admin.ask(req) }
+// callKfake sends, as the superuser, a request that any kfake broker can serve.
+func (c *Cluster) callKfake(req kmsg.Request) (kmsg.Response, error) {
+	return c.nodes[0].admin.call(req)
+}
 
 func (i *adminConn) connect() (*upstream, error) {
 	conn, err := i.node.kfake.dial(i.node.kfake.addr)
@@ -167,7 +171,7 @@ func (i *adminConn) connect() (*upstream, error) {
 	return up, nil
 }
 
-// close closes the connection for good. A request without an answer gets an error.
+// close closes the connection permanently. An in-flight request fails.
 func (i *adminConn) close() {
 	i.dead.Store(true)
 	if up := i.live.Load(); up != nil {

@@ -11,21 +11,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// walker sends requests for a transactional id, with the identity of its owner or of a
+// walker sends requests for a transactional ID, with the identity of its owner or of a
 // former one.
 type walker struct {
 	*raw
 
-	rules     int16 // the version of EndTxn
-	first     owner
-	current   owner
-	sequences map[owner]int32
+	endTxnVersion int16 // the version of EndTxn
+	first         owner
+	current       owner
+	sequences     map[owner]int32
 }
 
-func newWalker(r *raw, name string, rules int16) *walker {
+func newWalker(r *raw, name string, endTxnVersion int16) *walker {
 	mine := *r
 	mine.id += name
-	w := &walker{raw: &mine, rules: rules, sequences: make(map[owner]int32)}
+	w := &walker{raw: &mine, endTxnVersion: endTxnVersion, sequences: make(map[owner]int32)}
 	w.first = w.init()
 	w.current = w.first
 	return w
@@ -39,11 +39,11 @@ func (w *walker) named(o owner) string {
 	return fmt.Sprintf("%d+%d", o.id-w.first.id, o.epoch-w.first.epoch)
 }
 
-// untilReady repeats ask until a coordinator has answered and markers are written.
-func untilReady(t *testing.T, ask func() int16) (code int16) {
+// untilReady repeats call until a coordinator has responded and markers are written.
+func untilReady(t *testing.T, call func() int16) (code int16) {
 	t.Helper()
 	require.Eventually(t, func() bool {
-		code = ask()
+		code = call()
 		return code != 14 && code != 15 && code != 16 && code != 51
 	}, 20*time.Second, 5*time.Millisecond, "it stays busy")
 	return code
@@ -64,7 +64,7 @@ func (w *walker) tryIdentity(held ...owner) string {
 
 func (w *walker) tryProduce(as owner) string {
 	code := untilReady(w.t, func() int16 {
-		if w.rules >= 5 {
+		if w.endTxnVersion >= 5 {
 			return w.produce(as, w.sequences[as], "x", 12)
 		}
 		if code := w.add(as); code != 0 {
@@ -81,19 +81,20 @@ func (w *walker) tryProduce(as owner) string {
 func (w *walker) tryEnd(as owner, commit bool) string {
 	var next owner
 	code := untilReady(w.t, func() (code int16) {
-		code, next = w.endTxn(as, commit, w.rules)
+		code, next = w.endTxn(as, commit, w.endTxnVersion)
 		return code
 	})
-	if code == 0 && w.rules >= 5 {
+	if code == 0 && w.endTxnVersion >= 5 {
 		w.current = next
 	}
 	return fmt.Sprint(code, " ", w.named(next))
 }
 
-// step sends a random request and returns the answer as text.
+// step sends a random request and returns the response as text.
 func (w *walker) step(rnd *rand.Rand) string {
-	// Mostly the owner. Nobody comes from the future: Kafka's logs take that for
-	// the owner's next epoch, and refuse its sequences from then on.
+	// Usually send as the owner. Never use a future epoch: Kafka's logs treat it
+	// as the owner's next epoch and reject the owner's sequence numbers from then
+	// on.
 	as := w.current.plus(-max(0, int16(rnd.IntN(7))-4))
 	commit := rnd.IntN(2) == 0
 	var what, outcome string
@@ -107,7 +108,7 @@ func (w *walker) step(rnd *rand.Rand) string {
 	case 6:
 		what, outcome = "add offsets as "+w.named(as), fmt.Sprint(untilReady(w.t, func() int16 { return addOffsets(w.raw, as) }))
 	case 7:
-		version := min(w.rules, 5)
+		version := min(w.endTxnVersion, 5)
 		what, outcome = "offsets as "+w.named(as), fmt.Sprint(untilReady(w.t, func() int16 { return commitOffset(w.raw, as, version, 1) }))
 	case 8:
 		what, outcome = "add as "+w.named(as), fmt.Sprint(untilReady(w.t, func() int16 { return w.add(as) }))
@@ -126,16 +127,16 @@ func (w *walker) step(rnd *rand.Rand) string {
 	return fmt.Sprintf("%s: %s; %s %s, %d partitions, has a start time: %t", what, outcome, s.State, w.named(ownerOf(s)), topics, s.StartTimestamp >= 0)
 }
 
-// Random requests in random order get the same answers from both.
+// Random requests in random order get the same responses from txntest and Kafka.
 func TestTransactionsAgainstKafka(t *testing.T) {
 	const walks, steps = 40, 14
 	seed := rand.Uint64()
-	for i, rules := range map[int]int16{0: 5, 1: 4} {
-		t.Run(judges[i].name, func(t *testing.T) {
-			kafka, embedded := judges[i+2].raw(t), judges[i].raw(t)
+	for i, endTxnVersion := range map[int]int16{0: 5, 1: 4} {
+		t.Run(backends[i].name, func(t *testing.T) {
+			kafka, embedded := backends[i+2].raw(t), backends[i].raw(t)
 			for walk := range uint64(walks) {
 				name := fmt.Sprint("-", walk)
-				want, got := newWalker(kafka, name, rules), newWalker(embedded, name, rules)
+				want, got := newWalker(kafka, name, endTxnVersion), newWalker(embedded, name, endTxnVersion)
 				rnd, same := rand.New(rand.NewPCG(seed, walk)), rand.New(rand.NewPCG(seed, walk))
 				var before []string
 				for range steps {

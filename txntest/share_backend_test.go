@@ -16,9 +16,9 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// shareJudge is a cluster with a topic and a share group. All judges have to give the
-// same answers.
-type shareJudge struct {
+// shareBackend is a cluster with a topic and a share group. All backends must
+// return the same responses.
+type shareBackend struct {
 	t    *testing.T
 	opts []kgo.Opt
 	node int
@@ -34,16 +34,16 @@ var lapsing = map[string]string{"share.record.lock.duration.ms": fmt.Sprint(lock
 
 const lockTime = 5 * time.Second
 
-var shareJudges = []struct {
+var shareBackends = []struct {
 	name string
-	make func(*testing.T) *shareJudge
+	make func(*testing.T) *shareBackend
 }{
-	{"embedded", func(t *testing.T) *shareJudge {
+	{"embedded", func(t *testing.T) *shareBackend {
 		t.Helper()
 		c := txntest.NewCluster(t, txntest.NumBrokers(1))
-		return &shareJudge{t: t, opts: c.Opts(), node: 0, expire: func() { c.Advance(lockTime) }}
+		return &shareBackend{t: t, opts: c.Opts(), node: 0, expire: func() { c.Advance(lockTime) }}
 	}},
-	{"Kafka 4.4.0", func(t *testing.T) *shareJudge {
+	{"Kafka 4.4.0", func(t *testing.T) *shareBackend {
 		t.Helper()
 		if testing.Short() {
 			t.Skip("a real Kafka: go test ./txntest -run " + t.Name())
@@ -51,7 +51,7 @@ var shareJudges = []struct {
 		spec := kafkatest.Latest()
 		spec.Overrides = "group.share.min.record.lock.duration.ms=1000"
 		k := kafkatest.Shared(t, spec)
-		return &shareJudge{t: t, opts: k.Opts(), node: 1, expire: func() {
+		return &shareBackend{t: t, opts: k.Opts(), node: 1, expire: func() {
 			timer := time.NewTimer(lockTime + lockTime/2)
 			defer timer.Stop()
 			<-timer.C
@@ -59,32 +59,32 @@ var shareJudges = []struct {
 	}},
 }
 
-func (j *shareJudge) sharer() *sharer {
-	j.t.Helper()
-	return shareOn(j.t, j.opts, j.node, j.group, j.topic)
+func (be *shareBackend) sharer() *sharer {
+	be.t.Helper()
+	return shareOn(be.t, be.opts, be.node, be.group, be.topic)
 }
 
-func (j *shareJudge) produce(values ...string) {
-	j.t.Helper()
-	produceTo(j.t, j.opts, j.topic, 0, values...)
+func (be *shareBackend) produce(values ...string) {
+	be.t.Helper()
+	produceTo(be.t, be.opts, be.topic, 0, values...)
 }
 
-// onShareJudges runs a test on each judge.
-func onShareJudges(t *testing.T, configs map[string]string, run func(*testing.T, *shareJudge)) {
+// onShareBackends runs a test on each backend.
+func onShareBackends(t *testing.T, configs map[string]string, run func(*testing.T, *shareBackend)) {
 	t.Helper()
-	for _, judge := range shareJudges {
-		t.Run(judge.name, func(t *testing.T) {
-			j := judge.make(t)
-			j.topic = fmt.Sprintf("share-%d-%d", time.Now().UnixNano(), unique.Add(1))
-			j.group = j.topic
-			createTopic(t, j.opts, j.topic)
+	for _, backend := range shareBackends {
+		t.Run(backend.name, func(t *testing.T) {
+			be := backend.make(t)
+			be.topic = fmt.Sprintf("share-%d-%d", time.Now().UnixNano(), unique.Add(1))
+			be.group = be.topic
+			createTopic(t, be.opts, be.topic)
 			all := map[string]string{
 				"share.auto.offset.reset":       "earliest",
 				"share.record.lock.duration.ms": "60000",
 			}
 			maps.Copy(all, configs)
-			groupConfigs(t, j.opts, j.group, all)
-			run(t, j)
+			groupConfigs(t, be.opts, be.group, all)
+			run(t, be)
 		})
 	}
 }
@@ -98,9 +98,9 @@ const (
 
 func TestShareReadCommitted(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, map[string]string{"share.isolation.level": "read_committed"}, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		r := rawOn(t, j.opts, j.node, j.topic, j.topic)
+	onShareBackends(t, map[string]string{"share.isolation.level": "read_committed"}, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		r := rawOn(t, be.opts, be.node, be.topic, be.topic)
 		o := r.init()
 		r.work(o, 0, "x", 5)
 		a.fetchesNothing()
@@ -112,7 +112,7 @@ func TestShareReadCommitted(t *testing.T) {
 		r.work(next, 0, "y", 5)
 		code, _ = r.endTxnUntilDone(next, false, 5)
 		require.Zero(t, code)
-		j.produce("z")
+		be.produce("z")
 		require.Eventually(t, func() bool {
 			for _, g := range split(a.fetch()) {
 				require.Zero(t, a.ack(one(g.first, map[bool]int8{true: accept, false: gap}[g.first == 4])))
@@ -128,9 +128,9 @@ func TestShareReadCommitted(t *testing.T) {
 
 func TestShareMaxRecords(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a, b := j.sharer(), j.sharer()
-		j.produce("0", "1", "2")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a, b := be.sharer(), be.sharer()
+		be.produce("0", "1", "2")
 		strict := func(req *kmsg.ShareFetchRequest) { req.MaxRecords, req.ShareAcquireMode = 2, 1 }
 		require.Equal(t, []got{{0, 0, 0, 1}, {0, 1, 1, 1}}, split(a.await(strict)))
 		require.Equal(t, []got{{0, 2, 2, 1}}, split(b.await(strict)))
@@ -139,10 +139,10 @@ func TestShareMaxRecords(t *testing.T) {
 
 func TestShareForgottenPartitions(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
 		require.Empty(t, a.fetch())
-		j.produce("0")
+		be.produce("0")
 		require.Empty(t, a.fetch(func(req *kmsg.ShareFetchRequest) {
 			forget := kmsg.NewShareFetchRequestForgottenTopicsData()
 			forget.TopicID, forget.Partitions = a.id, []int32{0}
@@ -154,9 +154,9 @@ func TestShareForgottenPartitions(t *testing.T) {
 
 func TestShareDeliveryLimit(t *testing.T) {
 	t.Parallel()
-	onShareJudges(t, nil, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, nil, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		for n := int16(1); n <= 5; n++ {
 			require.Equal(t, []got{{0, 0, 0, n}}, a.await())
 			require.Zero(t, a.ack(one(0, release)))
@@ -169,15 +169,15 @@ func TestShareDeliveryLimitOfTheGroup(t *testing.T) {
 	t.Parallel()
 	configs := maps.Clone(lapsing)
 	configs["share.delivery.count.limit"] = "2"
-	onShareJudges(t, configs, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0", "1")
+	onShareBackends(t, configs, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0", "1")
 		require.Equal(t, []got{{0, 0, 0, 1}, {0, 1, 1, 1}}, split(a.await()))
 		require.Zero(t, a.ack(ack{0, 1, []int8{release}}))
 		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}}, split(a.await()))
 		require.Zero(t, a.ack(one(0, release)))
-		j.expire() // takes 1 with it
-		j.produce("2")
+		be.expire() // takes 1 with it
+		be.produce("2")
 		require.Equal(t, []got{{0, 2, 2, 1}}, a.await())
 	})
 }
@@ -187,13 +187,13 @@ func TestShareDeliveryLimitAboveTheBrokers(t *testing.T) {
 	t.Parallel()
 	configs := maps.Clone(lapsing)
 	configs["share.delivery.count.limit"] = "7"
-	onShareJudges(t, configs, func(t *testing.T, j *shareJudge) {
-		a := j.sharer()
-		j.produce("0")
+	onShareBackends(t, configs, func(t *testing.T, be *shareBackend) {
+		a := be.sharer()
+		be.produce("0")
 		for n := int16(1); n <= 7; n++ {
 			require.Equal(t, []got{{0, 0, 0, n}}, a.await())
 			if n == 6 {
-				j.expire()
+				be.expire()
 				continue
 			}
 			require.Zero(t, a.ack(one(0, release)))

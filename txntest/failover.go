@@ -11,13 +11,13 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// KillNode and FreezeNode stop a node only for clients. kfake's broker behind it goes
-// on, and still coordinates its groups and transactional ids. So clients are sent to
-// the next node that is alive, its deputy, which forwards their requests to that
-// broker.
+// KillNode and FreezeNode stop a node only as seen by clients. The kfake broker
+// behind it keeps running and still coordinates its groups and transactional
+// IDs. Clients are directed to the next live node, the failover node, which
+// forwards their requests to that broker.
 
-// deputy returns node, or its deputy while it is down or frozen.
-func (c *Cluster) deputy(node int32) int32 {
+// failoverNode returns node, or its replacement while it is down or frozen.
+func (c *Cluster) failoverNode(node int32) int32 {
 	for i := range c.nodes {
 		if n := c.nodes[(int(node)+i)%len(c.nodes)]; n.alive() {
 			return n.id
@@ -26,14 +26,14 @@ func (c *Cluster) deputy(node int32) int32 {
 	return node
 }
 
-// standsFor returns the nodes whose deputy n is.
+// standsFor returns the nodes that have failed over to n.
 func (n *node) standsFor() []int32 {
 	if n.c.down.Load() == 0 {
 		return nil
 	}
 	var down []int32
 	for _, o := range n.c.nodes {
-		if o != n && !o.alive() && n.c.deputy(o.id) == n.id {
+		if o != n && !o.alive() && n.c.failoverNode(o.id) == n.id {
 			down = append(down, o.id)
 		}
 	}
@@ -47,24 +47,25 @@ func misdirected(resp kmsg.Response) bool {
 	})
 }
 
-// askHere is ask for a request to the coordinator of a group or to the controller: it
-// also asks the brokers whose deputy the node is.
-func (c *conn) askHere(req kmsg.Request) (kmsg.Response, error) {
-	resp, err := c.ask(req)
+// callWithFailover is like call, for a request to a group coordinator or the
+// controller. It also tries the brokers that have failed over to this node.
+func (c *conn) callWithFailover(req kmsg.Request) (kmsg.Response, error) {
+	resp, err := c.call(req)
 	for _, node := range c.node.standsFor() {
 		if err != nil || !misdirected(resp) {
 			break
 		}
 		var again kmsg.Response
-		if again, err = c.askNode(node, req); err == nil {
+		if again, err = c.callNode(node, req); err == nil {
 			resp = merged(resp, again)
 		}
 	}
 	return resp, err
 }
 
-// merged returns resp with the groups that it has no answer for taken from again, the
-// response of another broker. If the request is about one group only, it returns again.
+// merged replaces the NOT_COORDINATOR groups in resp with their entries in
+// again, another broker's response. For a single-group request it returns
+// again.
 func merged(resp, again kmsg.Response) kmsg.Response {
 	switch resp := resp.(type) {
 	case *kmsg.DescribeGroupsResponse:
@@ -102,14 +103,15 @@ func mergeGroups[G any](groups, again []G, of func(*G) (name string, code int16)
 	}
 }
 
-// redirect returns the response to a request that passes. frame is that of this node's
-// broker; what belongs to the brokers whose deputy the node is comes from those.
+// redirect returns the response to a passed-through request. frame is the
+// response of this node's broker; misdirected parts are retried on the brokers
+// that have failed over to this node.
 func (c *conn) redirect(r *request, frame []byte) []byte {
 	for _, node := range c.node.standsFor() {
 		if r.req == nil && r.decode() != nil {
 			break
 		}
-		resp, err := decodeAnswer(r.req, frame)
+		resp, err := decodeResponse(r.req, frame)
 		if err != nil || !misdirected(resp) {
 			break
 		}
@@ -121,19 +123,19 @@ func (c *conn) redirect(r *request, frame []byte) []byte {
 		if err != nil {
 			break
 		}
-		again, err := decodeAnswer(r.req, other)
+		again, err := decodeResponse(r.req, other)
 		if err != nil {
 			break
 		}
-		frame = appendAnswer(nil, merged(resp, again), r.corr)
+		frame = appendResponse(nil, merged(resp, again), r.corr)
 	}
 	return frame
 }
 
-// handleFindCoordinator names the node that MoveCoordinator has chosen, or the deputy
-// of one that is down.
+// handleFindCoordinator returns the node chosen by MoveCoordinator, or the
+// failover node if the coordinator is down.
 func handleFindCoordinator(c *conn, r *request) (kmsg.Response, action) {
-	kresp, err := c.ask(r.req)
+	kresp, err := c.call(r.req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -145,7 +147,7 @@ func handleFindCoordinator(c *conn, r *request) (kmsg.Response, action) {
 		if req.CoordinatorType == 1 {
 			*node = c.cluster.txns.placed(key, *node)
 		}
-		*node = c.cluster.deputy(*node)
+		*node = c.cluster.failoverNode(*node)
 		if req.CoordinatorType == 1 && c.node.seemsCoordinator(key) {
 			*node = c.node.id
 		}
@@ -158,7 +160,7 @@ func handleFindCoordinator(c *conn, r *request) (kmsg.Response, action) {
 	if resp.Version < 4 {
 		place(req.CoordinatorKey, resp.ErrorCode, &resp.NodeID, &resp.Host, &resp.Port)
 	}
-	return resp, answer
+	return resp, respond
 }
 
 func (n *node) hostPort() (string, int32) {
@@ -167,54 +169,54 @@ func (n *node) hostPort() (string, int32) {
 	return host, int32(p)
 }
 
-// handleMetadata leaves out the nodes that are down, and has no partition led by them.
+// handleMetadata omits nodes that are down and moves leadership away from them.
 func handleMetadata(c *conn, r *request) (kmsg.Response, action) {
 	if c.cluster.down.Load() == 0 {
 		return nil, pass
 	}
 	for {
-		kresp, err := c.ask(r.req)
+		kresp, err := c.call(r.req)
 		if err != nil {
 			return nil, hangup
 		}
 		resp := kresp.(*kmsg.MetadataResponse)
 		if c.cluster.moveLeaders(resp) {
-			continue // a topic that is new had a leader that is down
+			continue // a new topic was assigned a leader that is down
 		}
 		resp.Brokers = slices.DeleteFunc(resp.Brokers, func(b kmsg.MetadataResponseBroker) bool {
 			return !c.cluster.nodes[b.NodeID].alive()
 		})
-		resp.ControllerID = c.cluster.deputy(resp.ControllerID)
-		return resp, answer
+		resp.ControllerID = c.cluster.failoverNode(resp.ControllerID)
+		return resp, respond
 	}
 }
 
-// handleListGroups adds the groups of the brokers whose deputy the node is.
+// handleListGroups adds the groups of the brokers that have failed over to this node.
 func handleListGroups(c *conn, r *request) (kmsg.Response, action) {
 	down := c.node.standsFor()
 	if len(down) == 0 {
 		return nil, pass
 	}
-	kresp, err := c.ask(r.req)
+	kresp, err := c.call(r.req)
 	if err != nil {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.ListGroupsResponse)
 	for _, node := range down {
-		kresp, err := c.askNode(node, r.req)
+		kresp, err := c.callNode(node, r.req)
 		if err != nil {
 			return nil, hangup
 		}
 		resp.Groups = append(resp.Groups, kresp.(*kmsg.ListGroupsResponse).Groups...)
 	}
-	return resp, answer
+	return resp, respond
 }
 
 func handleDescribeCluster(c *conn, r *request) (kmsg.Response, action) {
 	if c.cluster.down.Load() == 0 {
 		return nil, pass
 	}
-	kresp, err := c.ask(r.req)
+	kresp, err := c.call(r.req)
 	if err != nil {
 		return nil, hangup
 	}
@@ -223,13 +225,13 @@ func handleDescribeCluster(c *conn, r *request) (kmsg.Response, action) {
 		resp.Brokers = slices.DeleteFunc(resp.Brokers, func(b kmsg.DescribeClusterResponseBroker) bool {
 			return !c.cluster.nodes[b.NodeID].alive()
 		})
-		resp.ControllerID = c.cluster.deputy(resp.ControllerID)
+		resp.ControllerID = c.cluster.failoverNode(resp.ControllerID)
 	}
-	return resp, answer
+	return resp, respond
 }
 
-// moveLeaders gives the partitions whose leaders are down to the deputies of those. It
-// reports whether there were any.
+// moveLeaders moves each partition whose leader is down to that leader's
+// failover node. It reports whether it moved any.
 func (c *Cluster) moveLeaders(resp *kmsg.MetadataResponse) bool {
 	moved := false
 	for _, topic := range resp.Topics {
@@ -237,7 +239,7 @@ func (c *Cluster) moveLeaders(resp *kmsg.MetadataResponse) bool {
 			if topic.Topic == nil || p.Leader < 0 || c.nodes[p.Leader].alive() {
 				continue
 			}
-			if to := c.deputy(p.Leader); to != p.Leader && c.moveLeader(*topic.Topic, p.Partition, to, -1) == nil {
+			if to := c.failoverNode(p.Leader); to != p.Leader && c.moveLeader(*topic.Topic, p.Partition, to, -1) == nil {
 				moved = true
 			}
 		}
