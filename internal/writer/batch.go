@@ -12,23 +12,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// batchState is where a batch is on its way. The order matters.
+// batchState is the stage of a batch's lifecycle. The order matters.
 type batchState uint8
 
 const (
-	batchOpen     batchState = iota // takes records
-	batchClosed                     // takes no more records, and is not ready to be sent
+	batchOpen     batchState = iota // accepts records
+	batchClosed                     // accepts no more records, but is not ready to be sent
 	batchReady                      // its bytes are final
 	batchSent                       // in a request
-	batchAccepted                   // by the leader; older batches may still be unanswered
-	batchFailed                     // is not sent any more
+	batchAccepted                   // by the leader; older batches may still await a response
+	batchFailed                     // will not be sent again
 )
 
-// finished reports whether only the promises of the batch are left to do.
+// finished reports whether only the batch's promises remain to be run.
 func (s batchState) finished() bool { return s >= batchAccepted }
 
-// batch is a record batch of a partition. Writer.mu guards it, with two exceptions:
-// while finishing is set, a worker has buf and header to itself; while the batch is
+// batch is a record batch of a partition. Writer.mu guards it, with two exceptions: while
+// finishing is set, a worker has exclusive access to buf and header; while the batch is
 // in a request, AppendTo reads them.
 type batch struct {
 	p     *partition
@@ -36,7 +36,7 @@ type batch struct {
 	recs  []promisedRecord
 	buf   []byte            // the encoded records, compressed or not
 	ctxs  []context.Context // of the records
-	since time.Time         // of its first record
+	since time.Time         // when the first record was added
 
 	firstMillis, maxMillis int64 // timestamps of the records
 	codec                  kgo.CompressionCodecType
@@ -48,25 +48,25 @@ type batch struct {
 
 	seq        int32
 	numbered   bool // seq is set
-	compressed bool // or is to stay as it is
-	finishing  bool // a worker compresses it or computes its checksum
+	compressed bool // compression is done or was skipped
+	finishing  bool // a worker is compressing or checksumming it
 
-	req       *request                            // the one that has it, or had it last
+	req       *request                            // the current or most recent request
 	sentLen   int                                 // of buf when it was sent
-	answer    *kmsg.ProduceResponseTopicPartition // of req, while it is being handled
+	response  *kmsg.ProduceResponseTopicPartition // its part of req's response, while that is being handled
 	retries   int
 	uncounted int  // retries that RecordRetries does not limit
-	maybeSent bool // a broker may have the batch, or get it, from an attempt without a definite answer
+	maybeSent bool // an attempt had no definite response, so a broker may have the batch or still receive it
 	abandoned bool // failed while in a request, which still reads buf
 
 	// The result.
-	baseOffset   int64 // -1 if the broker did not say it
+	baseOffset   int64 // -1 if the broker did not report it
 	appendMillis int64 // -1 if the records keep their timestamps
 	err          error
-	rejected     int // if err is about a single record, its position, from 1; else 0
+	rejected     int // 1-based position of the record that caused err, or 0
 }
 
-// len returns the length of the whole batch, as far as it is filled.
+// len returns the current length of the batch, including its header.
 func (b *batch) len() int { return headerLen + len(b.buf) }
 
 // encodedSize is the length of a record in a batch.
@@ -87,7 +87,7 @@ func (b *batch) fits(r *kgo.Record, millis int64, limit int) (encodedSize, bool)
 	return size, b.len()+size.total <= limit && len(b.recs) < math.MaxInt32
 }
 
-// add encodes a record, whose size is that of fits.
+// add encodes a record. size is the value that fits returned for it.
 func (b *batch) add(rec promisedRecord, millis int64, size encodedSize) {
 	if len(b.recs) == 0 {
 		b.firstMillis, b.maxMillis = millis, millis
@@ -101,7 +101,8 @@ func (b *batch) add(rec promisedRecord, millis int64, size encodedSize) {
 	b.recs = append(b.recs, rec)
 }
 
-// watchContext has the batch dropped if ctx ends before the batch is first written.
+// watchContext arranges for the batch to be dropped if ctx is done before the batch is
+// first written.
 func (b *batch) watchContext(ctx context.Context) {
 	if ctx == nil || ctx.Done() == nil {
 		return
@@ -112,7 +113,7 @@ func (b *batch) watchContext(ctx context.Context) {
 	b.ctxs = append(b.ctxs, ctx)
 }
 
-// freeBuf gives the encoded bytes back for other batches. Nobody may be reading them.
+// freeBuf returns buf to the free list. There must be no readers left.
 func (b *batch) freeBuf() {
 	if b.buf != nil {
 		buffers.put(b.buf)
@@ -120,7 +121,7 @@ func (b *batch) freeBuf() {
 	}
 }
 
-// The header of a record batch of format 2, by the offsets of its fields.
+// Field offsets in the header of a v2 record batch.
 const (
 	headerLen = 61
 
@@ -142,9 +143,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// writeHeader fills in the header, checksum included. From then on, the bytes of the
-// batch are final. If they changed between two attempts, the leader could take the second
-// for another batch.
+// writeHeader fills in the header, including the checksum. From then on, the bytes of the
+// batch are final: if they changed between attempts, the leader could mistake the retry
+// for a different batch.
 func (b *batch) writeHeader(producerID int64, epoch int16, seq int32) {
 	h := b.header[:]
 	clear(h)
@@ -165,8 +166,8 @@ func (b *batch) writeHeader(producerID int64, epoch int16, seq int32) {
 	be.PutUint32(h[atCRC:], sum)
 }
 
-// split makes two batches of one that is too large for the broker, with the sequence
-// numbers that it had. The records are encoded again, since buf may be compressed.
+// split halves a batch that is too large for the broker, preserving its sequence numbers.
+// The records are re-encoded, since buf may be compressed.
 func (b *batch) split() (*batch, *batch) {
 	half := len(b.recs) / 2
 	first, second := b.part(b.recs[:half], b.seq), b.part(b.recs[half:], addSequence(b.seq, half))

@@ -16,7 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/writer"
 )
 
-// A reader gets each record as it was, with nil and empty values kept apart.
+// A reader gets each record as it was, with nil and empty values distinguished.
 func TestRecordsAreEncodedAsTheyAre(t *testing.T) {
 	bytesOrNil := rapid.OneOf(rapid.Just[[]byte](nil), rapid.SliceOfN(rapid.Byte(), 0, 200))
 	record := rapid.Custom(func(t *rapid.T) *kgo.Record {
@@ -236,7 +236,7 @@ func TestBatchIsNotSplitInAnAbort(t *testing.T) {
 	})
 }
 
-// A batch that is larger than the slices that are kept for reuse still grows by steps,
+// A batch that is larger than the pooled slices still grows by steps,
 // and is not copied for each record.
 func TestHugeBatchesGrowBySteps(t *testing.T) {
 	for name, batch := range map[string]struct{ records, size int }{

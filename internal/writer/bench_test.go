@@ -137,7 +137,7 @@ func benchProduce(b *testing.B, size int, codec kgo.CompressionCodec) {
 }
 
 // BenchmarkManyPartitions measures a transaction with one record for each of many
-// partitions of one broker that answers slowly. The time for a partition must not grow
+// partitions of one broker that responds slowly. The time for a partition must not grow
 // with their number.
 func BenchmarkManyPartitions(b *testing.B) {
 	for _, n := range []int{1000, 10_000} {

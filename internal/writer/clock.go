@@ -5,19 +5,18 @@ import (
 	"time"
 )
 
-// tick is the resolution of the timestamps that the writer gives to records. Kafka's is
-// the same.
+// tick is the resolution of the timestamps that the writer assigns. It matches Kafka's.
 const tick = time.Millisecond
 
-// clock is a clock that is cheap to read: time.Now for each record took a sixth of the
-// time that a small record takes. It has a timer only while it is being read.
+// clock caches the current time, because calling time.Now for each record would be a
+// sixth of the cost of a small record. It runs a timer only while it is being read.
 type clock struct {
 	millis    atomic.Int64  // 0 while there is no timer
 	read      atomic.Bool   // since the last tick
 	slowReads atomic.Uint32 // while there was no timer
 }
 
-// readsPerTimer is after how many reads a timer is started: for a few it is not worth it.
+// readsPerTimer is the number of reads that starts a timer. Fewer are not worth the cost.
 const readsPerTimer = 64
 
 func (c *clock) now() time.Time {

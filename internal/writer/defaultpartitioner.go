@@ -6,15 +6,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// DefaultPartitioner returns a partitioner that behaves as kgo's default (KIP-794). kgo's own
-// has 5 KB of random numbers for each topic, more than all the rest of an idle session.
+// DefaultPartitioner returns a partitioner that behaves like kgo's default (KIP-794).
+// kgo's holds 5 KB of random number state per topic, more than the rest of an idle
+// session.
 func DefaultPartitioner() kgo.Partitioner { return defaultPartitioner{} }
 
 type defaultPartitioner struct{}
 
 func (defaultPartitioner) ForTopic(string) kgo.TopicPartitioner { return new(stickyBytes) }
 
-// bytesPerChoice is how much goes to one partition before the next is chosen.
+// bytesPerChoice is how many bytes go to one partition before the next is chosen.
 const bytesPerChoice = 64 << 10
 
 // byKey hashes keys as Kafka does. All producers share it, since it changes its state only
@@ -29,14 +30,14 @@ type stickyBytes struct {
 
 func (*stickyBytes) RequiresConsistency(r *kgo.Record) bool { return r.Key != nil }
 
-// Partition is for records with a key.
+// Partition handles records with a key.
 func (*stickyBytes) Partition(r *kgo.Record, n int) int { return byKey.Partition(r, n) }
 
 func (s *stickyBytes) PartitionByBackup(r *kgo.Record, n int, backup kgo.TopicBackupIter) int {
 	if r.Key != nil {
 		return s.Partition(r, n)
 	}
-	const overhead = 7 // about that of an encoded record
+	const overhead = 7 // approximate encoding overhead of a record
 	size := int(userSize(r)) + overhead
 	if size >= s.bytesLeft || s.partition >= n {
 		s.partition, s.bytesLeft = preferIdle(backup), bytesPerChoice
@@ -45,7 +46,7 @@ func (s *stickyBytes) PartitionByBackup(r *kgo.Record, n int, backup kgo.TopicBa
 	return s.partition
 }
 
-// preferIdle chooses a partition by chance: the fewer records wait for it, the likelier.
+// preferIdle picks a random partition, weighted toward those with fewer buffered records.
 func preferIdle(backup kgo.TopicBackupIter) (chosen int) {
 	total := 0.0
 	for backup.Rem() > 0 {

@@ -14,33 +14,32 @@
 //     encoded into the partition's open batch (batch.go, encode.go).
 //  3. own.go, leader.go: with the first batch of a partition, the session adds the
 //     partition to the transaction, and its leader is looked up.
-//  4. partition.go, finish.go: a batch that is full or due is closed. It gets its
-//     sequence number, is compressed, and gets its checksum.
+//  4. partition.go, finish.go: a batch that is full or due is closed, assigned its
+//     sequence number, compressed and checksummed.
 //  5. sink.go, request.go: the sink of the leader puts one batch of each of its
 //     partitions into a request, and the request is encoded.
-//  6. response.go: each batch was accepted, is sent again, or has failed.
+//  6. response.go: each batch is accepted, retried or failed.
 //  7. promise.go: one goroutine runs the promises.
 //
-// Meanwhile timers.go ends waits that take too long, and waitreason.go finds out why
-// records are waiting.
+// Meanwhile timers.go enforces deadlines, and waitreason.go reports why records are
+// waiting.
 //
 // # Order
 //
-// The batches of a partition are sent in the order of their sequence numbers. If
-// one must be sent again, those in flight behind it are refused as out of order,
-// and follow it. Only the five oldest batches of a partition may be in requests,
-// because its leader recognises no more than a producer's last five: if the answer
-// to the first was lost and five newer ones were accepted, the first would be
-// refused as out of order when it is sent again. A partition moves to a new leader
-// only when nothing of it is in flight.
+// The batches of a partition are sent in sequence number order. If one must be retried,
+// those in flight behind it are rejected as out of order and are retried after it. Only
+// the five oldest batches of a partition may be in flight, because its leader
+// deduplicates only a producer's last five: if the response to the first were lost and
+// five newer ones were accepted, the retry of the first would be rejected as out of
+// order. A partition moves to a new leader only when none of its batches is in flight.
 //
 // # Transactions
 //
-// A record belongs to the transaction that is open when Produce is called. The
-// writer has a new transaction value for each, so that a late answer cannot change
-// the next one. If a record was taken and then fails, its transaction fails with
-// it (Txn.Fail), so that a commit cannot miss the record. After that, nothing more
-// of the transaction is sent.
+// A record belongs to the transaction that is open when Produce is called. The writer
+// creates a new transaction value for each, so that a late response cannot affect the
+// next one. If a record is accepted and then fails, its transaction fails with it
+// (Txn.Fail), so that a commit cannot miss the record. After that, nothing more is sent
+// for the transaction.
 //
 // # Locks
 //
@@ -49,9 +48,9 @@
 // handed to the network under mu: they are gathered in Writer.outbox, and
 // Writer.unlockAndSend sends them.
 //
-// Under mu, the writer calls the methods of a Txn that do not block (Advance,
-// Wrote); the session calls its participants under no lock. Partitioners, hooks for
-// partitioned records and ProducerBatchMaxBytesFn run under mu, as they run under
-// kgo's own locks: they must not call the producer. Promises and all other hooks
-// run under no lock.
+// While holding mu, the writer calls the non-blocking methods of a Txn (Advance, Wrote);
+// the session holds no lock when it calls its participants. Partitioners, hooks for
+// partitioned records and ProducerBatchMaxBytesFn run under mu, just as kgo runs them
+// under its own locks, and must not call the producer. Promises and all other hooks run
+// with no lock held.
 package writer

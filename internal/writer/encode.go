@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// userSize returns what a record counts against MaxBufferedBytes, as in kgo.
+// userSize returns the bytes of r that count toward MaxBufferedBytes, as in kgo.
 func userSize(r *kgo.Record) int64 {
 	n := len(r.Key) + len(r.Value)
 	for i := range r.Headers {

@@ -10,18 +10,17 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// TooLargeError is the error of a record that does not fit into a batch.
+// TooLargeError is returned for a record that does not fit in a batch.
 type TooLargeError struct {
 	Topic string
-	// Size is the length in bytes of a batch with only this record: before
-	// compression if a limit of ours was exceeded, and as sent if the broker's.
+	// Size is the length in bytes of a batch with only this record: before compression if a
+	// client limit was exceeded, and as sent if a broker limit was.
 	Size int32
-	// Limit is the limit that was exceeded. It is 0 if it is the broker's, which
-	// does not say what it is.
+	// Limit is the limit that was exceeded. It is 0 for a broker limit, which brokers do not
+	// report.
 	Limit int32
-	// Option is the option of kgo that sets the limit: ProducerBatchMaxBytes,
-	// MaxBufferedBytes, or the netclient's BrokerMaxWriteBytes. It is empty if
-	// the limit is the broker's.
+	// Option is the kgo option that sets the limit: ProducerBatchMaxBytes, MaxBufferedBytes,
+	// or the netclient's BrokerMaxWriteBytes. It is empty for a broker limit.
 	Option string
 }
 
@@ -31,10 +30,10 @@ const (
 	optMaxWriteBytes    = "BrokerMaxWriteBytes"
 )
 
-// Error says how large the record is, and which limit it exceeds.
+// Error reports the size of the record and the limit that it exceeds.
 func (e *TooLargeError) Error() string {
 	if e.Option == "" {
-		return fmt.Sprintf("a record of %d bytes as sent is too large for topic %q: a broker refuses it by the topic's max.message.bytes or a limit of its own", e.Size, e.Topic)
+		return fmt.Sprintf("a record of %d bytes as sent is too large for topic %q: it exceeds the topic's max.message.bytes or a broker limit", e.Size, e.Topic)
 	}
 	of := ""
 	if e.Option == optMaxWriteBytes {
@@ -46,7 +45,7 @@ func (e *TooLargeError) Error() string {
 // Unwrap returns kerr.MessageTooLarge.
 func (e *TooLargeError) Unwrap() error { return kerr.MessageTooLarge }
 
-// tooLarge returns the error of a record that makes a batch of size bytes.
+// tooLarge returns the error for a record that alone needs a batch of size bytes.
 func (w *Writer) tooLarge(t *topic, size int) error {
 	e := &TooLargeError{Topic: t.name, Size: toInt32(size), Limit: toInt32(t.maxBytes), Option: optBatchMaxBytes}
 	if t.maxBytes < int(w.opts.BatchMaxBytes(t.name)) {
@@ -57,10 +56,10 @@ func (w *Writer) tooLarge(t *topic, size int) error {
 
 func toInt32(n int) int32 { return int32(min(n, 1<<31-1)) }
 
-// ErrNoTopic is the error of a record without a topic.
+// ErrNoTopic is returned for a record without a topic.
 var ErrNoTopic = errors.New("the record has no topic and the producer has no kgo.DefaultProduceTopic")
 
-// noPartitionError is the error of a record for a partition that the topic does not have.
+// noPartitionError is returned for a record whose partition does not exist.
 type noPartitionError struct{ index, partitions int }
 
 func (e *noPartitionError) Error() string {
@@ -69,7 +68,7 @@ func (e *noPartitionError) Error() string {
 
 func (e *noPartitionError) Unwrap() error { return kerr.UnknownTopicOrPartition }
 
-// droppedError is the error of a record that failed because of another one.
+// droppedError is returned for a record that failed because another one did.
 type droppedError struct {
 	text  string
 	cause error
@@ -84,8 +83,8 @@ func Dropped(err error) bool {
 	return ok
 }
 
-// rewordedError is err with a text that fits a record: txnsession.ErrClosed says that
-// the session is closed, where only the producer is.
+// rewordedError wraps err with a message that suits a record. For example,
+// txnsession.ErrClosed says that the session is closed even when only the producer is.
 type rewordedError struct {
 	text string
 	err  error
@@ -94,29 +93,30 @@ type rewordedError struct {
 func (e *rewordedError) Error() string { return e.text }
 func (e *rewordedError) Unwrap() error { return e.err }
 
-// closedBefore returns the error of records whose producer was closed before they were
+// closedBefore returns the error for records whose producer was closed before they were
 // sent or accepted.
 func closedBefore(event string) error {
 	return &rewordedError{"the producer was closed before its records were " + event, txnsession.ErrClosed}
 }
 
-// shortSessionError returns a session's error with a text of only the call and the cause.
-// The error of the record, which wraps it, says the rest: the session's state, and what
-// became of the transaction.
+// shortSessionError reduces the message of a session error to the operation and the
+// cause. The record's error, which wraps it, adds the session's state and the
+// transaction's outcome.
 func shortSessionError(err error) error {
-	e, ok := err.(*txnsession.Error) //nolint:errorlint // the outermost alone
+	e, ok := err.(*txnsession.Error) //nolint:errorlint // only the outermost error
 	if !ok || e.Err == nil {
 		return err
 	}
 	return &rewordedError{e.Op + ": " + e.Err.Error(), err}
 }
 
-// withLastAttempt adds the error of the last attempt to that which ended the attempts.
+// withLastAttempt adds the error of the last attempt to the error that stopped the
+// retries.
 func withLastAttempt(err, last error) error {
 	return fmt.Errorf("%w; the last attempt: %w", err, last)
 }
 
-// withWaitReason adds what a wait was for to the error that ended the wait.
+// withWaitReason adds the reason for a wait to the error that interrupted it.
 func withWaitReason(err error, reason waitReason) error {
 	if err == nil || reason.err == nil {
 		return err
@@ -124,14 +124,13 @@ func withWaitReason(err error, reason waitReason) error {
 	return withLastAttempt(err, reason.err)
 }
 
-// contextError returns nil while ctx lives, and then its error with its cause, if it has
-// another one.
+// contextError returns ctx.Err(), combined with the context's cause if that differs.
 func contextError(ctx context.Context) error {
 	err := ctx.Err()
 	if err == nil {
 		return nil
 	}
-	if cause := context.Cause(ctx); cause != err { //nolint:errorlint // the very same value
+	if cause := context.Cause(ctx); cause != err { //nolint:errorlint // identity comparison
 		return fmt.Errorf("%w: %w", err, cause)
 	}
 	return err

@@ -15,20 +15,20 @@ import (
 // request at a time.
 type fakeBrokers struct {
 	version   int16         // the highest of Produce
-	delay     time.Duration // before each answer
+	delay     time.Duration // before each response
 	connected chan struct{} // if set, requests are encoded when it is closed
 	leader    func() int32  // of every partition; nil if any node accepts it
 
 	mu       sync.Mutex
-	handle   func(node int32, n int, req *kmsg.ProduceRequest) *reply // n counts from 0; nil for the usual answer
-	serving  map[int32]chan struct{}                                  // by node, closed when its last request is answered
+	handle   func(node int32, n int, req *kmsg.ProduceRequest) *reply // n counts from 0; nil for the usual response
+	serving  map[int32]chan struct{}                                  // by node, closed when its last request completes
 	logs     map[string]*fakeLog
 	names    map[[16]byte]string
 	faults   []error // rules that requests broke
 	requests []sentRequest
 	last     kmsg.Request
 	inflight int
-	most     int // that were in flight at once
+	most     int // that were in flight concurrently
 
 	handling sync.Mutex // held in calls of handle, so that these need no lock
 }
@@ -36,23 +36,23 @@ type fakeBrokers struct {
 // reply is what happens to a request instead of the usual.
 type reply struct {
 	wait   <-chan struct{} // before anything else
-	append bool            // the records, whatever the answer is; without it, only if all else is as usual
+	append bool            // the records, whatever the response is; without it, only if all else is as usual
 	code   int16           // for all partitions
 	codes  func(p int32) int16
 	edit   func(*kmsg.ProduceResponse)
-	empty  bool  // the answer names no partition
-	err    error // instead of an answer
+	empty  bool  // the response names no partition
+	err    error // instead of a response
 	unsent bool  // err came before a byte was written
 	again  bool  // the request is encoded once more before err, as for a new connection
 }
 
 type sentRequest struct {
-	node     int32
-	version  int16
-	size     int
-	batches  []sentBatch
-	sent     time.Time
-	answered time.Time
+	node      int32
+	version   int16
+	size      int
+	batches   []sentBatch
+	sent      time.Time
+	responded time.Time
 }
 
 type sentBatch struct {
@@ -81,7 +81,7 @@ func (f *fakeBrokers) first(n int, r reply) {
 	})
 }
 
-// holdFirst has the first request answered when release is called.
+// holdFirst delays the first response until release is called.
 func (f *fakeBrokers) holdFirst() (release func()) {
 	hold := make(chan struct{})
 	f.first(1, reply{append: true, wait: hold})
@@ -126,10 +126,10 @@ func (f *fakeBrokers) serve(node int32, req kmsg.Request, before <-chan struct{}
 	if r.wait != nil {
 		<-r.wait
 	}
-	resp := f.answer(node, body, r)
+	resp := f.respond(node, body, r)
 	f.mu.Lock()
 	f.inflight--
-	f.requests[n].answered = time.Now()
+	f.requests[n].responded = time.Now()
 	f.mu.Unlock()
 	if r.again {
 		f.receive(node, req)
@@ -163,7 +163,7 @@ func (f *fakeBrokers) receive(node int32, req kmsg.Request) (n int, _ *kmsg.Prod
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.checkf(err == nil, "unreadable request: %v", err)
-	f.checkf(body.Acks == -1 && body.TransactionID != nil && *body.TransactionID == "fake", "acks or transactional id are wrong")
+	f.checkf(body.Acks == -1 && body.TransactionID != nil && *body.TransactionID == "fake", "acks or transactional ID are wrong")
 	s := sentRequest{node: node, version: body.Version, size: len(raw), sent: time.Now()}
 	seen := make(map[string]bool)
 	for i := range body.Topics {
@@ -185,15 +185,15 @@ func (f *fakeBrokers) receive(node int32, req kmsg.Request) (n int, _ *kmsg.Prod
 	return len(f.requests) - 1, body
 }
 
-func (f *fakeBrokers) answer(node int32, req *kmsg.ProduceRequest, r *reply) *kmsg.ProduceResponse {
+func (f *fakeBrokers) respond(node int32, req *kmsg.ProduceRequest, r *reply) *kmsg.ProduceResponse {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	resp := kmsg.NewPtrProduceResponse()
 	resp.Version = req.Version
 	for i := range req.Topics {
 		rt := &req.Topics[i]
-		answer := kmsg.NewProduceResponseTopic()
-		answer.Topic, answer.TopicID = rt.Topic, rt.TopicID
+		response := kmsg.NewProduceResponseTopic()
+		response.Topic, response.TopicID = rt.Topic, rt.TopicID
 		name, known := f.topicName(req.Version, rt)
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
@@ -214,9 +214,9 @@ func (f *fakeBrokers) answer(node int32, req *kmsg.ProduceRequest, r *reply) *km
 					ap.ErrorCode = r.code
 				}
 			}
-			answer.Partitions = append(answer.Partitions, ap)
+			response.Partitions = append(response.Partitions, ap)
 		}
-		resp.Topics = append(resp.Topics, answer)
+		resp.Topics = append(resp.Topics, response)
 	}
 	if r.empty {
 		resp.Topics = nil

@@ -20,8 +20,8 @@ type fakeCluster struct {
 	topics    map[string]*transport.Topic
 	refreshes map[string]int // by topic
 	hints     []string
-	onRefresh func() // called before an answer
-	silent    bool   // no broker answers when asked for a topic
+	onRefresh func() // called before a response
+	silent    bool   // no broker responds to Metadata requests
 
 	hooks    []kgo.Hook
 	maxWrite int32
@@ -68,9 +68,9 @@ func (c *fakeCluster) Topic(_ context.Context, name string) (*transport.Topic, e
 }
 
 func (c *fakeCluster) RefreshTopics(names ...string) <-chan struct{} {
-	answered := make(chan struct{})
+	done := make(chan struct{})
 	time.AfterFunc(time.Millisecond, func() {
-		defer close(answered)
+		defer close(done)
 		c.mu.Lock()
 		for _, name := range names {
 			c.refreshes[name]++
@@ -85,7 +85,7 @@ func (c *fakeCluster) RefreshTopics(names ...string) <-chan struct{} {
 			onRefresh()
 		}
 	})
-	return answered
+	return done
 }
 
 func (c *fakeCluster) refreshed(name string) int {

@@ -11,7 +11,7 @@ import (
 )
 
 // fakeSession begins and ends transactions, and calls its participants as a session
-// does. Its producer id is 7, and its first epoch 1.
+// does. Its producer ID is 7, and its first epoch 1.
 type fakeSession struct {
 	version  int16                                     // of the transactions' rules
 	own      func(topic string, partition int32) error // what Own returns; nil for success
@@ -168,7 +168,7 @@ func (s *fakeSession) end(v txnsession.Verdict) {
 	}
 }
 
-// fence makes the session fatal, as another owner of its id does.
+// fence makes the session fatal, as another owner of its ID does.
 func (s *fakeSession) fence(err error) {
 	s.mu.Lock()
 	s.state, s.err = txnsession.StateFatalError, err

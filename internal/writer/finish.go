@@ -7,22 +7,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// finishSlots limits how many batches are compressed and summed at once in the
-// process. More would keep the goroutines of the connections from running.
+// finishSlots limits how many batches the process compresses and checksums concurrently.
+// More would starve the connections' goroutines.
 var finishSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
-// scratch keeps buffers that batches are compressed into before they are copied back.
+// scratch holds buffers that batches are compressed into before they are copied back.
 var scratch = make(chan *bytes.Buffer, cap(finishSlots))
 
 // smallBatch is the largest batch whose checksum is computed under mu: for a small one,
 // that takes less time than handing it to a worker.
 const smallBatch = 16 << 10
 
-// tinyBatch is the largest that is also compressed under mu.
+// tinyBatch is the largest batch that is also compressed under mu.
 const tinyBatch = 1 << 10
 
-// finish brings a closed batch nearer to being ready. It is compressed at once, and
-// gets its header and checksum when it has its sequence number.
+// finish advances a closed batch toward batchReady. Compression starts immediately; the
+// header and checksum are written once the batch has its sequence number.
 func (w *Writer) finish(b *batch) {
 	if b.finishing || b.state != batchClosed {
 		return
@@ -35,7 +35,7 @@ func (w *Writer) finish(b *batch) {
 		b.compressed = true
 	}
 	if b.compressed && !b.numbered {
-		return // finish is called again when it is
+		return // finish is called again once b is numbered
 	}
 	if b.compressed && len(b.buf) <= smallBatch {
 		b.writeHeader(b.p.tx.id, b.p.tx.epoch, b.seq)
@@ -50,7 +50,7 @@ func (w *Writer) finish(b *batch) {
 	}
 }
 
-// finishBatches compresses and sums batches until none is left.
+// finishBatches compresses and checksums batches until none is left.
 func (w *Writer) finishBatches(c kgo.Compressor) {
 	w.mu.Lock()
 	for len(w.unfinishedBatches) > 0 {
@@ -65,7 +65,7 @@ func (w *Writer) finishBatches(c kgo.Compressor) {
 	w.unlockAndSend()
 }
 
-// finishBatch compresses and sums one batch, as far as it can be. mu is not held.
+// finishBatch compresses b and, if it is numbered, checksums it. mu is not held.
 func (w *Writer) finishBatch(b *batch, c kgo.Compressor) {
 	if !b.compressed {
 		b.compress(c)
@@ -87,11 +87,11 @@ func (w *Writer) finishBatch(b *batch, c kgo.Compressor) {
 		b.state = batchReady
 		b.p.sendIfDue()
 	default:
-		w.finish(b) // it may have got its number, or another one, meanwhile
+		w.finish(b) // it may have been numbered or renumbered meanwhile
 	}
 }
 
-// compress replaces the encoded records by the compressed ones, if these are smaller.
+// compress replaces the encoded records with their compressed form, if that is smaller.
 func (b *batch) compress(c kgo.Compressor) {
 	var dst *bytes.Buffer
 	select {

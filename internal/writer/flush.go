@@ -14,7 +14,7 @@ type promiseWaiter struct {
 }
 
 // Flush sends everything that is buffered in the writer, and waits until all promises
-// have returned or ctx has ended.
+// have returned or ctx is done.
 func (s *Source) Flush(ctx context.Context) error { return s.w.flush(ctx, &promiseWaiter{}) }
 
 // flush sends everything that is buffered, and waits for the promises of pw.
@@ -31,7 +31,7 @@ func (w *Writer) flush(ctx context.Context, pw *promiseWaiter) error {
 	return w.awaitPromises(ctx, pw)
 }
 
-// awaitPromises waits until the promises of pw have returned, or ctx has ended.
+// awaitPromises waits until the promises of pw have returned or ctx is done.
 func (w *Writer) awaitPromises(ctx context.Context, pw *promiseWaiter) error {
 	pw.done = make(chan struct{})
 	w.mu.Lock()
@@ -60,7 +60,7 @@ func (w *Writer) awaitPromises(ctx context.Context, pw *promiseWaiter) error {
 	return withWaitReason(contextError(ctx), tx.waitReason())
 }
 
-// wakePromiseWaiters ends the waits of those whose promises have returned.
+// wakePromiseWaiters wakes the waiters whose promises have all returned.
 func (w *Writer) wakePromiseWaiters() {
 	w.promiseWaiters = slices.DeleteFunc(w.promiseWaiters, func(pw *promiseWaiter) bool {
 		unfinished := w.unfinished

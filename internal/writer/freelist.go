@@ -6,26 +6,26 @@ import (
 	"time"
 )
 
-// The capacities of kept slices grow by a factor of four from class to class, so that a
-// batch that fills up is copied a third of its size in all.
+// Capacities grow by a factor of four per size class, so a growing batch copies only a
+// third of its final size in total.
 const (
 	classes   = 9
 	classStep = 2 // bits
 )
 
-// freeList keeps slices for their next use. A sync.Pool would lose them at each garbage
-// collection, but they are large and needed again a moment later. All writers of the
-// process share a list, so that a thousand sessions do not keep a thousand sets. Slices
-// that were not needed for sweepInterval are given up.
+// freeList pools slices for reuse. A sync.Pool would drop them at each garbage
+// collection, although they are large and needed again a moment later. All writers in the
+// process share a list, so that a thousand sessions do not retain a thousand sets. Slices
+// that go unused for sweepInterval are released.
 type freeList[T any] struct {
 	smallest int // capacity of the first class
-	limit    int // elements kept at most
+	limit    int // maximum for elements
 	clear    func([]T)
 
 	mu       sync.Mutex
-	kept     [classes][][]T
-	unneeded [classes]int // the fewest that were kept at any time since the last sweep
-	elements int          // kept
+	free     [classes][][]T
+	unneeded [classes]int // low-water mark of each class since the last sweep
+	elements int          // total capacity of the free slices
 	swept    time.Time
 }
 
@@ -36,7 +36,7 @@ var (
 	records = &freeList[promisedRecord]{smallest: 4, limit: 1 << 20, clear: func(s []promisedRecord) { clear(s) }}
 )
 
-// class returns the class of slices with room for n elements, -1 if none is so large.
+// class returns the smallest class that holds n elements, or -1 if there is none.
 func (f *freeList[T]) class(n int) int {
 	for c, size := 0, f.smallest; c < classes; c, size = c+1, size<<classStep {
 		if n <= size {
@@ -53,10 +53,10 @@ func (f *freeList[T]) get(n int) []T {
 		return make([]T, 0, n)
 	}
 	f.mu.Lock()
-	if last := len(f.kept[c]) - 1; last >= 0 {
-		s := f.kept[c][last]
-		f.kept[c][last] = nil
-		f.kept[c] = f.kept[c][:last]
+	if last := len(f.free[c]) - 1; last >= 0 {
+		s := f.free[c][last]
+		f.free[c][last] = nil
+		f.free[c] = f.free[c][:last]
 		f.unneeded[c] = min(f.unneeded[c], last)
 		f.elements -= cap(s)
 		f.mu.Unlock()
@@ -67,25 +67,25 @@ func (f *freeList[T]) get(n int) []T {
 	return make([]T, 0, f.smallest<<(classStep*c))
 }
 
-// grow returns s with room for n elements in all.
+// grow returns s with a capacity of at least n.
 func (f *freeList[T]) grow(s []T, n int) []T {
 	if n <= cap(s) {
 		return s
 	}
 	if f.class(n) < 0 {
-		n = max(n, cap(s)+cap(s)/2) // larger than all classes, but still not record by record
+		n = max(n, cap(s)+cap(s)/2) // grow geometrically beyond the largest class too
 	}
 	bigger := append(f.get(n), s...)
 	f.put(s)
 	return bigger
 }
 
-// put takes back a slice, which the caller must not use any more. Its length must cover
-// all that was written, because no more is cleared.
+// put returns s to the list; the caller must not use it again. Its length must cover
+// every element that was written, because only those are cleared.
 func (f *freeList[T]) put(s []T) {
 	c := f.class(cap(s))
 	if c < 0 || cap(s) != f.smallest<<(classStep*c) {
-		return // not made by get
+		return // not allocated by get
 	}
 	if f.clear != nil {
 		f.clear(s)
@@ -99,17 +99,17 @@ func (f *freeList[T]) put(s []T) {
 	if f.elements+cap(s) > f.limit {
 		return
 	}
-	f.kept[c] = append(f.kept[c], s[:0])
+	f.free[c] = append(f.free[c], s[:0])
 	f.elements += cap(s)
 }
 
-// sweep gives up the slices that were not needed since the last sweep.
+// sweep releases the slices that have gone unused since the last sweep.
 func (f *freeList[T]) sweep(now time.Time) {
 	f.swept = now
-	for c := range f.kept {
-		unneeded := min(f.unneeded[c], len(f.kept[c]))
+	for c := range f.free {
+		unneeded := min(f.unneeded[c], len(f.free[c]))
 		f.elements -= unneeded * (f.smallest << (classStep * c))
-		f.kept[c] = slices.Delete(f.kept[c], 0, unneeded)
-		f.unneeded[c] = len(f.kept[c])
+		f.free[c] = slices.Delete(f.free[c], 0, unneeded)
+		f.unneeded[c] = len(f.free[c])
 	}
 }

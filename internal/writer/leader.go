@@ -10,13 +10,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// findLeader looks for p's leader in the cached metadata. If there is none, p is
-// paused until newer metadata has come.
+// findLeader looks up p's leader in the cached metadata. If there is none, p is paused
+// until the metadata is refreshed.
 func (p *partition) findLeader() {
 	w := p.tx.w
-	metadata := w.cluster.CachedTopic(p.topic.name) // nil if the topic was not used for long
+	metadata := w.cluster.CachedTopic(p.topic.name) // nil if the topic has not been used recently
 	if metadata != nil && p.recreated(metadata) && !p.switchTopic(metadata.ID) {
-		p.tx.fail(p.topic.refused(p.errorf(errRecreated)), false)
+		p.tx.fail(p.topic.rejectionError(p.errorf(errRecreated)), false)
 		return
 	}
 	leader, err := int32(-1), error(nil)
@@ -39,7 +39,7 @@ func (p *partition) findLeader() {
 		err = kerr.LeaderNotAvailable
 	}
 	if permanent(err) {
-		p.tx.fail(p.topic.refused(p.errorf(err)), false)
+		p.tx.fail(p.topic.rejectionError(p.errorf(err)), false)
 		return
 	}
 	fresh := metadata != p.countedMetadata
@@ -47,10 +47,11 @@ func (p *partition) findLeader() {
 	p.noLeader(err, fresh)
 }
 
-// noLeader pauses p, which has no leader, or whose leader does not know it, until newer
-// metadata has come. It fails the transaction if the client is closed, or if brokers
-// have said more than UnknownTopicRetries times that the partition does not exist. Only
-// a fresh answer counts for that, not the same metadata once more.
+// noLeader pauses p until the metadata is refreshed, because p has no leader or its
+// leader does not know it. It fails the transaction if the client is closed, or if
+// brokers have reported more than UnknownTopicRetries times that the partition does not
+// exist. Only fresh responses count toward that limit, not repeated reads of the same
+// metadata.
 func (p *partition) noLeader(err error, fresh bool) {
 	w := p.tx.w
 	select {
@@ -60,25 +61,25 @@ func (p *partition) noLeader(err error, fresh bool) {
 	default:
 	}
 	p.fails++
-	p.noteFailure(err)
+	p.recordFailure(err)
 	pause := p.pauseAfterMetadata()
 	if errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.UnknownTopicID) {
 		if fresh {
 			p.unknown++
 		}
 		if w.opts.UnknownRetries >= 0 && p.unknown > w.opts.UnknownRetries {
-			p.tx.fail(p.topic.refused(p.errorf(err)), false)
+			p.tx.fail(p.topic.rejectionError(p.errorf(err)), false)
 			return
 		}
-		if p.unknown > 1 { // as long as lookUpTopic does, because they are limited by number
+		if p.unknown > 1 { // back off like lookUpTopic, because the number of retries is limited
 			pause = w.backoff(int(p.unknown))
 		}
 	}
 	p.awaitMetadata(pause)
 }
 
-// pauseAfterMetadata returns how long p waits after newer metadata has come. The first
-// time it does not wait.
+// pauseAfterMetadata returns how long p waits after a metadata refresh. The first retry
+// does not wait.
 func (p *partition) pauseAfterMetadata() time.Duration {
 	if p.fails <= 1 {
 		return 0
@@ -86,9 +87,10 @@ func (p *partition) pauseAfterMetadata() time.Duration {
 	return p.tx.w.retryAfter(p.fails-1, 0)
 }
 
-// backOff pauses p, whose batch in q was refused, for d. The partitions of a request with the
-// same pause share a timer. With one each, the first would be sent alone, and the sink would
-// look at all of them once for each (TestRefusedPartitionsAreSentAgainTogether).
+// backOff pauses p for d after its batch in q was rejected. Partitions of a request with
+// the same backoff share a timer. With one timer each, the first would be sent alone, and
+// the sink would scan all partitions once per timer
+// (TestRejectedPartitionsAreRetriedTogether).
 func (q *request) backOff(p *partition, d time.Duration) {
 	p.paused, p.pause = true, d
 	if q.backingOff == nil {
@@ -108,7 +110,7 @@ func (q *request) backOff(p *partition, d time.Duration) {
 	})
 }
 
-// resume ends a pause. The leader may be another one by now.
+// resume unpauses p. Its leader may have changed meanwhile.
 func (p *partition) resume() {
 	if !p.paused {
 		return
@@ -119,8 +121,8 @@ func (p *partition) resume() {
 	}
 }
 
-// awaitMetadata pauses p until newer metadata of its topic has come, and then for
-// another pause. One request serves all partitions of the topic.
+// awaitMetadata pauses p until its topic's metadata is refreshed, and for pause after
+// that. One request serves all partitions of the topic.
 func (p *partition) awaitMetadata(pause time.Duration) {
 	t := p.topic
 	p.paused, p.pause = true, pause
@@ -131,9 +133,9 @@ func (p *partition) awaitMetadata(pause time.Duration) {
 	}
 }
 
-// refreshLeaders asks for metadata of a topic and resumes the partitions that wait for
-// it. Those with a pause are resumed together, after the longest: if they fail again,
-// one request for metadata serves all of them again.
+// refreshLeaders refreshes a topic's metadata and resumes the partitions waiting for it.
+// Those with a backoff resume together after the longest one, so that they share one
+// Metadata request if they fail again.
 func (w *Writer) refreshLeaders(ctx context.Context, t *topic) {
 	select {
 	case <-w.cluster.RefreshTopics(t.name):

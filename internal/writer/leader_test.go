@@ -13,7 +13,7 @@ import (
 
 // The leader changes while batches are in flight: they are sent to the new one, in order.
 func TestLeaderChanges(t *testing.T) {
-	each(t, map[string]bool{"known by metadata": false, "known by a hint in the answer": true}, func(t *testing.T, hinted bool) {
+	each(t, map[string]bool{"known by metadata": false, "known by a hint in the response": true}, func(t *testing.T, hinted bool) {
 		r := newRig(t, smallBatches)
 		r.brokers.delay = time.Millisecond
 		var leader atomic.Int32
@@ -49,9 +49,9 @@ func TestLeaderChanges(t *testing.T) {
 	})
 }
 
-// While the old leader does not answer a request, nothing of the partition is sent to
-// the new one, which would refuse it as out of order.
-func TestNewLeaderWaitsForAnswersOfTheOldOne(t *testing.T) {
+// While the old leader does not respond to a request, nothing of the partition is sent to
+// the new one, which would reject it as out of order.
+func TestNewLeaderWaitsForResponsesFromTheOldOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, smallBatches)
 		r.brokers.delay = time.Millisecond
@@ -98,10 +98,10 @@ func TestPartitionWithoutALeaderWaits(t *testing.T) {
 	})
 }
 
-// Metadata forgets a topic that was not used for long. It is asked for again, and does
+// Metadata forgets a topic that was not used for long. It is requested again, and does
 // not count as missing.
 func TestTopicNotUsedForLong(t *testing.T) {
-	each(t, map[string]int{"brokers answer": 0, "no broker answers at first": 5}, func(t *testing.T, silent int) {
+	each(t, map[string]int{"brokers respond": 0, "no broker responds at first": 5}, func(t *testing.T, silent int) {
 		r := newRig(t, unknownRetries(0))
 		r.begin()
 		p := r.produce(0, "a")

@@ -9,13 +9,14 @@ import (
 	"github.com/ktxn/ktxn/internal/link"
 )
 
-// Under the new rules a Produce adds its partitions to the transaction: the broker asks
-// the coordinator to. The coordinator adds for one request at a time; what comes
-// meanwhile is refused and has to be sent again after a back-off. So of the requests
-// with partitions that are new to the transaction, only one is in flight, and such
-// partitions wait for its answer (TestNewPartitionsGoOneRequestAtATime).
+// With transaction version 2 (TV2), the broker that receives a Produce adds its
+// partitions to the transaction through the coordinator. The coordinator handles one such
+// request at a time; concurrent ones are rejected and must be retried after a backoff. So
+// only one request with partitions that are new to the transaction is in flight at a
+// time, and other new partitions wait for its response
+// (TestNewPartitionsGoOneRequestAtATime).
 
-// addTimeout limits that wait, since the broker may be gone.
+// addTimeout limits that wait, since the broker may be down.
 const addTimeout = 500 * time.Millisecond
 
 // newPartitionsWait reports whether partitions that are new to the transaction have to
@@ -27,7 +28,7 @@ func (q *request) addsPartitions() bool {
 	return slices.ContainsFunc(q.batches, func(b *batch) bool { return !b.p.accepted })
 }
 
-// beginAdding has new partitions wait for q.
+// beginAdding makes new partitions wait for q.
 func (q *request) beginAdding() {
 	tx := q.tx
 	tx.adding = q
@@ -40,7 +41,8 @@ func (q *request) beginAdding() {
 	})
 }
 
-// endAdding has new partitions no longer wait for q, and reports whether they did.
+// endAdding releases the new partitions waiting for q, and reports whether q was blocking
+// them.
 func (q *request) endAdding() bool {
 	if q.tx.adding != q {
 		return false
@@ -55,9 +57,10 @@ func (q *request) endAdding() bool {
 
 var _ link.NewPartitionsHolder = (*transaction)(nil)
 
-// HoldNewPartitions lets the session add something else to the transaction. It returns
-// when no request with new partitions is in flight, or has been for addTimeout. No other
-// is sent until release is called or addTimeout has passed again.
+// HoldNewPartitions lets the session add something else to the transaction. It waits
+// until any request with new partitions has completed or has been in flight for
+// addTimeout. No further one is sent until release is called or another addTimeout has
+// passed.
 func (tx *transaction) HoldNewPartitions(ctx context.Context) (release func()) {
 	w := tx.w
 	w.mu.Lock()

@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/writer"
 )
 
-// The coordinator adds the partitions of one request at a time, and brokers refuse what
+// The coordinator adds the partitions of one request at a time, and brokers reject what
 // comes meanwhile.
 func TestNewPartitionsGoOneRequestAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -30,7 +30,7 @@ func TestNewPartitionsGoOneRequestAtATime(t *testing.T) {
 		r.commit()
 		p.require(480, nil)
 		known := make(map[int32]bool)
-		var answered time.Time // the last request with new partitions
+		var responded time.Time // the last request with new partitions
 		for _, s := range r.brokers.sent() {
 			isNew := false
 			for _, b := range s.batches {
@@ -38,32 +38,32 @@ func TestNewPartitionsGoOneRequestAtATime(t *testing.T) {
 				known[b.partition] = true
 			}
 			if isNew {
-				require.False(t, s.sent.Before(answered))
-				answered = s.answered
+				require.False(t, s.sent.Before(responded))
+				responded = s.responded
 			}
 		}
 	})
 }
 
-// Under the old rules the session has added the partitions, and no request waits.
-func TestNewPartitionsDoNotWaitUnderOldRules(t *testing.T) {
+// Before TV2, the session has added the partitions, and no request waits.
+func TestNewPartitionsDoNotWaitBeforeTV2(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.session.version = 0
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
 		r.produce(0, "a")
 		r.produce(1, "b")
 		synctest.Wait()
 		require.Len(t, r.brokers.sent(), 2)
-		answer()
+		release()
 		r.commit()
 	})
 }
 
 // New partitions that can be sent at the same time are in one request: a second one would
-// have to wait for the answer to the first.
-func TestNewPartitionsLeaveTogether(t *testing.T) {
+// have to wait for the response to the first.
+func TestNewPartitionsAreSentTogether(t *testing.T) {
 	type delay struct {
 		begin func(r *rig) (end func())
 		value string
@@ -119,7 +119,7 @@ func TestNewPartitionsDoNotWaitForSlowCompression(t *testing.T) {
 	})
 }
 
-// holdNode has the requests to a node answered when release is called.
+// holdNode delays a node's responses until release is called.
 func (r *rig) holdNode(node int32) (release func()) {
 	hold := make(chan struct{})
 	r.brokers.set(func(n int32, _ int, _ *kmsg.ProduceRequest) *reply {
@@ -131,11 +131,11 @@ func (r *rig) holdNode(node int32) (release func()) {
 	return func() { close(hold) }
 }
 
-// If a broker does not answer, new partitions of other brokers wait for half a second.
+// If a broker does not respond, new partitions of other brokers wait for half a second.
 func TestNewPartitionsWaitForASilentBrokerOnlyBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.holdNode(1)
+		release := r.holdNode(1)
 		r.begin()
 		p := r.produce(0, "a")
 		synctest.Wait()
@@ -143,7 +143,7 @@ func TestNewPartitionsWaitForASilentBrokerOnlyBriefly(t *testing.T) {
 		require.NoError(t, r.src.ProduceSync(bg, rec(1, "b")).FirstErr())
 		require.Equal(t, 500*time.Millisecond, time.Since(begun))
 		require.Zero(t, p.len())
-		answer()
+		release()
 		r.commit()
 		p.require(1, nil)
 	})
@@ -153,7 +153,7 @@ func TestNewPartitionsWaitForASilentBrokerOnlyBriefly(t *testing.T) {
 func TestNewPartitionsDoNotHoldUpOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.holdNode(2)
+		release := r.holdNode(2)
 		r.begin()
 		require.NoError(t, r.src.ProduceSync(bg, rec(0, "a")).FirstErr())
 		p := r.produce(1, "new, at the other broker")
@@ -166,7 +166,7 @@ func TestNewPartitionsDoNotHoldUpOthers(t *testing.T) {
 		}
 		require.Zero(t, time.Since(begun))
 		require.Zero(t, p.len())
-		answer()
+		release()
 		r.commit()
 		p.require(2, nil)
 	})
@@ -176,7 +176,7 @@ func TestNewPartitionsDoNotHoldUpOthers(t *testing.T) {
 func TestSessionHoldsNewPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		respond := r.brokers.holdFirst()
 		tx := r.begin()
 		r.produce(0, "a")
 		synctest.Wait()
@@ -188,7 +188,7 @@ func TestSessionHoldsNewPartitions(t *testing.T) {
 			t.Fatal("it must wait for the request with a new partition")
 		default:
 		}
-		answer()
+		respond()
 		release := <-held
 		p := r.produce(2, "new")
 		require.NoError(t, r.src.ProduceSync(bg, rec(0, "b")).FirstErr())
@@ -200,7 +200,7 @@ func TestSessionHoldsNewPartitions(t *testing.T) {
 	})
 }
 
-func TestRefusedPartitionsAreSentAgainTogether(t *testing.T) {
+func TestRejectedPartitionsAreRetriedTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.cluster.set("t", 1, 1, 1, 1, 1, 1, 1)

@@ -10,20 +10,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Options are the options that all users of a writer share. Start from
-// DefaultOptions: the zero value does not work. kgo's options of the same names say
-// what each means.
+// Options are the options that all users of a writer share. Start from DefaultOptions:
+// the zero value is not usable. The fields correspond to the kgo options of the same
+// names.
 type Options struct {
-	// Compressor compresses batches, unless it is nil. Codecs are the codecs that
-	// it was made from, by which two Options are compared; nil if the user has
-	// made it.
+	// Compressor compresses batches, unless it is nil. Codecs lists the codecs it was built
+	// from, for comparing Options; it is nil for a user-supplied compressor.
 	Compressor kgo.Compressor
 	Codecs     []kgo.CompressionCodec
 
 	BatchMaxBytes      func(topic string) int32 // of a whole batch before compression
 	MaxBufferedRecords int64
 	MaxBufferedBytes   int64 // of keys, values and headers; 0 for no limit
-	MaxInflight        int   // requests for each broker, 1 to 5
+	MaxInflight        int   // requests per broker, 1 to 5
 	Linger             time.Duration
 	ManualFlushing     bool
 	RequestTimeout     time.Duration // for the broker
@@ -32,11 +31,11 @@ type Options struct {
 	UnknownRetries     int64 // -1 for no limit
 }
 
-// MaxInflight is the number of a producer's last batches that a partition's leader
-// recognises when they are sent again.
+// MaxInflight is how many of a producer's most recent batches a partition's leader can
+// deduplicate.
 const MaxInflight = 5
 
-// DefaultOptions returns the options of a writer that nobody has configured.
+// DefaultOptions returns the options of an unconfigured writer.
 func DefaultOptions() Options { return defaultOptions() }
 
 var defaultOptions = sync.OnceValue(newDefaultOptions) // all writers share the compressor
@@ -61,8 +60,8 @@ func newDefaultOptions() Options {
 // defaultBatchMaxBytes is Kafka's default of max.message.bytes.
 func defaultBatchMaxBytes(string) int32 { return 1_000_012 }
 
-// differs returns the name of the first option in which o and other differ, "" if there
-// is none. Functions and compressors of the user must be the same value.
+// differs returns the name of the first option in which o and other differ, or "".
+// User-supplied functions and compressors must be identical.
 func (o *Options) differs(other *Options) string {
 	for _, c := range []struct {
 		name string
@@ -97,14 +96,14 @@ func (o *Options) sameCompressor(other *Options) bool {
 	return reflect.TypeOf(o.Compressor).Comparable() && o.Compressor == other.Compressor
 }
 
-// sameBatchMaxBytes compares the functions by their code and by one result, because all
-// closures that kgo.ProducerBatchMaxBytes makes have the same code.
+// sameBatchMaxBytes compares the functions by code pointer and by one result, because all
+// closures created by kgo.ProducerBatchMaxBytes share their code.
 func (o *Options) sameBatchMaxBytes(other *Options) bool {
 	return reflect.ValueOf(o.BatchMaxBytes).Pointer() == reflect.ValueOf(other.BatchMaxBytes).Pointer() &&
 		o.BatchMaxBytes("") == other.BatchMaxBytes("")
 }
 
-// ConflictError is the error of a producer whose options differ from those of another
+// ConflictError is returned when a producer's options differ from those of another
 // producer of the same session.
 type ConflictError struct{ Option string }
 

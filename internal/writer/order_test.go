@@ -35,17 +35,17 @@ func TestRequestsArePipelined(t *testing.T) {
 }
 
 // A batch that is not full is sent when nothing is in flight to its broker.
-func TestPartialBatchesWaitForTheAnswer(t *testing.T) {
+func TestPartialBatchesWaitForTheResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		release := r.brokers.holdFirst()
 		r.begin()
 		p := r.produce(0, "a")
 		synctest.Wait()
 		p.produce(0, numbered("b", 10)...).produce(2, numbered("c", 10)...)
 		synctest.Wait()
 		require.Len(t, r.brokers.sent(), 1)
-		answer()
+		release()
 		synctest.Wait()
 		require.Len(t, r.brokers.sent(), 2)
 		require.Len(t, r.brokers.sent()[1].batches, 2, "both partitions in one request")
@@ -77,7 +77,7 @@ func TestBusyPartitionsDoNotStarveAQuietOne(t *testing.T) {
 	})
 }
 
-// One request fails while four are in flight behind it. Their batches are refused as out
+// One request fails while four are in flight behind it. Their batches are rejected as out
 // of order, unless the first was appended; each is sent once more, in order, and no other.
 func TestFailedRequestIsRepeatedInOrder(t *testing.T) {
 	type failure struct {
@@ -87,8 +87,8 @@ func TestFailedRequestIsRepeatedInOrder(t *testing.T) {
 	}
 	each(t, map[string]failure{
 		"lost on the way":    {reply{err: errReset}, 1, 5},
-		"its answer lost":    {reply{append: true, err: errReset}, 1, 1},
-		"refused":            {reply{code: kerr.ConcurrentTransactions.Code}, 1, 5},
+		"its response lost":  {reply{append: true, err: errReset}, 1, 1},
+		"rejected":           {reply{code: kerr.ConcurrentTransactions.Code}, 1, 5},
 		"the leader changes": {reply{code: kerr.NotLeaderForPartition.Code}, 2, 5},
 	}, func(t *testing.T, failure failure) {
 		r := newRig(t, smallBatches)

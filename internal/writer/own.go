@@ -7,19 +7,19 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// maxOwners limits the goroutines that call Txn.Own under the old rules, where the
-// session adds the partitions of concurrent calls in one request. Under the new rules,
-// all calls wait for the same, the markers of the last transaction, so there is one.
+// maxOwners limits the goroutines that call Txn.Own before TV2, where the session adds
+// the partitions of concurrent calls in one request. With TV2, every call only waits for
+// the previous transaction's markers, so one goroutine is enough.
 const maxOwners = 64
 
-// askToOwn has the session add p to the transaction. That may wait for the markers of
-// the last transaction and for the coordinator, so it happens in another goroutine,
-// and batches fill up meanwhile.
-func (p *partition) askToOwn(topicID [16]byte) {
+// queueOwn queues p to be added to the transaction. Txn.Own may wait for the previous
+// transaction's markers and for the coordinator, so it runs in another goroutine while
+// batches fill up.
+func (p *partition) queueOwn(topicID [16]byte) {
 	w := p.tx.w
 	p.own, p.topicID = owning, topicID
 	w.unowned = append(w.unowned, p)
-	if w.owners == 0 || !p.tx.newRules && w.owners < maxOwners {
+	if w.owners == 0 || !p.tx.tv2 && w.owners < maxOwners {
 		w.owners++
 		go w.ownPartitions()
 	}
@@ -35,9 +35,9 @@ type ownCall struct {
 
 // ownPartitions calls Txn.Own for partitions until none is left.
 //
-// Under the new rules, the results for all that wait take effect together. Otherwise some
-// would be sent at once, and the others would have to wait for the answer to that request
-// (TestNewPartitionsLeaveTogether).
+// With TV2, the results for all queued partitions are applied together. Otherwise some
+// would be sent immediately, and the rest would have to wait for the response to that
+// request (TestNewPartitionsAreSentTogether).
 func (w *Writer) ownPartitions() {
 	calls := make([]ownCall, 0, 8)
 	w.mu.Lock()
@@ -48,7 +48,7 @@ func (w *Writer) ownPartitions() {
 		call.seq, call.err = p.tx.txn.Own(p.tx.ctx, p.topic.name, call.topicID, p.id)
 		w.mu.Lock()
 		calls = append(calls, call)
-		if len(w.unowned) == 0 || !p.tx.newRules {
+		if len(w.unowned) == 0 || !p.tx.tv2 {
 			w.ownReturned(calls)
 			calls = calls[:0]
 		}
@@ -57,7 +57,8 @@ func (w *Writer) ownPartitions() {
 	w.unlockAndSend()
 }
 
-// ownReturned takes the results of calls, and sends what has waited for them.
+// ownReturned applies the results of calls and sends the batches that were waiting for
+// them.
 func (w *Writer) ownReturned(calls []ownCall) {
 	due := false
 	for _, call := range calls {
@@ -66,7 +67,7 @@ func (w *Writer) ownReturned(calls []ownCall) {
 			w.unowned = append(w.unowned, p)
 			continue
 		}
-		p.ownAnswered(call.seq, call.err)
+		p.applyOwnResult(call.seq, call.err)
 		due = due || p.due()
 	}
 	if due {
@@ -74,8 +75,8 @@ func (w *Writer) ownReturned(calls []ownCall) {
 	}
 }
 
-// popFirst removes the first element of a queue. The room of the last one is used again, so
-// that a queue which has one element at a time allocates only once.
+// popFirst removes the first element of a queue. The last slot is reused, so a queue that
+// holds one element at a time allocates only once.
 func popFirst[T any](queue *[]*T) *T {
 	q := *queue
 	first := q[0]
@@ -86,12 +87,12 @@ func popFirst[T any](queue *[]*T) *T {
 	return first
 }
 
-// ownAnswered takes what Txn.Own has returned for p.
-func (p *partition) ownAnswered(seq int32, err error) {
+// applyOwnResult applies the result of Txn.Own to p.
+func (p *partition) applyOwnResult(seq int32, err error) {
 	if err != nil {
 		select {
 		case <-p.tx.gate:
-			if errors.Is(err, txnsession.ErrState) { // the transaction fails or aborts for a reason of the session's
+			if errors.Is(err, txnsession.ErrState) { // the session itself is failing or aborting the transaction
 				p.tx.abort()
 				return
 			}
@@ -109,15 +110,15 @@ func (p *partition) ownAnswered(seq int32, err error) {
 	}
 }
 
-// switchTopic moves p to a topic that has replaced the one that p was added to the
-// transaction with: the metadata may have been out of date when the transaction began.
-// It returns false if it is too late for that, because the old topic may have a batch.
+// switchTopic moves p to a recreated topic, since the metadata may have been stale when
+// the transaction began. It returns false if it is too late, because a batch may have
+// been written to the old topic.
 func (p *partition) switchTopic(topicID [16]byte) bool {
 	if p.accepted || p.inflight > 0 {
 		return false
 	}
 	if p.own == owning {
-		p.topicID = topicID // ownPartitions sees the change and asks again
+		p.topicID = topicID // ownPartitions sees the change and calls Own again
 		return true
 	}
 	if slices.ContainsFunc(p.batches, func(b *batch) bool { return b.maybeSent }) {
@@ -129,6 +130,6 @@ func (p *partition) switchTopic(topicID [16]byte) bool {
 			b.state = batchClosed
 		}
 	}
-	p.askToOwn(topicID)
+	p.queueOwn(topicID)
 	return true
 }

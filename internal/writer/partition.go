@@ -16,26 +16,26 @@ type partition struct {
 	id    int32
 
 	batches  []*batch  // whose promises have not been queued, oldest first; the last one may be open
-	one      [1]*batch // room for the first of them
+	one      [1]*batch // initial backing array of batches
 	buffered int64     // records in batches
 
 	own     ownership
-	topicID [16]byte // as the session was asked to add it
+	topicID [16]byte // as passed to Txn.Own
 	nextSeq int32    // for the next batch that is closed
 
 	sink       *sink // of the leader, nil if unknown
-	listedIn   *sink // the one that has the partition in its list
+	listedIn   *sink // the sink whose list includes the partition
 	inflight   int   // requests with a batch of the partition
-	inflightAt *sink // the one that sent them
+	inflightAt *sink // the sink that sent them
 	lastReq    *request
-	accepted   bool // a batch was, so the coordinator and the leader know that the transaction writes to the partition
+	accepted   bool // a batch was accepted, so the coordinator and the leader know that the transaction writes to the partition
 
 	// Retries.
-	paused          bool             // until a back-off is over or newer metadata has come
-	pause           time.Duration    // of the back-off, without the wait for metadata
-	fails           int              // in a row
-	unknown         int64            // answers in a row that the topic or partition does not exist
-	countedMetadata *transport.Topic // the last that was counted in unknown
+	paused          bool             // until a backoff expires or the metadata is refreshed
+	pause           time.Duration    // the backoff, excluding the wait for metadata
+	fails           int              // consecutive failures
+	unknown         int64            // consecutive responses that the topic or partition does not exist
+	countedMetadata *transport.Topic // the metadata last counted in unknown
 	lastFailure     waitReason       // since the last success
 }
 
@@ -45,11 +45,11 @@ type ownership uint8
 
 const (
 	unowned ownership = iota
-	owning            // the session is being asked
+	owning            // Txn.Own is queued or in progress
 	owned             // nextSeq is set
 )
 
-// openBatch returns the batch that takes records, nil if there is none.
+// openBatch returns the batch that accepts records, or nil if there is none.
 func (p *partition) openBatch() *batch {
 	if n := len(p.batches); n > 0 && p.batches[n-1].state == batchOpen {
 		return p.batches[n-1]
@@ -57,9 +57,9 @@ func (p *partition) openBatch() *batch {
 	return nil
 }
 
-// newBatch opens a batch. For the first one it also looks for the partition's leader
-// and has the session add the partition to the transaction. It returns nil if the
-// transaction failed because there can be no leader.
+// newBatch opens a batch. For the first one it also looks up the partition's leader and
+// queues the partition to be added to the transaction. It returns nil if the leader
+// lookup failed the transaction.
 func (p *partition) newBatch() *batch {
 	w := p.tx.w
 	p.topic.useCachedMetadata(w)
@@ -75,14 +75,14 @@ func (p *partition) newBatch() *batch {
 		p.sink.add(p)
 	}
 	if p.own == unowned {
-		p.askToOwn(p.topic.metadata.ID)
+		p.queueOwn(p.topic.metadata.ID)
 	}
 	w.watchDeadlines()
 	w.watchLinger(b)
 	return b
 }
 
-// close has b take no more records, so that it can be sent.
+// close stops b from accepting records, so that it can be sent.
 func (p *partition) close(b *batch) {
 	b.state = batchClosed
 	b.numRecords, b.plainLen = len(b.recs), len(b.buf)
@@ -92,15 +92,15 @@ func (p *partition) close(b *batch) {
 	p.tx.w.finish(b)
 }
 
-// number gives b its sequence number.
+// number assigns b its sequence number.
 func (p *partition) number(b *batch) {
 	b.seq, b.numbered = p.nextSeq, true
 	p.nextSeq = addSequence(p.nextSeq, b.numRecords)
 }
 
-// nextBatch returns the oldest batch that is in no request, nil if there is none or it
-// may not be sent yet: the leader recognises no more than the last MaxInflight batches,
-// and must still recognise the oldest if its answer is lost and it is sent again.
+// nextBatch returns the oldest unsent batch, or nil if there is none or it may not be
+// sent yet: the leader deduplicates only the last MaxInflight batches, and must still
+// recognize the oldest if it is retried after a lost response.
 func (p *partition) nextBatch() *batch {
 	for _, b := range p.batches[:min(len(p.batches), MaxInflight)] {
 		if b.state < batchSent {
@@ -110,19 +110,19 @@ func (p *partition) nextBatch() *batch {
 	return nil
 }
 
-// hasUnsent reports whether a batch is in no request.
+// hasUnsent reports whether any batch is waiting to be put in a request.
 func (p *partition) hasUnsent() bool {
 	return slices.ContainsFunc(p.batches, func(b *batch) bool { return b.state < batchSent })
 }
 
 // sendableBy reports whether s may send the next batch now.
 //
-// As long as no batch has been accepted, only one is in flight: a leader without a
-// record of the producer takes any sequence number for the first, so if the second
-// batch came first, the first one would be refused.
+// Until a batch has been accepted, only one is in flight: a leader with no state for the
+// producer accepts any initial sequence number, so if the second batch arrived first, the
+// first would be rejected.
 //
-// After a move to another broker, nothing is sent before the old one has answered
-// all: the new leader would refuse it as out of order, again and again.
+// After a leader change, nothing is sent until all requests to the old leader have
+// completed, because the new leader would keep rejecting it as out of order.
 func (p *partition) sendableBy(s *sink) bool {
 	if p.paused || p.own != owned || p.sink != s || !p.accepted && p.tx.newPartitionsWait() {
 		return false
@@ -130,33 +130,33 @@ func (p *partition) sendableBy(s *sink) bool {
 	return p.inflight == 0 || p.accepted && p.inflightAt == s
 }
 
-// sendIfDue has the leader's sink look for something to send, if that is due.
+// sendIfDue triggers the leader's sink if p is due.
 func (p *partition) sendIfDue() {
 	if p.due() {
 		p.sink.send()
 	}
 }
 
-// due reports whether the leader's sink should look for something to send now. A sink
-// looks at all its partitions, of which there may be thousands, so a partition does not
-// ask for it when something else will make the sink look in time.
+// due reports whether the leader's sink should scan for batches to send now. A sink scans
+// all its partitions, possibly thousands, so a partition does not trigger a scan when
+// another event will trigger one in time.
 func (p *partition) due() bool {
 	s, w := p.sink, p.tx.w
-	if s == nil || p.own != owned || !p.accepted && p.tx.newPartitionsWait() { // it looks when that wait is over
+	if s == nil || p.own != owned || !p.accepted && p.tx.newPartitionsWait() { // the sink scans when that wait is over
 		return false
 	}
 	b := p.nextBatch()
 	if b == nil || b.state != batchOpen || w.flushes > 0 || w.syncProduces > 0 || w.waitingProduces > 0 {
 		return true
 	}
-	if w.opts.Linger > 0 { // it looks when the timer fires
+	if w.opts.Linger > 0 { // the sink scans when the timer fires
 		return time.Since(b.since) >= w.opts.Linger
 	}
-	return len(s.inflight) == 0 // it looks when the next answer comes
+	return len(s.inflight) == 0 // otherwise the sink scans on the next response
 }
 
-// dropUnsent fails the batches that are in no request, or in one that has not been
-// encoded, which is then sent without them.
+// dropUnsent fails the batches that are not in a request, or whose request has not been
+// encoded yet. Such a request is sent without them.
 func (p *partition) dropUnsent(err error) {
 	for _, b := range p.batches {
 		switch {
@@ -169,7 +169,7 @@ func (p *partition) dropUnsent(err error) {
 	p.queueFinished()
 }
 
-// fail ends a batch that is in no request any more.
+// fail fails a batch that is not in a request.
 func (b *batch) fail(err error) {
 	b.state, b.err = batchFailed, err
 	b.p.tx.mayArrive = b.p.tx.mayArrive || b.maybeSent
@@ -178,23 +178,23 @@ func (b *batch) fail(err error) {
 	}
 }
 
-// abandon ends a batch that is in a request, without waiting for the answer.
+// abandon fails a batch that is in a request, without waiting for the response.
 func (b *batch) abandon(err error) {
 	b.state, b.abandoned, b.err = batchFailed, true, err
 	b.maybeSent = b.maybeSent || !b.req.withhold()
 	b.p.tx.mayArrive = b.p.tx.mayArrive || b.maybeSent
 }
 
-// unanswered reports whether a request that may have been written has a batch of the
-// partition.
-func (p *partition) unanswered() bool {
+// awaitsResponse reports whether a batch of p is in an in-flight request that may have
+// been written.
+func (p *partition) awaitsResponse() bool {
 	return p.inflight > 0 && slices.ContainsFunc(p.inflightAt.inflight, func(q *request) bool {
 		return q.tx == p.tx && q.maybeWritten() && slices.ContainsFunc(q.batches, func(b *batch) bool { return b.p == p })
 	})
 }
 
-// queueFinished queues the promises of the oldest batches, as far as these are
-// finished. A newer batch that was accepted first waits, to keep promises in order.
+// queueFinished queues the promises of the finished batches at the head of the queue. A
+// newer batch that was accepted first waits, to keep promises in order.
 func (p *partition) queueFinished() {
 	w := p.tx.w
 	n := 0

@@ -11,8 +11,8 @@ import (
 type topicPartitioner struct {
 	topic      *topic
 	p          kgo.TopicPartitioner
-	byBackup   kgo.TopicBackupPartitioner     // p, if it is one
-	onNewBatch kgo.TopicPartitionerOnNewBatch // p, if it is one
+	byBackup   kgo.TopicBackupPartitioner     // p, if it implements the interface
+	onNewBatch kgo.TopicPartitionerOnNewBatch // p, if it implements the interface
 	backup     backupIter
 }
 
@@ -49,7 +49,7 @@ func (tp *topicPartitioner) choose(tx *transaction, r *kgo.Record) (int, *noPart
 	if tp.byBackup != nil {
 		tp.backup = backupIter{tx, t, choice, n}
 		i = tp.byBackup.PartitionByBackup(r, n, &tp.backup)
-		tp.backup.tx = nil // else it would stay in memory after its end
+		tp.backup.tx = nil // do not retain the transaction after it ends
 	} else {
 		i = tp.p.Partition(r, n)
 	}
@@ -95,7 +95,7 @@ func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic,
 	millis := rec.r.Timestamp.UnixMilli()
 	for first := true; ; first = false {
 		i, missing := tp.choose(tx, rec.r)
-		if missing != nil && missing.index >= len(t.metadata.Partitions) { // it may have been added lately
+		if missing != nil && missing.index >= len(t.metadata.Partitions) { // it may have been added recently
 			w.awaitTopic(t, tx, waitingRecord{rec, ctx, time.Now()}, missing)
 			return
 		}
@@ -112,7 +112,7 @@ func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic,
 			size, fits = b.fits(rec.r, millis, t.maxBytes)
 		}
 		if !fits && first && tp.onNewBatch != nil {
-			// As in kgo, the partitioner hears of the new batch and may choose again.
+			// As in kgo, the partitioner is notified of the new batch and may choose again.
 			tp.onNewBatch.OnNewBatch()
 			continue
 		}
@@ -136,7 +136,7 @@ func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic,
 	}
 }
 
-// buffer encodes a record into p's open batch, and has the batch sent if it is time.
+// buffer encodes a record into p's open batch, and sends the batch if it is due.
 func (p *partition) buffer(ctx context.Context, b *batch, rec promisedRecord, millis int64, size encodedSize) {
 	w := p.tx.w
 	rec.r.Partition = p.id

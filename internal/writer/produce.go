@@ -11,13 +11,13 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// SourceOptions are the options that each user of a writer has for itself.
+// SourceOptions are the options that may differ between the users of a writer.
 type SourceOptions struct {
 	Partitioner kgo.Partitioner
 	Topic       string // for records without a topic
-	TopicAlways bool   // Topic is for all records
+	TopicAlways bool   // Topic overrides each record's own
 	NeverWaits  bool   // records take space even if the buffer is full
-	// Explain, if set, says what it means for this user that brokers have refused its records.
+	// Explain, if set, adds context to the error when brokers reject this user's records.
 	Explain func(error) error
 }
 
@@ -40,11 +40,10 @@ type promisedRecord struct {
 	r       *kgo.Record
 	promise func(*kgo.Record, error)
 	src     *Source
-	size    int64 // its userSize when it was handed over
+	size    int64 // its userSize at the time of the call
 }
 
-// Source returns a new user of the writer. Without a partitioner it has kgo's
-// default.
+// Source returns a new user of the writer. A nil partitioner means DefaultPartitioner.
 func (w *Writer) Source(o SourceOptions) *Source {
 	if o.Partitioner == nil {
 		o.Partitioner = DefaultPartitioner()
@@ -58,15 +57,15 @@ func (s *Source) Records() int64 { return s.records.Load() }
 // Bytes returns the bytes of keys, values and headers of those records.
 func (s *Source) Bytes() int64 { return s.bytes.Load() }
 
-// Produce buffers a record. If the record is refused, its promise says why. If the
-// buffer is full, Produce waits when block is set, and else refuses the record with
-// kgo.ErrMaxBuffered. ctx limits that wait; if it ends before the record's batch is
-// first written, the record is dropped.
+// Produce buffers a record. If the record is rejected, its promise receives the error. If
+// the buffer is full, Produce waits when block is set, and otherwise fails the record
+// with kgo.ErrMaxBuffered. ctx limits that wait; if it is done before the record's batch
+// is first written, the record is dropped.
 func (s *Source) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error), block bool) {
 	s.produce(ctx, r, promise, block)
 }
 
-// produce is Produce. It returns the transaction that r is in, nil if r was refused.
+// produce implements Produce. It returns r's transaction, or nil if r was rejected.
 func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error), block bool) *transaction {
 	if ctx == nil {
 		ctx = context.Background()
@@ -116,8 +115,9 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 
 func noPromise(*kgo.Record, error) {}
 
-// warnOfLoss logs, once for the source, a record that was refused outside of a transaction
-// and has no promise. No Commit fails for it, so nobody else would tell. Writer.mu is held.
+// warnOfLoss logs, once per source, that a record without a promise was rejected outside
+// a transaction. No Commit fails for it, so the loss would otherwise be silent. Writer.mu
+// is held.
 func (s *Source) warnOfLoss(r *kgo.Record, err error) {
 	if s.warnedOfLoss || s.w.session.State() != txnsession.StateReady {
 		return
@@ -148,14 +148,14 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 	}
 	err = contextError(ctx)
 	switch {
-	case err != nil: // refused, as in kgo: else it would depend on the timing whether r is written
+	case err != nil: // reject, as kgo does: otherwise timing would decide whether r is written
 	case rec.r.Topic == "":
 		err = ErrNoTopic
 	case w.opts.MaxBufferedBytes > 0 && rec.size > w.opts.MaxBufferedBytes:
 		err = &TooLargeError{Topic: rec.r.Topic, Size: toInt32(int(rec.size)), Limit: toInt32(int(w.opts.MaxBufferedBytes)), Option: optMaxBufferedBytes}
 	default:
 		err = w.takeSpace(ctx, tx, rec, block)
-		if err == kgo.ErrMaxBuffered { //nolint:errorlint // the very value
+		if err == kgo.ErrMaxBuffered { //nolint:errorlint // identity comparison
 			return tx, err
 		}
 		if err == nil && tx.err != nil { // it has ended or failed during the wait
@@ -169,7 +169,7 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 	return tx, err
 }
 
-// topic returns Writer.topic(name), faster if it is the topic of the last record.
+// topic is Writer.topic with a fast path for the topic of the previous record.
 func (s *Source) topic(name string) *topic {
 	if s.last != nil && s.last.topic.name == name {
 		return s.last.topic
@@ -181,10 +181,9 @@ func (s *Source) topic(name string) *topic {
 	return t
 }
 
-// Close closes the source: from then on Produce is refused with
-// txnsession.ErrClosed. If records of the source are unsent, they fail and the open
-// transaction with them. Close waits until the promises of the source have returned,
-// or ctx has ended.
+// Close closes the source, after which Produce fails with txnsession.ErrClosed. If the
+// source has unsent records, they fail, and so does the open transaction. Close waits
+// until the source's promises have returned or ctx is done.
 func (s *Source) Close(ctx context.Context) error {
 	w := s.w
 	w.mu.Lock()
@@ -196,7 +195,7 @@ func (s *Source) Close(ctx context.Context) error {
 	return w.awaitPromises(ctx, &promiseWaiter{src: s})
 }
 
-// hasUnsent reports whether a record of s is in no request yet.
+// hasUnsent reports whether any record of s is waiting to be put in a request.
 func (tx *transaction) hasUnsent(s *Source) bool {
 	for _, p := range tx.partitions {
 		for _, b := range p.batches {

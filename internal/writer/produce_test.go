@@ -117,19 +117,19 @@ func TestDefaultTopic(t *testing.T) {
 func TestProduceOutsideATransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		refused := r.produce(0, "before")
+		rejected := r.produce(0, "before")
 		synctest.Wait()
 		r.begin()
 		r.produce(0, "in")
 		participants := r.session.closeGate()
-		refused.produce(0, "after the gate")
+		rejected.produce(0, "after the gate")
 		require.NoError(t, participants[0].Flush(bg))
 		r.session.end(txnsession.Committed)
-		refused.produce(0, "between")
+		rejected.produce(0, "between")
 		r.begin()
 		r.commit()
 		synctest.Wait()
-		refused.require(3, txnsession.ErrState)
+		rejected.require(3, txnsession.ErrState)
 		require.Equal(t, []string{"in"}, r.brokers.values("t", 0))
 		require.Zero(t, r.src.Records())
 	})
@@ -151,14 +151,14 @@ func TestProduceInAPhaseWorkFlush(t *testing.T) {
 }
 
 // Closing a source fails what it has not sent, and with it the transaction. What is in
-// flight is answered first.
+// flight completes first.
 func TestCloseOfASource(t *testing.T) {
 	each(t, map[string]struct {
 		produce func(r *rig) *promised
 		fails   bool
 	}{
 		"nothing of it": {func(r *rig) *promised { return &promised{r: r} }, false},
-		"all answered":  {func(r *rig) *promised { defer synctest.Wait(); return r.produce(0, "a") }, false},
+		"all completed": {func(r *rig) *promised { defer synctest.Wait(); return r.produce(0, "a") }, false},
 		"in flight": {func(r *rig) *promised {
 			defer synctest.Wait()
 			r.brokers.delay = time.Second
@@ -203,11 +203,11 @@ func TestCloseOfASource(t *testing.T) {
 		other.Produce(bg, rec(2, "o"), p.promise, true)
 		r.commit()
 		p.require(p.len(), nil)
-		require.Equal(t, []string{"o"}, r.brokers.values("t", 2), "other sources go on")
+		require.Equal(t, []string{"o"}, r.brokers.values("t", 2), "other sources continue")
 	})
 }
 
-func TestCloseEndsWithItsContext(t *testing.T) {
+func TestCloseHonorsItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.brokers.delay = time.Minute

@@ -11,8 +11,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// syncGrace is how long one promise may run before a ProduceSync whose context has
-// ended no longer waits for it.
+// syncGrace is how long a ProduceSync whose context is done waits for any one promise.
 const syncGrace = time.Second
 
 // syncCall is a call of ProduceSync. Until done is closed, only the goroutine that runs
@@ -24,10 +23,10 @@ type syncCall struct {
 	done    chan struct{}
 }
 
-// ProduceSync produces records and waits until all are answered. They are sent at once,
-// whatever Linger and ManualFlushing say. If ctx ends first, the transaction fails, and
-// with it every record without an answer: those that were sent may still be appended,
-// but cannot be committed.
+// ProduceSync produces records and waits for all their results. They are sent
+// immediately, regardless of Linger and ManualFlushing. If ctx is done first, the
+// transaction fails, and so does every record without a response: those that were sent
+// may still be appended, but cannot be committed.
 func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.ProduceResults {
 	if len(rs) == 0 {
 		return nil
@@ -75,8 +74,9 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 	return c.awaitInterrupted(w, running, rs, err)
 }
 
-// add takes the result of a record. The first error is to name the record to blame, so
-// its result changes places with that of a record that was only dropped because of it.
+// add stores the result of a record. The first error should identify the record that
+// caused the failure, so that result is swapped with an earlier one whose record was
+// merely dropped.
 func (c *syncCall) add(r *kgo.Record, err error) {
 	c.results = append(c.results, kgo.ProduceResult{Record: r, Err: err})
 	last := len(c.results) - 1
@@ -89,13 +89,13 @@ func (c *syncCall) add(r *kgo.Record, err error) {
 	}
 }
 
-// all returns the results. The first error says which of the records it is about.
+// all returns the results, with the record's position added to the first error.
 func (c *syncCall) all(rs []*kgo.Record) kgo.ProduceResults {
 	if c.failed < 0 || len(rs) == 1 {
 		return c.results
 	}
 	first := &c.results[c.failed]
-	if e, ok := first.Err.(*txnsession.Error); ok && !Dropped(e) { //nolint:errorlint // the outermost alone
+	if e, ok := first.Err.(*txnsession.Error); ok && !Dropped(e) { //nolint:errorlint // only the outermost error
 		numbered := *e
 		numbered.Err = fmt.Errorf("record %d of %d: %w", slices.Index(rs, first.Record)+1, len(rs), e.Err)
 		first.Err = &numbered
@@ -103,9 +103,9 @@ func (c *syncCall) all(rs []*kgo.Record) kgo.ProduceResults {
 	return c.results
 }
 
-// awaitInterrupted waits for the promises of a call whose context has ended, which only
-// other promises can delay. If one promise runs for longer than syncGrace, the call may
-// come from that promise and would wait for itself: then it returns without them.
+// awaitInterrupted waits for the promises of a call whose context is done; only other
+// promises can delay them. If one promise runs for longer than syncGrace, it may be the
+// caller, so awaitInterrupted stops waiting to avoid a deadlock.
 func (c *syncCall) awaitInterrupted(w *Writer, promise uint64, rs []*kgo.Record, err error) kgo.ProduceResults {
 	for {
 		t := time.NewTimer(syncGrace)

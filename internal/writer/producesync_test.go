@@ -45,20 +45,20 @@ func TestProduceSyncNamesTheRecord(t *testing.T) {
 		require.ErrorContains(t, results.FirstErr(), "it has no key")
 		require.Equal(t, "c", string(results[0].Record.Value))
 		for _, res := range results[1:] {
-			require.ErrorContains(t, res.Err, "refused with others")
+			require.ErrorContains(t, res.Err, "rejected with the rest")
 		}
 		r.abort()
 	})
 }
 
-// If its context ends, so does the transaction, because the caller does not know what
+// If its context is done, the transaction fails, because the caller does not know what
 // became of the records.
-func TestProduceSyncEndsWithItsContext(t *testing.T) {
+func TestProduceSyncHonorsItsContext(t *testing.T) {
 	each(t, map[string]bool{"sent": true, "unsent": false}, func(t *testing.T, sent bool) {
 		r := newRig(t)
-		goOn := r.brokers.holdFirst()
+		proceed := r.brokers.holdFirst()
 		if !sent {
-			goOn = r.session.holdMarkers()
+			proceed = r.session.holdMarkers()
 		}
 		tx := r.begin()
 		ctx, cancel := context.WithTimeout(bg, time.Second)
@@ -69,14 +69,14 @@ func TestProduceSyncEndsWithItsContext(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, sent, maybeSent(t, err))
 		require.ErrorIs(t, r.session.commit(bg), context.DeadlineExceeded)
-		goOn()
+		proceed()
 		r.abort()
 		require.Equal(t, sent, len(tx.failures()) == 2, "the abort says that a Produce may arrive")
 	})
 }
 
-// The records were refused, because no transaction was open. When the context ends, the
-// transaction that was begun meanwhile goes on.
+// The records were rejected, because no transaction was open. When the context is done, the
+// transaction that was begun meanwhile continues.
 func TestProduceSyncDoesNotFailALaterTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
@@ -84,7 +84,7 @@ func TestProduceSyncDoesNotFailALaterTransaction(t *testing.T) {
 		r.src.Produce(bg, rec(0, "slow promise"), func(*kgo.Record, error) { <-busy }, true)
 		ctx, cancel := context.WithCancel(bg)
 		done := make(chan kgo.ProduceResults)
-		go func() { done <- r.src.ProduceSync(ctx, rec(0, "refused")) }()
+		go func() { done <- r.src.ProduceSync(ctx, rec(0, "rejected")) }()
 		synctest.Wait()
 		r.begin()
 		p := r.produce(0, "a")

@@ -10,17 +10,17 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// batchPromise has the promises of some records, and their result. It may also report a
-// failure to the session, which then knows of it before the promises that come later.
+// batchPromise holds the promises of some records and their result. It may also report a
+// failure to the session, which therefore sees the failure before later promises run.
 type batchPromise struct {
-	tx   *transaction // nil if the records were refused before they joined one
+	tx   *transaction // nil if the records were rejected before they joined one
 	recs []promisedRecord
-	one  [1]promisedRecord // room for recs of one record
+	one  [1]promisedRecord // backing array of recs for a single record
 
 	err       error // nil if the records were written
 	maybeSent bool  // despite err, a broker may have them
 	failsTx   bool  // err fails the transaction
-	rejected  int   // if err is about a single record, its position, from 1; else 0
+	rejected  int   // 1-based position of the record that caused err, or 0
 
 	baseOffset   int64 // of the first record, -1 if unknown
 	appendMillis int64 // -1 if the records keep their timestamps
@@ -28,7 +28,7 @@ type batchPromise struct {
 	written      *writtenBatch // for HookProduceBatchWritten; nil if there is none
 }
 
-// writtenBatch has the arguments of HookProduceBatchWritten.
+// writtenBatch holds the arguments of HookProduceBatchWritten.
 type writtenBatch struct {
 	node      int32
 	topic     string
@@ -36,7 +36,7 @@ type writtenBatch struct {
 	metrics   kgo.ProduceBatchMetrics
 }
 
-// queuePromises has promises run after all that are queued.
+// queuePromises queues bp to run after all promises that are already queued.
 func (w *Writer) queuePromises(bp *batchPromise) {
 	w.space.promisesDue += int64(len(bp.recs))
 	w.promises = append(w.promises, bp)
@@ -46,7 +46,7 @@ func (w *Writer) queuePromises(bp *batchPromise) {
 	}
 }
 
-// queueFailure has the promise of one record run with err.
+// queueFailure queues the promise of one record to run with err.
 func (w *Writer) queueFailure(tx *transaction, rec promisedRecord, err error) {
 	bp := &batchPromise{tx: tx, one: [1]promisedRecord{rec}, err: err, baseOffset: -1, appendMillis: -1}
 	bp.recs = bp.one[:]
@@ -74,8 +74,8 @@ func (w *Writer) runPromises() {
 	}
 }
 
-// stillRuns reports whether a promise runs that was running, or about to, when
-// promisesBegun had this value.
+// stillRuns reports whether the promise that was running, or about to run, when
+// promisesBegun had this value is still running.
 func (w *Writer) stillRuns(promise uint64) bool {
 	return w.runningPromises && promise == w.promisesBegun.Load()
 }
@@ -88,11 +88,11 @@ func (w *Writer) runBatchPromise(bp *batchPromise) {
 	if bp.written != nil {
 		w.hooks.batchWritten(bp.written, w.cluster.BrokerMetadata(bp.written.node))
 	}
-	var err, others error // others is for those that were refused because of the rejected one
+	var err, others error // others is for the records that failed because of the rejected one
 	if bp.err != nil && len(bp.recs) > 0 {
 		err = w.produceError(bp.err, bp.maybeSent)
 		if others = err; bp.rejected > 0 {
-			others = w.produceError(&droppedError{"refused with others of its batch: ", bp.err}, bp.maybeSent)
+			others = w.produceError(&droppedError{"rejected with the rest of its batch: ", bp.err}, bp.maybeSent)
 		}
 	}
 	for i := range bp.recs {
@@ -112,7 +112,7 @@ func (w *Writer) runBatchPromise(bp *batchPromise) {
 // setResult sets the fields of a record that say where it was written, if it was.
 func (bp *batchPromise) setResult(i int) {
 	r := bp.recs[i].r
-	r.LeaderEpoch = -1 // brokers do not answer with it
+	r.LeaderEpoch = -1 // not part of a Produce response
 	if bp.err != nil {
 		r.Offset, r.ProducerID, r.ProducerEpoch = -1, -1, -1
 		return
@@ -127,8 +127,8 @@ func (bp *batchPromise) setResult(i int) {
 	r.ProducerID, r.ProducerEpoch, r.Attrs = bp.tx.id, bp.tx.epoch, bp.attrs
 }
 
-// finishPromises notes that the promises have returned, and wakes the calls that have
-// waited for that.
+// finishPromises records that the promises have returned, and wakes the calls waiting for
+// them.
 func (w *Writer) finishPromises(bp *batchPromise) {
 	for recs := bp.recs; len(recs) > 0; {
 		src, n, bytes := recs[0].src, 0, int64(0)
@@ -164,15 +164,15 @@ func (w *Writer) finishPromises(bp *batchPromise) {
 func (w *Writer) produceError(err error, maybeSent bool) error {
 	var e *txnsession.Error
 	if !maybeSent && errors.As(err, &e) {
-		if err == error(e) { //nolint:errorlint // the outermost alone
+		if err == error(e) { //nolint:errorlint // only the outermost error
 			return err
 		}
-		own := *e // it says more about the state than a new one would
+		own := *e // it has more detail about the state than a new error would
 		own.Op, own.Err = "produce", err
 		return &own
 	}
 	if errors.As(w.session.Err(), &e) && txnsession.IsFenced(e) && errors.Is(e.Err, err) {
-		fence := *e // the session has found out that err means another owner
+		fence := *e // the session has determined that err means it was fenced
 		fence.State, fence.MaybeSent, fence.Err = w.session.State(), maybeSent, err
 		return &fence
 	}
@@ -182,10 +182,10 @@ func (w *Writer) produceError(err error, maybeSent bool) error {
 	}
 }
 
-// unlockAndSlowDown releases mu after a record was refused, and then waits while there
-// are too many promises to run: a loop of calls that are refused would queue them
-// without end. A call that is not to block waits for promiseGrace at most, and one that
-// may come from the running promise does not wait for that promise.
+// unlockAndSlowDown releases mu after a record was rejected, and then waits while too
+// many promises are queued. Otherwise a loop of rejected calls would grow the queue
+// without bound. A non-blocking call waits for at most promiseGrace, and a call that may
+// come from the running promise does not wait for that promise.
 func (w *Writer) unlockAndSlowDown(ctx context.Context, block bool) {
 	if !w.tooManyPromises() {
 		w.unlockAndSend()

@@ -13,16 +13,16 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// request is a Produce request: one batch for each of some partitions of a broker. It
-// encodes the batches from where they are, because kmsg's own request would need each
-// of them copied into one piece.
+// request is a Produce request to one broker, with at most one batch per partition. It
+// encodes directly from the batches' buffers, because kmsg's request type would need each
+// batch copied into a contiguous slice.
 type request struct {
 	tx         *transaction
 	sink       *sink
 	batches    []*batch  // sorted by topic
-	one        [1]*batch // room for the first of them
+	one        [1]*batch // initial backing array of batches
 	topics     int
-	size       int // at most, without the transactional id and the fields before the topics
+	size       int // upper bound, excluding the transactional ID and the fields before the topics
 	since      time.Time
 	timeout    int32 // ms
 	maxVersion int16
@@ -30,28 +30,28 @@ type request struct {
 
 	contents atomic.Uint32
 
-	// If new partitions wait for the request: see newpartitions.go.
-	added    chan struct{} // closed when they no longer do; nil unless the session waits too
+	// Used while new partitions wait for the request: see newpartitions.go.
+	added    chan struct{} // closed when that wait is over; nil unless the session waits too
 	addTimer *time.Timer
 
-	// Set under Writer.mu when the request has ended.
-	answered   bool
+	// Set under Writer.mu when the request completes.
+	done       bool
 	resp       *kmsg.ProduceResponse
 	maybeSent  bool
 	err        error
-	retry      transport.Retry                // the batches that are sent again; Attempt is 0 if none are
+	retry      transport.Retry                // describes the retried batches; Attempt is 0 if there are none
 	backingOff map[time.Duration][]*partition // by their pause
 }
 
-// What a request is encoded with. A request may wait long for its connection. If its
+// Values of request.contents. A request may wait a long time for its connection. If its
 // transaction is aborted meanwhile, the abort does not wait, and the request is encoded
-// without any topic: the broker then answers and does nothing. Else the batches would
-// arrive after the abort. Under the old rules they would even become part of the next
-// transaction, which has the same epoch (TestRequestOfAnAbortedTransactionIsEmpty).
+// without topics, which the broker treats as a no-op. Otherwise the batches would arrive
+// after the abort. Before TV2 they would even become part of the next transaction, which
+// has the same epoch (TestRequestOfAnAbortedTransactionIsEmpty).
 const (
-	contentsOpen     uint32 = iota // it has not been encoded
-	contentsBatches                // its batches: a broker may have them
-	contentsWithheld               // nothing, now or when it is encoded
+	contentsOpen     uint32 = iota // not encoded yet
+	contentsBatches                // encoded with its batches, which a broker may have
+	contentsWithheld               // was or will be encoded without batches
 )
 
 // maybeWritten reports whether a broker may have the request's batches.
@@ -62,9 +62,9 @@ func (q *request) withhold() bool {
 	return q.contents.CompareAndSwap(contentsOpen, contentsWithheld) || q.contents.Load() == contentsWithheld
 }
 
-// withBatches decides whether AppendTo encodes the batches. kgo may call AppendTo again,
-// for a new connection if it could write nothing to the old one. Once the transaction
-// has ended, it is too late for that too.
+// withBatches decides whether AppendTo encodes the batches. kgo may call AppendTo again
+// for a new connection if it could write nothing to the old one. That call also omits the
+// batches once the transaction has ended.
 func (q *request) withBatches() bool {
 	if q.tx.state.Load() != txActive || q.tx.sessionDead() {
 		q.withhold()
@@ -74,8 +74,8 @@ func (q *request) withBatches() bool {
 	return q.maybeWritten() && q.tx.state.Load() != txSettled
 }
 
-// batchOverhead is at most what a batch adds to a request besides itself and its topic's
-// name: the topic's id, lengths and tags, if no other batch is for the same topic.
+// batchOverhead bounds the bytes that a batch adds to a request beyond its own and the
+// topic name: the topic ID, lengths and tags, if it is the topic's only batch.
 const batchOverhead = 32
 
 // takes reports whether b can be added.
@@ -94,27 +94,27 @@ func (q *request) add(b *batch) {
 	q.size += q.sizeOf(b)
 }
 
-// complete sets what depends on all the batches.
+// complete sets the fields that depend on the full set of batches.
 func (q *request) complete() {
 	slices.SortStableFunc(q.batches, func(a, b *batch) int { return cmp.Compare(a.p.topic.order, b.p.topic.order) })
 	// From version 12 on, a broker adds the partitions of a Produce to the transaction,
-	// which only the new rules allow. Version 13 has topic ids instead of names.
+	// which only TV2 allows. Version 13 uses topic IDs instead of names.
 	q.maxVersion = 11
-	if q.tx.newRules {
+	if q.tx.tv2 {
 		q.maxVersion = 13
 	}
 	for rest := q.batches; len(rest) > 0; rest = rest[sameTopic(rest):] {
 		q.topics++
-		if q.tx.newRules && rest[0].p.topicID == ([16]byte{}) {
+		if q.tx.tv2 && rest[0].p.topicID == ([16]byte{}) {
 			q.maxVersion = 12
 		}
 	}
-	if q.tx.newRules && q.addsPartitions() {
+	if q.tx.tv2 && q.addsPartitions() {
 		q.beginAdding()
 	}
 }
 
-// sameTopic returns how many of the first batches are for one topic.
+// sameTopic returns the number of leading batches that share a topic.
 func sameTopic(batches []*batch) int {
 	n := 1
 	for n < len(batches) && batches[n].p.topic == batches[0].p.topic {
@@ -129,10 +129,10 @@ func (*request) Key() int16 { return keyProduce }
 // MaxVersion returns the highest version that the request may have; see complete.
 func (q *request) MaxVersion() int16 { return q.maxVersion }
 
-// NeededVersion returns the lowest version that the request may have: 12 under the new
-// rules, else 3, the first with this format of batches.
+// NeededVersion returns the lowest usable version: 12 with TV2, and otherwise 3, the
+// first with v2 record batches.
 func (q *request) NeededVersion() int16 {
-	if q.tx.newRules {
+	if q.tx.tv2 {
 		return 12
 	}
 	return 3
@@ -143,7 +143,7 @@ func (q *request) GetVersion() int16  { return q.version }
 func (q *request) IsFlexible() bool   { return q.version >= 9 }
 func (q *request) Timeout() int32     { return q.timeout }
 
-// ResponseKind returns an empty answer.
+// ResponseKind returns an empty response.
 func (q *request) ResponseKind() kmsg.Response {
 	resp := kmsg.NewPtrProduceResponse()
 	resp.Version = q.version

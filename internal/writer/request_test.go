@@ -14,27 +14,27 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Under the new rules Produce is v13 with topic ids, and v12 if a topic has none. Under
-// the old rules it is v11 at most, down to v3, the first with record batches.
+// With TV2, Produce is v13 with topic IDs, and v12 if a topic has none. Before
+// TV2, it is v11 at most, down to v3, the first with record batches.
 func TestProduceVersions(t *testing.T) {
 	type versions struct{ rules, broker, sent int16 }
 	cases := map[string]versions{
-		"topic ids":                {2, 13, 13},
+		"topic IDs":                {2, 13, 13},
 		"a broker without v13":     {2, 12, 12},
 		"a broker without v12":     {2, 11, 0},
 		"a broker newer than this": {2, 14, 13},
-		"old rules":                {0, 13, 11},
+		"TV0":                      {0, 13, 11},
 	}
 	for _, v := range []int16{3, 5, 8, 9} {
-		cases[fmt.Sprintf("old rules, v%d", v)] = versions{0, v, v}
+		cases[fmt.Sprintf("TV0, v%d", v)] = versions{0, v, v}
 	}
-	cases["no topic ids"] = versions{2, 13, 12}
+	cases["no topic IDs"] = versions{2, 13, 12}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRig(t)
 				r.session.version, r.brokers.version = tc.rules, tc.broker
-				if name == "no topic ids" {
+				if name == "no topic IDs" {
 					r.cluster.set("t", 0, 1, 2, 1)
 				}
 				r.begin()

@@ -15,23 +15,24 @@ import (
 
 const keyProduce = 0
 
-// answered is called by the lane when q has ended, with an answer or an error. Requests
-// may end in any order; they are handled in the order in which they were sent.
-func (s *sink) answered(q *request, resp kmsg.Response, maybeSent bool, err error) {
+// requestDone is called by the lane when q completes with a response or an error.
+// Requests may complete in any order, but are handled in the order in which they were
+// sent.
+func (s *sink) requestDone(q *request, resp kmsg.Response, maybeSent bool, err error) {
 	w := s.w
 	w.mu.Lock()
 	defer w.unlockAndSend()
-	q.answered, q.maybeSent, q.err = true, maybeSent && q.maybeWritten(), err
+	q.done, q.maybeSent, q.err = true, maybeSent && q.maybeWritten(), err
 	if err == nil {
 		var ok bool
 		if q.resp, ok = resp.(*kmsg.ProduceResponse); !ok {
-			q.maybeSent, q.err = true, fmt.Errorf("a Produce request was answered with %T", resp)
+			q.maybeSent, q.err = true, fmt.Errorf("unexpected response type %T for a Produce request", resp)
 		}
 	}
 	if s.encoding == q {
 		s.encoding = nil
 	}
-	for len(s.inflight) > 0 && s.inflight[0].answered {
+	for len(s.inflight) > 0 && s.inflight[0].done {
 		q := s.inflight[0]
 		s.inflight = slices.Delete(s.inflight, 0, 1)
 		s.handle(q)
@@ -39,11 +40,11 @@ func (s *sink) answered(q *request, resp kmsg.Response, maybeSent bool, err erro
 	s.send()
 }
 
-// handle works off a request that has ended.
+// handle processes a completed request.
 func (s *sink) handle(q *request) {
 	w := s.w
 	if q.resp != nil {
-		q.assignAnswers()
+		q.assignResponses()
 	}
 	newPartitionsWaited := q.endAdding()
 	for _, b := range q.batches {
@@ -53,8 +54,8 @@ func (s *sink) handle(q *request) {
 			b.freeBuf()
 			continue
 		}
-		b.handleAnswer(q)
-		b.answer = nil
+		b.handleResponse(q)
+		b.response = nil
 		if p.paused {
 			q.retry.Backoff = max(q.retry.Backoff, p.pause)
 		}
@@ -73,8 +74,8 @@ func (s *sink) handle(q *request) {
 	}
 }
 
-// assignAnswers gives each batch of the request its part of the answer.
-func (q *request) assignAnswers() {
+// assignResponses gives each batch of the request its part of the response.
+func (q *request) assignResponses() {
 	for i := range q.resp.Topics {
 		rt := &q.resp.Topics[i]
 		t := q.tx.w.knownTopic(rt.Topic)
@@ -95,7 +96,7 @@ func (q *request) assignAnswers() {
 			}
 			for _, b := range p.batches {
 				if b.req == q && b.state == batchSent {
-					b.answer = rp
+					b.response = rp
 				}
 			}
 		}
@@ -111,36 +112,36 @@ func (q *request) topicByID(id [16]byte) *topic {
 	return nil
 }
 
-// handleAnswer decides what becomes of b when its request has ended.
-func (b *batch) handleAnswer(q *request) {
+// handleResponse accepts, retries or fails b after its request completes.
+func (b *batch) handleResponse(q *request) {
 	p := b.p
 	switch {
 	case q.err != nil:
 		b.maybeSent = b.maybeSent || q.maybeSent
-		b.unanswered(q.err, !q.maybeSent && transport.IsHandshakeError(q.err))
-	case b.answer == nil:
+		b.handleNoResponse(q.err, !q.maybeSent && transport.IsHandshakeError(q.err))
+	case b.response == nil:
 		b.maybeSent = b.maybeSent || q.maybeWritten()
-		b.unanswered(errNoAnswer, false)
-	case b.answer.ErrorCode == 0, b.answer.ErrorCode == kerr.DuplicateSequenceNumber.Code:
+		b.handleNoResponse(errPartitionOmitted, false)
+	case b.response.ErrorCode == 0, b.response.ErrorCode == kerr.DuplicateSequenceNumber.Code:
 		b.accepted()
 	default:
-		b.maybeSent = b.maybeSent || mayHaveAppended(b.answer.ErrorCode)
+		b.maybeSent = b.maybeSent || mayHaveAppended(b.response.ErrorCode)
 		p.tx.w.log.Log(kgo.LogLevelDebug, "a batch was not accepted",
-			"topic", p.topic.name, "partition", p.id, "broker", q.sink.node, "err", answerError(b.answer))
-		b.refused(q, b.answer.ErrorCode)
+			"topic", p.topic.name, "partition", p.id, "broker", q.sink.node, "err", responseError(b.response))
+		b.handleRejection(q, b.response.ErrorCode)
 	}
 }
 
-var errNoAnswer = errors.New("the broker's answer does not include the partition")
+var errPartitionOmitted = errors.New("the broker's response does not include the partition")
 
-// accepted handles an answer of success. A duplicate is one: the broker has the batch
-// from an attempt whose answer was lost.
+// accepted handles a successful response. A duplicate counts as success: the broker has
+// the batch from an attempt whose response was lost.
 func (b *batch) accepted() {
 	p, tx := b.p, b.p.tx
 	b.state = batchAccepted
-	b.baseOffset, b.appendMillis = b.answer.BaseOffset, b.answer.LogAppendTime
-	if b.answer.ErrorCode != 0 && b.baseOffset == 0 {
-		b.baseOffset = -1 // of a duplicate, it may be missing
+	b.baseOffset, b.appendMillis = b.response.BaseOffset, b.response.LogAppendTime
+	if b.response.ErrorCode != 0 && b.baseOffset == 0 {
+		b.baseOffset = -1 // the response for a duplicate may omit it
 	}
 	b.freeBuf()
 	p.accepted, p.fails, p.unknown, p.lastFailure = true, 0, 0, waitReason{}
@@ -151,9 +152,9 @@ func (b *batch) accepted() {
 	}
 }
 
-// unanswered handles a request that ended without an answer for b. The broker may be
-// gone, so that another one leads the partition.
-func (b *batch) unanswered(err error, permanent bool) {
+// handleNoResponse handles a request that completed without a response for b. The broker
+// may be down, so the partition may have a new leader.
+func (b *batch) handleNoResponse(err error, permanent bool) {
 	if permanent || errors.Is(err, kgo.ErrClientClosed) || errors.Is(err, kerr.UnsupportedVersion) {
 		b.failTransaction(err)
 		return
@@ -164,28 +165,28 @@ func (b *batch) unanswered(err error, permanent bool) {
 	}
 }
 
-// refused handles an answer with an error.
-func (b *batch) refused(q *request, code int16) {
+// handleRejection handles a response with an error code.
+func (b *batch) handleRejection(q *request, code int16) {
 	p, w := b.p, b.p.tx.w
-	err := answerError(b.answer)
+	err := responseError(b.response)
 	switch class := transport.Classify(keyProduce, code); {
 	case code == kerr.OutOfOrderSequenceNumber.Code && p.batches[0] != b:
-		// An older batch was lost or refused, and b arrived before it. Both are sent
-		// again, in order.
+		// An older batch was lost or rejected, and b arrived before it. Both are retried in
+		// order.
 		b.uncounted++
 		b.retry(err)
 	case code == kerr.MessageTooLarge.Code, code == kerr.RecordListTooLarge.Code:
 		b.tooLarge()
 	case class == transport.ClassRetriable:
 		if code == kerr.ConcurrentTransactions.Code {
-			b.uncounted++ // it waits for the last transaction; kgo does not count that either
+			b.uncounted++ // waiting for the previous transaction; kgo does not count that either
 		}
 		if b.retry(err) {
 			p.fails++
 			q.backOff(p, w.retryAfter(p.fails, code))
 		}
 	case class == transport.ClassRefresh:
-		leader := b.answer.CurrentLeader
+		leader := b.response.CurrentLeader
 		hinted := leader.LeaderID >= 0 && leader.LeaderID != q.sink.node
 		if hinted {
 			w.cluster.LeaderHint(p.topic.name, p.id, leader.LeaderID, leader.LeaderEpoch)
@@ -200,21 +201,21 @@ func (b *batch) refused(q *request, code int16) {
 			p.noLeader(err, true)
 		}
 	default:
-		if bad := b.answer.ErrorRecords; len(bad) > 0 {
+		if bad := b.response.ErrorRecords; len(bad) > 0 {
 			b.rejected = int(bad[0].RelativeOffset) + 1
 		}
 		b.failTransaction(err)
 	}
 }
 
-// retry has b sent again, before all newer batches, or fails it if its transaction or
-// its retries have ended. It returns true if the caller has to pause the partition,
-// which is not so if b has failed or the partition is paused already.
+// retry queues b to be resent ahead of all newer batches, or fails it if its transaction
+// has ended or its retries are exhausted. It reports whether the caller must pause the
+// partition: false if b has failed or the partition is already paused.
 func (b *batch) retry(err error) bool {
 	p, tx := b.p, b.p.tx
 	b.retries++
 	if p.batches[0] == b {
-		p.noteFailure(err)
+		p.recordFailure(err)
 	}
 	if tx.err != nil {
 		b.fail(withLastAttempt(tx.err, err))
@@ -238,15 +239,15 @@ func (b *batch) retry(err error) bool {
 	return !p.paused
 }
 
-// failTransaction ends b without success, and with it the transaction.
+// failTransaction fails b and its transaction.
 func (b *batch) failTransaction(err error) {
-	err = b.p.topic.refused(b.p.errorf(err))
+	err = b.p.topic.rejectionError(b.p.errorf(err))
 	b.fail(err)
 	b.p.tx.fail(err, b.maybeSent)
 }
 
-// tooLarge handles a batch that is too large for the broker. It is sent again in two
-// halves, unless it has only one record.
+// tooLarge handles a batch that is too large for the broker. It is split in half and
+// retried, unless it has only one record.
 func (b *batch) tooLarge() {
 	p, tx := b.p, b.p.tx
 	if b.numRecords == 1 {
@@ -267,8 +268,8 @@ func (b *batch) tooLarge() {
 	}
 }
 
-// answerError returns the error of an answer, with what the broker says about it.
-func answerError(a *kmsg.ProduceResponseTopicPartition) error {
+// responseError returns the error in a partition's response, with the broker's messages.
+func responseError(a *kmsg.ProduceResponseTopicPartition) error {
 	err := kerr.ErrorForCode(a.ErrorCode)
 	if a.ErrorMessage != nil && *a.ErrorMessage != "" {
 		err = fmt.Errorf("%w: %s", err, *a.ErrorMessage)
@@ -281,21 +282,22 @@ func answerError(a *kmsg.ProduceResponseTopicPartition) error {
 	return err
 }
 
-// mayHaveAppended reports whether a leader that answers with this error may have appended the
-// batch all the same. A transaction that fails after that is not safe to forget: a late copy
-// of the batch could become part of the next one. docs/retries.md has the codes.
+// mayHaveAppended reports whether a leader that responds with this error may still have
+// appended the batch. A transaction that fails after that is not safe to forget: a late
+// copy of the batch could become part of the next one. docs/reference/retries.md lists
+// the codes.
 func mayHaveAppended(code int16) bool { return transport.MaybeApplied(keyProduce, code) }
 
-// retryAfter returns how long to wait before a batch is sent to the same broker again,
-// after this many failures in a row.
+// retryAfter returns the backoff before a batch is retried on the same broker, given the
+// number of consecutive failures.
 func (w *Writer) retryAfter(fails int, code int16) time.Duration {
 	var first, limit time.Duration
 	switch code {
 	case kerr.ConcurrentTransactions.Code:
-		// The markers of the last transaction are being written.
+		// The previous transaction's markers are being written.
 		first, limit = 500*time.Microsecond, 20*time.Millisecond
 	case kerr.NotEnoughReplicas.Code:
-		// Also the answer while the broker adds a partition to the transaction.
+		// Also returned while the broker adds a partition to the transaction.
 		first, limit = 5*time.Millisecond, w.backoff(fails)
 	default:
 		first, limit = 50*time.Millisecond, w.backoff(fails)

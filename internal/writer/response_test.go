@@ -19,7 +19,7 @@ import (
 
 func recordRetries(n int64) option { return func(_ *rig, o *writer.Options) { o.RecordRetries = n } }
 
-// editPartition returns a reply.edit for the first partition of an answer.
+// editPartition returns a reply.edit for the first partition of a response.
 func editPartition(edit func(*kmsg.ProduceResponseTopicPartition)) func(*kmsg.ProduceResponse) {
 	return func(resp *kmsg.ProduceResponse) { edit(&resp.Topics[0].Partitions[0]) }
 }
@@ -28,16 +28,16 @@ func baseOffset(offset int64) func(*kmsg.ProduceResponse) {
 	return editPartition(func(p *kmsg.ProduceResponseTopicPartition) { p.BaseOffset = offset })
 }
 
-// After these answers to the first request, the record is written once.
-func TestAnswersAfterWhichTheRecordIsWritten(t *testing.T) {
+// After these responses to the first request, the record is written once.
+func TestResponsesAfterWhichTheRecordIsWritten(t *testing.T) {
 	cases := map[string]reply{
-		"appended, not enough replicas":   {append: true, code: kerr.NotEnoughReplicasAfterAppend.Code},
-		"appended, timed out":             {append: true, code: kerr.RequestTimedOut.Code},
-		"appended, answer lost":           {append: true, err: errReset},
-		"duplicate":                       {append: true, code: kerr.DuplicateSequenceNumber.Code, edit: baseOffset(5)},
-		"lost":                            {err: errReset},
-		"never sent":                      {err: errReset, unsent: true},
-		"partition missing in the answer": {empty: true},
+		"appended, not enough replicas":     {append: true, code: kerr.NotEnoughReplicasAfterAppend.Code},
+		"appended, timed out":               {append: true, code: kerr.RequestTimedOut.Code},
+		"appended, response lost":           {append: true, err: errReset},
+		"duplicate":                         {append: true, code: kerr.DuplicateSequenceNumber.Code, edit: baseOffset(5)},
+		"lost":                              {err: errReset},
+		"never sent":                        {err: errReset, unsent: true},
+		"partition missing in the response": {empty: true},
 	}
 	for _, code := range []*kerr.Error{
 		kerr.NotEnoughReplicas, kerr.RequestTimedOut, kerr.NetworkException, kerr.KafkaStorageError, kerr.ConcurrentTransactions,
@@ -59,7 +59,7 @@ func TestAnswersAfterWhichTheRecordIsWritten(t *testing.T) {
 	})
 }
 
-// The answer about a duplicate may lack the offset, which is then -1 or 0.
+// The response about a duplicate may lack the offset, which is then -1 or 0.
 func TestOffsetOfADuplicateIsUnknown(t *testing.T) {
 	each(t, map[string]int64{"-1": -1, "0": 0}, func(t *testing.T, offset int64) {
 		r := newRig(t)
@@ -72,8 +72,8 @@ func TestOffsetOfADuplicateIsUnknown(t *testing.T) {
 	})
 }
 
-// These answers fail the record and the transaction. The next transaction works.
-func TestAnswersThatFailTheTransaction(t *testing.T) {
+// These responses fail the record and the transaction. The next transaction works.
+func TestResponsesThatFailTheTransaction(t *testing.T) {
 	type failure struct {
 		reply     reply
 		want      error
@@ -123,10 +123,10 @@ func maybeSent(t *testing.T, err error) bool {
 	return e.MaybeSent
 }
 
-// An attempt without an answer may arrive late. Definite answers to later attempts do not
+// An attempt without a response may arrive late. Definite responses to later attempts do not
 // change that.
-func TestLaterAnswersDoNotClearMaybeSent(t *testing.T) {
-	each(t, map[string]int16{"refused for good": kerr.TopicAuthorizationFailed.Code, "split": kerr.MessageTooLarge.Code}, func(t *testing.T, second int16) {
+func TestLaterResponsesDoNotClearMaybeSent(t *testing.T) {
+	each(t, map[string]int16{"rejected permanently": kerr.TopicAuthorizationFailed.Code, "split": kerr.MessageTooLarge.Code}, func(t *testing.T, second int16) {
 		r := newRig(t)
 		r.brokers.set(func(_ int32, n int, _ *kmsg.ProduceRequest) *reply {
 			return []*reply{{err: errReset}, {code: second}, {code: kerr.InvalidRecord.Code}}[min(n, 2)]
@@ -190,10 +190,10 @@ func TestRecordRetries(t *testing.T) {
 }
 
 // RecordRetries does not count retries while the markers of the last transaction are being
-// written, nor those of a batch that was refused because an older one failed.
+// written, nor those of a batch that was rejected because an older one failed.
 func TestRetriesThatAreNotCounted(t *testing.T) {
 	type retries struct {
-		refuse func(n int) bool
+		reject func(n int) bool
 		code   int16
 		same   [2]int // two requests that have the same batch
 	}
@@ -204,7 +204,7 @@ func TestRetriesThatAreNotCounted(t *testing.T) {
 		r := newRig(t, smallBatches, recordRetries(1))
 		r.brokers.delay = time.Millisecond
 		r.brokers.set(func(_ int32, n int, _ *kmsg.ProduceRequest) *reply {
-			if retries.refuse(n) {
+			if retries.reject(n) {
 				return &reply{code: retries.code}
 			}
 			return nil
@@ -240,19 +240,19 @@ func TestRetriesBackOff(t *testing.T) {
 	})
 }
 
-// A connection that TLS or SASL refuses fails the record at once: the next one would be
-// refused too, and nobody would know why nothing is sent.
-func TestRefusedConnection(t *testing.T) {
+// A rejected TLS or SASL handshake fails the record immediately: the next one would be
+// rejected too, and nobody would know why nothing is sent.
+func TestRejectedHandshake(t *testing.T) {
 	each(t, map[string]error{
 		"SASL": fmt.Errorf("kgo: %w", kerr.SaslAuthenticationFailed),
 		"TLS":  &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}},
-	}, func(t *testing.T, refusal error) {
+	}, func(t *testing.T, rejection error) {
 		r := newRig(t)
-		r.brokers.first(1000, reply{err: refusal, unsent: true})
+		r.brokers.first(1000, reply{err: rejection, unsent: true})
 		r.begin()
 		p := r.produce(0, "v")
-		require.ErrorIs(t, r.session.commit(bg), refusal)
-		p.require(1, refusal)
+		require.ErrorIs(t, r.session.commit(bg), rejection)
+		p.require(1, rejection)
 		r.abort()
 	})
 }

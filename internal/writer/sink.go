@@ -7,8 +7,8 @@ import (
 
 // sink sends to one broker. Writer.mu guards it.
 //
-// The next request is handed to the lane when the one before has been encoded, which
-// keeps them in order on the connection. At most Options.MaxInflight are unanswered.
+// A request is handed to the lane only after the previous one has been encoded, which
+// keeps them in order on the connection. At most Options.MaxInflight are in flight.
 type sink struct {
 	w          *Writer
 	node       int32
@@ -17,7 +17,7 @@ type sink struct {
 	encoding   *request     // the last of inflight, if it has not been encoded
 }
 
-// maxRequest limits the bytes of a request. Larger ones gained nothing.
+// maxRequest limits the size of a request in bytes. Larger requests are no faster.
 const maxRequest = 3 << 20
 
 // fillTime is how long an open batch waits to be filled while other batches keep
@@ -36,8 +36,8 @@ func (w *Writer) sink(node int32) *sink {
 	return s
 }
 
-// add has s look at p from now on. The list may have p twice, if p's leader was another
-// broker meanwhile.
+// add adds p to the partitions that s scans. p may be listed twice if its leadership
+// moved away and back.
 func (s *sink) add(p *partition) {
 	if p.listedIn != s {
 		p.listedIn = s
@@ -45,22 +45,22 @@ func (s *sink) add(p *partition) {
 	}
 }
 
-// forget drops the partitions of a transaction that has ended, also from the unused end of
-// the list, so that an idle writer does not keep it in memory.
+// forget removes the partitions of a finished transaction and clears the list's spare
+// capacity, so that an idle writer does not retain the transaction.
 func (s *sink) forget(tx *transaction) {
 	s.partitions = slices.DeleteFunc(s.partitions, func(p *partition) bool { return p.tx == tx })
 	clear(s.partitions[len(s.partitions):cap(s.partitions)])
 }
 
-// sendAll has every broker's sink send what it may.
+// sendAll calls send on every sink.
 func (w *Writer) sendAll() {
 	for _, s := range w.sinks {
 		s.send()
 	}
 }
 
-// send puts the next request into the outbox, if there is something to send and it is
-// time. The request leaves when mu is released.
+// send puts the next request into the outbox, if any batch is due. The request is sent
+// when mu is released.
 func (s *sink) send() {
 	w := s.w
 	if s.encoding != nil || len(s.inflight) >= w.opts.MaxInflight || len(s.partitions) == 0 {
@@ -80,12 +80,12 @@ func (s *sink) send() {
 	}
 }
 
-// closeBatches closes open batches that are to be sent although they are not full.
+// closeBatches closes the open batches that should be sent before they are full.
 //
-// Without a linger, that is when nothing is in flight to the broker: while something is,
-// records gather, instead of being sent in many small batches. If other partitions
+// Without a linger, that happens when nothing is in flight to the broker; until then,
+// records accumulate instead of being sent in many small batches. If other partitions
 // always have something in flight, a batch is closed after fillTime. With a linger, all
-// batches are closed when one of them is full or has lingered, as kgo documents it.
+// batches are closed when one of them is full or its linger expires, as kgo documents.
 func (s *sink) closeBatches() {
 	w := s.w
 	now := time.Now()
@@ -104,16 +104,16 @@ func (s *sink) closeBatches() {
 		if b == nil || b.state != batchOpen {
 			continue
 		}
-		// A batch that cannot be sent yet stays open for more records. In a flush
-		// none come, and it can be compressed in the meantime.
+		// A batch that cannot be sent yet stays open for more records. During a flush none are
+		// expected, so it is closed and compressed while it waits.
 		if w.flushes > 0 || p.sendableBy(s) && now.Sub(b.since) >= wait {
 			p.close(b)
 		}
 	}
 }
 
-// anySendable reports whether s may send the next batch of a partition for which is
-// returns true.
+// anySendable reports whether any partition's next batch is sendable by s and satisfies
+// the predicate.
 func (s *sink) anySendable(is func(*batch) bool) bool {
 	return slices.ContainsFunc(s.partitions, func(p *partition) bool {
 		b := p.nextBatch()
@@ -121,15 +121,15 @@ func (s *sink) anySendable(is func(*batch) bool) bool {
 	})
 }
 
-// newRequest makes a request of the batches that are ready, one of each partition. It
-// returns nil if there is none.
+// newRequest builds a request from the ready batches, one per partition. It returns nil
+// if there are none.
 func (s *sink) newRequest() *request {
 	w := s.w
-	// Partitions that are new to the transaction are sent together, because a second
-	// request with such would have to wait for the answer. So they wait for those that
-	// a worker is still finishing, but not longer than fillTime.
+	// Partitions that are new to the transaction are sent together, because a second request
+	// with new partitions would have to wait for the first one's response. So they wait up
+	// to fillTime for batches that a worker is still finishing.
 	holdNew := s.anySendable(func(b *batch) bool {
-		return b.state == batchClosed && !b.p.accepted && b.p.tx.newRules && time.Since(b.since) < fillTime
+		return b.state == batchClosed && !b.p.accepted && b.p.tx.tv2 && time.Since(b.since) < fillTime
 	})
 	var q *request
 	waiting := s.partitions[:0]

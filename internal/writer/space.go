@@ -11,19 +11,18 @@ import (
 
 // bufferSpace is the buffer that MaxBufferedRecords and MaxBufferedBytes limit.
 //
-// A record takes space until it is answered. In kgo it does so until its promise has
-// returned; then a promise that calls Produce while the buffer is full would wait for
-// itself. But promises that are slow must hold up Produce all the same, or answered
-// records would pile up without end. So their number is limited too, with a way out
-// for a call that may come from the running promise: see admitDespitePromise.
+// A record occupies space until it has a result. In kgo it does so until its promise has
+// returned, so a promise that calls Produce on a full buffer deadlocks. Slow promises
+// must still apply backpressure to Produce, or completed records would accumulate without
+// bound. So their number is limited too, with an exception for a call that may come from
+// the running promise: see admitDespitePromise.
 type bufferSpace struct {
-	records, bytes int64     // unanswered
-	promisesDue    int64     // answered or refused records whose promise has not returned
+	records, bytes int64     // of records without a result
+	promisesDue    int64     // completed or rejected records whose promise has not returned
 	waiters        []*waiter // first come, first served
 }
 
-// promiseGrace is how long one promise may run before calls that were made during it
-// no longer wait for it.
+// promiseGrace is how long a call waits for the promise that was running when it began.
 const promiseGrace = 50 * time.Millisecond
 
 // waiter is a call of Produce that waits for space. admitted or err is set before
@@ -31,7 +30,7 @@ const promiseGrace = 50 * time.Millisecond
 type waiter struct {
 	tx       *transaction
 	rec      promisedRecord
-	promise  uint64 // the one that was running when the call was made, as counted by Writer.promisesBegun
+	promise  uint64 // the value of Writer.promisesBegun when the call began
 	done     chan struct{}
 	admitted bool
 	err      error
@@ -60,7 +59,7 @@ func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec promisedRec
 	wt := &waiter{tx: tx, rec: rec, promise: w.promisesBegun.Load(), done: make(chan struct{})}
 	w.space.waiters = append(w.space.waiters, wt)
 	w.waitingProduces++
-	w.sendAll() // batches that linger would keep their space until then
+	w.sendAll() // otherwise lingering batches would hold their space until the linger expires
 	w.unlockAndSend()
 	w.awaitSpace(ctx, wt)
 	w.mu.Lock()
@@ -72,7 +71,7 @@ func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec promisedRec
 	return fmt.Errorf("waiting for buffer space: %w", withWaitReason(contextError(ctx), tx.waitReason()))
 }
 
-// awaitSpace returns when wt is done or ctx has ended. mu is not held.
+// awaitSpace returns when wt or ctx is done. mu is not held.
 func (w *Writer) awaitSpace(ctx context.Context, wt *waiter) {
 	grace := time.NewTimer(promiseGrace)
 	defer grace.Stop()
@@ -91,7 +90,7 @@ func (w *Writer) awaitSpace(ctx context.Context, wt *waiter) {
 	}
 }
 
-// freeSpace gives back the space of records that are answered or have failed.
+// freeSpace releases the space of records that were written or have failed.
 func (w *Writer) freeSpace(recs []promisedRecord) {
 	w.space.records -= int64(len(recs))
 	for i := range recs {
@@ -106,9 +105,9 @@ func (w *Writer) admitWaiters() {
 	}
 }
 
-// admitDespitePromise admits wt if there is space, and the promise that was running
-// when the call was made still runs: the call may come from it, and the promise
-// would wait for itself.
+// admitDespitePromise admits wt if there is space and the promise that was running when
+// the call began is still running. That promise may be the caller, so waiting for it
+// could deadlock.
 func (w *Writer) admitDespitePromise(wt *waiter) {
 	i := slices.Index(w.space.waiters, wt)
 	if i >= 0 && w.stillRuns(wt.promise) && w.tooManyPromises() && w.fits(wt.rec.size) {
@@ -129,8 +128,8 @@ func (w *Writer) removeWaiter(i int) {
 	w.space.waiters = slices.Delete(w.space.waiters, i, i+1)
 }
 
-// refuseWaiters fails the calls that wait for space for records of tx.
-func (w *Writer) refuseWaiters(tx *transaction, err error) {
+// rejectWaiters fails the calls that wait for space for records of tx.
+func (w *Writer) rejectWaiters(tx *transaction, err error) {
 	w.space.waiters = slices.DeleteFunc(w.space.waiters, func(wt *waiter) bool {
 		if wt.tx != tx {
 			return false

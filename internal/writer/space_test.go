@@ -22,7 +22,7 @@ func maxBuffered(records int64) option {
 
 func maxBytes(n int64) option { return func(_ *rig, o *writer.Options) { o.MaxBufferedBytes = n } }
 
-// holdAll has all requests answered when release is called.
+// holdAll delays all responses until release is called.
 func (r *rig) holdAll() (release func()) {
 	hold := make(chan struct{})
 	r.brokers.first(1<<30, reply{append: true, wait: hold})
@@ -31,13 +31,13 @@ func (r *rig) holdAll() (release func()) {
 
 func TestProduceWaitsForSpace(t *testing.T) {
 	type end struct {
-		do    func(r *rig, answer, cancel func())
+		do    func(r *rig, release, cancel func())
 		err   string
 		state txnsession.State
 	}
 	each(t, map[string]end{
-		"until an answer makes room": {func(_ *rig, answer, _ func()) { answer() }, "", txnsession.StateInTransaction},
-		"until its context ends":     {func(_ *rig, _, cancel func()) { cancel() }, context.Canceled.Error(), txnsession.StateAbortableError},
+		"until a response makes room": {func(_ *rig, release, _ func()) { release() }, "", txnsession.StateInTransaction},
+		"until its context is done":   {func(_ *rig, _, cancel func()) { cancel() }, context.Canceled.Error(), txnsession.StateAbortableError},
 		"until the transaction aborts": {
 			func(r *rig, _, _ func()) { go func() { _ = r.session.abort(bg) }() },
 			kgo.ErrAborting.Error(), txnsession.StateInTransaction,
@@ -48,7 +48,7 @@ func TestProduceWaitsForSpace(t *testing.T) {
 		},
 	}, func(t *testing.T, end end) {
 		r := newRig(t, maxBuffered(2))
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
 		r.produce(0, "a", "b")
 		ctx, cancel := context.WithCancel(bg)
@@ -63,7 +63,7 @@ func TestProduceWaitsForSpace(t *testing.T) {
 		require.False(t, returned.Load())
 		require.EqualValues(t, 3, r.src.Records())
 		require.EqualValues(t, 3, r.src.Bytes())
-		end.do(r, answer, cancel)
+		end.do(r, release, cancel)
 		synctest.Wait()
 		require.True(t, returned.Load())
 		require.Equal(t, end.state, r.session.State(), "the record belongs to the transaction")
@@ -75,7 +75,7 @@ func TestProduceWaitsForSpace(t *testing.T) {
 		}
 		require.Len(t, p.errs, 1)
 		require.ErrorContains(t, p.errs[0], end.err)
-		answer()
+		release()
 		synctest.Wait()
 	})
 }
@@ -83,15 +83,15 @@ func TestProduceWaitsForSpace(t *testing.T) {
 func TestTryProduceDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, maxBuffered(1))
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
 		r.produce(0, "a")
-		refused := &promised{r: r}
-		r.src.Produce(bg, rec(0, "b"), refused.promise, false)
+		rejected := &promised{r: r}
+		r.src.Produce(bg, rec(0, "b"), rejected.promise, false)
 		synctest.Wait()
-		refused.require(1, kgo.ErrMaxBuffered)
-		answer()
-		r.commit() // the refusal has not failed the transaction
+		rejected.require(1, kgo.ErrMaxBuffered)
+		release()
+		r.commit() // the rejection has not failed the transaction
 		require.Equal(t, []string{"a"}, r.brokers.values("t", 0))
 	})
 }
@@ -109,9 +109,9 @@ func TestTryProduceHardlyWaitsForSlowPromises(t *testing.T) {
 		for i := range 100 {
 			r.src.Produce(bg, rec(0, strconv.Itoa(i)), slow, true)
 		}
-		synctest.Wait() // all are answered, and the first promises run
+		synctest.Wait() // all have completed, and the first promises run
 		begun := time.Now()
-		r.src.Produce(bg, rec(0, "refused"), slow, false)
+		r.src.Produce(bg, rec(0, "rejected"), slow, false)
 		require.LessOrEqual(t, time.Since(begun), 50*time.Millisecond)
 		r.commit()
 		require.Len(t, p.errs, 101)
@@ -122,22 +122,22 @@ func TestTryProduceHardlyWaitsForSlowPromises(t *testing.T) {
 func TestMaxBufferedBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, maxBytes(10))
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
-		p, refused := r.produce(0, "0123456"), &promised{r: r}
-		r.src.Produce(bg, rec(0, "0123"), refused.promise, false)
+		p, rejected := r.produce(0, "0123456"), &promised{r: r}
+		r.src.Produce(bg, rec(0, "0123"), rejected.promise, false)
 		synctest.Wait()
-		refused.require(1, kgo.ErrMaxBuffered)
+		rejected.require(1, kgo.ErrMaxBuffered)
 		r.src.Produce(bg, rec(0, "012"), p.promise, false)
-		answer()
+		release()
 		r.commit()
 		p.require(2, nil)
 
 		r.begin()
-		r.src.Produce(bg, rec(0, "0123456789a"), refused.promise, false)
+		r.src.Produce(bg, rec(0, "0123456789a"), rejected.promise, false)
 		synctest.Wait()
 		var tooLarge *writer.TooLargeError
-		require.ErrorAs(t, refused.errs[1], &tooLarge)
+		require.ErrorAs(t, rejected.errs[1], &tooLarge)
 		require.EqualValues(t, 10, tooLarge.Limit)
 		require.EqualValues(t, 11, tooLarge.Size)
 		require.ErrorContains(t, tooLarge, "kgo.MaxBufferedBytes allows 10")
@@ -149,14 +149,14 @@ func TestMaxBufferedBytes(t *testing.T) {
 func TestWaitingRecordsKeepTheirOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, maxBuffered(1))
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
 		p := r.produce(0, "0")
 		for _, v := range []string{"1", "2", "3", "4"} {
 			go p.produce(0, v)
 			synctest.Wait()
 		}
-		answer()
+		release()
 		r.commit()
 		require.Equal(t, []string{"0", "1", "2", "3", "4"}, r.brokers.values("t", 0))
 	})
@@ -166,7 +166,7 @@ func TestWaitingRecordsKeepTheirOrder(t *testing.T) {
 func TestSmallRecordsDoNotOvertakeLargeOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, maxBytes(10))
-		answer := r.holdAll()
+		release := r.holdAll()
 		r.begin()
 		r.produce(0, "0123456")
 		ctx, cancel := context.WithCancel(bg)
@@ -183,8 +183,8 @@ func TestSmallRecordsDoNotOvertakeLargeOnes(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		large.require(1, context.Canceled)
-		require.True(t, returned.Load(), "refused, since the transaction has failed")
-		answer()
+		require.True(t, returned.Load(), "rejected, since the transaction has failed")
+		release()
 		r.abort()
 	})
 }
@@ -208,8 +208,8 @@ func TestProduceInsideAPromise(t *testing.T) {
 	})
 }
 
-// Slow promises hold up calls of Produce, whether their records are taken or refused:
-// else answered records would pile up without end.
+// Slow promises hold up calls of Produce, whether their records are taken or rejected:
+// otherwise completed records would accumulate without bound.
 func TestSlowPromisesHoldUpProduce(t *testing.T) {
 	each(t, map[string]bool{"in a transaction": true, "outside one": false}, func(t *testing.T, inTransaction bool) {
 		r := newRig(t, maxBuffered(10))
@@ -243,8 +243,8 @@ func TestSlowPromisesHoldUpProduce(t *testing.T) {
 	})
 }
 
-// A call inside a promise does not wait for it when it is refused, either.
-func TestRefusalInsideAPromise(t *testing.T) {
+// A call inside a promise does not wait for it when it is rejected, either.
+func TestRejectionInsideAPromise(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, maxBuffered(1))
 		inner := 0
@@ -260,7 +260,7 @@ func TestRefusalInsideAPromise(t *testing.T) {
 	})
 }
 
-// With manual flushing nothing is sent before Flush, and a full buffer refuses records.
+// With manual flushing nothing is sent before Flush, and a full buffer rejects records.
 func TestManualFlushing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, smallBatches, maxBuffered(100), func(_ *rig, o *writer.Options) { o.ManualFlushing = true })
@@ -268,9 +268,9 @@ func TestManualFlushing(t *testing.T) {
 		p := r.produce(0, numbered("v", 100)...)
 		pass(time.Minute)
 		require.Empty(t, r.brokers.sent())
-		refused := r.produce(0, "one more")
+		rejected := r.produce(0, "one more")
 		synctest.Wait()
-		refused.require(1, kgo.ErrMaxBuffered)
+		rejected.require(1, kgo.ErrMaxBuffered)
 		require.NoError(t, r.src.Flush(bg))
 		p.require(100, nil)
 		p.produce(0, "w")

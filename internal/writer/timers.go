@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// deadlineInterval is how late the end of a context, or RecordDeliveryTimeout, may be
-// noticed for records that are waiting.
+// deadlineInterval is how often waiting records are checked for a done context or an
+// expired RecordDeliveryTimeout.
 const deadlineInterval = 100 * time.Millisecond
 
 // watchDeadlines sets the timer for checkDeadlines.
@@ -23,8 +23,7 @@ func (w *Writer) watchDeadlines() {
 	w.deadlineTimerSet = true
 }
 
-// checkDeadlines fails the transaction if a record has waited longer than it may. It
-// also logs records that wait for long.
+// checkDeadlines fails the transaction if a record is overdue. It also logs long waits.
 func (w *Writer) checkDeadlines() {
 	w.mu.Lock()
 	defer w.unlockAndSend()
@@ -36,7 +35,7 @@ func (w *Writer) checkDeadlines() {
 	}
 	now := time.Now()
 	tx.logWait(now)
-	if tx.err != nil { // what is in flight still has to be answered
+	if tx.err != nil { // in-flight requests still have to complete
 		if tx.unfinished > 0 {
 			w.watchDeadlines()
 		}
@@ -69,7 +68,8 @@ func (w *Writer) checkDeadlines() {
 	}
 }
 
-// overdueWaiting returns why a record must not wait for its topic any longer, or nil.
+// overdueWaiting returns an error if a record waiting for its topic has timed out or been
+// canceled.
 func (w *Writer) overdueWaiting(rec *waitingRecord, now time.Time) error {
 	for _, ctx := range []context.Context{rec.ctx, rec.r.Context} {
 		if err := contextError(ctx); err != nil {
@@ -79,8 +79,8 @@ func (w *Writer) overdueWaiting(rec *waitingRecord, now time.Time) error {
 	return w.timedOut(rec.since, now)
 }
 
-// overdueBatch returns why a batch must not wait any longer, or nil. The contexts of its
-// records count only until it may have been written.
+// overdueBatch returns an error if b has timed out or been canceled. Its records'
+// contexts are ignored once it may have been written.
 func (w *Writer) overdueBatch(b *batch, now time.Time) error {
 	if b.state.finished() {
 		return nil
@@ -106,7 +106,7 @@ func (w *Writer) timedOut(since, now time.Time) error {
 	return nil
 }
 
-// expire ends a batch that must not wait any longer, and fails the transaction.
+// expire fails an overdue batch and its transaction.
 func (b *batch) expire(err error) {
 	p, tx := b.p, b.p.tx
 	err = p.errorf(withWaitReason(err, p.waitReason()))
@@ -119,7 +119,7 @@ func (b *batch) expire(err error) {
 	tx.abandonInFlight(err)
 }
 
-// watchLinger sets the timer for lingerOver, for the linger of b.
+// watchLinger schedules lingerOver for when b's linger expires.
 func (w *Writer) watchLinger(b *batch) {
 	if w.opts.Linger > 0 && !w.lingerTimerSet {
 		w.lingerTimerSet = true
@@ -133,7 +133,7 @@ func (w *Writer) lingerOver() {
 	w.mu.Lock()
 	defer w.unlockAndSend()
 	w.lingerTimerSet = false
-	now := time.Now() // before sendAll: a batch that closeBatches finds too young is so here, too
+	now := time.Now() // before sendAll, so that a batch that closeBatches leaves lingering gets a timer below
 	w.sendAll()
 	if w.tx == nil {
 		return

@@ -22,22 +22,22 @@ type delay struct {
 }
 
 var delays = map[string]delay{
-	"markers being written":  {func(r *rig) { time.AfterFunc(time.Minute, r.session.holdMarkers()) }, false},
-	"unknown topic":          {func(r *rig) { r.cluster.remove("t") }, false},
-	"no leader":              {func(r *rig) { r.cluster.set("t", 1, -1, -1, -1) }, false},
-	"broker refuses":         {func(r *rig) { r.brokers.first(1000, reply{code: kerr.NotEnoughReplicas.Code}) }, false},
-	"last transaction ends":  {func(r *rig) { r.brokers.first(1<<20, reply{code: kerr.ConcurrentTransactions.Code}) }, false},
-	"broker does not answer": {func(r *rig) { r.brokers.delay = time.Minute }, true},
-	"answers are lost":       {func(r *rig) { r.brokers.first(100, reply{err: errReset}) }, true},
-	"connections fail":       {func(r *rig) { r.brokers.first(1000, reply{err: errReset, unsent: true}) }, false},
+	"markers being written":   {func(r *rig) { time.AfterFunc(time.Minute, r.session.holdMarkers()) }, false},
+	"unknown topic":           {func(r *rig) { r.cluster.remove("t") }, false},
+	"no leader":               {func(r *rig) { r.cluster.set("t", 1, -1, -1, -1) }, false},
+	"broker rejects":          {func(r *rig) { r.brokers.first(1000, reply{code: kerr.NotEnoughReplicas.Code}) }, false},
+	"last transaction ends":   {func(r *rig) { r.brokers.first(1<<20, reply{code: kerr.ConcurrentTransactions.Code}) }, false},
+	"broker does not respond": {func(r *rig) { r.brokers.delay = time.Minute }, true},
+	"responses are lost":      {func(r *rig) { r.brokers.first(100, reply{err: errReset}) }, true},
+	"connections fail":        {func(r *rig) { r.brokers.first(1000, reply{err: errReset, unsent: true}) }, false},
 	"connections hang": {func(r *rig) {
 		r.brokers.connected = make(chan struct{})
 		time.AfterFunc(time.Minute, func() { close(r.brokers.connected) })
 	}, false},
 }
 
-// When a record's context ends, the record is dropped, unless a broker may have it.
-func TestContextOfARecordEnds(t *testing.T) {
+// When a record's context is done, the record is dropped, unless a broker may have it.
+func TestContextOfARecordIsCanceled(t *testing.T) {
 	own := errors.New("the caller's own reason")
 	for name, inRecord := range map[string]bool{"context of Produce": false, "context in the record": true} {
 		t.Run(name, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestContextOfARecordEnds(t *testing.T) {
 }
 
 // The contexts of all records in a batch count, not only the first one's.
-func TestContextOfALaterRecordEnds(t *testing.T) {
+func TestContextOfALaterRecordIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.session.holdMarkers()
@@ -92,7 +92,7 @@ func TestContextOfALaterRecordEnds(t *testing.T) {
 	})
 }
 
-func TestProduceWithAnEndedContext(t *testing.T) {
+func TestProduceWithACanceledContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.begin()
@@ -119,7 +119,7 @@ func TestRecordDeliveryTimeout(t *testing.T) {
 		p.require(1, kgo.ErrRecordTimeout)
 		require.Equal(t, delay.maybeSent, maybeSent(t, tx.failures()[0]))
 		r.abort()
-		pass(2 * time.Minute) // the late answers
+		pass(2 * time.Minute) // the late responses
 		require.Equal(t, 1, p.len())
 	})
 }
@@ -144,12 +144,12 @@ func TestLinger(t *testing.T) {
 		r := newRig(t, lingering, maxBuffered(10))
 		r.begin()
 		begun := time.Now()
-		var answered time.Time
-		r.src.Produce(bg, rec(0, "a"), func(*kgo.Record, error) { answered = time.Now() }, true)
+		var responded time.Time
+		r.src.Produce(bg, rec(0, "a"), func(*kgo.Record, error) { responded = time.Now() }, true)
 		end.do(r, &promised{r: r})
 		pass(time.Second)
 		synctest.Wait()
-		require.Equal(t, end.wait, answered.Sub(begun))
+		require.Equal(t, end.wait, responded.Sub(begun))
 		r.commit()
 	})
 }
@@ -202,7 +202,7 @@ func TestLingerEndsDuringTheSearch(t *testing.T) {
 		r := newRig(t, lingering)
 		r.session.version = 0
 		r.cluster.set("t", 1, 1, 2, 3)
-		var slow atomic.Int32 // answers of the session that take a millisecond
+		var slow atomic.Int32 // calls to the session that take a millisecond
 		r.session.onState = func() {
 			if slow.Add(-1) >= 0 {
 				pass(time.Millisecond)
@@ -213,7 +213,7 @@ func TestLingerEndsDuringTheSearch(t *testing.T) {
 		pass(2500 * time.Microsecond)
 		p.produce(1, "b").produce(2, "c")
 		synctest.Wait()
-		r.session.closeGate() // from now on, each sink asks for the session's state first
+		r.session.closeGate() // from now on, each sink reads the session's state first
 		slow.Store(3)
 		pass(time.Second)
 		require.Negative(t, slow.Load())

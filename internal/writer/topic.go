@@ -21,12 +21,12 @@ type topic struct {
 
 	metadata   *transport.Topic // nil while it is unknown
 	writable   []int            // partitions with a leader; empty if all have one, or none
-	partitions []*partition     // by id; nil, or of an older transaction, where the present one has written nothing
+	partitions []*partition     // by ID; nil or stale where the current transaction has written nothing
 
-	// Records that wait until metadata names the topic, or a partition that it lacked.
+	// Records waiting for the topic, or a missing partition, to appear in metadata.
 	waiting   []waitingRecord
-	waitingTx *transaction // theirs; nil if none wait
-	waitErr   error        // of the last look-up
+	waitingTx *transaction // their transaction; nil if none are waiting
+	waitErr   error        // of the last lookup
 
 	// Partitions that wait for newer metadata: see partition.awaitMetadata.
 	leaderless []*partition
@@ -39,7 +39,7 @@ type waitingRecord struct {
 	since time.Time
 }
 
-// topic returns the topic with this name, and makes it at its first use.
+// topic returns the topic with this name, creating the entry on first use.
 func (w *Writer) topic(name string) *topic {
 	if t := w.knownTopic(name); t != nil {
 		return t
@@ -63,14 +63,14 @@ func (w *Writer) knownTopic(name string) *topic {
 	return w.topicIndex[name]
 }
 
-// batchLimit returns how large a batch for a topic may become. A batch that fits into no
-// request with the topic's name (kgo.BrokerMaxWriteBytes) could never be sent.
+// batchLimit returns the maximum batch size for a topic. The batch and the topic name
+// must fit in one request (kgo.BrokerMaxWriteBytes), or the batch could never be sent.
 func (w *Writer) batchLimit(topic string) int {
 	return min(int(w.opts.BatchMaxBytes(topic)), w.maxBatch-len(topic))
 }
 
-// useCachedMetadata takes over what the netclient knows of the topic now. It reports
-// whether the topic's partitions are known.
+// useCachedMetadata updates t from the netclient's metadata cache. It reports whether the
+// topic's partitions are known.
 func (t *topic) useCachedMetadata(w *Writer) bool {
 	cached := w.cluster.CachedTopic(t.name)
 	if cached == nil || cached == t.metadata || cached.Err != nil {
@@ -92,7 +92,7 @@ func (t *topic) useCachedMetadata(w *Writer) bool {
 	return true
 }
 
-// partitionIn returns partition i as tx writes to it.
+// partitionIn returns tx's state for partition i, creating it if needed.
 func (t *topic) partitionIn(tx *transaction, i int) *partition {
 	p := t.partitions[i]
 	if p == nil || p.tx != tx {
@@ -104,9 +104,9 @@ func (t *topic) partitionIn(tx *transaction, i int) *partition {
 	return p
 }
 
-// awaitTopic has a record wait for metadata of its topic, behind those that wait
-// already. missing is the partition that the record is for and that the topic does not
-// have yet, nil if the topic itself is unknown.
+// awaitTopic queues a record to wait for its topic's metadata. missing identifies the
+// record's partition if the topic does not have it yet, and is nil if the topic itself is
+// unknown.
 func (w *Writer) awaitTopic(t *topic, tx *transaction, rec waitingRecord, missing *noPartitionError) {
 	if t.waitingTx == nil {
 		t.waitingTx = tx
@@ -116,13 +116,13 @@ func (w *Writer) awaitTopic(t *topic, tx *transaction, rec waitingRecord, missin
 	w.watchDeadlines()
 }
 
-// lookUpTopic asks for a topic until its partitions are known, the missing one among
-// them, and then places the records that wait for that. If the topic does not exist
-// after UnknownTopicRetries, or may not be used, it fails the transaction.
+// lookUpTopic requests metadata until the topic's partitions, including the missing one,
+// are known, and then partitions the waiting records. It fails the transaction if the
+// topic still does not exist after UnknownTopicRetries, or cannot be used.
 func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionError) {
 	unknown := int64(0)
 	for try := 1; ; try++ {
-		err := w.askForTopic(t, tx, missing)
+		err := w.requestMetadata(t, tx, missing)
 		w.mu.Lock()
 		if t.waitingTx != tx { // they were dropped
 			w.mu.Unlock()
@@ -144,7 +144,7 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 		}
 		if fatal {
 			tx.missingTopic = t
-			tx.fail(t.refused(t.errorf(err)), false)
+			tx.fail(t.rejectionError(t.errorf(err)), false)
 		}
 		w.unlockAndSend()
 		if fatal || !sleep(tx.ctx, w.backoff(try)) {
@@ -153,22 +153,22 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 	}
 }
 
-// permanent reports whether err has a Kafka error that is not retriable.
+// permanent reports whether err wraps a Kafka error that is not retriable.
 func permanent(err error) bool {
 	code, ok := errors.AsType[*kerr.Error](err)
 	return ok && !code.Retriable
 }
 
-// askForTopic has a broker asked for a topic. The caller then looks whether the topic, and the
-// partition that was missing, are known now; the error is the reason if they are not. mu is not
-// held.
-func (w *Writer) askForTopic(t *topic, tx *transaction, missing *noPartitionError) error {
+// requestMetadata requests a topic's metadata. The caller then checks whether the topic
+// and the missing partition are known; if not, the returned error is the reason. mu is
+// not held.
+func (w *Writer) requestMetadata(t *topic, tx *transaction, missing *noPartitionError) error {
 	if missing == nil {
-		answer, err := w.cluster.Topic(tx.ctx, t.name)
+		metadata, err := w.cluster.Topic(tx.ctx, t.name)
 		if err != nil {
 			return err
 		}
-		return answer.Err
+		return metadata.Err
 	}
 	before := w.cluster.CachedTopic(t.name)
 	select {
@@ -181,12 +181,12 @@ func (w *Writer) askForTopic(t *topic, tx *transaction, missing *noPartitionErro
 	return missing
 }
 
-var errNoMetadata = errors.New("no broker has answered when asked for the topic")
+var errNoMetadata = errors.New("no broker responded to the Metadata request for the topic")
 
 // placeWaiting chooses partitions for the records that have waited for the topic.
 func (w *Writer) placeWaiting(t *topic, tx *transaction) {
 	for _, rec := range t.takeWaiting() {
-		if tx.err != nil { // one before it has failed
+		if tx.err != nil { // an earlier record has failed
 			w.dropRecord(tx, rec.promisedRecord, tx.err)
 			continue
 		}
@@ -208,24 +208,24 @@ func (t *topic) takeWaiting() []waitingRecord {
 	return recs
 }
 
-// checkTopics fails the transaction if a topic that it has written to was deleted and
-// created again, as far as is known: the records went with the old topic.
+// checkTopics fails the transaction if cached metadata shows that a topic it wrote to was
+// recreated: the records were deleted with the old topic.
 func (tx *transaction) checkTopics() {
 	for _, p := range tx.partitions {
 		if p.own != owned {
 			continue
 		}
 		if t := tx.w.cluster.CachedTopic(p.topic.name); t != nil && p.recreated(t) {
-			tx.fail(p.topic.refused(p.errorf(errRecreated)), false)
+			tx.fail(p.topic.rejectionError(p.errorf(errRecreated)), false)
 			return
 		}
 	}
 }
 
-var errRecreated = fmt.Errorf("the topic was deleted and created again during the transaction: %w", kerr.UnknownTopicID)
+var errRecreated = fmt.Errorf("the topic was deleted and recreated during the transaction: %w", kerr.UnknownTopicID)
 
-// recreated reports whether metadata is of another topic with the same name than the
-// one that p was added to the transaction with.
+// recreated reports whether the topic ID in metadata differs from the one with which p
+// was added to the transaction.
 func (p *partition) recreated(metadata *transport.Topic) bool {
 	var none [16]byte
 	return p.own != unowned && p.topicID != none && metadata.ID != none && metadata.ID != p.topicID
@@ -237,15 +237,15 @@ func (p *partition) errorf(err error) error {
 	return fmt.Errorf("partition %d of topic %q: %w", p.id, p.topic.name, err)
 }
 
-// refused returns the error for records that the brokers have refused for good.
-func (t *topic) refused(err error) error {
+// rejectionError returns the error for records that the brokers rejected permanently.
+func (t *topic) rejectionError(err error) error {
 	if t.explain != nil {
 		return t.explain(err)
 	}
 	return err
 }
 
-// sleep waits for d, and reports whether ctx still lives.
+// sleep waits for d. It returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	if d <= 0 {
 		return ctx.Err() == nil

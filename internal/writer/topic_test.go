@@ -34,7 +34,7 @@ func TestTopicCreatedLate(t *testing.T) {
 	})
 }
 
-// Records for a topic that cannot be used fail, and the transaction with them: at once,
+// Records for a topic that cannot be used fail, and the transaction with them: immediately,
 // or after UnknownTopicRetries if the topic does not exist.
 func TestTopicThatCannotBeUsed(t *testing.T) {
 	type topic struct {
@@ -118,13 +118,13 @@ func isUnknownTopic(err error) bool {
 
 // The topic is deleted during the transaction: new records fail within UnknownTopicRetries.
 func TestTopicDeletedDuringATransaction(t *testing.T) {
-	each(t, map[string]*kerr.Error{"by name": kerr.UnknownTopicOrPartition, "by id": kerr.UnknownTopicID}, func(t *testing.T, answer *kerr.Error) {
+	each(t, map[string]*kerr.Error{"by name": kerr.UnknownTopicOrPartition, "by ID": kerr.UnknownTopicID}, func(t *testing.T, response *kerr.Error) {
 		r := newRig(t)
 		r.begin()
 		r.produce(0, "a")
 		synctest.Wait()
 		r.cluster.remove("t")
-		r.brokers.first(1000, reply{code: answer.Code})
+		r.brokers.first(1000, reply{code: response.Code})
 		p := r.produce(0, "b").produce(1, "c")
 		begun := time.Now()
 		require.True(t, isUnknownTopic(r.session.commit(bg)))
@@ -144,11 +144,11 @@ func TestTopicRecreatedDuringATransaction(t *testing.T) {
 		then    func(r *rig)
 	}
 	each(t, map[string]change{
-		"noticed by an answer":             {2, func(r *rig) { r.brokers.first(2, reply{code: kerr.UnknownTopicID.Code}); r.produce(0, "b") }},
-		"noticed by a new record":          {2, func(r *rig) { r.produce(0, "b"); synctest.Wait() }},
-		"noticed at the commit":            {2, func(*rig) {}},
-		"old rules, noticed by an answer":  {0, func(r *rig) { r.brokers.first(2, reply{code: kerr.UnknownTopicOrPartition.Code}); r.produce(0, "b") }},
-		"old rules, noticed at the commit": {0, func(*rig) {}},
+		"noticed by a response":      {2, func(r *rig) { r.brokers.first(2, reply{code: kerr.UnknownTopicID.Code}); r.produce(0, "b") }},
+		"noticed by a new record":    {2, func(r *rig) { r.produce(0, "b"); synctest.Wait() }},
+		"noticed at the commit":      {2, func(*rig) {}},
+		"TV0, noticed by a response": {0, func(r *rig) { r.brokers.first(2, reply{code: kerr.UnknownTopicOrPartition.Code}); r.produce(0, "b") }},
+		"TV0, noticed at the commit": {0, func(*rig) {}},
 	}, func(t *testing.T, change change) {
 		r := newRig(t)
 		r.session.version = change.version
@@ -175,7 +175,7 @@ func TestTopicRecreatedDuringATransaction(t *testing.T) {
 // The topic was created again before the transaction, but the cached metadata is of the
 // old one: as long as nothing is written, the transaction changes to the new topic.
 func TestTopicRecreatedBeforeTheTransaction(t *testing.T) {
-	each(t, map[string]int16{"old rules": 0, "new rules": 2}, func(t *testing.T, version int16) {
+	each(t, map[string]int16{"TV0": 0, "TV2": 2}, func(t *testing.T, version int16) {
 		r := newRig(t, smallBatches)
 		r.session.version = version
 		r.begin()
@@ -219,8 +219,8 @@ func TestTopicRecreatedWhileAPartitionIsAdded(t *testing.T) {
 	})
 }
 
-// UnknownTopicRetries counts the answers since the last success.
-func TestUnknownTopicRetriesStartAnewAfterASuccess(t *testing.T) {
+// UnknownTopicRetries counts the responses since the last success.
+func TestUnknownTopicRetriesResetAfterASuccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, unknownRetries(1))
 		r.brokers.set(func(_ int32, n int, _ *kmsg.ProduceRequest) *reply {
@@ -291,7 +291,7 @@ func TestPartitionAddedLate(t *testing.T) {
 	})
 }
 
-// While no broker answers a question about the topic, old metadata does not count as
+// While no broker responds to Metadata requests, old metadata does not count as
 // proof that the topic or partition is missing.
 func TestOldMetadataProvesNothing(t *testing.T) {
 	each(t, map[string]int32{"topic": 0, "partition": 3}, func(t *testing.T, partition int32) {

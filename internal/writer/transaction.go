@@ -14,19 +14,19 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// transaction is the writer's part of one transaction of the session, and the
-// participant that the session calls when the transaction ends. Each transaction has
-// a new one, so that a late answer cannot change the next.
+// transaction is the writer's state for one transaction of the session, and the
+// participant that the session calls when the transaction ends. It is never reused, so a
+// late response cannot affect the next transaction.
 type transaction struct {
 	w     *Writer
 	began time.Time
 
 	// Set when the session has enlisted it.
-	txn      sessionTxn
-	id       int64
-	epoch    int16
-	newRules bool            // transaction.version 2 and later: Produce adds its partitions itself
-	gate     <-chan struct{} // closed when Commit, Abort or Prepare begins
+	txn   sessionTxn
+	id    int64
+	epoch int16
+	tv2   bool            // transaction.version 2 and later: Produce adds its partitions itself
+	gate  <-chan struct{} // closed when Commit, Abort or Prepare begins
 
 	ctx    context.Context // of background work; canceled when the transaction fails or ends
 	cancel context.CancelFunc
@@ -34,25 +34,25 @@ type transaction struct {
 	state atomic.Uint32 // changed under Writer.mu
 
 	// Writer.mu guards what follows.
-	err          error  // why it takes no more records; nil while it is txActive
-	missingTopic *topic // if that is the reason for err
+	err          error  // why it accepts no more records; nil while it is txActive
+	missingTopic *topic // set if a missing topic caused err
 	partitions   []*partition
-	one          [1]*partition      // room for the first of them
+	one          [1]*partition      // initial backing array of partitions
 	unfinished   int64              // records whose promise has not returned
 	wrote        bool               // Txn.Wrote has been called
-	mayArrive    bool               // a batch was given up that a broker may still get, or has
-	waitLog      *transport.WaitLog // nil if no record has waited for long
+	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
+	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 
 	// Why partitions that are new to the transaction have to wait: see newpartitions.go.
-	adding *request // in flight, with such partitions
+	adding *request // the in-flight request with new partitions
 	holds  int      // calls of HoldNewPartitions that have not been released
 }
 
-// States of a transaction. The order matters: none is followed by an earlier one.
+// States of a transaction. The order matters: the state only increases.
 const (
-	txActive   uint32 = iota // takes records
+	txActive   uint32 = iota // accepts records
 	txFailed                 // a record has failed: the transaction can only be aborted
-	txAborting               // the session aborts it, or refuses more work for a reason of its own
+	txAborting               // the session is aborting it, or rejects further work for its own reasons
 	txSettled                // has ended
 )
 
@@ -66,7 +66,7 @@ func newTransaction(w *Writer) *transaction {
 }
 
 // join counts a record in the open transaction and returns the transaction. mu is
-// released while the session is asked.
+// released during the call to the session.
 func (w *Writer) join(ctx context.Context) (*transaction, error) {
 	if tx := w.tx; tx != nil {
 		select {
@@ -86,11 +86,10 @@ func (w *Writer) join(ctx context.Context) (*transaction, error) {
 	return tx, err
 }
 
-// enlist asks the session whether a call with ctx may still work in the open
-// transaction, and enlists the writer's part of it if that is not done yet. The
-// record is counted before the session is asked. Else a Flush could begin right after
-// the session's answer, find nothing to wait for, and the transaction would be
-// committed without the record.
+// enlist checks with the session that a call with ctx may still use the open transaction,
+// and enlists the writer in it if necessary. The record is counted first. Otherwise a
+// Flush could begin right after Enlist returns and find nothing to wait for, and the
+// transaction would commit without the record.
 func (w *Writer) enlist(ctx context.Context) (*transaction, error) {
 	w.enlisting.Lock()
 	defer w.enlisting.Unlock()
@@ -112,7 +111,7 @@ func (w *Writer) enlist(ctx context.Context) (*transaction, error) {
 			w.wakePromiseWaiters()
 		case tx.txn == nil:
 			tx.txn, tx.gate = txn, txn.Ending()
-			tx.id, tx.epoch, tx.newRules = txn.ProducerID(), txn.ProducerEpoch(), txn.TransactionVersion() >= 2
+			tx.id, tx.epoch, tx.tv2 = txn.ProducerID(), txn.ProducerEpoch(), txn.TransactionVersion() >= 2
 			if tx.state.Load() != txSettled {
 				w.tx = tx
 			}
@@ -135,19 +134,19 @@ func (tx *transaction) fail(err error, maybeSent bool) {
 	tx.failAs(err, maybeSent, &droppedError{"dropped, because the transaction has failed: ", err})
 }
 
-// failAs is fail with another error for the records that are dropped.
+// failAs is like fail, but takes the error for the dropped records.
 func (tx *transaction) failAs(err error, maybeSent bool, dropped error) {
 	if tx.err != nil {
 		tx.mayArrive = tx.mayArrive || maybeSent
 		return
 	}
-	// Queued first: the session knows of the failure before any promise does.
+	// Queued first, so that the session sees the failure before any promise does.
 	tx.w.queuePromises(&batchPromise{tx: tx, err: err, maybeSent: maybeSent, failsTx: true})
 	tx.close(txFailed, err, dropped)
 }
 
-// close has the transaction take no more records because of err, and drops those that
-// are not in flight.
+// close makes the transaction reject further records with err, and drops those that are
+// not in flight.
 func (tx *transaction) close(state uint32, err, dropped error) {
 	w := tx.w
 	tx.err = err
@@ -159,13 +158,13 @@ func (tx *transaction) close(state uint32, err, dropped error) {
 	for _, t := range w.topics {
 		switch {
 		case t.waitingTx != tx:
-		case t == tx.missingTopic: // its own records are not dropped because of others
+		case t == tx.missingTopic: // its records caused the failure, so they get err itself
 			w.dropWaiting(t, err)
 		default:
 			w.dropWaiting(t, dropped)
 		}
 	}
-	w.refuseWaiters(tx, dropped)
+	w.rejectWaiters(tx, dropped)
 }
 
 // abort drops all records that are not in flight, if that has not been done.
@@ -175,7 +174,7 @@ func (tx *transaction) abort() {
 	}
 }
 
-// abandonInFlight runs the promises of what is in flight, without waiting for answers.
+// abandonInFlight fails the in-flight batches without waiting for their responses.
 func (tx *transaction) abandonInFlight(err error) {
 	for _, p := range tx.partitions {
 		for _, b := range p.batches {
@@ -187,8 +186,8 @@ func (tx *transaction) abandonInFlight(err error) {
 	}
 }
 
-// sessionDead reports whether the session was fenced or closed. Nothing may be sent
-// then. It looks only once the gate is closed, which both do.
+// sessionDead reports whether the session was fenced or closed, after which nothing may
+// be sent. Both close the gate, so the state is checked only once the gate is closed.
 func (tx *transaction) sessionDead() bool {
 	select {
 	case <-tx.gate:
@@ -216,7 +215,7 @@ func (tx *transaction) failIfSessionDead() {
 func (tx *transaction) Flush(ctx context.Context) error {
 	w := tx.w
 	if tx.state.Load() == txSettled {
-		return nil // enlisted again by a Produce that came as it ended; see enlist
+		return nil // re-enlisted by a Produce that raced with its end; see enlist
 	}
 	err := w.flush(ctx, &promiseWaiter{tx: tx})
 	w.mu.Lock()
@@ -230,9 +229,9 @@ func (tx *transaction) Flush(ctx context.Context) error {
 	return err
 }
 
-// Discard drops what is unsent, and waits for the answers to what is in flight and
-// until all promises have returned. The session calls it before an abort. If ctx ends
-// first, the session is told that a Produce may still arrive.
+// Discard drops unsent records, and waits until in-flight requests have completed and all
+// promises have returned. The session calls it before an abort. If ctx is done first,
+// Discard notifies the session that a Produce may still arrive.
 func (tx *transaction) Discard(ctx context.Context) error {
 	w := tx.w
 	w.mu.Lock()
@@ -241,12 +240,12 @@ func (tx *transaction) Discard(ctx context.Context) error {
 	err := w.awaitPromises(ctx, &promiseWaiter{tx: tx})
 
 	w.mu.Lock()
-	mayArrive := tx.mayArrive || slices.ContainsFunc(tx.partitions, (*partition).unanswered)
+	mayArrive := tx.mayArrive || slices.ContainsFunc(tx.partitions, (*partition).awaitsResponse)
 	w.unlockAndSend()
 	if mayArrive {
-		why := errUnanswered
+		why := errNoResponse
 		if err != nil {
-			why = fmt.Errorf("%w: %w", errUnanswered, err)
+			why = fmt.Errorf("%w: %w", errNoResponse, err)
 		}
 		tx.txn.Fail(w.produceError(why, true))
 	}
@@ -254,8 +253,8 @@ func (tx *transaction) Discard(ctx context.Context) error {
 }
 
 var (
-	errUnanswered = errors.New("no answer to a Produce request that may have been sent")
-	errAbandoned  = fmt.Errorf("%w: %w", kgo.ErrAborting, errUnanswered)
+	errNoResponse = errors.New("no response to a Produce request that may have been sent")
+	errAbandoned  = fmt.Errorf("%w: %w", kgo.ErrAborting, errNoResponse)
 )
 
 // Settle ends the transaction. If the session was closed without waiting, there may
@@ -275,7 +274,7 @@ func (tx *transaction) Settle(txnsession.Verdict) {
 	tx.state.Store(txSettled)
 	for _, p := range tx.partitions {
 		if all := p.topic.partitions; all[p.id] == p {
-			all[p.id] = nil // else the topic would keep the transaction in memory
+			all[p.id] = nil // otherwise the topic would retain the transaction
 		}
 	}
 	tx.partitions = nil

@@ -20,7 +20,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Under the new rules each transaction has another epoch, and every partition starts at
+// With TV2, each transaction has another epoch, and every partition starts at
 // sequence 0 again.
 func TestEachEpochStartsAtSequenceZero(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -51,8 +51,8 @@ func TestEachEpochStartsAtSequenceZero(t *testing.T) {
 	})
 }
 
-// Under the old rules the epoch stays and the sequence numbers go on, from MaxInt32 to 0.
-func TestSequencesGoOnUnderOldRules(t *testing.T) {
+// Before TV2, the epoch stays and the sequence numbers continue, from MaxInt32 to 0.
+func TestSequencesContinueBeforeTV2(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, smallBatches)
 		r.session.version = 0
@@ -177,7 +177,7 @@ func TestBatchesFillUntilMarkersAreWritten(t *testing.T) {
 	})
 }
 
-func TestSessionRefusesAPartition(t *testing.T) {
+func TestSessionRejectsAPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.session.own = func(string, int32) error { return txnsession.ErrPartitionOwned }
@@ -192,16 +192,16 @@ func TestSessionRefusesAPartition(t *testing.T) {
 
 // The transaction fails for a reason of the session's while it is being committed, and
 // takes no more partitions. Flush ends, and says that records are missing.
-func TestSessionRefusesAPartitionDuringFlush(t *testing.T) {
+func TestSessionRejectsAPartitionDuringFlush(t *testing.T) {
 	each(t, map[string][]string{"nothing in flight": nil, "a batch in flight that would be retried": {"a"}}, func(t *testing.T, inflight []string) {
 		r := newRig(t)
-		refuse, hold := make(chan struct{}), make(chan struct{})
+		reject, hold := make(chan struct{}), make(chan struct{})
 		r.brokers.first(1, reply{wait: hold, code: kerr.NotEnoughReplicas.Code})
 		r.session.own = func(_ string, partition int32) error {
 			if partition == 0 {
 				return nil
 			}
-			<-refuse
+			<-reject
 			return txnsession.ErrState
 		}
 		r.begin()
@@ -211,7 +211,7 @@ func TestSessionRefusesAPartitionDuringFlush(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- r.session.commit(bg) }()
 		synctest.Wait()
-		close(refuse)
+		close(reject)
 		synctest.Wait()
 		close(hold)
 		require.ErrorIs(t, <-done, kgo.ErrAborting)
@@ -221,11 +221,11 @@ func TestSessionRefusesAPartitionDuringFlush(t *testing.T) {
 	})
 }
 
-// A Flush whose context ends has changed nothing: the same commit can go on.
-func TestFlushAgainAfterItsContextEnded(t *testing.T) {
+// A Flush whose context is done has changed nothing: the same commit can continue.
+func TestFlushAgainAfterItsContextIsDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		release := r.brokers.holdFirst()
 		tx := r.begin()
 		p := r.produce(0, "a", "b")
 		ctx, cancel := context.WithTimeout(bg, time.Second)
@@ -233,23 +233,23 @@ func TestFlushAgainAfterItsContextEnded(t *testing.T) {
 		require.ErrorIs(t, r.session.commit(ctx), context.DeadlineExceeded)
 		require.Equal(t, txnsession.StateInTransaction, r.session.State())
 		require.Empty(t, tx.failures())
-		answer()
+		release()
 		r.commit()
 		p.require(2, nil)
 	})
 }
 
-// An abort drops what is unsent, and waits for the answers to what is in flight.
-func TestAbortWaitsForAnswers(t *testing.T) {
+// An abort drops what is unsent, and waits for the responses to what is in flight.
+func TestAbortWaitsForResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		release := r.brokers.holdFirst()
 		tx := r.begin()
 		sent := r.produce(0, "sent")
 		synctest.Wait()
 		unsent := r.produce(0, "unsent").produce(1, "unsent")
 		begun := time.Now()
-		time.AfterFunc(time.Second, answer)
+		time.AfterFunc(time.Second, release)
 		r.abort()
 		require.Equal(t, time.Second, time.Since(begun))
 		sent.require(1, nil)
@@ -259,12 +259,12 @@ func TestAbortWaitsForAnswers(t *testing.T) {
 	})
 }
 
-// If an abort cannot wait for an answer, the session is told that a Produce may still
-// arrive. A late answer changes nothing.
+// If an abort cannot wait for a response, the session is told that a Produce may still
+// arrive. A late response changes nothing.
 func TestAbortThatCannotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		release := r.brokers.holdFirst()
 		tx := r.begin()
 		p := r.produce(0, "a")
 		synctest.Wait()
@@ -283,7 +283,7 @@ func TestAbortThatCannotWait(t *testing.T) {
 		r.begin()
 		next := r.produce(0, "b")
 		synctest.Wait()
-		answer()
+		release()
 		r.commit()
 		next.require(1, nil)
 		require.Equal(t, 1, p.len(), "each promise runs once")
@@ -293,13 +293,13 @@ func TestAbortThatCannotWait(t *testing.T) {
 func TestFencedSessionSendsNothingMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		answer := r.brokers.holdFirst()
+		release := r.brokers.holdFirst()
 		r.begin()
 		p := r.produce(0, "a")
 		synctest.Wait()
 		p.produce(0, "b")
 		r.session.fence(kerr.ProducerFenced)
-		answer()
+		release()
 		synctest.Wait()
 		require.Len(t, r.brokers.sent(), 1)
 		require.Len(t, p.errs, 2)
@@ -309,7 +309,7 @@ func TestFencedSessionSendsNothingMore(t *testing.T) {
 	})
 }
 
-// A transaction has failed. While a Produce asks the session, it ends and the next one
+// A transaction has failed. While a Produce calls the session, it ends and the next one
 // begins, so the session enlists the old transaction's participant in the new one. That
 // must not fail the new one.
 func TestOldParticipantDoesNotFailTheNextTransaction(t *testing.T) {

@@ -16,13 +16,15 @@ type waitReason struct {
 
 var errNotAdded = errors.New("the partition is not in the transaction yet")
 
-// noAnswerError names the broker that has not answered a request yet.
-type noAnswerError int32
+// noResponseError identifies a broker that has not responded to a request yet.
+type noResponseError int32
 
-func (e noAnswerError) Error() string { return fmt.Sprintf("no answer from broker %d yet", int32(e)) }
+func (e noResponseError) Error() string {
+	return fmt.Sprintf("no response from broker %d yet", int32(e))
+}
 
-// noteFailure notes why p's oldest batch has to be sent again, or cannot be sent.
-func (p *partition) noteFailure(err error) {
+// recordFailure records why p's oldest batch must be retried or cannot be sent.
+func (p *partition) recordFailure(err error) {
 	if p.lastFailure.err == nil {
 		p.lastFailure.since = time.Now()
 	}
@@ -38,14 +40,14 @@ func (p *partition) waitReason() waitReason {
 	case p.lastFailure.err != nil:
 		return p.lastFailure
 	case b.state == batchSent:
-		return waitReason{noAnswerError(b.req.sink.node), b.req.since}
+		return waitReason{noResponseError(b.req.sink.node), b.req.since}
 	case p.own == owning:
 		return waitReason{errNotAdded, b.since}
 	}
 	return waitReason{}
 }
 
-// waitReason returns the reason that has been there longest.
+// waitReason returns the reason for the transaction's longest wait.
 func (tx *transaction) waitReason() waitReason {
 	var oldest waitReason
 	var of *partition
@@ -65,7 +67,7 @@ func (tx *transaction) waitReason() waitReason {
 	return oldest
 }
 
-// logWait tells the user's logger if records wait for long, and when they no longer do.
+// logWait logs when records have been waiting for a long time, and when that wait ends.
 func (tx *transaction) logWait(now time.Time) {
 	if now.Sub(tx.began) < transport.LongWait {
 		return

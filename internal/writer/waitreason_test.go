@@ -32,7 +32,7 @@ var problems = map[string]problem{
 		func(r *rig) { r.cluster.remove("t") },
 		func(r *rig) { r.cluster.set("t", 1, 1, 2, 1) }, `UNKNOWN_TOPIC_OR_PARTITION`,
 	},
-	"no answer": {func(r *rig) { r.brokers.delay = 20 * time.Second }, func(*rig) {}, `no answer from broker 1`},
+	"no response": {func(r *rig) { r.brokers.delay = 20 * time.Second }, func(*rig) {}, `no response from broker 1`},
 }
 
 // The error of a wait that has ended says what it was for.
@@ -62,7 +62,7 @@ func TestErrorOfAWaitHasTheReason(t *testing.T) {
 				}
 				require.NotContains(t, err.Error(), "\n")
 				r.abort()
-				pass(time.Minute) // the late answers
+				pass(time.Minute) // the late responses
 			})
 		})
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// cluster is what the writer uses of a *transport.Client.
+// cluster is the subset of *transport.Client that the writer uses.
 type cluster interface {
 	CachedTopic(name string) *transport.Topic
 	Topic(ctx context.Context, name string) (*transport.Topic, error)
@@ -26,15 +26,15 @@ type cluster interface {
 	BrokerMetadata(node int32) kgo.BrokerMetadata
 	Retried(r transport.Retry)
 	OptValue(opt any) any
-	Done() <-chan struct{} // closed when the client is
+	Done() <-chan struct{} // closed when the client is closed
 }
 
-// lane is what the writer uses of a *transport.ProduceLane.
+// lane is the subset of *transport.ProduceLane that the writer uses.
 type lane interface {
 	Produce(node int32, req kmsg.Request, written func(), done func(resp kmsg.Response, maybeSent bool, err error))
 }
 
-// session is what the writer uses of a *txnsession.Session.
+// session is the subset of *txnsession.Session that the writer uses.
 type session interface {
 	Enlist(ctx context.Context, p txnsession.Participant) (sessionTxn, error)
 	State() txnsession.State
@@ -42,7 +42,7 @@ type session interface {
 	TransactionalID() string
 }
 
-// sessionTxn is what the writer uses of a *txnsession.Txn.
+// sessionTxn is the subset of *txnsession.Txn that the writer uses.
 type sessionTxn interface {
 	ProducerID() int64
 	ProducerEpoch() int16
@@ -54,7 +54,7 @@ type sessionTxn interface {
 	Ending() <-chan struct{}
 }
 
-// realSession is the session of a Writer that For has made.
+// realSession adapts a *txnsession.Session to the session interface.
 type realSession struct{ *txnsession.Session }
 
 // Enlist uses link.Enlist, which also accepts the context of a PhaseWork Flush once
@@ -78,17 +78,17 @@ type Writer struct {
 	hooks           hooks
 	log             kgo.Logger
 	backoffFn       func(int) time.Duration
-	maxBatch        int // what fits into a request of the user's client
+	maxBatch        int // the largest batch that fits in a request of the user's client
 	maxRequest      int
 	clock           clock
 	promisesBegun   atomic.Uint64 // counts promises, to tell whether one still runs: see stillRuns
 
-	enlisting sync.Mutex // held while the session is asked to enlist a transaction; locked before mu
+	enlisting sync.Mutex // held during session.Enlist; locked before mu
 
 	mu         sync.Mutex // guards what follows
 	opts       Options
 	configured bool
-	tx         *transaction // the one that takes records, nil if there is none
+	tx         *transaction // the current transaction, or nil
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
@@ -104,14 +104,14 @@ type Writer struct {
 
 	promises         []*batchPromise
 	runningPromises  bool          // there is a goroutine that runs them
-	promisesCaughtUp chan struct{} // closed when tooManyPromises ends; nil if no call waits for it
+	promisesCaughtUp chan struct{} // closed when tooManyPromises becomes false; nil if no call is waiting
 	promiseWaiters   []*promiseWaiter
 	finishedSyncs    []chan struct{} // calls of ProduceSync whose last promise has returned; used only by runPromises
 
-	unfinishedBatches []*batch     // to be compressed or to get their checksum
-	finishers         int          // goroutines that do so
-	unowned           []*partition // that the session is to add to the transaction
-	owners            int          // goroutines that ask it to
+	unfinishedBatches []*batch     // waiting to be compressed or checksummed
+	finishers         int          // goroutines running finishBatches
+	unowned           []*partition // waiting to be added to the transaction
+	owners            int          // goroutines running ownPartitions
 
 	deadlineTimer    *time.Timer // for checkDeadlines
 	deadlineTimerSet bool
@@ -140,7 +140,7 @@ func newWriter(s session, c cluster, l lane) *Writer {
 	if n, ok := c.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
 		limit = int(n)
 	}
-	w.maxBatch = limit - len(w.transactionalID) - 512 // request header, client id and lengths
+	w.maxBatch = limit - len(w.transactionalID) - 512 // request header, client ID and lengths
 	w.maxRequest = min(maxRequest, w.maxBatch)
 	return w
 }
@@ -164,9 +164,9 @@ func (w *Writer) configure(o *Options) error {
 	return nil
 }
 
-// unlockAndSend releases mu, reports retries to the user's hooks, and hands the
-// requests in the outbox to the lane. Requests to one broker keep their order,
-// because a sink makes the next one only when this one has been encoded.
+// unlockAndSend releases mu, reports retries to the user's hooks, and hands the requests
+// in the outbox to the lane. Requests to one broker stay in order, because a sink builds
+// a request only after the previous one has been encoded.
 func (w *Writer) unlockAndSend() {
 	if len(w.outbox) == 0 && len(w.retries) == 0 {
 		w.mu.Unlock()
@@ -182,12 +182,12 @@ func (w *Writer) unlockAndSend() {
 	for _, q := range requests {
 		s := q.sink
 		w.lane.Produce(s.node, q, func() { s.encoded(q) }, func(resp kmsg.Response, maybeSent bool, err error) {
-			s.answered(q, resp, maybeSent, err)
+			s.requestDone(q, resp, maybeSent, err)
 		})
 	}
 }
 
-// shrink frees what only a writer with a transaction needs.
+// shrink frees the state that is only needed during a transaction.
 func (w *Writer) shrink() {
 	w.deadlineTimer = nil
 	if !slices.ContainsFunc(w.sinks, func(s *sink) bool { return len(s.inflight) > 0 }) {
@@ -195,7 +195,7 @@ func (w *Writer) shrink() {
 	}
 }
 
-// backoff returns how long to wait after this many failures in a row.
+// backoff returns how long to wait after the given number of consecutive failures.
 func (w *Writer) backoff(fails int) time.Duration {
 	d := 250 * time.Millisecond
 	if w.backoffFn != nil {
