@@ -23,16 +23,16 @@ func BenchmarkNew(b *testing.B) {
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			nc := offline(b).Client()
-			var kept [1000]*producer.Producer
+			var retained [1000]*producer.Producer
 			before := liveBytes()
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				p, err := producer.NewTransactional(nc, "id", c.opts()...)
 				require.NoError(b, err)
-				kept[i%len(kept)] = p
+				retained[i%len(retained)] = p
 			}
-			b.ReportMetric((liveBytes()-before)/float64(min(b.N, len(kept))), "kept-B/op")
-			runtime.KeepAlive(&kept)
+			b.ReportMetric((liveBytes()-before)/float64(min(b.N, len(retained))), "kept-B/op")
+			runtime.KeepAlive(&retained)
 		})
 	}
 }

@@ -12,12 +12,12 @@ import (
 // kerr.MessageTooLarge, and the record's transaction has failed.
 //
 // Topic is the record's topic. Size is the size in bytes of a batch with only
-// this record: before compression if the record exceeds a limit of the
-// producer, in which case nothing was sent, and as sent if a broker refused it.
-// Limit is the exceeded limit, and Option the option of kgo that sets it:
-// ProducerBatchMaxBytes, MaxBufferedBytes (which counts a record's key, value and
-// headers), or the netclient's BrokerMaxWriteBytes. They are empty if a broker
-// refused the record, because brokers do not say what their limit is.
+// this record: before compression if the record exceeds a producer limit, in
+// which case nothing was sent, and as sent if a broker rejected it. Limit is
+// the exceeded limit, and Option is the kgo option that sets it:
+// ProducerBatchMaxBytes, MaxBufferedBytes (which counts a record's key, value
+// and headers), or the netclient's BrokerMaxWriteBytes. Both are unset if a
+// broker rejected the record, because brokers do not report their limit.
 type TooLargeError = writer.TooLargeError
 
 // OptionError is returned by New and NewTransactional for an option that a
@@ -27,7 +27,7 @@ type OptionError struct {
 	Reason string
 }
 
-// Error returns the option's name and why it is refused.
+// Error returns the option's name and why it is rejected.
 func (e *OptionError) Error() string {
 	pkg := "kgo"
 	if e.Option == sessionOptsName {
@@ -36,8 +36,8 @@ func (e *OptionError) Error() string {
 	return fmt.Sprintf("%s.%s: %s", pkg, e.Option, e.Reason)
 }
 
-// callError is the error of a call to a producer. Its text names this package instead of
-// txnsession.
+// callError is an error returned by a producer call. Its message names this
+// package instead of txnsession.
 type callError struct{ err *txnsession.Error }
 
 func (e *callError) Error() string {
@@ -46,7 +46,7 @@ func (e *callError) Error() string {
 
 func (e *callError) Unwrap() error { return e.err }
 
-// newError returns err as the error of the call op. s may be nil.
+// newError wraps err as the error of operation op. s may be nil.
 func newError(op string, s *txnsession.Session, err error) error {
 	e := &txnsession.Error{Op: op, Err: err}
 	if s != nil {

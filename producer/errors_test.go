@@ -70,7 +70,7 @@ func TestErrorsSayThingsOnce(t *testing.T) {
 }
 
 // A record that the session's own call has failed tells why without that call's frame.
-func TestErrorOfARecordWhosePartitionIsRefused(t *testing.T) {
+func TestErrorOfARecordWhosePartitionIsRejected(t *testing.T) {
 	cluster := txntest.NewCluster(t, txntest.TransactionVersion(1), txntest.KfakeOpts(kfake.SeedTopics(1, "t")))
 	nc, err := cluster.NewClient()
 	require.NoError(t, err)

@@ -13,8 +13,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Two records in one transaction of a session. Commit flushes the producer, and
-// fails if a record has failed: no promise has to be looked at.
+// This example writes two records in one transaction. Commit flushes the
+// producer and fails if any record failed, so promises are optional.
 func Example() {
 	cluster, nc, err := shop()
 	if err != nil {
@@ -48,7 +48,7 @@ func Example() {
 	// Output: commit: <nil>
 }
 
-// A producer with a session of its own, for those who need no more.
+// A producer that owns its session is enough if you only produce records.
 func ExampleNewTransactional() {
 	cluster, nc, err := shop()
 	if err != nil {
@@ -80,7 +80,7 @@ func ExampleNewTransactional() {
 	// commit: <nil>
 }
 
-// shop is a cluster with the topics of the examples, in this process.
+// shop starts an in-process cluster with the examples' topics.
 func shop() (*kfake.Cluster, *netclient.Client, error) {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", "payments"))
 	if err != nil {

@@ -23,19 +23,19 @@ import (
 // in order.
 func TestProduceFaults(t *testing.T) {
 	for name, f := range map[string]faultnet.Fault{
-		"refused":                     {Action: faultnet.Refuse},
+		"connection refused":          {Action: faultnet.Refuse},
 		"cut before the broker":       {Action: faultnet.CutBefore},
 		"cut after the broker":        {Action: faultnet.CutAfter},
 		"cut, arrives late":           {Action: faultnet.CutLate, Delay: 20 * time.Millisecond},
 		"sent twice":                  {Action: faultnet.Duplicate},
-		"answer delayed":              {Action: faultnet.Delay, Delay: 50 * time.Millisecond},
+		"response delayed":            {Action: faultnet.Delay, Delay: 50 * time.Millisecond},
 		"request delayed":             {Action: faultnet.DelayRequest, Delay: 50 * time.Millisecond},
 		"not enough replicas":         {Action: faultnet.Answer, Code: kerr.NotEnoughReplicas.Code},
 		"not enough, but appended":    {Action: faultnet.AnswerAfter, Code: kerr.NotEnoughReplicasAfterAppend.Code},
 		"timed out, but appended":     {Action: faultnet.AnswerAfter, Code: kerr.RequestTimedOut.Code},
 		"not the leader":              {Action: faultnet.Answer, Code: kerr.NotLeaderForPartition.Code},
 		"unknown topic":               {Action: faultnet.Answer, Code: kerr.UnknownTopicOrPartition.Code},
-		"unknown topic id":            {Action: faultnet.Answer, Code: kerr.UnknownTopicID.Code},
+		"unknown topic ID":            {Action: faultnet.Answer, Code: kerr.UnknownTopicID.Code},
 		"concurrent transactions":     {Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code, Times: 5},
 		"cut after the broker, again": {Action: faultnet.CutAfter, Times: 4},
 	} {
@@ -65,9 +65,9 @@ func TestProduceFaults(t *testing.T) {
 	}
 }
 
-// An answer that refuses a record for good fails the transaction: Commit fails without an
+// A response that permanently rejects a record fails the transaction: Commit fails without an
 // EndTxn. Abort works, and so does the next transaction.
-func TestRefusedRecordFailsTheTransaction(t *testing.T) {
+func TestRejectedRecordFailsTheTransaction(t *testing.T) {
 	for _, code := range []*kerr.Error{
 		kerr.OutOfOrderSequenceNumber, kerr.InvalidProducerEpoch, kerr.InvalidTxnState, kerr.UnknownProducerID,
 		kerr.TransactionAbortable, kerr.TopicAuthorizationFailed, kerr.InvalidRecord, kerr.CorruptMessage, kerr.UnknownServerError,
@@ -126,7 +126,7 @@ func TestFenced(t *testing.T) {
 		require.NoError(t, p.Flush(k.Ctx()))
 		for call, err := range map[string]error{"Produce": zombie.errs[0], "Commit": committed, "Commit again": s.Commit(k.Ctx())} {
 			require.Error(t, err, call)
-			if k.Kafka != nil || !k.Backend.TV0 { // else kfake answers INVALID_TXN_STATE
+			if k.Kafka != nil || !k.Backend.TV0 { // else kfake returns INVALID_TXN_STATE
 				require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err), "%s: %v", call, err)
 				require.Equal(t, txnsession.StateFatalError, s.State())
 			}
@@ -139,16 +139,16 @@ func TestFenced(t *testing.T) {
 // A leader says that the epoch is old, and the coordinator does not say whose it is. Then
 // the transaction becomes abortable after a short while. An Abort does not wait for that.
 func TestOldEpochWithoutACoordinator(t *testing.T) {
-	for _, atOnce := range []bool{false, true} {
+	for _, immediately := range []bool{false, true} {
 		k := newKit(t, testkit.Embedded)
 		s, p := k.start()
 		require.NoError(t, s.Begin(k.Ctx()))
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidProducerEpoch.Code})
-		asked := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Action: faultnet.Delay, Times: faultnet.Forever})
+		describes := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Action: faultnet.Delay, Times: faultnet.Forever})
 		var out promised
 		p.Produce(k.Ctx(), k.rec(0, "a"), out.promise)
-		require.NoError(t, asked.WaitHits(k.Ctx(), 1))
-		if !atOnce {
+		require.NoError(t, describes.WaitHits(k.Ctx(), 1))
+		if !immediately {
 			require.NoError(t, p.Flush(k.Ctx()))
 			require.Equal(t, txnsession.StateAbortableError, s.State())
 		}
@@ -162,7 +162,7 @@ func TestOldEpochWithoutACoordinator(t *testing.T) {
 func TestCloseWithDeadBrokers(t *testing.T) {
 	for name, down := range map[string]func(*faultnet.Net){
 		"connections are refused": (*faultnet.Net).DownAll,
-		"nobody answers":          (*faultnet.Net).BlackholeAll,
+		"no broker responds":      (*faultnet.Net).BlackholeAll,
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, testkit.Embedded)
@@ -179,7 +179,7 @@ func TestCloseWithDeadBrokers(t *testing.T) {
 			defer cancel()
 			begun := time.Now()
 			require.Error(t, p.Close(ctx))
-			require.Less(t, time.Since(begun), 10*time.Second, "the context ends it, not its own limit")
+			require.Less(t, time.Since(begun), 10*time.Second, "the context stops it, not its own limit")
 			require.Eventually(t, func() bool { return p.BufferedProduceRecords() == 0 }, 10*time.Second, time.Millisecond, "promises run")
 			require.Len(t, out.errs, 100)
 			k.nc.Close()
@@ -203,7 +203,7 @@ func TestNetclientClosedWithoutALeader(t *testing.T) {
 	require.NoError(t, s.Begin(k.Ctx()))
 	var out promised
 	p.Produce(k.Ctx(), k.rec(0, "v"), out.promise)
-	require.NoError(t, leaderless.WaitHits(k.Ctx(), leaderless.Hits()+2)) // the writer has asked again
+	require.NoError(t, leaderless.WaitHits(k.Ctx(), leaderless.Hits()+2)) // the writer has requested metadata again
 	out.require(t, 0, nil)
 	k.nc.Close()
 	require.ErrorIs(t, s.Commit(k.Ctx()), kgo.ErrClientClosed)
@@ -211,8 +211,8 @@ func TestNetclientClosedWithoutALeader(t *testing.T) {
 }
 
 // All partitions of a topic on three real nodes get new leaders in each transaction. There
-// are pauses: leaders that changed eleven times a second kept Kafka 4.4 from writing
-// markers for up to a minute, in which it answers CONCURRENT_TRANSACTIONS.
+// are pauses: leaders that changed eleven times a second prevented Kafka 4.4 from writing
+// markers for up to a minute, in which it returns CONCURRENT_TRANSACTIONS.
 func TestLeadersChangeOnThreeNodes(t *testing.T) {
 	threeNodes := testkit.Backend{Kafka: new(kafkatest.ThreeNodes())}
 	c := kafkatest.Shared(t, *threeNodes.Kafka)
@@ -271,7 +271,7 @@ func TestHookRetry(t *testing.T) {
 	for name, fault := range map[string]faultnet.Fault{
 		"not enough replicas":     {Action: faultnet.Answer, Code: kerr.NotEnoughReplicasAfterAppend.Code},
 		"concurrent transactions": {Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code},
-		"no answer":               {Action: faultnet.CutAfter},
+		"no response":             {Action: faultnet.CutAfter},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, testkit.Embedded)

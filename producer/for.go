@@ -9,10 +9,11 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// For returns the one producer that belongs to s, for sessions that you only
-// borrow, as from a [txnsession.Pool]. The first call creates it as [New] does.
-// Later calls return the same producer and do not look at opts. Pass the same
-// options to every call, since any call may be the first for a session of a pool.
+// For returns the producer attached to s. Use it with borrowed sessions, such
+// as those from a [txnsession.Pool]. The first call creates the producer as
+// [New] does. Later calls return the same producer and ignore opts. Pass the
+// same options to every call, since any call may be the first for a pooled
+// session.
 //
 // Closing s closes the producer, and For then fails with [txnsession.ErrClosed].
 // You need not close the producer; if you do, the next For creates another one.
@@ -28,7 +29,7 @@ func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 		if p, err = New(s, opts...); err != nil {
 			return nil, err
 		}
-		// If another call was faster, p is dropped. It has nothing to close yet.
+		// If another call won the race, p is dropped. It has nothing to close yet.
 		current, err = link.SwapProducer(s, nil, attached{p})
 	}
 	if err != nil {
@@ -37,10 +38,10 @@ func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	return current.(attached).producer, nil
 }
 
-// attached is a producer as its session keeps it.
+// attached wraps a producer for storage in its session.
 type attached struct{ producer *Producer }
 
-// Close closes the producer within the time that the session's Close has left.
+// Close closes the producer within the deadline of the session's Close.
 func (a attached) Close(ctx context.Context) error { return a.producer.src.Close(ctx) }
 
 // detach keeps For from returning p again.

@@ -52,17 +52,17 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 	s := offline(t)
 	p, err := producer.For(s)
 	require.NoError(t, err)
-	// The record is refused, so no abort waits for its promise: only the producer's Close does.
+	// The record is rejected, so no abort waits for its promise: only the producer's Close does.
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	running, goOn := make(chan struct{}), make(chan struct{})
+	running, proceed := make(chan struct{}), make(chan struct{})
 	p.Produce(t.Context(), &kgo.Record{Topic: "t"}, func(*kgo.Record, error) {
 		close(running)
-		<-goOn
+		<-proceed
 	})
 	<-running
 	err = s.Close(ctx)
-	close(goOn)
+	close(proceed)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
 	require.ErrorIs(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr(), txnsession.ErrClosed)

@@ -28,8 +28,8 @@ func each(t *testing.T, test func(t *testing.T, k *kit)) {
 	}
 }
 
-// eachWithOldRules runs a test on every kind of cluster with the old rules.
-func eachWithOldRules(t *testing.T, test func(t *testing.T, k *kit)) {
+// eachTV0 runs a test on every kind of TV0 cluster.
+func eachTV0(t *testing.T, test func(t *testing.T, k *kit)) {
 	t.Helper()
 	for _, b := range testkit.Backends {
 		if b.TV0 {
@@ -60,7 +60,7 @@ func (k *kit) client(opts ...kgo.Opt) *netclient.Client {
 	return k.Client(append([]kgo.Opt{kgo.RetryBackoffFn(backoff)}, opts...)...)
 }
 
-// session returns an initialised session.
+// session returns an initialized session.
 func (k *kit) session(opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
 	s := k.Session(k.nc, k.id(), opts...)
@@ -68,7 +68,7 @@ func (k *kit) session(opts ...txnsession.Opt) *txnsession.Session {
 	return s
 }
 
-// id returns a transactional id of this test's own.
+// id returns a transactional ID of this test's own.
 func (k *kit) id() string { return kafkatest.UniqueID(k) }
 
 func (k *kit) producer(s *txnsession.Session, opts ...kgo.ProducerOpt) *producer.Producer {
@@ -78,7 +78,7 @@ func (k *kit) producer(s *txnsession.Session, opts ...kgo.ProducerOpt) *producer
 	return p
 }
 
-// start returns an initialised session and a producer for it.
+// start returns an initialized session and a producer for it.
 func (k *kit) start(opts ...kgo.ProducerOpt) (*txnsession.Session, *producer.Producer) {
 	k.Helper()
 	s := k.session()

@@ -17,7 +17,7 @@ import (
 )
 
 // SessionOpts sets options for the session that [NewTransactional] creates.
-// [New] refuses it, and kgo.NewClient ignores it.
+// [New] rejects it, and kgo.NewClient ignores it.
 func SessionOpts(opts ...txnsession.Opt) kgo.ProducerOpt {
 	// kgo's own option makes this one a kgo.ProducerOpt; nil is its default.
 	return sessionOpts{kgo.ProducerOnDataLossDetected(nil), opts}
@@ -30,7 +30,7 @@ type sessionOpts struct {
 	opts []txnsession.Opt
 }
 
-// OptionName is for errors that refuse the option.
+// OptionName returns the name used in errors that reject the option.
 func (sessionOpts) OptionName() string { return "producer." + sessionOptsName }
 
 // settings are the values of the options.
@@ -40,7 +40,7 @@ type settings struct {
 	session []txnsession.Opt
 }
 
-// Defaults that no option can give. They show whether an option was given.
+// Sentinel defaults that no option can produce, to detect whether it was set.
 var (
 	unsetPartitioner = writer.DefaultPartitioner()
 	unsetCompressor  = noCompressor{}
@@ -74,16 +74,17 @@ func readOptions(opts []kgo.ProducerOpt) (*settings, error) {
 	return &set, err
 }
 
-// apply makes a kgo client with options, because their values can only be read from
-// one. The client connects to no broker. The overrides keep kgo from refusing a
-// combination, so that it is refused here, by the option's name.
+// apply creates a kgo client with the options, which is the only way to read
+// their values. The client never connects. The overrides stop kgo from
+// rejecting a combination, so that this package can reject it and name the
+// option.
 func apply(given []kgo.Opt, overrides ...kgo.Opt) (cl *kgo.Client, err error) {
-	defer func() { // kgo calls functions that are options, and one may be nil
+	defer func() { // kgo calls function-valued options, which may be nil
 		if v := recover(); v != nil {
 			err = fmt.Errorf("invalid option for kgo: %v", v)
 		}
 	}()
-	// The netclient's BrokerMaxWriteBytes counts. Here it is the largest that kgo takes.
+	// Only the netclient's BrokerMaxWriteBytes matters, so use kgo's maximum here.
 	common := []kgo.Opt{kgo.DisableClientMetrics(), kgo.BrokerMaxWriteBytes(1 << 30)}
 	defaults := []kgo.Opt{
 		kgo.ProducerLinger(0), kgo.RecordPartitioner(unsetPartitioner), kgo.WithCompressor(unsetCompressor),
@@ -100,23 +101,23 @@ func value[T any](cl *kgo.Client, option any, otherwise T) T {
 	return otherwise
 }
 
-// read reads the options from a client that is not idempotent, because kgo refuses
-// MaxProduceRequestsInflightPerBroker for any other.
+// read reads the options from a non-idempotent client, because kgo rejects
+// MaxProduceRequestsInflightPerBroker for an idempotent one.
 func (set *settings) read(given []kgo.Opt) error {
 	cl, err := apply(given, kgo.DisableIdempotentWrite())
 	if err != nil {
-		if refused := refuseForIdempotentClient(given); refused != nil {
-			return refused
+		if optErr := checkWithIdempotentClient(given); optErr != nil {
+			return optErr
 		}
-		return &OptionError{inflightName, err.Error()} // the other client has accepted all others
+		return &OptionError{inflightName, err.Error()} // the idempotent client accepted every other option
 	}
 	defer cl.Close()
 	if slices.ContainsFunc(given, mayDisableIdempotency) {
-		if err := refuseForIdempotentClient(given); err != nil {
+		if err := checkWithIdempotentClient(given); err != nil {
 			return err
 		}
 	}
-	if err := refuseUnsupported(cl); err != nil {
+	if err := rejectUnsupported(cl); err != nil {
 		return err
 	}
 	set.source = writer.SourceOptions{
@@ -144,8 +145,9 @@ func (set *settings) read(given []kgo.Opt) error {
 	return set.readCompression(cl)
 }
 
-// readCompression sets the compressor. If the user gave codecs, it is made from them
-// here, and the codecs are kept: producers that name the same ones then agree.
+// readCompression sets the compressor. If the user specified codecs, it builds
+// the compressor from them and stores them, so that producers with the same
+// codecs compare equal.
 func (set *settings) readCompression(cl *kgo.Client) error {
 	o := &set.writer
 	if c := value[kgo.Compressor](cl, kgo.WithCompressor, nil); c != nil && c != unsetCompressor {
@@ -166,14 +168,15 @@ func (set *settings) readIdempotency(cl *kgo.Client) error {
 	}
 	n := value(cl, kgo.MaxProduceRequestsInflightPerBroker, 0)
 	if n > writer.MaxInflight {
-		return &OptionError{inflightName, fmt.Sprintf("%d is more than %d, the number of batches in which a broker recognises a duplicate", n, writer.MaxInflight)}
+		return &OptionError{inflightName, fmt.Sprintf("%d is more than %d, the number of batches in which a broker detects duplicates", n, writer.MaxInflight)}
 	}
 	set.writer.MaxInflight = n
 	return nil
 }
 
-// mayDisableIdempotency reports whether o may be kgo.DisableIdempotentWrite, which only a
-// second client can show. kgo's options hold a function that is named after them.
+// mayDisableIdempotency reports whether o may be kgo.DisableIdempotentWrite,
+// which takes a second client to confirm. Each kgo option holds a closure that
+// is named after it.
 func mayDisableIdempotency(o kgo.Opt) bool {
 	v := reflect.ValueOf(o)
 	if v.Kind() != reflect.Struct || v.NumField() != 1 || v.Field(0).Kind() != reflect.Func {
@@ -182,8 +185,9 @@ func mayDisableIdempotency(o kgo.Opt) bool {
 	return strings.Contains(runtime.FuncForPC(v.Field(0).Pointer()).Name(), "DisableIdempotentWrite")
 }
 
-// refuseForIdempotentClient returns the errors that the client of read cannot show.
-func refuseForIdempotentClient(given []kgo.Opt) error {
+// checkWithIdempotentClient returns the errors that read's non-idempotent
+// client cannot detect.
+func checkWithIdempotentClient(given []kgo.Opt) error {
 	cl, err := apply(given, kgo.RequiredAcks(kgo.AllISRAcks()), kgo.MaxProduceRequestsInflightPerBroker(1))
 	if err != nil {
 		return err
@@ -192,12 +196,12 @@ func refuseForIdempotentClient(given []kgo.Opt) error {
 	if value(cl, kgo.DisableIdempotentWrite, false) {
 		return &OptionError{"DisableIdempotentWrite", "a transaction needs idempotent writes"}
 	}
-	return refuseUnsupported(cl)
+	return rejectUnsupported(cl)
 }
 
-// refuseUnsupported returns an error for the first option that a session's producer
+// rejectUnsupported returns an error for the first option that a session's producer
 // cannot support.
-func refuseUnsupported(cl *kgo.Client) error {
+func rejectUnsupported(cl *kgo.Client) error {
 	for _, o := range []struct {
 		name   string
 		given  bool
@@ -205,16 +209,16 @@ func refuseUnsupported(cl *kgo.Client) error {
 	}{
 		{
 			"TransactionalID", value(cl, kgo.TransactionalID, "") != "",
-			"the transactional id belongs to the session: pass it to txnsession.New or NewTransactional",
+			"the transactional ID belongs to the session: pass it to txnsession.New or NewTransactional",
 		},
 		{
 			"TransactionTimeout", value(cl, kgo.TransactionTimeout, unsetTimeout) != unsetTimeout,
 			"the timeout belongs to the session: use txnsession.TransactionTimeout",
 		},
-		{"AllowIdempotentProduceCancellation", value(cl, kgo.AllowIdempotentProduceCancellation, false), "a transaction fails if it gives up a record: abort it instead"},
+		{"AllowIdempotentProduceCancellation", value(cl, kgo.AllowIdempotentProduceCancellation, false), "canceling a record fails its transaction: abort it instead"},
 		{
 			"ProducerOnDataLossDetected", value[func(string, int32)](cl, kgo.ProducerOnDataLossDetected, nil) != nil,
-			"a transaction never goes on after data loss: the record's promise and the session report it",
+			"a transaction never continues after data loss: the record's promise and the session report it",
 		},
 		{"RackAwarePartitioning", value(cl, kgo.RackAwarePartitioning, false), "it needs kgo.Rack, a consumer option that producers do not take"},
 		{"StreamingCompression", value(cl, kgo.StreamingCompression, false), "the size of batches is limited before compression"},

@@ -23,8 +23,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// refusedOptions are kgo's producer options that New refuses by name.
-var refusedOptions = map[string]kgo.ProducerOpt{
+// rejectedOptions are kgo's producer options that New rejects by name.
+var rejectedOptions = map[string]kgo.ProducerOpt{
 	"TransactionalID":                     kgo.TransactionalID("id"),
 	"TransactionTimeout":                  kgo.TransactionTimeout(time.Minute),
 	"RequiredAcks":                        kgo.RequiredAcks(kgo.LeaderAck()),
@@ -38,8 +38,8 @@ var refusedOptions = map[string]kgo.ProducerOpt{
 	"RecordPartitioner":                   kgo.RecordPartitioner(nil),
 }
 
-// honouredOptions have tests of their own, here or in the writer.
-var honouredOptions = []string{
+// honoredOptions have tests of their own, here or in the writer.
+var honoredOptions = []string{
 	"DefaultProduceTopic", "DefaultProduceTopicAlways", "ProducerBatchCompression", "WithCompressor",
 	"ProducerBatchMaxBytes", "ProducerBatchMaxBytesFn", "MaxBufferedRecords", "MaxBufferedBytes", "RecordPartitioner",
 	"ProduceRequestTimeout", "RecordRetries", "UnknownTopicRetries", "StopProducerOnDataLossDetected",
@@ -56,8 +56,8 @@ func offline(t testing.TB) *txnsession.Session {
 	return s
 }
 
-func TestRefusedOptions(t *testing.T) {
-	for name, opt := range refusedOptions {
+func TestRejectedOptions(t *testing.T) {
+	for name, opt := range rejectedOptions {
 		_, err := producer.New(offline(t), kgo.ProducerLinger(time.Second), opt)
 		var e *producer.OptionError
 		require.ErrorAs(t, err, &e, name)
@@ -83,7 +83,7 @@ func TestRefusedOptions(t *testing.T) {
 }
 
 // No producer option of kgo is ignored silently: one that a later version adds
-// must be honoured or refused before this passes.
+// must be honored or rejected before this passes.
 func TestEveryProducerOptionIsKnown(t *testing.T) {
 	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo").Output()
 	require.NoError(t, err)
@@ -93,8 +93,8 @@ func TestEveryProducerOptionIsKnown(t *testing.T) {
 	require.Greater(t, len(found), 20)
 	for _, m := range found {
 		name := string(m[1])
-		_, refused := refusedOptions[name]
-		require.True(t, refused || slices.Contains(honouredOptions, name), "kgo.%s is neither honoured nor refused", name)
+		_, rejected := rejectedOptions[name]
+		require.True(t, rejected || slices.Contains(honoredOptions, name), "kgo.%s is neither honored nor rejected", name)
 	}
 }
 
@@ -135,7 +135,7 @@ func (c spyCompressor) Compress(dst *bytes.Buffer, src []byte, _ ...kgo.Compress
 }
 
 // What the options say reaches the wire.
-func TestOptionsAreHonoured(t *testing.T) {
+func TestOptionsAreHonored(t *testing.T) {
 	k := newKit(t, testkit.Embedded)
 	calls := 0
 	for name, tc := range map[string]struct {
@@ -213,7 +213,7 @@ func TestBatchLimitByTopic(t *testing.T) {
 	require.NoError(t, s.Abort(k.Ctx()))
 }
 
-// kgo calls the function while it judges its options.
+// kgo calls the function while it validates its options.
 func TestNilBatchMaxBytesFn(t *testing.T) {
 	_, err := producer.New(offline(t), kgo.ProducerBatchMaxBytesFn(nil))
 	require.ErrorContains(t, err, "invalid option for kgo")

@@ -24,7 +24,7 @@ import (
 )
 
 // Records of committed transactions are seen once and in order, those of aborted ones not
-// at all. The session is initialised only once.
+// at all. The session is initialized only once.
 func TestCommitAndAbort(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.start(kgo.ProducerBatchCompression(kgo.Lz4Compression()))
@@ -59,7 +59,7 @@ func TestCommitAndAbort(t *testing.T) {
 }
 
 // A transaction begins while the markers of the last one are being written. What brokers
-// answer then fails no record.
+// response then fails no record.
 func TestBackToBackTransactions(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.start()
@@ -77,8 +77,8 @@ func TestBackToBackTransactions(t *testing.T) {
 	})
 }
 
-// If the user's MaxVersions rule out what the new rules need, the old rules are used.
-func TestOldRulesByMaxVersions(t *testing.T) {
+// If the user's MaxVersions rule out the versions that TV2 needs, the pre-TV2 protocol is used.
+func TestMaxVersionsRuleOutTV2(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		versions := kversion.V4_0_0()
 		versions.SetMaxKeyVersion(int16(kmsg.Produce), 11)
@@ -97,10 +97,10 @@ func TestOldRulesByMaxVersions(t *testing.T) {
 	})
 }
 
-// If the coordinator refuses to add a partition, the transaction fails. Nothing of the
+// If the coordinator rejects a new partition, the transaction fails. Nothing of the
 // partitions that were added before is committed.
 func TestPartitionCannotBeAdded(t *testing.T) {
-	eachWithOldRules(t, func(t *testing.T, k *kit) {
+	eachTV0(t, func(t *testing.T, k *kit) {
 		s, p := k.start()
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, p.ProduceSync(k.Ctx(), k.rec(0, "a")).FirstErr())
@@ -116,7 +116,7 @@ func TestPartitionCannotBeAdded(t *testing.T) {
 	})
 }
 
-// A coordinator adds one thing to a transaction at a time and refuses another that comes
+// A coordinator adds one thing to a transaction at a time and rejects another that comes
 // meanwhile. SendOffsets right after Produce does not make it do so.
 func TestProduceAndSendOffsetsDoNotCollide(t *testing.T) {
 	for _, tc := range []struct {
@@ -128,13 +128,13 @@ func TestProduceAndSendOffsetsDoNotCollide(t *testing.T) {
 	} {
 		t.Run(tc.Name, func(t *testing.T) {
 			k := newKit(t, tc.Backend)
-			var answered [2]atomic.Int64
+			var responded [2]atomic.Int64
 			var overlaps atomic.Int64
 			for i, key := range tc.keys {
 				k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite,
 					Edit: func(kmsg.Request, kmsg.Response) {
-						answered[i].Add(1)
-						if other := 1 - i; k.Requests(tc.keys[other]) > int(answered[other].Load()) {
+						responded[i].Add(1)
+						if other := 1 - i; k.Requests(tc.keys[other]) > int(responded[other].Load()) {
 							overlaps.Add(1)
 						}
 					}})
@@ -148,9 +148,9 @@ func TestProduceAndSendOffsetsDoNotCollide(t *testing.T) {
 				require.NoError(t, s.SendOffsets(k.Ctx(), map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: int64(i)}}}, group))
 				require.NoError(t, s.Commit(k.Ctx()))
 			}
-			require.GreaterOrEqual(t, answered[0].Load(), int64(txns))
-			require.GreaterOrEqual(t, answered[1].Load(), int64(txns))
-			require.Less(t, overlaps.Load(), int64(txns/5), "only if an answer took more than half a second")
+			require.GreaterOrEqual(t, responded[0].Load(), int64(txns))
+			require.GreaterOrEqual(t, responded[1].Load(), int64(txns))
+			require.Less(t, overlaps.Load(), int64(txns/5), "only if a response took more than half a second")
 		})
 	}
 }
@@ -163,7 +163,7 @@ type application struct {
 }
 
 func (a *application) Flush(ctx context.Context) error {
-	go func() { // with another context, records are refused by now
+	go func() { // with another context, records are rejected by now
 		a.p.Produce(context.Background(), &kgo.Record{Topic: a.r.Topic}, func(_ *kgo.Record, err error) { a.late <- err })
 	}()
 	a.p.Produce(ctx, a.r, nil)
@@ -290,7 +290,7 @@ func TestLogAppendTime(t *testing.T) {
 }
 
 // A reader gets records as they were, with headers and timestamps, and with nil and empty
-// values kept apart.
+// values distinguished.
 func TestReaderGetsRecordsAsTheyWere(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		_, p := k.start()

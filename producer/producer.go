@@ -13,8 +13,8 @@ import (
 )
 
 // Producer sends records in the transactions of a session. Create one with New
-// or NewTransactional, and close it after use; or get that of a session with For.
-// It is safe for concurrent use.
+// or NewTransactional and close it after use, or get a session's attached
+// producer with For. It is safe for concurrent use.
 type Producer struct {
 	session       *txnsession.Session
 	src           *writer.Source
@@ -26,7 +26,7 @@ var errNilSession = errors.New("the session is nil")
 // New returns a producer for the transactions of s. You still own s and close
 // it yourself. New does no I/O, and may be called in any state of s.
 //
-// The options are kgo's. New refuses these with an [*OptionError]:
+// The options are kgo's. New rejects these with an [*OptionError]:
 //
 //   - TransactionalID and TransactionTimeout, which belong to the session
 //   - RequiredAcks other than all replicas
@@ -34,20 +34,20 @@ var errNilSession = errors.New("the session is nil")
 //   - MaxProduceRequestsInflightPerBroker above 5, which is the default
 //   - ProducerOnDataLossDetected, RackAwarePartitioning and
 //     StreamingCompression
-//   - one that differs from that of another producer of s (see the package
+//   - any option that conflicts with another producer of s (see the package
 //     comment)
 //
 // A transaction always behaves as with StopProducerOnDataLossDetected.
 //
 // To create thousands of producers, build the options once and pass the same
-// values to each call. Reading new options takes most of the time of New.
+// values to each call. Reading new option values dominates the cost of New.
 func New(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	if s == nil {
 		return nil, newError("new", nil, errNilSession)
 	}
 	set, err := readOptions(opts)
 	if err == nil && set.session != nil {
-		err = &OptionError{sessionOptsName, "the session exists already; this option is for NewTransactional"}
+		err = &OptionError{sessionOptsName, "the session already exists; this option is for NewTransactional"}
 	}
 	if err != nil {
 		return nil, newError("new", s, err)
@@ -82,19 +82,20 @@ func newProducer(s *txnsession.Session, set *settings, ownSession bool) (*Produc
 	return &Producer{session: s, src: w.Source(set.source), hasOwnSession: ownSession}, nil
 }
 
-// Produce buffers r and returns. It does not wait for the brokers. promise,
-// which may be nil, is called once, from another goroutine. Its error is nil
-// once the brokers have r, whose Partition, Offset, ProducerID, ProducerEpoch
-// and Attrs are then set. Otherwise the error says why r was not written; it is
-// or wraps a *[txnsession.Error]. Do not change r before promise is called.
+// Produce buffers r and returns without waiting for the brokers. promise, which
+// may be nil, is called once, from another goroutine. Its error is nil if the
+// brokers acknowledged r, whose Partition, Offset, ProducerID, ProducerEpoch
+// and Attrs are then set. Otherwise the error explains why r was not written;
+// it is or wraps a *[txnsession.Error]. Do not modify r before promise is
+// called.
 //
 // r belongs to the transaction that is open when you call Produce. If there is
-// none, or its end has begun, the error is [txnsession.ErrState]; only the
+// none, or it is already ending, the error is [txnsession.ErrState]; only the
 // context of a PhaseWork participant's Flush is still accepted. If the buffer
-// is full, Produce waits until there is room, ctx ends, or the transaction is
-// aborted (kgo.ErrAborting). With ManualFlushing it does not wait, and the
-// error is kgo.ErrMaxBuffered. If ctx ends before r's batch is first written, r
-// is dropped. After that ctx has no effect.
+// is full, Produce blocks until there is room, ctx is done, or the transaction
+// is aborted (kgo.ErrAborting). With ManualFlushing it does not block, and the
+// error is kgo.ErrMaxBuffered. If ctx is done before r's batch is first
+// written, r is dropped. After that ctx has no effect.
 //
 // If r has no Topic, it goes to the DefaultProduceTopic. If it has no
 // Timestamp, it gets the current time. If the error has MaybeSent set, a broker
@@ -103,20 +104,20 @@ func (p *Producer) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo
 	p.src.Produce(ctx, r, promise, true)
 }
 
-// TryProduce is Produce without the wait: if the buffer is full, r is refused
-// with kgo.ErrMaxBuffered, and the transaction stays as it is. If as many
-// promises are still to run as records may be buffered, a refusal takes up to
-// 50 ms, so that a loop cannot pile them up without end.
+// TryProduce is like Produce, but does not wait for buffer space: if the buffer
+// is full, r fails with kgo.ErrMaxBuffered and the transaction is unaffected.
+// If MaxBufferedRecords promises are already waiting to run, a rejected call
+// takes up to 50 ms, so that a loop cannot queue promises without bound.
 func (p *Producer) TryProduce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	p.src.Produce(ctx, r, promise, false)
 }
 
-// ProduceSync produces records and waits until all are answered. It sends them
-// at once, even with a linger or manual flushing. The results are in the order
-// of the answers, but FirstErr names the record that was to blame, and not one that
-// was dropped because of it. If ctx ends first, the results have its error and the
-// transaction has failed, since you cannot know what happened to the records.
-// Those that were sent have MaybeSent set.
+// ProduceSync produces records and waits for all their results. It sends them
+// immediately, even with a linger or manual flushing. The results are in
+// completion order, except that FirstErr reports the record that caused a
+// failure rather than one that was dropped because of it. If ctx is done first,
+// the results carry its error and the transaction fails, since the outcome of
+// the records is unknown. Those that were sent have MaybeSent set.
 func (p *Producer) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.ProduceResults {
 	return p.src.ProduceSync(ctx, rs...)
 }
@@ -144,14 +145,16 @@ func (p *Producer) BufferedProduceBytes() int64 { return p.src.Bytes() }
 func (p *Producer) TransactionSession() *txnsession.Session { return p.session }
 
 // Close closes the producer. From then on, Produce fails with
-// [txnsession.ErrClosed]. Unsent records fail with it too, and the open
-// transaction with them. Close waits for what is in flight, and until every
-// promise has returned. Then it closes the producer's own session, which aborts
-// an open transaction. A session that was given to New stays open.
+// [txnsession.ErrClosed]. Unsent records fail with the same error, which also
+// fails the open transaction. Close waits until in-flight requests have
+// completed and every promise has returned. Then it closes the producer's own
+// session, which aborts an open transaction. A session passed to New stays
+// open.
 //
-// ctx limits the wait, which is at most 10 s for the promises. If ctx has ended
-// before the call, there are still 2 s for them, and 2 s for the abort. The error
-// is that of the wait or of the session's Close. Close is idempotent.
+// ctx limits the wait, which is at most 10 s for the promises. If ctx is
+// already done, Close still allows 2 s for the promises and 2 s for the abort.
+// It returns any error from the wait or from closing the session. Close is
+// idempotent.
 func (p *Producer) Close(ctx context.Context) error {
 	bounded, cancel := closing.Context(ctx)
 	defer cancel()

@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Reading options takes a kgo client, which costs far more than the rest of a
-// producer. So the values of no options, and those of the last options, are kept,
-// and with them the last partitioner and compressor.
+// Reading options requires a kgo client, which costs far more than the rest of
+// a producer. So the default values and those of the most recent options are
+// cached, which also retains the most recent partitioner and compressor.
 var (
 	defaultsRead atomic.Pointer[optionsRead]
 	lastRead     atomic.Pointer[optionsRead]
@@ -24,18 +24,18 @@ type optionsRead struct {
 
 // readOrReuse returns the values of the given options.
 func readOrReuse(given []kgo.Opt) (settings, error) {
-	kept := &lastRead
+	cache := &lastRead
 	if len(given) == 0 {
-		kept = &defaultsRead
+		cache = &defaultsRead
 	}
-	if r := kept.Load(); r != nil && slices.EqualFunc(r.given, given, isCopy) {
+	if r := cache.Load(); r != nil && slices.EqualFunc(r.given, given, isCopy) {
 		return r.values, nil
 	}
 	r := &optionsRead{given: given}
 	if err := r.values.read(given); err != nil {
 		return settings{}, err
 	}
-	kept.Store(r)
+	cache.Store(r)
 	return r.values, nil
 }
 
@@ -48,8 +48,8 @@ func isCopy(a, b kgo.Opt) bool {
 	return reflect.TypeOf(a) == kgoOptionType && reflect.ValueOf(a) == reflect.ValueOf(b)
 }
 
-// compressors has one compressor for each list of codecs that was asked for. A compressor
-// keeps a pool of encoders, which all producers should share.
+// compressors caches one compressor per list of codecs. A compressor holds a
+// pool of encoders, which all producers should share.
 var compressors struct {
 	sync.Mutex
 	all []sharedCompressor

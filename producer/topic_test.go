@@ -50,7 +50,7 @@ func (k *kit) recreate() {
 	k.create(nil)
 }
 
-// refresh has the netclient ask for the topic's metadata.
+// refresh refreshes the netclient's metadata for the topic.
 func (k *kit) refresh() {
 	k.Helper()
 	select {
@@ -60,8 +60,8 @@ func (k *kit) refresh() {
 	}
 }
 
-// answersUnknown reports whether r is an answer that the topic does not exist.
-func (k *kit) answersUnknown(r faultnet.Request) bool {
+// reportsUnknownTopic reports whether r is a response that the topic does not exist.
+func (k *kit) reportsUnknownTopic(r faultnet.Request) bool {
 	if r.Key != int16(kmsg.Metadata) || !r.Responded {
 		return false
 	}
@@ -80,7 +80,7 @@ func TestTopicCreatedLate(t *testing.T) {
 		require.NoError(t, s.Begin(k.Ctx()))
 		var out promised
 		p.Produce(k.Ctx(), k.rec(0, "a"), out.promise)
-		require.NoError(t, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool { return slices.ContainsFunc(log, k.answersUnknown) }))
+		require.NoError(t, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool { return slices.ContainsFunc(log, k.reportsUnknownTopic) }))
 		k.create(nil)
 		require.NoError(t, s.Commit(k.Ctx()))
 		out.require(t, 1, nil)
@@ -88,27 +88,27 @@ func TestTopicCreatedLate(t *testing.T) {
 	})
 }
 
-// Brokers are asked once for a topic that does not exist, and once more for each retry.
+// Brokers are queried once for a topic that does not exist, and once more for each retry.
 func TestUnknownTopicRetries(t *testing.T) {
 	k := newKit(t, testkit.Embedded)
 	k.Topic += "-never"
 	s, p := k.start(kgo.UnknownTopicRetries(2))
 	require.NoError(t, s.Begin(k.Ctx()))
 	require.ErrorIs(t, p.ProduceSync(k.Ctx(), k.rec(0, "a")).FirstErr(), kerr.UnknownTopicOrPartition)
-	asked := 0
+	requests := 0
 	for _, r := range k.Net.Log() {
-		if k.answersUnknown(r) {
-			asked++
+		if k.reportsUnknownTopic(r) {
+			requests++
 		}
 	}
-	require.Equal(t, 1+2, asked)
+	require.Equal(t, 1+2, requests)
 	require.NoError(t, s.Abort(k.Ctx()))
 }
 
 // The topic is deleted during a transaction, whose new records then fail. The next one
 // writes to the topic that was created in its place.
 func TestTopicDeletedDuringATransaction(t *testing.T) {
-	for name, recreated := range map[string]bool{"deleted": false, "created again at once": true} {
+	for name, recreated := range map[string]bool{"deleted": false, "recreated immediately": true} {
 		t.Run(name, func(t *testing.T) {
 			each(t, func(t *testing.T, k *kit) {
 				s, p := k.start()
@@ -127,7 +127,7 @@ func TestTopicDeletedDuringATransaction(t *testing.T) {
 				require.Len(t, out.errs, 2)
 				want := []string{"c"}
 				if err == nil && recreated && k.Backend.TV0 {
-					// Under the old rules topics have only names: the broker takes the
+					// Before TV2, topics have only names: the broker takes the
 					// records for the new one, until the producer sees new metadata.
 					out.require(t, 2, nil)
 					want = []string{"b", "c"}
@@ -145,13 +145,13 @@ func TestTopicDeletedDuringATransaction(t *testing.T) {
 	}
 }
 
-// Under the old rules sequence numbers go on from transaction to transaction. They must be
-// right although the id of a topic has changed: else the first record for the new topic is
-// refused, or taken for a duplicate.
+// Before TV2, sequence numbers continue from transaction to transaction. They must be
+// right although the ID of a topic has changed: else the first record for the new topic is
+// rejected, or taken for a duplicate.
 func TestSequencesAfterAChangeOfTheTopicID(t *testing.T) {
 	for name, change := range map[string]func(k *kit, p *producer.Producer){
-		// Brokers without topic ids are replaced by brokers with them.
-		"ids appear": func(k *kit, p *producer.Producer) {
+		// Brokers without topic IDs are replaced by brokers with them.
+		"IDs appear": func(k *kit, p *producer.Producer) {
 			noIDs := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite,
 				Edit: func(_ kmsg.Request, r kmsg.Response) {
 					for i := range r.(*kmsg.MetadataResponse).Topics {
@@ -162,14 +162,14 @@ func TestSequencesAfterAChangeOfTheTopicID(t *testing.T) {
 			noIDs.Remove()
 			k.refresh()
 		},
-		// The next transaction still has the old id, and the one after it the new one.
+		// The next transaction still has the old ID, and the one after it the new one.
 		"recreated, noticed late": func(k *kit, p *producer.Producer) {
 			k.write(p, k.rec(1, "old"))
 			k.recreate()
 			k.write(p, k.rec(0, "one"))
 			k.refresh()
 		},
-		"recreated, noticed at once": func(k *kit, p *producer.Producer) {
+		"recreated, noticed immediately": func(k *kit, p *producer.Producer) {
 			for range 3 {
 				k.write(p, k.rec(0, "old"), k.rec(0, "old"))
 			}
@@ -179,7 +179,7 @@ func TestSequencesAfterAChangeOfTheTopicID(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachWithOldRules(t, func(t *testing.T, k *kit) {
+			eachTV0(t, func(t *testing.T, k *kit) {
 				k.nc = k.client(kgo.MetadataMaxAge(time.Minute), kgo.MetadataMinAge(100*time.Millisecond))
 				s, p := k.start()
 				epoch := s.ProducerEpoch()

@@ -8,8 +8,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// noOwnSessionError is the error of the methods in this file for a producer created by
-// New. Its transactions begin and end with the methods of the session.
+// noOwnSessionError is returned by the methods in this file for a producer
+// created by New, whose transactions are controlled through the session.
 type noOwnSessionError struct{}
 
 func (noOwnSessionError) Error() string {
@@ -24,9 +24,9 @@ func (p *Producer) requireOwnSession(op string) error {
 	return newError(op, p.session, noOwnSessionError{})
 }
 
-// Initialize calls Session.Initialize for a producer made by
-// [NewTransactional]. On any other, it and the other methods for transactions
-// fail with [txnsession.ErrState].
+// Initialize calls Session.Initialize for a producer created by
+// [NewTransactional]. On any other producer, Initialize and the other
+// transaction methods fail with [txnsession.ErrState].
 func (p *Producer) Initialize(ctx context.Context) error {
 	if err := p.requireOwnSession("initialize"); err != nil {
 		return err

@@ -72,7 +72,7 @@ func TestCloseDuringATransaction(t *testing.T) {
 	})
 }
 
-// The methods for transactions are refused if the producer does not own its session.
+// The methods for transactions are rejected if the producer does not own its session.
 func TestProducerOfAnotherSession(t *testing.T) {
 	k := newKit(t, testkit.Embedded)
 	s, p := k.start()
@@ -119,8 +119,8 @@ func TestSeveralProducersOfASession(t *testing.T) {
 }
 
 // If the context of Close has ended, for example by a signal, there is still time for the
-// answers to what was sent, and for the abort.
-func TestCloseWithAnEndedContext(t *testing.T) {
+// responses to what was sent, and for the abort.
+func TestCloseWithACanceledContext(t *testing.T) {
 	k := newKit(t, testkit.Embedded)
 	p := k.transactional()
 	require.NoError(t, p.Initialize(k.Ctx()))
