@@ -12,13 +12,13 @@ func nthClaim(n int64) *claimlog.Claim {
 	return claimOf(claimlog.Range{First: 100 * n, Last: 100*n + 99})
 }
 
-// BenchmarkJudge measures the judgement of a claim that may commit. Each other member has
+// BenchmarkValidate measures the validation of a claim that may commit. Each other member has
 // committed one claim and has another one open.
-func BenchmarkJudge(b *testing.B) {
+func BenchmarkValidate(b *testing.B) {
 	for _, others := range []int64{1, 64} {
 		b.Run(fmt.Sprintf("others=%d", others), func(b *testing.B) {
 			v := claimlog.NewView(0, 0)
-			v.Came("g", part, claimlog.Progress{Start: 100, Finished: 100})
+			v.Advance("g", part, claimlog.Progress{Start: 100, Finished: 100})
 			for id := int64(1); id <= others; id++ {
 				v.Record(v.Next(), id, claimlog.Record{Claim: nthClaim(2 * id)})
 				v.Marker(v.Next(), id, true)
@@ -29,14 +29,14 @@ func BenchmarkJudge(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				if !v.Validate(own, 0, offset).MayCommit() {
-					b.Fatal("the claim is refused")
+					b.Fatal("the claim is rejected")
 				}
 			}
 		})
 	}
 }
 
-// BenchmarkClaim measures the whole life of a claim: it is encoded, read, judged and committed.
+// BenchmarkClaim measures the whole life of a claim: it is encoded, read, validated and committed.
 func BenchmarkClaim(b *testing.B) {
 	v := claimlog.NewView(0, 0)
 	b.ReportAllocs()
@@ -48,7 +48,7 @@ func BenchmarkClaim(b *testing.B) {
 		}
 		v.Record(offset, 1, r)
 		if !v.Validate(own, 1, offset).MayCommit() {
-			b.Fatal("the claim is refused")
+			b.Fatal("the claim is rejected")
 		}
 		v.Marker(v.Next(), 1, true)
 	}

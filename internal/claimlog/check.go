@@ -15,9 +15,8 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// transactionLog is the topic of the transaction coordinators. A claim log has to keep its
-// records as safely: if a claim is lost and the transaction is not, its records are processed
-// again.
+// transactionLog is the transaction coordinators' state topic. A claim log must be as durable: if
+// a claim is lost and its transaction is not, the claimed records are processed again.
 const transactionLog = "__transaction_state"
 
 // check returns an ErrConfig if the topic may lose claims.
@@ -30,11 +29,11 @@ func (l *Log) check(ctx context.Context) error {
 	case ours.partitions != 1:
 		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: call CreateClaimLog with another name", ErrConfig, l.topic, ours.partitions)
 	case ours.replicas < want:
-		return fmt.Errorf("%w: topic %q has a replication factor of %d, and the transaction log of %d: give it as many replicas, or claims are lost that a transaction was committed with", ErrConfig, l.topic, ours.replicas, want)
+		return fmt.Errorf("%w: topic %q has a replication factor of %d, but the transaction log has %d: add replicas to match, or committed claims can be lost", ErrConfig, l.topic, ours.replicas, want)
 	}
 	configs, err := describeConfigs(ctx, l.tc, kmsg.ConfigResourceTypeTopic, l.topic)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		l.tc.Logger().Log(kgo.LogLevelWarn, "the settings of the claim log cannot be checked without DESCRIBE_CONFIGS", "topic", l.topic, "err", err)
+		l.tc.Logger().Log(kgo.LogLevelWarn, "cannot verify the claim log's configuration: missing DESCRIBE_CONFIGS ACL on the topic", "topic", l.topic, "err", err)
 		return nil
 	}
 	if err != nil {
@@ -45,23 +44,23 @@ func (l *Log) check(ctx context.Context) error {
 	}
 	theirs, err := describeConfigs(ctx, l.tc, kmsg.ConfigResourceTypeTopic, transactionLog)
 	if err != nil { // it is internal, and hidden from many users
-		return nil //nolint:nilerr // what can be checked is
+		return nil //nolint:nilerr // this last check is best effort
 	}
 	if have, want := number(configs[minISR]), number(theirs[minISR]); have < want {
-		return fmt.Errorf("%w: topic %q: set %s to %d, as the transaction log has it; it is %d", ErrConfig, l.topic, minISR, want, have)
+		return fmt.Errorf("%w: topic %q: set %s to %d to match the transaction log; it is %d", ErrConfig, l.topic, minISR, want, have)
 	}
 	return nil
 }
 
 const minISR = "min.insync.replicas"
 
-// checkConfigs says which setting of the topic would delete claims. Settings that the broker
-// does not tell have their defaults.
+// checkConfigs returns an error for the first topic config that could lose claims. Configs that
+// the broker does not report have their defaults.
 func checkConfigs(configs map[string]string) error {
 	for _, want := range []struct{ name, value, why string }{
 		{"cleanup.policy", "delete", "compaction deletes claims"},
-		{"retention.ms", "-1", "claims may never expire: only what a checkpoint covers is deleted"},
-		{"retention.bytes", "-1", "claims may never expire: only what a checkpoint covers is deleted"},
+		{"retention.ms", "-1", "claims must not expire: only those covered by a checkpoint may be deleted"},
+		{"retention.bytes", "-1", "claims must not expire: only those covered by a checkpoint may be deleted"},
 		{"unclean.leader.election.enable", "false", "an unclean election loses claims"},
 	} {
 		if have, ok := configs[want.name]; ok && !strings.EqualFold(have, want.value) {
@@ -79,11 +78,11 @@ func text(s *string) string {
 }
 
 func number(s string) int {
-	n, _ := strconv.Atoi(s) // what is not known counts as 0
+	n, _ := strconv.Atoi(s) // a missing value counts as 0
 	return n
 }
 
-// describeConfigs returns the settings of a topic or of a broker.
+// describeConfigs returns the configs of a topic or a broker.
 func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.ConfigResourceType, name string) (map[string]string, error) {
 	target := transport.AnyNode()
 	if kind == kmsg.ConfigResourceTypeBroker { // only the broker itself knows all of them
@@ -104,7 +103,7 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 			}
 			return kerr.UnknownServerError.Code, ""
 		},
-		// A topic that does not exist will not come by itself.
+		// Retrying will not make a missing topic appear.
 		Give: func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownTopicOrPartition) },
 	})
 	if res.Err != nil {
@@ -121,13 +120,13 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 	return configs, nil
 }
 
-// topicShape has the partitions and replicas of a topic, or why the brokers do not tell them.
+// topicShape holds a topic's partition and replica counts, or its metadata error.
 type topicShape struct {
 	partitions, replicas int
 	err                  error
 }
 
-// describeTopics asks for topics, and has none of them made.
+// describeTopics requests metadata for topics without auto-creating them.
 func describeTopics(ctx context.Context, tc *transport.Client, topics ...string) (map[string]topicShape, error) {
 	res := tc.Lookup().Do(ctx, transport.TopicMetadata(topics...))
 	if res.Err != nil {
@@ -137,7 +136,7 @@ func describeTopics(ctx context.Context, tc *transport.Client, topics ...string)
 	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
 		shape := topicShape{partitions: len(t.Partitions), err: kerr.ErrorForCode(t.ErrorCode)}
 		for i, p := range t.Partitions {
-			if i == 0 || len(p.Replicas) < shape.replicas { // one that is being moved has more
+			if i == 0 || len(p.Replicas) < shape.replicas { // a partition being reassigned has extra replicas
 				shape.replicas = len(p.Replicas)
 			}
 		}

@@ -36,7 +36,7 @@ func TestCheckpointStaysSmallAfterFolding(t *testing.T) {
 			v.Marker(1, 1, true)
 			unfolded := encodedCheckpoint(v)
 			for p := range claim.Records {
-				v.Came("g", p, claimlog.Progress{Start: unacknowledged.First, Finished: -1})
+				v.Advance("g", p, claimlog.Progress{Start: unacknowledged.First, Finished: -1})
 			}
 			folded := encodedCheckpoint(v)
 			t.Logf("%d bytes before folding, %d after", len(unfolded), len(folded))

@@ -15,17 +15,17 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// createTimeout is how long the brokers may take to make the topic.
+// createTimeout is how long the brokers may take to create the topic.
 const createTimeout = 15 * time.Second
 
-// Create makes the topic of a claim log. If it exists, Create checks it. configs are added to the
-// topic's settings.
+// Create creates the topic of a claim log, or checks it if it already exists. configs are added
+// to the topic's configuration.
 func Create(ctx context.Context, tc *transport.Client, topic string, configs map[string]string) error {
 	l := New(tc, topic, "")
 	defer func() { _ = l.Close(ctx, false) }()
 	replicas, isr, err := transactionLogSafety(ctx, tc)
 	if err != nil {
-		return fmt.Errorf("finding out how safe the transaction log is: %w", err)
+		return fmt.Errorf("describing the replication settings of the transaction log: %w", err)
 	}
 	all := map[string]string{
 		"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1",
@@ -67,7 +67,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		res = tc.Lookup().Do(ctx, call)
 	}
 	existed := errors.Is(res.Err, kerr.TopicAlreadyExists)
-	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) { // brokers say that of an existing topic too
+	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) { // also returned for an existing topic
 		existed, _ = Exists(ctx, tc, topic)
 	}
 	if res.Err != nil && !existed {
@@ -76,12 +76,12 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	if _, err := l.find(ctx); err != nil || existed {
 		return err
 	}
-	// The first record says what the topic is for: see BumpGeneration.
+	// The first record identifies the topic as a claim log: see BumpGeneration.
 	return l.write(ctx, Record{Checkpoint: make(map[string]Done)}.Encode())
 }
 
-// controller returns the node that the cluster names for requests to its controller. Any broker of
-// Kafka would pass them on, but not those of kfake.
+// controller returns the node that metadata reports as the controller. Any Kafka broker would
+// forward requests to the controller, but kfake's brokers do not.
 func controller(ctx context.Context, tc *transport.Client) transport.Target {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{} // none
@@ -91,16 +91,16 @@ func controller(ctx context.Context, tc *transport.Client) transport.Target {
 	return transport.AnyNode()
 }
 
-// Exists reports whether the user can see a topic. Unlike other questions, this one does not make the
-// topic where the brokers do that on demand.
+// Exists reports whether a topic exists and is visible to the user. Unlike other metadata
+// lookups, it never auto-creates the topic.
 func Exists(ctx context.Context, tc *transport.Client, topic string) (bool, error) {
 	shapes, err := describeTopics(ctx, tc, topic)
 	return shapes[topic].partitions > 0, err
 }
 
-// transactionLogSafety returns the replicas of the transaction log, and how many of them must
-// have a record. The log may not exist yet: the brokers make it when it is first needed. -1 and 0
-// are the cluster's defaults, for a user who may not see more.
+// transactionLogSafety returns the replication factor and minimum ISR of the transaction log. The
+// log may not exist yet, since brokers create it on first use. For a user without permission to
+// see these values it returns -1 and 0, which select the cluster's defaults.
 func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, isr int, err error) {
 	nodes, err := tc.Brokers(ctx)
 	if err != nil {
@@ -127,7 +127,7 @@ func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, 
 	return replicas, number(configs["transaction.state.log.min.isr"]), nil
 }
 
-// BumpGeneration has a group process records again that are done. It returns the new generation.
+// BumpGeneration lets a group reprocess records that are done. It returns the new generation.
 func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group string) (int64, error) {
 	l := New(tc, topic, group)
 	defer func() { _ = l.Close(ctx, false) }()

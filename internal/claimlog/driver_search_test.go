@@ -15,7 +15,7 @@ import (
 // bounds limit a run. Claims, checkpoints and faults are counted over all members.
 type bounds struct {
 	members, records, claims, checkpoints, faults uint8
-	// With readsLate a member reads only to judge its claim and to make a checkpoint. That leaves
+	// With readsLate a member reads only to validate its claim and to make a checkpoint. That leaves
 	// out most states, among them those with a view that is older than the first claim.
 	readsLate bool
 }
@@ -74,7 +74,7 @@ func (d *driver) allowed(buffer []step, w *world) []step {
 		case writeClaim:
 			return w.claims == d.claims
 		case beginView, replaceView, read:
-			return d.readsLate && w.members[s.who].phase != judging
+			return d.readsLate && w.members[s.who].phase != validating
 		case makeCheckpoint:
 			return w.checkpoints == d.checkpoints
 		}
@@ -117,8 +117,8 @@ func (d *driver) checkSafety(w *world) check {
 	return ""
 }
 
-// checkProgress goes on from w without faults and without bounds, always by the action that is
-// declared first, until all records are acknowledged and no member waits. Nobody gives up and no
+// checkProgress continues from w without faults or bounds, always taking the action declared
+// first, until all records are acknowledged and no member waits. No member stops waiting and no
 // transaction times out, since that would hide a deadlock.
 func (d *driver) checkProgress(w world) check {
 	w.claims, w.checkpoints, w.faults = 0, 0, 0
@@ -150,7 +150,7 @@ func (d *driver) checkProgress(w world) check {
 	return ""
 }
 
-// result is what a search has found. If a check has failed, trace is a shortest way to that.
+// result is the outcome of a search. If a check failed, trace is a shortest path to the failure.
 type result struct {
 	states int
 	failed check

@@ -6,7 +6,7 @@ import (
 )
 
 // This file has the states of the driver and the steps between them. The members call a View as
-// Log and shareconsumer do, but each request and each answer is a step of its own.
+// Log and shareconsumer do, but each request and each response is a step of its own.
 
 // world is a share group with its claim log, its members and their coordinator.
 type world struct {
@@ -21,11 +21,11 @@ type world struct {
 	claims, checkpoints, faults uint8 // how much of the bounds is used
 }
 
-// member is a worker, and what the brokers know of it. Its index is its producer id.
+// member is a worker, and what the brokers know of it. Its index is its producer ID.
 type member struct {
 	phase  phase
 	held   recordSet // what it was given; it does not notice when a lock expires
-	offset uint8     // of its claim, while it judges that
+	offset uint8     // of its claim, during validation
 
 	locked recordSet
 	txn    txnState
@@ -38,12 +38,12 @@ type member struct {
 type phase uint8
 
 const (
-	idle        phase = iota
-	judgedFirst       // only with judgesBeforeClaim
-	judging           // the claim is in the log
-	committing        // EndTxn(commit) was sent
-	confirmed         // the answer that it has succeeded is on its way
-	aborting          // by EndTxn(abort) or InitProducerId
+	idle           phase = iota
+	validatedFirst       // only with validatesBeforeClaim
+	validating           // the claim is in the log
+	committing           // EndTxn(commit) was sent
+	confirmed            // the success response is in flight
+	aborting             // by EndTxn(abort) or InitProducerId
 )
 
 // txnState is the coordinator's. In the last two the marker is still to be written.
@@ -56,7 +56,8 @@ const (
 	prepareAbort
 )
 
-// trimmer is what a call of Shorten has still to do. Its requests may arrive after the member has crashed.
+// trimmer is the remaining work of a Trim call. Its requests may arrive after the member has
+// crashed.
 type trimmer struct {
 	checkpoint  entryID
 	deleteBelow uint8
@@ -86,8 +87,8 @@ const (
 	// These are faults.
 	expireLock
 	timeOut
-	giveUp
-	loseAnswer
+	stopWaiting
+	loseResponse
 	loseAck
 	crash
 	actions // their number
@@ -95,17 +96,17 @@ const (
 
 var actionNames = [actions]string{
 	acknowledge: "member acknowledges after its commit", skipDone: "member acknowledges what the log has as done",
-	commitArrives: "EndTxn(commit) arrives", writeMarker: "marker is written", abort: "member aborts or initialises",
+	commitArrives: "EndTxn(commit) arrives", writeMarker: "marker is written", abort: "member aborts or initializes",
 	writeCheckpoint: "trimmer writes its checkpoint", deleteRecords: "trimmer deletes",
 	beginView: "member begins a view", replaceView: "member finds its view lost", read: "member reads",
 	sendCommit: "member sends EndTxn(commit)", findDuplicate: "member finds a duplicate", writeClaim: "member claims",
 	freeLock: "locks of forgotten records expire", deliver: "record is delivered", makeCheckpoint: "member makes a checkpoint",
-	expireLock: "locks expire", timeOut: "transaction times out", giveUp: "member stops waiting",
-	loseAnswer: "outcome of the commit is unknown", loseAck: "acknowledgement is lost", crash: "member crashes",
+	expireLock: "locks expire", timeOut: "transaction times out", stopWaiting: "member stops waiting",
+	loseResponse: "outcome of the commit is unknown", loseAck: "acknowledgement is lost", crash: "member crashes",
 }
 
 // step is an action of a member or trimmer. For deliver, arg is the record. For makeCheckpoint it
-// limits the start offsets that the brokers tell, since they move them late.
+// limits the start offsets that the brokers report, since they advance them lazily.
 type step struct {
 	action   action
 	who, arg uint8
@@ -160,19 +161,19 @@ func (d *driver) memberActions(w *world, who uint8) uint32 {
 	lost := v != nil && v.next < int(w.start)
 	set |= when(beginView, v == nil) | when(replaceView, lost) | when(read, v != nil && !lost && v.next < len(w.log))
 	switch m.phase {
-	case idle, judgedFirst:
+	case idle, validatedFirst:
 		// A member may also claim what is done: Poll can return a record before the log is read.
 		set |= when(writeClaim, m.held != 0 && m.txn == noTxn) | when(skipDone, v != nil && m.held&v.done != 0 && d.mistake != neverSkips)
-	case judging:
-		set |= 1 << giveUp
+	case validating:
+		set |= 1 << stopWaiting
 		if v != nil {
-			j := v.judge(ownClaim{m.held, who, m.offset})
+			j := v.validate(ownClaim{m.held, who, m.offset})
 			set |= when(sendCommit, j.MayCommit()) | when(findDuplicate, len(j.Done) > 0)
 		}
 	case committing:
-		set |= 1 << loseAnswer
+		set |= 1 << loseResponse
 	case confirmed:
-		set |= 1<<acknowledge | 1<<loseAnswer | 1<<loseAck
+		set |= 1<<acknowledge | 1<<loseResponse | 1<<loseAck
 	case aborting:
 		set |= 1 << abort
 	}
@@ -210,17 +211,17 @@ func (d *driver) take(w *world, s step) {
 		m.phase = idle
 	case skipDone:
 		w.acknowledge(m, m.held&w.views[s.who].done)
-	case findDuplicate, giveUp:
+	case findDuplicate, stopWaiting:
 		m.leaveTxn()
 	case abort, timeOut:
 		if m.txn == ongoing {
 			m.txn, m.output = prepareAbort, 0
 		}
 		m.commitSent = false
-		if m.phase != judging { // else the member finds out when its commit is refused
+		if m.phase != validating { // else the member finds out when its commit is rejected
 			m.phase = idle
 		}
-	case loseAnswer:
+	case loseResponse:
 		if d.mistake == acksUnknownOutcome {
 			w.acknowledge(m, m.held)
 		}
@@ -267,7 +268,7 @@ func (w *world) startOffsets(limit int) (starts startOffsets) {
 }
 
 func (m *member) sendCommit() {
-	m.phase, m.offset = idle, 0 // refused, if the transaction has timed out
+	m.phase, m.offset = idle, 0 // rejected, if the transaction has timed out
 	if m.txn == ongoing {
 		m.phase, m.commitSent = committing, true
 	}
@@ -282,23 +283,23 @@ func (m *member) leaveTxn() {
 
 func (d *driver) claim(w *world, who uint8) {
 	m, end := &w.members[who], len(w.log)
-	if d.mistake == judgesBeforeClaim && m.phase == idle {
-		if d.skipTo(d.readToEnd(w, who), end+1).judge(ownClaim{m.held, who, uint8(end)}).MayCommit() {
-			m.phase = judgedFirst
+	if d.mistake == validatesBeforeClaim && m.phase == idle {
+		if d.skipTo(d.readToEnd(w, who), end+1).validate(ownClaim{m.held, who, uint8(end)}).MayCommit() {
+			m.phase = validatedFirst
 		}
 		return
 	}
 	w.append(d.claimEntry(who, m.held))
-	m.phase, m.offset, m.txn, m.output = judging, uint8(end), ongoing, m.held
+	m.phase, m.offset, m.txn, m.output = validating, uint8(end), ongoing, m.held
 	switch d.mistake {
-	case judgesBeforeClaim:
+	case validatesBeforeClaim:
 		m.sendCommit()
 	case beginsAtOwnClaim:
 		w.views[who] = d.newView(end, end+1)
 	}
 }
 
-// read has a member read one entry, or begin a view if it has none that can go on.
+// read makes a member read one entry, or begin a view if it has no usable one.
 func (d *driver) read(w *world, who uint8) {
 	v, start, end := w.views[who], int(w.start), len(w.log)
 	switch {
@@ -328,7 +329,7 @@ func (d *driver) readToEnd(w *world, who uint8) *frozenView {
 	return w.views[who]
 }
 
-// checkpoint does what Log.Shorten does before it writes.
+// checkpoint does what Log.Trim does before it writes.
 func (d *driver) checkpoint(w *world, s step) {
 	starts := w.startOffsets(int(s.arg))
 	if d.mistake == foldsTooFar {

@@ -7,7 +7,7 @@ import (
 )
 
 // This file is where the driver calls the package. A search meets the same view in thousands of
-// states, so a view is copied before it changes, and its answers are remembered.
+// states, so a view is copied before it changes, and its results are memoized.
 
 // recordSet has a bit for each record of the input: four offsets in each of two partitions.
 type recordSet uint8
@@ -60,14 +60,14 @@ func remember[K comparable, V any](known map[K]V, key K, compute func() V) V {
 
 // frozenView is a view that does not change any more. Equal views are the same frozenView.
 type frozenView struct {
-	view       *claimlog.View
-	next       int
-	hasGap     bool
-	done       recordSet
-	after      map[entryID]*frozenView
-	skipped    map[int]*frozenView
-	judgements map[ownClaim]claimlog.Validation
-	folded     map[startOffsets]foldedView
+	view        *claimlog.View
+	next        int
+	hasGap      bool
+	done        recordSet
+	after       map[entryID]*frozenView
+	skipped     map[int]*frozenView
+	validations map[ownClaim]claimlog.Validation
+	folded      map[startOffsets]foldedView
 }
 
 // ownClaim is a claim as its writer knows it.
@@ -79,7 +79,7 @@ type ownClaim struct {
 // startOffsets are those of the group in the partitions of the input.
 type startOffsets [len(inputs)]int
 
-// foldedView is a view that has learnt the group's start offsets, with its checkpoint.
+// foldedView is a view that has learned the group's start offsets, with its checkpoint.
 type foldedView struct {
 	view    *frozenView
 	trimmer trimmer
@@ -90,7 +90,7 @@ func (d *driver) freeze(v *claimlog.View) *frozenView {
 		f := &frozenView{
 			view: v, next: int(v.Next()), hasGap: v.HasGap(),
 			after: make(map[entryID]*frozenView), skipped: make(map[int]*frozenView),
-			judgements: make(map[ownClaim]claimlog.Validation), folded: make(map[startOffsets]foldedView),
+			validations: make(map[ownClaim]claimlog.Validation), folded: make(map[startOffsets]foldedView),
 		}
 		for i, p := range inputs {
 			done := v.Done("g", p, claimlog.Ranges{{First: 0, Last: perPartition - 1}})
@@ -134,8 +134,8 @@ func (d *driver) skipTo(f *frozenView, offset int) *frozenView {
 	})
 }
 
-func (f *frozenView) judge(c ownClaim) claimlog.Validation {
-	return remember(f.judgements, c, func() claimlog.Validation {
+func (f *frozenView) validate(c ownClaim) claimlog.Validation {
+	return remember(f.validations, c, func() claimlog.Validation {
 		return f.view.Validate(c.records.claim(), int64(c.producer), int64(c.offset))
 	})
 }
@@ -145,7 +145,7 @@ func (d *driver) fold(f *frozenView, starts startOffsets) foldedView {
 		v := f.view.Clone()
 		for i, start := range starts {
 			if start > 0 {
-				v.Came("g", inputs[i], claimlog.Progress{Start: int64(start), Finished: -1})
+				v.Advance("g", inputs[i], claimlog.Progress{Start: int64(start), Finished: -1})
 			}
 		}
 		done, covers := v.Checkpoint()

@@ -15,42 +15,42 @@ import (
 )
 
 var (
-	// ErrLost is the cause if the topic was deleted or made again, or has lost records. The
-	// claims in it are gone, and nobody knows any more which records are done.
+	// ErrLost means that the topic was deleted or recreated, or has lost records. Its claims are
+	// gone, so it is no longer known which records are done.
 	ErrLost = errors.New("the claim log is lost")
-	// ErrConfig is the cause if records could be processed twice, or skipped, until somebody
-	// changes something.
-	ErrConfig = errors.New("the claim log cannot be used like this")
+	// ErrConfig means that records could be processed twice or skipped until an operator fixes the
+	// setup.
+	ErrConfig = errors.New("the claim log is misconfigured")
 )
 
-// errReset is the cause if a group has gone back to records that are done.
+// errReset means that a group was rewound to records that are done.
 var errReset = fmt.Errorf("%w: the share group's offsets were reset, or the group was deleted, and all records that are done would be skipped; call BumpGeneration to process them again", ErrConfig)
 
-// errWaiting is what the log says of a claim that waits.
-var errWaiting = errors.New("the transaction that has claimed the same records before is still open")
+// errWaiting is the reason reported while a claim waits for an earlier one.
+var errWaiting = errors.New("an earlier transaction that claimed the same records is still open")
 
-// Log is a claim log as a member of a share group uses it. It reads the topic only when somebody
-// wants to know something. It is safe for concurrent use.
+// Log is a share group member's handle to a claim log. It reads the topic only on demand. It is
+// safe for concurrent use.
 type Log struct {
 	tc    *transport.Client
 	topic string
 	group string
 
-	turn chan struct{} // held by who reads the topic
+	turn chan struct{} // semaphore, held while reading the topic
 
-	noStartSince time.Time // see startPatience; outlasts a CheckProgress whose context ends
+	noStartSince time.Time // see startTimeout; survives a canceled CheckProgress
 
-	shortening   sync.WaitGroup
-	warnedLongAt time.Time // used by who shortens the log
+	trimming     sync.WaitGroup
+	warnedLongAt time.Time // used only by the trimming goroutine
 	closing      context.Context
 	close        context.CancelFunc
-	spread       float64 // how much later than others this member writes checkpoints
+	spread       float64 // jitter factor for this member's checkpoints
 
 	mu        sync.Mutex // guards what follows
 	id        [16]byte   // of the topic
 	view      *View      // nil until Open has succeeded
-	fetches   int        // how many have begun
-	lastAtEnd int        // the last of them that found nothing more
+	fetches   int        // number of fetches started
+	lastAtEnd int        // the latest fetch that reached the end of the log
 	growth    growth
 	committed *ownClaim       // the member's last committed claim
 	topics    map[string]bool // that the group reads
@@ -70,8 +70,8 @@ func New(tc *transport.Client, topic, group string) *Log {
 // Topic returns the name of the log's topic.
 func (l *Log) Topic() string { return l.topic }
 
-// Open checks the topic, and reads what it has. It must succeed before any other call. If it
-// fails, it may be repeated.
+// Open checks the topic and reads its contents. It must succeed before any other call, and may be
+// retried.
 func (l *Log) Open(ctx context.Context) error {
 	if l.isOpen() {
 		return nil
@@ -111,12 +111,12 @@ func (l *Log) take(ctx context.Context) error {
 
 func (l *Log) release() { <-l.turn }
 
-// fetchWait is how long a broker may hold a Fetch at the end of the log. What is waited for is
-// written there, so that it ends the wait. It is short, since the Fetches of all members on one
-// netclient share a connection.
+// fetchWait is how long a broker may hold a Fetch at the end of the log. The Fetch returns as
+// soon as the awaited entry is appended. The wait is short because the Fetches of all members on
+// one netclient share a connection.
 const fetchWait = 100 * time.Millisecond
 
-// readUntil reads the log until done holds, which is called with mu.
+// readUntil reads the log until done returns true. done is called with mu held.
 func (l *Log) readUntil(ctx context.Context, done func() bool) error {
 	holds := func() bool {
 		l.mu.Lock()
@@ -139,7 +139,7 @@ func (l *Log) readUntil(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// ReadToEnd reads what the log has now.
+// ReadToEnd reads the log up to its current end.
 func (l *Log) ReadToEnd(ctx context.Context) error {
 	l.mu.Lock()
 	before := l.fetches
@@ -162,7 +162,7 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 	}
 }
 
-// ReadMore waits until the log has more than was read, or for a moment.
+// ReadMore reads new entries, waiting up to fetchWait for some to arrive.
 func (l *Log) ReadMore(ctx context.Context) error {
 	if err := l.take(ctx); err != nil {
 		return err
@@ -171,7 +171,7 @@ func (l *Log) ReadMore(ctx context.Context) error {
 	return l.read(ctx, fetchWait)
 }
 
-// read reads one piece of the log. The caller has taken the turn.
+// read fetches from the log once. The caller holds l.turn.
 func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	l.mu.Lock()
 	l.fetches++
@@ -186,7 +186,7 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	})
 	switch {
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		return l.begin(ctx) // another member has deleted what this one has not read
+		return l.begin(ctx) // another member trimmed entries that this one had not read
 	case err != nil:
 		return err
 	}
@@ -199,16 +199,16 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	}
 	l.view.SkipTo(next)
 	if l.view.HasGap() {
-		return fmt.Errorf("%w: records of topic %q were deleted that no checkpoint covers, by retention or by hand", ErrLost, l.topic)
+		return fmt.Errorf("%w: records of topic %q that no checkpoint covers were deleted, by retention or manually", ErrLost, l.topic)
 	}
 	if next >= fp.HighWatermark {
 		l.lastAtEnd = this
 	}
-	l.shortenIfDue()
+	l.trimIfDue()
 	return nil
 }
 
-// apply has the view take a record of the log. mu is held.
+// apply applies a record of the log to the view. mu is held.
 func (l *Log) apply(r *kgo.Record) error {
 	if committed, ok := transport.TxnMarker(r); ok {
 		l.view.Marker(r.Offset, r.ProducerID, committed)
@@ -230,21 +230,21 @@ func (l *Log) apply(r *kgo.Record) error {
 	return nil
 }
 
-// begin begins a new view at the start of the log, after entries were deleted unread. The
-// caller has taken the turn.
+// begin creates a new view at the start of the log, initially or after unread entries were
+// deleted. The caller holds l.turn.
 func (l *Log) begin(ctx context.Context) error {
 	start, err := l.offset(ctx, earliest)
 	if err != nil {
 		return err
 	}
-	end, err := l.offset(ctx, latest) // after the start: the checkpoint came before that was moved
+	end, err := l.offset(ctx, latest) // queried second: a checkpoint is written before the start offset advances
 	if err != nil {
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.view != nil && l.view.Next() > end {
-		return fmt.Errorf("%w: topic %q ends at offset %d, but has had records up to %d; was there an unclean election?", ErrLost, l.topic, end, l.view.Next())
+		return fmt.Errorf("%w: topic %q ends at offset %d, but previously reached offset %d; check for an unclean leader election", ErrLost, l.topic, end, l.view.Next())
 	}
 	if l.view != nil {
 		l.generation = max(l.generation, l.view.Generation(l.group))
@@ -253,35 +253,35 @@ func (l *Log) begin(ctx context.Context) error {
 	return nil
 }
 
-// Validate waits until it is known whether a transaction with a claim may be committed, which the
-// producer id has written at offset.
-func (l *Log) Validate(ctx context.Context, claim *Claim, producerID, offset int64) (j Validation, err error) {
+// Validate blocks until it is known whether the transaction that wrote claim may commit.
+// producerID and offset identify the claim's record.
+func (l *Log) Validate(ctx context.Context, claim *Claim, producerID, offset int64) (res Validation, err error) {
 	if offset < 0 { // as with DUPLICATE_SEQUENCE_NUMBER: no claim would count as an earlier one
-		return j, fmt.Errorf("the broker has not said at which offset of topic %q it wrote the claim; Abort, and try again", l.topic)
+		return res, fmt.Errorf("the broker did not report the claim's offset in topic %q; call Abort and retry", l.topic)
 	}
 	if _, err := l.leader(ctx); err != nil {
-		return j, err // the claim may have been written to a new topic of the same name
+		return res, err // the claim may have been written to a new topic of the same name
 	}
-	l.takeOwn(claim, ownClaim{producerID, offset})
+	l.applyOwn(claim, ownClaim{producerID, offset})
 	wait := transport.NewWaitLog(l.tc.Logger(), "another transaction to end")
 	err = l.readUntil(ctx, func() bool {
-		j = l.view.Validate(claim, producerID, offset)
-		open := j.Waiting && len(j.Done) == 0 && !j.Outdated
+		res = l.view.Validate(claim, producerID, offset)
+		open := res.Waiting && len(res.Done) == 0 && !res.Outdated
 		if open {
 			wait.Failed(errWaiting, "group", l.group)
 		}
-		return !j.Unread && !open
+		return !res.Unread && !open
 	})
 	if err == nil {
 		wait.Over()
-	} else if j.Waiting && ctx.Err() != nil {
+	} else if res.Waiting && ctx.Err() != nil {
 		err = fmt.Errorf("%w: %w", err, errWaiting)
 	}
-	return j, err
+	return res, err
 }
 
-// Known returns which of the records are done, and which an open transaction has claimed. While the
-// log is read from its start again, nothing is known, and all count as claimed.
+// Known returns which of the records are done, and which an open transaction has claimed. While
+// the log is being reread from its start, nothing is known, and all count as claimed.
 func (l *Log) Known(p Partition, records Ranges) (done, claimed Ranges) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,25 +1,24 @@
 package claimlog
 
-// ownClaim is where a member has written a claim.
+// ownClaim locates a claim that this member wrote.
 type ownClaim struct{ producerID, offset int64 }
 
-// Committed notes that the transaction is committed whose last claim the producer id has written at
-// offset.
+// Committed records that a transaction committed. producerID and offset identify its last claim.
 func (l *Log) Committed(producerID, offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.committed = &ownClaim{producerID, offset}
 }
 
-// takeOwn spares the Fetch for a claim if nobody else has written to the log since the member's last
-// commit. A transaction writes only after the markers of its producer's last one. So if a single
-// entry lies between two claims of a producer, it is that marker.
-func (l *Log) takeOwn(claim *Claim, at ownClaim) {
+// applyOwn avoids the Fetch for a claim if no one else has written to the log since the member's
+// last commit. A transaction writes only after the markers of its producer's previous one, so a
+// single entry between two claims of a producer must be that marker.
+func (l *Log) applyOwn(claim *Claim, at ownClaim) {
 	select {
 	case l.turn <- struct{}{}:
 		defer l.release()
 	default:
-		return // a Fetch in flight may bring the same entries
+		return // an in-flight Fetch may return the same entries
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -30,5 +29,5 @@ func (l *Log) takeOwn(claim *Claim, at ownClaim) {
 	l.view.Marker(at.offset-1, at.producerID, true)
 	l.view.Record(at.offset, at.producerID, rec)
 	l.growth.add(rec, len(rec.Encode()))
-	l.shortenIfDue()
+	l.trimIfDue()
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// progress returns how far the group has come in topics. What it has never read is missing, and so
-// is everything if there is no such group.
+// progress returns the group's progress in topics. Partitions that it has never read are omitted,
+// and the result is empty if the group does not exist.
 //
-// Finished follows from the lag that the group's coordinator tells, and from where the partitions
-// end. These are asked for separately. With endsFirst, Finished is too small if records come in
-// between, and otherwise too large.
+// Finished is computed from the lag that the group coordinator reports and from the partitions'
+// end offsets, which take separate requests. If records arrive in between, Finished is too small
+// with endsFirst, and too large without.
 func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (map[Partition]Progress, error) {
 	var ends map[Partition]int64
 	var err error
@@ -29,7 +29,7 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (ma
 			return nil, err
 		}
 	}
-	came, err := l.starts(ctx)
+	starts, err := l.starts(ctx)
 	if err == nil && !endsFirst {
 		ends, err = l.ends(ctx, topics)
 	}
@@ -37,9 +37,9 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (ma
 		return nil, err
 	}
 	progress := make(map[Partition]Progress)
-	for p, at := range came {
+	for p, at := range starts {
 		now := Progress{at.StartOffset, -1}
-		if end, ok := ends[p]; ok && at.StartOffset >= 0 && at.Lag >= 0 { // Kafka 4.1 tells no lag
+		if end, ok := ends[p]; ok && at.StartOffset >= 0 && at.Lag >= 0 { // Kafka 4.1 reports no lag
 			now.Finished = max(now.Start, end-at.Lag)
 		}
 		progress[p] = now
@@ -47,14 +47,14 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (ma
 	return progress, nil
 }
 
-// starts returns what the coordinator tells of the group's partitions.
+// starts queries the coordinator for the start offset and lag of the group's partitions.
 func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition, error) {
 	res := l.tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.GroupCoordinator(l.group),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 			g := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
-			g.GroupID = l.group // without topics: all
+			g.GroupID = l.group // no topics means all topics
 			req.Groups = append(req.Groups, g)
 			return req
 		},
@@ -69,9 +69,9 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 	case errors.Is(res.Err, kerr.GroupIDNotFound):
 		return nil, nil //nolint:nilnil // an empty map
 	case errors.Is(res.Err, kerr.GroupAuthorizationFailed):
-		return nil, fmt.Errorf("%w: DESCRIBE on group %q is needed: %w", ErrConfig, l.group, res.Err)
+		return nil, fmt.Errorf("%w: missing DESCRIBE ACL on group %q: %w", ErrConfig, l.group, res.Err)
 	case res.Err != nil:
-		return nil, fmt.Errorf("asking how far group %q has come: %w", l.group, res.Err)
+		return nil, fmt.Errorf("describing the offsets of share group %q: %w", l.group, res.Err)
 	}
 	starts := make(map[Partition]kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition)
 	for _, g := range res.Resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
@@ -87,7 +87,8 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 	return starts, nil
 }
 
-// ends returns where the partitions of topics end. Those whose leader does not answer are missing.
+// ends returns the end offsets of the topics' partitions, omitting those whose leader does not
+// respond.
 func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, error) {
 	ends := make(map[Partition]int64)
 	for _, name := range topics {
@@ -114,14 +115,14 @@ func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, e
 	return ends, nil
 }
 
-// learnProgress notes how far the group has come in the topics that CheckProgress was called with.
+// learnProgress records the group's progress in the topics passed to CheckProgress.
 func (l *Log) learnProgress(ctx context.Context) error {
 	l.mu.Lock()
 	topics, generation := slices.Collect(maps.Keys(l.topics)), l.view.Generation(l.group)
 	l.mu.Unlock()
 	progress, err := l.progress(ctx, topics, true)
 	if err == nil {
-		err = l.ReadToEnd(ctx) // for the claims on what the group has passed
+		err = l.ReadToEnd(ctx) // read the claims on the offsets that the group has passed
 	}
 	if err != nil {
 		return err
@@ -129,15 +130,15 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.view.Generation(l.group) != generation {
-		return nil // the answer may be older than a reset, and would have the new generation skip records
+		return nil // the response may predate a reset, and would make the new generation skip records
 	}
 	var passed, unclaimed int64
 	for p, now := range progress {
 		all, missing := l.view.Unclaimed(l.group, p, now.Start)
 		passed, unclaimed = passed+all, unclaimed+missing
-		l.view.Came(l.group, p, now)
+		l.view.Advance(l.group, p, now)
 	}
-	// Markers of transactions and deleted records need no claim, but they are rarely that many.
+	// Transaction markers and deleted records need no claim, but are rarely this numerous.
 	if passed >= 1000 && unclaimed > passed*3/4 && !l.warnedUnclaimed {
 		l.warnedUnclaimed = true
 		l.tc.Logger().Log(kgo.LogLevelWarn, "the share group has finished many records without a claim; if a member reads without ClaimLog, or with another topic, records are processed twice",
@@ -146,12 +147,12 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	return nil
 }
 
-// startPatience is how long the brokers may tell no start offset for a partition that had one.
-// They answer so while its share coordinator moves, and also for a group that was made again.
-const startPatience = 20 * time.Second
+// startTimeout is how long the brokers may report no start offset for a partition that had one.
+// That happens while its share coordinator moves, but also when the group was recreated.
+const startTimeout = 20 * time.Second
 
-// CheckProgress returns an ErrConfig if the group has gone back, in one of the topics, to records
-// that are done: all of them would be skipped. Calls must not overlap.
+// CheckProgress returns an ErrConfig if, in any of the topics, the group was rewound to records
+// that are done, since all of them would be skipped. Calls must not overlap.
 func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
 	wait := transport.NewWaitLog(l.tc.Logger(), "the share group's start offsets")
 	for {
@@ -163,7 +164,7 @@ func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
 		if l.noStartSince.IsZero() {
 			l.noStartSince = time.Now()
 		}
-		if time.Since(l.noStartSince) > startPatience {
+		if time.Since(l.noStartSince) > startTimeout {
 			return fmt.Errorf("%w: %w", errReset, err)
 		}
 		wait.Failed(err, "group", l.group)
@@ -173,10 +174,10 @@ func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
 	}
 }
 
-var errNoStart = errors.New("the brokers tell no start offset")
+var errNoStart = errors.New("the brokers report no start offset")
 
-// compareProgress looks at the log first and at the group afterwards. The other way round, other
-// members could go on in between, and the group would seem to be behind the log.
+// compareProgress reads the log before it queries the group. In the opposite order, other members
+// could make progress in between, and the group would appear to be behind the log.
 func (l *Log) compareProgress(ctx context.Context, topics []string) error {
 	if err := l.ReadToEnd(ctx); err != nil { // it may have a new generation
 		return err
@@ -200,7 +201,7 @@ func (l *Log) compareProgress(ctx context.Context, topics []string) error {
 			switch {
 			case !anyDone, inGroup && !had.isAheadOf(now):
 			case !inGroup:
-				return fmt.Errorf("%w: the group does not know partition %d of topic %q, which is done up to offset %d", errReset, i, name, had.lastDone)
+				return fmt.Errorf("%w: the group has no offsets for partition %d of topic %q, which is done up to offset %d", errReset, i, name, had.lastDone)
 			case now.Start < 0:
 				return fmt.Errorf("%w for partition %d of topic %q, which is done up to offset %d", errNoStart, i, name, had.lastDone)
 			default:

@@ -89,7 +89,7 @@ func TestOneRecordIsCommittedOnceInEveryOrder(t *testing.T) {
 	}
 }
 
-// With 2,2,1,2 or 2,2,2,1 there are 800,000 states. All of them are kept in memory.
+// With 2,2,1,2 or 2,2,2,1 there are 800,000 states, all held in memory.
 func TestOneRecordWithinLargerBounds(t *testing.T) {
 	const usage = "set KTXN_CLAIMLOG_BOUNDS to members,claims,checkpoints,faults, such as 2,2,1,2; 3 members at most, and 255 faults are any number"
 	text := os.Getenv("KTXN_CLAIMLOG_BOUNDS")
@@ -119,7 +119,7 @@ const (
 	deletesFirst
 	deletesToCheckpoint
 	foldsTooFar
-	judgesBeforeClaim
+	validatesBeforeClaim
 	acksBeforeCommit
 	acksUnknownOutcome
 	beginsAtEnd
@@ -131,7 +131,7 @@ const (
 	keepsEpoch
 )
 
-// Without any one of the rules a check fails. With -v the test prints the shortest way to that.
+// Removing any one rule makes a check fail. With -v the test prints the shortest failing trace.
 //
 // Three things look like mistakes and are harmless, so the members do them in every run:
 //   - A view begins late, after the member's claim was written. It begins at the log's start and
@@ -141,7 +141,7 @@ const (
 //   - A trimmer deletes committed claims above the group's start offset. That would be wrong if a
 //     checkpoint had only this offset, but it has the ranges above too.
 //
-// So a late view without a checkpoint, or a kept transaction whose open claim was deleted, needs no
+// So a late view without a checkpoint, or a surviving transaction whose open claim was deleted, needs no
 // case of its own. Nor does a member that would drop its records with a lost view but ignores
 // the loss. Mistakes in the order of appends to several partitions do not apply: the log has one.
 func TestEachRuleIsNeeded(t *testing.T) {
@@ -158,15 +158,15 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"no wait for an open claim", mutation{broken: claimlog.WaitForOpen}, noTrimmer, []check{committedTwice}},
 		{"no wait, with a trimmer", mutation{broken: claimlog.WaitForOpen}, trimmed, []check{committedTwice}},
 		{"no wait, with two trimmers", mutation{broken: claimlog.WaitForOpen}, twoTrimmers, []check{committedTwice}},
-		{"judged before the claim is read", mutation{broken: claimlog.ReadToClaim}, noTrimmer, []check{committedTwice}},
-		{"judged before a new view is read", mutation{broken: claimlog.ReadToEnd}, trimmed, []check{committedTwice}},
+		{"validated before the claim is read", mutation{broken: claimlog.ReadToClaim}, noTrimmer, []check{committedTwice}},
+		{"validated before a new view is read", mutation{broken: claimlog.ReadToEnd}, trimmed, []check{committedTwice}},
 		{"open claims are deleted", mutation{broken: claimlog.KeepOpen}, trimmed, []check{committedTwice}},
 		{"the checkpoint is empty", mutation{broken: claimlog.WriteCheckpoint}, trimmed, []check{committedTwice}},
 		{"no checkpoint is written", mutation{mistake: writesNoCheckpoint}, trimmed, []check{viewHasGap, committedTwice}},
 		{"deleted before the checkpoint is written", mutation{mistake: deletesFirst}, trimmed, []check{viewHasGap, committedTwice}},
 		{"more is deleted than the checkpoint covers", mutation{mistake: deletesToCheckpoint}, trimmed, []check{viewHasGap, committedTwice}},
 		{"folded beyond the start offset", mutation{mistake: foldsTooFar}, trimmed, []check{falselyDone, recordLost}},
-		{"judged before the claim is written", mutation{mistake: judgesBeforeClaim}, noTrimmer, []check{committedTwice}},
+		{"validated before the claim is written", mutation{mistake: validatesBeforeClaim}, noTrimmer, []check{committedTwice}},
 		{"acknowledged before the commit", mutation{mistake: acksBeforeCommit}, noTrimmer, []check{recordLost}},
 		{"acknowledged when the outcome is unknown", mutation{mistake: acksUnknownOutcome}, noTrimmer, []check{recordLost}},
 		{"a view begins at the end of the log", mutation{mistake: beginsAtEnd}, noTrimmer, []check{viewHasGap, committedTwice}},

@@ -10,7 +10,7 @@ type Ranges []Range
 
 // Add adds the offsets of r.
 func (rs *Ranges) Add(r Range) {
-	// All ranges from i to j touch r or are next to it.
+	// The ranges from i to j overlap or adjoin r.
 	i, _ := slices.BinarySearchFunc(*rs, r, func(have, r Range) int {
 		if gapBetween(have, r) {
 			return -1
@@ -60,11 +60,11 @@ func (rs Ranges) Common(other Ranges) (both Ranges) {
 
 // dropBelow removes the offsets below floor.
 func (rs *Ranges) dropBelow(floor int64) {
-	kept := (*rs)[:0]
+	retained := (*rs)[:0]
 	for _, r := range *rs {
 		if r.Last >= floor {
-			kept = append(kept, Range{max(r.First, floor), r.Last})
+			retained = append(retained, Range{max(r.First, floor), r.Last})
 		}
 	}
-	*rs = kept
+	*rs = retained
 }

@@ -12,17 +12,17 @@ type Partition struct {
 	Index   int32
 }
 
-// Claim says that a transaction has processed records of a share group.
+// Claim states that a transaction has processed records of a share group.
 type Claim struct {
 	Group string
-	// Generation is that of the group, see Done. A claim of an older one does not count.
+	// Generation is the group's generation; see Done. Claims of older generations are ignored.
 	Generation int64
 	Records    map[Partition]Ranges
 }
 
-// Done is what the log knows to be processed for good.
+// Done is the set of a group's records whose processing is final.
 type Done struct {
-	// Generation is raised to process records again on purpose.
+	// Generation is incremented to reprocess records deliberately.
 	Generation int64
 	Partitions map[Partition]DoneOffsets
 }
@@ -31,23 +31,23 @@ type Done struct {
 type DoneOffsets struct {
 	Floor int64
 	Above Ranges
-	// Finished is how far the group had come, see Progress. A group that is behind that has
-	// been reset.
+	// Finished is the group's last known Progress.Finished. A group that is behind it has been
+	// reset.
 	Finished int64
 }
 
 // Record is the value of a record in the log. Either part may be missing.
 type Record struct {
-	// Claim counts once the transaction that it was written in is committed.
+	// Claim takes effect when the transaction that wrote it commits.
 	Claim *Claim
-	// Checkpoint has all that its writer knew to be done, by group, so that older records can
-	// be deleted. It was true when it was written, whatever becomes of the transaction.
+	// Checkpoint holds everything its writer knew to be done, by group, so that older records can be
+	// deleted. It is valid regardless of the outcome of the transaction.
 	Checkpoint map[string]Done
 	// Covers belongs to the checkpoint: the entries below this offset may be deleted.
 	Covers int64
 }
 
-// format is the first byte of a record. What one release has written, every later one reads.
+// format is the first byte of a record. Every release reads the formats of all earlier ones.
 const format = 1
 
 const (
@@ -55,11 +55,11 @@ const (
 	hasCheckpoint
 )
 
-// errFormat is the cause of every error of Decode.
-var errFormat = errors.New("this is no record of a claim log, or one that a newer release has written")
+// errFormat is wrapped by every error that Decode returns.
+var errFormat = errors.New("not a claim log record, or written by a newer release")
 
-// Encode returns the record's value. Numbers are varints, and ranges are written as
-// differences, since most of them are small.
+// Encode returns the record's value. Numbers are varints, and ranges are delta-encoded, since
+// most deltas are small.
 func (r Record) Encode() []byte {
 	var flags byte
 	if r.Claim != nil {
@@ -96,7 +96,7 @@ func (r Record) Encode() []byte {
 	return e
 }
 
-// Decode reads what Encode has written.
+// Decode parses a value produced by Encode.
 func Decode(value []byte) (Record, error) {
 	d := decoder{left: value}
 	if v := d.byte(); d.err == nil && v != format {
@@ -160,7 +160,7 @@ func (e *encoder) ranges(from int64, rs Ranges) {
 	}
 }
 
-// decoder reads from left until that is wrong; then it returns zero values.
+// decoder consumes left. After the first malformed field it returns zero values.
 type decoder struct {
 	left []byte
 	err  error
@@ -200,8 +200,8 @@ func (d *decoder) number() int64 {
 	return int64(n)
 }
 
-// count reads how many parts follow. Each has a byte at least, so that a wrong number cannot
-// make a long loop.
+// count reads an element count. Each element takes at least one byte, which bounds the count, so
+// corrupt input cannot cause a long loop.
 func (d *decoder) count() int {
 	n := d.number()
 	if n > int64(len(d.left)) {
@@ -228,7 +228,7 @@ func (d *decoder) ranges(from int64) Ranges {
 	for range d.count() {
 		r := Range{First: from + d.number()}
 		r.Last = r.First + d.number()
-		if r.First < from || r.Last < r.First { // more than an int64 holds
+		if r.First < from || r.Last < r.First { // int64 overflow
 			d.fail()
 			return nil
 		}

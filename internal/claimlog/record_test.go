@@ -124,7 +124,7 @@ func TestFormatOfRecordsStays(t *testing.T) {
 	}
 }
 
-func TestDecodeRefusesWhatIsNoRecord(t *testing.T) {
+func TestDecodeRejectsMalformedRecords(t *testing.T) {
 	for name, text := range notRecords {
 		_, err := claimlog.Decode(fromHex(t, text))
 		require.Error(t, err, name)

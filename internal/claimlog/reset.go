@@ -1,25 +1,25 @@
 package claimlog
 
-// Progress says how far a group has come in a partition.
+// Progress is a group's position in a partition.
 type Progress struct {
-	// Start is the first offset that the group still has to deliver. Records below are never
-	// delivered again, unless somebody resets the group's offsets. Brokers move it late: the
-	// last acknowledgements do not show in it. It is -1 until they have stored one, and while
-	// they cannot read it.
+	// Start is the first offset that the group still has to deliver. Records below it are never
+	// redelivered unless the group's offsets are reset. Brokers advance it lazily, so it does not
+	// reflect the latest acknowledgements. It is -1 until they have stored one, and while they
+	// cannot read it.
 	Start int64
-	// Finished is Start and the number of offsets behind it that are acknowledged. It never
-	// falls, unless the group is reset. It is -1 if the brokers do not tell it.
+	// Finished is Start plus the number of acknowledged offsets above it. It never decreases unless
+	// the group is reset. It is -1 if the brokers do not report it.
 	Finished int64
 }
 
-// Came notes how far a group has come.
-func (v *View) Came(group string, p Partition, to Progress) {
+// Advance records a group's progress in a partition.
+func (v *View) Advance(group string, p Partition, to Progress) {
 	done := v.done[group]
 	v.learn(group, Done{Generation: done.Generation, Partitions: map[Partition]DoneOffsets{p: {Floor: to.Start, Finished: max(to.Start, to.Finished)}}})
 }
 
-// Unclaimed returns how many offsets a group has passed since Came was last called, if it begins
-// at start now, and on how many of these nobody had a claim.
+// Unclaimed returns how many offsets a group has passed since the last Advance, given its current
+// start offset, and how many of those had no claim.
 func (v *View) Unclaimed(group string, p Partition, start int64) (passed, unclaimed int64) {
 	known := v.done[group].Partitions[p]
 	if known.Floor == 0 || start <= known.Floor {
@@ -33,14 +33,14 @@ func (v *View) Unclaimed(group string, p Partition, start int64) (passed, unclai
 	return passed, unclaimed
 }
 
-// reached is how far the log knows a group to have come in a partition.
+// reached is a group's progress in a partition according to the log.
 type reached struct {
 	Progress
 
 	lastDone int64 // the highest offset that is done
 }
 
-// reached returns how far the group has come in each partition in which something is done.
+// reached returns the group's progress in each partition that has done records.
 func (v *View) reached(group string) map[Partition]reached {
 	all := make(map[Partition]reached)
 	for p, known := range v.done[group].Partitions {
@@ -55,12 +55,12 @@ func (v *View) reached(group string) map[Partition]reached {
 	return all
 }
 
-// isAheadOf reports whether a group that is at now has gone back to records that are done.
+// isAheadOf reports whether a group at position now was rewound to records that are done.
 func (had reached) isAheadOf(now Progress) bool {
 	if now.Start < 0 {
-		return had.Finished > 0 // else records were committed, and none is acknowledged yet
+		return had.Finished > 0 // otherwise records were committed, but none is acknowledged yet
 	}
-	// After a reset nothing behind the start is acknowledged. Otherwise the number of those may
-	// look too small for a moment.
+	// After a reset, nothing above the start offset is acknowledged. In any other case, a lower
+	// Finished may be a momentary undercount.
 	return now.Start < had.Start || now.Finished == now.Start && now.Finished < had.Finished
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// The same content always has the same bytes.
+// Maps are encoded in sorted order, so that the encoding is deterministic.
 
 func sorted[V any](m map[Partition]V) iter.Seq2[Partition, V] {
 	return inOrder(m, func(a, b Partition) int {

@@ -12,23 +12,23 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// topicPatience is how long a topic may be unknown to the brokers that are asked: one of them may
-// hear later of a new topic than others.
-const topicPatience = 2 * time.Second
+// topicTimeout is how long the brokers may report a topic as unknown, since a new topic takes
+// time to propagate to all of them.
+const topicTimeout = 2 * time.Second
 
-// errMissing is the cause if there is no such topic.
+// errMissing means that the topic does not exist.
 var errMissing = errors.New("does not exist")
 
 func isMissing(err error) bool {
 	return errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.UnknownTopicID)
 }
 
-// find returns the topic as it is now, and checks its settings. The client may still know one of
-// the same name that was deleted since.
+// find checks the topic's configuration and returns fresh metadata. The client's cache may still
+// hold a deleted topic of the same name.
 func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 	for began := time.Now(); ; {
-		// This comes first: with kgo.AllowAutoTopicCreation, refresh would make a missing topic,
-		// with the wrong settings.
+		// Check first: with kgo.AllowAutoTopicCreation, refresh would create a missing topic with the
+		// wrong configuration.
 		err := l.check(ctx)
 		switch {
 		case err == nil:
@@ -38,7 +38,7 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 			return l.existing(ctx)
 		case !isMissing(err):
 			return nil, err
-		case time.Since(began) > topicPatience:
+		case time.Since(began) > topicTimeout:
 			return nil, l.missing(kerr.UnknownTopicOrPartition)
 		}
 		if err := pause(ctx, 100*time.Millisecond); err != nil {
@@ -47,8 +47,8 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 	}
 }
 
-func (l *Log) missing(answer error) error {
-	return fmt.Errorf("%w: topic %q %w: make it with CreateClaimLog: %w", ErrConfig, l.topic, errMissing, answer)
+func (l *Log) missing(cause error) error {
+	return fmt.Errorf("%w: topic %q %w: create it with CreateClaimLog: %w", ErrConfig, l.topic, errMissing, cause)
 }
 
 // existing returns the topic, which must exist.
@@ -60,7 +60,7 @@ func (l *Log) existing(ctx context.Context) (*transport.Topic, error) {
 			return nil, err
 		case t.Err == nil && len(t.Partitions) > 0:
 			return t, nil
-		case isMissing(t.Err) && time.Since(began) > topicPatience:
+		case isMissing(t.Err) && time.Since(began) > topicTimeout:
 			return nil, l.missing(t.Err)
 		case t.Err != nil && !isMissing(t.Err) && !errors.Is(t.Err, kerr.LeaderNotAvailable):
 			return nil, l.explain("finding", t.Err)
@@ -71,8 +71,8 @@ func (l *Log) existing(ctx context.Context) (*transport.Topic, error) {
 	}
 }
 
-// leader returns the node that leads the topic's partition. It fails if the topic is not the same
-// any more.
+// leader returns the leader of the topic's partition. It fails if the topic was deleted or
+// recreated.
 func (l *Log) leader(ctx context.Context) (int32, error) {
 	t, err := l.existing(ctx)
 	l.mu.Lock()
@@ -84,14 +84,14 @@ func (l *Log) leader(ctx context.Context) (int32, error) {
 	case err != nil:
 		return 0, err
 	case t.ID != id:
-		return 0, fmt.Errorf("%w: topic %q was deleted and made again", ErrLost, l.topic)
+		return 0, fmt.Errorf("%w: topic %q was deleted and recreated", ErrLost, l.topic)
 	}
 	return t.Partitions[0].Leader, nil
 }
 
-// atLeader calls ask with the leader of the log, and again as long as ask reports that the node
-// does not lead it, or does not answer.
-func (l *Log) atLeader(ctx context.Context, doing string, ask func(leader int32) (moved bool, err error)) error {
+// atLeader calls send with the leader of the log, and retries as long as send reports that the
+// node is not the leader or does not respond.
+func (l *Log) atLeader(ctx context.Context, doing string, send func(leader int32) (moved bool, err error)) error {
 	wait := transport.NewWaitLog(l.tc.Logger(), "the leader of the claim log")
 	for {
 		leader, err := l.leader(ctx)
@@ -100,7 +100,7 @@ func (l *Log) atLeader(ctx context.Context, doing string, ask func(leader int32)
 		}
 		moved, err := true, error(kerr.LeaderNotAvailable)
 		if leader >= 0 {
-			moved, err = ask(leader)
+			moved, err = send(leader)
 		}
 		if err == nil {
 			wait.Over()
@@ -116,7 +116,7 @@ func (l *Log) atLeader(ctx context.Context, doing string, ask func(leader int32)
 	}
 }
 
-// refresh has the leader looked up again, after a short pause.
+// refresh refreshes the topic's metadata and then pauses briefly.
 func (l *Log) refresh(ctx context.Context) error {
 	select {
 	case <-l.tc.RefreshTopics(l.topic):
@@ -135,15 +135,15 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// explain adds to an error what can be done about it.
+// explain wraps err with the operation and, if there is one, the remedy.
 func (l *Log) explain(doing string, err error) error {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return fmt.Errorf("%w: %s topic %q: READ and WRITE on it are needed, and DELETE to shorten it: %w", ErrConfig, doing, l.topic, err)
+		return fmt.Errorf("%w: %s topic %q: READ and WRITE ACLs on the topic are required, and DELETE to trim it: %w", ErrConfig, doing, l.topic, err)
 	}
 	return fmt.Errorf("%s the claim log in topic %q: %w", doing, l.topic, err)
 }
 
-// ExplainWrite says what it means that a claim could not be written.
+// ExplainWrite wraps the error from writing a claim.
 func (l *Log) ExplainWrite(err error) error {
 	if isMissing(err) {
 		return fmt.Errorf("%w: topic %q was deleted: %w", ErrLost, l.topic, err)
@@ -151,14 +151,15 @@ func (l *Log) ExplainWrite(err error) error {
 	return l.explain("writing", err)
 }
 
-// Timestamps by which ListOffsets finds the ends of a partition.
+// Special ListOffsets timestamps for the start and end of a partition.
 const (
 	earliest = -2
 	latest   = -1
 )
 
-// offset returns the offset of one end of the log. Unlike the high watermark in the answer to a
-// Fetch, it is never that of a leader which does not know yet what was written before it led.
+// offset returns the start or end offset of the log. Unlike the high watermark in a Fetch
+// response, it never comes from a new leader that has yet to catch up with what was written
+// before its election.
 func (l *Log) offset(ctx context.Context, which int64) (offset int64, err error) {
 	err = l.atLeader(ctx, "reading", func(leader int32) (bool, error) {
 		res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, l.topic, which, 0))

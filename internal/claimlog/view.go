@@ -2,14 +2,14 @@ package claimlog
 
 import "math"
 
-// View is what a reader knows of the log. It begins at the log's start and takes every entry in
+// View is a reader's state of the log. It begins at the log's start and applies every entry in
 // order. It is not safe for concurrent use.
 type View struct {
 	next   int64 // offset of the next entry to be read
-	behind int64 // nothing may be judged before the entries below this offset are read
+	behind int64 // nothing may be validated before the entries below this offset are read
 	gap    int64 // the log's start, until a checkpoint has covered what was deleted below it; then 0
 	done   map[string]Done
-	open   map[int64][]openClaim // by the producer id of their transaction
+	open   map[int64][]openClaim // by the producer ID of their transaction
 	broken rule
 }
 
@@ -19,7 +19,7 @@ type rule uint8
 const (
 	noRule          rule = iota
 	waitForOpen          // a claim waits for earlier ones that are open
-	readToClaim          // a claim is judged once everything before it is read
+	readToClaim          // a claim is validated once everything before it is read
 	readToEnd            // a new view is read to the end of the log first
 	keepOpen             // open claims are not deleted
 	writeCheckpoint      // a checkpoint has all that is done
@@ -31,22 +31,22 @@ type openClaim struct {
 	claim  *Claim
 }
 
-// NewView returns a view of a log whose entries have offsets from start to end now, end
-// excluded. It judges nothing before it has read them: a checkpoint among them may have what
-// was deleted before start.
+// NewView returns a view of a log that currently spans the offsets [start, end). The view
+// validates nothing until it has read those entries, because a checkpoint among them may cover
+// what was deleted before start.
 func NewView(start, end int64) *View {
 	return &View{next: start, behind: end, gap: start, done: make(map[string]Done), open: make(map[int64][]openClaim)}
 }
 
-// Next returns the offset of the next entry that the view has to read. If the log begins after
-// it by now, entries were deleted unread, and a new view is needed.
+// Next returns the offset of the next entry to read. If the log now starts after it, unread
+// entries were deleted, and a new view is needed.
 func (v *View) Next() int64 { return v.next }
 
-// SkipTo notes that no entry is left below an offset.
+// SkipTo records that no unread entry is left below offset.
 func (v *View) SkipTo(offset int64) { v.next = max(v.next, offset) }
 
-// Record takes the record at offset, which the producer id has written; -1: outside of any
-// transaction.
+// Record applies the record that producerID wrote at offset. producerID is -1 for a
+// non-transactional record.
 func (v *View) Record(offset, producerID int64, r Record) {
 	for group, done := range r.Checkpoint {
 		v.learn(group, done)
@@ -60,9 +60,9 @@ func (v *View) Record(offset, producerID int64, r Record) {
 	v.SkipTo(offset + 1)
 }
 
-// Marker takes the marker at offset, by which a transaction of the producer id was committed or
-// aborted. It decides all claims of the producer id before it. Their epoch does not matter: the
-// coordinator moves it when it aborts a transaction at its timeout.
+// Marker applies the commit or abort marker at offset, which resolves all earlier claims of
+// producerID. Their epoch is ignored, because the coordinator bumps it when it aborts a
+// transaction that has timed out.
 func (v *View) Marker(offset, producerID int64, committed bool) {
 	for _, o := range v.open[producerID] {
 		if !committed {
@@ -78,7 +78,7 @@ func (v *View) Marker(offset, producerID int64, committed bool) {
 	v.SkipTo(offset + 1)
 }
 
-// learn adds what is known to be done. Only the latest generation of a group counts.
+// learn merges more into the group's done records. Only its latest generation counts.
 func (v *View) learn(group string, more Done) {
 	have, known := v.done[group]
 	switch {
@@ -126,56 +126,56 @@ func (v *View) Claimed(group string, p Partition, records Ranges) (claimed Range
 	return claimed
 }
 
-// Validation says whether a transaction with a claim may be committed.
+// Validation reports whether a transaction with a claim may commit.
 type Validation struct {
-	// Unread: the view has not read all entries before the claim, and says nothing yet.
+	// Unread: the view has not read all entries before the claim, so there is no result yet.
 	Unread bool
-	// Outdated: the group has a newer generation. Abort, and claim again with that.
+	// Outdated: the group has a newer generation. Abort, and claim again in that generation.
 	Outdated bool
 	// Done are the records that are done already, or that the same transaction has claimed
 	// before. If there are any, abort.
 	Done map[Partition]Ranges
-	// Waiting: an earlier claim on one of the records is still open. Read on, or abort, but do
+	// Waiting: an earlier claim on one of the records is still open. Keep reading or abort, but do
 	// not commit: both transactions could succeed.
 	Waiting bool
 }
 
-// MayCommit reports whether nothing is against the commit.
-func (j Validation) MayCommit() bool {
-	return !j.Unread && !j.Outdated && !j.Waiting && len(j.Done) == 0
+// MayCommit reports whether the transaction may commit.
+func (res Validation) MayCommit() bool {
+	return !res.Unread && !res.Outdated && !res.Waiting && len(res.Done) == 0
 }
 
-// Validate judges a claim of an open transaction, which the producer id has written at offset. It
-// is compared with every earlier claim, also with earlier ones of the same member: a commit of
-// which the member does not know the outcome is one of these.
+// Validate validates the claim that producerID wrote at offset in an open transaction. It is
+// compared with every earlier claim, including the member's own, since one of those may belong to
+// a commit whose outcome the member does not know.
 func (v *View) Validate(claim *Claim, producerID, offset int64) Validation {
 	if v.next <= offset && v.broken != readToClaim || v.next < v.behind && v.broken != readToEnd {
 		return Validation{Unread: true}
 	}
-	j := Validation{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
+	res := Validation{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
 	for p, records := range claim.Records {
 		if done := v.Done(claim.Group, p, records); len(done) > 0 {
-			j.Done[p] = done
+			res.Done[p] = done
 		}
 	}
 	for producer, claims := range v.open {
 		for _, o := range claims {
 			switch {
 			case o.offset >= offset:
-			case producer == producerID: // the claim before was of this transaction too
+			case producer == producerID: // an earlier claim of the same transaction
 				for p, both := range claim.common(o.claim) {
 					for _, r := range both {
-						twice := j.Done[p]
+						twice := res.Done[p]
 						twice.Add(r)
-						j.Done[p] = twice
+						res.Done[p] = twice
 					}
 				}
 			case len(claim.common(o.claim)) > 0 && v.broken != waitForOpen:
-				j.Waiting = true
+				res.Waiting = true
 			}
 		}
 	}
-	return j
+	return res
 }
 
 // common returns the records that both claims have.
@@ -195,9 +195,9 @@ func (c *Claim) common(other *Claim) map[Partition]Ranges {
 	return common
 }
 
-// Checkpoint returns all that is known to be done, for a record of the log, and the offset below
-// which entries may be deleted once that record is written. An open claim and what follows it
-// are kept: nobody knows yet whether they count.
+// Checkpoint returns the contents of a checkpoint record, and the offset below which entries may
+// be deleted once that record is written. The first open claim and everything after it are
+// retained, because its outcome is not known yet.
 func (v *View) Checkpoint() (done map[string]Done, deleteBelow int64) {
 	deleteBelow = v.next
 	for _, claims := range v.open {
@@ -211,12 +211,12 @@ func (v *View) Checkpoint() (done map[string]Done, deleteBelow int64) {
 	return v.done, deleteBelow
 }
 
-// IsNew reports whether the view has still to read what the log had when the view began.
+// IsNew reports whether the view has yet to read the entries that existed when it was created.
 func (v *View) IsNew() bool { return v.next < v.behind }
 
-// HasGap reports whether entries were deleted that no checkpoint covers, by retention or by hand.
-// The view then does not know all that is done.
+// HasGap reports whether entries that no checkpoint covers were deleted, by retention or
+// manually. The view may then be missing done records.
 func (v *View) HasGap() bool { return v.gap > 0 && !v.IsNew() }
 
-// isWhole reports whether the view knows all that was done before it began.
+// isWhole reports whether the view includes every record that was done before its creation.
 func (v *View) isWhole() bool { return !v.IsNew() && !v.HasGap() }

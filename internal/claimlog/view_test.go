@@ -19,8 +19,8 @@ func claimOf(records ...claimlog.Range) *claimlog.Claim {
 }
 
 // The rules of the log, one by one. Offsets are those of the log.
-func TestJudge(t *testing.T) {
-	const a, b = 1, 2 // producer ids
+func TestValidate(t *testing.T) {
+	const a, b = 1, 2 // producer IDs
 	type log = *claimlog.View
 	own := claimOf(claimlog.Range{First: 5, Last: 9})
 	for name, c := range map[string]struct {
@@ -37,7 +37,7 @@ func TestJudge(t *testing.T) {
 		"the group was reset": {func(v log) {
 			v.Record(0, -1, claimlog.Record{Checkpoint: map[string]claimlog.Done{"g": {Generation: 1}}})
 		}, func(j claimlog.Validation) bool { return j.Outdated }},
-		"below the group's start": {func(v log) { v.Came("g", part, claimlog.Progress{Start: 6, Finished: 6}) }, func(j claimlog.Validation) bool { return j.Done[part][0] == claimlog.Range{First: 5, Last: 5} }},
+		"below the group's start": {func(v log) { v.Advance("g", part, claimlog.Progress{Start: 6, Finished: 6}) }, func(j claimlog.Validation) bool { return j.Done[part][0] == claimlog.Range{First: 5, Last: 5} }},
 	} {
 		v := claimlog.NewView(0, 0)
 		c.before(v)

@@ -12,33 +12,33 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// growth says how much the log has grown since the last checkpoint, whoever wrote that.
+// growth tracks how much the log has grown since the last checkpoint by any member.
 type growth struct {
 	since      time.Time // of the last checkpoint, or of the first claim
 	claims     int
 	bytes      int
 	checkpoint int // size of the last one
-	shortening bool
+	trimming   bool
 }
 
 const (
-	// claimOverhead is what a claim takes on disk besides its value: the header of its batch,
-	// and the marker.
+	// claimOverhead is the disk space that a claim uses beyond its value: the batch header and the
+	// marker.
 	claimOverhead = 140
-	// minGrowth and maxAge are when a checkpoint is due. A new reader has to read that much. And
-	// a reset of the group's offsets is noticed if it goes back behind the last checkpoint.
+	// minGrowth and maxAge determine when a checkpoint is due. That bounds how much a new reader
+	// must read. A reset of the group's offsets is detected if it rewinds past the last checkpoint.
 	minGrowth = 64 << 10
 	maxAge    = 10 * time.Second
 	// checkpointShare keeps checkpoints, which grow with the number of partitions, a small part
 	// of what is written.
 	checkpointShare = 16
-	shortenTimeout  = 10 * time.Second
+	trimTimeout     = 10 * time.Second
 	warnEvery       = 10 * time.Minute
 )
 
 func (g *growth) add(r Record, size int) {
 	if r.Checkpoint != nil {
-		*g = growth{checkpoint: size, since: time.Now(), shortening: g.shortening}
+		*g = growth{checkpoint: size, since: time.Now(), trimming: g.trimming}
 		return
 	}
 	if g.since.IsZero() {
@@ -48,35 +48,35 @@ func (g *growth) add(r Record, size int) {
 	g.bytes += size + claimOverhead
 }
 
-// shortenIfDue shortens the log in the background if it has grown much. Each member waits a
-// little longer than others, since one is enough. mu is held.
-func (l *Log) shortenIfDue() {
+// trimIfDue trims the log in the background if a checkpoint is due. The thresholds are jittered,
+// since only one member needs to trim. mu is held.
+func (l *Log) trimIfDue() {
 	g := &l.growth
 	due := g.claims > 0 && time.Since(g.since) > time.Duration(l.spread*float64(maxAge)) ||
 		float64(g.bytes) > l.spread*float64(max(minGrowth, checkpointShare*g.checkpoint))
-	if !due || g.shortening || l.closing.Err() != nil {
+	if !due || g.trimming || l.closing.Err() != nil {
 		return
 	}
-	g.shortening = true
-	l.shortening.Go(func() {
-		ctx, cancel := context.WithTimeout(l.closing, shortenTimeout)
+	g.trimming = true
+	l.trimming.Go(func() {
+		ctx, cancel := context.WithTimeout(l.closing, trimTimeout)
 		defer cancel()
-		err := l.Shorten(ctx)
+		err := l.Trim(ctx)
 		if err != nil && l.closing.Err() == nil && time.Since(l.warnedLongAt) > warnEvery {
 			l.warnedLongAt = time.Now()
-			l.tc.Logger().Log(kgo.LogLevelWarn, "unable to shorten the claim log; it grows, and a new member has to read all of it", "topic", l.topic, "group", l.group, "err", err)
+			l.tc.Logger().Log(kgo.LogLevelWarn, "unable to trim the claim log; it will keep growing, and new members must read all of it", "topic", l.topic, "group", l.group, "err", err)
 		}
 		l.mu.Lock()
-		l.growth.shortening = false
+		l.growth.trimming = false
 		if err != nil {
-			l.growth.since, l.growth.bytes = time.Now(), 0 // tries again after a while
+			l.growth.since, l.growth.bytes = time.Now(), 0 // retry later
 		}
 		l.mu.Unlock()
 	})
 }
 
-// Shorten writes a checkpoint, and deletes what it covers.
-func (l *Log) Shorten(ctx context.Context) error {
+// Trim writes a checkpoint and deletes the entries that it covers.
+func (l *Log) Trim(ctx context.Context) error {
 	covers, err := l.writeCheckpoint(ctx)
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (l *Log) Shorten(ctx context.Context) error {
 	return l.deleteBelow(ctx, covers)
 }
 
-// writeCheckpoint returns the offset below which the checkpoint covers the log.
+// writeCheckpoint writes a checkpoint and returns the offset below which it covers the log.
 func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
 	if err := l.learnProgress(ctx); err != nil {
 		return 0, err
@@ -110,7 +110,7 @@ func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
 func (l *Log) write(ctx context.Context, value []byte) error {
 	l.mu.Lock()
 	if l.writer == nil {
-		// A checkpoint may be there twice.
+		// Duplicate checkpoints are harmless.
 		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()), kgo.DisableIdempotentWrite(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
 		if err != nil {
 			l.mu.Unlock()
@@ -120,7 +120,7 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 	}
 	w := l.writer
 	l.mu.Unlock()
-	// Not ProduceSync, which waits for a request in flight whatever ctx says.
+	// Not ProduceSync, which ignores ctx while a request is in flight.
 	written := make(chan error, 1)
 	w.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { written <- err })
 	var err error
@@ -137,12 +137,12 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 
 // deleteBelow deletes the entries below an offset.
 func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
-	return l.atLeader(ctx, "shortening", func(leader int32) (bool, error) {
+	return l.atLeader(ctx, "trimming", func(leader int32) (bool, error) {
 		res := l.tc.Lookup().Do(ctx, transport.Call{
 			Target: transport.Node(leader),
 			New: func() kmsg.Request {
 				req := kmsg.NewPtrDeleteRecordsRequest()
-				req.TimeoutMillis = int32(shortenTimeout / time.Millisecond)
+				req.TimeoutMillis = int32(trimTimeout / time.Millisecond)
 				rt := kmsg.NewDeleteRecordsRequestTopic()
 				rt.Topic = l.topic
 				rt.Partitions = append(rt.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Offset: offset})
@@ -157,7 +157,7 @@ func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
 				}
 				return kerr.UnknownServerError.Code, ""
 			},
-			Give: func(transport.Result) bool { return true }, // another node may lead by now
+			Give: func(transport.Result) bool { return true }, // the leader may have changed
 		})
 		if errors.Is(res.Err, kerr.OffsetOutOfRange) { // another member has deleted more
 			return false, nil
@@ -166,17 +166,17 @@ func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
 	})
 }
 
-// Close ends what goes on in the background. If the member has claimed anything, it first notes
-// how far the group has come: a reset of its offsets is noticed by that.
+// Close stops background work. If the member has claimed anything, Close first checkpoints the
+// group's progress, so that a later reset of its offsets can be detected.
 func (l *Log) Close(ctx context.Context, claimed bool) error {
 	var err error
 	if claimed {
 		_, err = l.writeCheckpoint(ctx)
 	}
 	l.mu.Lock()
-	l.close() // under the lock, so that shortenIfDue starts nothing after the Wait
+	l.close() // under the lock, so that trimIfDue starts nothing after the Wait
 	l.mu.Unlock()
-	l.shortening.Wait()
+	l.trimming.Wait()
 	l.mu.Lock()
 	w := l.writer
 	l.writer = nil
