@@ -167,7 +167,7 @@ func (d *driver) memberActions(w *world, who uint8) uint32 {
 	case validating:
 		set |= 1 << stopWaiting
 		if v != nil {
-			j := v.validate(ownClaim{m.held, who, m.offset})
+			j := d.validate(v, ownClaim{m.held, who, m.offset})
 			set |= when(sendCommit, j.MayCommit()) | when(findDuplicate, len(j.Done) > 0)
 		}
 	case committing:
@@ -284,7 +284,7 @@ func (m *member) leaveTxn() {
 func (d *driver) claim(w *world, who uint8) {
 	m, end := &w.members[who], len(w.log)
 	if d.mistake == validatesBeforeClaim && m.phase == idle {
-		if d.skipTo(d.readToEnd(w, who), end+1).validate(ownClaim{m.held, who, uint8(end)}).MayCommit() {
+		if d.validate(d.skipTo(d.readToEnd(w, who), end+1), ownClaim{m.held, who, uint8(end)}).MayCommit() {
 			m.phase = validatedFirst
 		}
 		return

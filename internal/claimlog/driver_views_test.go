@@ -106,7 +106,7 @@ func (d *driver) freeze(v *claimlog.View) *frozenView {
 
 func (d *driver) newView(start, end int) *frozenView {
 	return remember(d.newViews, [2]int{start, end}, func() *frozenView {
-		return d.freeze(claimlog.NewView(int64(start), int64(end)).Break(d.broken))
+		return d.freeze(claimlog.NewView(int64(start), int64(end)))
 	})
 }
 
@@ -134,9 +134,9 @@ func (d *driver) skipTo(f *frozenView, offset int) *frozenView {
 	})
 }
 
-func (f *frozenView) validate(c ownClaim) claimlog.Validation {
+func (d *driver) validate(f *frozenView, c ownClaim) claimlog.Validation {
 	return remember(f.validations, c, func() claimlog.Validation {
-		return f.view.Validate(c.records.claim(), int64(c.producer), int64(c.offset))
+		return f.view.ValidateWithout(d.broken, c.records.claim(), int64(c.producer), int64(c.offset))
 	})
 }
 
@@ -148,7 +148,7 @@ func (d *driver) fold(f *frozenView, starts startOffsets) foldedView {
 				v.Advance("g", inputs[i], claimlog.Progress{Start: int64(start), Finished: -1})
 			}
 		}
-		done, covers := v.Checkpoint()
+		done, covers := v.CheckpointWithout(d.broken)
 		if done == nil {
 			done = make(map[string]claimlog.Done) // Encode would leave out Covers too
 		}

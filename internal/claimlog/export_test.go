@@ -6,23 +6,44 @@ import (
 	"slices"
 )
 
-// The rules that a test can have a view break.
+// Rule is a safety rule of View. Tests disable each one to show that it is needed.
+type Rule uint8
+
 const (
-	NoRule          = noRule
-	WaitForOpen     = waitForOpen
-	ReadToClaim     = readToClaim
-	ReadToEnd       = readToEnd
-	KeepOpen        = keepOpen
-	WriteCheckpoint = writeCheckpoint
+	NoRule          Rule = iota
+	WaitForOpen          // a claim waits for earlier ones that are open
+	ReadToClaim          // a claim is validated only after everything before it is read
+	ReadToEnd            // a new view is read to the end of the log first
+	KeepOpen             // open claims are not deleted
+	WriteCheckpoint      // a checkpoint holds everything that is done
 )
 
-// Rule is one of these.
-type Rule = rule
+// ValidateWithout is Validate with rule r disabled. It does not modify v.
+func (v *View) ValidateWithout(r Rule, claim *Claim, producerID, offset int64) Validation {
+	c := *v
+	switch {
+	case r == ReadToClaim && !v.IsNew(): // skipping ahead in a new view would disable ReadToEnd too
+		c.SkipTo(offset + 1)
+	case r == ReadToEnd:
+		c.behind = 0
+	}
+	res := c.Validate(claim, producerID, offset)
+	if r == WaitForOpen {
+		res.Waiting = false
+	}
+	return res
+}
 
-// Break has the view break a rule.
-func (v *View) Break(r Rule) *View {
-	v.broken = r
-	return v
+// CheckpointWithout is Checkpoint with rule r disabled. It does not modify v.
+func (v *View) CheckpointWithout(r Rule) (done map[string]Done, deleteBelow int64) {
+	c := *v
+	if r == KeepOpen {
+		c.open = nil
+	}
+	if r == WriteCheckpoint {
+		c.done = nil
+	}
+	return c.Checkpoint()
 }
 
 // Clone returns a view that knows the same, and can read on without changing v.

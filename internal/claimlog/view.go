@@ -10,20 +10,7 @@ type View struct {
 	gap    int64 // the log's start, until a checkpoint has covered what was deleted below it; then 0
 	done   map[string]Done
 	open   map[int64][]openClaim // by the producer ID of their transaction
-	broken rule
 }
-
-// rule is one that a View breaks, to see that the tests notice. Only tests set it.
-type rule uint8
-
-const (
-	noRule          rule = iota
-	waitForOpen          // a claim waits for earlier ones that are open
-	readToClaim          // a claim is validated once everything before it is read
-	readToEnd            // a new view is read to the end of the log first
-	keepOpen             // open claims are not deleted
-	writeCheckpoint      // a checkpoint has all that is done
-)
 
 // openClaim is a claim whose transaction has no marker yet.
 type openClaim struct {
@@ -149,7 +136,7 @@ func (res Validation) MayCommit() bool {
 // compared with every earlier claim, including the member's own, since one of those may belong to
 // a commit whose outcome the member does not know.
 func (v *View) Validate(claim *Claim, producerID, offset int64) Validation {
-	if v.next <= offset && v.broken != readToClaim || v.next < v.behind && v.broken != readToEnd {
+	if v.next <= offset || v.next < v.behind {
 		return Validation{Unread: true}
 	}
 	res := Validation{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
@@ -170,7 +157,7 @@ func (v *View) Validate(claim *Claim, producerID, offset int64) Validation {
 						res.Done[p] = twice
 					}
 				}
-			case len(claim.common(o.claim)) > 0 && v.broken != waitForOpen:
+			case len(claim.common(o.claim)) > 0:
 				res.Waiting = true
 			}
 		}
@@ -201,12 +188,7 @@ func (c *Claim) common(other *Claim) map[Partition]Ranges {
 func (v *View) Checkpoint() (done map[string]Done, deleteBelow int64) {
 	deleteBelow = v.next
 	for _, claims := range v.open {
-		if v.broken != keepOpen {
-			deleteBelow = min(deleteBelow, claims[0].offset)
-		}
-	}
-	if v.broken == writeCheckpoint {
-		return nil, deleteBelow
+		deleteBelow = min(deleteBelow, claims[0].offset)
 	}
 	return v.done, deleteBelow
 }
