@@ -5,14 +5,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// AddShareAcksToTxnRequest (KIP-1310) tells the transaction coordinator that
-// acknowledgements of a share group will be staged in the transaction. Make
-// one with [NewAddShareAcksToTxnRequest].
+// AddShareAcksToTxnRequest (KIP-1310) notifies the transaction coordinator that share group
+// acknowledgements will be staged in the transaction. Create one with
+// [NewAddShareAcksToTxnRequest].
 type AddShareAcksToTxnRequest struct {
 	message
 
-	// TransactionalID is the id whose transaction takes the
-	// acknowledgements.
+	// TransactionalID identifies the transaction that receives the acknowledgements.
 	TransactionalID string
 
 	// ProducerID and ProducerEpoch are the identity of that transaction.
@@ -34,7 +33,7 @@ type AddShareAcksToTxnRequestTopic struct {
 	// Partitions are its partitions.
 	Partitions []int32
 
-	// UnknownTags are tags of a sender that knows more than this type.
+	// UnknownTags holds unrecognized tagged fields.
 	UnknownTags kmsg.Tags
 }
 
@@ -84,7 +83,7 @@ func (v *AddShareAcksToTxnRequest) ResponseKind() kmsg.Response {
 	return &AddShareAcksToTxnResponse{response{message: message{ApiKey: v.Key()}}}
 }
 
-// AddShareAcksToTxnResponse answers an [AddShareAcksToTxnRequest].
+// AddShareAcksToTxnResponse is the response to an [AddShareAcksToTxnRequest].
 type AddShareAcksToTxnResponse struct{ response }
 
 // Key returns the key of the request.

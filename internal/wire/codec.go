@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ErrLeftOver is returned by ReadFrom if a message is longer than its layout:
-// the sender uses another one.
+// ErrLeftOver is returned by ReadFrom if a message has trailing bytes, which means that the
+// sender uses a different layout.
 var ErrLeftOver = errors.New("wire: message is longer than its layout")
 
 // appendTags is the counterpart of kmsg.ReadTags. kmsg does not export its own.
@@ -43,9 +43,9 @@ func appendArray[T any](dst []byte, elems []T, appendElem func([]byte, *T) []byt
 	return dst
 }
 
-// readArray reads an array, null as an empty one. No element takes fewer than minSize bytes,
-// so an array that claims more of them than the rest of the message can hold is refused
-// before memory is taken for it.
+// readArray reads an array, treating null as empty. Each element takes at least minSize
+// bytes, so a length that cannot fit in the rest of the message is rejected before
+// allocating.
 func readArray[T any](b *kbin.Reader, minSize int, readElem func(*kbin.Reader, *T)) []T {
 	n := int(b.CompactArrayLen())
 	if n > len(b.Src)/minSize {

@@ -1,41 +1,40 @@
-// Package wire has the requests that kmsg does not have, and a wrapper that
-// tells whether a request has been written.
+// Package wire implements the requests that kmsg lacks, and a wrapper that
+// tracks whether a request has been written.
 //
-// # Where the layouts come from
+// # Message layouts
 //
-// Each request has a file of its own, with its layout. drafts.go has the keys,
-// versions and features that Kafka has not settled.
+// Each request is defined in its own file. drafts.go holds the keys, versions
+// and features that Kafka has not yet assigned.
 //
 //	InitProducerId v6       KIP-939. Kafka 4.4.0 has it behind
 //	                        unstable.api.versions.enable.
 //	InitProducerId v7       KIP-1309, a draft: the layout is ours until Kafka
-//	                        settles it.
+//	                        finalizes it.
 //	TxnHeartbeat v0         KIP-1309, a draft: the same.
 //	TxnShareAcknowledge v0  KIP-1289, a draft: the same.
 //	AddShareAcksToTxn v0    KIP-1310, a draft: the same.
 //
-// All of them are flexible (KIP-482). Since the drafts may still change, a
-// version or a key that a broker advertises proves nothing by itself: the
-// sender must know by a [Proof] that the broker speaks this layout. Reading is
-// strict: bytes that are left over are an error, because they are the sign of
-// another layout.
+// All of them use flexible encoding (KIP-482). Because drafts may still change,
+// an advertised version or key is not enough: the sender needs a [Proof] that
+// the broker uses this layout. Decoding is strict: trailing bytes indicate a
+// different layout and are an error.
 //
-// # Versions that are too low
+// # Version downgrades
 //
-// A kgo client lowers the version of a request to what the broker, or the
-// user's caps, allow. Where the lower version means something else, the broker
-// must not apply it: an InitProducerId v5 aborts the transaction that v6 was
-// told to keep. A request cannot refuse to be sent, so two things prevent it:
+// A kgo client downgrades a request to the version that the broker and the
+// user's caps allow. If that changes its meaning, the broker must not apply it:
+// InitProducerId v5 aborts the transaction that v6 was meant to keep. A
+// request's encoder cannot return an error, so there are two safeguards:
 //
-//   - [Send] cancels the request's context as soon as the version is set, which
-//     kgo does before it writes. Nothing is sent.
-//   - Without Send, AppendTo appends nothing. Every request of kmsg that changes
-//     anything has at least one field, so a broker cannot parse the empty body,
-//     and closes the connection. All other requests in flight on it then lose
-//     their answers, which is why Send exists.
+//   - [Send] cancels the request's context as soon as kgo sets the version,
+//     which happens before the write. Nothing is sent.
+//   - Without Send, AppendTo appends nothing. Every mutating kmsg request has
+//     at least one field, so the broker fails to parse the empty body and
+//     closes the connection. All other requests in flight on it lose their
+//     responses, which is why Send exists.
 //
-// # What was written
+// # Write tracking
 //
 // The only proof that a request was never sent is that its AppendTo never
-// ran. [Track] wraps a request to keep that proof.
+// ran. [Track] wraps a request to record whether it did.
 package wire

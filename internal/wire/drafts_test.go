@@ -57,7 +57,7 @@ func TestDraftsKeepTheirKey(t *testing.T) {
 			require.IsType(t, req, resp.RequestKind())
 			require.Equal(t, tt.want, resp.RequestKind().Key())
 			_, after := resp.(kmsg.ThrottleResponse).Throttle()
-			require.True(t, after, "the broker throttles after its answer")
+			require.True(t, after, "the broker throttles after its response")
 		}
 	}
 }
@@ -185,7 +185,7 @@ func TestDraftLayouts(t *testing.T) {
 			requireExactLength(t, tt.msg)
 		})
 	}
-	require.Error(t, new(wire.TxnHeartbeatRequest).ReadFrom(make([]byte, 12)), "a null transactional id")
+	require.Error(t, new(wire.TxnHeartbeatRequest).ReadFrom(make([]byte, 12)), "a null transactional ID")
 }
 
 func TestDraftRoundTrip(t *testing.T) {

@@ -76,7 +76,7 @@ func fill(t *rapid.T, label string, v reflect.Value) {
 			fill(t, label, elem)
 			v.Set(reflect.Append(v, elem))
 		}
-	case v.Kind() == reflect.Array: // a topic's id
+	case v.Kind() == reflect.Array: // a topic's ID
 		reflect.Copy(v, reflect.ValueOf(rapid.SliceOfN(rapid.Byte(), v.Len(), v.Len()).Draw(t, label)))
 	default:
 		v.SetInt(rapid.Int64().Draw(t, label)) // which drops what is too much for the field

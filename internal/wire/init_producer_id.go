@@ -7,10 +7,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// InitProducerIDRequest is kmsg's InitProducerId with the fields of the
-// versions 6 and 7. Make one with [NewInitProducerIDRequest].
+// InitProducerIDRequest extends kmsg's InitProducerId request with the fields of versions 6
+// and 7. Create one with [NewInitProducerIDRequest].
 //
-// It asks for the lowest version that carries all fields that are set (see
+// It uses the lowest version that carries all fields that are set (see
 // MaxVersion), and is never sent in a version that would drop one (see AppendTo).
 type InitProducerIDRequest struct {
 	kmsg.InitProducerIDRequest
@@ -24,14 +24,14 @@ type InitProducerIDRequest struct {
 	KeepPreparedTxn bool // v6+
 
 	// TransactionSessionTimeoutMillis is the time without a heartbeat after
-	// which the coordinator ends the producer's session.
+	// which the coordinator expires the producer's session.
 	//
 	// This field has a default of -1: none.
 	TransactionSessionTimeoutMillis int32 // v7+
 }
 
 // NewInitProducerIDRequest returns a request with the defaults: no current
-// producer id and epoch, no session timeout.
+// producer ID and epoch, no session timeout.
 func NewInitProducerIDRequest() *InitProducerIDRequest {
 	v := new(InitProducerIDRequest)
 	v.Default()
@@ -44,8 +44,8 @@ func (v *InitProducerIDRequest) Default() {
 	v.TransactionSessionTimeoutMillis = -1
 }
 
-// NeededVersion returns the lowest version that carries the fields that are set,
-// 0 if none is set that kmsg's type does not have.
+// NeededVersion returns the lowest version that carries the fields that are set, or 0 if
+// only kmsg's fields are set.
 func (v *InitProducerIDRequest) NeededVersion() int16 {
 	switch {
 	case v.TransactionSessionTimeoutMillis >= 0:
@@ -74,11 +74,11 @@ func (v *InitProducerIDRequest) Unreadable() bool {
 
 // AppendTo appends the body, or nothing if the request is Unreadable.
 //
-// Without its new flags the request would mean something else: it would abort the
-// transaction that KeepPreparedTxn keeps, and register a producer whose prepared
-// transactions time out. A broker cannot parse an empty body, since every version
-// begins with the transactional id. If one took the missing bytes for zeros, it
-// would find a null id, which touches no transaction.
+// Dropping the new flags would change the request's meaning: it would abort the transaction
+// that KeepPreparedTxn keeps, and register a producer whose prepared transactions time out.
+// A broker cannot parse an empty body, since every version begins with the transactional
+// ID. Even if it read the missing bytes as zeros, it would see a null ID, which affects no
+// transaction.
 func (v *InitProducerIDRequest) AppendTo(dst []byte) []byte {
 	if v.Unreadable() {
 		return dst
@@ -118,7 +118,7 @@ func (v *InitProducerIDRequest) ReadFrom(src []byte) error {
 	return finish(&b, &v.UnknownTags)
 }
 
-// UnsafeReadFrom is ReadFrom. Without it, the embedded one would read kmsg's layout.
+// UnsafeReadFrom is ReadFrom. Without it, the embedded method would read kmsg's layout.
 func (v *InitProducerIDRequest) UnsafeReadFrom(src []byte) error { return v.ReadFrom(src) }
 
 // ResponseKind returns an empty [*InitProducerIDResponse] of the same version.
@@ -128,27 +128,27 @@ func (v *InitProducerIDRequest) ResponseKind() kmsg.Response {
 	return r
 }
 
-// RequestWith sends v to r. Without it, the embedded one would send kmsg's request.
+// RequestWith sends v to r. Without it, the embedded method would send kmsg's request.
 func (v *InitProducerIDRequest) RequestWith(ctx context.Context, r kmsg.Requestor) (*InitProducerIDResponse, error) {
 	kresp, err := r.Request(ctx, v)
 	resp, _ := kresp.(*InitProducerIDResponse)
 	return resp, err
 }
 
-// InitProducerIDResponse is kmsg's answer to InitProducerId with the fields of
-// the versions 6 and 7. Make one with [NewInitProducerIDResponse].
+// InitProducerIDResponse extends kmsg's InitProducerId response with the fields of versions
+// 6 and 7. Create one with [NewInitProducerIDResponse].
 type InitProducerIDResponse struct {
 	kmsg.InitProducerIDResponse
 
 	// OngoingTxnProducerID and OngoingTxnProducerEpoch are the identity of
-	// the transaction that was kept.
+	// the transaction preserved by KeepPreparedTxn.
 	//
 	// These fields have a default of -1: none was ongoing.
 	OngoingTxnProducerID    int64 // v6+
 	OngoingTxnProducerEpoch int16 // v6+
 }
 
-// NewInitProducerIDResponse returns an answer with the defaults.
+// NewInitProducerIDResponse returns a response with the defaults.
 func NewInitProducerIDResponse() *InitProducerIDResponse {
 	v := new(InitProducerIDResponse)
 	v.Default()
@@ -196,7 +196,7 @@ func (v *InitProducerIDResponse) ReadFrom(src []byte) error {
 	return finish(&b, &v.UnknownTags)
 }
 
-// UnsafeReadFrom is ReadFrom. Without it, the embedded one would read kmsg's layout.
+// UnsafeReadFrom is ReadFrom. Without it, the embedded method would read kmsg's layout.
 func (v *InitProducerIDResponse) UnsafeReadFrom(src []byte) error { return v.ReadFrom(src) }
 
 // RequestKind returns an empty [*InitProducerIDRequest] of the same version.

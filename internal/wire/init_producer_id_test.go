@@ -155,7 +155,7 @@ func TestInitProducerIDRoundTrip(t *testing.T) {
 				prefix := []byte("prefix")
 				b := req.AppendTo(prefix)
 				require.Equal(t, "prefix", string(b[:len(prefix)]), "AppendTo appends")
-				// What was there before must not shine through.
+				// ReadFrom must overwrite earlier values.
 				got := drawInitRequest(t, wire.MaxInitProducerIDVersion)
 				got.SetVersion(version)
 				require.NoError(t, got.ReadFrom(b[len(prefix):]))

@@ -26,7 +26,7 @@ func initRequest(id string, set func(*wire.InitProducerIDRequest)) *wire.InitPro
 
 func keepPrepared(v *wire.InitProducerIDRequest) { v.KeepPreparedTxn = true }
 
-// What kgo puts on the wire, and what it makes of the answer.
+// kgo encodes the new versions and decodes their responses.
 func TestKgoSendsTheNewVersions(t *testing.T) {
 	tests := []struct {
 		name    string
@@ -46,7 +46,7 @@ func TestKgoSendsTheNewVersions(t *testing.T) {
 	}{{"no cap", nil}, {"a cap with our version", ours}} {
 		for _, tt := range tests {
 			t.Run(opt.name+"/"+tt.name, func(t *testing.T) {
-				s := &stubBroker{keys: map[int16]int16{22: 7}, answer: func(f frame) kmsg.Response {
+				s := &stubBroker{keys: map[int16]int16{22: 7}, respond: func(f frame) kmsg.Response {
 					resp := wire.NewInitProducerIDResponse()
 					resp.Version = f.version
 					resp.ProducerID, resp.ProducerEpoch = 4, 5
@@ -79,7 +79,7 @@ func TestKgoSendsTheNewVersions(t *testing.T) {
 func TestKgoSendsTxnHeartbeat(t *testing.T) {
 	message := "busy"
 	for _, key := range []int16{wire.TxnHeartbeatKey, 99} {
-		s := &stubBroker{keys: map[int16]int16{key: 0}, answer: func(f frame) kmsg.Response {
+		s := &stubBroker{keys: map[int16]int16{key: 0}, respond: func(f frame) kmsg.Response {
 			resp := new(wire.TxnHeartbeatResponse)
 			resp.ApiKey, resp.ErrorCode, resp.ErrorMessage = f.key, 51, &message
 			return resp
@@ -104,7 +104,7 @@ func TestKgoSendsTxnHeartbeat(t *testing.T) {
 
 // Without the key among its versions a broker gets nothing at all.
 func TestKgoDoesNotSendAnUnknownKey(t *testing.T) {
-	s := &stubBroker{keys: map[int16]int16{22: 5}, answer: func(frame) kmsg.Response { return nil }}
+	s := &stubBroker{keys: map[int16]int16{22: 5}, respond: func(frame) kmsg.Response { return nil }}
 	cl := s.client(t)
 	tracked := wire.Track(wire.NewTxnHeartbeatRequest())
 	_, err := wire.Send(t.Context(), cl.SeedBrokers()[0], tracked)
@@ -114,7 +114,7 @@ func TestKgoDoesNotSendAnUnknownKey(t *testing.T) {
 	require.Empty(t, s.seen())
 }
 
-func TestSendRefusesALowVersion(t *testing.T) {
+func TestSendRejectsALowVersion(t *testing.T) {
 	capped := kversion.Stable()
 	capped.SetMaxKeyVersion(22, 5)
 	tests := []struct {
@@ -130,34 +130,34 @@ func TestSendRefusesALowVersion(t *testing.T) {
 		{
 			"the broker is too old", 5, kgo.MaxVersions(nil),
 			func() wire.Tracked { return wire.Track(initRequest("tx", keepPrepared)) }, 22, 5, 6,
-			"InitProducerID (key 22) needs version 6, but broker and client agree on 5",
+			"InitProducerID (key 22) needs version 6, but the negotiated version is 5",
 		},
 		{
 			"v7 over v6", 6, kgo.MaxVersions(nil),
 			func() wire.Tracked {
 				return wire.Track(initRequest("tx", func(v *wire.InitProducerIDRequest) { v.TransactionSessionTimeoutMillis = 1 }))
 			}, 22, 6, 7,
-			"InitProducerID (key 22) needs version 7, but broker and client agree on 6",
+			"InitProducerID (key 22) needs version 7, but the negotiated version is 6",
 		},
 		{
 			"the user's cap", 7, kgo.MaxVersions(capped),
 			func() wire.Tracked { return wire.Track(initRequest("tx", keepPrepared)) }, 22, 5, 6,
-			"InitProducerID (key 22) needs version 6, but broker and client agree on 5",
+			"InitProducerID (key 22) needs version 6, but the negotiated version is 5",
 		},
 		{
 			"our cap", 7, kgo.MaxVersions(nil),
 			func() wire.Tracked { return wire.Track(initRequest("tx", keepPrepared)).CapVersion(3) }, 22, 3, 6,
-			"InitProducerID (key 22) needs version 6, but broker and client agree on 3",
+			"InitProducerID (key 22) needs version 6, but the negotiated version is 3",
 		},
 		{
 			"required", 4, kgo.MaxVersions(nil),
 			func() wire.Tracked { return wire.Track(kmsg.NewPtrEndTxnRequest()).RequireVersion(5) }, 26, 4, 5,
-			"EndTxn (key 26) needs version 5, but broker and client agree on 4",
+			"EndTxn (key 26) needs version 5, but the negotiated version is 4",
 		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &stubBroker{keys: map[int16]int16{22: tt.broker, 26: tt.broker}, answer: func(f frame) kmsg.Response {
+			s := &stubBroker{keys: map[int16]int16{22: tt.broker, 26: tt.broker}, respond: func(f frame) kmsg.Response {
 				resp := kmsg.NewPtrInitProducerIDResponse()
 				resp.Version = f.version
 				return resp
@@ -176,7 +176,7 @@ func TestSendRefusesALowVersion(t *testing.T) {
 			require.False(t, tracked.Written())
 			require.Empty(t, s.seen(), "not a byte was sent")
 
-			// Nor has the connection suffered, nor the caller's context.
+			// The connection and the caller's context are unaffected.
 			_, err = wire.Send(t.Context(), to, wire.Track(initRequest("tx", func(*wire.InitProducerIDRequest) {})))
 			require.NoError(t, err)
 			require.Equal(t, 1, s.dialed())
@@ -186,7 +186,7 @@ func TestSendRefusesALowVersion(t *testing.T) {
 
 // Without Send the request goes out without a body.
 func TestUnreadableBodyHasNoByte(t *testing.T) {
-	s := &stubBroker{keys: map[int16]int16{22: 5}, answer: func(frame) kmsg.Response { return nil }}
+	s := &stubBroker{keys: map[int16]int16{22: 5}, respond: func(frame) kmsg.Response { return nil }}
 	cl := s.client(t)
 	req := initRequest("tx", keepPrepared)
 	_, err := req.RequestWith(t.Context(), cl.SeedBrokers()[0])
@@ -200,7 +200,7 @@ func TestUnreadableBodyHasNoByte(t *testing.T) {
 
 // A tracked request travels on the connection of the request it wraps.
 func TestTrackedKeepsItsConnection(t *testing.T) {
-	s := &stubBroker{keys: map[int16]int16{1: 11, 12: 4, 19: 7, 26: 4}, answer: func(f frame) kmsg.Response {
+	s := &stubBroker{keys: map[int16]int16{1: 11, 12: 4, 19: 7, 26: 4}, respond: func(f frame) kmsg.Response {
 		resp := kmsg.ResponseForKey(f.key)
 		resp.SetVersion(f.version)
 		return resp
@@ -233,8 +233,8 @@ func TestTrackedKeepsItsConnection(t *testing.T) {
 func TestOnWrittenOrders(t *testing.T) {
 	const n = 20
 	release := make(chan struct{})
-	s := &stubBroker{keys: map[int16]int16{26: 4}, answer: func(f frame) kmsg.Response {
-		<-release // so that none is answered before all are written
+	s := &stubBroker{keys: map[int16]int16{26: 4}, respond: func(f frame) kmsg.Response {
+		<-release // so that none gets a response before all are written
 		resp := kmsg.NewPtrEndTxnResponse()
 		resp.Version = f.version
 		return resp
@@ -253,7 +253,7 @@ func TestOnWrittenOrders(t *testing.T) {
 		})
 		if i == 1 {
 			// The pipe holds nothing: the second is written only once the
-			// broker has read the first and its answer.
+			// broker has read the first and its response.
 			close(release)
 		}
 		<-written
@@ -270,10 +270,10 @@ func TestOnWrittenOrders(t *testing.T) {
 	}
 }
 
-// A context that ends says nothing about the request; Written does.
-func TestWrittenAfterTheContextEnded(t *testing.T) {
+// Cancellation does not indicate whether the request was sent; Written does.
+func TestWrittenAfterCancellation(t *testing.T) {
 	got, release := make(chan struct{}), make(chan struct{})
-	s := &stubBroker{keys: map[int16]int16{26: 4}, answer: func(frame) kmsg.Response {
+	s := &stubBroker{keys: map[int16]int16{26: 4}, respond: func(frame) kmsg.Response {
 		close(got)
 		<-release
 		return nil

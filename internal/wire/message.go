@@ -5,17 +5,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// message is what the requests and responses of the drafts have in common. They have one
+// message holds the fields common to draft requests and responses. They have a single
 // version, 0, which is flexible.
 type message struct {
 	// Version is the version of this message used with a broker.
 	Version int16
 
-	// ApiKey is the key that the broker knows the request by. The constructors set the one
-	// of drafts.go, which 0 stands for too: a key of 0 is a Produce.
+	// ApiKey is the request's API key. Constructors set the default from drafts.go. Zero
+	// also means the default, since key 0 belongs to Produce.
 	ApiKey int16
 
-	// UnknownTags are tags of a sender that knows more than this type.
+	// UnknownTags holds unrecognized tagged fields.
 	UnknownTags kmsg.Tags
 }
 
@@ -31,24 +31,24 @@ func (m *message) keyOr(otherwise int16) int16 {
 	return m.ApiKey
 }
 
-// response is what the responses of the drafts begin with. Those of TxnHeartbeat and
-// AddShareAcksToTxn have no more than that.
+// response holds the leading fields of every draft response. The TxnHeartbeat and
+// AddShareAcksToTxn responses have no others.
 type response struct {
 	message
 
-	// ThrottleMillis is how long the broker will not answer on this
-	// connection, after this answer.
+	// ThrottleMillis is how long the broker throttles this connection after sending the
+	// response.
 	ThrottleMillis int32
 
 	// ErrorCode is 0 if the request was applied.
 	ErrorCode int16
 
-	// ErrorMessage says more about an ErrorCode, if the broker has more to say.
+	// ErrorMessage is an optional description of ErrorCode.
 	ErrorMessage *string
 }
 
-func (r *response) Throttle() (millis int32, afterAnswer bool) { return r.ThrottleMillis, true }
-func (r *response) SetThrottle(millis int32)                   { r.ThrottleMillis = millis }
+func (r *response) Throttle() (millis int32, afterResponse bool) { return r.ThrottleMillis, true }
+func (r *response) SetThrottle(millis int32)                     { r.ThrottleMillis = millis }
 
 func (r *response) appendHead(dst []byte) []byte {
 	dst = kbin.AppendInt32(dst, r.ThrottleMillis)

@@ -175,7 +175,7 @@ func TestPlainInitEndsTheTransaction(t *testing.T) {
 	})
 }
 
-// A real broker reads v6 as we write it, and we read its answer.
+// A real broker reads v6 as we write it, and we read its response.
 func TestKafkaTakesV6(t *testing.T) {
 	c := kafkatest.Shared(t, kafkatest.Prepared())
 	topic := kafkatest.Topic(t, c, 1)

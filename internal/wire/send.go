@@ -9,27 +9,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// VersionError says that broker and client agree only on a version that cannot
-// carry what the request says. Nothing was applied. It unwraps to
-// kerr.UnsupportedVersion.
+// VersionError reports that the negotiated version cannot represent the request. Nothing
+// was applied. It unwraps to kerr.UnsupportedVersion.
 type VersionError struct {
 	Key     int16
-	Version int16 // what broker and client agreed on
-	Needed  int16 // the lowest that will do
+	Version int16 // the negotiated version
+	Needed  int16 // the minimum version
 }
 
 // Error names the request and both versions.
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("%s (key %d) needs version %d, but broker and client agree on %d", kmsg.NameForKey(e.Key), e.Key, e.Needed, e.Version)
+	return fmt.Sprintf("%s (key %d) needs version %d, but the negotiated version is %d", kmsg.NameForKey(e.Key), e.Key, e.Needed, e.Version)
 }
 
 // Unwrap returns kerr.UnsupportedVersion.
 func (e *VersionError) Unwrap() error { return kerr.UnsupportedVersion }
 
-// Send is like to.Request, where to is a broker of a kgo client. But if the
-// version turns out too low, it sends nothing and returns a [*VersionError].
+// Send is like to.Request, where to is a broker of a kgo client, except that it sends
+// nothing and returns a [*VersionError] if the negotiated version is too low.
 //
-// If ctx ends first, t.Written says whether the request may have been applied.
+// If ctx is canceled first, t.Written reports whether the request may have been applied.
 func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, error) {
 	b := t.base()
 	if b.minVersion() > 0 {
@@ -43,16 +42,16 @@ func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, err
 	return resp, err
 }
 
-// sendContext is the caller's context, which also counts as canceled once the version is
-// refused. kgo looks at it between setting the version and writing, so nobody has to be
-// woken. A context of context.WithCancel would have kgo watch it during each write and
-// read, which costs a Produce more allocations than all the rest of it.
+// sendContext wraps the caller's context and also reports cancellation once the version is
+// rejected. kgo checks it between setting the version and writing, so no goroutine needs
+// waking. With context.WithCancel, kgo would watch the context during each write and read,
+// more than doubling the allocations of a Produce.
 //
-// A derived context would not see the refusal, so kgo must use this one itself
-// (TestSendRefusesALowVersion).
+// A derived context would not see the rejection, so kgo must use this one directly
+// (TestSendRejectsALowVersion).
 type sendContext struct {
 	context.Context
-	refused atomic.Bool
+	rejected atomic.Bool
 }
 
 var closedChan = make(chan struct{})
@@ -60,14 +59,14 @@ var closedChan = make(chan struct{})
 func init() { close(closedChan) }
 
 func (c *sendContext) Done() <-chan struct{} {
-	if c.refused.Load() {
+	if c.rejected.Load() {
 		return closedChan
 	}
 	return c.Context.Done()
 }
 
 func (c *sendContext) Err() error {
-	if c.refused.Load() {
+	if c.rejected.Load() {
 		return context.Canceled
 	}
 	return c.Context.Err()

@@ -18,14 +18,14 @@ import (
 type frame struct {
 	conn         int // the connection, counted from 1
 	key, version int16
-	rest         []byte // after the client id: the header's tags, if any, and the body
+	rest         []byte // after the client ID: the header's tags, if any, and the body
 }
 
-// stubBroker is a broker that announces versions and answers with the function
-// answer. It decodes no request, so that tests see the bytes that were sent.
+// stubBroker advertises versions and handles requests by calling respond. It does not
+// decode requests, so tests see the bytes that were sent.
 type stubBroker struct {
-	keys   map[int16]int16                    // key to the highest version
-	answer func(f frame) (resp kmsg.Response) // nil: close the connection
+	keys    map[int16]int16                    // key to the highest version
+	respond func(f frame) (resp kmsg.Response) // nil: close the connection
 
 	mu     sync.Mutex
 	frames []frame
@@ -84,7 +84,7 @@ func (s *stubBroker) serve(n int, conn net.Conn) {
 			s.mu.Lock()
 			s.frames = append(s.frames, f)
 			s.mu.Unlock()
-			if resp = s.answer(f); resp == nil {
+			if resp = s.respond(f); resp == nil {
 				return
 			}
 		}
@@ -105,8 +105,7 @@ func (s *stubBroker) apiVersions(f frame) kmsg.Response {
 	resp.Version = f.version
 	resp.ApiKeys = []kmsg.ApiVersionsResponseApiKey{
 		{ApiKey: 18, MaxVersion: f.version},
-		// kgo takes the advertised keys for all there are only if Produce is
-		// among them.
+		// kgo treats the advertised keys as complete only if they include Produce.
 		{ApiKey: 0, MaxVersion: 9},
 	}
 	for key, version := range s.keys {

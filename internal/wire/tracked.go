@@ -7,10 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Tracked is a request that knows whether it has been written. [Track] makes
-// one. It is for one attempt, by Broker.Request of a kgo client: a second
-// attempt needs a Tracked of its own. Client.Request does not work with it,
-// since that routes a request by its Go type, which Tracked hides.
+// Tracked is a request that records whether it has been written. Create one with [Track]
+// for each attempt, and send it with kgo's Broker.Request. Client.Request does not work,
+// because it routes requests by their Go type, which Tracked hides.
 //
 // Written and TooOld may be called at any time by any goroutine. The other
 // methods are for the goroutine that builds the request, until it is sent.
@@ -27,11 +26,10 @@ type Tracked interface {
 	// apply the request (see the package comment). It returns its receiver.
 	RequireVersion(version int16) Tracked
 
-	// OnWritten sets a function that is called once, when Written becomes
-	// true. A request for the same broker that is issued from then on follows
-	// this one. fn runs on the goroutine that writes for that broker, so it
-	// must not wait for anything. It is not called if the request fails before
-	// that, or is TooOld. OnWritten returns its receiver.
+	// OnWritten sets a function that is called once, when Written becomes true. Any request
+	// issued to the same broker afterward is ordered after this one. fn runs on that
+	// broker's write goroutine and must not block. It is not called if the request fails
+	// earlier or is TooOld. OnWritten returns its receiver.
 	OnWritten(fn func()) Tracked
 
 	// Written reports whether the client has encoded a body that a broker can
@@ -51,13 +49,12 @@ type Tracked interface {
 }
 
 // Track wraps req, which must not be nil. The client treats the result as it
-// would treat req: same key, versions, bytes, answers, connection and timeouts.
+// would treat req: same key, versions, bytes, responses, connection and timeouts.
 //
-// Two requests are exceptions, since kgo recognises them by their Go type:
+// Two requests are exceptions, since kgo recognizes them by their Go type:
 //
-//   - Produce keeps its own Acks and TimeoutMillis, which a kgo client would
-//     replace by its settings. With Acks 0, which a broker does not answer, it
-//     must not be tracked.
+//   - Produce keeps its own Acks and TimeoutMillis, which a kgo client would overwrite with
+//     its settings. A Produce with Acks 0 gets no response and must not be tracked.
 //   - SyncGroup has the default timeout instead of that of the last JoinGroup.
 func Track(req kmsg.Request) Tracked {
 	var t Tracked
@@ -70,11 +67,11 @@ func Track(req kmsg.Request) Tracked {
 	return t
 }
 
-// timeoutOf returns how long req lets a broker take, which kgo
-// adds to its own timeout; false if req does not say. kgo reads that time from the
-// TimeoutRequest interface, and for requests that long-poll from their Go types.
-// It sends every TimeoutRequest over its connection for slow requests, but those
-// that long-poll have connections of their own, which kgo picks by their keys.
+// timeoutOf returns req's broker-side timeout, which kgo adds to its own, or false if req
+// has none. kgo gets the timeout from the TimeoutRequest interface or, for long-polling
+// requests, from their Go types. It sends a TimeoutRequest on its connection for slow
+// requests, except that long-polling requests have dedicated connections, selected by API
+// key.
 func timeoutOf(req kmsg.Request) (millis int32, ok bool) {
 	switch req := req.(type) {
 	case kmsg.TimeoutRequest:
@@ -94,7 +91,7 @@ func timeoutOf(req kmsg.Request) (millis int32, ok bool) {
 // where it would wait behind those.
 type timedTracked struct{ tracked }
 
-// Timeout makes it a kmsg.TimeoutRequest.
+// Timeout implements kmsg.TimeoutRequest.
 func (t *timedTracked) Timeout() int32 {
 	millis, _ := timeoutOf(t.req)
 	return millis
@@ -106,7 +103,7 @@ type tracked struct {
 
 	highest  int16       // by CapVersion
 	required int16       // by RequireVersion
-	ctx      sendContext // that Send has given to kgo
+	ctx      sendContext // passed to kgo by Send
 
 	onWritten func()
 	written   atomic.Bool
@@ -154,11 +151,11 @@ func (t *tracked) minVersion() int16 {
 func (t *tracked) SetVersion(version int16) {
 	t.req.SetVersion(version)
 	if t.checkVersion() {
-		t.ctx.refused.Store(true)
+		t.ctx.rejected.Store(true)
 	}
 }
 
-// checkVersion reports whether the client has chosen too low a version, and notes it
+// checkVersion reports whether the client has chosen too low a version, and records it
 // for TooOld.
 func (t *tracked) checkVersion() (tooOld bool) {
 	tooOld = t.req.GetVersion() < t.minVersion()

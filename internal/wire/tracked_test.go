@@ -151,9 +151,8 @@ func TestTrackKnowsWhatIsNeeded(t *testing.T) {
 	require.True(t, tracked.Written())
 }
 
-// The empty body is what keeps a request of too low a version from being
-// applied. Each request whose version has no field could be parsed from it
-// all the same, so none of those may change anything.
+// The empty body prevents a downgraded request from being applied. A request version with
+// no fields would still parse, so all such versions must be read-only.
 func TestNothingThatChangesAnythingHasAnEmptyBody(t *testing.T) {
 	harmless := map[string]int16{ // the last version without a field
 		"ApiVersions": 2,

@@ -5,12 +5,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TxnHeartbeatRequest (KIP-1309) tells the transaction coordinator that a
-// transactional producer is alive. Make one with [NewTxnHeartbeatRequest].
+// TxnHeartbeatRequest (KIP-1309) notifies the transaction coordinator that a
+// transactional producer is alive. Create one with [NewTxnHeartbeatRequest].
 type TxnHeartbeatRequest struct {
 	message
 
-	// TransactionalID is the id whose session is alive.
+	// TransactionalID is the ID whose session is alive.
 	TransactionalID string
 
 	// ProducerID and ProducerEpoch are the current identity of the producer.
@@ -48,7 +48,7 @@ func (v *TxnHeartbeatRequest) ResponseKind() kmsg.Response {
 	return &TxnHeartbeatResponse{response{message: message{ApiKey: v.Key()}}}
 }
 
-// TxnHeartbeatResponse answers a [TxnHeartbeatRequest].
+// TxnHeartbeatResponse is the response to a [TxnHeartbeatRequest].
 type TxnHeartbeatResponse struct{ response }
 
 // Key returns the key of the request.

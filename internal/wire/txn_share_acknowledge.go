@@ -6,13 +6,12 @@ import (
 )
 
 // TxnShareAcknowledgeRequest (KIP-1289) tells the leader of share partitions
-// to acknowledge records when the transaction commits. Make one with
+// to acknowledge records when the transaction commits. Create one with
 // [NewTxnShareAcknowledgeRequest].
 type TxnShareAcknowledgeRequest struct {
 	message
 
-	// TransactionalID is the id whose transaction takes the
-	// acknowledgements.
+	// TransactionalID identifies the transaction that receives the acknowledgements.
 	TransactionalID string
 
 	// ProducerID and ProducerEpoch are the identity of that transaction.
@@ -22,13 +21,13 @@ type TxnShareAcknowledgeRequest struct {
 	// GroupID is the share group.
 	GroupID string
 
-	// MemberID and MemberEpoch say which member has acquired the records, as
-	// ShareGroupHeartbeat names it.
+	// MemberID and MemberEpoch identify the member that acquired the records, as in
+	// ShareGroupHeartbeat.
 	MemberID    string
 	MemberEpoch int32
 
-	// Topics has the acknowledgements, in the layout of ShareAcknowledge:
-	// accepted (1) and rejected (3) are the types that there are.
+	// Topics holds the acknowledgements, in the layout of ShareAcknowledge. The only valid
+	// types are accept (1) and reject (3).
 	Topics []kmsg.ShareAcknowledgeRequestTopic
 }
 
@@ -71,16 +70,15 @@ func (v *TxnShareAcknowledgeRequest) ResponseKind() kmsg.Response {
 	return &TxnShareAcknowledgeResponse{response: response{message: message{ApiKey: v.Key()}}}
 }
 
-// TxnShareAcknowledgeResponse answers a [TxnShareAcknowledgeRequest]. Nothing
-// is staged unless every error code in it is 0: beside those that are at fault,
-// partitions answer OPERATION_NOT_ATTEMPTED. The ErrorCode of the response is
-// about the request as a whole: the transaction, the member, or the broker's own
-// registration with the transaction coordinator.
+// TxnShareAcknowledgeResponse is the response to a [TxnShareAcknowledgeRequest]. Nothing is
+// staged unless every error code is 0: if one partition fails, the others report
+// OPERATION_NOT_ATTEMPTED. The top-level ErrorCode covers the request as a whole: the
+// transaction, the member, or the broker's own registration with the transaction
+// coordinator.
 type TxnShareAcknowledgeResponse struct {
 	response
 
-	// Topics has an answer for each partition, in the layout of
-	// ShareAcknowledge.
+	// Topics holds the result for each partition, in the layout of ShareAcknowledge.
 	Topics []kmsg.ShareAcknowledgeResponseTopic
 
 	// NodeEndpoints are the nodes that Topics names as current leaders.
@@ -92,7 +90,7 @@ func (v *TxnShareAcknowledgeResponse) Key() int16 { return v.keyOr(TxnShareAckno
 
 // AppendTo appends the body.
 func (v *TxnShareAcknowledgeResponse) AppendTo(dst []byte) []byte {
-	dst = appendArray(v.appendHead(dst), v.Topics, appendShareTopicAnswer)
+	dst = appendArray(v.appendHead(dst), v.Topics, appendShareTopicResponse)
 	dst = appendArray(dst, v.NodeEndpoints, appendNodeEndpoint)
 	return appendTags(dst, &v.UnknownTags)
 }
@@ -101,7 +99,7 @@ func (v *TxnShareAcknowledgeResponse) AppendTo(dst []byte) []byte {
 func (v *TxnShareAcknowledgeResponse) ReadFrom(src []byte) error {
 	b := kbin.Reader{Src: src}
 	v.readHead(&b)
-	v.Topics = readArray(&b, minTopic, readShareTopicAnswer)
+	v.Topics = readArray(&b, minTopic, readShareTopicResponse)
 	v.NodeEndpoints = readArray(&b, minEndpoint, readNodeEndpoint)
 	return finish(&b, &v.UnknownTags)
 }

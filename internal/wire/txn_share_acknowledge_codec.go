@@ -5,14 +5,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// The least number of bytes that an element takes, for readArray.
+// Minimum encoded element sizes in bytes, for readArray.
 const (
-	minTopic          = 16 + 1 + 1        // uuid, empty array, no tags
-	minShareAcks      = 4 + 1 + 1         // partition, empty array, no tags
-	minShareAckBatch  = 8 + 8 + 1 + 1     // offsets, empty array, no tags
-	minShareAckAnswer = 4 + 2 + 1 + 9 + 1 // partition, code, null, leader, no tags
-	minEndpoint       = 4 + 1 + 4 + 1 + 1 // node, empty string, port, null, no tags
-	minInt8, minInt32 = 1, 4
+	minTopic            = 16 + 1 + 1        // uuid, empty array, no tags
+	minShareAcks        = 4 + 1 + 1         // partition, empty array, no tags
+	minShareAckBatch    = 8 + 8 + 1 + 1     // offsets, empty array, no tags
+	minShareAckResponse = 4 + 2 + 1 + 9 + 1 // partition, code, null, leader, no tags
+	minEndpoint         = 4 + 1 + 4 + 1 + 1 // node, empty string, port, null, no tags
+	minInt8, minInt32   = 1, 4
 )
 
 func appendShareTopic(dst []byte, v *kmsg.ShareAcknowledgeRequestTopic) []byte {
@@ -53,19 +53,19 @@ func readShareAckBatch(b *kbin.Reader, v *kmsg.ShareAcknowledgeRequestTopicParti
 	v.UnknownTags = kmsg.ReadTags(b)
 }
 
-func appendShareTopicAnswer(dst []byte, v *kmsg.ShareAcknowledgeResponseTopic) []byte {
+func appendShareTopicResponse(dst []byte, v *kmsg.ShareAcknowledgeResponseTopic) []byte {
 	dst = kbin.AppendUuid(dst, v.TopicID)
-	dst = appendArray(dst, v.Partitions, appendShareAckAnswer)
+	dst = appendArray(dst, v.Partitions, appendShareAckResponse)
 	return appendTags(dst, &v.UnknownTags)
 }
 
-func readShareTopicAnswer(b *kbin.Reader, v *kmsg.ShareAcknowledgeResponseTopic) {
+func readShareTopicResponse(b *kbin.Reader, v *kmsg.ShareAcknowledgeResponseTopic) {
 	v.TopicID = b.Uuid()
-	v.Partitions = readArray(b, minShareAckAnswer, readShareAckAnswer)
+	v.Partitions = readArray(b, minShareAckResponse, readShareAckResponse)
 	v.UnknownTags = kmsg.ReadTags(b)
 }
 
-func appendShareAckAnswer(dst []byte, v *kmsg.ShareAcknowledgeResponseTopicPartition) []byte {
+func appendShareAckResponse(dst []byte, v *kmsg.ShareAcknowledgeResponseTopicPartition) []byte {
 	dst = kbin.AppendInt32(dst, v.Partition)
 	dst = kbin.AppendInt16(dst, v.ErrorCode)
 	dst = kbin.AppendCompactNullableString(dst, v.ErrorMessage)
@@ -75,7 +75,7 @@ func appendShareAckAnswer(dst []byte, v *kmsg.ShareAcknowledgeResponseTopicParti
 	return appendTags(dst, &v.UnknownTags)
 }
 
-func readShareAckAnswer(b *kbin.Reader, v *kmsg.ShareAcknowledgeResponseTopicPartition) {
+func readShareAckResponse(b *kbin.Reader, v *kmsg.ShareAcknowledgeResponseTopicPartition) {
 	v.Partition = b.Int32()
 	v.ErrorCode = b.Int16()
 	v.ErrorMessage = b.CompactNullableString()
