@@ -1,4 +1,4 @@
-// Package closing has the time limit that every Close of this module shares.
+// Package closing defines the timeout shared by every Close method in this module.
 package closing
 
 import (
@@ -8,20 +8,20 @@ import (
 )
 
 const (
-	limit      = 10 * time.Second
-	limitEnded = 2 * time.Second // if the caller's context has already ended
+	limit       = 10 * time.Second
+	gracePeriod = 2 * time.Second // if the caller's context is already done
 )
 
-// Context returns the context for the work of a Close that was called with ctx.
-// It ends with ctx, and after 10 s at the latest.
+// Context returns the context for the cleanup done by Close(ctx). It is canceled when ctx
+// is, or after 10 s.
 //
-// If ctx has ended before the call, the work still has 2 s. Otherwise this happens
-// at a shutdown: SIGTERM ends the context of main, the deferred Close(ctx) sends no
-// abort, and readers of the open transaction wait until it times out.
+// If ctx is already done, the cleanup still gets 2 s. Otherwise, at shutdown, SIGTERM would
+// cancel main's context, the deferred Close(ctx) would send no abort, and readers would
+// block on the open transaction until it timed out.
 func Context(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		cause := fmt.Errorf("%w before Close, which took another %v in vain", context.Cause(ctx), limitEnded)
-		return context.WithTimeoutCause(context.WithoutCancel(ctx), limitEnded, cause)
+		cause := fmt.Errorf("%w before Close, which timed out after a grace period of %v", context.Cause(ctx), gracePeriod)
+		return context.WithTimeoutCause(context.WithoutCancel(ctx), gracePeriod, cause)
 	}
 	return context.WithTimeout(ctx, limit)
 }

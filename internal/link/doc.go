@@ -1,5 +1,5 @@
-// Package link lets the packages of this module reach parts of each other
-// that users must not see. Each variable is set once, by the init function of
-// the package that owns the type, and only read after that. The parameters
-// are any, since link cannot import the packages that set it.
+// Package link gives the packages of this module access to each other's
+// internals without exporting them to users. Each variable is set once, by the
+// init function of the package that owns the type, and is read-only afterward.
+// Parameters have type any because link cannot import those packages.
 package link

@@ -9,86 +9,86 @@ import (
 )
 
 var (
-	// Transport returns the machinery of a *netclient.Client. Set by netclient.
+	// Transport returns the transport underlying a *netclient.Client. Set by netclient.
 	Transport func(netclient any) *transport.Client
 
-	// Attach returns the one value that is attached to a *txnsession.Session;
-	// make makes it at the first call. Set by txnsession.
+	// Attach returns the single value attached to a *txnsession.Session, calling make to
+	// create it on first use. Set by txnsession.
 	Attach func(session any, make func() any) any
 
-	// SwapProducer sets the producer that a *txnsession.Session closes with itself to
-	// next, if that is old, and returns the one that the session has then. Each may be
-	// nil. It fails once the session's Close has begun. Set by txnsession.
+	// SwapProducer compares and swaps the producer that is closed along with a
+	// *txnsession.Session: if it is old, it becomes next. It returns the session's producer
+	// after the call. Any of the three may be nil. It fails once the session has started
+	// closing. Set by txnsession.
 	SwapProducer func(session any, old, next Closer) (Closer, error)
 
-	// Enlist joins a txnsession.Participant to the open transaction of a
-	// *txnsession.Session in PhaseSend and returns its *txnsession.Txn. It is
-	// as Session.Enlist, but the context of a PhaseWork Flush passes the gate
-	// that is closed to other callers by then. Its errors name "produce" as the
-	// call that failed. Set by txnsession.
+	// Enlist adds a txnsession.Participant to the open transaction of a *txnsession.Session
+	// in PhaseSend and returns its *txnsession.Txn. It is like Session.Enlist, except that
+	// a caller with the context of a PhaseWork Flush may pass the closed gate. Its errors
+	// report "produce" as the failed operation. Set by txnsession.
 	Enlist func(ctx context.Context, session, participant any) (txn any, err error)
 
-	// AddShareAcks adds acknowledgements to the open transaction of a
-	// *txnsession.Session and enlists a txnsession.Participant in PhaseVerify, which
-	// has the last look at them. Set by txnsession.
+	// AddShareAcks adds acknowledgements to the open transaction of a *txnsession.Session
+	// and enlists a txnsession.Participant in PhaseVerify to run their pre-commit check.
+	// Set by txnsession.
 	AddShareAcks func(ctx context.Context, session, participant any, acks *shareack.Work) error
 
-	// OnNoRenewals returns a shareconsumer.Opt that has fn called, instead of a
-	// line in the log, once a consumer with AutoRenew finds that no locks are
-	// renewed. Set by shareconsumer.
+	// OnNoRenewals returns a shareconsumer.Opt that calls fn, instead of logging, when a
+	// consumer with AutoRenew detects that locks are not being renewed. Set by
+	// shareconsumer.
 	OnNoRenewals func(fn func(why error)) (opt any)
 
 	// StrictIfPossible returns a shareconsumer.Opt like MaxRecordsStrict, which older
 	// brokers ignore. Set by shareconsumer.
 	StrictIfPossible func() (opt any)
 
-	// ClaimLogOf checks a []shareconsumer.Opt, and returns the topic of its ClaimLog, if
-	// any. Set by shareconsumer.
+	// ClaimLogOf validates a []shareconsumer.Opt and returns its ClaimLog topic, if any.
+	// Set by shareconsumer.
 	ClaimLogOf func(opts any) (string, error)
 
-	// LoopSession returns a txnsession.Opt for a session of txnloop. It takes turns with
-	// another one, and so need not ask for its last markers. And other members abort its
-	// transaction if it dies, so that a long timeout needs no warning. Set by txnsession.
+	// LoopSession returns a txnsession.Opt for txnloop's sessions. Such a session
+	// alternates with another, so it need not poll for the markers of its previous
+	// transaction. It also does not warn about a long timeout, because other members abort
+	// its transaction if it dies. Set by txnsession.
 	LoopSession func() (opt any)
 
-	// Held reports whether a *shareconsumer.Record that Poll has returned is
-	// locked, as far as is known, and neither acknowledged nor to be returned by
-	// Poll again. Set by shareconsumer.
+	// Held reports whether a polled *shareconsumer.Record is believed to be locked and is
+	// neither acknowledged nor queued to be polled again. Set by shareconsumer.
 	Held func(record any) bool
 
-	// AsRead returns each of the records, a []*shareconsumer.Record, as it was
-	// read, whatever the application has made of the given one since: with the
-	// original topic, partition and offset, and in fields that may be changed
-	// again. It has the same lock: to acknowledge either acknowledges both. A
-	// record that no Poll has returned is returned as it is. Set by shareconsumer.
+	// AsRead takes a []*shareconsumer.Record and returns each record as it was fetched,
+	// with its original topic, partition and offset, even if the application has since
+	// modified it. The fields of a returned record may be modified in turn. It shares the
+	// given record's lock: acknowledging either acknowledges both. A record that did not
+	// come from Poll is returned unchanged. Set by shareconsumer.
 	AsRead func(records any) any
 
-	// LockLeft returns how long a *shareconsumer.Record that Poll has returned can
-	// still be kept: until a tenth of its lock is left, which never comes while the
-	// locks are renewed. lost is true if the lock ended while the application had
-	// the record. Set by shareconsumer.
+	// LockLeft returns how much longer a polled *shareconsumer.Record can be held: until a
+	// tenth of its lock duration remains, which never happens while locks are being
+	// renewed. lost is true if the lock was lost while the application held the record. Set
+	// by shareconsumer.
 	LockLeft func(record any) (left time.Duration, lost bool)
 
-	// Drain has a *shareconsumer.Consumer fetch no more and returns the records that
-	// no Poll has returned, as []*shareconsumer.Record. ctx limits the wait for a
-	// fetch under way. Set by shareconsumer.
+	// Drain stops a *shareconsumer.Consumer from fetching and returns the records not yet
+	// polled, as a []*shareconsumer.Record. ctx bounds the wait for an in-flight fetch. Set
+	// by shareconsumer.
 	Drain func(ctx context.Context, consumer any) any
 )
 
-// Closer is what a session closes with itself.
+// Closer is a resource that is closed along with its session.
 type Closer interface {
 	Close(ctx context.Context) error
 }
 
-// NewPartitionsHolder is a txnsession.Participant that can put off partitions which
-// are new to the transaction.
+// NewPartitionsHolder is a txnsession.Participant that can delay writes to partitions that
+// are not yet in the transaction.
 //
-// It prevents this under the new rules: a Produce has a broker add its partition to the
-// transaction; at the same time a TxnOffsetCommit has another broker add the group's;
-// the coordinator can add one at a time and refuses the other, which is repeated after
-// a back-off.
+// This avoids a race with transaction version 2 (TV2): a Produce causes one broker to add
+// its partition to the transaction while a TxnOffsetCommit causes another to add the
+// group's offsets partition. The coordinator handles one addition at a time and rejects the
+// other, which is retried only after a backoff.
 type NewPartitionsHolder interface {
-	// HoldNewPartitions returns when no request with such partitions is in flight.
-	// No other is sent until release is called, or half a second has passed.
+	// HoldNewPartitions blocks until no request with new partitions is in flight. Further
+	// such requests are delayed until release is called or half a second has passed.
 	HoldNewPartitions(ctx context.Context) (release func())
 }

@@ -1,4 +1,4 @@
-// Package optname finds the names of options, for errors that refuse one.
+// Package optname looks up the names of options for use in error messages.
 package optname
 
 import (
@@ -11,9 +11,10 @@ import (
 	"strings"
 )
 
-// Of returns the name of the function that made an option, such as "kgo.ProducerLinger". An
-// option is a struct with one function literal, and Go names that after the function it stands
-// in. Other options say their name by an OptionName method, or have that of their type.
+// Of returns the name of the function that created an option, such as "kgo.ProducerLinger".
+// An option is usually a struct holding one function literal, which Go names after its
+// enclosing function. For other options, Of uses the OptionName method if there is one, and
+// otherwise the type name.
 func Of(o any) string {
 	if named, ok := o.(interface{ OptionName() string }); ok {
 		return named.OptionName()
@@ -29,12 +30,12 @@ func Of(o any) string {
 	return fmt.Sprintf("%T", o)
 }
 
-// literal matches what Go appends to the name of the enclosing function.
+// literal matches the suffix that Go appends to the enclosing function's name.
 var literal = regexp.MustCompile(`(\.func\d+|\.\d+|-\w+)+$`)
 
-// enclosingFunc returns the name of the exported function that a function literal
-// stands in, "" if there is none. If that was inlined into another one, the name
-// of the other one comes first.
+// enclosingFunc returns the name of the exported function that encloses a function literal,
+// or "" if there is none. If that function was inlined, its runtime name is prefixed with
+// its caller's.
 func enclosingFunc(fn *runtime.Func) string {
 	if fn == nil {
 		return ""

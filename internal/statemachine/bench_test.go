@@ -6,7 +6,7 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// BenchmarkTransaction measures what a session asks of the table for a Begin and a Commit.
+// BenchmarkTransaction measures the table lookups of one Begin and Commit.
 func BenchmarkTransaction(b *testing.B) {
 	state := statemachine.Ready
 	b.ReportAllocs()
@@ -17,7 +17,7 @@ func BenchmarkTransaction(b *testing.B) {
 		state, _ = statemachine.Next(state, statemachine.SendCommit)
 		state, _ = statemachine.Next(state, statemachine.Ended)
 		if !mayBegin || !mayCommit || state != statemachine.Ready {
-			b.Fatal("the table refuses a transaction")
+			b.Fatal("the table rejects a transaction")
 		}
 	}
 }

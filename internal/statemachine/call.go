@@ -34,27 +34,28 @@ func (c Call) String() string { return nameOf(callNames[:], c) }
 // Calls returns every call in order.
 func Calls() []Call { return allBelow(numCalls) }
 
-// Kind has what decides, beside the state of a session, what may be called.
+// Kind holds the facts that, along with a session's state, determine which calls are legal.
 type Kind struct {
-	// Resumed: the session was made by Resume. It ends another process's transaction,
-	// and begins none.
+	// Resumed: the session was created by Resume. It ends another process's transaction and
+	// cannot begin one.
 	Resumed bool
 	// TwoPhase: an Initialize while a commit or abort is unresolved would abort the
 	// transaction if it is still open, although other systems may have committed theirs.
 	TwoPhase bool
-	// OffsetsInDoubt and AcksInDoubt: a SendOffsets or AddShareAcks was interrupted.
-	// The transaction may lack what it was to add, until the call is repeated.
+	// OffsetsInDoubt and AcksInDoubt: a SendOffsets or AddShareAcks was interrupted. The
+	// offsets or acknowledgements may be missing from the transaction until the call is
+	// retried.
 	OffsetsInDoubt, AcksInDoubt bool
 	// GateClosed: Commit, Abort or Prepare has begun, and no new work is accepted.
 	GateClosed bool
-	// AcksStaged: the transaction has acknowledgements of a share group. Their locks would
+	// AcksStaged: the transaction contains share group acknowledgements, whose locks would
 	// expire while it is prepared.
 	AcksStaged bool
-	// WasPrepared: the transaction was prepared, so that Complete can find out how it
-	// ended, or return that once more.
+	// WasPrepared: the transaction was prepared, so Complete can determine its outcome or
+	// return the outcome again.
 	WasPrepared bool
-	// Open: a transaction of this session has not ended. InitializeKeepPrepared would take
-	// it for a prepared one.
+	// Open: the session has an open transaction, which InitializeKeepPrepared would mistake
+	// for a prepared one.
 	Open bool
 }
 

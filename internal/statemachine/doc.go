@@ -1,9 +1,9 @@
 // Package statemachine is the transition table of a transaction session.
 //
-// It has no clock, no I/O and no locks. A session keeps a [State], and asks [Next]
-// for the new one after each [Event], and [Allowed] which methods may be called.
-// A test renders the same table into docs/reference/state-machine.md.
+// It uses no clock, I/O or locks. A session stores a [State], calls [Next] on
+// each [Event], and calls [Allowed] to find out which methods are legal. A test
+// generates docs/reference/state-machine.md from the same table.
 //
 // States and names follow Kafka's own transaction manager (and KIP-1310's
-// TransactionSession, which takes them over), plus Closed.
+// TransactionSession, which adopts them), plus Closed.
 package statemachine

@@ -3,15 +3,15 @@ package statemachine
 // State is the state of a session.
 type State uint8
 
-// The states, in the order of a session's life.
+// The states, in lifecycle order.
 const (
-	Uninitialized  State = iota // no identity that may be used
-	Initializing                // InitProducerId was sent and has no answer yet
+	Uninitialized  State = iota // no usable identity
+	Initializing                // InitProducerId is awaiting a response
 	Ready                       // an identity, no transaction
 	InTransaction               // a transaction is open
 	Prepared                    // all work is flushed; only a commit or an abort may follow
-	Committing                  // EndTxn(commit) was sent and has no answer yet
-	Aborting                    // EndTxn(abort) was sent and has no answer yet
+	Committing                  // EndTxn(commit) is awaiting a response
+	Aborting                    // EndTxn(abort) is awaiting a response
 	AbortableError              // the transaction can only be aborted
 	FatalError                  // a new session is needed
 	Closed                      // terminal

@@ -7,7 +7,7 @@ type edge struct {
 	to   State
 }
 
-// edges has all transitions but two, which table adds: Kill leads to FatalError from
+// edges lists all transitions except two that table adds: Kill leads to FatalError from
 // every state but Closed, and Close leads to Closed from every state.
 var edges = []edge{
 	{Uninitialized, Initialize, Initializing},
@@ -26,8 +26,8 @@ var edges = []edge{
 	{InTransaction, SendCommit, Committing},
 	{InTransaction, SendAbort, Aborting},
 	{InTransaction, Fail, AbortableError},
-	// A transaction without any work ends without a request, but it passes
-	// through Committing or Aborting like every other.
+	// An empty transaction ends without a request, but still passes through Committing or
+	// Aborting.
 
 	{Prepared, SendCommit, Committing},
 	{Prepared, SendAbort, Aborting},

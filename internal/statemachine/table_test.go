@@ -20,7 +20,8 @@ var update = flag.Bool("update", false, "write docs/reference/state-machine.md i
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// design has the states from which each state may be reached, written down by hand.
+// design lists, independently of the table, the states from which each state may be
+// reached.
 var design = map[sm.State][]sm.State{
 	sm.Uninitialized:  {sm.Initializing},
 	sm.Initializing:   {sm.Uninitialized, sm.Ready, sm.Committing, sm.Aborting, sm.AbortableError},
@@ -63,7 +64,7 @@ func TestNextIsTotal(t *testing.T) {
 		for e := range 256 {
 			to, ok := sm.Next(sm.State(s), sm.Event(e))
 			if !ok {
-				require.Equal(t, sm.State(s), to, "a refused event must not move the state")
+				require.Equal(t, sm.State(s), to, "a rejected event must not change the state")
 			}
 		}
 	}
@@ -183,26 +184,26 @@ func TestPage(t *testing.T) {
 	}
 	have, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, page, string(have), "docs/reference/state-machine.md is not what the table says: go test ./internal/statemachine -update")
+	require.Equal(t, page, string(have), "docs/reference/state-machine.md is out of date: run go test ./internal/statemachine -update")
 }
 
-// meaning says what a state is for a user.
+// meaning describes each state for users.
 var meaning = map[sm.State]string{
-	sm.Uninitialized:  "The session has no identity that may be used: Initialize was not called yet, or ended without one.",
-	sm.Initializing:   "InitProducerId was sent and has no answer yet.",
+	sm.Uninitialized:  "The session has no usable identity (producer ID and epoch): Initialize has not been called, or returned without one.",
+	sm.Initializing:   "InitProducerId was sent and is awaiting a response.",
 	sm.Ready:          "The session has an identity and no transaction.",
 	sm.InTransaction:  "A transaction is open.",
 	sm.Prepared:       "Everything is flushed. Only a commit or an abort may follow, here or in another process. A resumed session begins here.",
-	sm.Committing:     "EndTxn(commit) was sent and has no answer that shows the outcome.",
-	sm.Aborting:       "EndTxn(abort) was sent and has no answer that shows the outcome.",
+	sm.Committing:     "EndTxn(commit) was sent and its outcome is not yet known.",
+	sm.Aborting:       "EndTxn(abort) was sent and its outcome is not yet known.",
 	sm.AbortableError: "The transaction cannot be committed. Abort it, then Begin the next one.",
-	sm.FatalError:     "The session is fenced, or has another error that it cannot get over. Create a new one.",
+	sm.FatalError:     "The session is fenced or hit another unrecoverable error. Create a new one.",
 	sm.Closed:         "Close was called, or a resumed session's transaction has ended.",
 }
 
 func render() string {
 	var b strings.Builder
-	b.WriteString("# The state machine of a session\n\nThis page is rendered from the table in `internal/statemachine` (`go test ./internal/statemachine -update`).\n\n")
+	b.WriteString("# Session state machine\n\nThis page is generated from the table in `internal/statemachine` (`go test ./internal/statemachine -update`).\n\n")
 	b.WriteString("## States\n\n| state | meaning | calls |\n|---|---|---|\n")
 	for _, s := range sm.States() {
 		names := []string{}
@@ -212,15 +213,15 @@ func render() string {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", s, meaning[s], strings.Join(names, ", "))
 	}
 	b.WriteString("\nAny other call sends nothing and returns an error (`ErrState`) that names the calls above. " +
-		"The table is for an ordinary session. These differ:\n\n" +
+		"The table is for an ordinary session. The exceptions are:\n\n" +
 		"- A resumed session never allows Initialize or Begin.\n" +
 		"- A session with `TwoPhaseCommit` does not allow Initialize while a commit or abort is unresolved.\n" +
 		"- After an Initialize that got no identity while a transaction was open, InitializeKeepPrepared is not allowed.\n" +
-		"- If SendOffsets or AddShareAcks was interrupted, the transaction may lack what it was to add. Repeat the call before Prepare or Commit.\n" +
+		"- If SendOffsets or AddShareAcks was interrupted, its offsets or acknowledgements may be missing from the transaction. Retry the call before Prepare or Commit.\n" +
 		"- A transaction with share acknowledgements cannot be prepared.\n" +
-		"- Once Commit, Abort or Prepare has begun, the transaction accepts no more work, even if the context ended that call and the transaction is still open. Only interrupted calls may be repeated.\n" +
+		"- Once Commit, Abort or Prepare has begun, the transaction accepts no more work, even if that call was canceled and the transaction is still open. Only interrupted calls may be retried.\n" +
 		"- Complete is also allowed while the commit or abort of a prepared transaction is unresolved, and in a resumed session whose transaction has ended.\n")
-	b.WriteString("\n## Transitions\n\nA row is a state, a column an event; an empty cell is refused.\n\n| |")
+	b.WriteString("\n## Transitions\n\nRows are states and columns are events. An empty cell means that the event is not allowed in that state.\n\n| |")
 	for _, e := range sm.Events() {
 		fmt.Fprintf(&b, " %s |", e)
 	}
@@ -238,12 +239,12 @@ func render() string {
 	}
 	b.WriteString("\n## Events\n\n")
 	b.WriteString(strings.Join([]string{
-		"- `initialize`: InitProducerId will be sent next; `gave_up`: the call ended without an identity; `initialized`: the coordinator gave an identity; `kept_prepared`: it also kept the prepared transaction (KIP-939)",
-		"- `begin`, `prepare`: the calls of these names have done their work",
-		"- `send_commit`, `send_abort`: the first EndTxn of that direction was written to a connection; until then the state stays as it was, and an interrupted call certainly had no effect",
-		"- `ended`: an answer, DescribeTransactions or a marker shows how the transaction ended, or there was nothing to commit or abort",
-		"- `fail`: a part of the work has failed, so that the transaction must not be committed; `refused`: the coordinator has certainly not committed",
-		"- `kill`: another owner holds the transactional id, or the coordinator no longer knows the producer id",
+		"- `initialize`: InitProducerId will be sent next; `gave_up`: Initialize returned without an identity; `initialized`: the coordinator assigned an identity; `kept_prepared`: it also preserved the prepared transaction (KIP-939)",
+		"- `begin`, `prepare`: Begin or Prepare succeeded",
+		"- `send_commit`, `send_abort`: the first EndTxn(commit) or EndTxn(abort) was written to a connection; until then the state is unchanged, and an interrupted call is guaranteed to have had no effect",
+		"- `ended`: the EndTxn response, DescribeTransactions or a marker shows how the transaction ended, or there was nothing to commit or abort",
+		"- `fail`: part of the work failed, so the transaction must not be committed; `rejected`: the coordinator definitely did not commit",
+		"- `kill`: another owner holds the transactional ID, or the coordinator no longer knows the producer ID",
 		"- `close`: Close, or the end of a resumed session's transaction",
 	}, "\n") + "\n")
 	return b.String()
