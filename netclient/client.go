@@ -30,11 +30,11 @@ type Client struct {
 }
 
 // New creates a client from kgo's client-level options and the options of this
-// package. It does no I/O: connections are made when they are first needed.
+// package. It does no I/O: connections are opened on first use.
 //
-// New refuses a kgo.ProducerOpt, kgo.ConsumerOpt or kgo.GroupOpt with an error
-// that names the option and where it belongs. It also refuses invalid values,
-// and whatever kgo.NewClient refuses. The default for kgo.SeedBrokers is kgo's,
+// New rejects a kgo.ProducerOpt, kgo.ConsumerOpt or kgo.GroupOpt with an error
+// that names the option and where it belongs. It also rejects invalid values
+// and anything kgo.NewClient rejects. As in kgo, kgo.SeedBrokers defaults to
 // 127.0.0.1:9092.
 //
 // kgo.RequestRetries and kgo.RetryTimeout do not limit sessions and producers:
@@ -43,8 +43,8 @@ type Client struct {
 func New(opts ...kgo.Opt) (*Client, error) { return build("netclient.New", nil, opts) }
 
 // FromClient creates a client with the settings of cl: seeds, dialer, TLS,
-// SASL, client id, software name, logger, limits, timeouts and version caps. It
-// does not copy hooks, metrics, group, topics or the transactional id. You
+// SASL, client ID, software name, logger, limits, timeouts and version caps. It
+// does not copy hooks, metrics, group, topics or the transactional ID. You
 // still own cl, and may close it before or after the new client.
 //
 // opts are as for New and override the settings of cl, except that kgo.SASL and
@@ -78,41 +78,42 @@ func build(who string, base, opts []kgo.Opt) (*Client, error) {
 	})
 	if err != nil {
 		if strings.Contains(err.Error(), "hook") {
-			err = fmt.Errorf("%w (register hooks that have none of kgo's methods with netclient.WithHooks)", err)
+			err = fmt.Errorf("%w (use netclient.WithHooks for hooks that implement no kgo hook interface)", err)
 		}
 		return nil, fmt.Errorf("%s: %w", who, err)
 	}
 	return &Client{t: t}, nil
 }
 
-// Ping returns nil if any broker answers. It tries each known broker and seed
-// at most once. The error is that of the last one, or wraps ctx's error.
+// Ping returns nil if any broker responds. It tries each known broker and seed
+// at most once. On failure it returns the last broker's error, or an error
+// wrapping ctx's.
 func (c *Client) Ping(ctx context.Context) error { return c.t.Ping(ctx) }
 
-// Supports reports whether the cluster supports k. Every broker must announce
-// it with finalized features and request versions, and the version caps must
-// allow it. Each call asks every broker. An error means that nothing is known:
-// a broker did not answer in a few tries, ctx ended, or k is not one of this
-// package's constants.
+// Supports reports whether the cluster supports k. Every broker must advertise
+// it through finalized features and request versions, and the version caps must
+// allow it. Each call queries every broker. An error means that support is
+// unknown: a broker did not respond after several attempts, ctx is done, or k
+// is not one of this package's constants.
 func (c *Client) Supports(ctx context.Context, k Capability) (bool, error) {
 	return c.t.Supports(ctx, string(k))
 }
 
-// TransactionVersion returns the cluster's finalized transaction.version. It is
-// 0 if there is none, or if the version caps rule out the new rules of KIP-890.
-// It retries until a broker answers or ctx ends. The value may be up to 30 s
-// old.
+// TransactionVersion returns the cluster's finalized transaction.version. It
+// returns 0 if there is none, or if the version caps exclude transaction
+// version 2 (KIP-890). It retries until a broker responds or ctx is done. The
+// result may be cached for up to 30 s.
 func (c *Client) TransactionVersion(ctx context.Context) (int16, error) {
 	return c.t.TransactionVersion(ctx, "", false)
 }
 
-// KgoClient returns the kgo client that is used for look-ups, for kadm or your
-// own requests. Do not close it: it belongs to this client.
+// KgoClient returns the kgo client used for lookups. You can use it with kadm
+// or for your own requests. Do not close it: c owns it.
 func (c *Client) KgoClient() *kgo.Client { return c.t.LookupClient() }
 
-// Close closes all connections and waits for their goroutines. It takes at most
-// 2 s, whatever the brokers do, and is idempotent. For sessions that still use
-// the client, it is like a lost connection: a request whose answer is lost may
-// have been applied. Later calls fail with an error that wraps
+// Close closes all connections and waits for their goroutines to exit. It is
+// idempotent and takes at most 2 s, even if brokers are unresponsive. Sessions
+// still using the client see a lost connection: a request whose response is
+// lost may have been applied. Later calls fail with an error that wraps
 // kgo.ErrClientClosed.
 func (c *Client) Close() { c.t.Close() }

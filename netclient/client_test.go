@@ -48,7 +48,7 @@ func newClient(t *testing.T, opts ...kgo.Opt) *netclient.Client {
 	return nc
 }
 
-// initID has a session's request travel.
+// initID sends an InitProducerId the way a session does.
 func initID(ctx context.Context, nc *netclient.Client, id string) transport.Result {
 	return link.Transport(nc).Lane().Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(id),
@@ -105,7 +105,7 @@ func TestNewHasFourLanesByDefault(t *testing.T) {
 // wrappedOpt is an option that is not kgo's own type.
 type wrappedOpt struct{ kgo.ProducerOpt }
 
-func TestNewRefuses(t *testing.T) {
+func TestNewRejects(t *testing.T) {
 	proof := netclient.Proof{Feature: "f", MinLevel: 1, Keys: map[string]int16{"TxnHeartbeat": 3095}}
 	for name, tc := range map[string]struct {
 		opt  kgo.Opt
@@ -114,7 +114,7 @@ func TestNewRefuses(t *testing.T) {
 		"producer options": {kgo.ProducerLinger(time.Second), "kgo.ProducerLinger given to netclient.New: producer options belong to producer.New"},
 		"an option within": {kgo.ProducerBatchMaxBytes(1 << 20), "kgo.ProducerBatchMaxBytesFn given to netclient.New: "},
 		"a wrapped option": {wrappedOpt{kgo.ProducerLinger(0)}, "netclient_test.wrappedOpt given to netclient.New: "},
-		"a session's id":   {kgo.TransactionalID("id"), "kgo.TransactionalID given to netclient.New: the transactional id belongs to a session: pass it to txnsession.New"},
+		"a session's ID":   {kgo.TransactionalID("id"), "kgo.TransactionalID given to netclient.New: the transactional ID belongs to a session: pass it to txnsession.New"},
 		"a session's time": {kgo.TransactionTimeout(time.Minute), "kgo.TransactionTimeout given to netclient.New: the timeout belongs to a session: pass txnsession.TransactionTimeout to"},
 		"consumer options": {kgo.ConsumeTopics("t"), "kgo.ConsumeTopics given to netclient.New: "},
 		"group options":    {kgo.ConsumerGroup("g"), "kgo.ConsumerGroup given to netclient.New: "},
@@ -123,20 +123,20 @@ func TestNewRefuses(t *testing.T) {
 		"no lanes":         {netclient.CoordinatorLanes(0), "netclient.CoordinatorLanes(0)"},
 		"fewer":            {netclient.ProduceLanes(-1), "netclient.ProduceLanes(-1)"},
 		"unknown draft":    {netclient.DraftAPI("KIP-1", proof), "KIP-1"},
-		"settled draft":    {netclient.DraftAPI(netclient.TransactionsV2, proof), "settled"},
+		"settled draft":    {netclient.DraftAPI(netclient.TransactionsV2, proof), "not a draft"},
 		"another's key": {netclient.DraftAPI(netclient.TxnHeartbeat, netclient.Proof{
 			Feature: "f", MinLevel: 1, Keys: map[string]int16{"TxnHeartbeat": 26},
 		}), "EndTxn"},
 		"a nil hook":               {netclient.WithHooks(nil), "hook is nil"},
 		"a hook kgo does not know": {kgo.WithHooks(new(retryHook)), "netclient.WithHooks"},
-		"what kgo refuses":         {kgo.SeedBrokers(), "seed"},
+		"what kgo rejects":         {kgo.SeedBrokers(), "seed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := netclient.New(tc.opt)
 			require.ErrorContains(t, err, tc.text)
 		})
 	}
-	t.Run("all at once", func(t *testing.T) {
+	t.Run("all errors together", func(t *testing.T) {
 		_, err := netclient.New(kgo.ClientID("fine"), kgo.TransactionalID("id"), netclient.ProduceLanes(0))
 		require.ErrorContains(t, err, "option 2: ")
 		require.ErrorContains(t, err, "option 3: ")
@@ -152,7 +152,7 @@ func TestNewRefuses(t *testing.T) {
 	})
 }
 
-// The options of this package can stand among kgo's.
+// This package's options can be mixed with kgo's.
 func TestOptionsDoNothingToKgo(t *testing.T) {
 	cl, err := kgo.NewClient(netclient.CoordinatorLanes(0), netclient.DraftAPI("?", netclient.Proof{}),
 		netclient.ProduceLanes(-7), netclient.WithHooks(new(retryHook)))

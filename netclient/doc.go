@@ -4,45 +4,47 @@
 //
 // # Overview
 //
-// A Client owns several kgo clients, its lanes. Requests that end transactions,
-// and heartbeats, have their own lanes, and so has Produce. In a single kgo
-// client, an EndTxn would wait behind the dial and the throttling of a Produce,
-// and on a single connection behind every answer that the broker owes. Look-ups
-// have a lane too: [Client.KgoClient] returns it, for kadm and the like.
+// A Client owns several kgo clients, called lanes. EndTxn and heartbeats use
+// different lanes from Produce. In a single kgo client, an EndTxn would wait
+// while a Produce dials or is throttled, and on a single connection it would
+// queue behind every outstanding response. Lookups also have their own lane,
+// which [Client.KgoClient] returns for use with packages such as kadm.
 //
-// Connections are made when they are first needed.
+// Connections are opened on first use.
 //
 // # Options
 //
 // [New] takes kgo's client-level options: seeds, TLS, SASL, logger, hooks,
-// timeouts, version caps. It refuses options for producing and consuming, with
-// an error that says where they belong. The lanes override some options: client
-// metrics are off, acks are those of all replicas, the version caps let the
-// requests of [DraftAPI] pass, and RequestRetries and RetryTimeout end no call
-// (see Retries). If the caps are below what the new rules of KIP-890 need
-// (Produce v12, EndTxn v5, TxnOffsetCommit v5), sessions keep to the old rules.
+// timeouts and version caps. It rejects producer and consumer options with an
+// error that says where they belong. The lanes override some options: client
+// metrics are disabled, acks is all, the version caps allow the requests of
+// [DraftAPI], and RequestRetries and RetryTimeout do not limit calls (see
+// Retries). If the caps are too low for transaction version 2 (KIP-890: Produce
+// v12, EndTxn v5, TxnOffsetCommit v5), sessions use the protocol of transaction
+// version 0 or 1.
 //
 // # Retries
 //
-// Requests are repeated until an answer decides or the caller's context ends;
-// attempts are not counted. Only records have limits of their own, see package
-// producer. docs/reference/retries.md lists what each answer means. [HookRetry] is called
-// for every retry, and the logger gets a line at WARN for what takes more than
-// 5 s. An attempt whose answer was lost may have been applied; the session that
-// made it reports that.
+// Requests are retried until they get a definitive response or the caller's
+// context is done. There is no attempt limit, except for records; see package
+// producer. docs/reference/retries.md lists how each error code is handled.
+// [HookRetry] is called for every retry, and a warning is logged when retries
+// last more than 5 s. An attempt whose response was lost may have been applied;
+// the session that sent it reports this.
 //
 // # Topics
 //
-// A topic must exist before you write to it. With kgo.AllowAutoTopicCreation, a
-// look-up asks the brokers to create missing topics, which those with
-// auto.create.topics.enable do.
+// A topic must exist before you write to it. With kgo.AllowAutoTopicCreation,
+// metadata requests create missing topics if the brokers have
+// auto.create.topics.enable set.
 //
 // # Contexts
 //
-// A context limits the wait. It never takes back what was sent.
+// A context bounds how long a call waits. Canceling it does not undo a request
+// that was already sent.
 //
 // # Concurrency
 //
-// A Client is safe for concurrent use. Close it after everything that uses it:
-// whatever still does fails as after a lost connection.
+// A Client is safe for concurrent use. Close it last: anything still using it
+// fails as if the connection had been lost.
 package netclient

@@ -35,14 +35,14 @@ func ExampleNew() {
 	// Output: true <nil>
 }
 
-// An option that belongs elsewhere is refused by name.
+// The error for a misplaced option names it and says where it belongs.
 func ExampleNew_misplacedOption() {
 	_, err := netclient.New(kgo.TransactionalID("orders"))
 	fmt.Println(err)
-	// Output: option 1: kgo.TransactionalID given to netclient.New: the transactional id belongs to a session: pass it to txnsession.New
+	// Output: option 1: kgo.TransactionalID given to netclient.New: the transactional ID belongs to a session: pass it to txnsession.New
 }
 
-// The settings of a kgo client, but not its group.
+// FromClient copies a kgo client's settings, but not its group.
 func ExampleFromClient() {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
 	if err != nil {

@@ -8,17 +8,18 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Retry is a failed attempt that will be repeated. For a Produce request, it
-// may stand for only some of the batches; Attempt and Backoff are then the
-// largest of theirs.
+// Retry describes a failed attempt that will be retried. For a Produce request,
+// it may cover only some of the batches; Attempt and Backoff are then the
+// maximum over those batches.
 type Retry struct {
 	// Key is the request's API key, as in kmsg.NameForKey.
 	Key int16
-	// Node is the broker that was asked, or -1 if it was any or none.
+	// Node is the target broker, or -1 if the request could go to any broker or
+	// none was found.
 	Node int32
 	// Attempt counts from 1.
 	Attempt int
-	// Backoff is how long the next attempt waits.
+	// Backoff is the delay before the next attempt.
 	Backoff time.Duration
 	// MaybeSent is false if no byte of this attempt left the process.
 	MaybeSent bool
@@ -26,24 +27,25 @@ type Retry struct {
 	Err error
 }
 
-// HookRetry is called for each attempt that will be repeated.
+// HookRetry is called for each failed attempt that will be retried.
 //
-// Register hooks with [WithHooks], or with kgo.WithHooks if they also have one
-// of kgo's methods. They must be fast and safe for concurrent use, and must not
-// call the client.
+// Register hooks with [WithHooks], or with kgo.WithHooks if they also implement
+// a kgo hook interface. They must be fast and safe for concurrent use, and must
+// not call the client.
 type HookRetry interface {
-	// OnRetry is passed what failed.
+	// OnRetry is passed the failed attempt.
 	OnRetry(Retry)
 }
 
-// HookCoordinatorChange is called when a transactional id has moved to another
+// HookCoordinatorChange is called when a transactional ID has moved to another
 // coordinator. See [HookRetry] for how to register hooks.
 type HookCoordinatorChange interface {
-	// OnCoordinatorChange is passed the id and both brokers.
+	// OnCoordinatorChange is passed the transactional ID and the node IDs of
+	// the old and new coordinators.
 	OnCoordinatorChange(transactionalID string, from, to int32)
 }
 
-// onRetry and onCoordinatorChange pass what the transport reports to one hook.
+// onRetry and onCoordinatorChange forward transport events to one hook.
 
 func onRetry(h kgo.Hook, r transport.Retry) {
 	if h, ok := h.(HookRetry); ok {

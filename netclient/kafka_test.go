@@ -20,7 +20,7 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// What real brokers show.
+// Capabilities are detected correctly on real brokers.
 func TestCapabilitiesOfKafka(t *testing.T) {
 	for name, tc := range map[string]struct {
 		spec kafkatest.Spec
@@ -28,7 +28,7 @@ func TestCapabilitiesOfKafka(t *testing.T) {
 		can  []netclient.Capability
 	}{
 		"4.4":                    {kafkatest.Latest(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups}},
-		"4.4, old rules":         {kafkatest.TV0(), 0, []netclient.Capability{netclient.ShareGroups}},
+		"4.4, TV0":               {kafkatest.TV0(), 0, []netclient.Capability{netclient.ShareGroups}},
 		"4.4, unstable versions": {kafkatest.Prepared(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups, netclient.TwoPhaseCommit}},
 		"3.9":                    {kafkatest.Kafka39(), 0, nil},
 	} {
@@ -53,7 +53,7 @@ func TestCapabilitiesOfKafka(t *testing.T) {
 	}
 }
 
-// Many sessions that begin at once, with an answer lost on the way.
+// Many sessions start concurrently, and one response is lost.
 func TestManySessionsOnKafka(t *testing.T) {
 	cluster := kafkatest.Shared(t, kafkatest.Latest())
 	nw := faultnet.New()
@@ -75,8 +75,8 @@ func TestManySessionsOnKafka(t *testing.T) {
 	require.LessOrEqual(t, nw.Conns(), 4+1+5, "the lanes' connections to one broker, and to it as a seed")
 }
 
-// A broker that refuses a password, or a right, is not asked for ever.
-func TestRefusalsOfKafka(t *testing.T) {
+// Authentication and authorization failures are not retried forever.
+func TestAuthFailuresOnKafka(t *testing.T) {
 	cluster := kafkatest.Shared(t, kafkatest.Secured())
 	user := kafkatest.UniqueID(t)
 	require.NoError(t, cluster.AddUser(within(t), user))
@@ -97,7 +97,7 @@ func TestRefusalsOfKafka(t *testing.T) {
 	require.Equal(t, transport.ClassDenied, r.Class)
 	require.False(t, r.Sent)
 
-	// Without trust in its certificate.
+	// The client does not trust the broker's certificate.
 	nc = newClient(t, kgo.SeedBrokers(cluster.Seeds()...), kgo.DialTLS())
 	r = initID(within(t), nc, id)
 	require.Equal(t, transport.ClassDenied, r.Class, "%v", r.Err)

@@ -23,7 +23,7 @@ type Opt interface {
 }
 
 type opt struct {
-	kgo.Opt // one that does nothing
+	kgo.Opt // a no-op
 	set     func(*config) error
 }
 
@@ -31,16 +31,16 @@ func (opt) netclientOpt() {}
 
 func newOpt(set func(*config) error) Opt { return opt{kgo.WithHooks(), set} }
 
-// config has the values of the options.
+// config holds the option values.
 type config struct {
 	kgo              []kgo.Opt
-	hooks            []kgo.Hook // that kgo refuses, since they have none of its methods
+	hooks            []kgo.Hook // hooks that implement no kgo interface
 	coordinatorLanes int
 	produceLanes     int
 	drafts           map[string]wire.Proof
 }
 
-// add applies an option. who is the function that it was given to, for error texts.
+// add applies an option. who names the calling function in error messages.
 func (cfg *config) add(who string, o kgo.Opt) error {
 	switch o := o.(type) {
 	case nil:
@@ -60,9 +60,9 @@ func (cfg *config) add(who string, o kgo.Opt) error {
 }
 
 // CoordinatorLanes sets how many connections to each coordinator the sessions
-// share. The default is 4, the minimum 1. Each session uses one of them, and a
-// broker answers the requests of a connection in order, so more lanes let more
-// sessions end transactions at the same time.
+// share. The default is 4, the minimum 1. Each session uses one connection, and
+// a broker handles the requests on a connection in order, so more lanes let
+// more sessions end transactions concurrently.
 func CoordinatorLanes(n int) Opt {
 	return newOpt(func(cfg *config) error {
 		cfg.coordinatorLanes = n
@@ -74,9 +74,9 @@ func CoordinatorLanes(n int) Opt {
 // 4, the minimum 1. Each producer uses one of them, with one connection to each
 // broker.
 //
-// A broker serves one request of a connection at a time. If more than about 16
-// sessions are busy at once, give each a lane, up to 64, and set CoordinatorLanes
-// to a quarter of that.
+// A broker handles one request at a time per connection. If more than about 16
+// sessions are busy concurrently, use one lane per session, up to 64, and set
+// CoordinatorLanes to a quarter of that.
 func ProduceLanes(n int) Opt {
 	return newOpt(func(cfg *config) error {
 		cfg.produceLanes = n
@@ -92,7 +92,7 @@ func atLeastOne(name string, n int) error {
 }
 
 // WithHooks adds hooks, like kgo.WithHooks. It also accepts hooks that only
-// implement interfaces of this module, which kgo refuses. A hook may implement
+// implement interfaces of this module, which kgo rejects. A hook may implement
 // any number of interfaces of kgo and of this module.
 func WithHooks(hooks ...kgo.Hook) Opt {
 	return newOpt(func(cfg *config) error {
@@ -110,14 +110,14 @@ func WithHooks(hooks ...kgo.Hook) Opt {
 	})
 }
 
-// DraftAPI says how brokers announce a capability whose numbers Kafka has not
-// settled, and which API keys its requests use. Without it, KeepPrepared,
-// TxnHeartbeat and TxnShareAcks are found only on this module's embedded test
-// cluster, and on no real broker.
+// DraftAPI configures how brokers advertise a capability whose protocol numbers
+// Kafka has not yet assigned, and which API keys its requests use. Without it,
+// KeepPrepared, TxnHeartbeat and TxnShareAcks are detected only on this
+// module's embedded test cluster, never on a real broker.
 //
-// New refuses an unknown or settled capability, a proof without a feature, a
-// request that the capability does not have, and a key that belongs to another
-// request.
+// New rejects a capability that is unknown or not a draft, a proof without a
+// feature, a request that is not part of the capability, and a key that belongs
+// to another request.
 func DraftAPI(k Capability, p Proof) Opt {
 	proof := wire.Proof{Feature: p.Feature, MinLevel: p.MinLevel, Keys: maps.Clone(p.Keys)}
 	return newOpt(func(cfg *config) error {
@@ -126,13 +126,13 @@ func DraftAPI(k Capability, p Proof) Opt {
 	})
 }
 
-// Proof is what every broker of a cluster must announce for a capability: a
-// finalized feature, and the API keys of its requests. The keys alone prove
-// nothing, since Kafka may use the numbers for something else.
+// Proof describes what every broker must advertise for a capability: a
+// finalized feature and the API keys of its requests. Keys alone are not
+// enough, because Kafka may assign the same numbers to other requests.
 type Proof struct {
 	// Feature is the name of the finalized feature.
 	Feature string
-	// MinLevel is the lowest level that is enough, at least 1.
+	// MinLevel is the minimum feature level. It must be at least 1.
 	MinLevel int16
 	// Keys maps the names of requests to their API keys. TxnHeartbeat has
 	// the request "TxnHeartbeat". TxnShareAcks has "TxnShareAcknowledge"
@@ -141,11 +141,11 @@ type Proof struct {
 	Keys map[string]int16
 }
 
-// placeOf says where a producer option of kgo belongs, for error texts.
+// placeOf describes where a kgo producer option belongs, for error messages.
 func placeOf(name string) string {
 	switch name {
 	case "kgo.TransactionalID":
-		return "the transactional id belongs to a session: pass it to txnsession.New"
+		return "the transactional ID belongs to a session: pass it to txnsession.New"
 	case "kgo.TransactionTimeout":
 		return "the timeout belongs to a session: pass txnsession.TransactionTimeout to txnsession.New"
 	}

@@ -51,8 +51,8 @@ func TestVersionsAge(t *testing.T) {
 	require.NotSame(t, first, again)
 }
 
-// The node may have restarted with other versions while the answer was in flight.
-func TestVersionsFromBeforeAReconnectAreNotKept(t *testing.T) {
+// The node may have restarted with other versions while the response was in flight.
+func TestVersionsFromBeforeAReconnectAreNotCached(t *testing.T) {
 	c, cluster := online(t)
 	_, err := c.NodeVersions(t.Context(), 0, true)
 	require.NoError(t, err)
@@ -71,10 +71,10 @@ func TestVersionsFromBeforeAReconnectAreNotKept(t *testing.T) {
 func TestEveryLaneForgetsVersionsWithItsConnections(t *testing.T) {
 	c := offline(t)
 	for name, event := range map[string]func(){
-		"look-up connects":    func() { watcher{c}.OnBrokerConnect(kgo.BrokerMetadata{NodeID: 3}, 0, nil, nil) },
-		"look-up disconnects": func() { watcher{c}.OnBrokerDisconnect(kgo.BrokerMetadata{NodeID: 3}, nil) },
-		"lane connects":       func() { newForwarder(c, nil).OnBrokerConnect(kgo.BrokerMetadata{NodeID: 3}, 0, nil, nil) },
-		"lane disconnects":    func() { newForwarder(c, nil).OnBrokerDisconnect(kgo.BrokerMetadata{NodeID: 3}, nil) },
+		"lookup connects":    func() { watcher{c}.OnBrokerConnect(kgo.BrokerMetadata{NodeID: 3}, 0, nil, nil) },
+		"lookup disconnects": func() { watcher{c}.OnBrokerDisconnect(kgo.BrokerMetadata{NodeID: 3}, nil) },
+		"lane connects":      func() { newForwarder(c, nil).OnBrokerConnect(kgo.BrokerMetadata{NodeID: 3}, 0, nil, nil) },
+		"lane disconnects":   func() { newForwarder(c, nil).OnBrokerDisconnect(kgo.BrokerMetadata{NodeID: 3}, nil) },
 	} {
 		c.versions.entry(3).v = new(NodeVersions)
 		event()
@@ -114,26 +114,26 @@ func TestTopicsInUseAreRefreshed(t *testing.T) {
 	<-c.RefreshTopics("t")
 	require.NotNil(t, c.CachedTopic("t"))
 
-	asked := make(chan []string, 10)
+	requested := make(chan []string, 10)
 	cluster.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()
 		var names []string
 		for _, rt := range req.(*kmsg.MetadataRequest).Topics {
 			names = append(names, *rt.Topic)
 		}
-		asked <- names
+		requested <- names
 		return nil, nil, false
 	})
 	old := c.CachedTopic("t")
 	tc.refreshUsed() // only t was used since
-	require.Equal(t, []string{"t"}, <-asked)
+	require.Equal(t, []string{"t"}, <-requested)
 	require.Nil(t, c.CachedTopic("u"), "not used, hence dropped")
-	require.Eventually(t, func() bool { return c.CachedTopic("t") != old }, 10*time.Second, time.Millisecond, "the answer is cached")
+	require.Eventually(t, func() bool { return c.CachedTopic("t") != old }, 10*time.Second, time.Millisecond, "the response is cached")
 
 	tc.refreshUsed() // CachedTopic was a use
-	<-asked
+	<-requested
 	<-c.RefreshTopics("t") // does not count as a use
-	<-asked
+	<-requested
 	tc.refreshUsed()
 	require.Nil(t, tc.timer, "nothing to refresh, no timer")
 	require.Nil(t, c.CachedTopic("t"))
@@ -144,7 +144,7 @@ func TestTopicsInUseAreRefreshed(t *testing.T) {
 	require.NotNil(t, tc.timer)
 }
 
-func TestTopicsAreRefreshedAtTheAgeOfTheUser(t *testing.T) {
+func TestTopicsAreRefreshedAtMetadataMaxAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := offline(t, kgo.MetadataMaxAge(time.Minute))
 		tc := &c.topics
@@ -174,8 +174,8 @@ func TestRefreshesAreSpaced(t *testing.T) {
 		defer c.Close()
 		tc := &c.topics
 		tc.mu.Lock()
-		tc.entryLocked("lately").asked = time.Now()
-		tc.entryLocked("long ago").asked = time.Now().Add(-time.Hour)
+		tc.entryLocked("lately").requestedAt = time.Now()
+		tc.entryLocked("long ago").requestedAt = time.Now().Add(-time.Hour)
 		tc.entryLocked("never")
 		tc.mu.Unlock()
 		spacing := func(names ...string) time.Duration {
@@ -188,15 +188,15 @@ func TestRefreshesAreSpaced(t *testing.T) {
 			return tc.spacing()
 		}
 		require.Equal(t, topicSpacing, spacing("lately"))
-		require.LessOrEqual(t, spacing("lately", "never"), time.Duration(0), "one that was not asked for lately is enough")
+		require.LessOrEqual(t, spacing("lately", "never"), time.Duration(0), "one that was not requested recently is enough")
 		require.LessOrEqual(t, spacing("lately", "long ago"), time.Duration(0))
 		require.Zero(t, spacing())
 		time.Sleep(topicSpacing)
 		require.Zero(t, spacing("lately"))
 
-		// load keeps that time. It fails afterwards, since there is no broker.
+		// load honors the spacing, then fails because there is no broker.
 		tc.mu.Lock()
-		tc.entryLocked("lately").asked = time.Now()
+		tc.entryLocked("lately").requestedAt = time.Now()
 		tc.next = nil
 		tc.mu.Unlock()
 		begun := time.Now()
@@ -237,7 +237,7 @@ func TestWaitsBetweenAttempts(t *testing.T) {
 	within(0, 0, keyEndTxn, 0, 3)
 }
 
-func TestStreakBeginsAnewWithAnotherCode(t *testing.T) {
+func TestStreakResetsWithAnotherCode(t *testing.T) {
 	var s streak
 	var got []int
 	for _, code := range []int16{51, 51, 0, 0, 0, 51} {
@@ -247,22 +247,22 @@ func TestStreakBeginsAnewWithAnotherCode(t *testing.T) {
 }
 
 func TestContextErrorHasTheCauseAndTheLastError(t *testing.T) {
-	cause, last := errors.New("had enough"), errors.New("no answer")
+	cause, last := errors.New("had enough"), errors.New("no response")
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(cause)
 	err := newContextError(ctx, last)
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, cause)
 	require.ErrorIs(t, err, last)
-	require.Equal(t, "had enough; the last attempt: no answer", err.Error())
+	require.Equal(t, "had enough; last attempt: no response", err.Error())
 	err = newContextError(ctx, nil)
 	require.ErrorIs(t, err, cause)
 	require.Equal(t, "had enough", err.Error())
 	err = newContextError(ctx, fmt.Errorf("kgo: %w", context.Canceled))
-	require.Equal(t, "had enough", err.Error(), "a last error that only says that the context ended is left out")
+	require.Equal(t, "had enough", err.Error(), "a last error that only repeats the context's error is omitted")
 }
 
-func TestSeedsAreAskedAfterTheDiscoveredBrokers(t *testing.T) {
+func TestSeedsAreTriedAfterTheDiscoveredBrokers(t *testing.T) {
 	c, _ := online(t)
 	require.NoError(t, c.Ping(t.Context())) // discovers the broker
 	lc := c.lookup.lazy
@@ -275,7 +275,7 @@ func TestSeedsAreAskedAfterTheDiscoveredBrokers(t *testing.T) {
 	require.Equal(t, cl.DiscoveredBrokers()[0], lc.broker(cl, -1))
 }
 
-func TestClassOfARefusedConnection(t *testing.T) {
+func TestClassOfARejectedConnection(t *testing.T) {
 	c := offline(t)
 	for err, want := range map[error]Class{
 		kerr.SaslAuthenticationFailed: ClassDenied,
@@ -300,5 +300,5 @@ func TestCapsOfTheLanes(t *testing.T) {
 	c = offline(t, kgo.MaxVersions(nil))
 	require.Nil(t, c.laneCaps)
 	require.True(t, c.capsHave(12345))
-	require.True(t, c.capsAllowNewRules())
+	require.True(t, c.capsAllowTV2())
 }

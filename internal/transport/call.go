@@ -23,27 +23,27 @@ type Target struct {
 	node int32
 }
 
-// TxnCoordinator is the transaction coordinator of a transactional id.
+// TxnCoordinator is the transaction coordinator of a transactional ID.
 func TxnCoordinator(id string) Target { return Target{kind: targetTxn, id: id} }
 
-// ConfirmedTxnCoordinator is TxnCoordinator, looked up anew before each attempt, and named by
-// another broker than the coordinator itself.
+// ConfirmedTxnCoordinator is like TxnCoordinator, but the coordinator is looked up before
+// each attempt and must be confirmed by a different broker.
 //
-// It prevents this: the coordinator is frozen for some seconds, the cluster replaces it, and it
-// wakes up. Until it hears of its successor, it answers from its old state.
+// This guards against a coordinator that freezes for a few seconds, is replaced, and wakes
+// up. Until it learns of its successor, it responds from stale state.
 func ConfirmedTxnCoordinator(id string) Target { return Target{kind: targetTxnConfirmed, id: id} }
 
 // GroupCoordinator is the coordinator of a consumer or share group.
 func GroupCoordinator(group string) Target { return Target{kind: targetGroup, id: group} }
 
-// Node is the broker with this id. If its answer asks for another leader, the call ends with
-// ClassRefresh, because only the caller knows which partition it is about.
+// Node is the broker with the given ID. If the response calls for a new leader, the call
+// fails with ClassRefresh, because only the caller knows which partition to look up.
 func Node(id int32) Target { return Target{kind: targetNode, node: id} }
 
-// AnyNode is whichever broker answers.
+// AnyNode is any broker that responds.
 func AnyNode() Target { return Target{} }
 
-// keyvals returns the id or group of the target for a log line.
+// keyvals returns the target's transactional ID or group as log fields.
 func (t Target) keyvals() []any {
 	switch t.kind {
 	case targetTxn, targetTxnConfirmed:
@@ -54,64 +54,61 @@ func (t Target) keyvals() []any {
 	return nil
 }
 
-// Call is a request that is repeated until it is decided.
+// Call describes a request that is retried until it gets a definitive response.
 type Call struct {
-	// Target is where the request goes. A coordinator is looked up again
-	// when an answer asks for it.
+	// Target is the destination. A coordinator is looked up again when a response indicates
+	// that it has moved.
 	Target Target
 	// New returns a new request for each attempt: kgo may still read the
 	// request of an earlier one.
 	New func() kmsg.Request
-	// Code returns the error code of an answer, 0 for success, and the broker's
-	// message, if any. If an answer has many codes, the worst decides. If Code
-	// is nil, every answer is a success.
+	// Code extracts the error code (0 for success) and the broker's message, if any, from a
+	// response. If there are several codes, it returns the most severe. If Code is nil,
+	// every response is a success.
 	Code func(kmsg.Response) (code int16, message string)
 	// MaxVersion is the highest version that may be sent; 0 means no cap.
 	MaxVersion int16
-	// MinVersion is the lowest version that carries what the request says.
-	// If broker and client agree only on a lower one, nothing is sent and the
-	// error is kerr.UnsupportedVersion.
+	// MinVersion is the lowest version that can represent the request. If the negotiated
+	// version is lower, nothing is sent and the error is kerr.UnsupportedVersion.
 	MinVersion int16
-	// SharedAs, if set, lets calls with the same value share their attempts at a broker.
-	// It is for equal, read-only requests. Each answer is newer than the attempt that
-	// gets it, and must not be changed.
+	// SharedAs, if set, coalesces the attempts of calls with the same value and broker. Use
+	// it only for identical, read-only requests. A shared response is always newer than the
+	// attempt that receives it, and must not be modified.
 	SharedAs string
-	// Before, if set, is called right before each attempt is sent. An error ends
-	// the call with ClassFatal.
+	// Before, if set, is called just before each attempt is sent. An error fails the call
+	// with ClassFatal.
 	Before func(context.Context) error
-	// Give, if set, is called after each failed attempt that would be repeated. If
-	// it returns true, the call ends with the result that Give was passed.
+	// Give, if set, is called after each failed attempt that would be retried. If it
+	// returns true, retries stop and the call returns the result passed to Give.
 	Give func(Result) bool
-	// Again, if set, is called after the wait before each further attempt. If it
-	// returns false, the call ends with the result that Again was passed. It may
-	// do I/O with the context of the call.
+	// Again, if set, is called after the backoff, before each retry. If it returns false,
+	// the call returns the result passed to Again. It may do I/O using the call's context.
 	Again func(context.Context, Result) bool
 }
 
-// Result is how a call ended, over all its attempts.
+// Result is the outcome of a call across all its attempts.
 type Result struct {
-	// Resp is the last answer; nil if there was none.
+	// Resp is the last response, or nil if there was none.
 	Resp kmsg.Response
 	// Version is the version of the last request sent, -1 if none was.
 	Version int16
 	// Node is the broker of the last attempt, -1 if it was any or none.
 	Node int32
-	// Code is the code of the last answer.
+	// Code is the error code of the last response.
 	Code int16
-	// Err is nil on success. It wraps a *kerr.Error, a network error, or
-	// kgo.ErrClientClosed; when a context ended the call it wraps both the
-	// context's cause and the last error before that.
+	// Err is nil on success. Otherwise it wraps a *kerr.Error, a network error, or
+	// kgo.ErrClientClosed. If the call was canceled, it wraps both the context's cause and
+	// the preceding error.
 	Err error
-	// Class is the class of Err. When a context ended the call it is
-	// ClassUnknown if NoResponse, else ClassRetriable. A request that a broker
-	// answers with UNKNOWN_SERVER_ERROR for some seconds has the class of
-	// ClassifyLasting.
+	// Class classifies Err. If the call was canceled, it is ClassUnknown when NoResponse is
+	// set and ClassRetriable otherwise. If UNKNOWN_SERVER_ERROR persisted for several
+	// seconds, it is the result of ClassifyPersistent.
 	Class Class
 	// Sent is false only if no byte of any attempt left the process.
 	Sent bool
-	// NoResponse is true if an attempt that may have been sent got no answer,
-	// or one after which it may still have been applied. A later retriable
-	// answer does not clear it.
+	// NoResponse is true if an attempt that may have been sent got no response, or got an
+	// error despite which it may have been applied. A later retriable error does not clear
+	// it.
 	NoResponse bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int

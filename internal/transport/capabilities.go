@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// Names of the capabilities, as netclient has them.
+// Capability names, as exported by netclient.
 const (
 	CapTransactionsV2 = "KIP-890"
 	CapTwoPhaseCommit = "KIP-939 enable"
@@ -17,8 +17,9 @@ const (
 	CapTxnHeartbeat   = "KIP-1309"
 	CapTxnShareAcks   = "KIP-1289"
 	CapShareGroups    = "KIP-932"
-	// CapShareAcksHeld belongs to no KIP: records with staged acknowledgements stay locked
-	// until the transaction ends, whatever becomes of the lock, the member and the leader.
+	// CapShareAcksHeld is not part of any KIP: records with staged acknowledgements stay
+	// locked until the transaction ends, regardless of what happens to the lock, member or
+	// leader.
 	CapShareAcksHeld = "KIP-1289 held"
 )
 
@@ -27,13 +28,13 @@ const (
 	featureShareVersion       = "share.version"
 )
 
-// Supports reports whether every broker of the cluster has the capability, and the user's
-// version caps allow it. An error means that nothing is known, since some broker did not
-// answer in a few tries.
+// Supports reports whether every broker has the capability and the user's version caps
+// allow it. An error means that support is unknown because a broker did not respond after
+// several attempts.
 //
-// It asks every broker each time, because the cached versions may be out of date: a broker
-// restarts with another version, its idle connection ends, and kgo notices that only at the
-// next request.
+// Each call queries every broker because cached versions may be stale: when a broker
+// restarts with a different version, kgo does not notice the closed idle connection until
+// the next request.
 func (c *Client) Supports(ctx context.Context, capability string) (bool, error) {
 	has, err := c.requirement(capability)
 	if err != nil {
@@ -44,16 +45,16 @@ func (c *Client) Supports(ctx context.Context, capability string) (bool, error) 
 		return false, err
 	}
 	var (
-		asking  sync.WaitGroup
+		wg      sync.WaitGroup
 		support = make([]bool, len(nodes))
 		errs    = make([]error, len(nodes))
 	)
 	for i, node := range nodes {
-		asking.Go(func() { support[i], errs[i] = c.askSupport(ctx, node, has) })
+		wg.Go(func() { support[i], errs[i] = c.querySupport(ctx, node, has) })
 	}
-	asking.Wait()
+	wg.Wait()
 	for i := range nodes {
-		// One broker without the capability is enough, whatever the others would answer.
+		// One broker without the capability settles it, even if others failed to respond.
 		if errs[i] == nil && !support[i] {
 			return false, nil
 		}
@@ -66,7 +67,7 @@ func (c *Client) Supports(ctx context.Context, capability string) (bool, error) 
 	return len(nodes) > 0, nil
 }
 
-// SupportsSince is Supports, but a positive answer may be as old as age.
+// SupportsSince is like Supports, but reuses a positive result for up to age.
 func (c *Client) SupportsSince(ctx context.Context, capability string, age time.Duration) (bool, error) {
 	if at, ok := c.supported.Load(capability); ok && time.Since(at.(time.Time)) < age {
 		return true, nil
@@ -79,17 +80,17 @@ func (c *Client) SupportsSince(ctx context.Context, capability string, age time.
 	return ok, err
 }
 
-// supportTries is how often Supports asks a broker that does not answer.
+// supportTries is how many times Supports queries an unresponsive broker.
 const supportTries = 3
 
-// askSupport asks one broker for its versions, and returns what has says of them.
-func (c *Client) askSupport(ctx context.Context, node int32, has func(*NodeVersions) bool) (bool, error) {
+// querySupport fetches one broker's versions and applies has to them.
+func (c *Client) querySupport(ctx context.Context, node int32, has func(*NodeVersions) bool) (bool, error) {
 	for try := 1; ; try++ {
 		v, err := c.NodeVersions(ctx, node, true)
 		if err == nil {
 			return has(v), nil
 		}
-		if again, err := c.mayAskAgain(err); !again || ctx.Err() != nil || try == supportTries {
+		if again, err := c.canRetryLookup(err); !again || ctx.Err() != nil || try == supportTries {
 			return false, err
 		}
 		c.lookup.lazy.refreshBrokers()
@@ -99,8 +100,8 @@ func (c *Client) askSupport(ctx context.Context, node int32, has func(*NodeVersi
 	}
 }
 
-// requirement returns the function that tells from a broker's versions and features whether
-// it has the capability.
+// requirement returns a predicate that tests a broker's versions and features for the
+// capability.
 func (c *Client) requirement(capability string) (func(*NodeVersions) bool, error) {
 	proof, hasProof := c.drafts.proofs[capability]
 	proven := func(v *NodeVersions) bool {
@@ -117,7 +118,7 @@ func (c *Client) requirement(capability string) (func(*NodeVersions) bool, error
 	switch capability {
 	case CapTransactionsV2:
 		return func(v *NodeVersions) bool {
-			return c.capsAllowNewRules() && v.Feature(featureTransactionVersion) >= 2
+			return c.capsAllowTV2() && v.Feature(featureTransactionVersion) >= 2
 		}, nil
 	case CapTwoPhaseCommit, CapKeepPrepared:
 		return func(v *NodeVersions) bool {

@@ -17,7 +17,7 @@ import (
 )
 
 func TestSupports(t *testing.T) {
-	ask := func(t *testing.T, e *env, capability string) bool {
+	supports := func(t *testing.T, e *env, capability string) bool {
 		t.Helper()
 		ok, err := e.c.Supports(within(t), capability)
 		require.NoError(t, err)
@@ -48,7 +48,7 @@ func TestSupports(t *testing.T) {
 			announce: []func(*faultnet.Fault){apiKey(initProducerID, wire.TwoPhaseCommitVersion)},
 			want:     []bool{true, true, true, false, false, false, false},
 		},
-		"kept prepared": {
+		"keep prepared": {
 			announce: []func(*faultnet.Fault){feature(wire.KeepPreparedProof.Feature, 1), apiKey(initProducerID, wire.TwoPhaseCommitVersion)},
 			want:     []bool{true, true, true, true, false, false, false},
 		},
@@ -80,7 +80,7 @@ func TestSupports(t *testing.T) {
 			}
 			var got []bool
 			for _, capability := range all {
-				got = append(got, ask(t, e, capability))
+				got = append(got, supports(t, e, capability))
 			}
 			require.Equal(t, tc.want, got)
 		})
@@ -91,8 +91,8 @@ func TestSupports(t *testing.T) {
 		_, err := e.c.Brokers(within(t))
 		require.NoError(t, err)
 		e.announce(apiKey(initProducerID, wire.TwoPhaseCommitVersion))
-		require.True(t, ask(t, e, transport.CapTwoPhaseCommit))
-		// One broker restarts with an older version, which ends its connections.
+		require.True(t, supports(t, e, transport.CapTwoPhaseCommit))
+		// One broker restarts with an older version, which closes its connections.
 		e.nw.Reset()
 		for node := range int32(2) {
 			e.announce(apiKey(initProducerID, wire.TwoPhaseCommitVersion), atNode(node))
@@ -101,13 +101,13 @@ func TestSupports(t *testing.T) {
 		require.True(t, ok)
 		e.nw.Down(addr)
 		e.nw.Up(addr)
-		require.False(t, ask(t, e, transport.CapTwoPhaseCommit))
+		require.False(t, supports(t, e, transport.CapTwoPhaseCommit))
 	})
-	t.Run("noticed at once", func(t *testing.T) {
+	t.Run("noticed immediately", func(t *testing.T) {
 		e := start(t)
-		require.False(t, ask(t, e, transport.CapTwoPhaseCommit))
+		require.False(t, supports(t, e, transport.CapTwoPhaseCommit))
 		e.announce(apiKey(initProducerID, wire.TwoPhaseCommitVersion))
-		require.True(t, ask(t, e, transport.CapTwoPhaseCommit))
+		require.True(t, supports(t, e, transport.CapTwoPhaseCommit))
 	})
 	t.Run("not known while a broker is down", func(t *testing.T) {
 		e := start(t)
@@ -122,11 +122,11 @@ func TestSupports(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, ok, "the others suffice for a no")
 	})
-	t.Run("asked again when an answer is lost", func(t *testing.T) {
+	t.Run("retried when a response is lost", func(t *testing.T) {
 		e := start(t)
-		require.True(t, ask(t, e, transport.CapTransactionsV2))
+		require.True(t, supports(t, e, transport.CapTransactionsV2))
 		lost := e.fault(apiVersions, faultnet.CutAfter, atNode(1))
-		require.True(t, ask(t, e, transport.CapTransactionsV2))
+		require.True(t, supports(t, e, transport.CapTransactionsV2))
 		require.Equal(t, 1, lost.Hits())
 	})
 	t.Run("by other proofs", func(t *testing.T) {
@@ -139,17 +139,17 @@ func TestSupports(t *testing.T) {
 		require.Equal(t, int16(3095), e.c.DraftKey("TxnHeartbeat"))
 		require.Equal(t, int16(3093), e.c.DraftKey("TxnShareAcknowledge"))
 		require.Equal(t, int16(-1), e.c.DraftKey("AddShareAcksToTxn"))
-		require.False(t, ask(t, e, transport.CapTxnHeartbeat))
+		require.False(t, supports(t, e, transport.CapTxnHeartbeat))
 		e.announce(feature("transaction.version", 3), apiKey(3095, 0), apiKey(3093, 0))
-		require.True(t, ask(t, e, transport.CapTxnHeartbeat))
-		require.False(t, ask(t, e, transport.CapTxnShareAcks))
+		require.True(t, supports(t, e, transport.CapTxnHeartbeat))
+		require.False(t, supports(t, e, transport.CapTxnShareAcks))
 	})
 	t.Run("no such capability", func(t *testing.T) {
 		e := start(t)
 		_, err := e.c.Supports(within(t), "KIP-0")
 		require.ErrorContains(t, err, "KIP-0")
 	})
-	t.Run("until its context ends", func(t *testing.T) {
+	t.Run("until its context is done", func(t *testing.T) {
 		e := start(t)
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
@@ -177,8 +177,8 @@ func TestDraftOptions(t *testing.T) {
 		text       string
 	}{
 		"unknown":    {"KIP-1", wire.Proof{}, "no such capability"},
-		"settled":    {transport.CapShareGroups, wire.Proof{}, "settled"},
-		"no feature": {transport.CapTxnHeartbeat, wire.Proof{Keys: map[string]int16{"TxnHeartbeat": 3095}}, "prove nothing"},
+		"settled":    {transport.CapShareGroups, wire.Proof{}, "not a draft"},
+		"no feature": {transport.CapTxnHeartbeat, wire.Proof{Keys: map[string]int16{"TxnHeartbeat": 3095}}, "do not prove support"},
 		"level 0":    {transport.CapTxnHeartbeat, wire.Proof{Feature: "f", Keys: map[string]int16{"TxnHeartbeat": 3095}}, "level 0"},
 		"no key":     {transport.CapTxnHeartbeat, wire.Proof{Feature: "f", MinLevel: 1}, "no key"},
 		"request":    {transport.CapTxnHeartbeat, wire.Proof{Feature: "f", MinLevel: 1, Keys: map[string]int16{"Beat": 3095}}, "Beat"},

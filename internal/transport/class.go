@@ -1,6 +1,6 @@
 package transport
 
-// Class is what an answer means for the caller of a request.
+// Class categorizes a response by how the caller must handle it.
 type Class uint8
 
 const (
@@ -12,21 +12,21 @@ const (
 	ClassRefresh
 	// ClassAbortable: the transaction can no longer be committed. Abort it.
 	ClassAbortable
-	// ClassDenied: authorization was refused. Nothing changed; the call may
-	// be made again after the grant.
+	// ClassDenied: authorization failed. Nothing changed; the call can be retried once
+	// permission is granted.
 	ClassDenied
-	// ClassFatal: the producer id can no longer be used.
+	// ClassFatal: the producer ID can no longer be used.
 	ClassFatal
-	// ClassFenced: another owner has the transactional id, or the epoch is no
+	// ClassFenced: another owner has the transactional ID, or the epoch is no
 	// longer the current one.
 	ClassFenced
-	// ClassUnknown: the answer shows neither that a retry helps nor what happened.
+	// ClassUnknown: the response indicates neither the outcome nor that a retry would help.
 	ClassUnknown
-	// ClassUnsupported: the broker does not have the request or its version, or
-	// the user's version caps rule it out. Nothing was applied.
+	// ClassUnsupported: the broker does not support the request or its version, or the
+	// user's version caps exclude it. Nothing was applied.
 	ClassUnsupported
 	// ClassLost: the broker no longer has the client's group membership or share
-	// session. Begin another.
+	// session. Start a new one.
 	ClassLost
 )
 

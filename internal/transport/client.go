@@ -20,25 +20,24 @@ const closeBound = 2 * time.Second
 
 // Options configure a Client.
 type Options struct {
-	// Kgo are client-level options. netclient refuses all others.
+	// Kgo holds client-level options. netclient rejects all others.
 	Kgo []kgo.Opt
-	// Hooks are those that kgo would refuse, since they implement none of its
-	// interfaces. EachHook calls them after those of kgo.WithHooks.
+	// Hooks holds the hooks that kgo would reject because they implement none of its
+	// interfaces. EachHook visits them after those of kgo.WithHooks.
 	Hooks []kgo.Hook
 	// CoordinatorLanes and ProduceLanes are at least 1.
 	CoordinatorLanes int
 	ProduceLanes     int
-	// Drafts has the user's proofs by capability. The defaults are those that the
-	// embedded test cluster announces.
+	// Drafts holds the user's proofs by capability. The defaults match what the embedded
+	// test cluster advertises.
 	Drafts map[string]wire.Proof
-	// OnRetry and OnCoordinatorChange, if set, are called for each hook at
-	// each retry and each move of a transaction coordinator. They must not
-	// block.
+	// OnRetry and OnCoordinatorChange, if set, are called once per hook on every retry and
+	// every transaction coordinator change. They must not block.
 	OnRetry             func(kgo.Hook, Retry)
 	OnCoordinatorChange func(h kgo.Hook, id string, from, to int32)
 }
 
-// Retry is a failed attempt that will be repeated.
+// Retry is a failed attempt that will be retried.
 type Retry struct {
 	Key       int16
 	Node      int32 // -1: any, or none was found yet
@@ -50,8 +49,8 @@ type Retry struct {
 
 // Client owns the lanes. It is safe for concurrent use.
 type Client struct {
-	// Ahead returns how far the brokers' clock for locks is ahead of the local one. It is
-	// 0 but for the embedded test cluster, which sets Ahead before it returns a client.
+	// Ahead returns how far the brokers' lock clock is ahead of the local clock. It is 0
+	// except with the embedded test cluster, which sets Ahead before returning a client.
 	Ahead func() time.Duration
 
 	opts        Options
@@ -62,36 +61,36 @@ type Client struct {
 	minVersions *kversion.Versions // the user's kgo.MinVersions; nil: none
 	hooks       []kgo.Hook
 
-	backoff      func(n int) time.Duration // after the n-th failure in a row
+	backoff      func(n int) time.Duration // after the nth consecutive failure
 	busyBackoff  time.Duration             // the longest wait after CONCURRENT_TRANSACTIONS
-	lookupClient *kgo.Client               // of the look-up lane
+	lookupClient *kgo.Client               // of the lookup lane
 	lookup       *Lane
 	lanes        []*Lane
 	produceLanes []*ProduceLane
 	nextLane     atomic.Uint32
 	nextProduce  atomic.Uint32
 
-	coordinators coordinators
-	turns        turns
-	markerAskers sync.Map // of node id to *markerAsker
-	versions     versionCache
-	topics       topicCache
-	brokerMetas  sync.Map // of node id to kgo.BrokerMetadata
-	supported    sync.Map // of capability to when the cluster was last seen to have it
-	clusterID    atomic.Value
+	coordinators  coordinators
+	turns         turns
+	markerPollers sync.Map // node ID to *markerPoller
+	versions      versionCache
+	topics        topicCache
+	brokerMetas   sync.Map // node ID to kgo.BrokerMetadata
+	supported     sync.Map // capability to when the cluster was last seen to have it
+	clusterID     atomic.Value
 
-	ctx    context.Context // ends when Close begins
+	ctx    context.Context // canceled when Close begins
 	cancel context.CancelFunc
 
 	mu           sync.Mutex  // guards what follows
-	stopWatching func() bool // stops closing the client with the context of kgo.WithContext; nil: there is none
+	stopWatching func() bool // stops watching the kgo.WithContext context; nil if there is none
 	closed       bool
 	lazyClients  map[*lazyClient]struct{} // not closed yet
 	wg           sync.WaitGroup           // all goroutines; Go only under mu, while not closed
 	closeDone    chan struct{}            // closed when Close returns
 }
 
-// New makes a client. It does no I/O: connections are made at first use.
+// New creates a client. It does no I/O: connections are opened on first use.
 func New(o Options) (*Client, error) {
 	if o.CoordinatorLanes < 1 {
 		return nil, fmt.Errorf("%d coordinator lanes: at least 1 is needed", o.CoordinatorLanes)
@@ -132,7 +131,7 @@ func New(o Options) (*Client, error) {
 		c.produceLanes = append(c.produceLanes, &ProduceLane{c: c, lazy: newLazyClient(c)})
 	}
 	if ctx := value[context.Context](look, kgo.WithContext, nil); ctx != nil {
-		c.mu.Lock() // ctx may have ended, and Close run already
+		c.mu.Lock() // if ctx is already done, Close runs concurrently
 		c.stopWatching = context.AfterFunc(ctx, c.Close)
 		c.mu.Unlock()
 	}
@@ -212,7 +211,7 @@ func (c *Client) Close() {
 	select {
 	case <-joined:
 	case <-bound.C:
-		c.log.Log(kgo.LogLevelWarn, "closing the netclient took too long; its last requests end in the background", "bound", closeBound)
+		c.log.Log(kgo.LogLevelWarn, "timed out closing the netclient; remaining requests will finish in the background", "bound", closeBound)
 	}
 }
 
@@ -229,7 +228,7 @@ func (c *Client) EachHook(fn func(kgo.Hook)) {
 	}
 }
 
-// LookupClient returns the kgo client of the look-up lane. Only Close may close it.
+// LookupClient returns the kgo client of the lookup lane. Only Close may close it.
 func (c *Client) LookupClient() *kgo.Client { return c.lookupClient }
 
 // OptValue returns the value of a client-level kgo option, as kgo's OptValue.
@@ -247,11 +246,11 @@ func (c *Client) spawn(fn func()) bool {
 	return true
 }
 
-// sleep waits for d. If ctx ends first it returns the cause, and if stop is closed first,
-// kgo.ErrClientClosed.
+// sleep waits for d. It returns early with the cause if ctx is canceled, or with
+// kgo.ErrClientClosed if stop is closed.
 func sleep(ctx context.Context, d time.Duration, stop <-chan struct{}) error {
 	if ctx.Err() != nil {
-		return context.Cause(ctx) // also if there is nothing to wait for
+		return context.Cause(ctx) // even if there is nothing to wait for
 	}
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -265,8 +264,8 @@ func sleep(ctx context.Context, d time.Duration, stop <-chan struct{}) error {
 	}
 }
 
-// contextError is the error of a call whose context ended. It has the context's error and
-// cause, and the error of the last attempt before that.
+// contextError is returned by a call whose context is done. It wraps the context's error
+// and cause, and the error of the last attempt.
 type contextError struct {
 	ctx, cause error
 	last       error // may be nil
@@ -284,7 +283,7 @@ func (e *contextError) Error() string {
 	if e.last == nil {
 		return e.cause.Error()
 	}
-	return fmt.Sprintf("%v; the last attempt: %v", e.cause, e.last)
+	return fmt.Sprintf("%v; last attempt: %v", e.cause, e.last)
 }
 
 func (e *contextError) Unwrap() []error {

@@ -18,11 +18,11 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-func TestNewRefusesBadOptions(t *testing.T) {
+func TestNewRejectsBadOptions(t *testing.T) {
 	for name, o := range map[string]transport.Options{
 		"no coordinator lanes": {ProduceLanes: 1},
 		"no produce lanes":     {CoordinatorLanes: 1},
-		"what kgo refuses":     {CoordinatorLanes: 1, ProduceLanes: 1, Kgo: []kgo.Opt{kgo.SeedBrokers()}},
+		"what kgo rejects":     {CoordinatorLanes: 1, ProduceLanes: 1, Kgo: []kgo.Opt{kgo.SeedBrokers()}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := transport.New(o)
@@ -70,7 +70,7 @@ func TestClose(t *testing.T) {
 
 func TestCloseWithDeadBrokers(t *testing.T) {
 	for name, kill := range map[string]func(*faultnet.Net){
-		"that refuse":     (*faultnet.Net).DownAll,
+		"that are down":   (*faultnet.Net).DownAll,
 		"that are silent": (*faultnet.Net).BlackholeAll,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -128,13 +128,13 @@ func TestCloseIsBoundedWhateverTheDialerDoes(t *testing.T) {
 		t.Fatal("Close hangs")
 	}
 	require.Empty(t, done)
-	require.True(t, log.has("closing the netclient took too long; its last requests end in the background"))
+	require.True(t, log.has("timed out closing the netclient; remaining requests will finish in the background"))
 	close(stuck)
 	require.ErrorIs(t, (<-done).err, kgo.ErrClientClosed)
 }
 
 // The context of kgo.WithContext closes the whole client.
-func TestTheUsersContextEndsTheClient(t *testing.T) {
+func TestTheUsersContextClosesTheClient(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	e := start(t, kgo.WithContext(ctx))
 	require.NoError(t, e.c.Lane().Do(within(t), initCall("id")).Err)
@@ -144,7 +144,7 @@ func TestTheUsersContextEndsTheClient(t *testing.T) {
 	e.c.Close()
 }
 
-// metricsHook is like a plugin that registers its metrics when a kgo client is made. It can
+// metricsHook is like a plugin that registers its metrics when a kgo client is created. It can
 // do so only once.
 type metricsHook struct {
 	clients, closed       atomic.Int32
@@ -212,8 +212,8 @@ func TestBrokerMetadata(t *testing.T) {
 	require.Contains(t, e.cluster.ListenAddrs(), net.JoinHostPort(meta.Host, strconv.Itoa(int(meta.Port))))
 }
 
-// The context of kgo.WithContext may end before New is called.
-func TestNewWithAContextThatHasEnded(t *testing.T) {
+// The kgo.WithContext context may be canceled before New is called.
+func TestNewWithACanceledContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 20 {

@@ -25,7 +25,7 @@ func nodeIDs(resp *kmsg.MetadataResponse) []int32 {
 	return nodes
 }
 
-// metadata asks any broker for the brokers, and for the topics with the ids.
+// metadata queries any broker for the broker list and the topics with the given IDs.
 func (c *Client) metadata(ctx context.Context, ids [][16]byte) (*kmsg.MetadataResponse, error) {
 	call := Call{
 		Target: AnyNode(),
@@ -43,7 +43,7 @@ func (c *Client) metadata(ctx context.Context, ids [][16]byte) (*kmsg.MetadataRe
 		},
 	}
 	if len(ids) > 0 {
-		call.MinVersion = 12 // the first that takes ids
+		call.MinVersion = 12 // the first to support topic IDs
 	}
 	r := c.lookup.Do(ctx, call)
 	if r.Err != nil {
@@ -52,8 +52,8 @@ func (c *Client) metadata(ctx context.Context, ids [][16]byte) (*kmsg.MetadataRe
 	return r.Resp.(*kmsg.MetadataResponse), nil
 }
 
-// Brokers returns the node ids of the live brokers, as one of them knows them now. It
-// tries until one answers or ctx ends.
+// Brokers returns the node IDs of the live brokers, as currently known to one of them. It
+// retries until a broker responds or ctx is done.
 func (c *Client) Brokers(ctx context.Context) ([]int32, error) {
 	resp, err := c.metadata(ctx, nil)
 	if err != nil {
@@ -62,8 +62,8 @@ func (c *Client) Brokers(ctx context.Context) ([]int32, error) {
 	return nodeIDs(resp), nil
 }
 
-// TopicNames returns the names of topics by their ids, without those that do not exist or
-// that the user may not see.
+// TopicNames maps topic IDs to names, omitting topics that do not exist or that the user is
+// not authorized to describe.
 func (c *Client) TopicNames(ctx context.Context, ids [][16]byte) (map[[16]byte]string, error) {
 	resp, err := c.metadata(ctx, ids)
 	if err != nil {
@@ -78,7 +78,7 @@ func (c *Client) TopicNames(ctx context.Context, ids [][16]byte) (map[[16]byte]s
 	return names, nil
 }
 
-// ClusterID returns the id of the cluster. Only the first call asks a broker.
+// ClusterID returns the cluster ID, which is cached after the first successful call.
 func (c *Client) ClusterID(ctx context.Context) (string, error) {
 	if id, ok := c.clusterID.Load().(string); ok {
 		return id, nil
@@ -88,14 +88,14 @@ func (c *Client) ClusterID(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if resp.ClusterID == nil {
-		return "", errors.New("the cluster has no id")
+		return "", errors.New("the cluster has no ID")
 	}
 	c.clusterID.Store(*resp.ClusterID)
 	return *resp.ClusterID, nil
 }
 
-// BrokerMetadata returns the address and rack of a node that had a connection, and only its
-// id for another.
+// BrokerMetadata returns a node's address and rack. If the client has never dialed the
+// node, only the ID is set.
 func (c *Client) BrokerMetadata(node int32) kgo.BrokerMetadata {
 	if meta, ok := c.brokerMetas.Load(node); ok {
 		return meta.(kgo.BrokerMetadata)
@@ -103,8 +103,8 @@ func (c *Client) BrokerMetadata(node int32) kgo.BrokerMetadata {
 	return kgo.BrokerMetadata{NodeID: node}
 }
 
-// Ping returns nil if any broker answers. It asks each at most once. The error is that of
-// the last broker, or ctx's.
+// Ping returns nil if any broker responds, trying each at most once. Otherwise it returns
+// the last broker's error or the context's.
 func (c *Client) Ping(ctx context.Context) error {
 	err := c.LookupClient().Ping(ctx)
 	if err != nil && ctx.Err() != nil {
@@ -113,8 +113,9 @@ func (c *Client) Ping(ctx context.Context) error {
 	return err
 }
 
-// TopicMetadata is the call that asks any broker for topics, for all if none is named. Unlike
-// [Client.Topic] it caches nothing, and has no topic made.
+// TopicMetadata returns a call that queries any broker for the named topics, or for all
+// topics if none is named. Unlike [Client.Topic], it neither caches nor auto-creates
+// topics.
 func TopicMetadata(names ...string) Call {
 	return Call{
 		Target: AnyNode(),

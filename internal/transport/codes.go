@@ -6,10 +6,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// An answer may have a code for each partition. These functions choose the one that counts
+// A response may carry an error code per partition. These functions reduce them to one code
 // for the whole request.
 
-// WorseCode returns the code that leaves the caller of the request with less to do.
+// WorseCode returns the more severe of two error codes, that is, the less recoverable one.
 func WorseCode(key, a, b int16) int16 {
 	rank := func(code int16) int {
 		if code == kerr.OperationNotAttempted.Code {
@@ -33,11 +33,11 @@ func WorseCode(key, a, b int16) int16 {
 	return a
 }
 
-// CheckComplete returns the code and message, or others if the answer refuses nothing and
-// leaves partitions out: the broker may not have taken them.
-func CheckComplete(code int16, message string, answered, asked int) (int16, string) {
-	if code == 0 && answered < asked {
-		return kerr.UnknownServerError.Code, fmt.Sprintf("the answer covers only %d of %d partitions", answered, asked)
+// CheckComplete returns code and message unchanged, unless a successful response omits
+// partitions. That is reported as an error, because the broker may not have accepted them.
+func CheckComplete(code int16, message string, returned, requested int) (int16, string) {
+	if code == 0 && returned < requested {
+		return kerr.UnknownServerError.Code, fmt.Sprintf("the response covers only %d of %d partitions", returned, requested)
 	}
 	return code, message
 }

@@ -10,35 +10,35 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// confirmCoordinator looks up the transaction coordinator of id anew, for
-// [ConfirmedTxnCoordinator]. It asks until another broker than the coordinator itself names
-// it, or ctx ends.
+// confirmCoordinator looks up a transaction coordinator for [ConfirmedTxnCoordinator],
+// bypassing the cache. It retries until a broker other than the coordinator confirms it, or
+// ctx is done.
 func (c *Client) confirmCoordinator(ctx context.Context, id string) (int32, error) {
-	q := c.newQuestion(keyFindCoordinator, "brokers to name a coordinator")
+	retry := c.newRetrier(keyFindCoordinator, "brokers to confirm a coordinator")
 	for {
-		node, err := c.askAllForCoordinator(ctx, id)
+		node, err := c.queryAllForCoordinator(ctx, id)
 		if err == nil {
 			c.coordinators.txn.finish(id, node, nil)
-			q.wait.Over()
+			retry.wait.Over()
 			return node, nil
 		}
 		if ctx.Err() != nil {
-			return -1, newContextError(ctx, q.last)
+			return -1, newContextError(ctx, retry.last)
 		}
 		if le, ok := errors.AsType[*lookupError](err); !ok || !le.class.Retries() {
 			return -1, err
 		}
-		c.lookup.lazy.refreshBrokers() // those that do not answer may have moved
-		if err := q.again(ctx, -1, true, err, "transactional_id", id); err != nil {
+		c.lookup.lazy.refreshBrokers() // unresponsive brokers may have new addresses
+		if err := retry.backOff(ctx, -1, true, err, "transactional_id", id); err != nil {
 			return -1, err
 		}
 	}
 }
 
-// askAllForCoordinator asks all brokers at once who coordinates id, and returns the first
-// coordinator that another broker names. A broker that names itself counts only if there is
-// no other. An error is a *lookupError or kgo.ErrClientClosed.
-func (c *Client) askAllForCoordinator(ctx context.Context, id string) (int32, error) {
+// queryAllForCoordinator sends FindCoordinator to all brokers concurrently and returns the
+// first coordinator reported by a different broker. A broker that reports itself is trusted
+// only if it is the only broker. Any error is a *lookupError or kgo.ErrClientClosed.
+func (c *Client) queryAllForCoordinator(ctx context.Context, id string) (int32, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxHedged*hedgeDelay)
 	defer cancel()
 	cl, err := c.lookup.lazy.client()
@@ -49,15 +49,15 @@ func (c *Client) askAllForCoordinator(ctx context.Context, id string) (int32, er
 	if err != nil {
 		return -1, err
 	}
-	type answer struct {
+	type result struct {
 		from, coordinator int32
 		err               error
 	}
-	answers := make(chan answer, len(nodes))
+	results := make(chan result, len(nodes))
 	for _, node := range nodes {
 		running := c.spawn(func() {
-			coordinator, err := c.askForCoordinator(ctx, cl, node, id)
-			answers <- answer{node, coordinator, err}
+			coordinator, err := c.queryCoordinator(ctx, cl, node, id)
+			results <- result{node, coordinator, err}
 		})
 		if !running {
 			return -1, kgo.ErrClientClosed
@@ -66,7 +66,7 @@ func (c *Client) askAllForCoordinator(ctx context.Context, id string) (int32, er
 	last := errNoCoordinator(id)
 	for range nodes {
 		select {
-		case a := <-answers:
+		case a := <-results:
 			switch {
 			case errors.Is(a.err, kgo.ErrClientClosed):
 				return -1, a.err
@@ -82,9 +82,9 @@ func (c *Client) askAllForCoordinator(ctx context.Context, id string) (int32, er
 	return -1, last
 }
 
-// liveBrokers returns the brokers that one of them knows to be alive.
+// liveBrokers returns the live brokers according to any one broker.
 func (c *Client) liveBrokers(ctx context.Context) ([]int32, error) {
-	resp, err := askAnyBroker(ctx, c, func(ctx context.Context, to *kgo.Broker) (kmsg.Response, error) {
+	resp, err := queryAnyBroker(ctx, c, func(ctx context.Context, to *kgo.Broker) (kmsg.Response, error) {
 		return wire.Send(ctx, to, wire.Track(brokersRequest()))
 	})
 	switch {
@@ -96,8 +96,8 @@ func (c *Client) liveBrokers(ctx context.Context) ([]int32, error) {
 	return nodeIDs(resp.(*kmsg.MetadataResponse)), nil
 }
 
-// askForCoordinator asks one broker who coordinates id.
-func (c *Client) askForCoordinator(ctx context.Context, cl *kgo.Client, node int32, id string) (coordinator int32, err error) {
+// queryCoordinator sends FindCoordinator for a transactional ID to one broker.
+func (c *Client) queryCoordinator(ctx context.Context, cl *kgo.Client, node int32, id string) (coordinator int32, err error) {
 	t := wire.Track(findCoordinatorRequest(coordinatorTxn, []string{id}))
 	t.RequireVersion(1) // v0 has no type, and looks up a group
 	r, err := wire.Send(ctx, cl.Broker(int(node)), t)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// coordinators has the known coordinators of transactional ids and of groups.
+// coordinators caches transaction and group coordinators.
 type coordinators struct {
 	txn, group *coordinatorCache
 }
@@ -21,28 +21,29 @@ const (
 	coordinatorTxn   int8 = 1
 )
 
-// maxKnown bounds the cache. When it is full it is emptied, and the ids are looked up again, many
-// in one request.
+// maxKnown bounds the cache. A full cache is cleared, and IDs are looked up again in
+// batches.
 const maxKnown = 1 << 16
 
-// coordinatorCache has the coordinators of one type, and the queue of look-ups.
+// coordinatorCache holds the coordinators of one type and the queue of pending lookups.
 //
-// One request is in flight at a time, and all ids that are asked for meanwhile go into
-// the next one. So if many sessions start or lose their coordinator at once, that costs a
-// handful of requests. No caller's context ends a look-up, since others may wait for it.
+// One request is in flight at a time, and IDs queued in the meantime are batched into the
+// next. Many sessions starting or losing their coordinator together therefore cost only a
+// few requests. A caller's context never cancels a lookup, because others may be waiting
+// for it.
 type coordinatorCache struct {
 	c    *Client
 	kind int8
 
 	mu      sync.Mutex // guards what follows
 	known   map[string]cachedCoordinator
-	failed  map[string]error          // why the last look-up failed
+	failed  map[string]error          // why the last lookup failed
 	pending map[string]*pendingLookup // queued, or in a request
 	queue   []string
-	asking  bool // sendQueued runs
+	sending bool // sendQueued is running
 }
 
-// subject is the key of the ids in log lines.
+// subject returns the log key for this cache's IDs.
 func (cc *coordinatorCache) subject() string {
 	if cc.kind == coordinatorGroup {
 		return "group"
@@ -52,17 +53,17 @@ func (cc *coordinatorCache) subject() string {
 
 type cachedCoordinator struct {
 	node  int32
-	stale bool // to be looked up again; node only shows whether the coordinator has moved
+	stale bool // needs a new lookup; node is only used to detect a move
 }
 
-// pendingLookup is the look-up of one id. node and err may be read once done is closed.
+// pendingLookup is the lookup of one ID. node and err may be read once done is closed.
 type pendingLookup struct {
 	done chan struct{}
 	node int32
 	err  error
 }
 
-// lookupError is why a look-up found no coordinator.
+// lookupError describes a failed coordinator lookup.
 type lookupError struct {
 	class Class
 	sent  bool // the request may have reached a broker
@@ -83,8 +84,8 @@ func newCoordinatorCache(c *Client, kind int8) *coordinatorCache {
 	}
 }
 
-// find returns the coordinator of id. It asks until a broker names one or refuses, ctx
-// ends, or the client is closed.
+// find returns the coordinator for an ID. It retries until a broker returns a coordinator
+// or a non-retriable error, ctx is done, or the client is closed.
 func (cc *coordinatorCache) find(ctx context.Context, id string) (int32, error) {
 	cc.mu.Lock()
 	p, ok := cc.known[id]
@@ -99,11 +100,12 @@ func (cc *coordinatorCache) find(ctx context.Context, id string) (int32, error) 
 	return found[id], nil
 }
 
-// findAll is find for many ids. With an error it returns the coordinators that it found.
+// findAll is like find for multiple IDs. On error, it also returns the coordinators found
+// so far.
 func (cc *coordinatorCache) findAll(ctx context.Context, ids []string) (map[string]int32, error) {
 	found := make(map[string]int32, len(ids))
-	var refused []error
-	q := cc.c.newQuestion(keyFindCoordinator, "a coordinator")
+	var rejected []error
+	retry := cc.c.newRetrier(keyFindCoordinator, "a coordinator")
 	for {
 		waits := cc.enqueue(ids, found)
 		var again []string
@@ -113,7 +115,7 @@ func (cc *coordinatorCache) findAll(ctx context.Context, ids []string) (map[stri
 			select {
 			case <-l.done:
 			case <-ctx.Done():
-				return found, newContextError(ctx, q.last)
+				return found, newContextError(ctx, retry.last)
 			case <-cc.c.Done():
 				return found, kgo.ErrClientClosed
 			}
@@ -124,26 +126,26 @@ func (cc *coordinatorCache) findAll(ctx context.Context, ids []string) (map[stri
 			case errors.As(l.err, &le) && le.class.Retries():
 				again, last, sent = append(again, id), l.err, sent || le.sent
 			default:
-				refused = append(refused, l.err)
+				rejected = append(rejected, l.err)
 			}
 		}
 		if len(again) == 0 {
-			q.wait.Over()
-			return found, errors.Join(refused...)
+			retry.wait.Over()
+			return found, errors.Join(rejected...)
 		}
 		ids = again
 		about := []any{cc.subject(), ids[0]}
 		if len(ids) > 1 {
 			about = append(about, "others", len(ids)-1)
 		}
-		if err := q.again(ctx, -1, sent, last, about...); err != nil {
+		if err := retry.backOff(ctx, -1, sent, last, about...); err != nil {
 			return found, err
 		}
 	}
 }
 
-// enqueue adds the known coordinators to found. It queues a look-up for the other ids, and
-// returns those look-ups.
+// enqueue adds the known coordinators to found. It queues a lookup for the other IDs, and
+// returns those lookups.
 func (cc *coordinatorCache) enqueue(ids []string, found map[string]int32) map[string]*pendingLookup {
 	waits := make(map[string]*pendingLookup)
 	cc.mu.Lock()
@@ -161,25 +163,25 @@ func (cc *coordinatorCache) enqueue(ids []string, found map[string]int32) map[st
 		}
 		waits[id] = l
 	}
-	if len(cc.queue) > 0 && !cc.asking {
+	if len(cc.queue) > 0 && !cc.sending {
 		// If the client is closed, nothing runs, and findAll returns because of Done.
-		cc.asking = cc.c.spawn(cc.sendQueued)
+		cc.sending = cc.c.spawn(cc.sendQueued)
 	}
 	return waits
 }
 
-// dequeue returns the ids for the next request, none if sendQueued is to return.
+// dequeue returns the IDs for the next request, or none if sendQueued should exit.
 func (cc *coordinatorCache) dequeue() []string {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	n := min(len(cc.queue), maxLookups)
 	ids := cc.queue[:n:n]
 	cc.queue = cc.queue[n:]
-	cc.asking = n > 0
+	cc.sending = n > 0
 	return ids
 }
 
-// finish ends the look-up of id with a node or an error.
+// finish completes the lookup of an ID with a node or an error.
 func (cc *coordinatorCache) finish(id string, node int32, err error) {
 	cc.mu.Lock()
 	l := cc.pending[id]
@@ -210,8 +212,9 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 	}
 }
 
-// forget makes the next find of id look it up again, if the cache still says node. It will
-// ask another broker: the last one may go on to name the old coordinator for long.
+// forget marks an ID's cached coordinator as stale if it is still node. The next lookup
+// uses a different broker, because the previous one may keep reporting the old coordinator
+// for a long time.
 func (cc *coordinatorCache) forget(id string, node int32) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
@@ -221,15 +224,15 @@ func (cc *coordinatorCache) forget(id string, node int32) {
 	}
 }
 
-// Coordinators looks up the transaction coordinators of many ids, with few requests. It
-// tries until all are found, ctx ends, or the broker refuses some. With an error it returns
-// the coordinators that it found.
+// Coordinators looks up the transaction coordinators of many IDs in batches. It retries
+// until all are found, ctx is done, or the broker rejects some. On error, it also returns
+// the coordinators found so far.
 func (c *Client) Coordinators(ctx context.Context, ids []string) (map[string]int32, error) {
 	return c.coordinators.txn.findAll(ctx, ids)
 }
 
-// GroupCoordinatorErr returns why the last look-up of a group's coordinator failed, nil if
-// it did not.
+// GroupCoordinatorErr returns the error, if any, from the last lookup of a group's
+// coordinator.
 func (c *Client) GroupCoordinatorErr(group string) error {
 	cc := c.coordinators.group
 	cc.mu.Lock()
@@ -237,7 +240,7 @@ func (c *Client) GroupCoordinatorErr(group string) error {
 	return cc.failed[group]
 }
 
-// reportMove logs that a transactional id has another coordinator, and calls the user's hooks.
+// reportMove logs a transaction coordinator change and calls the user's hooks.
 func (c *Client) reportMove(id string, from, to int32) {
 	c.log.Log(kgo.LogLevelInfo, "transaction coordinator moved", "transactional_id", id, "from", from, "to", to)
 	if c.opts.OnCoordinatorChange != nil {
@@ -245,7 +248,7 @@ func (c *Client) reportMove(id string, from, to int32) {
 	}
 }
 
-// errNoCoordinator is the error if an answer has no node for id.
+// errNoCoordinator returns the error for a response that has no node for an ID.
 func errNoCoordinator(id string) error {
-	return &lookupError{ClassRetriable, true, fmt.Errorf("the broker's answer names none for %q: %w", id, kerr.CoordinatorNotAvailable)}
+	return &lookupError{ClassRetriable, true, fmt.Errorf("the response has no coordinator for %q: %w", id, kerr.CoordinatorNotAvailable)}
 }

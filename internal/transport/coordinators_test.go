@@ -44,7 +44,7 @@ func TestCoordinatorsAreLookedUpInBatches(t *testing.T) {
 
 func TestCallsShareTheirLookups(t *testing.T) {
 	e := start(t)
-	// All others wait in the queue while the first look-up is in flight.
+	// All others wait in the queue while the first lookup is in flight.
 	held := e.fault(findCoord, faultnet.DelayRequest)
 	var calls, begun sync.WaitGroup
 	lane := e.c.Lane()
@@ -63,13 +63,13 @@ func TestCallsShareTheirLookups(t *testing.T) {
 	begun.Wait()
 	held.Release()
 	calls.Wait()
-	require.LessOrEqual(t, e.nw.Requests(findCoord), 12, "a handful for 2,000 ids")
+	require.LessOrEqual(t, e.nw.Requests(findCoord), 12, "a handful for 2,000 IDs")
 }
 
 func TestCoordinatorsOfOldBrokers(t *testing.T) {
 	for name, v := range map[string]*kversion.Versions{
 		"Kafka 0.11": kversion.V0_11_0(), // FindCoordinator v1
-		"Kafka 2.8":  kversion.V2_8_0(),  // v3, the last with one id a request
+		"Kafka 2.8":  kversion.V2_8_0(),  // v3, the last with one ID per request
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, side := range []string{"broker", "both"} {
@@ -150,7 +150,7 @@ func TestDoLooksUpAgainWhenTheCoordinatorIsDead(t *testing.T) {
 	require.Equal(t, now, r.Node)
 }
 
-// A node that restarts at another address keeps its id.
+// A node that restarts at another address keeps its ID.
 func TestDoFindsANodeAtItsNewAddress(t *testing.T) {
 	e := start(t)
 	lane := e.c.Lane()
@@ -200,7 +200,7 @@ func TestLookupsEnd(t *testing.T) {
 		code  *kerr.Error
 		class transport.Class
 	}{
-		"refused":       {kerr.TransactionalIDAuthorizationFailed, transport.ClassDenied},
+		"rejected":      {kerr.TransactionalIDAuthorizationFailed, transport.ClassDenied},
 		"impossible":    {kerr.InvalidRequest, transport.ClassFatal},
 		"in some other": {kerr.PolicyViolation, transport.ClassUnknown},
 	} {
@@ -213,7 +213,7 @@ func TestLookupsEnd(t *testing.T) {
 			require.False(t, r.Sent)
 			require.Equal(t, 1, e.nw.Requests(findCoord))
 
-			// The refusal is not cached: the right may have been granted since.
+			// The error is not cached: the ACL may have been granted since.
 			require.NoError(t, e.c.Lane().Do(within(t), initCall("id")).Err)
 		})
 	}
@@ -234,11 +234,11 @@ func TestLookupsEnd(t *testing.T) {
 	})
 }
 
-func TestLookupsSurviveOddAnswers(t *testing.T) {
+func TestLookupsSurviveOddResponses(t *testing.T) {
 	for name, change := range map[string]func(*kmsg.FindCoordinatorResponse){
 		"nothing":    func(r *kmsg.FindCoordinatorResponse) { r.Coordinators = nil },
 		"no node":    func(r *kmsg.FindCoordinatorResponse) { r.Coordinators[0].NodeID = -1 },
-		"another id": func(r *kmsg.FindCoordinatorResponse) { r.Coordinators[0].Key = "not asked for" },
+		"another ID": func(r *kmsg.FindCoordinatorResponse) { r.Coordinators[0].Key = "not requested" },
 		"message": func(r *kmsg.FindCoordinatorResponse) {
 			r.Coordinators[0].ErrorCode, r.Coordinators[0].ErrorMessage = 15, kmsg.StringPtr("soon")
 		},
@@ -255,23 +255,23 @@ func TestLookupsSurviveOddAnswers(t *testing.T) {
 	}
 }
 
-func TestLookupsAskAnotherBroker(t *testing.T) {
+func TestLookupsTryAnotherBroker(t *testing.T) {
 	e := start(t)
 	cut := e.fault(findCoord, faultnet.CutBefore)
 	require.NoError(t, e.c.Lane().Do(within(t), initCall("id")).Err)
 	require.Equal(t, 1, cut.Hits())
-	var asked []string
+	var queried []string
 	for _, r := range e.nw.Log() {
 		if r.Key == findCoord {
-			asked = append(asked, r.Addr)
+			queried = append(queried, r.Addr)
 		}
 	}
-	require.Len(t, asked, 2)
-	require.NotEqual(t, asked[0], asked[1])
+	require.Len(t, queried, 2)
+	require.NotEqual(t, queried[0], queried[1])
 	require.True(t, e.retried()[0].MaybeSent)
 }
 
-func TestALookupOutlivesWhoAskedForIt(t *testing.T) {
+func TestALookupOutlivesItsCaller(t *testing.T) {
 	e := start(t)
 	held := e.fault(findCoord, faultnet.Delay)
 	ctx, cancel := context.WithCancel(within(t))
@@ -283,7 +283,7 @@ func TestALookupOutlivesWhoAskedForIt(t *testing.T) {
 	require.ErrorIs(t, <-first, context.Canceled)
 	held.Release()
 	require.NoError(t, <-second)
-	require.Equal(t, 1, e.nw.Requests(findCoord), "the second joined the first one's look-up")
+	require.Equal(t, 1, e.nw.Requests(findCoord), "the second joined the first one's lookup")
 }
 
 func TestLookupsEndWithTheClient(t *testing.T) {
@@ -330,7 +330,7 @@ func describeTxn(to transport.Target, id string) transport.Call {
 	}
 }
 
-// The old coordinator of an id may not know its successor yet, and still name itself. Other
+// The old coordinator of an ID may not know its successor yet, and still name itself. Other
 // brokers name the successor.
 func TestConfirmedCoordinatorIsNamedByAnotherBroker(t *testing.T) {
 	e := start(t)

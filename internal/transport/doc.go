@@ -1,24 +1,26 @@
-// Package transport sends the requests of this module. It has the kgo clients
-// behind a netclient ("lanes"), the look-ups of coordinators, versions,
-// features and topics, and the table that says what each answer means.
+// Package transport sends this module's requests. It contains the kgo clients
+// behind a netclient ("lanes"), the lookups of coordinators, versions, features
+// and topics, and the retry table that classifies responses.
 //
 // # Lanes
 //
-// A kgo client writes one request at a time to a broker, whatever connection
-// it uses, and a broker answers the requests of a connection in order. So in
-// one client, an EndTxn would wait behind a Produce. Requests to coordinators
-// therefore have lanes of their own, and so have Produce, share sessions and
-// look-ups. A lane is one kgo client, made at its first use.
+// A kgo client writes one request at a time to a broker, across all its
+// connections, and a broker responds to the requests on a connection in order.
+// With a single client, an EndTxn would queue behind a Produce. Coordinator
+// requests, Produce, share sessions and lookups therefore use separate lanes. A
+// lane is one kgo client, created on first use.
 //
-// # What was sent
+// # Sent and unsent requests
 //
-// A request counts as sent once its AppendTo has run. Before that, no byte of
-// it can have left the process. After that the broker may apply it, whatever
-// error the caller gets. [Result] says which it was, over all attempts.
+// A request counts as sent once its AppendTo has run. Before that, none of its
+// bytes can have left the process. Afterward, the broker may apply it
+// regardless of the error the caller gets. [Result] reports whether any attempt
+// was sent.
 //
 // # Contexts
 //
-// A context limits the wait and the retries. It never takes back a request
-// that was sent. No caller's context reaches a Produce or a Fetch: when it
-// ends, kgo closes the connection, and all requests in flight on it fail.
+// A context bounds waiting and retries. Canceling it does not undo a request
+// that was sent. A caller's context is never passed to a Produce or Fetch,
+// because on cancellation kgo closes the connection and fails all requests in
+// flight on it.
 package transport

@@ -8,8 +8,8 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// defaultProofs are what the brokers must announce where the user gives no proof
-// (netclient.DraftAPI).
+// defaultProofs lists what brokers must advertise unless the user overrides it with
+// netclient.DraftAPI.
 var defaultProofs = map[string]wire.Proof{
 	CapKeepPrepared:  wire.KeepPreparedProof,
 	CapTxnHeartbeat:  wire.TxnHeartbeatProof,
@@ -17,8 +17,8 @@ var defaultProofs = map[string]wire.Proof{
 	CapShareAcksHeld: wire.ShareAcksHeldProof,
 }
 
-// drafts are the proofs of a client, the user's and the default ones, and the keys that
-// follow from them.
+// drafts holds a client's proofs, both user-supplied and default, and the API keys derived
+// from them.
 type drafts struct {
 	proofs    map[string]wire.Proof // by capability
 	keys      map[string]int16      // by the name of the request
@@ -37,7 +37,7 @@ func newDrafts(user map[string]wire.Proof) (drafts, error) {
 		for _, request := range slices.Sorted(maps.Keys(d.proofs[name].Keys)) {
 			key := d.proofs[name].Keys[request]
 			if other, taken := d.tableKeys[key]; taken {
-				return drafts{}, fmt.Errorf("draft of %s: key %d is given to both %s and %s", name, key, KeyName(other), request)
+				return drafts{}, fmt.Errorf("draft of %s: key %d is assigned to both %s and %s", name, key, KeyName(other), request)
 			}
 			d.keys[request], d.tableKeys[key] = key, defaultProofs[name].Keys[request]
 		}
@@ -45,12 +45,12 @@ func newDrafts(user map[string]wire.Proof) (drafts, error) {
 	return d, nil
 }
 
-// checkProof refuses a proof that does not fit its capability.
+// checkProof validates a proof against its capability.
 func checkProof(name string, p wire.Proof) error {
 	switch name {
 	case CapTwoPhaseCommit, CapKeepPrepared, CapTxnHeartbeat, CapTxnShareAcks:
 	case CapTransactionsV2, CapShareGroups:
-		return fmt.Errorf("draft of %s: Kafka has settled its numbers", name)
+		return fmt.Errorf("draft of %s: not a draft: the capability is already part of Kafka", name)
 	default:
 		return fmt.Errorf("draft of %q: no such capability", name)
 	}
@@ -58,7 +58,7 @@ func checkProof(name string, p wire.Proof) error {
 	requests := slices.Sorted(maps.Keys(defaultKeys))
 	switch {
 	case p.Feature == "":
-		return fmt.Errorf("draft of %s: Feature is empty, and keys alone prove nothing", name)
+		return fmt.Errorf("draft of %s: Feature is empty; API keys alone do not prove support", name)
 	case p.MinLevel < 1:
 		return fmt.Errorf("draft of %s: MinLevel must be at least 1: every cluster has level %d of %s", name, p.MinLevel, p.Feature)
 	case len(requests) > 0 && len(p.Keys) == 0:
@@ -68,7 +68,7 @@ func checkProof(name string, p wire.Proof) error {
 		defaultKey, known := defaultKeys[request]
 		switch {
 		case !known:
-			return fmt.Errorf("draft of %s: unknown request %q; it has %v", name, request, requests)
+			return fmt.Errorf("draft of %s: unknown request %q; valid requests are %v", name, request, requests)
 		case key < 0:
 			return fmt.Errorf("draft of %s: key %d of %s is negative", name, key, request)
 		case key != defaultKey && hasRows(key), key == keyJoinGroup, key == keySyncGroup:
@@ -87,7 +87,7 @@ func (c *Client) DraftKey(request string) int16 {
 	return -1
 }
 
-// tableKey returns the key under which the retry table has the rows of a request.
+// tableKey returns the key under which the retry table lists a request.
 func (c *Client) tableKey(key int16) int16 {
 	if k, ok := c.drafts.tableKeys[key]; ok {
 		return k
@@ -95,7 +95,7 @@ func (c *Client) tableKey(key int16) int16 {
 	return key
 }
 
-// keyName is KeyName for a key on the wire, which may be the user's for a draft.
+// keyName is like KeyName, but also recognizes user-assigned draft keys.
 func (c *Client) keyName(key int16) string { return KeyName(c.tableKey(key)) }
 
 func (c *Client) classify(key, code int16) Row { return rowFor(c.tableKey(key), code) }

@@ -10,26 +10,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ErrLeaderMoved is the error of a Fetch that went to a node which does not lead the partition.
-// RefreshTopics finds the new leader.
+// ErrLeaderMoved is returned by Fetch if the node is not the partition leader. Call
+// RefreshTopics to find the new leader.
 var ErrLeaderMoved = errors.New("the partition has moved to another leader")
 
 // Position is where a Fetch begins to read.
 type Position struct {
 	Topic string
-	// TopicID, if set, makes sure that the topic is still the same one. Otherwise one that
-	// was made anew under the name is read.
+	// TopicID, if set, guards against reading a topic that was recreated under the same
+	// name.
 	TopicID   [16]byte
 	Partition int32
 	Offset    int64
 }
 
-// maxFetchBytes is how much a Fetch returns at most, unless a single batch is larger.
+// maxFetchBytes limits the size of a Fetch response, unless a single batch is larger.
 const maxFetchBytes = 1 << 20
 
-// Fetch reads one piece of a partition from its leader: all records, also those of open and of
-// aborted transactions, and the markers of transactions. It returns the offset after them. If
-// there is nothing yet, the broker waits for something, as long as wait.
+// Fetch reads one chunk of a partition from its leader and returns it with the next offset.
+// It includes transaction markers and the records of open and aborted transactions. If no
+// data is available, the broker blocks for up to wait.
 func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait time.Duration) (kgo.FetchPartition, int64, error) {
 	var none kgo.FetchPartition
 	call := Call{
@@ -69,7 +69,7 @@ func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait ti
 			return fp, next, fp.Err
 		}
 	}
-	return none, 0, errors.New("the broker's answer does not include the partition")
+	return none, 0, errors.New("the Fetch response does not include the partition")
 }
 
 func fetchCode(r kmsg.Response) (int16, string) {
@@ -85,8 +85,8 @@ func fetchCode(r kmsg.Response) (int16, string) {
 	return 0, ""
 }
 
-// TxnMarker reports whether a record is the marker of a transaction, and then whether that was
-// committed.
+// TxnMarker reports whether r is a transaction marker and, if so, whether it is a commit
+// marker.
 func TxnMarker(r *kgo.Record) (committed, ok bool) {
 	if !r.Attrs.IsControl() || len(r.Key) < 4 {
 		return false, false

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// askAnyBroker sends a request on the look-up lane to any broker, and also to others if that
-// one does not answer soon. The next call begins with another broker if this one failed.
-func askAnyBroker[R any](ctx context.Context, c *Client, send func(context.Context, *kgo.Broker) (R, error)) (R, error) {
+// queryAnyBroker sends a request to any broker on the lookup lane, hedging to other brokers
+// if the first is slow. After a failure, the next call starts with a different broker.
+func queryAnyBroker[R any](ctx context.Context, c *Client, send func(context.Context, *kgo.Broker) (R, error)) (R, error) {
 	lc := c.lookup.lazy
 	cl, err := lc.client()
 	if err != nil {
@@ -29,50 +29,50 @@ func askAnyBroker[R any](ctx context.Context, c *Client, send func(context.Conte
 }
 
 const (
-	// hedgeDelay is how long hedged waits for one broker before it asks another one too.
-	// Many callers wait for such answers, and a broker that does not answer would hold
-	// them up for kgo's time limit, 10 s and more.
+	// hedgeDelay is how long hedged waits for one broker before also trying another. Many
+	// callers share these responses, and an unresponsive broker would block them for kgo's
+	// timeout of 10 s or more.
 	hedgeDelay = time.Second
 	maxHedged  = 3
 )
 
-// hedged puts a question that any broker can answer. It calls ask, and calls it again for
-// each hedgeDelay without an answer, but no more often than there are brokers. It returns
-// the first answer without an error, or the last error if there is none.
+// hedged sends a request that any broker can serve. It calls send, and calls it again after
+// each hedgeDelay without a response, at most once per broker. It returns the first
+// successful response, or the last error if all calls fail.
 //
-// Calls of ask may overlap. Each gets the number of calls before it, and a context that
-// ends when hedged returns.
-func hedged[R any](ctx context.Context, c *Client, cl *kgo.Client, ask func(ctx context.Context, before int) (R, error)) (R, error) {
+// Calls to send may overlap. Each receives the number of earlier calls and a context that
+// is canceled when hedged returns.
+func hedged[R any](ctx context.Context, c *Client, cl *kgo.Client, send func(ctx context.Context, before int) (R, error)) (R, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	type answer struct {
+	type result struct {
 		resp R
 		err  error
 	}
 	brokers := max(len(cl.DiscoveredBrokers()), len(cl.SeedBrokers()))
-	answers := make(chan answer, maxHedged)
-	asked, unanswered := 0, 0
+	results := make(chan result, maxHedged)
+	started, inFlight := 0, 0
 	next := time.NewTimer(0)
 	defer next.Stop()
 	for {
 		select {
 		case <-next.C:
-			before := asked
+			before := started
 			running := c.spawn(func() {
-				resp, err := ask(ctx, before)
-				answers <- answer{resp, err}
+				resp, err := send(ctx, before)
+				results <- result{resp, err}
 			})
-			if !running && unanswered == 0 {
+			if !running && inFlight == 0 {
 				return *new(R), kgo.ErrClientClosed
 			}
 			if running {
-				asked, unanswered = asked+1, unanswered+1
+				started, inFlight = started+1, inFlight+1
 			}
-			if running && asked < min(maxHedged, brokers) {
+			if running && started < min(maxHedged, brokers) {
 				next.Reset(hedgeDelay)
 			}
-		case a := <-answers:
-			if unanswered--; a.err == nil || unanswered == 0 {
+		case a := <-results:
+			if inFlight--; a.err == nil || inFlight == 0 {
 				return a.resp, a.err
 			}
 		}

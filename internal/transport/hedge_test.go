@@ -11,13 +11,13 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// If a broker does not answer, another one is asked after a second, and not only after kgo's
-// time limit.
-func TestOtherBrokersAreAskedIfOneDoesNotAnswer(t *testing.T) {
+// If a broker does not respond, another is tried after a second rather than after kgo's
+// timeout.
+func TestOtherBrokersAreTriedIfOneDoesNotRespond(t *testing.T) {
 	for _, tt := range []struct {
-		name string
-		key  int16
-		ask  func(*env) error
+		name  string
+		key   int16
+		query func(*env) error
 	}{
 		{"coordinators", findCoord, func(e *env) error { _, err := e.c.Coordinators(within(e.t), []string{"id"}); return err }},
 		{"topics", int16(kmsg.Metadata), func(e *env) error { _, err := e.c.Topic(within(e.t), "t"); return err }},
@@ -30,7 +30,7 @@ func TestOtherBrokersAreAskedIfOneDoesNotAnswer(t *testing.T) {
 			require.NoError(t, err)
 			silent := e.fault(tt.key, faultnet.DelayRequest)
 			begun := time.Now()
-			require.NoError(t, tt.ask(e))
+			require.NoError(t, tt.query(e))
 			require.Less(t, time.Since(begun), 8*time.Second, "two seconds before the limit of a load")
 			require.Equal(t, 1, silent.Hits())
 			silent.Release()

@@ -7,8 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// watcher is a hook of every kgo client. When a connection begins or ends, it drops what is
-// known of the broker's versions: the broker may have restarted with others.
+// watcher is a hook installed on every kgo client. It invalidates a broker's cached
+// versions when a connection opens or closes, because the broker may have restarted with
+// different ones.
 type watcher struct{ c *Client }
 
 func (w watcher) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, _ net.Conn, _ error) {
@@ -20,9 +21,9 @@ func (w watcher) OnBrokerDisconnect(meta kgo.BrokerMetadata, _ net.Conn) {
 	w.c.versions.forget(meta.NodeID)
 }
 
-// forwarder is the hook of every lane but the look-up lane, which has the user's own hooks. It
-// passes them the events of connections and requests, but not that a kgo client was made or
-// closed: plugins for metrics register themselves at that, and panic if they do it twice.
+// forwarder is the hook on every lane except the lookup lane, which has the user's hooks
+// installed directly. It forwards connection and request events, but not client creation or
+// close: metrics plugins register on creation and panic if they register twice.
 type forwarder struct {
 	watcher
 	connect    []kgo.HookBrokerConnect

@@ -2,7 +2,7 @@ package transport
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// Keys of the requests that this package knows. Those of drafts are in package wire.
+// API keys used by this package. Draft keys are in package wire.
 const (
 	keyProduce              int16 = 0
 	keyFetch                int16 = 1
@@ -34,7 +34,7 @@ const (
 	codeTxnCoordinatorFenced    int16 = 52
 )
 
-// KeyName returns the name of a request, also that of a draft.
+// KeyName returns the name of a request, including draft requests.
 func KeyName(key int16) string {
 	for _, proof := range defaultProofs {
 		for name, draft := range proof.Keys {

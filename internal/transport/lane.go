@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Lane is one kgo client for requests to coordinators, for look-ups, or for the share
+// Lane is one kgo client for requests to coordinators, for lookups, or for the share
 // sessions of one consumer. It has one connection to each broker that it sends to. It is
 // safe for concurrent use.
 type Lane struct {
@@ -18,27 +18,27 @@ type Lane struct {
 
 func (c *Client) newLane() *Lane { return &Lane{c: c, lazy: newLazyClient(c)} }
 
-// Lane returns a coordinator lane, the next one at each call. A session keeps its lane, so
-// that its requests arrive in order.
+// Lane returns a coordinator lane, chosen round-robin. A session stays on one lane so that
+// its requests arrive in order.
 func (c *Client) Lane() *Lane {
 	return c.lanes[(c.nextLane.Add(1)-1)%uint32(len(c.lanes))]
 }
 
-// Lookup returns the look-up lane, for read-only requests.
+// Lookup returns the lookup lane, for read-only requests.
 func (c *Client) Lookup() *Lane { return c.lookup }
 
-// OwnLane makes a coordinator lane that nobody else uses. The returned function closes it and
-// may be called more than once. Calls on a closed lane fail with kgo.ErrClientClosed. Close of
-// the client closes the lane too.
+// OwnLane creates a dedicated coordinator lane. The returned function closes it and is
+// idempotent. Calls on a closed lane fail with kgo.ErrClientClosed. Closing the client also
+// closes the lane.
 func (c *Client) OwnLane() (l *Lane, closeLane func()) {
 	l = c.newLane()
 	return l, l.lazy.close
 }
 
-// shareIdle keeps a share consumer's connections open: when the connection that made a share
-// session ends, the broker forgets the session and releases its records. A broker ends an idle
-// connection after ten minutes by default (connections.max.idle.ms), and kgo allows no more
-// than this.
+// shareIdle keeps a share consumer's connections open: when the connection that created a
+// share session closes, the broker drops the session and releases its records. Brokers
+// close idle connections after ten minutes by default (connections.max.idle.ms). This value
+// is the maximum that kgo allows.
 const shareIdle = 15 * time.Minute
 
 // ShareLane is like OwnLane, for the share sessions of one consumer.
@@ -47,9 +47,9 @@ func (c *Client) ShareLane() (l *Lane, closeLane func()) {
 	return l, l.lazy.close
 }
 
-// Do sends call, and repeats it until an answer decides, ctx ends, or the client or the lane
-// is closed. Attempts are not counted. When ctx ends, Do returns, but a request that was sent
-// may still be applied: see [Result].
+// Do sends call and retries until it gets a definitive response, ctx is done, or the client
+// or lane is closed. There is no attempt limit. A request that was sent before ctx was
+// canceled may still be applied; see [Result].
 func (l *Lane) Do(ctx context.Context, call Call) Result {
 	r := run{l: l, call: call, res: Result{Version: -1, Node: -1}, wait: NewWaitLog(l.c.log, "a request to succeed")}
 	for r.attempt(ctx) {
@@ -57,7 +57,7 @@ func (l *Lane) Do(ctx context.Context, call Call) Result {
 	return r.res
 }
 
-// resolve returns the node that t stands for now, or -1 for any.
+// resolve returns the current node for t, or -1 for any broker.
 func (l *Lane) resolve(ctx context.Context, t Target) (int32, error) {
 	switch t.kind {
 	case targetTxn:
@@ -89,7 +89,7 @@ func (l *Lane) forget(t Target, node int32) {
 // node.
 func (c *Client) Forget(t Target, node int32) { c.lookup.forget(t, node) }
 
-// Retried logs a failed attempt that will be repeated, and calls the user's hooks.
+// Retried logs a failed attempt that will be retried and calls the user's hooks.
 func (c *Client) Retried(r Retry) {
 	c.log.Log(kgo.LogLevelDebug, "retrying request",
 		"request", c.keyName(r.Key), "broker", r.Node, "attempt", r.Attempt,

@@ -28,14 +28,14 @@ func TestManyCallersShareTheConnections(t *testing.T) {
 		})
 	}
 	calls.Wait()
-	// Three brokers: a connection for each of two lanes and the look-ups, and
+	// Three brokers: a connection for each of two lanes and the lookups, and
 	// one to a seed for those three.
 	require.LessOrEqual(t, e.nw.Conns(), 3*3+3)
 	_, err := e.c.Coordinators(within(t), names(1))
 	require.NoError(t, err)
 }
 
-// An EndTxn must not wait until the broker has answered other requests.
+// An EndTxn must not wait until the broker has responded to other requests.
 func TestCoordinatorLanesDoNotWaitForOthers(t *testing.T) {
 	e := start(t, kfake.NumBrokers(1))
 	lane := e.c.Lane()
@@ -59,7 +59,7 @@ func TestCoordinatorLanesDoNotWaitForOthers(t *testing.T) {
 		require.NoError(t, held.WaitHits(within(t), 1))
 	}
 	r := lane.Do(within(t), endCall("id"))
-	require.ErrorIs(t, r.Err, kerr.InvalidProducerIDMapping, "answered, while the others are still held")
+	require.ErrorIs(t, r.Err, kerr.InvalidProducerIDMapping, "got a response while the others are still held")
 	require.Empty(t, done)
 	for _, held := range []*faultnet.Injection{producing, fetching, looking} {
 		held.Remove()
@@ -90,7 +90,7 @@ func TestOwnLane(t *testing.T) {
 	held.Remove()
 	r = own.Do(within(t), initCall("id"))
 	require.ErrorIs(t, r.Err, kgo.ErrClientClosed)
-	require.NoError(t, e.c.Lane().Do(within(t), initCall("id")).Err, "the other lanes go on")
+	require.NoError(t, e.c.Lane().Do(within(t), initCall("id")).Err, "the other lanes still work")
 
 	e.c.Close()
 	own, release = e.c.OwnLane()
@@ -98,7 +98,7 @@ func TestOwnLane(t *testing.T) {
 	release()
 }
 
-func TestLanesGoRound(t *testing.T) {
+func TestLanesAreRoundRobin(t *testing.T) {
 	e := start(t)
 	a, b := e.c.Lane(), e.c.Lane()
 	require.NotSame(t, a, b)
@@ -108,7 +108,7 @@ func TestLanesGoRound(t *testing.T) {
 	require.Same(t, p, e.c.ProduceLane())
 }
 
-// Ids that differ only in a number at their end are spread evenly over the lanes.
+// IDs that differ only in a numeric suffix are spread evenly over the lanes.
 func TestLanesOfNumberedIDs(t *testing.T) {
 	e := start(t)
 	ids := make(map[*transport.Lane]int)

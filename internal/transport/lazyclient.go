@@ -11,29 +11,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// lazyClient is a kgo client that is made at its first use, since most users need only
-// some of the lanes.
+// lazyClient is a kgo client created on first use, since most users need only some of the
+// lanes.
 type lazyClient struct {
 	c    *Client
-	opts []kgo.Opt     // beside those of all lanes
+	opts []kgo.Opt     // in addition to the options common to all lanes
 	done chan struct{} // closed by close
 
 	closing sync.Once
 
-	brokers     sync.Map      // of node id to *kgo.Broker, which kgo would allocate for each request
-	firstBroker uint32        // where broker begins to choose one
-	skips       atomic.Uint32 // how often nextBroker was called
+	brokers     sync.Map      // node ID to *kgo.Broker, which kgo would allocate for each request
+	firstBroker uint32        // starting index of the broker rotation
+	skips       atomic.Uint32 // number of nextBroker calls
 	refreshing  atomic.Bool
 	discovered  atomic.Bool // the kgo client knows the brokers' addresses
 
 	mu          sync.Mutex // guards what follows
 	cl          *kgo.Client
 	closed      bool
-	discovering chan struct{} // closed when discoverNow has returned; nil if it does not run
+	discovering chan struct{} // closed when discoverNow has returned; nil if it is not running
 }
 
 func newLazyClient(c *Client, opts ...kgo.Opt) *lazyClient {
-	// firstBroker is random, or many processes would ask the same broker first.
+	// Randomize firstBroker so that processes do not all start with the same broker.
 	lc := &lazyClient{c: c, opts: opts, done: make(chan struct{}), firstBroker: rand.Uint32()}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,9 +92,9 @@ func (lc *lazyClient) close() {
 	})
 }
 
-// discover makes sure that a new kgo client knows the brokers' addresses before its first
-// request to a node. kgo itself would ask one seed for them, and wait for 20 s if that one
-// does not answer. discover asks several. If it fails, kgo still tries by itself.
+// discover loads the broker addresses into a new kgo client before its first request to a
+// node. kgo would query a single seed and wait 20 s if it did not respond; discover tries
+// several. If discover fails, kgo falls back to its own discovery.
 func (lc *lazyClient) discover(ctx context.Context, cl *kgo.Client) {
 	if lc.discovered.Load() {
 		return
@@ -137,9 +137,9 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) {
 	lc.discovered.Store(err == nil)
 }
 
-// broker returns the handle of a node. If node is negative it chooses a broker: one of
-// those that kgo has discovered, the next one after each nextBroker. After all of them it
-// chooses a seed once, since the discovered brokers may all have been replaced.
+// broker returns the handle for a node. If node is negative, it picks a discovered broker,
+// advancing on each call to nextBroker. After a full cycle it picks a seed once, because
+// the discovered brokers may all have been replaced.
 func (lc *lazyClient) broker(cl *kgo.Client, node int32) *kgo.Broker {
 	if node >= 0 {
 		b, ok := lc.brokers.Load(node)
@@ -157,15 +157,15 @@ func (lc *lazyClient) broker(cl *kgo.Client, node int32) *kgo.Broker {
 	return seeds[(lc.firstBroker+skips/(n+1))%uint32(len(seeds))]
 }
 
-// nextBroker makes broker choose another one from now on.
+// nextBroker advances the broker used for requests that have no target node.
 func (lc *lazyClient) nextBroker() { lc.skips.Add(1) }
 
-// refreshBound is how long a lane tries to learn the brokers' addresses.
+// refreshBound is the timeout for loading broker addresses.
 const refreshBound = 10 * time.Second
 
-// refreshBrokers makes the kgo client ask for the brokers' addresses, in the background and
-// once at a time. kgo itself does so only every few minutes, and until then could not reach
-// a node that has restarted at another address.
+// refreshBrokers reloads the broker addresses in the background, unless a reload is already
+// running. kgo does so only every few minutes, and until then cannot reach a node that
+// restarted at a new address.
 func (lc *lazyClient) refreshBrokers() {
 	if !lc.refreshing.CompareAndSwap(false, true) {
 		return
@@ -179,7 +179,7 @@ func (lc *lazyClient) refreshBrokers() {
 		ctx, cancel := context.WithTimeout(lc.c.ctx, refreshBound)
 		defer cancel()
 		if err := cl.Ping(ctx); err != nil {
-			lc.c.log.Log(kgo.LogLevelDebug, "no broker answered when asked for the brokers' addresses", "err", err)
+			lc.c.log.Log(kgo.LogLevelDebug, "unable to refresh broker addresses", "err", err)
 		}
 	})
 	if !running {

@@ -5,8 +5,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ListOffsets is the call that asks the leader of partitions for an offset of each: for timestamp
-// -2 the first, for -1 the one after the last.
+// ListOffsets returns a call that queries a leader for one offset per partition: the start
+// offset for timestamp -2, or the end offset for -1.
 func ListOffsets(leader int32, topic string, timestamp int64, partitions ...int32) Call {
 	return Call{
 		Target:     Node(leader),
@@ -24,14 +24,14 @@ func ListOffsets(leader int32, topic string, timestamp int64, partitions ...int3
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
-			code, answered := int16(0), 0
+			code, returned := int16(0), 0
 			for _, t := range r.(*kmsg.ListOffsetsResponse).Topics {
-				answered += len(t.Partitions)
+				returned += len(t.Partitions)
 				for _, p := range t.Partitions {
 					code = WorseCode(keyListOffsets, code, p.ErrorCode)
 				}
 			}
-			if code == 0 && answered < len(partitions) {
+			if code == 0 && returned < len(partitions) {
 				code = kerr.UnknownServerError.Code
 			}
 			return code, ""

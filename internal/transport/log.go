@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// levelLogger is the logger of the whole module. It drops lines above the level of the user's
-// logger. kgo does so too, so users' loggers need not, and kgo.BasicLogger prints every line.
+// levelLogger wraps the user's logger for the whole module and drops lines above its level.
+// Loggers such as kgo.BasicLogger print every line because they rely on kgo to filter.
 type levelLogger struct{ kgo.Logger }
 
 func (l levelLogger) Log(level kgo.LogLevel, msg string, keyvals ...any) {
@@ -24,14 +24,14 @@ func (quietLogger) Level() kgo.LogLevel              { return kgo.LogLevelNone }
 func (quietLogger) Log(kgo.LogLevel, string, ...any) {}
 
 const (
-	// LongWait is how long something may wait without success before it is logged.
+	// LongWait is how long an operation may keep failing before it is logged.
 	LongWait     = 5 * time.Second
 	waitLogEvery = time.Minute // after the first line
 )
 
-// WaitLog logs a wait that takes long: at WARN, what is waited for and the last error, after
-// LongWait and then each minute. The code that waits calls Failed after each failed attempt,
-// and Over when it has succeeded. A WaitLog is not safe for concurrent use.
+// WaitLog logs long waits. After LongWait, and then once a minute, it logs a warning with
+// the subject of the wait and the last error. Call Failed after each failed attempt and
+// Over on success. A WaitLog is not safe for concurrent use.
 type WaitLog struct {
 	log     kgo.Logger
 	what    string
@@ -50,8 +50,8 @@ func NewWaitLogSince(log kgo.Logger, what string, began time.Time) WaitLog {
 	return WaitLog{log: log, what: what, began: began, next: began.Add(LongWait)}
 }
 
-// Failed notes that an attempt has failed with err and will be repeated. keyvals are added to
-// the line, as with kgo.Logger.
+// Failed records that an attempt failed with err and will be retried. keyvals are added to
+// the log line, as with kgo.Logger.
 func (w *WaitLog) Failed(err error, keyvals ...any) {
 	now := time.Now()
 	if now.Before(w.next) {
@@ -61,7 +61,7 @@ func (w *WaitLog) Failed(err error, keyvals ...any) {
 	w.write(kgo.LogLevelWarn, "still waiting for ", "err", err)
 }
 
-// Over notes that the wait has ended with success. The next Failed begins another wait.
+// Over records that the operation succeeded and resets w for another wait.
 func (w *WaitLog) Over() {
 	if w.logged {
 		w.write(kgo.LogLevelInfo, "no longer waiting for ")

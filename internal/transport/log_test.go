@@ -72,15 +72,15 @@ func TestLongWaitsAreLoggedRarely(t *testing.T) {
 	})
 }
 
-// long returns a context for a test that takes ten seconds by itself.
+// long returns a context for a test that needs at least ten seconds.
 func long(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// Retries that go on for long are logged. If the broker gives UNKNOWN_SERVER_ERROR each time,
-// they end.
+// Long-running retries are logged. They stop if the broker keeps returning
+// UNKNOWN_SERVER_ERROR.
 func TestLongRetries(t *testing.T) {
 	t.Run("unknown server error", func(t *testing.T) {
 		t.Parallel()
@@ -89,14 +89,14 @@ func TestLongRetries(t *testing.T) {
 		never := e.fault(endTxn, faultnet.Answer, code(kerr.UnknownServerError.Code), times(1000))
 		r := e.c.Lane().Do(long(t), endCall("stuck"))
 		require.ErrorIs(t, r.Err, kerr.UnknownServerError)
-		require.ErrorContains(t, r.Err, "the same answer each time")
+		require.ErrorContains(t, r.Err, "returned the same error")
 		require.Equal(t, transport.ClassUnknown, r.Class)
 		require.True(t, r.NoResponse, "it may have been applied")
 		require.GreaterOrEqual(t, never.Hits(), 5)
 		require.Len(t, log.having("still waiting for", "EndTxn", "stuck", "UNKNOWN_SERVER_ERROR"), 1)
 		require.Empty(t, append(log.having("DEBUG"), log.having("INFO")...), "no line is above the user's level")
 	})
-	t.Run("unknown server error in a look-up", func(t *testing.T) {
+	t.Run("unknown server error in a lookup", func(t *testing.T) {
 		t.Parallel()
 		e := start(t)
 		e.fault(findCoord, faultnet.Answer, code(kerr.UnknownServerError.Code), times(1000))

@@ -12,19 +12,19 @@ import (
 )
 
 const (
-	maxLookups    = 1000 // ids in one FindCoordinator
-	singleLookups = 16   // requests at once, if each takes one id only
-	manyLookups   = 4    // first version of FindCoordinator that takes many ids
+	maxLookups    = 1000 // IDs in one FindCoordinator
+	singleLookups = 16   // concurrent requests if the broker does not support batching
+	manyLookups   = 4    // first version of FindCoordinator that supports batching
 )
 
-// sendQueued sends look-ups until the queue is empty.
+// sendQueued sends lookups until the queue is empty.
 func (cc *coordinatorCache) sendQueued() {
 	for ids := cc.dequeue(); len(ids) > 0; ids = cc.dequeue() {
 		rest := cc.lookUp(ids)
 		if len(rest) == 0 {
 			continue
 		}
-		// The broker is older than Kafka 3.0, and has answered for the first id only.
+		// Brokers before Kafka 3.0 respond only for the first ID.
 		var singles sync.WaitGroup
 		slots := make(chan struct{}, singleLookups)
 		for _, id := range rest {
@@ -38,8 +38,8 @@ func (cc *coordinatorCache) sendQueued() {
 	}
 }
 
-// lookUp sends one FindCoordinator and finishes the look-ups that it answers. It returns
-// the ids that the broker was too old to read.
+// lookUp sends one FindCoordinator and completes the lookups that the response covers. It
+// returns the remaining IDs if the broker does not support batching.
 func (cc *coordinatorCache) lookUp(ids []string) (rest []string) {
 	resp, err := cc.c.findCoordinator(findCoordinatorRequest(cc.kind, ids))
 	if err != nil {
@@ -53,13 +53,13 @@ func (cc *coordinatorCache) lookUp(ids []string) (rest []string) {
 		cc.finish(ids[0], node, err)
 		return ids[1:]
 	}
-	answers := make(map[string]*kmsg.FindCoordinatorResponseCoordinator, len(resp.Coordinators))
+	byID := make(map[string]*kmsg.FindCoordinatorResponseCoordinator, len(resp.Coordinators))
 	for i := range resp.Coordinators {
-		answers[resp.Coordinators[i].Key] = &resp.Coordinators[i]
+		byID[resp.Coordinators[i].Key] = &resp.Coordinators[i]
 	}
 	for _, id := range ids {
 		node, err := int32(-1), errNoCoordinator(id)
-		if a := answers[id]; a != nil {
+		if a := byID[id]; a != nil {
 			node, err = cc.c.coordinatorOf(id, a.NodeID, a.ErrorCode, a.ErrorMessage)
 		}
 		cc.finish(id, node, err)
@@ -76,7 +76,7 @@ func findCoordinatorRequest(kind int8, ids []string) *kmsg.FindCoordinatorReques
 	return req
 }
 
-// coordinatorOf returns the node that an answer names for id, or a *lookupError.
+// coordinatorOf converts a FindCoordinator result into a node or a *lookupError.
 func (c *Client) coordinatorOf(id string, node int32, code int16, msg *string) (int32, error) {
 	switch {
 	case code != 0:
@@ -94,7 +94,7 @@ func (c *Client) coordinatorOf(id string, node int32, code int16, msg *string) (
 // findCoordinator sends a copy of req to any broker. An error is a *lookupError or
 // kgo.ErrClientClosed.
 func (c *Client) findCoordinator(req *kmsg.FindCoordinatorRequest) (*kmsg.FindCoordinatorResponse, error) {
-	return askAnyBroker(c.ctx, c, func(ctx context.Context, to *kgo.Broker) (*kmsg.FindCoordinatorResponse, error) {
+	return queryAnyBroker(c.ctx, c, func(ctx context.Context, to *kgo.Broker) (*kmsg.FindCoordinatorResponse, error) {
 		mine := *req // calls may overlap, and kgo sets the version
 		t := wire.Track(&mine)
 		if req.CoordinatorType == coordinatorTxn {

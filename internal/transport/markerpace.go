@@ -5,62 +5,62 @@ import (
 )
 
 const (
-	// shortestPause is the resolution of the runtime's timers in an idle process. Instead of
-	// a shorter pause, the next question follows at once: its round trip is the pause.
+	// shortestPause is the resolution of runtime timers in an idle process. Shorter pauses
+	// are skipped; the round trip of the next poll serves as the pause.
 	shortestPause = time.Millisecond
-	// questionsInARow is how many may follow one another like that.
-	questionsInARow = 8
-	// longestPause is what the broker would sleep if nobody asked.
+	// maxImmediatePolls limits the number of consecutive polls without a pause.
+	maxImmediatePolls = 8
+	// longestPause is how long the broker would sleep if the client did not poll.
 	longestPause = 20 * time.Millisecond
-	// longestUsual keeps a partition without a leader from spoiling the average.
+	// longestUsual keeps a leaderless partition from skewing the average.
 	longestUsual = 100 * time.Millisecond
 )
 
-// markerPace decides when a coordinator is asked for markers.
+// markerPace decides when to poll a coordinator for markers.
 type markerPace struct {
-	// usual is a moving average of how long markers were seen to be missing. The time
-	// until they were seen to be written would include the pauses, which would then make
-	// themselves longer.
+	// usual is a moving average of how long markers were observed to be missing. Measuring
+	// until they were observed to be written would include the pauses, and that feedback
+	// would make the pauses grow.
 	usual time.Duration
 }
 
-// earliest returns from when on m is worth a question: first after the usual time, and then
-// each time that it has taken a quarter longer.
+// earliest returns the earliest useful time to poll for m: first after the usual delay,
+// then whenever the elapsed time has grown by a quarter.
 func (p *markerPace) earliest(m *Markers) time.Time {
 	if m.misses == 0 {
 		return m.ended.Add(p.usual)
 	}
 	pause := min(m.missingFor/4, longestPause)
-	if m.misses >= questionsInARow {
+	if m.misses >= maxImmediatePolls {
 		pause = max(pause, 2*shortestPause)
 	}
 	return m.ended.Add(m.missingFor + pause)
 }
 
-// latest returns when a question has to leave for m, if none has left for others.
+// latest returns the time by which a poll must be sent for m if it has not shared another.
 func (p *markerPace) latest(m *Markers) time.Time { return p.earliest(m).Add(m.slack) }
 
-// slackAfter returns how long m may wait for others to share its question: a third of the
-// time that its transaction took. Sessions that are released together also produce and
-// commit together, so the broker serves them with fewer requests of its own.
+// slackAfter returns how long m may wait to share a poll with others: a third of its
+// transaction's duration. Sessions that are released together also produce and commit
+// together, so the broker needs fewer internal requests to serve them.
 //
-// last is from the same id's transaction before. If few others have ended since, there is
-// nobody to wait for.
+// last belongs to the previous transaction of the same ID. If few other transactions have
+// ended since, there are none worth waiting for.
 func (m *Markers) slackAfter(last *Markers, took time.Duration) time.Duration {
 	const few = 16
-	if last == nil || last.asker != m.asker || m.number-last.number <= few {
+	if last == nil || last.poller != m.poller || m.number-last.number <= few {
 		return 0
 	}
 	return min(took/3, longestPause)
 }
 
-// learn notes for how long markers that are now written were seen to be missing. One slow
-// transaction can raise the average only by a small step.
+// learn updates the average with how long now-written markers were observed to be missing.
+// One slow transaction can raise it only slightly.
 func (p *markerPace) learn(missingFor time.Duration) {
 	p.usual += (min(missingFor, 2*p.usual+shortestPause, longestUsual) - p.usual) / 8
 }
 
-// longAgo returns the time after which markers are taken for written without a question.
+// longAgo returns the age at which markers are assumed to be written without polling.
 func (p *markerPace) longAgo() time.Duration { return longestUsual + 8*p.usual }
 
 // pauseUntil returns how long to pause from now until t.

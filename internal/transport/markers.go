@@ -11,36 +11,37 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// markerWaitLimit bounds a wait for markers. After that the broker's own
-// CONCURRENT_TRANSACTIONS is retried like any other answer.
+// markerWaitLimit bounds the wait for markers. After that, the client falls back to
+// retrying CONCURRENT_TRANSACTIONS like any other error.
 const markerWaitLimit = time.Second
 
-// Markers stands for the markers of one transaction, which its coordinator writes after it
-// has answered the EndTxn. A broker that gets the next transaction's Produce before them
-// sleeps for 20 ms, and serves nothing else of that connection meanwhile (ADR 031).
+// Markers tracks the markers of one transaction, which the coordinator writes after
+// responding to EndTxn. If the next transaction's Produce arrives before them, the broker
+// sleeps for 20 ms and serves nothing else on that connection in the meantime.
 //
-// The wait only saves time, so it also ends if the coordinator does not tell. A nil
-// *Markers is nothing to wait for.
+// Waiting is only an optimization, so it also stops if the coordinator does not report the
+// state. A nil *Markers is never pending.
 type Markers struct {
-	asker  *markerAsker
+	poller *markerPoller
 	id     string
-	number uint64        // among the transactions of the coordinator
-	slack  time.Duration // how long a question may be put off, so that others can share it
-	ended  time.Time     // when the EndTxn was answered
+	number uint64        // sequence number among the coordinator's transactions
+	slack  time.Duration // how long a poll may be delayed so that others can share it
+	ended  time.Time     // when the EndTxn response arrived
 	done   chan struct{} // closed when the wait is over
 
-	// The asker's mu guards what follows.
-	listed     bool          // in the asker's list
+	// The following fields are guarded by poller.mu.
+	listed     bool          // in the poller's list
 	deadline   time.Time     // zero until Watch is called
-	misses     int           // how often they were seen to be missing
+	misses     int           // number of polls that found them missing
 	missingFor time.Duration // how long after the EndTxn they were last seen to be missing
 }
 
-// NewMarkers returns the markers of the transaction whose EndTxn node has just answered. It
-// sends nothing. last is from the same id's transaction before, or nil.
+// NewMarkers returns the markers of a transaction whose EndTxn response just arrived from
+// node. It sends nothing. last belongs to the previous transaction of the same ID, or is
+// nil.
 func (c *Client) NewMarkers(node int32, id string, began time.Time, last *Markers) *Markers {
-	a := c.markerAsker(node)
-	m := &Markers{asker: a, id: id, number: a.ended.Add(1), ended: time.Now(), done: make(chan struct{})}
+	p := c.markerPoller(node)
+	m := &Markers{poller: p, id: id, number: p.ended.Add(1), ended: time.Now(), done: make(chan struct{})}
 	m.slack = m.slackAfter(last, m.ended.Sub(began))
 	return m
 }
@@ -58,44 +59,46 @@ func (m *Markers) Pending() bool {
 	}
 }
 
-// SharesDescribe reports whether so many sessions end transactions that they will share a question.
+// SharesDescribe reports whether enough sessions are ending transactions that they will
+// share a DescribeTransactions request.
 func (m *Markers) SharesDescribe() bool { return m != nil && m.slack > 0 }
 
-// Watch has the coordinator asked, in the background, until it has written the markers.
-func (m *Markers) Watch() { m.ifPending((*markerAsker).watch) }
+// Watch polls DescribeTransactions in the background until the markers are written.
+func (m *Markers) Watch() { m.ifPending((*markerPoller).watch) }
 
-// WatchIfRecent is Watch, but ends the wait without a question if the transaction ended far
-// longer ago than markers take.
+// WatchIfRecent is like Watch, but completes the wait without polling if the transaction
+// ended far longer ago than markers usually take.
 func (m *Markers) WatchIfRecent() {
-	m.ifPending(func(a *markerAsker, m *Markers) {
-		if m.deadline.IsZero() && time.Since(m.ended) > a.pace.longAgo() {
+	m.ifPending(func(p *markerPoller, m *Markers) {
+		if m.deadline.IsZero() && time.Since(m.ended) > p.pace.longAgo() {
 			close(m.done)
 			return
 		}
-		a.watch(m)
+		p.watch(m)
 	})
 }
 
-// AddToNextDescribe adds the markers to the next question that is asked for others, if there is one.
-func (m *Markers) AddToNextDescribe() { m.ifPending((*markerAsker).list) }
+// AddToNextDescribe includes m in the next DescribeTransactions sent for other markers, if
+// any.
+func (m *Markers) AddToNextDescribe() { m.ifPending((*markerPoller).list) }
 
-// Drop ends the wait.
-func (m *Markers) Drop() { m.ifPending(func(_ *markerAsker, m *Markers) { close(m.done) }) }
+// Drop stops waiting for the markers.
+func (m *Markers) Drop() { m.ifPending(func(_ *markerPoller, m *Markers) { close(m.done) }) }
 
-// ifPending calls fn with the asker's mu held, unless the wait is over.
-func (m *Markers) ifPending(fn func(*markerAsker, *Markers)) {
+// ifPending calls fn with the poller's mu held, unless the wait is over.
+func (m *Markers) ifPending(fn func(*markerPoller, *Markers)) {
 	if !m.Pending() {
 		return
 	}
-	m.asker.mu.Lock()
-	defer m.asker.mu.Unlock()
+	m.poller.mu.Lock()
+	defer m.poller.mu.Unlock()
 	if m.Pending() {
-		fn(m.asker, m)
+		fn(m.poller, m)
 	}
 }
 
-// Wait waits for the markers, unless one of the contexts ends first. They must be watched or
-// dropped: nothing else ends the wait.
+// Wait blocks until the wait for the markers is over or either context is done. The markers
+// must be watched or dropped; nothing else completes the wait.
 func (m *Markers) Wait(ctx, other context.Context) error {
 	if !m.Pending() {
 		return nil
@@ -110,97 +113,98 @@ func (m *Markers) Wait(ctx, other context.Context) error {
 	}
 }
 
-// markerAsker asks one coordinator for the markers of all sessions, with one
-// DescribeTransactions at a time. It has a goroutine only while markers are watched.
-type markerAsker struct {
+// markerPoller polls one coordinator for the markers of all sessions, with one
+// DescribeTransactions in flight at a time. Its goroutine runs only while markers are
+// watched.
+type markerPoller struct {
 	c     *Client
 	node  int32
-	wake  chan struct{} // ends a pause early
+	wake  chan struct{} // interrupts a pause
 	ended atomic.Uint64 // counts transactions
 
 	mu      sync.Mutex // guards what follows
 	listed  []*Markers
 	pace    markerPace
 	running bool
-	next    time.Time // when the last pause was to end
+	next    time.Time // scheduled end of the latest pause
 }
 
-func (c *Client) markerAsker(node int32) *markerAsker {
-	a, ok := c.markerAskers.Load(node)
+func (c *Client) markerPoller(node int32) *markerPoller {
+	p, ok := c.markerPollers.Load(node)
 	if !ok {
-		a, _ = c.markerAskers.LoadOrStore(node, &markerAsker{c: c, node: node, wake: make(chan struct{}, 1)})
+		p, _ = c.markerPollers.LoadOrStore(node, &markerPoller{c: c, node: node, wake: make(chan struct{}, 1)})
 	}
-	return a.(*markerAsker)
+	return p.(*markerPoller)
 }
 
-func (a *markerAsker) list(m *Markers) {
+func (p *markerPoller) list(m *Markers) {
 	if !m.listed {
 		m.listed = true
-		a.listed = append(a.listed, m)
+		p.listed = append(p.listed, m)
 	}
 }
 
-func (a *markerAsker) watch(m *Markers) {
+func (p *markerPoller) watch(m *Markers) {
 	if !m.deadline.IsZero() {
 		return
 	}
 	m.deadline = time.Now().Add(markerWaitLimit)
-	a.list(m)
+	p.list(m)
 	switch {
-	case !a.running:
-		if a.running = a.c.spawn(a.run); !a.running {
+	case !p.running:
+		if p.running = p.c.spawn(p.run); !p.running {
 			close(m.done)
 		}
-	case a.pace.latest(m).Before(a.next): // one slow transaction must not delay the others
+	case p.pace.latest(m).Before(p.next): // one slow transaction must not delay the others
 		select {
-		case a.wake <- struct{}{}:
+		case p.wake <- struct{}{}:
 		default:
 		}
 	}
 }
 
-func (a *markerAsker) run() {
+func (p *markerPoller) run() {
 	var due []*Markers
 	for {
-		pause, ok := a.nextPause()
+		pause, ok := p.nextPause()
 		if !ok {
 			return
 		}
-		if pause > 0 && a.c.ctx.Err() == nil {
-			_ = sleep(a.c.ctx, pause, a.wake) // whatever ends it, nextPause looks again
+		if pause > 0 && p.c.ctx.Err() == nil {
+			_ = sleep(p.c.ctx, pause, p.wake) // nextPause recomputes the pause either way
 			continue
 		}
-		asked := time.Now()
+		sentAt := time.Now()
 		var deadline time.Time
-		if due, deadline = a.appendDue(due[:0], asked); len(due) > 0 {
-			a.answered(due, asked, a.ask(due, deadline))
+		if due, deadline = p.appendDue(due[:0], sentAt); len(due) > 0 {
+			p.applyPoll(due, sentAt, p.poll(due, deadline))
 		}
 	}
 }
 
-// nextPause returns the time until the next question, or false if no markers are watched.
-func (a *markerAsker) nextPause() (time.Duration, bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.listed = slices.DeleteFunc(a.listed, func(m *Markers) bool { return !m.Pending() })
-	a.running = false
-	for _, m := range a.listed {
-		if at := a.pace.latest(m); !m.deadline.IsZero() && (!a.running || at.Before(a.next)) {
-			a.running, a.next = true, at
+// nextPause returns the time until the next poll, or false if no markers are watched.
+func (p *markerPoller) nextPause() (time.Duration, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.listed = slices.DeleteFunc(p.listed, func(m *Markers) bool { return !m.Pending() })
+	p.running = false
+	for _, m := range p.listed {
+		if at := p.pace.latest(m); !m.deadline.IsZero() && (!p.running || at.Before(p.next)) {
+			p.running, p.next = true, at
 		}
 	}
-	return pauseUntil(a.next, time.Now()), a.running
+	return pauseUntil(p.next, time.Now()), p.running
 }
 
-// appendDue appends the markers that are worth a question now. It also returns when the
-// first wait has to end.
-func (a *markerAsker) appendDue(due []*Markers, now time.Time) ([]*Markers, time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// appendDue appends the markers that are due for a poll and returns the earliest wait
+// deadline.
+func (p *markerPoller) appendDue(due []*Markers, now time.Time) ([]*Markers, time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	deadline := now.Add(markerWaitLimit)
-	for _, m := range a.listed {
+	for _, m := range p.listed {
 		watched := !m.deadline.IsZero()
-		if m.Pending() && (watched && now.After(m.deadline) || a.c.ctx.Err() != nil) {
+		if m.Pending() && (watched && now.After(m.deadline) || p.c.ctx.Err() != nil) {
 			close(m.done)
 		}
 		if !m.Pending() {
@@ -209,30 +213,31 @@ func (a *markerAsker) appendDue(due []*Markers, now time.Time) ([]*Markers, time
 		if watched && m.deadline.Before(deadline) {
 			deadline = m.deadline
 		}
-		if pauseUntil(a.pace.earliest(m), now) == 0 {
+		if pauseUntil(p.pace.earliest(m), now) == 0 {
 			due = append(due, m)
 		}
 	}
 	return due, deadline
 }
 
-// ask returns the ids whose markers are missing, sorted: all if the deadline comes first,
-// and none after another error. On the look-up lane the question waits behind no EndTxn.
-func (a *markerAsker) ask(due []*Markers, deadline time.Time) (missing []string) {
-	ctx, cancel := context.WithDeadline(a.c.ctx, deadline)
+// poll returns the sorted IDs whose markers are missing: all of them if the deadline
+// expires, and none on any other error. It uses the lookup lane to avoid queuing behind an
+// EndTxn.
+func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []string) {
+	ctx, cancel := context.WithDeadline(p.c.ctx, deadline)
 	defer cancel()
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = make([]string, len(due))
 	for i, m := range due {
 		req.TransactionalIDs[i] = m.id
 	}
-	res := a.c.lookup.Do(ctx, Call{
-		Target: Node(a.node),
+	res := p.c.lookup.Do(ctx, Call{
+		Target: Node(p.node),
 		New:    func() kmsg.Request { return req },
 		Give:   func(Result) bool { return true },
 	})
 	switch {
-	case res.Err != nil && ctx.Err() != nil: // the others' waits go on until their own deadlines
+	case res.Err != nil && ctx.Err() != nil: // the other waits continue until their own deadlines
 		missing = slices.Clone(req.TransactionalIDs)
 	case res.Err == nil:
 		states := res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
@@ -246,16 +251,16 @@ func (a *markerAsker) ask(due []*Markers, deadline time.Time) (missing []string)
 	return missing
 }
 
-// answered ends the waits for markers that are not missing.
-func (a *markerAsker) answered(due []*Markers, asked time.Time, missing []string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// applyPoll completes the waits for markers that are no longer missing.
+func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, m := range due {
 		if _, ok := slices.BinarySearch(missing, m.id); ok {
 			m.misses++
-			m.missingFor = asked.Sub(m.ended)
+			m.missingFor = sentAt.Sub(m.ended)
 		} else if m.Pending() {
-			a.pace.learn(m.missingFor)
+			p.pace.learn(m.missingFor)
 			close(m.done)
 		}
 	}

@@ -16,25 +16,25 @@ type ProduceLane struct {
 	lazy *lazyClient
 }
 
-// ProduceLane returns one of the produce lanes, in turn, so that producers spread over several
-// connections: a broker serves the requests of a connection one after the other. A producer
-// keeps its lane, which keeps its requests in order.
+// ProduceLane returns a produce lane, chosen round-robin to spread producers over several
+// connections, because a broker serves each connection sequentially. A producer stays on
+// one lane so that its requests remain in order.
 func (c *Client) ProduceLane() *ProduceLane {
 	return c.produceLanes[(c.nextProduce.Add(1)-1)%uint32(len(c.produceLanes))]
 }
 
-// Produce sends req to node and returns at once. A request ends with its answer, a network
-// error, kgo's timeout, or Close. There is no context, because kgo would close the connection
-// when it ends, and with it fail the requests of other producers.
+// Produce sends req to node asynchronously. The request completes on a response, a network
+// error, kgo's timeout, or Close. It takes no context because on cancellation kgo would
+// close the connection and fail other producers' requests.
 //
-// written is called at most once, when req has been encoded. done is called exactly once, with
-// the answer or an error. If maybeSent is false, no byte of req has left the process, and if
-// the error then is kerr.UnsupportedVersion, a retry is of no use. Both are called from
-// goroutines of the lane and must not block. The caller must not change req, nor reuse its
-// memory, before done is called.
+// written is called at most once, when req has been encoded. done is called exactly once,
+// with the response or an error. If maybeSent is false, no byte of req left the process; if
+// the error is also kerr.UnsupportedVersion, a retry cannot help. Both callbacks run on the
+// lane's goroutines and must not block. The caller must not modify req or reuse its memory
+// until done is called.
 //
-// Requests for a node arrive in order if each is issued only after written or done of the one
-// before.
+// Requests to a node arrive in order if each is issued only after the previous request's
+// written or done callback.
 func (l *ProduceLane) Produce(node int32, req kmsg.Request, written func(), done func(resp kmsg.Response, maybeSent bool, err error)) {
 	running := l.c.spawn(func() {
 		t := wire.Track(req)

@@ -60,7 +60,7 @@ func TestProduceKeepsTheOrder(t *testing.T) {
 		req.TimeoutMillis = int32(1000 + i)
 		written := make(chan struct{})
 		lane.Produce(node, req, func() { close(written) }, collect(done))
-		<-written // although no answer has come
+		<-written // although no response has arrived
 	}
 	require.Equal(t, 1, held.Hits())
 	require.Empty(t, done)
@@ -85,8 +85,8 @@ func TestProduceFails(t *testing.T) {
 		action faultnet.Action
 		sent   bool
 	}{
-		"answer lost": {faultnet.CutAfter, true},
-		"cut":         {faultnet.CutBefore, true},
+		"response lost": {faultnet.CutAfter, true},
+		"cut":           {faultnet.CutBefore, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := start(t)
@@ -110,13 +110,13 @@ func TestProduceFails(t *testing.T) {
 		require.Error(t, got.err)
 		require.False(t, got.maybeSent)
 	})
-	t.Run("answered with an error", func(t *testing.T) {
+	t.Run("error response", func(t *testing.T) {
 		e := start(t)
 		e.fault(produce, faultnet.Answer, code(kerr.NotLeaderForPartition.Code))
 		done := make(chan outcome, 1)
 		e.c.ProduceLane().Produce(e.cluster.LeaderFor("t", 0), produceReq("t", 0), nil, collect(done))
 		got := <-done
-		require.NoError(t, got.err, "judging answers is the caller's")
+		require.NoError(t, got.err, "the caller must check the error codes")
 		require.Equal(t, kerr.NotLeaderForPartition.Code, got.resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode)
 	})
 }

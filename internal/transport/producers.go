@@ -7,11 +7,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// OpenTransactionStart returns the first offset of the transaction that a producer has open
-// in a partition, or -1. The answer is newer than the call.
+// OpenTransactionStart returns the first offset of a producer's open transaction in a
+// partition, or -1. The result comes from a request sent after the call began.
 //
-// A leader answers with all producers of the partition. So calls at the same time share a
-// request; else a committer of 10,000 transactions would fetch 100 million entries.
+// The response lists all producers of the partition, so concurrent calls share a request.
+// Otherwise a committer of 10,000 transactions would fetch 100 million entries.
 func (c *Client) OpenTransactionStart(ctx context.Context, leader int32, topic string, partition int32, producerID int64) (int64, Result) {
 	var producers []kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 	res := c.lookup.Do(ctx, Call{

@@ -9,33 +9,32 @@ import (
 // Row is one line of the retry table.
 type Row struct {
 	Key          int16  // of the request
-	Code         int16  // of the answer; 0 if Rest
-	Rest         bool   // the row is for every code that the key has no row for
-	Class        Class  // what the answer means
-	MaybeApplied bool   // the request may have been applied all the same
+	Code         int16  // of the response; 0 if Rest
+	Rest         bool   // catch-all for the request's unlisted codes
+	Class        Class  // how to handle the response
+	MaybeApplied bool   // the request may have been applied despite the error
 	Reason       string // the cause, in a few words
 }
 
-// Classify returns the class of an answer.
+// Classify returns the class of an error code for a request.
 func Classify(key, code int16) Class { return rowFor(key, code).Class }
 
-// MaybeApplied reports whether a request may have been applied although a broker gave this
-// answer.
+// MaybeApplied reports whether a request may have been applied despite the error code.
 func MaybeApplied(key, code int16) bool { return rowFor(key, code).MaybeApplied }
 
-// ClassifyLasting returns the class of an answer that stays the same however often the request
-// is repeated. It is that of the codes which the table does not list.
-func ClassifyLasting(key int16) Class {
+// ClassifyPersistent returns the class of an error that persists across retries. It is the
+// same as for codes that the table does not list.
+func ClassifyPersistent(key int16) Class {
 	if t := index[key]; t != nil {
 		return t[len(t)-1].Class
 	}
 	return ClassUnknown
 }
 
-// Rows returns the retry table, one request after the other.
+// Rows returns the retry table, grouped by request.
 func Rows() []Row { return slices.Concat(tables...) }
 
-// index has the tables by key.
+// index maps API keys to their rows.
 var index = func() map[int16][]Row {
 	byKey := make(map[int16][]Row, len(tables))
 	for _, t := range tables {
@@ -46,7 +45,7 @@ var index = func() map[int16][]Row {
 
 func hasRows(key int16) bool { return index[key] != nil }
 
-// rowFor returns the row for an answer.
+// rowFor returns the row for a request's error code.
 func rowFor(key, code int16) Row {
 	t := index[key]
 	switch {
@@ -65,8 +64,8 @@ func rowFor(key, code int16) Row {
 	return r
 }
 
-// unlistedRow returns a row for a request that the table does not have. Its class follows from
-// what the code means in general.
+// unlistedRow returns a row for a request that is not in the table, classified by the
+// general meaning of the code.
 func unlistedRow(key, code int16) Row {
 	r := Row{Key: key, Code: code, Class: ClassUnknown, Reason: "not in the table"}
 	switch {
@@ -77,13 +76,13 @@ func unlistedRow(key, code int16) Row {
 	case code == kerr.UnsupportedVersion.Code:
 		r.Class, r.Reason = ClassUnsupported, whyVersion
 	case kerr.IsRetriable(kerr.ErrorForCode(code)):
-		r.Class, r.Reason = ClassRetriable, "Kafka calls the code retriable"
+		r.Class, r.Reason = ClassRetriable, "Kafka defines the code as retriable"
 	}
 	return r
 }
 
-// rows returns the table of one request, made of groups of rows and ordered by code, with the
-// row for all other codes last.
+// rows merges groups into the table for one request, sorted by code with the catch-all row
+// last.
 func rows(key int16, groups ...[]Row) []Row {
 	t := slices.Concat(groups...)
 	for i := range t {
@@ -101,7 +100,7 @@ func rows(key int16, groups ...[]Row) []Row {
 	return t
 }
 
-// on returns rows for codes that mean the same.
+// on returns rows for codes that share a class and reason.
 func on(class Class, reason string, codes ...*kerr.Error) []Row {
 	g := make([]Row, len(codes))
 	for i, c := range codes {

@@ -30,52 +30,51 @@ func TestRetriesDocument(t *testing.T) {
 	require.Equal(t, string(want), string(got), "write it with: go test ./internal/transport -run TestRetriesDocument -update")
 }
 
-const retriesHead = `# What each answer means
+const retriesHead = `# Retries and error codes
 
-A test writes this page from the table that the code uses
-(internal/transport/retryrows.go).
+This page is generated from the retry table in internal/transport/retryrows.go.
 
-A request is repeated until an answer decides or the caller's context ends.
-Attempts are not counted. Only records have limits: kgo.UnknownTopicRetries
-(default 4) for a topic that no broker knows, and kgo.RecordRetries and
-kgo.RecordDeliveryTimeout if you set them.
+A request is retried until it gets a definitive response or the caller's context
+is done. Only records have other limits: kgo.UnknownTopicRetries (default 4) for
+an unknown topic, and kgo.RecordRetries and kgo.RecordDeliveryTimeout if you set
+them.
 
-| class | what follows |
+| class | handling |
 |---|---|
-| none | the request has succeeded |
-| retriable | the same request is sent again, after a wait |
-| refresh | the coordinator or the leader is looked up, then the same request is sent again |
-| abortable | the transaction can no longer be committed: abort it and go on |
-| denied | authorization was refused and nothing changed; call again after the grant |
-| fatal | the producer id can no longer be used: create a new session |
-| fenced | another owner has the transactional id, or the epoch is no longer the current one; for EndTxn this does not show the outcome |
+| none | the request succeeded |
+| retriable | the request is retried after a backoff |
+| refresh | the coordinator or leader is looked up again, then the request is retried |
+| abortable | the transaction can no longer be committed: abort it and continue |
+| denied | authorization failed and nothing changed; retry once permission is granted |
+| fatal | the producer ID can no longer be used: create a new session |
+| fenced | another owner has the transactional ID, or the epoch is stale; for EndTxn this does not indicate the outcome |
 | unsupported | the broker or the version caps do not allow the request; nothing was applied |
-| unknown | the answer shows neither that a retry helps nor what happened; the caller looks further |
-| lost | the broker no longer has the group membership or the share session; another begins |
+| unknown | the response indicates neither the outcome nor that a retry would help; the caller investigates further |
+| lost | the broker no longer has the group membership or share session; the client starts a new one |
 
-"Maybe applied" marks answers after which the request may have been applied all
-the same. After such an answer, or none, a later refusal does not prove that
-nothing happened. The session then asks the coordinator.
+"Maybe applied" marks errors despite which the request may have been applied.
+After such an error or a lost response, a rejected retry does not prove that
+nothing happened, so the session queries the coordinator.
 
-Without an answer:
+When there is no response:
 
-| what happened | sent | what follows |
+| cause | sent | handling |
 |---|---|---|
-| the context ended before the request was written | no | the call ends; nothing happened |
-| the context ended after that | yes | the call ends; the outcome is unknown |
-| no connection, or the write failed before the first byte | no | the request is sent again, maybe to another broker |
-| the connection ended after the write | yes | the same request is sent again; the first may have been applied |
-| TLS or SASL failed | no | the call ends as denied |
-| the broker does not have the request, or only in too low a version | no | the call ends as unsupported |
-| the client was closed | maybe | the call ends as fatal |
+| the context was canceled before the request was written | no | the call fails; nothing was applied |
+| the context was canceled after the request was written | yes | the call fails; the outcome is unknown |
+| no connection, or the write failed before the first byte | no | the request is retried, possibly on another broker |
+| the connection closed after the write | yes | the request is retried; the first attempt may have been applied |
+| TLS or SASL failed | no | the call fails as denied |
+| the broker does not support the request or the required version | no | the call fails as unsupported |
+| the client was closed | maybe | the call fails as fatal |
 
-After CONCURRENT_TRANSACTIONS, three retries follow at once. The next wait is a
-millisecond, and doubles up to kgo.ConcurrentTransactionsBackoff (default 20
-ms). InitProducerId waits for that time from the start. All other waits are
-those of kgo.RetryBackoffFn, but the first is at most 50 ms and the others 1 s.
+After CONCURRENT_TRANSACTIONS, the first three retries are immediate. The backoff
+then starts at 1 ms and doubles up to kgo.ConcurrentTransactionsBackoff (default
+20 ms). InitProducerId uses that maximum from the start. All other retries use
+kgo.RetryBackoffFn, capped at 50 ms for the first retry and 1 s afterward.
 
-A broker that answers UNKNOWN_SERVER_ERROR at least 5 times in a row, for 10 s,
-will always do so: the answer then counts as one of the row "other".
+If a broker returns UNKNOWN_SERVER_ERROR at least 5 times in a row over 10 s, the
+error is considered permanent and is handled like the request's "other" row.
 `
 
 func renderRetries() []byte {
@@ -89,7 +88,7 @@ func renderRetries() []byte {
 			if r.Key > kmsg.MaxKey {
 				number = "a draft"
 			}
-			fmt.Fprintf(&b, "\n## %s (%s)\n\n| code | error | class | maybe applied | why |\n|---|---|---|---|---|\n", transport.KeyName(r.Key), number)
+			fmt.Fprintf(&b, "\n## %s (%s)\n\n| code | error | class | maybe applied | reason |\n|---|---|---|---|---|\n", transport.KeyName(r.Key), number)
 		}
 		code, name := "other", ""
 		if !r.Rest {
@@ -129,7 +128,7 @@ func TestTableIsWellFormed(t *testing.T) {
 	}
 	for key := range rests {
 		require.Equal(t, 1, rests[key], "key %d", key)
-		require.False(t, transport.ClassifyLasting(key).Retries(), "key %d", key)
+		require.False(t, transport.ClassifyPersistent(key).Retries(), "key %d", key)
 		require.Equal(t, transport.ClassNone, transport.Classify(key, 0))
 	}
 	for _, key := range []kmsg.Key{

@@ -7,35 +7,35 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// rounds lets callers share a question whose answer must be newer than their call. For each
-// key one request is in flight, and all who come meanwhile share the next one. With
-// singleflight they would get the answer to the one in flight, which may be too old.
+// rounds coalesces requests whose response must be newer than the call. One request per key
+// is in flight, and callers that arrive in the meantime share the next one. With
+// singleflight they would get the in-flight request's response, which may be stale.
 type rounds[K comparable, V any] struct {
 	mu   sync.Mutex
 	next map[K]*round[K, V] // has a key while its goroutine runs; nil if nobody waits for the next request
 }
 
-// round is one request. answer and err may be read once done is closed.
+// round is one request. result and err may be read once done is closed.
 type round[K, V any] struct {
-	ask     func(context.Context, K) (V, error) // of its first caller
-	ctx     context.Context                     // ends when no caller waits any more
+	send    func(context.Context, K) (V, error) // of its first caller
+	ctx     context.Context                     // canceled when the last caller leaves
 	cancel  context.CancelFunc
 	callers int
 	done    chan struct{}
-	answer  V
+	result  V
 	err     error
 }
 
-// share returns the result of a call of ask that begins after this call has. Callers must
-// not change the answer.
-func (rs *rounds[K, V]) share(ctx context.Context, c *Client, key K, ask func(context.Context, K) (V, error)) (none V, _ error) {
-	r := rs.join(c, key, ask)
+// share returns the result of a call to send that starts after share was called. Callers
+// must not modify the result.
+func (rs *rounds[K, V]) share(ctx context.Context, c *Client, key K, send func(context.Context, K) (V, error)) (none V, _ error) {
+	r := rs.join(c, key, send)
 	if r == nil {
 		return none, kgo.ErrClientClosed
 	}
 	select {
 	case <-r.done:
-		return r.answer, r.err
+		return r.result, r.err
 	case <-ctx.Done():
 		rs.leave(key, r)
 		return none, newContextError(ctx, nil)
@@ -43,7 +43,7 @@ func (rs *rounds[K, V]) share(ctx context.Context, c *Client, key K, ask func(co
 }
 
 // join returns the next round, or nil if the client is closed.
-func (rs *rounds[K, V]) join(c *Client, key K, ask func(context.Context, K) (V, error)) *round[K, V] {
+func (rs *rounds[K, V]) join(c *Client, key K, send func(context.Context, K) (V, error)) *round[K, V] {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	r, running := rs.next[key]
@@ -51,8 +51,8 @@ func (rs *rounds[K, V]) join(c *Client, key K, ask func(context.Context, K) (V, 
 		return nil
 	}
 	if r == nil {
-		r = &round[K, V]{ask: ask, done: make(chan struct{})}
-		// Close ends the request by closing its lane.
+		r = &round[K, V]{send: send, done: make(chan struct{})}
+		// Close cancels the request by closing its lane.
 		r.ctx, r.cancel = context.WithCancel(context.Background()) //nolint:gosec // run or leave cancels it
 		if rs.next == nil {
 			rs.next = make(map[K]*round[K, V])
@@ -77,13 +77,14 @@ func (rs *rounds[K, V]) leave(key K, r *round[K, V]) {
 
 func (rs *rounds[K, V]) run(key K) {
 	for r := rs.take(key); r != nil; r = rs.take(key) {
-		r.answer, r.err = r.ask(r.ctx, key)
+		r.result, r.err = r.send(r.ctx, key)
 		r.cancel()
 		close(r.done)
 	}
 }
 
-// take returns the next round, which nobody can join from now on, or nil if run is to return.
+// take returns the next round and closes it to new callers. It returns nil if run should
+// exit.
 func (rs *rounds[K, V]) take(key K) *round[K, V] {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

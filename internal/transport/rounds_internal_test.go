@@ -9,29 +9,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// scriptedRounds has requests that the test answers.
+// scriptedRounds lets the test supply each response.
 type scriptedRounds struct {
-	c       Client
-	rounds  rounds[string, int]
-	answers chan int
+	c         Client
+	rounds    rounds[string, int]
+	responses chan int
 }
 
-func newScriptedRounds() *scriptedRounds { return &scriptedRounds{answers: make(chan int)} }
+func newScriptedRounds() *scriptedRounds { return &scriptedRounds{responses: make(chan int)} }
 
-func (s *scriptedRounds) ask(ctx context.Context, _ string) (int, error) {
+func (s *scriptedRounds) send(ctx context.Context, _ string) (int, error) {
 	select {
-	case n := <-s.answers:
+	case n := <-s.responses:
 		return n, nil
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
 }
 
-// call starts a caller and returns when it waits. Its answer is 0 after an error.
+// call starts a caller and returns once it is waiting. Its result is 0 on error.
 func (s *scriptedRounds) call(ctx context.Context) <-chan int {
 	got := make(chan int, 1)
 	go func() {
-		n, _ := s.rounds.share(ctx, &s.c, "key", s.ask)
+		n, _ := s.rounds.share(ctx, &s.c, "key", s.send)
 		got <- n
 	}()
 	synctest.Wait()
@@ -42,8 +42,8 @@ func TestLaterCallersShareTheNextRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScriptedRounds()
 		first, second, third := s.call(t.Context()), s.call(t.Context()), s.call(t.Context())
-		s.answers <- 1
-		s.answers <- 2
+		s.responses <- 1
+		s.responses <- 2
 		require.Equal(t, []int{1, 2, 2}, []int{<-first, <-second, <-third})
 		s.c.wg.Wait()
 		require.Empty(t, s.rounds.next)
@@ -58,7 +58,7 @@ func TestSharedRequestEndsWithItsLastCaller(t *testing.T) {
 		leave()
 		require.Equal(t, []int{0, 0}, []int{<-alone, <-leaves})
 		synctest.Wait()
-		s.answers <- 1
+		s.responses <- 1
 		require.Equal(t, 1, <-stays)
 	})
 }
@@ -71,9 +71,9 @@ func TestAbandonedRoundIsNotJoined(t *testing.T) {
 		leave()
 		<-leaves
 		last := s.call(t.Context())
-		s.answers <- 1
+		s.responses <- 1
 		synctest.Wait()
-		s.answers <- 2
+		s.responses <- 2
 		require.Equal(t, []int{1, 2}, []int{<-first, <-last})
 	})
 }
@@ -81,6 +81,6 @@ func TestAbandonedRoundIsNotJoined(t *testing.T) {
 func TestClosedClientStartsNoRound(t *testing.T) {
 	s := newScriptedRounds()
 	s.c.closed = true
-	_, err := s.rounds.share(t.Context(), &s.c, "key", s.ask)
+	_, err := s.rounds.share(t.Context(), &s.c, "key", s.send)
 	require.ErrorIs(t, err, kgo.ErrClientClosed)
 }

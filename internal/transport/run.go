@@ -18,23 +18,23 @@ type run struct {
 	call Call
 	res  Result
 
-	key     int16 // of the request, once there was one
+	key     int16 // of the request, once one has been built
 	lastErr error // of the last failed attempt
 	streak  streak
 	wait    WaitLog
-	netErrs int // network errors in a row
-	moved   int // answers in a row that said that the coordinator had moved
+	netErrs int // consecutive network errors
+	moved   int // consecutive responses indicating a coordinator move
 }
 
-// failure is why an attempt failed.
+// failure describes a failed attempt.
 type failure struct {
-	code  int16 // 0: no answer
+	code  int16 // 0: no response
 	class Class
 	err   error
 	sent  bool // this attempt may have reached the broker
 }
 
-// attempt makes one attempt. It returns true if Do has to make another one.
+// attempt runs one attempt and reports whether Do should retry.
 func (r *run) attempt(ctx context.Context) (again bool) {
 	f := r.once(ctx)
 	if f == nil {
@@ -43,7 +43,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		return false
 	}
 	if ctx.Err() != nil && f.class.Retries() {
-		return r.endedBy(ctx, f.err)
+		return r.canceled(ctx, f.err)
 	}
 	r.res.Err, r.res.Class = f.err, f.class
 	if !f.class.Retries() {
@@ -53,8 +53,8 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		return false // only the caller knows the partition, and can look up its leader
 	}
 	tries := r.streak.count(f.code)
-	if err := r.streak.lasting(f.err); err != nil {
-		r.res.Err, r.res.Class = err, ClassifyLasting(r.l.c.tableKey(r.key))
+	if err := r.streak.persistentError(f.err); err != nil {
+		r.res.Err, r.res.Class = err, ClassifyPersistent(r.l.c.tableKey(r.key))
 		return false
 	}
 	if r.call.Give != nil && r.call.Give(r.res) {
@@ -69,7 +69,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 	})
 	if err := sleep(ctx, wait, r.l.lazy.done); err != nil {
 		if ctx.Err() != nil {
-			return r.endedBy(ctx, f.err)
+			return r.canceled(ctx, f.err)
 		}
 		r.res.Err, r.res.Class = closedError(f.err), ClassFatal
 		return false
@@ -77,9 +77,9 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 	return r.call.Again == nil || r.call.Again(ctx, r.res)
 }
 
-// endedBy sets the result of a call whose context has ended.
-func (r *run) endedBy(ctx context.Context, last error) bool {
-	if e, ok := errors.AsType[*contextError](last); ok { // a look-up that ended with ctx
+// canceled sets the result of a call whose context is done.
+func (r *run) canceled(ctx context.Context, last error) bool {
+	if e, ok := errors.AsType[*contextError](last); ok { // a lookup canceled by ctx
 		last = e.last
 	}
 	if last == nil || errors.Is(last, ctx.Err()) {
@@ -133,7 +133,7 @@ func (r *run) once(ctx context.Context) *failure {
 		return r.networkFailure(ctx, req, err)
 	}
 	r.res.Resp, r.netErrs = resp, 0
-	return r.answer(req.Key(), resp)
+	return r.responseFailure(req.Key(), resp)
 }
 
 func (r *run) track() wire.Tracked {
@@ -148,20 +148,20 @@ func (r *run) track() wire.Tracked {
 	return req
 }
 
-// sharedKey says which attempts may share a request: see Call.SharedAs.
+// sharedKey identifies attempts that may share a request; see Call.SharedAs.
 type sharedKey struct {
 	node int32
 	as   string
 }
 
-// exchange is a request that has ended, with its answer if there is one.
+// exchange is a completed request and its response, if any.
 type exchange struct {
 	req  wire.Tracked
 	resp kmsg.Response
 }
 
-// sendOrShare sends req, or waits for the equal request of another call. It returns the one
-// that was sent.
+// sendOrShare sends req or waits for another call's identical request. It returns the
+// request that was sent.
 func (r *run) sendOrShare(ctx context.Context, to *kgo.Broker, req wire.Tracked) (wire.Tracked, kmsg.Response, error) {
 	if r.call.SharedAs == "" {
 		resp, err := r.send(ctx, to, req)
@@ -180,23 +180,23 @@ func (r *run) sendOrShare(ctx context.Context, to *kgo.Broker, req wire.Tracked)
 	return req, nil, err
 }
 
-// send sends req and waits until it is answered or ctx ends.
+// send sends req and waits until the response arrives or ctx is done.
 //
-// kgo closes the connection of some requests when their context ends, and with it fails all
-// other requests there. Those requests get a context that does not end. If ctx ends, send
-// returns errDetached, and the request goes on without its caller.
+// For some requests, kgo closes the connection on cancellation, failing all other requests
+// on it. Those requests get a context that cannot be canceled. If ctx is canceled, send
+// returns errDetached and the request continues in the background.
 func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.Response, error) {
 	if !cancelClosesConnection(req) {
 		return wire.Send(ctx, to, req)
 	}
-	type answer struct {
+	type result struct {
 		resp kmsg.Response
 		err  error
 	}
-	got := make(chan answer, 1)
+	got := make(chan result, 1)
 	if !r.l.c.spawn(func() {
 		resp, err := wire.Send(context.WithoutCancel(ctx), to, req)
-		got <- answer{resp, err}
+		got <- result{resp, err}
 	}) {
 		return nil, kgo.ErrClientClosed
 	}
@@ -208,10 +208,10 @@ func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.
 	}
 }
 
-var errDetached = errors.New("the context ended before the answer came")
+var errDetached = errors.New("context done before the response arrived")
 
-// cancelClosesConnection reports whether kgo closes the connection of the request when the
-// request's context ends.
+// cancelClosesConnection reports whether kgo closes the connection when req's context is
+// canceled.
 func cancelClosesConnection(req kmsg.Request) bool {
 	switch req.Key() {
 	case keyProduce, keyFetch, keyJoinGroup, keySyncGroup, keyShareFetch, keyShareAcknowledge:
@@ -223,8 +223,8 @@ func cancelClosesConnection(req kmsg.Request) bool {
 	return slow
 }
 
-// answer returns why an answer is a failure, or nil if it is a success.
-func (r *run) answer(key int16, resp kmsg.Response) *failure {
+// responseFailure returns the failure that a response represents, or nil on success.
+func (r *run) responseFailure(key int16, resp kmsg.Response) *failure {
 	var code int16
 	var msg string
 	if r.call.Code != nil {
@@ -244,7 +244,7 @@ func (r *run) answer(key int16, resp kmsg.Response) *failure {
 	if coordinatorMoved(code) {
 		r.l.forget(r.call.Target, r.res.Node)
 		if r.moved++; r.moved%3 == 0 {
-			// kgo may have an old address for the node, and reach another one there.
+			// kgo may have a stale address for the node that now belongs to another broker.
 			r.l.lazy.refreshBrokers()
 		}
 	} else {
@@ -253,7 +253,7 @@ func (r *run) answer(key int16, resp kmsg.Response) *failure {
 	return &failure{code: code, class: row.Class, err: codeError(code, msg), sent: true}
 }
 
-// coordinatorMoved reports whether a code says that another node is the coordinator.
+// coordinatorMoved reports whether code indicates that another node is the coordinator.
 func coordinatorMoved(code int16) bool {
 	switch code {
 	case codeCoordinatorNotAvailable, codeNotCoordinator, codeTxnCoordinatorFenced:
@@ -262,8 +262,8 @@ func coordinatorMoved(code int16) bool {
 	return false
 }
 
-// lookupFailure returns the failure of an attempt whose coordinator was not found. The look-up
-// has already been repeated as often as it was of use.
+// lookupFailure returns the failure for an attempt whose coordinator was not found. The
+// lookup has already exhausted its own retries.
 func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 	switch {
 	case ctx.Err() != nil:
@@ -275,13 +275,13 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 	if le := (*lookupError)(nil); errors.As(err, &le) {
 		class = le.class
 	}
-	if class.Retries() { // the answer stayed the same for long
-		class = ClassifyLasting(keyFindCoordinator)
+	if class.Retries() { // the error persisted
+		class = ClassifyPersistent(keyFindCoordinator)
 	}
 	return &failure{class: class, err: err}
 }
 
-// networkFailure returns the failure of an attempt that got no answer.
+// networkFailure returns the failure of an attempt that got no response.
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
@@ -312,19 +312,19 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 	return f
 }
 
-// closedError returns the error of a call that ended because the client was closed.
+// closedError returns the error for a call interrupted by closing the client.
 func closedError(last error) error {
 	if last == nil {
 		return kgo.ErrClientClosed
 	}
-	return fmt.Errorf("%w; the last attempt: %w", kgo.ErrClientClosed, last)
+	return fmt.Errorf("%w; last attempt: %w", kgo.ErrClientClosed, last)
 }
 
-// codeError returns the error for the code and message of an answer.
+// codeError converts a response's error code and message into an error.
 func codeError(code int16, msg string) error {
 	err := kerr.ErrorForCode(code)
 	if ke := kerr.TypedErrorForCode(code); ke != nil && ke.Code != code {
-		return fmt.Errorf("error code %d, which this client does not know: %w", code, err)
+		return fmt.Errorf("unrecognized error code %d: %w", code, err)
 	}
 	if msg != "" {
 		return fmt.Errorf("%w: %s", err, msg)

@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-func TestDoAsksTheCoordinator(t *testing.T) {
+func TestDoSendsToTheCoordinator(t *testing.T) {
 	e := start(t)
 	r := e.c.Lane().Do(within(t), initCall("id"))
 	require.NoError(t, r.Err)
@@ -38,7 +38,7 @@ func TestDoCapsTheVersion(t *testing.T) {
 	require.Equal(t, call.MaxVersion, r.Version)
 }
 
-func TestDoRetriesALostAnswer(t *testing.T) {
+func TestDoRetriesALostResponse(t *testing.T) {
 	for name, lost := range map[string]faultnet.Action{
 		"applied":       faultnet.CutAfter,
 		"never arrived": faultnet.CutBefore,
@@ -51,7 +51,7 @@ func TestDoRetriesALostAnswer(t *testing.T) {
 			require.NoError(t, r.Err)
 			require.Equal(t, 1, cut.Hits())
 			require.True(t, r.Sent)
-			require.True(t, r.NoResponse, "one attempt has no answer")
+			require.True(t, r.NoResponse, "one attempt has no response")
 			require.Equal(t, 2, r.Attempts)
 			retries := e.retried()
 			require.Len(t, retries, 1)
@@ -67,15 +67,15 @@ func TestDoRetriesALostAnswer(t *testing.T) {
 	}
 }
 
-func TestDoRetriesARefusedWrite(t *testing.T) {
+func TestDoRetriesARejectedWrite(t *testing.T) {
 	e := start(t)
-	refused := e.fault(initProducerID, faultnet.Refuse)
+	rejected := e.fault(initProducerID, faultnet.Refuse)
 	r := e.c.Lane().Do(within(t), initCall("id"))
 	require.NoError(t, r.Err)
-	require.Equal(t, 1, refused.Hits())
+	require.Equal(t, 1, rejected.Hits())
 }
 
-func TestDoKeepsUnansweredOverLaterAnswers(t *testing.T) {
+func TestDoKeepsNoResponseAfterLaterResponses(t *testing.T) {
 	e := start(t)
 	e.fault(endTxn, faultnet.CutAfter)
 	busy := e.fault(endTxn, faultnet.Answer, code(kerr.ConcurrentTransactions.Code), times(3))
@@ -84,13 +84,13 @@ func TestDoKeepsUnansweredOverLaterAnswers(t *testing.T) {
 	require.ErrorIs(t, r.Err, kerr.ProducerFenced)
 	require.Equal(t, transport.ClassFenced, r.Class)
 	require.Equal(t, kerr.ProducerFenced.Code, r.Code)
-	require.True(t, r.NoResponse, "the first attempt still has no answer")
+	require.True(t, r.NoResponse, "the first attempt still has no response")
 	require.Equal(t, 3, busy.Hits())
 	require.Equal(t, 1, fenced.Hits())
 	require.Equal(t, 5, r.Attempts)
 }
 
-func TestDoNotesAnswersAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
+func TestDoRecordsErrorsAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
 	for _, ambiguous := range []*kerr.Error{
 		kerr.UnknownServerError, kerr.RequestTimedOut, kerr.NetworkException,
 		kerr.CoordinatorNotAvailable, kerr.NotCoordinator, kerr.CoordinatorLoadInProgress,
@@ -105,7 +105,7 @@ func TestDoNotesAnswersAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
 			require.True(t, r.NoResponse)
 		})
 	}
-	t.Run("an answer that is definite", func(t *testing.T) {
+	t.Run("a definitive response", func(t *testing.T) {
 		e := start(t)
 		e.fault(endTxn, faultnet.Answer, code(kerr.ConcurrentTransactions.Code))
 		e.fault(endTxn, faultnet.Answer, code(kerr.InvalidTxnState.Code))
@@ -155,7 +155,7 @@ func TestDoEndsIfGiveReturnsTrue(t *testing.T) {
 	require.Len(t, e.retried(), 3)
 }
 
-func TestDoSucceedsWithAnyAnswerIfCodeIsNil(t *testing.T) {
+func TestDoSucceedsWithAnyResponseIfCodeIsNil(t *testing.T) {
 	e := start(t)
 	call := endCall("id")
 	call.Code = nil
@@ -173,7 +173,7 @@ func TestDoPassesOnTheBrokersMessage(t *testing.T) {
 	require.ErrorContains(t, r.Err, "says the broker")
 }
 
-func TestDoAsksAnyNode(t *testing.T) {
+func TestDoSendsToAnyNode(t *testing.T) {
 	e := start(t)
 	call := transport.Call{
 		Target: transport.AnyNode(),
@@ -235,14 +235,14 @@ func TestDoReturnsToTheCallerWhenALeaderMoved(t *testing.T) {
 	require.False(t, r.Sent)
 }
 
-func TestDoSendsNothingThatBeforeRefuses(t *testing.T) {
+func TestDoSendsNothingThatBeforeRejects(t *testing.T) {
 	e := start(t)
 	busy := e.fault(initProducerID, faultnet.Answer, code(kerr.ConcurrentTransactions.Code), times(2))
 	over := errors.New("over")
 	call := initCall("id")
-	asked := 0
+	calls := 0
 	call.Before = func(context.Context) error {
-		if asked++; asked == 3 {
+		if calls++; calls == 3 {
 			return over
 		}
 		return nil
@@ -252,7 +252,7 @@ func TestDoSendsNothingThatBeforeRefuses(t *testing.T) {
 	require.Equal(t, transport.ClassFatal, r.Class)
 	require.Equal(t, 2, busy.Hits())
 	require.Equal(t, 2, r.Attempts)
-	require.Equal(t, 3, asked)
+	require.Equal(t, 3, calls)
 	r = e.c.Lane().Do(within(t), call)
 	require.NoError(t, r.Err)
 }

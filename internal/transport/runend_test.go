@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-func TestDoEndsWithItsContextBeforeTheWrite(t *testing.T) {
+func TestDoIsCanceledBeforeTheWrite(t *testing.T) {
 	e := start(t)
 	// The coordinator is known, but its lane has no connection yet.
 	_, err := e.c.Coordinators(within(t), []string{"id"})
@@ -37,7 +37,7 @@ func TestDoEndsWithItsContextBeforeTheWrite(t *testing.T) {
 	require.Zero(t, e.nw.Requests(initProducerID))
 }
 
-func TestDoEndsWithItsContextAfterTheWrite(t *testing.T) {
+func TestDoIsCanceledAfterTheWrite(t *testing.T) {
 	e := start(t)
 	held := e.fault(initProducerID, faultnet.Delay)
 	cause := errors.New("the caller has had enough")
@@ -54,7 +54,7 @@ func TestDoEndsWithItsContextAfterTheWrite(t *testing.T) {
 	require.Equal(t, transport.ClassUnknown, r.Class)
 	require.Equal(t, 1, r.Attempts)
 
-	// The connection stands: others have requests in flight on it.
+	// The connection stays open: others have requests in flight on it.
 	before := e.nw.Conns()
 	held.Remove()
 	r = lane.Do(within(t), initCall("id"))
@@ -71,19 +71,19 @@ func startWaiting(t *testing.T, fn func(*env)) *env {
 	})
 }
 
-func TestDoEndsWithItsContextBetweenAttempts(t *testing.T) {
+func TestDoIsCanceledBetweenAttempts(t *testing.T) {
 	ctx, cancel := context.WithCancel(within(t))
 	e := startWaiting(t, func(*env) { cancel() })
 	busy := e.fault(initProducerID, faultnet.Answer, code(kerr.ConcurrentTransactions.Code), times(faultnet.Forever))
 	r := e.c.Lane().Do(ctx, initCall("id"))
 	require.ErrorIs(t, r.Err, context.Canceled)
-	require.ErrorIs(t, r.Err, kerr.ConcurrentTransactions, "what kept it from succeeding")
+	require.ErrorIs(t, r.Err, kerr.ConcurrentTransactions, "the last attempt's error")
 	require.Equal(t, transport.ClassRetriable, r.Class)
 	require.False(t, r.NoResponse)
 	require.Equal(t, 1, busy.Hits())
 }
 
-func TestDoWithAContextThatHasEnded(t *testing.T) {
+func TestDoWithACanceledContext(t *testing.T) {
 	e := start(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -121,7 +121,7 @@ func TestDoEndsWithTheClientBetweenAttempts(t *testing.T) {
 	require.Equal(t, transport.ClassFatal, r.Class)
 }
 
-// kgo closes the connection of a cancelled Fetch, which would fail every other Fetch on it.
+// kgo closes the connection of a canceled Fetch, which would fail every other Fetch on it.
 func TestDoDetachesAFetchFromItsContext(t *testing.T) {
 	e := start(t)
 	fetch := func(wait int32) transport.Call {

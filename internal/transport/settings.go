@@ -10,11 +10,11 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// Settings returns options that give another kgo client the client-level settings of cl:
-// addresses, credentials, names, versions, limits and timeouts. It reads values instead of
-// passing on the options of cl, which could join a group or begin a transaction a second time.
-// Hooks, metrics and the context of kgo.WithContext stay with cl. Both clients use the same SASL
-// mechanisms, and only cl closes them.
+// Settings returns options that copy cl's client-level settings to another kgo client:
+// addresses, credentials, names, versions, limits and timeouts. It reads values rather than
+// reusing cl's options, which could join a group or begin a transaction a second time.
+// Hooks, metrics and the kgo.WithContext context are not copied. Both clients share the
+// SASL mechanisms, and only cl closes them.
 func Settings(cl *kgo.Client) []kgo.Opt {
 	var opts []kgo.Opt
 	read(cl, &opts, kgo.ClientID, kgo.ClientID)
@@ -64,7 +64,7 @@ func readSwitch(cl *kgo.Client, opts *[]kgo.Opt, key any, build func() kgo.Opt) 
 	}
 }
 
-// value returns a setting of cl, or fallback if kgo has it in another type than T.
+// value returns a setting of cl, or fallback if its type is not T.
 func value[T any](cl *kgo.Client, key any, fallback T) T {
 	if v, ok := cl.OptValue(key).(T); ok {
 		return v
@@ -115,11 +115,12 @@ func laneCaps(user *kversion.Versions, unlimited bool, drafts map[string]int16) 
 	return caps
 }
 
-// draftMaxVersion caps nothing: the request types know what they can encode.
+// draftMaxVersion is effectively no cap: each request type limits its own version.
 const draftMaxVersion = 99
 
-// backoffOf returns the user's backoff, but with a short first wait and never more than a
-// second: requests are repeated until a context ends, and not a fixed number of times.
+// backoffOf returns the user's backoff, with a short first delay and a cap of one second,
+// because requests are retried until the context is done rather than a fixed number of
+// times.
 func backoffOf(cl *kgo.Client) func(streak int) time.Duration {
 	fn := value[func(int) time.Duration](cl, kgo.RetryBackoffFn, nil)
 	return func(streak int) time.Duration {

@@ -120,7 +120,7 @@ func (e *env) moved() []move {
 	return append([]move(nil), e.moves...)
 }
 
-// moveCoordinator gives a transactional id another coordinator.
+// moveCoordinator gives a transactional ID another coordinator.
 func (e *env) moveCoordinator(id string) (from, to int32) {
 	from = e.cluster.CoordinatorFor(id)
 	for e.cluster.CoordinatorFor(id) == from {
@@ -158,7 +158,7 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-// initCall is an InitProducerId that takes over a transactional id.
+// initCall is an InitProducerId that takes over a transactional ID.
 func initCall(id string) transport.Call {
 	return transport.Call{
 		Target: transport.TxnCoordinator(id),
@@ -172,7 +172,7 @@ func initCall(id string) transport.Call {
 	}
 }
 
-// endCall is an EndTxn that the broker refuses, since no transaction was begun.
+// endCall is an EndTxn that the broker rejects, since no transaction was begun.
 func endCall(id string) transport.Call {
 	return transport.Call{
 		Target: transport.TxnCoordinator(id),
@@ -185,7 +185,7 @@ func endCall(id string) transport.Call {
 	}
 }
 
-// produceReq returns a Produce of one batch without a producer id.
+// produceReq returns a Produce of one batch without a producer ID.
 func produceReq(topic string, partition int32) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, 5000

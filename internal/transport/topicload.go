@@ -16,15 +16,15 @@ const (
 	topicBound = 10 * time.Second
 )
 
-// topicLoad is one Metadata request, with the names that go into it.
+// topicLoad is one Metadata request and the topics it covers.
 type topicLoad struct {
 	names map[string]struct{}
 	done  chan struct{}
 }
 
-// RefreshTopics loads topics again. The channel is closed when the answer to a request that was
-// sent after this call is cached, when that request has failed, or when the client is closed.
-// One request is in flight at a time, and all names that are passed meanwhile go into the next.
+// RefreshTopics reloads topic metadata. The returned channel is closed when a request sent
+// after this call has updated the cache or failed, or when the client is closed. One
+// request is in flight at a time; names passed in the meantime are batched into the next.
 func (c *Client) RefreshTopics(names ...string) <-chan struct{} {
 	tc := &c.topics
 	tc.mu.Lock()
@@ -64,7 +64,7 @@ func (tc *topicCache) run() {
 		}
 		now := time.Now()
 		for name := range load.names {
-			tc.entryLocked(name).asked = now
+			tc.entryLocked(name).requestedAt = now
 		}
 		tc.mu.Unlock()
 
@@ -79,8 +79,8 @@ func (tc *topicCache) run() {
 	}
 }
 
-// spacing returns how long the next request has to wait. It is sent at once if it has a name
-// that no request had in the last topicSpacing.
+// spacing returns how long to delay the next request. There is no delay if any of its
+// topics was not requested within the last topicSpacing.
 func (tc *topicCache) spacing() time.Duration {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
@@ -89,7 +89,7 @@ func (tc *topicCache) spacing() time.Duration {
 	}
 	wait := topicSpacing
 	for name := range tc.next.names {
-		wait = min(wait, topicSpacing-time.Since(tc.entryLocked(name).asked))
+		wait = min(wait, topicSpacing-time.Since(tc.entryLocked(name).requestedAt))
 	}
 	return wait
 }
@@ -112,8 +112,8 @@ func (tc *topicCache) load(names map[string]struct{}) ([]*Topic, error) {
 	}
 	ctx, cancel := context.WithTimeout(tc.c.ctx, topicBound)
 	defer cancel()
-	// This is kgo's Client.Request, which tries several brokers, and learns the
-	// brokers' addresses from the answer.
+	// This uses kgo's Client.Request, which tries several brokers and learns broker
+	// addresses from the response.
 	resp, err := hedged(ctx, tc.c, cl, func(ctx context.Context, _ int) (*kmsg.MetadataResponse, error) {
 		mine := *req
 		return mine.RequestWith(ctx, cl)
@@ -131,7 +131,8 @@ func (tc *topicCache) load(names map[string]struct{}) ([]*Topic, error) {
 	return topics, codeErrorOrNil(resp.ErrorCode)
 }
 
-// newTopic returns a topic of an answer, nil if it has no name.
+// newTopic converts a topic in a Metadata response. It returns nil if the topic has no
+// name.
 func newTopic(rt *kmsg.MetadataResponseTopic) *Topic {
 	if rt.Topic == nil {
 		return nil
@@ -146,7 +147,7 @@ func newTopic(rt *kmsg.MetadataResponseTopic) *Topic {
 	}
 	for _, rp := range rt.Partitions {
 		if int(rp.Partition) < 0 || int(rp.Partition) >= len(t.Partitions) {
-			continue // the answer lacks a partition, which keeps its error from above
+			continue // the response omits a partition, which keeps its error from above
 		}
 		p := Partition{Leader: rp.Leader, LeaderEpoch: rp.LeaderEpoch, Err: codeErrorOrNil(rp.ErrorCode)}
 		if p.Err == nil && p.Leader < 0 {

@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Topic is the metadata of a topic, as a broker answered it. It never changes.
+// Topic is an immutable snapshot of a topic's metadata.
 type Topic struct {
 	Name       string
-	ID         [16]byte // zero: the cluster has no topic ids
+	ID         [16]byte // zero: the cluster has no topic IDs
 	Partitions []Partition
 	Err        error // of the topic, such as kerr.UnknownTopicOrPartition
 	At         time.Time
@@ -26,9 +26,9 @@ type Partition struct {
 	Err         error
 }
 
-// topicCache has what is known of the topics in use. Reads are lock-free, and an entry's
-// topic is replaced as a whole. kgo's RequestCachedMetadata takes no leaders from error
-// answers (KIP-951), and copies everything at each call.
+// topicCache caches metadata for the topics in use. Reads are lock-free, and an entry's
+// topic is replaced atomically. kgo's RequestCachedMetadata is unsuitable because it
+// ignores leader hints in error responses (KIP-951) and copies everything on each call.
 type topicCache struct {
 	c      *Client
 	maxAge time.Duration
@@ -50,8 +50,8 @@ type topicEntry struct {
 	used  atomic.Bool // since the last background refresh
 
 	// Guarded by the cache's mutex:
-	asked      time.Time // when the last request for it was sent
-	oldAnswers int       // answers in a row that had older leaders than the cache
+	requestedAt    time.Time // when the last request for it was sent
+	staleResponses int       // consecutive responses with older leaders than the cache
 }
 
 func (tc *topicCache) entry(name string) *topicEntry {
@@ -75,14 +75,14 @@ func (c *Client) CachedTopic(name string) *Topic {
 	return e.topic.Load()
 }
 
-// Topic returns the metadata of a topic. It asks the brokers if the cache has none, or an
-// error, and tries until one answers or ctx ends. A missing topic is a *Topic with
-// kerr.UnknownTopicOrPartition as its Err.
+// Topic returns a topic's metadata. If the cache has no entry or holds an error, it queries
+// the brokers until one responds or ctx is done. For a missing topic, it returns a *Topic
+// whose Err is kerr.UnknownTopicOrPartition.
 func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 	if t := c.CachedTopic(name); t != nil && t.Err == nil {
 		return t, nil
 	}
-	q := c.newQuestion(keyMetadata, "the metadata of a topic")
+	retry := c.newRetrier(keyMetadata, "the metadata of a topic")
 	for {
 		begun := time.Now()
 		select {
@@ -91,21 +91,21 @@ func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 			return nil, newContextError(ctx, c.topics.failure())
 		}
 		if t := c.CachedTopic(name); t != nil && !t.At.Before(begun) {
-			q.wait.Over()
+			retry.wait.Over()
 			return t, nil
 		}
 		err := c.topics.failure()
-		if again, err := c.mayAskAgain(err); !again {
+		if again, err := c.canRetryLookup(err); !again {
 			return nil, err
 		}
-		if err := q.again(ctx, -1, true, err, "topic", name); err != nil {
+		if err := retry.backOff(ctx, -1, true, err, "topic", name); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// LeaderHint caches a leader that a broker named in an error answer (KIP-951), if its epoch is
-// newer than that of the cached leader.
+// LeaderHint caches the leader reported in an error response (KIP-951) if its epoch is
+// newer than the cached leader's.
 func (c *Client) LeaderHint(topic string, partition, leader, epoch int32) {
 	if leader < 0 || partition < 0 {
 		return
@@ -127,29 +127,29 @@ func (c *Client) LeaderHint(topic string, partition, leader, epoch int32) {
 	e.topic.Store(&with)
 }
 
-// maxOldAnswers is how many answers in a row may have older leaders than the cache before
-// they are believed. kgo has the same limit.
-const maxOldAnswers = 5
+// maxStaleResponses is how many consecutive responses may report older leaders than the
+// cache before they are accepted. kgo uses the same limit.
+const maxStaleResponses = 5
 
-// update caches t, a broker's answer. The broker may lag behind others, so that cached leaders
-// with a newer epoch stay.
+// update caches t. Cached leaders with a newer epoch are retained, because the responding
+// broker may lag behind others.
 func (e *topicEntry) update(t *Topic) {
 	old := false
 	if cached := e.topic.Load(); cached != nil && cached.ID == t.ID && t.ID != ([16]byte{}) {
 		for i := range min(len(cached.Partitions), len(t.Partitions)) {
 			epoch := t.Partitions[i].LeaderEpoch // -1: the partition has no leader now
-			if epoch >= 0 && epoch < cached.Partitions[i].LeaderEpoch && e.oldAnswers < maxOldAnswers {
+			if epoch >= 0 && epoch < cached.Partitions[i].LeaderEpoch && e.staleResponses < maxStaleResponses {
 				t.Partitions[i], old = cached.Partitions[i], true
 			}
 		}
 	}
-	if e.oldAnswers++; !old {
-		e.oldAnswers = 0
+	if e.staleResponses++; !old {
+		e.staleResponses = 0
 	}
 	e.topic.Store(t)
 }
 
-// entryLocked returns the entry of a name, and makes it if there is none.
+// entryLocked returns the entry for a topic, creating it if necessary.
 func (tc *topicCache) entryLocked(name string) *topicEntry {
 	e := tc.entry(name)
 	if e == nil {
@@ -166,7 +166,7 @@ func (tc *topicCache) failure() error {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	if tc.lastErr == nil {
-		return kerr.UnknownServerError // a broker answered, but not for this topic
+		return kerr.UnknownServerError // the response omitted this topic
 	}
 	return tc.lastErr
 }
@@ -178,8 +178,7 @@ func (tc *topicCache) scheduleLocked() {
 	}
 }
 
-// refreshUsed loads the topics again that were used since the last refresh, and drops the
-// others.
+// refreshUsed reloads the topics used since the last refresh and evicts the rest.
 func (tc *topicCache) refreshUsed() {
 	tc.mu.Lock()
 	var used []string

@@ -57,9 +57,9 @@ func TestMissingTopic(t *testing.T) {
 	topic, err := e.c.Topic(within(t), "missing")
 	require.NoError(t, err)
 	require.ErrorIs(t, topic.Err, kerr.UnknownTopicOrPartition)
-	require.Nil(t, e.cluster.TopicInfo("missing"), "not created by asking")
+	require.Nil(t, e.cluster.TopicInfo("missing"), "not auto-created")
 
-	// The brokers are asked again, since the topic may have been created meanwhile.
+	// The brokers are queried again, since the topic may have been created in the meantime.
 	require.NoError(t, e.cluster.CreateTopic("missing", 2, nil))
 	topic, err = e.c.Topic(within(t), "missing")
 	require.NoError(t, err)
@@ -67,7 +67,7 @@ func TestMissingTopic(t *testing.T) {
 	require.Len(t, topic.Partitions, 2)
 
 	creating := e.client(kgo.AllowAutoTopicCreation())
-	topic, err = creating.Topic(within(t), "made by asking")
+	topic, err = creating.Topic(within(t), "auto-created")
 	require.NoError(t, err)
 	require.NotNil(t, topic)
 }
@@ -110,7 +110,7 @@ func TestRefreshTopics(t *testing.T) {
 	require.Greater(t, topic.Partitions[0].LeaderEpoch, old.Partitions[0].LeaderEpoch)
 	require.True(t, topic.At.After(old.At))
 
-	// The answer to a request that is already in flight must not end a later refresh.
+	// The response to a request that is already in flight must not end a later refresh.
 	held := e.fault(metadata, faultnet.Delay)
 	first := e.c.RefreshTopics("t")
 	require.NoError(t, held.WaitHits(within(t), 1))
@@ -124,7 +124,7 @@ func TestRefreshTopics(t *testing.T) {
 }
 
 func TestTopicSurvivesFaults(t *testing.T) {
-	t.Run("an answer without the topic", func(t *testing.T) {
+	t.Run("a response without the topic", func(t *testing.T) {
 		e := start(t)
 		changed := e.fault(metadata, faultnet.Rewrite, edit(func(_ kmsg.Request, resp kmsg.Response) {
 			resp.(*kmsg.MetadataResponse).Topics = nil
@@ -171,7 +171,7 @@ func TestTopicSurvivesFaults(t *testing.T) {
 		require.Equal(t, 1, empty.Hits())
 		topic, err = e.c.Topic(within(t), "t")
 		require.NoError(t, err)
-		require.Len(t, topic.Partitions, 3, "it is asked for again")
+		require.Len(t, topic.Partitions, 3, "it is requested again")
 	})
 	t.Run("brokers that are down", func(t *testing.T) {
 		e := start(t)
@@ -250,7 +250,7 @@ func TestLeaderHint(t *testing.T) {
 }
 
 // A broker that lags behind others names an old leader. The client keeps the newer one, unless
-// all answers name the old one.
+// all responses name the old one.
 func TestMetadataOfALaggingBroker(t *testing.T) {
 	e := start(t)
 	old, err := e.c.Topic(within(t), "t")

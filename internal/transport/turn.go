@@ -8,15 +8,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// LaneOf returns the coordinator lane of a transactional id, the same one each time. The hash
-// spreads ids evenly that differ only in a number at their end.
+// LaneOf returns the fixed coordinator lane for a transactional ID. The hash evenly
+// distributes IDs that differ only in a numeric suffix.
 func (c *Client) LaneOf(id string) *Lane {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id))
 	return c.lanes[h.Sum32()%uint32(len(c.lanes))]
 }
 
-// turns makes the sessions of one transactional id initialise one after the other.
+// turns serializes initialization among sessions with the same transactional ID.
 type turns struct {
 	mu   sync.Mutex // guards byID and the counts
 	byID map[string]*turn
@@ -27,16 +27,16 @@ type turn struct {
 	users int           // sessions that have it or wait for it
 }
 
-// TakeTurn waits until no other session initialises the transactional id, and returns the lane
-// for its InitProducerId requests. The caller ends its turn with release.
+// TakeTurn waits until no other session is initializing the transactional ID and returns
+// the lane for its InitProducerId requests. The caller must call release when done.
 //
-// It prevents two things:
+// It prevents two races:
 //
-//   - The context of a session's Initialize ends while the request is in flight. A new session
-//     of the same id initialises over another connection. Then the old request arrives, and
-//     fences the new session. So all of them use one lane, in which requests keep their order.
-//   - A session repeats its request after a retriable answer, and the new session initialises
-//     in between. So the next one has to wait for its turn, too.
+//   - A session's Initialize is canceled while its request is in flight. A new session with
+//     the same ID initializes over another connection. The old request then arrives and
+//     fences the new session. Using one lane keeps the requests in order.
+//   - A session retries after a retriable error, and the new session initializes between
+//     the attempts. Waiting for a turn prevents the interleaving.
 func (c *Client) TakeTurn(ctx context.Context, id string) (l *Lane, release func(), err error) {
 	t := c.turns.join(id)
 	select {
@@ -69,7 +69,7 @@ func (ts *turns) join(id string) *turn {
 	return t
 }
 
-// leave ends the use of t, and drops it after the last one.
+// leave releases a reference to t and deletes t after the last one.
 func (ts *turns) leave(id string, t *turn) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()

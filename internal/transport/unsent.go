@@ -14,9 +14,9 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// classifyUnsent returns the class of a request that was never sent, and its error. The class
-// says whether a retry can help. kgo does not export its errors for versions that do not
-// match, so classifyUnsent asks the broker for its versions.
+// classifyUnsent returns the class and error for a request that was never sent. The class
+// indicates whether a retry can help. kgo does not export its version mismatch errors, so
+// classifyUnsent checks the broker's versions itself.
 func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracked, err error) (Class, error) {
 	key := req.Key()
 	var version *wire.VersionError
@@ -29,7 +29,7 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	case isNetwork(err):
 		return ClassRetriable, err
 	case errors.As(err, &code):
-		// The broker refused the connection, at SASL or ApiVersions.
+		// The broker rejected the SASL or ApiVersions handshake.
 		return c.classify(keyAPIVersions, code.Code).Class, err
 	}
 	v, verr := c.NodeVersions(ctx, node, false)
@@ -41,23 +41,23 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 		return ClassUnsupported, fmt.Errorf("%s has no version of %s that the netclient allows (kgo.MaxVersions): %w: %w", brokerName(node), c.keyName(key), kerr.UnsupportedVersion, err)
 	}
 	if c.minVersions != nil {
-		// A request may have a highest version itself: the old rules need old versions.
+		// The request may have its own cap: transactions before TV2 need older versions.
 		if low, ok := c.minVersions.LookupMaxKeyVersion(key); ok && low > min(negotiated, req.MaxVersion()) {
-			return ClassUnsupported, fmt.Errorf("kgo.MinVersions asks for %s v%d, which is above v%d of %s or v%d of the request: %w: %w",
+			return ClassUnsupported, fmt.Errorf("kgo.MinVersions requires %s v%d, which is above v%d of %s or v%d of the request: %w: %w",
 				c.keyName(key), low, negotiated, brokerName(node), req.MaxVersion(), kerr.UnsupportedVersion, err)
 		}
 	}
 	return ClassRetriable, err
 }
 
-// IsHandshakeError reports whether a request was never sent because TLS or SASL failed, so that a retry
-// is of no use.
+// IsHandshakeError reports whether a request was never sent because TLS or SASL failed, in
+// which case a retry cannot help.
 func IsHandshakeError(err error) bool {
 	var code *kerr.Error
 	return untrusted(err) || errors.As(err, &code) && Classify(keyAPIVersions, code.Code) == ClassDenied
 }
 
-// untrusted reports whether a connection failed because one side refused the other's
+// untrusted reports whether a connection failed because one side rejected the other's
 // certificate, or does not speak TLS.
 func untrusted(err error) bool {
 	var (

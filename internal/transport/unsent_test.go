@@ -82,7 +82,7 @@ func atLeast(key, version int16) kgo.Opt {
 	return kgo.MinVersions(v)
 }
 
-// Without this, the request would be repeated until its context ends.
+// Without this, the request would be retried until its context is done.
 func TestDoEndsIfTheUsersVersionsRuleItOut(t *testing.T) {
 	for name, tc := range map[string]struct {
 		opts    []any
@@ -109,7 +109,7 @@ func TestProduceEndsIfTheUsersVersionsRuleItOut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			e := start(t, opt)
 			got := make(chan error, 1)
-			e.c.ProduceLane().Produce(0, oldProduce{kmsg.NewPtrProduceRequest()}, nil, func(_ kmsg.Response, maybeSent bool, err error) {
+			e.c.ProduceLane().Produce(0, preTV2Produce{kmsg.NewPtrProduceRequest()}, nil, func(_ kmsg.Response, maybeSent bool, err error) {
 				require.False(t, maybeSent)
 				got <- err
 			})
@@ -118,12 +118,12 @@ func TestProduceEndsIfTheUsersVersionsRuleItOut(t *testing.T) {
 	}
 }
 
-// oldProduce is a Produce under the old rules.
-type oldProduce struct{ *kmsg.ProduceRequest }
+// preTV2Produce is a Produce from before TV2.
+type preTV2Produce struct{ *kmsg.ProduceRequest }
 
-func (oldProduce) MaxVersion() int16 { return 11 }
+func (preTV2Produce) MaxVersion() int16 { return 11 }
 
-func TestDoEndsIfTheCertificateIsRefused(t *testing.T) {
+func TestDoEndsIfTheCertificateIsRejected(t *testing.T) {
 	e := start(t, kgo.Dialer(func(context.Context, string, string) (net.Conn, error) { return nil, untrustedError() }))
 	r := e.c.Lane().Do(within(t), initCall("id"))
 	require.Equal(t, transport.ClassDenied, r.Class, "%v", r.Err)
@@ -147,7 +147,7 @@ func TestDoWithCredentials(t *testing.T) {
 	})
 	t.Run("that are wrong", func(t *testing.T) {
 		e := start(t, append(broker, kgo.SASL(password("wrong")))...)
-		refused := e.fault(int16(kmsg.SASLAuthenticate), faultnet.Answer, code(kerr.SaslAuthenticationFailed.Code), times(faultnet.Forever))
+		rejected := e.fault(int16(kmsg.SASLAuthenticate), faultnet.Answer, code(kerr.SaslAuthenticationFailed.Code), times(faultnet.Forever))
 		r := e.c.Lane().Do(within(t), initCall("id"))
 		require.ErrorIs(t, r.Err, kerr.SaslAuthenticationFailed)
 		require.Equal(t, transport.ClassDenied, r.Class)
@@ -158,7 +158,7 @@ func TestDoWithCredentials(t *testing.T) {
 		require.ErrorIs(t, err, kerr.SaslAuthenticationFailed)
 		_, err = e.c.Supports(within(t), transport.CapShareGroups)
 		require.ErrorIs(t, err, kerr.SaslAuthenticationFailed)
-		require.Positive(t, refused.Hits())
+		require.Positive(t, rejected.Hits())
 	})
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// NodeVersions has the request versions and finalized features that a broker announced. It
-// never changes.
+// NodeVersions holds the request versions and finalized features that a broker advertised.
+// It is immutable.
 type NodeVersions struct {
 	max      map[int16]int16
 	caps     *kversion.Versions // nil: none
@@ -43,15 +43,16 @@ func (v *NodeVersions) MaxVersion(key int16) int16 {
 // Feature returns the finalized level of a feature, 0 if the cluster does not have it.
 func (v *NodeVersions) Feature(name string) int16 { return v.features[name] }
 
-// versionsAge is how long an answer is used. The cluster can finalize a feature while the
-// connections stand.
+// versionsAge is how long a response is cached. The cluster can finalize a feature while
+// connections stay open.
 const versionsAge = 30 * time.Second
 
-// anyNode is the cache key for the answer of any broker.
+// anyNode is the cache key for a response from an arbitrary broker.
 const anyNode int32 = -1
 
-// versionCache has the last answer of each node. It drops the answer when a connection to
-// the node begins or ends, since the node may have restarted with another version.
+// versionCache holds each node's last ApiVersions response. An entry is invalidated when a
+// connection to the node opens or closes, because the node may have restarted with a
+// different version.
 type versionCache struct {
 	c     *Client
 	fresh rounds[int32, *NodeVersions]
@@ -61,14 +62,14 @@ type versionCache struct {
 }
 
 type nodeEntry struct {
-	reconnects int // connections that began or ended; an answer from before the last is not kept
+	reconnects int // counts connects and disconnects; a response that predates one is not cached
 	v          *NodeVersions
 	at         time.Time
 	request    *versionsRequest // nil if none is in flight
 }
 
-// versionsRequest is an ApiVersions in flight, for all callers that wait for it. v and err
-// may be read once done is closed.
+// versionsRequest is an in-flight ApiVersions request shared by all waiting callers. v and
+// err may be read once done is closed.
 type versionsRequest struct {
 	done chan struct{}
 	v    *NodeVersions
@@ -84,8 +85,8 @@ func (vc *versionCache) entry(node int32) *nodeEntry {
 	return e
 }
 
-// forget drops the answer of node, and that of anyNode, which may have come from it. kgo
-// gives seeds numbers far below zero: those may be any node.
+// forget invalidates the entry for node and the entry for anyNode, which may have come from
+// it. kgo assigns large negative IDs to seeds, which may be any node.
 func (vc *versionCache) forget(node int32) {
 	vc.mu.Lock()
 	defer vc.mu.Unlock()
@@ -96,13 +97,14 @@ func (vc *versionCache) forget(node int32) {
 	}
 }
 
-// NodeVersions returns the versions and finalized features of a broker, or of any if node is
-// negative. Unless fresh is set, the answer may be up to 30 s old, but not older than the
-// newest connection to that broker. It asks once: an error is that of the network, or ctx's.
+// NodeVersions returns the versions and finalized features of a broker, or of any broker if
+// node is negative. Unless fresh is set, the result may be up to 30 s old, but never
+// predates the newest connection to that broker. It does not retry, and returns the
+// network's or the context's error.
 func (c *Client) NodeVersions(ctx context.Context, node int32, fresh bool) (*NodeVersions, error) {
 	node = max(node, anyNode)
 	if fresh {
-		return c.versions.fresh.share(ctx, c, node, c.versions.ask)
+		return c.versions.fresh.share(ctx, c, node, c.versions.query)
 	}
 	v, request := c.versions.cached(node)
 	if v != nil {
@@ -116,8 +118,8 @@ func (c *Client) NodeVersions(ctx context.Context, node int32, fresh bool) (*Nod
 	}
 }
 
-// cached returns the answer of node, or the request to wait for, which it starts if there is
-// none.
+// cached returns node's cached versions or else a request to wait for, starting one if
+// necessary.
 func (vc *versionCache) cached(node int32) (*NodeVersions, *versionsRequest) {
 	vc.mu.Lock()
 	defer vc.mu.Unlock()
@@ -131,7 +133,7 @@ func (vc *versionCache) cached(node int32) (*NodeVersions, *versionsRequest) {
 	request := &versionsRequest{done: make(chan struct{})}
 	e.request = request
 	running := vc.c.spawn(func() {
-		request.v, request.err = vc.ask(vc.c.ctx, node)
+		request.v, request.err = vc.query(vc.c.ctx, node)
 		vc.mu.Lock()
 		e.request = nil
 		vc.mu.Unlock()
@@ -144,11 +146,11 @@ func (vc *versionCache) cached(node int32) (*NodeVersions, *versionsRequest) {
 	return nil, request
 }
 
-// ask asks node, or any broker, for its versions.
-func (vc *versionCache) ask(ctx context.Context, node int32) (*NodeVersions, error) {
+// query fetches the versions of node, or of any broker.
+func (vc *versionCache) query(ctx context.Context, node int32) (*NodeVersions, error) {
 	if node == anyNode {
-		return askAnyBroker(ctx, vc.c, func(ctx context.Context, to *kgo.Broker) (*NodeVersions, error) {
-			return vc.askBroker(ctx, to, node)
+		return queryAnyBroker(ctx, vc.c, func(ctx context.Context, to *kgo.Broker) (*NodeVersions, error) {
+			return vc.queryBroker(ctx, to, node)
 		})
 	}
 	lc := vc.c.lookup.lazy
@@ -157,18 +159,18 @@ func (vc *versionCache) ask(ctx context.Context, node int32) (*NodeVersions, err
 		return nil, err
 	}
 	lc.discover(ctx, cl)
-	return vc.askBroker(ctx, cl.Broker(int(node)), node)
+	return vc.queryBroker(ctx, cl.Broker(int(node)), node)
 }
 
-// askBroker sends ApiVersions to a broker, and keeps the answer under node.
-func (vc *versionCache) askBroker(ctx context.Context, to *kgo.Broker, node int32) (*NodeVersions, error) {
+// queryBroker sends ApiVersions to a broker and caches the response under node.
+func (vc *versionCache) queryBroker(ctx context.Context, to *kgo.Broker, node int32) (*NodeVersions, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	if sv := vc.c.lookupClient.OptValues(kgo.SoftwareNameAndVersion); len(sv) == 2 {
 		req.ClientSoftwareName, _ = sv[0].(string)
 		req.ClientSoftwareVersion, _ = sv[1].(string)
 	}
-	// This request may itself make the connection, so only connections that begin or end
-	// after it was written make its answer too old to keep.
+	// This request may itself open the connection, so only connections that open or close
+	// after it is written make the response stale.
 	var reconnects int
 	t := wire.Track(req).OnWritten(func() {
 		vc.mu.Lock()
@@ -180,15 +182,15 @@ func (vc *versionCache) askBroker(ctx context.Context, to *kgo.Broker, node int3
 		if ctx.Err() != nil && vc.c.ctx.Err() == nil {
 			return nil, newContextError(ctx, nil)
 		}
-		return nil, fmt.Errorf("asking %s for its versions: %w", brokerName(node), err)
+		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), err)
 	}
-	answer := resp.(*kmsg.ApiVersionsResponse)
-	// A broker that does not know the version of the request answers UNSUPPORTED_VERSION,
-	// but with all its keys.
-	if code := answer.ErrorCode; code != 0 && (code != kerr.UnsupportedVersion.Code || len(answer.ApiKeys) < 2) {
-		return nil, fmt.Errorf("asking %s for its versions: %w", brokerName(node), codeError(code, ""))
+	versions := resp.(*kmsg.ApiVersionsResponse)
+	// A broker that does not support the request's version returns UNSUPPORTED_VERSION but
+	// still lists all its keys.
+	if code := versions.ErrorCode; code != 0 && (code != kerr.UnsupportedVersion.Code || len(versions.ApiKeys) < 2) {
+		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), codeError(code, ""))
 	}
-	v := vc.parse(answer)
+	v := vc.parse(versions)
 	vc.mu.Lock()
 	defer vc.mu.Unlock()
 	if e := vc.entry(node); e.reconnects == reconnects {
@@ -197,22 +199,22 @@ func (vc *versionCache) askBroker(ctx context.Context, to *kgo.Broker, node int3
 	return v, nil
 }
 
-func (vc *versionCache) parse(answer *kmsg.ApiVersionsResponse) *NodeVersions {
+func (vc *versionCache) parse(versions *kmsg.ApiVersionsResponse) *NodeVersions {
 	v := &NodeVersions{
-		max:      make(map[int16]int16, len(answer.ApiKeys)),
+		max:      make(map[int16]int16, len(versions.ApiKeys)),
 		caps:     vc.c.laneCaps,
-		features: make(map[string]int16, len(answer.FinalizedFeatures)),
+		features: make(map[string]int16, len(versions.FinalizedFeatures)),
 	}
-	for _, k := range answer.ApiKeys {
+	for _, k := range versions.ApiKeys {
 		v.max[k.ApiKey] = k.MaxVersion
 	}
-	for _, f := range answer.FinalizedFeatures {
+	for _, f := range versions.FinalizedFeatures {
 		v.features[f.Name] = f.MaxVersionLevel
 	}
 	return v
 }
 
-// brokerName names a broker in an error text.
+// brokerName names a broker in an error message.
 func brokerName(node int32) string {
 	if node < 0 {
 		return "a broker"
@@ -223,9 +225,9 @@ func brokerName(node int32) string {
 // capsHave reports whether the version caps allow a request in any version.
 func (c *Client) capsHave(key int16) bool { return c.laneCaps == nil || c.laneCaps.HasKey(key) }
 
-// capsAllowNewRules reports whether the user's caps have room for all requests of the new
-// rules (KIP-890). A session must not mix them with requests of the old rules.
-func (c *Client) capsAllowNewRules() bool {
+// capsAllowTV2 reports whether the user's caps allow all request versions needed for
+// transaction version 2 (TV2, KIP-890). A session must not mix them with older versions.
+func (c *Client) capsAllowTV2() bool {
 	if c.userCaps == nil {
 		return true
 	}
@@ -237,16 +239,16 @@ func (c *Client) capsAllowNewRules() bool {
 	return true
 }
 
-// TransactionVersion returns the finalized transaction.version. It asks the coordinator of
-// id, or any broker if id is "". It returns 0 if the cluster does not have the feature, or if
-// the user's version caps do not allow the requests of the new rules (Produce v12, EndTxn v5,
-// TxnOffsetCommit v5). Unless fresh is set, the answer may be up to 30 s old. It tries until a
-// broker answers or ctx ends.
+// TransactionVersion returns the finalized transaction.version according to the
+// transactional ID's coordinator, or any broker if the ID is empty. It returns 0 if the
+// cluster lacks the feature or the user's version caps exclude the TV2 requests (Produce
+// v12, EndTxn v5, TxnOffsetCommit v5). Unless fresh is set, the result may be up to 30 s
+// old. It retries until a broker responds or ctx is done.
 func (c *Client) TransactionVersion(ctx context.Context, id string, fresh bool) (int16, error) {
-	if !c.capsAllowNewRules() {
+	if !c.capsAllowTV2() {
 		return 0, nil
 	}
-	q := c.newQuestion(keyAPIVersions, "a broker to announce its versions")
+	retry := c.newRetrier(keyAPIVersions, "a broker's API versions")
 	for {
 		node := anyNode
 		if id != "" {
@@ -257,28 +259,28 @@ func (c *Client) TransactionVersion(ctx context.Context, id string, fresh bool) 
 		}
 		v, err := c.NodeVersions(ctx, node, fresh)
 		if err == nil {
-			q.wait.Over()
+			retry.wait.Over()
 			return v.Feature(featureTransactionVersion), nil
 		}
 		if ctx.Err() != nil {
-			return 0, newContextError(ctx, q.last)
+			return 0, newContextError(ctx, retry.last)
 		}
-		if again, err := c.mayAskAgain(err); !again {
+		if again, err := c.canRetryLookup(err); !again {
 			return 0, err
 		}
 		if id != "" {
 			c.coordinators.txn.forget(id, node)
 		}
 		c.lookup.lazy.refreshBrokers()
-		if err := q.again(ctx, node, true, err, "broker", node); err != nil {
+		if err := retry.backOff(ctx, node, true, err, "broker", node); err != nil {
 			return 0, err
 		}
 	}
 }
 
-// mayAskAgain reports whether a question that failed with err may be repeated. If not, it
-// returns the error to end with.
-func (c *Client) mayAskAgain(err error) (bool, error) {
+// canRetryLookup reports whether a lookup that failed with err can be retried. If not, it
+// also returns the error to report.
+func (c *Client) canRetryLookup(err error) (bool, error) {
 	var code *kerr.Error
 	switch {
 	case c.ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed):

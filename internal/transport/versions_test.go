@@ -19,13 +19,13 @@ import (
 func feature(name string, level int16) func(*faultnet.Fault) {
 	return edit(func(_ kmsg.Request, resp kmsg.Response) {
 		r := resp.(*kmsg.ApiVersionsResponse)
-		kept := r.FinalizedFeatures[:0]
+		others := r.FinalizedFeatures[:0]
 		for _, f := range r.FinalizedFeatures {
 			if f.Name != name {
-				kept = append(kept, f)
+				others = append(others, f)
 			}
 		}
-		r.FinalizedFeatures = kept
+		r.FinalizedFeatures = others
 		if level > 0 {
 			f := kmsg.NewApiVersionsResponseFinalizedFeature()
 			f.Name, f.MaxVersionLevel, f.MinVersionLevel = name, level, level
@@ -74,7 +74,7 @@ func TestTransactionVersion(t *testing.T) {
 	require.Zero(t, v)
 	v, err = e.c.TransactionVersion(within(t), "id", false)
 	require.NoError(t, err)
-	require.Zero(t, v, "the fresh answer counts from now on")
+	require.Zero(t, v, "the fresh response counts from now on")
 }
 
 func TestTransactionVersionUnderCaps(t *testing.T) {
@@ -152,14 +152,14 @@ func TestNodeVersions(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-func TestNodeVersionsAreAskedForOnce(t *testing.T) {
+func TestNodeVersionsAreRequestedOnce(t *testing.T) {
 	e := start(t)
 	held := e.fault(apiVersions, faultnet.Delay, atNode(0))
 	_, err := e.c.Brokers(within(t)) // names the nodes
 	require.NoError(t, err)
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for range 100 {
-		asking.Go(func() {
+		wg.Go(func() {
 			if _, err := e.c.NodeVersions(within(t), 0, false); err != nil {
 				t.Error(err)
 			}
@@ -167,18 +167,18 @@ func TestNodeVersionsAreAskedForOnce(t *testing.T) {
 	}
 	require.NoError(t, held.WaitHits(within(t), 1))
 	held.Release()
-	asking.Wait()
-	asked := 0
+	wg.Wait()
+	requests := 0
 	for _, r := range e.nw.Log() {
 		if r.Key == apiVersions && r.Node == 0 {
-			asked++
+			requests++
 		}
 	}
 	// kgo sends one for each connection: that to the node, and that to it as a seed.
-	require.LessOrEqual(t, asked, 3)
+	require.LessOrEqual(t, requests, 3)
 }
 
-func TestNodeVersionsOfABrokerThatRefuses(t *testing.T) {
+func TestNodeVersionsOfABrokerThatRejects(t *testing.T) {
 	e := start(t)
 	_, err := e.c.NodeVersions(within(t), 0, false)
 	require.NoError(t, err)
@@ -189,7 +189,7 @@ func TestNodeVersionsOfABrokerThatRefuses(t *testing.T) {
 
 func TestTransactionVersionSurvivesFaults(t *testing.T) {
 	for name, action := range map[string]faultnet.Action{
-		"lost": faultnet.CutAfter, "cut": faultnet.CutBefore, "refused": faultnet.Refuse,
+		"lost": faultnet.CutAfter, "cut": faultnet.CutBefore, "rejected": faultnet.Refuse,
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := start(t)
@@ -202,7 +202,7 @@ func TestTransactionVersionSurvivesFaults(t *testing.T) {
 			require.Equal(t, 1, f.Hits())
 		})
 	}
-	t.Run("until its context ends", func(t *testing.T) {
+	t.Run("until its context is done", func(t *testing.T) {
 		e := start(t)
 		_, err := e.c.Coordinators(within(t), []string{"id"})
 		require.NoError(t, err)
