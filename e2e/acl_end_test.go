@@ -12,10 +12,10 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// The user loses the right to the transactional id while a transaction is open. Commit and
-// Abort are refused, and no record is visible. With the right, the session can abort and go
-// on.
-func TestRightRevokedDuringATransaction(t *testing.T) {
+// The user loses the ACL on the transactional ID while a transaction is open. Commit and
+// Abort fail, and no record is visible. Once the ACL is restored, the session can abort and
+// continue.
+func TestACLRevokedDuringATransaction(t *testing.T) {
 	l := newLoop(t)
 	l.allow(l.txn, l.write)
 	s := l.Session(l.securedClient(l.user), l.txn.name)
@@ -40,12 +40,12 @@ func TestRightRevokedDuringATransaction(t *testing.T) {
 	require.Equal(t, []string{"after"}, testkit.Values(l.Committed()))
 }
 
-// A committer needs WRITE on the transactional id and no other right. Without it, Commit
+// A committer needs WRITE on the transactional ID and no other ACL. Without it, Commit
 // fails with the broker's error and can be called again.
-func TestACommitterNeedsOneRight(t *testing.T) {
-	oldRules := kafkatest.Secured()
-	oldRules.TransactionVersion = 0
-	for name, spec := range map[string]kafkatest.Spec{"new rules": kafkatest.Secured(), "old rules": oldRules} {
+func TestACommitterNeedsOneACL(t *testing.T) {
+	tv0 := kafkatest.Secured()
+	tv0.TransactionVersion = 0
+	for name, spec := range map[string]kafkatest.Spec{"TV2": kafkatest.Secured(), "TV0": tv0} {
 		t.Run(name, func(t *testing.T) {
 			l := newLoopOn(t, spec)
 			writer := l.Session(l.securedClient(kafkatest.SuperUser), l.txn.name)
@@ -64,7 +64,7 @@ func TestACommitterNeedsOneRight(t *testing.T) {
 			// DescribeTransactions leaves the witness's topic out for this user.
 			l.allow(l.txn)
 			require.NoError(t, c.Commit(l.Ctx()))
-			require.Equal(t, 1, l.Requests(kmsg.EndTxn), "the refused call found no coordinator")
+			require.Equal(t, 1, l.Requests(kmsg.EndTxn), "the rejected call found no coordinator")
 			require.Equal(t, []string{"prepared"}, testkit.Values(l.Committed()))
 			require.NoError(t, writer.Commit(l.Ctx()))
 			require.NoError(t, writer.Close(l.Ctx()))
@@ -72,9 +72,9 @@ func TestACommitterNeedsOneRight(t *testing.T) {
 	}
 }
 
-// Outcome needs DESCRIBE on the transactional id, and READ on the witness's topic when the
+// Outcome needs DESCRIBE on the transactional ID, and READ on the witness's topic when the
 // coordinator has forgotten the transaction. Without them it returns Unknown and the reason.
-func TestOutcomeSaysWhichRightIsMissing(t *testing.T) {
+func TestOutcomeReportsTheMissingACL(t *testing.T) {
 	l := newLoop(t)
 	writer := l.Session(l.securedClient(kafkatest.SuperUser), l.txn.name)
 	require.NoError(t, writer.Initialize(l.Ctx()))
@@ -83,7 +83,7 @@ func TestOutcomeSaysWhichRightIsMissing(t *testing.T) {
 	require.NoError(t, err)
 	s, err := txnsession.ResumePrepared(l.securedClient(l.user), txn)
 	require.NoError(t, err)
-	ask := func(want txnsession.Verdict, because ...*kerr.Error) {
+	requireOutcome := func(want txnsession.Verdict, because ...*kerr.Error) {
 		t.Helper()
 		out, err := s.Outcome(l.Ctx())
 		require.NoError(t, err)
@@ -92,21 +92,21 @@ func TestOutcomeSaysWhichRightIsMissing(t *testing.T) {
 			require.Contains(t, out.Evidence.Text, e.Message)
 		}
 	}
-	read := right{kmsg.ACLResourceTypeTopic, l.Topic, kmsg.ACLOperationRead}
+	read := acl{kmsg.ACLResourceTypeTopic, l.Topic, kmsg.ACLOperationRead}
 
-	ask(txnsession.Unknown, kerr.TransactionalIDAuthorizationFailed, kerr.TopicAuthorizationFailed)
+	requireOutcome(txnsession.Unknown, kerr.TransactionalIDAuthorizationFailed, kerr.TopicAuthorizationFailed)
 	l.allow(read.describe()) // DESCRIBE on the topic is not enough
-	ask(txnsession.Unknown, kerr.TransactionalIDAuthorizationFailed, kerr.TopicAuthorizationFailed)
+	requireOutcome(txnsession.Unknown, kerr.TransactionalIDAuthorizationFailed, kerr.TopicAuthorizationFailed)
 	l.allow(l.txn.describe())
-	ask(txnsession.Open)
+	requireOutcome(txnsession.Open)
 	require.NoError(t, writer.Commit(l.Ctx()))
-	ask(txnsession.Committed)
+	requireOutcome(txnsession.Committed)
 
-	// The next owner of the id makes the coordinator forget.
+	// The next owner of the ID makes the coordinator forget.
 	require.NoError(t, writer.Initialize(l.Ctx()))
-	ask(txnsession.Unknown, kerr.TopicAuthorizationFailed)
+	requireOutcome(txnsession.Unknown, kerr.TopicAuthorizationFailed)
 	l.allow(read)
-	ask(txnsession.Committed)
+	requireOutcome(txnsession.Committed)
 	l.revoke(l.txn.describe())
-	ask(txnsession.Committed)
+	requireOutcome(txnsession.Committed)
 }

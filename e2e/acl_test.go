@@ -18,16 +18,15 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// The rights of a read-process-write loop, measured on Kafka 4.4.0:
+// The ACLs that a read-process-write loop needs, measured on Kafka 4.4.0:
 //
-//	WRITE on the transactional id   InitProducerId, EndTxn, Produce, TxnOffsetCommit
+//	WRITE on the transactional ID   InitProducerId, EndTxn, Produce, TxnOffsetCommit
 //	WRITE on the topics written     Produce
 //	READ  on the group              TxnOffsetCommit, and the consumer itself
 //	READ  on the topics read        TxnOffsetCommit, and the consumer itself
 //
-// WRITE and READ each bring DESCRIBE with them, so FindCoordinator,
-// DescribeTransactions and Metadata need nothing more. A committer needs the
-// first alone.
+// WRITE and READ each imply DESCRIBE, so FindCoordinator, DescribeTransactions and Metadata
+// need nothing more. A committer needs only the first ACL.
 
 // securedClient returns a client of a secured cluster's user. The network does the TLS
 // itself, so that its log has the requests.
@@ -44,14 +43,14 @@ func (k *kit) securedClient(user string, opts ...kgo.Opt) *netclient.Client {
 	return k.Client(append(opts, kgo.SASL(mechanisms...))...)
 }
 
-// right is one right on one resource.
-type right struct {
+// acl allows one operation on one resource.
+type acl struct {
 	resource kmsg.ACLResourceType
 	name     string
 	op       kmsg.ACLOperation
 }
 
-func (r right) describe() right {
+func (r acl) describe() acl {
 	r.op = kmsg.ACLOperationDescribe
 	return r
 }
@@ -61,7 +60,7 @@ func (r right) describe() right {
 type loop struct {
 	*kit
 	user, input             string
-	txn, write, group, read right
+	txn, write, group, read acl
 }
 
 func newLoop(t *testing.T) *loop {
@@ -73,24 +72,24 @@ func newLoopOn(t *testing.T, spec kafkatest.Spec) *loop {
 	t.Helper()
 	k := onKafka(t, spec, 1)
 	l := &loop{kit: k, user: kafkatest.UniqueID(t), input: kafkatest.Topic(t, k.Kafka, 1)}
-	l.txn = right{kmsg.ACLResourceTypeTransactionalId, kafkatest.UniqueID(t), kmsg.ACLOperationWrite}
-	l.write = right{kmsg.ACLResourceTypeTopic, l.Topic, kmsg.ACLOperationWrite}
-	l.group = right{kmsg.ACLResourceTypeGroup, kafkatest.UniqueID(t), kmsg.ACLOperationRead}
-	l.read = right{kmsg.ACLResourceTypeTopic, l.input, kmsg.ACLOperationRead}
+	l.txn = acl{kmsg.ACLResourceTypeTransactionalId, kafkatest.UniqueID(t), kmsg.ACLOperationWrite}
+	l.write = acl{kmsg.ACLResourceTypeTopic, l.Topic, kmsg.ACLOperationWrite}
+	l.group = acl{kmsg.ACLResourceTypeGroup, kafkatest.UniqueID(t), kmsg.ACLOperationRead}
+	l.read = acl{kmsg.ACLResourceTypeTopic, l.input, kmsg.ACLOperationRead}
 	require.NoError(t, k.Kafka.AddUser(k.Ctx(), l.user))
 	return l
 }
 
-func (l *loop) allow(rights ...right) {
+func (l *loop) allow(acls ...acl) {
 	l.Helper()
-	for _, r := range rights {
+	for _, r := range acls {
 		require.NoError(l, l.Kafka.Allow(l.Ctx(), l.user, r.resource, r.name, r.op))
 	}
 }
 
-func (l *loop) revoke(rights ...right) {
+func (l *loop) revoke(acls ...acl) {
 	l.Helper()
-	for _, r := range rights {
+	for _, r := range acls {
 		require.NoError(l, l.Kafka.Revoke(l.Ctx(), l.user, r.resource, r.name, r.op))
 	}
 }
@@ -119,9 +118,9 @@ func (l *loop) offsets(read int64) map[string]map[int32]kgo.EpochOffset {
 	return map[string]map[int32]kgo.EpochOffset{l.input: {0: {Epoch: -1, Offset: read}}}
 }
 
-// With these four rights the loop runs: with a client made from options, and with one that
-// takes the credentials of the kgo client that consumes.
-func TestAUserWithTheRightsThatItNeeds(t *testing.T) {
+// These four ACLs are enough to run the loop, both with a client created from options and
+// with one that takes its credentials from the consuming kgo client.
+func TestAUserWithTheRequiredACLs(t *testing.T) {
 	l := newLoop(t)
 	l.allow(l.txn, l.write, l.group, l.read)
 	cl := l.consumer()
@@ -162,20 +161,20 @@ func (l *loop) committedOffset() int64 {
 	return max(0, offset)
 }
 
-// One of the rights is missing, with or without DESCRIBE in its place. The error is the
-// broker's, and nothing is committed. With the right, the session goes on.
-func TestAUserWithoutOneOfTheRights(t *testing.T) {
+// One ACL is missing, with or without DESCRIBE in its place. The call returns the broker's
+// error, and nothing is committed. Once the ACL is granted, the session continues.
+func TestAUserMissingOneACL(t *testing.T) {
 	l := newLoop(t)
 	nc := l.securedClient(l.user)
 	l.allow(l.txn, l.write, l.group, l.read)
 	read := int64(0)
 	for _, c := range []struct {
 		name    string
-		missing right
+		missing acl
 		err     *kerr.Error
-		state   txnsession.State // after the refusal
+		state   txnsession.State // after the rejection
 	}{
-		{"WRITE on the transactional id", l.txn, kerr.TransactionalIDAuthorizationFailed, txnsession.StateUninitialized},
+		{"WRITE on the transactional ID", l.txn, kerr.TransactionalIDAuthorizationFailed, txnsession.StateUninitialized},
 		{"WRITE on the topic", l.write, kerr.TopicAuthorizationFailed, txnsession.StateAbortableError},
 		{"READ on the group", l.group, kerr.GroupAuthorizationFailed, txnsession.StateAbortableError},
 		{"READ on the input", l.read, kerr.TopicAuthorizationFailed, txnsession.StateAbortableError},

@@ -32,8 +32,9 @@ func (c *wordCounter) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
 	}
 }
 
-// Each right that is missing on the claim log is named. Without DELETE the work goes on.
-func TestRightsOnAClaimLog(t *testing.T) {
+// The error names each ACL that is missing on the claim log. Without DELETE, processing
+// continues.
+func TestACLsOnAClaimLog(t *testing.T) {
 	t.Parallel()
 	l := newLoop(t)
 	log, admin := "claims-"+l.user, l.Kgo(kgo.DefaultProduceTopic(l.input), kgo.ProducerLinger(0))
@@ -68,12 +69,12 @@ func TestRightsOnAClaimLog(t *testing.T) {
 		err := process()
 		require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
 		require.ErrorContains(t, err, op.String())
-		l.allow(right{kmsg.ACLResourceTypeTopic, log, op})
+		l.allow(acl{kmsg.ACLResourceTypeTopic, log, op})
 	}
 	require.NoError(t, shareconsumer.CreateClaimLog(l.Ctx(), nc, log, nil), "it exists, so CREATE is not needed")
 	for began := time.Now(); warned.lines.Load() == 0; {
 		require.NoError(t, process())
-		require.Less(t, time.Since(began), time.Minute, "nothing says that the log grows")
+		require.Less(t, time.Since(began), time.Minute, "no warning that the log cannot be trimmed")
 	}
 	require.NoError(t, process())
 }
@@ -82,7 +83,7 @@ func TestRightsOnAClaimLog(t *testing.T) {
 func TestReplicasOfAClaimLog(t *testing.T) {
 	k := onKafka(t, kafkatest.ThreeNodes(), 1)
 	nc, adm := k.Client(), kadm.NewClient(k.Kgo())
-	require.NoError(t, k.Session(nc, kafkatest.UniqueID(t)).Initialize(k.Ctx())) // makes the transaction log
+	require.NoError(t, k.Session(nc, kafkatest.UniqueID(t)).Initialize(k.Ctx())) // creates the transaction log
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), nc, kafkatest.UniqueID(t), nil))
 	for want, c := range map[string]struct {
 		replicas       int16

@@ -46,12 +46,12 @@ func TestCloseLeavesWhatIsPrepared(t *testing.T) {
 	stillOpen()
 
 	// It does so after Outcome too.
-	asked, err := txnsession.ResumePrepared(nc, txn)
+	queried, err := txnsession.ResumePrepared(nc, txn)
 	require.NoError(t, err)
-	out, err := asked.Outcome(k.Ctx())
+	out, err := queried.Outcome(k.Ctx())
 	require.NoError(t, err)
 	require.Equal(t, txnsession.Open, out.Verdict, out.Evidence.Text)
-	require.NoError(t, asked.Close(k.Ctx()))
+	require.NoError(t, queried.Close(k.Ctx()))
 	stillOpen()
 	require.Empty(t, k.Committed())
 

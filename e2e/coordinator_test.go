@@ -15,7 +15,7 @@ import (
 )
 
 // The coordinators of two sessions move from node to node thirty times while the sessions
-// commit. No record is lost or duplicated, and no call fails for good.
+// commit. No record is lost or duplicated, and no call fails permanently.
 func TestCommitWhileCoordinatorsMove(t *testing.T) {
 	const moves = 30
 	k := onKafka(t, kafkatest.ThreeNodes(), 3)

@@ -1,10 +1,10 @@
-// Package e2e has tests of the whole module on a real Apache Kafka. Other clients check
-// the results: kgo, Java's producer and consumers, Flink's committer.
+// Package e2e tests the whole module against a real Apache Kafka. Other clients verify the
+// results: kgo, Java's producer and consumers, and Flink's committer.
 //
-// The tests of each package are beside it. Those here need several packages or a real
-// broker, and run on an embedded cluster as well where that can serve them.
+// Each package has its own tests. The tests here need several packages or a real broker, and
+// also run on an embedded cluster where it supports them.
 //
-// A program runs transactions for longer, while nodes are killed:
+// The torture command runs transactions for longer, while nodes are killed:
 //
 //	go run ./e2e/cmd/torture -duration 3m
 package e2e

@@ -17,10 +17,10 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Another client commits or aborts a prepared transaction, with an EndTxn of the new rules
-// (v5, which moves the epoch) or of the old ones (v4, which does not). The writer, and a
-// committer that comes late, then call Commit or Abort too. The same call as the other
-// client's succeeds, the opposite one says what has happened, and the writer goes on.
+// Another client commits or aborts a prepared transaction, with a TV2 EndTxn (v5, which bumps
+// the epoch) or an older one (v4, which does not). The writer and a late committer then call
+// Commit or Abort too. The same call as the other client's succeeds, the opposite one reports
+// what happened, and the writer continues.
 func TestEndedElsewhere(t *testing.T) {
 	both(t, 1, func(k *kit) {
 		t := k.T

@@ -20,9 +20,9 @@ import (
 // A node coordinates twenty sessions and has committed a transaction of each. It is
 // frozen, another node takes over, and each session writes its second transaction
 // and commits it: the EndTxn waits in the frozen node's socket. The node wakes and
-// answers by its old state, in which the second transaction never began and the first
-// one is committed at the second one's epoch. No session may take that for an answer
-// about its second transaction, nor report another owner of its id.
+// responds from its stale state, in which the second transaction never began and the first
+// one is committed at the second one's epoch. No session may take that response as the
+// outcome of its second transaction, or report that it was fenced.
 func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 	if testing.Short() {
 		t.Skip("half a minute: go test -run TestFrozenCoordinatorIsNotBelieved ./e2e")
@@ -141,7 +141,7 @@ func (o *owner) write(k *kit, transaction int) error {
 	return o.p.ProduceSync(k.Ctx(), record(0, o.value(transaction))).FirstErr()
 }
 
-// each does something for all owners at once.
+// each calls do for all owners concurrently.
 func each(owners []*owner, do func(*owner) error) error {
 	var all errgroup.Group
 	for _, o := range owners {

@@ -12,7 +12,7 @@ import (
 )
 
 // A transaction that Java's producer began and left open is committed by a
-// session that knows its id, producer id and epoch, and nothing else.
+// session that knows its ID, producer ID and epoch, and nothing else.
 func TestJavaBeginsAndASessionCommits(t *testing.T) {
 	k := onKafka(t, kafkatest.Latest(), 1)
 	nc := k.Client()
@@ -34,7 +34,7 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, console)
 
-	// Java uses the id again, and its next open transaction can be aborted.
+	// Java uses the ID again, and its next open transaction can be aborted.
 	next, err := kafkatest.JavaOpenTxn(k.Ctx(), k.Kafka, id, k.Topic, 1)
 	require.NoError(t, err)
 	again, err := txnsession.Resume(nc, next.TransactionalID, next.ProducerID, next.Epoch)
@@ -44,8 +44,8 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 }
 
 // Flink's committer commits a transaction that a session has prepared. The writer then calls
-// Commit too, which succeeds, and goes on. Flink's EndTxn is one of the old rules, which
-// leaves the epoch as it is, so the writer sends an InitProducerId for the next one.
+// Commit too, which succeeds, and continues. Flink sends a pre-TV2 EndTxn, which does not
+// bump the epoch, so the writer sends InitProducerId before its next transaction.
 func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 	k := onKafka(t, kafkatest.Latest(), 1)
 	s := k.ready(k.Client())
@@ -72,9 +72,9 @@ func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 	require.Equal(t, append(want, "third"), testkit.Values(k.Committed()))
 }
 
-// Under the old rules, transactional id, producer id and epoch do not identify one
-// transaction. Commit refuses them without a request, unless AllowResumeOldRules is set.
-func TestJavaBeginsUnderOldRules(t *testing.T) {
+// Before TV2, the transactional ID, producer ID and epoch do not identify one transaction.
+// Commit rejects them without sending a request, unless AllowResumeOldRules is set.
+func TestJavaBeginsBeforeTV2(t *testing.T) {
 	k := onKafka(t, kafkatest.TV0(), 1)
 	nc := k.Client()
 	open, err := kafkatest.JavaOpenTxn(k.Ctx(), k.Kafka, kafkatest.UniqueID(t), k.Topic, 3)

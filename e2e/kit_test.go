@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// kit is a kit with what these tests do often.
+// kit extends testkit.Kit with helpers for these tests.
 type kit struct{ *testkit.Kit }
 
 // onKafka returns a kit on a shared Kafka.
@@ -31,7 +31,7 @@ func both(t *testing.T, partitions int, test func(*kit)) {
 	t.Run("kafka", func(t *testing.T) { test(onKafka(t, kafkatest.Latest(), partitions)) })
 }
 
-// ready returns an initialised session with a new transactional id.
+// ready returns an initialized session with a new transactional ID.
 func (k *kit) ready(nc *netclient.Client, opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
 	s := k.Session(nc, kafkatest.UniqueID(k), opts...)
@@ -56,7 +56,7 @@ func (k *kit) open(s *txnsession.Session, p *producer.Producer, value string) {
 	require.NoError(k, p.ProduceSync(k.Ctx(), record(0, value)).FirstErr())
 }
 
-// describe returns a real coordinator's description of a transactional id.
+// describe returns a real coordinator's description of a transactional ID.
 func (k *kit) describe(id string) kafkatest.Txn {
 	k.Helper()
 	txn, err := kafkatest.DescribeTxn(k.Ctx(), k.Kafka, id)

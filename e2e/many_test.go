@@ -23,7 +23,7 @@ import (
 func TestAThousandSessions(t *testing.T) {
 	const (
 		sessions         = 1000
-		atOnce           = 64
+		concurrency      = 64
 		nodes            = 3
 		coordinatorLanes = 2
 		produceLanes     = 3
@@ -36,7 +36,7 @@ func TestAThousandSessions(t *testing.T) {
 	var mu sync.Mutex
 	var open []*txnsession.Session
 	var work errgroup.Group
-	work.SetLimit(atOnce)
+	work.SetLimit(concurrency)
 	start := func(from, to int) {
 		for i := from; i < to; i++ {
 			work.Go(func() error {
@@ -96,7 +96,7 @@ func TestAThousandSessions(t *testing.T) {
 	}
 }
 
-// commitOne has a new session commit a record that tells its number.
+// commitOne initializes s and commits one record with number as its value.
 func commitOne(k *kit, s *txnsession.Session, number int) error {
 	ctx := k.Context()
 	if err := s.Initialize(ctx); err != nil {

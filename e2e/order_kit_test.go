@@ -34,7 +34,7 @@ func (k *kit) pair(nc *netclient.Client, opts ...txnsession.Opt) (a, b *txnsessi
 	return a, b
 }
 
-// onAnotherLane returns an id whose sessions have another lane than those of id, if nc
+// onAnotherLane returns an ID whose sessions have another lane than those of ID, if nc
 // has several.
 func (k *kit) onAnotherLane(nc *netclient.Client, id string) string {
 	tc := link.Transport(nc)
@@ -45,7 +45,7 @@ func (k *kit) onAnotherLane(nc *netclient.Client, id string) string {
 	return other
 }
 
-// last returns the newest request of a key that is of a transactional id, or of
+// last returns the newest request of a key that is of a transactional ID, or of
 // any if that is empty.
 func (k *kit) last(key kmsg.Key, id string) faultnet.Request {
 	k.Helper()
@@ -73,8 +73,8 @@ func (k *kit) waitDelivered(key kmsg.Key, n int) {
 	}))
 }
 
-// waitWritten waits until n requests of a key and a transactional id have been
-// written. A request is counted before its body, which has the id, is kept.
+// waitWritten waits until n requests of a key and a transactional ID have been
+// written. A request is counted before its body, which has the ID, is logged.
 func (k *kit) waitWritten(key kmsg.Key, id string, n int) {
 	k.Helper()
 	require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
@@ -88,7 +88,7 @@ func (k *kit) waitWritten(key kmsg.Key, id string, n int) {
 	}))
 }
 
-// idOf returns the transactional id in a coordinator's request.
+// idOf returns the transactional ID in a coordinator's request.
 func idOf(r faultnet.Request) string {
 	req, err := r.Decode()
 	if err != nil {
@@ -103,7 +103,7 @@ func idOf(r faultnet.Request) string {
 	return ""
 }
 
-// hold delays the next EndTxn of an id, and all requests behind it on the connection, as a
+// hold delays the next EndTxn of an ID, and all requests behind it on the connection, as a
 // stalled socket would.
 func (k *kit) hold(id string) *faultnet.Injection {
 	return k.Net.Inject(faultnet.Fault{

@@ -21,7 +21,7 @@ import (
 )
 
 // These tests delay one request, and check that another one need not wait for it: when the
-// call on session a has returned, the log has the delayed request without an answer.
+// call on session a has returned, the log has the delayed request without a response.
 
 func TestEndTxnDoesNotWaitBehindProduce(t *testing.T) {
 	both(t, 1, func(k *kit) {
@@ -90,7 +90,7 @@ func (k *kit) commitOffsets(s *txnsession.Session) {
 func TestEndTxnDoesNotWaitBehindTheDialOfAProducer(t *testing.T) {
 	both(t, 1, func(k *kit) {
 		t := k.T
-		dialing, goOn := make(chan struct{}, 1), make(chan struct{}) // dials wait for goOn
+		dialing, proceed := make(chan struct{}, 1), make(chan struct{}) // dials wait for proceed
 		var holding atomic.Bool
 		k.NewNet(faultnet.WithDialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if holding.Load() {
@@ -99,7 +99,7 @@ func TestEndTxnDoesNotWaitBehindTheDialOfAProducer(t *testing.T) {
 				default:
 				}
 				select {
-				case <-goOn:
+				case <-proceed:
 				case <-ctx.Done():
 				}
 			}
@@ -124,13 +124,13 @@ func TestEndTxnDoesNotWaitBehindTheDialOfAProducer(t *testing.T) {
 		}
 		require.Zero(t, k.Requests(kmsg.Produce))
 		holding.Store(false)
-		close(goOn)
+		close(proceed)
 		require.NoError(t, b.Commit(k.Ctx()))
 		require.Equal(t, []string{"b"}, testkit.Values(k.Committed()))
 	})
 }
 
-// quota limits what a client id may produce, in bytes a second.
+// quota limits what a client ID may produce, in bytes a second.
 func (k *kit) quota(client string, rate float64) {
 	k.Helper()
 	got, err := kadm.NewClient(k.Kgo()).AlterClientQuotas(k.Ctx(), []kadm.AlterClientQuotaEntry{{
@@ -148,7 +148,7 @@ func TestEndTxnDoesNotWaitBehindFetch(t *testing.T) {
 		t := k.T
 		nc := k.oneOfEach()
 		a, _ := k.pair(nc)
-		// A Fetch of the client's own look-up connection, at the end of the
+		// A Fetch of the client's own lookup connection, at the end of the
 		// log: the broker holds it.
 		req := kmsg.NewPtrFetchRequest()
 		req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.Version = 120_000, 1<<20, 1<<20, 12
@@ -178,7 +178,7 @@ type fetchByName struct{ *kmsg.FetchRequest }
 
 func (fetchByName) MaxVersion() int16 { return 12 }
 
-// Timeout has kgo wait for as long as the broker may.
+// Timeout makes kgo wait for as long as the broker may.
 func (f fetchByName) Timeout() int32 { return f.MaxWaitMillis }
 
 // leader is the node that leads the topic's first partition.
@@ -237,7 +237,7 @@ func TestEndTxnDoesNotWaitBehindAStalledSocket(t *testing.T) {
 }
 
 // A whole node stalls, which coordinates one session. A session on the same lane with
-// another coordinator goes on.
+// another coordinator is not affected.
 func TestEndTxnDoesNotWaitBehindAStalledNode(t *testing.T) {
 	k := onKafka(t, kafkatest.ThreeNodes(), 1)
 	nc := k.oneOfEach()
@@ -259,7 +259,7 @@ func TestEndTxnDoesNotWaitBehindAStalledNode(t *testing.T) {
 	k.waitWritten(kmsg.EndTxn, b.TransactionalID(), 1)
 
 	require.NoError(t, a.Commit(k.Ctx()))
-	for i := range 3 { // and on: what it needs is not at that node
+	for i := range 3 { // later transactions do not need the stalled node either
 		k.open(a, k.producer(a), string(rune('x'+i)))
 		require.NoError(t, a.Commit(k.Ctx()))
 	}
@@ -269,7 +269,7 @@ func TestEndTxnDoesNotWaitBehindAStalledNode(t *testing.T) {
 	require.ElementsMatch(t, []string{"a", "b", "x", "y", "z"}, testkit.Values(k.Committed()))
 }
 
-// idAt returns a transactional id whose coordinator is a node.
+// idAt returns a transactional ID whose coordinator is a node.
 func (k *kit) idAt(node int32) string {
 	k.Helper()
 	for ctx := k.Ctx(); ; {

@@ -97,7 +97,7 @@ type crowd struct {
 	calls    map[string]int // that returned nil
 	commits  []span
 	promised map[int16][]string // by epoch, which names a transaction
-	refused  int
+	rejected int
 }
 
 // span is the epoch of the session before a call and after it.
@@ -110,7 +110,7 @@ func (c *crowd) OnStateChange(s txnsession.StateChange) {
 	c.changes = append(c.changes, s)
 }
 
-// member calls at random until ctx ends; the calls themselves have more time.
+// member makes random calls until ctx is done. The calls have a longer deadline.
 func (c *crowd) member(ctx, calls context.Context, id int) error {
 	rng := rand.New(rand.NewPCG(1, uint64(id)))
 	for i := 0; ctx.Err() == nil; i++ {
@@ -154,7 +154,7 @@ func (c *crowd) promise(r *kgo.Record, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {
-		c.refused++
+		c.rejected++
 		return
 	}
 	c.promised[r.ProducerEpoch] = append(c.promised[r.ProducerEpoch], string(r.Value))
@@ -199,7 +199,7 @@ func (c *crowd) require(t *testing.T, got []*kgo.Record) {
 	require.GreaterOrEqual(t, c.calls["abort"], aborts, "one Abort for each aborted transaction, or more")
 	for _, call := range c.commits {
 		found := false
-		// A commit that it joined may have moved the epoch already.
+		// A commit that it joined may have bumped the epoch already.
 		for e := call.from - 1; e <= call.to; e++ {
 			found = found || committed[e] || nothing[e]
 		}
@@ -222,8 +222,8 @@ func (c *crowd) require(t *testing.T, got []*kgo.Record) {
 		n += len(values)
 	}
 	require.Len(t, got, n, "no other records")
-	t.Logf("%d transactions, %d commits and %d aborts with nil, %d records visible, %d refused or dropped",
-		began, len(c.commits), c.calls["abort"], n, c.refused)
+	t.Logf("%d transactions, %d commits and %d aborts with nil, %d records visible, %d rejected or dropped",
+		began, len(c.commits), c.calls["abort"], n, c.rejected)
 	require.Positive(t, n)
 	require.Positive(t, aborts)
 }

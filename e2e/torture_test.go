@@ -10,17 +10,17 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
-// Nodes are frozen and killed under twelve sessions, for half a minute under the new
-// transaction rules and half a minute under the old ones. The long form is
+// Nodes are frozen and killed under twelve sessions, for half a minute each with transaction
+// versions 2 and 0. For a longer run:
 //
 //	go run ./e2e/cmd/torture -duration 10m
 func TestTorture(t *testing.T) {
 	if testing.Short() {
 		t.Skip("two minutes: go test -run TestTorture ./e2e, or longer: go run ./e2e/cmd/torture -duration 10m")
 	}
-	oldRules := kafkatest.ThreeNodes()
-	oldRules.TransactionVersion = 0
-	for name, spec := range map[string]kafkatest.Spec{"new rules": kafkatest.ThreeNodes(), "old rules": oldRules} {
+	tv0 := kafkatest.ThreeNodes()
+	tv0.TransactionVersion = 0
+	for name, spec := range map[string]kafkatest.Spec{"TV2": kafkatest.ThreeNodes(), "TV0": tv0} {
 		t.Run(name, func(t *testing.T) {
 			report, err := torture.Run(t.Context(), kafkatest.Own(t, spec), torture.Config{
 				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 2 * time.Second, Log: t.Logf,

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// jobEnv is the environment variable in which a worker's process gets its job.
+// jobEnv is the environment variable that passes a worker process its job.
 const jobEnv = "KTXN_ONCE_JOB"
 
 // job is what a worker's process needs to know.
@@ -36,25 +36,25 @@ const (
 	afterCommit  point = "between commit and acknowledgement"
 	// inTransaction is where a loop has written its output and its offsets or its claim.
 	inTransaction point = "with an open transaction"
-	// inOutage halts nothing: a loop's handler fails for as long as it has this order.
+	// inOutage does not halt the worker. A loop's handler fails while it is in effect.
 	inOutage point = "in an outage"
 )
 
 // event is what a worker reports, as a line of JSON on its stdout.
 type event struct {
-	Figure     Figure // grows by N
+	Counter    Counter // incremented by N
 	N          int
 	Delivery   int32  // the highest delivery count in a transaction
 	HaltedWith string // the value of a record that the worker holds
-	Warning    string // of the library, without its details
+	Warning    string // a library warning, without its key-value pairs
 	Log        string
 }
 
 // IsWorker reports whether [Run] has started this process. It must then call [Work].
 func IsWorker() bool { return os.Getenv(jobEnv) != "" }
 
-// Work is the main function of a worker's process, and returns its exit code. The worker ends when
-// its stdin does, so it does not outlive the run.
+// Work is the main function of a worker process, and returns its exit code. The worker exits
+// when its stdin is closed, so it does not outlive the run.
 func Work() int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -103,7 +103,7 @@ func (c *control) ordered() point {
 	return c.haltAt
 }
 
-// reach halts the worker for as long as the run aims at this point.
+// reach blocks for as long as the run tells the worker to halt at this point.
 func (c *control) reach(at point, held *kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,7 +119,7 @@ func (*control) report(e event) {
 	_ = json.NewEncoder(os.Stdout).Encode(e) // fails only when the run has ended
 }
 
-// Level asks for warnings and errors.
+// Level enables warnings and errors.
 func (*control) Level() kgo.LogLevel { return kgo.LogLevelWarn }
 
 // Log reports a warning of the library.

@@ -1,15 +1,16 @@
 // Package once shows on a real Kafka that a share group with a claim log, and txnloop on any kind of
 // group, process each record exactly once.
 //
-// Numbered records arrive evenly in a topic with fewer partitions than there are workers. Each
-// worker is a process that copies records to another topic, in transactions. Until the input
-// ends, one worker after another is killed, or stopped for longer than its locks last. Every
-// third of these faults is aimed: the worker halts at a named point of a transaction first. Nodes
-// may be killed too. In the end other clients count each number in the committed output.
+// Numbered records arrive at a steady rate in a topic with fewer partitions than there are
+// workers. Each worker is a process that copies records to another topic in transactions.
+// Until the input ends, one worker after another is killed, or stopped until its locks
+// expire. Every third fault is targeted: the worker first halts at a named point in a
+// transaction. Nodes may be killed too. Finally, other clients count each number in the
+// committed output.
 //
-// With [Config.Loop] the workers run txnloop. Some inputs are then bad and belong among the dead
-// letters, and the handler fails too. The workers' faults come one after another, so that the run can
-// measure how long the work of a killed member stands still.
+// With [Config.Loop] the workers run txnloop. Some inputs are then invalid and must be
+// dead-lettered, and the handler fails too. Worker faults do not overlap, so that the run can
+// measure how long a killed member's work is stalled.
 //
 // The workers are copies of the running program, so main or TestMain must begin with:
 //

@@ -12,20 +12,20 @@ import (
 
 const (
 	faultEvery = 2 * time.Second
-	// overtakeLimit bounds each wait of a stop after the poll. Nodes may be away meanwhile.
+	// overtakeLimit bounds each wait during a stop after the poll. Nodes may be down meanwhile.
 	overtakeLimit = 20 * time.Second
 )
 
 // fault is what is done to a worker.
 type fault struct {
-	kind  Figure // kills or stops; for loops see loopFaults
+	kind  Counter // kills or stops; for loops see loopFaults
 	at    point
 	lasts time.Duration // if it is a stop or an outage
 }
 
-// aimed has the faults that take turns as every third one. The first one makes a redelivery that
-// must be suppressed, and the second one a duplicate that must be aborted.
-var aimed = []fault{
+// targeted lists the faults that every third fault cycles through. The first causes a
+// redelivery that must be suppressed, and the second a duplicate that must be aborted.
+var targeted = []fault{
 	{kind: kills, at: afterCommit},
 	{kind: stops, at: afterPoll},
 	{kind: kills, at: afterClaim},
@@ -42,7 +42,7 @@ var aimed = []fault{
 func chooseFault(rng *rand.Rand, i int) fault {
 	f := fault{kind: kills, at: nowhere}
 	if i%3 == 0 {
-		f = aimed[i/3%len(aimed)]
+		f = targeted[i/3%len(targeted)]
 	} else if rng.IntN(3) == 0 {
 		f.kind = stops
 	}
@@ -50,8 +50,8 @@ func chooseFault(rng *rand.Rand, i int) fault {
 	return f
 }
 
-// disturbWorkers begins a fault every faultEvery until input ends. Faults overlap, but a worker has
-// one at a time. All workers run when it returns nil.
+// disturbWorkers starts a fault every faultEvery until input is done. Faults overlap, but
+// each worker has at most one at a time. If it returns nil, all workers are running.
 func (r *run) disturbWorkers(ctx, input context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	var faults errgroup.Group
@@ -70,7 +70,7 @@ func (r *run) disturbWorkers(ctx, input context.Context) error {
 		taken[n].Store(true)
 		faults.Go(func() error {
 			defer taken[n].Store(false)
-			return r.inflict(ctx, input, n, f)
+			return r.inject(ctx, input, n, f)
 		})
 	}
 	return faults.Wait()
@@ -79,12 +79,12 @@ func (r *run) disturbWorkers(ctx, input context.Context) error {
 // isSpared keeps worker 0 alive until the first trim. A log that grows slowly is trimmed only by a
 // member that has lived for up to 20 s, which a short run would leave to luck.
 func (r *run) isSpared(n int, f fault) bool {
-	return n == 0 && f.kind == kills && !r.cfg.NoClaimLog && r.figure(trims) == 0
+	return n == 0 && f.kind == kills && !r.cfg.NoClaimLog && r.counter(trims) == 0
 }
 
-// inflict does a fault to worker n. An aimed one is left out if the input ends before the worker
-// has come to its point.
-func (r *run) inflict(ctx, input context.Context, n int, f fault) error {
+// inject applies a fault to worker n. A targeted fault is skipped if the input ends before
+// the worker reaches its point.
+func (r *run) inject(ctx, input context.Context, n int, f fault) error {
 	p := r.workers[n]
 	var held string
 	if f.at != nowhere {

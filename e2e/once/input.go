@@ -12,8 +12,8 @@ import (
 // keys is a multiple of the number of partitions, so that each key stays in one.
 const keys = 60
 
-// tailStart returns where the last part of a loop's input begins, which has no poison: a loop gives
-// a record up only while others succeed.
+// tailStart returns the start of the last part of a loop's input. That part has no poison
+// records, because a loop dead-letters a record only while others succeed.
 func tailStart(records int) int { return records - min(records/5, 5000) }
 
 // isPoison reports whether a loop's handler always fails at input n. The distance is a prime, so
@@ -26,7 +26,7 @@ func isRejected(n, records int) bool { return n%499 == 100 && !isPoison(n, recor
 // writeInput writes the numbers from 0 on, evenly over the run's duration. On a slow machine the
 // tail of a loop's input only trickles, for as long as the run needs records to arrive.
 func (r *run) writeInput(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Duration+4*patience)
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Duration+4*waitTimeout)
 	defer cancel()
 	written := func(_ *kgo.Record, err error) {
 		if err != nil && ctx.Err() == nil {
@@ -51,7 +51,7 @@ func (r *run) writeInput(ctx context.Context) error {
 }
 
 // needsInput reports whether a run of loops still lacks a kind of fault, or a poison record is not
-// yet given up.
+// yet dead-lettered.
 func (r *run) needsInput() bool {
 	if r.cfg.Loop == "" {
 		return false

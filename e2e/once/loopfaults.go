@@ -26,7 +26,8 @@ var loopFaults = []fault{
 
 const requiredFaults = 6
 
-// disturbLoops does one fault after another until input ends. All workers run when it returns nil.
+// disturbLoops injects one fault after another until input is done. If it returns nil, all
+// workers are running.
 func (r *run) disturbLoops(ctx, input context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	for i := 0; r.awaitRecovery(input); i++ {
@@ -39,7 +40,7 @@ func (r *run) disturbLoops(ctx, input context.Context) error {
 		case outages:
 			r.outage(input, f.lasts)
 		default:
-			err = r.inflict(ctx, input, n, f)
+			err = r.inject(ctx, input, n, f)
 		}
 		if err != nil {
 			return err
@@ -49,27 +50,27 @@ func (r *run) disturbLoops(ctx, input context.Context) error {
 	return nil
 }
 
-// awaitRecovery waits until each worker has ended another transaction, and reports whether the input
-// goes on. A new process then has its handler for SIGTERM too.
+// awaitRecovery waits until each worker has finished another transaction, and reports whether
+// input is still arriving. By then, a new process has also installed its SIGTERM handler.
 func (r *run) awaitRecovery(input context.Context) bool {
 	before := make([]int64, len(r.workers))
 	for n, p := range r.workers {
 		before[n] = p.transactions.Load()
 	}
 	for n, p := range r.workers {
-		if !await(input, patience, func() bool { return p.transactions.Load() > before[n] }) && input.Err() == nil {
-			r.fail(fmt.Errorf("worker %d has had no transaction for %v", n, patience))
+		if !await(input, waitTimeout, func() bool { return p.transactions.Load() > before[n] }) && input.Err() == nil {
+			r.fail(fmt.Errorf("worker %d has had no transaction for %v", n, waitTimeout))
 		}
 	}
 	return pause(input, time.Second)
 }
 
-// terminate sends worker n SIGTERM, and starts it again when it has ended.
+// terminate sends worker n SIGTERM, and restarts it after it exits.
 func (r *run) terminate(ctx context.Context, n int) error {
 	r.cfg.Log("worker %d gets SIGTERM", n)
 	r.add(terms, 1)
 	p, began := r.workers[n], time.Now()
-	p.askedToEnd.Store(true)
+	p.exitRequested.Store(true)
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
@@ -80,14 +81,14 @@ func (r *run) terminate(ctx context.Context, n int) error {
 	return r.startWorker(n)
 }
 
-// outage has every call of every handler fail. Its time counts from the first such call.
+// outage makes every handler call fail. The duration starts at the first failed call.
 func (r *run) outage(input context.Context, lasts time.Duration) {
 	r.cfg.Log("an outage of the handlers begins")
-	before := r.figure(failedInOutage)
+	before := r.counter(failedInOutage)
 	for _, p := range r.workers {
 		p.haltAt(inOutage)
 	}
-	if await(input, patience, func() bool { return r.figure(failedInOutage) > before }) && pause(input, lasts) {
+	if await(input, waitTimeout, func() bool { return r.counter(failedInOutage) > before }) && pause(input, lasts) {
 		r.add(outages, 1)
 	}
 	for _, p := range r.workers {
@@ -99,8 +100,8 @@ func (r *run) outage(input context.Context, lasts time.Duration) {
 // measureStandstill waits until a reader sees a record that a killed worker had in its open
 // transaction. For that the transaction must be aborted, and the record processed again.
 func (r *run) measureStandstill(ctx context.Context, killedAt time.Time, held string) error {
-	if !await(ctx, 2*patience, func() bool { return r.isInOutput(held) }) {
-		return fmt.Errorf("input %s of a killed worker does not come into the output\n%s", held, r.describeStall(ctx, held))
+	if !await(ctx, 2*waitTimeout, func() bool { return r.isInOutput(held) }) {
+		return fmt.Errorf("input %s of a killed worker never reached the output\n%s", held, r.describeStall(ctx, held))
 	}
 	took := time.Since(killedAt)
 	r.cfg.Log("the killed worker's input %s is in the output after %.1f s", held, took.Seconds())

@@ -18,27 +18,27 @@ import (
 )
 
 const (
-	// retryFor is much shorter than an outage, which must make no dead letters all the same.
+	// retryFor is much shorter than an outage, which still must not cause dead letters.
 	retryFor = time.Second
 	// loopTransactionTimeout follows from txnloop's defaults.
 	loopTransactionTimeout = 40*time.Second + 100*time.Millisecond
-	// failEvery is the number of calls from one failure by chance to the next.
+	// failEvery is the number of calls between sporadic failures.
 	failEvery = 50
 )
 
-var errInjected = errors.New("the handler fails on purpose")
+var errInjected = errors.New("injected handler failure")
 
 // loopWorker copies the input to the output with txnloop. It is the loop's handler and its hooks.
 type loopWorker struct {
 	job     job
 	control *control
 	calls   int
-	// unlucky has the first records of the calls that have failed by chance. None does so twice: with
-	// so short a retryFor, a few such failures would rightly make it a dead letter.
+	// unlucky holds the first record of each call that failed sporadically. No record fails this
+	// way twice: with such a short retryFor, a few failures would rightly dead-letter it.
 	unlucky map[string]bool
 }
 
-// runLoop works until ctx ends or SIGTERM comes. An error fails the run.
+// runLoop runs until ctx is done or SIGTERM arrives. An error fails the run.
 func runLoop(ctx context.Context, j job, c *control) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
@@ -78,7 +78,7 @@ func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Rec
 	case at == inOutage:
 		return w.fail(failedInOutage)
 	case errors.Is(err, errInjected) && w.job.Worker == 0:
-		return errInjected // without the record's name, the loop must search for it
+		return errInjected // the error does not identify the record, so the loop must search for it
 	case err != nil:
 		return err
 	case w.calls%failEvery == 10 && !w.unlucky[string(recs[0].Value)]: // early enough for a process with a short life
@@ -87,7 +87,7 @@ func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Rec
 	}
 	reach := func(at point) { w.control.reach(at, recs[0]) }
 	reach(afterPoll)
-	if at == inTransaction || at == afterCommit { // not always: Enlist has the loop write sooner than it would
+	if at == inTransaction || at == afterCommit { // not always: Enlist makes the loop write sooner than it would
 		_, err = tx.Enlist(&inCommit{reach, inTransaction}, txnsession.PhaseVerify)
 	}
 	return err
@@ -109,24 +109,24 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 	return nil
 }
 
-func (w *loopWorker) fail(why Figure) error {
-	w.control.report(event{Figure: why, N: 1})
+func (w *loopWorker) fail(why Counter) error {
+	w.control.report(event{Counter: why, N: 1})
 	return errInjected
 }
 
 // OnLoopCommit counts a transaction.
-func (w *loopWorker) OnLoopCommit(txnloop.Commit) { w.control.report(event{Figure: committed, N: 1}) }
+func (w *loopWorker) OnLoopCommit(txnloop.Commit) { w.control.report(event{Counter: committed, N: 1}) }
 
 // OnLoopFailure reports the failures that are not the handler's.
 func (w *loopWorker) OnLoopFailure(f txnloop.Failure) {
-	e := event{Figure: Figure("failures of the loop: " + f.Op), N: 1, Log: fmt.Sprintf("%s of %d records: %v", f.Op, f.Records, f.Err)}
+	e := event{Counter: Counter("failures of the loop: " + f.Op), N: 1, Log: fmt.Sprintf("%s of %d records: %v", f.Op, f.Records, f.Err)}
 	switch {
 	case errors.Is(f.Err, errInjected):
 		return
 	case errors.Is(f.Err, shareconsumer.ErrDuplicate):
-		e.Figure = duplicates
+		e.Counter = duplicates
 	case f.Op == "commit":
-		e.Figure = failed
+		e.Counter = failed
 	}
 	w.control.report(e)
 }

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// disturbNodes kills and restarts the nodes in turn, until input ends. The next kill waits until
-// the node is in sync again. All nodes run when it returns nil.
+// disturbNodes kills and restarts the nodes in turn until input is done. The next kill waits
+// until the node is back in sync. If it returns nil, all nodes are running.
 func (r *run) disturbNodes(ctx, input context.Context) error {
-	input, cancel := context.WithTimeout(input, r.cfg.Duration) // an input that is late must not get later
+	input, cancel := context.WithTimeout(input, r.cfg.Duration) // do not further delay input that is behind schedule
 	defer cancel()
 	began := time.Now()
 	for round := 0; pause(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
@@ -23,7 +23,7 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 // disturbNode restarts a node. It leads nothing then, so it gets a partition and a coordinator from
 // nodes that keep running.
 func (r *run) disturbNode(ctx context.Context, round int) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	node := 1 + round%r.c.Spec().Nodes
 	r.cfg.Log("node %d is killed", node)
@@ -33,7 +33,7 @@ func (r *run) disturbNode(ctx context.Context, round int) error {
 	if err := r.c.Restart(ctx, node); err != nil {
 		return err
 	}
-	r.cfg.Log("node %d serves again", node)
+	r.cfg.Log("node %d is back up", node)
 	if r.c.Spec().Nodes == 1 {
 		return nil
 	}
@@ -55,7 +55,7 @@ func (r *run) disturbNode(ctx context.Context, round int) error {
 	case round%3 == 1:
 		coordinator, err = "the group's coordinator", r.c.MoveLeader(ctx, "__consumer_offsets", 0, node)
 	default:
-		id := transactionalID(round % workers) // the ids of loops in the same partition move too
+		id := transactionalID(round % workers) // the IDs of loops in the same partition move too
 		coordinator, err = "the coordinator of "+id, r.c.MoveCoordinator(ctx, id, node)
 	}
 	if err != nil {

@@ -17,23 +17,23 @@ import (
 
 // Config configures a run.
 type Config struct {
-	Duration time.Duration // in which the input arrives
-	Records  int           // of the input
-	// Loop, if set, has the workers run txnloop on that kind of group.
+	Duration time.Duration // time over which the input is produced
+	Records  int           // number of input records
+	// Loop, if set, makes the workers run txnloop on that kind of group.
 	Loop Group
-	// KillNodeEvery is the time from the kill of one node to that of the next; 0: none is killed.
+	// KillNodeEvery is the interval between node kills. If it is 0, no node is killed.
 	KillNodeEvery time.Duration
-	// NoClaimLog has the workers acknowledge after the commit, without claims. The run then
+	// NoClaimLog makes the workers acknowledge after the commit, without claims. The run then
 	// fails unless the output has duplicates.
 	NoClaimLog bool
 	Java       bool   // Java's console consumer counts the output too
-	Seed       uint64 // of everything that is chosen at random; 0 takes one from the clock
+	Seed       uint64 // random seed; 0 derives one from the clock
 	// Log, if set, gets a line for each fault, and for each error and warning of a worker. It may
-	// be called by several goroutines at once.
+	// be called concurrently.
 	Log func(format string, args ...any)
 }
 
-// Validate returns an error if no run can have the configuration.
+// Validate returns an error if the configuration is invalid.
 func (c Config) Validate() error {
 	switch {
 	case c.Duration <= 0 || c.Records <= 0:
@@ -41,7 +41,7 @@ func (c Config) Validate() error {
 	case c.Loop != "" && c.Loop != Share && !c.Loop.isConsumerGroup():
 		return fmt.Errorf("the loop's group is %q; it must be eager, cooperative, kip848 or share", c.Loop)
 	case c.Loop != "" && c.NoClaimLog:
-		return errors.New("the run without a claim log has no loops")
+		return errors.New("a run without a claim log cannot use txnloop")
 	}
 	return nil
 }
@@ -62,8 +62,8 @@ type run struct {
 	output *tally // what cl has read so far
 }
 
-// Run runs the proof on c, which must be a new cluster of a [Spec]. The error says what the report
-// fails to show, or why the run could not be finished. ctx ends the run early.
+// Run runs the proof on c, which must be a new cluster started from [Spec]. It returns an
+// error if verification fails or the run cannot finish. Canceling ctx stops the run early.
 func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) {
 	if err := cfg.Validate(); err != nil {
 		return Report{}, err
@@ -96,7 +96,8 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	return r.report, r.report.check()
 }
 
-// process has the workers process the input under faults. No worker runs when it returns.
+// process runs the workers on the input while injecting faults. All workers have exited when
+// it returns.
 func (r *run) process(ctx context.Context) error {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
@@ -137,7 +138,7 @@ func (r *run) process(ctx context.Context) error {
 		return err
 	}
 	r.update(func(p *Report) { p.Took = time.Since(began) })
-	return r.endWorkers(ctx)
+	return r.shutDownWorkers(ctx)
 }
 
 func (r *run) update(change func(*Report)) {
@@ -146,15 +147,15 @@ func (r *run) update(change func(*Report)) {
 	change(&r.report)
 }
 
-func (r *run) add(f Figure, n int) { r.update(func(p *Report) { p.Figures[f] += n }) }
+func (r *run) add(f Counter, n int) { r.update(func(p *Report) { p.Counters[f] += n }) }
 
-func (r *run) figure(f Figure) int {
+func (r *run) counter(f Counter) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.report.Figures[f]
+	return r.report.Counters[f]
 }
 
-// pause waits for d, and reports whether ctx has lasted that long.
+// pause waits for d. It returns false if ctx is done.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -163,7 +164,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// await reports whether a condition has come true within limit, and before ctx has ended.
+// await reports whether holds returned true within limit and before ctx was done.
 func await(ctx context.Context, limit time.Duration, holds func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -16,7 +16,7 @@ func TestEachInputIsCommittedOnceWhileWorkersAreKilledAndStopped(t *testing.T) {
 }
 
 // Not on Kafka 4.4.0, which can lose the markers of a commit when its only node is killed: see
-// docs/brokers.md.
+// docs/compatibility.md.
 func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T) {
 	for _, group := range []once.Group{once.Cooperative, once.Share} {
 		t.Run(string(group), func(t *testing.T) {

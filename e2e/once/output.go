@@ -14,10 +14,10 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
-// patience is how long the run waits for something that must happen.
-const patience = 90 * time.Second
+// waitTimeout bounds the wait for something that must happen.
+const waitTimeout = 90 * time.Second
 
-// followOutput reads the committed output until ctx ends. It only tells how far the workers are.
+// followOutput reads the committed output until ctx is done, only to track progress.
 func (r *run) followOutput(ctx context.Context) {
 	for pause(ctx, 100*time.Millisecond) {
 		fetches := r.cl.PollFetches(ctx)
@@ -40,7 +40,7 @@ func (r *run) inputsInOutput() int {
 	return r.output.distinct
 }
 
-// countTrims counts how often the start of the claim log moves, until ctx ends. Two trims in quick
+// countTrims counts how often the start of the claim log moves, until ctx is done. Two trims in quick
 // succession count as one.
 func (r *run) countTrims(ctx context.Context) {
 	var start int64
@@ -63,16 +63,16 @@ func sumOffsets(ctx context.Context, list func(context.Context, ...string) (kadm
 }
 
 // awaitGroup waits until the group has nothing left to deliver, for as long as the output grows.
-// A complete output would not do: a record that is not acknowledged may still become a duplicate.
+// Complete output is not enough: a record that is not acknowledged may still become a duplicate.
 func (r *run) awaitGroup(ctx context.Context) error {
 	for {
 		before := r.inputsInOutput()
 		var err error
-		if await(ctx, patience, func() bool { err = r.groupFinished(ctx); return err == nil }) {
+		if await(ctx, waitTimeout, func() bool { err = r.groupFinished(ctx); return err == nil }) {
 			return nil
 		}
 		if r.inputsInOutput() == before {
-			return fmt.Errorf("the workers have got stuck with %d of %d inputs in the output: %w", before, r.cfg.Records, err)
+			return fmt.Errorf("the workers are stuck with %d of %d inputs in the output: %w", before, r.cfg.Records, err)
 		}
 	}
 }
@@ -117,10 +117,10 @@ func (r *run) consumerGroupFinished(ctx context.Context) error {
 	return nil
 }
 
-// countOutput has each reader count the committed output from its beginning.
+// countOutput counts the committed output from the beginning with each reader.
 func (r *run) countOutput(ctx context.Context) error {
 	adm := kadm.NewClient(r.cl)
-	if !await(ctx, patience, func() bool {
+	if !await(ctx, waitTimeout, func() bool {
 		stable, err1 := sumOffsets(ctx, adm.ListCommittedOffsets, r.cfg.outputTopics()...)
 		end, err2 := sumOffsets(ctx, adm.ListEndOffsets, r.cfg.outputTopics()...)
 		return err1 == nil && err2 == nil && stable == end

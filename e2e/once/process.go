@@ -14,17 +14,18 @@ import (
 
 // process is a worker's process, as the run sees it.
 type process struct {
-	cmd          *exec.Cmd
-	orders       io.WriteCloser
-	halted       chan string   // gets the value of a record that the halted worker holds
-	exited       chan struct{} // closed when the process has ended and its events are counted
-	transactions atomic.Int64  // that have ended, in whatever way
-	killed       atomic.Bool
-	askedToEnd   atomic.Bool
+	cmd           *exec.Cmd
+	orders        io.WriteCloser
+	halted        chan string   // gets the value of a record that the halted worker holds
+	exited        chan struct{} // closed when the process has exited and its events are counted
+	transactions  atomic.Int64  // finished, with any outcome
+	killed        atomic.Bool
+	exitRequested atomic.Bool
 }
 
-// startWorker starts a new process for worker n. The run fails if the process ends by itself, or
-// writes to stderr. That is how a data race is noticed in a process that is killed later.
+// startWorker starts a new process for worker n. The run fails if the process exits
+// unexpectedly or writes to stderr. The latter catches data races in processes that are
+// killed later.
 func (r *run) startWorker(n int) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -52,14 +53,14 @@ func (r *run) startWorker(n int) error {
 		defer close(p.exited)
 		r.readEvents(n, p, events)
 		err := p.cmd.Wait()
-		if expected := p.killed.Load() || p.askedToEnd.Load() && err == nil; !expected || stderr.Len() > 0 {
+		if expected := p.killed.Load() || p.exitRequested.Load() && err == nil; !expected || stderr.Len() > 0 {
 			r.fail(fmt.Errorf("worker %d has failed (%v): %s", n, p.cmd.ProcessState, stderr.String()))
 		}
 	}()
 	return nil
 }
 
-// readEvents takes what worker n reports, until its process has ended.
+// readEvents handles the events of worker n until its process exits.
 func (r *run) readEvents(n int, p *process, events io.Reader) {
 	for dec := json.NewDecoder(events); ; {
 		var e event
@@ -71,10 +72,10 @@ func (r *run) readEvents(n int, p *process, events io.Reader) {
 			p.halted <- e.HaltedWith
 		case e.Warning != "":
 			r.update(func(p *Report) { p.Warnings[e.Warning]++ })
-		case e.Figure != "":
-			r.add(e.Figure, e.N)
+		case e.Counter != "":
+			r.add(e.Counter, e.N)
 			r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })
-			if e.Figure == committed || e.Figure == duplicates || e.Figure == failed {
+			if e.Counter == committed || e.Counter == duplicates || e.Counter == failed {
 				p.transactions.Add(1)
 			}
 		}
@@ -84,13 +85,13 @@ func (r *run) readEvents(n int, p *process, events io.Reader) {
 	}
 }
 
-// haltAt tells the worker where to halt. With nowhere, a halted worker goes on.
+// haltAt tells the worker where to halt. With nowhere, a halted worker resumes.
 func (p *process) haltAt(at point) { fmt.Fprintln(p.orders, at) }
 
-// kill sends SIGKILL, and waits until the process has ended.
+// kill sends SIGKILL, and waits until the process has exited.
 func (p *process) kill() {
 	p.killed.Store(true)
-	_ = p.cmd.Process.Kill() // it may have ended before
+	_ = p.cmd.Process.Kill() // it may have exited already
 	<-p.exited
 }
 
@@ -102,10 +103,10 @@ func (r *run) killWorkers() {
 	}
 }
 
-// endWorkers has the workers close their clients and exit.
-func (r *run) endWorkers(ctx context.Context) error {
+// shutDownWorkers tells the workers to close their clients and exit.
+func (r *run) shutDownWorkers(ctx context.Context) error {
 	for _, p := range r.workers {
-		p.askedToEnd.Store(true)
+		p.exitRequested.Store(true)
 		p.orders.Close()
 	}
 	for n := range r.workers {
@@ -120,8 +121,8 @@ func (r *run) awaitExit(ctx context.Context, n int) error {
 	select {
 	case <-r.workers[n].exited:
 	case <-ctx.Done():
-	case <-time.After(patience):
-		return fmt.Errorf("worker %d does not end", n)
+	case <-time.After(waitTimeout):
+		return fmt.Errorf("worker %d did not exit", n)
 	}
 	return context.Cause(ctx)
 }

@@ -5,7 +5,7 @@ package once
 import "syscall"
 
 // workerAttr gives a worker its own process group. The terminal's Ctrl-C then does not reach it, and
-// the kernel ends a stopped worker whose parent has died.
+// the kernel terminates a stopped worker whose parent has died.
 func workerAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 func (p *process) stop() error   { return p.cmd.Process.Signal(syscall.SIGSTOP) }

@@ -11,32 +11,32 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
-// Figure names something that a run counts.
-type Figure string
+// Counter names something that a run counts.
+type Counter string
 
 const (
-	kills            Figure = "kills"
-	stops            Figure = "stops beyond the lock"
-	nodeKills        Figure = "nodes killed"
-	leaderMoves      Figure = "leaders moved"
-	coordinatorMoves Figure = "coordinators moved"
-	trims            Figure = "trims of the claim log"
-	suppressed       Figure = "redeliveries suppressed (records)"
-	committed        Figure = "transactions committed"
-	duplicates       Figure = "transactions aborted as duplicates"
-	failed           Figure = "transactions that failed otherwise"
+	kills            Counter = "kills"
+	stops            Counter = "stops beyond the lock"
+	nodeKills        Counter = "nodes killed"
+	leaderMoves      Counter = "leaders moved"
+	coordinatorMoves Counter = "coordinators moved"
+	trims            Counter = "trims of the claim log"
+	suppressed       Counter = "redeliveries suppressed (records)"
+	committed        Counter = "transactions committed"
+	duplicates       Counter = "transactions aborted as duplicates"
+	failed           Counter = "transactions that failed otherwise"
 
 	// Only loops have these.
-	longStops      Figure = "stops beyond the session timeout"
-	terms          Figure = "shutdowns by SIGTERM"
-	outages        Figure = "outages of the handler"
-	failedInOutage Figure = "calls that failed in an outage"
-	failedByChance Figure = "calls that failed by chance"
-	failedAtPoison Figure = "calls that failed at a poison record"
+	longStops      Counter = "stops beyond the session timeout"
+	terms          Counter = "shutdowns by SIGTERM"
+	outages        Counter = "outages of the handler"
+	failedInOutage Counter = "calls that failed in an outage"
+	failedByChance Counter = "calls that failed by chance"
+	failedAtPoison Counter = "calls that failed at a poison record"
 )
 
-// at returns the part of the kills or stops that was aimed at a point.
-func (f Figure) at(p point) Figure { return f + ", " + Figure(p) }
+// at returns the counter of the kills or stops that targeted p.
+func (f Counter) at(p point) Counter { return f + ", " + Counter(p) }
 
 // Report says what happened. It lacks what a worker had not yet reported when it was killed.
 type Report struct {
@@ -44,8 +44,8 @@ type Report struct {
 	Spec            kafkatest.Spec
 	Took            time.Duration // until the group had no lag
 	UnderFaults     int           // inputs that were in the output when the input and the faults ended
-	Figures         map[Figure]int
-	Warnings        map[string]int // that the library has logged, by their text
+	Counters        map[Counter]int
+	Warnings        map[string]int // logged by the library, by message
 	HighestDelivery int32          // the highest delivery count of a record that a worker has processed
 	Counts          []Count
 	// Standstills has the times from the kill of a loop with an open transaction until a reader saw one
@@ -58,7 +58,7 @@ type Report struct {
 type Count struct {
 	Reader                    string
 	Once, Missing, Duplicated int      // inputs
-	Foreign                   int      // records that are no input
+	Foreign                   int      // records that match no input
 	Poison, Rejected          int      // bad inputs among the dead letters
 	Misplaced                 int      // good inputs among the dead letters, and bad ones in the output
 	Ordered                   bool     // the order was checked
@@ -67,32 +67,32 @@ type Count struct {
 }
 
 func newReport(cfg Config, spec kafkatest.Spec) Report {
-	r := Report{Config: cfg, Spec: spec, Figures: make(map[Figure]int), Warnings: make(map[string]int)}
+	r := Report{Config: cfg, Spec: spec, Counters: make(map[Counter]int), Warnings: make(map[string]int)}
 	for _, f := range r.required() {
-		r.Figures[f] = 0
+		r.Counters[f] = 0
 	}
 	return r
 }
 
-// required returns the figures without which a right output would prove nothing.
-func (r Report) required() []Figure {
-	figures := []Figure{kills.at(afterCommit), stops}
+// required returns the counters that must be nonzero for correct output to prove anything.
+func (r Report) required() []Counter {
+	counters := []Counter{kills.at(afterCommit), stops}
 	switch {
 	case r.Config.Loop != "":
-		figures = []Figure{kills.at(inTransaction), kills.at(afterCommit), longStops.at(afterPoll), longStops.at(inTransaction), terms, outages, failedInOutage, failedByChance, failedAtPoison}
+		counters = []Counter{kills.at(inTransaction), kills.at(afterCommit), longStops.at(afterPoll), longStops.at(inTransaction), terms, outages, failedInOutage, failedByChance, failedAtPoison}
 	case !r.Config.NoClaimLog:
-		figures = append(figures, trims, duplicates, suppressed)
+		counters = append(counters, trims, duplicates, suppressed)
 	}
 	if r.Config.KillNodeEvery > 0 {
-		figures = append(figures, nodeKills)
+		counters = append(counters, nodeKills)
 		if r.Spec.Nodes > 1 {
-			figures = append(figures, leaderMoves, coordinatorMoves)
+			counters = append(counters, leaderMoves, coordinatorMoves)
 		}
 	}
-	return figures
+	return counters
 }
 
-// check returns what the run has failed to show.
+// check returns an error if the output is wrong or the run proves nothing.
 func (r Report) check() error {
 	var errs []error
 	for _, c := range r.Counts {
@@ -106,7 +106,7 @@ func (r Report) check() error {
 		}
 	}
 	for _, f := range r.required() {
-		if r.Figures[f] == 0 {
+		if r.Counters[f] == 0 {
 			errs = append(errs, fmt.Errorf("the run proves nothing: it had no %s", f))
 		}
 	}
@@ -157,8 +157,8 @@ func (r Report) String() string {
 		fmt.Fprintf(&b, "\ntxnloop, %s: session timeout %v, transaction timeout %v, RetryFor %v\n", r.Config.Loop, sessionTimeout, loopTransactionTimeout, retryFor)
 		fmt.Fprintf(&b, "  standstill after a kill: %s\n  the same with a node's fault: %s\n  shutdown: %s\n", summary(r.Standstills), summary(r.StandstillsWithNode), summary(r.Shutdowns))
 	}
-	for _, f := range slices.Sorted(maps.Keys(r.Figures)) {
-		fmt.Fprintf(&b, "%8d %s\n", r.Figures[f], f)
+	for _, f := range slices.Sorted(maps.Keys(r.Counters)) {
+		fmt.Fprintf(&b, "%8d %s\n", r.Counters[f], f)
 	}
 	for _, text := range slices.Sorted(maps.Keys(r.Warnings)) {
 		fmt.Fprintf(&b, "%8d warnings: %s\n", r.Warnings[text], text)

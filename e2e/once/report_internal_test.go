@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// reportOf returns the report of a run with three inputs in which no figure is 0.
+// reportOf returns the report of a run with three inputs in which no counter is 0.
 func reportOf(cfg Config, output string) Report {
 	r := newReport(cfg, Spec("4.4.0", 3))
-	for f := range r.Figures {
-		r.Figures[f] = 1
+	for f := range r.Counters {
+		r.Counters[f] = 1
 	}
 	cfg.Records = 3
 	read := newTally(cfg)
@@ -39,15 +39,15 @@ func TestRunWithoutClaimLogNeedsDuplicatesAndAllInputs(t *testing.T) {
 	require.ErrorContains(t, reportOf(cfg, "0 1 1").check(), "1 never")
 }
 
-func TestRunFailsIfAFigureIsZero(t *testing.T) {
-	for _, f := range []Figure{kills.at(afterCommit), stops, trims, duplicates, suppressed, nodeKills, leaderMoves, coordinatorMoves} {
+func TestRunFailsIfACounterIsZero(t *testing.T) {
+	for _, f := range []Counter{kills.at(afterCommit), stops, trims, duplicates, suppressed, nodeKills, leaderMoves, coordinatorMoves} {
 		r := reportOf(Config{KillNodeEvery: time.Second}, "0 1 2")
-		r.Figures[f] = 0
+		r.Counters[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))
 	}
 }
 
-// loopReport returns the report of a faultless run of loops, after change has had its topics.
+// loopReport returns the report of a faultless run of loops, after change has edited its topics.
 func loopReport(g Group, change func(topics map[string][]int)) Report {
 	cfg := Config{Loop: g, Records: 2000}
 	topics := map[string][]int{deadTopic: {100, 599, 1000, 1098, 1597}}
@@ -87,9 +87,9 @@ func TestExactlyTheBadInputsMustBeDeadLetters(t *testing.T) {
 }
 
 func TestRunOfLoopsFailsIfAFaultIsMissing(t *testing.T) {
-	for _, f := range []Figure{kills.at(inTransaction), longStops.at(afterPoll), terms, outages, failedByChance} {
+	for _, f := range []Counter{kills.at(inTransaction), longStops.at(afterPoll), terms, outages, failedByChance} {
 		r := loopReport(Eager, func(map[string][]int) {})
-		r.Figures[f] = 0
+		r.Counters[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))
 	}
 }

@@ -22,7 +22,7 @@ const (
 	// partitions is less than workers, or no two workers would compete for a record.
 	partitions = 2
 	lock       = 2 * time.Second
-	// sessionTimeout is that of every kind of group.
+	// sessionTimeout applies to every kind of group.
 	sessionTimeout = 4 * time.Second
 )
 
@@ -62,7 +62,7 @@ func (c Config) outputTopics() []string {
 	return []string{outputTopic}
 }
 
-// transactionalID returns the id that all processes of a worker use, one after another.
+// transactionalID returns the ID that all processes of a worker use, one after another.
 func transactionalID(worker int) string { return fmt.Sprintf("once-%d", worker) }
 
 // Spec returns the cluster for a run, with 1 or 3 nodes: Kafka 4.2.0 or later, or for an eager or
@@ -92,8 +92,8 @@ func kafka4Settings(version string) []string {
 		"group.share.heartbeat.interval.ms=500",
 		// With the default, the records of one stopped worker would soon leave the others idle.
 		"group.share.partition.max.record.locks=10000",
-		// Each fault uses up deliveries, and a record without any left has no output. Kafka
-		// allows no more here.
+		// Each fault increments delivery counts, and a record that exceeds the limit has no output.
+		// This is the highest limit that Kafka allows here.
 		"group.share.delivery.count.limit=10",
 		// The leader of partition 0 is then the group's share coordinator.
 		"share.coordinator.state.topic.num.partitions=1",
@@ -123,7 +123,7 @@ func (c Config) groupSettings(version string) map[string]string {
 
 // setUp creates the topics and configures the group.
 func (r *run) setUp(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for _, topic := range append(r.cfg.outputTopics(), inputTopic) {
 		if err := r.c.CreateTopic(ctx, topic, r.cfg.partitions()); err != nil {

@@ -12,10 +12,11 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
-// describeStall tells apart why an input does not show: the reader or the workers have stopped, a
-// transaction stays open, or the input is lost. What the brokers do not answer is left out.
+// describeStall returns diagnostics that show why an input is not visible: the reader or the
+// workers have stopped, a transaction is still open, or the input is lost. The results of
+// failed requests are omitted.
 func (r *run) describeStall(ctx context.Context, input string) string {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	var b strings.Builder
 	recs, err := readback.Visible(ctx, r.c.Opts(), outputTopic)

@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// workTime is how long a transaction stays open at least. Without it, most faults that are
-	// not aimed would find the worker idle.
+	// workTime is the minimum time that a transaction stays open. Without it, most untargeted
+	// faults would find the worker idle.
 	workTime  = 40 * time.Millisecond
 	closeTime = 10 * time.Second
 )
 
-// worker copies the input to the output, by the library's public API only.
+// worker copies the input to the output, using only the library's public API.
 type worker struct {
 	job      job
 	control  *control
@@ -28,7 +28,7 @@ type worker struct {
 	consumer *shareconsumer.Consumer
 }
 
-// copyRecords works until ctx ends. Nobody resets the group or damages the claim log, so an error
+// copyRecords runs until ctx is done. Nobody resets the group or damages the claim log, so an error
 // that says so is a false alarm, and fails the run.
 func copyRecords(ctx context.Context, j job, c *control) error {
 	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c))
@@ -36,7 +36,7 @@ func copyRecords(ctx context.Context, j job, c *control) error {
 		return err
 	}
 	defer nc.Close()
-	// With large transactions the workers catch up while the faults go on.
+	// With large transactions the workers catch up while the faults continue.
 	opts := []shareconsumer.Opt{shareconsumer.Topics(inputTopic), shareconsumer.MaxRecords(2000)}
 	if !j.NoClaimLog {
 		opts = append(opts, shareconsumer.ClaimLog(claimTopic))
@@ -71,7 +71,7 @@ func (w *worker) close(closeClient func(context.Context) error) {
 	}
 }
 
-// useSession runs transactions in a new session, and returns why it cannot go on.
+// useSession runs transactions in a new session, and returns the error that stopped it.
 func (w *worker) useSession(ctx context.Context) error {
 	// With claims, the default timeout becomes that of the locks, and a stop aborts the open
 	// transaction. Every other worker has a longer one, and commits after its locks have expired.
@@ -108,12 +108,12 @@ func (w *worker) useSession(ctx context.Context) error {
 	}
 }
 
-// poll returns at least one record, or an error that ends the worker.
+// poll returns at least one record, or an error that stops the worker.
 func (w *worker) poll(ctx context.Context) ([]*shareconsumer.Record, error) {
 	for {
 		batch, err := w.consumer.Poll(ctx, 0)
 		for _, r := range batch.Skipped {
-			w.control.report(event{Figure: suppressed, N: int(r.Last - r.First + 1)})
+			w.control.report(event{Counter: suppressed, N: int(r.Last - r.First + 1)})
 		}
 		for _, e := range batch.Errs {
 			err = errors.Join(err, e)
@@ -133,7 +133,7 @@ func (w *worker) poll(ctx context.Context) ([]*shareconsumer.Record, error) {
 }
 
 // transact copies records in one transaction. If it fails before they are part of the transaction,
-// they come again when their locks have expired.
+// they are redelivered when their locks expire.
 func (w *worker) transact(ctx context.Context, s *txnsession.Session, out *producer.Producer, recs []*shareconsumer.Record) error {
 	reach := func(at point) { w.control.reach(at, recs[0].Record) }
 	reach(afterPoll)
@@ -182,12 +182,12 @@ func endFailed(ctx context.Context, s *txnsession.Session) error {
 }
 
 func (w *worker) reportTransaction(recs []*shareconsumer.Record, err error) {
-	e := event{Figure: committed, N: 1}
+	e := event{Counter: committed, N: 1}
 	if err != nil {
-		e.Figure, e.Log = failed, err.Error()
+		e.Counter, e.Log = failed, err.Error()
 	}
 	if errors.Is(err, shareconsumer.ErrDuplicate) {
-		e.Figure = duplicates
+		e.Counter = duplicates
 	}
 	for _, r := range recs {
 		e.Delivery = max(e.Delivery, r.DeliveryCount())
@@ -195,7 +195,7 @@ func (w *worker) reportTransaction(recs []*shareconsumer.Record, err error) {
 	w.control.report(e)
 }
 
-// inCommit is a participant by which a worker can halt inside of Commit.
+// inCommit is a participant that lets a worker halt inside Commit.
 type inCommit struct {
 	reach   func(point)
 	flushAt point
@@ -210,7 +210,7 @@ func (p *inCommit) Flush(context.Context) error {
 // Discard has nothing to drop.
 func (*inCommit) Discard(context.Context) error { return nil }
 
-// Settle of the first participant is the last moment at which no acknowledgement can have left.
+// Settle, on the first participant, is the last point before an acknowledgement can be sent.
 func (p *inCommit) Settle(v txnsession.Verdict) {
 	if v == txnsession.Committed && p.flushAt != beforeCommit {
 		p.reach(afterCommit)

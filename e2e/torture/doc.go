@@ -5,18 +5,18 @@
 //   - all records of a committed transaction are visible, each once and in order in its
 //     partition;
 //   - no record of an aborted transaction is visible;
-//   - of a transaction whose outcome stayed unknown, all records are visible or none;
+//   - a transaction whose outcome stayed unknown has either all records visible or none;
 //   - a group's offset is that of its last committed transaction with an offset;
-//   - no session has reported another owner of its transactional id, since none has one
+//   - no session has reported another owner of its transactional ID, since none has one
 //     while it is used.
 //
 // Most frozen nodes coordinate sessions, and wake soon after others have replaced them.
-// They then answer the requests that are still in their sockets by their old state.
+// They then respond to the requests still in their sockets from stale state.
 //
-// When a call has left an outcome unknown, the worker does what a program would: it makes
-// the same call again, or calls Outcome or Initialize, or makes a new session. Another
-// client commits the prepared transactions, with a Committer or a resumed session.
+// When a call leaves the outcome unknown, the worker does what an application would: it
+// retries the call, calls Outcome or Initialize, or creates a new session. Another client
+// commits the prepared transactions, with a Committer or a resumed session.
 //
-// A violation is reported with the transactional id, the results of the calls, the evidence
+// A violation is reported with the transactional ID, the results of the calls, the evidence
 // for the outcome, and what was done to the nodes and when.
 package torture

@@ -6,12 +6,11 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// reported notes the outcome of t that a call has reported. No later call may report another
-// one.
+// reported records the outcome that a call reported for t. No later call may contradict it.
 func (w *worker) reported(t *txn, v verdict) {
 	if t.verdict != undecided && t.verdict != v {
 		w.r.violatedf("session %d transaction %d was reported as %s, and before as %s%s",
-			w.number, w.current(), v, t.verdict, w.r.account(&w.ledger, w.current()))
+			w.number, w.current(), v, t.verdict, w.r.timeline(&w.ledger, w.current()))
 	}
 	t.verdict = v
 }
@@ -26,7 +25,7 @@ func (w *worker) commit(ctx context.Context, t *txn) {
 			w.reported(t, committed)
 			return
 		case txnsession.IsNotCommitted(err):
-			t.refused = true
+			t.rejected = true
 			w.reported(t, aborted)
 			return
 		case txnsession.IsOutcomeUnknown(err):
@@ -42,15 +41,15 @@ func (w *worker) commit(ctx context.Context, t *txn) {
 				return
 			}
 		default:
-			w.r.violatedf("session %d: the error of Commit does not say what is known: %v", w.number, err)
+			w.r.violatedf("session %d: Commit returned an unclassified error: %v", w.number, err)
 			return
 		}
 		w.rest(ctx)
 	}
 }
 
-// abort calls Abort once. Whatever it returns, no record will be visible. If the session must
-// do more, ready has it do so.
+// abort calls Abort once. Whatever it returns, no record will be visible. ready handles any
+// further recovery.
 func (w *worker) abort(ctx context.Context, t *txn) {
 	if err := w.call(ctx, "Abort", w.s.Abort); err != nil && !txnsession.IsNotCommitted(err) {
 		w.r.violatedf("session %d: after this error of Abort the transaction may be committed: %v", w.number, err)
@@ -62,12 +61,12 @@ func (w *worker) abort(ctx context.Context, t *txn) {
 // true if Commit need not be called again.
 func (w *worker) resolve(ctx context.Context, t *txn) (done bool) {
 	if w.s.State() == txnsession.StateFatalError {
-		w.ask(ctx, t)
+		w.queryOutcome(ctx, t)
 		return true
 	}
 	switch w.rng.IntN(4) {
 	case 0:
-		w.ask(ctx, t)
+		w.queryOutcome(ctx, t)
 	case 1:
 		err := w.call(ctx, "Initialize", w.s.Initialize)
 		for err != nil && w.s.State() == txnsession.StateUninitialized && ctx.Err() == nil {
@@ -77,14 +76,14 @@ func (w *worker) resolve(ctx context.Context, t *txn) (done bool) {
 		if w.s.State() == txnsession.StateCommitting {
 			return false
 		}
-		w.ask(ctx, t)
+		w.queryOutcome(ctx, t)
 		return true
 	}
 	return false
 }
 
-// ask calls Outcome until it succeeds.
-func (w *worker) ask(ctx context.Context, t *txn) {
+// queryOutcome calls Outcome until it succeeds.
+func (w *worker) queryOutcome(ctx context.Context, t *txn) {
 	var out txnsession.Outcome
 	outcome := func(ctx context.Context) (err error) {
 		out, err = w.s.Outcome(ctx)
@@ -95,7 +94,7 @@ func (w *worker) ask(ctx context.Context, t *txn) {
 			w.rest(ctx)
 			continue
 		}
-		w.notef("the outcome is %s by %s: %s", out.Verdict, out.Evidence.Source, out.Evidence.Text)
+		w.recordf("the outcome is %s by %s: %s", out.Verdict, out.Evidence.Source, out.Evidence.Text)
 		switch out.Verdict {
 		case txnsession.Committed:
 			w.reported(t, committed)

@@ -20,11 +20,11 @@ func (v verdict) String() string { return [...]string{"undecided", "committed", 
 
 // txn is a transaction of a ledger. The values of its records follow from its number.
 type txn struct {
-	counts  [partitions]int32
-	offsets bool // it has a group's offset: its own number + 1
-	verdict verdict
-	unknown bool // the outcome was unknown after a call
-	refused bool // it was aborted although Commit or Prepare was called
+	counts   [partitions]int32
+	offsets  bool // it has a group's offset: its own number + 1
+	verdict  verdict
+	unknown  bool // the outcome was unknown after a call
+	rejected bool // it was aborted although Commit or Prepare was called
 
 	promised atomic.Int32 // promises that were called
 	failed   atomic.Int32 // of these, with an error
@@ -71,8 +71,8 @@ func (l *ledger) offsets() []int64 {
 // none is the offset of a group that has committed nothing.
 const none = -1
 
-// finding is a violation in a transaction. If session is below 0, it is a record of no
-// transaction.
+// finding is a violation in a transaction. A negative session means that the record belongs
+// to no transaction.
 type finding struct {
 	session, transaction int
 	text                 string

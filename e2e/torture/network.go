@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// The network breaks requests of these keys by these actions.
+// The request keys and actions that network faults are chosen from.
 var (
 	faultKeys = []kmsg.Key{
 		kmsg.EndTxn, kmsg.EndTxn, kmsg.EndTxn, kmsg.Produce, kmsg.Produce, kmsg.InitProducerID, kmsg.TxnOffsetCommit,
@@ -21,7 +21,7 @@ var (
 	}
 )
 
-// network breaks one request after another, as long as until runs.
+// network injects one fault after another, and returns when the context is done.
 func (r *run) network(until context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 1<<32))
 	tick := time.NewTicker(r.cfg.FaultEvery)
@@ -48,11 +48,11 @@ func (r *run) network(until context.Context) error {
 		if len(injected) == most {
 			countHits()
 			injected = injected[:0]
-			r.net.Reset() // or the log would grow for ever
+			r.net.Reset() // or the log would grow forever
 		}
 		key, action := faultKeys[rng.IntN(len(faultKeys))], faultActions[rng.IntN(len(faultActions))]
 		if key == kmsg.InitProducerID && (action == faultnet.Duplicate || action == faultnet.CutLate) {
-			continue // a second copy takes over the id, like another owner
+			continue // a second copy takes over the ID, like another owner
 		}
 		injected = append(injected, r.net.Inject(faultnet.Fault{
 			Key: int16(key), Node: faultnet.Any, Action: action,

@@ -8,10 +8,10 @@ import (
 )
 
 // disturb freezes or kills one node after another until Duration is over and there were
-// enough of both. All nodes run when it returns.
+// enough of both. All nodes are running when it returns.
 //
 // Most freezes last a little longer than it takes to replace the node. When it wakes, the
-// sessions' requests are still in its sockets, and it answers them by its old state.
+// sessions' requests are still in its sockets, and it responds to them from stale state.
 func (r *run) disturb(ctx context.Context) error {
 	end := time.Now().Add(r.cfg.Duration)
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
@@ -75,11 +75,11 @@ func (r *run) kill(ctx context.Context, node int, down time.Duration) error {
 	if err := r.c.Restart(ctx, node); err != nil {
 		return err
 	}
-	r.happenedf("node %d serves again", node)
+	r.happenedf("node %d is back up", node)
 	return nil
 }
 
-// happenedf notes and logs what was done to a node.
+// happenedf records and logs what was done to a node.
 func (r *run) happenedf(format string, args ...any) {
 	m := moment{at: time.Now(), text: fmt.Sprintf(format, args...)}
 	r.mu.Lock()
@@ -92,7 +92,7 @@ func between(rng *rand.Rand, from, to time.Duration) time.Duration {
 	return from + time.Duration(rng.Int64N(int64(to-from)))
 }
 
-// pause waits, unless ctx ends.
+// pause waits for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():

@@ -7,8 +7,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// prepare has another client commit the transaction, with a resumed session or a Committer.
-// Then the session calls Commit too, or a new session takes over its id.
+// prepare prepares the transaction and commits it from another client, with a resumed session
+// or a Committer. Then the session calls Commit too, or a new session takes over its ID.
 func (w *worker) prepare(ctx context.Context, t *txn) {
 	var stored txnsession.PreparedTxn
 	err := w.call(ctx, "Prepare", func(ctx context.Context) (err error) {
@@ -19,7 +19,7 @@ func (w *worker) prepare(ctx context.Context, t *txn) {
 		if w.s.State() == txnsession.StateInTransaction {
 			w.abort(ctx, t)
 		}
-		t.refused = true
+		t.rejected = true
 		w.reported(t, aborted)
 		return
 	}
@@ -32,20 +32,20 @@ func (w *worker) prepare(ctx context.Context, t *txn) {
 	case txnsession.WasCommitted:
 		w.reported(t, committed)
 	case txnsession.WasAborted:
-		t.refused = true
+		t.rejected = true
 		w.reported(t, aborted)
 	case txnsession.OutcomeUnknown:
 		t.unknown = true
 		w.r.count(func(p *Report) { p.Unknown++ })
 	}
 	if t.verdict != undecided && w.rng.IntN(4) == 0 {
-		_ = w.leave(ctx, t) // its error is that ctx has ended, which the caller sees too
+		_ = w.abandon(ctx, t) // fails if ctx is done, which the caller checks too
 		return
 	}
 	w.commit(ctx, t)
 }
 
-// byCommitter has a Committer commit a prepared transaction.
+// byCommitter commits a prepared transaction with a Committer.
 func (w *worker) byCommitter(ctx context.Context, stored txnsession.PreparedTxn) txnsession.CommitStatus {
 	c, err := txnsession.NewCommitter(w.elsewhere)
 	if err != nil {
@@ -57,11 +57,11 @@ func (w *worker) byCommitter(ctx context.Context, stored txnsession.PreparedTxn)
 		result = c.Commit(ctx, []txnsession.PreparedTxn{stored})[0]
 		return result.Err
 	})
-	w.notef("it was %s by %s: %s", result.Status, result.Outcome.Evidence.Source, result.Outcome.Evidence.Text)
+	w.recordf("it was %s by %s: %s", result.Status, result.Outcome.Evidence.Source, result.Outcome.Evidence.Text)
 	return result.Status
 }
 
-// byResumed has a resumed session commit a prepared transaction.
+// byResumed commits a prepared transaction with a resumed session.
 func (w *worker) byResumed(ctx context.Context, stored txnsession.PreparedTxn) txnsession.CommitStatus {
 	s, err := txnsession.ResumePrepared(w.elsewhere, stored)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 )
 
 // Report counts what happened. A transaction is in exactly one of Committed,
-// Aborted, Refused and Undecided.
+// Aborted, Rejected and Undecided.
 type Report struct {
 	Seed     uint64
 	Duration time.Duration
@@ -18,7 +18,7 @@ type Report struct {
 	Transactions int
 	Committed    int // Commit returned nil, or Outcome Committed
 	Aborted      int // by Abort, or because the worker stopped using the session
-	Refused      int // aborted although Commit or Prepare was called
+	Rejected     int // aborted although Commit or Prepare was called
 	Undecided    int // the outcome stayed unknown
 
 	Unknown  int // calls after which an outcome was unknown
@@ -43,8 +43,8 @@ type Report struct {
 func (r Report) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%v, %d freezes, %d kills, %d requests broken by the network, seed %d\n", r.Duration, r.Freezes, r.Kills, r.Faults, r.Seed)
-	fmt.Fprintf(&b, "transactions %d: committed %d, aborted %d, refused %d, undecided %d\n",
-		r.Transactions, r.Committed, r.Aborted, r.Refused, r.Undecided)
+	fmt.Fprintf(&b, "transactions %d: committed %d, aborted %d, rejected %d, undecided %d\n",
+		r.Transactions, r.Committed, r.Aborted, r.Rejected, r.Undecided)
 	fmt.Fprintf(&b, "  with offsets %d, committed by another client %d\n", r.Offsets, r.Prepared)
 	fmt.Fprintf(&b, "calls after which the outcome was unknown %d, transactions whose outcome was known later %d\n", r.Unknown, r.Resolved)
 	fmt.Fprintf(&b, "sessions %d, that reported another owner although there was none %d, slowest commit or abort %v\n", r.Sessions, r.Fences, r.Slowest.Round(time.Millisecond))

@@ -19,22 +19,22 @@ import (
 
 // Config configures a run. Zero values mean the defaults.
 type Config struct {
-	// Duration is the time until the last transaction begins; 3 minutes. It is longer if
-	// there were fewer Freezes or Kills until then, or if a node does not serve yet.
+	// Duration is the time until the last transaction begins; default 3 minutes. The run is
+	// extended until Freezes and Kills are reached and all nodes are up.
 	Duration time.Duration
-	Freezes  int           // the least number of freezes; 0
-	Kills    int           // the least number of kills; 0
-	Rest     time.Duration // while all nodes run, until the next one is frozen or killed; 3 s
-	// FaultEvery is the time from one fault of the network to the next; 200 ms.
-	// Less than 0: none.
+	Freezes  int           // minimum number of freezes
+	Kills    int           // minimum number of kills
+	Rest     time.Duration // time with all nodes up before the next freeze or kill; default 3 s
+	// FaultEvery is the interval between network faults; default 200 ms. A negative value
+	// disables them.
 	FaultEvery time.Duration
-	Sessions   int // 12
-	// Pace is the least time from one transaction of a session to the next,
-	// which bounds the memory of a long run; 50 ms.
+	Sessions   int // default 12
+	// Pace is the minimum interval between a session's transactions, which bounds the memory of
+	// a long run; default 50 ms.
 	Pace time.Duration
-	Seed uint64 // of everything that is chosen at random; 0 takes one from the clock
+	Seed uint64 // random seed; 0 derives one from the clock
 	// Log, if set, gets a line for each freeze, kill and finding. It may be
-	// called by several goroutines at once.
+	// called concurrently.
 	Log func(format string, args ...any)
 }
 
@@ -65,7 +65,7 @@ func (c Config) withDefaults() Config {
 
 const (
 	partitions = 6
-	// grace is how long after the last node serves again all outcomes must be known.
+	// grace is the time allowed to resolve all outcomes after the last node is back up.
 	grace = 2 * time.Minute
 )
 
@@ -74,19 +74,19 @@ type run struct {
 	cfg   Config
 	c     *kafkatest.Cluster
 	net   *faultnet.Net // between the sessions and the cluster
-	topic string        // and prefix of the sessions' ids and groups
+	topic string        // and prefix of the sessions' IDs and groups
 
 	mu     sync.Mutex
 	report Report
 	nodes  []moment // what was done to them
 }
 
-// id returns the transactional id of a worker's sessions.
+// ID returns the transactional ID of a worker's sessions.
 func (r *run) id(session int) string { return fmt.Sprintf("%s-%d", r.topic, session) }
 
 // Run runs sessions on c while it freezes and kills the nodes. The error wraps ErrViolated if
-// a session has reported what is not true; another error says why the run could not be
-// finished. The report is valid in both cases. ctx ends the run early.
+// a session reported a wrong result. Any other error means that the run could not finish. The
+// report is valid in both cases. Canceling ctx stops the run early.
 func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) {
 	cfg = cfg.withDefaults()
 	r := &run{cfg: cfg, c: c, net: faultnet.New(), report: Report{Seed: cfg.Seed, Duration: cfg.Duration}}
@@ -107,8 +107,8 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	}
 	defer elsewhere.Close()
 
-	working, giveUp := context.WithCancelCause(ctx)
-	defer giveUp(nil)
+	working, cancelWork := context.WithCancelCause(ctx)
+	defer cancelWork(nil)
 	until, stop := context.WithCancel(working)
 	defer stop()
 	workers := make([]*worker, cfg.Sessions)
@@ -121,7 +121,7 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	work.Go(func() error {
 		defer stop()
 		defer time.AfterFunc(grace, func() {
-			giveUp(fmt.Errorf("some outcomes are still unknown %v after all nodes serve again", grace))
+			cancelWork(fmt.Errorf("some outcomes are still unknown %v after all nodes came back up", grace))
 		})
 		return r.disturb(working)
 	})
@@ -130,7 +130,7 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	}
 	err = work.Wait()
 	if err == nil {
-		err = r.judge(ctx, workers)
+		err = r.verify(ctx, workers)
 	}
 	if r.report.Violated > 0 {
 		err = errors.Join(fmt.Errorf("%w:\n%s", ErrViolated, strings.Join(r.report.Violations, "\n")), err)
@@ -138,8 +138,8 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	return r.report, err
 }
 
-// ErrViolated means that a session has reported what is not true.
-var ErrViolated = errors.New("sessions have reported what is not true")
+// ErrViolated means that a session reported a wrong result.
+var ErrViolated = errors.New("sessions reported wrong results")
 
 func (r *run) count(change func(*Report)) {
 	r.mu.Lock()

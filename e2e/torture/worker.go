@@ -17,7 +17,7 @@ import (
 // callTime bounds a call that is given enough time.
 const callTime = 30 * time.Second
 
-// worker runs transactions under one transactional id, and notes them in its ledger.
+// worker runs transactions under one transactional ID, and records them in its ledger.
 type worker struct {
 	r             *run
 	number        int
@@ -39,11 +39,11 @@ func newWorker(r *run, number int, nc, elsewhere *netclient.Client) *worker {
 	}
 }
 
-// run runs transactions as long as until runs, and then closes the session.
+// run runs transactions while the context until is live, and then closes the session.
 func (w *worker) run(ctx, until context.Context) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("session %d: %w%s", w.number, err, w.r.account(&w.ledger, w.current()))
+			err = fmt.Errorf("session %d: %w%s", w.number, err, w.r.timeline(&w.ledger, w.current()))
 		}
 	}()
 	pace := time.NewTicker(w.r.cfg.Pace)
@@ -62,7 +62,7 @@ func (w *worker) run(ctx, until context.Context) (err error) {
 	return nil
 }
 
-// ready makes the session ready. It makes a new one if the session cannot be used any more.
+// ready brings the session to StateReady, replacing it if it is no longer usable.
 func (w *worker) ready(ctx context.Context) error {
 	for ctx.Err() == nil {
 		if w.s == nil {
@@ -99,7 +99,7 @@ func (w *worker) renew() (err error) {
 	if w.s, err = txnsession.New(w.nc, w.ledger.id, txnsession.TransactionTimeout(timeout)); err != nil {
 		return err
 	}
-	w.notef("a new session, with a transaction timeout of %v", timeout)
+	w.recordf("a new session, with a transaction timeout of %v", timeout)
 	w.r.count(func(p *Report) { p.Sessions++ })
 	w.p, err = producer.New(w.s, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic(w.r.topic))
 	return err
@@ -113,7 +113,7 @@ func (w *worker) close(ctx context.Context, s *txnsession.Session, p *producer.P
 	_ = s.Close(ctx)
 }
 
-// rest waits a moment before a call that has failed is repeated.
+// rest waits briefly before a failed call is retried.
 func (w *worker) rest(ctx context.Context) {
 	select {
 	case <-ctx.Done():
@@ -121,8 +121,8 @@ func (w *worker) rest(ctx context.Context) {
 	}
 }
 
-// budget returns the context of a call. Mostly it has enough time, sometimes next to none, or
-// less than a node is frozen.
+// budget returns the context for a call. Its timeout is usually ample, but sometimes close to
+// zero or shorter than a freeze.
 func (w *worker) budget(ctx context.Context) (context.Context, context.CancelFunc) {
 	d := callTime
 	switch w.rng.IntN(8) {
@@ -158,7 +158,7 @@ func (w *worker) transaction(ctx context.Context) error {
 	case n < 95:
 		w.prepare(ctx, t)
 	default:
-		return w.leave(ctx, t)
+		return w.abandon(ctx, t)
 	}
 	took := time.Since(begun)
 	w.r.count(func(p *Report) { p.Slowest = max(p.Slowest, took) })
@@ -180,11 +180,11 @@ func (w *worker) produce(ctx context.Context, t *txn) {
 			}
 		})
 	}
-	w.notef("producer %d epoch %d, records by partition %v", w.s.ProducerID(), w.s.ProducerEpoch(), t.counts)
+	w.recordf("producer %d epoch %d, records by partition %v", w.s.ProducerID(), w.s.ProducerEpoch(), t.counts)
 }
 
-// sendOffsets commits the number of the transaction as the group's offset. It calls
-// SendOffsets again while its context has ended too early.
+// sendOffsets commits the transaction's number as the group's offset. It retries SendOffsets
+// calls that time out.
 func (w *worker) sendOffsets(ctx context.Context, t *txn) {
 	t.offsets = true
 	offset := map[string]map[int32]kgo.EpochOffset{w.r.topic: {0: {Epoch: -1, Offset: int64(len(w.ledger.txns))}}}
@@ -198,10 +198,10 @@ func (w *worker) sendOffsets(ctx context.Context, t *txn) {
 	}
 }
 
-// leave stops using the session, as a crash would. A new session takes over the id and aborts
+// abandon stops using the session, as a crash would. A new session takes over the ID and aborts
 // the open transaction.
-func (w *worker) leave(ctx context.Context, t *txn) error {
-	w.notef("the worker stops using the session")
+func (w *worker) abandon(ctx context.Context, t *txn) error {
+	w.recordf("the worker stops using the session")
 	s, p := w.s, w.p
 	w.s, w.p = nil, nil
 	if t.verdict == undecided {
@@ -227,8 +227,8 @@ func (w *worker) count() {
 			switch {
 			case t.verdict == committed:
 				p.Committed++
-			case t.verdict == aborted && t.refused:
-				p.Refused++
+			case t.verdict == aborted && t.rejected:
+				p.Rejected++
 			case t.verdict == aborted:
 				p.Aborted++
 			default:

@@ -5,7 +5,7 @@
 //	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
 //
-// It exits with 1 if the run has not shown what it should. It needs Java 17 and Maven.
+// It exits with status 1 if verification fails. It needs Java 17 and Maven.
 package main
 
 import (
@@ -35,14 +35,14 @@ func main() {
 func command(ctx context.Context, args []string) int {
 	cfg := once.Config{Java: true}
 	fs := flag.NewFlagSet("once", flag.ContinueOnError)
-	version := fs.String("version", kafkatest.Latest().Version, "of Kafka, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
+	version := fs.String("version", kafkatest.Latest().Version, "Kafka version, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
 	fs.StringVar((*string)(&cfg.Loop), "loop", "", "run txnloop on this kind of group: eager, cooperative, kip848 or share")
-	nodes := fs.Int("nodes", 1, "1 or 3")
-	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "in which the input arrives")
-	fs.IntVar(&cfg.Records, "records", 1_000_000, "of the input")
+	nodes := fs.Int("nodes", 1, "number of nodes, 1 or 3")
+	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "time over which the input is produced")
+	fs.IntVar(&cfg.Records, "records", 1_000_000, "number of input records")
 	fs.DurationVar(&cfg.KillNodeEvery, "kill-nodes", 0, "kill a node this often, such as 20s; on three nodes also move leaders and coordinators")
 	fs.BoolVar(&cfg.NoClaimLog, "no-claim-log", false, "acknowledge after the commit, without claims; the output must have duplicates")
-	fs.Uint64Var(&cfg.Seed, "seed", 0, "of what is chosen at random; 0: any")
+	fs.Uint64Var(&cfg.Seed, "seed", 0, "random seed; 0 picks one")
 	quiet := fs.Bool("quiet", false, "print the summary only")
 	switch err := fs.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):

@@ -4,7 +4,7 @@
 //
 //	go run ./e2e/cmd/torture -duration 3m
 //
-// It exits with 1 if a session has reported what is not true. It needs Java 17 and Maven.
+// It exits with status 1 if a session reported a wrong result. It needs Java 17 and Maven.
 package main
 
 import (
@@ -31,13 +31,13 @@ func main() {
 func command(ctx context.Context, args []string) int {
 	var cfg torture.Config
 	fs := flag.NewFlagSet("torture", flag.ContinueOnError)
-	fs.DurationVar(&cfg.Duration, "duration", 3*time.Minute, "until the last transaction begins")
-	fs.DurationVar(&cfg.Rest, "rest", 3*time.Second, "while all nodes run, until the next one is frozen or killed")
-	fs.DurationVar(&cfg.FaultEvery, "faults", 200*time.Millisecond, "from one fault of the network to the next; -1s: none")
-	fs.IntVar(&cfg.Sessions, "sessions", 12, "sessions at work")
-	fs.DurationVar(&cfg.Pace, "pace", 50*time.Millisecond, "least time from one transaction of a session to the next")
-	fs.Uint64Var(&cfg.Seed, "seed", 0, "of what is chosen at random; 0: any")
-	oldRules := fs.Bool("old-rules", false, "with transaction.version 0")
+	fs.DurationVar(&cfg.Duration, "duration", 3*time.Minute, "time until the last transaction begins")
+	fs.DurationVar(&cfg.Rest, "rest", 3*time.Second, "time with all nodes up before the next freeze or kill")
+	fs.DurationVar(&cfg.FaultEvery, "faults", 200*time.Millisecond, "interval between network faults; negative disables them")
+	fs.IntVar(&cfg.Sessions, "sessions", 12, "number of concurrent sessions")
+	fs.DurationVar(&cfg.Pace, "pace", 50*time.Millisecond, "minimum interval between a session's transactions")
+	fs.Uint64Var(&cfg.Seed, "seed", 0, "random seed; 0 picks one")
+	tv0 := fs.Bool("tv0", false, "run with transaction.version 0")
 	quiet := fs.Bool("quiet", false, "print the summary only")
 	switch err := fs.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
@@ -51,7 +51,7 @@ func command(ctx context.Context, args []string) int {
 		}
 	}
 	spec := kafkatest.ThreeNodes()
-	if *oldRules {
+	if *tv0 {
 		spec.TransactionVersion = 0
 	}
 	c, err := kafkatest.Start(ctx, spec)

@@ -20,10 +20,10 @@ type call struct {
 	transaction int
 }
 
-// account lists what may have caused a violation, in the order of time: the calls of the
-// transaction and of the one before it, and what was done to the nodes meanwhile and
-// shortly before. While a worker runs, only the worker itself may call it.
-func (r *run) account(l *ledger, transaction int) string {
+// timeline lists, in chronological order, the events that may have caused a violation: the
+// calls of the transaction and its predecessor, and the node faults during and shortly before
+// them. While a worker is running, only that worker may call it.
+func (r *run) timeline(l *ledger, transaction int) string {
 	first := sort.Search(len(l.calls), func(i int) bool { return l.calls[i].transaction >= transaction-1 })
 	last := sort.Search(len(l.calls), func(i int) bool { return l.calls[i].transaction > transaction })
 	var events []moment
@@ -47,14 +47,14 @@ func (r *run) account(l *ledger, transaction int) string {
 	}
 	slices.SortStableFunc(events, func(a, b moment) int { return a.at.Compare(b.at) })
 	var b strings.Builder
-	fmt.Fprintf(&b, "\n  transactional id %s", l.id)
+	fmt.Fprintf(&b, "\n  transactional ID %s", l.id)
 	for _, m := range events {
 		fmt.Fprintf(&b, "\n  %s  %s", m.at.UTC().Format("15:04:05.000"), strings.ReplaceAll(m.text, "\n", " / "))
 	}
 	return b.String()
 }
 
-// violatedf reports a violation: a session has reported what is not true.
+// violatedf records a violation: a session reported a wrong result.
 func (r *run) violatedf(format string, args ...any) {
 	v := fmt.Sprintf(format, args...)
 	what, _, _ := strings.Cut(v, "\n")

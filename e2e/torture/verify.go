@@ -11,8 +11,8 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
-// judge reads the visible records by kgo and by Java, and compares them with the ledgers.
-func (r *run) judge(ctx context.Context, workers []*worker) error {
+// verify reads the visible records with kgo and Java, and compares them with the ledgers.
+func (r *run) verify(ctx context.Context, workers []*worker) error {
 	ctx, cancel := context.WithTimeout(ctx, grace+time.Duration(r.report.Produced)*time.Millisecond)
 	defer cancel()
 	recs, err := readback.Committed(ctx, r.c.Opts(), r.topic)
@@ -29,7 +29,7 @@ func (r *run) judge(ctx context.Context, workers []*worker) error {
 			r.violatedf("%s", f.text)
 			continue
 		}
-		r.violatedf("session %d transaction %d %s%s", f.session, f.transaction, f.text, r.account(ledgers[f.session], f.transaction))
+		r.violatedf("session %d transaction %d %s%s", f.session, f.transaction, f.text, r.timeline(ledgers[f.session], f.transaction))
 	}
 	cl, err := kgo.NewClient(append(r.c.Opts(), kgo.DisableClientMetrics())...)
 	if err != nil {
@@ -43,7 +43,7 @@ func (r *run) judge(ctx context.Context, workers []*worker) error {
 		}
 		if may := w.ledger.offsets(); !slices.Contains(may, got) {
 			newest := int(max(got, may[0])) - 1
-			r.violatedf("group %s has committed %d, which is none of %v%s", w.group, got, may, r.account(&w.ledger, newest))
+			r.violatedf("group %s has committed %d, which is none of %v%s", w.group, got, may, r.timeline(&w.ledger, newest))
 		}
 	}
 	lines, err := kafkatest.ConsoleConsume(ctx, r.c, r.topic)
