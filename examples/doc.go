@@ -1,15 +1,16 @@
-// Package examples holds programs that show the module at work. Each runs on a
-// cluster inside its process or, with -brokers, on an existing Kafka. Each
-// proves its result and ends with an error if it is wrong.
+// Package examples contains example programs. Start with billing, the service from
+// docs/getting-started.md, which takes broker addresses as its arguments. The others run on
+// an in-process cluster or, with -brokers, on an existing Kafka. Each of those verifies its
+// result and exits with an error if it is wrong.
 //
-// The files that show how it is done import nothing internal, so that you can copy
-// them; main.go names them. The other files run them, let them fail and prove the
-// result.
+// The files with the application code import nothing internal, so you can copy them; main.go
+// names them. The other files run that code, inject failures and verify the result.
 //
+//   - billing: the getting-started service, which writes one bill for each order
 //   - readprocesswrite: txnloop on a share group or a consumer group, exactly once, with a failure and a killed worker
 //   - committer: one process prepares transactions and is killed, another one commits them
 //   - twophase: Kafka and a journal commit both or neither, whenever the process dies
-//   - streamstask: a task with a state store, which asks the session whether a transaction is open
+//   - streamstask: a task with a state store, which relies on the session's transaction state
 //   - sourcetask: a source whose offsets are written in the transaction of its data
-//   - sharesink: a topic copied through a share group, exactly once though a worker is killed
+//   - sharesink: a topic copied through a share group, exactly once even though a worker is killed
 package examples

@@ -47,7 +47,7 @@ func commit(ctx context.Context, brokers []string, prefix, file string, out io.W
 	if err := results.FirstErr(); err != nil {
 		// If an outcome is unknown or a commit was not tried, run this again: a
 		// transaction that is committed already is a success. If a transaction was
-		// aborted, its records are lost, and somebody must know.
+		// aborted, its records are lost, and an operator must be alerted.
 		return err
 	}
 

@@ -1,13 +1,13 @@
 // Command committer commits transactions that another process has prepared, as Flink's
 // committer does. One process writes records, prepares the transactions, stores their
 // identities in a file, and is killed. Another process commits them all. It needs no
-// producer, and takes over no transactional id.
+// producer, and takes over no transactional ID.
 //
-//	go run ./examples/committer                          on a cluster inside the process
-//	go run ./examples/committer -brokers host:9092,...   on yours
+//	go run ./examples/committer                          on an in-process cluster
+//	go run ./examples/committer -brokers host:9092,...   on your cluster
 //
-// writer.go and commit.go show how it is done; each runs in a process of its own.
-// This file starts the processes and proves the result.
+// writer.go and commit.go contain the application code; each runs in its own process. This
+// file starts the processes and verifies the result.
 package main
 
 import (
@@ -33,8 +33,8 @@ type config struct {
 	brokers string
 	txns    int
 	keep    bool
-	topic   string // this and what follows is passed to the other processes
-	prefix  string // of the transactional ids
+	topic   string // this field and the following ones are passed to the child processes
+	prefix  string // of the transactional IDs
 	file    string
 }
 
@@ -65,9 +65,9 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	fs.StringVar(&cfg.brokers, "brokers", "", "brokers as host:port,...; by default a cluster is started inside the process")
 	fs.IntVar(&cfg.txns, "n", 200, "number of transactions")
 	fs.BoolVar(&cfg.keep, "keep", false, "do not delete the topic from -brokers")
-	fs.StringVar(&cfg.topic, "topic", "", "for the processes that this one starts")
-	fs.StringVar(&cfg.prefix, "prefix", "", "for the processes that this one starts")
-	fs.StringVar(&cfg.file, "file", "", "for the processes that this one starts")
+	fs.StringVar(&cfg.topic, "topic", "", "internal: the topic, for child processes")
+	fs.StringVar(&cfg.prefix, "prefix", "", "internal: the transactional ID prefix, for child processes")
+	fs.StringVar(&cfg.file, "file", "", "internal: the file of prepared transactions, for child processes")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func writeAndDie(ctx context.Context, cfg config, out io.Writer) error {
 }
 
 // run runs the two processes one after the other, and reads the topic after each. It returns
-// an error if the records are not those that should be visible.
+// an error if the wrong records are visible.
 func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	cluster, err := examplekit.Open(ctx, cfg.brokers)
 	if err != nil {
@@ -129,7 +129,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		return r, err
 	}
 	if !killed {
-		return r, errors.New("the writer ended without being killed")
+		return r, errors.New("the writer exited without being killed")
 	}
 	visible, err := cluster.ReadCommitted(ctx, cfg.topic)
 	if err != nil {

@@ -23,7 +23,7 @@ func TestEmbedded(t *testing.T) { requireAll(t, "") }
 
 func TestRealKafka(t *testing.T) {
 	for name, spec := range map[string]kafkatest.Spec{
-		"latest": kafkatest.Latest(), "old rules": kafkatest.TV0(), "3.9": kafkatest.Kafka39(),
+		"latest": kafkatest.Latest(), "TV0": kafkatest.TV0(), "3.9": kafkatest.Kafka39(),
 	} {
 		t.Run(name, func(t *testing.T) {
 			requireAll(t, strings.Join(kafkatest.Shared(t, spec).Seeds(), ","))

@@ -17,9 +17,9 @@ import (
 // perTxn is how many records a transaction has.
 const perTxn = 3
 
-// write writes n transactions, prepares them and stores in file what identifies
-// them, as a checkpoint would. It prepares one more, which it never stores. None of
-// them is committed: a committer in another process does that.
+// write writes n transactions, prepares them and stores their identities in file, as a
+// checkpoint would. It prepares one more, which it never stores. It commits none of them: a
+// committer in another process does that.
 func write(ctx context.Context, nc *netclient.Client, topic, prefix, file string, n int) error {
 	prepared := make([]txnsession.PreparedTxn, n+1)
 	writers, wctx := errgroup.WithContext(ctx)
@@ -39,8 +39,8 @@ func write(ctx context.Context, nc *netclient.Client, topic, prefix, file string
 // prepare writes and prepares the i-th transaction.
 func prepare(ctx context.Context, nc *netclient.Client, topic, prefix string, i int) (txnsession.PreparedTxn, error) {
 	var none txnsession.PreparedTxn
-	// The transaction must last until a committer comes. Two-phase commit
-	// (KIP-939) would take the time limit away.
+	// The transaction must stay open until a committer runs. Two-phase commit (KIP-939) would
+	// remove the timeout.
 	s, err := txnsession.New(nc, fmt.Sprintf("%s-%d", prefix, i), txnsession.TransactionTimeout(10*time.Minute))
 	if err != nil {
 		return none, err
@@ -59,8 +59,8 @@ func prepare(ctx context.Context, nc *netclient.Client, topic, prefix string, i 
 		// Prepare returns the error of a record that could not be written.
 		p.Produce(ctx, kgo.StringRecord(valueOf(i, j)), nil)
 	}
-	// When Prepare returns, the brokers have all records. The coordinator is told
-	// nothing: it waits for a commit or an abort by anybody who knows the transaction.
+	// When Prepare returns, the brokers have all records. The coordinator is not notified: it
+	// waits for a commit or abort from any client that knows the transaction's identity.
 	return s.Prepare(ctx)
 }
 

@@ -33,7 +33,7 @@ func (a *app) work(ctx context.Context, nc *netclient.Client) error {
 	defer stop()
 	workers, ctx := errgroup.WithContext(ctx)
 	for number := range a.cfg.workers {
-		workers.Go(func() error { return a.runMortal(ctx, workers, number) })
+		workers.Go(func() error { return a.runWithFaults(ctx, workers, number) })
 	}
 	workers.Go(func() error {
 		for tick := time.Tick(100 * time.Millisecond); ctx.Err() == nil; <-tick {
@@ -50,7 +50,7 @@ func (a *app) work(ctx context.Context, nc *netclient.Client) error {
 	return workers.Wait()
 }
 
-// onWritten is a hook for each record that a broker has taken. The commit comes later.
+// onWritten is a hook for each record that a broker has acknowledged. The commit comes later.
 type onWritten func(*kgo.Record)
 
 func (f onWritten) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
@@ -61,9 +61,9 @@ func (f onWritten) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 
 var errKilled = errors.New("the worker was killed")
 
-// runMortal runs a worker. After a quarter of the lines, a batch of one worker fails. After half
-// of them one is killed, and started again as a process manager would.
-func (a *app) runMortal(ctx context.Context, workers *errgroup.Group, number int) error {
+// runWithFaults runs a worker. After a quarter of the lines, one worker's batch fails. After
+// half of them, one worker is killed and then restarted, as a process manager would do.
+func (a *app) runWithFaults(ctx context.Context, workers *errgroup.Group, number int) error {
 	p := &a.progress
 	life, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -75,11 +75,11 @@ func (a *app) runMortal(ctx context.Context, workers *errgroup.Group, number int
 		}
 		plug.Pull() // from here on the worker sends nothing, not even an abort
 		end(errKilled)
-		a.say("worker %d  killed in the middle of a transaction: counts written, neither committed nor aborted", number)
-		a.say("waiting   %s", a.whoAborts())
+		a.logf("worker %d  killed in the middle of a transaction: counts written, neither committed nor aborted", number)
+		a.logf("waiting   %s", a.whoAborts())
 		workers.Go(func() error {
 			nc.Close()
-			return a.runMortal(ctx, workers, number)
+			return a.runWithFaults(ctx, workers, number)
 		})
 	})
 	nc, err := netclient.New(append(a.cluster.Opts(), plug.Dialer(), netclient.WithHooks(p, kill))...)
@@ -90,7 +90,7 @@ func (a *app) runMortal(ctx context.Context, workers *errgroup.Group, number int
 	err = a.runWorker(life, nc, number, func(ctx context.Context, tx *txnloop.Tx, lines []*kgo.Record) error {
 		err := a.countWords(ctx, tx, lines)
 		if a.cfg.fail && p.lines.Load() >= a.lines/4 && p.failed.CompareAndSwap(0, 1) {
-			a.say("worker %d  fails after counting %d lines: the counts are dropped, and the lines come again", number, len(lines))
+			a.logf("worker %d  fails after counting %d lines: the counts are dropped, and the lines are retried", number, len(lines))
 			return errors.New("a deliberate failure")
 		}
 		return err
@@ -101,7 +101,7 @@ func (a *app) runMortal(ctx context.Context, workers *errgroup.Group, number int
 	return err
 }
 
-// whoAborts says what ends the killed worker's transaction, behind which readers wait.
+// whoAborts describes what will abort the killed worker's transaction, which blocks readers.
 func (a *app) whoAborts() string {
 	switch {
 	case !a.shared:

@@ -1,22 +1,22 @@
 // Command readprocesswrite counts words exactly once. The workers of a group read lines.
 // Each transaction has the word counts of some lines, and their offsets or
 // acknowledgements. One batch fails, and one worker is killed during a transaction.
-// In the end the program compares the counts with the text.
+// Finally, the program compares the counts with the text.
 //
-//	go run ./examples/readprocesswrite                          on a cluster inside the process
-//	go run ./examples/readprocesswrite -brokers host:9092,...   on yours
+//	go run ./examples/readprocesswrite                          on an in-process cluster
+//	go run ./examples/readprocesswrite -brokers host:9092,...   on your cluster
 //	go run ./examples/readprocesswrite -source group            a consumer group and its offsets
 //	go run ./examples/readprocesswrite -input FILE              your text; - is stdin
 //
-// A share group reads if the cluster has share groups and transaction.version 2, and
-// otherwise a consumer group. On -brokers the share group has a claim log, which the
-// program creates. The cluster inside the process needs none: it has KIP-1289.
+// The program uses a share group if the cluster supports share groups and transaction.version
+// 2, and a consumer group otherwise. With -brokers, it creates a claim log for the share
+// group. The in-process cluster supports KIP-1289 and needs none.
 //
 // The proof waits until the killed worker's transaction is aborted. With a share group on a
 // stock broker that takes up to 21 s: the transaction's timeout, and the broker's next check.
 //
-// wordcount.go shows how it is done, with txnloop. faults.go starts and kills the workers, and
-// proof.go proves the result.
+// wordcount.go contains the application code, which uses txnloop. faults.go starts and kills
+// the workers, and proof.go verifies the result.
 package main
 
 import (
@@ -46,13 +46,13 @@ var raven string // by Edgar Allan Poe, 1845
 
 type config struct {
 	brokers string
-	source  string // "share", "group", or empty for what the cluster can
+	source  string // "share", "group", or empty to choose by cluster support
 	input   string // a file's name, "-" for stdin, or empty for the poem
 	workers int
-	batch   int  // lines in a transaction at most
+	batch   int  // maximum lines per transaction
 	fail    bool // one batch fails
 	kill    bool // one worker is killed
-	keep    bool // leave the topics
+	keep    bool // do not delete the topics
 }
 
 func main() {
@@ -62,7 +62,7 @@ func main() {
 	flag.StringVar(&cfg.input, "input", "", "text file, or - for stdin; the default is a poem")
 	flag.IntVar(&cfg.workers, "workers", 3, "members of the group")
 	flag.IntVar(&cfg.batch, "batch", 3, "maximum number of lines in a transaction")
-	flag.BoolVar(&cfg.fail, "fail", true, "let one batch fail")
+	flag.BoolVar(&cfg.fail, "fail", true, "make one batch fail")
 	flag.BoolVar(&cfg.kill, "kill", true, "kill one worker in the middle of a transaction")
 	flag.BoolVar(&cfg.keep, "keep", false, "do not delete the topics from -brokers")
 	flag.Parse()
@@ -82,7 +82,7 @@ type app struct {
 	cluster  *examplekit.Cluster
 	lines    int64 // of the input
 	progress progress
-	say      func(format string, args ...any)
+	logf     func(format string, args ...any)
 }
 
 // run reads the text, lets the workers count the words, and checks the counts. It returns an
@@ -101,7 +101,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (proof, error) {
 	brokers := cfg.brokers
 	if brokers == "" {
 		own, err := txntest.Start(txntest.KIP1289(txntest.LocksHeld), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
-			"group.share.heartbeat.interval.ms": "100", "group.share.session.timeout.ms": "1000", // a killed worker is soon missed
+			"group.share.heartbeat.interval.ms": "100", "group.share.session.timeout.ms": "1000", // detect a killed worker quickly
 		})))
 		if err != nil {
 			return proof{}, err
@@ -128,12 +128,12 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 		return proof{}, err
 	}
 	name := examplekit.Unique("wordcount")
-	a := &app{cfg: cfg, cluster: cluster, lines: int64(len(lines)), say: log.New(out, "", 0).Printf, job: job{
+	a := &app{cfg: cfg, cluster: cluster, lines: int64(len(lines)), logf: log.New(out, "", 0).Printf, job: job{
 		name: name, in: name + "-lines", out: name + "-counts", batch: cfg.batch, shared: shared,
 	}}
 	partitions := int32(6)
 	if a.shared {
-		// All members of a share group read from one partition. Of several, each
+		// All members of a share group read from one partition. With several, each
 		// member would get some, and those of a killed member would be idle until its
 		// session timeout, 45 s.
 		partitions = 1
@@ -145,21 +145,21 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 	if !cfg.keep {
 		defer func() {
 			if err := cluster.DeleteTopics(context.WithoutCancel(ctx), topics...); err != nil {
-				a.say("cleanup   %v", err)
+				a.logf("cleanup   %v", err)
 			}
 		}()
 	}
 	if err := a.load(ctx, lines); err != nil {
 		return proof{}, fmt.Errorf("writing the input: %w", err)
 	}
-	a.say("input     %d lines in topic %s, read by a %s group", len(lines), a.in, map[bool]string{true: "share", false: "consumer"}[a.shared])
+	a.logf("input     %d lines in topic %s, read by a %s group", len(lines), a.in, map[bool]string{true: "share", false: "consumer"}[a.shared])
 	if a.shared && cfg.brokers != "" {
 		a.claimLog = name + "-claims"
 		if err := shareconsumer.CreateClaimLog(ctx, nc, a.claimLog, nil); err != nil {
 			return proof{}, err
 		}
 		topics = append(topics, a.claimLog)
-		a.say("claims    in topic %s, so that no line is committed twice", a.claimLog)
+		a.logf("claims    in topic %s, so that no line is committed twice", a.claimLog)
 	}
 	if a.shared {
 		if err := shareconsumer.SetGroupConfig(ctx, nc, name, map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}); err != nil {
@@ -172,7 +172,7 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 	return a.prove(ctx, lines)
 }
 
-// load writes the lines, in turn to each partition.
+// load writes the lines to the partitions round-robin.
 func (a *app) load(ctx context.Context, lines []string) error {
 	cl, err := kgo.NewClient(append(a.cluster.Opts(),
 		kgo.DefaultProduceTopic(a.in), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))...)
@@ -187,7 +187,7 @@ func (a *app) load(ctx context.Context, lines []string) error {
 	return cl.ProduceSync(ctx, records...).FirstErr()
 }
 
-// readsShared reports whether a share group reads the lines, by -source and by what the cluster has.
+// readsShared reports whether to use a share group, based on -source and cluster support.
 func readsShared(ctx context.Context, nc *netclient.Client, source string) (bool, error) {
 	if source == "group" {
 		return false, nil

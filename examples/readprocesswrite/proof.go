@@ -11,7 +11,7 @@ import (
 type proof struct {
 	lines, words, distinct    int // of the input
 	committed, failed, killed int // transactions, batches, workers
-	seen                      int // records in the output topic, also those of aborted transactions
+	seen                      int // records in the output topic, including those of aborted transactions
 	visible                   int // those that a read_committed consumer gets
 }
 
@@ -46,13 +46,13 @@ func (a *app) prove(ctx context.Context, lines []string) (proof, error) {
 		committed: int(a.progress.transactions.Load()), failed: int(a.progress.failed.Load()), killed: int(a.progress.killed.Load()),
 		seen: len(seen), visible: len(visible),
 	}
-	a.say("txns      %d committed, %d left open by a killed worker and aborted since", p.committed, p.killed)
-	a.say("output    %d records written, %d of them committed; read_committed readers do not see the other %d",
+	a.logf("txns      %d committed, %d left open by a killed worker and aborted since", p.committed, p.killed)
+	a.logf("output    %d records written, %d of them committed; read_committed readers do not see the other %d",
 		p.seen, p.visible, p.seen-p.visible)
 	if !maps.Equal(got, want) {
 		return p, fmt.Errorf("NOT exact: the output has %d words, and these counts are wrong: %v", words, differences(got, want))
 	}
-	a.say("proof     exact: the committed counts of all %d distinct words (%d words in %d lines) equal those of the text",
+	a.logf("proof     exact: the committed counts of all %d distinct words (%d words in %d lines) equal those of the text",
 		p.distinct, p.words, p.lines)
 	return p, nil
 }

@@ -16,8 +16,8 @@ import (
 
 var defaults = config{workers: 3, batch: 3, fail: true, kill: true}
 
-// requireExact checks what a run with both faults must have come to. That the
-// counts are right, run has proved. It returns the output.
+// requireExact checks the result of a run with both faults and returns its output. run itself
+// verifies the counts.
 func requireExact(t *testing.T, cfg config) string {
 	t.Helper()
 	var out strings.Builder
@@ -42,7 +42,7 @@ func TestEmbedded(t *testing.T) {
 	}
 }
 
-func TestImpossibleSourceIsRefused(t *testing.T) {
+func TestUnsupportedSourceIsRejected(t *testing.T) {
 	cfg := defaults
 	cfg.source = "share"
 	cfg.brokers = strings.Join(kafkatest.Shared(t, kafkatest.TV0()).Seeds(), ",")
@@ -61,7 +61,7 @@ func TestRealKafka(t *testing.T) {
 	}{
 		"latest":        {kafkatest.Latest(), "", "read by a share group\nclaims"},
 		"latest, group": {kafkatest.Latest(), "group", "read by a consumer group"},
-		"old rules":     {kafkatest.TV0(), "", "read by a consumer group"},
+		"TV0":           {kafkatest.TV0(), "", "read by a consumer group"},
 		"3.9":           {kafkatest.Kafka39(), "", "read by a consumer group"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestProofFindsADoubleCount(t *testing.T) {
 	cluster, err := examplekit.Open(t.Context(), "")
 	require.NoError(t, err)
 	defer cluster.Close()
-	a := &app{cluster: cluster, job: job{out: "counts"}, say: t.Logf}
+	a := &app{cluster: cluster, job: job{out: "counts"}, logf: t.Logf}
 	require.NoError(t, cluster.CreateTopics(t.Context(), 1, nil, a.out))
 	cl, err := kgo.NewClient(append(cluster.Opts(), kgo.DefaultProduceTopic(a.out))...)
 	require.NoError(t, err)
@@ -136,7 +136,7 @@ func TestStopInTheMiddle(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// stopper interrupts the run at the first word of a worker.
+// stopper interrupts the run at a worker's first line of output.
 type stopper struct{ cancel context.CancelFunc }
 
 func (s *stopper) Write(b []byte) (int, error) {

@@ -14,19 +14,20 @@ import (
 	"github.com/ktxn/ktxn/txnloop"
 )
 
-// job is what the workers have in common.
+// job is the configuration shared by the workers.
 type job struct {
 	name     string // of the group
 	in, out  string // topics
-	batch    int    // lines in a transaction at most
-	shared   bool   // a share group reads, not a consumer group
+	batch    int    // maximum lines per transaction
+	shared   bool   // use a share group instead of a consumer group
 	claimLog string // the topic of its claims; empty on a cluster with KIP-1289
 }
 
-// handlerTimeout is short because the transaction timeout, 10 s more, follows from it.
+// handlerTimeout is short because it determines the transaction timeout, which is 10 s
+// longer.
 const handlerTimeout = time.Second
 
-// runWorker processes lines until ctx ends. In production each worker is a process.
+// runWorker processes lines until ctx is done. In production each worker is a process.
 func (j *job) runWorker(ctx context.Context, nc *netclient.Client, number int, handle txnloop.Handler) error {
 	loop, err := txnloop.New(nc, j.source(number), handle,
 		txnloop.MaxRecords(j.batch), txnloop.CommitEvery(0), // many transactions, even for a short text
@@ -44,7 +45,8 @@ func (j *job) source(number int) txnloop.Source {
 	case j.shared:
 		return txnloop.ShareGroup(j.name, topics)
 	default:
-		// The instance id is optional. It spares a restarted worker the session timeout.
+		// The instance ID is optional. With it, a restarted worker need not wait for the session
+		// timeout.
 		return txnloop.ConsumerGroup(j.name, topics, kgo.InstanceID(strconv.Itoa(number)))
 	}
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/ktxn/ktxn/sharesink"
 )
 
-// mortal is the task of a worker that is killed in the middle of a transaction,
+// crashingTask is the task of a worker that is killed in the middle of a transaction,
 // when it has copied more than dieAfter orders.
-type mortal struct {
+type crashingTask struct {
 	task
 	sharesink.TaskContext
 	dieAfter int
@@ -26,21 +26,21 @@ type mortal struct {
 	die      func()
 }
 
-// Start lets the task produce through Produce.
-func (m *mortal) Start(ctx context.Context, tc sharesink.TaskContext) error {
+// Start routes the task's output through m.Produce.
+func (m *crashingTask) Start(ctx context.Context, tc sharesink.TaskContext) error {
 	m.TaskContext = tc
 	return m.task.Start(ctx, m)
 }
 
 // Produce counts the records.
-func (m *mortal) Produce(ctx context.Context, r *kgo.Record, _ func(*kgo.Record, error)) {
+func (m *crashingTask) Produce(ctx context.Context, r *kgo.Record, _ func(*kgo.Record, error)) {
 	m.written++
 	m.pending.Add(1)
 	m.TaskContext.Produce(ctx, r, func(*kgo.Record, error) { m.pending.Done() })
 }
 
 // Put kills the worker once all that it wrote is in the topic.
-func (m *mortal) Put(ctx context.Context, rs []*shareconsumer.Record) error {
+func (m *crashingTask) Put(ctx context.Context, rs []*shareconsumer.Record) error {
 	err := m.task.Put(ctx, rs)
 	if m.copied += len(rs); m.copied > m.dieAfter {
 		m.pending.Wait()
@@ -69,7 +69,7 @@ func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter 
 	}
 	defer nc.Close()
 	err = work(ctx, nc, cfg, func() sharesink.Task {
-		t := &mortal{task: task{output: m.output}, dieAfter: dieAfter}
+		t := &crashingTask{task: task{output: m.output}, dieAfter: dieAfter}
 		t.die = func() {
 			plug.Pull() // from here on the worker sends nothing, not even an abort
 			nc.Close()
@@ -81,5 +81,5 @@ func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter 
 	if lost > 0 {
 		return lost, nil // whatever error a killed worker returns
 	}
-	return 0, fmt.Errorf("the worker ended before it was killed: %w", err)
+	return 0, fmt.Errorf("the worker exited before it was killed: %w", err)
 }

@@ -3,15 +3,15 @@
 // end there is one record for each input record: in the output topic, or in the dead letter
 // topic if the input could not be read.
 //
-//	go run ./examples/sharesink                          on a cluster inside the process
-//	go run ./examples/sharesink -brokers host:9092,...   on yours
+//	go run ./examples/sharesink                          on an in-process cluster
+//	go run ./examples/sharesink -brokers host:9092,...   on your cluster
 //
 // The workers copy exactly once with a claim log, which the program creates. On a cluster with
 // transaction.version below 2 they copy at least once, and the program only checks that no
 // record is missing.
 //
-// mirror.go shows how it is done. killed.go kills a worker, and this file proves the
-// result.
+// mirror.go contains the application code. killed.go kills a worker, and this file verifies
+// the result.
 package main
 
 import (
@@ -42,12 +42,12 @@ type options struct {
 
 // result is the result of a run.
 type result struct {
-	exact   bool // exactly once, or at least once
-	killed  int  // orders that the first worker wrote and did not commit
-	written int  // records in the output topic, committed or not
-	visible int
-	letters int
-	again   int // copies beyond the first: 0 if exact
+	exact       bool // exactly once, or at least once
+	killed      int  // orders that the first worker wrote and did not commit
+	written     int  // records in the output topic, committed or not
+	visible     int
+	deadLetters int
+	duplicates  int // copies beyond the first: 0 if exact
 }
 
 func main() {
@@ -83,8 +83,8 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	}
 	defer cluster.Close()
 	name := examplekit.Unique("sharesink")
-	m := &mirror{name: name, input: name + "-orders", output: name + "-cents", letters: name + "-unreadable", claims: name + "-claims"}
-	topics := []string{m.input, m.output, m.letters}
+	m := &mirror{name: name, input: name + "-orders", output: name + "-cents", deadLetters: name + "-unreadable", claims: name + "-claims"}
+	topics := []string{m.input, m.output, m.deadLetters}
 	// One partition is enough for any number of workers: they share its records.
 	if err := cluster.CreateTopics(ctx, 1, nil, topics...); err != nil {
 		return r, err
@@ -171,7 +171,7 @@ func (m *mirror) await(ctx context.Context, cluster *examplekit.Cluster, orders 
 // letters, as a read_committed consumer sees them.
 func (m *mirror) effects(ctx context.Context, cluster *examplekit.Cluster) (map[string]int, error) {
 	got := make(map[string]int)
-	for _, topic := range []string{m.output, m.letters} {
+	for _, topic := range []string{m.output, m.deadLetters} {
 		rs, err := cluster.ReadCommitted(ctx, topic)
 		if err != nil {
 			return nil, err
@@ -189,7 +189,7 @@ func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders i
 	if err != nil {
 		return r, err
 	}
-	letters, err := cluster.ReadCommitted(ctx, m.letters)
+	deadLetters, err := cluster.ReadCommitted(ctx, m.deadLetters)
 	if err != nil {
 		return r, err
 	}
@@ -197,9 +197,9 @@ func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders i
 	if err != nil {
 		return r, err
 	}
-	r.visible, r.letters, r.written = len(visible), len(letters), len(written)
+	r.visible, r.deadLetters, r.written = len(visible), len(deadLetters), len(written)
 	seen := make(map[string]int)
-	for _, rec := range append(visible, letters...) {
+	for _, rec := range append(visible, deadLetters...) {
 		seen[string(rec.Key)]++
 	}
 	for i := range orders {
@@ -209,7 +209,7 @@ func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders i
 		case n > 1 && r.exact:
 			return r, fmt.Errorf("order %d has %d effects", i, n)
 		default:
-			r.again += n - 1
+			r.duplicates += n - 1
 		}
 	}
 	for _, rec := range visible {
@@ -222,10 +222,10 @@ func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders i
 		}
 	}
 	if !r.exact {
-		fmt.Fprintf(out, "proof: none of %d orders is lost; %d were copied again (this Kafka has transaction.version below 2)\n", orders, r.again)
+		fmt.Fprintf(out, "proof: none of %d orders is lost; %d were copied again (this Kafka has transaction.version below 2)\n", orders, r.duplicates)
 		return r, nil
 	}
 	fmt.Fprintf(out, "proof: each of %d orders has exactly one effect: %d are in the output, %d among the dead letters; %d more records were written and aborted\n",
-		orders, r.visible, r.letters, r.written-r.visible)
+		orders, r.visible, r.deadLetters, r.written-r.visible)
 	return r, nil
 }

@@ -14,18 +14,17 @@ import (
 
 // mirror copies the orders of one topic into another, with any number of workers.
 type mirror struct {
-	name    string // of the share group, and the beginning of the transactional ids
-	input   string
-	output  string
-	letters string // the topic of the records that cannot be read
-	claims  string // the topic of the claim log
+	name        string // of the share group, and the prefix of the transactional IDs
+	input       string
+	output      string
+	deadLetters string // the topic of the records that cannot be read
+	claims      string // the topic of the claim log
 }
 
 // configure returns the configuration of the workers. It reports whether the
 // cluster can copy exactly once.
 func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg sharesink.Config, exact bool, err error) {
-	// The group begins with the oldest record, and gets no record of a transaction
-	// that is aborted later.
+	// The group starts at the oldest record and never receives records of aborted transactions.
 	err = shareconsumer.SetGroupConfig(ctx, nc, m.name, map[string]string{
 		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed",
 	})
@@ -37,7 +36,7 @@ func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg share
 	}
 	props := map[string]string{
 		"name": m.name, "share.group.id": m.name, "topics": m.input,
-		"errors.deadletterqueue.topic.name":  m.letters,
+		"errors.deadletterqueue.topic.name":  m.deadLetters,
 		"commit.interval.ms":                 "100",
 		"consumer.override.max.poll.records": "40",
 	}
@@ -58,7 +57,7 @@ func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg share
 	return cfg, exact, err
 }
 
-// work runs a worker until ctx ends.
+// work runs a worker until ctx is done.
 func work(ctx context.Context, nc *netclient.Client, cfg sharesink.Config, newTask func() sharesink.Task) error {
 	w, err := sharesink.New(nc, cfg, newTask)
 	if err != nil {
@@ -95,11 +94,11 @@ func (t *task) Put(ctx context.Context, rs []*shareconsumer.Record) error {
 
 func (t *task) Stop(context.Context) error { return nil }
 
-// cents reads a price.
+// cents converts a price to cents.
 func cents(price string) (string, error) {
 	n, ok := new(big.Rat).SetString(price)
 	if !ok {
-		return "", fmt.Errorf("%q is no price", price)
+		return "", fmt.Errorf("%q is not a price", price)
 	}
 	n.Mul(n, big.NewRat(100, 1))
 	if !n.IsInt() {

@@ -15,21 +15,21 @@ func TestEmbedded(t *testing.T) {
 	require.NoError(t, err, out.String())
 	require.True(t, r.exact)
 	require.Equal(t, 190, r.visible)
-	require.Equal(t, 10, r.letters)
-	require.Zero(t, r.again)
+	require.Equal(t, 10, r.deadLetters)
+	require.Zero(t, r.duplicates)
 	require.Positive(t, r.killed)
 	require.Equal(t, r.killed, r.written-r.visible, "what the killed worker wrote is in the topic and invisible")
 	require.Contains(t, out.String(), "exactly one effect")
 }
 
-// The old rules allow no claim log. Kafka 4.1 renews no locks.
+// A claim log requires TV2. Kafka 4.1 cannot renew locks.
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "old rules": kafkatest.TV0()} {
+	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "TV0": kafkatest.TV0()} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
 			r, err := run(t.Context(), options{brokers: strings.Join(kafkatest.Shared(t, spec).Seeds(), ","), orders: 200}, &out)
 			require.NoError(t, err, out.String())
-			require.Equal(t, name != "old rules", r.exact)
+			require.Equal(t, name != "TV0", r.exact)
 			require.Positive(t, r.killed)
 			require.GreaterOrEqual(t, r.visible, 190)
 			require.Contains(t, out.String(), map[bool]string{true: "exactly one effect", false: "none of 200 orders is lost"}[r.exact])

@@ -2,10 +2,11 @@
 // tasks do. Each transaction has some lines, and a record in a second topic with the position
 // in the source. When a task is killed, the next one continues after the last committed line.
 //
-//	go run ./examples/sourcetask                          on a cluster inside the process
-//	go run ./examples/sourcetask -brokers host:9092,...   on yours
+//	go run ./examples/sourcetask                          on an in-process cluster
+//	go run ./examples/sourcetask -brokers host:9092,...   on your cluster
 //
-// task.go shows how it is done. This file kills the first task and proves the result.
+// task.go contains the application code. This file kills the first task and verifies the
+// result.
 package main
 
 import (
@@ -31,7 +32,7 @@ type config struct {
 type result struct {
 	resumed int // the line at which the second task continued
 	killed  int // lines of the first task's open transaction, when it was killed
-	written int // lines in the topic, also those
+	written int // lines in the topic, including aborted ones
 	visible int
 }
 
@@ -53,8 +54,8 @@ func main() {
 
 var errKilled = errors.New("the task was killed")
 
-// run copies the source with two tasks, the first of which is killed half-way.
-// It returns an error if the topic has other lines than the source.
+// run copies the source with two tasks, the first of which is killed halfway.
+// It returns an error if the topic differs from the source.
 func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	cluster, err := examplekit.Open(ctx, cfg.brokers)
 	if err != nil {
@@ -125,7 +126,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	return r, nil
 }
 
-// readings is a source: lines that come in an order and can be read again.
+// readings returns a source: an ordered, replayable sequence of lines.
 func readings(n int) []string {
 	lines := make([]string, n)
 	for i := range lines {

@@ -21,7 +21,7 @@ func requireCopy(t *testing.T, brokers string) {
 func TestEmbedded(t *testing.T) { requireCopy(t, "") }
 
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"latest": kafkatest.Latest(), "old rules": kafkatest.TV0()} {
+	for name, spec := range map[string]kafkatest.Spec{"latest": kafkatest.Latest(), "TV0": kafkatest.TV0()} {
 		t.Run(name, func(t *testing.T) {
 			requireCopy(t, strings.Join(kafkatest.Shared(t, spec).Seeds(), ","))
 		})

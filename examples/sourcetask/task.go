@@ -16,15 +16,15 @@ import (
 // sourceName is the key of the source's offsets: a task may read several.
 const sourceName = "thermometer"
 
-// position is a source offset, the value beside that key.
+// position is a source offset, the value stored under that key.
 type position struct {
 	Line int `json:"line"` // the next to read
 }
 
 // task copies one source.
 type task struct {
-	brokers       []kgo.Opt // how to reach them
-	id            string    // the transactional id, the same for each task that reads this source
+	brokers       []kgo.Opt // connection options
+	id            string    // the transactional ID, the same for each task that reads this source
 	source        []string
 	batch         int    // lines in a transaction
 	data, offsets string // topics
@@ -38,8 +38,8 @@ type task struct {
 	producer *producer.Producer
 }
 
-// run copies what is left of the source. It returns the line at which it began
-// and the one after the last that it has committed.
+// run copies the rest of the source. It returns the half-open range of lines that it
+// committed.
 func (t *task) run(ctx context.Context) (from, to int, err error) {
 	nc, err := netclient.New(t.brokers...)
 	if err != nil {
@@ -83,15 +83,14 @@ func (t *task) position(ctx context.Context) (int, error) {
 			continue
 		}
 		if err := json.Unmarshal(r.Value, &p); err != nil {
-			return 0, fmt.Errorf("a source offset: %w", err)
+			return 0, fmt.Errorf("decoding a source offset: %w", err)
 		}
 	}
 	return p.Line, nil
 }
 
-// copy copies lines and their offset in one transaction. A failure ends the
-// task: whatever became of the transaction, the next one reads the position
-// again.
+// copy copies lines and their offset in one transaction. A failure stops the task. Whatever
+// the transaction's outcome, the next task rereads the position.
 func (t *task) copy(ctx context.Context, from, to int) error {
 	if err := t.session.Begin(ctx); err != nil {
 		return err

@@ -1,12 +1,13 @@
-// Command streamstask is a stream processing task with a state store, like those of Kafka
-// Streams. It reads words and counts each of them in the store. A transaction has the changes
-// of the store, in a changelog topic, and the offsets of many words. The task does not keep
-// in mind whether a transaction is open: it asks the session.
+// Command streamstask is a stream processing task with a state store, as in Kafka Streams. It
+// reads words and counts them in the store. Each transaction contains the store's changelog
+// records and the input offsets for many words. The task does not track whether a transaction
+// is open: it checks the session's state.
 //
-//	go run ./examples/streamstask                          on a cluster inside the process
-//	go run ./examples/streamstask -brokers host:9092,...   on yours
+//	go run ./examples/streamstask                          on an in-process cluster
+//	go run ./examples/streamstask -brokers host:9092,...   on your cluster
 //
-// Processing fails once, and the task is killed once and started again. task.go shows how it is done; this file lets it fail and proves the result.
+// Processing fails once, and the task is killed and restarted once. task.go contains the
+// application code. This file injects the failures and verifies the result.
 package main
 
 import (
@@ -85,7 +86,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		t := &task{
 			brokers: append(cluster.Opts(), plug.Dialer()), app: app, input: input, changelog: changelog,
 			end: int64(cfg.words), every: cfg.every, committed: cluster.ReadCommitted,
-			say: func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
+			logf: func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
 		}
 		t.processed = func(ctx context.Context, rec *kgo.Record) error {
 			switch {
@@ -98,7 +99,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 					return err
 				}
 				plug.Pull()
-				t.say("task: killed at offset %d with %d records in the open transaction", rec.Offset, t.since)
+				t.logf("task: killed at offset %d with %d records in the open transaction", rec.Offset, t.since)
 				return errKilled
 			}
 			return nil
@@ -132,7 +133,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	return r, nil
 }
 
-// load writes the input and returns what is to be counted.
+// load writes the input and returns the expected counts.
 func load(ctx context.Context, cluster *examplekit.Cluster, topic string, n int) (map[string]int, error) {
 	vocabulary := []string{"session", "begin", "commit", "abort", "epoch", "fence", "marker"}
 	cl, err := kgo.NewClient(append(cluster.Opts(), kgo.DefaultProduceTopic(topic))...)

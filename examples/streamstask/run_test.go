@@ -28,7 +28,7 @@ func requireCounts(t *testing.T, brokers string) {
 func TestEmbedded(t *testing.T) { requireCounts(t, "") }
 
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"latest": kafkatest.Latest(), "old rules": kafkatest.TV0()} {
+	for name, spec := range map[string]kafkatest.Spec{"latest": kafkatest.Latest(), "TV0": kafkatest.TV0()} {
 		t.Run(name, func(t *testing.T) {
 			requireCounts(t, strings.Join(kafkatest.Shared(t, spec).Seeds(), ","))
 		})

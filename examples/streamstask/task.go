@@ -18,16 +18,16 @@ import (
 
 // task owns one partition of the input and its part of the store.
 type task struct {
-	brokers          []kgo.Opt // how to reach them
-	app              string    // the group, and the beginning of the transactional id
+	brokers          []kgo.Opt // connection options
+	app              string    // the group, and the prefix of the transactional ID
 	input, changelog string    // topics
 	end              int64     // of the input
 	every            int       // records in a transaction
-	say              func(format string, args ...any)
+	logf             func(format string, args ...any)
 
 	// committed returns the committed records of a topic, in order.
 	committed func(ctx context.Context, topic string) ([]*kgo.Record, error)
-	// processed is called after each record; the example lets the task fail there.
+	// processed is called after each record; the example injects failures there.
 	processed func(ctx context.Context, r *kgo.Record) error
 
 	nc       *netclient.Client
@@ -40,7 +40,7 @@ type task struct {
 	since    int   // records since the last commit
 }
 
-// errKilled ends a task that may do nothing more.
+// errKilled stops a task without aborting its transaction.
 var errKilled = errors.New("the task was killed")
 
 // run works until the input is counted and committed.
@@ -50,7 +50,7 @@ func (t *task) run(ctx context.Context) (err error) {
 	}
 	defer t.nc.Close()
 	defer t.closeConsumer()
-	// The id names the task: the next process that runs it fences this one and
+	// The ID names the task: the next process that runs it fences this one and
 	// aborts its transaction.
 	if t.session, err = txnsession.New(t.nc, t.app+"-0_0"); err != nil {
 		return err
@@ -70,7 +70,7 @@ func (t *task) run(ctx context.Context) (err error) {
 			return err
 		}
 		if err != nil {
-			if err := t.revive(ctx, err); err != nil {
+			if err := t.recoverFrom(ctx, err); err != nil {
 				return err
 			}
 		}
@@ -78,7 +78,7 @@ func (t *task) run(ctx context.Context) (err error) {
 	return errors.Join(t.producer.Close(ctx), t.session.Close(ctx))
 }
 
-// iterate takes some records, and commits if it is time.
+// iterate processes some records, and commits if a commit is due.
 func (t *task) iterate(ctx context.Context) error {
 	fetches := t.consumer.PollRecords(ctx, t.every-t.since)
 	if err := fetches.Err(); err != nil {
@@ -98,7 +98,7 @@ func (t *task) iterate(ctx context.Context) error {
 	return nil
 }
 
-// maybeBegin begins a transaction unless one is open, which the session knows.
+// maybeBegin begins a transaction unless the session already has one open.
 func (t *task) maybeBegin(ctx context.Context) error {
 	if t.session.State() == txnsession.StateInTransaction {
 		return nil
@@ -122,7 +122,7 @@ func (t *task) commit(ctx context.Context) error {
 		return nil
 	}
 	offsets := map[string]map[int32]kgo.EpochOffset{t.input: {0: {Epoch: -1, Offset: t.position}}}
-	// Unfenced, since the task is no member of the group: its transactional id
+	// Unfenced, since the task is not a member of the group: its transactional ID
 	// does the fencing.
 	if err := t.session.SendOffsets(ctx, offsets, txnsession.Unfenced(t.app)); err != nil {
 		return err
@@ -137,22 +137,22 @@ func (t *task) commit(ctx context.Context) error {
 	return err
 }
 
-// revive lets the task go on after a failure, with the same session.
-func (t *task) revive(ctx context.Context, cause error) error {
+// recoverFrom resumes the task after a failure, with the same session.
+func (t *task) recoverFrom(ctx context.Context, cause error) error {
 	switch t.session.State() {
 	case txnsession.StateReady:
 	case txnsession.StateInTransaction, txnsession.StateAbortableError:
 		if err := t.session.Abort(ctx); err != nil {
 			return errors.Join(cause, err)
 		}
-	default: // fenced, or the outcome is unknown: only a new task may go on
+	default: // fenced, or the outcome is unknown: only a new task may continue
 		return cause
 	}
 	at := t.position
 	if err := t.restore(ctx); err != nil {
 		return errors.Join(cause, err)
 	}
-	t.say("task: %v at offset %d; aborted, restored the store and continued at offset %d", cause, at, t.position)
+	t.logf("task: %v at offset %d; aborted, restored the store and continued at offset %d", cause, at, t.position)
 	return nil
 }
 

@@ -14,14 +14,14 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// bank makes transfers, each in Kafka and in the journal. Its process may die at
-// any moment.
+// bank records each transfer both in Kafka and in the journal. Its process may die at any
+// moment.
 type bank struct {
-	id       string // the transactional id, the same in each process
+	id       string // the transactional ID, the same in each process
 	topic    string
 	journal  string // the name of the file
-	twoPhase bool   // ask for transactions without a time limit (KIP-939)
-	say      func(format string, args ...any)
+	twoPhase bool   // use transactions without a timeout (KIP-939)
+	logf     func(format string, args ...any)
 	after    func(step, transfer int) // called after each step; the example dies there
 
 	nc       *netclient.Client
@@ -32,11 +32,11 @@ type bank struct {
 // The steps of a transfer.
 const (
 	prepared = iota + 1 // Kafka can commit it
-	decided             // it is in the journal: it is made
+	decided             // it is in the journal and must be committed
 )
 
-// work completes what an earlier process has left, and makes the transfers that
-// are missing up to upTo.
+// work recovers what an earlier process left unfinished, and then makes the remaining
+// transfers up to upTo.
 func (b *bank) work(ctx context.Context, brokers []string, upTo int) (err error) {
 	if b.nc, err = netclient.New(kgo.SeedBrokers(brokers...)); err != nil {
 		return err
@@ -86,11 +86,11 @@ func (b *bank) finish(ctx context.Context, e entry) error {
 	if err != nil {
 		return err
 	}
-	b.say("bank: recovering transfer %d, the last in the journal: %s", e.Transfer, out.Verdict)
+	b.logf("bank: recovering transfer %d, the last in the journal: %s", e.Transfer, out.Verdict)
 	return nil
 }
 
-// start takes the transactional id over. This aborts what an earlier process
+// start takes over the transactional ID. This aborts what an earlier process
 // has prepared and not entered in the journal, so it must come after finish. (On a
 // cluster with netclient.KeepPrepared, InitializeKeepPrepared and then Complete with
 // the last entry do the work of both.)
@@ -135,7 +135,7 @@ func (b *bank) transfer(ctx context.Context, n int) error {
 		err = b.session.Commit(ctx)
 	}
 	if err == nil {
-		b.say("bank: transfer %d is in the journal and in Kafka", n)
+		b.logf("bank: transfer %d is in the journal and in Kafka", n)
 	}
 	return err
 }

@@ -17,7 +17,7 @@ type entry struct {
 	Txn      txnsession.PreparedTxn `json:"txn"`
 }
 
-// appendJournal returns when the entry is on disk. It stands for the database's commit, which
+// appendJournal returns when the entry is on disk. It stands in for the database's commit, which
 // decides that Kafka's transaction will be committed too.
 func appendJournal(name string, e entry) error {
 	line, err := json.Marshal(e)

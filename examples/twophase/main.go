@@ -1,13 +1,13 @@
 // Command twophase writes transfers to Kafka and to a journal, both or neither, even if its
-// process is killed between the two phases. The journal is a file and stands for a database.
+// process is killed between the two phases. The journal is a file that simulates a database.
 // It stores the identity of Kafka's transaction with each transfer, and a transfer in the
 // journal is decided.
 //
-//	go run ./examples/twophase                          on a cluster inside the process
-//	go run ./examples/twophase -brokers host:9092,...   on yours
+//	go run ./examples/twophase                          on an in-process cluster
+//	go run ./examples/twophase -brokers host:9092,...   on your cluster
 //
-// bank.go shows how it is done. It runs in processes of its own, which this file
-// starts, kills and judges.
+// bank.go contains the application code, which runs in child processes. This file starts and
+// kills them and verifies the result.
 package main
 
 import (
@@ -32,7 +32,7 @@ type config struct {
 	brokers  string
 	twoPhase bool
 	keep     bool
-	topic    string // this and what follows is passed to the bank's processes
+	topic    string // this field and the following ones are passed to the bank's processes
 	id       string
 	journal  string
 	upTo     int
@@ -64,13 +64,13 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	var cfg config
 	fs := flag.NewFlagSet("twophase", flag.ContinueOnError)
 	fs.StringVar(&cfg.brokers, "brokers", "", "brokers as host:port,...; by default a cluster is started inside the process")
-	fs.BoolVar(&cfg.twoPhase, "2pc", false, "ask for transactions without a time limit (KIP-939); the brokers must allow it")
+	fs.BoolVar(&cfg.twoPhase, "2pc", false, "use transactions without a timeout (KIP-939); the brokers must allow it")
 	fs.BoolVar(&cfg.keep, "keep", false, "do not delete the topic from -brokers")
-	fs.StringVar(&cfg.topic, "topic", "", "of the bank")
-	fs.StringVar(&cfg.id, "id", "", "of the bank: its transactional id")
-	fs.StringVar(&cfg.journal, "journal", "", "of the bank")
-	fs.IntVar(&cfg.upTo, "upto", 0, "of the bank: the last transfer to make")
-	fs.IntVar(&cfg.dieAfter, "die", 0, "of the bank: the step of the last transfer after which it dies")
+	fs.StringVar(&cfg.topic, "topic", "", "internal: the bank's topic")
+	fs.StringVar(&cfg.id, "id", "", "internal: the bank's transactional ID")
+	fs.StringVar(&cfg.journal, "journal", "", "internal: the bank's journal file")
+	fs.IntVar(&cfg.upTo, "upto", 0, "internal: the last transfer to make")
+	fs.IntVar(&cfg.dieAfter, "die", 0, "internal: the step of the last transfer after which the bank dies")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
@@ -85,11 +85,11 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 func work(ctx context.Context, cfg config, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	say := func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
-	b := &bank{id: cfg.id, topic: cfg.topic, journal: cfg.journal, twoPhase: cfg.twoPhase, say: say}
+	logf := func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
+	b := &bank{id: cfg.id, topic: cfg.topic, journal: cfg.journal, twoPhase: cfg.twoPhase, logf: logf}
 	b.after = func(step, transfer int) {
 		if step == cfg.dieAfter && transfer == cfg.upTo {
-			say("bank: transfer %d is prepared in Kafka and %s; killed", transfer,
+			logf("bank: transfer %d is prepared in Kafka and %s; killed", transfer,
 				map[int]string{prepared: "not in the journal", decided: "in the journal"}[step])
 			child.Die()
 		}
@@ -134,12 +134,12 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		if err != nil {
 			return r, err
 		}
-		fmt.Fprintf(out, "  its process has ended; %d transfers are visible in Kafka\n", len(visible))
+		fmt.Fprintf(out, "  its process has exited; %d transfers are visible in Kafka\n", len(visible))
 	}
-	return judge(ctx, cluster, cfg, out)
+	return verify(ctx, cluster, cfg, out)
 }
 
-func judge(ctx context.Context, cluster *examplekit.Cluster, cfg config, out io.Writer) (r result, err error) {
+func verify(ctx context.Context, cluster *examplekit.Cluster, cfg config, out io.Writer) (r result, err error) {
 	entries, err := readJournal(cfg.journal)
 	if err != nil {
 		return r, err

@@ -30,9 +30,9 @@ func TestRealKafka(t *testing.T) {
 		spec     kafkatest.Spec
 		twoPhase bool
 	}{
-		"latest":    {kafkatest.Latest(), false},
-		"old rules": {kafkatest.TV0(), false},
-		"KIP-939":   {kafkatest.Prepared(), true},
+		"latest":  {kafkatest.Latest(), false},
+		"TV0":     {kafkatest.TV0(), false},
+		"KIP-939": {kafkatest.Prepared(), true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			requireBoth(t, config{
@@ -42,7 +42,7 @@ func TestRealKafka(t *testing.T) {
 	}
 }
 
-func TestWithoutTwoPhaseCommitItIsRefused(t *testing.T) {
+func TestFailsWithoutTwoPhaseCommitSupport(t *testing.T) {
 	old := txntest.NewCluster(t)
 	_, err := run(t.Context(), config{brokers: strings.Join(old.ListenAddrs(), ","), twoPhase: true}, &strings.Builder{})
 	require.ErrorContains(t, err, "does not support two-phase commit")

@@ -17,8 +17,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Cluster is the cluster on which an example runs. Its methods may be called by several
-// goroutines.
+// Cluster is the cluster that an example runs on. It is safe for concurrent use.
 type Cluster struct {
 	seeds []string
 	own   *txntest.Cluster // nil if Open has not started it
@@ -27,7 +26,7 @@ type Cluster struct {
 
 // Open returns the cluster of brokers ("host:port,host:port"). If brokers is empty, it
 // starts a cluster in this process, which other processes can connect to. It returns when a
-// broker answers.
+// broker responds.
 func Open(ctx context.Context, brokers string) (*Cluster, error) {
 	c := &Cluster{seeds: strings.Split(brokers, ",")}
 	if brokers == "" {
@@ -43,7 +42,7 @@ func Open(ctx context.Context, brokers string) (*Cluster, error) {
 	}
 	if err != nil {
 		c.Close()
-		return nil, fmt.Errorf("no broker answers at %s: %w", c.Brokers(), err)
+		return nil, fmt.Errorf("cannot reach a broker at %s: %w", c.Brokers(), err)
 	}
 	return c, nil
 }
@@ -56,7 +55,7 @@ func (c *Cluster) Opts() []kgo.Opt {
 	return []kgo.Opt{
 		kgo.SeedBrokers(c.seeds...),
 		// The example has just created its topics. By default, a client that does not
-		// know their leaders yet asks again only after 5 s.
+		// know their leaders yet refreshes metadata only after 5 s.
 		kgo.MetadataMinAge(50 * time.Millisecond),
 	}
 }
@@ -92,17 +91,17 @@ func Unique(prefix string) string {
 // CreateTopics creates topics with the broker's default replication factor. It returns when
 // they have leaders.
 func (c *Cluster) CreateTopics(ctx context.Context, partitions int32, configs map[string]*string, topics ...string) error {
-	made, err := kadm.NewClient(c.cl).CreateTopics(ctx, partitions, -1, configs, topics...)
+	created, err := kadm.NewClient(c.cl).CreateTopics(ctx, partitions, -1, configs, topics...)
 	if err != nil {
 		return err
 	}
-	if err := made.Error(); err != nil {
+	if err := created.Error(); err != nil {
 		return fmt.Errorf("creating %s: %w", strings.Join(topics, ", "), err)
 	}
 	return c.awaitLeaders(ctx, topics)
 }
 
-// awaitLeaders waits until all partitions have a leader: when a broker has answered the
+// awaitLeaders waits until all partitions have a leader: when a broker has responded to the
 // CreateTopics request, others may not know the topics yet.
 func (c *Cluster) awaitLeaders(ctx context.Context, topics []string) error {
 	for {
@@ -152,7 +151,7 @@ func (c *Cluster) DeleteTopics(ctx context.Context, topics ...string) error {
 	return nil
 }
 
-// pause waits for d or until ctx ends.
+// pause waits for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):

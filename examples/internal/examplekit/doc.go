@@ -1,4 +1,4 @@
-// Package examplekit has what the examples share: a cluster with topics, a reader for the
-// results, and two ways to kill a part of the program. You need none of it to use the
-// module.
+// Package examplekit contains helpers shared by the examples: a cluster with topics, readers
+// for the results, and a way to simulate a crash by cutting a client's connections. You need
+// none of it to use the module.
 package examplekit

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Plug has the connections of some clients. When it is pulled, these clients can send nothing
-// more, not even an abort, as if their process had been killed.
+// Plug tracks the connections of some clients. Once it is pulled, those clients can no longer
+// send anything, not even an abort, as if their process had been killed.
 type Plug struct {
 	mu     sync.Mutex // guards what follows
 	conns  map[net.Conn]bool
@@ -19,7 +19,7 @@ type Plug struct {
 
 var errPulled = errors.New("the plug is pulled")
 
-// Dialer is the option of a client whose connections Pull closes.
+// Dialer returns an option that puts a client's connections under the plug's control.
 func (p *Plug) Dialer() kgo.Opt { return kgo.Dialer(p.dial) }
 
 // Pull closes all connections and refuses new ones.
@@ -68,7 +68,7 @@ type pluggedConn struct {
 	plug *Plug
 }
 
-// Close closes the connection, which Pull need not close any more.
+// Close closes the connection and removes it from the plug.
 func (c *pluggedConn) Close() error {
 	c.plug.mu.Lock()
 	delete(c.plug.conns, c)
