@@ -1,4 +1,4 @@
-// Package report prints what a benchmark program used, as one line of JSON.
+// Package report prints a benchmark program's resource usage as one line of JSON.
 package report
 
 import (
@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Run is a measurement under way.
+// Run is a measurement in progress.
 type Run struct {
 	began   time.Time
 	cpu     time.Duration
@@ -34,7 +34,7 @@ type Usage struct {
 	Allocs    uint64
 }
 
-// Usage returns the figures so far.
+// Usage returns the resource usage so far.
 func (r *Run) Usage() Usage {
 	wall, cpu := time.Since(r.began), cpuTime()-r.cpu
 	var m runtime.MemStats
@@ -42,8 +42,8 @@ func (r *Run) Usage() Usage {
 	return Usage{wall, cpu, m.Mallocs - r.mallocs}
 }
 
-// End prints the figures for n pieces of work of size bytes each to standard
-// output. extra is merged in.
+// End prints the results for n units of work of size bytes each to standard output, merged
+// with extra.
 func (r *Run) End(name string, n, size int, extra map[string]any) error {
 	u := r.Usage()
 	sec, cpu := u.Wall.Seconds(), u.CPU.Seconds()
@@ -64,7 +64,7 @@ func Percentiles(ds []time.Duration) map[string]any {
 	return map[string]any{"p50_us": at(.5), "p90_us": at(.9), "p99_us": at(.99), "max_us": at(1)}
 }
 
-// Spread sorts xs and returns its median and its range, rounded to so many digits.
+// Spread sorts xs and returns its median and its range, rounded to the given precision.
 func Spread(xs []float64, digits int) map[string]float64 {
 	slices.Sort(xs)
 	n := len(xs)
@@ -79,7 +79,7 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// PeakRSS returns the largest resident size so far in bytes; 0 where the system does not tell.
+// PeakRSS returns the peak resident size in bytes, or 0 if the system does not report it.
 func PeakRSS() int {
 	b, err := os.ReadFile("/proc/self/status")
 	if err != nil {

@@ -33,7 +33,7 @@ type worker struct {
 	consumer *shareconsumer.Consumer
 }
 
-// result is what one run has used.
+// result is the resource usage of one run.
 type result struct {
 	report.Usage
 	transactions int64
@@ -84,7 +84,7 @@ func (g *group) addWorker(ctx context.Context, t *topics, log kgo.Logger) (err e
 
 var errCopied = errors.New("all records are copied")
 
-// copyInput has the workers copy the records of one run.
+// copyInput runs the workers until they have copied the records of one run.
 func (g *group) copyInput(ctx context.Context) (result, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -116,7 +116,7 @@ func (g *group) copyInput(ctx context.Context) (result, error) {
 	return result{run.Usage(), transactions.Load()}, nil
 }
 
-// transact copies records in one transaction. In both groups the acknowledgements leave with the
+// transact copies records in one transaction. In both groups the acknowledgements are sent with the
 // next fetch.
 func (g *group) transact(ctx context.Context, w *worker, records []*shareconsumer.Record) error {
 	if err := w.session.Begin(ctx); err != nil {

@@ -29,18 +29,18 @@ const (
 	joinTime = 11 * time.Second
 	// warmUpPairs are not counted.
 	warmUpPairs = 4
-	// waitPairs are run with debug logging, which tells the waits and would distort the throughput.
+	// waitPairs are run with debug logging, which reports the waits but would distort the throughput.
 	waitPairs = 4
 )
 
 func main() {
 	var cfg config
 	brokers := flag.String("brokers", "127.0.0.1:41092", "bootstrap servers")
-	flag.IntVar(&cfg.n, "n", 150_000, "records of one run")
-	flag.IntVar(&cfg.txn, "txn", 500, "records of a transaction")
-	flag.IntVar(&cfg.size, "size", 100, "bytes of a record")
+	flag.IntVar(&cfg.n, "n", 150_000, "records per run")
+	flag.IntVar(&cfg.txn, "txn", 500, "records per transaction")
+	flag.IntVar(&cfg.size, "size", 100, "bytes per record")
 	flag.IntVar(&cfg.pairs, "pairs", 11, "runs of each group")
-	flag.IntVar(&cfg.workers, "workers", 0, "members of each group; 0 is first 1, then 4")
+	flag.IntVar(&cfg.workers, "workers", 0, "members per group; 0 runs with 1 and then 4")
 	flag.IntVar(&cfg.partitions, "partitions", 1, "partitions of the input")
 	flag.Parse()
 	cfg.seeds = kgo.SeedBrokers(strings.Split(*brokers, ",")...)
@@ -68,7 +68,7 @@ func run(cfg config) error {
 	return nil
 }
 
-// measure prints the figures for one number of workers.
+// measure prints the results for one number of workers.
 func measure(ctx context.Context, cfg config) (err error) {
 	t, err := newTopics(cfg)
 	if err != nil {
@@ -122,8 +122,8 @@ func measure(ctx context.Context, cfg config) (err error) {
 	})
 }
 
-// runPairs writes new input for each pair of runs, and has both groups copy it. They take turns
-// to go first.
+// runPairs writes new input for each pair of runs, and copies it with both groups,
+// alternating which goes first.
 func runPairs(ctx context.Context, t *topics, pairs int, first, second *group) (map[*group][]result, error) {
 	runs := make(map[*group][]result)
 	for range pairs {
@@ -142,12 +142,12 @@ func runPairs(ctx context.Context, t *topics, pairs int, first, second *group) (
 	return runs, nil
 }
 
-// summary returns the figures of runs of n records each.
+// summary returns the stats for runs of n records each.
 func summary(runs []result, n int) map[string]any {
-	spread := func(digits int, figure func(result) float64) map[string]float64 {
+	spread := func(digits int, metric func(result) float64) map[string]float64 {
 		xs := make([]float64, len(runs))
 		for i, r := range runs {
-			xs[i] = figure(r)
+			xs[i] = metric(r)
 		}
 		return report.Spread(xs, digits)
 	}

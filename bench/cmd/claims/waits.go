@@ -50,7 +50,7 @@ func (l *waitLogger) percentiles() (map[string]any, error) {
 	if len(l.waits) == 0 {
 		return nil, errors.New(`the consumers have logged no "claim validated" with a wait`)
 	}
-	figures := report.Percentiles(l.waits)
-	figures["n"] = len(l.waits)
-	return figures, nil
+	stats := report.Percentiles(l.waits)
+	stats["n"] = len(l.waits)
+	return stats, nil
 }

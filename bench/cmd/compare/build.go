@@ -21,8 +21,8 @@ const (
 	javaWorker       program = "java"
 )
 
-// buildWorkers builds the programs that the rows need. Only those of ktxn and kgo must
-// succeed, which need nothing but Go.
+// buildWorkers builds the programs that the rows need. Only the ktxn and kgo workers, which
+// need nothing but Go, are required to build.
 func (c *comparison) buildWorkers(ctx context.Context, rows []row) error {
 	c.commands = make(map[program][]string)
 	programs := []program{ktxnWorker, kgoWorker}
@@ -30,7 +30,7 @@ func (c *comparison) buildWorkers(ctx context.Context, rows []row) error {
 		if p := program(name); p == librdkafkaWorker || p == javaWorker {
 			programs = append(programs, p)
 		} else if p != kgoWorker {
-			return fmt.Errorf("-peers: %q is none of kgo, librdkafka and java", name)
+			return fmt.Errorf("-peers: %q must be kgo, librdkafka or java", name)
 		}
 	}
 	for _, p := range programs {

@@ -53,9 +53,9 @@ func (c *comparison) run(ctx context.Context, rows []row) (err error) {
 	if c.cfg.brokers != "" {
 		return c.onGivenKafka(ctx, rows)
 	}
-	for _, oldRules := range []bool{false, true} {
-		if rows := withRules(rows, oldRules); len(rows) > 0 && ctx.Err() == nil {
-			err = errors.Join(err, c.onOwnKafka(ctx, rows, oldRules))
+	for _, tv0 := range []bool{false, true} {
+		if rows := filterByTV0(rows, tv0); len(rows) > 0 && ctx.Err() == nil {
+			err = errors.Join(err, c.onOwnKafka(ctx, rows, tv0))
 		}
 	}
 	return err
@@ -65,37 +65,37 @@ func (c *comparison) payloadFile() string { return filepath.Join(c.tmp, "payload
 
 func (c *comparison) onGivenKafka(ctx context.Context, rows []row) error {
 	brokers := strings.Split(c.cfg.brokers, ",")
-	oldRules, err := hasOldRules(ctx, brokers)
+	tv0, err := isPreTV2(ctx, brokers)
 	if err != nil {
 		return err
 	}
-	for _, r := range withRules(rows, !oldRules) {
-		c.leftOut = append(c.leftOut, r.name+", which needs another transaction.version than the brokers have")
+	for _, r := range filterByTV0(rows, !tv0) {
+		c.leftOut = append(c.leftOut, r.name+", which needs a different transaction.version than the brokers have")
 	}
-	return c.measureRows(ctx, brokers, withRules(rows, oldRules))
+	return c.measureRows(ctx, brokers, filterByTV0(rows, tv0))
 }
 
-func (c *comparison) onOwnKafka(ctx context.Context, rows []row, oldRules bool) error {
-	kafka, err := startKafka(ctx, oldRules)
+func (c *comparison) onOwnKafka(ctx context.Context, rows []row, tv0 bool) error {
+	kafka, err := startKafka(ctx, tv0)
 	if err != nil {
 		return err
 	}
 	defer kafka.Close()
-	if err := c.warmUpKafka(ctx, kafka.Seeds(), oldRules); err != nil {
+	if err := c.warmUpKafka(ctx, kafka.Seeds(), tv0); err != nil {
 		return fmt.Errorf("warm up Kafka: %w", err)
 	}
 	return c.measureRows(ctx, kafka.Seeds(), rows)
 }
 
-// warmUpKafka runs rows without rounds. They are of each kind, because the JVM discards
-// compiled code when a request takes a path that it has not seen.
-func (c *comparison) warmUpKafka(ctx context.Context, brokers []string, oldRules bool) error {
+// warmUpKafka runs rows without measuring them. It includes every kind of row, because the
+// JVM discards compiled code when a request takes a path that it has not seen.
+func (c *comparison) warmUpKafka(ctx context.Context, brokers []string, tv0 bool) error {
 	log.Println("warming up Kafka for", c.cfg.warmUp)
 	run := runner{comparison: c, brokers: brokers}
 	rows := []row{large("none"), large("lz4"), commits(raw), manyIDs(64, 4*time.Second, kgoClients)}
 	for i, began := 0, time.Now(); time.Since(began) < c.cfg.warmUp; i++ {
 		r := rows[i%len(rows)]
-		r.job.TV0 = oldRules
+		r.job.TV0 = tv0
 		if _, err := run.measure(ctx, r, 0); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (c *comparison) warmUpKafka(ctx context.Context, brokers []string, oldRules
 	return nil
 }
 
-// measureRows goes on after a row has failed, and keeps no figures of that row.
+// measureRows measures each row. If one fails, it discards that row's results and continues.
 func (c *comparison) measureRows(ctx context.Context, brokers []string, rows []row) (failed error) {
 	run := runner{comparison: c, brokers: brokers}
 	defer run.stopJVM()
@@ -120,7 +120,7 @@ func (c *comparison) measureRows(ctx context.Context, brokers []string, rows []r
 		if err != nil {
 			log.Printf("%s FAILED: %v", r.name, err)
 			failed = errors.Join(failed, fmt.Errorf("%s: %w", r.name, err))
-			run.stopJVM() // it may have ended
+			run.stopJVM() // it may have exited
 			continue
 		}
 		log.Printf("%s: measured and checked in %.1f s", r.name, time.Since(began).Seconds())

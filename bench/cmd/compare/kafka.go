@@ -13,7 +13,7 @@ import (
 )
 
 // warmJVM moves a JVM's own work out of the rounds: the page faults of its heap, and
-// compiling. On a busy machine with few cores, the default of one optimising compiler
+// compiling. On a busy machine with few cores, the default of one optimizing compiler
 // thread is behind for minutes.
 const warmJVM = "-XX:+AlwaysPreTouch -XX:CICompilerCount=6"
 
@@ -30,14 +30,14 @@ log.cleaner.dedupe.buffer.size=134217728
 broker.session.timeout.ms=60000
 # With the default of 50, peers that open many connections would wait for TCP to retry.
 socket.listen.backlog.size=1024
-# The files of a deleted topic go at once.
+# Remove a deleted topic's files immediately.
 log.segment.delete.delay.ms=100
 log.initial.task.delay.ms=1000
 `
 
-func startKafka(ctx context.Context, oldRules bool) (*kafkatest.Cluster, error) {
+func startKafka(ctx context.Context, tv0 bool) (*kafkatest.Cluster, error) {
 	spec := kafkatest.Latest()
-	if oldRules {
+	if tv0 {
 		spec = kafkatest.TV0()
 	}
 	log.Println("starting", spec)
@@ -45,8 +45,8 @@ func startKafka(ctx context.Context, oldRules bool) (*kafkatest.Cluster, error) 
 	return kafkatest.Start(ctx, spec)
 }
 
-// hasOldRules reports whether the finalized transaction.version is below 2.
-func hasOldRules(ctx context.Context, brokers []string) (bool, error) {
+// isPreTV2 reports whether the finalized transaction.version is below 2.
+func isPreTV2(ctx context.Context, brokers []string) (bool, error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(brokers...))
 	if err != nil {
 		return false, err
@@ -57,7 +57,7 @@ func hasOldRules(ctx context.Context, brokers []string) (bool, error) {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
 	if err != nil {
-		return false, fmt.Errorf("ask the brokers for their transaction.version: %w", err)
+		return false, fmt.Errorf("query the brokers' transaction.version: %w", err)
 	}
 	for _, feature := range resp.FinalizedFeatures {
 		if feature.Name == "transaction.version" {

@@ -34,7 +34,7 @@ type config struct {
 func main() {
 	var cfg config
 	flag.BoolVar(&cfg.all, "all", false, "measure all rows, not only the headline rows")
-	flag.StringVar(&cfg.rows, "rows", "", "measure those of all rows whose names match `regexp`")
+	flag.StringVar(&cfg.rows, "rows", "", "measure every row whose name matches `regexp`")
 	flag.StringVar(&cfg.peers, "peers", "kgo,librdkafka,java", "the `workers` to compare with; kgo, which also sends raw EndTxn, always runs")
 	flag.BoolVar(&cfg.list, "list", false, "print the names of the chosen rows, and measure nothing")
 	flag.IntVar(&cfg.rounds, "rounds", 0, "rounds of each row (default 10, and 3 for the slowest rows)")
@@ -83,7 +83,7 @@ func run(cfg config, files []string) error {
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait for the clean-up
+	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait for the cleanup
 	c := comparison{cfg: cfg}
 	err = c.run(ctx, rows)
 	if len(c.results) > 0 {

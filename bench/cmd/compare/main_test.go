@@ -58,7 +58,7 @@ func TestErrorHasWhatTheWorkerPrinted(t *testing.T) {
 	require.ErrorContains(t, err, "fenced")
 }
 
-func TestWorkerIsKilledWhenTheContextEnds(t *testing.T) {
+func TestWorkerIsKilledWhenContextIsDone(t *testing.T) {
 	p, err := startProcess([]string{"sleep", "60"})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -11,8 +11,8 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
-// process is a running worker. If this program is killed, the worker's input ends, and the
-// worker with it.
+// process is a running worker. If this program is killed, the worker's stdin is closed and
+// the worker exits.
 type process struct {
 	cmd     *exec.Cmd
 	jobs    *json.Encoder
@@ -38,7 +38,7 @@ func startProcess(command []string, env ...string) (*process, error) {
 	return p, nil
 }
 
-// do has the worker do a job. After an error the process has ended.
+// do runs a job on the worker. If it returns an error, the process has exited.
 func (p *process) do(ctx context.Context, job worker.Job) (sample worker.Sample, err error) {
 	defer context.AfterFunc(ctx, func() { _ = p.cmd.Process.Kill() })()
 	if err = p.jobs.Encode(job); err == nil {
@@ -51,7 +51,7 @@ func (p *process) do(ctx context.Context, job worker.Job) (sample worker.Sample,
 	if ctx.Err() != nil {
 		return sample, context.Cause(ctx)
 	}
-	return sample, fmt.Errorf("the worker did not answer (%w): %s", err, bytes.TrimSpace(p.stderr.Bytes()))
+	return sample, fmt.Errorf("the worker did not respond (%w): %s", err, bytes.TrimSpace(p.stderr.Bytes()))
 }
 
 // stop kills the process and waits for it. p may be nil, or stopped already.

@@ -13,7 +13,7 @@ import (
 // row is a workload and the clients that run it.
 type row struct {
 	name, title  string
-	figure       result.Figure
+	metric       result.Metric
 	job          worker.Job
 	sides        []side // ktxn is the first
 	partitions   int
@@ -39,17 +39,17 @@ var (
 	flink        = side{name: "Flink's committer", program: javaWorker}
 	raw          = side{name: "raw EndTxn", program: kgoWorker, inFlight: 1}
 	rawPipelined = side{name: "raw EndTxn, pipelined", program: kgoWorker, inFlight: 32}
-	// Under the old rules it is the client that waits for markers, and kgo can be tuned.
-	kgoTuned = side{name: "kgo, 1 ms back-off", program: kgoWorker, backoff: time.Millisecond}
+	// Before TV2 it is the client that waits for markers, and kgo's backoff can be tuned.
+	kgoTuned = side{name: "kgo, 1 ms backoff", program: kgoWorker, backoff: time.Millisecond}
 	// 10,000 clients would need more than 20,000 open files, here and in the broker.
-	kgoFewer = side{name: "kgo, only 4,000 ids", program: kgoWorker, ids: 4000}
+	kgoFewer = side{name: "kgo, only 4,000 IDs", program: kgoWorker, ids: 4000}
 )
 
 // allRows returns the rows in the order in which they run.
 func allRows() []row {
 	const brief = 700 * time.Millisecond
 	rows := []row{
-		// The busy rows come first: one id alone takes minutes to warm up a JVM.
+		// The busy rows come first: one ID alone takes minutes to warm up a JVM.
 		manyIDs(64, time.Second, kgoClients).headline(),
 		manyIDs(1000, 2*time.Second, kgoClients),
 		manyIDs(1000, 2*time.Second, kgoClients).moreLanes().headline(),
@@ -72,22 +72,22 @@ func allRows() []row {
 		commits(raw, rawPipelined, flink).headline(),
 		commits(raw, rawPipelined).eightLanes(),
 		commitMemory().slow(),
-		idle("initialised", "just initialised", 0).slow(),
+		idle("initialized", "just initialized", 0).slow(),
 		idle("used", "after a transaction", 1).slow(),
 		start(1, kgoClients), start(100, kgoClients), start(1000, kgoClients), start(10_000, kgoFewer).slow(),
 		// The broker is busy for a while after so many partitions are deleted, so these
 		// are the last rows on their Kafka.
 		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second),
 
-		manyIDs(64, time.Second, kgoClients).oldRules(),
-		manyIDs(64, time.Second, kgoClients, kgoTuned).moreLanes().oldRules().headline(),
-		manyIDs(1, brief, kgoClients, kgoTuned).oldRules().headline(),
-		large("none", kgoClients, kgoTuned).oldRules().headline(),
-		commits(raw, rawPipelined).oldRules().headline(),
+		manyIDs(64, time.Second, kgoClients).tv0(),
+		manyIDs(64, time.Second, kgoClients, kgoTuned).moreLanes().tv0().headline(),
+		manyIDs(1, brief, kgoClients, kgoTuned).tv0().headline(),
+		large("none", kgoClients, kgoTuned).tv0().headline(),
+		commits(raw, rawPipelined).tv0().headline(),
 	)
 }
 
-// chooseRows returns the rows that the flags -all and -rows ask for.
+// chooseRows returns the rows that the flags -all and -rows select.
 func chooseRows(all bool, pattern string) ([]row, error) {
 	names, err := regexp.Compile(pattern)
 	if err != nil {
@@ -101,20 +101,20 @@ func chooseRows(all bool, pattern string) ([]row, error) {
 	return rows, nil
 }
 
-func withRules(rows []row, oldRules bool) []row {
-	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.job.TV0 != oldRules })
+func filterByTV0(rows []row, tv0 bool) []row {
+	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.job.TV0 != tv0 })
 }
 
 func newRow(name, title string, job worker.Job, peers ...side) row {
 	job.Size, job.Codec = 100, "none"
 	return row{
-		name: name, title: title, figure: result.Rate, job: job, partitions: 6, rounds: 10, gogc: 100,
+		name: name, title: title, metric: result.Rate, job: job, partitions: 6, rounds: 10, gogc: 100,
 		sides: append([]side{{name: "ktxn", program: ktxnWorker}}, peers...),
 	}
 }
 
 func manyIDs(n int, d time.Duration, peers ...side) row {
-	return newRow(fmt.Sprintf("ids/%d", n), "one-record transactions, "+count(n, "id"),
+	return newRow(fmt.Sprintf("ids/%d", n), "one-record transactions, "+count(n, "ID"),
 		worker.Job{Kind: worker.Produce, IDs: n, Records: 1, Duration: d}, peers...)
 }
 
@@ -131,7 +131,7 @@ func large(codec string, peers ...side) row {
 	}
 	r := newRow("large/"+codec, "10,000 records of 100 B, "+label,
 		worker.Job{Kind: worker.Produce, IDs: 1, Records: 10_000, Duration: 500 * time.Millisecond}, peers...)
-	r.figure, r.job.Codec = result.RecordRate, codec
+	r.metric, r.job.Codec = result.RecordRate, codec
 	return r
 }
 
@@ -147,19 +147,19 @@ func commits(peers ...side) row {
 
 func commitMemory() row {
 	r := newRow("commits/memory", "peak RSS to commit 20,000", worker.Job{Kind: worker.Commit, IDs: 20_000}, raw)
-	r.figure, r.freshProcess = result.Memory, true
+	r.metric, r.freshProcess = result.Memory, true
 	return r
 }
 
 func idle(name, when string, records int) row {
-	r := newRow("idle/"+name, "memory of an idle id, "+when,
+	r := newRow("idle/"+name, "memory of an idle ID, "+when,
 		worker.Job{Kind: worker.Idle, IDs: 1000, Records: records, Duration: 500 * time.Millisecond}, kgoClients)
-	r.figure, r.freshProcess = result.Memory, true
+	r.metric, r.freshProcess = result.Memory, true
 	return r
 }
 
 func start(n int, peer side) row {
-	r := newRow(fmt.Sprintf("start/%d", n), "create and initialise "+count(n, "id"), worker.Job{Kind: worker.Start, IDs: n}, peer)
+	r := newRow(fmt.Sprintf("start/%d", n), "create and initialize "+count(n, "ID"), worker.Job{Kind: worker.Start, IDs: n}, peer)
 	r.freshProcess = true
 	return r
 }
@@ -167,7 +167,7 @@ func start(n int, peer side) row {
 func spread(n int, d time.Duration) row {
 	r := newRow(fmt.Sprintf("partitions/%d", n), "a transaction over "+count(n, "partition"),
 		worker.Job{Kind: worker.Produce, IDs: 1, Records: n, Spread: true, Duration: d}, kgoClients)
-	r.figure, r.partitions = result.Time, n
+	r.metric, r.partitions = result.Time, n
 	return r
 }
 
@@ -186,7 +186,7 @@ func (r row) gogc400() row {
 	return r
 }
 
-// moreLanes gives ktxn the connections that the guide advises for many busy sessions.
+// moreLanes gives ktxn the lane counts recommended for many busy sessions.
 func (r row) moreLanes() row {
 	r.name, r.title = r.name+"/lanes", r.title+", more lanes"
 	r.job.ProduceLanes, r.job.CoordinatorLanes = 64, 16
@@ -199,8 +199,8 @@ func (r row) eightLanes() row {
 	return r
 }
 
-func (r row) oldRules() row {
-	r.name, r.title, r.job.TV0 = "old/"+r.name, "old rules: "+r.title, true
+func (r row) tv0() row {
+	r.name, r.title, r.job.TV0 = "tv0/"+r.name, "TV0: "+r.title, true
 	return r
 }
 

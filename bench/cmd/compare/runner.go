@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// stepTimeout ends a row whose worker or broker hangs.
+	// stepTimeout fails a row whose worker or broker hangs.
 	stepTimeout = 3 * time.Minute
 	// jvmWarmUp is how long Java runs a row before it is measured.
 	jvmWarmUp = 8 * time.Second
@@ -50,7 +50,7 @@ func (r *runner) measure(ctx context.Context, row row, rounds int) (_ result.Row
 		err = errors.Join(err, t.topic.Delete(ctx))
 	}()
 
-	measured := result.Row{Name: row.name, Title: row.title, Figure: row.figure}
+	measured := result.Row{Name: row.name, Title: row.title, Metric: row.metric}
 	for i, s := range row.sides {
 		measured.Sides = append(measured.Sides, result.Side{Name: s.name})
 		if err := r.warmUp(ctx, t, i); err != nil {
@@ -75,8 +75,8 @@ func (r *runner) measure(ctx context.Context, row row, rounds int) (_ result.Row
 	return measured, nil
 }
 
-// order returns the sides in the order of a round. Each side begins in turn. Then the
-// direction changes, or a side would always run after the same other one.
+// order returns the order of the sides in a round. Each side goes first in turn. Then the
+// direction reverses, so that a side does not always follow the same other side.
 func order(sides, round int) []int {
 	step := 1
 	if round/sides%2 == 1 {
@@ -109,7 +109,7 @@ func (r *runner) warmUp(ctx context.Context, t *trial, side int) error {
 }
 
 // runJob measures one side once. It waits for the markers, which the broker would
-// otherwise write in the time of the next side.
+// otherwise write while the next side is measured.
 func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string) (worker.Sample, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -119,7 +119,7 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 	job.IDs, job.Backoff, job.InFlight = cmp.Or(s.ids, job.IDs), s.backoff, s.inFlight
 	t.jobs++
 	if job.Kind == worker.Commit {
-		// The ids are new each time, so that no client remembers their coordinators.
+		// The IDs are new each time, so that no client remembers their coordinators.
 		job.Prepared = filepath.Join(r.tmp, "prepared")
 		if err := prepare(ctx, job, fmt.Sprintf("%s-%d", job.Prefix, t.jobs)); err != nil {
 			return worker.Sample{}, fmt.Errorf("prepare transactions: %w", err)
@@ -138,7 +138,7 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 		t.stopWorkers()
 	}
 	if s.program == librdkafkaWorker {
-		sample.Allocs = 0 // Go does not see those of C
+		sample.Allocs = 0 // Go does not count C allocations
 	}
 	t.records += sample.Records
 	return sample, t.topic.AwaitMarkers(ctx)

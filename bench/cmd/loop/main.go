@@ -34,10 +34,10 @@ type config struct {
 func main() {
 	var cfg config
 	brokers := flag.String("brokers", "127.0.0.1:41092", "bootstrap servers")
-	flag.IntVar(&cfg.n, "n", 1_500_000, "records of the input")
-	flag.IntVar(&cfg.size, "size", 100, "bytes of a record")
+	flag.IntVar(&cfg.n, "n", 1_500_000, "number of input records")
+	flag.IntVar(&cfg.size, "size", 100, "bytes per record")
 	flag.IntVar(&cfg.pairs, "pairs", 11, "runs of each client")
-	flag.IntVar(&cfg.txn, "txn", 0, "records of a transaction; 0 is 10, 500 and 10000")
+	flag.IntVar(&cfg.txn, "txn", 0, "records per transaction; 0 runs with 10, 500 and 10000")
 	flag.IntVar(&cfg.members, "members", 0, "members of the group: 1, 2, 3 or 6; 0 is 1 and 3")
 	flag.DurationVar(&cfg.window, "window", time.Second, "how long a run is measured, unless the input ends")
 	flag.Parse()
@@ -98,10 +98,10 @@ func run(cfg config) (err error) {
 
 // compare prints one row. The clients take turns to go first.
 func compare(ctx context.Context, cfg config) error {
-	figures := make(map[string][]float64)
+	metrics := make(map[string][]float64)
 	for pair := range warmUpPairs + cfg.pairs {
 		if pair == warmUpPairs {
-			clear(figures)
+			clear(metrics)
 		}
 		rates := make(map[string]float64)
 		for i := range clients {
@@ -116,13 +116,13 @@ func compare(ctx context.Context, cfg config) error {
 				"_per_s": rates[c.name], "_per_txn": n / float64(m.transactions),
 				"_cpu_us_per": float64(m.usage.CPU.Microseconds()) / n, "_allocs_per": float64(m.usage.Allocs) / n,
 			} {
-				figures[c.name+name] = append(figures[c.name+name], x)
+				metrics[c.name+name] = append(metrics[c.name+name], x)
 			}
 		}
-		figures["ratio"] = append(figures["ratio"], rates["ktxn"]/rates["kgo"])
+		metrics["ratio"] = append(metrics["ratio"], rates["ktxn"]/rates["kgo"])
 	}
 	line := map[string]any{"name": "loop", "members": cfg.members, "txn": cfg.txn, "pairs": cfg.pairs}
-	for name, xs := range figures {
+	for name, xs := range metrics {
 		line[name] = report.Spread(xs, 2)
 	}
 	return json.NewEncoder(os.Stdout).Encode(line)

@@ -50,7 +50,7 @@ func (m *meter) consumerOpts() []kgo.Opt {
 	}
 }
 
-// assigned lets no member fetch before each has its share.
+// assigned pauses fetching until every member has its share of the partitions.
 func (m *meter) assigned(_ context.Context, cl *kgo.Client, assigned map[string][]int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -23,7 +23,7 @@ func main() {
 	group := flag.String("group", "", "share group, with share.auto.offset.reset=earliest")
 	topic := flag.String("topic", "share", "topic")
 	n := flag.Int("n", 500_000, "records to accept")
-	most := flag.Int("max", 500, "records of a Poll and of a fetch (max.poll.records)")
+	most := flag.Int("max", 500, "records per Poll and per fetch (max.poll.records)")
 	idle := flag.Duration("idle", 0, "how long to wait on an empty topic, instead")
 	flag.Parse()
 	if err := run(*brokers, *group, *topic, *n, *most, *idle); err != nil {
@@ -34,7 +34,7 @@ func main() {
 
 func run(brokers, group, topic string, n, most int, idle time.Duration) error {
 	if group == "" {
-		return errors.New("-group is needed")
+		return errors.New("-group is required")
 	}
 	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(brokers, ",")...))
 	if err != nil {
@@ -59,7 +59,7 @@ func run(brokers, group, topic string, n, most int, idle time.Duration) error {
 		if err != nil {
 			return err
 		}
-		if r == nil { // what it takes to join is not counted
+		if r == nil { // joining the group is not measured
 			r = report.Begin()
 			size = len(b.Records[0].Value)
 		}

@@ -100,7 +100,7 @@ func (ms marks) Plot(c draw.Canvas, p *plot.Plot) {
 	}
 }
 
-// GlyphBoxes has the plot leave room for the labels.
+// GlyphBoxes makes the plot leave room for the labels.
 func (ms marks) GlyphBoxes(p *plot.Plot) []plot.GlyphBox {
 	boxes := make([]plot.GlyphBox, len(ms))
 	for i, m := range ms {

@@ -8,15 +8,15 @@ import (
 
 // units returns the amount of work by which time and allocations are divided.
 func (r Row) units(s worker.Sample) float64 {
-	if r.Figure == RecordRate {
+	if r.Metric == RecordRate {
 		return float64(s.Records)
 	}
 	return float64(s.Units)
 }
 
-// cost returns the row's figure in a form where less is better: bytes, or seconds a unit.
+// cost returns the row's metric in a form where less is better: bytes, or seconds per unit.
 func (r Row) cost(s worker.Sample) float64 {
-	if r.Figure == Memory {
+	if r.Metric == Memory {
 		return float64(s.Memory)
 	}
 	return s.Wall.Seconds() / r.units(s)
@@ -32,11 +32,11 @@ func (r Row) ratio(peer Side) (mid, low, high float64) {
 	return median(ratios), slices.Min(ratios), slices.Max(ratios)
 }
 
-// median returns the median of a figure over the rounds.
-func (s Side) median(figure func(worker.Sample) float64) float64 {
+// median returns the median of a metric over the rounds.
+func (s Side) median(metric func(worker.Sample) float64) float64 {
 	xs := make([]float64, len(s.Samples))
 	for i, sample := range s.Samples {
-		xs[i] = figure(sample)
+		xs[i] = metric(sample)
 	}
 	return median(xs)
 }

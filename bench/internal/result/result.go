@@ -1,4 +1,4 @@
-// Package result stores the samples of a comparison, and makes its table and its plot.
+// Package result stores the samples of a comparison, and renders its table and plot.
 package result
 
 import (
@@ -12,21 +12,21 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
-// Figure says by what the sides of a row are compared.
-type Figure string
+// Metric is the quantity by which the sides of a row are compared.
+type Metric string
 
 const (
-	Rate       Figure = "rate"        // units a second
-	RecordRate Figure = "record_rate" // records a second
-	Time       Figure = "time"        // of one unit
-	Memory     Figure = "memory"
+	Rate       Metric = "rate"        // units per second
+	RecordRate Metric = "record_rate" // records per second
+	Time       Metric = "time"        // of one unit
+	Memory     Metric = "memory"
 )
 
 // Row is one workload, measured with several clients. It is one line of a results file.
 type Row struct {
 	Name   string `json:"name"`
 	Title  string `json:"title"`
-	Figure Figure `json:"figure"`
+	Metric Metric `json:"figure"`
 	Sides  []Side `json:"sides"` // ktxn, then its peers
 }
 
@@ -36,7 +36,7 @@ type Side struct {
 	Samples []worker.Sample `json:"samples"`
 }
 
-// Read reads results files. A row takes the place of an earlier one with the same name.
+// Read reads results files. A row replaces an earlier one with the same name.
 func Read(paths ...string) ([]Row, error) {
 	var rows []Row
 	for _, path := range paths {

@@ -22,8 +22,8 @@ func side(name string, units ...int) result.Side {
 	return s
 }
 
-func row(name string, figure result.Figure, sides ...result.Side) result.Row {
-	return result.Row{Name: name, Title: name, Figure: figure, Sides: sides}
+func row(name string, metric result.Metric, sides ...result.Side) result.Row {
+	return result.Row{Name: name, Title: name, Metric: metric, Sides: sides}
 }
 
 func save(t *testing.T, rows ...result.Row) string {
@@ -39,13 +39,13 @@ func save(t *testing.T, rows ...result.Row) string {
 func TestTableHasTheMedianOfEachRoundsRatio(t *testing.T) {
 	// The ratio of the medians would be 1.
 	ours, theirs := side("ktxn", 1000, 2004, 4000), side("kgo", 500, 4008, 2000)
-	for figure, want := range map[result.Figure]string{
+	for metric, want := range map[result.Metric]string{
 		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  | 499 / 500 |  | 2.00 / 2.00 | 3 |\n",
 		result.RecordRate: "**2.00** (0.50 to 2.00) | 2.00 / 2.00 M records/s |  | 0.50 / 0.50 |",
 		result.Time:       "**2.00** (0.50 to 2.00) | 0.50 / 0.50 ms |",
 		result.Memory:     "**0.50** (0.50 to 2.00) | 2.00 / 2.00 KB |",
 	} {
-		require.Contains(t, result.Table([]result.Row{row("a", figure, ours, theirs)}), want)
+		require.Contains(t, result.Table([]result.Row{row("a", metric, ours, theirs)}), want)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestLaterRowsReplaceEarlierOnes(t *testing.T) {
 	require.Equal(t, []result.Row{measured("a", 2), measured("b", 1), measured("c", 2)}, rows)
 }
 
-func TestReadRefusesRowsWithoutRatios(t *testing.T) {
+func TestReadRejectsRowsWithoutRatios(t *testing.T) {
 	for want, sides := range map[string][]result.Side{
 		"needs two sides":      {side("ktxn", 1)},
 		"has 2 rounds, want 1": {side("ktxn", 1), side("kgo", 1, 1)},

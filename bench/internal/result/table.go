@@ -28,30 +28,30 @@ func Table(rows []Row) string {
 }
 
 func (r Row) cells(peer Side) []string {
-	both := func(figure func(worker.Sample) float64) string {
-		ours, theirs := r.Sides[0].median(figure), peer.median(figure)
+	both := func(metric func(worker.Sample) float64) string {
+		ours, theirs := r.Sides[0].median(metric), peer.median(metric)
 		if ours == 0 && theirs == 0 {
 			return ""
 		}
 		return number(ours) + " / " + number(theirs)
 	}
 	memory := both(func(s worker.Sample) float64 { return float64(s.Memory) / 1e3 })
-	var figure string
-	switch r.Figure {
+	var metric string
+	switch r.Metric {
 	case Memory:
-		figure, memory = memory+" KB", ""
+		metric, memory = memory+" KB", ""
 	case Time:
-		figure = both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms"
+		metric = both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms"
 	case RecordRate:
-		figure = both(func(s worker.Sample) float64 { return 1e-6 / r.cost(s) }) + " M records/s"
+		metric = both(func(s worker.Sample) float64 { return 1e-6 / r.cost(s) }) + " M records/s"
 	default:
-		figure = both(func(s worker.Sample) float64 { return 1 / r.cost(s) }) + " a second"
+		metric = both(func(s worker.Sample) float64 { return 1 / r.cost(s) }) + " a second"
 	}
 	mid, low, high := r.ratio(peer)
 	return []string{
 		peer.Name,
 		fmt.Sprintf("**%s** (%s to %s)", number(mid), number(low), number(high)),
-		figure,
+		metric,
 		both(func(s worker.Sample) float64 { return s.P99.Seconds() * 1e3 }),
 		both(func(s worker.Sample) float64 { return s.CPU.Seconds() * 1e6 / r.units(s) }),
 		both(func(s worker.Sample) float64 { return float64(s.Allocs) / r.units(s) }),
@@ -60,7 +60,7 @@ func (r Row) cells(peer Side) []string {
 	}
 }
 
-// number rounds to three digits and at most two decimals. 0 was not measured.
+// number rounds to three digits and at most two decimals. 0 means not measured.
 func number(x float64) string {
 	switch {
 	case x == 0:

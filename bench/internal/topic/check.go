@@ -41,7 +41,7 @@ func (t *Topic) stableEnds(ctx context.Context) (map[int32]int64, error) {
 		return nil, err
 	}
 	if n := len(stable[t.Name]); n != t.partitions {
-		return nil, fmt.Errorf("%d of %d partitions answer", n, t.partitions)
+		return nil, fmt.Errorf("got offsets for only %d of %d partitions", n, t.partitions)
 	}
 	ends := make(map[int32]int64)
 	for p, end := range listed[t.Name] {
@@ -56,7 +56,7 @@ func (t *Topic) stableEnds(ctx context.Context) (map[int32]int64, error) {
 }
 
 // Check reads the whole topic with read_committed. It fails unless no transaction is open
-// and there are exactly so many records, each transactional and with a value of size bytes.
+// and the record count matches exactly, with every record transactional and size bytes long.
 func (t *Topic) Check(ctx context.Context, records, size int) error {
 	unread, err := t.stableEnds(ctx)
 	if err != nil {

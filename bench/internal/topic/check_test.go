@@ -18,7 +18,7 @@ func newTopic(t *testing.T, opts ...kgo.Opt) (*topic.Topic, *kgo.Client) {
 	t.Cleanup(cluster.Close)
 	tp, err := topic.Create(t.Context(), cluster.ListenAddrs(), 3)
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, tp.Delete(t.Context())) }) // the context has ended by then
+	t.Cleanup(func() { require.NoError(t, tp.Delete(t.Context())) }) // the context is canceled by then
 	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.DefaultProduceTopic(tp.Name))...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)

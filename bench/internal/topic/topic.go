@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// partitionsAtOnce stays below the controller's limit for one request.
-const partitionsAtOnce = 5000
+// partitionsPerRequest stays below the controller's limit for one request.
+const partitionsPerRequest = 5000
 
 // Topic is a topic with a random name.
 type Topic struct {
@@ -25,7 +25,7 @@ type Topic struct {
 	admin      *kadm.Client
 }
 
-// Create creates a topic and waits until all its partitions answer. The caller deletes it.
+// Create creates a topic and waits until all its partitions are available. The caller deletes it.
 func Create(ctx context.Context, brokers []string, partitions int) (*Topic, error) {
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(brokers...), kgo.MetadataMinAge(50*time.Millisecond))
 	if err != nil {
@@ -42,11 +42,11 @@ func Create(ctx context.Context, brokers []string, partitions int) (*Topic, erro
 func (t *Topic) create(ctx context.Context) error {
 	// By default the files of a deleted topic stay for a minute, which adds up to many GB.
 	configs := map[string]*string{"file.delete.delay.ms": new("0")}
-	if _, err := t.admin.CreateTopic(ctx, int32(min(t.partitions, partitionsAtOnce)), -1, configs, t.Name); err != nil {
+	if _, err := t.admin.CreateTopic(ctx, int32(min(t.partitions, partitionsPerRequest)), -1, configs, t.Name); err != nil {
 		return err
 	}
-	for have := partitionsAtOnce; have < t.partitions; have += partitionsAtOnce {
-		resp, err := t.admin.UpdatePartitions(ctx, min(have+partitionsAtOnce, t.partitions), t.Name)
+	for have := partitionsPerRequest; have < t.partitions; have += partitionsPerRequest {
+		resp, err := t.admin.UpdatePartitions(ctx, min(have+partitionsPerRequest, t.partitions), t.Name)
 		if err := errors.Join(err, resp.Error()); err != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ func (t *Topic) create(ctx context.Context) error {
 	return t.AwaitMarkers(ctx)
 }
 
-// Delete deletes the topic, even if ctx has ended.
+// Delete deletes the topic, even if ctx is done.
 func (t *Topic) Delete(ctx context.Context) error {
 	defer t.admin.Close()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 20*time.Second)

@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Each calls f(0) to f(n-1) on so many goroutines, and returns the first error. After an
-// error it starts no more calls. Unlike errgroup's SetLimit it allocates nothing for a
-// call, which would be counted against the client.
+// Each calls f(0) to f(n-1) on the given number of goroutines, and returns the first error.
+// After an error it starts no more calls. Unlike errgroup's SetLimit, it does not allocate
+// per call, which would be counted against the client.
 func Each(n, goroutines int, f func(i int) error) error {
 	var (
 		group errgroup.Group

@@ -1,6 +1,6 @@
 // Package worker is the common part of the programs that measure one client each.
 //
-// A worker reads a [Job] from standard input, does it, and writes a [Sample] to standard
+// A worker reads a [Job] from standard input, runs it, and writes a [Sample] to standard
 // output, each as a line of JSON, until the input ends. It keeps its connections and
 // producers from one job to the next, so all its jobs must be for the same row.
 package worker
@@ -11,12 +11,12 @@ import "time"
 type Kind string
 
 const (
-	// Produce has each of IDs producers commit transactions for Duration. Its unit is a
+	// Produce makes each of IDs producers commit transactions for Duration. Its unit is a
 	// transaction.
 	Produce Kind = "produce"
 	// Commit commits the transactions in the file Prepared. Its unit is a transaction.
 	Commit Kind = "commit"
-	// Start creates and initialises IDs producers. Its unit is a producer.
+	// Start creates and initializes IDs producers. Its unit is a producer.
 	Start Kind = "start"
 	// Idle measures the memory of IDs producers that have been idle for Duration, after
 	// one transaction if Records is not 0. Its unit is a producer.
@@ -32,9 +32,9 @@ type Job struct {
 	Duration time.Duration `json:"duration"`
 	Profile  string        `json:"profile"` // a file for the CPU profile of the timed part
 
-	IDs     int           `json:"ids"`     // the number of transactional ids
-	Prefix  string        `json:"prefix"`  // of the transactional ids
-	Pool    int           `json:"pool"`    // if not 0, a producer uses so many ids in turn
+	IDs     int           `json:"ids"`     // the number of transactional IDs
+	Prefix  string        `json:"prefix"`  // of the transactional IDs
+	Pool    int           `json:"pool"`    // if not 0, a producer uses this many IDs in turn
 	Backoff time.Duration `json:"backoff"` // if not 0, kgo's ConcurrentTransactionsBackoff
 
 	// If not 0, ktxn's options of these names.
@@ -47,13 +47,13 @@ type Job struct {
 	Size    int    `json:"size"`    // of a value
 	Codec   string `json:"codec"`   // as in Kafka's compression.type
 
-	// Prepared is a file with a line for each transaction: the transactional id, the
-	// producer id, the epoch and the text of its PreparedTxn, with spaces between them.
+	// Prepared is a file with a line for each transaction: the transactional ID, the
+	// producer ID, the epoch and the text of its PreparedTxn, with spaces between them.
 	Prepared string `json:"prepared"`
 	InFlight int    `json:"in_flight"` // raw EndTxn requests on each connection
 }
 
-// Sample is the result of a job. A figure that was not measured is 0.
+// Sample is the result of a job. A metric that was not measured is 0.
 type Sample struct {
 	Units   int           `json:"units"`   // done in the timed part; see Kind
 	Records int           `json:"records"` // committed by the job, timed or not

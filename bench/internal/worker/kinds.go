@@ -12,8 +12,8 @@ import (
 	"github.com/ktxn/ktxn/bench/report"
 )
 
-// startsAtOnce is how many producers are initialised at the same time.
-const startsAtOnce = 64
+// startConcurrency is the number of producers that are initialized concurrently.
+const startConcurrency = 64
 
 func (w *worker) produce(ctx context.Context, job Job) (Sample, error) {
 	untimed, err := w.addProducers(ctx, job, job.IDs-len(w.producers))
@@ -93,7 +93,7 @@ func (w *worker) start(ctx context.Context, job Job) (Sample, error) {
 func (w *worker) idle(ctx context.Context, job Job) (Sample, error) {
 	sample := Sample{Units: job.IDs}
 	var live [2]int
-	for i, n := range []int{startsAtOnce, job.IDs} {
+	for i, n := range []int{startConcurrency, job.IDs} {
 		records, err := w.addProducers(ctx, job, n)
 		if err != nil {
 			return Sample{}, err
@@ -114,7 +114,7 @@ func (w *worker) idle(ctx context.Context, job Job) (Sample, error) {
 // transaction, for which it loads metadata and connects to the leaders.
 func (w *worker) addProducers(ctx context.Context, job Job, n int) (records int, err error) {
 	added := make([]Producer, n)
-	err = Each(n, startsAtOnce, func(i int) (err error) {
+	err = Each(n, startConcurrency, func(i int) (err error) {
 		added[i], err = w.client.Producer(ctx, fmt.Sprintf("%s-%d", job.Prefix, len(w.producers)+i))
 		if err != nil || job.Records == 0 {
 			return err

@@ -9,9 +9,9 @@ import (
 	"os"
 )
 
-// Client is the library that a worker measures. Nothing closes it: the process ends.
+// Client is the library that a worker measures. Nothing closes it: the process exits.
 type Client interface {
-	// Producer creates a producer and initialises its transactional id. It is called
+	// Producer creates a producer and initializes its transactional ID. It is called
 	// from several goroutines.
 	Producer(ctx context.Context, id string) (Producer, error)
 }
@@ -33,7 +33,7 @@ func Main(connect func(Job) (Client, error)) {
 	}
 }
 
-// Serve does the jobs from in until in ends or a job fails.
+// Serve runs the jobs read from in until EOF or until a job fails.
 func Serve(ctx context.Context, in io.Reader, out io.Writer, connect func(Job) (Client, error)) error {
 	w := worker{connect: connect}
 	jobs, samples := json.NewDecoder(in), json.NewEncoder(out)
@@ -54,7 +54,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer, connect func(Job) (
 	}
 }
 
-// worker has what is kept between jobs.
+// worker holds the state that persists between jobs.
 type worker struct {
 	connect   func(Job) (Client, error)
 	client    Client

@@ -60,10 +60,10 @@ func TestSetUpIsDoneOnceAndNotTimed(t *testing.T) {
 }
 
 func TestFailedTransactionFailsTheJob(t *testing.T) {
-	answers := []error{nil, io.ErrClosedPipe}
+	results := []error{nil, io.ErrClosedPipe}
 	_, err := serve(t, func() worker.Producer {
 		return func(context.Context, [][]byte) (err error) {
-			err, answers = answers[0], answers[1:]
+			err, results = results[0], results[1:]
 			return err
 		}
 	}, worker.Job{Kind: worker.Produce, IDs: 1, Records: 1})
@@ -74,9 +74,9 @@ func TestMemoryIsWhatEachProducerKeeps(t *testing.T) {
 	const size = 128 << 10
 	for _, kind := range []worker.Kind{worker.Start, worker.Idle} {
 		samples, err := serve(t, func() worker.Producer {
-			kept := make([]byte, size)
+			retained := make([]byte, size)
 			return func(context.Context, [][]byte) error {
-				runtime.KeepAlive(kept)
+				runtime.KeepAlive(retained)
 				return nil
 			}
 		}, worker.Job{Kind: kind, IDs: 200})

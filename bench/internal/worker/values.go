@@ -7,7 +7,7 @@ import (
 
 // values is the payload, cut into the values of records.
 type values struct {
-	all      [][]byte // goes on with the first values again, so that a transaction is one slice
+	all      [][]byte // wraps around to the first values, so that a transaction is one slice
 	distinct int
 	perTxn   int
 }

@@ -19,7 +19,7 @@ const connections = 8
 func (c *client) Load(lines []string) (func(context.Context) error, error) {
 	versions := kversion.Stable()
 	if c.job.TV0 {
-		// The broker offers version 5 under the old rules too, and then refuses it.
+		// The broker advertises version 5 before TV2 too, but then rejects it.
 		versions.SetMaxKeyVersion(kmsg.EndTxn.Int16(), 4)
 	}
 	for len(c.conns) < connections {
@@ -40,7 +40,7 @@ func (c *client) Load(lines []string) (func(context.Context) error, error) {
 	return func(ctx context.Context) error { return c.commit(ctx, reqs) }, nil
 }
 
-// commit does the least that commits the transactions: it neither checks nor retries.
+// commit does the minimum needed to commit the transactions, with no checks or retries.
 func (c *client) commit(ctx context.Context, reqs []kmsg.EndTxnRequest) error {
 	coordinators, err := findCoordinators(ctx, c.conns[0], reqs)
 	if err != nil {
@@ -64,7 +64,7 @@ func (c *client) commit(ctx context.Context, reqs []kmsg.EndTxnRequest) error {
 	})
 }
 
-// findCoordinators looks up the node of each transactional id with one request.
+// findCoordinators looks up the node of each transactional ID with one request.
 func findCoordinators(ctx context.Context, cl *kgo.Client, reqs []kmsg.EndTxnRequest) (map[string]int, error) {
 	find := kmsg.FindCoordinatorRequest{CoordinatorType: 1, CoordinatorKeys: make([]string, len(reqs))}
 	for i := range reqs {

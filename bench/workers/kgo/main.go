@@ -1,4 +1,4 @@
-// Command kgo is the worker that measures franz-go: a client for each transactional id,
+// Command kgo is the worker that measures franz-go: a client for each transactional ID,
 // or raw EndTxn requests.
 package main
 
@@ -28,7 +28,7 @@ func connect(job worker.Job) (worker.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A busy broker answers some Produce requests with a retriable error. kgo then loads
+	// A busy broker fails some Produce requests with a retriable error. kgo then loads
 	// metadata before it retries, by default at most every 5 s.
 	opts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...), kgo.MetadataMinAge(100 * time.Millisecond)}
 	for _, opt := range producerOpts {

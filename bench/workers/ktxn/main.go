@@ -1,5 +1,5 @@
 // Command ktxn is the worker that measures ktxn: one netclient, and a
-// session with a producer for each transactional id.
+// session with a producer for each transactional ID.
 package main
 
 import (

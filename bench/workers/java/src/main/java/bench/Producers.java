@@ -14,7 +14,7 @@ import java.util.stream.IntStream;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 
-/** A KafkaProducer and a thread for each transactional id. */
+/** A KafkaProducer and a thread for each transactional ID. */
 final class Producers implements Worker.Client {
   private final ExecutorService threads = Executors.newCachedThreadPool();
   private final List<KafkaProducer<byte[], byte[]>> producers;

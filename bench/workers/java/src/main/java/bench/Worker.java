@@ -10,7 +10,7 @@ import java.nio.charset.StandardCharsets;
  * another, so that the JVM keeps the code that it has compiled.
  */
 public final class Worker {
-  /** What is kept between the jobs of one row. */
+  /** The state that persists between the jobs of one row. */
   interface Client extends AutoCloseable {
     Sample run(Job job) throws Exception;
   }
