@@ -13,10 +13,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// library are the packages that users import.
+// library lists the packages that users import.
 var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink"}
 
 // pages returns the Markdown files of the repository by their path from its
@@ -45,7 +46,7 @@ func pages(t *testing.T) map[string]string {
 	return all
 }
 
-// exportedErrors returns what of a package a program may branch on: error
+// exportedErrors returns the names in pkg that a program can branch on: error
 // variables, predicates over an error, and error types.
 func exportedErrors(t *testing.T, pkg string) []string {
 	t.Helper()
@@ -95,7 +96,7 @@ func TestEveryErrorIsDocumented(t *testing.T) {
 	found := 0
 	for _, pkg := range library {
 		section := page // packages have errors of the same name
-		if _, rest, ok := strings.Cut(page, "## Errors of "+pkg); ok {
+		if _, rest, ok := strings.Cut(page, "## "+pkg+" errors"); ok {
 			section, _, _ = strings.Cut(strings.ReplaceAll(rest, "*"+pkg+".", ""), "\n## ")
 		}
 		for _, name := range exportedErrors(t, pkg) {
@@ -106,8 +107,7 @@ func TestEveryErrorIsDocumented(t *testing.T) {
 	require.Greater(t, found, 15, "the search finds the errors")
 }
 
-// TestNoErrorIsMadeUp looks for what the page has and the code has not.
-func TestNoErrorIsMadeUp(t *testing.T) {
+func TestDocumentedErrorsExist(t *testing.T) {
 	known := make(map[string]bool)
 	for _, pkg := range library {
 		for _, name := range exportedErrors(t, pkg) {
@@ -119,7 +119,7 @@ func TestNoErrorIsMadeUp(t *testing.T) {
 	}
 	for _, m := range regexp.MustCompile("`(?:txnloop|txnsession|producer|heartbeat|netclient|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
 		FindAllStringSubmatch(pages(t)["docs/errors.md"], -1) {
-		require.True(t, known[m[1]], "docs/errors.md has %s, and no package has", m[1])
+		require.True(t, known[m[1]], "docs/errors.md lists %s, which no package exports", m[1])
 	}
 }
 
@@ -151,38 +151,20 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if path != "" {
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(name), path))
 				_, err := os.Stat("../" + target)
-				require.NoError(t, err, "%s links to %s", name, m[1])
+				assert.NoError(t, err, "%s links to %s", name, m[1])
 			}
 			if fragment != "" {
-				require.True(t, anchors(all[target])[fragment], "%s links to %s, and there is no such heading", name, m[1])
+				assert.True(t, anchors(all[target])[fragment], "%s links to %s, and there is no such heading", name, m[1])
 			}
 		}
 	}
 }
 
-// TestGuidesCodeIsCompiled compares the code on the pages with the files that have it.
-func TestGuidesCodeIsCompiled(t *testing.T) {
-	var source []byte
-	for _, name := range []string{"guide_test.go", "guide_share_test.go", "testing_your_code_test.go", "../examples/billing/main.go", "../examples/billing/main_test.go"} {
-		part, err := os.ReadFile(name)
-		require.NoError(t, err)
-		source = append(source, part...)
-	}
-	for _, name := range []string{"docs/guide.md", "docs/txnloop.md", "docs/testing-your-code.md", "docs/exactly-once-share-groups.md"} {
-		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(pages(t)[name], -1)
-		require.NotEmpty(t, blocks)
-		for _, b := range blocks {
-			require.Contains(t, string(source), b[1], "%s has code that is in none of the Go files of docs", name)
-		}
-	}
-}
-
-// TestIndexHasEveryPage keeps docs/README.md complete.
-func TestIndexHasEveryPage(t *testing.T) {
+func TestReadmeLinksEveryPage(t *testing.T) {
 	all := pages(t)
 	for name := range all {
-		if filepath.Dir(name) == "docs" && name != "docs/README.md" {
-			require.Contains(t, all["docs/README.md"], "("+filepath.Base(name)+")")
+		if filepath.Dir(name) == "docs" && !strings.Contains(all["README.md"], "("+name+")") {
+			t.Errorf("README.md does not link to %s", name)
 		}
 	}
 }

@@ -47,7 +47,7 @@ func TestRollingDeploymentFromKgo(t *testing.T) {
 	}
 }
 
-func TestLoopWithAnotherBalancerIsRefused(t *testing.T) {
+func TestLoopWithAnotherBalancerIsRejected(t *testing.T) {
 	d := newDeployment(t, kafkatest.Latest(), kgo.Balancers(kgo.RangeBalancer()))
 	d.startOld("-0")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)

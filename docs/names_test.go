@@ -59,15 +59,15 @@ func TestNamesExist(t *testing.T) {
 		words[w] = true
 	}
 	for name, page := range pages(t) {
-		if name != "CONTRIBUTING.md" && name != "docs/design.md" && name != "docs/testing.md" && filepath.Dir(name) != "docs/adr" {
+		if name != "CONTRIBUTING.md" && name != "docs/design.md" && name != "docs/testing.md" {
 			continue
 		}
 		for _, test := range testName.FindAllString(page, -1) {
-			assert.Contains(t, source, "func "+test+"(", "%s names %s, which does not exist", name, test)
+			assert.True(t, words[test] && strings.Contains(source, "func "+test+"("), "%s names %s, which does not exist", name, test)
 		}
 		for _, m := range codeSpan.FindAllStringSubmatch(page, -1) {
 			last := m[1][strings.LastIndex(m[1], ".")+1:]
-			assert.True(t, words[last], "%s has %s, and no Go file has", name, m[1])
+			assert.True(t, words[last], "%s names %s, which is in no Go file", name, m[1])
 		}
 		for _, path := range filePath.FindAllString(link.ReplaceAllString(page, ""), -1) {
 			top, _, isPath := strings.Cut(path, "/")

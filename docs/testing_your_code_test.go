@@ -8,64 +8,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
-
-// The functions here are the code of testing-your-code.md. A test compares the
-// two.
-
-func unavailable(cluster *txntest.Cluster) {
-	cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Times: 2, Action: txntest.Answer, Code: 15})
-}
-
-func neverSent(t *testing.T, cluster *txntest.Cluster, work func()) {
-	t.Helper()
-	before := cluster.Requests(int16(kmsg.EndTxn))
-	work()
-	require.Equal(t, before, cluster.Requests(int16(kmsg.EndTxn)), "nothing was ended")
-}
-
-func betweenCommitAndMarkers(cluster *txntest.Cluster, commit, look func()) {
-	resume := cluster.StallMarkers()
-	commit() // succeeds: the outcome is decided
-	look()   // read_committed readers do not see it yet
-	resume()
-}
-
-func timedOut(cluster *txntest.Cluster) {
-	cluster.Advance(time.Minute) // aborts what has been open longer than its timeout
-}
-
-func failover(cluster *txntest.Cluster) error {
-	if err := cluster.MoveCoordinator("orders-0", 1); err != nil {
-		return err
-	}
-	if err := cluster.KillNode(2); err != nil {
-		return err
-	}
-	return cluster.RestartNode(2)
-}
-
-func TestInABubble(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(1, "in"))
-		nc, err := cluster.NewClient()
-		require.NoError(t, err)
-		defer nc.Close()
-		session, err := txnsession.New(nc, "id", txnsession.TransactionTimeout(time.Minute))
-		require.NoError(t, err)
-		defer session.Close(t.Context())
-		require.NoError(t, session.Initialize(t.Context()))
-		require.NoError(t, session.Begin(t.Context()))
-		require.NoError(t, session.AddPartitions(t.Context(), map[string][]int32{"in": {0}}))
-		time.Sleep(2 * time.Minute) // the bubble's clock, so this takes no real time
-		require.NoError(t, session.Abort(t.Context()))
-	})
-}
 
 func TestShareService(t *testing.T) {
 	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders", "bills", "bad-orders"))
@@ -89,4 +36,19 @@ func TestShareService(t *testing.T) {
 	require.Len(t, bills, 1)
 }
 
-var _ = []any{unavailable, neverSent, betweenCommitAndMarkers, timedOut, failover}
+func TestTransactionTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(1, "orders"))
+		nc, err := cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		session, orders, err := setUp(t.Context(), nc)
+		require.NoError(t, err)
+		defer session.Close(t.Context())
+		defer orders.Close(t.Context())
+		require.NoError(t, session.Begin(t.Context()))
+		require.NoError(t, orders.ProduceSync(t.Context(), kgo.StringRecord("late")).FirstErr())
+		<-time.After(2 * time.Minute) // takes no real time
+		require.True(t, txnsession.IsNotCommitted(session.Commit(t.Context())))
+	})
+}

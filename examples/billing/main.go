@@ -27,7 +27,7 @@ func run(brokers []string) error {
 	defer stop()
 	nc, err := netclient.New(
 		kgo.SeedBrokers(brokers...),
-		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)), // or retries are silent
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)), // logs retries
 	)
 	if err != nil {
 		return err
@@ -44,7 +44,7 @@ func run(brokers []string) error {
 func bill(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 	var order struct{ Count, Price int }
 	if err := json.Unmarshal(r.Value, &order); err != nil {
-		tx.Reject(r, err) // to bad-orders; if you return an error, the record is retried
+		tx.Reject(r, err) // to bad-orders; returning an error would retry it
 		return nil
 	}
 	tx.Produce(ctx, &kgo.Record{Topic: "bills", Key: r.Key, Value: fmt.Append(nil, order.Count*order.Price)}, nil)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -27,16 +28,16 @@ func TestBill(t *testing.T) {
 	require.Equal(t, "6", string(bills[0].Value))
 }
 
-func TestBillOnceAfterLostAnswer(t *testing.T) {
+func TestBillOnceAfterLostResponse(t *testing.T) {
 	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders", "bills"))
-	// The first commit is applied, but the connection breaks before the answer.
+	// The first commit is applied, but the connection breaks before the response.
 	lost := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutAfter})
 	orders := []*kgo.Record{{Topic: "orders", Value: []byte(`{}`)}}
 	require.NoError(t, txnlooptest.Run(t.Context(), cluster, txnloop.Each(bill), orders))
 	bills, err := cluster.ReadCommitted(t.Context(), "bills")
 	require.NoError(t, err)
 	require.Len(t, bills, 1)
-	require.Equal(t, 1, lost.Hits(), "a request got the fault")
+	require.Equal(t, 1, lost.Hits())
 }
 
 func TestServiceRunsUntilSIGTERM(t *testing.T) {
@@ -45,8 +46,10 @@ func TestServiceRunsUntilSIGTERM(t *testing.T) {
 	require.NoError(t, err)
 	defer input.Close()
 	require.NoError(t, input.ProduceSync(t.Context(), kgo.StringRecord("no JSON"), kgo.StringRecord(`{"count": 2, "price": 4}`)).FirstErr())
-	done := make(chan error, 1)
-	go func() { done <- run(cluster.ListenAddrs()) }()
+	defer func(args []string) { os.Args = args }(os.Args)
+	os.Args = append([]string{"billing"}, cluster.ListenAddrs()...)
+	var service sync.WaitGroup
+	service.Go(main) // an error exits the test binary with status 1
 	for topic, want := range map[string]string{"bills": "8", "bad-orders": "no JSON"} {
 		require.Eventually(t, func() bool {
 			got, err := cluster.ReadCommitted(t.Context(), topic)
@@ -56,5 +59,5 @@ func TestServiceRunsUntilSIGTERM(t *testing.T) {
 	self, err := os.FindProcess(os.Getpid())
 	require.NoError(t, err)
 	require.NoError(t, self.Signal(syscall.SIGTERM))
-	require.NoError(t, <-done)
+	service.Wait()
 }

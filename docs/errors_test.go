@@ -1,0 +1,91 @@
+package docs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+var errAborted = errors.New("transaction aborted")
+
+func commit(ctx context.Context, session *txnsession.Session) error {
+	err := session.Commit(ctx)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // ctx may be done
+	defer cancel()
+	if txnsession.IsOutcomeUnknown(err) && !txnsession.IsFatal(err) {
+		err = session.Commit(ctx) // cannot commit twice
+	}
+	switch {
+	case err == nil:
+		return nil
+	case txnsession.IsOutcomeUnknown(err):
+		return err // do not redo the work yet
+	case txnsession.IsFatal(err):
+		return err // create a new session, or stop if IsFenced
+	}
+	if err := session.Abort(ctx); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: %w", errAborted, err) // safe to redo the work
+}
+
+func TestCommitRetriesAnUnknownOutcome(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		e.begin(session, "tea")
+		late := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay, Delay: 2 * time.Second})
+		require.NoError(t, commit(e.timeout(time.Second), session))
+		require.Equal(t, 1, late.Hits())
+		e.requireCommitted("orders", "tea")
+	})
+}
+
+func TestCommitReportsAnOutcomeThatStaysUnknown(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		e.begin(session, "tea")
+		lost := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		err := commit(e.timeout(time.Second), session)
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.NotErrorIs(t, err, errAborted)
+		e.requireOpen("orders-0")
+
+		lost.Remove()
+		require.NoError(t, commit(t.Context(), session))
+		e.requireCommitted("orders", "tea")
+	})
+}
+
+func TestCommitAbortsAFailedTransaction(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		e.begin(session, "tea").Produce(t.Context(), &kgo.Record{Value: make([]byte, 2<<20)}, nil)
+		require.ErrorIs(t, commit(t.Context(), session), errAborted)
+		e.requireOpen()
+
+		e.begin(session, "tea")
+		require.NoError(t, commit(t.Context(), session))
+		e.requireCommitted("orders", "tea")
+	})
+}
+
+func TestCommitStopsWhenFenced(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		e.begin(session, "tea")
+		e.initialized("orders-0")
+		err := commit(t.Context(), session)
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		require.NotErrorIs(t, err, errAborted)
+		e.requireCommitted("orders")
+	})
+}

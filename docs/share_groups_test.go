@@ -1,0 +1,143 @@
+package docs_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/sharesink"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+func consumeShared(ctx context.Context, nc *netclient.Client, handle func(*shareconsumer.Record) kgo.AckStatus) error {
+	consumer, err := shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"))
+	if err != nil {
+		return err
+	}
+	for r, err := range consumer.Records(ctx) { // until ctx is canceled
+		if err != nil {
+			slog.Warn("poll failed", "err", err) // the consumer retries
+			continue
+		}
+		r.Ack(handle(r)) // kgo.AckAccept, AckRelease or AckReject
+	}
+	return consumer.Close(context.WithoutCancel(ctx)) // sends acknowledgements, releases the rest
+}
+
+func joinWithClaims(ctx context.Context, nc *netclient.Client) (*shareconsumer.Consumer, error) {
+	// Every process may call this: an existing topic is only validated.
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
+		return nil, err
+	}
+	return shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+}
+
+type invoices struct{ tc sharesink.TaskContext }
+
+func (t *invoices) Start(_ context.Context, tc sharesink.TaskContext) error {
+	t.tc = tc
+	return nil
+}
+
+func (t *invoices) Put(ctx context.Context, orders []*shareconsumer.Record) error {
+	unreadable := make(sharesink.RecordErrors)
+	for _, order := range orders {
+		invoice, err := invoiceFor(order)
+		if err != nil {
+			unreadable[order] = err // to the dead-letter topic
+			continue
+		}
+		t.tc.Produce(ctx, invoice, nil)
+	}
+	return unreadable // if empty, all records are accepted
+}
+
+func (t *invoices) Stop(context.Context) error { return nil }
+
+func runSink(ctx context.Context, nc *netclient.Client) error {
+	worker, err := sharesink.New(nc, sharesink.Config{
+		Group:                 "invoices",
+		Topics:                []string{"orders"},
+		Mode:                  sharesink.ExactlyOnce, // the default is AtLeastOnce
+		TransactionalIDPrefix: "invoices-host1",      // unique per worker, stable across restarts
+		DeadLetterTopic:       "orders-unreadable",
+		Tasks:                 2,
+	}, func() sharesink.Task { return new(invoices) })
+	if err != nil {
+		return err
+	}
+	return worker.Run(ctx) // until ctx is canceled
+}
+
+func invoiceFor(order *shareconsumer.Record) (*kgo.Record, error) {
+	if string(order.Value) == "garbage" {
+		return nil, errors.New("not an order")
+	}
+	return &kgo.Record{Topic: "invoices", Value: order.Value}, nil
+}
+
+func (e *env) startAtEarliest(group string) {
+	require.NoError(e.t, shareconsumer.SetGroupConfig(e.t.Context(), e.nc, group, map[string]string{"share.auto.offset.reset": "earliest"}))
+}
+
+func TestOnlyReleasedRecordsAreRedelivered(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.startAtEarliest("billing")
+		e.write("accept", "release", "reject")
+		status := map[string]kgo.AckStatus{"accept": kgo.AckAccept, "release": kgo.AckRelease, "reject": kgo.AckReject}
+		deliveries := make(map[string]int)
+		for range 2 { // the second member would receive any unacknowledged records
+			require.NoError(t, consumeShared(e.timeout(10*time.Second), e.nc, func(r *shareconsumer.Record) kgo.AckStatus {
+				deliveries[string(r.Value)]++
+				return status[string(r.Value)]
+			}))
+		}
+		require.Equal(t, map[string]int{"accept": 1, "release": 5, "reject": 1}, deliveries)
+	})
+}
+
+func TestClaimLogCommitsARedeliveredRecordOnce(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		ctx := e.timeout(time.Minute)
+		e.startAtEarliest("billing")
+		e.write("tea")
+		process := func(id string) *txnsession.Session {
+			consumer, err := joinWithClaims(ctx, e.nc)
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report the lost lock
+			batch, err := consumer.Poll(ctx, 1)
+			require.NoError(t, err)
+			require.Len(t, batch.Records, 1)
+			session := e.initialized(id)
+			p := e.begin(session)
+			require.NoError(t, consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...))
+			p.Produce(ctx, &kgo.Record{Topic: "bills", Value: []byte(id)}, nil)
+			return session
+		}
+		slow := process("slow")
+		e.cluster.LoseShareState("billing")
+		require.NoError(t, process("fast").Commit(ctx))
+		require.ErrorIs(t, slow.Commit(ctx), shareconsumer.ErrDuplicate)
+		require.NoError(t, slow.Abort(ctx))
+		e.requireCommitted("bills", "fast")
+	})
+}
+
+func TestSinkWritesInvoicesAndDeadLetters(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.startAtEarliest("invoices")
+		e.write("tea", "garbage", "cake")
+		require.ErrorIs(t, runSink(e.timeout(10*time.Second), e.nc), shareconsumer.ErrTransactionalAcksUnsupported)
+		require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), e.nc, "ktxn-claims", nil))
+		require.NoError(t, runSink(e.timeout(10*time.Second), e.nc))
+		e.requireCommitted("invoices", "tea", "cake")
+		e.requireCommitted("orders-unreadable", "garbage")
+	})
+}

@@ -1,0 +1,320 @@
+package docs_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/heartbeat"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func prepare(ctx context.Context, session *txnsession.Session, save func(string) error) error {
+	prepared, err := session.Prepare(ctx) // everything is written and acknowledged
+	if err != nil {
+		return err
+	}
+	return save(prepared.String()) // or as JSON, or as a database/sql value
+}
+
+func commitAll(ctx context.Context, nc *netclient.Client, stored []txnsession.PreparedTxn) error {
+	committer, err := txnsession.NewCommitter(nc)
+	if err != nil {
+		return err
+	}
+	for _, r := range committer.Commit(ctx, stored) {
+		switch r.Status {
+		case txnsession.WasCommitted: // by this call or an earlier one
+		case txnsession.WasAborted: // final: the data is lost
+			slog.Error("aborted", "id", r.Txn.TransactionalID, "err", r.Err)
+		case txnsession.OutcomeUnknown, txnsession.NotTried: // try again later
+			slog.Warn("not resolved", "id", r.Txn.TransactionalID, "err", r.Err)
+		}
+	}
+	return nil
+}
+
+func resume(ctx context.Context, nc *netclient.Client, stored txnsession.PreparedTxn) error {
+	session, err := txnsession.ResumePrepared(nc, stored)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx) // sends nothing
+	return session.Commit(ctx)
+}
+
+var errNeedsRecovery = errors.New("close the session and recover")
+
+func bothOrNeither(ctx context.Context, db *sql.DB, session *txnsession.Session, order string) error {
+	abort := func(cause error) error { // only if the database certainly did not commit
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
+		if err := session.Abort(ctx); err != nil {
+			return errors.Join(cause, err, errNeedsRecovery)
+		}
+		return cause
+	}
+	prepared, err := session.Prepare(ctx) // 1. Kafka is ready to commit
+	if err != nil {
+		return abort(err)
+	}
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return abort(err)
+	}
+	defer tx.Rollback()
+	if _, err := tx.ExecContext(ctx, "INSERT INTO orders VALUES ($1)", order); err != nil {
+		return abort(err)
+	}
+	if _, err := tx.ExecContext(ctx, "UPDATE kafka SET prepared = $1", prepared); err != nil {
+		return abort(err)
+	}
+	if err := tx.Commit(); err != nil { // 2. the database decides
+		return errors.Join(err, errNeedsRecovery) // it may have committed: do not abort
+	}
+	if err := session.Commit(ctx); err != nil { // 3. Kafka follows
+		return errors.Join(err, errNeedsRecovery)
+	}
+	return nil
+}
+
+func recoverBoth(ctx context.Context, db *sql.DB, session *txnsession.Session) error {
+	var stored txnsession.PreparedTxn
+	// FOR UPDATE waits for a database commit that is still in flight.
+	if err := db.QueryRowContext(ctx, "SELECT prepared FROM kafka FOR UPDATE").Scan(&stored); err != nil {
+		return err
+	}
+	if stored != (txnsession.PreparedTxn{}) { // not NULL
+		if err := resume(ctx, session.Client(), stored); err != nil {
+			return err
+		}
+		// Kafka eventually forgets the outcome, so do not check it again.
+		if _, err := db.ExecContext(ctx, "UPDATE kafka SET prepared = NULL"); err != nil {
+			return err
+		}
+	}
+	return session.Initialize(ctx) // aborts an undecided transaction
+}
+
+func recoverKeeping(ctx context.Context, session *txnsession.Session, stored txnsession.PreparedTxn) error {
+	if err := session.InitializeKeepPrepared(ctx); err != nil {
+		return err // after ErrTwoPhaseCommitUnsupported, use recoverBoth
+	}
+	verdict, err := session.Complete(ctx, stored) // commits if stored identifies it, else aborts
+	if err == nil {
+		slog.Info("recovered", "verdict", verdict.String())
+	}
+	return err
+}
+
+func commitWhenDecided(ctx context.Context, held *txnsession.Session, decided <-chan struct{}) error {
+	loop := heartbeat.Start(ctx, 3*time.Second, 10*time.Second, func(ctx context.Context) (time.Duration, error) {
+		return 0, held.Heartbeat(ctx)
+	})
+	defer loop.Stop()
+	select {
+	case <-decided:
+		return held.Commit(ctx)
+	case <-loop.Done():
+		return loop.Err() // without heartbeats, the coordinator aborts
+	}
+}
+
+// crashAfterPrepare leaves a prepared transaction whose one record is its ID.
+func (e *env) crashAfterPrepare(id string, opts ...txnsession.Opt) txnsession.PreparedTxn {
+	session := e.initialized(id, opts...)
+	e.begin(session, id)
+	prepared, err := session.Prepare(e.t.Context())
+	require.NoError(e.t, err)
+	require.NoError(e.t, session.Close(e.t.Context()))
+	return prepared
+}
+
+func TestKeepPreparedCommitsOnlyTheStoredTransaction(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		twoPhase := txnsession.TwoPhaseCommit()
+		e.crashAfterPrepare("undecided", twoPhase)
+		stored := e.crashAfterPrepare("decided", twoPhase)
+		require.NoError(t, recoverKeeping(t.Context(), e.newSession("undecided", twoPhase), txnsession.PreparedTxn{}))
+		require.NoError(t, recoverKeeping(t.Context(), e.newSession("decided", twoPhase), stored))
+		e.requireCommitted("orders", "decided")
+	}, txntest.KIP939())
+}
+
+func TestHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		held, err := txnsession.ResumePrepared(e.nc, e.crashAfterPrepare("slow", txnsession.TransactionSessionTimeout(10*time.Second)))
+		require.NoError(t, err)
+		defer held.Close(t.Context())
+		require.NoError(t, commitWhenDecided(t.Context(), held, e.timeout(40*time.Second).Done()))
+		e.requireCommitted("orders", "slow")
+	}, txntest.KIP1309())
+}
+
+func TestCommitterCommitsStoredTransactions(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		var stored []txnsession.PreparedTxn
+		for _, id := range []string{"a", "restarted", "b"} {
+			session := e.initialized(id)
+			e.begin(session, id)
+			require.NoError(t, prepare(t.Context(), session, func(text string) error {
+				txn, err := txnsession.ParsePreparedTxn(text)
+				stored = append(stored, txn)
+				return err
+			}))
+			require.NoError(t, session.Close(t.Context()))
+		}
+		e.initialized("restarted") // aborts its prepared transaction
+		e.requireOpen("a", "b")
+		for range 2 {
+			require.NoError(t, commitAll(t.Context(), e.nc, stored))
+			e.requireCommitted("orders", "a", "b")
+		}
+	})
+}
+
+// shop is an application that writes each order to a database and to Kafka.
+type shop struct {
+	*env
+	fake    *fakeDB
+	db      *sql.DB
+	session *txnsession.Session
+}
+
+// withShop runs test under both transaction versions. The order "first" is
+// already committed, so recovery must distinguish its PreparedTxn from a later one.
+func withShop(t *testing.T, test func(*testing.T, *shop)) {
+	for _, version := range []int16{0, 2} {
+		t.Run(fmt.Sprint("TV", version), func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				s := &shop{env: e, fake: new(fakeDB), session: e.newSession("shop")}
+				s.db = sql.OpenDB(s.fake)
+				defer s.db.Close()
+				require.NoError(t, recoverBoth(t.Context(), s.db, s.session))
+				require.NoError(t, s.order(t.Context(), "first"))
+				s.requireBoth("first")
+				// Before TV2, the start time identifies a transaction, and the bubble's clock has not moved.
+				<-time.After(time.Millisecond)
+				test(t, s)
+			}, txntest.TransactionVersion(version))
+		})
+	}
+}
+
+func (s *shop) order(ctx context.Context, order string) error {
+	s.begin(s.session, order)
+	return bothOrNeither(ctx, s.db, s.session, order)
+}
+
+func (s *shop) restart() error {
+	require.NoError(s.t, s.session.Close(s.t.Context()))
+	s.session = s.newSession("shop")
+	return recoverBoth(s.timeout(30*time.Second), s.db, s.session)
+}
+
+func (s *shop) requireBoth(orders ...string) {
+	s.t.Helper()
+	s.requireOpen()
+	s.requireCommitted("orders", orders...)
+	require.Equal(s.t, orders, s.fake.orders)
+}
+
+func (s *shop) dropEndTxn() *txntest.Injection {
+	return s.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+}
+
+func TestDatabaseErrorBeforeCommitAborts(t *testing.T) {
+	for _, step := range []string{"BEGIN", "INSERT", "UPDATE"} {
+		t.Run(step, func(t *testing.T) {
+			withShop(t, func(t *testing.T, s *shop) {
+				s.fake.failAt = step
+				err := s.order(t.Context(), "second")
+				require.ErrorIs(t, err, errDatabase)
+				require.NotErrorIs(t, err, errNeedsRecovery)
+				s.requireBoth("first")
+				require.NoError(t, s.order(t.Context(), "second"), "the session is reusable")
+				s.requireBoth("first", "second")
+			})
+		})
+	}
+}
+
+func TestFailedPrepareAborts(t *testing.T) {
+	withShop(t, func(t *testing.T, s *shop) {
+		s.begin(s.session, "second").Produce(t.Context(), &kgo.Record{Value: make([]byte, 2<<20)}, nil)
+		require.ErrorIs(t, bothOrNeither(t.Context(), s.db, s.session, "second"), kerr.MessageTooLarge)
+		s.requireBoth("first")
+		require.NoError(t, s.restart(), "the stored commit is recognized after a later abort")
+		s.requireBoth("first")
+	})
+}
+
+func TestExpiredContextStillAborts(t *testing.T) {
+	withShop(t, func(t *testing.T, s *shop) {
+		require.ErrorIs(t, s.order(s.timeout(0), "second"), context.DeadlineExceeded)
+		s.requireBoth("first")
+	})
+}
+
+func TestAmbiguousDatabaseCommitIsLeftToRecovery(t *testing.T) {
+	for step, want := range map[string][]string{
+		"COMMIT":          {"first"},
+		"COMMIT response": {"first", "second"},
+	} {
+		t.Run(step, func(t *testing.T) {
+			withShop(t, func(t *testing.T, s *shop) {
+				s.fake.failAt = step
+				require.ErrorIs(t, s.order(t.Context(), "second"), errNeedsRecovery)
+				s.requireOpen("shop")
+				require.NoError(t, s.restart())
+				s.requireBoth(want...)
+				require.Nil(t, s.fake.prepared)
+			})
+		})
+	}
+}
+
+func TestFailedKafkaCommitIsLeftToRecovery(t *testing.T) {
+	withShop(t, func(t *testing.T, s *shop) {
+		outage := s.dropEndTxn()
+		require.ErrorIs(t, s.order(s.timeout(time.Second), "second"), errNeedsRecovery)
+		s.requireOpen("shop")
+		outage.Remove()
+		require.NoError(t, s.restart())
+		s.requireBoth("first", "second")
+	})
+}
+
+func TestFailedAbortIsLeftToRecovery(t *testing.T) {
+	withShop(t, func(t *testing.T, s *shop) {
+		outage := s.dropEndTxn()
+		s.fake.failAt = "INSERT"
+		require.ErrorIs(t, s.order(t.Context(), "second"), errNeedsRecovery)
+		s.requireOpen("shop")
+		outage.Remove()
+		require.NoError(t, s.restart())
+		s.requireBoth("first")
+	})
+}
+
+func TestRecoveryAfterTheTimeoutReportsTheLoss(t *testing.T) {
+	withShop(t, func(t *testing.T, s *shop) {
+		s.fake.failAt = "COMMIT response"
+		require.ErrorIs(t, s.order(t.Context(), "second"), errNeedsRecovery)
+		s.cluster.Advance(2 * time.Minute)
+		err := s.restart()
+		require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+		s.requireCommitted("orders", "first")
+	})
+}
