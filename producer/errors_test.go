@@ -82,7 +82,7 @@ func TestErrorOfARecordWhosePartitionIsRejected(t *testing.T) {
 	require.NoError(t, p.Begin(t.Context()))
 	cluster.Inject(txntest.Fault{Key: int16(kmsg.AddPartitionsToTxn), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.TopicAuthorizationFailed.Code})
 	const why = `add partitions: partition 0 of topic "t": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; ` +
-		"the session is abortable_error and takes Initialize, Abort, Outcome, Close"
+		"the session is abortable_error; allowed calls: Initialize, Abort, Outcome, Close"
 	err = p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr()
 	require.EqualError(t, err, "txnsession: produce: the transaction of orders-0 is not committed: dropped, because the transaction has failed: "+why)
 	require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err))

@@ -7,7 +7,7 @@ import (
 	"github.com/ktxn/ktxn/internal/link"
 )
 
-// attachments are what other packages of the module keep with a session.
+// attachments holds the per-session state of other packages in this module.
 type attachments struct {
 	once   sync.Once
 	writer any // shared by the session's producers
@@ -35,7 +35,7 @@ func init() {
 	}
 }
 
-// closeProducer closes the producer that producer.For has made, if there is one.
+// closeProducer closes the producer that producer.For created, if there is one.
 func (s *Session) closeProducer(ctx context.Context) error {
 	s.mu.Lock()
 	p := s.attached.producer

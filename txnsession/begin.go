@@ -9,10 +9,10 @@ import (
 
 // Begin opens a transaction. Legal in StateReady.
 //
-// It usually does no I/O, because the coordinator learns of the transaction
-// with its first work. Below transaction.version 2, Begin asks for the current
-// version first. If that has changed, or a request of an earlier transaction
-// may still be under way, Begin initialises the session. It can then fail like
+// It usually does no I/O, because the coordinator learns of the transaction with
+// its first work. Before transaction version 2 (TV2), Begin queries the current
+// version first. If that has changed, or a request of an earlier transaction may
+// still be in flight, Begin reinitializes the session. It can then fail like
 // Initialize and leave the session in StateUninitialized.
 func (s *Session) Begin(ctx context.Context) error {
 	const op = "begin"
@@ -23,14 +23,14 @@ func (s *Session) Begin(ctx context.Context) error {
 	ctx = s.bound(ctx)
 
 	s.mu.Lock()
-	oldRules := s.rules < 2
+	preTV2 := s.txnVersion < 2
 	s.mu.Unlock()
-	version, err := s.tc.TransactionVersion(ctx, s.id, oldRules)
+	version, err := s.tc.TransactionVersion(ctx, s.id, preTV2)
 	if err != nil {
 		return s.fail(op, isNeverSent, false, err)
 	}
 	s.mu.Lock()
-	mustInit := s.mustInit || (version < 2) != oldRules || s.ident.epoch > lastEpoch
+	mustInit := s.mustInit || (version < 2) != preTV2 || s.ident.epoch > lastEpoch
 	s.mu.Unlock()
 	if mustInit {
 		if err := s.initialize(ctx, op, false, nil); err != nil {
@@ -39,11 +39,11 @@ func (s *Session) Begin(ctx context.Context) error {
 	}
 
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if s.state != StateReady || s.closeBegun {
 		return s.stateErrorLocked(op)
 	}
-	t := s.newTransaction(s.ident, s.rules)
+	t := s.newTransaction(s.ident, s.txnVersion)
 	s.txn = t
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked(t)
@@ -51,16 +51,16 @@ func (s *Session) Begin(ctx context.Context) error {
 	return nil
 }
 
-// watchMarkersLocked has the first work of t wait for the markers of the last transaction.
-// Begin calls it, not the Commit before: a session that commits only once sends no more
-// than its EndTxn. s.mu is held.
+// watchMarkersLocked makes the first work of t wait for the previous transaction's
+// markers. It is called by Begin rather than Commit so that a session that commits only
+// once sends nothing after EndTxn. s.mu is held.
 func (s *Session) watchMarkersLocked(t *transaction) {
-	if t.newRules() || s.markers.SharesDescribe() {
+	if t.tv2() || s.markers.SharesDescribe() {
 		s.markers.WatchIfRecent()
 		return
 	}
-	// Under the old rules AddPartitionsToTxn is refused at once while markers are missing.
-	// To repeat it is cheaper than a question that nobody shares.
+	// Before TV2, AddPartitionsToTxn fails immediately while markers are pending.
+	// Retrying it is cheaper than a DescribeTransactions request for this session alone.
 	s.markers.Drop()
 }
 

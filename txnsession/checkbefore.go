@@ -11,7 +11,7 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// checkBeforeEnd finds out whether an EndTxn could hit another transaction than t, or
+// checkBeforeEnd checks whether an EndTxn could end a transaction other than t, or
 // whether t has ended already. It returns nil if the EndTxn may be sent.
 func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit bool) *reply {
 	if s.kind.Resumed {
@@ -25,8 +25,8 @@ func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit boo
 	return s.checkAbort(ctx, t)
 }
 
-// checkResumed finds out which rules apply to a resumed session, and whether they let its
-// EndTxn name one transaction.
+// checkResumed determines the transaction version of a resumed session and checks that
+// its EndTxn identifies a single transaction.
 func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	s.mu.Lock()
 	checked := t.checked
@@ -43,8 +43,8 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	case version >= 2 && cluster < 2:
 		return &reply{err: fmt.Errorf("%w: the transaction ran under version %d, the cluster now has %d", ErrTransactionVersion, version, cluster)}
 	case version < 2 && t.stored.StartMillis != 0:
-		return s.checkStart(ctx, t) // again before each attempt: it may be another one by then
-	case version < 2 && !s.cfg.resumeOldRules:
+		return s.checkStart(ctx, t) // before every attempt, since a later transaction may be open by then
+	case version < 2 && !s.cfg.resumePreTV2:
 		return &reply{err: fmt.Errorf("%w: below 2 every transaction has the same epoch, so a later one could be ended instead; resume from a PreparedTxn, or use AllowResumeOldRules", ErrTransactionVersion)}
 	}
 	s.mu.Lock()
@@ -53,13 +53,13 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	return nil
 }
 
-// checkAbort looks, before a prepared transaction is aborted, whether another process has
-// committed it by an EndTxn of the old rules. That leaves the epoch as it was, so the
-// coordinator would take the abort for one of a transaction without work, and answer that
-// it is done.
+// checkAbort checks, before a prepared transaction is aborted, whether another process
+// committed it with a pre-TV2 EndTxn. Such a commit does not bump the epoch, so the
+// coordinator would treat our request as the abort of an empty transaction and report
+// success.
 func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 	s.mu.Lock()
-	check := t.prepared && t.newRules()
+	check := t.prepared && t.tv2()
 	s.mu.Unlock()
 	if !check {
 		return nil
@@ -69,17 +69,17 @@ func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 	case err != nil:
 		return &reply{err: err}
 	case found.Verdict == Committed:
-		return &reply{answer: answerNotNeeded, found: found}
+		return &reply{result: resultNotNeeded, found: found}
 	}
 	return nil
 }
 
-// checkStart compares the transaction that is open under the id with the one that was
+// checkStart compares the transaction that is open under the ID with the one that was
 // prepared, by their start times.
 func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 	before := s.viewOf(t)
 	var st txnState
-	// Any node is believed that it is open: one that was replaced cannot end it.
+	// Trust any node that reports it open: a stale coordinator cannot end it.
 	for _, confirmed := range []bool{false, true} {
 		node := transport.TxnCoordinator(s.id)
 		if confirmed {
@@ -102,7 +102,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 			return &reply{err: err}
 		}
 		if same {
-			s.noteRegistered(t, res)
+			s.recordRegistered(t, res)
 			return nil
 		}
 	}
@@ -115,23 +115,23 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 			found.Outcome = marked
 		}
 	}
-	r := &reply{answer: answerNotNeeded, found: found}
+	r := &reply{result: resultNotNeeded, found: found}
 	switch found.Verdict {
 	case Aborted:
 		r.err = errors.New("the transaction had already been aborted")
 	case Committed:
 	default:
-		// It is not open any more, so it has an outcome; nobody can tell which.
-		r.err = fmt.Errorf("%w: the open transaction of this id is not the prepared one", ErrTransactionVersion)
+		// It is no longer open, so it has an outcome, but there is no evidence of which.
+		r.err = fmt.Errorf("%w: the open transaction of this ID is not the prepared one", ErrTransactionVersion)
 	}
 	return r
 }
 
-// isOpen reports whether st shows the prepared transaction, and shows it open. Two
-// transactions can have started in the same millisecond: the partitions tell them apart,
-// and the leader of the witness's knows the first offset of the one that is open. Where
-// that cannot be asked (no witness, no right to see the topic or to read it, an old
-// broker) the start time has to do.
+// isOpen reports whether st describes the prepared transaction as open. Two transactions
+// can start in the same millisecond, so it also checks the partitions and queries the
+// witness's leader for the first offset of the open transaction. If that is not possible
+// (no witness, no DESCRIBE or READ ACL on the topic, an old broker), it relies on the
+// start time.
 func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
 	w := s.viewOf(t).witness
 	switch {
@@ -146,7 +146,7 @@ func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool
 	}
 	visible := info.Err == nil && int(w.Partition) < len(info.Partitions) && w.Partition >= 0
 	if !visible {
-		return true, nil // the topic is gone, or the coordinator's answer leaves it out
+		return true, nil // the topic was deleted, or the coordinator's response omits it
 	}
 	if !hasPartition(st, w) {
 		return false, nil

@@ -11,27 +11,27 @@ import (
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
-var errClaimsTwoPhase = errors.New("a session with TwoPhaseCommit has transactions without a time limit, and others would wait without end for the records of a member that has died")
+var errClaimsTwoPhase = errors.New("transactions of a TwoPhaseCommit session never time out, so other members would wait forever for the records of a crashed member")
 
-// addClaims makes records of a share group part of t whose acknowledgements follow after the
-// commit. Until then a claim log has them: the participants write and judge their claim.
+// addClaims adds share group records to t that are acknowledged after the commit. Until
+// then the claim log tracks them: the participants write and validate their claim.
 func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) error {
-	refuse := func(why error) error {
+	reject := func(why error) error {
 		return s.fail(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Rejected, why))
 	}
 	switch {
-	case !t.newRules():
-		return refuse(shareack.ErrClaimsNeedTV2)
+	case !t.tv2():
+		return reject(shareack.ErrClaimsNeedTV2)
 	case s.cfg.twoPhase:
-		return refuse(errClaimsTwoPhase)
+		return reject(errClaimsTwoPhase)
 	}
 	s.limitTimeout(acks.Claims.Lock)
 	return s.beginShareAcks(t, p, acks)
 }
 
-// limitTimeout has the session's next transactions end no later than the lock of a record. If
-// this process dies after it has written a claim, other members wait for that transaction to
-// time out.
+// limitTimeout caps the timeout of future transactions at the record lock duration. If
+// this process dies after it has written a claim, other members wait for that transaction
+// to time out.
 func (s *Session) limitTimeout(lock time.Duration) {
 	s.mu.Lock()
 	long := s.timeoutLocked() > lock && lock > 0
@@ -42,7 +42,7 @@ func (s *Session) limitTimeout(lock time.Duration) {
 	}
 	s.mu.Unlock()
 	if warn {
-		s.tc.Logger().Log(kgo.LogLevelWarn, "TransactionTimeout is longer than the lock of the share group's records; if this process dies, others may wait that long for its records",
+		s.tc.Logger().Log(kgo.LogLevelWarn, "TransactionTimeout is longer than the lock duration of the share group; if this process dies, others may wait that long for its records",
 			"transactional_id", s.id, "transaction_timeout", s.cfg.txnTimeout, "lock", lock)
 	}
 }

@@ -10,28 +10,28 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// closeGrace is how long Close still waits when its context has ended: what takes no
-// time is done also where it had ended before.
+// closeGrace is how long Close waits after its context is done, so that steps that do not
+// block complete even if it was already canceled.
 const closeGrace = 100 * time.Millisecond
 
-// Close ends the session and frees its resources. It tries once to abort an
-// open transaction. If the transaction is prepared or resumed, or its end is
-// unresolved, Close sends nothing and leaves it as it is. Calls in progress
-// fail with [ErrClosed]. Legal in every state. Close is idempotent, and every
-// call waits for the first to finish.
+// Close closes the session and frees its resources. It tries once to abort an
+// open transaction. If the transaction is prepared or resumed, or its commit or
+// abort is unresolved, Close sends nothing and leaves it as it is. Calls in
+// progress fail with [ErrClosed]. Legal in every state. Close is idempotent, and
+// every call waits for the first to finish.
 //
-// ctx limits the wait, which is at most 10 s. If ctx has ended before the call,
-// Close still has 2 s for its abort, so that a deferred Close(ctx) works after
-// SIGTERM has ended ctx. An error means that the abort failed (the coordinator
-// aborts the transaction when it times out) or that the wait was cut short. The
-// session is closed in any case.
+// ctx limits the wait, which is at most 10 s. If ctx is already done, Close still
+// has 2 s for its abort, so that a deferred Close(ctx) works after SIGTERM has
+// canceled ctx. An error means that the abort failed (the coordinator aborts the
+// transaction when it times out) or that the wait was interrupted. The session is
+// closed in any case.
 func (s *Session) Close(ctx context.Context) error {
 	ctx, cancel := closing.Context(ctx)
 	defer cancel()
 	return s.closeWithin(ctx)
 }
 
-// closeWithin is Close with no other time limit than that of ctx.
+// closeWithin is Close with ctx as its only time limit.
 func (s *Session) closeWithin(ctx context.Context) error {
 	const op = "close"
 	s.mu.Lock()
@@ -47,8 +47,8 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	defer close(s.closed)
 	s.beginClosing(ErrClosed)
 
-	// Beside us: a participant's Discard may ignore its context. The session is then
-	// closed under it.
+	// Abort in a goroutine, because a participant's Discard may ignore its context. The
+	// session is then closed while Discard is still running.
 	var abortErr error
 	tried := make(chan struct{})
 	s.work.Go(func() {
@@ -65,9 +65,9 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	s.setState(statemachine.Close, nil)
 	s.mu.Unlock()
 	aborted := err
-	s.work.Go(func() { // beside us: a hook or a Settle may take its time
+	s.work.Go(func() { // a hook or Settle may block
 		s.mu.Lock()
-		s.unlockAndTell()
+		s.unlockAndNotify()
 		if t != nil {
 			s.recordOutcome(t, Outcome{s.verdictAtClose(t, aborted), Evidence{Source: "none", Text: "the session was closed"}}, ErrClosed)
 		}
@@ -87,7 +87,7 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	return nil
 }
 
-// awaitClose waits for done, but hardly longer than ctx allows.
+// awaitClose waits for done, until closeGrace after ctx is done.
 func awaitClose(ctx context.Context, done <-chan struct{}) error {
 	select {
 	case <-done:
@@ -102,8 +102,8 @@ func awaitClose(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
-// abortOpen tries once to abort the transaction that is open, when the call that moves
-// the session has ended.
+// abortOpen waits for the running state-changing call, then tries once to abort the open
+// transaction.
 func (s *Session) abortOpen(ctx context.Context) error {
 	select {
 	case s.op <- struct{}{}:
@@ -133,16 +133,16 @@ func (s *Session) abortOpen(ctx context.Context) error {
 	case StateUninitialized:
 		if t.worked && t.ending < committing && !t.prepared {
 			s.mu.Unlock()
-			return s.abortGivenUp(ctx, t)
+			return s.abortAfterFailedInit(ctx, t)
 		}
 	}
 	s.mu.Unlock()
 	return nil
 }
 
-// abortGivenUp aborts a transaction that an Initialize was to abort and gave up. If that
-// Initialize came through all the same there is nothing left to abort.
-func (s *Session) abortGivenUp(ctx context.Context, t *transaction) error {
+// abortAfterFailedInit aborts a transaction that a failed Initialize should have
+// aborted. If its InitProducerId was applied anyway, there is nothing left to abort.
+func (s *Session) abortAfterFailedInit(ctx context.Context, t *transaction) error {
 	res, _, err := s.sendEnd(ctx, "close", t, false, nil)
 	switch {
 	case err != nil:
@@ -153,9 +153,8 @@ func (s *Session) abortGivenUp(ctx context.Context, t *transaction) error {
 	return res.Err
 }
 
-// verdictAtClose is what is certain of a transaction that Close leaves, after an abort that
-// failed with err: one that was never prepared and has no commit under way cannot be
-// committed by anybody.
+// verdictAtClose returns what is certain about t after Close's abort returned err. A
+// transaction that was never prepared and has no commit in flight can never be committed.
 func (s *Session) verdictAtClose(t *transaction, err error) Verdict {
 	s.mu.Lock()
 	defer s.mu.Unlock()

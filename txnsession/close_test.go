@@ -99,7 +99,7 @@ func TestCloseInEveryState(t *testing.T) {
 	}
 }
 
-// underWay starts a call, and returns while its request of a key has no answer. The test ends
+// underWay starts a call, and returns while its request of a key has no response. The test ends
 // after the call.
 func underWay(t *testing.T, k *kit, key kmsg.Key, call func(context.Context) error) {
 	t.Helper()
@@ -113,7 +113,7 @@ func underWay(t *testing.T, k *kit, key kmsg.Key, call func(context.Context) err
 		select {
 		case <-returned:
 		case <-time.After(20 * time.Second):
-			t.Error("a call went on after Close")
+			t.Error("a call continued after Close")
 		}
 	})
 	require.NoError(t, held.WaitHits(k.Ctx(), 1))
@@ -143,14 +143,14 @@ func TestCloseWithEndedContextAborts(t *testing.T) {
 	require.Empty(t, k.committed())
 }
 
-// Neither a broker that does not answer nor a participant that ignores its context holds
-// Close up.
+// Close is not blocked by an unresponsive broker or a participant that ignores its
+// context.
 func TestCloseIsBounded(t *testing.T) {
-	goOn := make(chan struct{})
+	proceed := make(chan struct{})
 	for name, hang := range map[string]func(*kit, *rawWriter){
 		"broker":  func(k *kit, _ *rawWriter) { k.Net.BlackholeAll() },
-		"discard": func(_ *kit, w *rawWriter) { w.discard = func(context.Context) error { <-goOn; return nil } },
-		"settle":  func(_ *kit, w *rawWriter) { w.settle = func(txnsession.Verdict) { <-goOn } },
+		"discard": func(_ *kit, w *rawWriter) { w.discard = func(context.Context) error { <-proceed; return nil } },
+		"settle":  func(_ *kit, w *rawWriter) { w.settle = func(txnsession.Verdict) { <-proceed } },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -166,11 +166,11 @@ func TestCloseIsBounded(t *testing.T) {
 			}
 		})
 	}
-	t.Cleanup(func() { close(goOn) })
+	t.Cleanup(func() { close(proceed) })
 }
 
 // A call that Close interrupts says so.
-func TestCloseEndsCalls(t *testing.T) {
+func TestCloseInterruptsCalls(t *testing.T) {
 	for name, call := range map[string]func(*kit, *txnsession.Session, *rawWriter) error{
 		"SendOffsets": func(k *kit, s *txnsession.Session, _ *rawWriter) error { return k.sendOffsets(k.Ctx(), s) },
 		"Txn.SendOffsets": func(k *kit, _ *txnsession.Session, w *rawWriter) error {
@@ -186,7 +186,7 @@ func TestCloseEndsCalls(t *testing.T) {
 		"Commit": func(k *kit, s *txnsession.Session, _ *rawWriter) error { return s.Commit(k.Ctx()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := oldKit(t)
+			k := tv0Kit(t)
 			s, w := k.open("id", "r")
 			busy := k.Net.Inject(faultnet.Fault{
 				Key: faultnet.Any, Node: faultnet.Any, Times: forever, Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code,
@@ -215,24 +215,24 @@ func TestNotReusableOnceCloseHasBegun(t *testing.T) {
 	k := newKit(t)
 	s, w := k.open("id", "r")
 	require.True(t, s.Reusable())
-	discarding, goOn := make(chan struct{}), make(chan struct{})
+	discarding, proceed := make(chan struct{}), make(chan struct{})
 	w.discard = func(context.Context) error {
 		close(discarding)
-		<-goOn
+		<-proceed
 		return nil
 	}
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(k.Ctx()) }()
 	<-discarding
 	require.False(t, s.Reusable())
-	close(goOn)
+	close(proceed)
 	require.NoError(t, <-closed)
 	require.False(t, s.Reusable())
 }
 
-// An Initialize that gave up has not aborted the transaction. Close does, or readers would
-// wait until it times out.
-func TestCloseAfterAnInitializeThatGaveUp(t *testing.T) {
+// A failed Initialize has not aborted the transaction. Close does, or readers would wait
+// until it times out.
+func TestCloseAfterAFailedInitialize(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		for name, fault := range map[string]faultnet.Action{"lost": faultnet.CutBefore, "arrived": faultnet.CutAfter} {
 			s, w := k.open(name, "r")

@@ -21,7 +21,7 @@ func TestCloseBesideACommitThatWasSent(t *testing.T) {
 	require.NoError(t, held.WaitHits(k.Ctx(), 1))
 	_ = s.Close(ended())
 	held.Release()
-	if err := <-committed; err != nil { // else the answer was quicker than the end of the wait
+	if err := <-committed; err != nil { // else the response was quicker than the end of the wait
 		require.ErrorIs(t, err, txnsession.ErrClosed)
 		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
 	}
@@ -33,15 +33,15 @@ func TestCloseBesideACommitThatWasSent(t *testing.T) {
 
 // Nor does it call aborted what a Commit may be about to send: a participant would have the
 // work done again.
-func TestCloseBesideTheLastLook(t *testing.T) {
+func TestCloseDuringThePreCommitCheck(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r")
-		looking, goOn := make(chan struct{}), make(chan struct{})
+		looking, proceed := make(chan struct{}), make(chan struct{})
 		settled := make(chan txnsession.Verdict, 1)
 		_, err := s.Enlist(&part{
 			flush: func(context.Context) error {
 				close(looking)
-				<-goOn // whatever becomes of its context
+				<-proceed // whatever becomes of its context
 				return nil
 			},
 			settle: func(v txnsession.Verdict) { settled <- v },
@@ -52,12 +52,12 @@ func TestCloseBesideTheLastLook(t *testing.T) {
 		<-looking
 		require.ErrorIs(t, s.Close(ended()), context.Canceled)
 		require.Equal(t, txnsession.Unknown, <-settled)
-		close(goOn)
+		close(proceed)
 		require.Error(t, <-committed)
 	})
 }
 
-// What Close has called aborted is not committed afterwards by a Commit that had begun.
+// What Close has called aborted is not committed afterward by a Commit that had begun.
 func TestNoCommitIsSentAfterClose(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		for range 20 { // the end of the Commit's context races with it
@@ -69,7 +69,7 @@ func TestNoCommitIsSentAfterClose(t *testing.T) {
 			<-held.at
 			require.ErrorIs(t, s.Close(ended()), context.Canceled)
 			require.Equal(t, []txnsession.Verdict{txnsession.Aborted}, w.settled)
-			close(held.goOn)
+			close(held.proceed)
 			err := <-committed
 			require.ErrorIs(t, err, txnsession.ErrClosed)
 			require.True(t, txnsession.NeverSent(err), "%v", err)

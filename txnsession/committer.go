@@ -12,10 +12,10 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Committer ends many prepared transactions at once (use case 4.1 of KIP-1310).
-// It looks up coordinators in batches, spreads the requests over the
-// netclient's lanes, and sends one EndTxn for each transaction. It needs no
-// producer, keeps no state, and is safe for concurrent use.
+// Committer ends many prepared transactions concurrently (use case 4.1 of KIP-1310). It
+// looks up coordinators in batches, spreads the requests over the netclient's lanes, and
+// sends one EndTxn for each transaction. It needs no producer, keeps no state, and is
+// safe for concurrent use.
 type Committer struct {
 	nc  *netclient.Client
 	tc  *transport.Client
@@ -41,10 +41,10 @@ func MaxInFlight(n int) CommitterOpt {
 	return committerOpt{func(c *committerConfig) { c.inFlight = n }}
 }
 
-// OnProgress sets a function that is called after each transaction. done is the
-// number of transactions so far, and failed is how many of them did not end as
-// asked: committed by Commit and CommitSeq, aborted by AbortLeftovers. Calls
-// never overlap, and the committer waits for them: fn must be fast.
+// OnProgress sets a function that is called after each transaction. done is the number of
+// transactions so far, and failed is how many of them did not end as requested: committed
+// by Commit and CommitSeq, aborted by AbortLeftovers. Calls never overlap, and the
+// committer waits for them: fn must be fast.
 func OnProgress(fn func(done, failed int)) CommitterOpt {
 	return committerOpt{func(c *committerConfig) { c.progress = fn }}
 }
@@ -88,8 +88,8 @@ type CommitStatus uint8
 
 // The statuses.
 const (
-	// WasCommitted: committed, by this call or an earlier one. The
-	// coordinator gives both the same answer.
+	// WasCommitted: committed, by this call or an earlier one. The coordinator returns
+	// the same response in both cases.
 	WasCommitted CommitStatus = iota + 1
 	// WasAborted: the transaction is certainly not committed and never will
 	// be.
@@ -114,15 +114,15 @@ type CommitResult struct {
 	Txn     PreparedTxn
 	Status  CommitStatus
 	Outcome Outcome
-	Err     error // nil if it ended as asked
+	Err     error // nil if it ended as requested
 }
 
 // CommitResults are the results of Commit or AbortLeftovers, in the order of
 // the transactions.
 type CommitResults []CommitResult
 
-// FirstErr returns the first error. It is nil if every transaction ended as
-// asked: committed by Commit, aborted by AbortLeftovers.
+// FirstErr returns the first error. It is nil if every transaction ended as requested:
+// committed by Commit, aborted by AbortLeftovers.
 func (rs CommitResults) FirstErr() error {
 	for _, r := range rs {
 		if r.Err != nil {
@@ -132,9 +132,9 @@ func (rs CommitResults) FirstErr() error {
 	return nil
 }
 
-// Commit commits the transactions and returns their results in the same order.
-// A transaction that is listed twice is committed once and reported twice. Once
-// ctx has ended, the rest is NotTried.
+// Commit commits the transactions and returns their results in the same order. A
+// transaction that is listed twice is committed once and reported twice. Once ctx is
+// done, the remaining transactions are NotTried.
 func (c *Committer) Commit(ctx context.Context, txns []PreparedTxn) CommitResults {
 	ids := make([]string, 0, len(txns))
 	for _, p := range txns {
@@ -170,9 +170,8 @@ func (c *Committer) Commit(ctx context.Context, txns []PreparedTxn) CommitResult
 	return results
 }
 
-// lookUp asks for all coordinators in a few requests. What it does not learn is
-// looked up again, transaction by transaction, so that one id that nobody may
-// see holds up no other.
+// lookUp finds all coordinators in a few batched requests. Failed lookups are retried per
+// transaction, so one unauthorized ID does not delay the others.
 func (c *Committer) lookUp(ctx context.Context, ids []string) {
 	const bound = 5 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, bound)
@@ -182,14 +181,14 @@ func (c *Committer) lookUp(ctx context.Context, ids []string) {
 	}
 }
 
-// CommitSeq commits the transactions of a sequence and yields each result when
-// it is ready. One goroutine reads the sequence as results are taken, and at
-// most MaxInFlight transactions are held at a time. Once ctx has ended, the
-// remaining transactions are NotTried.
+// CommitSeq commits the transactions of a sequence and yields each result when it
+// is ready. One goroutine reads the sequence as results are taken, and at most
+// MaxInFlight transactions are held at a time. Once ctx is done, the remaining
+// transactions are NotTried.
 //
 // Breaking out of the loop cancels the transactions in flight and drops their
-// results. The loop then waits until txns yields once more or ends, so a
-// sequence that can block needs its own way to end.
+// results. The loop then waits until txns yields once more or returns, so a
+// sequence that can block needs its own cancellation.
 func (c *Committer) CommitSeq(ctx context.Context, txns iter.Seq[PreparedTxn]) iter.Seq[CommitResult] {
 	indexed := func(yield func(int, PreparedTxn) bool) {
 		i := 0
@@ -211,12 +210,12 @@ func (c *Committer) CommitSeq(ctx context.Context, txns iter.Seq[PreparedTxn]) i
 	}
 }
 
-// counter returns a function that tells OnProgress of one more result.
-func (c *Committer) counter(asked CommitStatus) func(CommitStatus) {
+// counter returns a function that reports one more result to OnProgress.
+func (c *Committer) counter(requested CommitStatus) func(CommitStatus) {
 	done, failed := 0, 0
 	return func(got CommitStatus) {
 		done++
-		if got != asked {
+		if got != requested {
 			failed++
 		}
 		if c.cfg.progress != nil {
@@ -230,7 +229,7 @@ type indexedResult struct {
 	index int
 }
 
-// run ends the transactions of a sequence, commit or abort.
+// run commits or aborts the transactions of a sequence.
 func (c *Committer) run(ctx context.Context, txns iter.Seq2[int, PreparedTxn], commit bool) iter.Seq[indexedResult] {
 	return func(yield func(indexedResult) bool) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -255,7 +254,7 @@ func (c *Committer) run(ctx context.Context, txns iter.Seq2[int, PreparedTxn], c
 			defer close(jobs)
 			started := 0
 			for i, p := range txns {
-				// Workers are started as there is work for them.
+				// Workers are started on demand.
 				if started < c.cfg.inFlight {
 					started++
 					workers.Go(func() {
@@ -326,7 +325,7 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit bool) CommitR
 	return r
 }
 
-// known returns what is known of the last transaction without asking.
+// known returns the recorded outcome of the last transaction, without I/O.
 func (s *Session) known() Outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -72,7 +72,7 @@ func TestCommitterCommitsMany(t *testing.T) {
 	})
 }
 
-// forID returns a condition for requests that name a transactional id.
+// forID returns a condition for requests that name a transactional ID.
 func forID(id string) func(faultnet.Request) bool {
 	return func(r faultnet.Request) bool {
 		req, err := r.Decode()
@@ -114,7 +114,7 @@ func TestCommitterResults(t *testing.T) {
 	})
 }
 
-func TestCommitterEndsWithItsContext(t *testing.T) {
+func TestCommitterStopsWhenCanceled(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		txns := k.manyPrepared(20)
 		held := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Delay, Times: forever, Skip: 5})

@@ -61,7 +61,8 @@ func TestCallsFromManyGoroutines(t *testing.T) {
 	})
 }
 
-// A Commit beside a running one joins it. If the first one's context ends, the second goes on.
+// A concurrent Commit joins the running one. If the first one's context is canceled, the second
+// continues.
 func TestCommitJoinsARunningOne(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r")
@@ -80,8 +81,8 @@ func TestCommitJoinsARunningOne(t *testing.T) {
 	})
 }
 
-// preparing has a session begin a Prepare that goes on until stop is called, and then fails.
-// Commit neither joins such a call nor is refused beside it.
+// preparing starts a Prepare that blocks until stop is called and then fails. A
+// concurrent Commit neither joins it nor is rejected.
 func (k *kit) preparing(s *txnsession.Session, w *rawWriter) (stop func()) {
 	flushing := make(chan struct{})
 	w.flush = interrupted(func() { close(flushing) })
@@ -98,8 +99,7 @@ func (k *kit) preparing(s *txnsession.Session, w *rawWriter) (stop func()) {
 	}
 }
 
-// Two Commits that begin before either can move the session are both told that the
-// transaction is committed.
+// Two Commits that begin before either gets the slot both report success.
 func TestCommitsThatWaitTogether(t *testing.T) {
 	k := newKit(t)
 	s, w := k.open("id", "r")
@@ -172,7 +172,7 @@ func TestCommitThatWaitsBehindAnAbort(t *testing.T) {
 
 // A Commit that waits while Initialize finds out what became of the one before returns what
 // that has found.
-func TestCommitBesideInitialize(t *testing.T) {
+func TestCommitDuringInitialize(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault faultnet.Action
 		want  func(error) bool
@@ -184,12 +184,12 @@ func TestCommitBesideInitialize(t *testing.T) {
 			k := newKit(t)
 			s, _ := k.open("id", "r")
 			k.leaveUnresolved(s, c.fault)
-			asked := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
+			requested := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
 			initialized := make(chan error, 1)
 			go func() { initialized <- s.Initialize(k.Ctx()) }()
-			require.NoError(t, asked.WaitHits(k.Ctx(), 1))
+			require.NoError(t, requested.WaitHits(k.Ctx(), 1))
 			committed := queue(k.Ctx(), s.Commit)
-			asked.Release()
+			requested.Release()
 			require.NoError(t, <-initialized)
 			err := <-committed
 			require.True(t, c.want(err), "%v", err)
@@ -199,21 +199,21 @@ func TestCommitBesideInitialize(t *testing.T) {
 }
 
 // Outcome may be called while another goroutine prepares or commits.
-func TestOutcomeBesideOtherCalls(t *testing.T) {
+func TestOutcomeDuringOtherCalls(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		beside := func(s *txnsession.Session, call func()) {
 			ctx, cancel := context.WithCancel(k.Ctx())
-			asked := k.Requests(kmsg.DescribeTransactions)
-			var asking sync.WaitGroup
-			asking.Go(func() {
+			requested := k.Requests(kmsg.DescribeTransactions)
+			var querying sync.WaitGroup
+			querying.Go(func() {
 				for ctx.Err() == nil {
 					_, _ = s.Outcome(ctx)
 				}
 			})
-			require.Eventually(t, func() bool { return k.Requests(kmsg.DescribeTransactions) > asked+2 }, time.Minute, time.Millisecond, "Outcome asks")
+			require.Eventually(t, func() bool { return k.Requests(kmsg.DescribeTransactions) > requested+2 }, time.Minute, time.Millisecond, "Outcome queries the coordinator")
 			call()
 			cancel()
-			asking.Wait()
+			querying.Wait()
 		}
 		s, _ := k.open("id", "r")
 		var p txnsession.PreparedTxn

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// GroupMetadata identifies a member of a consumer group, so that the broker refuses
+// GroupMetadata identifies a member of a consumer group, so that the broker rejects
 // offsets of a member that no longer owns the partitions (KIP-447). It changes with
 // each rebalance, and belongs to the records that were polled under it: see
 // [PolledBy].
@@ -20,18 +20,18 @@ type GroupMetadata struct {
 	Generation int32
 	InstanceID *string
 
-	consumer *kgo.Client // nil if the metadata isn't GroupOf's
-	refused  error       // why SendOffsets must not use the metadata
+	consumer *kgo.Client // nil unless the metadata came from GroupOf
+	rejected error       // why SendOffsets must not use the metadata
 }
 
-// GroupOf returns the metadata of the group that cl consumes in, as it is now. If cl
-// is nil or currently not a member, SendOffsets refuses the result.
+// GroupOf returns the current metadata of cl's consumer group. If cl is nil or currently
+// not a member, SendOffsets rejects the result.
 //
-// Use [PolledBy], which reads it with the poll. After a rebalance GroupOf returns the
-// new generation, and the broker accepts it also for records of partitions that
-// another member has by now. So call GroupOf yourself only while no rebalance can
-// happen: between the poll and AllowRebalance, on a consumer with BlockRebalanceOnPoll
-// and without a cooperative balancer.
+// Use [PolledBy], which reads it with the poll. After a rebalance GroupOf returns the new
+// generation, and the broker accepts it even for records of partitions that another
+// member now owns. So call GroupOf yourself only while no rebalance can happen: between
+// the poll and AllowRebalance, on a consumer with BlockRebalanceOnPoll and without a
+// cooperative balancer.
 func GroupOf(cl *kgo.Client) GroupMetadata {
 	g := GroupMetadata{consumer: cl}
 	if cl == nil {
@@ -54,29 +54,29 @@ func Unfenced(group string) GroupMetadata { return GroupMetadata{Group: group, G
 
 func (g GroupMetadata) valid() error {
 	switch {
-	case g.refused != nil:
-		return g.refused
+	case g.rejected != nil:
+		return g.rejected
 	case g.Group == "":
 		return errors.New("the consumer group's name is empty")
 	case g.MemberID == "" && g.Generation != -1:
-		return errors.New("the member id is empty: the consumer is currently not a member of its group; use Unfenced to commit without fencing")
+		return errors.New("the member ID is empty: the consumer is currently not a member of its group; use Unfenced to commit without fencing")
 	}
 	return nil
 }
 
 // Errors of SendOffsets for a consumer that it cannot work with.
 var (
-	// ErrAutoCommit is returned if the consumer also commits offsets by itself:
-	// create it with kgo.DisableAutoCommit. Otherwise, after an abort, the group
-	// has offsets of records that were never processed.
-	ErrAutoCommit = errors.New("the consumer also commits offsets by itself, and would skip records after an abort: create it with kgo.DisableAutoCommit")
+	// ErrAutoCommit is returned if the consumer has autocommit enabled: create it with
+	// kgo.DisableAutoCommit. Otherwise, after an abort, the group has offsets of records
+	// that were never processed.
+	ErrAutoCommit = errors.New("the consumer has autocommit enabled and would skip records after an abort: create it with kgo.DisableAutoCommit")
 	// ErrOtherCluster is returned if the consumer and the session are on
 	// different clusters. A transaction cannot span two.
 	ErrOtherCluster = errors.New("the consumer is on another cluster, and a transaction cannot span two")
 )
 
 // checkConsumer returns an error if offsets of cl can't be part of s's transactions. It
-// asks for cl's cluster at the first call.
+// queries cl's cluster ID on the first call.
 func (s *Session) checkConsumer(ctx context.Context, cl *kgo.Client) error {
 	s.mu.Lock()
 	checked := cl == nil || s.consumer == cl
@@ -94,14 +94,14 @@ func (s *Session) checkConsumer(ctx context.Context, cl *kgo.Client) error {
 		return context.Cause(ctx)
 	}
 	if err != nil || resp.ClusterID == nil {
-		return nil //nolint:nilerr // it may be closed, or its cluster has no id: nothing shows a mistake
+		return nil //nolint:nilerr // cl may be closed, or its cluster has no ID: no evidence of a mismatch
 	}
 	ours, err := s.tc.ClusterID(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil:
-		return nil //nolint:nilerr // nothing shows a mistake
+		return nil //nolint:nilerr // no evidence of a mismatch
 	case ours != *resp.ClusterID:
 		return fmt.Errorf("%w: its cluster is %q, the session's %q", ErrOtherCluster, *resp.ClusterID, ours)
 	}

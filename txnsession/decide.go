@@ -1,64 +1,64 @@
 package txnsession
 
-// answer is what an attempt to send EndTxn has shown.
-type answer uint8
+// endResult classifies the result of one EndTxn attempt.
+type endResult uint8
 
 const (
-	// No answer says anything of the transaction: none came, ctx ended, or the broker
-	// answered that it cannot tell now.
-	answerNone answer = iota
-	// The coordinator has committed or aborted as it was asked to.
-	answerDone
-	// The same answer, but from a node that perhaps repeats the one to the transaction
-	// before: see perhapsFromMemory.
-	answerDoubtful
-	// The coordinator refuses the producer id, the epoch or the transaction's state.
-	answerRefused
+	// Nothing is known about the transaction: there was no response, ctx was canceled, or
+	// the broker returned an inconclusive error.
+	resultInconclusive endResult = iota
+	// The coordinator committed or aborted as requested.
+	resultDone
+	// Success, but from a node that may be replaying its response for the previous
+	// transaction: see mayBeStale.
+	resultInDoubt
+	// The coordinator rejects the producer ID, the epoch or the transaction's state.
+	resultRejected
 	// TRANSACTION_ABORTABLE.
-	answerAbortable
-	// The right to the transactional id is missing.
-	answerDenied
+	resultAbortable
+	// The ACL on the transactional ID is missing.
+	resultDenied
 	// EndTxn was not sent (again), since the transaction was found to have ended.
-	answerNotNeeded
+	resultNotNeeded
 )
 
-func (a answer) String() string {
-	return [...]string{"none", "done", "doubtful", "refused", "abortable", "denied", "not needed"}[a]
+func (a endResult) String() string {
+	return [...]string{"inconclusive", "done", "in doubt", "rejected", "abortable", "denied", "not needed"}[a]
 }
 
-// endFacts are what a session knows of a transaction that a call is to end.
+// endFacts is what a session knows about the transaction it is about to end.
 type endFacts struct {
 	commit     bool // the call is a Commit, not an Abort
 	resumed    bool // the session was resumed: another process is the writer
 	prepared   bool // another process may have committed or aborted it
-	unanswered bool // an EndTxn of this session got no answer, or a doubtful one
+	endInDoubt bool // an EndTxn of this session got no response, or its response is in doubt
 }
 
 // next is what a session does after an attempt to end its transaction.
 type next uint8
 
 const (
-	sendAgain  next = iota // EndTxn once more
-	goOn                   // StateReady; a resumed session is closed
-	mustAbort              // StateAbortableError: the transaction is open and is not committed
-	giveUp                 // StateFatalError
-	unresolved             // the same state, in which the same call may be repeated
+	sendAgain   next = iota // resend EndTxn
+	proceed                 // StateReady; a resumed session is closed
+	mustAbort               // StateAbortableError: the transaction is open and is not committed
+	failSession             // StateFatalError
+	unresolved              // the same state, in which the same call may be repeated
 )
 
 func (n next) String() string {
-	return [...]string{"send again", "go on", "must abort", "give up", "unresolved"}[n]
+	return [...]string{"send again", "proceed", "must abort", "fatal", "unresolved"}[n]
 }
 
 // conclusion is what follows from an attempt to end a transaction.
 type conclusion struct {
 	next    next
-	verdict Verdict // on the transaction; Open while nothing has decided
-	applied bool    // by this very request: its answer names the next identity
+	verdict Verdict // Open while undecided
+	applied bool    // this request ended the transaction; its response has the next identity
 	failed  bool    // the call returns an error
-	fenced  bool    // which says that another session has taken over
+	fenced  bool    // another session has taken over
 }
 
-// flags are what the error of the call says, if it returns one.
+// flags returns the flags of the call's error, if any.
 func (c conclusion) flags(f endFacts) flags {
 	switch {
 	case !c.failed:
@@ -68,37 +68,38 @@ func (c conclusion) flags(f endFacts) flags {
 	case c.next == unresolved:
 		return isUnknown | flagIf(!f.commit && !f.prepared, isNotCommitted)
 	}
-	return flagIf(c.fenced, isFenced) | flagIf(c.next == giveUp, isFatal) |
+	return flagIf(c.fenced, isFenced) | flagIf(c.next == failSession, isFatal) |
 		flagIf(c.verdict == Aborted, isNotCommitted) | flagIf(c.verdict == Unknown, isUnknown)
 }
 
 var (
 	staysUnresolved = conclusion{next: unresolved, verdict: Open, failed: true}
-	commitRefused   = conclusion{next: mustAbort, verdict: Open, failed: true}
+	commitRejected  = conclusion{next: mustAbort, verdict: Open, failed: true}
 )
 
-// decide says what a session concludes from an answer, and from what it has found out
-// since: found is empty for answers that decide by themselves. last is true if EndTxn
-// must not be sent again.
+// decide draws a conclusion from an EndTxn result and the evidence gathered afterward.
+// found is empty if the result needs no evidence. last is true if EndTxn must not be sent
+// again.
 //
-// docs/outcomes.md is rendered from this function. TestDecide checks it in every case.
-func decide(f endFacts, a answer, found finding, last bool) conclusion {
+// docs/reference/outcomes.md is generated from this function. TestDecide checks it in
+// every case.
+func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	wanted := Aborted
 	if f.commit {
 		wanted = Committed
 	}
-	// A refusal does not show what became of a commit that was sent before, by this
-	// session or by another process.
-	maybeCommitted := f.commit && f.unanswered || f.prepared
+	// A rejection says nothing about an earlier commit by this session or another
+	// process.
+	maybeCommitted := f.commit && f.endInDoubt || f.prepared
 
 	switch {
-	case a == answerDone, a == answerDoubtful && (found.Verdict == wanted || found.Verdict == Unknown && found.blind):
-		return conclusion{next: goOn, verdict: wanted, applied: true}
-	case a == answerDenied && f.commit && !maybeCommitted:
-		return commitRefused
-	case a == answerNone, a == answerDenied:
+	case a == resultDone, a == resultInDoubt && (found.Verdict == wanted || found.Verdict == Unknown && found.blind):
+		return conclusion{next: proceed, verdict: wanted, applied: true}
+	case a == resultDenied && f.commit && !maybeCommitted:
+		return commitRejected
+	case a == resultInconclusive, a == resultDenied:
 		return staysUnresolved
-	case found.Verdict == Open && !last && !(f.commit && a == answerAbortable):
+	case found.Verdict == Open && !last && !(f.commit && a == resultAbortable):
 		return conclusion{next: sendAgain, verdict: Open}
 	case found.Verdict == Committed:
 		return decideCommitted(f, a, found.owner)
@@ -106,52 +107,52 @@ func decide(f endFacts, a answer, found finding, last bool) conclusion {
 		return decideAborted(f, found.owner)
 	}
 
-	// Nothing shows how it ended, or it stays open.
+	// The outcome is unknown, or the transaction is still open.
 	switch {
-	case a == answerNotNeeded:
+	case a == resultNotNeeded:
 		return conclusion{next: unresolved, verdict: Unknown, failed: true}
 	case maybeCommitted && found.owner == ownerNobody:
-		return conclusion{next: giveUp, verdict: Unknown, failed: true}
+		return conclusion{next: failSession, verdict: Unknown, failed: true}
 	case maybeCommitted && !(f.commit && found.Verdict == Nothing):
 		return staysUnresolved
 	case found.owner == ownerOther, found.owner == ownerNobody:
-		return conclusion{next: giveUp, verdict: Aborted, failed: true, fenced: found.owner == ownerOther}
+		return conclusion{next: failSession, verdict: Aborted, failed: true, fenced: found.owner == ownerOther}
 	case f.commit && f.resumed:
-		return conclusion{next: goOn, verdict: Aborted, failed: true}
+		return conclusion{next: proceed, verdict: Aborted, failed: true}
 	case f.commit:
-		return commitRefused
+		return commitRejected
 	case found.owner == ownerUs && found.Verdict != Open:
 		// No commit of it was ever sent, and the coordinator has nothing to abort.
-		return conclusion{next: goOn, verdict: Aborted}
+		return conclusion{next: proceed, verdict: Aborted}
 	}
 	return staysUnresolved
 }
 
-// decideCommitted is decide for a transaction that was committed. The session can go on only
-// if it still has the transactional id; a resumed one is done anyway.
-func decideCommitted(f endFacts, a answer, who owner) conclusion {
-	c := conclusion{next: goOn, verdict: Committed, failed: !f.commit}
-	if a == answerNotNeeded {
-		return c // the next Initialize finds out who has the id
+// decideCommitted is decide for a transaction that was committed. The session can continue
+// only if it still owns the transactional ID; a resumed one is done anyway.
+func decideCommitted(f endFacts, a endResult, who owner) conclusion {
+	c := conclusion{next: proceed, verdict: Committed, failed: !f.commit}
+	if a == resultNotNeeded {
+		return c // the next Initialize determines the owner
 	}
 	c.fenced = who == ownerOther
 	if who != ownerUs && !f.resumed {
-		c.next = giveUp
+		c.next = failSession
 	}
 	return c
 }
 
 // decideAborted is decide for a transaction that was aborted: by its coordinator at the
-// timeout, by another process, or by a request of this session that got no answer.
+// timeout, by another process, or by a request of this session that got no response.
 func decideAborted(f endFacts, who owner) conclusion {
 	fenced := who == ownerOther
 	switch {
 	case f.resumed:
-		return conclusion{next: goOn, verdict: Aborted, failed: f.commit, fenced: f.commit && fenced}
+		return conclusion{next: proceed, verdict: Aborted, failed: f.commit, fenced: f.commit && fenced}
 	case fenced, who == ownerNobody:
-		return conclusion{next: giveUp, verdict: Aborted, failed: true, fenced: fenced}
+		return conclusion{next: failSession, verdict: Aborted, failed: true, fenced: fenced}
 	case f.commit:
 		return conclusion{next: mustAbort, verdict: Aborted, failed: true}
 	}
-	return conclusion{next: goOn, verdict: Aborted}
+	return conclusion{next: proceed, verdict: Aborted}
 }

@@ -10,23 +10,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = flag.Bool("update", false, "write docs/outcomes.md instead of comparing it")
+var update = flag.Bool("update", false, "write docs/reference/outcomes.md instead of comparing it")
 
-// answerKinds are all answers; evidence is looked for after those that ask.
-var answerKinds = []struct {
-	answer answer
-	asks   bool
+// endResults lists every EndTxn result and whether evidence is gathered after it.
+var endResults = []struct {
+	result        endResult
+	needsEvidence bool
 }{
-	{answerDone, false},
-	{answerNone, false},
-	{answerDenied, false},
-	{answerRefused, true},
-	{answerAbortable, true},
-	{answerDoubtful, true},
-	{answerNotNeeded, true},
+	{resultDone, false},
+	{resultInconclusive, false},
+	{resultDenied, false},
+	{resultRejected, true},
+	{resultAbortable, true},
+	{resultInDoubt, true},
+	{resultNotNeeded, true},
 }
 
-// findings returns all that can be found out about a transaction and its id.
+// findings returns every possible finding.
 func findings() []finding {
 	found := []finding{{Outcome: Outcome{Verdict: Open}, owner: ownerUs}, {Outcome: Outcome{Verdict: Nothing}, owner: ownerUs}}
 	for _, v := range []Verdict{Committed, Aborted, Unknown} {
@@ -37,13 +37,13 @@ func findings() []finding {
 	return append(found, finding{owner: ownerUnclear, blind: true})
 }
 
-// situations returns all that a session can know before its call.
+// situations returns every possible endFacts.
 func situations() (all []endFacts) {
 	for _, commit := range []bool{true, false} {
-		for _, unanswered := range []bool{false, true} {
-			all = append(all, endFacts{commit: commit, unanswered: unanswered},
-				endFacts{commit: commit, unanswered: unanswered, prepared: true},
-				endFacts{commit: commit, unanswered: unanswered, prepared: true, resumed: true})
+		for _, endInDoubt := range []bool{false, true} {
+			all = append(all, endFacts{commit: commit, endInDoubt: endInDoubt},
+				endFacts{commit: commit, endInDoubt: endInDoubt, prepared: true},
+				endFacts{commit: commit, endInDoubt: endInDoubt, prepared: true, resumed: true})
 		}
 	}
 	return all
@@ -54,21 +54,21 @@ func situations() (all []endFacts) {
 func TestDecide(t *testing.T) {
 	cases := 0
 	for _, f := range situations() {
-		for _, a := range answerKinds {
+		for _, a := range endResults {
 			for _, found := range findings() {
 				for _, last := range []bool{false, true} {
-					if !a.asks {
+					if !a.needsEvidence {
 						found = finding{}
 					}
 					cases++
-					c := decide(f, a.answer, found, last)
+					c := decide(f, a.result, found, last)
 					flags := c.flags(f)
-					at := fmt.Sprintf("%+v, %v, found %v of owner %d, last %v: %+v", f, a.answer, found.Verdict, found.owner, last, c)
+					at := fmt.Sprintf("%+v, %v, found %v of owner %d, last %v: %+v", f, a.result, found.Verdict, found.owner, last, c)
 
 					// Another process or an earlier request may have committed it.
-					maybe := f.prepared || f.commit && f.unanswered
-					proven := found.Verdict == Committed || a.answer == answerDone ||
-						a.answer == answerDoubtful && found.blind // nobody can tell more
+					maybe := f.prepared || f.commit && f.endInDoubt
+					proven := found.Verdict == Committed || a.result == resultDone ||
+						a.result == resultInDoubt && found.blind // no more evidence is available
 					if f.commit && !c.failed && c.next != sendAgain {
 						require.True(t, proven, "nil without a commit: %s", at)
 					}
@@ -80,11 +80,11 @@ func TestDecide(t *testing.T) {
 						require.NotEqual(t, Committed, found.Verdict, "aborted, though it is committed: %s", at)
 					}
 					require.Equal(t, c.fenced, c.fenced && found.owner == ownerOther, "a fence without another owner: %s", at)
-					require.False(t, c.fenced && c.next != giveUp && !f.resumed, "fenced, and goes on: %s", at)
+					require.False(t, c.fenced && c.next != failSession && !f.resumed, "fenced, and continues: %s", at)
 					require.False(t, f.resumed && c.next == mustAbort, "only the writer aborts what it has prepared: %s", at)
-					require.False(t, c.next == sendAgain && (last || found.Verdict != Open), "sent again for ever: %s", at)
-					require.False(t, c.next == unresolved && (found.Verdict == Committed || found.Verdict == Aborted), "known, and not said: %s", at)
-					require.Equal(t, c.next == goOn || c.next == giveUp, c.verdict != Open && c.next != unresolved && c.next != mustAbort, "ended without a verdict: %s", at)
+					require.False(t, c.next == sendAgain && (last || found.Verdict != Open), "sent again forever: %s", at)
+					require.False(t, c.next == unresolved && (found.Verdict == Committed || found.Verdict == Aborted), "known outcome not reported: %s", at)
+					require.Equal(t, c.next == proceed || c.next == failSession, c.verdict != Open && c.next != unresolved && c.next != mustAbort, "ended without a verdict: %s", at)
 				}
 			}
 		}
@@ -92,9 +92,9 @@ func TestDecide(t *testing.T) {
 	require.Greater(t, cases, 2000)
 }
 
-// docs/outcomes.md is what decide does, case by case.
+// docs/reference/outcomes.md must match decide in every case.
 func TestOutcomesPage(t *testing.T) {
-	const path = "../docs/outcomes.md"
+	const path = "../docs/reference/outcomes.md"
 	page := outcomesPage()
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(page), 0o600))
@@ -107,14 +107,14 @@ func TestOutcomesPage(t *testing.T) {
 func outcomesPage() string {
 	var b strings.Builder
 	for _, line := range []string{
-		"# What Commit and Abort return, and when\n\nMost answers to EndTxn decide by themselves. A refusal (INVALID_TXN_STATE, PRODUCER_FENCED, ",
+		"# What Commit and Abort return\n\nMost EndTxn responses are conclusive. A rejection (INVALID_TXN_STATE, PRODUCER_FENCED, ",
 		"INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_NOT_FOUND, TRANSACTION_ABORTABLE) proves only that this one request ",
-		"had no effect. The session then asks the coordinator that other brokers name, and looks for the transaction's marker in a partition, as Outcome ",
+		"had no effect. The session then confirms the coordinator with other brokers, queries it, and searches for the transaction's marker in a partition, as Outcome ",
 		"does. If the transaction is still open, EndTxn is sent again, up to five times (once after TRANSACTION_ABORTABLE).\n\n",
-		"Below `transaction.version` 2, an answer without an error counts only from the node that has registered the transaction. Another one may ",
-		"repeat its answer to the transaction before, so the session looks for the outcome there, too.\n\n",
-		"\"Owner\" is who has the transactional id now: *us*, *another* session, *nobody* (the coordinator has forgotten the id), or *unclear*. ",
-		"An empty cell means that it makes no difference.\n\nThis page is rendered from the function `decide` in txnsession/decide.go.\n\n",
+		"Before transaction version 2 (TV2), a successful response is trusted only from the node that registered the transaction. A stale coordinator may ",
+		"replay its response for the previous transaction, so the session looks up the outcome in that case too.\n\n",
+		"\"Owner\" is the current owner of the transactional ID: *us*, *another* session, *nobody* (the coordinator has forgotten the ID), or *unclear*. ",
+		"An empty cell matches any value.\n\nThis page is generated from the function `decide` in txnsession/decide.go.\n\n",
 	} {
 		b.WriteString(line)
 	}
@@ -123,30 +123,30 @@ func outcomesPage() string {
 		facts endFacts
 	}{
 		{"Commit", endFacts{commit: true}},
-		{"Commit that may have happened before: an earlier one has no answer, or the transaction was prepared", endFacts{commit: true, prepared: true}},
+		{"Commit that may already be applied: an earlier one got no response, or the transaction was prepared", endFacts{commit: true, prepared: true}},
 		{"Commit by a resumed session or a Committer", endFacts{commit: true, prepared: true, resumed: true}},
 		{"Abort", endFacts{}},
 		{"Abort of a prepared transaction", endFacts{prepared: true}},
 		{"Abort by a resumed session or a Committer", endFacts{prepared: true, resumed: true}},
 	} {
-		fmt.Fprintf(&b, "## %s\n\n| EndTxn | found | owner | returns | the session is then |\n|---|---|---|---|---|\n", s.title)
+		fmt.Fprintf(&b, "## %s\n\n| EndTxn | evidence | owner | returns | session state |\n|---|---|---|---|---|\n", s.title)
 		for _, a := range []struct {
-			answer answer
+			result endResult
 			text   string
-		}{{answerDone, "done"}, {answerNone, "no answer that decides"}, {answerDenied, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"}} {
-			fmt.Fprintf(&b, "| %s | | | %s |\n", a.text, resultText(s.facts, decide(s.facts, a.answer, finding{}, true)))
+		}{{resultDone, "success"}, {resultInconclusive, "no conclusive response"}, {resultDenied, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"}} {
+			fmt.Fprintf(&b, "| %s | | | %s |\n", a.text, resultText(s.facts, decide(s.facts, a.result, finding{}, true)))
 		}
-		for _, row := range refusedRows(s.facts) {
-			fmt.Fprintf(&b, "| refused | %s |\n", row)
+		for _, row := range rejectedRows(s.facts) {
+			fmt.Fprintf(&b, "| rejected | %s |\n", row)
 		}
 		b.WriteString("\n")
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// refusedRows says what a refusal leads to: what was found, who the owner is, and the
-// result. Owners that make no difference share a row.
-func refusedRows(f endFacts) (rows []string) {
+// rejectedRows returns the table rows for a rejected EndTxn: evidence, owner and result.
+// Owners with the same result share a row.
+func rejectedRows(f endFacts) (rows []string) {
 	for _, v := range []Verdict{Committed, Aborted, Open, Nothing, Unknown} {
 		var results []string
 		owners := make(map[string][]string)
@@ -154,7 +154,7 @@ func refusedRows(f endFacts) (rows []string) {
 			if found.Verdict != v || found.blind {
 				continue
 			}
-			result := resultText(f, decide(f, answerRefused, found, true))
+			result := resultText(f, decide(f, resultRejected, found, true))
 			if owners[result] == nil {
 				results = append(results, result)
 			}
@@ -165,13 +165,13 @@ func refusedRows(f endFacts) (rows []string) {
 			if len(results) > 1 {
 				who = strings.Join(owners[result], ", ")
 			}
-			rows = append(rows, fmt.Sprintf("%s | %s | %s", [...]string{"nothing", "still open", "committed", "aborted", "never open"}[v], who, result))
+			rows = append(rows, fmt.Sprintf("%s | %s | %s", [...]string{"none", "still open", "committed", "aborted", "never open"}[v], who, result))
 		}
 	}
 	return rows
 }
 
-// resultText is what the call returns, and the session's state afterwards.
+// resultText is what the call returns, and the session's state afterward.
 func resultText(f endFacts, c conclusion) string {
 	returns := "nil"
 	if c.failed {
@@ -183,11 +183,11 @@ func resultText(f endFacts, c conclusion) string {
 		}
 		returns = strings.Join(is, ", ")
 		if c.verdict == Committed {
-			returns = strings.TrimSuffix("error: it was committed, "+returns, ", ")
+			returns = strings.TrimSuffix("error: already committed, "+returns, ", ")
 		}
 	}
-	state := map[next]string{goOn: "ready", mustAbort: "to be aborted", giveUp: "to be replaced", unresolved: "as before: repeat the call"}[c.next]
-	if c.next == goOn && f.resumed {
+	state := map[next]string{proceed: "ready", mustAbort: "abortable error: call Abort", failSession: "fatal error: create a new session", unresolved: "unresolved: retry the call"}[c.next]
+	if c.next == proceed && f.resumed {
 		state = "closed"
 	}
 	return returns + " | " + state

@@ -8,19 +8,19 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// txnState is what a coordinator says of a transactional id.
+// txnState is the coordinator's state for a transactional ID.
 type txnState = kmsg.DescribeTransactionsResponseTransactionState
 
-// describe asks the coordinator for what it knows of the transactional id. It
-// changes nothing, so a fenced session may ask as well.
+// describe queries the coordinator for the state of the transactional ID. It is
+// read-only, so a fenced session may call it too.
 //
-// The answer may be an old one: see describeAnew, which whoever draws a conclusion
-// about the outcome or about another owner has to ask.
+// The response may be stale. Use describeConfirmed for any conclusion about the
+// outcome or the owner.
 func (s *Session) describe(ctx context.Context) (txnState, error) {
 	lane := s.lane
 	select {
 	case <-s.closed:
-		lane = s.tc.LaneOf(s.id) // one of its own is closed, and Outcome may still ask
+		lane = s.tc.LaneOf(s.id) // a dedicated lane is closed by now, but Outcome is still legal
 	default:
 	}
 	return describe(ctx, lane, s.id)
@@ -30,10 +30,10 @@ func describe(ctx context.Context, lane *transport.Lane, id string) (txnState, e
 	return readDescribed(lane.Do(ctx, describeCall(transport.TxnCoordinator(id), id)), id)
 }
 
-// describeAnew has other brokers name the coordinator first. Its answer is at least as
-// new as this call, while a coordinator that was frozen, replaced and woken may answer
-// with the transaction before.
-func describeAnew(ctx context.Context, tc *transport.Client, id string) (txnState, error) {
+// describeConfirmed first confirms the coordinator with other brokers, so the response is at
+// least as recent as the call. Otherwise a coordinator that was frozen, replaced and
+// resumed could describe the previous transaction.
+func describeConfirmed(ctx context.Context, tc *transport.Client, id string) (txnState, error) {
 	return readDescribed(tc.Lookup().Do(ctx, describeCall(transport.ConfirmedTxnCoordinator(id), id)), id)
 }
 

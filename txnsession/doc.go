@@ -4,7 +4,7 @@
 // # Overview
 //
 // In Kafka's clients a transaction lives inside one producer. Here it is a
-// [Session]: an identity (transactional id, producer id, epoch), a state
+// [Session]: an identity (transactional ID, producer ID, epoch), a state
 // machine and the requests to the transaction coordinator, and nothing else.
 // Producers ([github.com/ktxn/ktxn/producer]) and share consumers
 // ([github.com/ktxn/ktxn/shareconsumer]) take part in a session's transaction.
@@ -12,7 +12,7 @@
 // prepared.
 //
 //	s, err := txnsession.New(nc, "orders-0")
-//	err = s.Initialize(ctx)            // takes the id over, fences
+//	err = s.Initialize(ctx)            // fences the ID's previous owner
 //	for {
 //		err = s.Begin(ctx)
 //		// produce with producer.New(s), s.SendOffsets(...)
@@ -22,19 +22,19 @@
 // # Contexts
 //
 // A context limits how long a call waits and retries; it never ends the
-// transaction. If it ends after Commit has sent its request, the error says so
-// ([IsOutcomeUnknown]): call Commit again to resolve it.
+// transaction. If it is canceled after Commit has sent its request, the error
+// says so ([IsOutcomeUnknown]): call Commit again to resolve it.
 //
 // # Outcomes
 //
 // A nil error from [Session.Commit] means committed. Otherwise the predicates
-// tell what is known: [IsNotCommitted] is certain and final, [NeverSent] means
-// that no byte of the request left the process, and [IsOutcomeUnknown] means
-// that only the coordinator knows. [IsAbortable], [IsFenced] and [IsFatal] tell
+// report what is known: [IsNotCommitted] is certain and final, [NeverSent] means
+// that no byte of the request left the process, and [IsOutcomeUnknown] means that
+// only the coordinator knows. [IsAbortable], [IsFenced] and [IsFatal] indicate
 // what to do next, and [Error].Allowed lists the legal calls.
 //
 // # Concurrency
 //
-// All types are safe for concurrent use. One call at a time moves a session: a
-// second Commit joins the first, and an Abort beside it is refused.
+// All types are safe for concurrent use. One call at a time changes a session's
+// state: a second Commit joins the first, and a concurrent Abort is rejected.
 package txnsession

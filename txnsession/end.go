@@ -9,8 +9,8 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// HookTxnEnd is called when the outcome of a transaction is decided, or can no
-// longer be found out. Register it like [HookStateChange]. It must be fast.
+// HookTxnEnd is called when the outcome of a transaction is decided, or can no longer be
+// determined. Register it like [HookStateChange]. It must be fast.
 type HookTxnEnd interface {
 	// OnTxnEnd is passed the verdict, the time since Begin (or Resume), and
 	// the error, if any, of the call that ended the transaction.
@@ -18,7 +18,7 @@ type HookTxnEnd interface {
 }
 
 // Commit commits the transaction. It flushes the participants, sends EndTxn and
-// waits for the coordinator's answer, which comes when the commit is durable.
+// waits for the coordinator's response, which comes when the commit is durable.
 // Legal in StateInTransaction, StatePrepared and, to resolve an earlier Commit,
 // StateCommitting.
 //
@@ -26,38 +26,38 @@ type HookTxnEnd interface {
 //   - [IsNotCommitted]: the transaction is not committed and never will be. The
 //     session is in StateAbortableError (call Abort, then Begin, or one
 //     Initialize) or, if it was fenced, in StateFatalError.
-//   - [NeverSent]: ctx ended during the flush or before the request was sent.
+//   - [NeverSent]: ctx was canceled during the flush or before the request was sent.
 //     The session is still in StateInTransaction but accepts no more work. Call
 //     Commit again, or Abort.
 //   - [IsOutcomeUnknown], every other error: the session stays in
 //     StateCommitting. Call Commit again (the request is idempotent), or
-//     Outcome. Abort and Begin are refused.
+//     Outcome. Abort and Begin are rejected.
 //
 // ctx limits how long Commit waits and retries, not the transaction. A second
-// Commit joins one that is running; an Abort is refused. If a Commit that
-// joined is cut short and the first one then ends the transaction, calling
-// Commit again is refused: ask Outcome. A transaction without any work is
-// committed without a request.
+// Commit joins one that is running; an Abort is rejected. If a Commit that joined
+// is interrupted and the first one then ends the transaction, calling Commit
+// again is rejected: use Outcome. A transaction without any work is committed
+// without a request.
 func (s *Session) Commit(ctx context.Context) error {
 	return s.end(ctx, "commit", statemachine.CallCommit, true)
 }
 
-// Abort aborts the transaction. The participants drop what is unsent and wait
-// for what is in flight, then EndTxn is sent. Legal in StateInTransaction,
+// Abort aborts the transaction. The participants drop unsent work and wait for
+// in-flight requests, then EndTxn is sent. Legal in StateInTransaction,
 // StatePrepared, StateAbortableError and, to resolve an earlier Abort,
-// StateAborting. It is refused while a commit is unresolved.
+// StateAborting. It is rejected while a commit is unresolved.
 //
 // Every error is [IsNotCommitted]: nothing of the transaction will become
 // visible. The exception is a prepared transaction, which another process may
 // commit. If the error is also [IsOutcomeUnknown], call Abort again. ctx limits
-// the wait. If it ends before the request is sent, the session is in
+// the wait. If it is canceled before the request is sent, the session is in
 // StateAbortableError, because the participants may have dropped work.
 func (s *Session) Abort(ctx context.Context) error {
 	return s.end(ctx, "abort", statemachine.CallAbort, false)
 }
 
-// end is Commit or Abort: it waits until it alone may move the session, has the
-// participants finish, and sends EndTxn until decide knows what became of it.
+// end implements Commit and Abort. It takes the slot, drains the participants, and sends
+// EndTxn until decide reaches a conclusion.
 func (s *Session) end(ctx context.Context, op string, call statemachine.Call, commit bool) error {
 	s.mu.Lock()
 	t := s.txn
@@ -87,11 +87,12 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	return s.endWithSlot(s.bound(ctx), op, t, commit, d)
 }
 
-// endedMeanwhileLocked reports whether the call that this one has waited for leaves it
-// nothing to do, and then the result. s.mu is held.
+// endedMeanwhileLocked reports whether the call that held the slot left nothing to do,
+// and if so returns the result. s.mu is held.
 func (s *Session) endedMeanwhileLocked(op string, t *transaction, call statemachine.Call, commit bool) (done bool, err error) {
 	if s.txn != t || t.stage == stageEnded {
-		// An abort of nothing may have dropped what had not become work yet.
+		// Aborting an empty transaction may have dropped records that were still
+		// buffered.
 		if t.verdict == Nothing && (t.ending == committing || !commit) || t.verdict == Committed && commit || t.verdict == Aborted && !commit {
 			return true, nil
 		}
@@ -105,8 +106,8 @@ func (s *Session) endedMeanwhileLocked(op string, t *transaction, call statemach
 	return false, nil
 }
 
-// joinFailed is the error of a call whose context ended while it waited for another: if
-// that one ends t the same way, what it has sent is this one's too.
+// joinFailed returns the error for a call that was canceled while waiting for another. If
+// both commit or both abort, the other's request counts as sent by this call too.
 func (s *Session) joinFailed(op string, t *transaction, joins, commit bool, err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,14 +140,14 @@ func (s *Session) endWithSlot(ctx context.Context, op string, t *transaction, co
 		s.mu.Lock()
 		if s.state == StateFatalError {
 			defer s.mu.Unlock()
-			return s.stateErrorLocked(op) // a participant's late answer was a fence
+			return s.stateErrorLocked(op) // a participant's late response fenced the session
 		}
 		d = t.drainLocked(drained)
 		s.mu.Unlock()
 	}
 	if !d.worked {
 		if commit {
-			if err := s.lastLook(ctx, t, d.parts); err != nil {
+			if err := s.preCommitCheck(ctx, t, d.parts); err != nil {
 				return s.flushFailed(ctx, op, err)
 			}
 		}
@@ -163,15 +164,15 @@ func (s *Session) endWithSlot(ctx context.Context, op string, t *transaction, co
 	}
 }
 
-// maxAttempts is how often EndTxn is sent if the coordinator refuses it and shows the
-// transaction as open all the same.
+// maxAttempts limits EndTxn attempts when the coordinator rejects the request but still
+// reports the transaction as open.
 const maxAttempts = 5
 
-// discardFailed leaves a transaction whose participants have dropped some of its work: it
-// must not be committed any more.
+// discardFailed makes the transaction abortable: participants have dropped some of its
+// work, so it must not be committed.
 func (s *Session) discardFailed(op string, err error) error {
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if s.state == StateFatalError {
 		return s.stateErrorLocked(op)
 	}
@@ -180,8 +181,8 @@ func (s *Session) discardFailed(op string, err error) error {
 	return e
 }
 
-// tryEnd sends EndTxn and, if the answer does not decide, finds out what became of the
-// transaction. An error means that nothing was sent, because of a participant or of Close.
+// tryEnd sends EndTxn and, if the response is inconclusive, looks up the outcome. An
+// error means that nothing was sent, because of a participant or of Close.
 func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (reply, error) {
 	if r := s.checkBeforeEnd(ctx, t, commit); r != nil {
 		return *r, nil

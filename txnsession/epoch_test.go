@@ -26,20 +26,20 @@ func TestInitializeAtTheLastEpochs(t *testing.T) {
 	}{
 		{"the coordinator has timed out a transaction of the epoch before the last", 32765, 32766, false},
 		{"and one of the last", 32766, 32767, false},
-		{"the abort of that was answered with an epoch beyond the last", 32767, 32767, true},
+		{"its abort returned an epoch beyond the last", 32767, 32767, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			k := newKit(t)
-			answer := func(id int64, epoch int16) {
+			respond := func(id int64, epoch int16) {
 				k.rewrite(kmsg.InitProducerID, 1, func(_ kmsg.Request, r kmsg.Response) {
 					resp := r.(*kmsg.InitProducerIDResponse)
 					resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, id, epoch
 				})
 			}
-			answer(7, c.held)
+			respond(7, c.held)
 			s := k.ready("id")
 			k.state("id", "CompleteAbort", 7, c.now)
-			answer(8, 0)
+			respond(8, 0)
 			require.NoError(t, s.Begin(k.Ctx()))
 			if !c.begin {
 				txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
@@ -60,11 +60,11 @@ func TestInitializeAtTheLastEpochs(t *testing.T) {
 	}
 }
 
-// Initialize has the coordinator abort the session's own transaction, which moves the epoch
-// to the last. From then on each repetition would be answered UNKNOWN_SERVER_ERROR.
+// Initialize makes the coordinator abort the session's own transaction, which bumps the epoch
+// to the last. From then on every retry would fail with UNKNOWN_SERVER_ERROR.
 func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
 	k := newKit(t)
-	var refused atomic.Int32
+	var rejected atomic.Int32
 	k.rewrite(kmsg.InitProducerID, forever, func(req kmsg.Request, r kmsg.Response) {
 		resp := r.(*kmsg.InitProducerIDResponse)
 		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, 8, 0
@@ -73,13 +73,13 @@ func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
 			resp.ProducerID, resp.ProducerEpoch = 7, 32765
 		case 32765:
 			resp.ErrorCode = kerr.UnknownServerError.Code
-			refused.Add(1)
+			rejected.Add(1)
 		}
 	})
 	k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
 		st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
 		st.ErrorCode, st.State, st.ProducerID, st.ProducerEpoch = 0, "Ongoing", 7, 32765
-		if refused.Load() > 0 {
+		if rejected.Load() > 0 {
 			st.State, st.ProducerEpoch = "CompleteAbort", 32766
 		}
 	})
@@ -91,11 +91,11 @@ func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
 	txn.Fail(kerr.OutOfOrderSequenceNumber)
 	require.NoError(t, s.Initialize(k.Ctx()))
 	require.Equal(t, int64(8), s.ProducerID())
-	require.Equal(t, int32(1), refused.Load())
+	require.Equal(t, int32(1), rejected.Load())
 }
 
-// Other clients go on at epoch 32767. Kafka before 4.3 cannot end their transaction, and
-// answers UNKNOWN_SERVER_ERROR each time: to a committer, and to a new session of the id.
+// Other clients continue at epoch 32767. Kafka before 4.3 cannot end their transaction, and
+// returns UNKNOWN_SERVER_ERROR each time: to a committer, and to a new session of the ID.
 func TestTransactionAtEpoch32767(t *testing.T) {
 	k := newKit(t)
 	k.state("id", "Ongoing", 7, 32767)
@@ -111,13 +111,13 @@ func TestTransactionAtEpoch32767(t *testing.T) {
 			err := call(k.Ctx())
 			require.ErrorIs(t, err, kerr.UnknownServerError)
 			require.ErrorContains(t, err, "32767")
-			require.ErrorContains(t, err, "another transactional id")
+			require.ErrorContains(t, err, "another transactional ID")
 		})
 	}
 }
 
 // A coordinator that restarts forgets the epoch before the current one. That makes no other
-// owner: a session goes on after a timeout, and after a commit without an answer.
+// owner: a session continues after a timeout, and after a commit without a response.
 func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
 	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.TV0()} {
 		onOwnKafka(t, spec, func(t *testing.T, k *kit) {
@@ -127,17 +127,17 @@ func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
 
 			committed, _ := k.open("committed", "committed")
 			lost := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-			refuse := k.inject(kmsg.EndTxn, faultnet.Refuse, forever, 0)
-			require.True(t, txnsession.IsOutcomeUnknown(committed.Commit(k.until(refuse, 1))))
+			reject := k.inject(kmsg.EndTxn, faultnet.Refuse, forever, 0)
+			require.True(t, txnsession.IsOutcomeUnknown(committed.Commit(k.until(reject, 1))))
 			require.Equal(t, 1, lost.Hits())
-			refuse.Remove()
+			reject.Remove()
 
-			unanswered := k.ready("unanswered")
+			noResponse := k.ready("no response")
 			lost = k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
-			refuse = k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)
-			require.Error(t, unanswered.Initialize(k.until(refuse, 1)))
+			reject = k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)
+			require.Error(t, noResponse.Initialize(k.until(reject, 1)))
 			require.Equal(t, 1, lost.Hits())
-			refuse.Remove()
+			reject.Remove()
 
 			require.NoError(t, k.Kafka.Restart(k.Ctx(), 1))
 			k.raw = k.kgo() // an old connection loses what it sends next
@@ -146,7 +146,7 @@ func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
 				k.commitNext(s, "next")
 			}
 			require.Equal(t, []string{"committed", "next", "next"}, k.committed())
-			err := unanswered.Initialize(k.Ctx())
+			err := noResponse.Initialize(k.Ctx())
 			require.False(t, txnsession.IsFenced(err), "%v", err)
 		})
 	}

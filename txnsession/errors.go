@@ -18,13 +18,12 @@ var (
 	// ErrState is the cause if the session's state does not allow a call.
 	// Nothing was sent. Error.Allowed lists the legal calls.
 	ErrState = errors.New("the session's state does not allow this call")
-	// ErrClosed is the cause if the session is closed, or if Close cut the
-	// call short.
+	// ErrClosed is the cause if the session is closed, or if Close interrupted the call.
 	ErrClosed = errors.New("the session is closed")
-	// ErrEmptyID is returned for an empty transactional id. No id is
+	// ErrEmptyID is returned for an empty transactional ID. No ID is
 	// generated: one that changes at each start would never fence its
 	// predecessor.
-	ErrEmptyID = errors.New("the transactional id is empty")
+	ErrEmptyID = errors.New("the transactional ID is empty")
 	// ErrPartitionOwned is returned by Txn.Own if another participant
 	// writes the partition in this transaction. Both would number their
 	// batches from 0, and the broker would drop data as duplicates.
@@ -40,13 +39,13 @@ var (
 	// transaction.version is too low for the call to be safe. Nothing was
 	// sent.
 	ErrTransactionVersion = errors.New("the cluster's finalized transaction.version is too low")
-	// ErrOutcomeLost is returned if the coordinator has forgotten the
-	// transactional id and nothing else shows how the transaction ended. Do
-	// not retry: the outcome can no longer be found out.
-	ErrOutcomeLost = errors.New("the coordinator has forgotten the transactional id: the outcome is lost")
+	// ErrOutcomeLost is returned if the coordinator has forgotten the transactional ID
+	// and there is no other evidence of how the transaction ended. Do not retry: the
+	// outcome can no longer be determined.
+	ErrOutcomeLost = errors.New("the coordinator has forgotten the transactional ID: the outcome is lost")
 )
 
-// flags are what an Error knows beyond its fields.
+// flags classify an Error for the predicates.
 type flags uint8
 
 const (
@@ -56,7 +55,7 @@ const (
 	isFatal
 	isFenced
 	isNeverSent
-	isJudged // by this package: what is not set is not so
+	isClassified // classified by this package: an unset flag means false
 )
 
 // Error is the error type of this package and of producers: each of their errors
@@ -72,7 +71,7 @@ type Error struct {
 	// Allowed lists the calls that are legal in that state.
 	Allowed []string
 	// MaybeSent reports whether a request may have reached a broker but got
-	// no answer, so that it may have taken effect.
+	// no response, so that it may have taken effect.
 	MaybeSent bool
 	// Err is the cause: a *kerr.Error, the context's error, a kgo or
 	// network error, or one of this package's errors.
@@ -90,19 +89,19 @@ func (e *Error) Error() string {
 		b.WriteString(m + ": ")
 	}
 	cause := strings.ReplaceAll(causeText(e.Err), "\n", "; ") // also errors joined further in
-	if len(e.Allowed) == 0 {                                  // it is no session's
+	if len(e.Allowed) == 0 {                                  // not a session's error
 		return b.String() + cause
 	}
-	b.WriteString(strings.TrimSuffix(cause, ".")) // texts of kerr end with one
-	if e.Err == ErrClosed {                       //nolint:errorlint // the very text
-		b.WriteString("; it takes ")
+	b.WriteString(strings.TrimSuffix(cause, ".")) // kerr messages end with a period
+	if e.Err == ErrClosed {                       //nolint:errorlint // only the unwrapped error has this text
+		b.WriteString("; allowed calls: ")
 	} else {
-		fmt.Fprintf(&b, "; the session is %s and takes ", e.State)
+		fmt.Fprintf(&b, "; the session is %s; allowed calls: ", e.State)
 	}
 	return b.String() + strings.Join(e.Allowed, ", ")
 }
 
-// meaning says what is certain about the transaction, and names its id.
+// meaning says what is certain about the transaction, and names its ID.
 func (e *Error) meaning() string {
 	f := e.known()
 	id := e.TransactionalID
@@ -115,7 +114,7 @@ func (e *Error) meaning() string {
 	}
 	switch {
 	case f&isFenced != 0 && id == "":
-		return "another session has taken over the transactional id"
+		return "another session has taken over the transactional ID"
 	case f&isFenced != 0:
 		return "another session has taken over " + id
 	case f&isUnknown != 0 && f&isNotCommitted != 0:
@@ -123,23 +122,23 @@ func (e *Error) meaning() string {
 	case f&isUnknown != 0:
 		return "it is not known whether the transaction" + of + " is committed"
 	case f&isNotCommitted != 0 && f&isFatal != 0:
-		return "the transaction" + of + " is not committed, and the session cannot go on"
+		return "the transaction" + of + " is not committed, and the session cannot continue"
 	case f&isNotCommitted != 0:
 		return "the transaction" + of + " is not committed"
 	case f&isAbortable != 0:
 		return "the transaction" + of + " can only be aborted"
 	case f&isFatal != 0:
-		return "the session" + of + " cannot go on"
+		return "the session" + of + " cannot continue"
 	}
 	return id
 }
 
-// causeText is the text of a cause. That of another Error is told without what stands
-// around it, since the outer one says that anew, and joined errors stay on one line.
+// causeText formats a cause on one line. For a nested Error it omits the meaning and
+// state, which the outer error reports.
 func causeText(err error) string {
-	switch e := err.(type) { //nolint:errorlint // the outermost alone
+	switch e := err.(type) { //nolint:errorlint // only the outermost error
 	case nil:
-		return "no cause is known"
+		return "unknown cause"
 	case *Error:
 		return e.Op + ": " + causeText(e.Err)
 	case interface{ Unwrap() []error }:
@@ -148,7 +147,7 @@ func causeText(err error) string {
 			texts = append(texts, causeText(err))
 		}
 		if joined := errors.Join(e.Unwrap()...); joined == nil || joined.Error() != err.Error() {
-			break // it has a text of its own
+			break // it has its own message
 		}
 		return strings.Join(texts, "; ")
 	}
@@ -158,18 +157,17 @@ func causeText(err error) string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// worded is an error with a text of its own, which does not repeat those of the errors
-// that errors.Is finds in it.
-type worded struct {
+// messageError wraps errors for errors.Is without including their messages in its own.
+type messageError struct {
 	text string
 	errs []error
 }
 
-func (e *worded) Error() string   { return e.text }
-func (e *worded) Unwrap() []error { return e.errs }
+func (e *messageError) Error() string   { return e.text }
+func (e *messageError) Unwrap() []error { return e.errs }
 
-// known returns the flags; those of an error that another package built are
-// read from the broker's code that it carries, else from the state.
+// known returns the flags. For an Error built by another package, they are derived from
+// the Kafka error code, or else from the state.
 func (e *Error) known() flags {
 	if e.flags != 0 {
 		return e.flags
@@ -184,7 +182,7 @@ func (e *Error) known() flags {
 			if e.State != StateFatalError {
 				return isAbortable
 			}
-			// The session has asked what a refused epoch means.
+			// The session has already checked why the epoch was rejected.
 			return isFatal | flagIf(ke.Code == kerr.InvalidProducerEpoch.Code, isFenced)
 		}
 	}
@@ -208,26 +206,25 @@ func flagsOf(err error) flags {
 // not committed and that no later call can commit it. It is false for nil.
 func IsNotCommitted(err error) bool { return flagsOf(err)&isNotCommitted != 0 }
 
-// IsOutcomeUnknown reports whether err leaves open how the transaction ended: a
-// commit or abort was sent, and no answer decides. The session stays in
-// StateCommitting or StateAborting. Make the same call again, or call Outcome.
+// IsOutcomeUnknown reports whether err means that the outcome is unknown: a commit or
+// abort was sent and got no conclusive response. The session stays in StateCommitting or
+// StateAborting. Retry the same call, or call Outcome.
 func IsOutcomeUnknown(err error) bool { return flagsOf(err)&isUnknown != 0 }
 
-// IsAbortable reports whether the session can go on after Abort, then Begin.
+// IsAbortable reports whether the session can continue after Abort, then Begin.
 func IsAbortable(err error) bool { return flagsOf(err)&isAbortable != 0 }
 
 // IsFatal reports whether the session is no longer usable: create a new one.
 func IsFatal(err error) bool { return flagsOf(err)&isFatal != 0 }
 
-// IsFenced reports whether another owner has taken over the transactional id.
+// IsFenced reports whether another owner has taken over the transactional ID.
 // A writer stops quietly: the other owner does the work. After the commit of a
 // [Committer] or a resumed session, [IsNotCommitted] says whether the data is
 // missing.
 func IsFenced(err error) bool { return flagsOf(err)&isFenced != 0 }
 
-// NeverSent reports whether no byte of the call's request left this process, so
-// that the call had no effect. The other predicates and Error.Allowed tell
-// whether to call again.
+// NeverSent reports whether no byte of the call's request left this process, so that the
+// call had no effect. The other predicates and Error.Allowed indicate whether to retry.
 func NeverSent(err error) bool { return flagsOf(err)&isNeverSent != 0 }
 
 // errorLocked builds the error of op from the present state; s.mu is held.
@@ -237,10 +234,10 @@ func (s *Session) errorLocked(op string, f flags, maybeSent bool, err error) *Er
 	for i, c := range calls {
 		names[i] = c.String()
 	}
-	return &Error{Op: op, TransactionalID: s.id, State: s.state, Allowed: names, MaybeSent: maybeSent, Err: err, flags: f | isJudged}
+	return &Error{Op: op, TransactionalID: s.id, State: s.state, Allowed: names, MaybeSent: maybeSent, Err: err, flags: f | isClassified}
 }
 
-// kindLocked is the session's kind with what its transaction adds to that; s.mu is
+// kindLocked returns the session's kind, including the state of its transaction. s.mu is
 // held.
 func (s *Session) kindLocked() statemachine.Kind {
 	kind, t := s.kind, s.txn
@@ -250,14 +247,14 @@ func (s *Session) kindLocked() statemachine.Kind {
 	kind.OffsetsInDoubt, kind.AcksInDoubt = len(t.offsets) > 0, len(t.shareAcks) > 0
 	kind.GateClosed, kind.AcksStaged, kind.Open = t.stage > stageWorking, t.staged, t.stage != stageEnded
 	kind.WasPrepared = t.prepared
-	if s.state == StateClosed { // by Close, it knows no end
+	if s.state == StateClosed { // after Close, the outcome may be unknown
 		kind.WasPrepared = kind.Resumed && t.stage == stageEnded && t.verdict != Unknown
 	}
 	return kind
 }
 
-// moveLocked applies e because of err and returns the error that tells it: the
-// cause that the session keeps names the state after it. s.mu is held.
+// moveLocked applies event e with cause err and returns the error to report. Both it and
+// the stored cause carry the new state. s.mu is held.
 func (s *Session) moveLocked(e statemachine.Event, op string, f flags, maybeSent bool, err error) *Error {
 	cause := s.errorLocked(op, f, maybeSent, err)
 	s.setState(e, cause)
@@ -266,14 +263,14 @@ func (s *Session) moveLocked(e statemachine.Event, op string, f flags, maybeSent
 	return now
 }
 
-// stateErrorLocked is the error of a call that the state does not allow. It
-// carries the cause of an error state, so that a fenced session answers every
-// call with the same reason. s.mu is held.
+// stateErrorLocked returns the error for a call that the state does not allow. It carries
+// the cause of an error state, so that a fenced session fails every call with the same
+// reason. s.mu is held.
 func (s *Session) stateErrorLocked(op string) *Error {
 	if s.state == StateClosed {
 		if flagsOf(s.err)&isUnknown != 0 { // Close has not resolved it
 			cause := plainCause(op, s.err)
-			return s.errorLocked(op, isUnknown|isNeverSent, false, &worded{cause.Error(), []error{ErrClosed, cause}})
+			return s.errorLocked(op, isUnknown|isNeverSent, false, &messageError{cause.Error(), []error{ErrClosed, cause}})
 		}
 		return s.errorLocked(op, isNeverSent, false, ErrClosed)
 	}
@@ -281,18 +278,18 @@ func (s *Session) stateErrorLocked(op string) *Error {
 		return s.errorLocked(op, isNeverSent, false, ErrState)
 	}
 	e := s.causeErrorLocked(op)
-	e.Err = &worded{e.Err.Error(), []error{ErrState, e.Err}}
+	e.Err = &messageError{e.Err.Error(), []error{ErrState, e.Err}}
 	return e
 }
 
-// causeErrorLocked is the error of a call that found the session in an error
-// state, or an end unresolved: it tells that, and sent nothing. s.mu is held.
+// causeErrorLocked returns the error for a call that sent nothing because the session is
+// in an error state or has an unresolved commit or abort. s.mu is held.
 func (s *Session) causeErrorLocked(op string) *Error {
 	f := flagsOf(s.err) &^ isNeverSent
 	switch s.state {
 	case StateAbortableError:
 		f = f&^isUnknown | isAbortable | isNotCommitted
-	case StateFatalError: // an outcome that was unknown stays so
+	case StateFatalError: // an unknown outcome stays unknown
 		f |= isFatal
 	case StateCommitting, StateAborting:
 		f = isUnknown
@@ -300,17 +297,16 @@ func (s *Session) causeErrorLocked(op string) *Error {
 	return s.errorLocked(op, f|isNeverSent, false, plainCause(op, s.err))
 }
 
-// plainCause returns what went wrong without what an Error says around it: the
-// error of op that wraps it says that anew. It names the call that failed if that
-// was another one.
+// plainCause strips the Error wrappers from err, since op's own error reports the meaning
+// and state. It keeps the name of the failed call if that differs from op.
 func plainCause(op string, err error) error {
-	e, ok := err.(*Error) //nolint:errorlint // the outermost alone
+	e, ok := err.(*Error) //nolint:errorlint // only the outermost error
 	if !ok {
-		return &worded{causeText(err), []error{err}}
+		return &messageError{causeText(err), []error{err}}
 	}
 	cause := plainCause(e.Op, e.Err)
 	if e.Op == op {
 		return cause
 	}
-	return &worded{e.Op + ": " + cause.Error(), []error{cause}}
+	return &messageError{e.Op + ": " + cause.Error(), []error{cause}}
 }

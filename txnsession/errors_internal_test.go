@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// An error says first what it means for the caller, and of which transactional id.
+// An error says first what it means for the caller, and of which transactional ID.
 func TestErrorTexts(t *testing.T) {
 	inner := &Error{Op: "abort", TransactionalID: "orders-0", Err: context.DeadlineExceeded, flags: isNotCommitted}
 	for want, e := range map[string]*Error{
@@ -30,9 +30,9 @@ func TestErrorTexts(t *testing.T) {
 			Op: "produce", TransactionalID: "a\nb", Err: kerr.InvalidTxnState,
 		},
 		"txnsession: close: orders-0: abort: context deadline exceeded; closed": {
-			Op: "close", TransactionalID: "orders-0", Err: errors.Join(inner, errors.New("closed")), flags: isJudged,
+			Op: "close", TransactionalID: "orders-0", Err: errors.Join(inner, errors.New("closed")), flags: isClassified,
 		},
-		"txnsession: begin: orders-0: " + ErrState.Error() + "; the session is ready and takes Begin, Close": {
+		"txnsession: begin: orders-0: " + ErrState.Error() + "; the session is ready; allowed calls: Begin, Close": {
 			Op: "begin", TransactionalID: "orders-0", State: StateReady, Allowed: []string{"Begin", "Close"}, Err: ErrState, flags: isNeverSent,
 		},
 		"txnsession: parse: wrapped: lost": {Op: "parse", Err: fmt.Errorf("wrapped: %w", errors.New("lost"))},

@@ -15,8 +15,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// An error that a participant builds is classified by the broker's code. Without one its state
-// tells.
+// An error that a participant builds is classified by the broker's code. Without a code,
+// it is classified by its state.
 func TestPredicatesOfAParticipantsError(t *testing.T) {
 	for want, err := range map[[3]bool]error{ // abortable, fatal, fenced
 		{true, false, false}:  &txnsession.Error{Op: "produce", Err: kerr.OutOfOrderSequenceNumber},
@@ -51,26 +51,26 @@ func TestErrorsInTheLog(t *testing.T) {
 	_, err := txnsession.New(k.nc, "orders-0", nil)
 	is("txnsession: new: an option is nil", err)
 	_, err = txnsession.ParsePreparedState("orders-0", "x:3")
-	is(`txnsession: parse: invalid text form of a prepared transaction: "x:3" should be a producer id and an epoch, such as 4711:3: "x" is not a number of 64 bits`, err)
+	is(`txnsession: parse: invalid text form of a prepared transaction: "x:3" should be a producer ID and an epoch, such as 4711:3: "x" is not a 64-bit integer`, err)
 	_, err = txnsession.ResumePrepared(k.nc, txnsession.PreparedTxn{})
 	is("txnsession: resume: nothing is prepared: the PreparedTxn is empty", err)
 
 	k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.TransactionalIDAuthorizationFailed.Code)
-	is(`txnsession: initialize: "two\nlines": WRITE on the transactional id is not granted: `+
-		`TRANSACTIONAL_ID_AUTHORIZATION_FAILED: Transactional ID authorization failed; the session is uninitialized and takes Initialize, InitializeKeepPrepared, Outcome, Close`,
+	is(`txnsession: initialize: "two\nlines": missing WRITE ACL on the transactional ID: `+
+		`TRANSACTIONAL_ID_AUTHORIZATION_FAILED: Transactional ID authorization failed; the session is uninitialized; allowed calls: Initialize, InitializeKeepPrepared, Outcome, Close`,
 		k.session("two\nlines").Initialize(ctx))
 
 	s := k.begun("orders-0")
 	k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
-	const denied = `offsets of group "g": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; the session is abortable_error and takes Initialize, Abort, Outcome, Close`
+	const denied = `offsets of group "g": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; the session is abortable_error; allowed calls: Initialize, Abort, Outcome, Close`
 	is("txnsession: send offsets: the transaction of orders-0 is not committed: "+denied, k.sendOffsets(ctx, s))
 	is("txnsession: commit: the transaction of orders-0 is not committed: send offsets: "+denied, s.Commit(ctx))
 	require.NoError(t, s.Close(ctx))
-	is("txnsession: begin: orders-0: the session is closed; it takes Outcome, Close", s.Begin(ctx))
+	is("txnsession: begin: orders-0: the session is closed; allowed calls: Outcome, Close", s.Begin(ctx))
 
 	s = k.begun("fenced")
 	k.takeOver("fenced")
-	const fenced = `offsets of group "g": INVALID_PRODUCER_EPOCH: Producer attempted an operation with an old epoch; the session is fatal_error and takes Outcome, Close`
+	const fenced = `offsets of group "g": INVALID_PRODUCER_EPOCH: Producer attempted an operation with an old epoch; the session is fatal_error; allowed calls: Outcome, Close`
 	for range 2 {
 		is("txnsession: send offsets: another session has taken over fenced: "+fenced, k.sendOffsets(ctx, s))
 	}
@@ -80,12 +80,12 @@ func TestErrorsInTheLog(t *testing.T) {
 	require.NoError(t, k.sendOffsets(ctx, s))
 	held := k.inject(kmsg.EndTxn, faultnet.Delay, forever, 0)
 	defer held.Remove()
-	gaveUp, giveUp := context.WithCancelCause(ctx)
+	commitCtx, cancelCommit := context.WithCancelCause(ctx)
 	committed := make(chan error, 1)
-	go func() { committed <- s.Commit(gaveUp) }()
+	go func() { committed <- s.Commit(commitCtx) }()
 	require.NoError(t, held.WaitHits(ctx, 1))
-	giveUp(errors.New("shutting down"))
-	const unresolved = "shutting down; the session is committing and takes Initialize, Commit, Outcome, Close"
+	cancelCommit(errors.New("shutting down"))
+	const unresolved = "shutting down; the session is committing; allowed calls: Initialize, Commit, Outcome, Close"
 	is("txnsession: commit: it is not known whether the transaction of unknown is committed: "+unresolved, <-committed)
 	is("txnsession: begin: it is not known whether the transaction of unknown is committed: commit: "+unresolved, s.Begin(ctx))
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Two producers write in one transaction: the session owns it, not they.
+// Two producers write in one transaction, which the session owns.
 func ExampleSession() {
 	cluster, nc, err := shop()
 	if err != nil {
@@ -95,8 +95,8 @@ func prepareOrder(ctx context.Context, nc *netclient.Client) (stored string, err
 	return prepared.String(), err
 }
 
-// The coordinator's answer to a commit does not come before the context ends. The
-// same call again finds out, and cannot commit twice.
+// The context expires before the coordinator responds to a commit. Calling Commit again
+// resolves the outcome and cannot commit twice.
 func ExampleIsOutcomeUnknown() {
 	cluster, nc, err := shop()
 	if err != nil {
@@ -133,7 +133,7 @@ func ExampleIsOutcomeUnknown() {
 	// commit: <nil>
 }
 
-// shop is a cluster inside this process, and a client of it.
+// shop starts an in-process cluster and a client for it.
 func shop() (*txntest.Cluster, *netclient.Client, error) {
 	cluster, err := txntest.Start(txntest.SeedTopics(1, "orders", "payments"))
 	if err != nil {

@@ -57,9 +57,9 @@ func TestFailureOfAParticipant(t *testing.T) {
 	}
 }
 
-// A Flush that fails while its context ends has failed. It was not only interrupted, and its
+// A Flush that fails while its context is canceled has failed. It was not only interrupted, and its
 // records would be missing from the commit.
-func TestFlushFailsWhileTheContextEnds(t *testing.T) {
+func TestFlushFailsDuringCancellation(t *testing.T) {
 	k := newKit(t)
 	s, w := k.open("id", "r")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -86,7 +86,7 @@ func interrupted(cancel context.CancelFunc) func(context.Context) error {
 	}
 }
 
-// A Commit whose context ends in Flush has sent nothing. The transaction takes no more work,
+// A Commit whose context is canceled in Flush has sent nothing. The transaction takes no more work,
 // and can be committed or aborted.
 func TestCommitInterruptedInFlush(t *testing.T) {
 	for name, end := range map[string]func(*txnsession.Session, context.Context) error{
@@ -164,9 +164,9 @@ func TestFencedInDiscard(t *testing.T) {
 	}
 }
 
-// What a participant saw in the last look of one Prepare may have changed by the next.
-func TestEachPrepareHasALastLook(t *testing.T) {
-	k := oldKit(t)
+// What a participant saw in the pre-commit check of one Prepare may have changed by the next.
+func TestEachPrepareRunsThePreCommitCheck(t *testing.T) {
+	k := tv0Kit(t)
 	s, _ := k.open("id", "r")
 	looks := 0
 	var lost error

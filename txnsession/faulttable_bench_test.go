@@ -18,14 +18,14 @@ import (
 )
 
 // bench is a cluster that many cells of the fault table share. Each cell has a
-// topic, ids, a network and clients of its own.
+// topic, IDs, a network and clients of its own.
 type bench struct {
-	seeds []string
-	rules int16 // the transaction.version by which sessions must act: 2 or 0
-	opts  []kgo.Opt
-	real  bool // an Apache Kafka
-	node  int32
-	raw   *kgo.Client // not on the networks of the cells
+	seeds      []string
+	txnVersion int16 // the transaction.version by which sessions must act: 2 or 0
+	opts       []kgo.Opt
+	real       bool // an Apache Kafka
+	node       int32
+	raw        *kgo.Client // not on the networks of the cells
 
 	mu     sync.Mutex
 	claims map[string]claim // by topic
@@ -40,21 +40,21 @@ type claim struct {
 	decided bool  // the cell has not failed
 }
 
-// fakeBench starts an embedded cluster with the rules.
-func fakeBench(t *testing.T, rules int16) *bench {
+// fakeBench starts an embedded cluster with the given transaction version.
+func fakeBench(t *testing.T, txnVersion int16) *bench {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
-	b := benchOn(t, c.ListenAddrs(), rules)
-	if rules < 2 {
-		b.lowerRules(t)
+	b := benchOn(t, c.ListenAddrs(), txnVersion)
+	if txnVersion < 2 {
+		b.lowerTxnVersion(t)
 	}
 	return b
 }
 
-// cappedBench starts an embedded cluster with the new rules, for clients whose MaxVersions lead
-// to the old ones.
+// cappedBench starts an embedded TV2 cluster for clients whose MaxVersions force the
+// pre-TV2 protocol.
 func cappedBench(t *testing.T, caps kgo.Opt) *bench {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1))
@@ -65,9 +65,9 @@ func cappedBench(t *testing.T, caps kgo.Opt) *bench {
 	return b
 }
 
-func benchOn(t *testing.T, seeds []string, rules int16) *bench {
+func benchOn(t *testing.T, seeds []string, txnVersion int16) *bench {
 	t.Helper()
-	b := &bench{seeds: seeds, rules: rules, claims: make(map[string]claim)}
+	b := &bench{seeds: seeds, txnVersion: txnVersion, claims: make(map[string]claim)}
 	raw, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.DisableClientMetrics(), kgo.MetadataMinAge(10*time.Millisecond))
 	require.NoError(t, err)
 	b.raw = raw
@@ -79,8 +79,8 @@ func benchOn(t *testing.T, seeds []string, rules int16) *bench {
 	return b
 }
 
-// lowerRules finalizes transaction.version 0.
-func (b *bench) lowerRules(t *testing.T) {
+// lowerTxnVersion finalizes transaction.version 0.
+func (b *bench) lowerTxnVersion(t *testing.T) {
 	t.Helper()
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
@@ -126,8 +126,9 @@ func (b *bench) claim(topic string, c claim) {
 	b.claims[topic] = c
 }
 
-// judge compares every claim with the records and offsets that read_committed consumers see.
-func (b *bench) judge(t *testing.T) {
+// verify compares every claim with the records and offsets that read_committed consumers
+// see.
+func (b *bench) verify(t *testing.T) {
 	t.Helper()
 	if len(b.claims) == 0 {
 		return // no cell was selected

@@ -16,8 +16,8 @@ import (
 
 // Two groups' offsets are cut short: Commit waits for both.
 func TestEachSendOffsetsThatWasCutShortBlocksCommit(t *testing.T) {
-	for _, rules := range []int16{2, 0} {
-		b := fakeBench(t, rules)
+	for _, txnVersion := range []int16{2, 0} {
+		b := fakeBench(t, txnVersion)
 		c := newCell(t, b, &scenario{key: kmsg.TxnOffsetCommit}, fault{})
 		ctx := tableContext(t)
 		open(c, ctx)
@@ -36,12 +36,12 @@ func TestEachSendOffsetsThatWasCutShortBlocksCommit(t *testing.T) {
 			require.Equal(t, 1, held.Hits())
 			held.Remove()
 		}
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, send(ctx, groups[1]))
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, c.s.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{c.topic: {0: {Epoch: -1, Offset: 99}}},
 			txnsession.Unfenced("a third")))
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, send(ctx, groups[0]))
 		require.NoError(t, c.s.Commit(ctx))
 		for _, group := range groups {
@@ -51,7 +51,7 @@ func TestEachSendOffsetsThatWasCutShortBlocksCommit(t *testing.T) {
 }
 
 // A topic that is gone is not waited for as long as the transaction lasts.
-func TestAddPartitionsOfAMissingTopicIsGivenUp(t *testing.T) {
+func TestAddPartitionsOfAMissingTopicFails(t *testing.T) {
 	t.Parallel()
 	c := newCell(t, fakeBench(t, 0), &scenario{key: kmsg.AddPartitionsToTxn}, fault{})
 	ctx := tableContext(t)
@@ -65,8 +65,8 @@ func TestAddPartitionsOfAMissingTopicIsGivenUp(t *testing.T) {
 // Later offsets take the place of those that were cut short: nobody has to send
 // the older ones again, which would take the group back.
 func TestLaterOffsetsRepeatThoseThatWereCutShort(t *testing.T) {
-	for _, rules := range []int16{2, 0} {
-		b := fakeBench(t, rules)
+	for _, txnVersion := range []int16{2, 0} {
+		b := fakeBench(t, txnVersion)
 		c := newCell(t, b, &scenario{key: kmsg.TxnOffsetCommit}, fault{})
 		ctx := tableContext(t)
 		open(c, ctx)
@@ -85,11 +85,11 @@ func TestLaterOffsetsRepeatThoseThatWereCutShort(t *testing.T) {
 		}()
 		require.ErrorIs(t, send(cut, map[int32]int64{0: 5, 1: 5}), context.Canceled)
 		held.Remove()
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, send(ctx, map[int32]int64{0: 10}))
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, send(ctx, map[int32]int64{1: 4}))
-		c.refuses(c.s, "Commit", "Prepare")
+		c.rejects(c.s, "Commit", "Prepare")
 		require.NoError(t, send(ctx, map[int32]int64{1: 11}))
 		require.NoError(t, c.s.Commit(ctx))
 		require.EqualValues(t, 10, b.committedOffset(t, c.group, c.topic))

@@ -43,8 +43,8 @@ type cell struct {
 	offsets   bool   // it has the offsets of the group
 	committed bool   // the transaction that the cell is about
 	denied    bool   // an error has said that it never will be
-	mustInit  bool   // under old rules: the epoch must move before the next transaction
-	says      claim  // for the judge
+	mustInit  bool   // before TV2: the epoch must be bumped before the next transaction
+	says      claim  // for bench.verify
 }
 
 // firstOffset is what SendOffsets commits.
@@ -102,8 +102,8 @@ func (c *cell) run() {
 	c.inject()
 	before := c.sent()
 	err := c.act(ctx)
-	if c.sc.looks && c.b.rules < 2 && c.f.first == firstLost {
-		// There is no second try that could be answered.
+	if c.sc.looks && c.b.txnVersion < 2 && c.f.first == firstLost {
+		// There is no second attempt to respond to.
 		require.Zero(c, c.injected[1].Hits())
 		c.injected[1].Remove()
 		c.injected = c.injected[:1]
@@ -118,16 +118,16 @@ func (c *cell) run() {
 	if !c.f.late || c.sc.insist {
 		c.lift()
 	}
-	s := c.goOn(ctx, err, want)
+	s := c.proceed(ctx, err, want)
 	c.after(ctx, s)
-	c.followsRules()
+	c.followsTxnVersion()
 	c.says.decided = true
 	c.b.claim(c.topic, c.says)
 }
 
-// stray reports whether the session must not believe the refusal of an EndTxn: it may come from
-// a former coordinator. The session asks the present one, which has the transaction open, and
-// sends the EndTxn again.
+// stray reports whether the session must not trust the rejection of an EndTxn: it may come
+// from a former coordinator. The session queries the current one, which has the
+// transaction open, and sends the EndTxn again.
 func (c *cell) stray() bool {
 	if c.sc.key != kmsg.EndTxn {
 		return false
@@ -135,20 +135,20 @@ func (c *cell) stray() bool {
 	switch endKind(c.f.code) {
 	case endNot, endFenced, endLost:
 		return true
-	case endAsked:
+	case endAbortable:
 		return strings.Contains(c.sc.name, "abort")
 	}
 	return false
 }
 
-// followsRules asserts that no request has a version of the other rules, which would make the
-// transactional id unusable.
-func (c *cell) followsRules() {
+// followsTxnVersion asserts that no request uses the protocol of another transaction version,
+// which would make the transactional ID unusable.
+func (c *cell) followsTxnVersion() {
 	c.Helper()
 	firstNew := map[int16]int16{int16(kmsg.Produce): 12, int16(kmsg.EndTxn): 5, int16(kmsg.TxnOffsetCommit): 5}
 	for _, r := range c.net.Log() {
 		if first, ok := firstNew[r.Key]; ok {
-			require.Equal(c, c.b.rules >= 2, r.Version >= first, "%s v%d", kmsg.NameForKey(r.Key), r.Version)
+			require.Equal(c, c.b.txnVersion >= 2, r.Version >= first, "%s v%d", kmsg.NameForKey(r.Key), r.Version)
 		}
 	}
 }
@@ -171,7 +171,7 @@ func (c *cell) inject() {
 	}
 }
 
-// ownerBehind has the coordinator describe the id as a code that fences implies: another session
+// ownerBehind has the coordinator describe the ID as a code that fences implies: another session
 // has it, or it is forgotten.
 func (c *cell) ownerBehind() {
 	code := c.f.code
@@ -179,13 +179,13 @@ func (c *cell) ownerBehind() {
 	case c.sc.key == kmsg.EndTxn || c.sc.key == kmsg.DescribeTransactions:
 		return // its scenarios say themselves what the coordinator shows
 	case c.sc.key == kmsg.Produce && code == kerr.InvalidProducerEpoch.Code:
-		return // a partition may refuse an epoch that nobody has taken over
+		return // a partition may reject an epoch that nobody has taken over
 	case code != kerr.ProducerFenced.Code && code != kerr.InvalidProducerEpoch.Code && code != kerr.InvalidProducerIDMapping.Code:
 		return
 	}
 	skip := 0
 	if c.sc.key == kmsg.InitProducerID {
-		skip = 1 // the question before it
+		skip = 1 // the preceding query
 	}
 	c.taker = c.net.Inject(faultnet.Fault{
 		Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Skip: skip, Times: faultnet.Forever, Action: faultnet.Rewrite,
@@ -209,7 +209,7 @@ func (c *cell) disconnect(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	fn := func(int16) { cancel() }
 	c.onRetry.Store(&fn)
-	_ = txnsession.AskCoordinator(ctx, c.s)
+	_ = txnsession.QueryCoordinator(ctx, c.s)
 	c.onRetry.Store(nil)
 	cancel()
 	if c.f.redial {
@@ -227,7 +227,7 @@ func (c *cell) lift() {
 }
 
 // act makes the call that sends the request. If the fault is to last longer than the caller
-// waits, the caller's context ends when the first request has failed or is held.
+// waits, the caller's context is canceled when the first request has failed or is held.
 func (c *cell) act(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -299,14 +299,14 @@ func (c *cell) check(err error, want want) {
 	var e *txnsession.Error
 	require.ErrorAs(c, err, &e)
 	if want.inError == "" {
-		require.Equal(c, want.state.String(), e.State.String(), "the state that the error tells")
+		require.Equal(c, want.state.String(), e.State.String(), "the state that the error reports")
 	} else if want.inError != noSession {
-		require.Equal(c, want.inError, e.State.String(), "the state that the error tells")
+		require.Equal(c, want.inError, e.State.String(), "the state that the error reports")
 	}
 	if got&neverSent != 0 {
 		require.False(c, e.MaybeSent, "%v", err)
 	} else if c.f.left && c.sc.writes && got&^unknown == 0 {
-		require.True(c, e.MaybeSent, "a try without an answer: %v", err)
+		require.True(c, e.MaybeSent, "a try without a response: %v", err)
 	}
 }
 
@@ -327,7 +327,7 @@ type want struct {
 	fails   bool
 	flags   flags
 	state   txnsession.State
-	inError string // the state that the error tells, where that is of another session
+	inError string // the state that the error reports, if it is another session's
 	verdict txnsession.Verdict
 	is      []error
 	other   bool // the error does not carry the code
@@ -339,5 +339,5 @@ func fails(state txnsession.State, f flags, is ...error) want {
 	return want{fails: true, state: state, flags: f, is: is}
 }
 
-// noSession is the inError of an error that tells no state.
+// noSession is the inError of an error that reports no state.
 const noSession = "none"

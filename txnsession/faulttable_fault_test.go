@@ -13,12 +13,12 @@ type fault struct {
 	name   string
 	what   []faultnet.Fault // in this order; the scenario says which requests
 	down   bool             // no broker can be reached
-	redial bool             // the connections are gone and the next dial is refused
+	redial bool             // the connections are gone and the next dial is rejected
 	end    endWhen          // when the caller has waited long enough
-	left   bool             // a try may have arrived and has no answer that decides
+	left   bool             // a try may have arrived and has no response that decides
 	late   bool             // copies are under way until the next transaction
 	twice  bool             // the broker sees it twice
-	first  firstTry         // what became of a try before the answer
+	first  firstTry         // what became of a try before the response
 
 	code int16
 	row  *transport.Row // of the retry table, that the code stands for
@@ -30,19 +30,19 @@ type endWhen uint8
 const (
 	endNever   endWhen = iota
 	endAtRetry         // the first try has failed
-	endAtHit           // the first try, or its answer, is being held
+	endAtHit           // the first try, or its response, is being held
 )
 
-// firstTry is what became of the try before the one that was answered.
+// firstTry is the fate of the attempt before the one that got a response.
 type firstTry uint8
 
 const (
 	noFirst   firstTry = iota
-	firstLost          // applied, and its answer lost
+	firstLost          // applied, and its response lost
 	firstCut           // it never arrived, which the client cannot know
 )
 
-// final tells an answer after which the request is not sent again.
+// final reports whether the response stops the retries.
 func (f fault) final() bool {
 	return f.row != nil && f.row.Class != transport.ClassNone && !f.row.Class.Retries()
 }
@@ -71,19 +71,19 @@ func networkFaults() []fault {
 	return fs
 }
 
-// codeFaults are the answers with a code of one row.
+// codeFaults are the responses with a code of one row.
 func codeFaults(row transport.Row, code int16) []fault {
 	name := faulttable.CodeName(code)
-	answer := func(a faultnet.Action) []faultnet.Fault { return []faultnet.Fault{{Action: a, Code: code}} }
+	respond := func(a faultnet.Action) []faultnet.Fault { return []faultnet.Fault{{Action: a, Code: code}} }
 	if row.Class == transport.ClassNone { // the code says that it was applied
-		return []fault{{name: "applied, answered " + name, what: answer(faultnet.AnswerAfter), code: code, row: &row}}
+		return []fault{{name: "applied, returned " + name, what: respond(faultnet.AnswerAfter), code: code, row: &row}}
 	}
-	fs := []fault{{name: "answered " + name, what: answer(faultnet.Answer), left: row.MaybeApplied}}
+	fs := []fault{{name: "returned " + name, what: respond(faultnet.Answer), left: row.MaybeApplied}}
 	if row.MaybeApplied {
-		fs = append(fs, fault{name: "applied, answered " + name, what: answer(faultnet.AnswerAfter), left: true})
+		fs = append(fs, fault{name: "applied, returned " + name, what: respond(faultnet.AnswerAfter), left: true})
 	}
 	if row.Class.Retries() {
-		fs = append(fs, fault{name: "answered " + name + ", out of time", what: answer(faultnet.Answer), left: row.MaybeApplied, end: endAtRetry})
+		fs = append(fs, fault{name: "returned " + name + ", out of time", what: respond(faultnet.Answer), left: row.MaybeApplied, end: endAtRetry})
 	}
 	for i := range fs {
 		fs[i].code, fs[i].row = code, &row
@@ -91,14 +91,14 @@ func codeFaults(row transport.Row, code int16) []fault {
 	return fs
 }
 
-// secondFaults are answers with a code after a try that has none: what is open
-// then must stay open, whatever comes later.
+// secondFaults are error responses after an attempt that got no response. An outcome in
+// doubt must stay in doubt, whatever follows.
 func secondFaults(row transport.Row, code int16) []fault {
 	name := faulttable.CodeName(code)
 	var fs []fault
 	for first, action := range map[firstTry]faultnet.Action{firstLost: faultnet.CutAfter, firstCut: faultnet.CutBefore} {
 		f := fault{
-			name:  map[firstTry]string{firstLost: "lost, then answered " + name, firstCut: "cut, then answered " + name}[first],
+			name:  map[firstTry]string{firstLost: "lost, then returned " + name, firstCut: "cut, then returned " + name}[first],
 			what:  []faultnet.Fault{{Action: action}, {Action: faultnet.Answer, Code: code}},
 			first: first, left: true, code: code, row: &row,
 		}
@@ -127,19 +127,19 @@ func faultsOf(sc *scenario) []fault {
 			fs = append(fs, secondFaults(a.Row, a.Code)...)
 		}
 	}
-	kept := fs[:0]
+	filtered := fs[:0]
 	for _, f := range fs {
 		if f.end != endNever && sc.cut == nil || sc.skip != nil && sc.skip(f) {
 			continue
 		}
-		kept = append(kept, f)
+		filtered = append(filtered, f)
 	}
-	return kept
+	return filtered
 }
 
-// partForReal is the part of the table that runs against real brokers: what they do
-// with a lost answer, a copy, a slow answer, and what they remember of a
-// transaction whose end was answered as if it were another's.
+// partForReal is the part of the table that runs against real brokers: what they do with
+// a lost response, a copy, a slow response, and what they remember of a transaction whose
+// EndTxn was rejected as if it were another's.
 func partForReal(_ *scenario, f fault) bool {
 	switch f.name {
 	case "cut after", "duplicated", "response delayed, out of time":

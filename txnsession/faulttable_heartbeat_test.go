@@ -14,13 +14,13 @@ func beating(c *cell, ctx context.Context) {
 	open(c, ctx)
 }
 
-// answerHeartbeats answers the heartbeats that the fault does not match: no broker knows
-// them.
-func answerHeartbeats(c *cell) { testkit.ServeHeartbeats(c.net) }
+// respondToHeartbeats responds to the heartbeats that the fault does not match: no broker
+// supports them.
+func respondToHeartbeats(c *cell) { testkit.ServeHeartbeats(c.net) }
 
 func callHeartbeat(c *cell, ctx context.Context) error { return c.s.Heartbeat(ctx) }
 
-func beatRefused(f fault) want {
+func beatRejected(f fault) want {
 	switch f.row.Class {
 	case transport.ClassFenced:
 		return fails(dead, fatal|fenced|notCommitted)

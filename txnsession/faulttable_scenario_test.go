@@ -17,30 +17,30 @@ import (
 // scenario is a situation in which a session sends a request: what comes before, which call
 // sends it, and what the call must return with each fault.
 type scenario struct {
-	name  string
-	key   kmsg.Key
-	rules []int16 // nil: both
+	name       string
+	key        kmsg.Key
+	txnVersion []int16 // nil: both
 
 	ours  func(faultnet.Request) bool // the requests of the key that the faults are for; nil: all
 	setup func(c *cell, ctx context.Context)
 	call  func(c *cell, ctx context.Context) error
 
-	ok      want                         // the session retries until it succeeds
-	refused func(f fault) want           // the answer ends the call
-	cut     func(f fault) want           // the caller's context ended; nil: it does not bound the request
-	skip    func(f fault) bool           // faults that cannot happen here
-	behind  func(*cell)                  // injects faults for the requests that the fault does not match
-	goOn    func(*cell, context.Context) // called after the checks
+	ok       want                         // the session retries until it succeeds
+	rejected func(f fault) want           // the response ends the call
+	cut      func(f fault) want           // the caller's context was canceled; nil: it does not bound the request
+	skip     func(f fault) bool           // faults that cannot happen here
+	behind   func(*cell)                  // injects faults for the requests that the fault does not match
+	proceed  func(*cell, context.Context) // called after the checks
 
 	writes    bool // the request changes something
-	blocks    bool // Commit is refused after a call whose context has ended
-	seconds   bool // there are faults with a code after an unanswered first request
+	blocks    bool // Commit is rejected after a call whose context was canceled
+	seconds   bool // there are faults with a code after a first request without a response
 	brief     bool // another scenario has all codes that are retried
 	insist    bool // kgo itself repeats the request
 	noRefresh bool // the session does not look for a new leader or coordinator
 	anyRetry  bool // OnRetry names another key
 	repeats   bool // the session may send the request more than once
-	looks     bool // under old rules it asks for the outcome before it sends the request again
+	looks     bool // before TV2 it looks up the outcome before it sends the request again
 }
 
 // want returns what the call must return with a fault.
@@ -49,14 +49,14 @@ func (sc *scenario) want(f fault) want {
 	case f.end != endNever:
 		return sc.cut(f)
 	case f.final(), sc.noRefresh && f.row != nil && f.row.Class == transport.ClassRefresh:
-		return sc.refused(f)
+		return sc.rejected(f)
 	}
 	return sc.ok
 }
 
-func (sc *scenario) under(rules int16) bool {
-	for _, r := range sc.rules {
-		if r != rules {
+func (sc *scenario) under(txnVersion int16) bool {
+	for _, r := range sc.txnVersion {
+		if r != txnVersion {
 			return false
 		}
 	}
@@ -64,8 +64,8 @@ func (sc *scenario) under(rules int16) bool {
 }
 
 var (
-	onlyOld = []int16{0}
-	onlyNew = []int16{2}
+	onlyTV0 = []int16{0}
+	onlyTV2 = []int16{2}
 )
 
 func (c *cell) session(id string) *txnsession.Session {
@@ -75,7 +75,7 @@ func (c *cell) session(id string) *txnsession.Session {
 	return s
 }
 
-// fresh: the session is not initialised, and its id has an open transaction of an earlier
+// fresh: the session is not initialized, and its ID has an open transaction of an earlier
 // session.
 func fresh(c *cell, ctx context.Context) {
 	former := c.session(c.id)
@@ -148,7 +148,7 @@ func resumed(c *cell, ctx context.Context) {
 	require.NoError(c, err)
 }
 
-// unresolved: the commit was applied, and its answer is lost.
+// unresolved: the commit was applied, and its response is lost.
 func unresolved(c *cell, ctx context.Context) {
 	open(c, ctx)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -166,7 +166,7 @@ func unresolved(c *cell, ctx context.Context) {
 	require.Equal(c, 1, lost.Hits())
 }
 
-// forgotten: as unresolved, and the coordinator does not know the transaction any more.
+// forgotten: as unresolved, and the coordinator does not know the transaction anymore.
 func forgotten(c *cell, ctx context.Context) {
 	unresolved(c, ctx)
 	c.net.Inject(faultnet.Fault{
@@ -183,13 +183,13 @@ func ambiguous(c *cell, ctx context.Context) {
 	require.Equal(c, 1, lost.Hits())
 }
 
-// lookedUp: the client does not know the coordinator any more.
+// lookedUp: the client does not know the coordinator anymore.
 func lookedUp(c *cell, ctx context.Context) {
 	open(c, ctx)
 	link.Transport(c.nc).Forget(transport.TxnCoordinator(c.id), c.b.node)
 }
 
-// moved: the coordinator will answer NOT_COORDINATOR.
+// moved: the coordinator will return NOT_COORDINATOR.
 func moved(c *cell, ctx context.Context) {
 	open(c, ctx)
 	c.net.Inject(faultnet.Fault{

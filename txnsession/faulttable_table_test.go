@@ -26,93 +26,93 @@ const (
 // which it does.
 var scenarios = []*scenario{
 	{name: "initialize", key: kmsg.FindCoordinator, setup: fresh, call: callInitialize,
-		ok: ok(isReady), refused: askedBefore(uninit), cut: askedBefore(uninit)},
+		ok: ok(isReady), rejected: queryFailed(uninit), cut: queryFailed(uninit)},
 	{name: "resume and commit", key: kmsg.FindCoordinator, brief: true, setup: resumed, call: callCommit,
-		ok: ok(closed), refused: askedBefore(prepared), cut: askedBefore(prepared)},
-	{name: "send offsets", key: kmsg.FindCoordinator, brief: true, rules: onlyNew, setup: open, call: callSendOffsets,
-		ok: ok(inTxn), refused: workRefused(kmsg.TxnOffsetCommit), cut: stays(inTxn, neverSent), blocks: true},
-	{name: "send offsets", key: kmsg.FindCoordinator, brief: true, rules: onlyOld, setup: open, call: callSendOffsets,
-		ok: ok(inTxn), refused: workRefused(kmsg.TxnOffsetCommit), cut: lookupCut, blocks: true},
+		ok: ok(closed), rejected: queryFailed(prepared), cut: queryFailed(prepared)},
+	{name: "send offsets", key: kmsg.FindCoordinator, brief: true, txnVersion: onlyTV2, setup: open, call: callSendOffsets,
+		ok: ok(inTxn), rejected: workRejected(kmsg.TxnOffsetCommit), cut: stays(inTxn, neverSent), blocks: true},
+	{name: "send offsets", key: kmsg.FindCoordinator, brief: true, txnVersion: onlyTV0, setup: open, call: callSendOffsets,
+		ok: ok(inTxn), rejected: workRejected(kmsg.TxnOffsetCommit), cut: lookupCut, blocks: true},
 	{name: "commit", key: kmsg.FindCoordinator, brief: true, setup: lookedUp, call: callCommit,
-		ok: ok(isReady), refused: askedBefore(inTxn), cut: askedBefore(inTxn)},
+		ok: ok(isReady), rejected: queryFailed(inTxn), cut: queryFailed(inTxn)},
 	{name: "abort", key: kmsg.FindCoordinator, brief: true, setup: lookedUp, call: callAbort,
-		ok: ok(isReady), refused: stays(mustAbort, abortable|notCommitted|neverSent), cut: stays(mustAbort, abortable|notCommitted|neverSent)},
+		ok: ok(isReady), rejected: stays(mustAbort, abortable|notCommitted|neverSent), cut: stays(mustAbort, abortable|notCommitted|neverSent)},
 	{name: "commit at a coordinator that moved", key: kmsg.FindCoordinator, brief: true, setup: moved, call: callCommit,
-		ok: ok(isReady), refused: stays(committing, unknown), cut: endCut(inTxn, committing, 0)},
+		ok: ok(isReady), rejected: stays(committing, unknown), cut: endCut(inTxn, committing, 0)},
 
 	{name: "initialize", key: kmsg.ApiVersions, ours: ofSession, setup: fresh, call: callInitialize,
-		ok: ok(isReady), refused: strange(ok(isReady), askedBefore(uninit)), cut: askedBefore(uninit), repeats: true},
+		ok: ok(isReady), rejected: strange(ok(isReady), queryFailed(uninit)), cut: queryFailed(uninit), repeats: true},
 	{name: "resume and commit", key: kmsg.ApiVersions, brief: true, ours: ofSession, setup: resumed, call: callCommit,
-		ok: ok(closed), refused: strange(ok(closed), askedBefore(prepared)), cut: askedBefore(prepared), repeats: true},
+		ok: ok(closed), rejected: strange(ok(closed), queryFailed(prepared)), cut: queryFailed(prepared), repeats: true},
 	{name: "initialize over a new connection", key: kmsg.ApiVersions, brief: true, ours: ofConnection, setup: fresh, call: callInitialize,
-		ok: ok(isReady), refused: negotiated(ok(isReady), askedBefore(uninit)), cut: askedBefore(uninit), anyRetry: true, repeats: true},
+		ok: ok(isReady), rejected: negotiated(ok(isReady), queryFailed(uninit)), cut: queryFailed(uninit), anyRetry: true, repeats: true},
 
 	{name: "initialize", key: kmsg.InitProducerID, setup: fresh, call: callInitialize, writes: true,
-		ok: ok(isReady), refused: takeoverRefused, cut: initCut(uninit)},
+		ok: ok(isReady), rejected: takeoverRejected, cut: initCut(uninit)},
 	{name: "initialize again", key: kmsg.InitProducerID, brief: true, setup: again, call: callInitialize, writes: true,
-		ok: ok(isReady), refused: initRefused(0), cut: initCut(isReady)},
+		ok: ok(isReady), rejected: initRejected(0), cut: initCut(isReady)},
 	{name: "initialize to recover", key: kmsg.InitProducerID, brief: true, setup: failed, call: callInitialize, writes: true,
-		ok: ok(isReady), refused: initRefused(notCommitted), cut: initCut(mustAbort)},
-	{name: "begin after an open end", key: kmsg.InitProducerID, brief: true, rules: onlyOld, setup: ambiguous, call: callBegin, writes: true,
-		ok: ok(inTxn), refused: initRefused(0), cut: initCut(isReady)},
+		ok: ok(isReady), rejected: initRejected(notCommitted), cut: initCut(mustAbort)},
+	{name: "begin after an open end", key: kmsg.InitProducerID, brief: true, txnVersion: onlyTV0, setup: ambiguous, call: callBegin, writes: true,
+		ok: ok(inTxn), rejected: initRejected(0), cut: initCut(isReady)},
 
-	{name: "add partitions", key: kmsg.AddPartitionsToTxn, rules: onlyOld, setup: open, call: callAddPartitions, writes: true,
-		ok: ok(inTxn), refused: workRefused(kmsg.AddPartitionsToTxn), cut: partitionsCut},
-	{name: "own a partition", key: kmsg.AddPartitionsToTxn, brief: true, rules: onlyOld, setup: begun, call: callHold, writes: true,
-		ok: ok(inTxn), refused: workRefused(kmsg.AddPartitionsToTxn), cut: partitionsCut},
-	{name: "send offsets", key: kmsg.AddOffsetsToTxn, rules: onlyOld, setup: open, call: callSendOffsets, writes: true,
-		ok: ok(inTxn), refused: workRefused(kmsg.AddOffsetsToTxn), cut: offsetsCut, blocks: true},
+	{name: "add partitions", key: kmsg.AddPartitionsToTxn, txnVersion: onlyTV0, setup: open, call: callAddPartitions, writes: true,
+		ok: ok(inTxn), rejected: workRejected(kmsg.AddPartitionsToTxn), cut: partitionsCut},
+	{name: "own a partition", key: kmsg.AddPartitionsToTxn, brief: true, txnVersion: onlyTV0, setup: begun, call: callHold, writes: true,
+		ok: ok(inTxn), rejected: workRejected(kmsg.AddPartitionsToTxn), cut: partitionsCut},
+	{name: "send offsets", key: kmsg.AddOffsetsToTxn, txnVersion: onlyTV0, setup: open, call: callSendOffsets, writes: true,
+		ok: ok(inTxn), rejected: workRejected(kmsg.AddOffsetsToTxn), cut: offsetsCut, blocks: true},
 	{name: "send offsets", key: kmsg.TxnOffsetCommit, setup: open, call: callSendOffsets, writes: true,
-		ok: ok(inTxn), refused: workRefused(kmsg.TxnOffsetCommit), cut: offsetsCut, blocks: true},
+		ok: ok(inTxn), rejected: workRejected(kmsg.TxnOffsetCommit), cut: offsetsCut, blocks: true},
 
 	{name: "commit", key: kmsg.EndTxn, setup: open, call: callCommit, writes: true, seconds: true,
-		ok: ok(isReady), refused: commitRefused, cut: endCut(inTxn, committing, 0)},
+		ok: ok(isReady), rejected: commitRejected, cut: endCut(inTxn, committing, 0)},
 	{name: "commit what was prepared", key: kmsg.EndTxn, brief: true, setup: preparedHere, call: callCommit, writes: true, seconds: true,
-		ok: ok(isReady), refused: preparedCommitRefused(isReady), cut: endCut(prepared, committing, 0)},
+		ok: ok(isReady), rejected: preparedCommitRejected(isReady), cut: endCut(prepared, committing, 0)},
 	{name: "resume and commit", key: kmsg.EndTxn, brief: true, setup: resumed, call: callCommit, writes: true, seconds: true, looks: true,
-		ok: ok(closed), refused: preparedCommitRefused(closed), cut: endCut(prepared, committing, 0)},
+		ok: ok(closed), rejected: preparedCommitRejected(closed), cut: endCut(prepared, committing, 0)},
 	{name: "committer", key: kmsg.EndTxn, brief: true, setup: preparedHere, call: callCommitter, writes: true, seconds: true, looks: true,
-		ok: ok(prepared), refused: elsewhere(preparedCommitRefused(closed)), cut: elsewhere(endCut(prepared, committing, 0))},
+		ok: ok(prepared), rejected: elsewhere(preparedCommitRejected(closed)), cut: elsewhere(endCut(prepared, committing, 0))},
 	{name: "abort", key: kmsg.EndTxn, setup: open, call: callAbort, writes: true, seconds: true,
-		ok: ok(isReady), refused: abortRefused, cut: endCut(mustAbort, aborting, notCommitted)},
+		ok: ok(isReady), rejected: abortRejected, cut: endCut(mustAbort, aborting, notCommitted)},
 	{name: "abort what failed", key: kmsg.EndTxn, brief: true, setup: failed, call: callAbort, writes: true, seconds: true,
-		ok: ok(isReady), refused: abortRefused, cut: endCut(mustAbort, aborting, notCommitted)},
+		ok: ok(isReady), rejected: abortRejected, cut: endCut(mustAbort, aborting, notCommitted)},
 	{name: "abort what was prepared", key: kmsg.EndTxn, brief: true, setup: preparedHere, call: callAbort, writes: true, seconds: true,
-		ok: ok(isReady), refused: preparedAbortRefused(isReady), cut: endCut(prepared, aborting, 0)},
+		ok: ok(isReady), rejected: preparedAbortRejected(isReady), cut: endCut(prepared, aborting, 0)},
 	{name: "resume and abort", key: kmsg.EndTxn, brief: true, setup: resumed, call: callAbort, writes: true, seconds: true, looks: true,
-		ok: ok(closed), refused: preparedAbortRefused(closed), cut: endCut(prepared, aborting, 0)},
+		ok: ok(closed), rejected: preparedAbortRejected(closed), cut: endCut(prepared, aborting, 0)},
 
 	{name: "outcome of an open transaction", key: kmsg.DescribeTransactions, brief: true, setup: open, call: callOutcome,
-		ok: verdict(inTxn, txnsession.Open), refused: finds(inTxn, txnsession.Unknown), cut: stays(inTxn, 0)},
+		ok: verdict(inTxn, txnsession.Open), rejected: finds(inTxn, txnsession.Unknown), cut: stays(inTxn, 0)},
 	{name: "outcome of an unresolved commit", key: kmsg.DescribeTransactions, setup: unresolved, call: callOutcome,
-		ok: verdict(committing, txnsession.Committed), refused: finds(committing, txnsession.Committed), cut: stays(committing, 0)},
-	{name: "prepare", key: kmsg.DescribeTransactions, brief: true, rules: onlyOld, setup: open, call: callPrepare,
-		ok: ok(prepared), refused: startRefused, cut: askedBefore(inTxn)},
-	{name: "resume and commit", key: kmsg.DescribeTransactions, brief: true, rules: onlyOld, setup: resumed, call: callCommit,
-		ok: ok(closed), refused: startForgotten, cut: askedBefore(prepared), repeats: true},
-	{name: "resume and commit", key: kmsg.DescribeProducers, rules: onlyOld, setup: resumed, call: callCommit,
-		ok: ok(closed), refused: witnessRefused, cut: askedBefore(prepared), skip: leaderGone, noRefresh: true},
-	{name: "work after a commit", key: kmsg.DescribeTransactions, brief: true, rules: onlyNew, setup: again, call: callNext,
-		ok: ok(inTxn), refused: passes(inTxn), repeats: true},
+		ok: verdict(committing, txnsession.Committed), rejected: finds(committing, txnsession.Committed), cut: stays(committing, 0)},
+	{name: "prepare", key: kmsg.DescribeTransactions, brief: true, txnVersion: onlyTV0, setup: open, call: callPrepare,
+		ok: ok(prepared), rejected: startRejected, cut: queryFailed(inTxn)},
+	{name: "resume and commit", key: kmsg.DescribeTransactions, brief: true, txnVersion: onlyTV0, setup: resumed, call: callCommit,
+		ok: ok(closed), rejected: startForgotten, cut: queryFailed(prepared), repeats: true},
+	{name: "resume and commit", key: kmsg.DescribeProducers, txnVersion: onlyTV0, setup: resumed, call: callCommit,
+		ok: ok(closed), rejected: witnessRejected, cut: queryFailed(prepared), skip: leaderGone, noRefresh: true},
+	{name: "work after a commit", key: kmsg.DescribeTransactions, brief: true, txnVersion: onlyTV2, setup: again, call: callNext,
+		ok: ok(inTxn), rejected: passes(inTxn), repeats: true},
 
 	{name: "leftovers", key: kmsg.ListTransactions, setup: open, call: callLeftovers, insist: true,
-		ok: ok(inTxn), refused: elsewhereFails(inTxn), cut: elsewhereFails(inTxn)},
+		ok: ok(inTxn), rejected: elsewhereFails(inTxn), cut: elsewhereFails(inTxn)},
 
 	{name: "outcome by a marker", key: kmsg.Metadata, ours: forTopic, setup: forgotten, call: callOutcome, insist: true,
 		ok: verdict(committing, txnsession.Committed), cut: stays(committing, 0),
-		refused: strange(verdict(committing, txnsession.Committed), finds(committing, txnsession.Unknown))},
-	{name: "send offsets", key: kmsg.Metadata, brief: true, rules: onlyNew, ours: forTopic, setup: open, call: callSendOffsets, insist: true,
-		ok: ok(inTxn), refused: passes(inTxn), blocks: true},
+		rejected: strange(verdict(committing, txnsession.Committed), finds(committing, txnsession.Unknown))},
+	{name: "send offsets", key: kmsg.Metadata, brief: true, txnVersion: onlyTV2, ours: forTopic, setup: open, call: callSendOffsets, insist: true,
+		ok: ok(inTxn), rejected: passes(inTxn), blocks: true},
 	{name: "outcome by a marker", key: kmsg.Fetch, setup: forgotten, call: callOutcome, insist: true,
-		ok: verdict(committing, txnsession.Committed), refused: finds(committing, txnsession.Unknown), cut: stays(committing, 0)},
+		ok: verdict(committing, txnsession.Committed), rejected: finds(committing, txnsession.Unknown), cut: stays(committing, 0)},
 
-	{name: "heartbeat", key: wire.TxnHeartbeatKey, setup: beating, call: callHeartbeat, behind: answerHeartbeats, writes: true,
-		ok: ok(inTxn), refused: beatRefused, cut: beatCut, skip: needsBroker},
+	{name: "heartbeat", key: wire.TxnHeartbeatKey, setup: beating, call: callHeartbeat, behind: respondToHeartbeats, writes: true,
+		ok: ok(inTxn), rejected: beatRejected, cut: beatCut, skip: needsBroker},
 
 	{name: "commit flushes", key: kmsg.Produce, setup: holding, call: callCommit,
-		ok: ok(isReady), refused: flushRefused, cut: flushCut},
+		ok: ok(isReady), rejected: flushRejected, cut: flushCut},
 	{name: "abort after a flush was cut short", key: kmsg.Produce, setup: holding, call: callCommit,
-		ok: ok(isReady), cut: stays(inTxn, neverSent), goOn: abortCutFlush,
+		ok: ok(isReady), cut: stays(inTxn, neverSent), proceed: abortCutFlush,
 		skip: func(f fault) bool { return f.end == endNever || f.row != nil }},
 }
 
@@ -125,23 +125,23 @@ func stays(state txnsession.State, f flags) func(fault) want {
 	return func(fault) want { return fails(state, f) }
 }
 
-// passes: the answer does not matter.
+// passes: the response does not matter.
 func passes(state txnsession.State) func(fault) want {
 	return func(fault) want { return ok(state) }
 }
 
-// finds: the answer does not matter, since the session asks elsewhere.
+// finds: the response does not matter, since the session has other evidence.
 func finds(state txnsession.State, v txnsession.Verdict) func(fault) want {
 	return func(fault) want { return verdict(state, v) }
 }
 
-// askedBefore: a question that goes before the request that changes something:
-// nothing of that was sent.
-func askedBefore(state txnsession.State) func(fault) want { return stays(state, neverSent) }
+// queryFailed: a preliminary query failed, so the request that changes state was never
+// sent.
+func queryFailed(state txnsession.State) func(fault) want { return stays(state, neverSent) }
 
-// initRefused is what InitProducerId's refusals lead to. held are the flags
+// initRejected is what InitProducerId's rejections lead to. held are the flags
 // about the last transaction where the session is lost.
-func initRefused(held flags) func(fault) want {
+func initRejected(held flags) func(fault) want {
 	return func(f fault) want {
 		switch f.row.Class {
 		case transport.ClassFenced:
@@ -153,12 +153,12 @@ func initRefused(held flags) func(fault) want {
 	}
 }
 
-// takeoverRefused: a takeover names no epoch, so that none of its answers fences.
-func takeoverRefused(f fault) want {
+// takeoverRejected: a takeover names no epoch, so that none of its responses fences.
+func takeoverRejected(f fault) want {
 	if f.row.Class == transport.ClassFenced {
 		return fails(uninit, 0)
 	}
-	return initRefused(notCommitted)(f)
+	return initRejected(notCommitted)(f)
 }
 
 // initCut: before is the state if nothing was sent.
@@ -171,9 +171,9 @@ func initCut(before txnsession.State) func(fault) want {
 	}
 }
 
-// workRefused is what the refusals of a transaction's work lead to, by the rows
+// workRejected is what the rejections of a transaction's work lead to, by the rows
 // of key.
-func workRefused(key kmsg.Key) func(fault) want {
+func workRejected(key kmsg.Key) func(fault) want {
 	return func(f fault) want {
 		switch transport.Classify(int16(key), f.code) {
 		case transport.ClassFenced:
@@ -185,7 +185,7 @@ func workRefused(key kmsg.Key) func(fault) want {
 	}
 }
 
-// partitionsCut: the request goes on without the caller.
+// partitionsCut: the request continues without the caller.
 func partitionsCut(fault) want {
 	w := fails(inTxn, 0)
 	w.other = true
@@ -204,7 +204,7 @@ func offsetsCut(f fault) want {
 	return fails(inTxn, 0)
 }
 
-// lookupCut: under old rules AddOffsetsToTxn goes before the group's look-up.
+// lookupCut: before TV2 AddOffsetsToTxn goes before the group's lookup.
 func lookupCut(f fault) want {
 	if f.down {
 		return fails(inTxn, neverSent)
@@ -226,31 +226,31 @@ func endCut(before, after txnsession.State, certain flags) func(fault) want {
 	}
 }
 
-// commitRefused: the commit of a session that only it can end.
-func commitRefused(f fault) want {
+// commitRejected: the commit of a session that only it can end.
+func commitRejected(f fault) want {
 	switch kind := endKind(f.code); {
-	case kind == endDenied && f.first == noFirst, kind == endAsked && f.first == noFirst:
+	case kind == endDenied && f.first == noFirst, kind == endAbortable && f.first == noFirst:
 		return fails(mustAbort, abortable|notCommitted)
-	case kind == endOther, kind == endDenied, kind == endAsked && f.first == firstCut:
+	case kind == endOther, kind == endDenied, kind == endAbortable && f.first == firstCut:
 		return fails(committing, unknown)
 	}
 	return ok(isReady) // found to be committed, or to be open and committed then
 }
 
-// preparedCommitRefused: a commit that another process may have ended. done is
+// preparedCommitRejected: a commit that another process may have ended. done is
 // the state once it is committed.
-func preparedCommitRefused(done txnsession.State) func(fault) want {
+func preparedCommitRejected(done txnsession.State) func(fault) want {
 	return func(f fault) want {
 		switch kind := endKind(f.code); {
-		case kind == endOther, kind == endDenied, kind == endAsked && f.first != firstLost:
+		case kind == endOther, kind == endDenied, kind == endAbortable && f.first != firstLost:
 			return fails(committing, unknown)
 		}
 		return ok(done)
 	}
 }
 
-// abortRefused: nothing of the transaction will be visible, in any case.
-func abortRefused(f fault) want {
+// abortRejected: nothing of the transaction will be visible, in any case.
+func abortRejected(f fault) want {
 	switch endKind(f.code) {
 	case endOther, endDenied:
 		return fails(aborting, unknown|notCommitted)
@@ -258,8 +258,8 @@ func abortRefused(f fault) want {
 	return ok(isReady)
 }
 
-// preparedAbortRefused: an abort of what another process may have committed.
-func preparedAbortRefused(done txnsession.State) func(fault) want {
+// preparedAbortRejected: an abort of what another process may have committed.
+func preparedAbortRejected(done txnsession.State) func(fault) want {
 	return func(f fault) want {
 		switch endKind(f.code) {
 		case endOther, endDenied:
@@ -269,16 +269,16 @@ func preparedAbortRefused(done txnsession.State) func(fault) want {
 	}
 }
 
-// endKinds are the answers to an EndTxn that a session reads closer.
+// endKinds are the responses to an EndTxn that a session examines further.
 type endKinds uint8
 
 const (
-	endOther  endKinds = iota
-	endNot             // this request did not end it
-	endAsked           // the broker asks for an abort
-	endDenied          // no access: nothing was done
-	endFenced          // a newer epoch is known
-	endLost            // the id is forgotten
+	endOther     endKinds = iota
+	endNot                // this request did not end it
+	endAbortable          // the broker requires an abort
+	endDenied             // no access: nothing was done
+	endFenced             // a newer epoch is known
+	endLost               // the ID is forgotten
 )
 
 func endKind(code int16) endKinds {
@@ -286,7 +286,7 @@ func endKind(code int16) endKinds {
 	case kerr.InvalidTxnState.Code:
 		return endNot
 	case kerr.TransactionAbortable.Code:
-		return endAsked
+		return endAbortable
 	case kerr.TransactionalIDAuthorizationFailed.Code:
 		return endDenied
 	case kerr.ProducerFenced.Code, kerr.InvalidProducerEpoch.Code:
@@ -314,37 +314,37 @@ func elsewhereFails(state txnsession.State) func(fault) want {
 	}
 }
 
-// flushCut: the participant goes on when Commit is called again.
+// flushCut: the participant continues when Commit is called again.
 func flushCut(fault) want {
 	w := fails(inTxn, neverSent)
 	w.other = true
 	return w
 }
 
-// strange: a code that kgo does not know is told as UNKNOWN_SERVER_ERROR, which
-// is asked again.
-func strange(passed want, refused func(fault) want) func(fault) want {
+// strange: a code that kgo does not know is reported as UNKNOWN_SERVER_ERROR, which is
+// retried.
+func strange(passed want, rejected func(fault) want) func(fault) want {
 	return func(f fault) want {
 		if f.code == faulttable.UnknownCode {
 			return passed
 		}
-		return refused(f)
+		return rejected(f)
 	}
 }
 
-// negotiated: kgo asks again with a lower version.
-func negotiated(passed want, refused func(fault) want) func(fault) want {
+// negotiated: kgo retries with a lower version.
+func negotiated(passed want, rejected func(fault) want) func(fault) want {
 	return func(f fault) want {
 		if f.code == kerr.UnsupportedVersion.Code {
 			return passed
 		}
-		return strange(passed, refused)(f)
+		return strange(passed, rejected)(f)
 	}
 }
 
-// witnessRefused: a witness that nobody may look at is taken for what the
+// witnessRejected: a witness that nobody may look at is taken for what the
 // coordinator says it is.
-func witnessRefused(f fault) want {
+func witnessRejected(f fault) want {
 	switch f.row.Class {
 	case transport.ClassDenied, transport.ClassUnsupported:
 		return ok(closed)
@@ -352,31 +352,31 @@ func witnessRefused(f fault) want {
 	return fails(prepared, neverSent)
 }
 
-// startForgotten: that an id is forgotten is believed when it is said twice.
+// startForgotten: that an ID is forgotten is believed when it is said twice.
 func startForgotten(f fault) want {
 	if f.code == kerr.TransactionalIDNotFound.Code {
 		return ok(closed)
 	}
-	return askedBefore(prepared)(f)
+	return queryFailed(prepared)(f)
 }
 
-// startRefused: where nobody can tell the start time, it is prepared without.
-func startRefused(f fault) want {
+// startRejected: if the start time is unavailable, the transaction is prepared without it.
+func startRejected(f fault) want {
 	if f.row.Class == transport.ClassUnsupported {
 		return ok(prepared)
 	}
-	return askedBefore(inTxn)(f)
+	return queryFailed(inTxn)(f)
 }
 
-// leaderGone: the leader is not asked again, so that nothing tells when the
-// caller has waited long enough.
+// leaderGone: the request is not retried, so there is no event after which to cancel the
+// call.
 func leaderGone(f fault) bool {
-	return f.name == "refused" || f.end != endNever && f.row != nil && f.row.Class == transport.ClassRefresh
+	return f.name == "rejected" || f.end != endNever && f.row != nil && f.row.Class == transport.ClassRefresh
 }
 
-// flushRefused: what a participant reports, by the rows of Produce.
-func flushRefused(f fault) want {
-	w := workRefused(kmsg.Produce)(f)
+// flushRejected: what a participant reports, by the rows of Produce.
+func flushRejected(f fault) want {
+	w := workRejected(kmsg.Produce)(f)
 	w.flags |= neverSent
 	return w
 }

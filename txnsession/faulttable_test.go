@@ -17,30 +17,29 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-// TestFaultTable is the table of request by fault, under both rules: what the
-// call returns, what state it leaves, what may be called next, and whether what
-// was said of the transaction is what others see.
+// TestFaultTable is the table of request by fault, under TV0 and TV2: what the call
+// returns, what state it leaves, what may be called next, and whether the reported
+// outcome is what others see.
 func TestFaultTable(t *testing.T) {
-	for _, rules := range []int16{2, 0} {
-		t.Run(fmt.Sprintf("transaction.version %d", rules), func(t *testing.T) {
-			table(t, fakeBench(t, rules), nil)
+	for _, txnVersion := range []int16{2, 0} {
+		t.Run(fmt.Sprintf("transaction.version %d", txnVersion), func(t *testing.T) {
+			table(t, fakeBench(t, txnVersion), nil)
 		})
 	}
 }
 
-// TestFaultTableCapped is the part of the table that goes over the network,
-// where the user's version caps lead to the old rules on a cluster that has the
-// new ones.
+// TestFaultTableCapped is the part of the table that goes over the network, where the
+// user's version caps force the pre-TV2 protocol on a TV2 cluster.
 func TestFaultTableCapped(t *testing.T) {
 	caps := kversion.Stable()
 	caps.SetMaxKeyVersion(int16(kmsg.Produce), 11)
 	table(t, cappedBench(t, kgo.MaxVersions(caps)), func(sc *scenario, f fault) bool {
-		// Sessions do not ask what the caps have decided.
+		// Sessions do not query a version that the caps already determine.
 		return f.row == nil && sc.key != kmsg.ApiVersions && !(f.down && sc.key == kmsg.InitProducerID)
 	})
 }
 
-// TestFaultTableOnKafka is a part of the table on real brokers, of both rules.
+// TestFaultTableOnKafka is a part of the table on real brokers, with TV0 and TV2.
 func TestFaultTableOnKafka(t *testing.T) {
 	for _, b := range testkit.Backends {
 		if b.Kafka == nil {
@@ -48,11 +47,11 @@ func TestFaultTableOnKafka(t *testing.T) {
 		}
 		t.Run(b.Name, func(t *testing.T) {
 			c := kafkatest.Shared(t, *b.Kafka)
-			rules := int16(2)
+			txnVersion := int16(2)
 			if b.TV0 {
-				rules = 0
+				txnVersion = 0
 			}
-			bench := benchOn(t, c.Seeds(), rules)
+			bench := benchOn(t, c.Seeds(), txnVersion)
 			bench.real = true
 			table(t, bench, partForReal)
 		})
@@ -82,34 +81,34 @@ func TestFaultTableIsComplete(t *testing.T) {
 			continue
 		}
 		name := fmt.Sprintf("%s, code %d, rest %t", kmsg.NameForKey(row.Key), row.Code, row.Rest)
-		for _, rules := range []int16{2, 0} {
-			sent, answered := false, false
+		for _, txnVersion := range []int16{2, 0} {
+			sent, returned := false, false
 			for _, sc := range scenarios {
-				if int16(sc.key) != row.Key || !sc.under(rules) {
+				if int16(sc.key) != row.Key || !sc.under(txnVersion) {
 					continue
 				}
 				sent = true
 				for _, f := range faults[sc] {
-					answered = answered || f.row != nil && *f.row == row
+					returned = returned || f.row != nil && *f.row == row
 				}
 			}
-			onlyOld := row.Key == int16(kmsg.AddPartitionsToTxn) || row.Key == int16(kmsg.AddOffsetsToTxn) ||
+			onlyTV0 := row.Key == int16(kmsg.AddPartitionsToTxn) || row.Key == int16(kmsg.AddOffsetsToTxn) ||
 				row.Key == int16(kmsg.DescribeProducers)
-			assert.Equal(t, rules < 2 || !onlyOld, sent, "a scenario sends it under rules %d: %s", rules, name)
-			assert.Equal(t, sent, answered, "a cell answers it under rules %d: %s", rules, name)
+			assert.Equal(t, txnVersion < 2 || !onlyTV0, sent, "a scenario sends it under TV%d: %s", txnVersion, name)
+			assert.Equal(t, sent, returned, "a cell returns it under TV%d: %s", txnVersion, name)
 		}
 	}
 }
 
 func fastBackoff(int) time.Duration { return time.Millisecond }
 
-// table runs the scenarios of the bench's rules against their faults, or those
-// that only picks, and then has the bench judge.
+// table runs the scenarios of the bench's transaction version against their faults, or
+// those that only picks, and then verifies the results.
 func table(t *testing.T, b *bench, only func(*scenario, fault) bool) {
 	t.Helper()
 	var cells []faulttable.Cell
 	for _, sc := range scenarios {
-		if !sc.under(b.rules) {
+		if !sc.under(b.txnVersion) {
 			continue
 		}
 		for _, f := range faultsOf(sc) {
@@ -122,6 +121,6 @@ func table(t *testing.T, b *bench, only func(*scenario, fault) bool) {
 	}
 	faulttable.Run(t, 8, cells)
 	if !t.Failed() {
-		b.judge(t)
+		b.verify(t)
 	}
 }

@@ -26,7 +26,7 @@ type cellWriter struct {
 	value  string // to be sent; "" for none
 	seq    int32
 	flight chan produced // the try that is in flight; nil for none
-	maybe  bool          // an unanswered request may have arrived
+	maybe  bool          // a request without a response may have arrived
 }
 
 type produced struct {
@@ -55,7 +55,7 @@ func (w *cellWriter) hold(ctx context.Context, value string) error {
 	return nil
 }
 
-// write sends a record and waits for its answer.
+// write sends a record and waits for its response.
 func (w *cellWriter) write(ctx context.Context, value string) error {
 	if err := w.hold(ctx, value); err != nil {
 		return err
@@ -63,8 +63,8 @@ func (w *cellWriter) write(ctx context.Context, value string) error {
 	return w.Flush(ctx)
 }
 
-// Flush sends the record until it is answered. A request that is in flight when ctx ends is
-// not cancelled.
+// Flush sends the record until it gets a response. A request that is in flight when ctx is
+// canceled is not canceled.
 func (w *cellWriter) Flush(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -74,7 +74,7 @@ func (w *cellWriter) Flush(ctx context.Context) error {
 		}
 		select {
 		case r := <-w.flight:
-			if err := w.answered(r); err != nil {
+			if err := w.handleResponse(r); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -110,9 +110,9 @@ func (w *cellWriter) send() {
 	})
 }
 
-// answered looks at an answer. If the record must be sent again, it keeps the value and returns
-// nil.
-func (w *cellWriter) answered(r produced) error {
+// handleResponse processes a response. If the record must be sent again, it keeps the
+// value and returns nil.
+func (w *cellWriter) handleResponse(r produced) error {
 	w.flight = nil
 	if r.err != nil {
 		w.maybe = w.maybe || r.maybe
@@ -134,7 +134,7 @@ func (w *cellWriter) answered(r produced) error {
 	return err
 }
 
-// Discard drops the record when no request is in flight any more. It reports a record that may
+// Discard drops the record when no request is in flight anymore. It reports a record that may
 // still arrive at the broker.
 func (w *cellWriter) Discard(ctx context.Context) error {
 	w.mu.Lock()
@@ -142,7 +142,7 @@ func (w *cellWriter) Discard(ctx context.Context) error {
 	if w.flight != nil {
 		select {
 		case r := <-w.flight:
-			if err := w.answered(r); err != nil {
+			if err := w.handleResponse(r); err != nil {
 				return nil // the transaction is being aborted anyway
 			}
 		case <-ctx.Done():
@@ -150,7 +150,7 @@ func (w *cellWriter) Discard(ctx context.Context) error {
 		}
 	}
 	if w.value != "" && w.maybe {
-		w.txn.Fail(&txnsession.Error{Op: "produce", MaybeSent: true, Err: fmt.Errorf("dropped without an answer")})
+		w.txn.Fail(&txnsession.Error{Op: "produce", MaybeSent: true, Err: fmt.Errorf("dropped without a response")})
 	}
 	w.value = ""
 	return nil

@@ -13,28 +13,28 @@ import (
 
 var errElsewhere = errors.New("another process has committed the transaction")
 
-// finish has decide say what a reply means, and moves the session there. again is true
-// if EndTxn must be sent once more; else err is the result of the Commit or Abort.
+// finish passes a reply to decide and applies the conclusion. again is true if EndTxn
+// must be sent once more; otherwise err is the result of the Commit or Abort.
 func (s *Session) finish(op string, t *transaction, commit bool, r reply, last bool) (again bool, err error) {
 	s.mu.Lock()
-	facts := endFacts{commit, s.kind.Resumed, t.prepared, t.unanswered}
-	c := decide(facts, r.answer, r.found, last)
+	facts := endFacts{commit, s.kind.Resumed, t.prepared, t.endInDoubt}
+	c := decide(facts, r.result, r.found, last)
 	switch c.next {
 	case sendAgain:
 		s.mu.Unlock()
 		return true, nil
 	case unresolved:
-		defer s.unlockAndTell()
+		defer s.unlockAndNotify()
 		return false, s.unresolvedLocked(op, t, c, c.flags(facts), r.err)
 	case mustAbort:
-		defer s.unlockAndTell()
-		return false, s.refusedLocked(op, t, c, c.flags(facts), r.err)
+		defer s.unlockAndNotify()
+		return false, s.rejectedLocked(op, t, c, c.flags(facts), r.err)
 	}
 	return false, s.finishAndUnlock(op, t, c, c.flags(facts), r)
 }
 
-// unresolvedLocked leaves the question open: only the same call may follow. If no request
-// left, nothing has happened yet. s.mu is held.
+// unresolvedLocked leaves the outcome unresolved, so only the same call may follow. If no
+// request was sent, the call had no effect. s.mu is held.
 func (s *Session) unresolvedLocked(op string, t *transaction, c conclusion, f flags, err error) error {
 	sent := t.ending >= committing
 	if !sent {
@@ -44,9 +44,9 @@ func (s *Session) unresolvedLocked(op string, t *transaction, c conclusion, f fl
 		}
 	}
 	if errors.Is(err, kgo.ErrClientClosed) && s.closing.Err() == nil {
-		// The netclient was closed: nobody can ask any more.
+		// The netclient is closed, so the outcome can no longer be queried.
 		e := s.killLocked(op, f, err)
-		e.MaybeSent = t.unanswered
+		e.MaybeSent = t.endInDoubt
 		return e
 	}
 	if f&isNotCommitted != 0 && s.state == StateInTransaction {
@@ -56,30 +56,30 @@ func (s *Session) unresolvedLocked(op string, t *transaction, c conclusion, f fl
 	if s.state == StateAbortableError { // an earlier call may have found out that it is not committed
 		f |= isAbortable | flagsOf(s.err)&isNotCommitted
 	}
-	e := s.errorLocked(op, f, t.unanswered, err)
+	e := s.errorLocked(op, f, t.endInDoubt, err)
 	if sent && (s.state == StateCommitting || s.state == StateAborting) {
 		s.err = e
 	}
 	return e
 }
 
-// refusedLocked ends a Commit whose transaction is certainly not committed, but may still
-// be open: it has to be aborted. s.mu is held.
-func (s *Session) refusedLocked(op string, t *transaction, c conclusion, f flags, err error) error {
-	if c.verdict == Aborted && !s.cfg.twoPhase { // which has no timeout
-		err = fmt.Errorf("it has been aborted, as the coordinator does after TransactionTimeout (%v): %w", s.timeoutLocked(), err)
+// rejectedLocked fails a Commit whose transaction is certainly not committed, but may
+// still be open: it has to be aborted. s.mu is held.
+func (s *Session) rejectedLocked(op string, t *transaction, c conclusion, f flags, err error) error {
+	if c.verdict == Aborted && !s.cfg.twoPhase { // two-phase transactions never time out
+		err = fmt.Errorf("it was aborted, possibly by the coordinator after TransactionTimeout (%v): %w", s.timeoutLocked(), err)
 	}
-	t.ending, t.unanswered = notEnding, false // the abort that follows is the next EndTxn
+	t.ending, t.endInDoubt = notEnding, false // the abort that follows is the next EndTxn
 	return s.moveLocked(statemachine.Rejected, op, f, false, err)
 }
 
-// finishAndUnlock ends t as c says, and the session with it if c.next is giveUp. s.mu is held; it
-// is released.
+// finishAndUnlock ends t according to c, and fails the session if c.next is failSession.
+// It is called with s.mu held and releases it.
 func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f flags, r reply) error {
 	switch {
 	case c.applied:
 		s.adoptNextLocked(t, r.resp, r.node)
-	case c.next == goOn:
+	case c.next == proceed:
 		if r.found.owner == ownerUs && !s.kind.Resumed {
 			s.adoptLocked(r.found.now)
 		}
@@ -96,15 +96,15 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 		cause = err
 	}
 	settle := s.recordOutcomeLocked(t, Outcome{c.verdict, c.evidence(t, r)})
-	told := err
-	if c.next == giveUp {
+	reported := err
+	if c.next == failSession {
 		if killed := s.killLocked(op, f|flagIf(c.fenced, isFenced), cause); c.verdict != Committed {
-			told = killed
+			reported = killed
 		}
 	}
-	s.unlockAndTell()
-	settle(told)
-	return s.moveOn(op, f, err)
+	s.unlockAndNotify()
+	settle(reported)
+	return s.readyOrClose(op, f, err)
 }
 
 // evidence says what the verdict on t is based on.
@@ -112,11 +112,11 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 	ev := Evidence{Source: "answer", ProducerEpoch: t.ident.epoch}
 	switch {
 	case c.applied:
-		ev.Text = "EndTxn was answered without an error"
+		ev.Text = "EndTxn succeeded"
 	case c.verdict == Unknown:
 		ev = Evidence{Source: "none", Text: ErrOutcomeLost.Error() + ": " + r.err.Error()}
-	case c.verdict == Aborted && c.next == giveUp:
-		ev.Text = "no commit was applied, and the session has lost the transactional id: " + r.err.Error()
+	case c.verdict == Aborted && c.next == failSession:
+		ev.Text = "no commit was applied, and the session has lost the transactional ID: " + r.err.Error()
 	case c.verdict == Aborted && c.failed && r.found.Verdict != Aborted:
 		ev.Text = r.err.Error()
 	default:
@@ -125,7 +125,7 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 	return ev
 }
 
-// adoptNextLocked takes the identity of the next transaction from the answer to an EndTxn.
+// adoptNextLocked takes the identity of the next transaction from the response to an EndTxn.
 // s.mu is held.
 func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, node int32) {
 	if s.kind.Resumed {
@@ -136,16 +136,16 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 	}
 	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
 		s.adoptLocked(identity{resp.ProducerID, resp.ProducerEpoch})
-	} else if t.newRules() {
+	} else if t.tv2() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}
-	// A late copy of an EndTxn, also of one that another process has sent, would end the
-	// next transaction; a late Produce would add to it.
-	s.mustInit = s.mustInit || !t.newRules() && (t.unanswered || t.unansweredWork || t.failed || t.prepared)
+	// A late copy of an EndTxn, even one sent by another process, would end the next
+	// transaction; a late Produce would add to it.
+	s.mustInit = s.mustInit || !t.tv2() && (t.endInDoubt || t.workInDoubt || t.failed || t.prepared)
 }
 
-// recordOutcomeLocked records the outcome of t. s.mu is held; once it is released the caller
-// calls settle, which tells participants and hooks.
+// recordOutcomeLocked records the outcome of t. s.mu is held; once it is released the
+// caller calls settle, which notifies participants and hooks.
 func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(err error)) {
 	if t.stage == stageEnded {
 		return func(error) {}
@@ -178,23 +178,23 @@ func (s *Session) recordOutcome(t *transaction, out Outcome, err error) {
 	settle(err)
 }
 
-// endWithoutWork ends a transaction that the coordinator has never heard of: current
-// brokers would refuse to commit it.
+// endWithoutWork ends a transaction that was never registered with the coordinator.
+// Current brokers would reject its commit.
 func (s *Session) endWithoutWork(op string, t *transaction, commit bool) error {
 	s.mu.Lock()
 	s.moveToEndLocked(t, commit)
 	settle := s.recordOutcomeLocked(t, Outcome{Nothing, Evidence{Source: "answer", ProducerEpoch: t.ident.epoch, Text: "nothing was ever written"}})
-	s.unlockAndTell()
+	s.unlockAndNotify()
 	settle(nil)
-	return s.moveOn(op, 0, nil)
+	return s.readyOrClose(op, 0, nil)
 }
 
-// moveOn makes the session ready for the next transaction, or closes it if it was resumed,
-// since the next epoch belongs to the writer. It returns the error of the call that ended
-// the last one, if there is one.
-func (s *Session) moveOn(op string, f flags, err error) error {
+// readyOrClose makes the session ready for the next transaction, or closes it if it was
+// resumed, since the next epoch belongs to the writer. It returns the error of the call
+// that ended the last one, if there is one.
+func (s *Session) readyOrClose(op string, f flags, err error) error {
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if s.setState(statemachine.Ended, nil) && s.kind.Resumed {
 		s.setState(statemachine.Close, nil)
 	}

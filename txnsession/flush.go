@@ -9,21 +9,21 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// drain is what has to happen to a transaction before an EndTxn of it may be sent, and what
-// is known of it then.
+// drain describes what must happen before EndTxn may be sent, along with a snapshot of
+// the transaction.
 type drain struct {
 	how    drainKind
 	idle   <-chan struct{} // callers are adding work; see idleLocked
 	parts  []*Txn
-	worked bool // the coordinator may have heard of it: without work no EndTxn is needed
+	worked bool // it may be registered with the coordinator; otherwise no EndTxn is needed
 }
 
 type drainKind uint8
 
 const (
 	drained     drainKind = iota // nothing: it was flushed, prepared or dropped before
-	needFlush                    // the participants send what they hold, and wait for the answers
-	needDiscard                  // they drop what is unsent, and wait for what is in flight
+	needFlush                    // participants send buffered work and wait for the responses
+	needDiscard                  // participants drop unsent work and wait for in-flight requests
 )
 
 // beginEndLocked closes the gate of the open transaction, if its participants have
@@ -50,9 +50,8 @@ func (t *transaction) drainLocked(how drainKind) drain {
 	return drain{how, t.idleLocked(), t.parts, t.worked}
 }
 
-// flush has every participant send what it holds and wait for the answers. Afterwards
-// nobody adds work any more, and the transaction may be prepared or committed unless the
-// last look finds a reason against it.
+// flush flushes every participant. Afterward no work can be added, and the transaction
+// may be prepared or committed if the pre-commit check passes.
 func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain) (drain, error) {
 	err := await(ctx, d.idle)
 	if err == nil && slices.ContainsFunc(d.parts, func(p *Txn) bool { return p.phase == PhaseWork || p.phase == phaseClaim }) {
@@ -74,7 +73,7 @@ func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain)
 }
 
 // flushParts flushes the participants of one phase, unless err is set or the transaction
-// ends: a Close that does not wait any longer has told the participants so.
+// is canceled. A Close that stopped waiting has already settled the participants.
 func (t *transaction) flushParts(ctx context.Context, parts []*Txn, phase Phase, err error) error {
 	for _, p := range parts {
 		if p.phase != phase || err != nil {
@@ -89,8 +88,8 @@ func (t *transaction) flushParts(ctx context.Context, parts []*Txn, phase Phase,
 }
 
 // flushApplications flushes the participants of PhaseWork. They may still add work and
-// enlist others, with the context that they are given. Then come those of phaseClaim. It returns
-// all participants.
+// enlist others, with the context that they are given. Those of phaseClaim are flushed
+// next. It returns all participants.
 func (s *Session) flushApplications(ctx context.Context, t *transaction) (parts []*Txn, err error) {
 	ctx = context.WithValue(ctx, flushKey{}, t)
 	parts = s.moveGate(t, stageFlush, stageAppFlush)
@@ -115,7 +114,7 @@ func (s *Session) moveGate(t *transaction, from, to stage) []*Txn {
 	return t.parts
 }
 
-// sealLocked lets nobody add more work to t, which is to be committed. s.mu is held.
+// sealLocked blocks further work on t before it is committed. s.mu is held.
 func (s *Session) sealLocked(op string, t *transaction) (drain, error) {
 	if s.state != StateInTransaction {
 		return drain{}, s.failedLocked(op)
@@ -127,8 +126,8 @@ func (s *Session) sealLocked(op string, t *transaction) (drain, error) {
 	return t.drainLocked(drained), nil
 }
 
-// interruptedLocked is the error of a commit while a call that adds to t was interrupted
-// and not repeated. s.mu is held.
+// interruptedLocked returns an error if a call that adds work to t was interrupted and
+// has not been retried, which blocks a commit. s.mu is held.
 func (t *transaction) interruptedLocked() error {
 	switch {
 	case len(t.offsets) > 0:
@@ -139,11 +138,11 @@ func (t *transaction) interruptedLocked() error {
 	return nil
 }
 
-// flushFailed tells a flush that ctx interrupted, after which Commit may be called again,
-// from one that failed, after which only Abort may.
+// flushFailed distinguishes a flush that ctx interrupted, after which Commit may be
+// called again, from one that failed, after which only Abort may.
 func (s *Session) flushFailed(ctx context.Context, op string, err error) error {
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if s.state != StateInTransaction {
 		return s.failedLocked(op)
 	}
@@ -156,8 +155,8 @@ func (s *Session) flushFailed(ctx context.Context, op string, err error) error {
 	return s.moveLocked(statemachine.Fail, op, isAbortable|isNotCommitted|isNeverSent, false, err)
 }
 
-// failedLocked is the error of a call that was legal when it began, and whose
-// transaction a participant or a late answer has failed since. s.mu is held.
+// failedLocked returns the error for a call that was legal when it began, but whose
+// transaction has since failed because of a participant or a late response. s.mu is held.
 func (s *Session) failedLocked(op string) error {
 	if s.state == StateClosed || s.err == nil {
 		return s.stateErrorLocked(op)
@@ -165,7 +164,7 @@ func (s *Session) failedLocked(op string) error {
 	return s.causeErrorLocked(op)
 }
 
-// discard has every participant drop what is unsent and wait for what is in flight.
+// discard makes every participant drop unsent work and wait for in-flight requests.
 func (s *Session) discard(ctx context.Context, t *transaction, d drain) error {
 	if err := await(ctx, d.idle); err != nil {
 		return err
@@ -179,15 +178,15 @@ func (s *Session) discard(ctx context.Context, t *transaction, d drain) error {
 	return nil
 }
 
-func hasLastLook(parts []*Txn) bool {
+func hasPreCommitCheck(parts []*Txn) bool {
 	return slices.ContainsFunc(parts, func(p *Txn) bool { return p.phase == PhaseVerify })
 }
 
-// lastLook asks the participants of PhaseVerify before each attempt to send a commit:
-// a coordinator may have to be looked for, and attempts to reach it may fail, for longer
-// than what they have seen stays true. Once a commit may have left it is too late.
-func (s *Session) lastLook(ctx context.Context, t *transaction, parts []*Txn) error {
-	if !hasLastLook(parts) {
+// preCommitCheck calls the PhaseVerify participants before each attempt to send a commit,
+// because coordinator lookups and failed connections can outlast an earlier check. It
+// does nothing once a commit may have been sent.
+func (s *Session) preCommitCheck(ctx context.Context, t *transaction, parts []*Txn) error {
+	if !hasPreCommitCheck(parts) {
 		return nil
 	}
 	s.mu.Lock()
@@ -195,16 +194,16 @@ func (s *Session) lastLook(ctx context.Context, t *transaction, parts []*Txn) er
 		s.mu.Unlock()
 		return nil
 	}
-	t.stage = stageLastLook
+	t.stage = stagePreCommit
 	s.mu.Unlock()
 	err := t.flushParts(ctx, parts, PhaseVerify, nil)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t.stage == stageLastLook {
+	if t.stage == stagePreCommit {
 		t.stage = stageSealed
 	}
 	if err == nil && s.state != StateInTransaction {
-		return ErrState // a participant has failed it by its Txn
+		return ErrState // a participant called Txn.Fail
 	}
 	return err
 }

@@ -51,11 +51,11 @@ func (k *kit) turnTo(node int32) {
 	}
 }
 
-// A coordinator that was frozen and replaced answers from memory when it wakes: it takes the
-// second transaction for the first one, and calls it ended, or refuses its epoch. The session
-// must not believe it.
+// A coordinator that was frozen and replaced responds from stale state when it wakes: it
+// takes the second transaction for the first one, and reports it as ended, or rejects its
+// epoch. The session must not trust it.
 func TestCoordinatorThatWasFrozen(t *testing.T) {
-	for name, version := range map[string]int16{"new rules": 2, "old rules": 0} {
+	for name, version := range map[string]int16{"TV2": 2, "TV0": 0} {
 		for how, end := range map[string]func(*kit, *txnsession.Session, func()) error{
 			"commit": func(k *kit, s *txnsession.Session, wake func()) error { wake(); return s.Commit(k.Ctx()) },
 			"commit what was prepared": func(k *kit, s *txnsession.Session, wake func()) error {
@@ -98,9 +98,9 @@ func TestCoordinatorThatWasFrozen(t *testing.T) {
 	}
 }
 
-// Below Kafka 3.0 only the marker can show whether such an answer is true. If the context ends
-// before that is found, the outcome is unknown.
-func TestDoubtfulAnswerAndNoTimeToCheckIt(t *testing.T) {
+// Below Kafka 3.0 only the marker can show whether such a response is true. If the context is
+// canceled before that is found, the outcome is unknown.
+func TestResponseInDoubtAndNoTimeToCheckIt(t *testing.T) {
 	k, s := frozenKit(t, 0)
 	require.NoError(t, k.cluster.WakeNode(1, -1))
 	k.turnTo(1)

@@ -35,7 +35,7 @@ func (k *kit) heartbeatsWithin(d time.Duration) int {
 	return k.cluster.Requests(wire.TxnHeartbeatKey) - n
 }
 
-func (k *kit) answerHeartbeats(times int, code *kerr.Error) *faultnet.Injection {
+func (k *kit) respondToHeartbeats(times int, code *kerr.Error) *faultnet.Injection {
 	return k.inject(wire.TxnHeartbeatKey, faultnet.Answer, times, code.Code)
 }
 
@@ -75,7 +75,7 @@ func TestHeartbeatsEndWithTheTransaction(t *testing.T) {
 	}
 }
 
-// heartbeatCalls are the ways in which a session learns what a heartbeat is answered.
+// heartbeatCalls are the ways in which a session learns the response to a heartbeat.
 var heartbeatCalls = map[string]func(*kit, *txnsession.Session) error{
 	"automatic": func(k *kit, s *txnsession.Session) error {
 		time.Sleep(sessionTimeout) // the bubble's clock
@@ -84,9 +84,9 @@ var heartbeatCalls = map[string]func(*kit, *txnsession.Session) error{
 	"by hand": func(k *kit, s *txnsession.Session) error { return s.Heartbeat(k.Ctx()) },
 }
 
-// An answer by which the session has lost its id ends the session. One that says something
+// A response by which the session has lost its ID ends the session. One that says something
 // of the transaction alone makes that abortable.
-func TestAnswersToHeartbeats(t *testing.T) {
+func TestResponsesToHeartbeats(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		code  *kerr.Error
@@ -100,7 +100,8 @@ func TestAnswersToHeartbeats(t *testing.T) {
 		}, txnsession.StateFatalError, txnsession.IsFatal},
 		{"to be aborted", kerr.TransactionAbortable, nil, txnsession.StateAbortableError, txnsession.IsAbortable},
 		{"not open", kerr.InvalidTxnState, nil, txnsession.StateAbortableError, txnsession.IsAbortable},
-		// The coordinator's abort moves the epoch, and it refuses heartbeats as if another owner had come.
+		// The coordinator's abort bumps the epoch, and it rejects heartbeats as if
+		// another owner had taken over.
 		{"timed out", kerr.InvalidProducerEpoch, func(k *kit, s *txnsession.Session) {
 			k.state("id", "CompleteAbort", s.ProducerID(), s.ProducerEpoch()+1)
 		}, txnsession.StateAbortableError, txnsession.IsAbortable},
@@ -113,14 +114,14 @@ func TestAnswersToHeartbeats(t *testing.T) {
 					if c.owner != nil {
 						c.owner(k, s)
 					}
-					answered := k.answerHeartbeats(1, c.code)
+					responses := k.respondToHeartbeats(1, c.code)
 					err := call(k, s)
 					require.ErrorIs(t, err, c.code)
 					require.True(t, txnsession.IsNotCommitted(err) && c.is(err), "%v", err)
-					require.Equal(t, 1, answered.Hits())
+					require.Equal(t, 1, responses.Hits())
 					require.Equal(t, c.state, s.State())
 					require.ErrorIs(t, s.Err(), c.code, "the reason stays")
-					require.Empty(t, rec.misses, "an answer is no miss")
+					require.Empty(t, rec.misses, "a response is no miss")
 					require.Zero(t, k.heartbeatsWithin(time.Minute), "nothing more to keep alive")
 					if c.state == txnsession.StateAbortableError {
 						k.Net.Reset()
@@ -137,7 +138,7 @@ func TestAnswersToHeartbeats(t *testing.T) {
 // has the first record, which may be on its way for long.
 func TestHeartbeatsBeforeTheFirstRecordArrives(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
-		none := k.answerHeartbeats(forever, kerr.InvalidTxnState)
+		none := k.respondToHeartbeats(forever, kerr.InvalidTxnState)
 		s := k.begun("id", heartbeats...)
 		p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
 		require.NoError(t, err)
@@ -189,7 +190,7 @@ func TestHookHeartbeatMiss(t *testing.T) {
 		require.NotEmpty(t, rec.misses)
 		for i, m := range rec.misses {
 			require.Equal(t, "id", m.id)
-			require.ErrorIs(t, m.err, context.DeadlineExceeded, "a heartbeat without an answer is a miss before the deadline")
+			require.ErrorIs(t, m.err, context.DeadlineExceeded, "a heartbeat without a response is a miss before the deadline")
 			require.Positive(t, m.left)
 			require.Less(t, m.left, sessionTimeout)
 			if m.n == 1 {
@@ -199,18 +200,18 @@ func TestHookHeartbeatMiss(t *testing.T) {
 			require.Equal(t, rec.misses[i-1].n+1, m.n)
 			require.Less(t, m.left, rec.misses[i-1].left)
 		}
-		require.Equal(t, 3, rounds, "each time the count begins anew")
+		require.Equal(t, 3, rounds, "the count restarts each time")
 	})
 }
 
-// The coordinator aborts a prepared transaction without heartbeats. So they go on after a
+// The coordinator aborts a prepared transaction without heartbeats. So they continue after a
 // deadline that they missed, until the transaction has ended.
-func TestHeartbeatsOfAPreparedTransactionGoOn(t *testing.T) {
+func TestHeartbeatsOfAPreparedTransactionContinue(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", heartbeats...)
 		_, err := s.Prepare(k.Ctx())
 		require.NoError(t, err)
-		k.answerHeartbeats(forever, kerr.UnknownServerError)
+		k.respondToHeartbeats(forever, kerr.UnknownServerError)
 		before := k.Requests(wire.TxnHeartbeatKey)
 		time.Sleep(5 * sessionTimeout) // the bubble's clock
 		require.Greater(t, k.Requests(wire.TxnHeartbeatKey), before+10)
@@ -237,8 +238,8 @@ func TestClusterWithoutHeartbeats(t *testing.T) {
 					require.NoError(t, s.Commit(k.Ctx()))
 				}
 				require.NoError(t, s.Initialize(k.Ctx()))
-				require.Len(t, rec.said, 1)
-				require.Contains(t, rec.said[0], "KIP-1309")
+				require.Len(t, rec.warned, 1)
+				require.Contains(t, rec.warned[0], "KIP-1309")
 
 				inits := k.Requests(kmsg.InitProducerID)
 				s = k.session("id", txnsession.RequireHeartbeat())
@@ -252,7 +253,8 @@ func TestClusterWithoutHeartbeats(t *testing.T) {
 	}
 }
 
-// RequireHeartbeat needs no session timeout: the session sends no heartbeats by itself then.
+// RequireHeartbeat needs no session timeout: the session sends no heartbeats
+// automatically then.
 func TestRequireHeartbeatAlone(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", txnsession.RequireHeartbeat())

@@ -27,15 +27,15 @@ type HookHeartbeatMiss interface {
 }
 
 // Heartbeat tells the coordinator that the session is alive (KIP-1309). With
-// [TransactionSessionTimeout] the session does this by itself while a
+// [TransactionSessionTimeout] the session does this automatically while a
 // transaction is open. A resumed session never does: call Heartbeat there.
 //
 // Legal in StateInTransaction and StatePrepared. If the cluster has no
 // TxnHeartbeat, it fails with [ErrHeartbeatUnsupported] and sends nothing. The
-// session ends if another owner has the id, or if the coordinator does not know
-// the id. It becomes abortable if only the transaction is lost, for example
-// because it timed out. In StatePrepared neither happens: Commit or Abort finds
-// out.
+// error is fatal if another owner has the ID, or if the coordinator does not know
+// the ID. It is abortable if only the transaction is lost, for example because it
+// timed out. In StatePrepared neither happens: Commit or Abort detects the
+// failure.
 func (s *Session) Heartbeat(ctx context.Context) error {
 	const op = "heartbeat"
 	s.mu.Lock()
@@ -47,8 +47,8 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 	s.mu.Unlock()
 	ctx, done := joinContext(ctx, s.closing)
 	defer done()
-	// What was shown once is believed: to ask every broker each time would end the
-	// transaction because of one that has no part in it.
+	// Use the cached capability. Querying every broker each time would let an unrelated
+	// broker fail the transaction.
 	ok, err := s.tc.SupportsSince(ctx, transport.CapTxnHeartbeat, math.MaxInt64)
 	switch {
 	case err != nil:
@@ -62,21 +62,21 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 	}
 	who := s.ownerAfter(ctx, t, res.Err)
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	var ke *kerr.Error
 	switch {
 	case s.txn != t || t.stage == stageEnded || s.state == StateAbortableError || s.state == StateFatalError:
 		return s.stateErrorLocked(op)
 	case !endsHeartbeats(res) || t.stage >= stageSealed || !errors.As(res.Err, &ke):
-		// Nothing is decided, or its end finds out.
+		// The error is inconclusive, or Commit or Abort will handle it.
 		return s.errorLocked(op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
 	s.stopHeartbeatsLocked()
 	return s.failLocked(op, wire.TxnHeartbeatKey, res.Err, who)
 }
 
-// endsHeartbeats reports whether an answer means that further heartbeats are useless: the
-// transaction, or the transactional id, is no longer this session's.
+// endsHeartbeats reports whether a response means that further heartbeats are useless: the
+// transaction, or the transactional ID, is no longer this session's.
 func endsHeartbeats(res transport.Result) bool {
 	switch res.Class {
 	case transport.ClassFenced, transport.ClassFatal, transport.ClassAbortable:
@@ -108,13 +108,13 @@ func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.R
 		},
 	})
 	if !registered && errors.Is(res.Err, kerr.InvalidTxnState) {
-		res.Err = nil // the coordinator hears of a transaction with its first work
+		res.Err = nil // a transaction is registered only by its first work
 	}
 	return res
 }
 
-// startHeartbeatsLocked has a goroutine send heartbeats until t ends, if that was asked for
-// and the cluster takes them. s.mu is held.
+// startHeartbeatsLocked sends heartbeats in the background until t ends, if they are
+// enabled and the cluster supports them. s.mu is held.
 func (s *Session) startHeartbeatsLocked(t *transaction) {
 	if !s.sendsHeartbeats {
 		return
@@ -123,7 +123,7 @@ func (s *Session) startHeartbeatsLocked(t *transaction) {
 	s.stopHeartbeats = cancel
 	timeout := s.cfg.sessionTimeout
 	loop := heartbeat.Start(ctx, timeout/3, timeout, func(ctx context.Context) (time.Duration, error) {
-		// Each has its own time limit: one that hangs counts as missed, and is reported.
+		// Each heartbeat has its own timeout, so one that hangs is reported as missed.
 		ctx, cancel := context.WithTimeout(ctx, timeout/3)
 		defer cancel()
 		res := s.sendHeartbeat(ctx, t)
@@ -147,15 +147,15 @@ func (s *Session) startHeartbeatsLocked(t *transaction) {
 	})
 }
 
-// heartbeatsEnded fails the transaction if its heartbeats have ended for a reason that
-// concerns it; who is what ownerAfter has said of that reason.
+// heartbeatsEnded fails the transaction if the reason its heartbeats stopped affects it.
+// who is the result of ownerAfter for reason.
 func (s *Session) heartbeatsEnded(t *transaction, reason error, who owner) {
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if t.stage == stageEnded || s.txn != t || s.state == StateInitializing || s.state == StateClosed || s.closing.Err() != nil {
 		return
 	}
-	if t.stage >= stageSealed { // its Commit or Abort finds out
+	if t.stage >= stageSealed { // Commit or Abort detects the failure
 		if errors.Is(reason, heartbeat.ErrDeadline) && s.stopHeartbeats != nil {
 			s.startHeartbeatsLocked(t) // it may still be open: only the coordinator knows
 		}
@@ -171,7 +171,8 @@ func (s *Session) heartbeatsEnded(t *transaction, reason error, who owner) {
 	}
 }
 
-// stopHeartbeatsLocked ends the heartbeats without waiting; Close joins them. s.mu is held.
+// stopHeartbeatsLocked stops the heartbeats without waiting; Close waits for them. s.mu
+// is held.
 func (s *Session) stopHeartbeatsLocked() {
 	if s.stopHeartbeats != nil {
 		s.stopHeartbeats()

@@ -13,13 +13,13 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// recorder keeps what the hooks are told, and warnings.
+// recorder collects hook calls and warnings.
 type recorder struct {
 	mu      sync.Mutex
 	changes []txnsession.StateChange
 	ends    []txnsession.Verdict
 	misses  []miss
-	said    []string
+	warned  []string
 }
 
 // miss is a call of HookHeartbeatMiss.
@@ -30,7 +30,7 @@ type miss struct {
 	err  error
 }
 
-// record has the kit's client tell a recorder.
+// record attaches a recorder to the kit's client.
 func (k *kit) record() *recorder {
 	k.Helper()
 	r := new(recorder)
@@ -63,7 +63,7 @@ func (*recorder) Level() kgo.LogLevel { return kgo.LogLevelWarn }
 func (r *recorder) Log(_ kgo.LogLevel, msg string, _ ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.said = append(r.said, msg)
+	r.warned = append(r.warned, msg)
 }
 
 func TestHooksFollowTheStates(t *testing.T) {

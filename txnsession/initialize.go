@@ -13,34 +13,33 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Initialize gives the session its producer id and epoch.
+// Initialize gives the session its producer ID and epoch.
 //
-// The first call takes over the transactional id: it aborts the transaction
-// that another owner left open, and fences that owner. Later calls ask the
-// coordinator first who has the id. If it is another owner they fail with
-// [IsFenced] and send nothing more. Then they send the identity that the session
-// holds (KIP-360), which cannot take the id from another owner. One race remains:
-// if another owner comes and begins a transaction between the question and the
-// request, the coordinator aborts that transaction, and its owner has to repeat
-// it. (Kafka before 3.0 cannot be asked. Before 2.5 every call takes over.)
+// The first call takes over the transactional ID: it aborts the transaction that
+// another owner left open, and fences that owner. Later calls first query the
+// coordinator for the current owner. If it is another session, they fail with
+// [IsFenced] and send nothing more. Otherwise they send the identity that the
+// session holds (KIP-360), which cannot take the ID from another owner. One race
+// remains: if another session takes over and begins a transaction between the
+// query and the request, the coordinator aborts that transaction, and its owner
+// has to repeat it. (Kafka before 3.0 does not support the query. Before 2.5
+// every call takes over.)
 //
-// Sessions of one id on one netclient initialise one after the other: the last
-// to call Initialize has the id.
+// Sessions with the same ID on one netclient initialize one at a time: the last
+// to call Initialize owns the ID.
 //
 // Legal in StateUninitialized, StateReady and StateAbortableError, and while a
-// commit or abort is unresolved. In that case it first asks the coordinator how
-// the transaction ended, and Outcome then returns the answer. It is refused
-// while the end of a two-phase transaction is unresolved: repeat the Commit or
-// Abort.
+// commit or abort is unresolved. In that case it first looks up how the
+// transaction ended, and Outcome then returns the result. It is rejected while the
+// end of a two-phase transaction is unresolved: repeat the Commit or Abort.
 //
-// If ctx ends first, the session is in StateUninitialized and you may call
-// Initialize again; the takeover may have happened. An error that is [IsFatal] but
-// not [IsFenced] means that the coordinator refuses the session's epoch and does
-// not show another owner, as after a restart of the coordinator: create a new
-// session. After
-// TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the right and call again.
-// INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above the
-// broker's transaction.max.timeout.ms, so create a new session with a lower
+// If ctx is canceled first, the session is in StateUninitialized and you may call
+// Initialize again; the takeover may have happened. An error that is [IsFatal]
+// but not [IsFenced] means that the coordinator rejects the session's epoch and
+// does not report another owner, as after a restart of the coordinator: create a
+// new session. After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
+// call again. INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above
+// the broker's transaction.max.timeout.ms, so create a new session with a lower
 // one.
 func (s *Session) Initialize(ctx context.Context) error {
 	const op = "initialize"
@@ -68,7 +67,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 		s.mu.Lock()
 		if s.state != StateAbortableError {
 			defer s.mu.Unlock()
-			return s.stateErrorLocked(op) // a participant's late answer was a fence
+			return s.stateErrorLocked(op) // a participant's late response fenced the session
 		}
 		s.stopHeartbeatsLocked()
 	}
@@ -82,7 +81,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 // Abort ends the transaction. If no transaction was open, which is not an
 // error, the session is in StateReady: the transaction may have ended before.
 //
-// Legal in StateUninitialized, but not after an Initialize that gave up while a
+// Legal in StateUninitialized, but not after an Initialize that failed while a
 // transaction of this session was open. If the cluster cannot keep a prepared
 // transaction, the call fails with [ErrTwoPhaseCommitUnsupported] and sends
 // nothing that could abort it; ResumePrepared with the stored PreparedTxn still
@@ -103,8 +102,8 @@ func (s *Session) InitializeKeepPrepared(ctx context.Context) error {
 	return s.initialize(ctx, op, true, nil)
 }
 
-// initializeUnresolved finds out what became of t, whose Commit or Abort is unresolved,
-// before it moves the epoch: afterwards the coordinator no longer knows.
+// initializeUnresolved looks up the outcome of t, whose Commit or Abort is unresolved,
+// before bumping the epoch. After the bump the coordinator no longer knows it.
 func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transaction) error {
 	found, err := s.inquire(ctx, t)
 	if err != nil {
@@ -112,8 +111,8 @@ func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transa
 	}
 	s.mu.Lock()
 	if found.Verdict != Open && found.Verdict != Unknown {
-		// It is known from here on, whatever becomes of the rest.
-		_ = s.finishAndUnlock(op, t, conclusion{next: goOn, verdict: found.Verdict}, 0, reply{found: found})
+		// Record the outcome now, in case initialization fails.
+		_ = s.finishAndUnlock(op, t, conclusion{next: proceed, verdict: found.Verdict}, 0, reply{found: found})
 		return s.initialize(ctx, op, false, nil)
 	}
 	t.seenOpen = found.Verdict == Open
@@ -121,9 +120,8 @@ func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transa
 	return s.initialize(ctx, op, false, func() { s.recordAfterInitialize(ctx, t) })
 }
 
-// recordAfterInitialize records what became of t, if that is not known yet. InitProducerId
-// has been answered: the coordinator answers once no transaction of the id is open any more,
-// or waits for its markers.
+// recordAfterInitialize records the outcome of t if it is not yet known. InitProducerId
+// has succeeded, so no transaction of this ID is open or waiting for markers.
 func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 	if t == nil {
 		return
@@ -138,8 +136,8 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 	case !open:
 		out = Outcome{Aborted, Evidence{Source: "answer", ProducerEpoch: t.ident.epoch, Text: "Initialize aborted it"}}
 	default:
-		// Either InitProducerId has aborted it, or a late copy of the EndTxn came
-		// before. Only a marker shows which.
+		// Either InitProducerId has aborted it, or a late copy of the EndTxn arrived
+		// first. Only a marker shows which.
 		var err error
 		if out, err = s.findMarker(ctx, t); err != nil {
 			out = Outcome{Unknown, Evidence{Source: "none", Text: err.Error()}}
@@ -148,7 +146,7 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 	s.recordOutcome(t, out, nil)
 }
 
-// initialize sends InitProducerId. After the answer it calls settle, unless that is nil, to
+// initialize sends InitProducerId. After the response it calls settle, unless that is nil, to
 // conclude the last transaction; only then is the session ready for the next. The caller
 // holds the slot.
 func (s *Session) initialize(ctx context.Context, op string, keep bool, settle func()) error {
@@ -158,33 +156,33 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 	}
 	s.mu.Lock()
 	held := s.ident
-	if !s.setState(statemachine.Initialize, nil) { // Close came in between
+	if !s.setState(statemachine.Initialize, nil) { // closed concurrently
 		defer s.mu.Unlock()
 		return s.stateErrorLocked(op)
 	}
-	s.unlockAndTell()
+	s.unlockAndNotify()
 
 	res := s.sendInit(ctx, held, keep)
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if res.Err != nil {
 		return s.initFailedLocked(op, keep, res)
 	}
 	next, ongoing := readInit(res.Resp)
 	if next.id < 0 || next.epoch < 0 {
 		s.setState(statemachine.GaveUp, nil)
-		return s.errorLocked(op, 0, false, fmt.Errorf("the coordinator's answer makes no sense: producer id %d, epoch %d", next.id, next.epoch))
+		return s.errorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.id, next.epoch))
 	}
 	if settle != nil {
-		s.unlockAndTell()
+		s.unlockAndNotify()
 		settle()
 		s.mu.Lock()
 	}
 	if s.state != StateInitializing {
-		return s.stateErrorLocked(op) // Close came before
+		return s.stateErrorLocked(op) // closed concurrently
 	}
 	s.adoptLocked(next)
-	s.rules, s.mustInit, s.markers = version, false, nil
+	s.txnVersion, s.mustInit, s.markers = version, false, nil
 	if keep && ongoing != noIdentity {
 		t := s.newTransaction(next, version)
 		t.closeGateLocked()
@@ -201,8 +199,8 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 	return nil
 }
 
-// beforeInit asks what must be known before anything is sent that could abort
-// a transaction.
+// beforeInit checks the cluster's capabilities and transaction version before any request
+// that could abort a transaction is sent.
 func (s *Session) beforeInit(ctx context.Context, keep bool) (version int16, err error) {
 	for _, need := range []struct {
 		wanted bool
@@ -229,25 +227,25 @@ func (s *Session) beforeInit(ctx context.Context, keep bool) (version int16, err
 	return s.tc.TransactionVersion(ctx, s.id, true)
 }
 
-// setSendsHeartbeats notes whether the session is to send heartbeats by itself, and says once
-// if the cluster does not take them.
+// setSendsHeartbeats records whether the session sends heartbeats automatically, and
+// warns once if the cluster does not support them.
 func (s *Session) setSendsHeartbeats(ok bool) error {
 	if !ok && s.cfg.requireHeartbeat {
 		return ErrHeartbeatUnsupported
 	}
 	s.mu.Lock()
-	said := s.warnedNoHeartbeats
+	warned := s.warnedNoHeartbeats
 	s.sendsHeartbeats = ok && s.cfg.sessionTimeout > 0
-	s.warnedNoHeartbeats = said || !ok
+	s.warnedNoHeartbeats = warned || !ok
 	s.mu.Unlock()
-	if !ok && !said {
+	if !ok && !warned {
 		s.tc.Logger().Log(kgo.LogLevelWarn, "the cluster does not support transaction heartbeats (KIP-1309); continuing without them",
 			"transactional_id", s.id, "transaction_session_timeout", s.cfg.sessionTimeout)
 	}
 	return nil
 }
 
-// adoptLocked moves the session to id; sequence numbers start again.
+// adoptLocked switches the session to a new identity and resets the sequence numbers.
 func (s *Session) adoptLocked(id identity) {
 	if id != s.ident {
 		sequenceMaps.free(&s.seqs)
@@ -267,9 +265,9 @@ func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) e
 	}
 	switch {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed) && s.cfg.twoPhase:
-		err = fmt.Errorf("WRITE or TWO_PHASE_COMMIT on the transactional id is not granted, or the broker has transaction.two.phase.commit.enable=false: %w", err)
+		err = fmt.Errorf("missing WRITE or TWO_PHASE_COMMIT ACL on the transactional ID, or the broker has transaction.two.phase.commit.enable=false: %w", err)
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-		err = fmt.Errorf("WRITE on the transactional id is not granted: %w", err)
+		err = fmt.Errorf("missing WRITE ACL on the transactional ID: %w", err)
 	case res.Class == transport.ClassUnsupported && (keep || s.cfg.twoPhase):
 		err = fmt.Errorf("%w: %w", ErrTwoPhaseCommitUnsupported, err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // Initialize tries for as long as its context allows, while the cluster is not ready. kgo's own
-// look-ups end after 20 tries.
+// lookups stop after 20 tries.
 func TestInitializeIsLimitedByItsContextAlone(t *testing.T) {
 	for _, key := range []kmsg.Key{kmsg.FindCoordinator, kmsg.InitProducerID} {
 		k := newKit(t)
@@ -41,7 +41,8 @@ func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
 				defer cut.Remove()
 				require.True(k, txnsession.IsNotCommitted(s.Abort(k.until(cut, 1))))
 			}, txnsession.Aborted},
-			// An Initialize that gave up has asked, and the next one must not forget the answer.
+			// The outcome that a failed Initialize looked up must survive the next
+			// Initialize.
 			"commit that arrived, and an Initialize": {func(k *kit, s *txnsession.Session) {
 				k.leaveUnresolved(s, faultnet.CutAfter)
 				busy := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.CoordinatorLoadInProgress.Code)
@@ -79,8 +80,8 @@ func TestInitializeAfterAnUnresolvedCommitOfOffsets(t *testing.T) {
 	require.Equal(t, txnsession.Unknown, verdict, "%+v", evidence)
 }
 
-// While the question cannot be asked, the commit stays unresolved.
-func TestInitializeWithoutAnAnswerToItsQuestion(t *testing.T) {
+// While the coordinator cannot be queried, the commit stays unresolved.
+func TestInitializeWhenItsQueryGetsNoResponse(t *testing.T) {
 	k := newKit(t)
 	s, _ := k.open("id", "r")
 	k.leaveUnresolved(s, faultnet.CutBefore)
@@ -90,9 +91,9 @@ func TestInitializeWithoutAnAnswerToItsQuestion(t *testing.T) {
 	require.Equal(t, txnsession.StateCommitting, s.State())
 }
 
-// What is certainly not committed stays so. If Initialize gave up, the transaction that it was
-// to abort is not kept for a commit.
-func TestKeepPreparedAfterAnInitializeThatGaveUp(t *testing.T) {
+// What is certainly not committed stays so. If Initialize failed, the transaction it
+// should have aborted cannot be recovered for a commit.
+func TestKeepPreparedAfterAFailedInitialize(t *testing.T) {
 	k := newKit(t, txntest.KIP939())
 	s, w := k.open("id", "r", txnsession.TwoPhaseCommit())
 	w.txn.Fail(kerr.InvalidRecord)

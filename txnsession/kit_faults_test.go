@@ -17,7 +17,7 @@ func (k *kit) inject(key kmsg.Key, a faultnet.Action, times int, code int16) *fa
 	return k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code})
 }
 
-// rewrite has edit change the answers to requests of a key.
+// rewrite applies edit to the responses for an API key.
 func (k *kit) rewrite(key kmsg.Key, times int, edit func(kmsg.Request, kmsg.Response)) *faultnet.Injection {
 	return k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: faultnet.Rewrite, Times: times, Edit: edit})
 }
@@ -34,7 +34,7 @@ func (k *kit) until(inj *faultnet.Injection, n int) context.Context {
 	return ctx
 }
 
-// leaveUnresolved has s commit, and the context end without an answer. The coordinator gets
+// leaveUnresolved has s commit, and the context end without a response. The coordinator gets
 // the request if the fault is CutAfter, and never does if it is CutBefore.
 func (k *kit) leaveUnresolved(s *txnsession.Session, fault faultnet.Action) {
 	k.Helper()
@@ -44,7 +44,7 @@ func (k *kit) leaveUnresolved(s *txnsession.Session, fault faultnet.Action) {
 	require.True(k, txnsession.IsOutcomeUnknown(err), "%v", err)
 }
 
-// state has the coordinator describe the transaction of an id so.
+// state has the coordinator describe the transaction of an ID so.
 func (k *kit) state(id, state string, producerID int64, epoch int16) *faultnet.Injection {
 	return k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
 		states := r.(*kmsg.DescribeTransactionsResponse).TransactionStates
@@ -56,10 +56,10 @@ func (k *kit) state(id, state string, producerID int64, epoch int16) *faultnet.I
 	})
 }
 
-// owned has the coordinator say that another session has the id.
+// owned has the coordinator say that another session has the ID.
 func (k *kit) owned(id string) { k.state(id, "Ongoing", 1000, 0) }
 
-// initsOf returns the InitProducerId requests of an id that were written.
+// initsOf returns the InitProducerId requests of an ID that were written.
 func (k *kit) initsOf(id string) []faultnet.Request {
 	var inits []faultnet.Request
 	for _, r := range k.Net.Log() {
@@ -83,8 +83,8 @@ func ended() context.Context {
 // heldContext stops the call that gets it where that makes a context of its own from it.
 type heldContext struct {
 	context.Context
-	once     *sync.Once
-	at, goOn chan struct{}
+	once        *sync.Once
+	at, proceed chan struct{}
 }
 
 func hold(ctx context.Context) heldContext {
@@ -94,16 +94,16 @@ func hold(ctx context.Context) heldContext {
 func (c heldContext) Done() <-chan struct{} {
 	c.once.Do(func() {
 		close(c.at)
-		<-c.goOn
+		<-c.proceed
 	})
 	return c.Context.Done()
 }
 
-// queue starts a call while another one moves the session, and returns once it waits for
+// queue starts a call while another one holds the slot, and returns once it waits for
 // that one.
 func queue(ctx context.Context, call func(context.Context) error) <-chan error {
 	held := hold(ctx)
-	close(held.goOn)
+	close(held.proceed)
 	done := make(chan error, 1)
 	go func() { done <- call(held) }()
 	select {

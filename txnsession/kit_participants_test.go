@@ -82,7 +82,7 @@ func (k *kit) writeIn(ctx context.Context, id string, txn *txnsession.Txn, parti
 	return nil
 }
 
-// produce sends a record until the leader has answered.
+// produce sends a record until the leader responds.
 func (k *kit) produce(ctx context.Context, id string, txn *txnsession.Txn, partition, seq int32, value string) (offset int64, err error) {
 	req := kmsg.NewPtrProduceRequest()
 	req.TransactionID, req.Acks, req.TimeoutMillis = &id, -1, 5000
@@ -107,15 +107,15 @@ func (k *kit) produce(ctx context.Context, id string, txn *txnsession.Txn, parti
 
 var errNoLeader = errors.New("no leader")
 
-// produceRequest is a Produce in a version of the transaction's rules that has names, and
-// not ids, for topics.
+// produceRequest is a Produce whose version fits the transaction version and identifies
+// topics by name.
 type produceRequest struct {
 	*kmsg.ProduceRequest
-	rules int16
+	txnVersion int16
 }
 
 func (r produceRequest) MaxVersion() int16 {
-	if r.rules < 2 {
+	if r.txnVersion < 2 {
 		return 11
 	}
 	return 12

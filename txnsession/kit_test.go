@@ -41,8 +41,8 @@ type kit struct {
 	nc      *netclient.Client
 	raw     *kgo.Client   // not on the network
 	backoff time.Duration // of the clients
-	old     bool          // the cluster has the old rules
-	mark    string        // begins each transactional id on a shared cluster
+	old     bool          // the cluster runs TV0
+	mark    string        // begins each transactional ID on a shared cluster
 }
 
 const topic = "t"
@@ -55,11 +55,11 @@ func each(t *testing.T, test func(*testing.T, *kit)) {
 	}
 }
 
-// embedded runs a test on embedded clusters with the new and the old rules.
+// embedded runs a test on embedded clusters with TV2 and TV0.
 func embedded(t *testing.T, test func(*testing.T, *kit)) {
 	t.Helper()
-	t.Run("new rules", func(t *testing.T) { test(t, newKit(t)) })
-	t.Run("old rules", func(t *testing.T) { test(t, oldKit(t)) })
+	t.Run("TV2", func(t *testing.T) { test(t, newKit(t)) })
+	t.Run("TV0", func(t *testing.T) { test(t, tv0Kit(t)) })
 }
 
 // kitOf returns a kit on a cluster of a kind. It skips the test where there is none.
@@ -71,7 +71,7 @@ func kitOf(t *testing.T, b testkit.Backend) *kit {
 		return k
 	}
 	if b.TV0 {
-		return oldKit(t)
+		return tv0Kit(t)
 	}
 	return newKit(t)
 }
@@ -99,8 +99,8 @@ func newKit(t *testing.T, opts ...txntest.Opt) *kit {
 	return start(testkit.New(t, c.ListenAddrs(), topic), c)
 }
 
-// oldKit returns a kit on a new embedded cluster with the old rules.
-func oldKit(t *testing.T, opts ...txntest.Opt) *kit {
+// tv0Kit returns a kit on a new embedded cluster with TV0.
+func tv0Kit(t *testing.T, opts ...txntest.Opt) *kit {
 	t.Helper()
 	k := newKit(t, append(opts, txntest.TransactionVersion(0))...)
 	k.old = true
@@ -148,7 +148,7 @@ func (k *kit) again(t *testing.T) *kit {
 	return kitOf(t, testkit.Backend{Kafka: k.Backend.Kafka, TV0: k.old})
 }
 
-// id returns a transactional id of this test's own.
+// ID returns a transactional ID of this test's own.
 func (k *kit) id(id string) string {
 	if strings.HasPrefix(id, k.mark) {
 		return id
@@ -183,7 +183,7 @@ func (k *kit) session(id string, opts ...txnsession.Opt) *txnsession.Session {
 	return k.Session(k.nc, k.id(id), opts...)
 }
 
-// ready returns an initialised session.
+// ready returns an initialized session.
 func (k *kit) ready(id string, opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
 	s := k.session(id, opts...)
@@ -233,7 +233,7 @@ func (k *kit) resume(p txnsession.PreparedTxn, opts ...txnsession.Opt) *txnsessi
 	return r
 }
 
-// takeOver is another process that takes an id over.
+// takeOver is another process that takes an ID over.
 func (k *kit) takeOver(id string) *txnsession.Session {
 	k.Helper()
 	s := k.Session(k.client(), k.id(id))
@@ -280,7 +280,7 @@ func (k *kit) outcome(s *txnsession.Session) (txnsession.Verdict, txnsession.Evi
 	return out.Verdict, out.Evidence
 }
 
-// describe asks the coordinator, not through our code.
+// describe queries the coordinator directly, bypassing the code under test.
 func (k *kit) describe(id string) kmsg.DescribeTransactionsResponseTransactionState {
 	k.Helper()
 	req := kmsg.NewPtrDescribeTransactionsRequest()

@@ -28,8 +28,8 @@ type Leftover struct {
 	Partitions map[string][]int32
 }
 
-// String describes the leftover in one line, for people to read. To store it,
-// use the text form of its PreparedTxn.
+// String returns a human-readable, one-line description. To store it, use the text form
+// of its PreparedTxn.
 func (l Leftover) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", l.TransactionalID, l.State)
@@ -46,8 +46,8 @@ func (l Leftover) String() string {
 	return b.String()
 }
 
-// leftoverJSON is a Leftover as JSON. Prepared has all that identifies it; the
-// fields from TransactionalID to StartMillis repeat it for people.
+// leftoverJSON is a Leftover as JSON. Prepared fully identifies it; the fields from
+// TransactionalID to StartMillis repeat it for readability.
 type leftoverJSON struct {
 	Prepared        PreparedTxn        `json:"prepared"`
 	TransactionalID string             `json:"transactional_id"`
@@ -85,44 +85,44 @@ func (l *Leftover) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// Leftovers lists the open transactions whose transactional id begins with
-// prefix, sorted by id: use it to find what writers that never came back have
-// left open. It does not list transactions that are decided and only wait for
-// their markers. It asks every broker, and lists only ids for which you have
-// DESCRIBE.
+// Leftovers lists the open transactions whose transactional ID begins with
+// prefix, sorted by ID: use it to find transactions abandoned by writers that
+// never restarted. It does not list transactions that are decided and only wait
+// for their markers. It queries every broker, and lists only IDs for which you
+// have the DESCRIBE ACL.
 //
 // If you have stored the PreparedTxn of a transaction, you can commit it. To
 // end the others use AbortLeftovers, which fences nobody. A new Session with
-// the same id aborts and fences in Initialize.
+// the same ID aborts and fences in Initialize.
 func (c *Committer) Leftovers(ctx context.Context, prefix string) ([]Leftover, error) {
 	const op = "leftovers"
 	nodes, err := c.tc.Brokers(ctx)
 	if err != nil {
-		return nil, &Error{Op: op, Err: err, flags: isJudged}
+		return nil, &Error{Op: op, Err: err, flags: isClassified}
 	}
 	var left []Leftover
 	for _, node := range nodes {
 		ids, err := c.openIDs(ctx, node, prefix)
 		if err != nil {
-			return nil, &Error{Op: op, Err: err, flags: isJudged}
+			return nil, &Error{Op: op, Err: err, flags: isClassified}
 		}
-		// A batch keeps requests and answers of bounded size.
+		// Batching bounds the size of requests and responses.
 		for batch := range slices.Chunk(ids, 500) {
 			found, err := c.describeAll(ctx, node, batch)
 			if err != nil {
-				return nil, &Error{Op: op, Err: err, flags: isJudged}
+				return nil, &Error{Op: op, Err: err, flags: isClassified}
 			}
 			left = append(left, found...)
 		}
 	}
 	slices.SortFunc(left, func(a, b Leftover) int { return strings.Compare(a.TransactionalID, b.TransactionalID) })
-	// One that has moved meanwhile may have been found twice.
+	// A transaction whose coordinator moved may be listed twice.
 	return slices.CompactFunc(left, func(a, b Leftover) bool { return a.TransactionalID == b.TransactionalID }), nil
 }
 
-// AbortLeftovers aborts the transactions. WasAborted with a nil error means
-// success. A transaction that was committed meanwhile is WasCommitted, or
-// OutcomeUnknown if nothing shows that any more; both come with an error.
+// AbortLeftovers aborts the transactions. WasAborted with a nil error means success. A
+// transaction that was committed meanwhile is WasCommitted, or OutcomeUnknown if no
+// evidence of that remains; both come with an error.
 func (c *Committer) AbortLeftovers(ctx context.Context, left []Leftover) CommitResults {
 	results := make(CommitResults, len(left))
 	all := func(yield func(int, PreparedTxn) bool) {
@@ -140,16 +140,15 @@ func (c *Committer) AbortLeftovers(ctx context.Context, left []Leftover) CommitR
 	return results
 }
 
-// openIDs returns the ids with prefix that node coordinates and that have an
-// open transaction. The pattern (KIP-1152) saves brokers that know it from
-// sending the others.
+// openIDs returns the IDs with prefix that node coordinates and that have an open
+// transaction. Brokers that support the pattern (KIP-1152) filter the list themselves.
 func (c *Committer) openIDs(ctx context.Context, node int32, prefix string) ([]string, error) {
-	res := c.ask(ctx, node, transport.Call{
+	res := c.query(ctx, node, transport.Call{
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrListTransactionsRequest()
 			req.StateFilters = []string{"Ongoing"}
 			if prefix != "" {
-				// The broker matches the whole id, which may have line breaks.
+				// The broker matches the whole ID, which may have line breaks.
 				req.TransactionalIDPattern = kmsg.StringPtr("(?s)" + regexp.QuoteMeta(prefix) + ".*")
 			}
 			return req
@@ -168,8 +167,9 @@ func (c *Committer) openIDs(ctx context.Context, node int32, prefix string) ([]s
 	return ids, nil
 }
 
-// ask asks one broker, until ctx ends or the cluster no longer has it.
-func (c *Committer) ask(ctx context.Context, node int32, call transport.Call) transport.Result {
+// query sends call to one broker, retrying until ctx is done or the broker leaves the
+// cluster.
+func (c *Committer) query(ctx context.Context, node int32, call transport.Call) transport.Result {
 	call.Target = transport.Node(node)
 	for {
 		res := c.tc.Lookup().Do(ctx, call)
@@ -178,7 +178,7 @@ func (c *Committer) ask(ctx context.Context, node int32, call transport.Call) tr
 		}
 		// It could not be reached, or is starting.
 		select {
-		case <-time.After(askAgain):
+		case <-time.After(queryBackoff):
 		case <-ctx.Done():
 			res.Err = fmt.Errorf("%w: %w", context.Cause(ctx), res.Err)
 			return res
@@ -189,10 +189,10 @@ func (c *Committer) ask(ctx context.Context, node int32, call transport.Call) tr
 	}
 }
 
-const askAgain = 20 * time.Millisecond
+const queryBackoff = 20 * time.Millisecond
 
 func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) ([]Leftover, error) {
-	res := c.ask(ctx, node, transport.Call{
+	res := c.query(ctx, node, transport.Call{
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrDescribeTransactionsRequest()
 			req.TransactionalIDs = ids
@@ -205,14 +205,14 @@ func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) (
 	c.lookUp(ctx, ids)
 	var left []Leftover
 	for _, st := range res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
-		if transport.Classify(int16(kmsg.DescribeTransactions), st.ErrorCode).Retries() { // its coordinator moves
+		if transport.Classify(int16(kmsg.DescribeTransactions), st.ErrorCode).Retries() { // the coordinator is moving
 			var err error
 			st, err = describe(ctx, c.tc.Lookup(), st.TransactionalID)
 			switch {
 			case err != nil && (ctx.Err() != nil || !isKafkaErr(err)):
 				return nil, err
 			case err != nil:
-				continue // it is not there any more, or nobody may see it
+				continue // the ID is gone, or access is denied
 			}
 		}
 		if st.ErrorCode != 0 || st.State != "Ongoing" {

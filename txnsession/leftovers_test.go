@@ -79,7 +79,7 @@ func TestLeftoverWhoseCoordinatorMoves(t *testing.T) {
 	}
 }
 
-// Kafka allows any characters in a transactional id.
+// Kafka allows any characters in a transactional ID.
 func TestLeftoverWithLineBreaks(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("lines\nof an id\n", "r")

@@ -2,10 +2,10 @@ package txnsession
 
 import "github.com/twmb/franz-go/pkg/kgo"
 
-// warnOfLoopLocked warns if the transaction writes to a topic whose consumed offsets it
-// also has. Who forwards a polled record and forgets to set its topic writes it back to
-// the input, polls it again, and so on. Some do this on purpose, for retries: it is no
-// error, and said once for a session. s.mu is held.
+// warnOfLoopLocked warns if the transaction both writes to a topic and commits offsets
+// for it. Forwarding a polled record without setting its topic writes it back to the
+// input, in an infinite loop. Some applications do this deliberately for retries, so it
+// is only a warning, logged once per session. s.mu is held.
 func (t *transaction) warnOfLoopLocked(topic string) {
 	if t.s.warnedLoop || !t.consumed[topic] {
 		return
@@ -13,14 +13,14 @@ func (t *transaction) warnOfLoopLocked(topic string) {
 	for p := range t.owners {
 		if p.topic == topic {
 			t.s.warnedLoop = true
-			t.s.tc.Logger().Log(kgo.LogLevelWarn, "a transaction writes to a topic that it also consumes; unless this is meant, set the Topic of records that you forward",
+			t.s.tc.Logger().Log(kgo.LogLevelWarn, "a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward",
 				"transactional_id", t.s.id, "topic", topic)
 			return
 		}
 	}
 }
 
-// consumesLocked notes the topics of consumed offsets. s.mu is held.
+// consumesLocked records the topics of consumed offsets. s.mu is held.
 func (t *transaction) consumesLocked(offsets map[string]map[int32]kgo.EpochOffset) {
 	if t.s.warnedLoop {
 		return

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	errNoWitness   = errors.New("no record of the transaction is known, after which its marker could be looked for")
-	errWitnessGone = errors.New("the record after which the transaction's marker was looked for was deleted: a marker behind it may belong to another transaction")
+	errNoWitness   = errors.New("cannot search for the marker: no record of the transaction is known")
+	errWitnessGone = errors.New("the transaction's witness record was deleted: a later marker may belong to another transaction")
 	errNoMarker    = errors.New("the partition has no marker of the transaction")
 )
 
@@ -24,7 +24,7 @@ const (
 	markerPatience  = time.Second
 )
 
-// findMarker looks for the first marker of the transaction's producer id after
+// findMarker looks for the first marker of the transaction's producer ID after
 // its witness. The epoch is not compared: the coordinator may have bumped it.
 func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
 	s.mu.Lock()
@@ -70,8 +70,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 			return out, nil
 		}
 		if next <= offset || next >= fp.HighWatermark {
-			// The markers of a transaction that has just ended follow within
-			// moments. The next Fetch waits for what comes.
+			// If the transaction just ended, its markers are written shortly. The next
+			// Fetch waits for them.
 			if time.Since(began) > markerPatience || ctx.Err() != nil {
 				return Outcome{}, errNoMarker
 			}
@@ -80,7 +80,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 	}
 }
 
-// fetchMarkers reads one piece of the witness's partition, and returns the offset after it.
+// fetchMarkers fetches once from the witness's partition, and returns the next offset.
 func (s *Session) fetchMarkers(ctx context.Context, w Witness, offset int64) (kgo.FetchPartition, int64, error) {
 	var none kgo.FetchPartition
 	info, err := s.witnessTopic(ctx, w.Topic)
@@ -90,14 +90,14 @@ func (s *Session) fetchMarkers(ctx context.Context, w Witness, offset int64) (kg
 	case int(w.Partition) >= len(info.Partitions) || w.Partition < 0:
 		return none, 0, kerr.UnknownTopicOrPartition
 	case w.TopicID != [16]byte{} && info.ID != [16]byte{} && w.TopicID != info.ID:
-		return none, 0, fmt.Errorf("the topic was deleted and created again: %w", kerr.InconsistentTopicID)
+		return none, 0, fmt.Errorf("the topic was deleted and recreated: %w", kerr.InconsistentTopicID)
 	}
 	from := transport.Position{Topic: w.Topic, Partition: w.Partition, Offset: offset}
 	return s.tc.Fetch(ctx, info.Partitions[w.Partition].Leader, from, markerFetchWait)
 }
 
-// witnessTopic waits for the topic while the retry table says that it may come. One
-// that is not there was deleted, unless the broker is a moment behind.
+// witnessTopic loads the topic's metadata, retrying as the retry table allows. A missing
+// topic counts as deleted after a short wait for a lagging broker.
 func (s *Session) witnessTopic(ctx context.Context, name string) (*transport.Topic, error) {
 	for began := time.Now(); ; {
 		info, err := s.tc.Topic(ctx, name)

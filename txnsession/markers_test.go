@@ -31,8 +31,8 @@ func (k *kit) justCommitted(id string) *txnsession.Session {
 	return s
 }
 
-func TestSessionsShareTheQuestionsForMarkers(t *testing.T) {
-	for name, version := range map[string]int16{"new rules": 2, "old rules": 0} {
+func TestSessionsShareMarkerPolling(t *testing.T) {
+	for name, version := range map[string]int16{"TV2": 2, "TV0": 0} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
 				sessions := make([]*txnsession.Session, 60)
@@ -51,10 +51,10 @@ func TestSessionsShareTheQuestionsForMarkers(t *testing.T) {
 					g.Go(func() error { return k.firstWork(s) })
 				}
 				time.Sleep(50 * time.Millisecond) // the bubble's clock
-				asked := requests() - before
+				polls := requests() - before
 				resume()
 				require.NoError(t, g.Wait())
-				require.InDelta(t, 3, asked, 2, "requests for 60 sessions")
+				require.InDelta(t, 3, polls, 2, "requests for 60 sessions")
 			}, txntest.TransactionVersion(version))
 		})
 	}
@@ -85,11 +85,11 @@ func TestSlowMarkersDelayNoOtherSession(t *testing.T) {
 	})
 }
 
-func TestQuestionsFollowTheTimeThatMarkersTake(t *testing.T) {
+func TestPollingAdaptsToMarkerLatency(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		const take = 30 * time.Millisecond
 		s := k.begun("id")
-		var questions []int
+		var queries []int
 		for range 60 {
 			require.NoError(t, k.sendOffsets(k.Ctx(), s))
 			time.AfterFunc(take, k.cluster.StallMarkers())
@@ -97,14 +97,14 @@ func TestQuestionsFollowTheTimeThatMarkersTake(t *testing.T) {
 			require.NoError(t, s.Commit(k.Ctx()))
 			require.NoError(t, k.firstWork(s))
 			require.WithinRange(t, time.Now(), ended.Add(take), ended.Add(take+take/4))
-			questions = append(questions, k.Requests(kmsg.DescribeTransactions)-before)
+			queries = append(queries, k.Requests(kmsg.DescribeTransactions)-before)
 		}
-		require.Greater(t, questions[0], 10)
-		require.LessOrEqual(t, questions[len(questions)-1], 3)
+		require.Greater(t, queries[0], 10)
+		require.LessOrEqual(t, queries[len(queries)-1], 3)
 	})
 }
 
-func TestNobodyAsksForOldMarkers(t *testing.T) {
+func TestOldMarkersAreNotPolled(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s := k.justCommitted("id")
 		time.Sleep(time.Second) // the bubble's clock
@@ -113,27 +113,27 @@ func TestNobodyAsksForOldMarkers(t *testing.T) {
 	})
 }
 
-func TestCloseEndsTheQuestionsForMarkers(t *testing.T) {
+func TestCloseStopsMarkerPolling(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		defer k.cluster.StallMarkers()()
 		s := k.justCommitted("id")
 		require.NoError(t, s.Begin(k.Ctx()))
 		synctest.Wait()
 		require.NoError(t, s.Close(k.Ctx()))
-		asked := k.Requests(kmsg.DescribeTransactions)
-		require.Positive(t, asked)
+		polls := k.Requests(kmsg.DescribeTransactions)
+		require.Positive(t, polls)
 		time.Sleep(time.Second) // the bubble's clock
-		require.Equal(t, asked, k.Requests(kmsg.DescribeTransactions))
+		require.Equal(t, polls, k.Requests(kmsg.DescribeTransactions))
 	})
 }
 
-func TestWorkGoesOnIfTheCoordinatorDoesNotTell(t *testing.T) {
+func TestWorkContinuesIfMarkerPollingFails(t *testing.T) {
 	for _, action := range []faultnet.Action{faultnet.Answer, faultnet.CutBefore} {
 		inBubble(t, func(t *testing.T, k *kit) {
 			s, ended := k.justCommitted("id"), time.Now()
-			refused := k.inject(kmsg.DescribeTransactions, action, forever, kerr.NotCoordinator.Code)
+			rejected := k.inject(kmsg.DescribeTransactions, action, forever, kerr.NotCoordinator.Code)
 			require.NoError(t, k.firstWork(s))
-			require.Equal(t, 1, refused.Hits())
+			require.Equal(t, 1, rejected.Hits())
 			require.Zero(t, time.Since(ended))
 		})
 	}

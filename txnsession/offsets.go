@@ -16,22 +16,22 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// topicBound is how long a topic that is being made, or made again, is waited
-// for: not for the whole of the caller's budget, since it may have been deleted.
+// topicBound limits the wait for a topic that is being created or recreated. The topic
+// may have been deleted, so the wait must not last until the caller's deadline.
 const topicBound = 5 * time.Second
 
-// errOffsetsOpen refuses a commit that would leave out offsets which the
+// errOffsetsOpen rejects a commit that would leave out offsets which the
 // caller wanted in the transaction.
-var errOffsetsOpen error = &worded{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
+var errOffsetsOpen error = &messageError{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
 
-// offsetsCall is what an interrupted SendOffsets wanted.
+// offsetsCall holds the arguments of an interrupted SendOffsets.
 type offsetsCall struct {
 	offsets map[string]map[int32]kgo.EpochOffset
 	group   string
 }
 
-// covers reports whether c has the offset of o, or a later one, for every partition
-// of o: to insist on an older one would take the group back.
+// covers reports whether c has the offset of o, or a later one, for every partition of o.
+// Requiring the older offset would rewind the group.
 func (c *offsetsCall) covers(o *offsetsCall) bool {
 	if c.group != o.group {
 		return false
@@ -46,8 +46,8 @@ func (c *offsetsCall) covers(o *offsetsCall) bool {
 	return true
 }
 
-// offsetsTakenLocked notes that the offsets of a call are in t: of those that were
-// interrupted it leaves what the call does not cover. s.mu is held.
+// offsetsTakenLocked records that call's offsets were added to t, by removing the offsets
+// it covers from the interrupted calls. s.mu is held.
 func (t *transaction) offsetsTakenLocked(call *offsetsCall) {
 	t.offsets = slices.DeleteFunc(t.offsets, func(o *offsetsCall) bool {
 		if o.group != call.group {
@@ -76,12 +76,12 @@ func (c *offsetsCall) size() (n int) {
 // the open transaction, for the given consumer group. Without offsets it does
 // nothing.
 //
-// Legal in StateInTransaction. If ctx ends first, Commit is refused until you
-// repeat the call with the same or later offsets, or abort: a commit without
-// them would process their records twice. Metadata of no member is abortable
-// and not retried. So are refusals that concern the group's members:
-// ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, STALE_MEMBER_EPOCH
-// and GROUP_ID_NOT_FOUND.
+// Legal in StateInTransaction. If ctx is canceled first, Commit is rejected until you
+// repeat the call with the same or later offsets, or abort: a commit without them
+// would process their records twice. Metadata without a member fails with an
+// abortable error that is not retried. The same holds for group membership
+// errors: ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID,
+// STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND.
 func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
 	t, err := s.enter(ctx, opOffsets, statemachine.CallSendOffsets, func(t *transaction) bool {
 		return slices.ContainsFunc(t.offsets, (&offsetsCall{offsets, group.Group}).covers)
@@ -95,7 +95,7 @@ func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]
 
 const opOffsets = "send offsets"
 
-// sendOffsets adds offsets to t; the caller is counted in.
+// sendOffsets adds offsets to t; the caller is counted in t.calls.
 func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
 	call := &offsetsCall{offsets, group.Group}
 	s.mu.Lock()
@@ -108,7 +108,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		return nil
 	case err != nil:
 		// A commit would leave the offsets out.
-		defer s.unlockAndTell()
+		defer s.unlockAndNotify()
 		e := s.failLocked(opOffsets, int16(kmsg.TxnOffsetCommit), err, ownerUnclear)
 		e.flags |= isNeverSent
 		return e
@@ -139,13 +139,13 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 	}
 	w.send = func(ctx context.Context) transport.Result {
 		if err := s.checkConsumer(ctx, group.consumer); err != nil {
-			// NeverSent and IsAbortable stay false where the consumer is the wrong one:
-			// they would have a loop try for ever.
+			// NeverSent and IsAbortable stay false for a misconfigured consumer, or a
+			// retry loop would run forever.
 			return transport.Result{Err: err, Sent: ctx.Err() == nil}
 		}
 		defer s.holdNewPartitions(ctx, t, group.Group)()
 		sent := false
-		if !t.newRules() {
+		if !t.tv2() {
 			res := s.addGroup(ctx, t, group.Group)
 			if res.Err != nil {
 				w.key = int16(kmsg.AddOffsetsToTxn)
@@ -160,7 +160,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 	return s.do(ctx, t, w)
 }
 
-// addGroup tells the coordinator of the group's offsets, which the old rules want.
+// addGroup sends AddOffsetsToTxn, which is required before TV2.
 func (s *Session) addGroup(ctx context.Context, t *transaction, group string) transport.Result {
 	if err := t.takeTurn(ctx); err != nil {
 		return transport.Result{Err: err}
@@ -176,18 +176,18 @@ func (s *Session) addGroup(ctx context.Context, t *transaction, group string) tr
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode, "" },
 	})
-	s.noteUnansweredWork(t, res)
+	s.recordWorkInDoubt(t, res)
 	if res.Err == nil {
-		s.noteRegistered(t, res)
+		s.recordRegistered(t, res)
 	}
 	return res
 }
 
-// holdNewPartitions has the participants send no partition that is new to t until
-// release is called, if group is new to t as well: see link.NewPartitionsHolder.
+// holdNewPartitions stops participants from producing to partitions that are new to t
+// until release is called, if group is new to t as well: see link.NewPartitionsHolder.
 func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group string) (release func()) {
 	s.mu.Lock()
-	known := !t.newRules() || slices.Contains(t.groups, group)
+	known := !t.tv2() || slices.Contains(t.groups, group)
 	parts := slices.Clone(t.parts)
 	s.mu.Unlock()
 	var held []func()
@@ -204,13 +204,13 @@ func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group s
 }
 
 // commitOffsets sends TxnOffsetCommit: v5 and later register the group with
-// the coordinator themselves, v6 (KIP-1319) names topics by their ids.
+// the coordinator themselves, v6 (KIP-1319) names topics by their IDs.
 func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offsetsCall, group GroupMetadata) transport.Result {
 	c := transport.Call{
 		Target: transport.GroupCoordinator(group.Group),
 		Code:   func(r kmsg.Response) (int16, string) { return offsetsCode(r, call.size()) },
 	}
-	if t.newRules() {
+	if t.tv2() {
 		c.MinVersion = 5
 	} else {
 		c.MaxVersion = 4
@@ -226,7 +226,7 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		return missing && time.Since(began) > topicBound
 	}
 	ids := s.topicIDs(ctx, t, call)
-	if ids == nil && t.newRules() {
+	if ids == nil && t.tv2() {
 		c.MaxVersion = 5
 	}
 	c.New = func() kmsg.Request {
@@ -256,10 +256,10 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 	return s.lane.Do(ctx, c)
 }
 
-// topicIDs returns the id of every topic of call, or nil if one is unknown:
+// topicIDs returns the ID of every topic of call, or nil if one is unknown:
 // then the request names topics by name.
 func (s *Session) topicIDs(ctx context.Context, t *transaction, call *offsetsCall) map[string][16]byte {
-	if !t.newRules() {
+	if !t.tv2() {
 		return nil
 	}
 	ids := make(map[string][16]byte, len(call.offsets))
@@ -273,26 +273,26 @@ func (s *Session) topicIDs(ctx context.Context, t *transaction, call *offsetsCal
 	return ids
 }
 
-func offsetsCode(r kmsg.Response, asked int) (int16, string) {
+func offsetsCode(r kmsg.Response, requested int) (int16, string) {
 	var worst int16
-	answered := 0
+	returned := 0
 	for _, rt := range r.(*kmsg.TxnOffsetCommitResponse).Topics {
-		answered += len(rt.Partitions)
+		returned += len(rt.Partitions)
 		for _, rp := range rt.Partitions {
 			worst = transport.WorseCode(int16(kmsg.TxnOffsetCommit), worst, rp.ErrorCode)
 		}
 	}
-	return transport.CheckComplete(worst, "", answered, asked)
+	return transport.CheckComplete(worst, "", returned, requested)
 }
 
-// offsetsError says what an answer means for the offsets of a group.
+// offsetsError adds the group and the likely cause to a failed offset commit.
 func offsetsError(group string, res transport.Result) error {
 	switch res.Code {
 	case kerr.IllegalGeneration.Code, kerr.UnknownMemberID.Code, kerr.FencedInstanceID.Code, kerr.StaleMemberEpoch.Code,
 		kerr.GroupIDNotFound.Code:
 		return fmt.Errorf("group %q has rebalanced since the poll, and another member may process the records: %w", group, res.Err)
 	case kerr.UnknownServerError.Code:
-		return fmt.Errorf("the cluster does not store the offsets of group %q; if they are of many partitions, "+
+		return fmt.Errorf("the cluster failed to store the offsets of group %q; if they span many partitions, "+
 			"send them in several calls, or raise max.message.bytes of __consumer_offsets: %w", group, res.Err)
 	}
 	return fmt.Errorf("offsets of group %q: %w", group, res.Err)

@@ -17,7 +17,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Offsets without a group are refused. A commit would leave them out.
+// Offsets without a group are rejected. A commit would leave them out.
 func TestSendOffsetsNeedsAGroup(t *testing.T) {
 	k := newKit(t)
 	for _, g := range []txnsession.GroupMetadata{{}, {Group: "g"}, txnsession.GroupOf(k.kgo()), txnsession.GroupOf(nil), txnsession.Unfenced("")} {
@@ -55,36 +55,36 @@ func TestSendOffsetsOfAWrongConsumer(t *testing.T) {
 	require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))
 }
 
-// Invariant 11: an answer that leaves a partition out does not say that it was accepted. The
-// request is sent again until the answer is whole.
-func TestAnswersThatLackAPartition(t *testing.T) {
+// Invariant 11: a response that leaves a partition out does not say that it was accepted. The
+// request is sent again until the response is whole.
+func TestResponsesThatLackAPartition(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
 		for _, lack := range []func(n int) int{func(int) int { return 0 }, func(n int) int { return n - 1 }} {
-			answers := k.rewrite(kmsg.TxnOffsetCommit, 2, func(_ kmsg.Request, r kmsg.Response) {
+			responses := k.rewrite(kmsg.TxnOffsetCommit, 2, func(_ kmsg.Request, r kmsg.Response) {
 				partitions := &r.(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions
 				*partitions = (*partitions)[:lack(len(*partitions))]
 			})
 			require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0, 1), txnsession.Unfenced("g")))
-			require.Equal(t, 2, answers.Hits())
+			require.Equal(t, 2, responses.Hits())
 		}
 		require.Equal(t, 6, k.Requests(kmsg.TxnOffsetCommit))
 		if k.old {
-			answers := k.rewrite(kmsg.AddPartitionsToTxn, 2, func(_ kmsg.Request, r kmsg.Response) {
+			responses := k.rewrite(kmsg.AddPartitionsToTxn, 2, func(_ kmsg.Request, r kmsg.Response) {
 				partitions := &r.(*kmsg.AddPartitionsToTxnResponse).Topics[0].Partitions
 				*partitions = (*partitions)[1:]
 			})
 			require.NoError(t, s.AddPartitions(k.Ctx(), map[string][]int32{topic: {0, 1}}))
-			require.Equal(t, 2, answers.Hits())
+			require.Equal(t, 2, responses.Hits())
 			require.Equal(t, 3, k.Requests(kmsg.AddPartitionsToTxn))
 		}
 		require.NoError(t, s.Commit(k.Ctx()))
 	})
 }
 
-// The log of a group may never accept the offsets. The broker answers UNKNOWN_SERVER_ERROR each
-// time then, and SendOffsets says what to do about it.
-func TestSendOffsetsThatTheGroupsLogRefuses(t *testing.T) {
+// The log of a group may never accept the offsets. The broker returns
+// UNKNOWN_SERVER_ERROR each time then, and SendOffsets says what to do about it.
+func TestSendOffsetsThatTheGroupsLogRejects(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
 		k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, forever, kerr.UnknownServerError.Code)
@@ -147,9 +147,10 @@ func TestSendOffsetsAgainAfterAnInterruptedFlush(t *testing.T) {
 	require.NoError(t, s.Commit(k.Ctx()))
 }
 
-// With the consumer protocol of KIP-848, a member's epoch that has moved still counts, or the
-// offsets are refused and the transaction can be aborted. A member that has left is refused.
-func TestSendOffsetsOfAMemberWhoseEpochMoves(t *testing.T) {
+// With the consumer protocol of KIP-848, either a member's previous epoch is still
+// accepted, or the offsets are rejected and the transaction can be aborted. A member that
+// has left is rejected.
+func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 	onKafka(t, kafkatest.Latest(), func(t *testing.T, k *kit) {
 		member := func() *kgo.Client {
 			return k.kgo(kgo.ConsumerGroup(k.mark+"group"), kgo.ConsumeTopics(k.Topic), kgo.DisableAutoCommit(),
@@ -161,7 +162,7 @@ func TestSendOffsetsOfAMemberWhoseEpochMoves(t *testing.T) {
 					cl.PollFetches(k.Within(20 * time.Millisecond))
 				}
 				return txnsession.GroupOf(members[0]).Generation > epoch
-			}, time.Minute, time.Millisecond, "the member's epoch moves")
+			}, time.Minute, time.Millisecond, "the member's epoch is bumped")
 		}
 		one := member()
 		awaitEpochAfter(0, one)
@@ -188,7 +189,7 @@ func TestSendOffsetsOfAMemberWhoseEpochMoves(t *testing.T) {
 		require.Eventually(t, func() bool {
 			err = s.SendOffsets(k.Ctx(), k.offsets(0), left)
 			return err != nil
-		}, time.Minute, 50*time.Millisecond, "a member that has left is refused")
+		}, time.Minute, 50*time.Millisecond, "a member that has left is rejected")
 		require.True(t, txnsession.IsAbortable(err), "%v", err)
 	})
 }

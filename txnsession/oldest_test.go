@@ -49,7 +49,7 @@ func TestTransactionsOnOldKafka(t *testing.T) {
 		lost := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
 		k.commitNext(s, "b")
 		require.Equal(t, 1, lost.Hits())
-		k.commitNext(s, "c") // the epoch moves first, by whatever the cluster has
+		k.commitNext(s, "c") // the epoch is bumped first, in whatever way the cluster supports
 		visible("a", "b", "c")
 
 		require.NoError(t, s.Begin(k.Ctx()))

@@ -21,7 +21,7 @@ type config struct {
 	sessionTimeout   time.Duration
 	requireHeartbeat bool
 	twoPhase         bool
-	resumeOldRules   bool
+	resumePreTV2     bool
 	ownConnection    bool
 	ofLoop           bool // see link.LoopSession
 }
@@ -37,15 +37,15 @@ func TransactionTimeout(d time.Duration) Opt {
 // TransactionSessionTimeout sets how long the coordinator waits for a heartbeat
 // before it aborts an open transaction (KIP-1309). The default is 0: no
 // heartbeats. While a transaction is open or prepared, the session sends three
-// heartbeats in each timeout, whatever the application does.
-// [TransactionTimeout] still applies. If no heartbeat succeeds for the whole
-// timeout, a session with an open transaction moves to StateAbortableError, since
-// the coordinator aborts the transaction too; [HookHeartbeatMiss] is called before
-// that. A prepared one stays prepared, and its Commit or Abort finds out.
+// heartbeats in each timeout, whatever the application does. [TransactionTimeout]
+// still applies. If no heartbeat succeeds for the whole timeout, a session with
+// an open transaction moves to StateAbortableError, since the coordinator aborts
+// the transaction too; [HookHeartbeatMiss] is called before that. A prepared one
+// stays prepared, and its Commit or Abort detects any failure.
 //
-// If the cluster has no TxnHeartbeat, the session logs that once and goes on,
-// unless [RequireHeartbeat] is set. A resumed session sends no heartbeats by
-// itself: see [Session.Heartbeat]. This option cannot be combined with
+// If the cluster has no TxnHeartbeat, the session logs that once and continues,
+// unless [RequireHeartbeat] is set. A resumed session sends no heartbeats
+// automatically: see [Session.Heartbeat]. This option cannot be combined with
 // [TwoPhaseCommit]: the coordinator cannot see that a transaction is prepared,
 // and would abort it.
 func TransactionSessionTimeout(d time.Duration) Opt {
@@ -53,32 +53,31 @@ func TransactionSessionTimeout(d time.Duration) Opt {
 }
 
 // RequireHeartbeat makes Initialize fail with [ErrHeartbeatUnsupported] if the
-// cluster has no TxnHeartbeat, instead of going on without heartbeats. It does not
+// cluster has no TxnHeartbeat, instead of continuing without heartbeats. It does not
 // need [TransactionSessionTimeout]: you may call [Session.Heartbeat] yourself.
 func RequireHeartbeat() Opt {
 	return sessionOpt{func(c *config) { c.requireHeartbeat = true }}
 }
 
-// TwoPhaseCommit asks for transactions without a time limit, for use with
-// Prepare (KIP-939; transaction.two.phase.commit.enable). If the cluster does
-// not support them, Initialize fails with [ErrTwoPhaseCommitUnsupported] before
-// it sends anything that could abort a transaction.
+// TwoPhaseCommit enables transactions without a time limit, for use with Prepare
+// (KIP-939; transaction.two.phase.commit.enable). If the cluster does not support them,
+// Initialize fails with [ErrTwoPhaseCommitUnsupported] before it sends anything that
+// could abort a transaction.
 func TwoPhaseCommit() Opt {
 	return sessionOpt{func(c *config) { c.twoPhase = true }}
 }
 
-// AllowResumeOldRules lets a session that was resumed from only a transactional
-// id, producer id and epoch end its transaction below transaction.version 2.
-// There the epoch stays the same from one transaction to the next, so a later
-// transaction of the same producer could be ended instead. A session resumed
-// from a [PreparedTxn] that has StartMillis does not need this option, because
-// it checks first.
+// AllowResumeOldRules lets a session that was resumed from only a transactional ID,
+// producer ID and epoch end its transaction under transaction version 0 or 1. There the
+// epoch stays the same from one transaction to the next, so a later transaction of the
+// same producer could be ended instead. A session resumed from a [PreparedTxn] that has
+// StartMillis does not need this option, because it checks first.
 func AllowResumeOldRules() Opt {
-	return sessionOpt{func(c *config) { c.resumeOldRules = true }}
+	return sessionOpt{func(c *config) { c.resumePreTV2 = true }}
 }
 
 // OwnConnection gives the session its own coordinator connections instead of
-// one of the netclient's lanes, so that slow answers to other sessions do not
+// one of the netclient's lanes, so that slow responses to other sessions do not
 // delay it. This costs one connection per coordinator and a few goroutines.
 func OwnConnection() Opt {
 	return sessionOpt{func(c *config) { c.ownConnection = true }}
@@ -99,7 +98,7 @@ func newConfig(opts []Opt) (config, error) {
 	}
 	switch {
 	case c.twoPhase && c.sessionTimeout != 0:
-		return c, errors.New("TwoPhaseCommit and TransactionSessionTimeout cannot be combined: the coordinator cannot see that a transaction is prepared, and would abort it when the heartbeats end")
+		return c, errors.New("TwoPhaseCommit and TransactionSessionTimeout cannot be combined: the coordinator cannot see that a transaction is prepared, and would abort it when the heartbeats stop")
 	case c.twoPhase && c.txnTimeoutSet:
 		return c, errors.New("TwoPhaseCommit and TransactionTimeout cannot be combined: a two-phase transaction has no time limit")
 	}

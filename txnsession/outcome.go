@@ -16,7 +16,7 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Unknown   Verdict = iota // nothing that still exists shows the outcome
+	Unknown   Verdict = iota // no evidence of the outcome remains
 	Open                     // not ended yet
 	Committed                // its records and offsets are visible
 	Aborted                  // its records and offsets will never be visible
@@ -39,33 +39,32 @@ type Outcome struct {
 
 // Evidence says what a verdict is based on.
 type Evidence struct {
-	// Source is "answer" (the coordinator answered an end), "describe"
-	// (DescribeTransactions), "marker" (a transaction marker in a partition)
-	// or "none".
+	// Source is "answer" (the coordinator's response), "describe" (DescribeTransactions),
+	// "marker" (a transaction marker in a partition) or "none".
 	Source string
 	// Topic, Partition and Offset are the position of the marker, or of the
 	// witness that was looked for.
 	Topic     string
 	Partition int32
 	Offset    int64
-	// ProducerEpoch is the epoch in the answer or marker. A marker's epoch
+	// ProducerEpoch is the epoch in the response or marker. A marker's epoch
 	// may be later than the transaction's.
 	ProducerEpoch int16
-	// Text says the same in words.
+	// Text is a human-readable description of the evidence.
 	Text string
 }
 
-var errNoState = errors.New("the coordinator's answer does not include the transactional id")
+var errNoState = errors.New("the coordinator's response does not include the transactional ID")
 
-// Outcome reports how the transaction that is open, or the last one, ended. It
-// only reads, so a fenced session may call it too. First it asks the
-// coordinator (DescribeTransactions). If the coordinator no longer knows,
-// Outcome looks for the transaction's marker behind a witness, a record that
-// the transaction wrote. Without a witness, or if its record is gone, the
-// verdict is Unknown and the evidence says why; that is not an error.
+// Outcome reports how the current or last transaction ended. It is read-only, so
+// a fenced session may call it too. First it queries the coordinator
+// (DescribeTransactions). If the coordinator no longer knows, Outcome looks for
+// the transaction's marker after a witness, a record that the transaction wrote.
+// Without a witness, or if its record is gone, the verdict is Unknown and the
+// evidence says why; that is not an error.
 //
 // Legal in every state but StateInitializing. ctx limits the search. It needs
-// DESCRIBE on the transactional id or READ on the witness's topic.
+// DESCRIBE on the transactional ID or READ on the witness's topic.
 func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 	const op = "outcome"
 	s.mu.Lock()
@@ -98,39 +97,39 @@ func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 	return found.Outcome, nil
 }
 
-// finding is what could be found out about a transaction, and who has its id now.
+// finding is the result of looking up a transaction's outcome and the owner of its ID.
 type finding struct {
 	Outcome
 	owner owner
-	now   identity // that the coordinator has for the transactional id
-	blind bool     // the brokers cannot tell: they are older than Kafka 3.0
+	now   identity // the coordinator's current identity for the transactional ID
+	blind bool     // DescribeTransactions is unsupported (before Kafka 3.0)
 }
 
-// inquire finds out how t has ended and who has its transactional id now: it asks the
-// coordinator, then looks into the partitions. It fails only if ctx or the client ended the
-// search.
+// inquire looks up the outcome of t and the owner of its transactional ID. It queries the
+// coordinator, then searches for a marker. It fails only if ctx or the client interrupts
+// the search.
 func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) {
 	var st txnState
 	err := s.learnVersion(ctx, t)
-	// Before the question: an answer from before t's first work is about the transaction
-	// before, though that work may be known by the time the answer is read.
+	// Read this before the request. A response built before t's first work describes the
+	// previous transaction, even if t is registered by the time it arrives.
 	registered := s.viewOf(t).registered
 	claim := s.claimTo(t.ident)
 	if err == nil {
-		st, err = claim.ask(ctx, s)
+		st, err = claim.query(ctx, s)
 	}
 	found := finding{
 		owner: claim.owner(st, err), now: identity{st.ProducerID, st.ProducerEpoch},
 		blind: errors.Is(err, kerr.UnsupportedVersion),
 	}
-	view := s.viewOf(t) // Outcome may be asked beside the call that finds things out
+	view := s.viewOf(t) // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	switch {
 	case err == nil:
 		found.Outcome = view.outcome(st)
 		if found.Verdict == Aborted {
-			// Nobody has committed it. So an epoch that is one ahead is the coordinator's
-			// doing, and not another owner's.
+			// It was not committed, so a single epoch bump came from the coordinator, not
+			// from another owner.
 			claim.notCommitted = true
 			found.owner = claim.owner(st, err)
 		}
@@ -139,9 +138,9 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	default:
 		found.Outcome = Outcome{Unknown, Evidence{Source: "none", Text: err.Error()}}
 	}
-	// The epoch that a prepared transaction had is also the one that the end of the
-	// transaction before it has left. A marker belongs to one of them only.
-	vague := found.Verdict != Open && view.prepared && view.newRules && found.Evidence.ProducerEpoch == t.ident.epoch
+	// A prepared transaction's epoch is also the epoch at which the previous transaction
+	// completed. Only a marker distinguishes the two.
+	vague := found.Verdict != Open && view.prepared && view.tv2 && found.Evidence.ProducerEpoch == t.ident.epoch
 	if found.Verdict != Unknown && !vague {
 		return found, nil
 	}
@@ -150,20 +149,20 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	case merr == nil:
 		found.Outcome = marked
 		switch {
-		case view.newRules && t.ident.leadsTo(found.now):
-			found.owner = ownerUs // the end alone has moved the epoch as far as that
-		case !view.newRules && found.Verdict == Committed:
-			claim.mayBeOpen, claim.notCommitted = false, false // and a commit has not moved it at all
+		case view.tv2 && t.ident.leadsTo(found.now):
+			found.owner = ownerUs // ending the transaction accounts for the bump
+		case !view.tv2 && found.Verdict == Committed:
+			claim.mayBeOpen, claim.notCommitted = false, false // a pre-TV2 commit does not bump the epoch
 			found.owner = claim.owner(st, err)
-		case !view.newRules && !view.prepared:
-			claim.notCommitted = true // no other process could abort it without moving the epoch
+		case !view.tv2 && !view.prepared:
+			claim.notCommitted = true // no other process could abort it without bumping the epoch
 			found.owner = claim.owner(st, err)
 		}
 		return found, nil
 	case ctx.Err() != nil:
 		return found, merr
 	case found.Verdict != Unknown && !errors.Is(merr, errNoMarker):
-		return found, nil // nobody may look: the coordinator's answer has to do
+		return found, nil // the markers cannot be read: rely on the coordinator
 	}
 	found.Verdict, found.Evidence.Source = Unknown, "none"
 	ev := &found.Evidence
@@ -174,8 +173,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	return found, nil
 }
 
-// learnVersion asks under which rules a resumed transaction ran, if it was made
-// without them.
+// learnVersion queries the transaction version if t was resumed without one.
 func (s *Session) learnVersion(ctx context.Context, t *transaction) error {
 	s.mu.Lock()
 	known := t.version >= 0
@@ -190,8 +188,8 @@ func (s *Session) learnVersion(ctx context.Context, t *transaction) error {
 	return err
 }
 
-// ranUnder returns the transaction.version that t ran under: the cluster's, unless t
-// has one. It is set once, so that who has called this may read it without the lock.
+// ranUnder returns the transaction.version that t ran under: the cluster's, unless t has
+// one. It is set once, so callers may read it without the lock afterward.
 func (t *transaction) ranUnder(cluster int16) int16 {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
@@ -206,65 +204,63 @@ func isKafkaErr(err error) bool {
 	return errors.As(err, &ke) || errors.Is(err, errNoState)
 }
 
-// view is what a session knows of a transaction at one moment: a coordinator's answer is
-// read with it.
+// view is a snapshot of a transaction, used to interpret a coordinator's response.
 type view struct {
-	ident            identity
-	newRules         bool
-	prepared         bool
-	registered       bool  // the coordinator had heard of it when it was asked
-	commitUnanswered bool  // a commit of it was sent and has no answer
-	startMillis      int64 // of a prepared one, if that is known
-	witness          Witness
+	ident         identity
+	tv2           bool
+	prepared      bool
+	registered    bool  // it was registered with the coordinator before the request
+	commitInDoubt bool  // a commit of it was sent and has no response
+	startMillis   int64 // start time of a prepared transaction, if known
+	witness       Witness
 }
 
 func (s *Session) viewOf(t *transaction) view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return view{
-		ident: t.ident, newRules: t.newRules(), prepared: t.prepared, registered: t.registered,
-		commitUnanswered: t.unanswered && t.ending == committing,
-		startMillis:      t.stored.StartMillis, witness: t.witnessLocked(),
+		ident: t.ident, tv2: t.tv2(), prepared: t.prepared, registered: t.registered,
+		commitInDoubt: t.endInDoubt && t.ending == committing,
+		startMillis:   t.stored.StartMillis, witness: t.witnessLocked(),
 	}
 }
 
-// outcome reads from a coordinator's answer how the transaction has ended. From
-// transaction.version 2 on the end of a transaction moves the epoch by one, which names the
-// transaction. Below, the epoch stays, and only the start time does.
+// outcome derives the transaction's outcome from a coordinator's response. Under TV2,
+// ending a transaction bumps the epoch by one, so the epoch identifies the transaction.
+// Before TV2 only the start time does.
 func (v view) outcome(st txnState) Outcome {
 	ev := Evidence{
 		Source: "describe", ProducerEpoch: st.ProducerEpoch,
-		Text: fmt.Sprintf("the coordinator reports %s for producer id %d, epoch %d", st.State, st.ProducerID, st.ProducerEpoch),
+		Text: fmt.Sprintf("the coordinator reports %s for producer ID %d, epoch %d", st.State, st.ProducerID, st.ProducerEpoch),
 	}
 	now := identity{st.ProducerID, st.ProducerEpoch}
 	next, sameEpoch := v.ident.leadsTo(now), now == v.ident
 	sameStart := v.startMillis != 0 && st.StartTimestamp == v.startMillis
-	// Under the old rules an answer about this epoch is about this transaction if the
-	// coordinator has heard of it and of no later one.
+	// Before TV2, a response for this epoch describes this transaction if it is the
+	// latest one registered with the coordinator.
 	ours := v.registered
 	if v.prepared {
 		ours = sameStart
 	}
-	// A prepared transaction may be ended by a client that keeps to the old rules (Flink's
-	// committer does): that leaves the epoch as it is. If nothing of it ever reached the
-	// coordinator, the state is that of the transaction before, and the verdict is about no
-	// data at all.
-	ended := sameEpoch && (v.newRules && v.prepared || !v.newRules && ours)
-	// An abort at the next epoch is, under the old rules, the coordinator's own abort at the
-	// timeout. Another owner that found the transaction open has moved the epoch twice. But
-	// one that came after its commit has moved it once, and an abort of its own looks the
-	// same.
-	timedOut := next && (v.newRules || ours && (v.prepared || !v.commitUnanswered))
+	// A prepared transaction may be ended by a client that uses the pre-TV2 protocol
+	// (Flink's committer does): that leaves the epoch as it is. If nothing of it ever
+	// reached the coordinator, the state is that of the previous transaction, and the
+	// verdict covers no data.
+	ended := sameEpoch && (v.tv2 && v.prepared || !v.tv2 && ours)
+	// Before TV2, an abort at the next epoch is the coordinator's timeout abort: a new
+	// owner that finds the transaction open bumps the epoch twice. But one that takes
+	// over after the commit bumps it once, and an abort of its own then looks the same.
+	timedOut := next && (v.tv2 || ours && (v.prepared || !v.commitInDoubt))
 	commit := strings.HasSuffix(st.State, "Commit")
 	abort := strings.HasSuffix(st.State, "Abort")
 	switch {
-	case st.State == "Ongoing" && sameEpoch && (v.newRules || v.startMillis == 0 || sameStart):
+	case st.State == "Ongoing" && sameEpoch && (v.tv2 || v.startMillis == 0 || sameStart):
 		return Outcome{Open, ev}
-	case commit && (v.newRules && next || ended):
+	case commit && (v.tv2 && next || ended):
 		return Outcome{Committed, ev}
 	case abort && (ended || timedOut):
 		return Outcome{Aborted, ev}
-	case st.State == "Empty" && v.newRules && sameEpoch && v.prepared && v.witness.Topic == "":
+	case st.State == "Empty" && v.tv2 && sameEpoch && v.prepared && v.witness.Topic == "":
 		return Outcome{Nothing, ev}
 	}
 	ev.Source = "none"

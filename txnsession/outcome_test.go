@@ -14,8 +14,9 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// The commit was done, its answer was lost, another owner came, and the commit is tried again.
-// The marker after the witness tells. Without a witness nobody can.
+// The commit was applied, its response was lost, another owner took over, and the commit is
+// retried. The marker after the witness shows the outcome. Without a witness it is
+// unknown.
 func TestOutcomeAfterAnotherOwnerCame(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		for id, committed := range map[string]bool{"committed": true, "aborted": false} {
@@ -24,7 +25,7 @@ func TestOutcomeAfterAnotherOwnerCame(t *testing.T) {
 				require.NoError(t, k.resume(p).Commit(k.Ctx()))
 			}
 			k.takeOver(id)
-			refused := k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.ProducerFenced.Code)
+			rejected := k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.ProducerFenced.Code)
 
 			r := k.resume(p)
 			err := r.Commit(k.Ctx())
@@ -47,7 +48,7 @@ func TestOutcomeAfterAnotherOwnerCame(t *testing.T) {
 			verdict, evidence = k.outcome(r)
 			require.Equal(t, txnsession.Unknown, verdict)
 			require.NotEmpty(t, evidence.Text)
-			refused.Remove()
+			rejected.Remove()
 		}
 		require.Equal(t, []string{"committed"}, k.committed())
 	})
@@ -94,20 +95,20 @@ func TestOutcomeInEachState(t *testing.T) {
 		described := k.state("id", state, p.ProducerID, p.ProducerEpoch+1)
 		want(s, v, "describe")
 		described.Remove()
-		// At another epoch, or another producer id, it is another transaction.
+		// At another epoch, or another producer ID, it is another transaction.
 		for _, other := range []txnsession.PreparedTxn{{ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch + 2}, {ProducerID: p.ProducerID + 1}} {
 			described = k.state("id", state, other.ProducerID, other.ProducerEpoch)
 			want(s, txnsession.Committed, "marker")
 			described.Remove()
 		}
 	}
-	// The writer makes the same call, learns its next epoch and goes on.
+	// The writer makes the same call, learns its next epoch and continues.
 	require.NoError(t, s.Commit(k.Ctx()))
 	require.NoError(t, s.Begin(k.Ctx()))
 }
 
-// Outcome names the rights that it lacks, and guesses nothing.
-func TestOutcomeWithoutTheRights(t *testing.T) {
+// Outcome names the missing ACLs and does not guess.
+func TestOutcomeWithoutACLs(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		_, p := k.prepared("id", "r")
 		k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
@@ -119,8 +120,8 @@ func TestOutcomeWithoutTheRights(t *testing.T) {
 	})
 }
 
-// A search for the marker that was interrupted has not shown that nobody can tell the outcome:
-// the next call finds it.
+// An interrupted marker search does not mean that the outcome is lost: the next call
+// finds it.
 func TestInterruptedSearchForTheMarker(t *testing.T) {
 	k := newKit(t)
 	_, p := k.prepared("id", "r")
@@ -155,11 +156,11 @@ func TestMarkerFarBehindTheWitness(t *testing.T) {
 	})
 }
 
-// Under the old rules all transactions have the same epoch. What the coordinator says before the
+// Before TV2 all transactions have the same epoch. What the coordinator says before the
 // first work of one has reached it is about the transaction before, also if the session knows of
-// that work by the time it reads the answer.
+// that work by the time it reads the response.
 func TestOutcomeWhileTheFirstWorkArrives(t *testing.T) {
-	k := oldKit(t)
+	k := tv0Kit(t)
 	s, _ := k.open("id", "one")
 	require.NoError(t, s.Commit(k.Ctx()))
 	k.AwaitMarkers()
@@ -182,9 +183,9 @@ func TestOutcomeWhileTheFirstWorkArrives(t *testing.T) {
 	require.Equal(t, txnsession.Unknown, (<-outcome).Verdict)
 }
 
-// A coordinator that has just lost its partition answers from memory, about the transaction
-// before. After a commit without an answer its refusal proves nothing.
-func TestRefusalFromMemoryProvesNothing(t *testing.T) {
+// A coordinator that has just lost its partition responds from stale state, about the
+// previous transaction. After a commit without a response its rejection proves nothing.
+func TestStaleRejectionProvesNothing(t *testing.T) {
 	k := newKit(t)
 	s := k.begun("id")
 	require.NoError(t, k.sendOffsets(k.Ctx(), s)) // no record, and so no witness
@@ -224,7 +225,7 @@ func TestOutcomeAfterClose(t *testing.T) {
 	}
 }
 
-// If Commit cannot tell the outcome, it says so at each call, also after Close.
+// If Commit cannot determine the outcome, it says so at each call, even after Close.
 func TestUnknownStaysUnknown(t *testing.T) {
 	for name, lose := range map[string]func(*kit) *txnsession.Session{
 		"the netclient is closed": func(k *kit) *txnsession.Session {
@@ -254,7 +255,7 @@ func TestUnknownStaysUnknown(t *testing.T) {
 	}
 }
 
-// The coordinator has forgotten the id, and the context ends before the marker is found. The
+// The coordinator has forgotten the ID, and the context is canceled before the marker is found. The
 // outcome is not lost: the next Commit finds it.
 func TestSearchForTheMarkerIsInterrupted(t *testing.T) {
 	k := newKit(t)

@@ -10,25 +10,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// owner is who has a transactional id now, as far as the coordinator's answer shows.
+// owner is the current owner of a transactional ID, according to the coordinator.
 type owner uint8
 
 const (
-	ownerUnclear owner = iota // no answer, or one that fits no single case: the session may go on, and asks again
-	ownerUs                   // this session: it goes on
+	ownerUnclear owner = iota // no response, or an ambiguous one: the session may continue and checks again
+	ownerUs                   // this session: it continues
 	ownerOther                // another session has taken over: this one is fenced
-	ownerNobody               // the coordinator has forgotten the id, or has never heard of it: this session is lost
+	ownerNobody               // the coordinator has expired the ID or never knew it: fatal for this session
 )
 
-// claim is what a session knows of an identity that it holds, before it asks the
-// coordinator who has the transactional id.
+// claim is what a session knows about an identity it holds before it queries the
+// coordinator for the owner.
 type claim struct {
 	held         identity
-	newRules     bool
+	tv2          bool
 	registered   bool     // the coordinator has had a transaction of held
 	mayBeOpen    bool     // a transaction of held may be open, or the coordinator has aborted it
 	notCommitted bool     // that transaction certainly was not committed
-	lostInit     identity // that this session has sent an InitProducerId with, without an answer
+	lostInit     identity // the identity sent in an InitProducerId that got no response
 }
 
 // claimTo returns what the session knows of held.
@@ -38,22 +38,21 @@ func (s *Session) claimTo(held identity) claim {
 	c := claim{held: held, lostInit: s.lostInit}
 	if t := s.txn; t != nil && t.ident == held {
 		ended := t.stage == stageEnded
-		commitUnanswered := t.unanswered && t.ending == committing
-		c.newRules, c.registered = t.newRules(), t.registered
-		// A request without an answer may arrive after the end and open another transaction.
-		c.mayBeOpen = !ended && t.worked || ended && t.unansweredWork
-		c.notCommitted = !ended && t.registered && !t.prepared && (!commitUnanswered || t.seenOpen)
+		commitInDoubt := t.endInDoubt && t.ending == committing
+		c.tv2, c.registered = t.tv2(), t.registered
+		// A request without a response may arrive after the end and open another transaction.
+		c.mayBeOpen = !ended && t.worked || ended && t.workInDoubt
+		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
 	}
 	return c
 }
 
-// owner says who has the transactional id, by the answer of describeAnew.
+// owner determines the owner of the transactional ID from the result of describeConfirmed.
 //
-// What moves the epoch decides. From transaction.version 2 on, the end of a transaction
-// moves it by one; below, only the coordinator's own abort at the timeout does. Another
-// session moves it by one if it finds no transaction open, else by two. So an epoch that is
-// one ahead may be our own doing or another session's, and ownerOther is returned only where
-// it cannot be ours.
+// It accounts for epoch bumps. Under TV2, ending a transaction bumps the epoch by one;
+// before TV2, only the coordinator's timeout abort does. A takeover bumps it by one if no
+// transaction is open, otherwise by two. A single bump can therefore be ours or another
+// session's, and ownerOther is returned only if it cannot be ours.
 func (c claim) owner(st txnState, err error) owner {
 	now := identity{st.ProducerID, st.ProducerEpoch}
 	oneAhead := c.held.leadsTo(now)
@@ -65,10 +64,10 @@ func (c claim) owner(st txnState, err error) owner {
 	case now == c.held:
 		return ownerUs
 	case now.id == c.held.id && now.epoch < c.held.epoch:
-		return ownerUnclear // an answer from before our identity
-	case strings.HasSuffix(st.State, "Abort") && oneAhead && (c.newRules || c.notCommitted),
-		strings.HasSuffix(st.State, "Commit") && oneAhead && c.newRules,
-		st.State == "Empty" && oneAhead && c.newRules && c.registered: // some brokers forget how it ended
+		return ownerUnclear // a stale response
+	case strings.HasSuffix(st.State, "Abort") && oneAhead && (c.tv2 || c.notCommitted),
+		strings.HasSuffix(st.State, "Commit") && oneAhead && c.tv2,
+		st.State == "Empty" && oneAhead && c.tv2 && c.registered: // some brokers forget how it ended
 		return ownerUs
 	case strings.HasSuffix(st.State, "Abort") && oneAhead && c.mayBeOpen,
 		c.aboutToBeAborted(st),
@@ -78,29 +77,30 @@ func (c claim) owner(st txnState, err error) owner {
 	return ownerOther
 }
 
-// perhapsOurInit reports whether an InitProducerId of this session that got no answer may
-// have led to now: by itself, or after an EndTxn without an answer that came before it.
+// perhapsOurInit reports whether an InitProducerId of this session that got no response may
+// have produced the identity now, either alone or after an EndTxn that also got no
+// response.
 func (c claim) perhapsOurInit(now identity) bool {
 	first := identity{c.lostInit.id, c.lostInit.epoch + 1}
 	return c.lostInit != noIdentity && (c.lostInit.leadsTo(now) || c.mayBeOpen && first.leadsTo(now))
 }
 
-// aboutToBeAborted reports whether st may show our transaction at its timeout: the
-// coordinator moves the epoch first, waits for its replicas, and then moves the state.
+// aboutToBeAborted reports whether st may show our transaction timing out: the
+// coordinator bumps the epoch first, waits for its replicas, and then changes the state.
 // Another session that has found no transaction open, and has begun one, looks the same
 // until that one ends.
 func (c claim) aboutToBeAborted(st txnState) bool {
 	return st.State == "Ongoing" && c.mayBeOpen && c.held.leadsTo(identity{st.ProducerID, st.ProducerEpoch})
 }
 
-// abortLimit bounds how long ask waits for such an abort.
+// abortLimit bounds how long query waits for such an abort.
 const abortLimit = 2 * time.Second
 
-// ask asks the coordinator for the state of the transactional id, again while it may be
-// about to abort the transaction.
-func (c claim) ask(ctx context.Context, s *Session) (txnState, error) {
+// query describes the transactional ID, polling while the coordinator may be about to
+// abort the transaction.
+func (c claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
-		st, err := describeAnew(ctx, s.tc, s.id)
+		st, err := describeConfirmed(ctx, s.tc, s.id)
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
 			return st, err
 		}
@@ -112,11 +112,12 @@ func (c claim) ask(ctx context.Context, s *Session) (txnState, error) {
 	}
 }
 
-// lastEpoch is the last that a transaction may have (KIP-890).
+// lastEpoch is the highest epoch that a transaction may have (KIP-890).
 const lastEpoch = math.MaxInt16 - 1
 
-// leadsTo reports whether the end of a transaction of id may have left the coordinator
-// with the identity now: the next epoch, or a new producer id after the last one.
+// leadsTo reports whether ending a transaction with this identity may have left the
+// coordinator with the identity now: the next epoch, or a new producer ID after the last
+// one.
 func (id identity) leadsTo(now identity) bool {
 	if now.id != id.id {
 		return now.epoch == 0 && id.epoch == lastEpoch

@@ -95,7 +95,7 @@ func (boxed) Discard(context.Context) error { return nil }
 func (boxed) Settle(txnsession.Verdict)     {}
 
 // Participants are compared, which must not panic.
-func TestEnlistRefuses(t *testing.T) {
+func TestEnlistRejects(t *testing.T) {
 	k := newKit(t)
 	_, err := k.ready("ready").Enlist(&part{}, txnsession.PhaseSend)
 	require.ErrorIs(t, err, txnsession.ErrState)
@@ -145,7 +145,7 @@ func TestSettleComesBeforeReady(t *testing.T) {
 	}
 }
 
-func TestContextOfFlushEndsWithTheCommit(t *testing.T) {
+func TestFlushContextIsCanceledAfterCommit(t *testing.T) {
 	s := newKit(t).begun("id")
 	var ctxErr func() error
 	_, err := s.Enlist(&part{flush: func(ctx context.Context) error {

@@ -18,8 +18,9 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// A partition has one writer and one row of sequence numbers, whether or not its topic id is
-// known: a broker does not tell a topic from one of that name that was made again.
+// A partition has one writer and one series of sequence numbers, whether or not its topic
+// ID is known: a broker does not distinguish a topic from a recreated one of the same
+// name.
 func TestOwnPartition(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
@@ -40,15 +41,15 @@ func TestOwnPartition(t *testing.T) {
 			one.Advance(topic, ids[0], int32(partition), 3)
 			seq, err = own(one, ids[1])
 			require.NoError(t, err)
-			require.Equal(t, int32(2), seq, "sequence numbers go on at 0 after MaxInt32")
+			require.Equal(t, int32(2), seq, "sequence numbers continue at 0 after MaxInt32")
 		}
 	})
 }
 
-// Below transaction.version 2 the numbers go on in the next transaction, also if the topic id
+// Before TV2 the numbers continue in the next transaction, also if the topic ID
 // is known only by then.
 func TestSequenceNumbersAcrossTransactions(t *testing.T) {
-	k := oldKit(t)
+	k := tv0Kit(t)
 	s := k.ready("id")
 	for i, value := range []string{"one", "two"} {
 		id := [16]byte{byte(i)}
@@ -65,7 +66,7 @@ func TestSequenceNumbersAcrossTransactions(t *testing.T) {
 	require.Equal(t, []string{"one", "two"}, k.committed())
 }
 
-// A writer's cached topic id may be that of a deleted topic, until it learns the new one. The
+// A writer's cached topic ID may be that of a deleted topic, until it learns the new one. The
 // witness must be of the new topic.
 func TestWitnessOfATopicThatWasMadeAgain(t *testing.T) {
 	k := newKit(t)
@@ -92,38 +93,38 @@ func TestAddPartitions(t *testing.T) {
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, s.AddPartitions(k.Ctx(), partitions))
 		require.NoError(t, s.AddPartitions(k.Ctx(), partitions), "known already")
-		require.Equal(t, k.old, k.Requests(kmsg.AddPartitionsToTxn) == 1, "the new rules need no request")
+		require.Equal(t, k.old, k.Requests(kmsg.AddPartitionsToTxn) == 1, "TV2 needs no request")
 		require.NoError(t, s.Abort(k.Ctx()))
 		require.Equal(t, 1, k.Requests(kmsg.EndTxn))
 	})
 }
 
-// An AddPartitions whose context has ended goes on. Commit waits for the answer, and is refused
-// if that is an error.
+// An AddPartitions whose context was canceled continues. Commit waits for the response, and is
+// rejected if that is an error.
 func TestCommitWaitsForPartitions(t *testing.T) {
-	k := oldKit(t)
-	for _, refused := range []bool{false, true} {
+	k := tv0Kit(t)
+	for _, rejected := range []bool{false, true} {
 		s, _ := k.open("id", "r")
 		busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
 		err := s.AddPartitions(k.until(busy, 1), map[string][]int32{topic: {1}})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.True(t, txnsession.NeverSent(s.Commit(k.until(busy, busy.Hits()+2))), "it waits")
-		if refused {
+		if rejected {
 			k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
 		}
 		busy.Remove()
 		err = s.Commit(k.Ctx())
-		require.Equal(t, refused, txnsession.IsNotCommitted(err), "%v", err)
-		if refused {
+		require.Equal(t, rejected, txnsession.IsNotCommitted(err), "%v", err)
+		if rejected {
 			require.NoError(t, s.Abort(k.Ctx()))
 		}
 	}
 	require.Equal(t, []string{"r"}, k.committed())
 }
 
-// One partition that is refused refuses those beside it. All errors name that partition.
-func TestAddPartitionsNamesTheRefusedOne(t *testing.T) {
-	k := oldKit(t)
+// One rejected partition fails the others in its request. All errors name that partition.
+func TestAddPartitionsNamesTheRejectedOne(t *testing.T) {
+	k := tv0Kit(t)
 	s := k.begun("id")
 	const culprit = 3
 	k.rewrite(kmsg.AddPartitionsToTxn, forever, func(_ kmsg.Request, r kmsg.Response) {
@@ -146,7 +147,7 @@ func TestAddPartitionsNamesTheRefusedOne(t *testing.T) {
 }
 
 func TestAbortWhileAPartitionIsAdded(t *testing.T) {
-	k := oldKit(t)
+	k := tv0Kit(t)
 	s := k.begun("id")
 	p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
 	require.NoError(t, err)
@@ -159,8 +160,9 @@ func TestAbortWhileAPartitionIsAdded(t *testing.T) {
 	require.ErrorIs(t, <-written, kgo.ErrAborting)
 }
 
-// The first work of a transaction waits until the markers of the last one are written, and no
-// longer than an Abort. A coordinator that does not answer holds it up for a second at most.
+// The first work of a transaction waits until the markers of the last one are written,
+// and no longer than an Abort. An unresponsive coordinator delays it for a second at
+// most.
 func TestWorkWaitsForMarkers(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "a")

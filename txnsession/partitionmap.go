@@ -7,8 +7,8 @@ var (
 	sequenceMaps partitionMaps[int32]
 )
 
-// partitionMaps keeps emptied maps for the next transaction of any session. So an idle
-// session has none, and a small transaction does not allocate them.
+// partitionMaps pools empty maps across all sessions, so an idle session has none, and a
+// small transaction does not allocate them.
 type partitionMaps[V any] struct{ pool sync.Pool }
 
 // set is (*m)[p] = v for a map that may be nil.
@@ -22,7 +22,7 @@ func (ms *partitionMaps[V]) set(m *map[partition]V, p partition, v V) {
 	(*m)[p] = v
 }
 
-// free sets *m to nil. A large map is not kept, since clearing it would stay slow.
+// free sets *m to nil. A large map is not pooled, since clearing it would stay slow.
 func (ms *partitionMaps[V]) free(m *map[partition]V) {
 	const large = 64
 	if *m != nil && len(*m) < large {

@@ -20,26 +20,26 @@ type partition struct {
 	part  int32
 }
 
-// adding gathers the partitions of a transaction under old rules, so that
-// callers at the same time share one AddPartitionsToTxn. The session's mu
-// guards it.
+// adding batches the partitions of a pre-TV2 transaction, so that concurrent callers
+// share one AddPartitionsToTxn. The session's mu guards it.
 type adding struct {
-	known   map[partition]bool         // the coordinator has answered 0
+	known   map[partition]bool         // added successfully
 	waiting map[partition][]chan error // not sent yet
 	running bool
 }
 
-// AddPartitions adds partitions to the open transaction. This module's
-// producers do this by themselves; use it if you send Produce requests in
-// another way. Below transaction.version 2 it sends AddPartitionsToTxn. From
-// version 2 on the first Produce to a partition adds it, so AddPartitions only
-// notes that the transaction has work and needs an end; if you then write
-// nothing, Commit is refused ([IsNotCommitted]) and you must abort. Without
-// partitions it does nothing.
+// AddPartitions adds partitions to the open transaction. This module's producers
+// do this automatically; use it if you send Produce requests in another way.
+// Before transaction version 2 (TV2) it sends AddPartitionsToTxn. Under TV2 the
+// first Produce to a partition adds it, so AddPartitions only records that the
+// transaction has work and needs an EndTxn; if you then write nothing, Commit is
+// rejected ([IsNotCommitted]) and you must abort. Without partitions it does
+// nothing.
 //
-// Legal in StateInTransaction. If ctx ends after the request was sent, that goes
-// on, and Commit waits for its answer: call AddPartitions again before you write.
-// An authorization or topic error makes the transaction abortable.
+// Legal in StateInTransaction. If ctx is canceled after the request was sent, the
+// request continues and Commit waits for its response: call AddPartitions again
+// before you write. An authorization or topic error makes the transaction
+// abortable.
 func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int32) error {
 	n := 0
 	for _, parts := range partitions {
@@ -60,7 +60,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	if err := markers.Wait(ctx, t.ctx); err != nil {
 		return s.fail(opPartitions, isNeverSent, false, err)
 	}
-	if t.newRules() {
+	if t.tv2() {
 		return nil
 	}
 	all := make([]partition, 0, n)
@@ -82,8 +82,8 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	return nil
 }
 
-// register makes one partition known to the coordinator under old rules. The
-// end of the transaction is an answer too.
+// register adds one partition to a pre-TV2 transaction. It also returns if the
+// transaction ends.
 func (s *Session) register(ctx context.Context, t *transaction, topic string, part int32) error {
 	select {
 	case err := <-s.enqueue(t, partition{topic, part})[0]:
@@ -93,10 +93,10 @@ func (s *Session) register(ctx context.Context, t *transaction, topic string, pa
 	}
 }
 
-// enqueue puts partitions into the next AddPartitionsToTxn, and returns where the
-// answer of each goes. The request is bound to the transaction and not to a caller:
-// a context ends a wait, and what the coordinator has applied stays known.
-func (s *Session) enqueue(t *transaction, all ...partition) (answers []chan error) {
+// enqueue adds partitions to the next AddPartitionsToTxn and returns a result channel for
+// each. The request belongs to the transaction, so canceling a caller's context only
+// stops its wait, and the result is still recorded.
+func (s *Session) enqueue(t *transaction, all ...partition) (results []chan error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.adding == nil {
@@ -104,23 +104,23 @@ func (s *Session) enqueue(t *transaction, all ...partition) (answers []chan erro
 	}
 	a := t.adding
 	for _, p := range all {
-		answer := make(chan error, 1)
-		answers = append(answers, answer)
+		result := make(chan error, 1)
+		results = append(results, result)
 		switch {
 		case a.known[p]:
-			answer <- nil
+			result <- nil
 		case t.stage == stageEnded, s.closeBegun:
-			answer <- s.stateErrorLocked(opPartitions)
+			result <- s.stateErrorLocked(opPartitions)
 		default:
-			a.waiting[p] = append(a.waiting[p], answer)
+			a.waiting[p] = append(a.waiting[p], result)
 		}
 	}
 	if len(a.waiting) > 0 && !a.running {
 		a.running = true
-		t.calls++ // an end waits for it
+		t.calls++ // Commit and Abort wait for addLoop
 		s.work.Go(func() { s.addLoop(t, a) })
 	}
-	return answers
+	return results
 }
 
 func (s *Session) addLoop(t *transaction, a *adding) {
@@ -150,10 +150,10 @@ func (s *Session) addLoop(t *transaction, a *adding) {
 	}
 }
 
-// addBatch sends one AddPartitionsToTxn and returns the error of each partition. A partition
-// that was added before stays added whatever becomes of this request.
+// addBatch sends one AddPartitionsToTxn and returns the error of each partition. A
+// partition that was added before stays added even if this request fails.
 func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map[partition]error {
-	var refused map[partition]error
+	var rejected map[partition]error
 	began := time.Now()
 	err := s.do(t.ctx, t, &work{
 		op: opPartitions, key: int16(kmsg.AddPartitionsToTxn),
@@ -172,7 +172,7 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 				Code: func(r kmsg.Response) (int16, string) { return addPartitionsCode(r, len(batch)) },
 			})
 			if res.Err == nil {
-				s.noteRegistered(t, res)
+				s.recordRegistered(t, res)
 			}
 			return res
 		},
@@ -180,7 +180,7 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 			if t.ctx.Err() != nil {
 				return fmt.Errorf("the transaction ended before the partition was added: %w", res.Err)
 			}
-			refused, why = refusedPartitions(res)
+			rejected, why = rejectedPartitions(res)
 			return why
 		},
 		interrupted: func(ctx context.Context, _ transport.Result) bool { return ctx.Err() != nil }, // the transaction is over
@@ -188,9 +188,9 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 	errs := make(map[partition]error, len(batch))
 	for p := range batch {
 		errs[p] = err
-		if e, ok := errors.AsType[*Error](err); ok && refused[p] != nil {
+		if e, ok := errors.AsType[*Error](err); ok && rejected[p] != nil {
 			own := *e
-			own.Err = refused[p]
+			own.Err = rejected[p]
 			errs[p] = &own
 		}
 	}
@@ -213,13 +213,13 @@ func (s *Session) addPartitionsRequest(t *transaction, batch map[partition][]cha
 	return req
 }
 
-// refusedPartitions returns why single partitions were refused, and why the others of the
-// request were not added either.
-func refusedPartitions(res transport.Result) (refused map[partition]error, why error) {
-	refused, why = make(map[partition]error), res.Err
+// rejectedPartitions returns the error of each rejected partition, and the error to report
+// for the other partitions in the request.
+func rejectedPartitions(res transport.Result) (rejected map[partition]error, why error) {
+	rejected, why = make(map[partition]error), res.Err
 	resp, ok := res.Resp.(*kmsg.AddPartitionsToTxnResponse)
 	if !ok {
-		return refused, why
+		return rejected, why
 	}
 	for _, rt := range resp.Topics {
 		for _, rp := range rt.Partitions {
@@ -227,25 +227,25 @@ func refusedPartitions(res transport.Result) (refused map[partition]error, why e
 				continue
 			}
 			err := fmt.Errorf("partition %d of topic %q: %w", rp.Partition, rt.Topic, kerr.ErrorForCode(rp.ErrorCode))
-			refused[partition{rt.Topic, rp.Partition}] = err
+			rejected[partition{rt.Topic, rp.Partition}] = err
 			if rp.ErrorCode == res.Code {
 				why = err
 			}
 		}
 	}
-	return refused, why
+	return rejected, why
 }
 
-// addPartitionsCode picks the code that decides: the broker adds all
-// partitions or none, and marks the innocent with OPERATION_NOT_ATTEMPTED.
-func addPartitionsCode(r kmsg.Response, asked int) (int16, string) {
+// addPartitionsCode returns the most severe error code: the broker adds all partitions or
+// none, and marks the valid ones with OPERATION_NOT_ATTEMPTED.
+func addPartitionsCode(r kmsg.Response, requested int) (int16, string) {
 	var worst int16
-	answered := 0
+	returned := 0
 	for _, rt := range r.(*kmsg.AddPartitionsToTxnResponse).Topics {
-		answered += len(rt.Partitions)
+		returned += len(rt.Partitions)
 		for _, rp := range rt.Partitions {
 			worst = transport.WorseCode(int16(kmsg.AddPartitionsToTxn), worst, rp.ErrorCode)
 		}
 	}
-	return transport.CheckComplete(worst, "", answered, asked)
+	return transport.CheckComplete(worst, "", returned, requested)
 }

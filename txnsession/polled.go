@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// errNotPolled refuses offsets of records whose partitions the consumer may have lost.
+// errNotPolled rejects offsets of records whose partitions the consumer may have lost.
 var errNotPolled = errors.New("the consumer has lost the partitions of these records, or has polled again before PolledBy: " +
 	"another member may process them; abort, and poll again")
 
@@ -16,7 +16,7 @@ type offsetMap = map[string]map[int32]kgo.EpochOffset
 //
 //	fetches := consumer.PollFetches(ctx)
 //	polled := txnsession.PolledBy(consumer, fetches)
-//	// begin, and produce what comes of the records
+//	// begin, and produce the output
 //	err := session.SendOffsets(ctx, polled.Offsets, polled.Group)
 //	// commit, or abort and polled.Rewind()
 type Polled struct {
@@ -28,24 +28,24 @@ type Polled struct {
 	first offsetMap // the first record of each partition
 }
 
-// PolledBy notes which records cl has just polled, and as which member of its
-// group. Call it right after PollFetches or PollRecords, before anything changes
-// the records: Produce sets the Topic, Partition and Offset of one that you forward.
+// PolledBy captures the offsets that cl just polled and its group membership. Call it
+// right after PollFetches or PollRecords, before anything changes the records: Produce
+// sets the Topic, Partition and Offset of one that you forward.
 //
-// Group metadata that is read later lets work be done twice:
+// Reading the group metadata later can cause duplicate processing:
 //
 //  1. The consumer polls records and begins to process them.
 //  2. The group rebalances. Another member gets the partition, and processes them too.
 //  3. GroupOf returns the new generation. The broker accepts the offsets, since the
 //     generation is all that it compares.
 //
-// The broker refuses the metadata of the poll, whether or not the consumer has
-// BlockRebalanceOnPoll. If a partition is lost even before PolledBy, SendOffsets
-// refuses the result by itself. Both errors are abortable.
+// The broker rejects the metadata of the poll, whether or not the consumer has
+// BlockRebalanceOnPoll. If a partition is lost even before PolledBy, SendOffsets itself
+// rejects the result. Both errors are abortable.
 func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	// kgo drops the position of a partition before it joins a generation in which
 	// another member can have it. So the membership is read first: if the position is
-	// still that of the poll afterwards, the membership was valid for the records.
+	// still that of the poll afterward, the membership was valid for the records.
 	p := Polled{Group: GroupOf(cl), Offsets: make(offsetMap), first: make(offsetMap)}
 	fetches.EachPartition(func(f kgo.FetchTopicPartition) {
 		if len(f.Records) == 0 {
@@ -61,7 +61,7 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 		p.Offsets[f.Topic][f.Partition] = kgo.EpochOffset{Epoch: last.LeaderEpoch, Offset: last.Offset + 1}
 	})
 	if p.Group.Group == "" {
-		return p // partitions that no group gives out
+		return p // directly assigned partitions
 	}
 	at := positionsOf(cl)
 	for topic, parts := range p.Offsets {
@@ -70,8 +70,8 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 			if now == next.Offset {
 				continue
 			}
-			p.Group.refused = errNotPolled
-			if !moved { // lost, and perhaps back: it begins at the group's committed offset
+			p.Group.rejected = errNotPolled
+			if !moved { // lost and possibly reassigned: it restarts at the committed offset
 				delete(p.first[topic], part)
 			}
 		}
@@ -79,8 +79,8 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	return p
 }
 
-// Rewind has the consumer read the records again, for use after an abort. It leaves
-// out partitions that the consumer has lost meanwhile, even if it has them again:
+// Rewind makes the consumer read the records again, for use after an abort. It skips
+// partitions that the consumer has lost meanwhile, even if they were reassigned to it:
 // another member may have processed the records. If a transaction has the records of
 // several polls, rewind the latest first.
 func (p Polled) Rewind() {
@@ -110,7 +110,7 @@ func (p Polled) Rewind() {
 	cl.SetOffsets(back)
 }
 
-// positions are the offsets at which a kgo client goes on to read.
+// positions are the offsets that a kgo client reads next.
 type positions struct{ moved, committed offsetMap }
 
 func positionsOf(cl *kgo.Client) positions {

@@ -115,8 +115,9 @@ func polledAcrossRebalances(k *kit, balancer kgo.GroupBalancer, late bool) {
 	}
 }
 
-// After an abort the records come again as they were. The application may have forwarded the
-// objects that it polled, and Produce changes their Topic, Partition and Offset.
+// After an abort the records are redelivered unchanged. The application may have
+// forwarded the objects that it polled, and Produce changes their Topic, Partition and
+// Offset.
 func TestRewindAfterForwarding(t *testing.T) {
 	k := newKit(t)
 	k.fill("order")
@@ -159,7 +160,7 @@ func TestRewindAfterForwarding(t *testing.T) {
 	}
 }
 
-// A broker compares the instance id of a static member with that of the request.
+// A broker compares the instance ID of a static member with that of the request.
 func TestOffsetsOfAStaticMember(t *testing.T) {
 	k := newKit(t)
 	k.fill("order")
@@ -203,9 +204,9 @@ func TestForwardingToTheInputIsLogged(t *testing.T) {
 					require.NoError(t, s.Commit(k.Ctx()))
 				}
 				if to == "" {
-					require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is meant, set the Topic of records that you forward"}, rec.said)
+					require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward"}, rec.warned)
 				} else {
-					require.Empty(t, rec.said)
+					require.Empty(t, rec.warned)
 				}
 			})
 		}

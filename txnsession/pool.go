@@ -22,10 +22,10 @@ import (
 // the handlers of a server. Create one with NewPool. It is safe for concurrent
 // use.
 //
-// Its transactional ids are used in turn, so the coordinator writes the markers
-// of one transaction while the next runs with another id. A pool orders nothing
-// across its ids: readers may see a transaction before one that was committed
-// earlier.
+// Its transactional IDs are used in turn, so the coordinator writes the markers
+// of one transaction while the next runs with another ID. A pool guarantees no
+// ordering across its IDs: readers may see a transaction before one that was
+// committed earlier.
 type Pool struct {
 	nc     *netclient.Client
 	tc     *transport.Client
@@ -33,12 +33,12 @@ type Pool struct {
 	opts   []Opt
 	ids    []*poolID
 
-	idle         chan *poolID  // has room for all ids, so that a send never blocks
+	idle         chan *poolID  // has room for all IDs, so that a send never blocks
 	initializing chan struct{} // holds one value while Initialize runs
 
-	lending     context.Context // ends when the pool is fenced or Close begins
+	lending     context.Context // canceled when the pool is fenced or Close begins
 	stopLending context.CancelFunc
-	ending      context.Context // for the commits and aborts of restore; ends when Close's time is up
+	ending      context.Context // for the commits and aborts of restore; canceled when Close times out
 	stopEnding  context.CancelFunc
 	closed      chan struct{} // closed when Close has done its work
 
@@ -46,10 +46,10 @@ type Pool struct {
 	lent        map[*Session]*poolID
 	initialized bool
 	closeBegun  bool
-	fenced      *Error // what Acquire returns once another owner has taken over an id
+	fenced      *Error // what Acquire returns once another owner has taken over an ID
 }
 
-// poolID is one transactional id of a pool. It is idle, lent, or being restored.
+// poolID is one transactional ID of a pool. It is idle, lent, or being restored.
 type poolID struct {
 	session  *Session
 	restored chan struct{} // closed when restore returns; nil if restore does not run
@@ -57,26 +57,26 @@ type poolID struct {
 }
 
 var (
-	errPoolClosed        = &worded{"the pool is closed", []error{ErrClosed}}
-	errPoolUninitialized = &worded{"the pool is not initialized: call Pool.Initialize first", []error{ErrState}}
+	errPoolClosed        = &messageError{"the pool is closed", []error{ErrClosed}}
+	errPoolUninitialized = &messageError{"the pool is not initialized: call Pool.Initialize first", []error{ErrState}}
 )
 
-// NewPool returns a pool of n sessions with the transactional ids prefix-0 to
+// NewPool returns a pool of n sessions with the transactional IDs prefix-0 to
 // prefix-(n-1), each with opts. It does no I/O; Initialize does.
 //
 // Give each process its own prefix, and the same one after a restart. If n is
-// lower after a crash, transactions of the ids that are no longer used stay open
+// lower after a crash, transactions of the IDs that are no longer used stay open
 // until they time out.
 func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, error) {
 	const op = "new pool"
 	switch {
 	case prefix == "":
-		return nil, &Error{Op: op, Err: &worded{"the prefix of the transactional ids is empty", []error{ErrEmptyID}}, flags: isNeverSent}
+		return nil, &Error{Op: op, Err: &messageError{"the prefix of the transactional IDs is empty", []error{ErrEmptyID}}, flags: isNeverSent}
 	case n < 1:
 		return nil, &Error{Op: op, Err: fmt.Errorf("the number of sessions is %d; it must be at least 1", n), flags: isNeverSent}
 	}
 	ids := make([]*poolID, n)
-	for i := range slices.Backward(ids) { // If the longest id is accepted, all are.
+	for i := range slices.Backward(ids) { // If the longest ID is accepted, all are.
 		s, err := newSession(op, nc, prefix+"-"+strconv.Itoa(i), opts)
 		if err != nil {
 			return nil, err
@@ -93,15 +93,15 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 	return p, nil
 }
 
-// initializeAtOnce is how many sessions of a pool are initialised at the same time.
-const initializeAtOnce = 256
+// initConcurrency is how many sessions of a pool are initialized concurrently.
+const initConcurrency = 256
 
-// Initialize takes over all transactional ids of the pool, as
+// Initialize takes over all transactional IDs of the pool, as
 // [Session.Initialize] does: it fences their previous owner and aborts the
-// transactions that are open. Commit stored prepared transactions before.
+// transactions that are open. Commit stored prepared transactions first.
 //
-// The error is that of the first session that failed, also if ctx has ended. Some
-// ids may have been taken over then; call Initialize again for the others, or
+// The error is that of the first session that failed, even if ctx is done. Some
+// IDs may have been taken over then; call Initialize again for the others, or
 // after [IsFatal] create a new pool. After a success, further calls do nothing.
 func (p *Pool) Initialize(ctx context.Context) error {
 	const op = "initialize pool"
@@ -119,7 +119,7 @@ func (p *Pool) Initialize(ctx context.Context) error {
 	}
 
 	g, failed := errgroup.WithContext(context.WithoutCancel(ctx))
-	g.SetLimit(initializeAtOnce)
+	g.SetLimit(initConcurrency)
 	for _, id := range p.ids {
 		if failed.Err() == nil && id.session.State() != StateReady {
 			g.Go(func() error { return id.session.Initialize(ctx) })
@@ -139,17 +139,19 @@ func (p *Pool) Initialize(ctx context.Context) error {
 
 // Acquire returns the session that has been idle longest. It is in StateReady,
 // and the markers of its last transaction are written, unless the coordinator
-// does not show that within a second. The session is yours until you call Release.
+// does not confirm that within a second. The session is yours until you call
+// Release.
 //
 // If no session is idle, Acquire waits for one, behind earlier callers. ctx
 // limits only the wait. The error is [ErrState] before Initialize has succeeded,
-// and [ErrClosed] once Close has begun. After another owner has taken over one
-// of the ids and that session was released, every Acquire fails with [IsFenced]:
+// and [ErrClosed] once Close has begun. After another owner has taken over one of
+// the IDs and that session was released, every Acquire fails with [IsFenced]:
 // close the pool, since a newer process does the work. The pool also stops like
-// this if, after lost answers, it cannot tell its own epoch from a successor's.
+// this if, after lost responses, it cannot distinguish its own epoch from a
+// successor's.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	for {
-		if err := p.refuseAcquire(ctx); err != nil {
+		if err := p.checkAcquire(ctx); err != nil {
 			return nil, err
 		}
 		s := p.lendNext(ctx)
@@ -164,7 +166,7 @@ func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	}
 }
 
-// lendNext waits for an idle session. It returns nil if refuseAcquire has an error by now.
+// lendNext waits for an idle session. It returns nil if checkAcquire has an error by now.
 func (p *Pool) lendNext(ctx context.Context) *Session {
 	var id *poolID
 	select {
@@ -182,8 +184,8 @@ func (p *Pool) lendNext(ctx context.Context) *Session {
 	return id.session
 }
 
-// refuseAcquire returns why Acquire cannot go on, or nil.
-func (p *Pool) refuseAcquire(ctx context.Context) error {
+// checkAcquire returns the error that Acquire must fail with, or nil.
+func (p *Pool) checkAcquire(ctx context.Context) error {
 	const op = "acquire"
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -216,7 +218,7 @@ func (p *Pool) stoppedLocked(op string) error {
 	}
 }
 
-// usageLocked says where the sessions are, for a caller who has got none.
+// usageLocked describes the pool's usage for the error of a failed Acquire.
 func (p *Pool) usageLocked() string {
 	text := fmt.Sprintf("pool %q: %d of %d sessions are acquired and not released", p.prefix, len(p.lent), len(p.ids))
 	for _, id := range p.ids {
@@ -230,18 +232,18 @@ func (p *Pool) usageLocked() string {
 	return text
 }
 
-// Release gives a session back, in any state. Do not use the session or its
-// producer afterwards. Release does not block: if the session is not in
-// StateReady, the pool does this in the background, until it succeeds or the pool
-// is closed.
+// Release returns a session to the pool, in any state. Do not use the session or
+// its producer afterward. Release does not block: if the session is not in
+// StateReady, the pool restores it as follows in the background, until it
+// succeeds or the pool is closed.
 //
 //   - An open or failed transaction is aborted.
 //   - An unresolved commit or abort is repeated. So a transaction whose Commit
 //     failed with [IsOutcomeUnknown] is committed if it still can be.
-//   - A prepared transaction is left to whoever has stored it. Its id is not lent
+//   - A prepared transaction is left to whoever has stored it. Its ID is not lent
 //     until a [Committer], a resumed session or the timeout has ended it.
 //   - A closed session, or one in StateFatalError, is replaced by a new one with
-//     the same id, unless the coordinator shows that the id has another owner.
+//     the same ID, unless the coordinator reports that the ID has another owner.
 //   - A fenced session is never replaced: see Acquire.
 //
 // Release ignores nil, and sessions that are not acquired from this pool at the
@@ -255,7 +257,7 @@ func (p *Pool) Release(s *Session) {
 	switch {
 	case id == nil, p.closeBegun:
 	case s.isIdle():
-		s.lastMarkers().AddToNextDescribe() // the question of one Acquire then serves the next ones too
+		s.lastMarkers().AddToNextDescribe() // one Acquire's DescribeTransactions then serves later ones too
 		p.idle <- id
 	case IsFenced(s.Err()):
 		p.fenceLocked(s, s.Err())
@@ -272,7 +274,7 @@ func (s *Session) isIdle() bool {
 	return s.state == StateReady && !s.busy && !s.closeBegun
 }
 
-// fenceLocked stops the whole pool, because a successor takes over all of its ids.
+// fenceLocked stops the whole pool, because a successor takes over all of its IDs.
 func (p *Pool) fenceLocked(s *Session, cause error) {
 	if p.fenced == nil {
 		p.fenced = &Error{TransactionalID: s.id, State: StateFatalError, Err: cause, flags: isFenced | isFatal | isNeverSent}
@@ -280,11 +282,11 @@ func (p *Pool) fenceLocked(s *Session, cause error) {
 	p.stopLending()
 }
 
-// Close closes all sessions as [Session.Close] does, also those that are acquired:
-// it aborts their open transactions, and their calls fail with [ErrClosed]. To let
-// transactions finish, wait for their callers first. Close does wait for the
-// aborts and commits that Release has started. It is idempotent, and every call
-// waits for the first to finish.
+// Close closes all sessions as [Session.Close] does, including those that are
+// acquired: it aborts their open transactions, and their calls fail with
+// [ErrClosed]. To let transactions finish, wait for their callers first. Close
+// does wait for the aborts and commits that Release has started. It is
+// idempotent, and every call waits for the first to finish.
 //
 // ctx limits the wait as for Session.Close. An error means that a transaction may
 // stay open until it times out. The pool is closed in any case.
@@ -314,8 +316,9 @@ func (p *Pool) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// closeID closes the session of id after restore has returned. Otherwise this happens:
-// Release starts an abort, Close cuts it short, and readers wait for the timeout.
+// closeID closes the session of id after restore has returned. Otherwise Close could
+// interrupt an abort that Release started, and readers would wait for the transaction
+// timeout.
 func (p *Pool) closeID(ctx context.Context, id *poolID) error {
 	p.mu.Lock()
 	s, restored := id.session, id.restored
@@ -323,7 +326,7 @@ func (p *Pool) closeID(ctx context.Context, id *poolID) error {
 	if restored != nil {
 		if cutShort := awaitClose(ctx, restored); cutShort != nil {
 			err := s.closeWithin(ctx)
-			_ = awaitClose(ctx, restored) // Closing the session has ended the call that restore waited for.
+			_ = awaitClose(ctx, restored) // Closing the session interrupted the call that restore waited for.
 			return cmp.Or(err, s.fail("close", 0, true, cutShort))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// newPool returns a pool of the ids p-0, p-1 and so on.
+// newPool returns a pool of the IDs p-0, p-1 and so on.
 func (k *kit) newPool(n int, opts ...txnsession.Opt) *txnsession.Pool {
 	k.Helper()
 	p, err := txnsession.NewPool(k.nc, k.id("p"), n, opts...)
@@ -28,7 +28,7 @@ func (k *kit) newPool(n int, opts ...txnsession.Opt) *txnsession.Pool {
 	return p
 }
 
-// pool returns an initialised pool.
+// pool returns an initialized pool.
 func (k *kit) pool(n int, opts ...txnsession.Opt) *txnsession.Pool {
 	k.Helper()
 	p := k.newPool(n, opts...)
@@ -66,7 +66,7 @@ func (k *kit) waitingAcquire(p *txnsession.Pool) <-chan error {
 	return done
 }
 
-func TestPoolRefusesBadArguments(t *testing.T) {
+func TestPoolRejectsBadArguments(t *testing.T) {
 	k := newKit(t)
 	_, err := txnsession.NewPool(k.nc, "", 1)
 	require.ErrorIs(t, err, txnsession.ErrEmptyID)
@@ -95,7 +95,7 @@ func TestPoolFencesAllIDsAndUsesThemInTurn(t *testing.T) {
 	})
 }
 
-func TestPoolInitializeGoesOnWhereItFailed(t *testing.T) {
+func TestPoolInitializeContinuesWhereItFailed(t *testing.T) {
 	k := newKit(t)
 	p := k.newPool(3)
 	k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.TransactionalIDAuthorizationFailed.Code)

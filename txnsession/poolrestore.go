@@ -9,19 +9,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// The pause after a failed step of restore doubles from the first to the longest.
+// The backoff after a failed restore step doubles between these bounds.
 const (
 	firstRestorePause   = 5 * time.Millisecond
 	longestRestorePause = time.Second
 )
 
 var (
-	errStillPrepared = errors.New("its prepared transaction is open: commit or abort that with a Committer or ResumePrepared")
-	errNotSeenEnded  = errors.New("nothing shows yet that its last transaction has ended")
+	errStillPrepared = errors.New("its prepared transaction is open: commit or abort it with a Committer or ResumePrepared")
+	errNotSeenEnded  = errors.New("its last transaction is not yet known to have ended")
 )
 
-// restore brings the id of a released session back to StateReady and makes it idle. It gives
-// up only if the pool is fenced or closed. Nothing else changes id.session.
+// restore brings the ID of a released session back to StateReady and makes it idle. It
+// stops early only if the pool is fenced or closed. Nothing else changes id.session.
 func (p *Pool) restore(id *poolID) {
 	released := time.Now()
 	warned := false
@@ -47,7 +47,7 @@ func (p *Pool) restore(id *poolID) {
 	}
 }
 
-// finishRestore notes the result of a step, and reports whether that was the last one.
+// finishRestore records the result of a step, and reports whether that was the last one.
 func (p *Pool) finishRestore(id *poolID, err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -68,7 +68,7 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 	return true
 }
 
-// restoreStep makes the one call that the session's state asks for.
+// restoreStep makes the one call that the session's state requires.
 func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	s := id.session
 	state, left := s.stateAfterCall(), s.leftOpen()
@@ -83,11 +83,12 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	case state == StateCommitting:
 		end = s.Commit
 	}
-	// The call goes on when the pool stops lending, since readers wait for it. Closing the
-	// session ends it.
+	// The call continues after the pool stops lending, because readers wait for it.
+	// Closing the session interrupts it.
 	err := end(context.Background())
 	if IsOutcomeUnknown(err) {
-		// If the transaction has ended and nothing shows how, no repetition resolves it.
+		// Retrying cannot resolve a transaction that ended without evidence of its
+		// outcome.
 		if found, _ := s.inquire(p.lending, left.txn); found.Verdict == Unknown && found.owner != ownerUnclear {
 			return p.replace(id, released)
 		}
@@ -95,8 +96,9 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	return err
 }
 
-// stateAfterCall waits for the call that moves the session, if any, and returns the state.
-// Otherwise the pool could abort a transaction that a running Prepare is about to return.
+// stateAfterCall waits for the running state-changing call, if any, and returns the
+// state. Otherwise the pool could abort a transaction that a running Prepare is about to
+// return.
 func (s *Session) stateAfterCall() State {
 	select {
 	case s.op <- struct{}{}:
@@ -112,10 +114,10 @@ func (s *Session) stateAfterCall() State {
 	return s.State()
 }
 
-// replace gives id a new session, which continues with the identity of the old one.
+// replace installs a new session that inherits the old one's identity.
 //
-// A plain new session would do this: a newer process takes over the ids, a caller in this
-// process closes its session, and the replacement fences the newer process
+// This prevents the following sequence: a newer process takes over the IDs, a caller in
+// this process closes its session, and the replacement fences the newer process
 // (TestPoolDoesNotFenceItsSuccessor).
 func (p *Pool) replace(id *poolID, released time.Time) error {
 	old := id.session
@@ -147,8 +149,8 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	return s.Initialize(p.lending)
 }
 
-// identityToPassOn returns the identity with which a session that replaces s is to initialise.
-// It fails while the last transaction of s may be open, since Initialize would abort that.
+// identityToPassOn returns the identity that the replacement of s initializes with. It
+// fails while the last transaction of s may be open, since Initialize would abort that.
 func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (identity, error) {
 	s.mu.Lock()
 	held := s.ident
@@ -165,15 +167,16 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	case found.owner == ownerOther:
 		return noIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == ownerNobody:
-		// A coordinator accepts any identity for an id that it does not know. Without one,
-		// a retry would take the id from a successor that has come meanwhile.
+		// A coordinator accepts any identity for an ID that it does not know. Without
+		// one, a retry would take the ID from a successor that took over meanwhile.
 		return held, nil
 	case err != nil && !errors.Is(err, kerr.UnsupportedVersion):
 		return noIdentity, err
 	case found.owner == ownerUs:
 		return found.now, nil
 	}
-	// A newer epoch may be a successor's. Initialize asks again, and then reports a fence.
+	// A newer epoch may be a successor's. Initialize checks again, and then reports a
+	// fence.
 	return held, nil
 }
 
@@ -186,7 +189,7 @@ type leftTransaction struct {
 	timeout          time.Duration
 }
 
-// mustEnd reports whether it is for the pool to commit or abort the transaction.
+// mustEnd reports whether the pool must commit or abort the transaction.
 func (l leftTransaction) mustEnd() bool { return l.mayBeOpen && !l.prepared }
 
 func (s *Session) leftOpen() leftTransaction {
@@ -207,8 +210,8 @@ func (s *Session) leftOpen() leftTransaction {
 	}
 }
 
-// endLeftOpen asks what became of a transaction, and returns no error if the id may be
-// initialised. If the transaction is open and not prepared, endLeftOpen ends it for s.
+// endLeftOpen looks up the outcome of a transaction, and returns no error if the ID may
+// be initialized. If the transaction is open and not prepared, endLeftOpen ends it for s.
 func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, released time.Time) (finding, error) {
 	t := left.txn
 	found, err := s.inquire(ctx, t)
@@ -216,9 +219,9 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	case err != nil:
 		return finding{}, err
 	case found.Verdict == Unknown:
-		epochMoved := found.owner != ownerUnclear && found.now != t.ident
+		epochBumped := found.owner != ownerUnclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
-		if (left.prepared || left.commitUnresolved) && !epochMoved && !timedOut {
+		if (left.prepared || left.commitUnresolved) && !epochBumped && !timedOut {
 			return found, errNotSeenEnded
 		}
 		return found, nil
@@ -227,7 +230,7 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	case left.prepared:
 		return found, errStillPrepared
 	}
-	// The old rules are safe here: s begins no later transaction with this epoch.
+	// AllowResumeOldRules is safe here: s begins no later transaction with this epoch.
 	r, err := Resume(s.nc, s.id, t.ident.id, t.ident.epoch, AllowResumeOldRules())
 	if err != nil {
 		return found, err
@@ -238,7 +241,7 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	}
 	err = end(ctx)
 	_ = r.closeWithin(ctx)            // A resumed session sends nothing when it is closed.
-	if err != nil && !IsFenced(err) { // The next step asks who has the id.
+	if err != nil && !IsFenced(err) { // The next step checks the owner.
 		return found, err
 	}
 	return found, errNotSeenEnded

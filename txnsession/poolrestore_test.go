@@ -36,7 +36,7 @@ func TestPoolRestoresEveryState(t *testing.T) {
 		{"open", txnsession.StateInTransaction, false, func(*kit, *txnsession.Session) {}},
 		{"failed", txnsession.StateAbortableError, false, func(k *kit, s *txnsession.Session) { fail(k, s, kerr.MessageTooLarge) }},
 		{"commit lost", txnsession.StateCommitting, true, func(k *kit, s *txnsession.Session) { k.leaveUnresolved(s, faultnet.CutBefore) }},
-		{"answer lost", txnsession.StateCommitting, true, func(k *kit, s *txnsession.Session) { k.leaveUnresolved(s, faultnet.CutAfter) }},
+		{"response lost", txnsession.StateCommitting, true, func(k *kit, s *txnsession.Session) { k.leaveUnresolved(s, faultnet.CutAfter) }},
 		{"abort lost", txnsession.StateAborting, false, func(k *kit, s *txnsession.Session) { cutShort(k, kmsg.EndTxn, s.Abort) }},
 		{"initialize lost", txnsession.StateUninitialized, false, func(k *kit, s *txnsession.Session) {
 			fail(k, s, kerr.MessageTooLarge)
@@ -181,7 +181,7 @@ func TestPoolSaysWhyItCannotRestoreAndKeepsTrying(t *testing.T) {
 		denied := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
 		p.Release(s)
 		_, err := p.Acquire(k.Within(10 * time.Second))
-		require.ErrorContains(t, err, "p-0 is not ready: initialize: WRITE on the transactional id is not granted")
+		require.ErrorContains(t, err, "p-0 is not ready: initialize: missing WRITE ACL on the transactional ID")
 		require.Less(t, denied.Hits(), 30, "the pool backs off")
 		denied.Remove()
 		k.commitNext(k.acquire(p), "a")
@@ -220,7 +220,7 @@ func TestPoolDoesNotAbortWhatFollowsItsPreparedTransaction(t *testing.T) {
 	})
 }
 
-func TestPoolGoesOnAfterAPreparedTransactionTimedOut(t *testing.T) {
+func TestPoolContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(1, txnsession.TransactionTimeout(2*time.Second))
 		s := k.acquireOpen(p, "a")
@@ -250,7 +250,7 @@ func TestPoolDoesNotTakeAForgottenIDFromASuccessor(t *testing.T) {
 	})
 }
 
-// The pool relies on this when an idle id has expired.
+// The pool relies on this when an idle ID has expired.
 func TestUnknownIDAcceptsAnyIdentity(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		req := kmsg.NewPtrInitProducerIDRequest()

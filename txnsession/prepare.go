@@ -12,17 +12,17 @@ import (
 
 // Prepare is the first phase of a two-phase commit (KIP-939). It flushes the
 // participants and returns what a committer needs to end the transaction, even
-// in another process. Legal in StateInTransaction; afterwards the session is in
+// in another process. Legal in StateInTransaction; afterward the session is in
 // StatePrepared and accepts no more work.
 //
-// The coordinator is not told, so without [TwoPhaseCommit] the transaction
-// timeout keeps running. (Below transaction.version 2, Prepare asks it for the
-// start time, which changes nothing. Brokers before Kafka 3.0 cannot tell it;
-// whoever resumes the transaction then needs [AllowResumeOldRules].) If ctx ends
-// first, the error is [NeverSent] and you may call Prepare or Commit again;
-// other errors are [IsAbortable]. A transaction with share acknowledgements
-// cannot be prepared ([ErrState]). It stays open, but accepts no more work if
-// they were added while Prepare flushed.
+// The coordinator is not notified, so without [TwoPhaseCommit] the transaction
+// timeout keeps running. (Before transaction version 2, Prepare sends it a
+// read-only query for the start time. Brokers before Kafka 3.0 do not report it;
+// whoever resumes the transaction then needs [AllowResumeOldRules].) If ctx is canceled
+// first, the error is [NeverSent] and you may call Prepare or Commit again; other
+// errors are [IsAbortable]. A transaction with share acknowledgements cannot be
+// prepared ([ErrState]). It stays open, but accepts no more work if they were
+// added while Prepare flushed.
 func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	const op = "prepare"
 	if err := s.take(ctx, statemachine.CallPrepare, op); err != nil {
@@ -44,11 +44,11 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	if err != nil {
 		return PreparedTxn{}, err
 	}
-	if err := s.lastLook(ctx, t, d.parts); err != nil {
+	if err := s.preCommitCheck(ctx, t, d.parts); err != nil {
 		return PreparedTxn{}, s.flushFailed(ctx, op, err)
 	}
 	s.mu.Lock()
-	if t.staged { // since then, or in the flush
+	if t.staged { // added concurrently, or during the flush
 		defer s.mu.Unlock()
 		return PreparedTxn{}, s.errorLocked(op, isNeverSent, false, errPrepareShareAcks)
 	}
@@ -57,16 +57,16 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 		TransactionVersion: t.version, Empty: !t.worked, Witness: t.witness,
 	}
 	s.mu.Unlock()
-	if !t.newRules() && !p.Empty {
+	if !t.tv2() && !p.Empty {
 		open := func(st txnState) bool {
 			return st.State == "Ongoing" && (identity{st.ProducerID, st.ProducerEpoch}) == t.ident
 		}
 		st, err := s.describe(ctx)
-		if err == nil && !open(st) { // or the node that was asked is out of date
-			st, err = describeAnew(ctx, s.tc, s.id)
+		if err == nil && !open(st) { // the node may be a stale coordinator
+			st, err = describeConfirmed(ctx, s.tc, s.id)
 		}
 		switch {
-		case errors.Is(err, kerr.UnsupportedVersion): // before Kafka 3.0 nobody can tell
+		case errors.Is(err, kerr.UnsupportedVersion): // the start time is unavailable before Kafka 3.0
 		case err != nil:
 			return PreparedTxn{}, s.fail(op, isNeverSent, false, err)
 		case !open(st):
@@ -76,7 +76,7 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 		}
 	}
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if !s.setState(statemachine.Prepare, nil) {
 		return PreparedTxn{}, s.stateErrorLocked(op)
 	}
@@ -84,8 +84,8 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	return p, nil
 }
 
-// prepareFailed is the end of a Prepare that found the transaction not open any
-// more: the coordinator has timed it out, or another session has taken over.
+// prepareFailed handles a Prepare that found the transaction no longer open: the
+// coordinator has timed it out, or another session has taken over.
 func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) error {
 	found, err := s.inquire(ctx, t)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 	}
 	err = errors.New("the transaction is no longer open: " + found.Evidence.Text)
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	switch {
 	case s.state != StateInTransaction:
 		return s.stateErrorLocked(op)
@@ -109,10 +109,10 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 // did. If nothing was ever stored, pass the zero value.
 //
 // Legal in StatePrepared and, to resolve an earlier Complete, in the state that
-// one left. Also legal in StateReady, and in a resumed session whose
-// transaction has ended. Nothing is open then, which is a success: the
-// transaction may have ended before. The verdict is what can still be found out
-// about it, as by Outcome. Errors are those of Commit and Abort.
+// one left. Also legal in StateReady, and in a resumed session whose transaction
+// has ended. Nothing is open then, which is a success: the transaction may have
+// ended before. The verdict is then looked up as in Outcome. Errors are those of
+// Commit and Abort.
 func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, error) {
 	const op = "complete"
 	none := stored == PreparedTxn{}
@@ -124,7 +124,7 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 		return Unknown, s.stateErrorLocked(op)
 	case !none && stored.TransactionalID != s.id:
 		defer s.mu.Unlock()
-		return Unknown, s.errorLocked(op, isNeverSent, false, fmt.Errorf("the stored transaction belongs to transactional id %q, not to %q", stored.TransactionalID, s.id))
+		return Unknown, s.errorLocked(op, isNeverSent, false, fmt.Errorf("the stored transaction belongs to transactional ID %q, not to %q", stored.TransactionalID, s.id))
 	case state == StateReady, state == StateClosed:
 		if t != nil && t.is(stored) {
 			defer s.mu.Unlock()
@@ -150,8 +150,8 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 	return Aborted, nil
 }
 
-// endedBefore returns what can still be found out about a transaction that has ended
-// before this session came.
+// endedBefore looks up the verdict on a transaction that ended before this session took
+// over.
 func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 	if stored == (PreparedTxn{}) || stored.Empty {
 		return Nothing
@@ -160,7 +160,7 @@ func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 	defer t.cancel(ErrState)
 	out, err := s.inquire(ctx, t)
 	if err != nil {
-		return Unknown // that nothing is open is a success all the same
+		return Unknown // nothing is open, so Complete still succeeds
 	}
 	return out.Verdict
 }

@@ -25,10 +25,9 @@ type PreparedTxn struct {
 	// [ParsePreparedState]). 0 without StartMillis means the same, so the
 	// three fields above are enough.
 	TransactionVersion int16
-	// StartMillis is the coordinator's start time of the transaction in
-	// milliseconds since the Unix epoch, or 0 if it was not asked for or is
-	// not known (before Kafka 3.0). It tells transactions below
-	// transaction.version 2 apart.
+	// StartMillis is the coordinator's start time of the transaction in milliseconds
+	// since the Unix epoch, or 0 if it was not queried or is not known (before Kafka
+	// 3.0). It distinguishes transactions under transaction version 0 or 1.
 	StartMillis int64
 	// Empty is true if nothing was written: a commit then succeeds without
 	// a request.
@@ -51,16 +50,16 @@ const preparedPrefix = "ktxn1"
 
 var (
 	errPreparedText       = errors.New("invalid text form of a prepared transaction")
-	errNonePrepared error = &worded{"nothing is prepared: the PreparedTxn is empty", []error{ErrEmptyID}}
+	errNonePrepared error = &messageError{"nothing is prepared: the PreparedTxn is empty", []error{ErrEmptyID}}
 )
 
-// parseError returns the error of a text that is no prepared transaction.
+// parseError returns the error for an invalid text form.
 func parseError(format string, args ...any) error {
 	return &Error{Op: "parse", Err: fmt.Errorf("%w: "+format, append([]any{errPreparedText}, args...)...)}
 }
 
 // String returns the text form, which ParsePreparedTxn reads: fields separated
-// by colons. The transactional id comes last, so it may contain any character.
+// by colons. The transactional ID comes last, so it may contain any character.
 func (p PreparedTxn) String() string {
 	flags := ""
 	if p.Empty {
@@ -107,7 +106,7 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 		errs = append(errs, err)
 	}
 	if len(errs) > 0 {
-		return PreparedTxn{}, parseError("%.64q: %w", s, &worded{causeText(errors.Join(errs...)), errs})
+		return PreparedTxn{}, parseError("%.64q: %w", s, &messageError{causeText(errors.Join(errs...)), errs})
 	}
 	return p, nil
 }
@@ -124,7 +123,7 @@ func parseWitness(s string, errs *[]error) (w Witness) {
 	}
 	id, err := hex.DecodeString(fields[1])
 	if err != nil || len(id) != len(w.TopicID) {
-		*errs = append(*errs, fmt.Errorf("invalid witness topic id %q", fields[1]))
+		*errs = append(*errs, fmt.Errorf("invalid witness topic ID %q", fields[1]))
 	}
 	w.Topic = string(topic)
 	copy(w.TopicID[:], id)
@@ -136,7 +135,7 @@ func parseWitness(s string, errs *[]error) (w Witness) {
 func parseInt(s string, bits int, errs *[]error) int64 {
 	n, err := strconv.ParseInt(s, 10, bits)
 	if err != nil {
-		*errs = append(*errs, fmt.Errorf("%q is not a number of %d bits", s, bits))
+		*errs = append(*errs, fmt.Errorf("%q is not a %d-bit integer", s, bits))
 	}
 	return n
 }
@@ -151,7 +150,7 @@ func (p PreparedTxn) valid() error {
 	case p.Empty && p.ProducerID == -1:
 		return nil
 	case p.ProducerID < 0 || p.ProducerEpoch < 0:
-		return fmt.Errorf("producer id %d and epoch %d cannot belong to a transaction", p.ProducerID, p.ProducerEpoch)
+		return fmt.Errorf("producer ID %d and epoch %d cannot belong to a transaction", p.ProducerID, p.ProducerEpoch)
 	}
 	return nil
 }
@@ -182,7 +181,7 @@ func ParsePreparedState(transactionalID, state string) (PreparedTxn, error) {
 		errs = append(errs, err)
 	}
 	if !ok || len(errs) > 0 {
-		return PreparedTxn{}, parseError("%.64q should be a producer id and an epoch, such as 4711:3: %w", state, &worded{causeText(errors.Join(errs...)), errs})
+		return PreparedTxn{}, parseError("%.64q should be a producer ID and an epoch, such as 4711:3: %w", state, &messageError{causeText(errors.Join(errs...)), errs})
 	}
 	return p, nil
 }

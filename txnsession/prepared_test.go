@@ -20,7 +20,7 @@ var (
 func drawPrepared(rt *rapid.T) txnsession.PreparedTxn {
 	p := txnsession.PreparedTxn{
 		TransactionalID:    rapid.StringN(1, 40, -1).Draw(rt, "id"),
-		ProducerID:         rapid.Int64Min(0).Draw(rt, "producer id"),
+		ProducerID:         rapid.Int64Min(0).Draw(rt, "producer ID"),
 		ProducerEpoch:      rapid.Int16Min(0).Draw(rt, "epoch"),
 		TransactionVersion: rapid.Int16Range(-1, 3).Draw(rt, "version"),
 		StartMillis:        rapid.Int64Min(0).Draw(rt, "start"),
@@ -31,7 +31,7 @@ func drawPrepared(rt *rapid.T) txnsession.PreparedTxn {
 			Topic: rapid.StringN(1, 20, -1).Draw(rt, "topic"), Partition: rapid.Int32Min(0).Draw(rt, "partition"),
 			Offset: rapid.Int64Min(0).Draw(rt, "offset"),
 		}
-		copy(p.Witness.TopicID[:], rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(rt, "topic id"))
+		copy(p.Witness.TopicID[:], rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(rt, "topic ID"))
 	}
 	return p
 }
@@ -81,7 +81,7 @@ func TestPreparedTxnTextIsStable(t *testing.T) {
 	require.Equal(t, "ktxn1:1:0:0:0:e::a", empty.String())
 }
 
-func TestParsePreparedTxnRefuses(t *testing.T) {
+func TestParsePreparedTxnRejects(t *testing.T) {
 	for _, s := range []string{
 		"", "ktxn1", "ktxn2:1:0:0:0:::a", "ktxn1:1:0:0:0:::", "ktxn1:x:0:0:0:::a", "ktxn1:1:99999:0:0:::a", "ktxn1:1:0:0:0:z::a",
 		"ktxn1:-1:0:0:0:::a", "ktxn1:1:-1:0:0:::a", "ktxn1:1:0:0:0::b3V0,ab,2,99:a", "ktxn1:1:0:0:0::x:a", "ktxn1:1:0:0:0::,00000000000000000000000000000000,1,1:a",

@@ -11,40 +11,40 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// reply is what one attempt to commit or abort a transaction has shown.
+// reply is the result of one attempt to commit or abort a transaction.
 type reply struct {
-	answer answer
-	resp   *kmsg.EndTxnResponse // of answerDone and answerDoubtful
-	node   int32                // that gave resp
-	err    error                // of the others: why
-	found  finding              // what was found out after an answer that does not decide
+	result endResult
+	resp   *kmsg.EndTxnResponse // set for resultDone and resultInDoubt
+	node   int32                // the node that sent resp
+	err    error                // the cause, for the other results
+	found  finding              // evidence gathered after an inconclusive response
 }
 
-// readEnd reads the answer to an EndTxn, and looks for evidence where it does not decide.
+// readEnd interprets an EndTxn response, and gathers evidence if it is inconclusive.
 //
-// A refusal proves only that this request had no effect: the same code is given to a
-// commit that was fenced off and to the repetition of one that succeeded, and a
-// coordinator that was frozen and replaced refuses by what it remembers.
+// A rejection proves only that this request had no effect. A fenced commit and the retry of
+// a successful one get the same code, and a coordinator that was frozen and replaced
+// rejects requests based on stale state.
 func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Result) reply {
-	r := reply{answer: classifyEnd(res, ctx.Err() != nil), err: res.Err}
+	r := reply{result: classifyEnd(res, ctx.Err() != nil), err: res.Err}
 	if t.ident.epoch > lastEpoch && errors.Is(res.Err, kerr.UnknownServerError) {
 		r.err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 	}
-	if r.answer == answerDone {
+	if r.result == resultDone {
 		r.resp, r.node = res.Resp.(*kmsg.EndTxnResponse), res.Node
-		if t.newRules() || !s.perhapsFromMemory(t, res.Node) {
+		if t.tv2() || !s.mayBeStale(t, res.Node) {
 			return r
 		}
-		r.answer, r.err = answerDoubtful, errFromMemory
+		r.result, r.err = resultInDoubt, errStaleCoordinator
 	}
-	switch r.answer {
-	case answerDoubtful, answerRefused, answerAbortable:
+	switch r.result {
+	case resultInDoubt, resultRejected, resultAbortable:
 		found, err := s.inquire(ctx, t)
 		if err != nil {
 			r.err = errors.Join(r.err, err)
 		}
 		if found.blind && res.Class == transport.ClassFenced {
-			found.owner = ownerOther // or the coordinator's own abort: before Kafka 3.0 nobody can tell
+			found.owner = ownerOther // or a timeout abort: indistinguishable before Kafka 3.0
 		}
 		if err != nil { // the search was interrupted: the next one may find the marker
 			found.blind = false
@@ -57,40 +57,40 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 	return r
 }
 
-// classifyEnd says what kind of answer an EndTxn got; ctxEnded is true if the caller's
-// context ended the attempts.
-func classifyEnd(res transport.Result, ctxEnded bool) answer {
+// classifyEnd classifies the result of an EndTxn. ctxDone is true if the caller's
+// context stopped the retries.
+func classifyEnd(res transport.Result, ctxDone bool) endResult {
 	if res.Err == nil {
-		return answerDone
+		return resultDone
 	}
 	ke, ok := errors.AsType[*kerr.Error](res.Err)
-	if !ok || res.Class.Retries() || ctxEnded {
-		return answerNone
+	if !ok || res.Class.Retries() || ctxDone {
+		return resultInconclusive
 	}
 	switch ke.Code {
 	case kerr.TransactionAbortable.Code:
-		return answerAbortable
+		return resultAbortable
 	case kerr.InvalidTxnState.Code, kerr.ProducerFenced.Code, kerr.InvalidProducerEpoch.Code,
 		kerr.InvalidProducerIDMapping.Code, kerr.TransactionalIDNotFound.Code:
-		return answerRefused
+		return resultRejected
 	}
 	if res.Class == transport.ClassDenied && res.Sent {
-		return answerDenied
+		return resultDenied
 	}
-	return answerNone
+	return resultInconclusive
 }
 
-var errFromMemory = errors.New("the broker that answered may not know the transaction, because another may be its coordinator now")
+var errStaleCoordinator = errors.New("the broker that responded may no longer be the coordinator and may not know the transaction the transaction, because another may be its coordinator now")
 
-// perhapsFromMemory reports whether a node may have answered EndTxn without applying it.
-// Below transaction.version 2 all transactions of a session have the same epoch. A
-// coordinator that was frozen and replaced before this transaction began takes its commit
-// for a repetition of the last one, and answers that all is well.
-func (s *Session) perhapsFromMemory(t *transaction, node int32) bool {
+// mayBeStale reports whether a node may have acknowledged EndTxn without applying
+// it. Before TV2 all transactions of a session have the same epoch. A
+// coordinator that was frozen and replaced before this transaction began treats its
+// commit as a retry of the previous one and reports success.
+func (s *Session) mayBeStale(t *transaction, node int32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	nobodyKnows := s.kind.Resumed && t.stored.StartMillis == 0 // AllowResumeOldRules
 	perhaps := !nobodyKnows && t.registrar != node
-	t.unanswered = t.unanswered || perhaps
+	t.endInDoubt = t.endInDoubt || perhaps
 	return perhaps
 }

@@ -4,16 +4,16 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Resume returns a session for a transaction that another process prepared,
-// given only its transactional id, producer id and epoch. It does no I/O and
-// fences nobody. The session starts in StatePrepared: only Commit, Abort,
-// Complete, Outcome, Heartbeat and Close are legal. Once the transaction has
-// ended the session is in StateClosed, because the next epoch belongs to the
-// writer. Close sends nothing and leaves the transaction as it is. So does a
-// Commit that is answered TRANSACTION_ABORTABLE, which leaves the session in
-// StateCommitting: only the writer may abort what it has prepared.
+// Resume returns a session for a transaction that another process prepared, given
+// only its transactional ID, producer ID and epoch. It does no I/O and fences
+// nobody. The session starts in StatePrepared: only Commit, Abort, Complete,
+// Outcome, Heartbeat and Close are legal. Once the transaction has ended the
+// session is in StateClosed, because the next epoch belongs to the writer. Close
+// sends nothing and leaves the transaction as it is. So does a Commit that fails
+// with TRANSACTION_ABORTABLE, which leaves the session in StateCommitting: only
+// the writer may abort what it has prepared.
 //
-// Below transaction.version 2 these values do not identify a single
+// Under transaction version 0 or 1 these values do not identify a single
 // transaction. Ending it fails with [ErrTransactionVersion] unless
 // [AllowResumeOldRules] is set; prefer ResumePrepared.
 func Resume(nc *netclient.Client, transactionalID string, producerID int64, producerEpoch int16, opts ...Opt) (*Session, error) {
@@ -22,9 +22,9 @@ func Resume(nc *netclient.Client, transactionalID string, producerID int64, prod
 	}, opts...)
 }
 
-// ResumePrepared is Resume for a stored PreparedTxn. That also has a witness,
-// which can prove the outcome later, and tells the transaction from others
-// under the old rules. If p is Empty, Commit and Abort send no request.
+// ResumePrepared is Resume for a stored PreparedTxn. A PreparedTxn also has a witness,
+// which can prove the outcome later, and identifies the transaction even under
+// transaction version 0 or 1. If p is Empty, Commit and Abort send no request.
 func ResumePrepared(nc *netclient.Client, p PreparedTxn, opts ...Opt) (*Session, error) {
 	const op = "resume"
 	if err := p.valid(); err != nil {
@@ -41,11 +41,11 @@ func ResumePrepared(nc *netclient.Client, p PreparedTxn, opts ...Opt) (*Session,
 	return s, nil
 }
 
-// storedTransaction returns the transaction that p was made from, which can only be
-// ended or asked about.
+// storedTransaction reconstructs the transaction that p identifies. It can only be ended
+// or queried.
 func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	if p.TransactionVersion == 0 && p.StartMillis == 0 {
-		p.TransactionVersion = -1 // Prepare would have noted the start, if anybody could tell it
+		p.TransactionVersion = -1 // Prepare would have recorded the start time if it were available
 	}
 	t := s.newTransaction(identity{p.ProducerID, p.ProducerEpoch}, p.TransactionVersion)
 	t.closeGateLocked()

@@ -16,7 +16,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Under the old rules all transactions have the same epoch. A commit of an earlier transaction
+// Before TV2 all transactions have the same epoch. A commit of an earlier transaction
 // that is repeated must not commit a later one.
 func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
@@ -25,7 +25,7 @@ func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, k.writer(s).write(0, "next"))
-		require.NoError(t, k.resume(p).Commit(k.Ctx()), "the marker after the witness tells that the first was committed")
+		require.NoError(t, k.resume(p).Commit(k.Ctx()), "the marker after the witness shows that the first was committed")
 		if k.old {
 			p.StartMillis = 0
 			err := k.resume(p).Commit(k.Ctx())
@@ -36,8 +36,8 @@ func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
 	})
 }
 
-// Under the new rules the epoch names the transaction. Without a witness, a commit of an earlier
-// one cannot tell its outcome.
+// Under TV2 the epoch identifies the transaction. Without a witness, a commit
+// of an earlier one cannot determine its outcome.
 func TestResumedCommitWithoutAWitness(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, p := k.prepared("id", "first")
@@ -64,7 +64,7 @@ func (h *betweenTries) OnRetry(r netclient.Retry) {
 }
 
 // stored returns the transaction that s has open, as another client's writer would store it:
-// that does not initialise between transactions.
+// that does not initialize between transactions.
 func (k *kit) stored(s *txnsession.Session) txnsession.PreparedTxn {
 	return txnsession.PreparedTxn{
 		TransactionalID: s.TransactionalID(), ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch(),
@@ -73,17 +73,17 @@ func (k *kit) stored(s *txnsession.Session) txnsession.PreparedTxn {
 }
 
 // Between two tries of a resumed Commit, or two calls, the writer may have committed the
-// transaction itself and begun the next one, with the same epoch under the old rules.
+// transaction itself and begun the next one, with the same epoch before TV2.
 func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		if !k.old {
 			return // the epoch names the transaction
 		}
 		for name, fault := range map[string]faultnet.Fault{
-			"answer lost":     {Action: faultnet.CutAfter},
+			"response lost":   {Action: faultnet.CutAfter},
 			"cannot be known": {Action: faultnet.AnswerAfter, Code: kerr.UnknownServerError.Code},
 			"busy":            {Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code},
-			"refused":         {Action: faultnet.Refuse},
+			"rejected":        {Action: faultnet.Refuse},
 			"two calls":       {},
 		} {
 			t.Run(name, func(t *testing.T) {
@@ -127,7 +127,7 @@ func (k *kit) writeNext(s *txnsession.Session, w *rawWriter) {
 // EndTxn was sent, and the look before the next try finds another transaction. The error must
 // not say that nothing was sent.
 func TestResumedCommitThatWasSentIsNotNeverSent(t *testing.T) {
-	k := oldKit(t)
+	k := tv0Kit(t)
 	s, w := k.open("id", "one")
 	p := k.stored(s) // no witness
 	hook := &betweenTries{do: func() { k.writeNext(s, w) }}
@@ -169,7 +169,7 @@ func TestResumedCommitAfterTheWriterCameBack(t *testing.T) {
 
 // The writer finds that its prepared transaction was aborted elsewhere, and its own Abort is
 // interrupted. That forgets neither the outcome nor that Abort may be called again.
-func TestInterruptedAbortAfterARefusedCommit(t *testing.T) {
+func TestInterruptedAbortAfterARejectedCommit(t *testing.T) {
 	k := newKit(t)
 	s, p := k.prepared("id", "r")
 	require.NoError(t, k.resume(p).Abort(k.Ctx()))
@@ -182,7 +182,7 @@ func TestInterruptedAbortAfterARefusedCommit(t *testing.T) {
 	require.NoError(t, s.Begin(k.Ctx()))
 }
 
-// From transaction.version 2 on, the id, producer id and epoch are enough to commit a
+// From transaction.version 2 on, the ID, producer ID and epoch are enough to commit a
 // transaction, and to know what became of it.
 func TestIdentityAloneIsEnough(t *testing.T) {
 	k := newKit(t)

@@ -9,13 +9,14 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// sendEnd sends EndTxn until an answer decides or ctx ends. The session moves to
-// StateCommitting or StateAborting when the first request is written. A reply was found
-// between two attempts: the transaction has ended, or another attempt could hit a later one.
+// sendEnd sends EndTxn until a response is conclusive or ctx is done. The session moves
+// to StateCommitting or StateAborting when the first request is written. A non-nil reply
+// comes from the check between two attempts: the transaction has ended, or another
+// attempt could end a later one.
 func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (transport.Result, *reply, error) {
 	var stopped struct {
-		refused error  // by the last look
-		found   *reply // by checkBeforeEnd
+		rejected error  // by the pre-commit check
+		found    *reply // by checkBeforeEnd
 	}
 	call := transport.Call{
 		Target: transport.TxnCoordinator(s.id),
@@ -27,20 +28,20 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
 	}
-	if commit && hasLastLook(parts) {
+	if commit && hasPreCommitCheck(parts) {
 		call.Before = func(ctx context.Context) error {
-			stopped.refused = s.lastLook(ctx, t, parts)
-			return stopped.refused
+			stopped.rejected = s.preCommitCheck(ctx, t, parts)
+			return stopped.rejected
 		}
 	}
-	if t.newRules() {
+	if t.tv2() {
 		call.MinVersion = 5
 	} else {
 		call.MaxVersion = 4
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
 		call.Again = func(ctx context.Context, res transport.Result) bool {
-			s.noteUnanswered(t, res) // what is found out now depends on it
+			s.recordEndInDoubt(t, res) // the check below depends on it
 			if s.kind.Resumed {
 				stopped.found = s.checkBeforeEnd(ctx, t, commit)
 			}
@@ -54,17 +55,18 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	}
 	res := s.lane.Do(ctx, call)
 	if res.NoResponse || !res.Sent {
-		s.noteUnanswered(t, res)
+		s.recordEndInDoubt(t, res)
 		s.unqueueCommit(t)
 	}
-	if stopped.refused != nil {
-		return res, nil, s.flushFailed(ctx, op, stopped.refused)
+	if stopped.rejected != nil {
+		return res, nil, s.flushFailed(ctx, op, stopped.rejected)
 	}
 	return res, stopped.found, nil
 }
 
-// queueCommit notes that the lane may write t's commit at any moment from now on. Once the
-// session is closed none may leave: Close may have called t aborted.
+// queueCommit records that the lane may write t's commit at any moment from now on. Once
+// the session is closed no commit may be sent, because Close may have reported t as
+// aborted.
 func (s *Session) queueCommit(op string, t *transaction) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,8 +79,8 @@ func (s *Session) queueCommit(op string, t *transaction) error {
 	return nil
 }
 
-// writtenEnd is an EndTxnRequest that tells the session when it is encoded: from then on it may
-// have reached the coordinator.
+// writtenEnd is an EndTxnRequest that notifies the session when it is encoded: from then
+// on it may have reached the coordinator.
 type writtenEnd struct {
 	kmsg.EndTxnRequest
 	t *transaction
@@ -90,10 +92,10 @@ func (r *writtenEnd) AppendTo(dst []byte) []byte {
 	return r.EndTxnRequest.AppendTo(dst)
 }
 
-// endWritten moves the session when the first EndTxn of t is written.
+// endWritten changes the session's state when the first EndTxn of t is written.
 func (s *Session) endWritten(t *transaction, commit bool) {
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if t.ending < committing {
 		s.moveToEndLocked(t, commit)
 	}
@@ -109,7 +111,7 @@ func (s *Session) moveToEndLocked(t *transaction, commit bool) {
 	}
 }
 
-// unqueueCommit notes that the lane writes no commit of t any more.
+// unqueueCommit records that the lane will no longer write a commit for t.
 func (s *Session) unqueueCommit(t *transaction) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,9 +120,9 @@ func (s *Session) unqueueCommit(t *transaction) {
 	}
 }
 
-// noteUnanswered notes whether an EndTxn of t may have been applied without an answer.
-func (s *Session) noteUnanswered(t *transaction, res transport.Result) {
+// recordEndInDoubt records whether an EndTxn of t may have been applied without a response.
+func (s *Session) recordEndInDoubt(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.unanswered = t.unanswered || res.NoResponse
+	t.endInDoubt = t.endInDoubt || res.NoResponse
 }

@@ -16,8 +16,7 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// identity is what the coordinator knows a session by. It is read and written
-// as one.
+// identity is a session's producer ID and epoch, which are read and written together.
 type identity struct {
 	id    int64
 	epoch int16
@@ -25,7 +24,7 @@ type identity struct {
 
 var noIdentity = identity{-1, -1}
 
-// Session is a transactional id and its open transaction. Create one with New,
+// Session is a transactional ID and its open transaction. Create one with New,
 // Resume or ResumePrepared. It is safe for concurrent use.
 type Session struct {
 	nc           *netclient.Client
@@ -33,17 +32,17 @@ type Session struct {
 	lane         *transport.Lane
 	closeLane    func() // nil: the lane is shared
 	hasStateHook bool
-	ofCommitter  bool // nobody else has the session, so Close never runs beside another call
+	ofCommitter  bool // private to a Committer, so Close never runs concurrently with another call
 	id           string
 	cfg          config
 	kind         statemachine.Kind
 
-	// op holds one value while a call moves the session (Begin, Commit, Close and the
-	// like), also while that call waits for a broker.
+	// op is the slot: it holds one value for the duration of a state-changing call
+	// (Begin, Commit, Close and so on), including while that call waits for a broker.
 	op         chan struct{}
 	callCancel atomic.Value // the context.CancelCauseFunc of that call; see bound
 
-	closing       context.Context // ends when Close begins, with ErrClosed
+	closing       context.Context // canceled when Close begins, with ErrClosed
 	cancelClosing context.CancelCauseFunc
 	closed        chan struct{} // closed when Close has done its work
 
@@ -52,8 +51,8 @@ type Session struct {
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
 
-	// mu guards what follows. It is never held while a broker is asked, or while a method
-	// of the application runs.
+	// mu guards the fields below. It is never held during a request or a call into the
+	// application.
 	mu    countedMutex
 	state State
 	err   error // why state is an error state, or a commit or abort unresolved
@@ -61,31 +60,31 @@ type Session struct {
 	running statemachine.Call // the call that has put its value into op, while busy
 	busy    bool
 
-	ident    identity
-	seqs     map[partition]int32 // the next sequence numbers of ident
-	rules    int16               // transaction.version at the last Initialize or Begin
-	lostInit identity            // that an InitProducerId without an answer was sent with
-	mustInit bool                // Begin must move the epoch first: a late request could join the next transaction
+	ident      identity
+	seqs       map[partition]int32 // the next sequence numbers of ident
+	txnVersion int16               // transaction.version at the last Initialize or Begin
+	lostInit   identity            // the identity sent in an InitProducerId that got no response
+	mustInit   bool                // Begin must bump the epoch first: a late request could join the next transaction
 
 	txn     *transaction       // the open one, or the last
 	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for
 
-	sendsHeartbeats    bool // by itself, while a transaction is open
+	sendsHeartbeats    bool // automatically, while a transaction is open
 	stopHeartbeats     context.CancelFunc
 	warnedNoHeartbeats bool
 	warnedLoop         bool
 
-	claimTimeout  time.Duration // TransactionTimeout since the session has had claims; 0: as configured
+	claimTimeout  time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
 	warnedTimeout bool
 
-	changes    []StateChange // that no hook has heard of yet
-	telling    bool          // a goroutine tells them
+	changes    []StateChange // not yet delivered to hooks
+	notifying  bool          // a goroutine is delivering changes
 	closeBegun bool
 	consumer   *kgo.Client // the last one that checkConsumer has accepted
 }
 
 // New returns a session for transactionalID in StateUninitialized. It does no
-// I/O; Initialize does. Use the same id after a restart of the process;
+// I/O; Initialize does. Use the same ID after a restart of the process;
 // otherwise nothing fences the transaction that a crash left open.
 func New(nc *netclient.Client, transactionalID string, opts ...Opt) (*Session, error) {
 	return newSession("new", nc, transactionalID, opts)
@@ -105,7 +104,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	}
 	// The length that a two-byte compact string holds, as in kgo.
 	if len(transactionalID) > 16382 {
-		return bad(fmt.Errorf("the transactional id has %d bytes; the maximum is 16382", len(transactionalID)))
+		return bad(fmt.Errorf("the transactional ID has %d bytes; the maximum is 16382", len(transactionalID)))
 	}
 	cfg, err := newConfig(opts)
 	if err != nil {
@@ -131,7 +130,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	return s, nil
 }
 
-// TransactionalID returns the session's transactional id.
+// TransactionalID returns the session's transactional ID.
 func (s *Session) TransactionalID() string { return s.id }
 
 // Client returns the netclient that the session uses.
@@ -169,7 +168,7 @@ func (s *Session) Reusable() bool {
 	return false
 }
 
-// ProducerID returns the producer id, or -1 before Initialize.
+// ProducerID returns the producer ID, or -1 before Initialize.
 func (s *Session) ProducerID() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -185,9 +184,8 @@ func (s *Session) ProducerEpoch() int16 {
 	return s.ident.epoch
 }
 
-// take waits until c alone may move the session; the caller defers releaseSlot. A call that
-// is not legal is refused at once, and also if the call that it has waited for has moved the
-// session to where it is not.
+// take acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
+// is not legal, and checks again after waiting, since the state may have changed.
 func (s *Session) take(ctx context.Context, c statemachine.Call, op string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,7 +236,7 @@ func (s *Session) releaseSlot() {
 	s.cancelCall(nil)
 	s.mu.Lock()
 	s.busy = false
-	s.unlockAndTell()
+	s.unlockAndNotify()
 	<-s.op
 }
 
@@ -253,8 +251,8 @@ func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
 	return s.errorLocked(op, f, maybeSent, err)
 }
 
-// bound returns a context for the call that has the slot. It also ends when Close begins,
-// and with releaseSlot if an application's participant may see it.
+// bound returns a context for the call that holds the slot. It is also canceled when
+// Close begins, and by releaseSlot if an application's participant may see it.
 func (s *Session) bound(ctx context.Context) context.Context {
 	if s.ofCommitter {
 		return ctx
@@ -270,7 +268,7 @@ func (s *Session) bound(ctx context.Context) context.Context {
 	return ctx
 }
 
-// cancelCall ends the context that bound has returned last.
+// cancelCall cancels the context that bound last returned.
 func (s *Session) cancelCall(cause error) {
 	var none context.CancelCauseFunc
 	if cancel, _ := s.callCancel.Swap(none).(context.CancelCauseFunc); cancel != nil {
@@ -278,8 +276,9 @@ func (s *Session) cancelCall(cause error) {
 	}
 }
 
-// beginClosing ends all waits of the session. The contexts of calls and transactions are
-// no children of s.closing, which would cost each small transaction a dozen allocations.
+// beginClosing interrupts all waits of the session. The contexts of calls and
+// transactions are not children of s.closing, which would cost each small transaction a
+// dozen allocations.
 func (s *Session) beginClosing(cause error) {
 	s.cancelClosing(cause)
 	s.cancelCall(cause)
@@ -291,7 +290,8 @@ func (s *Session) beginClosing(cause error) {
 	s.markers.Drop()
 }
 
-// joinContext returns ctx, ended by other as well, with the cause of that.
+// joinContext returns a child of ctx that is also canceled when other is, with other's
+// cause.
 func joinContext(ctx, other context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(other, func() { cancel(context.Cause(other)) })
@@ -314,7 +314,7 @@ func (m *countedMutex) Lock() {
 	m.locks++
 }
 
-func (s *Session) tell(c StateChange) {
+func (s *Session) notify(c StateChange) {
 	s.tc.EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookStateChange); ok {
 			h.OnStateChange(c)

@@ -219,7 +219,7 @@ func TestSlowHandlerOfAShareGroupCommits(t *testing.T) {
 					k.produceOutside("in", 0, value)
 					batch, err := consumer.Poll(k.Ctx(), 10)
 					require.NoError(t, err)
-					require.Len(t, batch.Records, 1, "what was acknowledged does not come again")
+					require.Len(t, batch.Records, 1, "acknowledged records are not redelivered")
 					require.Equal(t, value, string(batch.Records[0].Value))
 					return batch.Records
 				}
@@ -275,7 +275,7 @@ func (k *kit) holder(net *faultnet.Net, p txnsession.PreparedTxn) *txnsession.Se
 }
 
 // A silent broker that has no part in the transaction does not hold up the heartbeats.
-func TestHeartbeatsBesideASilentBroker(t *testing.T) {
+func TestHeartbeatsDespiteASilentBroker(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		require.NoError(t, k.cluster.MoveCoordinator("id", 0))
 		s, _ := k.open("id", "prepared", heartbeats...)

@@ -20,21 +20,21 @@ import (
 // group acknowledgements in transactions. No acknowledgement was sent.
 var ErrShareAcksUnsupported = fmt.Errorf("not every broker of the cluster supports share acknowledgements in transactions (KIP-1289): %w", kerr.UnsupportedVersion)
 
-// errAcksOpen refuses a commit that might leave out acknowledgements which the
+// errAcksOpen rejects a commit that might leave out acknowledgements which the
 // caller wanted in the transaction.
-var errAcksOpen error = &worded{"AddShareAcks was interrupted: repeat it with the same acknowledgements, or Abort", []error{ErrState}}
+var errAcksOpen error = &messageError{"AddShareAcks was interrupted: repeat it with the same acknowledgements, or Abort", []error{ErrState}}
 
-// errPrepareShareAcks refuses a Prepare: the locks run out, and other members wait for the
-// records, while nobody knows when the transaction will end.
-var errPrepareShareAcks error = &worded{"a transaction with share acknowledgements cannot be prepared, because other members wait for the records: Commit or Abort", []error{ErrState}}
+// errPrepareShareAcks rejects Prepare: the transaction could stay open indefinitely while
+// the locks expire and other members wait for the records.
+var errPrepareShareAcks error = &messageError{"a transaction with share acknowledgements cannot be prepared, because other members wait for the records: Commit or Abort", []error{ErrState}}
 
-// capabilityAge is how long it is believed that the cluster has a capability:
-// each request is checked against its broker's version anyway.
+// capabilityAge is how long a cluster capability is cached. Each request is checked
+// against its broker's version anyway.
 const capabilityAge = 30 * time.Second
 
 // ShareGroupMetadata identifies a member of a share group. It changes with the
 // group: read it in the argument list of AddShareAcks, not earlier. An outdated
-// one is refused with STALE_MEMBER_EPOCH.
+// one is rejected with STALE_MEMBER_EPOCH.
 type ShareGroupMetadata struct {
 	Group, MemberID string
 	MemberEpoch     int32
@@ -54,16 +54,16 @@ type ShareAck struct {
 // (KIP-1289). They take effect when it commits. Use it if you consume without
 // this module's share consumer, whose AcknowledgeTransactionally does the same
 // and checks more. If the cluster has AddShareAcksToTxn (KIP-1310), the
-// coordinator is told first; otherwise the partition leaders tell it. Without
-// acknowledgements it does nothing.
+// coordinator is notified first; otherwise the partition leaders notify it.
+// Without acknowledgements it does nothing.
 //
 // Legal in StateInTransaction. Either all acknowledgements are added, or the
 // transaction becomes abortable: because the group does not know the member
 // (UNKNOWN_MEMBER_ID, STALE_MEMBER_EPOCH), the member does not hold a record
 // (INVALID_RECORD_STATE), or a broker does not support it
-// ([ErrShareAcksUnsupported]). If ctx ends first, or a broker cannot be asked
-// whether it supports this, Commit is refused until you repeat the call with the
-// same acknowledgements, or abort.
+// ([ErrShareAcksUnsupported]). If ctx is canceled first, or a broker's support cannot be
+// determined, Commit is rejected until you repeat the call with the same
+// acknowledgements, or abort.
 //
 // Commit before the locks expire: after that the broker may give a record to
 // another member, even if the transaction commits. A transaction with share
@@ -137,9 +137,9 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareac
 	return s.do(ctx, t, w)
 }
 
-// beginShareAcks makes the records part of t, and p a participant that has the last look at
-// them. Commit and Abort wait for the call, which is counted in. But an Abort may have begun,
-// the transaction may have failed, and Close does not wait for ever: then p takes the records
+// beginShareAcks adds the records to t and enlists p for their pre-commit check. Commit
+// and Abort wait for this call, but an Abort may already have begun, the transaction may
+// have failed, or Close may have stopped waiting. In those cases p takes the records
 // back.
 func (s *Session) beginShareAcks(t *transaction, p Participant, acks *shareack.Work) error {
 	if p != nil {

@@ -6,14 +6,14 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// State is the state of a session. docs/state-machine.md has the table of
+// State is the state of a session. docs/reference/state-machine.md has the table of
 // transitions, and of the calls that are legal in each state.
 type State uint8
 
 // The states of a session: those of Kafka's transaction manager, and
 // StateClosed.
 const (
-	StateUninitialized  State = iota // no producer id yet, or Initialize gave up
+	StateUninitialized  State = iota // no producer ID yet, or Initialize failed
 	StateInitializing                // Initialize is running
 	StateReady                       // Begin may be called
 	StateInTransaction               // a transaction is open
@@ -45,8 +45,8 @@ type HookStateChange interface {
 	OnStateChange(StateChange)
 }
 
-// setState applies e; the caller holds s.mu. An event that the table does not
-// know is a bug of this package and leaves the state as it is.
+// setState applies e; the caller holds s.mu. An event missing from the transition table
+// is a bug in this package and leaves the state as it is.
 func (s *Session) setState(e statemachine.Event, err error) bool {
 	from := s.state
 	to, ok := statemachine.Next(statemachine.State(from), e)
@@ -77,23 +77,23 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 	return true
 }
 
-// unlockAndTell releases s.mu and tells the hooks what has changed, in order and by
-// one goroutine at a time.
-func (s *Session) unlockAndTell() {
-	if s.telling || len(s.changes) == 0 {
+// unlockAndNotify releases s.mu and delivers pending state changes to the hooks, in order
+// and by one goroutine at a time.
+func (s *Session) unlockAndNotify() {
+	if s.notifying || len(s.changes) == 0 {
 		s.mu.Unlock()
 		return
 	}
-	s.telling = true
+	s.notifying = true
 	for len(s.changes) > 0 {
 		changes := s.changes
 		s.changes = nil
 		s.mu.Unlock()
 		for _, c := range changes {
-			s.tell(c)
+			s.notify(c)
 		}
 		s.mu.Lock()
 	}
-	s.telling = false
+	s.notifying = false
 	s.mu.Unlock()
 }

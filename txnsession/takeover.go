@@ -13,13 +13,13 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-var errEpochRefused = errors.New("the coordinator refuses the producer epoch, though nothing shows that another session has taken over; create a new session")
+var errEpochRejected = errors.New("the coordinator rejected the producer epoch, but there is no evidence that another session has taken over; create a new session")
 
 // errStuckOpen is for transactions at epoch 32767. This library begins none there, but other
 // clients do after a timeout at the last epoch.
-var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: use another transactional id, and kafka-transactions.sh abort to release its partitions")
+var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: use another transactional ID, and kafka-transactions.sh abort to release its partitions")
 
-// sendInit sends InitProducerId for an Initialize. Sessions of one id take turns: see
+// sendInit sends InitProducerId for an Initialize. Sessions of one ID take turns: see
 // transport.Client.TakeTurn. A result of ClassFenced means that there certainly is another
 // owner.
 func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transport.Result {
@@ -35,14 +35,14 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 }
 
 // takeOver sends the first InitProducerId of a session. It names no identity, so that the
-// coordinator fences whoever has the transactional id.
+// coordinator fences whoever has the transactional ID.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
 	res := lane.Do(ctx, s.initCall(noIdentity, keep))
 	if res.Class == transport.ClassFenced {
-		res.Class = transport.ClassUnknown // it named no epoch that could be an old one
+		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
 	}
 	if errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil {
-		if st, err := describeAnew(ctx, s.tc, s.id); err == nil && st.State == "Ongoing" && st.ProducerEpoch > lastEpoch {
+		if st, err := describeConfirmed(ctx, s.tc, s.id); err == nil && st.State == "Ongoing" && st.ProducerEpoch > lastEpoch {
 			res.Err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 		}
 	}
@@ -50,9 +50,9 @@ func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool)
 }
 
 // renewIdentity sends a later InitProducerId, with the identity that the session holds
-// (KIP-360). It asks first who has the transactional id. This prevents that a session which
-// was fenced long ago aborts its successor's transaction: the coordinator aborts what is
-// open before it compares the epochs.
+// (KIP-360). It checks the owner first, so that a session fenced long ago does not abort
+// its successor's transaction: the coordinator aborts the open transaction before it
+// compares the epochs.
 func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held identity, keep bool) (res transport.Result) {
 	who, now, err := s.whoOwns(ctx, held)
 	switch {
@@ -64,11 +64,11 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 	for repeated := false; ; {
 		send := held
 		if who == ownerUs {
-			send = now // the end of a transaction has moved it
+			send = now // ending a transaction may have bumped the epoch
 		}
 		call := s.initCall(send, keep)
-		// If this request aborts our transaction and moves the epoch to the last one, the
-		// broker answers each repetition with UNKNOWN_SERVER_ERROR.
+		// If this request aborts our transaction and bumps the epoch to the last one, the
+		// broker fails every retry with UNKNOWN_SERVER_ERROR.
 		nearEnd := !repeated && send.epoch >= lastEpoch-1
 		if nearEnd {
 			call.Give = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
@@ -76,9 +76,9 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		again := lane.Do(ctx, call)
 		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse
 		res = again
-		s.noteInit(send, res)
-		refused, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
-		if !refused && (!serverError || ctx.Err() != nil) {
+		s.recordInit(send, res)
+		rejected, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
+		if !rejected && (!serverError || ctx.Err() != nil) {
 			return res
 		}
 		// The coordinator may have ended our transaction meanwhile, or have restarted: then
@@ -88,22 +88,22 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		case who == ownerUs && now != send:
 			continue
 		case serverError && nearEnd && ctx.Err() == nil && who != ownerOther:
-			repeated = true // the error may pass, as with any other request
+			repeated = true // the error may be transient, as with any other request
 			continue
 		case who == ownerOther:
 			res.Class = transport.ClassFenced
 		case ctx.Err() != nil:
 			res.Class, res.Err = transport.ClassUnknown, errors.Join(err, res.Err)
-		case refused || who == ownerUnclear && err == nil: // as it will be the next time
-			res.Class, res.Err = transport.ClassFatal, fmt.Errorf("%w: %w", errEpochRefused, res.Err)
+		case rejected || who == ownerUnclear && err == nil: // a retry would fail the same way
+			res.Class, res.Err = transport.ClassFatal, fmt.Errorf("%w: %w", errEpochRejected, res.Err)
 		}
 		return res
 	}
 }
 
-// noteInit notes whether an InitProducerId may still take effect without an answer: the
-// identity that it leads to is ours, then.
-func (s *Session) noteInit(sent identity, res transport.Result) {
+// recordInit records an InitProducerId that got no response and may still take effect. The
+// resulting identity would be ours.
+func (s *Session) recordInit(sent identity, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if res.Err == nil {
@@ -118,8 +118,9 @@ func notSent(class transport.Class, err error) transport.Result {
 	return transport.Result{Version: -1, Node: -1, Class: class, Err: err}
 }
 
-// initCall is the request in the lowest version that carries what the session asks for: a
-// broker that does not know Enable2Pc or KeepPreparedTxn must not apply the rest.
+// initCall builds the request with the minimum version that the session's options
+// require: a broker that does not know Enable2Pc or KeepPreparedTxn must not apply the
+// rest.
 func (s *Session) initCall(held identity, keep bool) transport.Call {
 	s.mu.Lock()
 	heartbeats, timeout := s.sendsHeartbeats, s.timeoutLocked()
@@ -152,8 +153,8 @@ func (s *Session) initCall(held identity, keep bool) transport.Call {
 	return c
 }
 
-// readInit returns the identity that the session has from now on, and that of the prepared
-// transaction that was kept.
+// readInit returns the identity that the session has from now on, and that of the
+// prepared transaction that remains open.
 func readInit(r kmsg.Response) (next, ongoing identity) {
 	switch r := r.(type) {
 	case *kmsg.InitProducerIDResponse:

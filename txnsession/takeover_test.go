@@ -18,7 +18,7 @@ import (
 
 // Invariant 5: once another session has taken over, every call gives the same error and sends
 // nothing.
-func TestFencedSessionSendsOnlyQuestions(t *testing.T) {
+func TestFencedSessionSendsOnlyQueries(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "lost")
 		owner := k.takeOver("id")
@@ -49,23 +49,23 @@ func TestFencedSessionSendsOnlyQuestions(t *testing.T) {
 	})
 }
 
-// An answer that proves another owner also counts if the transaction had failed before it came:
+// A response that proves another owner also counts if the transaction had failed before it came:
 // the session sends no EndTxn.
 func TestFencedAfterTheTransactionHadFailed(t *testing.T) {
-	k := oldKit(t)
+	k := tv0Kit(t)
 	s, w := k.open("id", "lost")
-	asked, answer := make(chan struct{}), make(chan struct{})
+	requested, respond := make(chan struct{}), make(chan struct{})
 	k.rewrite(kmsg.AddPartitionsToTxn, 1, func(_ kmsg.Request, r kmsg.Response) {
-		close(asked)
-		<-answer
+		close(requested)
+		<-respond
 		r.(*kmsg.AddPartitionsToTxnResponse).Topics[0].Partitions[0].ErrorCode = kerr.ProducerFenced.Code
 	})
 	added := make(chan error, 1)
 	go func() { added <- s.AddPartitions(k.Ctx(), map[string][]int32{k.Topic: {1}}) }()
-	<-asked
+	<-requested
 	w.txn.Fail(kerr.MessageTooLarge)
 	k.takeOver("id")
-	close(answer)
+	close(respond)
 	require.True(t, txnsession.IsFenced(<-added))
 	require.True(t, txnsession.IsFenced(s.Abort(k.Ctx())))
 	require.Zero(t, k.Net.Requests(int16(kmsg.EndTxn)))
@@ -94,7 +94,7 @@ func TestInitializeOfAnOldOwnerLeavesTheTransactionOpen(t *testing.T) {
 	})
 }
 
-// The coordinator shows an abort at the next epoch. After a commit without an answer, that is
+// The coordinator shows an abort at the next epoch. After a commit without a response, that is
 // another owner's abort: it does not prove that ours was not committed.
 func TestAbortOfAnotherOwnerIsNotOurTimeout(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
@@ -112,9 +112,9 @@ func TestAbortOfAnotherOwnerIsNotOurTimeout(t *testing.T) {
 	})
 }
 
-// An Initialize gives up while its request is on its way, and a new session of the same
-// process replaces the old one. The old request must not arrive last: it would fence the new
-// session.
+// An Initialize is canceled while its request is in flight, and a new session of the same
+// process replaces the old one. The old request must not arrive last: it would fence the
+// new session.
 func TestLateInitializeDoesNotFenceTheNextSession(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		for id, opts := range map[string][]txnsession.Opt{"shared": nil, "own": {txnsession.OwnConnection()}} {
@@ -134,8 +134,8 @@ func TestLateInitializeDoesNotFenceTheNextSession(t *testing.T) {
 	})
 }
 
-// An Initialize that is still being retried is over before the next one of the id begins, so
-// that the session that came last has the id.
+// An Initialize that is still being retried is over before the next one of the ID begins, so
+// that the session that came last has the ID.
 func TestInitializesOfOneIDTakeTurns(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		busy := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
@@ -160,10 +160,10 @@ func TestInitializesOfOneIDTakeTurns(t *testing.T) {
 	})
 }
 
-// The answer to a later Initialize is lost, and the coordinator restarts. It no longer knows
-// which epoch came before, and refuses it although there is no other session. Near the last
-// epoch it answers UNKNOWN_SERVER_ERROR instead, each time.
-func TestRefusedEpochIsNoFenceAfterALostAnswer(t *testing.T) {
+// The response to a later Initialize is lost, and the coordinator restarts. It no longer
+// knows which epoch came before, and rejects it although there is no other session. Near
+// the last epoch it returns UNKNOWN_SERVER_ERROR instead, each time.
+func TestRejectedEpochIsNoFenceAfterALostResponse(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.ProducerFenced, kerr.UnknownServerError} {
 		t.Run(code.Message, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
@@ -173,18 +173,18 @@ func TestRefusedEpochIsNoFenceAfterALostAnswer(t *testing.T) {
 				require.Error(t, s.Initialize(k.until(cut, 1)))
 				require.Equal(t, 1, lost.Hits())
 				cut.Remove()
-				refused := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, code.Code)
+				rejected := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, code.Code)
 				err := s.Initialize(k.Ctx())
 				require.ErrorIs(t, err, code)
 				require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
-				refused.Remove()
+				rejected.Remove()
 				require.NoError(t, k.session("id").Initialize(k.Ctx()))
 			})
 		})
 	}
 }
 
-// The coordinator has forgotten an id that was idle for long. A session that has a successor by
+// The coordinator has forgotten an ID that was idle for long. A session that has a successor by
 // now is fenced, and one without is only of no more use.
 func TestForgottenOrTakenOver(t *testing.T) {
 	spec := kafkatest.Latest()
@@ -207,14 +207,14 @@ func TestForgottenOrTakenOver(t *testing.T) {
 		for _, s := range sessions {
 			require.Eventually(t, func() bool {
 				return errors.Is(kerr.ErrorForCode(k.describe(s.s.TransactionalID()).ErrorCode), kerr.TransactionalIDNotFound)
-			}, time.Minute, 50*time.Millisecond, "the id expires")
+			}, time.Minute, 50*time.Millisecond, "the ID expires")
 		}
 		for name, idle := range sessions {
 			fenced := name[0] == 't'
 			if fenced {
 				next := k.takeOver(idle.s.TransactionalID())
 				require.NoError(t, next.Begin(k.Ctx()))
-				require.NoError(t, k.writer(next).write(1, "successor's")) // keeps the id from expiring again
+				require.NoError(t, k.writer(next).write(1, "successor's")) // keeps the ID from expiring again
 				defer func() { require.NoError(t, next.Commit(k.Ctx())) }()
 			}
 			require.NoError(t, idle.s.Begin(k.Ctx()))

@@ -29,12 +29,12 @@ func (k *kit) timeOut(s *txnsession.Session) {
 }
 
 // A transaction that the coordinator has timed out is not committed, whichever call finds out.
-// The session goes on after an Abort or Initialize.
-func TestSessionGoesOnAfterATimeout(t *testing.T) {
+// The session continues after an Abort or Initialize.
+func TestSessionContinuesAfterATimeout(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		cases := map[string]struct {
-			find func(*kit, *txnsession.Session, *rawWriter) error
-			goOn func(*kit, *txnsession.Session) error
+			find    func(*kit, *txnsession.Session, *rawWriter) error
+			proceed func(*kit, *txnsession.Session) error
 		}{
 			"commit, abort":      {findByCommit, abort},
 			"commit, initialize": {findByCommit, func(k *kit, s *txnsession.Session) error { return s.Initialize(k.Ctx()) }},
@@ -60,7 +60,7 @@ func TestSessionGoesOnAfterATimeout(t *testing.T) {
 					require.Error(t, c.find(k, w.s, w))
 					require.Equal(t, txnsession.StateAbortableError, w.s.State(), "%v", w.s.Err())
 				}
-				require.NoError(t, c.goOn(k, w.s))
+				require.NoError(t, c.proceed(k, w.s))
 				k.commitNext(w.s, name)
 			})
 		}
@@ -70,7 +70,7 @@ func TestSessionGoesOnAfterATimeout(t *testing.T) {
 
 func abort(k *kit, s *txnsession.Session) error { return s.Abort(k.Ctx()) }
 
-// findByCommit also asserts that the error names the option: the broker's refusal ("invalid
+// findByCommit also asserts that the error names the option: the broker's rejection ("invalid
 // state") does not say why the commit failed.
 func findByCommit(k *kit, s *txnsession.Session, _ *rawWriter) error {
 	err := s.Commit(k.Ctx())
@@ -79,16 +79,16 @@ func findByCommit(k *kit, s *txnsession.Session, _ *rawWriter) error {
 	return err
 }
 
-// Under the old rules the timeout moves the epoch by one. That is no other session, also where
-// the request that opened the transaction has no answer, and where the transaction was
+// Before TV2 the timeout bumps the epoch by one. That is not a takeover, even if
+// the request that opened the transaction got no response or the transaction was
 // prepared.
-func TestTimeoutIsNoFenceUnderOldRules(t *testing.T) {
+func TestTimeoutIsNoFenceBeforeTV2(t *testing.T) {
 	for name, find := range map[string]func(*kit, *txnsession.Session) error{
-		"opened without an answer": func(k *kit, s *txnsession.Session) error { return k.writer(s).write(0, "r") },
-		"prepared":                 func(k *kit, s *txnsession.Session) error { return s.Commit(k.Ctx()) },
+		"opened without a response": func(k *kit, s *txnsession.Session) error { return k.writer(s).write(0, "r") },
+		"prepared":                  func(k *kit, s *txnsession.Session) error { return s.Commit(k.Ctx()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := oldKit(t)
+			k := tv0Kit(t)
 			s := k.begun("id")
 			if name == "prepared" {
 				require.NoError(t, k.writer(s).write(0, "r"))
@@ -107,7 +107,7 @@ func TestTimeoutIsNoFenceUnderOldRules(t *testing.T) {
 	}
 }
 
-// The error says which option to lower if the broker refuses the timeout.
+// The error says which option to lower if the broker rejects the timeout.
 func TestTimeoutAboveTheBrokers(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		if k.cluster != nil { // it takes any timeout
@@ -122,8 +122,8 @@ func TestTimeoutAboveTheBrokers(t *testing.T) {
 	})
 }
 
-// Under the old rules Prepare asks the coordinator for the start time, and learns that the
-// transaction is not open any more.
+// Before TV2 Prepare queries the coordinator for the start time, and learns that
+// the transaction is not open anymore.
 func TestPrepareOfAnEndedTransaction(t *testing.T) {
 	for name, c := range map[string]struct {
 		state  string
@@ -148,9 +148,9 @@ func TestPrepareOfAnEndedTransaction(t *testing.T) {
 	}
 }
 
-// The same for a prepared one. Below transaction.version 2 the coordinator moves the epoch by its
+// The same for a prepared one. Before TV2 the coordinator bumps the epoch by its
 // abort, and the session must not take that for another owner.
-func TestSessionGoesOnAfterAPreparedTransactionTimedOut(t *testing.T) {
+func TestSessionContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("prepared", "lost", txnsession.TransactionTimeout(time.Second))
 		_, err := s.Prepare(k.Ctx())
@@ -165,11 +165,11 @@ func TestSessionGoesOnAfterAPreparedTransactionTimedOut(t *testing.T) {
 	})
 }
 
-// Under the old rules only the marker shows that the timeout has moved the epoch, and not a
+// Before TV2 only the marker shows that the timeout has bumped the epoch, and not a
 // successor that came after the commit.
-func TestTimeoutAfterAnUnansweredCommitIsNoFence(t *testing.T) {
+func TestTimeoutAfterACommitInDoubtIsNoFence(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
-		s, _ := k.open("unanswered", "lost", txnsession.TransactionTimeout(2*time.Second))
+		s, _ := k.open("no response", "lost", txnsession.TransactionTimeout(2*time.Second))
 		k.leaveUnresolved(s, faultnet.CutBefore)
 		k.timeOut(s)
 		require.NoError(t, s.Initialize(k.Ctx()))

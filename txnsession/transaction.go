@@ -13,57 +13,57 @@ type transaction struct {
 	s          *Session
 	ident      identity
 	began      time.Time
-	ctx        context.Context // ends when the transaction ends or is being aborted: ErrState, or ErrClosed
+	ctx        context.Context // canceled when the transaction ends or is being aborted: ErrState, or ErrClosed
 	cancel     context.CancelCauseFunc
 	gateClosed chan struct{}
 
-	turn chan struct{} // held by takeTurn's caller; nil under the new rules
+	turn chan struct{} // held by takeTurn's caller; nil under TV2
 
-	// The session's mu guards what follows.
+	// The session's mu guards the fields below.
 
-	version  int16       // transaction.version: which rules it runs under; -1: see ranUnder
+	version  int16       // the transaction version; -1: see ranUnder
 	stage    stage       // who may still add work
-	ending   ending      // which way it is being ended, or was
+	ending   ending      // whether a commit or abort has begun
 	verdict  Verdict     // Open until the outcome is decided
 	evidence Evidence    // for the verdict
 	stored   PreparedTxn // what Prepare has returned, or what the session was resumed from
 	witness  Witness
 
-	calls int           // how many callers and requests add work at this moment
+	calls int           // the number of callers and requests currently adding work
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
-	worked         bool                    // something was sent that the coordinator may have heard of
-	registered     bool                    // the coordinator has heard of it, as an answer has shown
-	registrar      int32                   // the node that answered so, below transaction.version 2; -1: none
-	failed         bool                    // at some time it could only be aborted
-	prepared       bool                    // another process may commit or abort it
-	unanswered     bool                    // an EndTxn of this session got no answer
-	unansweredWork bool                    // a request that adds work got no answer, and may still arrive
-	seenOpen       bool                    // the coordinator had it open a moment before InitProducerId
-	checked        bool                    // checkResumed need not look again
-	owners         map[partition]ownership // nil once it has ended
-	adding         *adding
-	offsets        []*offsetsCall      // interrupted: Commit is refused until they are repeated
-	groups         []string            // whose offsets are part of it
-	consumed       map[string]bool     // topics of those offsets
-	shareAcks      []*shareack.Request // interrupted, likewise
-	staged         bool                // share acknowledgements are or may be part of it
+	worked      bool                    // a request may have registered it with the coordinator
+	registered  bool                    // a response confirmed the registration
+	registrar   int32                   // the node that confirmed it, before TV2; -1: none
+	failed      bool                    // it has been in an abortable error state
+	prepared    bool                    // another process may commit or abort it
+	endInDoubt  bool                    // an EndTxn of this session got no response
+	workInDoubt bool                    // a request that adds work got no response, and may still arrive
+	seenOpen    bool                    // the coordinator had it open a moment before InitProducerId
+	checked     bool                    // checkResumed need not look again
+	owners      map[partition]ownership // nil once it has ended
+	adding      *adding
+	offsets     []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
+	groups      []string            // whose offsets are part of it
+	consumed    map[string]bool     // topics of those offsets
+	shareAcks   []*shareack.Request // interrupted, likewise
+	staged      bool                // share acknowledgements are or may be part of it
 }
 
 // stage says who may still add work to a transaction.
 type stage uint8
 
 const (
-	stageWorking  stage = iota // everybody
-	stageAppFlush              // participants, and who has the context of a PhaseWork Flush: the gate is closed
-	stageFlush                 // participants, by their Txn, and who repeats an interrupted call
-	stageSealed                // nobody: everything is flushed, or dropped
-	stageLastLook              // nobody, but a participant may still fail it (PhaseVerify)
-	stageEnded                 // nobody: its outcome is decided, or can no longer be found out
+	stageWorking   stage = iota // everybody
+	stageAppFlush               // participants, and callers with the context of a PhaseWork Flush: the gate is closed
+	stageFlush                  // participants through their Txn, and retries of interrupted calls
+	stageSealed                 // nobody: everything is flushed, or dropped
+	stagePreCommit              // nobody, but a participant may still fail it (PhaseVerify)
+	stageEnded                  // nobody: its outcome is decided, or can no longer be determined
 )
 
-// ending says which way a transaction is being ended.
+// ending records whether a transaction is being committed or aborted.
 type ending uint8
 
 const (
@@ -73,11 +73,11 @@ const (
 	aborting            // EndTxn(abort) was written, or was not needed
 )
 
-// ownership is one partition in a transaction, of one topic at a time: one that
-// was deleted and made again is another.
+// ownership records the writer of a partition in a transaction. A deleted and recreated
+// topic counts as a different topic.
 type ownership struct {
 	by         *Txn
-	id         [16]byte // of the topic; zero: it is known by its name alone
+	id         [16]byte // the topic ID; zero if only the name is known
 	registered bool
 }
 
@@ -86,18 +86,18 @@ func (s *Session) newTransaction(id identity, version int16) *transaction {
 		s: s, ident: id, version: version, began: time.Now(),
 		gateClosed: make(chan struct{}), registrar: -1, verdict: Open,
 	}
-	if !t.newRules() {
+	if !t.tv2() {
 		t.turn = make(chan struct{}, 1)
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
 }
 
-func (t *transaction) newRules() bool { return t.version >= 2 }
+func (t *transaction) tv2() bool { return t.version >= 2 }
 
 // takeTurn waits for the turn to send AddPartitionsToTxn or AddOffsetsToTxn; the caller
-// receives from t.turn after the answer. The coordinator refuses one that comes while it
-// writes down another, and the back-off takes longer than that.
+// receives from t.turn after the response. The coordinator rejects one that arrives while
+// it persists another, and the retry backoff takes longer than waiting.
 func (t *transaction) takeTurn(ctx context.Context) error {
 	select {
 	case t.turn <- struct{}{}:
@@ -107,7 +107,7 @@ func (t *transaction) takeTurn(ctx context.Context) error {
 	}
 }
 
-// closeGateLocked refuses callers' work from here on. It is idempotent; s.mu is held.
+// closeGateLocked rejects callers' work from here on. It is idempotent; s.mu is held.
 func (t *transaction) closeGateLocked() {
 	if t.stage == stageWorking {
 		t.stage = stageFlush
@@ -123,7 +123,7 @@ func (t *transaction) acceptsLocked(ctx context.Context) bool {
 	return t.stage == stageWorking || t.stage == stageAppFlush && ctx.Value(flushKey{}) == t
 }
 
-// leave counts a caller's work out.
+// leave marks a caller's work as finished.
 func (t *transaction) leave() {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
@@ -137,8 +137,8 @@ func (t *transaction) leaveLocked() {
 	}
 }
 
-// idleLocked returns a channel that is closed once nobody adds work any more, or nil if
-// nobody does. s.mu is held.
+// idleLocked returns a channel that is closed once no call is adding work, or nil if none
+// is now. s.mu is held.
 func (t *transaction) idleLocked() <-chan struct{} {
 	if t.calls > 0 && t.idle == nil {
 		t.idle = make(chan struct{})
@@ -159,13 +159,13 @@ func await(ctx context.Context, idle <-chan struct{}) error {
 	}
 }
 
-// commitUnresolvedLocked reports whether a commit of t was written and nothing shows yet
-// what became of it. s.mu is held.
+// commitUnresolvedLocked reports whether a commit of t was written and its outcome is not
+// yet known. s.mu is held.
 func (t *transaction) commitUnresolvedLocked() bool {
 	return t.ending == committing && t.stage != stageEnded
 }
 
-// witnessLocked returns the record of t after which its marker is looked for. s.mu is held.
+// witnessLocked returns the record of t at which the marker search starts. s.mu is held.
 func (t *transaction) witnessLocked() Witness {
 	if t.witness.Topic != "" {
 		return t.witness

@@ -36,7 +36,7 @@ func TestCommitIsVisibleAndAbortIsNot(t *testing.T) {
 	})
 }
 
-// The coordinator would refuse to end a transaction of which it has not heard.
+// The coordinator would reject EndTxn for a transaction that was never registered.
 func TestTransactionsWithoutWorkSendNothing(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s := k.ready("id")
@@ -78,7 +78,7 @@ func prepareEmpty(k *kit, s *txnsession.Session) error {
 
 // A leader adds its partition to the transaction before it looks at the records. So EndTxn is
 // sent although no Produce has succeeded.
-func TestAbortAfterARefusedRecord(t *testing.T) {
+func TestAbortAfterARejectedRecord(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
 		s := k.ready("id")
 		w := k.writer(s)
@@ -88,7 +88,7 @@ func TestAbortAfterARefusedRecord(t *testing.T) {
 		require.NoError(t, err)
 		_, err = txn.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
 		require.NoError(t, err)
-		// Some clusters refuse a first batch that does not begin at 0. On others its answer
+		// Some clusters reject a first batch that does not begin at 0. On others its response
 		// counts as lost.
 		_, _ = k.produce(k.Ctx(), s.TransactionalID(), txn, 0, 7, "x")
 		txn.Fail(&txnsession.Error{Op: "produce", Err: kerr.InvalidRecord})
@@ -96,17 +96,17 @@ func TestAbortAfterARefusedRecord(t *testing.T) {
 		require.Equal(t, 1, k.Requests(kmsg.EndTxn))
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, w.write(0, "ok"))
-		require.Equal(t, epoch+1, w.txn.ProducerEpoch(), "by EndTxn, or by the Initialize that old rules need")
+		require.Equal(t, epoch+1, w.txn.ProducerEpoch(), "by EndTxn, or by the Initialize required before TV2")
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.Equal(t, []string{"ok"}, k.committed())
 	})
 }
 
-// Invariant 6: under the old rules all transactions have the same epoch. A copy of an EndTxn
-// that is still on its way would commit the next transaction, and a late Produce could arrive
-// after the marker. So the epoch moves before the next transaction.
-func TestOldRulesMoveTheEpochAfterAnUnansweredRequest(t *testing.T) {
-	k := oldKit(t)
+// Invariant 6: before TV2 all transactions have the same epoch. A copy of an
+// EndTxn that is still in flight would commit the next transaction, and a late Produce
+// could arrive after the marker. So the epoch is bumped before the next transaction.
+func TestTV0BumpsTheEpochAfterNoResponse(t *testing.T) {
+	k := tv0Kit(t)
 	s, w := k.open("id", "a")
 	epoch := s.ProducerEpoch()
 	require.NoError(t, s.Commit(k.Ctx()))
@@ -127,10 +127,10 @@ func TestOldRulesMoveTheEpochAfterAnUnansweredRequest(t *testing.T) {
 	require.Equal(t, []string{"a", "b", "d"}, k.committed())
 }
 
-// Invariant 8: the finalized feature decides which rules hold, and not the versions that the
-// broker offers. After an upgrade the next transaction has the new rules.
-func TestRulesFollowTheFinalizedFeature(t *testing.T) {
-	k := oldKit(t)
+// Invariant 8: the finalized feature decides the transaction version, not the API
+// versions that the broker offers. After an upgrade the next transaction uses TV2.
+func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
+	k := tv0Kit(t)
 	s := k.ready("id")
 	version := func() int16 {
 		log := k.Net.Log()
@@ -143,7 +143,7 @@ func TestRulesFollowTheFinalizedFeature(t *testing.T) {
 	epoch := s.ProducerEpoch()
 	k.commitNext(s, "a")
 	require.Equal(t, int16(4), version())
-	require.Equal(t, epoch, s.ProducerEpoch(), "the old rules keep the epoch")
+	require.Equal(t, epoch, s.ProducerEpoch(), "the epoch is not bumped before TV2")
 
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
@@ -161,8 +161,8 @@ func TestRulesFollowTheFinalizedFeature(t *testing.T) {
 	require.Equal(t, []string{"a", "b", "c"}, k.committed())
 }
 
-// After the last epoch EndTxn answers a new producer id, also if the first answer is lost. Its
-// sequence numbers begin at 0.
+// After the last epoch EndTxn returns a new producer ID, even if the first response is
+// lost. Its sequence numbers begin at 0.
 func TestCommitAtTheLastEpoch(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		k := newKit(t)

@@ -96,9 +96,9 @@ func TestRecoveryOfAPreparedTransaction(t *testing.T) {
 	}
 }
 
-// An unresolved commit of a two-phase transaction cannot be given up by Initialize. Only the same
-// call is allowed.
-func TestInitializeDoesNotGiveUpATwoPhaseCommit(t *testing.T) {
+// An unresolved commit of a two-phase transaction cannot be abandoned by Initialize. Only
+// the same call is allowed.
+func TestInitializeDoesNotAbandonATwoPhaseCommit(t *testing.T) {
 	k := newKit(t, txntest.KIP939())
 	s, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
 	p, err := s.Prepare(k.Ctx())
@@ -143,28 +143,28 @@ func TestComplete(t *testing.T) {
 	require.Equal(t, []string{"r"}, k.committed())
 }
 
-func TestCompleteIsRefused(t *testing.T) {
+func TestCompleteIsRejected(t *testing.T) {
 	k := newKit(t)
-	refused := func(s *txnsession.Session, p txnsession.PreparedTxn, want error) {
+	rejected := func(s *txnsession.Session, p txnsession.PreparedTxn, want error) {
 		t.Helper()
 		verdict, err := s.Complete(k.Ctx(), p)
 		require.ErrorIs(t, err, want)
 		require.Equal(t, txnsession.Unknown, verdict)
 		require.NotContains(t, allowed(t, err), "Complete")
 	}
-	refused(k.session("new"), txnsession.PreparedTxn{TransactionalID: "new"}, txnsession.ErrState)
+	rejected(k.session("new"), txnsession.PreparedTxn{TransactionalID: "new"}, txnsession.ErrState)
 	s, _ := k.open("open", "r")
-	refused(s, txnsession.PreparedTxn{TransactionalID: "another"}, txnsession.ErrState)
+	rejected(s, txnsession.PreparedTxn{TransactionalID: "another"}, txnsession.ErrState)
 	s, _ = k.prepared("prepared", "r")
 	_, err := s.Complete(k.Ctx(), txnsession.PreparedTxn{TransactionalID: "another"})
-	require.ErrorContains(t, err, `belongs to transactional id "another"`)
+	require.ErrorContains(t, err, `belongs to transactional ID "another"`)
 	_, p := k.prepared("closed", "r")
 	r := k.resume(p)
 	require.NoError(t, r.Close(k.Ctx()))
-	refused(r, p, txnsession.ErrClosed)
+	rejected(r, p, txnsession.ErrClosed)
 }
 
-// If the transaction ended before the recovery, the stored witness tells how.
+// If the transaction ended before the recovery, the stored witness shows how.
 func TestCompleteFindsTheStoredTransaction(t *testing.T) {
 	k := newKit(t)
 	for _, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Aborted} {

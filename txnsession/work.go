@@ -10,20 +10,20 @@ import (
 // work is what a call adds to the open transaction: offsets or acknowledgements.
 type work struct {
 	op      string
-	key     int16 // of the request that says, by its rows in the retry table, what a refusal means
+	key     int16 // the API key under which the retry table classifies errors
 	send    func(ctx context.Context) transport.Result
-	explain func(transport.Result) error // puts what was to be added into the error; nil: it is there
+	explain func(transport.Result) error // adds context to the error; nil if none is needed
 
-	// interrupted reports whether a failure leaves it to the caller to repeat the call. A
-	// Commit that came before would leave the work out, so it is refused until then.
+	// interrupted reports whether the caller must retry after this failure. Until then
+	// Commit is rejected, since it would omit the work.
 	interrupted func(context.Context, transport.Result) bool
-	remember    func(*transaction) // such a call; the session's mu is held; nil: nobody repeats it
-	forget      func(*transaction) // those that this call makes up for, likewise
+	remember    func(*transaction) // records an interrupted call, with the session's mu held; nil: never retried
+	forget      func(*transaction) // removes the interrupted calls that this one covers, with mu held
 }
 
-// enter counts a call in that adds work to the open transaction: Commit and Abort wait until
-// it leaves. A call that repeats an interrupted one passes the closed gate, since the Commit
-// that has closed it waits for that.
+// enter registers a call that adds work to the open transaction; Commit and Abort wait
+// until it calls leave. The retry of an interrupted call passes the closed gate, since
+// the Commit that closed it depends on that retry.
 func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, repeats func(*transaction) bool) (*transaction, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -36,7 +36,7 @@ func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, 
 }
 
 // do sends work, once the markers of the last transaction are written. The caller is
-// counted in.
+// counted in t.calls.
 func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	ctx, done := joinContext(ctx, t.ctx)
 	defer done()
@@ -48,7 +48,7 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 		return s.workFailed(ctx, t, w, transport.Result{Err: err})
 	}
 	res := w.send(ctx)
-	s.noteUnansweredWork(t, res)
+	s.recordWorkInDoubt(t, res)
 	if res.Err != nil {
 		return s.workFailed(ctx, t, w, res)
 	}
@@ -61,15 +61,15 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	return nil
 }
 
-// workFailed decides what failed work leaves behind: a Commit that is refused until the call
-// is repeated, or a transaction that can only be aborted.
+// workFailed handles failed work: either Commit is rejected until the call is retried, or
+// the transaction becomes abortable.
 func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res transport.Result) error {
 	who := s.ownerAfter(ctx, t, res.Err)
 	if w.explain != nil {
 		res.Err = w.explain(res)
 	}
 	s.mu.Lock()
-	defer s.unlockAndTell()
+	defer s.unlockAndNotify()
 	if t.stage == stageEnded || s.txn != t || s.state != StateInTransaction && who != ownerOther {
 		e := s.stateErrorLocked(w.op)
 		e.MaybeSent = res.NoResponse
@@ -89,17 +89,17 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 	return e
 }
 
-// noteRegistered notes the node by which the coordinator has heard of t.
-func (s *Session) noteRegistered(t *transaction, res transport.Result) {
+// recordRegistered records that t is registered with the coordinator, and on which node.
+func (s *Session) recordRegistered(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t.registered, t.registrar = true, res.Node
 }
 
-// noteUnansweredWork notes a request that may still arrive: below transaction.version 2 a late
-// copy would become part of the next transaction.
-func (s *Session) noteUnansweredWork(t *transaction, res transport.Result) {
+// recordWorkInDoubt records a request that may still arrive: before TV2
+// a late copy would become part of the next transaction.
+func (s *Session) recordWorkInDoubt(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.unansweredWork = t.unansweredWork || res.NoResponse
+	t.workInDoubt = t.workInDoubt || res.NoResponse
 }

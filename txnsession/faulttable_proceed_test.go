@@ -15,24 +15,24 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// goOn makes the calls that the state allows, until there is a session that is ready, and
-// asserts that they succeed. It asserts too that the other calls are refused and send nothing.
-func (c *cell) goOn(ctx context.Context, err error, want want) *txnsession.Session {
-	if c.sc.goOn != nil {
-		c.sc.goOn(c, ctx)
+// proceed makes the calls that the state allows, until there is a session that is ready, and
+// asserts that they succeed. It asserts too that the other calls are rejected and send nothing.
+func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Session {
+	if c.sc.proceed != nil {
+		c.sc.proceed(c, ctx)
 	}
 	s := c.s
 	for range 8 {
 		switch s.State() {
 		case txnsession.StateUninitialized:
-			c.refuses(s, "Begin", "Commit", "Abort", "SendOffsets", "Prepare")
+			c.rejects(s, "Begin", "Commit", "Abort", "SendOffsets", "Prepare")
 			require.NoError(c, s.Initialize(ctx))
 			c.ended(false)
 			c.mustInit = false
 		case txnsession.StateInTransaction:
 			if err != nil {
 				if c.sc.blocks {
-					c.refuses(s, "Commit", "Prepare")
+					c.rejects(s, "Commit", "Prepare")
 				}
 				err = c.sc.call(c, ctx)
 				require.NoError(c, err, "the same call again")
@@ -40,7 +40,7 @@ func (c *cell) goOn(ctx context.Context, err error, want want) *txnsession.Sessi
 			}
 			require.NoError(c, c.commit(ctx, s))
 		case txnsession.StatePrepared:
-			c.refuses(s, "Initialize", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Initialize", "Begin", "SendOffsets", "Prepare")
 			if err != nil && !errors.Is(err, txnsession.ErrOutcomeLost) {
 				err = c.sc.call(c, ctx)
 				require.NoError(c, err, "the same call again")
@@ -48,21 +48,21 @@ func (c *cell) goOn(ctx context.Context, err error, want want) *txnsession.Sessi
 			}
 			c.endPrepared(ctx, s)
 		case txnsession.StateCommitting:
-			c.refuses(s, "Abort", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Abort", "Begin", "SendOffsets", "Prepare")
 			require.NoError(c, c.commit(ctx, s), "an unresolved commit, called again")
 		case txnsession.StateAborting:
-			c.refuses(s, "Commit", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Commit", "Begin", "SendOffsets", "Prepare")
 			require.NoError(c, c.abort(ctx, s), "an unresolved abort, called again")
 		case txnsession.StateAbortableError:
-			c.refuses(s, "Commit", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Commit", "Begin", "SendOffsets", "Prepare")
 			require.NoError(c, c.abort(ctx, s))
 			c.mustInit = true
 		case txnsession.StateReady:
 			return s
 		case txnsession.StateFatalError, txnsession.StateClosed:
-			c.refuses(s, "Initialize", "Begin", "SendOffsets", "Prepare", "Commit", "Abort")
+			c.rejects(s, "Initialize", "Begin", "SendOffsets", "Prepare", "Commit", "Abort")
 			_, err := s.Outcome(ctx)
-			require.NoError(c, err, "a question is always allowed")
+			require.NoError(c, err, "a query is always allowed")
 			if c.owner != nil && s != c.owner {
 				s = c.owner
 				c.endPrepared(ctx, s)
@@ -95,8 +95,8 @@ func (c *cell) endPrepared(ctx context.Context, s *txnsession.Session) {
 // after runs one more transaction, during which late copies of requests arrive.
 func (c *cell) after(ctx context.Context, s *txnsession.Session) {
 	require.NoError(c, s.Begin(ctx))
-	if c.mustInit || c.b.rules >= 2 {
-		require.NotEqual(c, c.identity, identityOf(s), "the epoch has moved")
+	if c.mustInit || c.b.txnVersion >= 2 {
+		require.NotEqual(c, c.identity, identityOf(s), "the epoch was bumped")
 	}
 	w := c.writer(s)
 	err := w.hold(ctx, "after")
@@ -111,9 +111,9 @@ func (c *cell) after(ctx context.Context, s *txnsession.Session) {
 		c.fencedByLateCopy(ctx, s)
 		return
 	}
-	if errors.Is(err, kerr.OutOfOrderSequenceNumber) && c.sc.key == kmsg.Produce && c.f.twice && c.b.rules < 2 {
-		// While Kafka asks the coordinator about the copy (KIP-890's verification)
-		// it takes the copy's sequence number for the first of the partition.
+	if errors.Is(err, kerr.OutOfOrderSequenceNumber) && c.sc.key == kmsg.Produce && c.f.twice && c.b.txnVersion < 2 {
+		// While Kafka queries the coordinator about the copy (KIP-890's verification) it
+		// takes the copy's sequence number for the first of the partition.
 		c.f.twice = false
 		require.NoError(c, c.abort(ctx, s))
 		c.after(ctx, s)
@@ -133,18 +133,19 @@ func (c *cell) fencedByLateCopy(ctx context.Context, s *txnsession.Session) {
 		require.Equal(c, txnsession.StateAbortableError, s.State())
 		err := s.Abort(ctx)
 		if err != nil && !txnsession.IsFenced(err) {
-			// kfake increments the epoch, as it does when it aborts by itself.
+			// kfake increments the epoch, as it does when the coordinator aborts a
+			// transaction.
 			require.True(c, txnsession.IsNotCommitted(err), "%v", err)
 			err = s.Initialize(ctx)
 		}
-		if err == nil { // the copy has only aborted the transaction: the session still has the id
+		if err == nil { // the copy has only aborted the transaction: the session still has the ID
 			c.f.late, c.f.twice = false, false
 			c.after(ctx, s)
 			return
 		}
 		require.True(c, txnsession.IsFenced(err) && txnsession.IsNotCommitted(err), "%v", err)
 	}
-	c.refuses(s, "Initialize", "Begin", "Commit", "Abort")
+	c.rejects(s, "Initialize", "Begin", "Commit", "Abort")
 	next := c.session(c.id)
 	require.NoError(c, next.Initialize(ctx))
 	require.NoError(c, next.Begin(ctx))
@@ -154,7 +155,7 @@ func (c *cell) fencedByLateCopy(ctx context.Context, s *txnsession.Session) {
 }
 
 func identityOf(s *txnsession.Session) string {
-	return fmt.Sprintf("producer id %d, epoch %d", s.ProducerID(), s.ProducerEpoch())
+	return fmt.Sprintf("producer ID %d, epoch %d", s.ProducerID(), s.ProducerEpoch())
 }
 
 // releaseLate delivers the copies that CutLate holds and waits for the broker
@@ -171,8 +172,8 @@ func (c *cell) releaseLate(ctx context.Context) {
 	}))
 }
 
-// refuses asserts that the calls are refused and send nothing.
-func (c *cell) refuses(s *txnsession.Session, calls ...string) {
+// rejects asserts that the calls are rejected and send nothing.
+func (c *cell) rejects(s *txnsession.Session, calls ...string) {
 	c.Helper()
 	ctx := tableContext(c.T)
 	for _, name := range calls {
@@ -250,9 +251,9 @@ func (c *cell) ended(commit bool) {
 	c.pending, c.offsets = "", false
 }
 
-// abortCutFlush aborts after a Commit whose context has ended during the flush. Under old rules
-// an unanswered Produce can arrive after the marker, so the next transaction needs another
-// epoch.
+// abortCutFlush aborts after a Commit whose context was canceled during the flush. Before TV2
+// a Produce without a response can arrive after the marker, so the next transaction needs
+// another epoch.
 func abortCutFlush(c *cell, ctx context.Context) {
 	require.NoError(c, c.abort(ctx, c.s))
 	c.mustInit = c.f.left && c.f.end == endAtRetry
