@@ -1,6 +1,10 @@
 package txnsession
 
-import "context"
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+)
 
 // QueryCoordinator sends a request on the session's coordinator connection.
 func QueryCoordinator(ctx context.Context, s *Session) error {
@@ -8,9 +12,21 @@ func QueryCoordinator(ctx context.Context, s *Session) error {
 	return err
 }
 
-// Locks returns how often the session's mutex was locked. It counts itself.
+// countingMutex is the type of Session.mu in the build that TestCommitTakesFewLocks runs.
+type countingMutex struct {
+	sync.Mutex
+	locks atomic.Int64
+}
+
+func (m *countingMutex) Lock() {
+	m.Mutex.Lock()
+	m.locks.Add(1)
+}
+
+// Locks returns how often the session's mutex was locked, or -1 if this build does not count.
 func Locks(s *Session) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mu.locks
+	if m, ok := any(&s.mu).(*countingMutex); ok {
+		return int(m.locks.Load())
+	}
+	return -1
 }

@@ -53,7 +53,7 @@ type Session struct {
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
-	mu    countedMutex
+	mu    sync.Mutex
 	state State
 	err   error // why state is an error state, or a commit or abort unresolved
 
@@ -299,19 +299,6 @@ func joinContext(ctx, other context.Context) (context.Context, func()) {
 		stop()
 		cancel(nil)
 	}
-}
-
-// countedMutex counts how often it was locked: who produces in a session waits for each lock
-// that a commit takes (TestLocksOfACommit).
-type countedMutex struct {
-	sync.Mutex
-	locks int
-}
-
-// Lock locks the mutex.
-func (m *countedMutex) Lock() {
-	m.Mutex.Lock()
-	m.locks++
 }
 
 func (s *Session) notify(c StateChange) {

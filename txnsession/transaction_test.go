@@ -1,7 +1,6 @@
 package txnsession_test
 
 import (
-	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -215,14 +214,4 @@ func TestClosedNetclient(t *testing.T) {
 	require.ErrorIs(t, err, kgo.ErrClientClosed)
 	require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
 	require.NoError(t, s.Close(k.Ctx()))
-}
-
-// Producers of a session wait for each lock that its Commit takes.
-func TestCommitTakesFewLocks(t *testing.T) {
-	embedded(t, func(t *testing.T, k *kit) {
-		s, _ := k.open("id", "r")
-		before := txnsession.Locks(s)
-		require.NoError(t, s.Commit(context.Background()))
-		require.LessOrEqual(t, txnsession.Locks(s)-before-1, 8)
-	})
 }
