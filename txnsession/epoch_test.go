@@ -127,17 +127,17 @@ func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
 
 			committed, _ := k.open("committed", "committed")
 			lost := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-			reject := k.inject(kmsg.EndTxn, faultnet.Refuse, forever, 0)
-			require.True(t, txnsession.IsOutcomeUnknown(committed.Commit(k.until(reject, 1))))
+			unreachable := k.inject(kmsg.EndTxn, faultnet.Refuse, forever, 0)
+			require.True(t, txnsession.IsOutcomeUnknown(committed.Commit(k.until(unreachable, 1))))
 			require.Equal(t, 1, lost.Hits())
-			reject.Remove()
+			unreachable.Remove()
 
 			noResponse := k.ready("no response")
 			lost = k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
-			reject = k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)
-			require.Error(t, noResponse.Initialize(k.until(reject, 1)))
+			unreachable = k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)
+			require.Error(t, noResponse.Initialize(k.until(unreachable, 1)))
 			require.Equal(t, 1, lost.Hits())
-			reject.Remove()
+			unreachable.Remove()
 
 			require.NoError(t, k.Kafka.Restart(k.Ctx(), 1))
 			k.raw = k.kgo() // an old connection loses what it sends next

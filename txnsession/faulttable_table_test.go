@@ -371,7 +371,7 @@ func startRejected(f fault) want {
 // leaderGone: the request is not retried, so there is no event after which to cancel the
 // call.
 func leaderGone(f fault) bool {
-	return f.name == "rejected" || f.end != endNever && f.row != nil && f.row.Class == transport.ClassRefresh
+	return f.name == "refused" || f.end != endNever && f.row != nil && f.row.Class == transport.ClassRefresh
 }
 
 // flushRejected: what a participant reports, by the rows of Produce.

@@ -83,7 +83,7 @@ func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
 			"response lost":   {Action: faultnet.CutAfter},
 			"cannot be known": {Action: faultnet.AnswerAfter, Code: kerr.UnknownServerError.Code},
 			"busy":            {Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code},
-			"rejected":        {Action: faultnet.Refuse},
+			"refused":         {Action: faultnet.Refuse},
 			"two calls":       {},
 		} {
 			t.Run(name, func(t *testing.T) {
