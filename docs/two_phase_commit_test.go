@@ -204,8 +204,6 @@ func withShop(t *testing.T, test func(*testing.T, *shop)) {
 				require.NoError(t, recoverBoth(t.Context(), s.db, s.session))
 				require.NoError(t, s.order(t.Context(), "first"))
 				s.requireBoth("first")
-				// Before TV2, the start time identifies a transaction, and the bubble's clock has not moved.
-				<-time.After(time.Millisecond)
 				test(t, s)
 			}, txntest.TransactionVersion(version))
 		})

@@ -109,7 +109,11 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 	if st.State == "Ongoing" {
 		st.State = "" // it says nothing about the prepared one
 	}
-	found := finding{Outcome: before.outcome(st)}
+	out, err := s.confirmByMarker(ctx, t, before.outcome(st))
+	if err != nil {
+		return &reply{err: err}
+	}
+	found := finding{Outcome: out}
 	if found.Verdict == Unknown {
 		if marked, err := s.findMarker(ctx, t); err == nil {
 			found.Outcome = marked

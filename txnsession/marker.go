@@ -80,6 +80,28 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 	}
 }
 
+// confirmByMarker checks the outcome that the coordinator reported for a resumed pre-TV2
+// transaction. If the writer committed it, began the next one within the same millisecond and
+// aborted that, the coordinator reports an abort with a matching epoch and start time. The
+// coordinator's outcome stands if the marker cannot be read, or is not written yet, in which
+// case there is no later transaction. It fails only if ctx or the client interrupts the search.
+func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
+	ended := reported.Verdict == Committed || reported.Verdict == Aborted
+	if !ended || !s.kind.Resumed || t.tv2() {
+		return reported, nil
+	}
+	marked, err := s.findMarker(ctx, t)
+	switch {
+	case err == nil && marked.Verdict != reported.Verdict:
+		return marked, nil
+	case err != nil && ctx.Err() != nil:
+		return Outcome{}, fmt.Errorf("looking for the transaction's marker: %w", context.Cause(ctx))
+	case errors.Is(err, kgo.ErrClientClosed):
+		return Outcome{}, err
+	}
+	return reported, nil
+}
+
 // fetchMarkers fetches once from the witness's partition, and returns the next offset.
 func (s *Session) fetchMarkers(ctx context.Context, w Witness, offset int64) (kgo.FetchPartition, int64, error) {
 	var none kgo.FetchPartition

@@ -126,7 +126,9 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	view.registered = registered
 	switch {
 	case err == nil:
-		found.Outcome = view.outcome(st)
+		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(st)); err != nil {
+			return found, err
+		}
 		if found.Verdict == Aborted {
 			// It was not committed, so a single epoch bump came from the coordinator, not
 			// from another owner.
