@@ -24,9 +24,6 @@ import (
 // one is committed at the second one's epoch. No session may take that response as the
 // outcome of its second transaction, or report that it was fenced.
 func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
-	if testing.Short() {
-		t.Skip("half a minute: go test -run TestFrozenCoordinatorIsNotBelieved ./e2e")
-	}
 	const frozen, other, sessions = 1, 2, 20
 	c := kafkatest.Own(t, kafkatest.ThreeNodes())
 	k := &kit{testkit.On(t, c, 1)}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/e2e/torture"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -15,15 +16,12 @@ import (
 //
 //	go run ./e2e/cmd/torture -duration 10m
 func TestTorture(t *testing.T) {
-	if testing.Short() {
-		t.Skip("two minutes: go test -run TestTorture ./e2e, or longer: go run ./e2e/cmd/torture -duration 10m")
-	}
 	tv0 := kafkatest.ThreeNodes()
 	tv0.TransactionVersion = 0
 	for name, spec := range map[string]kafkatest.Spec{"TV2": kafkatest.ThreeNodes(), "TV0": tv0} {
 		t.Run(name, func(t *testing.T) {
 			report, err := torture.Run(t.Context(), kafkatest.Own(t, spec), torture.Config{
-				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 2 * time.Second, Log: t.Logf,
+				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 2 * time.Second, Seed: testkit.Seed(t), Log: t.Logf,
 			})
 			t.Log(report)
 			require.NoError(t, err)

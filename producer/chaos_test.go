@@ -30,7 +30,7 @@ func TestChaos(t *testing.T) {
 	}
 	for seed := range n {
 		for _, b := range testkit.Backends {
-			t.Run(fmt.Sprintf("%s seed %d", b.Name, seed), func(t *testing.T) { chaos(t, uint64(seed+1), b) })
+			t.Run(fmt.Sprintf("%s seed %d", b.Name, seed+1), func(t *testing.T) { chaos(t, uint64(seed+1), b) })
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/wire"
 	"github.com/ktxn/ktxn/netclient"
@@ -58,6 +59,7 @@ type worker struct {
 	ledger *ledger
 	dies   <-chan moment
 	cuts   *cuts
+	rng    *rand.Rand
 	last   *attempt // whose end is not known
 }
 
@@ -165,7 +167,7 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, p *produce
 // die takes the worker off the network in mid-transaction: as a process that is
 // killed, or as a machine whose power fails.
 func (w *worker) die(at moment) error {
-	if rand.IntN(2) == 0 {
+	if w.rng.IntN(2) == 0 {
 		w.nw.DownAll()
 	} else {
 		w.nw.BlackholeAll()
@@ -195,7 +197,7 @@ func TestExactlyOnce(t *testing.T) {
 	eachMode(t, func(k *kit, mode txntest.LockMode) {
 		k.config("share.delivery.count.limit", "10000")
 		k.config("share.record.lock.duration.ms", "3000")
-		x := &torture{kit: k, out: out, held: mode == txntest.LocksHeld, ledger: newLedger(), rng: rand.New(rand.NewPCG(1, 2))}
+		x := &torture{kit: k, out: out, held: mode == txntest.LocksHeld, ledger: newLedger(), rng: testkit.Rand(k)}
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		var workers sync.WaitGroup
@@ -226,7 +228,7 @@ func TestExactlyOnce(t *testing.T) {
 
 // slot has a worker, and when that has ended another.
 func (x *torture) slot(ctx context.Context, i int) {
-	w := &worker{kit: x.kit, out: x.out, nw: x.nets[i], ledger: x.ledger, dies: x.dies[i], cuts: &cuts{ledger: x.ledger}}
+	w := &worker{kit: x.kit, rng: x.rng, out: x.out, nw: x.nets[i], ledger: x.ledger, dies: x.dies[i], cuts: &cuts{ledger: x.ledger}}
 	for life := 0; ctx.Err() == nil; life++ {
 		err := w.live(ctx, fmt.Sprintf("%s-%d", x.group, i))
 		x.nets[i].UpAll()

@@ -2,7 +2,6 @@ package txntest_test
 
 import (
 	"context"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"sync"
@@ -13,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -172,6 +172,7 @@ func breakThings(ctx context.Context, t *testing.T, c *txntest.Cluster) {
 		kmsg.Produce, kmsg.Fetch, kmsg.EndTxn, kmsg.InitProducerID, kmsg.TxnOffsetCommit, kmsg.AddOffsetsToTxn,
 		kmsg.FindCoordinator, kmsg.Heartbeat, kmsg.ShareFetch, kmsg.ShareAcknowledge, kmsg.Metadata, kmsg.ApiVersions,
 	}
+	rng := testkit.Rand(t)
 	var injected []*txntest.Injection
 	for i := 0; ; i++ {
 		select {
@@ -189,15 +190,15 @@ func breakThings(ctx context.Context, t *testing.T, c *txntest.Cluster) {
 		case <-time.After(15 * time.Millisecond):
 		}
 		f := txntest.Fault{
-			Key: int16(keys[rand.IntN(len(keys))]), Node: int32(rand.IntN(4) - 1),
-			Action: []txntest.Action{txntest.Refuse, txntest.CutBefore, txntest.CutAfter, txntest.Delay, txntest.Duplicate}[rand.IntN(5)],
+			Key: int16(keys[rng.IntN(len(keys))]), Node: int32(rng.IntN(4) - 1),
+			Action: []txntest.Action{txntest.Refuse, txntest.CutBefore, txntest.CutAfter, txntest.Delay, txntest.Duplicate}[rng.IntN(5)],
 			Delay:  20 * time.Millisecond,
 		}
 		if f.Action == txntest.Duplicate && f.Key != int16(kmsg.Produce) && f.Key != int16(kmsg.EndTxn) {
 			f.Action = txntest.CutAfter // a broker sees a request twice only if the client may send it twice
 		}
 		inj := c.Inject(f)
-		node, partition := int32(rand.IntN(3)), int32(rand.IntN(4))
+		node, partition := int32(rng.IntN(3)), int32(rng.IntN(4))
 		switch i % 20 {
 		case 5:
 			_ = c.MoveLeader([]string{"in", "out"}[i%2], partition, node)

@@ -87,9 +87,6 @@ var backends = []struct {
 
 func onKafka(t *testing.T, spec kafkatest.Spec) *raw {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("a real Kafka: go test ./txntest -run " + t.Name())
-	}
 	k := kafkatest.Shared(t, spec)
 	name := fmt.Sprintf("txntest-%d-%d", time.Now().UnixNano(), unique.Add(1))
 	createTopic(t, k.Opts(), name)

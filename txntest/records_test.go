@@ -24,9 +24,6 @@ func TestTopicRules(t *testing.T) {
 		"embedded": func(t *testing.T) []kgo.Opt { t.Helper(); return txntest.NewCluster(t, txntest.NumBrokers(1)).Opts() },
 		"Kafka": func(t *testing.T) []kgo.Opt {
 			t.Helper()
-			if testing.Short() {
-				t.Skip("a real Kafka: go test ./txntest -run TestTopicRules")
-			}
 			return kafkatest.Shared(t, kafkatest.Latest()).Opts()
 		},
 	} {

@@ -45,9 +45,6 @@ var shareBackends = []struct {
 	}},
 	{"Kafka 4.4.0", func(t *testing.T) *shareBackend {
 		t.Helper()
-		if testing.Short() {
-			t.Skip("a real Kafka: go test ./txntest -run " + t.Name())
-		}
 		spec := kafkatest.Latest()
 		spec.Overrides = "group.share.min.record.lock.duration.ms=1000"
 		k := kafkatest.Shared(t, spec)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"strconv"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -73,6 +73,7 @@ func manyDeliveries() txntest.Opt {
 // record is lost, a rejected one is not redelivered, and an aborted one is never seen.
 func TestKgoShareGroup(t *testing.T) {
 	const records, partitions = 3000, 6
+	rng := testkit.Rand(t)
 	c := txntest.NewCluster(t, txntest.SeedTopics(partitions, "t"), fastHeartbeats(), shortSessions(), manyDeliveries())
 	groupConfigs(t, c.Opts(), "g", map[string]string{
 		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed",
@@ -124,7 +125,7 @@ func TestKgoShareGroup(t *testing.T) {
 			cl.PollRecords(ctx, 50).EachRecord(func(r *kgo.Record) {
 				value := string(r.Value)
 				status := kgo.AckAccept
-				switch rand.IntN(10) {
+				switch rng.IntN(10) {
 				case 0:
 					status = kgo.AckRelease
 				case 1:

@@ -13,15 +13,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txntest"
 )
 
 // worker copies records of a share group in transactions.
 type worker struct {
-	s *sharer
-	r *raw
-	o owner
-	v int16
+	rng *rand.Rand
+	s   *sharer
+	r   *raw
+	o   owner
+	v   int16
 	// sequence counts what the identity has produced.
 	sequence int32
 }
@@ -30,7 +32,7 @@ type worker struct {
 func (w *worker) step(t *testing.T) {
 	t.Helper()
 	resp := w.s.tryFetch(w.s.next, func(req *kmsg.ShareFetchRequest) {
-		req.MaxRecords, req.ShareAcquireMode, req.MaxWaitMillis = int32(1+rand.IntN(20)), 1, 50
+		req.MaxRecords, req.ShareAcquireMode, req.MaxWaitMillis = int32(1+w.rng.IntN(20)), 1, 50
 	})
 	if resp.ErrorCode == sessionNotFound {
 		w.s.next = 0
@@ -42,7 +44,7 @@ func (w *worker) step(t *testing.T) {
 	if len(all) == 0 {
 		return
 	}
-	if rand.IntN(10) == 0 {
+	if w.rng.IntN(10) == 0 {
 		w.drop() // while holding records, so staging will fail
 	}
 	var topics []kmsg.ShareAcknowledgeRequestTopic
@@ -58,12 +60,12 @@ func (w *worker) step(t *testing.T) {
 	topics = merged(topics)
 	code := codes(w.s.stage(w.r, w.o, topics...))
 	commit := code == "0: [0]" || code == "0: [0 0]"
-	if commit && rand.IntN(4) == 0 {
+	if commit && w.rng.IntN(4) == 0 {
 		again := codes(w.s.stage(w.r, w.o, topics...))
 		require.Contains(t, []string{code, topLevelError(kerr.ProducerFenced)}, again, "a duplicate")
 		commit = again == code // else the transaction has timed out
 	}
-	switch rand.IntN(10) {
+	switch w.rng.IntN(10) {
 	case 0:
 		commit = false
 	case 1:
@@ -134,6 +136,7 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 	for _, version := range []int16{0, 2} {
 		t.Run(fmt.Sprintf("transaction.version %d", version), func(t *testing.T) {
 			const records, workers = 1000, 4
+			rng := testkit.Rand(t)
 			c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(2, "t"), txntest.SeedTopics(1, "out"),
 				txntest.KIP1289(txntest.LocksHeld), txntest.TransactionVersion(version), fastHeartbeats(), manyDeliveries())
 			groupConfigs(t, c.Opts(), "g", map[string]string{"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "30000"})
@@ -144,7 +147,7 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 			var wg sync.WaitGroup
 			team := make([]*worker, workers)
 			for i := range team {
-				w := &worker{s: shareOn(t, c.Opts(), 0, "g", "t"), r: rawOn(t, c.Opts(), 0, fmt.Sprint("w", i), "out"), v: 5}
+				w := &worker{rng: rng, s: shareOn(t, c.Opts(), 0, "g", "t"), r: rawOn(t, c.Opts(), 0, fmt.Sprint("w", i), "out"), v: 5}
 				if version < 2 {
 					w.v = 4
 				}
@@ -187,13 +190,13 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 			}
 			wg.Go(func() { // locks and transactions run out, as often on a slow machine
 				for all.Err() == nil {
-					for range rand.IntN(workers) {
+					for range rng.IntN(workers) {
 						select {
 						case <-stepped:
 						case <-all.Done():
 						}
 					}
-					c.Advance(time.Duration(rand.IntN(31)) * time.Second)
+					c.Advance(time.Duration(rng.IntN(31)) * time.Second)
 				}
 			})
 			copies := func() []string {

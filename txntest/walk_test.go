@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 // walker sends requests for a transactional ID, with the identity of its owner or of a
@@ -130,7 +132,7 @@ func (w *walker) step(rnd *rand.Rand) string {
 // Random requests in random order get the same responses from txntest and Kafka.
 func TestTransactionsAgainstKafka(t *testing.T) {
 	const walks, steps = 40, 14
-	seed := rand.Uint64()
+	seed := testkit.Seed(t)
 	for i, endTxnVersion := range map[int]int16{0: 5, 1: 4} {
 		t.Run(backends[i].name, func(t *testing.T) {
 			kafka, embedded := backends[i+2].raw(t), backends[i].raw(t)

@@ -1,13 +1,13 @@
 package once_test
 
 import (
-	"runtime"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/e2e/once"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -28,10 +28,7 @@ func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T
 
 // prove does a run of a minute on one node.
 func prove(t *testing.T, version string, cfg once.Config) {
-	if testing.Short() || runtime.GOOS == "windows" {
-		t.Skip("needs SIGSTOP and a minute: go test ./e2e/once, or longer: go run ./e2e/cmd/once")
-	}
-	cfg.Duration, cfg.Log = time.Minute, t.Logf
+	cfg.Duration, cfg.Seed, cfg.Log = time.Minute, testkit.Seed(t), t.Logf
 	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(version, 1)), cfg)
 	t.Log(report)
 	require.NoError(t, err)

@@ -358,6 +358,7 @@ func TestEndedTransactionsAreGarbage(t *testing.T) {
 func TestPromisesRunOnce(t *testing.T) {
 	for seed := range uint64(40) {
 		synctest.Test(t, func(t *testing.T) {
+			t.Log("seed", seed)
 			rng, faults := newRand(seed), newRand(seed+1000)
 			r := newRig(t, smallBatches)
 			r.brokers.delay = time.Millisecond
