@@ -75,10 +75,6 @@ func TestSequencesContinueBeforeTV2(t *testing.T) {
 // old epoch, which the brokers check, and no record is in the wrong transaction.
 func TestConcurrentProduceAcrossTransactions(t *testing.T) {
 	r := newRig(t)
-	rounds := 1000
-	if testing.Short() {
-		rounds = 100
-	}
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
 	var accepted atomic.Int64
@@ -103,9 +99,12 @@ func TestConcurrentProduceAcrossTransactions(t *testing.T) {
 			}
 		})
 	}
-	for round := range rounds {
+	// On a busy machine the producers may not be scheduled during the first rounds.
+	rounds := 0
+	for ; rounds < 1000 || accepted.Load() == 0; rounds++ {
+		require.Less(t, rounds, 1_000_000, "no concurrent record was accepted")
 		tx := r.begin()
-		p := r.produce(int32(round%3), "x")
+		p := r.produce(int32(rounds%3), "x")
 		r.commit()
 		p.require(1, nil)
 		require.Equal(t, tx.epoch, p.records[0].ProducerEpoch)
@@ -113,7 +112,6 @@ func TestConcurrentProduceAcrossTransactions(t *testing.T) {
 	close(stop)
 	wg.Wait()
 	require.NoError(t, r.src.Flush(bg))
-	require.Positive(t, accepted.Load())
 	written := len(r.brokers.values("t", 0)) + len(r.brokers.values("t", 1)) + len(r.brokers.values("t", 2))
 	require.EqualValues(t, accepted.Load()+int64(rounds), written)
 }
