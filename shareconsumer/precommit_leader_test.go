@@ -162,7 +162,7 @@ func (k *kit) unassigned(c *shareconsumer.Consumer) *faultnet.Injection {
 	})
 	join := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.ShareGroupHeartbeat), Node: faultnet.Any, Action: faultnet.Delay, Match: beat(true)})
 	c.Subscribe(k.Topic)
-	require.NoError(k, join.WaitHits(k.Ctx(), 1))
+	require.NoError(k, join.WaitApplied(k.Ctx()))
 	return join
 }
 

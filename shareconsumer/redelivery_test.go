@@ -58,7 +58,7 @@ func TestMarkedWhenDeliveredAgain(t *testing.T) {
 	k.emb.Advance(time.Minute)
 	held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
 	got := k.polling(k.Ctx(), c, 3)
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
+	require.NoError(t, held.WaitApplied(k.Ctx()))
 	c.MarkAcks(kgo.AckReject, recs[1:]...)
 	held.Release()
 	again := (<-got).Records
@@ -88,7 +88,7 @@ func TestMarkedAfterDeliveredAgain(t *testing.T) {
 	k.emb.Advance(time.Minute)
 	held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
 	got := k.polling(k.Ctx(), c, 2)
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
+	require.NoError(t, held.WaitApplied(k.Ctx()))
 	c.MarkAcks(kgo.AckReject, first...)
 	held.Release()
 	second := (<-got).Records

@@ -215,7 +215,7 @@ func TestInterruptedAcknowledgementBlocksCommit(t *testing.T) {
 		held := k.Net.Inject(faultnet.Fault{Key: wire.TxnShareAcknowledgeKey, Node: faultnet.Any, Action: faultnet.Delay})
 		ctx, cancel := context.WithCancel(k.Ctx())
 		go func() {
-			_ = held.WaitHits(ctx, 1)
+			_ = held.WaitApplied(ctx)
 			cancel()
 		}()
 		err := c.AcknowledgeTransactionally(ctx, s, shareconsumer.Accept(recs...)...)

@@ -18,7 +18,7 @@ func TestCloseBesideACommitThatWasSent(t *testing.T) {
 	held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)
 	committed := make(chan error, 1)
 	go func() { committed <- s.Commit(context.Background()) }()
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
+	require.NoError(t, held.WaitApplied(k.Ctx()))
 	_ = s.Close(ended())
 	held.Release()
 	if err := <-committed; err != nil { // else the response was quicker than the end of the wait

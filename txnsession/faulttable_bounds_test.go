@@ -29,7 +29,7 @@ func TestEachSendOffsetsThatWasCutShortBlocksCommit(t *testing.T) {
 			held := c.net.Inject(faultnet.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Action: faultnet.Delay})
 			cut, cancel := context.WithCancel(ctx)
 			go func() {
-				_ = held.WaitHits(cut, 1)
+				_ = held.WaitApplied(cut)
 				cancel()
 			}()
 			require.ErrorIs(t, send(cut, group), context.Canceled)
@@ -80,7 +80,7 @@ func TestLaterOffsetsRepeatThoseThatWereCutShort(t *testing.T) {
 		held := c.net.Inject(faultnet.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Action: faultnet.Delay})
 		cut, cancel := context.WithCancel(ctx)
 		go func() {
-			_ = held.WaitHits(cut, 1)
+			_ = held.WaitApplied(cut)
 			cancel()
 		}()
 		require.ErrorIs(t, send(cut, map[int32]int64{0: 5, 1: 5}), context.Canceled)

@@ -177,7 +177,7 @@ func TestOutcomeWhileTheFirstWorkArrives(t *testing.T) {
 		out, _ := s.Outcome(k.Ctx())
 		outcome <- out
 	}()
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
+	require.NoError(t, held.WaitApplied(k.Ctx()))
 	txn.Advance(topic, [16]byte{}, 0, 1) // the work has reached the coordinator
 	held.Release()
 	require.Equal(t, txnsession.Unknown, (<-outcome).Verdict)

@@ -113,7 +113,7 @@ func TestRefreshTopics(t *testing.T) {
 	// The response to a request that is already in flight must not end a later refresh.
 	held := e.fault(metadata, faultnet.Delay)
 	first := e.c.RefreshTopics("t")
-	require.NoError(t, held.WaitHits(within(t), 1))
+	require.NoError(t, held.WaitApplied(within(t)))
 	leader = (leader + 1) % 3
 	require.NoError(t, e.cluster.MoveTopicPartition("t", 0, leader))
 	second := e.c.RefreshTopics("t")

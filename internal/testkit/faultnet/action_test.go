@@ -130,10 +130,8 @@ func TestDelayHoldsTheResponseUntilRelease(t *testing.T) {
 	inj := w.net.Inject(onInit(faultnet.Delay))
 
 	response := w.epochLater()
-	require.NoError(t, inj.WaitHits(w.ctx, 1))
-	// Another client sees the effect while the response is held.
-	require.Eventually(t, func() bool { return w.seen[initKey].Load() == 2 }, longTime, time.Millisecond,
-		"the broker never saw the delayed request")
+	require.NoError(t, inj.WaitApplied(w.ctx))
+	require.EqualValues(t, 2, w.seen[initKey].Load())
 	require.Empty(t, response)
 	require.False(t, w.last(initKey).Responded)
 

@@ -132,6 +132,7 @@ type Injection struct {
 	// Guarded by owner.mu.
 	skipped int
 	hits    int
+	applied bool
 	gone    bool           // no longer matches: removed, or Times is reached
 	release chan struct{}  // closed by Release, then replaced
 	refuse  map[string]int // number of upcoming dials to refuse, by address
@@ -162,11 +163,25 @@ func (i *Injection) Hits() int {
 	return i.hits
 }
 
-// WaitHits waits until Hits is at least n. A delaying fault then holds the nth request, but
-// the log may not show that yet; use [Net.Wait] to wait for the log. If ctx is done first,
-// WaitHits returns its cause.
+// WaitHits waits until the fault has matched n requests. The broker may not have received
+// them yet, nor the log show them: see [Injection.WaitApplied] and [Net.Wait]. If ctx is done
+// first, WaitHits returns its cause.
 func (i *Injection) WaitHits(ctx context.Context, n int) error {
 	return i.owner.wait(ctx, func() bool { return i.hits >= n })
+}
+
+// WaitApplied waits until the broker has applied a request that a Delay fault matched. The
+// fault then holds the response.
+func (i *Injection) WaitApplied(ctx context.Context) error {
+	return i.owner.wait(ctx, func() bool { return i.applied })
+}
+
+// markApplied records that the broker has responded to a matched request.
+func (i *Injection) markApplied() {
+	i.owner.mu.Lock()
+	defer i.owner.mu.Unlock()
+	i.applied = true
+	i.owner.changedLocked()
 }
 
 // Release releases everything that the fault currently holds. Later requests are still held.

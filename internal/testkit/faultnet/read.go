@@ -156,6 +156,9 @@ func (c *conn) digest() bool {
 	case !special || c.missing() > 0:
 		return false
 	}
+	if ex.hold != nil {
+		ex.hit.inj.markApplied()
+	}
 	if !c.holdOver(ex) {
 		return true // the connection may have changed meanwhile
 	}
