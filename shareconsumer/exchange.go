@@ -26,7 +26,7 @@ func (c *Consumer) exchange(ctx context.Context, f *flight) {
 		Target:     transport.Node(f.n.id),
 		New:        func() kmsg.Request { return f.req },
 		MinVersion: 1,                                           // version 0 is Kafka 4.0's early access
-		Give:       func(transport.Result) bool { return true }, // never retry: a retry needs a new session epoch
+		StopIf:     func(transport.Result) bool { return true }, // never retry: a retry needs a new session epoch
 	}
 	if f.renews || f.strict {
 		call.MinVersion = 2

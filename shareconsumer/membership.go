@@ -93,7 +93,7 @@ func (c *Consumer) heartbeat(ctx context.Context, epoch int32, topics []string, 
 	res := c.coordinatorLane.Do(ctx, transport.Call{
 		Target:     transport.GroupCoordinator(c.group),
 		MinVersion: 1,
-		Give: func(res transport.Result) bool {
+		StopIf: func(res transport.Result) bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.heartbeatErr = res.Err

@@ -170,7 +170,7 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 	}
 	next, ongoing := readInit(res.Resp)
 	if next.id < 0 || next.epoch < 0 {
-		s.setState(statemachine.GaveUp, nil)
+		s.setState(statemachine.InitFailed, nil)
 		return s.errorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.id, next.epoch))
 	}
 	if settle != nil {
@@ -275,7 +275,7 @@ func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) e
 	if !res.Sent {
 		f = isNeverSent
 	}
-	s.setState(statemachine.GaveUp, nil)
+	s.setState(statemachine.InitFailed, nil)
 	e := s.errorLocked(op, f, res.NoResponse, err)
 	s.err = e
 	return e

@@ -216,7 +216,7 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		c.MaxVersion = 4
 	}
 	began := time.Now()
-	c.Give = func(r transport.Result) bool {
+	c.StopIf = func(r transport.Result) bool {
 		missing := r.Code == kerr.UnknownTopicID.Code || r.Code == kerr.UnknownTopicOrPartition.Code
 		if missing {
 			for topic := range call.offsets {

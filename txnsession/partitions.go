@@ -165,7 +165,7 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 			res := s.lane.Do(ctx, transport.Call{
 				Target:     transport.TxnCoordinator(s.id),
 				MaxVersion: 3, // 4 is for brokers
-				Give: func(r transport.Result) bool {
+				StopIf: func(r transport.Result) bool {
 					return r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
 				},
 				New:  func() kmsg.Request { return s.addPartitionsRequest(t, batch) },

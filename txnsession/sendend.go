@@ -40,7 +40,7 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		call.MaxVersion = 4
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
-		call.Again = func(ctx context.Context, res transport.Result) bool {
+		call.BeforeRetry = func(ctx context.Context, res transport.Result) bool {
 			s.recordEndInDoubt(t, res) // the check below depends on it
 			if s.kind.Resumed {
 				stopped.found = s.checkBeforeEnd(ctx, t, commit)

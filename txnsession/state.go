@@ -62,7 +62,7 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 		if s.err == nil || from != StateAbortableError {
 			s.err = err
 		}
-	case statemachine.Kill, statemachine.Rejected, statemachine.GaveUp:
+	case statemachine.Kill, statemachine.Rejected, statemachine.InitFailed:
 		s.err = err
 	case statemachine.Close:
 	default:

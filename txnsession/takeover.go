@@ -71,7 +71,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		// broker fails every retry with UNKNOWN_SERVER_ERROR.
 		nearEnd := !repeated && send.epoch >= lastEpoch-1
 		if nearEnd {
-			call.Give = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
+			call.StopIf = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
 		}
 		again := lane.Do(ctx, call)
 		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse

@@ -104,7 +104,7 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 			return kerr.UnknownServerError.Code, ""
 		},
 		// Retrying will not make a missing topic appear.
-		Give: func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownTopicOrPartition) },
+		StopIf: func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownTopicOrPartition) },
 	})
 	if res.Err != nil {
 		return nil, res.Err

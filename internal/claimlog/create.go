@@ -40,7 +40,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		return fmt.Errorf("%w: topic %q: %w", ErrConfig, topic, err)
 	}
 	call := transport.Call{
-		Give: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },
+		StopIf: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrCreateTopicsRequest()
 			req.TimeoutMillis = int32(createTimeout / time.Millisecond)
@@ -63,7 +63,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	}
 	res := tc.Lookup().Do(ctx, call)
 	if res.Code == kerr.NotController.Code {
-		call.Target, call.Give = controller(ctx, tc), nil
+		call.Target, call.StopIf = controller(ctx, tc), nil
 		res = tc.Lookup().Do(ctx, call)
 	}
 	existed := errors.Is(res.Err, kerr.TopicAlreadyExists)

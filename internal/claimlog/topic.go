@@ -111,7 +111,7 @@ func (l *Log) atLeader(ctx context.Context, doing string, send func(leader int32
 		}
 		wait.Failed(err, "topic", l.topic)
 		if ended := l.refresh(ctx); ended != nil {
-			return l.explain(doing, fmt.Errorf("%w; the last attempt: %w", ended, err))
+			return l.explain(doing, fmt.Errorf("%w; last attempt: %w", ended, err))
 		}
 	}
 }

@@ -157,7 +157,7 @@ func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
 				}
 				return kerr.UnknownServerError.Code, ""
 			},
-			Give: func(transport.Result) bool { return true }, // the leader may have changed
+			StopIf: func(transport.Result) bool { return true }, // the leader may have changed
 		})
 		if errors.Is(res.Err, kerr.OffsetOutOfRange) { // another member has deleted more
 			return false, nil

@@ -111,7 +111,7 @@ func (s *sending) renewEpoch(ctx context.Context, stale error) bool {
 
 // canceledAfter wraps the cause of ctx and the last error from a leader.
 func canceledAfter(ctx context.Context, last error) error {
-	return fmt.Errorf("%w; the last attempt: %w", context.Cause(ctx), last)
+	return fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), last)
 }
 
 func (s *sending) call(node int32, acks []Ack) transport.Call {

@@ -6,7 +6,7 @@ type Event uint8
 // The events.
 const (
 	Initialize   Event = iota // InitProducerId will be sent next
-	GaveUp                    // Initialize returned without an identity
+	InitFailed                // Initialize returned without an identity
 	Initialized               // the coordinator assigned an identity
 	KeptPrepared              // the coordinator assigned an identity and preserved the prepared transaction (KIP-939)
 	Begin                     // a transaction was opened
@@ -22,7 +22,7 @@ const (
 )
 
 var eventNames = [numEvents]string{
-	"initialize", "gave_up", "initialized", "kept_prepared", "begin", "prepare",
+	"initialize", "init_failed", "initialized", "kept_prepared", "begin", "prepare",
 	"send_commit", "send_abort", "ended", "fail", "rejected", "kill", "close",
 }
 

@@ -16,7 +16,7 @@ var edges = []edge{
 	{Aborting, Initialize, Initializing},
 	{AbortableError, Initialize, Initializing},
 
-	{Initializing, GaveUp, Uninitialized},
+	{Initializing, InitFailed, Uninitialized},
 	{Initializing, Initialized, Ready},
 	{Initializing, KeptPrepared, Prepared},
 

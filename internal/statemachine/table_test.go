@@ -98,7 +98,7 @@ func TestNoAbortFollowsAnUnresolvedCommit(t *testing.T) {
 					rt.Fatalf("%s while %s is unresolved, in %s", e, sent, s)
 				}
 				sent, unresolved = e, true
-			case sm.Ended, sm.Rejected, sm.Initialized, sm.KeptPrepared, sm.Kill, sm.Close, sm.GaveUp:
+			case sm.Ended, sm.Rejected, sm.Initialized, sm.KeptPrepared, sm.Kill, sm.Close, sm.InitFailed:
 				unresolved = false
 			}
 			s = to
@@ -239,7 +239,7 @@ func render() string {
 	}
 	b.WriteString("\n## Events\n\n")
 	b.WriteString(strings.Join([]string{
-		"- `initialize`: InitProducerId will be sent next; `gave_up`: Initialize returned without an identity; `initialized`: the coordinator assigned an identity; `kept_prepared`: it also preserved the prepared transaction (KIP-939)",
+		"- `initialize`: InitProducerId will be sent next; `init_failed`: Initialize returned without an identity; `initialized`: the coordinator assigned an identity; `kept_prepared`: it also preserved the prepared transaction (KIP-939)",
 		"- `begin`, `prepare`: Begin or Prepare succeeded",
 		"- `send_commit`, `send_abort`: the first EndTxn(commit) or EndTxn(abort) was written to a connection; until then the state is unchanged, and an interrupted call is guaranteed to have had no effect",
 		"- `ended`: the EndTxn response, DescribeTransactions or a marker shows how the transaction ended, or there was nothing to commit or abort",

@@ -78,12 +78,12 @@ type Call struct {
 	// Before, if set, is called just before each attempt is sent. An error fails the call
 	// with ClassFatal.
 	Before func(context.Context) error
-	// Give, if set, is called after each failed attempt that would be retried. If it
-	// returns true, retries stop and the call returns the result passed to Give.
-	Give func(Result) bool
-	// Again, if set, is called after the backoff, before each retry. If it returns false,
-	// the call returns the result passed to Again. It may do I/O using the call's context.
-	Again func(context.Context, Result) bool
+	// StopIf, if set, is called after each failed attempt that would be retried. If it
+	// returns true, retries stop and the call returns the result passed to StopIf.
+	StopIf func(Result) bool
+	// BeforeRetry, if set, is called after the backoff, before each retry. If it returns false,
+	// the call returns the result passed to BeforeRetry. It may do I/O using the call's context.
+	BeforeRetry func(context.Context, Result) bool
 }
 
 // Result is the outcome of a call across all its attempts.

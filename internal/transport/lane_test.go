@@ -51,7 +51,7 @@ func TestCoordinatorLanesDoNotWaitForOthers(t *testing.T) {
 		func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() },
 	} {
 		go func() {
-			e.c.Lookup().Do(within(t), transport.Call{Target: transport.Node(0), New: make, Give: func(transport.Result) bool { return true }})
+			e.c.Lookup().Do(within(t), transport.Call{Target: transport.Node(0), New: make, StopIf: func(transport.Result) bool { return true }})
 			done <- struct{}{}
 		}()
 	}

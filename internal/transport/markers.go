@@ -234,7 +234,7 @@ func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []strin
 	res := p.c.lookup.Do(ctx, Call{
 		Target: Node(p.node),
 		New:    func() kmsg.Request { return req },
-		Give:   func(Result) bool { return true },
+		StopIf: func(Result) bool { return true },
 	})
 	switch {
 	case res.Err != nil && ctx.Err() != nil: // the other waits continue until their own deadlines

@@ -57,7 +57,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		r.res.Err, r.res.Class = err, ClassifyPersistent(r.l.c.tableKey(r.key))
 		return false
 	}
-	if r.call.Give != nil && r.call.Give(r.res) {
+	if r.call.StopIf != nil && r.call.StopIf(r.res) {
 		return false
 	}
 	r.lastErr = f.err
@@ -74,7 +74,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		r.res.Err, r.res.Class = closedError(f.err), ClassFatal
 		return false
 	}
-	return r.call.Again == nil || r.call.Again(ctx, r.res)
+	return r.call.BeforeRetry == nil || r.call.BeforeRetry(ctx, r.res)
 }
 
 // canceled sets the result of a call whose context is done.

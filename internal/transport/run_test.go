@@ -145,7 +145,7 @@ func TestDoEndsIfGiveReturnsTrue(t *testing.T) {
 	e := start(t)
 	busy := e.fault(initProducerID, faultnet.Answer, code(kerr.ConcurrentTransactions.Code), times(faultnet.Forever))
 	call := initCall("id")
-	call.Give = func(r transport.Result) bool {
+	call.StopIf = func(r transport.Result) bool {
 		require.Equal(t, transport.ClassRetriable, r.Class)
 		return r.Attempts == 4
 	}

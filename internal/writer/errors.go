@@ -113,7 +113,7 @@ func shortSessionError(err error) error {
 // withLastAttempt adds the error of the last attempt to the error that stopped the
 // retries.
 func withLastAttempt(err, last error) error {
-	return fmt.Errorf("%w; the last attempt: %w", err, last)
+	return fmt.Errorf("%w; last attempt: %w", err, last)
 }
 
 // withWaitReason adds the reason for a wait to the error that interrupted it.
