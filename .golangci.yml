@@ -275,8 +275,8 @@ linters:
       - path: _test\.go$
         text: panic
         linters: [forbidigo]
-      # Code for reading: in a deferred Rollback, or in a list, nothing more is said.
-      - path: docs/guide(_share)?_test\.go$
+      # The snippets of the manual omit error checks that would distract.
+      - path: docs/.*_test\.go$
         linters: [errcheck, forbidigo, nilerr]
       # Tests may be long tables, and are not what is to be fast or secret.
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)

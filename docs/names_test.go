@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"unicode"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -16,8 +17,9 @@ var (
 	codeSpan = regexp.MustCompile("`([A-Za-z][\\w.]*)`")
 	testName = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w*`)
 	filePath = regexp.MustCompile(`\b[A-Za-z][\w.-]*(?:/[\w.{},-]*[\w}])*`)
-	word     = regexp.MustCompile(`\w+`)
 )
+
+func isSeparator(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
 // goSource returns the text of all Go files of the repository, and their names.
 func goSource(t *testing.T) (text string, files map[string]bool) {
@@ -55,11 +57,11 @@ func alternatives(path string) []string {
 func TestNamesExist(t *testing.T) {
 	source, files := goSource(t)
 	words := make(map[string]bool)
-	for _, w := range word.FindAllString(source, -1) {
+	for _, w := range strings.FieldsFunc(source, isSeparator) {
 		words[w] = true
 	}
 	for name, page := range pages(t) {
-		if name != "CONTRIBUTING.md" && name != "docs/design.md" && name != "docs/testing.md" {
+		if name != "CONTRIBUTING.md" && name != "docs/design.md" && name != "e2e/README.md" {
 			continue
 		}
 		for _, test := range testName.FindAllString(page, -1) {
