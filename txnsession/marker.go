@@ -84,7 +84,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 // transaction. If the writer committed it, began the next one within the same millisecond and
 // aborted that, the coordinator reports an abort with a matching epoch and start time. The
 // coordinator's outcome stands if the marker cannot be read, or is not written yet, in which
-// case there is no later transaction. It fails only if ctx or the client interrupts the search.
+// case there is no later transaction. It waits while the witness's partition has no reachable
+// leader, and fails only if ctx or the client interrupts the search.
 func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
 	ended := reported.Verdict == Committed || reported.Verdict == Aborted
 	if !ended || !s.kind.Resumed || t.tv2() {

@@ -61,7 +61,8 @@ var errNoState = errors.New("the coordinator's response does not include the tra
 // (DescribeTransactions). If the coordinator no longer knows, Outcome looks for
 // the transaction's marker after a witness, a record that the transaction wrote.
 // Without a witness, or if its record is gone, the verdict is Unknown and the
-// evidence says why; that is not an error.
+// evidence says why; that is not an error. Before transaction version 2, a resumed
+// session also checks the coordinator's verdict against the marker.
 //
 // Legal in every state but StateInitializing. ctx limits the search. It needs
 // DESCRIBE on the transactional ID or READ on the witness's topic.

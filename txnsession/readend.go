@@ -80,7 +80,7 @@ func classifyEnd(res transport.Result, ctxDone bool) endResult {
 	return resultInconclusive
 }
 
-var errStaleCoordinator = errors.New("the broker that responded may no longer be the coordinator and may not know the transaction the transaction, because another may be its coordinator now")
+var errStaleCoordinator = errors.New("the broker that responded may no longer be the coordinator and may not know the transaction")
 
 // mayBeStale reports whether a node may have acknowledged EndTxn without applying
 // it. Before TV2 all transactions of a session have the same epoch. A
