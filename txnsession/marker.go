@@ -88,7 +88,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 // leader, and fails only if ctx or the client interrupts the search.
 func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
 	ended := reported.Verdict == Committed || reported.Verdict == Aborted
-	if !ended || !s.kind.Resumed || t.tv2() {
+	if !ended || !t.resumed || t.tv2() {
 		return reported, nil
 	}
 	marked, err := s.findMarker(ctx, t)

@@ -165,8 +165,21 @@ func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 	return out.Verdict
 }
 
-// is reports whether t is the transaction that was stored.
+// is reports whether t is the transaction that was stored. Consecutive transactions share an
+// epoch before TV2 and after an empty one, so whatever else both sides record must match too.
 func (t *transaction) is(stored PreparedTxn) bool {
-	return stored.TransactionalID != "" && t.stored.TransactionalID == stored.TransactionalID &&
-		t.stored.ProducerID == stored.ProducerID && t.stored.ProducerEpoch == stored.ProducerEpoch
+	own := t.stored
+	switch {
+	case stored.TransactionalID == "", own.TransactionalID != stored.TransactionalID,
+		own.ProducerID != stored.ProducerID, own.ProducerEpoch != stored.ProducerEpoch:
+		return false
+	case stored.Empty:
+		return own.Empty
+	case own.Empty:
+		return stored.StartMillis == 0 && stored.Witness.Topic == ""
+	case own.Witness.Topic != "" && stored.Witness.Topic != "":
+		a, b := own.Witness, stored.Witness
+		return a.Topic == b.Topic && a.Partition == b.Partition && a.Offset == b.Offset
+	}
+	return own.StartMillis == 0 || stored.StartMillis == 0 || own.StartMillis == stored.StartMillis
 }

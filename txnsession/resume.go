@@ -50,6 +50,6 @@ func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	t := s.newTransaction(identity{p.ProducerID, p.ProducerEpoch}, p.TransactionVersion)
 	t.closeGateLocked()
 	t.stage, t.prepared, t.stored, t.witness = stageSealed, true, p, p.Witness
-	t.worked = !p.Empty
+	t.worked, t.resumed = !p.Empty, true
 	return t
 }

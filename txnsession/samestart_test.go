@@ -36,3 +36,37 @@ func TestResumeIgnoresTheOutcomeOfALaterTransactionWithTheSameStart(t *testing.T
 		})
 	}
 }
+
+// Consecutive transactions share an epoch before TV2, and after an empty one. The decision
+// that was stored for the first must not commit the second.
+func TestCompleteAbortsALaterTransactionWithTheSameEpoch(t *testing.T) {
+	for name, records := range map[string][]string{"after a record": {"first"}, "after an empty transaction": nil} {
+		t.Run(name, func(t *testing.T) {
+			each(t, func(t *testing.T, k *kit) {
+				s := k.begun("id")
+				for _, value := range records {
+					require.NoError(t, k.writer(s).write(0, value))
+				}
+				first, err := s.Prepare(k.Ctx())
+				require.NoError(t, err)
+				require.NoError(t, s.Commit(k.Ctx()))
+				require.NoError(t, s.Begin(k.Ctx()))
+				require.NoError(t, k.writer(s).write(0, "undecided"))
+				second, err := s.Prepare(k.Ctx())
+				require.NoError(t, err)
+				if !first.Empty {
+					first.StartMillis = second.StartMillis
+				}
+
+				verdict, err := s.Complete(k.Ctx(), first)
+				require.NoError(t, err)
+				require.Equal(t, txnsession.Aborted, verdict)
+				require.Equal(t, records, k.committed())
+
+				verdict, err = s.Complete(k.Ctx(), first) // looks up the first one's outcome
+				require.NoError(t, err)
+				require.NotEqual(t, txnsession.Aborted, verdict)
+			})
+		})
+	}
+}

@@ -38,6 +38,7 @@ type transaction struct {
 	registrar   int32                   // the node that confirmed it, before TV2; -1: none
 	failed      bool                    // it has been in an abortable error state
 	prepared    bool                    // another process may commit or abort it
+	resumed     bool                    // built from a PreparedTxn, so the ID may have later transactions
 	endInDoubt  bool                    // an EndTxn of this session got no response
 	workInDoubt bool                    // a request that adds work got no response, and may still arrive
 	seenOpen    bool                    // the coordinator had it open a moment before InitProducerId
