@@ -47,11 +47,12 @@ func TestProduceFaults(t *testing.T) {
 					f.Key, f.Node, f.Skip = int16(kmsg.Produce), faultnet.Any, skip
 					inj := k.Net.Inject(f)
 					want := make([][]string, parts)
+					ctx := k.Ctx()
 					for round := range 2 {
-						require.NoError(t, s.Begin(k.Ctx()))
+						require.NoError(t, s.Begin(ctx))
 						var out promised
 						for i, v := range numbered(fmt.Sprintf("r%d-", round), 2000) {
-							p.Produce(k.Ctx(), k.rec(i%2, v), out.promise)
+							p.Produce(ctx, k.rec(i%2, v), out.promise)
 							want[i%2] = append(want[i%2], v)
 						}
 						require.NoError(t, s.Commit(k.Ctx()))

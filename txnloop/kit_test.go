@@ -247,7 +247,15 @@ func (k *kit) pass(d time.Duration) {
 // has one, but for those that are dead letters.
 func (k *kit) finished(dead ...int) {
 	k.Helper()
-	k.eventually("all is done", func() bool { return len(k.read(k.out))+len(k.read(k.letters)) >= k.sent })
+	lastRead := int64(-1)
+	k.eventually("all is done", func() bool {
+		stable := k.stableOffsets()
+		if stable >= 0 && stable == lastRead {
+			return false // reading costs two new clients
+		}
+		lastRead = stable
+		return len(k.read(k.out))+len(k.read(k.letters)) >= k.sent
+	})
 	require.ElementsMatch(k, dead, k.read(k.letters))
 	got, last := k.read(k.out), make(map[int]int)
 	for _, n := range got {
@@ -259,6 +267,17 @@ func (k *kit) finished(dead ...int) {
 	for i, n := range got {
 		require.Equal(k, i, n)
 	}
+}
+
+// stableOffsets returns the sum of the last stable offsets of the output and the dead letters,
+// or -1 if it is unknown.
+func (k *kit) stableOffsets() (sum int64) {
+	listed, err := k.admin.ListCommittedOffsets(k.Context(), k.out, k.letters)
+	if err != nil || listed.Error() != nil {
+		return -1
+	}
+	listed.Each(func(o kadm.ListedOffset) { sum += o.Offset })
+	return sum
 }
 
 // ids returns the group's transactional ids in one of the states, or all.

@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -23,7 +24,7 @@ import (
 func TestFaultTable(t *testing.T) {
 	for _, txnVersion := range []int16{2, 0} {
 		t.Run(fmt.Sprintf("transaction.version %d", txnVersion), func(t *testing.T) {
-			table(t, fakeBench(t, txnVersion), nil)
+			table(t, txnVersion, func() *bench { return fakeBench(t, txnVersion) }, nil)
 		})
 	}
 }
@@ -33,7 +34,7 @@ func TestFaultTable(t *testing.T) {
 func TestFaultTableCapped(t *testing.T) {
 	caps := kversion.Stable()
 	caps.SetMaxKeyVersion(int16(kmsg.Produce), 11)
-	table(t, cappedBench(t, kgo.MaxVersions(caps)), func(sc *scenario, f fault) bool {
+	table(t, 0, func() *bench { return cappedBench(t, kgo.MaxVersions(caps)) }, func(sc *scenario, f fault) bool {
 		// Sessions do not query a version that the caps already determine.
 		return f.row == nil && sc.key != kmsg.ApiVersions && !(f.down && sc.key == kmsg.InitProducerID)
 	})
@@ -51,9 +52,11 @@ func TestFaultTableOnKafka(t *testing.T) {
 			if b.TV0 {
 				txnVersion = 0
 			}
-			bench := benchOn(t, c.Seeds(), txnVersion)
-			bench.real = true
-			table(t, bench, partForReal)
+			table(t, txnVersion, func() *bench {
+				b := benchOn(t, c.Seeds(), txnVersion)
+				b.real = true
+				return b
+			}, partForReal)
 		})
 	}
 }
@@ -102,13 +105,14 @@ func TestFaultTableIsComplete(t *testing.T) {
 
 func fastBackoff(int) time.Duration { return time.Millisecond }
 
-// table runs the scenarios of the bench's transaction version against their faults, or
+// table runs the scenarios of a transaction version against their faults, or
 // those that only picks, and then verifies the results.
-func table(t *testing.T, b *bench, only func(*scenario, fault) bool) {
+func table(t *testing.T, txnVersion int16, newBench func() *bench, only func(*scenario, fault) bool) {
 	t.Helper()
+	var b *bench
 	var cells []faulttable.Cell
 	for _, sc := range scenarios {
-		if !sc.under(b.txnVersion) {
+		if !sc.under(txnVersion) {
 			continue
 		}
 		for _, f := range faultsOf(sc) {
@@ -119,8 +123,13 @@ func table(t *testing.T, b *bench, only func(*scenario, fault) bool) {
 			}
 		}
 	}
-	faulttable.Run(t, 8, cells)
-	if !t.Failed() {
-		b.verify(t)
+	// kfake scans all producer IDs in each transactional request, so one cluster for all
+	// cells would take quadratic time.
+	for chunk := range slices.Chunk(cells, 150) {
+		b = newBench()
+		faulttable.Run(t, 8, chunk)
+		if !t.Failed() {
+			b.verify(t)
+		}
 	}
 }
