@@ -125,7 +125,7 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 			} else {
 				cleaning := *b.Kafka
 				cleaning.Overrides = every + "=200"
-				k = newKitOn(t, b, kafkatest.Shared(t, cleaning))
+				k = newKitOn(t, b, kafkatest.Own(t, cleaning))
 			}
 			k.Topic += "-compacted"
 			config := make(map[string]*string)

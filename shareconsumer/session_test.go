@@ -189,7 +189,7 @@ func newSessionLimitKit(t *testing.T, b testkit.Backend) *kit {
 	}
 	limited := *b.Kafka
 	limited.Overrides = limit + "=1\ngroup.share.max.size=1"
-	return newKitOn(t, b, kafkatest.Shared(t, limited))
+	return newKitOn(t, b, kafkatest.Own(t, limited))
 }
 
 // A leader takes no more share sessions. Poll says so, and the consumer continues when

@@ -45,9 +45,7 @@ var shareBackends = []struct {
 	}},
 	{"Kafka 4.4.0", func(t *testing.T) *shareBackend {
 		t.Helper()
-		spec := kafkatest.Latest()
-		spec.Overrides = "group.share.min.record.lock.duration.ms=1000"
-		k := kafkatest.Shared(t, spec)
+		k := kafkatest.Shared(t, kafkatest.Latest())
 		return &shareBackend{t: t, opts: k.Opts(), node: 1, expire: func() {
 			timer := time.NewTimer(lockTime + lockTime/2)
 			defer timer.Stop()

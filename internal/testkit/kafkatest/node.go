@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -52,6 +53,10 @@ func newNode(inst *installation, spec Spec, id int, ports []nodePorts, dir strin
 	} else {
 		n.args = append(n.args, fmt.Sprintf("-Xmx%dm", spec.heap()))
 		n.args = append(n.args, fastJVM...)
+		n.args = append(n.args, "-XX:MetaspaceSize=128m") // avoids full collections during startup
+		if runtime.GOOS == "linux" {
+			n.args = append(n.args, "-XX:+UseTransparentHugePages")
+		}
 		if inst.archive != "" {
 			n.args = append(n.args, "-XX:SharedArchiveFile="+inst.archive)
 		}

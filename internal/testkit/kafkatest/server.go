@@ -24,8 +24,8 @@ type leaseResponse struct {
 // Server runs clusters for several processes: one for each Spec, which it starts when the
 // first process requests it. Create one with [Listen].
 type Server struct {
-	// Idle is how long a cluster runs on when no process uses it. The default is 3
-	// minutes; change it before Serve.
+	// Idle is how long a cluster runs on when no process uses it. The default is 30
+	// seconds, because idle brokers use CPU too; change it before Serve.
 	Idle time.Duration
 
 	listener net.Listener
@@ -50,7 +50,7 @@ func Listen() (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafkatest: %w", err)
 	}
-	return &Server{listener: l, Idle: 3 * time.Minute, clusters: map[Spec]*leased{}, conns: map[net.Conn]struct{}{}}, nil
+	return &Server{listener: l, Idle: 30 * time.Second, clusters: map[Spec]*leased{}, conns: map[net.Conn]struct{}{}}, nil
 }
 
 // Addr returns the value that KTXN_KAFKATEST must have in processes that use the server.
