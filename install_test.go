@@ -20,8 +20,19 @@ const (
 	version = "v0.1.0"
 )
 
+// copied lists the files of each example that users are meant to copy.
+var copied = map[string][]string{
+	"committer/commit": {"committer/commit.go"},
+	"committer/writer": {"committer/writer.go"},
+	"readprocesswrite": {"readprocesswrite/wordcount.go"},
+	"sharesink":        {"sharesink/mirror.go"},
+	"sourcetask":       {"sourcetask/task.go"},
+	"streamstask":      {"streamstask/task.go"},
+	"twophase":         {"twophase/bank.go", "twophase/journal.go"},
+}
+
 // The README's install line must be all that a new module needs to build the getting-started
-// service and to import any public package.
+// service, the copied examples, which may import nothing internal, and any public package.
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
 	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "README.md"))
 	require.NotNil(t, line, "the README has no install line")
@@ -40,9 +51,15 @@ func TestInstallLineIsEnoughToBuild(t *testing.T) {
 	goCommand(t, app, strings.Fields(string(line[1]))...)
 
 	write(t, filepath.Join(app, "main.go"), read(t, "examples/billing/main.go"))
+	for example, files := range copied {
+		for _, file := range files {
+			write(t, filepath.Join(app, example, filepath.Base(file)), read(t, "examples/"+file))
+		}
+		write(t, filepath.Join(app, example, "main.go"), []byte("package main\n\nfunc main() {}\n"))
+	}
 	public := regexp.MustCompile(`\[(`+module+`/\S+)\]`).FindAllSubmatch(read(t, "doc.go"), -1)
 	require.NotEmpty(t, public)
-	build := []string{"build", "."}
+	build := []string{"build", "./..."}
 	for _, link := range public {
 		build = append(build, string(link[1]))
 	}
