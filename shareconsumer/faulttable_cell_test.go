@@ -25,7 +25,7 @@ import (
 // cell is one field of the table while it runs: a scenario, met by a fault.
 type cell struct {
 	*kit
-	shared *sharedCluster
+	shared *tableCluster
 	sc     *scenario
 	f      fault
 	want   want
@@ -54,14 +54,14 @@ type cell struct {
 // counts are requests of the consumer.
 type counts struct{ opened, joined int }
 
-func newCell(t *testing.T, b *sharedCluster, sc *scenario, f fault) *cell {
+func newCell(t *testing.T, b *tableCluster, sc *scenario, f fault) *cell {
 	t.Helper()
 	topic, id := b.topic()
 	c := &cell{
 		shared: b, sc: sc, f: f, id: id, says: claim{cell: t.Name()},
 		marked: make(map[int64]int), results: make(map[int64][]error), done: make(map[int64]bool), maybe: make(map[int64]bool),
 		kit: &kit{
-			Kit: &testkit.Kit{T: t, Backend: b.Backend, Seeds: b.Seeds, Topic: topic}, emb: b.emb, raw: b.raw, group: "g-" + topic,
+			Kit: &testkit.Kit{T: t, Backend: b.Backend, Seeds: b.Seeds, Dial: b.Dial, Topic: topic}, emb: b.emb, raw: b.raw, group: "g-" + topic,
 		},
 	}
 	c.NewNet(faultnet.WithDataBodies())
@@ -99,6 +99,11 @@ func (c *cell) member() *shareconsumer.Consumer {
 
 func (c *cell) run() {
 	ctx := tableContext(c.T)
+	if c.emb == nil {
+		// A busy broker may release a closed connection's records only when their 30 s locks
+		// expire; see embeddedTable, whose cells do not allow for that.
+		ctx = c.Ctx()
+	}
 	c.want = c.sc.want(c.f)
 	if c.sc.setup != nil {
 		c.sc.setup(c, ctx)

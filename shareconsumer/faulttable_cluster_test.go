@@ -20,9 +20,9 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// sharedCluster is a cluster that many cells of the fault table share. Each cell has a
+// tableCluster is the cluster of one or more cells of the fault table. Each cell has a
 // topic, a group, a network and clients of its own.
-type sharedCluster struct {
+type tableCluster struct {
 	*testkit.Kit
 
 	emb *txntest.Cluster // nil on a real Kafka
@@ -44,21 +44,21 @@ const outTopic = "out"
 
 // embeddedCluster starts an embedded cluster. On one without transactional
 // acknowledgements the cells of the plain requests run.
-func embeddedCluster(t *testing.T, opts ...txntest.Opt) *sharedCluster {
+func embeddedCluster(t *testing.T, opts ...txntest.Opt) *tableCluster {
 	t.Helper()
 	quick := kfake.BrokerConfigs(map[string]string{"group.share.heartbeat.interval.ms": "200"})
-	c := txntest.NewCluster(t, append([]txntest.Opt{txntest.NumBrokers(1), txntest.SeedTopics(1, outTopic), txntest.KfakeOpts(quick)}, opts...)...)
-	return newSharedCluster(&testkit.Kit{T: t, Backend: backends[0], Seeds: c.ListenAddrs()}, c)
+	c := txntest.NewCluster(t, append([]txntest.Opt{txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, outTopic), txntest.KfakeOpts(quick)}, opts...)...)
+	return newTableCluster(&testkit.Kit{T: t, Backend: backends[0], Seeds: c.ListenAddrs(), Dial: testkit.DialerOf(t, c.Opts())}, c)
 }
 
-func newSharedCluster(k *testkit.Kit, emb *txntest.Cluster) *sharedCluster {
+func newTableCluster(k *testkit.Kit, emb *txntest.Cluster) *tableCluster {
 	raw := k.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1))
-	return &sharedCluster{Kit: k, emb: emb, raw: raw, claims: make(map[string]claim)}
+	return &tableCluster{Kit: k, emb: emb, raw: raw, claims: make(map[string]claim)}
 }
 
 // topics creates the topics for n cells up front, because creating one while other cells run
 // may bump their member epochs.
-func (b *sharedCluster) topics(t *testing.T, n int) {
+func (b *tableCluster) topics(t *testing.T, n int) {
 	t.Helper()
 	ctx := tableContext(t)
 	create := kmsg.NewPtrCreateTopicsRequest()
@@ -88,7 +88,7 @@ func (b *sharedCluster) topics(t *testing.T, n int) {
 }
 
 // topic takes one of the topics.
-func (b *sharedCluster) topic() (name string, id [16]byte) {
+func (b *tableCluster) topic() (name string, id [16]byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	rt := b.free[0]
@@ -96,7 +96,7 @@ func (b *sharedCluster) topic() (name string, id [16]byte) {
 	return *rt.Topic, rt.TopicID
 }
 
-func (b *sharedCluster) claim(topic string, c claim) {
+func (b *tableCluster) claim(topic string, c claim) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.claims[topic] = c
@@ -104,7 +104,7 @@ func (b *sharedCluster) claim(topic string, c claim) {
 
 // validate compares the reported commits with what a read_committed consumer sees: each input
 // of a cell once, and nothing else.
-func (b *sharedCluster) validate(t *testing.T) {
+func (b *tableCluster) validate(t *testing.T) {
 	t.Helper()
 	if len(b.claims) == 0 {
 		return
@@ -130,7 +130,7 @@ func tableContext(t *testing.T) context.Context {
 	return ctx
 }
 
-func kafkaCluster(t *testing.T) *sharedCluster {
+func kafkaCluster(t *testing.T) *tableCluster {
 	t.Helper()
-	return newSharedCluster(&testkit.Kit{T: t, Backend: backends[1], Seeds: kafkatest.Shared(t, *backends[1].Kafka).Seeds()}, nil)
+	return newTableCluster(&testkit.Kit{T: t, Backend: backends[1], Seeds: kafkatest.Shared(t, *backends[1].Kafka).Seeds()}, nil)
 }

@@ -2,7 +2,6 @@ package txnsession_test
 
 import (
 	"context"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -126,20 +125,10 @@ func inBubble(t *testing.T, test func(*testing.T, *kit), opts ...txntest.Opt) {
 	synctest.Test(t, func(t *testing.T) {
 		c := txntest.NewCluster(t, append([]txntest.Opt{txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(4, topic), txntest.KIP1309()}, opts...)...)
 		on := testkit.New(t, c.ListenAddrs(), topic)
-		on.NewNet(faultnet.WithDialer(dialer(c)))
+		on.NewNet(faultnet.WithDialer(testkit.DialerOf(t, c.Opts())))
 		on.Net.RegisterRequest(func() kmsg.Request { return wire.NewTxnHeartbeatRequest() })
 		test(t, startWithBackoff(on, c, 250*time.Millisecond)) // minutes without a network are few tries then
 	})
-}
-
-// dialer is how clients reach a cluster in memory.
-func dialer(c *txntest.Cluster) faultnet.DialFunc {
-	cl, err := kgo.NewClient(c.Opts()...)
-	if err != nil {
-		panic(err)
-	}
-	defer cl.Close()
-	return cl.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
 }
 
 // again returns another kit on a cluster of the same kind.

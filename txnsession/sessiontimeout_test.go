@@ -246,7 +246,7 @@ func TestHeartbeatsOfAResumedSession(t *testing.T) {
 				require.NoError(t, err)
 				k.Net.DownAll() // the writer is gone
 
-				holder := k.holder(faultnet.New(faultnet.WithDialer(dialer(k.cluster))), stored)
+				holder := k.holder(faultnet.New(faultnet.WithDialer(testkit.DialerOf(t, k.cluster.Opts()))), stored)
 				for range 20 {
 					time.Sleep(sessionTimeout / 2) // the bubble's clock
 					if sent {
@@ -283,7 +283,7 @@ func TestHeartbeatsDespiteASilentBroker(t *testing.T) {
 		require.NoError(t, err)
 		k.Net.DownAll() // the writer is gone
 
-		net := faultnet.New(faultnet.WithDialer(dialer(k.cluster)))
+		net := faultnet.New(faultnet.WithDialer(testkit.DialerOf(t, k.cluster.Opts())))
 		holder := k.holder(net, stored)
 		require.NoError(t, holder.Heartbeat(k.Ctx()))
 		addr, ok := net.Addr(1)

@@ -2,6 +2,7 @@ package testkit
 
 import (
 	"context"
+	"net"
 	"testing"
 	"time"
 
@@ -48,6 +49,7 @@ type Kit struct {
 	Seeds   []string
 	Topic   string
 	Net     *faultnet.Net
+	Dial    faultnet.DialFunc // reaches an in-memory cluster; nil means TCP
 }
 
 // Start returns a kit on a cluster of this kind. A real one is shared with other tests; opts
@@ -90,6 +92,9 @@ func On(t *testing.T, c *kafkatest.Cluster, partitions int) *Kit {
 
 // NewNet replaces the network for clients created from now on.
 func (k *Kit) NewNet(opts ...faultnet.Option) {
+	if k.Dial != nil {
+		opts = append(opts, faultnet.WithDialer(k.Dial))
+	}
 	k.Net = faultnet.New(opts...)
 	k.Cleanup(k.Net.Close)
 }
@@ -125,6 +130,9 @@ func (k *Kit) Kgo(opts ...kgo.Opt) *kgo.Client {
 
 func (k *Kit) opts() []kgo.Opt {
 	opts := []kgo.Opt{kgo.SeedBrokers(k.Seeds...), kgo.DisableClientMetrics(), kgo.MetadataMinAge(10 * time.Millisecond)}
+	if k.Dial != nil {
+		opts = append(opts, kgo.Dialer(k.Dial))
+	}
 	if k.Kafka != nil {
 		opts = append(opts, k.Kafka.Opts()...)
 	}
@@ -165,6 +173,15 @@ func (k *Kit) AwaitMarkers() {
 
 // Requests returns how many requests of a key were sent over the network.
 func (k *Kit) Requests(key kmsg.Key) int { return k.Net.Requests(int16(key)) }
+
+// DialerOf returns the dialer that opts set, such as that of an in-memory cluster.
+func DialerOf(t *testing.T, opts []kgo.Opt) faultnet.DialFunc {
+	t.Helper()
+	cl, err := kgo.NewClient(opts...)
+	require.NoError(t, err)
+	defer cl.Close()
+	return cl.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
+}
 
 // Values returns the values of records.
 func Values(records []*kgo.Record) []string {
