@@ -26,7 +26,7 @@ type HookTxnEnd interface {
 //   - [IsNotCommitted]: the transaction is not committed and never will be. The
 //     session is in StateAbortableError (call Abort, then Begin, or one
 //     Initialize) or, if it was fenced, in StateFatalError.
-//   - [NeverSent]: ctx was canceled during the flush or before the request was sent.
+//   - [NeverSent] alone: ctx was canceled during the flush or before the request was sent.
 //     The session is still in StateInTransaction but accepts no more work. Call
 //     Commit again, or Abort.
 //   - [IsOutcomeUnknown], every other error: the session stays in

@@ -42,6 +42,8 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 		found, err := s.inquire(ctx, t)
 		if err != nil {
 			r.err = errors.Join(r.err, err)
+		} else if found.Verdict == Unknown { // the error code alone would hide a missing ACL
+			r.err = fmt.Errorf("%w (%s)", r.err, found.Evidence.Text)
 		}
 		if found.blind && res.Class == transport.ClassFenced {
 			found.owner = ownerOther // or a timeout abort: indistinguishable before Kafka 3.0

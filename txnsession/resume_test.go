@@ -206,3 +206,15 @@ func TestIdentityAloneIsEnough(t *testing.T) {
 	verdict, _ := k.outcome(k.resume(txnsession.PreparedTxn{TransactionalID: "idle", ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}))
 	require.Equal(t, txnsession.Nothing, verdict)
 }
+
+func TestUnknownOutcomeSaysWhyTheMarkerIsUnreadable(t *testing.T) {
+	k := newKit(t)
+	s, p := k.prepared("id", "first")
+	require.NoError(t, s.Commit(k.Ctx()))
+	k.commitNext(s, "second")
+	denied := k.inject(kmsg.Fetch, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
+	err := k.resume(p).Commit(k.Ctx())
+	require.Positive(t, denied.Hits())
+	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+	require.ErrorContains(t, err, "TOPIC_AUTHORIZATION_FAILED")
+}
