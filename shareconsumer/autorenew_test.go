@@ -146,8 +146,8 @@ func TestRenewsAfterUpgrade(t *testing.T) {
 		require.Fail(t, "nothing is told")
 	}
 	old.Remove()
-	k.Net.DownAll() // it restarts
-	k.Net.UpAll()
+	require.NoError(t, k.emb.KillNode(0))
+	require.NoError(t, k.emb.RestartNode(0))
 	k.write("b")
 	r := k.poll(c, 1)[0]
 	first := r.AcquisitionDeadline()
