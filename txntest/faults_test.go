@@ -59,7 +59,10 @@ func TestInject(t *testing.T) {
 				require.False(t, applied())
 			}
 			if a.fault.Action == txntest.Refuse {
-				dialNode(t, c, 0).closed("the next connection")
+				require.Eventually(t, func() bool {
+					_, err := r.try(kmsg.NewPtrMetadataRequest())
+					return err == nil
+				}, 10*time.Second, time.Millisecond, "the client reconnects")
 			}
 			code, _ := r.endTxn(o, true, 5)
 			require.Zero(t, code)
@@ -67,6 +70,21 @@ func TestInject(t *testing.T) {
 			require.Equal(t, 2, c.Requests(endTxnKey))
 		})
 	}
+}
+
+// This uses no kgo client, whose background requests could open the next connection first.
+func TestRefuseClosesTheNextConnectionToo(t *testing.T) {
+	t.Parallel()
+	c := oneNode(t)
+	inj := c.Inject(txntest.Fault{Key: endTxnKey, Action: txntest.Refuse})
+	first := dialNode(t, c, 0)
+	first.send(1, kmsg.NewPtrEndTxnRequest())
+	first.closed("the request's connection")
+	dialNode(t, c, 0).closed("the next connection")
+	third := dialNode(t, c, 0)
+	third.send(2, kmsg.NewPtrEndTxnRequest())
+	require.EqualValues(t, 2, third.readResponse())
+	require.Equal(t, 1, inj.Hits())
 }
 
 func TestInjectSkipsTimesAndRemoves(t *testing.T) {
