@@ -137,7 +137,8 @@ func (c *Cluster) takeOver(n *node) error {
 }
 
 // RestartNode starts a node again at its old address, without the partitions
-// that it led. If the node is alive or frozen, it is killed first.
+// that it led. If the node is alive or frozen, it is killed first. If its port
+// is in use, RestartNode waits up to 10 s for it.
 func (c *Cluster) RestartNode(node int32) error {
 	n, err := c.node(node)
 	if err != nil {
@@ -148,7 +149,7 @@ func (c *Cluster) RestartNode(node int32) error {
 			return err
 		}
 	}
-	if err := c.unlessClosed(n.listenAgain); err != nil {
+	if err := n.reclaimPort(); err != nil {
 		return err
 	}
 	c.down.Add(-1)

@@ -3,6 +3,7 @@ package txntest_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"strconv"
 	"testing"
 	"time"
@@ -274,4 +275,20 @@ func TestGroupsOfTwoNodesInOneRequest(t *testing.T) {
 	listed, err := client().ListGroups(ctxOf(t))
 	require.NoError(t, err)
 	require.Empty(t, listed)
+}
+
+func TestRestartNodeWaitsForItsPort(t *testing.T) {
+	t.Parallel()
+	c := oneNode(t)
+	addr := c.ListenAddrs()[0]
+	require.NoError(t, c.KillNode(0))
+	var other net.Listener
+	require.Eventually(t, func() bool {
+		var err error
+		other, err = net.Listen("tcp", addr)
+		return err == nil
+	}, 10*time.Second, time.Millisecond, "the killed node frees its port")
+	time.AfterFunc(200*time.Millisecond, func() { _ = other.Close() })
+	require.NoError(t, c.RestartNode(0))
+	require.NoError(t, kgoClient(t, c).Ping(ctxOf(t)))
 }

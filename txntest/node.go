@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -169,6 +170,18 @@ func (n *node) stop() (stopped, wasFrozen bool) {
 		_ = raw.Close()
 	}
 	return front != nil, wasFrozen
+}
+
+// reclaimPort retries listenAgain while the port is in use. A child process that is being
+// started holds a copy of the closed listener until it execs, and a parallel test may have
+// been given the port while the node was down.
+func (n *node) reclaimPort() error {
+	for began := time.Now(); ; <-time.After(10 * time.Millisecond) {
+		err := n.c.unlessClosed(n.listenAgain)
+		if !errors.Is(err, syscall.EADDRINUSE) || time.Since(began) > 10*time.Second {
+			return err
+		}
+	}
 }
 
 // listenAgain opens the listener that stop has closed. Call start next.
