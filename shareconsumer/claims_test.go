@@ -3,6 +3,7 @@ package shareconsumer_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -150,9 +151,14 @@ func TestClaimWaitsForAnEarlierOne(t *testing.T) {
 
 		require.NoError(k, sb.Begin(k.Ctx()))
 		k.stage(second, sb, again...)
-		err = sb.Commit(k.Within(300 * time.Millisecond))
-		require.ErrorContains(k, err, "still open")
-		require.True(k, txnsession.NeverSent(err), err)
+		// An attempt may expire before its claim is written and validated.
+		for ctx, waiting := k.Ctx(), false; !waiting; {
+			err = sb.Commit(k.Within(300 * time.Millisecond))
+			require.ErrorIs(k, err, context.DeadlineExceeded)
+			require.True(k, txnsession.NeverSent(err), err)
+			require.NoError(k, ctx.Err(), "Commit never waited for the open claim: %v", err)
+			waiting = strings.Contains(err.Error(), "still open")
+		}
 		close(rejected)
 		require.ErrorContains(k, <-committed, "rejected")
 		require.NoError(k, sa.Abort(k.Ctx()))
