@@ -243,8 +243,13 @@ func TestEndTxnDoesNotWaitBehindAStalledNode(t *testing.T) {
 	nc := k.oneOfEach()
 	leader := k.leader()
 	other := leader%3 + 1
+	prefix := kafkatest.UniqueID(t)
 	at := func(node int32) *txnsession.Session {
-		s := k.Session(nc, k.idAt(node))
+		// Other tests may have moved every coordinator off the node. The IDs' hashes differ by
+		// one or two, so their partitions differ, and moving one does not move the other.
+		id := prefix + string('0'+node)
+		require.NoError(t, k.Kafka.MoveCoordinator(k.Ctx(), id, int(node)))
+		s := k.Session(nc, id)
 		require.NoError(t, s.Initialize(k.Ctx()))
 		return s
 	}
@@ -267,17 +272,4 @@ func TestEndTxnDoesNotWaitBehindAStalledNode(t *testing.T) {
 	k.Net.Heal(addr)
 	require.NoError(t, <-ended)
 	require.ElementsMatch(t, []string{"a", "b", "x", "y", "z"}, testkit.Values(k.Committed()))
-}
-
-// idAt returns a transactional ID whose coordinator is a node.
-func (k *kit) idAt(node int32) string {
-	k.Helper()
-	for ctx := k.Ctx(); ; {
-		id := kafkatest.UniqueID(k)
-		at, err := k.Kafka.CoordinatorOf(ctx, id)
-		if err == nil && int32(at) == node {
-			return id
-		}
-		require.NoError(k, ctx.Err())
-	}
 }
