@@ -1,0 +1,139 @@
+package scheduler
+
+// Action is something that the caller of Step must do, in the order given.
+type Action interface{ action() }
+
+type isAction struct{}
+
+func (isAction) action() {}
+
+// Fetch waits for records, and is followed by [Fetched]. Only one is in progress at a time.
+type Fetch struct {
+	isAction
+
+	Records int
+	Bytes   int64
+	// Drain returns the records that a share group has already locked, and fetches no more.
+	Drain bool
+}
+
+// CancelFetch makes the Fetch in progress return.
+type CancelFetch struct{ isAction }
+
+// PauseFetch leaves a partition out of fetches.
+type PauseFetch struct {
+	isAction
+
+	Partition PartitionID
+}
+
+// ResumeFetch undoes [PauseFetch].
+type ResumeFetch struct {
+	isAction
+
+	Partition PartitionID
+}
+
+// Rewind makes a paused partition resume at an earlier position.
+type Rewind struct {
+	isAction
+
+	To     Offset
+	Serial int
+}
+
+// Peek looks for a record that a share group cannot deliver until Behind is finished, and is
+// followed by [Peeked].
+type Peek[R comparable] struct {
+	isAction
+
+	Behind R
+}
+
+// StartCall calls the application, and is followed by [CallDone].
+type StartCall[R comparable] struct {
+	isAction
+
+	Call *Call[R]
+}
+
+// CancelCall cancels the context of a running call.
+type CancelCall[R comparable] struct {
+	isAction
+
+	Call *Call[R]
+}
+
+// Discard drops whatever output a call still holds.
+type Discard[R comparable] struct {
+	isAction
+
+	Call *Call[R]
+}
+
+// Write begins a transaction unless one is open, writes the output of Earlier, and lets Call use
+// the transaction until it returns. It is followed by [Done].
+type Write[R comparable] struct {
+	isAction
+
+	Earlier []*Call[R]
+	Call    *Call[R]
+}
+
+// Commit writes the remaining output and the dead letters of Calls, in order, and commits them with
+// their acknowledgements or Offsets. It aborts the transaction if that fails, and is followed by
+// [Done].
+type Commit[R comparable] struct {
+	isAction
+
+	Calls   []*Call[R]
+	Offsets []Offset
+	// Trial only tests that the output can be written, and then aborts.
+	Trial bool
+	// Refresh means that Offsets are all committed already.
+	Refresh bool
+}
+
+// Abort aborts the open transaction, and is followed by [Done].
+type Abort struct{ isAction }
+
+// Release returns records to a share group, and is followed by [Done]. Its result removes each
+// record, or rejects it if the group will not deliver it again.
+type Release[R comparable] struct {
+	isAction
+
+	Records []Rejection[R]
+}
+
+// Surrender lets other members of a share group have the records of a call that does not return.
+type Surrender[R comparable] struct {
+	isAction
+
+	Records []R
+}
+
+// AllowRebalance follows each [Revoking].
+type AllowRebalance struct {
+	isAction
+
+	Allow func()
+}
+
+// LeaveGroup leaves the consumer group. All partitions have been dropped.
+type LeaveGroup struct{ isAction }
+
+// JoinGroup undoes [LeaveGroup].
+type JoinGroup struct{ isAction }
+
+// Report passes a failure to the log and the hooks.
+type Report struct {
+	isAction
+
+	Failure Failure
+}
+
+// Stopping starts the time limits of a shutdown.
+type Stopping struct{ isAction }
+
+// Exit is the last action.
+type Exit struct{ isAction }

@@ -1,0 +1,245 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+)
+
+// Call is one call of the application. A call that only dead-letters its records is never started,
+// and first appears in a [Commit].
+type Call[R comparable] struct {
+	// These are set before StartCall and never change.
+	Records []R
+	Began   time.Time
+	// Probe means that the call only tests whether its record succeeds.
+	Probe bool
+	// Repeat means that some of the records were in an earlier call.
+	Repeat bool
+
+	// These are set before the call appears in a Write or Commit and never change.
+	Accepted []R
+	Rejected []Rejection[R]
+	Notice   *Failure
+	// DeadLetterOnly means that the application was not called.
+	DeadLetterOnly bool
+	// LastDelivery means that a share group will not deliver the records again, locked or not.
+	LastDelivery bool
+
+	seq     uint64
+	state   callState
+	records []*Record[R]
+	bytes   int64     // of the input
+	output  int64     // bytes held
+	tag     *retry[R] // only calls with the same tag share a transaction
+	written bool      // the open transaction has some of its output
+	counted bool      // as evidence of success
+
+	overdue, expelled bool
+	sawRebalance      bool
+}
+
+type callState uint8
+
+const (
+	callRunning  callState = iota
+	callCanceled           // still running, but undone
+	callReturned
+	callProcessed
+	callCommitting
+	callFinished
+)
+
+type calls[R comparable] struct {
+	running   []*Call[R] // oldest first
+	exclusive []*Call[R] // running calls beside which no other may start in their partitions
+	joining   *Call[R]   // waits for a Write
+	hasJoined bool       // some call has joined its transaction early
+	lastQueue queueID    // of the last call
+}
+
+// hasPartition reports whether the call has a record of any assignment of p.
+func (c *Call[R]) hasPartition(p *partition[R]) bool {
+	return slices.ContainsFunc(c.records, func(r *Record[R]) bool {
+		return r.partition.id.Index == p.id.Index && r.partition.id.Topic == p.id.Topic
+	})
+}
+
+func (s *Scheduler[R]) startCalls() {
+	s.startDeadLetters()
+	for s.canStartCall() && (s.startProbe() || s.startCall()) {
+		if s.cfg.isSerial() {
+			s.idleAt = s.now.Add(SlowCall)
+		} else {
+			s.idleAt = time.Time{}
+		}
+	}
+}
+
+func (s *Scheduler[R]) canStartCall() bool {
+	if s.paused || s.frozen || s.stalled || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) {
+		return false
+	}
+	if !s.cfg.isSerial() {
+		return true
+	}
+	// A serial call gets at most one transaction ahead. A share group has fetched nothing to get
+	// ahead with, and a participant expects one transaction at a time.
+	overlaps := s.cfg.isOrdered() && !s.hasJoined && s.operation == opCommit && s.commit.tag() == nil
+	return (s.operation == opNone || overlaps) && !s.mustAbort && s.trial == nil && !(len(s.done) > 0 && s.isCommitDue())
+}
+
+func (s *Scheduler[R]) mayRun(r *Record[R]) bool {
+	p := r.partition
+	switch {
+	case s.isDraining(p):
+		return s.closesGap(r) && !s.isExcluded(p)
+	case s.cfg.isSerial():
+		return true
+	case s.isExcluded(p):
+		return false
+	}
+	// The oldest record always runs, or a full buffer could never be committed.
+	return r == p.head || !s.holdsTooMuchOutput(p)
+}
+
+func (s *Scheduler[R]) isExcluded(p *partition[R]) bool {
+	return slices.ContainsFunc(s.exclusive, func(c *Call[R]) bool { return c.hasPartition(p) })
+}
+
+// startCall reports whether it has started a call.
+func (s *Scheduler[R]) startCall() bool {
+	first := s.nextRecord()
+	if first == nil {
+		return false
+	}
+	id, limit, tag := first.queue, s.callLimit(), s.tagOf(first)
+	isReserve := s.wantsReserve()
+	if isReserve {
+		limit = 1
+	}
+	if s.cfg.isSerial() && len(s.done) > 0 && (tag != nil || isReserve && s.open) {
+		s.commitAt = s.now
+		return false
+	}
+	s.lastQueue = id
+	c := s.newCall(s.take(first, limit))
+	c.tag = tag
+	s.run(c)
+	return true
+}
+
+// nextRecord returns the first record of the next call. The queues take turns, and delayed records
+// leave half of the calls to the others, because each failure may last until CallTimeout.
+func (s *Scheduler[R]) nextRecord() *Record[R] {
+	var fallback *Record[R]
+	for i := range delayed {
+		id := (s.lastQueue+i)%delayed + 1
+		r := s.firstRunnable(id)
+		switch {
+		case r == nil:
+		case id != delayed:
+			if s.hasCome(s.backoff.until) {
+				return r
+			}
+		case !s.hasCome(r.retry.due) || !s.hasCome(s.delayedBackoff.until):
+		case s.cfg.isSerial() || 2*s.runningRetries() < s.cfg.Concurrency:
+			return r
+		default:
+			fallback = r
+		}
+	}
+	return fallback
+}
+
+func (s *Scheduler[R]) runningRetries() (n int) {
+	for _, c := range s.running {
+		if len(c.records) > 0 && c.records[0].retry != nil {
+			n++
+		}
+	}
+	return n
+}
+
+func (s *Scheduler[R]) callLimit() int {
+	switch {
+	case !s.cfg.isSerial():
+		return 1 // rule 3
+	case s.cfg.MaxPending > 0:
+		return max(1, min(s.cfg.MaxRecords, s.cfg.MaxPending-s.pendingRecords))
+	}
+	return s.cfg.MaxRecords
+}
+
+func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
+	if g := r.retry; g != nil && (s.cfg.IsolateRetries || g.outputRejected) {
+		return g
+	}
+	return nil
+}
+
+// take returns first and the other records that can run with it: those that have failed with it, or
+// fresh ones if it is fresh.
+func (s *Scheduler[R]) take(first *Record[R], limit int) []*Record[R] {
+	g := first.retry
+	var members []*Record[R]
+	size := min(limit, s.queued)
+	if g != nil {
+		members, size = g.records, min(size, len(g.records))
+	}
+	recs := make([]*Record[R], 0, size)
+	for next := first; next != nil; {
+		for r := next; r != nil && r.retry == g && r.state == queued && len(recs) < limit; r = r.successor {
+			s.setState(r, running)
+			recs = append(recs, r)
+		}
+		if next = nil; g == nil && len(recs) < limit {
+			next = s.firstRunnable(fresh)
+		}
+		for ; next == nil && len(members) > 0 && len(recs) < limit; members = members[1:] {
+			if r := members[0]; r.retry == g && r.isListed() && (r.queue == condemned || s.mayRun(r)) {
+				next = r
+			}
+		}
+	}
+	return recs
+}
+
+func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
+	c := &Call[R]{Records: make([]R, len(recs)), Began: s.now, seq: s.nextSeq(), records: recs}
+	for i, r := range recs {
+		c.Records[i], r.call = r.Value, c
+		c.bytes += int64(r.Size)
+		c.Repeat = c.Repeat || r.cause != nil
+	}
+	return c
+}
+
+func (s *Scheduler[R]) run(c *Call[R]) {
+	s.running = append(s.running, c)
+	s.emit(StartCall[R]{Call: c})
+	if s.cfg.CallTimeout > 0 {
+		s.hasCome(s.overdueAt(c))
+	}
+}
+
+// startDeadLetters turns condemned records into processed calls.
+func (s *Scheduler[R]) startDeadLetters() {
+	for len(s.queues[condemned]) > 0 && !s.frozen {
+		if s.cfg.isSerial() && (len(s.running) > 0 || s.operation != opNone || s.mustAbort) {
+			return
+		}
+		if s.cfg.isSerial() && len(s.done) > 0 && !s.cfg.AtLeastOnce {
+			s.commitAt = s.now
+			return
+		}
+		first := s.queues[condemned][0]
+		g := first.retry
+		c := s.newCall(s.take(first, len(g.records)))
+		c.tag, c.Notice, c.DeadLetterOnly, c.LastDelivery = g, g.notice, true, g.lastDelivery
+		for _, r := range c.records {
+			c.Rejected = append(c.Rejected, Rejection[R]{r.Value, *r.cause})
+		}
+		s.markProcessed(c)
+		s.awaitCommit(c, s.now)
+	}
+}

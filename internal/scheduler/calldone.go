@@ -1,0 +1,228 @@
+package scheduler
+
+import "errors"
+
+func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
+	s.callReturned(c)
+	if c.state == callCanceled {
+		c.state = callFinished
+		s.emit(Discard[R]{Call: c})
+		return
+	}
+	c.state = callReturned
+	switch {
+	case c.Probe:
+		s.probeDone(c, res)
+		return
+	case res.Undo:
+		s.fail([]*Call[R]{c}, res)
+		return
+	}
+	s.applyMarks(s.keepProcessed(c, res), res, c)
+	c.Notice, c.output = res.Notice, res.OutputBytes
+	s.holdOutput(c, c.output)
+	if s.needsTrialForReserve(c) {
+		s.trial = c
+		return
+	}
+	if s.isSuccessCertain() {
+		s.succeeded(c)
+	}
+	s.markProcessed(c)
+	if !s.takeAsReserve(c) {
+		s.awaitCommit(c, res.CommitBy)
+	}
+}
+
+func (s *Scheduler[R]) callReturned(c *Call[R]) {
+	s.running = without(s.running, c)
+	if s.joining == c {
+		s.joining = nil
+	}
+	if n := len(s.exclusive); n > 0 {
+		if s.exclusive = without(s.exclusive, c); len(s.exclusive) < n {
+			s.unpark()
+		}
+	}
+	if s.hasLeft && !s.stopping {
+		s.hasLeft = false
+		s.emit(JoinGroup{})
+	}
+	if len(s.running) == 0 {
+		s.idleAt = s.now
+		if s.more {
+			s.idleAt = s.now.Add(fetchTime)
+		}
+	}
+}
+
+// keepProcessed leaves the accepted and rejected records in a call. It requeues and returns the
+// others.
+func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Record[R]) {
+	if res.Mark.Verdict == Accept && len(res.Marks) == 0 {
+		c.Accepted = c.Records
+		return nil
+	}
+	kept := c.records[:0]
+	for _, r := range c.records {
+		switch m := res.markOf(r.Value); m.Verdict {
+		case Accept:
+			c.Accepted, kept = append(c.Accepted, r.Value), append(kept, r)
+		case Reject:
+			c.Rejected, kept = append(c.Rejected, Rejection[R]{r.Value, m.Err}), append(kept, r)
+		default:
+			others = append(others, r)
+		}
+	}
+	c.records = kept
+	for _, r := range others {
+		s.requeue(r, c)
+	}
+	return others
+}
+
+// markProcessed lets the successors of a call's records run.
+func (s *Scheduler[R]) markProcessed(c *Call[R]) {
+	c.state = callProcessed
+	for _, r := range c.records {
+		r.state = processed
+		if next := r.successor; next != nil {
+			next.waits = false
+			s.list(next)
+		}
+	}
+}
+
+// undo drops a call's result and requeues its records, along with those of the calls that had to
+// wait for it (rule 5).
+func (s *Scheduler[R]) undo(c *Call[R]) {
+	switch c.state {
+	case callCanceled, callFinished:
+		return
+	case callRunning:
+		c.state = callCanceled
+		if s.cfg.isOrdered() && !c.Probe {
+			s.exclusive = append(s.exclusive, c) // rule 1
+		}
+		if s.joining == c {
+			s.joining = nil
+		}
+		s.emit(CancelCall[R]{Call: c})
+	default:
+		s.finish(c)
+		s.emit(Discard[R]{Call: c})
+	}
+	for _, r := range c.records {
+		if r.call == c {
+			s.requeue(r, c)
+		}
+	}
+	if !c.written {
+		return
+	}
+	s.mustAbort = true
+	for !s.cfg.AtLeastOnce && s.firstWritten() != nil {
+		s.undo(s.firstWritten())
+	}
+}
+
+// firstWritten returns a call that has output in the open transaction, unless that is being
+// committed.
+func (s *Scheduler[R]) firstWritten() *Call[R] {
+	for _, calls := range [][]*Call[R]{s.done, s.running} {
+		for _, c := range calls {
+			if c.written && c.state != callCanceled {
+				return c
+			}
+		}
+	}
+	return nil
+}
+
+// finish forgets a call that has returned.
+func (s *Scheduler[R]) finish(c *Call[R]) {
+	if c.state == callProcessed && len(s.done) > 0 {
+		s.done = without(s.done, c)
+		s.countPending()
+	}
+	if s.trial == c {
+		s.trial = nil
+	}
+	c.state = callFinished
+	s.holdOutput(c, -c.output)
+}
+
+var errUndone = errors.New("its call was not committed")
+
+// requeue takes a record out of call c.
+func (s *Scheduler[R]) requeue(r *Record[R], c *Call[R]) {
+	r.call = nil
+	if r.cause == nil {
+		r.cause = &errUndone
+	}
+	s.setState(r, queued)
+	s.list(r)
+	if next := r.successor; next != nil {
+		next.waits = true
+		s.unlist(next)
+		if next.call != nil && next.call != c {
+			s.undo(next.call)
+		}
+	}
+}
+
+// fail undoes calls, and applies the result to their records.
+func (s *Scheduler[R]) fail(calls []*Call[R], res *Result[R]) {
+	var recs []*Record[R]
+	for _, c := range calls {
+		for _, r := range c.records {
+			if r.call == c {
+				recs = append(recs, r)
+			}
+		}
+	}
+	first := &Call[R]{Began: s.now, seq: s.nextSeq()}
+	if len(calls) > 0 {
+		first = calls[0]
+	}
+	for _, c := range calls {
+		s.undo(c)
+	}
+	res.Undo = true
+	s.applyMarks(recs, res, first)
+}
+
+// applyMarks applies a result to queued records, which were last in call c, and reports its failure.
+func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R]) {
+	var failed, rejected []*Record[R]
+	var cause *error
+	for _, r := range recs {
+		m := res.markOf(r.Value)
+		if m.Err != nil && (cause == nil || len(res.Marks) > 0) {
+			cause = new(m.Err)
+		}
+		if m.Err != nil {
+			r.cause = cause
+		}
+		switch {
+		case m.Verdict == Remove:
+			s.remove(r)
+		case m.Verdict == Reject:
+			rejected = append(rejected, r)
+		case m.Verdict == Retry:
+			failed = append(failed, r)
+		case s.stopping && r.retry != nil && r.retry.notice != nil:
+			s.abandonDeadLetter(r)
+		}
+	}
+	if len(rejected) > 0 {
+		s.condemn(rejected, res.Notice)
+	}
+	switch f := res.Failure; {
+	case len(failed) > 0:
+		s.retry(failed, res.Undo && len(failed) == len(recs), res, c)
+	case f != nil:
+		s.operationFailed(*f)
+	}
+	s.limitDrains(recs)
+}

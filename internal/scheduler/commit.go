@@ -1,0 +1,292 @@
+package scheduler
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// operation is what the committer is doing. It does one thing at a time (rule 4).
+type operation uint8
+
+const (
+	opNone operation = iota
+	opWrite
+	opCommit
+	opAbort
+	opRelease
+)
+
+type commits[R comparable] struct {
+	// done holds the processed calls that wait for a commit, in order. With ByKey it is empty,
+	// because the partitions' queues determine what can be committed.
+	done           []*Call[R]
+	pendingRecords int
+	pendingBytes   int64
+	commitAt       time.Time // zero if there is nothing to commit
+	idleAt         time.Time // with CommitWhenIdle, when to stop waiting for more calls
+
+	open      bool     // a transaction is open
+	mustAbort bool     // and it has output of a call that was undone
+	trial     *Call[R] // waits for a trial commit
+
+	operation      operation
+	operationSince time.Time
+	stallReports   int
+	stalled        bool
+	commit         Commit[R] // with opCommit
+
+	commitBackoff throttle
+	commitErr     error
+	lastCommit    time.Time
+
+	refreshAt  time.Time
+	refreshing bool // the next commit includes idle partitions
+}
+
+const (
+	// A group's offsets expire after offsets.retention.minutes, which is at least 1. Those that are
+	// older than refreshAge are committed again at an interval and at shutdown.
+	refreshInterval = 30 * time.Second
+	refreshAge      = 10 * time.Second
+	// maxRefreshed keeps the offsets of a transaction below the broker's limit for one batch.
+	maxRefreshed = 1000
+)
+
+func (c *Commit[R]) tag() *retry[R] {
+	if len(c.Calls) == 0 {
+		return nil
+	}
+	return c.Calls[0].tag
+}
+
+// awaitCommit schedules the commit of a processed call.
+func (s *Scheduler[R]) awaitCommit(c *Call[R], by time.Time) {
+	if s.cfg.Ordering != ByKey {
+		s.done = append(s.done, c)
+	}
+	s.pendingRecords += len(c.records)
+	s.pendingBytes += c.bytes + c.output
+	if c.tag != nil || by.IsZero() {
+		by = s.now
+	}
+	s.commitAt = sooner(s.commitAt, by)
+}
+
+func (s *Scheduler[R]) countPending() {
+	s.pendingRecords, s.pendingBytes = 0, 0
+	for _, c := range s.done {
+		s.pendingRecords += len(c.records)
+		s.pendingBytes += c.bytes + c.output
+	}
+}
+
+func (s *Scheduler[R]) isCommitDue() bool {
+	if s.commitAt.IsZero() {
+		return false
+	}
+	isFull := s.cfg.CommitRecords > 0 && s.pendingRecords >= s.cfg.CommitRecords || s.pendingBytes > s.cfg.MaxBytes/4
+	return isFull || s.stopping || len(s.revocations) > 0 || s.hasCome(s.commitAt)
+}
+
+// startOperation gives the committer its next job. afterCalls is true if every call that can start
+// has started.
+func (s *Scheduler[R]) startOperation(afterCalls bool) {
+	if s.operation != opNone {
+		return
+	}
+	s.scheduleRefresh()
+	isJoined := s.cfg.isSerial() && len(s.running) > 0 && s.running[0].written
+	switch {
+	case len(s.expiring) > 0:
+		s.startRelease()
+	case isJoined: // rule 7
+	case s.mustAbort || s.open && len(s.done) == 0 && s.trial == nil && s.joining == nil:
+		s.begin(opAbort, Abort{})
+	case s.trial != nil:
+		s.startCommit(Commit[R]{Calls: []*Call[R]{s.trial}, Trial: true})
+	case s.joining != nil && s.canShareTransaction(s.joining):
+		s.startWrite()
+	case s.frozen || !s.stopping && !s.hasCome(s.commitBackoff.until):
+	case s.joining != nil || s.isCommitDue() || afterCalls && s.isIdle():
+		s.commitProcessed()
+	}
+}
+
+func (s *Scheduler[R]) isIdle() bool {
+	return s.cfg.CommitWhenIdle && !s.commitAt.IsZero() && (len(s.running) == 0 || !s.idleAt.IsZero()) && s.hasCome(s.idleAt)
+}
+
+func (s *Scheduler[R]) canShareTransaction(c *Call[R]) bool {
+	return len(s.done) == 0 || !c.Probe && c.tag == nil && !slices.ContainsFunc(s.done, func(c *Call[R]) bool { return c.tag != nil })
+}
+
+func (s *Scheduler[R]) begin(op operation, a Action) {
+	s.operation, s.operationSince = op, s.now
+	s.emit(a)
+	s.watchOperation()
+}
+
+func (s *Scheduler[R]) startWrite() {
+	w := Write[R]{Call: s.joining}
+	for _, c := range s.done {
+		if !c.written {
+			c.written, w.Earlier = true, append(w.Earlier, c)
+		}
+	}
+	w.Call.written, s.joining, s.open, s.hasJoined = true, nil, true, true
+	s.begin(opWrite, w)
+}
+
+func (s *Scheduler[R]) startCommit(c Commit[R]) {
+	for _, call := range c.Calls {
+		call.state = callCommitting
+	}
+	s.commit, s.trial = c, nil
+	s.begin(opCommit, c)
+}
+
+// commitProcessed commits whatever can be committed.
+func (s *Scheduler[R]) commitProcessed() {
+	var c Commit[R]
+	s.commitAt = time.Time{}
+	if s.cfg.Ordering == ByKey {
+		c.Calls = s.takePrefixes()
+	} else {
+		c.Calls = s.takeDone()
+	}
+	s.countPending()
+	for _, call := range c.Calls {
+		for _, r := range call.records {
+			r.state = committing
+			if s.cfg.isOrdered() {
+				r.partition.lastInTxn = r
+			}
+		}
+	}
+	if s.cfg.isOrdered() && (len(c.Calls) > 0 || !s.failedWhileStopping) {
+		c.Offsets, c.Refresh = s.offsets()
+	}
+	if len(c.Calls) > 0 || len(c.Offsets) > 0 {
+		s.startCommit(c)
+	}
+}
+
+// takeDone returns the calls of the next transaction. If one is open, they include all that wrote
+// to it.
+func (s *Scheduler[R]) takeDone() (calls []*Call[R]) {
+	i := slices.IndexFunc(s.done, func(c *Call[R]) bool { return c.written && !s.cfg.AtLeastOnce })
+	if i < 0 {
+		i = slices.IndexFunc(s.done, func(c *Call[R]) bool { return c.tag != nil })
+	}
+	var tag *retry[R]
+	if i >= 0 {
+		tag = s.done[i].tag
+	}
+	var left []*Call[R]
+	for _, c := range s.done {
+		if c.tag == tag {
+			calls = append(calls, c)
+		} else {
+			left, s.commitAt = append(left, c), s.now
+		}
+	}
+	s.done = left
+	return calls
+}
+
+// takePrefixes returns the calls of the processed records at the start of each partition (rule 2).
+func (s *Scheduler[R]) takePrefixes() (calls []*Call[R]) {
+	var tag *retry[R]
+	for _, p := range s.partitions {
+		if r := p.head; tag == nil && r != nil && r.state == processed {
+			tag = r.call.tag
+		}
+	}
+	for _, p := range s.partitions {
+		for r := p.head; r != nil && r.state == processed; r = r.next {
+			if r.call.tag != tag {
+				s.commitAt = s.now
+				break
+			}
+			calls = append(calls, r.call)
+		}
+	}
+	return calls
+}
+
+// offsets returns the positions to commit, and whether they are all committed already.
+func (s *Scheduler[R]) offsets() (offsets []Offset, unchanged bool) {
+	unchanged = true
+	refreshed := 0
+	for _, p := range s.partitions {
+		at, last := p.committed, p.lastInTxn
+		p.lastInTxn = nil
+		switch {
+		case last == p.tail:
+			at = p.next // past any markers, or the group's lag would never be 0
+		case last != nil:
+			at = last.after()
+		}
+		switch {
+		case last != nil || at.Offset != p.committed.Offset:
+			unchanged = false
+		case s.refreshing && refreshed < maxRefreshed && s.now.Sub(p.committedAt) >= refreshAge:
+			refreshed++
+		default:
+			continue
+		}
+		offsets = append(offsets, Offset{p.id, at})
+	}
+	s.refreshing = refreshed == maxRefreshed
+	return offsets, unchanged
+}
+
+func (s *Scheduler[R]) scheduleRefresh() {
+	if !s.cfg.isOrdered() || len(s.partitions) == 0 {
+		return
+	}
+	if s.hasCome(s.refreshAt) {
+		s.refreshing, s.refreshAt = true, s.now.Add(refreshInterval)
+		s.hasCome(s.refreshAt)
+	}
+	if s.refreshing && s.commitAt.IsZero() {
+		s.commitAt = s.now
+	}
+}
+
+// scheduleMarkers schedules a commit if only markers were fetched since the last.
+func (s *Scheduler[R]) scheduleMarkers(p *partition[R]) {
+	if p.records == 0 && p.next.Offset != p.committed.Offset && s.commitAt.IsZero() {
+		s.commitAt = s.now.Add(SlowCall)
+	}
+}
+
+// watchOperation reports a commit that takes too long, and stops the calls that would pile up
+// behind it.
+func (s *Scheduler[R]) watchOperation() {
+	if s.operation == opNone || s.cfg.StallAfter == 0 {
+		return
+	}
+	for s.hasCome(s.operationSince.Add(time.Duration(s.stallReports+1) * s.cfg.StallAfter)) {
+		s.stallReports++
+		s.stalled = true
+		s.report(Failure{Op: "commit", Records: s.commit.records(), Err: s.stallErr(s.now)})
+	}
+}
+
+func (s *Scheduler[R]) stallErr(now time.Time) error {
+	err := fmt.Errorf("the transaction has not finished after %v: check that its coordinator and the leaders of its output partitions are reachable",
+		now.Sub(s.operationSince).Round(time.Second))
+	if calls := s.commit.Calls; len(calls) > 0 && len(calls[0].Records) > 0 {
+		return s.cfg.describe(calls[0].Records[0], err)
+	}
+	return err
+}
+
+func (c *Commit[R]) records() (n int) {
+	for _, call := range c.Calls {
+		n += len(call.records)
+	}
+	return n
+}

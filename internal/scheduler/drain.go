@@ -1,0 +1,260 @@
+package scheduler
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// draining is the state of rebalances and of the shutdown. Both finish the running calls, run those
+// that close gaps before finished ones, and commit.
+type draining[R comparable] struct {
+	revocations []revocation[R]
+	drainUntil  time.Time // after this no call starts to close a gap
+	suspended   bool
+	frozen      bool // suspended and drained: nothing may be committed
+	hasLeft     bool // until a call returns
+
+	stopping            bool
+	stuckAt             time.Time
+	failedWhileStopping bool
+	hasDrainedSource    bool
+	exited              bool
+
+	expiring, releasing []*Record[R]
+}
+
+type revocation[R comparable] struct {
+	partitions []*partition[R]
+	suspend    bool
+	allow      func()
+}
+
+const (
+	// drainTime leaves a call that closes a gap all of CallTimeout before the rebalance times out.
+	drainTime = ExpelAfter / 2
+	// overdueAfter is how long a call may take to notice that its context is done.
+	overdueAfter = 100 * time.Millisecond
+)
+
+var errStopped = errors.New("the worker ended before it was done")
+
+func (s *Scheduler[R]) isDraining(p *partition[R]) bool {
+	return p.revoking || s.suspended || s.stopping
+}
+
+func (s *Scheduler[R]) revoke(e Revoking) {
+	for _, c := range s.running {
+		c.sawRebalance = true
+	}
+	rev := revocation[R]{s.known(e.Partitions), e.Suspend, e.Allow}
+	if len(rev.partitions) == 0 && !rev.suspend {
+		s.emit(AllowRebalance{Allow: e.Allow})
+		return
+	}
+	s.revocations = append(s.revocations, rev)
+	s.startDrain(s.drained(rev), drainTime)
+	s.suspended = s.suspended || e.Suspend
+	for _, p := range rev.partitions {
+		p.revoking = true
+	}
+}
+
+func (s *Scheduler[R]) drained(rev revocation[R]) []*partition[R] {
+	if rev.suspend {
+		return s.partitions
+	}
+	return rev.partitions
+}
+
+func (s *Scheduler[R]) startDrain(partitions []*partition[R], limit time.Duration) {
+	if !s.stopping {
+		s.drainUntil = s.now.Add(limit)
+	}
+	for _, p := range partitions {
+		if !s.isDraining(p) {
+			p.drainUpTo = s.seq + 1
+		}
+		s.limitDrain(p)
+	}
+}
+
+// limitDrain finds the last call that a drain can commit. Results behind a failing record cannot be.
+func (s *Scheduler[R]) limitDrain(p *partition[R]) {
+	limit := p.drainUpTo
+	p.drainUpTo = 0
+	if s.cfg.Ordering != ByKey {
+		return
+	}
+	for r := p.head; r != nil && r.seq <= limit && (r.state != queued || r.retry == nil); r = r.next {
+		if r.state != queued {
+			p.drainUpTo = r.seq
+		}
+	}
+}
+
+// limitDrains follows the failure of records.
+func (s *Scheduler[R]) limitDrains(recs []*Record[R]) {
+	var last *partition[R]
+	for _, r := range recs {
+		if p := r.partition; p != last && s.isDraining(p) {
+			s.limitDrain(p)
+			last = p
+		}
+	}
+}
+
+func (s *Scheduler[R]) closesGap(r *Record[R]) bool {
+	return r.seq < r.partition.drainUpTo && r.retry == nil && !s.paused && !s.hasCome(s.drainUntil)
+}
+
+// isDrained reports whether nothing more will be committed for the partitions.
+func (s *Scheduler[R]) isDrained(partitions []*partition[R]) bool {
+	if s.operation != opNone || s.open || s.trial != nil { // rule 8
+		return false
+	}
+	for _, p := range partitions {
+		if r := p.head; r != nil && (r.state == processed || r.state == queued && s.closesGap(r)) {
+			return false
+		}
+		if slices.ContainsFunc(s.running, func(c *Call[R]) bool { return !c.expelled && c.hasPartition(p) }) {
+			return false
+		}
+	}
+	return true
+}
+
+func (s *Scheduler[R]) allowRebalances() {
+	for len(s.revocations) > 0 && s.isDrained(s.drained(s.revocations[0])) {
+		rev := s.revocations[0]
+		s.revocations = s.revocations[1:]
+		s.frozen = s.frozen || rev.suspend && s.suspended
+		s.dropAll(rev.partitions)
+		s.emit(AllowRebalance{Allow: rev.allow})
+	}
+}
+
+func (s *Scheduler[R]) dropAll(partitions []*partition[R]) {
+	s.tidy()
+	for _, p := range partitions {
+		if s.byID[p.id] == p {
+			s.drop(p)
+		}
+	}
+	s.tidy()
+	s.unpark()
+}
+
+func (s *Scheduler[R]) overdueAt(c *Call[R]) time.Time {
+	return c.Began.Add(s.cfg.CallTimeout + overdueAfter)
+}
+
+// watchCalls deals with calls that ignore their context.
+func (s *Scheduler[R]) watchCalls() {
+	if s.stopping && len(s.running) > 0 && s.hasCome(s.stuckAt) {
+		s.abandonCalls()
+	}
+	if s.cfg.CallTimeout == 0 {
+		return
+	}
+	expelled := 0
+	for _, c := range s.running {
+		if !s.hasCome(s.overdueAt(c)) {
+			break
+		}
+		if !c.overdue {
+			c.overdue = true
+			s.report(Failure{Op: "wait for handler", Records: len(c.Records), Err: s.overdueErr(c)})
+		}
+		if !c.expelled && s.hasCome(c.Began.Add(s.cfg.CallTimeout+ExpelAfter)) && (c.sawRebalance || !s.cfg.isOrdered()) {
+			s.expel(c)
+		}
+		if c.expelled {
+			expelled++
+		}
+	}
+	// A member that can run nothing must not keep partitions that another member could take.
+	if expelled == s.cfg.Concurrency && s.cfg.isOrdered() && !s.hasLeft {
+		s.hasLeft = true
+		s.dropAll(slices.Clone(s.partitions))
+		s.emit(LeaveGroup{})
+	}
+}
+
+func (s *Scheduler[R]) expel(c *Call[R]) {
+	c.expelled = true
+	if !s.cfg.isOrdered() && len(c.records) > 0 {
+		s.emit(Surrender[R]{Records: c.Records})
+	}
+}
+
+func (s *Scheduler[R]) overdueErr(c *Call[R]) error {
+	return s.cfg.describe(c.Records[0], fmt.Errorf(
+		"the handler is still running after HandlerTimeout (%v); after the rebalance timeout (%v) other members may get its records: "+
+			"raise HandlerTimeout or lower MaxRecords, and do not wait for a promise in the handler",
+		s.cfg.CallTimeout, s.cfg.CallTimeout+ExpelAfter))
+}
+
+// abandonCalls stops waiting for the running calls. Their CallDone must not be sent.
+func (s *Scheduler[R]) abandonCalls() {
+	records := 0
+	for _, c := range slices.Clone(s.running) {
+		records += len(c.Records)
+		for _, r := range c.records {
+			if r.call == c {
+				r.cause = &s.cfg.ErrStuck
+			}
+		}
+		s.undo(c)
+		s.callDone(c, nil)
+	}
+	s.report(*Ending(s.cfg.CallOp, records, s.cfg.ErrStuck))
+}
+
+func (s *Scheduler[R]) stop() {
+	if s.stopping {
+		return
+	}
+	s.tidy()
+	s.startDrain(s.partitions, min(drainTime, s.cfg.StopTimeout/2))
+	s.stopping, s.stuckAt, s.refreshing = true, s.now.Add(s.cfg.StopTimeout+StuckAfter), s.cfg.isOrdered()
+	s.emit(Stopping{})
+}
+
+// finishStop exits once everything is committed or, in a share group, released.
+func (s *Scheduler[R]) finishStop() {
+	if !s.stopping || len(s.running) > 0 && !s.hasCome(s.stuckAt) {
+		return
+	}
+	if len(s.done) > 0 || len(s.expiring) > 0 || !s.isDrained(s.partitions) {
+		return
+	}
+	if !s.cfg.isOrdered() && !s.releaseAll() {
+		return
+	}
+	for _, rev := range s.revocations {
+		s.emit(AllowRebalance{Allow: rev.allow})
+	}
+	s.exited = true
+	s.emit(Exit{})
+}
+
+// releaseAll reports whether a share group has got all records back, including those that the source
+// has fetched and not yet returned.
+func (s *Scheduler[R]) releaseAll() bool {
+	switch {
+	case s.fetching:
+		return false
+	case !s.hasDrainedSource:
+		s.hasDrainedSource = true
+		s.startFetch(Fetch{Drain: true})
+		s.canceling = true
+		return false
+	case s.queued == 0:
+		return true
+	}
+	s.checkLocks(func(R) Lock { return Expiring })
+	s.startOperation(true)
+	return false
+}

@@ -1,0 +1,162 @@
+package scheduler
+
+// Event is something that has happened.
+type Event interface{ event() }
+
+type isEvent struct{}
+
+func (isEvent) event() {}
+
+// PartitionID identifies one assignment of a partition. If a partition is revoked and assigned
+// again, its Epoch differs, and late events for the old assignment are ignored. In a share group
+// the Epoch is 0.
+type PartitionID struct {
+	Topic string
+	Index int32
+	Epoch int64
+}
+
+// Position is the next offset to read, and the leader epoch of the record before it.
+type Position struct {
+	Offset      int64
+	LeaderEpoch int32
+}
+
+// Offset is a position in a partition.
+type Offset struct {
+	Partition PartitionID
+	Position  Position
+}
+
+// Assigned adds partitions of a consumer group at their committed positions.
+type Assigned struct {
+	isEvent
+
+	Partitions []Offset
+}
+
+// Revoking announces a rebalance, which waits for [AllowRebalance]. The work on Partitions is
+// finished and committed first.
+type Revoking struct {
+	isEvent
+
+	Partitions []PartitionID
+	// Suspend also finishes the work on all other partitions, and starts none until [Rejoined].
+	Suspend bool
+	// Allow is passed back in AllowRebalance.
+	Allow func()
+}
+
+// Rejoined ends a suspension.
+type Rejoined struct{ isEvent }
+
+// Lost drops partitions that another member may already own.
+type Lost struct {
+	isEvent
+
+	Partitions []PartitionID
+}
+
+// Batch holds consecutive records of one partition.
+type Batch[R comparable] struct {
+	Partition PartitionID
+	// Records belongs to the scheduler from now on. It is empty if only markers were read.
+	Records []Record[R]
+	// Next is the position after the records and any markers. Unordered ignores it.
+	Next Position
+	// Rewinds is the Serial of the last [Rewind] that the source had applied.
+	Rewinds int
+}
+
+// Fetched is the result of a [Fetch].
+type Fetched[R comparable] struct {
+	isEvent
+
+	Batches []Batch[R]
+	// More is true if the next fetch will probably return records immediately.
+	More    bool
+	Failure *Failure
+}
+
+// CallDone is the result of a [StartCall].
+type CallDone[R comparable] struct {
+	isEvent
+
+	Call   *Call[R]
+	Result Result[R]
+}
+
+// JoinRequested asks for a [Write], so that a running call can use the transaction.
+type JoinRequested[R comparable] struct {
+	isEvent
+
+	Call *Call[R]
+}
+
+// Outcome is how a transaction ended.
+type Outcome uint8
+
+const (
+	// Succeeded means that the action had its effect.
+	Succeeded Outcome = iota
+	// Aborted means that the action failed, and that nothing of the transaction will be committed.
+	Aborted
+	// Unknown means that the transaction may have been committed.
+	Unknown
+)
+
+// Done is the result of a [Write], [Commit], [Abort] or [Release]. Only one of those is in
+// progress at a time.
+type Done[R comparable] struct {
+	isEvent
+
+	Outcome Outcome
+	// Result says what becomes of the records of a failed transaction or a Release.
+	Result Result[R]
+}
+
+// Lock is the state of a share group record's lock.
+type Lock uint8
+
+const (
+	// Held means that the record can still be processed.
+	Held Lock = iota
+	// Expiring means that the lock is lost or about to expire, so the record must be released.
+	Expiring
+	// Returned means that the record is acknowledged, or that a fetch will return it again.
+	Returned
+)
+
+// CheckLocks drops or releases the queued records of a share group that are no longer held. It may
+// be passed to [Scheduler.Note], to precede another event.
+type CheckLocks[R comparable] struct {
+	isEvent
+
+	LockOf func(R) Lock
+}
+
+// Peeked is the result of a [Peek]. Record is the zero value if there is none.
+type Peeked[R comparable] struct {
+	isEvent
+
+	Record R
+}
+
+// Failed reports a failure of the source.
+type Failed struct {
+	isEvent
+
+	Failure Failure
+}
+
+// Pause stops new calls and fetches until [Resume].
+type Pause struct{ isEvent }
+
+// Resume undoes [Pause].
+type Resume struct{ isEvent }
+
+// Stop finishes and commits the work in progress, and leads to [Exit].
+type Stop struct{ isEvent }
+
+// Tick is sent at the time that Step returned.
+type Tick struct{ isEvent }

@@ -1,0 +1,186 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+)
+
+// evidence tells a poison record from an outage, in which every record fails. A record that fails
+// alone is dead-lettered only if all of this holds:
+//
+//   - Its clock has reached RetryFor. The clock starts when another record succeeds. It counts the
+//     record's calls and backoffs, but not the time in which it waits for its turn, the loop is
+//     paused, or an outage is possible.
+//   - No outage is possible now. One is possible from the first failure of other records until the
+//     next success. A record that has failed alone both before and after a success says nothing
+//     about an outage.
+//   - A distinct record has succeeded since its first failure, and has not justified another dead
+//     letter. Otherwise one record that needs no database could turn an outage into dead letters.
+type evidence struct {
+	active  time.Duration // the time in which the loop was not paused
+	idle    time.Duration // the part of active in which a call could have started
+	healthy time.Duration // the part of active in which no outage was possible
+
+	activeAtSuccess time.Duration // of the last call that was no probe
+
+	lastSuccess uint64 // seq at which the latest successful call began
+	unexplained uint64 // seq of the last failure since then that may mean an outage; 0 if none
+	widespread  bool   // such failures came from more than one search
+	resets      int    // how often a record that had succeeded has failed as a probe
+	tokens      tokens
+}
+
+// history is the evidence about the records of a retry.
+type history struct {
+	firstFailure, lastFailure uint64 // seqs
+	firstAlone                uint64 // seq of the first failure of a single record
+	tokensBefore              uint64 // tokens issued before the first failure
+
+	tries     int           // failures alone, since the clock started if it has
+	backoff   time.Duration // after the last of them
+	failedFor time.Duration
+
+	clockStarted bool
+	clock        time.Duration
+
+	// The evidence at the last failure alone.
+	active, idle, healthy time.Duration
+	resets                int
+}
+
+func (h *history) isAlone() bool { return h.firstAlone != 0 }
+
+// need is what is missing before a record can be dead-lettered.
+type need uint8
+
+const (
+	needNothing need = iota
+	needTime
+	needSuccess // of any other record
+	needToken   // the success of a distinct record
+)
+
+func (s *Scheduler[R]) advanceClocks(now time.Time) {
+	if elapsed := now.Sub(s.now); !s.now.IsZero() && !s.paused && !s.suspended && !s.stalled {
+		s.active += elapsed
+		if len(s.running) < s.cfg.Concurrency {
+			s.idle += elapsed
+		}
+		if s.unexplained == 0 {
+			s.healthy += elapsed
+		}
+	}
+	s.now = now
+}
+
+func (e *evidence) noteSuccess(began uint64) {
+	e.lastSuccess, e.unexplained, e.widespread = max(e.lastSuccess, began), 0, false
+}
+
+func (s *Scheduler[R]) noteFailure(h *history) {
+	seq := s.nextSeq()
+	if h.firstFailure == 0 {
+		h.firstFailure, h.tokensBefore = seq, s.tokens.issued
+	}
+	if isExplained := h.isAlone() && s.lastSuccess > h.firstAlone; !isExplained {
+		s.widespread = s.widespread || s.unexplained != 0 && s.unexplained != h.lastFailure
+		s.unexplained = seq
+	}
+	h.lastFailure = seq
+}
+
+// weigh updates the clock of a record that has just failed alone in a call of the given duration.
+// previous is the seq of its failure before that.
+func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, retriable bool) need {
+	isOnlyFailure := s.unexplained == h.lastFailure && !s.widespread
+	isHealthy := s.lastSuccess > h.firstFailure && (s.unexplained == 0 || isOnlyFailure)
+	if !h.isAlone() {
+		h.firstAlone = h.lastFailure
+	} else if !retriable {
+		tried := min(s.active-h.active, h.backoff+s.idle-h.idle+call)
+		h.failedFor += tried
+		if !isOnlyFailure {
+			tried = min(tried, s.healthy-h.healthy)
+		}
+		if h.clockStarted {
+			h.clock += tried
+		}
+	}
+	if h.resets != s.resets {
+		h.clockStarted, h.clock = false, 0
+	}
+	if isHealthy && !h.clockStarted {
+		h.clockStarted, h.tries = true, 0 // an outage's backoff would leave it only a few tries
+	}
+	h.tries++
+	h.active, h.idle, h.healthy, h.resets = s.active, s.idle, s.healthy, s.resets
+
+	_, hasToken := s.tokens.firstAfter(h.tokensBefore)
+	switch {
+	case retriable || h.failedFor < s.cfg.RetryFor:
+		return needTime
+	case !hasToken:
+		return needToken
+	case !isHealthy:
+		return needSuccess
+	case h.clock < s.cfg.RetryFor || h.tries < minTries:
+		return needTime
+	case !s.cfg.isOrdered() && s.lastSuccess < previous:
+		// A share group has finished its other records, so an outage since then would not show.
+		return needSuccess
+	}
+	return needNothing
+}
+
+// minTries is how often a record must fail once its clock has started, however short RetryFor is.
+const minTries = 2
+
+// tokens numbers the successes of distinct records. Each dead letter spends one.
+type tokens struct {
+	issued uint64
+	floor  uint64   // those up to here count as spent
+	spent  []uint64 // sorted
+}
+
+const maxSpent = 4096
+
+func (t *tokens) issue() uint64 {
+	t.issued++
+	return t.issued
+}
+
+// firstAfter returns the first unspent token after n.
+func (t *tokens) firstAfter(n uint64) (token uint64, ok bool) {
+	token = max(n, t.floor) + 1
+	i, _ := slices.BinarySearch(t.spent, token)
+	for ; i < len(t.spent) && t.spent[i] == token; i++ {
+		token++
+	}
+	return token, token <= t.issued
+}
+
+func (t *tokens) isSpent(token uint64) bool {
+	_, found := slices.BinarySearch(t.spent, token)
+	return found || token != 0 && token <= t.floor
+}
+
+func (t *tokens) spendAfter(n uint64) {
+	token, _ := t.firstAfter(n)
+	i, _ := slices.BinarySearch(t.spent, token)
+	if t.spent = slices.Insert(t.spent, i, token); len(t.spent) > maxSpent {
+		t.floor, t.spent = t.spent[0], t.spent[1:]
+	}
+}
+
+// renew returns the token of a record that has succeeded again. If it is unspent, it is replaced by
+// one that also counts for records that have failed since.
+func (t *tokens) renew(token uint64) uint64 {
+	switch {
+	case token == 0:
+	case token == t.issued || t.isSpent(token):
+		return token
+	default:
+		t.spendAfter(token - 1)
+	}
+	return t.issue()
+}

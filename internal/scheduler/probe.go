@@ -1,0 +1,257 @@
+package scheduler
+
+import (
+	"errors"
+	"math"
+	"slices"
+	"time"
+)
+
+// probes is the last resort for a record that has failed for all of RetryFor while nothing shows
+// whether other records succeed: the application is called with another record, and the output is
+// dropped.
+type probes[R comparable] struct {
+	probeFor     *Record[R] // wants a probe
+	probeNeed    need
+	probeBackoff throttle
+
+	// reserve is a good record that a share group keeps uncommitted during a search. No record waits
+	// behind a failing one there, so nothing else would be left to probe with.
+	reserve    *Record[R]
+	reservedAt time.Time
+
+	peeking bool
+	peeked  R
+}
+
+// maxProbeDistance is how far behind a failing record a probe may be.
+const maxProbeDistance = 1000
+
+// seekEvidence follows the failure of a single record.
+func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
+	isQuiet := s.active-s.activeAtSuccess >= max(s.cfg.RetryFor, s.cfg.MaxBackoff)
+	if n != needTime && isQuiet && !s.probeBackoff.until.After(s.now) {
+		s.probeFor, s.probeNeed = r, n
+	}
+	if len(s.done) > 0 && s.reserve == nil { // concurrent calls may all have returned before this one
+		if c := s.done[len(s.done)-1]; s.takeAsReserve(c) {
+			s.done = without(s.done, c)
+			s.countPending()
+		}
+	}
+}
+
+// startProbe reports whether it has started a probe.
+func (s *Scheduler[R]) startProbe() bool {
+	var none R
+	if s.peeked != none && !s.stopping {
+		c := &Call[R]{Records: []R{s.peeked}, Began: s.now, Probe: true, seq: s.nextSeq()}
+		s.peeked = none
+		s.run(c)
+		return true
+	}
+	failing := s.probeFor
+	s.probeFor = nil
+	if failing == nil || failing.state != queued || failing.retry == nil || s.isDraining(failing.partition) {
+		return false
+	}
+	r := s.chooseProbe(failing)
+	if r == nil {
+		return false
+	}
+	if r.call != nil {
+		s.undo(r.call)
+	}
+	s.setState(r, running)
+	c := s.newCall([]*Record[R]{r})
+	c.Probe = true
+	if s.cfg.isOrdered() {
+		s.exclusive = append(s.exclusive, c) // rule 1
+	}
+	s.run(c)
+	return true
+}
+
+func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
+	usable := func(r *Record[R]) bool {
+		return (r.state == queued || r.state == processed) && !(s.probeNeed == needToken && s.tokens.isSpent(r.token))
+	}
+	if !s.cfg.isOrdered() {
+		if s.reserve != nil && usable(s.reserve) {
+			return s.reserve
+		}
+		if !s.peeking {
+			s.peeking = true
+			s.emit(Peek[R]{Behind: failing.Value})
+		}
+		return nil
+	}
+	if slices.ContainsFunc(s.running, func(c *Call[R]) bool { return c.hasPartition(failing.partition) }) {
+		return nil
+	}
+	var best *Record[R]
+	bestRank := math.MaxInt
+	keys := make(map[uint64]bool)
+	for r, n := failing, 0; r != nil && n <= maxProbeDistance; r, n = r.next, n+1 {
+		key, hasKey := s.cfg.Key(r.Value)
+		rank := probeRank(r, hasKey && keys[key])
+		keys[key] = keys[key] || hasKey
+		hasOwnTurn := r.isListed() || r.retry != nil && (r.retry.notice != nil || r.retry.isAlone() && !r.waits)
+		if rank < bestRank && r != failing && !hasOwnTurn && usable(r) {
+			best, bestRank = r, rank
+		}
+	}
+	return best
+}
+
+// probeRank orders the candidates for a probe; the nearest of the lowest rank is chosen. A record
+// that has overtaken the others before does no further harm. One with a new key overtakes no record
+// of that key, and is less likely to fail for the same reason.
+func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
+	rank := 4 * int(r.failedProbes)
+	if r.token == 0 {
+		rank += 2
+	}
+	if repeatsKey {
+		rank++
+	}
+	return rank
+}
+
+func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
+	s.backOff(&s.probeBackoff, searchBackoff, s.seq)
+	switch m := res.markOf(c.Records[0]); {
+	case res.Undo && m.Verdict != Retry:
+		s.undo(c)
+		s.applyMarks(nil, res, c)
+	case m.Verdict != Accept:
+		// A handler may reject a record without calling the service that is down.
+		s.probeFailed(c, m.Err, res)
+	case c.written || !s.isSuccessCertain():
+		c.Accepted, s.trial = c.Records, c
+	default:
+		s.probeSucceeded(c)
+	}
+}
+
+func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
+	switch {
+	case outcome == Succeeded && c.Probe:
+		s.probeSucceeded(c)
+	case outcome == Succeeded:
+		s.succeeded(c)
+		s.setReserve(c.records[0])
+		s.undo(c)
+	case c.Probe && res.Mark.Verdict == Retry:
+		s.probeFailed(c, res.Mark.Err, res)
+	default:
+		s.fail([]*Call[R]{c}, res)
+		s.undoAllIfEnding(res)
+	}
+}
+
+func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
+	s.noteSuccess(c.seq)
+	if len(c.records) == 0 {
+		s.tokens.issue()
+	}
+	for _, r := range c.records {
+		r.token, r.failedProbes = s.tokens.renew(r.token), 0
+		if r.waits {
+			r.partition.overtaken = max(r.partition.overtaken, r.seq)
+		}
+	}
+	s.undo(c)
+}
+
+func (s *Scheduler[R]) probeFailed(c *Call[R], err error, res *Result[R]) {
+	s.noteFailure(new(history))
+	for _, r := range c.records {
+		if r.token != 0 && r.failedProbes == 0 {
+			s.resets++ // it has succeeded before, so an outage has begun at some unknown time
+		}
+		r.failedProbes = min(r.failedProbes, math.MaxUint8-1) + 1
+	}
+	s.undo(c)
+	f := Failure{Op: s.cfg.CallOp, Records: 1, Backoff: s.probeBackoff.until.Sub(s.now), Err: s.cfg.describe(c.Records[0], err)}
+	if res.Failure != nil {
+		f.Op = res.Failure.Op
+	}
+	s.report(f)
+}
+
+var errOvertaken = errors.New("the record has succeeded after a probe of a later one: " +
+	"a handler that skips records up to the highest offset it has stored must check Tx.IsProbe or return Retriable errors")
+
+func (s *Scheduler[R]) reportOvertaken(r *Record[R]) {
+	r.partition.overtaken = 0
+	s.report(Failure{Op: "overtaken", Records: 1, Err: s.cfg.describe(r.Value, errOvertaken)})
+}
+
+// wantsReserve reports whether a share group needs a record in reserve, or a newer one so that the
+// current one can be committed.
+func (s *Scheduler[R]) wantsReserve() bool {
+	if !s.needsReserve() || s.trial != nil || s.commit.Trial {
+		return false
+	}
+	keep := s.cfg.MaxBackoff
+	if s.reserve != nil && s.reserve.state != processed {
+		keep = max(keep, s.cfg.RetryFor) // replacing it repeats a call
+	}
+	return s.reserve == nil || s.now.Sub(s.reservedAt) >= keep
+}
+
+func (s *Scheduler[R]) needsReserve() bool {
+	return s.searched > 0 && !s.cfg.isOrdered() && s.cfg.Retry == Search && !s.paused && !s.stopping
+}
+
+func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
+	if len(c.records) != 1 || len(c.Accepted) != 1 || !s.wantsReserve() {
+		return false
+	}
+	g := c.records[0].retry
+	return s.searched > 1 || g == nil || !g.isSearched()
+}
+
+// needsTrialForReserve reports whether a call's record should become the reserve, but its result
+// cannot just be held back: it is in the transaction already, or its output may be rejected.
+func (s *Scheduler[R]) needsTrialForReserve(c *Call[R]) bool {
+	return (c.written || !s.isSuccessCertain()) && (len(s.done) == 0 || !s.open) && s.isReserveCandidate(c)
+}
+
+// takeAsReserve reports whether a processed call is held back as the reserve.
+func (s *Scheduler[R]) takeAsReserve(c *Call[R]) bool {
+	if c.written || !c.counted || !s.isReserveCandidate(c) {
+		return false
+	}
+	r := c.records[0]
+	if r.token == 0 {
+		r.token = s.tokens.issue()
+	}
+	s.setReserve(r)
+	return true
+}
+
+func (s *Scheduler[R]) setReserve(r *Record[R]) {
+	s.releaseReserve()
+	s.reserve, s.reservedAt = r, s.now
+}
+
+func (s *Scheduler[R]) releaseReserveIfUnneeded() {
+	if s.reserve != nil && !s.needsReserve() {
+		s.releaseReserve()
+	}
+}
+
+func (s *Scheduler[R]) releaseReserve() {
+	r := s.reserve
+	s.reserve = nil
+	switch {
+	case r == nil:
+	case r.state == processed:
+		r.call.tag = nil
+		s.awaitCommit(r.call, s.now)
+	default:
+		s.list(r)
+	}
+}

@@ -1,0 +1,161 @@
+package scheduler
+
+import "container/heap"
+
+// Record is a fetched record. The source sets the exported fields.
+type Record[R comparable] struct {
+	Value       R
+	Offset      int64
+	LeaderEpoch int32
+	Size        int32
+
+	seq       uint64 // its place in the order of fetching
+	partition *partition[R]
+	next      *Record[R] // in the partition
+	successor *Record[R] // the next record that must wait for this one
+	call      *Call[R]   // nil while queued
+	retry     *retry[R]  // nil unless it has failed
+	cause     *error     // why it was last requeued
+	token     uint64     // issued for its success; see tokens
+
+	index        int32 // in its queue
+	state        state
+	queue        queueID
+	waits        bool  // its predecessor is not processed
+	failedProbes uint8 // since it last succeeded
+}
+
+type state uint8
+
+const (
+	removed state = iota
+	queued
+	running
+	processed
+	committing
+	releasing
+)
+
+func (r *Record[R]) isProcessed() bool { return r.state == processed || r.state == committing }
+
+func (r *Record[R]) after() Position { return Position{r.Offset + 1, r.LeaderEpoch} }
+
+func (s *Scheduler[R]) setState(r *Record[R], to state) {
+	switch {
+	case r.state == queued && to != queued:
+		s.unlist(r)
+		s.queued--
+		r.partition.queued--
+	case r.state != queued && to == queued:
+		s.queued++
+		r.partition.queued++
+	}
+	r.state = to
+}
+
+// queueID says where a queued record is listed. One that waits for its predecessor is not.
+type queueID uint8
+
+const (
+	unlisted  queueID = iota
+	fresh             // has not failed
+	split             // is in a batch that has failed
+	delayed           // has a backoff of its own
+	condemned         // is to be dead-lettered without a call
+	parked            // may not run until something else changes
+)
+
+// queue is a heap of records: by the end of their backoff, and then the oldest first.
+type queue[R comparable] []*Record[R]
+
+func (q queue[R]) Len() int { return len(q) }
+
+func (q queue[R]) Less(i, j int) bool {
+	a, b := q[i], q[j]
+	if a.queue == delayed && !a.retry.due.Equal(b.retry.due) {
+		return a.retry.due.Before(b.retry.due)
+	}
+	return a.seq < b.seq
+}
+
+func (q queue[R]) Swap(i, j int) {
+	q[i], q[j] = q[j], q[i]
+	q[i].index, q[j].index = int32(i), int32(j)
+}
+
+func (q *queue[R]) Push(x any) {
+	r := x.(*Record[R])
+	r.index = int32(len(*q))
+	*q = append(*q, r)
+}
+
+func (q *queue[R]) Pop() any {
+	last := len(*q) - 1
+	r := (*q)[last]
+	(*q)[last], *q = nil, (*q)[:last]
+	return r
+}
+
+// list makes a record available to calls, if it is queued and its turn has come.
+func (s *Scheduler[R]) list(r *Record[R]) {
+	if r.state != queued || r.waits || r.queue != unlisted || r == s.reserve {
+		return
+	}
+	switch g := r.retry; {
+	case g == nil:
+		r.queue = fresh
+	case g.notice != nil:
+		r.queue = condemned
+	case g.due.IsZero():
+		r.queue = split
+	default:
+		r.queue = delayed
+	}
+	heap.Push(&s.queues[r.queue], r)
+}
+
+func (s *Scheduler[R]) unlist(r *Record[R]) {
+	if r.isListed() {
+		heap.Remove(&s.queues[r.queue], int(r.index))
+	}
+	r.queue = unlisted
+}
+
+func (r *Record[R]) isListed() bool { return r.queue != unlisted && r.queue != parked }
+
+// firstRunnable returns the first record of a queue that may run, and parks those before it.
+func (s *Scheduler[R]) firstRunnable(id queueID) *Record[R] {
+	for len(s.queues[id]) > 0 {
+		r := s.queues[id][0]
+		if s.mayRun(r) {
+			return r
+		}
+		s.unlist(r)
+		r.queue = parked
+		r.partition.parked = append(r.partition.parked, r)
+	}
+	return nil
+}
+
+// unpark lists the parked records that may be able to run now.
+func (s *Scheduler[R]) unpark() {
+	relist := func(r *Record[R]) {
+		if r != nil && r.queue == parked {
+			r.queue = unlisted
+			s.list(r)
+		}
+	}
+	for _, p := range s.partitions {
+		if len(p.parked) == 0 {
+			continue
+		}
+		if s.holdsTooMuchOutput(p) {
+			relist(p.head)
+			continue
+		}
+		for _, r := range p.parked {
+			relist(r)
+		}
+		p.parked = nil
+	}
+}

@@ -1,0 +1,263 @@
+package scheduler
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// retry is a set of records that have failed together. They run together, and with no others. Each
+// further failure replaces it.
+type retry[R comparable] struct {
+	records []*Record[R] // may include records that have moved on
+	live    int          // how many have not
+
+	failures       int
+	since          time.Time // of the first failure
+	due            time.Time // when its own backoff ends; zero if it has none
+	retriable      bool
+	outputRejected bool
+	history
+
+	notice       *Failure // set if the records are condemned; reported once they are dead letters
+	lastDelivery bool
+}
+
+// isSearched reports whether the records may include a poison record.
+func (g *retry[R]) isSearched() bool {
+	return !g.retriable && g.notice == nil && (g.failures > 1 || g.isAlone())
+}
+
+type retries[R comparable] struct {
+	groups []*retry[R] // may include some without live records
+
+	// These count records.
+	failing, searched, outputRejected int
+
+	// Delayed records back off separately, or one poison record would slow down all others.
+	backoff, delayedBackoff throttle
+
+	evidence
+}
+
+func (s *Scheduler[R]) setRetry(r *Record[R], g *retry[R]) {
+	s.unlist(r)
+	s.countRetry(r, -1)
+	r.retry = g
+	s.countRetry(r, 1)
+	s.list(r)
+}
+
+func (s *Scheduler[R]) countRetry(r *Record[R], n int) {
+	g := r.retry
+	if g == nil {
+		return
+	}
+	g.live += n
+	s.failing += n
+	r.partition.failing += n
+	if g.isSearched() {
+		s.searched += n
+	}
+	if g.outputRejected {
+		s.outputRejected += n
+	}
+	if g.live == 0 && n < 0 {
+		g.records = nil
+	}
+	if n > 0 {
+		s.watch(r.partition)
+	}
+}
+
+// group gives records a copy of g as their retry.
+func (s *Scheduler[R]) group(recs []*Record[R], g retry[R]) *retry[R] {
+	g.records, g.live = slices.Clone(recs), 0
+	for _, r := range recs {
+		s.setRetry(r, &g)
+	}
+	if len(s.groups) > 2*s.failing {
+		s.groups = slices.DeleteFunc(s.groups, func(g *retry[R]) bool { return g.live == 0 })
+	}
+	s.groups = append(s.groups, &g)
+	return &g
+}
+
+func (s *Scheduler[R]) condemn(recs []*Record[R], notice *Failure) *retry[R] {
+	g := retry[R]{since: s.now, notice: notice}
+	if old := recs[0].retry; old != nil {
+		g.since = old.since
+	}
+	return s.group(recs, g)
+}
+
+// retry applies the RetryPolicy to records that have failed in call c, and reports the failure. all
+// is true if no record of the call had another verdict.
+func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Call[R]) {
+	g := retry[R]{since: s.now}
+	if old := recs[0].retry; old != nil && old == recs[len(recs)-1].retry {
+		g = *old
+	}
+	g.failures++
+	f := *res.Failure
+	f.Records = len(recs)
+	if s.cfg.Retry == Postpone {
+		f.Backoff = s.postpone(recs, g, all)
+		s.report(f)
+		return
+	}
+	g.retriable, g.outputRejected = res.Retriable, res.OutputRejected
+	if res.OutputRejected && g.failures == 1 {
+		for _, r := range recs {
+			r.token = 0 // their calls only seemed to succeed
+		}
+	}
+	s.search(recs, g, res.Culprit, c, f)
+}
+
+// postpone retries records after a backoff. If a whole batch of new records has failed, the
+// destination may be down, so other new records wait too.
+func (s *Scheduler[R]) postpone(recs []*Record[R], g retry[R], all bool) time.Duration {
+	wait := Backoff(g.failures, s.cfg.MaxBackoff)
+	if all && g.failures == 1 {
+		wait = s.backOff(&s.backoff, firstBackoff, s.seq)
+	}
+	g.due = s.now.Add(wait)
+	s.group(recs, g)
+	return wait
+}
+
+// search retries a failed batch once as it is, and then bisects it until a record fails alone.
+func (s *Scheduler[R]) search(recs []*Record[R], g retry[R], culprit R, c *Call[R], f Failure) {
+	wasAlone := g.isAlone()
+	previous := g.lastFailure
+	s.noteFailure(&g.history)
+	if wasAlone {
+		f.Backoff = s.backOff(&s.delayedBackoff, searchBackoff, c.seq)
+	} else {
+		f.Backoff = s.backOff(&s.backoff, searchBackoff, c.seq)
+	}
+	switch i := slices.IndexFunc(recs, func(r *Record[R]) bool { return len(recs) == 1 || r.Value == culprit }); {
+	case i >= 0:
+		if len(recs) > 1 {
+			s.clearBystanders(recs, i, g)
+		}
+		s.failedAlone(recs[i], g, previous, c, f)
+		return
+	case g.failures == 1:
+		s.group(recs, g)
+	default:
+		s.group(recs[:len(recs)/2], g)
+		s.group(recs[len(recs)/2:], g)
+	}
+	s.report(f)
+}
+
+// clearBystanders regroups a batch around its known culprit. The records before it stay together,
+// because they are likely to succeed. Nothing is known about those after it.
+func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R]) {
+	cause := fmt.Errorf("another record of the same call has failed: %w", *recs[culprit].cause)
+	if culprit > 0 {
+		s.group(recs[:culprit], g)
+	}
+	for i, r := range recs {
+		if i > culprit {
+			s.setRetry(r, nil)
+		}
+		if i != culprit {
+			r.cause = &cause
+		}
+	}
+}
+
+// failedAlone retries a record after its own backoff, or condemns it. previous is the seq of its
+// failure before this one.
+func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c *Call[R], f Failure) {
+	need := s.weigh(&g.history, previous, s.now.Sub(c.Began), g.retriable)
+	f.Err = s.cfg.describe(r.Value, f.Err)
+	if need != needNothing {
+		g.backoff = doubled(searchBackoff, g.tries, s.cfg.MaxBackoff)
+		g.due, f.Backoff = s.now.Add(g.backoff), max(f.Backoff, g.backoff)
+		s.group([]*Record[R]{r}, g)
+		s.report(f)
+		s.seekEvidence(r, need)
+		return
+	}
+	err := fmt.Errorf("it has failed for %v while others succeeded: %w", s.cfg.RetryFor, f.Err)
+	if !s.cfg.DeadLetters {
+		s.report(*Ending(f.Op, 1, NoDeadLetters(err)))
+		return
+	}
+	s.tokens.spendAfter(g.tokensBefore)
+	s.probeBackoff = throttle{}
+	s.condemn([]*Record[R]{r}, &Failure{Op: "give up", Records: 1, Fatal: true, Err: err})
+}
+
+// NoDeadLetters returns the error for a record that would be dead-lettered if there were a topic.
+func NoDeadLetters(err error) error {
+	return fmt.Errorf("a record cannot be processed, and there is no DeadLetters topic: %w", err)
+}
+
+// isSuccessCertain reports whether a call that returns without an error has succeeded. Otherwise its
+// output or the sink's Flush may still fail, and only the commit tells.
+func (s *Scheduler[R]) isSuccessCertain() bool {
+	return s.cfg.Retry == Search && s.outputRejected == 0
+}
+
+// succeeded records the success of a call's accepted records, once.
+func (s *Scheduler[R]) succeeded(c *Call[R]) {
+	if c.counted || c.DeadLetterOnly {
+		return
+	}
+	c.counted = true
+	if s.cfg.Retry == Postpone {
+		s.backoff = throttle{}
+		return
+	}
+	recovered, rejected := false, c.Rejected
+	for _, r := range c.records {
+		isAccepted := len(rejected) == 0 || rejected[0].Record != r.Value
+		if !isAccepted {
+			rejected = rejected[1:]
+		}
+		if r.call != c {
+			continue
+		}
+		if r.retry != nil {
+			recovered = recovered || isAccepted && r.retry.isAlone()
+			s.setRetry(r, nil)
+		}
+		if isAccepted && s.failing > 0 && r.token == 0 {
+			r.token = s.tokens.issue()
+		}
+		if isAccepted && r.seq < r.partition.overtaken {
+			s.reportOvertaken(r)
+		}
+	}
+	if len(c.Accepted) == 0 {
+		return // a handler may reject a record without calling the service that is down
+	}
+	s.noteSuccess(c.seq)
+	s.activeAtSuccess = s.active
+	s.backoff, s.delayedBackoff = throttle{}, throttle{}
+	if recovered && s.cfg.isSerial() && s.failing > fewRecords {
+		s.endSearches()
+	}
+}
+
+// fewRecords can be retried one by one without delaying the others.
+const fewRecords = 8
+
+// endSearches lets the records that have failed only during an outage run in full batches again.
+func (s *Scheduler[R]) endSearches() {
+	for _, g := range s.groups {
+		if g.notice != nil || g.clockStarted {
+			continue
+		}
+		for _, r := range g.records {
+			if r.retry == g && r.state == queued {
+				s.setRetry(r, nil)
+			}
+		}
+	}
+}

@@ -1,0 +1,184 @@
+package scheduler
+
+import "time"
+
+// Scheduler is the state of one group member. It is not safe for concurrent use.
+type Scheduler[R comparable] struct {
+	cfg Config[R]
+
+	now     time.Time
+	wakeAt  time.Time
+	actions []Action
+	seq     uint64 // orders records, calls and failures that have the same time
+
+	partitions []*partition[R]
+	byID       map[PartitionID]*partition[R]
+	untidy     []*partition[R]
+	queues     [parked]queue[R]
+	queued     int
+	paused     bool
+
+	buffer[R]
+	calls[R]
+	commits[R]
+	retries[R]
+	probes[R]
+	draining[R]
+}
+
+// New returns a scheduler without partitions.
+func New[R comparable](cfg Config[R]) *Scheduler[R] {
+	return &Scheduler[R]{cfg: cfg, byID: make(map[PartitionID]*partition[R])}
+}
+
+// Step applies an event. It returns what to do, in a slice that is valid until the next call of Step
+// or Note, and when to send a [Tick], which is zero if none is needed.
+func (s *Scheduler[R]) Step(now time.Time, e Event) (actions []Action, wakeAt time.Time) {
+	s.Note(now, e)
+	s.wakeAt = time.Time{}
+	if !s.exited {
+		s.decide()
+	}
+	actions, s.actions = s.actions, s.actions[:0]
+	return actions, s.wakeAt
+}
+
+// Note applies an event, and leaves the decisions to the next Step.
+func (s *Scheduler[R]) Note(now time.Time, e Event) {
+	if s.exited {
+		return
+	}
+	if len(s.actions) == 0 {
+		clear(s.actions[:cap(s.actions)])
+	}
+	s.advanceClocks(now)
+	s.apply(e)
+	s.tidy()
+}
+
+func (s *Scheduler[R]) apply(e Event) {
+	switch e := e.(type) {
+	case Assigned:
+		for _, o := range e.Partitions {
+			s.addPartition(o.Partition, o.Position)
+		}
+	case Revoking:
+		s.revoke(e)
+	case Rejoined:
+		s.suspended, s.frozen = false, false
+		s.unpark()
+	case Lost:
+		s.dropAll(s.known(e.Partitions))
+	case Fetched[R]:
+		s.fetched(e)
+	case CallDone[R]:
+		s.callDone(e.Call, &e.Result)
+	case JoinRequested[R]:
+		if e.Call.state == callRunning && s.cfg.isSerial() {
+			s.joining = e.Call
+		}
+	case Done[R]:
+		s.operationDone(e.Outcome, &e.Result)
+	case CheckLocks[R]:
+		s.checkLocks(e.LockOf)
+	case Peeked[R]:
+		s.peeking, s.peeked = false, e.Record
+	case Failed:
+		s.report(e.Failure)
+	case Pause:
+		s.paused = true
+	case Resume:
+		s.paused = false
+	case Stop:
+		s.stop()
+	}
+}
+
+// decide starts whatever can start. A rebalance comes before the next commit, which would delay it,
+// and a commit that is due comes before the next call, which may have to wait for it.
+func (s *Scheduler[R]) decide() {
+	s.watchCalls()
+	s.watchOperation()
+	s.releaseReserveIfUnneeded()
+	s.allowRebalances()
+	s.regulatePartitions()
+	s.startOperation(false)
+	s.startCalls()
+	s.startOperation(true)
+	s.allowRebalances()
+	s.regulateFetch()
+	s.finishStop()
+}
+
+func (s *Scheduler[R]) emit(a Action) { s.actions = append(s.actions, a) }
+
+func (s *Scheduler[R]) report(f Failure) {
+	s.emit(Report{Failure: f})
+	if f.Ends {
+		s.stop()
+	}
+}
+
+func (s *Scheduler[R]) nextSeq() uint64 {
+	s.seq++
+	return s.seq
+}
+
+// hasCome reports whether it is t or later. If not, it arranges for a Tick at t.
+func (s *Scheduler[R]) hasCome(t time.Time) bool {
+	if !t.After(s.now) {
+		return true
+	}
+	s.wakeAt = sooner(s.wakeAt, t)
+	return false
+}
+
+// sooner returns the earlier of two times, where zero means never.
+func sooner(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func (s *Scheduler[R]) known(ids []PartitionID) (partitions []*partition[R]) {
+	for _, id := range ids {
+		if p := s.byID[id]; p != nil {
+			partitions = append(partitions, p)
+		}
+	}
+	return partitions
+}
+
+// throttle is a backoff that doubles with each consecutive failure.
+type throttle struct {
+	failures int
+	until    time.Time
+	seq      uint64 // of the last failure that counted
+}
+
+const (
+	// searchBackoff is short because bisecting a batch takes several failures in a row.
+	searchBackoff = 10 * time.Millisecond
+	firstBackoff  = 100 * time.Millisecond
+)
+
+// Backoff returns the wait after a number of consecutive failures of a broker or a sink.
+func Backoff(failures int, limit time.Duration) time.Duration {
+	return doubled(firstBackoff, failures, limit)
+}
+
+func doubled(first time.Duration, failures int, limit time.Duration) time.Duration {
+	return min(limit, first<<min(failures-1, 20))
+}
+
+// backOff records the failure of an attempt that began at a seq, and returns the wait. Concurrent
+// attempts that fail together count once.
+func (s *Scheduler[R]) backOff(t *throttle, first time.Duration, began uint64) time.Duration {
+	if began >= t.seq {
+		t.failures, t.seq = t.failures+1, s.nextSeq()
+	}
+	wait := doubled(first, t.failures, s.cfg.MaxBackoff)
+	t.until = s.now.Add(wait)
+	return wait
+}
