@@ -3,6 +3,9 @@ package scheduler
 import "errors"
 
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
+	if c.state == callFinished {
+		return // it was abandoned
+	}
 	s.callReturned(c)
 	if c.state == callCanceled {
 		c.state = callFinished

@@ -196,7 +196,7 @@ func (s *Scheduler[R]) overdueErr(c *Call[R]) error {
 		s.cfg.CallTimeout, s.cfg.CallTimeout+ExpelAfter))
 }
 
-// abandonCalls stops waiting for the running calls. Their CallDone must not be sent.
+// abandonCalls stops waiting for the running calls.
 func (s *Scheduler[R]) abandonCalls() {
 	records := 0
 	for _, c := range slices.Clone(s.running) {

@@ -140,6 +140,7 @@ type Peeked[R comparable] struct {
 	isEvent
 
 	Record R
+	Offset int64
 }
 
 // Failed reports a failure of the source.

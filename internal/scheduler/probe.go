@@ -20,8 +20,10 @@ type probes[R comparable] struct {
 	reserve    *Record[R]
 	reservedAt time.Time
 
-	peeking bool
-	peeked  R
+	peeking      bool
+	peeked       R
+	peekedOffset int64
+	peekTokens   map[int64]uint64 // by offset, since a record may be peeked at again
 }
 
 // maxProbeDistance is how far behind a failing record a probe may be.
@@ -153,7 +155,7 @@ func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 	s.noteSuccess(c.seq)
 	if len(c.records) == 0 {
-		s.tokens.issue()
+		s.peekTokens[s.peekedOffset] = s.tokens.renew(s.peekTokens[s.peekedOffset])
 	}
 	for _, r := range c.records {
 		r.token, r.failedProbes = s.tokens.renew(r.token), 0
@@ -238,7 +240,10 @@ func (s *Scheduler[R]) setReserve(r *Record[R]) {
 }
 
 func (s *Scheduler[R]) releaseReserveIfUnneeded() {
-	if s.reserve != nil && !s.needsReserve() {
+	if s.searched == 0 {
+		clear(s.peekTokens)
+	}
+	if !s.needsReserve() {
 		s.releaseReserve()
 	}
 }

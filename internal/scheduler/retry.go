@@ -190,8 +190,11 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	}
 	s.tokens.spendAfter(g.tokensBefore)
 	s.probeBackoff = throttle{}
-	s.condemn([]*Record[R]{r}, &Failure{Op: "give up", Records: 1, Fatal: true, Err: err})
+	s.condemn([]*Record[R]{r}, &Failure{Op: OpDeadLettered, Records: 1, Fatal: true, Err: err})
 }
+
+// OpDeadLettered is the Op of the failure that follows the dead letter of a poison record.
+const OpDeadLettered = "give up"
 
 // NoDeadLetters returns the error for a record that would be dead-lettered if there were a topic.
 func NoDeadLetters(err error) error {

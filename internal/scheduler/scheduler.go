@@ -28,7 +28,9 @@ type Scheduler[R comparable] struct {
 
 // New returns a scheduler without partitions.
 func New[R comparable](cfg Config[R]) *Scheduler[R] {
-	return &Scheduler[R]{cfg: cfg, byID: make(map[PartitionID]*partition[R])}
+	s := &Scheduler[R]{cfg: cfg, byID: make(map[PartitionID]*partition[R])}
+	s.peekTokens = make(map[int64]uint64)
+	return s
 }
 
 // Step applies an event. It returns what to do, in a slice that is valid until the next call of Step
@@ -82,7 +84,7 @@ func (s *Scheduler[R]) apply(e Event) {
 	case CheckLocks[R]:
 		s.checkLocks(e.LockOf)
 	case Peeked[R]:
-		s.peeking, s.peeked = false, e.Record
+		s.peeking, s.peeked, s.peekedOffset = false, e.Record, e.Offset
 	case Failed:
 		s.report(e.Failure)
 	case Pause:

@@ -1,0 +1,73 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// call is the driver's state for a call, from its start until it is committed or discarded.
+type call struct {
+	cancel context.CancelCauseFunc
+	joined chan error               // gets the result of a Write
+	output atomic.Pointer[[]Output] // set when the call returns, which an abandoned one does late
+}
+
+var errUndone = fmt.Errorf("the call cannot be committed, and its records will be processed again: %w", context.Canceled)
+
+func (c *call) takeOutput() []Output {
+	if output := c.output.Swap(nil); output != nil {
+		return *output
+	}
+	return nil
+}
+
+func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
+	live, cancel := context.WithCancelCause(m.cfg.Contexts.Work)
+	c := &call{cancel: cancel}
+	if m.cfg.Scheduler.Concurrency == 1 {
+		c.joined = make(chan error, 1)
+	}
+	m.calls[sc] = c
+	go func() {
+		ctx := live
+		if timeout := m.cfg.Scheduler.CallTimeout; timeout > 0 {
+			var stop context.CancelFunc
+			ctx, stop = context.WithTimeout(live, timeout)
+			defer stop()
+		}
+		inv := m.cfg.Application.NewInvocation(Call[R]{Call: sc, Ctx: ctx, Join: func() error { return m.join(live, sc, c) }})
+		protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
+			result, output := inv.Finish(err)
+			cancel(nil)
+			c.output.Store(&output)
+			m.post(scheduler.CallDone[R]{Call: sc, Result: result})
+		})
+	}()
+}
+
+// join waits beyond the call's timeout, because a handler that ignores it may still be committed.
+func (m *Member[R]) join(live context.Context, sc *scheduler.Call[R], c *call) error {
+	m.post(scheduler.JoinRequested[R]{Call: sc})
+	select {
+	case err := <-c.joined:
+		return err
+	case <-live.Done():
+		return fmt.Errorf("%w: %w", kgo.ErrAborting, context.Cause(live))
+	}
+}
+
+func (m *Member[R]) discard(sc *scheduler.Call[R]) {
+	c := m.calls[sc]
+	if c == nil {
+		return
+	}
+	delete(m.calls, sc)
+	if c.output.Load() != nil {
+		m.queueCommitJob(func() { Discard(c.takeOutput()) })
+	}
+}

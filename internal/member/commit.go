@@ -1,0 +1,203 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// queueCommitJob never blocks.
+func (m *Member[R]) queueCommitJob(job func()) {
+	if len(m.commitJobs) == 0 {
+		select {
+		case m.commit <- job:
+			return
+		default:
+		}
+	}
+	m.commitJobs = append(m.commitJobs, job)
+}
+
+func (m *Member[R]) operate(operation func() scheduler.Done[R]) {
+	m.queueCommitJob(func() { m.post(operation()) })
+}
+
+// callsOf leaves out the calls that only dead-letter their records.
+func (m *Member[R]) callsOf(scs []*scheduler.Call[R]) []*call {
+	calls := make([]*call, 0, len(scs))
+	for _, sc := range scs {
+		if c := m.calls[sc]; c != nil {
+			calls = append(calls, c)
+		}
+	}
+	return calls
+}
+
+// write begins the transaction if necessary, and produces the output that the calls hold.
+func (m *Member[R]) write(ctx context.Context, calls []*call) error {
+	if err := m.cfg.Committer.Begin(ctx); err != nil {
+		return err
+	}
+	for _, c := range calls {
+		for _, o := range c.takeOutput() {
+			m.cfg.Committer.Produce(ctx, o.Record, o.Promise)
+		}
+	}
+	return nil
+}
+
+func (m *Member[R]) startWrite(w scheduler.Write[R]) {
+	earlier, joining := m.callsOf(w.Earlier), m.calls[w.Call]
+	m.queueCommitJob(func() {
+		var done scheduler.Done[R]
+		err := m.write(m.cfg.Contexts.Commit, earlier)
+		if err != nil {
+			m.abort()
+			done.Outcome, done.Result = scheduler.Aborted, m.resultOf("begin", len(w.Call.Records), err)
+		}
+		m.post(done) // before the call can return
+		joining.joined <- err
+	})
+}
+
+func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
+	m.committing, m.commitBegan = &c, time.Now()
+	calls := m.callsOf(c.Calls)
+	m.operate(func() scheduler.Done[R] {
+		ctx, cancel := m.commitContext(c)
+		defer cancel()
+		if res := m.cfg.Application.BeforeCommit(ctx, c.Calls); res != nil {
+			m.abort()
+			return scheduler.Done[R]{Outcome: scheduler.Aborted, Result: *res}
+		}
+		op, outcome, err := m.transact(ctx, c, calls)
+		if err != nil || c.Trial {
+			m.abort()
+		}
+		if err == nil {
+			return scheduler.Done[R]{}
+		}
+		accepted, rejected := count(c.Calls)
+		res := m.resultOf(op, accepted+rejected, err)
+		if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
+			res = m.deadLettersFailed(c.Calls[0], res.Failure, err)
+		}
+		return scheduler.Done[R]{Outcome: outcome, Result: res}
+	})
+}
+
+// commitContext has no deadline before the shutdown, because a deadline would turn a slow commit
+// into an unknown outcome.
+func (m *Member[R]) commitContext(c scheduler.Commit[R]) (context.Context, func()) {
+	contexts := m.cfg.Contexts
+	switch {
+	case len(c.Calls) == 0 && contexts.Work.Err() == nil: // not worth waiting for StopTimeout
+		return delayed(contexts.Run, commitLimit)
+	case len(c.Calls) > 0 && c.Calls[0].LastDelivery && contexts.Run.Err() != nil:
+		return contexts.Cleanup()
+	}
+	return contexts.Commit, func() {}
+}
+
+// transact writes and commits a transaction. If it fails, op is the step that did.
+func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls []*call) (op string, _ scheduler.Outcome, _ error) {
+	if err := m.write(ctx, calls); err != nil {
+		return "begin", scheduler.Aborted, err
+	}
+	var rejected []scheduler.Rejection[R]
+	for _, call := range c.Calls {
+		rejected = append(rejected, call.Rejected...)
+	}
+	err := Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejected)
+	if err == nil {
+		// Rejected output must show while the member still holds the input: once acknowledgements
+		// are staged, an abort returns their records to the consumer.
+		err = m.cfg.Committer.Flush(ctx)
+	}
+	if err != nil || c.Trial {
+		return "commit", scheduler.Aborted, err
+	}
+	outcome, err := m.cfg.Committer.Commit(ctx, c)
+	return "commit", outcome, err
+}
+
+func (m *Member[R]) abort() {
+	ctx, cancel := m.cfg.Contexts.Cleanup()
+	defer cancel()
+	if err := m.cfg.Committer.Abort(ctx); err != nil {
+		m.cfg.Application.Failed(scheduler.Failure{Op: "abort", Err: err})
+	}
+}
+
+// resultOf returns what becomes of the records of a failed transaction.
+func (m *Member[R]) resultOf(op string, records int, err error) scheduler.Result[R] {
+	_, isOutput := errors.AsType[*OutputError](err)
+	if _, isLetter := errors.AsType[*DeadLetterError](err); isOutput && !isLetter {
+		if res := m.cfg.Application.OutputFailed(records, err); res != nil {
+			return *res
+		}
+	}
+	f := m.failure(op, records, err)
+	if isOutput {
+		f = OutputFailure(records, err)
+	}
+	return scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue, Err: err}, Failure: f}
+}
+
+// OutputFailure returns the failure for output or dead letters that could not be written.
+func OutputFailure(records int, err error) *scheduler.Failure {
+	op := "produce"
+	if d, ok := errors.AsType[*DeadLetterError](err); ok {
+		op, err = "dead letter", d.Err
+	}
+	if IsPermanent(err) || IsUnwritable(err) {
+		return scheduler.Ending(op, records, err)
+	}
+	return &scheduler.Failure{Op: op, Records: records, Err: err}
+}
+
+// deadLettersFailed keeps the cause for which the records were rejected, and adds it to the failure.
+// Records in their last delivery get no further attempt during a shutdown, and are lost.
+func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], f *scheduler.Failure, err error) scheduler.Result[R] {
+	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue}}
+	err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
+	switch {
+	case c.LastDelivery && m.cfg.Contexts.Run.Err() != nil, f.Ends && c.Notice.Op != scheduler.OpDeadLettered:
+		res.Failure = scheduler.Ending(c.Notice.Op, len(c.Rejected), err)
+	default:
+		res.Failure = &scheduler.Failure{Op: "dead letter", Records: len(c.Rejected), Fatal: f.Ends, Ends: f.Ends, Err: err}
+	}
+	return res
+}
+
+// noteResult forgets the calls of a transaction once it is committed, and describes it.
+func (m *Member[R]) noteResult(e scheduler.Event) (_ Commit, isProgress bool) {
+	done, ok := e.(scheduler.Done[R])
+	c := m.committing
+	if !ok || c == nil {
+		return Commit{}, false
+	}
+	m.committing = nil
+	if done.Outcome != scheduler.Succeeded || c.Trial || c.Refresh {
+		return Commit{}, false
+	}
+	commit := Commit{Began: m.commitBegan, Took: time.Since(m.commitBegan)}
+	commit.Accepted, commit.Rejected = count(c.Calls)
+	for _, call := range c.Calls {
+		delete(m.calls, call)
+		if call.Began.Before(commit.Began) {
+			commit.Began = call.Began
+		}
+	}
+	return commit, true
+}
+
+func count[R comparable](calls []*scheduler.Call[R]) (accepted, rejected int) {
+	for _, c := range calls {
+		accepted, rejected = accepted+len(c.Accepted), rejected+len(c.Rejected)
+	}
+	return accepted, rejected
+}

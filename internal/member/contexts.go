@@ -1,0 +1,89 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// Contexts bound a member's shutdown. They are canceled in this order.
+type Contexts struct {
+	// Run is canceled when the member is told to stop, or has failed permanently.
+	Run context.Context
+	// Work is for the application, and is canceled StopTimeout later.
+	Work context.Context
+	// Commit is for committing what the application has finished by then.
+	Commit  context.Context
+	cleanup context.Context // for aborting and releasing the rest
+
+	stop    context.CancelFunc
+	cancels [3]func()
+}
+
+const (
+	// cleanupLimit is how long it may take to abort and release what is left after StopTimeout.
+	cleanupLimit = 5 * time.Second
+	// commitLimit is the part of it for committing what the application has finished.
+	commitLimit = 3 * time.Second
+)
+
+var errStopTimeout = errors.New("stop timeout exceeded")
+
+// NewContexts returns the contexts of a member that runs until stop is done. Call Cancel afterward.
+func NewContexts(stop context.Context, stopTimeout time.Duration) *Contexts {
+	c := new(Contexts)
+	c.Run, c.stop = context.WithCancel(stop)
+	c.Work, c.cancels[0] = delayed(c.Run, stopTimeout)
+	c.Commit, c.cancels[1] = delayed(c.Work, commitLimit)
+	c.cleanup, c.cancels[2] = delayed(c.Work, cleanupLimit)
+	return c
+}
+
+// Cancel cancels all contexts immediately.
+func (c *Contexts) Cancel() {
+	for _, cancel := range c.cancels {
+		cancel()
+	}
+	c.stop()
+}
+
+// Cleanup returns the context for one step of aborting, releasing or closing.
+func (c *Contexts) Cleanup() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(c.cleanup, cleanupLimit)
+}
+
+// delayed returns a context that is canceled d after ctx.
+func delayed(ctx context.Context, d time.Duration) (context.Context, func()) {
+	later, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	unhook := context.AfterFunc(ctx, func() {
+		t := time.AfterFunc(d, func() { cancel(errStopTimeout) })
+		context.AfterFunc(later, func() { t.Stop() })
+	})
+	return later, func() {
+		unhook()
+		cancel(nil)
+	}
+}
+
+// IsCanceled reports whether err says that ctx is done.
+func IsCanceled(ctx context.Context, err error) bool {
+	return ctx.Err() != nil && IsAny(err, ctx.Err(), context.Cause(ctx))
+}
+
+// Sleep waits for d, and reports whether ctx is still not done.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// Canceled is a context that is already done.
+var Canceled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()

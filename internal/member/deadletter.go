@@ -1,0 +1,92 @@
+package member
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// DeadLetters builds the dead letters of a member.
+type DeadLetters struct {
+	// Topic is empty if there are none.
+	Topic string
+	// Name and Number identify the member.
+	Name   string
+	Number int
+	// MaxAge is how old a timestamp may be without the topic deleting or rejecting the record early.
+	MaxAge time.Duration
+	// StackOf returns the stack of a panic in err, or nil.
+	StackOf func(err error) []byte
+}
+
+const (
+	connectHeaders = "__connect.errors."
+	// timestampHeader holds the timestamp of the record as it was read, in decimal Unix milliseconds.
+	timestampHeader = "__ktxn.errors.timestamp"
+	// maxErrorText keeps a long error from making the dead letter too large.
+	maxErrorText = 16 << 10
+	// maxClockSkew is how far ahead a timestamp may be. Brokers reject those that are far ahead.
+	maxClockSkew = time.Minute
+)
+
+// Reject passes rejected records and their dead letters to a committer.
+func Reject[R comparable](ctx context.Context, c Committer[R], source Source[R], d *DeadLetters, rejected []scheduler.Rejection[R]) error {
+	if len(rejected) == 0 {
+		return nil
+	}
+	recs := RecordsOf(rejected)
+	var letters []*kgo.Record
+	if d.Topic != "" {
+		for i, r := range source.AsRead(recs) {
+			letters = append(letters, d.letterOf(r, rejected[i].Err))
+		}
+	}
+	return c.Reject(ctx, recs, letters)
+}
+
+// RecordsOf returns the rejected records.
+func RecordsOf[R comparable](rejected []scheduler.Rejection[R]) []R {
+	recs := make([]R, len(rejected))
+	for i, r := range rejected {
+		recs[i] = r.Record
+	}
+	return recs
+}
+
+// letterOf returns a copy of a record with Kafka Connect's headers for its origin and its error.
+// They replace those of an earlier failure, which a replayed dead letter has.
+func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
+	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
+		return strings.HasPrefix(h.Key, connectHeaders) || h.Key == timestampHeader
+	})
+	add := func(key, value string) { headers = append(headers, kgo.RecordHeader{Key: key, Value: []byte(value)}) }
+	add(connectHeaders+"topic", r.Topic)
+	add(connectHeaders+"partition", strconv.Itoa(int(r.Partition)))
+	add(connectHeaders+"offset", strconv.FormatInt(r.Offset, 10))
+	add(connectHeaders+"connector.name", d.Name)
+	add(connectHeaders+"task.id", strconv.Itoa(d.Number))
+	add(connectHeaders+"stage", "TASK_PUT")
+	add(connectHeaders+"exception.message", clip(cause.Error()))
+	if stack := d.StackOf(cause); stack != nil {
+		add(connectHeaders+"exception.stacktrace", clip(string(stack)))
+	}
+	add(timestampHeader, strconv.FormatInt(r.Timestamp.UnixMilli(), 10))
+	letter := &kgo.Record{Topic: d.Topic, Key: r.Key, Value: r.Value, Headers: headers, Timestamp: r.Timestamp}
+	if age := time.Since(r.Timestamp); age > d.MaxAge || age < -maxClockSkew {
+		letter.Timestamp = time.Now()
+	}
+	return letter
+}
+
+func clip(text string) string {
+	if len(text) <= maxErrorText {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxErrorText], "") + " ..."
+}
