@@ -55,6 +55,7 @@ func init() {
 
 		int16(kmsg.ListGroups): {handle: handleListGroups},
 		int16(kmsg.JoinGroup):  {handle: handleJoinGroup},
+		int16(kmsg.SyncGroup):  {handle: handleSyncGroup},
 
 		int16(kmsg.DescribeConfigs):         {handle: handleDescribeConfigs},
 		int16(kmsg.AlterConfigs):            {handle: handleAlterConfigs},

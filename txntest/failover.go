@@ -63,6 +63,21 @@ func (c *conn) callWithFailover(req kmsg.Request) (kmsg.Response, error) {
 	return resp, err
 }
 
+// forwardWithFailover is like forwardDecoded, for a request to a group
+// coordinator or the controller.
+func (c *conn) forwardWithFailover(r *request) (kmsg.Response, error) {
+	frame, err := c.forward(r)
+	if err != nil {
+		return nil, err
+	}
+	return decodeResponse(r.req, c.redirect(r, frame))
+}
+
+// callCoordinator sends a request to a group's coordinator, as the superuser.
+func (c *Cluster) callCoordinator(group string, req kmsg.Request) (kmsg.Response, error) {
+	return c.nodes[c.fake.CoordinatorFor(group)].admin.call(req)
+}
+
 // merged replaces the NOT_COORDINATOR groups in resp with their entries in
 // again, another broker's response. For a single-group request it returns
 // again.
