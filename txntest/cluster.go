@@ -41,7 +41,8 @@ type Cluster struct {
 	logAppendTime atomic.Bool                              // a topic has LogAppendTime
 	down          atomic.Int32                             // how many nodes are down
 
-	classic sync.Map // *classicGroup by name
+	classic   sync.Map // *classicGroup by name
+	consumers consumerMembers
 
 	life    sync.RWMutex // held for reading by calls that Close has to wait for
 	closed  bool
@@ -162,6 +163,7 @@ func (c *Cluster) Close() {
 	}
 	c.net.Close()
 	c.clock.close()
+	c.consumers.clock.close()
 	c.running.Wait()
 	if c.fake != nil {
 		c.fake.Close()
@@ -232,6 +234,7 @@ func (c *Cluster) clientTLS() *tls.Config {
 
 // NewClient returns a netclient for the cluster, with additional options. It
 // detects the cluster's KIPs, although their API keys are not Kafka's. Its share
+// consumers follow [Cluster.Advance], so that they know when their locks have
 // expired. Close it before the cluster.
 func (c *Cluster) NewClient(opts ...kgo.Opt) (*netclient.Client, error) {
 	nc, err := netclient.New(append(c.Opts(), opts...)...)

@@ -57,6 +57,8 @@ func init() {
 		int16(kmsg.JoinGroup):  {handle: handleJoinGroup},
 		int16(kmsg.SyncGroup):  {handle: handleSyncGroup},
 
+		int16(kmsg.ConsumerGroupHeartbeat): {handle: handleConsumerGroupHeartbeat},
+
 		int16(kmsg.DescribeConfigs):         {handle: handleDescribeConfigs},
 		int16(kmsg.AlterConfigs):            {handle: handleAlterConfigs},
 		int16(kmsg.IncrementalAlterConfigs): {handle: handleAlterConfigs},
