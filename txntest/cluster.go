@@ -44,6 +44,11 @@ type Cluster struct {
 	classic   sync.Map // *classicGroup by name
 	consumers consumerMembers
 
+	// topicsBusy holds a token while a request creates or deletes topics, or relies
+	// on their IDs. Take it after a transaction, never before.
+	topicsBusy   chan struct{}
+	topicDeleted atomic.Bool
+
 	life    sync.RWMutex // held for reading by calls that Close has to wait for
 	closed  bool
 	closing chan struct{}
@@ -79,6 +84,8 @@ func Start(opts ...Opt) (*Cluster, error) {
 		net:     faultnet.New(faultnet.WithoutLog(), faultnet.WithMaxRequest(maxRequest)),
 		clock:   new(clock),
 		closing: make(chan struct{}),
+
+		topicsBusy: make(chan struct{}, 1),
 	}
 	if cfg.inMemory {
 		c.mem = newMemNetwork()

@@ -186,15 +186,18 @@ func (c *Cluster) StallMarkers() (resume func()) {
 			waiting, co.waiting = co.waiting, nil
 		}
 		co.mu.Unlock()
-		for _, t := range waiting {
-			if !t.hold(c.closing) {
-				return
+		_ = c.unlessClosed(func() error {
+			for _, t := range waiting {
+				if !t.hold(c.closing) {
+					return errClosed
+				}
+				if t.pending != nil {
+					co.writeMarkers(t, t.inKfake != t.owner)
+				}
+				t.release()
 			}
-			if t.pending != nil {
-				co.writeMarkers(t, t.inKfake != t.owner)
-			}
-			t.release()
-		}
+			return nil
+		})
 	})
 }
 

@@ -36,6 +36,7 @@ func handleCreateTopics(c *conn, r *request) (kmsg.Response, action) {
 		return max(int(t.NumPartitions), len(t.ReplicaAssignment))
 	})
 	req.Topics = fit
+	defer c.cluster.holdTopics()()
 	kresp, err := c.call(req)
 	for _, n := range c.cluster.nodes {
 		if err == nil && n != c.node && misdirected(kresp) {

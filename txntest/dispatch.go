@@ -65,6 +65,7 @@ func init() {
 
 		int16(kmsg.CreateTopics):     {handle: handleCreateTopics},
 		int16(kmsg.CreatePartitions): {handle: handleCreatePartitions},
+		int16(kmsg.DeleteTopics):     {handle: handleDeleteTopics},
 
 		int16(kmsg.OffsetForLeaderEpoch): {handle: handleOffsetForLeaderEpoch},
 

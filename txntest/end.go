@@ -109,7 +109,7 @@ func (co *coordinator) stall(t *transaction) bool {
 func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
 	outcome := *t.pending
 	t.pending = nil
-	if code := co.endInKfake(t, outcome.commit, bump); code != 0 {
+	if code := co.endWithoutStaleOffsets(t, outcome.commit, bump); code != 0 {
 		return code
 	}
 	t.owner = t.inKfake

@@ -137,10 +137,12 @@ func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 		}
 		return c.reject(req, kerr.UnknownServerError.Code)
 	}
+	defer c.cluster.holdTopics()()
 	resp, err := c.callWithFailover(req)
 	if err != nil {
 		return nil, hangup
 	}
+	co.recordOffsets(t, req.Group, resp.(*kmsg.TxnOffsetCommitResponse))
 	if hasSuccess(resp) || registers && slices.ContainsFunc(faultnet.ErrorCodes(resp), rejectedByGroup) {
 		co.recordWork(t, req)
 	}

@@ -140,9 +140,9 @@ func batchSum(batch []byte) uint32 {
 
 // handleFetch marks the batches of topics with LogAppendTime, which kfake does not do.
 // Readers then use the time of the batch, set by applyTopicRules, instead of that of
-// each record.
+// each record. It also delays the errors for deleted topics.
 func handleFetch(c *conn, r *request) (kmsg.Response, action) {
-	if !c.cluster.logAppendTime.Load() {
+	if !c.cluster.logAppendTime.Load() && !c.cluster.topicDeleted.Load() {
 		return nil, pass
 	}
 	if r.decode() != nil {
@@ -153,6 +153,10 @@ func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.FetchResponse)
+	c.delayUnknownTopic(resp)
+	if !c.cluster.logAppendTime.Load() {
+		return resp, respond
+	}
 	for _, rt := range resp.Topics {
 		name := rt.Topic
 		if resp.Version >= 13 {

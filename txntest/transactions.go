@@ -77,6 +77,7 @@ type transaction struct {
 	stale       map[int32]bool            // nodes that still have the old coordinator cached
 	timedOut    identity                  // the owner of a transaction that the coordinator has aborted
 	wrote       map[written]bool
+	offsets     map[groupOffset][16]byte // the topic IDs of the pending offsets
 
 	// outdated is true in a frozen node's snapshot, which can serve responses but
 	// cannot write to the log.
