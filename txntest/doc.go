@@ -28,6 +28,9 @@
 // [Cluster.Advance] moves. A cluster that emulates an older Kafka
 // (kfake.MaxVersions) does not support settings added in later releases.
 //
+// Consumer groups have Kafka's session and rebalance timeouts, static members
+// included. Deleting a topic drops its committed and pending offsets.
+//
 // kfake handles everything else: records, groups, ACLs, SASL, quotas, storage.
 //
 // txntest's own state is in memory only. A cluster restarted on the same
