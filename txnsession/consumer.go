@@ -21,6 +21,7 @@ type GroupMetadata struct {
 	InstanceID *string
 
 	consumer *kgo.Client // nil unless the metadata came from GroupOf
+	topicIDs *topicIDs   // a pointer keeps the struct comparable
 	rejected error       // why SendOffsets must not use the metadata
 }
 

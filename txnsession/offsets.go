@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -81,7 +82,7 @@ func (c *offsetsCall) size() (n int) {
 // would process their records twice. Metadata without a member fails with an
 // abortable error that is not retried. The same holds for group membership
 // errors: ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID,
-// STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND.
+// STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND, and for [ErrTopicRecreated].
 func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
 	t, err := s.enter(ctx, opOffsets, statemachine.CallSendOffsets, func(t *transaction) bool {
 		return slices.ContainsFunc(t.offsets, (&offsetsCall{offsets, group.Group}).covers)
@@ -210,8 +211,12 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		Target: transport.GroupCoordinator(group.Group),
 		Code:   func(r kmsg.Response) (int16, string) { return offsetsCode(r, call.size()) },
 	}
+	var ids topicIDs
 	if t.tv2() {
 		c.MinVersion = 5
+		if ids = s.requestIDs(ctx, call, group); ids == nil {
+			c.MaxVersion = 5
+		}
 	} else {
 		c.MaxVersion = 4
 	}
@@ -225,9 +230,14 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		}
 		return missing && time.Since(began) > topicBound
 	}
-	ids := s.topicIDs(ctx, t, call)
-	if ids == nil && t.tv2() {
-		c.MaxVersion = 5
+	var recreated error
+	c.BeforeRetry = func(ctx context.Context, r transport.Result) bool {
+		if r.Code == kerr.UnknownTopicID.Code {
+			if err := s.checkTopicIDs(ctx, call, group); errors.Is(err, ErrTopicRecreated) {
+				recreated = err
+			}
+		}
+		return recreated == nil
 	}
 	c.New = func() kmsg.Request {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
@@ -236,10 +246,9 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		req.MemberID, req.Generation, req.InstanceID = group.MemberID, group.Generation, group.InstanceID
 		for topic, parts := range call.offsets {
 			rt := kmsg.NewTxnOffsetCommitRequestTopic()
-			rt.Topic = topic
-			if ids != nil {
-				rt.TopicID = ids[topic]
-				if now := s.tc.CachedTopic(topic); now != nil && now.ID != ([16]byte{}) {
+			rt.Topic, rt.TopicID = topic, ids[topic]
+			if ids != nil && group.pinnedID(topic) == noTopicID {
+				if now := s.tc.CachedTopic(topic); now != nil && now.ID != noTopicID {
 					rt.TopicID = now.ID
 				}
 			}
@@ -253,24 +262,18 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		}
 		return req
 	}
-	return s.lane.Do(ctx, c)
-}
-
-// topicIDs returns the ID of every topic of call, or nil if one is unknown:
-// then the request names topics by name.
-func (s *Session) topicIDs(ctx context.Context, t *transaction, call *offsetsCall) map[string][16]byte {
-	if !t.tv2() {
-		return nil
+	res := s.lane.Do(ctx, c)
+	if recreated != nil {
+		return failedCheck(ctx, res, recreated)
 	}
-	ids := make(map[string][16]byte, len(call.offsets))
-	for topic := range call.offsets {
-		info, err := s.tc.Topic(ctx, topic)
-		if err != nil || info == nil || info.Err != nil || info.ID == ([16]byte{}) {
-			return nil
+	if res.Err == nil && res.Version < 6 {
+		// A check before the request would miss a topic that is recreated in between. If
+		// it is deleted after this one, the coordinator drops the pending offsets.
+		if err := s.checkTopicIDs(ctx, call, group); err != nil {
+			return failedCheck(ctx, res, err)
 		}
-		ids[topic] = info.ID
 	}
-	return ids
+	return res
 }
 
 func offsetsCode(r kmsg.Response, requested int) (int16, string) {

@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -22,7 +23,8 @@ type offsetMap = map[string]map[int32]kgo.EpochOffset
 type Polled struct {
 	// Offsets are the next to read after the records.
 	Offsets map[string]map[int32]kgo.EpochOffset
-	// Group is the membership under which the records were polled.
+	// Group is the membership under which the records were polled, with the IDs of
+	// their topics.
 	Group GroupMetadata
 
 	first offsetMap // the first record of each partition
@@ -47,6 +49,7 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	// another member can have it. So the membership is read first: if the position is
 	// still that of the poll afterward, the membership was valid for the records.
 	p := Polled{Group: GroupOf(cl), Offsets: make(offsetMap), first: make(offsetMap)}
+	p.Group = p.Group.WithTopicIDs(fetchedIDs(fetches))
 	fetches.EachPartition(func(f kgo.FetchTopicPartition) {
 		if len(f.Records) == 0 {
 			return
@@ -77,6 +80,20 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 		}
 	}
 	return p
+}
+
+// fetchedIDs returns the IDs of the topics that have records in fetches.
+func fetchedIDs(fetches kgo.Fetches) topicIDs {
+	ids := make(topicIDs)
+	for _, f := range fetches {
+		for _, t := range f.Topics {
+			hasRecords := slices.ContainsFunc(t.Partitions, func(p kgo.FetchPartition) bool { return len(p.Records) > 0 })
+			if hasRecords && ids[t.Topic] == noTopicID {
+				ids[t.Topic] = t.TopicID
+			}
+		}
+	}
+	return ids
 }
 
 // Rewind makes the consumer read the records again, for use after an abort. It skips
