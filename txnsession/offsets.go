@@ -125,6 +125,11 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		op: opOffsets, key: int16(kmsg.TxnOffsetCommit),
 		explain: func(res transport.Result) error { return offsetsError(group.Group, res) },
 		interrupted: func(_ context.Context, res transport.Result) bool {
+			if s.cfg.ofLoop && (res.Code == kerr.IllegalGeneration.Code || res.Code == kerr.StaleMemberEpoch.Code) {
+				// The loop tracks its partitions, and repeats the call under the new
+				// generation if it still owns them. An abort would repeat the work.
+				return true
+			}
 			cut := res.Class.Retries() || res.Class == transport.ClassUnknown && res.NoResponse || res.Class == transport.ClassNone
 			return cut && (res.Code == 0 || res.NoResponse)
 		},

@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -79,6 +81,44 @@ func TestResponsesThatLackAPartition(t *testing.T) {
 			require.Equal(t, 3, k.Requests(kmsg.AddPartitionsToTxn))
 		}
 		require.NoError(t, s.Commit(k.Ctx()))
+	})
+}
+
+// A loop's session keeps its transaction if the generation is stale, so that the loop can
+// repeat the call or abort. Other sessions, and other rejections, require an abort.
+func TestLoopRepeatsOffsetsAfterARebalance(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		reject := func(s *txnsession.Session, code *kerr.Error) error {
+			rejected := k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, code.Code)
+			err := k.sendOffsets(k.Ctx(), s)
+			require.Equal(t, 1, rejected.Hits())
+			require.ErrorIs(t, err, code)
+			return err
+		}
+		s := k.ready("loop", link.LoopSession().(txnsession.Opt))
+		k.Net.Reset()
+		for _, code := range []*kerr.Error{kerr.IllegalGeneration, kerr.StaleMemberEpoch} {
+			for _, repeat := range []bool{false, true} {
+				require.NoError(t, s.Begin(k.Ctx()))
+				require.NoError(t, k.writer(s).write(0, fmt.Sprint("repeated: ", repeat)))
+				err := reject(s, code)
+				require.False(t, txnsession.IsAbortable(err) || txnsession.IsNotCommitted(err), "%v", err)
+				require.Equal(t, txnsession.StateInTransaction, s.State())
+				require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState)
+				if repeat {
+					require.NoError(t, k.sendOffsets(k.Ctx(), s))
+					require.NoError(t, s.Commit(k.Ctx()))
+				} else {
+					require.NoError(t, s.Abort(k.Ctx()))
+				}
+			}
+		}
+		require.Equal(t, []string{"repeated: true", "repeated: true"}, k.committed())
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.Zero(t, k.Requests(kmsg.InitProducerID))
+
+		require.True(t, txnsession.IsAbortable(reject(s, kerr.UnknownMemberID)))
+		require.True(t, txnsession.IsAbortable(reject(k.begun("plain"), kerr.IllegalGeneration)))
 	})
 }
 
