@@ -59,6 +59,13 @@ func (k *kit) groupOffset() int64 {
 	return offset
 }
 
+// awaitGroupOffset waits for an offset. Kafka does not list a partition whose first offset
+// is still waiting for its marker.
+func (k *kit) awaitGroupOffset(want int64) {
+	k.Helper()
+	require.Eventually(k, func() bool { return k.groupOffset() == want }, time.Minute, 10*time.Millisecond, "the group has the offset")
+}
+
 // The offsets of a deleted topic would make the group skip records of its successor.
 func TestOffsetsOfARecreatedTopic(t *testing.T) {
 	test := func(t *testing.T, k *kit) {
@@ -95,7 +102,7 @@ func TestOffsetsOfARecreatedTopic(t *testing.T) {
 			return true
 		}, time.Minute, time.Millisecond, "the new topic's offsets are accepted")
 		require.NoError(t, s.Commit(k.Ctx()))
-		require.EqualValues(t, 1, k.groupOffset())
+		k.awaitGroupOffset(1)
 	}
 	each(t, test)
 	t.Run("TV2 with v5", func(t *testing.T) {
@@ -124,7 +131,7 @@ func TestRequestsForPinnedTopicIDs(t *testing.T) {
 		}
 		require.Equal(t, map[bool]int{true: 1, false: 0}[k.old], checks)
 		require.NoError(t, s.Commit(k.Ctx()))
-		require.EqualValues(t, 1, k.groupOffset())
+		k.awaitGroupOffset(1)
 	})
 }
 
@@ -142,7 +149,7 @@ func TestZeroTopicIDIsUnknown(t *testing.T) {
 		group := txnsession.Unfenced("g").WithTopicIDs(map[string][16]byte{k.Topic: {}})
 		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), group))
 		require.NoError(t, s.Commit(k.Ctx()))
-		require.EqualValues(t, 1, k.groupOffset())
+		k.awaitGroupOffset(1)
 	})
 }
 
