@@ -124,6 +124,14 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	case found.owner == ownerUs && found.Verdict != Open:
 		// No commit of it was ever sent, and the coordinator has nothing to abort.
 		return conclusion{next: proceed, verdict: Aborted}
+	case found.superseded:
+		// The transaction timed out, or another owner aborted its own. A retry would find
+		// the same, and adopting the epoch could share it with that owner.
+		return conclusion{next: failSession, verdict: Aborted, failed: true}
+	case found.blind:
+		// A retry would find no evidence either. Begin reinitializes, which aborts
+		// whatever is open or fails.
+		return conclusion{next: proceed, verdict: Aborted}
 	}
 	return staysUnresolved
 }

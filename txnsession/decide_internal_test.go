@@ -34,7 +34,7 @@ func findings() []finding {
 			found = append(found, finding{Outcome: Outcome{Verdict: v}, owner: o})
 		}
 	}
-	return append(found, finding{owner: ownerUnclear, blind: true})
+	return append(found, finding{owner: ownerUnclear, blind: true}, finding{owner: ownerUnclear, superseded: true})
 }
 
 // situations returns every possible endFacts.
@@ -151,7 +151,7 @@ func rejectedRows(f endFacts) (rows []string) {
 		var results []string
 		owners := make(map[string][]string)
 		for _, found := range findings() {
-			if found.Verdict != v || found.blind {
+			if found.Verdict != v || found.blind || found.superseded {
 				continue
 			}
 			result := resultText(f, decide(f, resultRejected, found, true))
@@ -166,6 +166,18 @@ func rejectedRows(f endFacts) (rows []string) {
 				who = strings.Join(owners[result], ", ")
 			}
 			rows = append(rows, fmt.Sprintf("%s | %s | %s", [...]string{"none", "still open", "committed", "aborted", "never open"}[v], who, result))
+		}
+	}
+	unclear := decide(f, resultRejected, finding{}, true)
+	for _, special := range []struct {
+		evidence string
+		found    finding
+	}{
+		{"none, but an abort at the next epoch", finding{superseded: true}},
+		{"none, before Kafka 3.0", finding{blind: true}},
+	} {
+		if c := decide(f, resultRejected, special.found, true); c != unclear {
+			rows = append(rows, fmt.Sprintf("%s | unclear | %s", special.evidence, resultText(f, c)))
 		}
 	}
 	return rows

@@ -94,6 +94,9 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 	case c.verdict == Unknown:
 		err = fmt.Errorf("%w: %w", ErrOutcomeLost, r.err)
 		cause = err
+	case c.next == failSession && r.found.owner == ownerUnclear:
+		err = fmt.Errorf("%w: %w", errEpochRejected, r.err)
+		cause = err
 	}
 	settle := s.recordOutcomeLocked(t, Outcome{c.verdict, c.evidence(t, r)})
 	reported := err

@@ -104,6 +104,10 @@ type finding struct {
 	owner owner
 	now   identity // the coordinator's current identity for the transactional ID
 	blind bool     // DescribeTransactions is unsupported (before Kafka 3.0)
+
+	// superseded is true if the coordinator reports an abort at the next epoch. Whoever
+	// caused it, the transaction's epoch is never accepted again.
+	superseded bool
 }
 
 // inquire looks up the outcome of t and the owner of its transactional ID. It queries the
@@ -123,6 +127,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 		owner: claim.owner(st, err), now: identity{st.ProducerID, st.ProducerEpoch},
 		blind: errors.Is(err, kerr.UnsupportedVersion),
 	}
+	found.superseded = err == nil && strings.HasSuffix(st.State, "Abort") && t.ident.leadsTo(found.now)
 	view := s.viewOf(t) // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	switch {

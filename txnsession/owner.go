@@ -41,10 +41,18 @@ func (s *Session) claimTo(held identity) claim {
 		commitInDoubt := t.endInDoubt && t.ending == committing
 		c.tv2, c.registered = t.tv2(), t.registered
 		// A request without a response may arrive after the end and open another transaction.
-		c.mayBeOpen = !ended && t.worked || ended && t.workInDoubt
+		c.mayBeOpen = !ended && t.worked && !t.neverOpenedLocked() || ended && t.workInDoubt
 		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
 	}
 	return c
+}
+
+// neverOpenedLocked reports whether the coordinator certainly never had t: no more work is
+// in flight, and all of it was rejected. An abort at the next epoch is then another
+// owner's, not t's timeout. Under TV2, even a rejected request may register t. s.mu is
+// held.
+func (t *transaction) neverOpenedLocked() bool {
+	return !t.tv2() && t.stage >= stageSealed && !t.registered && !t.workInDoubt && !t.staged && !t.prepared
 }
 
 // owner determines the owner of the transactional ID from the result of describeConfirmed.

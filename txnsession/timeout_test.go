@@ -96,6 +96,7 @@ func TestTimeoutIsNoFenceBeforeTV2(t *testing.T) {
 				require.NoError(t, err)
 			}
 			k.state("id", "CompleteAbort", s.ProducerID(), s.ProducerEpoch()+1)
+			lost := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutAfter, 1, 0)
 			for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.EndTxn, kmsg.InitProducerID} {
 				k.inject(key, faultnet.Answer, forever, kerr.ProducerFenced.Code)
 			}
@@ -103,6 +104,7 @@ func TestTimeoutIsNoFenceBeforeTV2(t *testing.T) {
 				require.ErrorIs(t, err, kerr.ProducerFenced)
 				require.False(t, txnsession.IsFenced(err), "%v", err)
 			}
+			require.Equal(t, name != "prepared", lost.Hits() == 1)
 		})
 	}
 }
