@@ -22,6 +22,7 @@ type GroupMetadata struct {
 
 	consumer *kgo.Client // nil unless the metadata came from GroupOf
 	topicIDs *topicIDs   // a pointer keeps the struct comparable
+	runs     *pollRuns   // nil unless PolledBy needs SendOffsets to verify ownership
 	rejected error       // why SendOffsets must not use the metadata
 }
 

@@ -149,6 +149,9 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 			// retry loop would run forever.
 			return transport.Result{Err: err, Sent: ctx.Err() == nil}
 		}
+		if err := s.verifyRuns(ctx, t, call, group); err != nil {
+			return failedCheck(ctx, transport.Result{}, err)
+		}
 		defer s.holdNewPartitions(ctx, t, group.Group)()
 		sent := false
 		if !t.tv2() {
@@ -161,6 +164,11 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		}
 		res := s.commitOffsets(ctx, t, call, group)
 		res.Sent = res.Sent || sent
+		// If a run restarted meanwhile, another session may have verified its successor
+		// before these offsets were pending.
+		if _, err := group.runs.unverified(call); err != nil && res.Err == nil {
+			return failedCheck(ctx, res, err)
+		}
 		return res
 	}
 	return s.do(ctx, t, w)

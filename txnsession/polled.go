@@ -44,10 +44,18 @@ type Polled struct {
 // The broker rejects the metadata of the poll, whether or not the consumer has
 // BlockRebalanceOnPoll. If a partition is lost even before PolledBy, SendOffsets itself
 // rejects the result. Both errors are abortable.
+//
+// The generation is not enough for a consumer with a cooperative balancer that also has
+// an eager one or an InstanceID: it can join a generation while it still reads partitions
+// that others own or have processed. For such a consumer, SendOffsets also checks each
+// partition's assignment and committed offset once per generation, with DescribeGroups and
+// OffsetFetch, and fails with an abortable error. To reprocess records with it, commit the
+// earlier offset as well as seeking there.
 func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	// kgo drops the position of a partition before it joins a generation in which
 	// another member can have it. So the membership is read first: if the position is
 	// still that of the poll afterward, the membership was valid for the records.
+	// See run for the exceptions.
 	p := Polled{Group: GroupOf(cl), Offsets: make(offsetMap), first: make(offsetMap)}
 	p.Group = p.Group.WithTopicIDs(fetchedIDs(fetches))
 	fetches.EachPartition(func(f kgo.FetchTopicPartition) {
@@ -79,6 +87,9 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 			}
 		}
 	}
+	if tr := trackerOf(cl, p.Group.InstanceID != nil); tr != nil {
+		p.Group.runs = tr.add(p, at)
+	}
 	return p
 }
 
@@ -98,8 +109,9 @@ func fetchedIDs(fetches kgo.Fetches) topicIDs {
 
 // Rewind makes the consumer read the records again, for use after an abort. It skips
 // partitions that the consumer has lost meanwhile, even if they were reassigned to it:
-// another member may have processed the records. If a transaction has the records of
-// several polls, rewind the latest first.
+// another member may have processed the records. It also skips records that SendOffsets
+// found to be committed. If a transaction has the records of several polls, rewind the
+// latest first.
 func (p Polled) Rewind() {
 	cl := p.Group.consumer
 	if cl == nil {
@@ -119,6 +131,9 @@ func (p Polled) Rewind() {
 			if now, moved := at.of(topic, part); now > first.Offset && (moved || same) {
 				if back[topic] == nil {
 					back[topic] = make(map[int32]kgo.EpochOffset)
+				}
+				if p.Group.runs != nil {
+					first = p.Group.runs.rewind(partition{topic, part}, first, at)
 				}
 				back[topic][part] = first
 			}
@@ -145,4 +160,13 @@ func (p positions) of(topic string, part int32) (offset int64, moved bool) {
 		return o.Offset, false
 	}
 	return -1, false
+}
+
+// committedOffset returns the last offset that the client has fetched or committed for
+// the group, or -1.
+func (p positions) committedOffset(topic string, part int32) kgo.EpochOffset {
+	if o, ok := p.committed[topic][part]; ok {
+		return o
+	}
+	return kgo.EpochOffset{Epoch: -1, Offset: -1}
 }

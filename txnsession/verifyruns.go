@@ -1,0 +1,144 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+var (
+	errNotAssigned = errors.New("the group is rebalancing or has reassigned partitions of these records: abort, rewind and poll again")
+	errProcessed   = errors.New("some of these records are already committed: abort, rewind and poll again")
+	errRestarted   = errors.New("the consumer has polled these records again: abort, rewind and poll again")
+)
+
+// unstableBound limits the wait for another transaction's pending offsets, which may
+// belong to a dead member or to the caller.
+const unstableBound = 5 * time.Second
+
+// verifyRuns returns an error if the member may not own the records of call, or if they
+// have been processed: see run. DescribeGroups does not report the generation, but if it
+// is no longer that of the poll, TxnOffsetCommit fails.
+func (s *Session) verifyRuns(ctx context.Context, t *transaction, call *offsetsCall, group GroupMetadata) error {
+	runs, err := group.runs.unverified(call)
+	if len(runs) == 0 {
+		return err
+	}
+	assigned, classic, err := s.assignmentOf(ctx, group)
+	if err != nil {
+		return err
+	}
+	var committed map[partition]kgo.EpochOffset
+	if classic {
+		if committed, err = s.stableOffsets(ctx, t, group.Group, runs); err != nil {
+			return fmt.Errorf("unable to check the committed offsets: %w", err)
+		}
+	}
+	for key, r := range runs { // all of them, so that one Rewind is enough
+		if classic && !slices.Contains(assigned[key.topic], key.part) {
+			err = errNotAssigned
+		} else if !group.runs.verify(key, r, committed[key]) {
+			err = errProcessed
+		}
+	}
+	return err
+}
+
+// assignmentOf returns the member's partitions. classic is false if no classic group has
+// the member. Then either it uses KIP-848, where a partition moves only after its owner has
+// revoked it, or it was removed and TxnOffsetCommit fails.
+func (s *Session) assignmentOf(ctx context.Context, group GroupMetadata) (assigned map[string][]int32, classic bool, err error) {
+	res := s.lane.Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(group.Group),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrDescribeGroupsRequest()
+			req.Groups = []string{group.Group}
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			for _, g := range r.(*kmsg.DescribeGroupsResponse).Groups {
+				return g.ErrorCode, ""
+			}
+			return kerr.UnknownServerError.Code, "the response omits the group"
+		},
+	})
+	if errors.Is(res.Err, kerr.GroupIDNotFound) {
+		return nil, false, nil
+	}
+	if res.Err != nil {
+		return nil, false, fmt.Errorf("unable to check the assignment: %w", res.Err)
+	}
+	g := res.Resp.(*kmsg.DescribeGroupsResponse).Groups[0]
+	m := slices.IndexFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool { return m.MemberID == group.MemberID })
+	if m < 0 {
+		return nil, false, nil
+	}
+	balancers := balancersOf(group.consumer)
+	b := slices.IndexFunc(balancers, func(b kgo.GroupBalancer) bool { return b.ProtocolName() == g.Protocol })
+	if g.State != "Stable" || b < 0 {
+		// Do not wait: with BlockRebalanceOnPoll, the rebalance waits for the caller.
+		return nil, true, errNotAssigned
+	}
+	if assigned, err = balancers[b].ParseSyncAssignment(g.Members[m].MemberAssignment); err != nil {
+		return nil, true, fmt.Errorf("unable to check the assignment: %w", err)
+	}
+	return assigned, true, nil
+}
+
+// stableOffsets returns the group's offsets for the partitions of runs, once no
+// transaction has any pending.
+func (s *Session) stableOffsets(ctx context.Context, t *transaction, group string, runs map[partition]*run) (map[partition]kgo.EpochOffset, error) {
+	s.mu.Lock()
+	mayBeOurs := slices.Contains(t.groups, group) // then they would stay pending
+	s.mu.Unlock()
+	byTopic := make(map[string][]int32)
+	for key := range runs {
+		byTopic[key.topic] = append(byTopic[key.topic], key.part)
+	}
+	began := time.Now()
+	res := s.lane.Do(ctx, transport.Call{
+		Target:     transport.GroupCoordinator(group),
+		MaxVersion: 7, // later versions batch groups
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrOffsetFetchRequest()
+			req.Group, req.RequireStable = group, true
+			for topic, parts := range byTopic {
+				req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
+			}
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			resp := r.(*kmsg.OffsetFetchResponse)
+			worst, returned := resp.ErrorCode, 0
+			for _, rt := range resp.Topics {
+				returned += len(rt.Partitions)
+				for _, rp := range rt.Partitions {
+					worst = transport.WorseCode(int16(kmsg.OffsetFetch), worst, rp.ErrorCode)
+				}
+			}
+			return transport.CheckComplete(worst, "", returned, len(runs))
+		},
+		StopIf: func(r transport.Result) bool {
+			unstable := r.Code == kerr.UnstableOffsetCommit.Code && (mayBeOurs || time.Since(began) > unstableBound)
+			return unstable || r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
+		},
+	})
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	committed := make(map[partition]kgo.EpochOffset, len(runs))
+	for _, rt := range res.Resp.(*kmsg.OffsetFetchResponse).Topics {
+		for _, rp := range rt.Partitions {
+			committed[partition{rt.Topic, rp.Partition}] = kgo.EpochOffset{Epoch: rp.LeaderEpoch, Offset: rp.Offset}
+		}
+	}
+	return committed, nil
+}
