@@ -233,6 +233,7 @@ func (s *Scheduler[R]) finishStop() {
 	if !s.cfg.isOrdered() && !s.releaseAll() {
 		return
 	}
+	s.dropAll(slices.Clone(s.partitions)) // discards the results behind a gap
 	for _, rev := range s.revocations {
 		s.emit(AllowRebalance{Allow: rev.allow})
 	}
