@@ -46,6 +46,7 @@ type history struct {
 	// The evidence at the last failure alone.
 	active, idle, healthy time.Duration
 	resets                int
+	wasRetriable          bool
 }
 
 func (h *history) isAlone() bool { return h.firstAlone != 0 }
@@ -96,7 +97,7 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 	isHealthy := s.lastSuccess > h.firstFailure && (s.unexplained == 0 || isOnlyFailure)
 	if !h.isAlone() {
 		h.firstAlone = h.lastFailure
-	} else if !retriable {
+	} else if !retriable && !h.wasRetriable {
 		tried := min(s.active-h.active, h.backoff+s.idle-h.idle+call)
 		h.failedFor += tried
 		if !isOnlyFailure {
@@ -113,6 +114,7 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 		h.clockStarted, h.tries = true, 0 // an outage's backoff would leave it only a few tries
 	}
 	h.tries++
+	h.wasRetriable = retriable
 	h.active, h.idle, h.healthy, h.resets = s.active, s.idle, s.healthy, s.resets
 
 	_, hasToken := s.tokens.firstAfter(h.tokensBefore)
