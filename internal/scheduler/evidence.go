@@ -179,7 +179,7 @@ func (t *tokens) spendAfter(n uint64) {
 func (t *tokens) renew(token uint64) uint64 {
 	switch {
 	case token == 0:
-	case token == t.issued || t.isSpent(token):
+	case t.isSpent(token):
 		return token
 	default:
 		t.spendAfter(token - 1)
