@@ -157,7 +157,7 @@ func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
 
 // isLarge reports whether a slow key has made a partition take up half of the buffer.
 func (s *Scheduler[R]) isLarge(p *partition[R]) bool {
-	return s.cfg.Ordering == ByKey && len(s.partitions) > 1 && p.bytes > s.cfg.MaxBytes/2
+	return s.cfg.Ordering == ByKey && len(s.partitions) > 1 && p.records >= minBuffered && p.bytes > s.cfg.MaxBytes/2
 }
 
 func (s *Scheduler[R]) watch(p *partition[R]) {
