@@ -215,11 +215,15 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 		if count < minBuffered || bytes < share || r.state != queued || r.retry != nil && r.retry.notice != nil {
 			last = r
 		}
-		count, bytes = count+1, bytes+int64(r.Size)
+		if bytes += int64(r.Size); !r.isProcessed() {
+			count++
+		}
 	}
 	if last == p.tail {
 		return
 	}
+	// A commit in progress may already cover the markers after last.
+	p.next = Position{last.next.Offset, last.LeaderEpoch}
 	before, detached := p.bytes, p.detached
 	for r := last.next; r != nil; {
 		s.remove(r)
@@ -228,7 +232,7 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	if detached != nil && p.detached == nil {
 		p.detached = last
 	}
-	last.next, p.tail, p.next = nil, last, last.after()
+	last.next, p.tail = nil, last
 	p.parked = slices.DeleteFunc(p.parked, func(r *Record[R]) bool { return r.state == removed })
 	for r := p.head; r != nil; r = r.next {
 		if r.successor == nil || r.successor.state != removed {
