@@ -111,7 +111,8 @@ func (s *Scheduler[R]) closesGap(r *Record[R]) bool {
 
 // isDrained reports whether nothing more will be committed for the partitions.
 func (s *Scheduler[R]) isDrained(partitions []*partition[R]) bool {
-	if s.operation != opNone || s.open || s.trial != nil { // rule 8
+	// Rule 8. A transaction that must abort stays open for as long as a stuck call has joined it.
+	if s.operation != opNone || s.open && !s.mustAbort || s.trial != nil {
 		return false
 	}
 	for _, p := range partitions {
