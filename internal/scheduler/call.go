@@ -85,7 +85,7 @@ func (s *Scheduler[R]) canStartCall() bool {
 	// A serial call gets at most one transaction ahead. A share group has fetched nothing to get
 	// ahead with, and a participant expects one transaction at a time.
 	overlaps := s.cfg.isOrdered() && !s.hasJoined && s.operation == opCommit && s.commit.tag() == nil
-	return (s.operation == opNone || overlaps) && !s.mustAbort && s.trial == nil && !(len(s.done) > 0 && s.isCommitDue())
+	return (s.operation == opNone || overlaps) && !s.mustAbort && len(s.trials) == 0 && !(len(s.done) > 0 && s.isCommitDue())
 }
 
 func (s *Scheduler[R]) mayRun(r *Record[R]) bool {

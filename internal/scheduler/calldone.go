@@ -25,7 +25,7 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 	c.Notice, c.output = res.Notice, res.OutputBytes
 	s.holdOutput(c, c.output)
 	if s.needsTrialForReserve(c) {
-		s.trial = c
+		s.trials = append(s.trials, c)
 		return
 	}
 	if s.isSuccessCertain() {
@@ -148,9 +148,7 @@ func (s *Scheduler[R]) finish(c *Call[R]) {
 		s.done = without(s.done, c)
 		s.countPending()
 	}
-	if s.trial == c {
-		s.trial = nil
-	}
+	s.trials = without(s.trials, c)
 	c.state = callFinished
 	s.holdOutput(c, -c.output)
 }
@@ -168,7 +166,7 @@ func (s *Scheduler[R]) requeue(r *Record[R], c *Call[R]) {
 	if next := r.successor; next != nil {
 		next.waits = true
 		s.unlist(next)
-		if next.call != nil && next.call != c {
+		if next.call != nil && next.call != c && !next.call.Probe {
 			s.undo(next.call)
 		}
 	}

@@ -26,9 +26,9 @@ type commits[R comparable] struct {
 	commitAt       time.Time // zero if there is nothing to commit
 	idleAt         time.Time // with CommitWhenIdle, when to stop waiting for more calls
 
-	open      bool     // a transaction is open
-	mustAbort bool     // and it has output of a call that was undone
-	trial     *Call[R] // waits for a trial commit
+	open      bool       // a transaction is open
+	mustAbort bool       // and it has output of a call that was undone
+	trials    []*Call[R] // wait for a trial commit
 
 	operation      operation
 	operationSince time.Time
@@ -101,10 +101,11 @@ func (s *Scheduler[R]) startOperation(afterCalls bool) {
 	case len(s.expiring) > 0:
 		s.startRelease()
 	case isJoined: // rule 7
-	case s.mustAbort || s.open && len(s.done) == 0 && s.trial == nil && s.joining == nil:
+	case s.mustAbort || s.open && len(s.done) == 0 && len(s.trials) == 0 && s.joining == nil:
 		s.begin(opAbort, Abort{})
-	case s.trial != nil:
-		s.startCommit(Commit[R]{Calls: []*Call[R]{s.trial}, Trial: true})
+	case len(s.trials) > 0:
+		s.startCommit(Commit[R]{Calls: []*Call[R]{s.trials[0]}, Trial: true})
+		s.trials = slices.Delete(s.trials, 0, 1)
 	case s.joining != nil && s.canShareTransaction(s.joining):
 		s.startWrite()
 	case s.frozen || !s.stopping && !s.hasCome(s.commitBackoff.until):
@@ -142,7 +143,7 @@ func (s *Scheduler[R]) startCommit(c Commit[R]) {
 	for _, call := range c.Calls {
 		call.state = callCommitting
 	}
-	s.commit, s.trial = c, nil
+	s.commit = c
 	s.begin(opCommit, c)
 }
 

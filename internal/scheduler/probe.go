@@ -130,7 +130,7 @@ func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
 		// A handler may reject a record without calling the service that is down.
 		s.probeFailed(c, m.Err, res)
 	case c.written || !s.isSuccessCertain():
-		c.Accepted, s.trial = c.Records, c
+		c.Accepted, s.trials = c.Records, append(s.trials, c)
 	default:
 		s.probeSucceeded(c)
 	}
@@ -193,7 +193,7 @@ func (s *Scheduler[R]) reportOvertaken(r *Record[R]) {
 // wantsReserve reports whether a share group needs a record in reserve, or a newer one so that the
 // current one can be committed.
 func (s *Scheduler[R]) wantsReserve() bool {
-	if !s.needsReserve() || s.trial != nil || s.commit.Trial {
+	if !s.needsReserve() || len(s.trials) > 0 || s.commit.Trial {
 		return false
 	}
 	keep := s.cfg.MaxBackoff
