@@ -34,6 +34,8 @@ type Call[R comparable] struct {
 	written bool      // the open transaction has some of its output
 	counted bool      // as evidence of success
 
+	peekedOffset int64
+
 	overdue, expelled bool
 	sawRebalance      bool
 }

@@ -43,11 +43,14 @@ func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
 	}
 }
 
+// isPeeked reports whether c probes a record that the share group has not delivered.
+func (c *Call[R]) isPeeked() bool { return c.Probe && len(c.records) == 0 }
+
 // startProbe reports whether it has started a probe.
 func (s *Scheduler[R]) startProbe() bool {
 	var none R
 	if s.peeked != none && !s.stopping {
-		c := &Call[R]{Records: []R{s.peeked}, Began: s.now, Probe: true, seq: s.nextSeq()}
+		c := &Call[R]{Records: []R{s.peeked}, Began: s.now, Probe: true, seq: s.nextSeq(), peekedOffset: s.peekedOffset}
 		s.peeked = none
 		s.run(c)
 		return true
@@ -82,7 +85,7 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		if s.reserve != nil && usable(s.reserve) {
 			return s.reserve
 		}
-		if !s.peeking {
+		if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
 			s.peeking = true
 			s.emit(Peek[R]{Behind: failing.Value})
 		}
@@ -154,8 +157,8 @@ func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 
 func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 	s.noteSuccess(c.seq)
-	if len(c.records) == 0 {
-		s.peekTokens[s.peekedOffset] = s.tokens.renew(s.peekTokens[s.peekedOffset])
+	if c.isPeeked() {
+		s.peekTokens[c.peekedOffset] = s.tokens.renew(s.peekTokens[c.peekedOffset])
 	}
 	for _, r := range c.records {
 		r.token, r.failedProbes = s.tokens.renew(r.token), 0
