@@ -11,7 +11,7 @@ import (
 //   - Once blocked partitions hold half of it, each is fetched only up to an equal share of a quarter.
 //   - Once they hold three quarters, the records beyond that share are dropped and fetched again later.
 //   - Once output takes half of it, or that of blocked partitions a quarter, only each partition's
-//     oldest record may start.
+//     oldest record may start. A share group waits for the next commit instead.
 type buffer[R comparable] struct {
 	bytes, output               int64 // bytes includes output
 	blockedBytes, blockedOutput int64
@@ -152,7 +152,7 @@ func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
 }
 
 func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
-	return !s.cfg.isSerial() && (s.output > s.cfg.MaxBytes/2 || p.failing > 0 && p.output > 0 && s.blockedOutput > s.cfg.MaxBytes/4)
+	return s.cfg.Ordering == ByKey && (s.output > s.cfg.MaxBytes/2 || p.failing > 0 && p.output > 0 && s.blockedOutput > s.cfg.MaxBytes/4)
 }
 
 // isLarge reports whether a slow key has made a partition take up half of the buffer.

@@ -82,7 +82,7 @@ func (s *Scheduler[R]) canStartCall() bool {
 		return false
 	}
 	if !s.cfg.isSerial() {
-		return true
+		return s.cfg.isOrdered() || s.output-s.reservedOutput() <= s.cfg.MaxBytes/2
 	}
 	// A serial call gets at most one transaction ahead. A share group has fetched nothing to get
 	// ahead with, and a participant expects one transaction at a time.

@@ -237,6 +237,14 @@ func (s *Scheduler[R]) takeAsReserve(c *Call[R]) bool {
 	return true
 }
 
+// reservedOutput returns the bytes of output that no commit frees before the search ends.
+func (s *Scheduler[R]) reservedOutput() int64 {
+	if s.reserve == nil || s.reserve.call == nil {
+		return 0
+	}
+	return s.reserve.call.output
+}
+
 func (s *Scheduler[R]) setReserve(r *Record[R]) {
 	s.releaseReserve()
 	s.reserve, s.reservedAt = r, s.now
