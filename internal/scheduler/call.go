@@ -218,6 +218,7 @@ func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
 
 func (s *Scheduler[R]) run(c *Call[R]) {
 	s.running = append(s.running, c)
+	c.sawRebalance = len(s.revocations) > 0
 	s.emit(StartCall[R]{Call: c})
 	if s.cfg.CallTimeout > 0 {
 		s.hasCome(s.overdueAt(c))
