@@ -101,7 +101,7 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		key, hasKey := s.cfg.Key(r.Value)
 		rank := probeRank(r, hasKey && keys[key])
 		keys[key] = keys[key] || hasKey
-		hasOwnTurn := r.isListed() || r.retry != nil && (r.retry.notice != nil || r.retry.isAlone() && !r.waits)
+		hasOwnTurn := r.isListed() || r.retry != nil && (r.retry.notice != nil || r.retry.isAlone() && !r.waits && r.state == queued)
 		if rank < bestRank && r != failing && !hasOwnTurn && usable(r) {
 			best, bestRank = r, rank
 		}
