@@ -177,12 +177,17 @@ func (t *tokens) spendAfter(n uint64) {
 // renew returns the token of a record that has succeeded again. If it is unspent, it is replaced by
 // one that also counts for records that have failed since.
 func (t *tokens) renew(token uint64) uint64 {
-	switch {
-	case token == 0:
-	case t.isSpent(token):
+	if t.revoke(token) != 0 {
 		return token
-	default:
-		t.spendAfter(token - 1)
 	}
 	return t.issue()
+}
+
+// revoke withdraws a record's token and returns 0, unless it has justified a dead letter already.
+func (t *tokens) revoke(token uint64) uint64 {
+	if token == 0 || t.isSpent(token) {
+		return token
+	}
+	t.spendAfter(token - 1)
+	return 0
 }

@@ -109,7 +109,7 @@ func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Cal
 	g.retriable, g.outputRejected = res.Retriable, res.OutputRejected
 	if res.OutputRejected && g.failures == 1 {
 		for _, r := range recs {
-			r.token = 0 // their calls only seemed to succeed
+			r.token = s.tokens.revoke(r.token) // their calls only seemed to succeed
 		}
 	}
 	s.search(recs, g, res.Culprit, c, f)
