@@ -182,7 +182,9 @@ func (s *Scheduler[R]) regulatePartitions() {
 	share, isTight, isOver := quarter/int64(len(s.partitions)), s.blockedBytes > 2*quarter, s.blockedBytes > 3*quarter
 	s.watched = slices.DeleteFunc(s.watched, func(p *partition[R]) bool {
 		overShare := p.failing > 0 && p.bytes >= share && p.records >= minBuffered
-		s.setFetchPaused(p, overShare && (isTight || p.fetchPaused) || s.isLarge(p))
+		// A record whose output is rejected seems to recover at each try, and must not let more in.
+		staysPaused := p.fetchPaused && (overShare || s.bytes > s.cfg.MaxBytes && p.records >= minBuffered)
+		s.setFetchPaused(p, overShare && isTight || staysPaused || s.isLarge(p))
 		if overShare && isOver && !p.trimmed {
 			s.trim(p, share)
 		}
