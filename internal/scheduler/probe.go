@@ -56,10 +56,14 @@ func (s *Scheduler[R]) startProbe() bool {
 		return true
 	}
 	failing := s.probeFor
-	s.probeFor = nil
-	if failing == nil || failing.state != queued || failing.retry == nil || s.isDraining(failing.partition) {
+	if failing == nil || failing.state != queued || failing.retry == nil || !failing.retry.isSearched() || s.isDraining(failing.partition) {
+		s.probeFor = nil
 		return false
 	}
+	if s.cfg.isOrdered() && slices.ContainsFunc(s.running, func(c *Call[R]) bool { return c.hasPartition(failing.partition) }) {
+		return false // rule 1; the probe follows those calls unless one succeeds
+	}
+	s.probeFor = nil
 	r := s.chooseProbe(failing)
 	if r == nil {
 		return false
@@ -89,9 +93,6 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 			s.peeking = true
 			s.emit(Peek[R]{Behind: failing.Value})
 		}
-		return nil
-	}
-	if slices.ContainsFunc(s.running, func(c *Call[R]) bool { return c.hasPartition(failing.partition) }) {
 		return nil
 	}
 	var best *Record[R]

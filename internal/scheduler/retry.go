@@ -241,7 +241,7 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 		return // a handler may reject a record without calling the service that is down
 	}
 	s.noteSuccess(c.seq)
-	s.activeAtSuccess = s.active
+	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.backoff, s.delayedBackoff = throttle{}, throttle{}
 	if recovered && s.cfg.isSerial() && s.failing > fewRecords {
 		s.endSearches()
