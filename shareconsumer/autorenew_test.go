@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -137,7 +136,7 @@ func TestRenewsAfterUpgrade(t *testing.T) {
 	})
 	k.nc = k.Client() // one that has heard nothing yet
 	told := make(chan struct{}, 10)
-	c := k.consumer(shareconsumer.AutoRenew(), link.OnNoRenewals(func(error) { told <- struct{}{} }).(shareconsumer.Opt))
+	c := k.consumer(shareconsumer.AutoRenew(), shareconsumer.OnNoRenewals(func(error) { told <- struct{}{} }))
 	k.write("a")
 	k.poll(c, 1)
 	select {

@@ -129,7 +129,7 @@ func TestAsRead(t *testing.T) {
 	require.Equal(t, r.AcquisitionDeadline(), again.AcquisitionDeadline())
 	again.Ack(kgo.AckAccept)
 	k.flush(c)
-	require.False(t, link.Held(r), "the lock is the same")
+	require.False(t, r.Held(), "the lock is the same")
 	byHand := &shareconsumer.Record{Record: kgo.StringRecord("made by hand")}
 	require.Same(t, byHand, link.AsRead([]*shareconsumer.Record{byHand}).([]*shareconsumer.Record)[0])
 }

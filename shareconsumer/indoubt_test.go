@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -52,7 +51,7 @@ func TestDrainWaitsForTheClaimLog(t *testing.T) {
 	k.claimOnly(c, s, k.poll(c, 1)...)
 	k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: time.Second})
 	require.NoError(t, s.Abort(k.Ctx()))
-	require.Len(t, link.Drain(k.Ctx(), c), 1)
+	require.Len(t, c.Drain(k.Ctx()), 1)
 }
 
 // The application releases a record that waits for the log. The other one of its fetch is

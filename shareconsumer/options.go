@@ -1,7 +1,6 @@
 package shareconsumer
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -9,8 +8,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/link"
 )
 
 // Opt is an option for New. If one is given twice, the last one wins.
@@ -142,16 +139,3 @@ func WithDecompressor(d kgo.Decompressor) Opt {
 // would block on fn until its context is done. If OnAcks is not set, failures
 // that no FlushAcks is waiting for are logged.
 func OnAcks(fn func(AckResults)) Opt { return opt{func(c *config) { c.onAcks = fn }} }
-
-func init() {
-	link.StrictIfPossible = func() any { return opt{func(c *config) { c.prefersStrict = true }} }
-	link.ClaimLogOf = func(opts any) (string, error) {
-		cfg, err := newConfig(opts.([]Opt))
-		return cfg.claimLog, err
-	}
-	link.Held = func(record any) bool { return record.(*Record).held() }
-	link.AsRead = func(records any) any { return asRead(records.([]*Record)) }
-	link.Drain = func(ctx context.Context, c any) any { return c.(*Consumer).drain(ctx) }
-	link.LockLeft = func(record any) (time.Duration, bool) { return record.(*Record).lockLeft() }
-	link.OnNoRenewals = func(fn func(why error)) any { return opt{func(c *config) { c.onNoRenewals = fn }} }
-}

@@ -22,6 +22,9 @@ type Record struct {
 	TopicID [16]byte
 
 	lock *lockedRecord // nil if the record did not come from a consumer
+	// wasStaged is set by a source, under the consumer's mu. After an abort, Poll returns the
+	// record again as another Record with the same lock.
+	wasStaged bool
 }
 
 // lockedRecord is the consumer's state for an acquired record. Acknowledgements depend only
@@ -189,24 +192,4 @@ func (r *Record) held() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return l.stage == delivered && !l.from.lost() && !c.now().After(l.deadline)
-}
-
-// lockLeft returns how long the application can hold the record without a renewal, and
-// whether the lock was lost before the application acknowledged the record.
-func (r *Record) lockLeft() (left time.Duration, lost bool) {
-	if r == nil || r.lock == nil {
-		return 0, false
-	}
-	l := r.lock
-	c := l.from.c
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := c.now()
-	switch l.stage {
-	case delivered:
-		lost = l.from.lost() || now.After(l.deadline)
-	case done: // its transaction was aborted after the lock was lost, or a fetch detected the expiry
-		lost = !l.acked && !l.redelivered
-	}
-	return l.deadline.Sub(now) - l.from.lockDuration/10, lost
 }

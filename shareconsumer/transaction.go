@@ -100,30 +100,35 @@ func (c *Consumer) GroupMetadata() txnsession.ShareGroupMetadata {
 // call then sends nothing, and an expired lock is not an error. Instead, Commit
 // fails with [ErrDuplicate] if another member has committed the record.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
+	_, err := c.acknowledgeTransactionally(ctx, s, acks)
+	return err
+}
+
+// acknowledgeTransactionally also reports whether the transaction has taken the records.
+func (c *Consumer) acknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks []Ack) (isStaged bool, err error) {
 	const op = "acknowledge in a transaction"
 	switch {
 	case c.cfg.implicit:
-		return c.fail(op, ErrImplicitAcks)
+		return isStaged, c.fail(op, ErrImplicitAcks)
 	case s == nil:
-		return c.fail(op, errors.New("the session is nil"))
+		return isStaged, c.fail(op, errors.New("the session is nil"))
 	}
 	if err := c.sameCluster(ctx, s); err != nil {
-		return c.fail(op, err)
+		return isStaged, c.fail(op, err)
 	}
 	staging := c.lockedAcks(acks)
 	c.mu.Lock()
-	err := c.stageable(s, staging) // before anything that may fail the transaction
+	err = c.stageable(s, staging) // before anything that may fail the transaction
 	c.mu.Unlock()
 	if err != nil {
-		return c.fail(op, err)
+		return isStaged, c.fail(op, err)
 	}
 	if len(acks) == 0 {
-		return nil
+		return false, nil
 	}
 	member := c.GroupMetadata()
 	r := &shareack.Request{Group: member.Group, MemberID: member.MemberID, MemberEpoch: member.MemberEpoch, NewerEpoch: c.newerEpoch}
 	var taken []*lockedRecord
-	isStaged := false
 	began := c.now()
 	participant, claims := txnsession.Participant(stager{c, s}), (*shareack.Claims)(nil)
 	if c.claims != nil {
@@ -158,9 +163,9 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 		err = fmt.Errorf("%w; released brokers need a claim log: see ClaimLog and CreateClaimLog", err)
 	}
 	if err != nil {
-		return c.fail(op, err)
+		return isStaged, c.fail(op, err)
 	}
-	return nil
+	return true, nil
 }
 
 func (c *Consumer) sameCluster(ctx context.Context, s *txnsession.Session) error {

@@ -3,23 +3,25 @@ package sharesink
 import (
 	"maps"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 // onAcks reports the results of acknowledgements outside of transactions. A failed one
-// does not fail the task: the broker delivers the record again, unless only its answer
+// does not fail the task: the broker delivers the record again, unless only its response
 // was lost. The consumer may call onAcks from any goroutine.
 func (r *runner) onAcks(results shareconsumer.AckResults) {
 	var c Commit
 	failed := 0
 	for _, res := range results {
 		n := int(res.Last - res.First + 1)
-		deadLetters := r.deadLetters.remove(res.Range)
+		deadLetters := 0
+		if r.direct != nil {
+			deadLetters = r.direct.deadLettered.remove(res.Range)
+		}
 		switch {
 		case res.Err != nil:
 			failed += n
@@ -31,10 +33,12 @@ func (r *runner) onAcks(results shareconsumer.AckResults) {
 		}
 	}
 	if failed > 0 {
-		r.Failed(loop.Failure{Op: "acknowledge", Records: failed, Err: results.FirstErr()})
+		r.Failed(scheduler.Failure{Op: "acknowledge", Records: failed, Err: results.FirstErr()})
 	}
-	c.Age = time.Duration(time.Now().UnixNano() - r.pendingSince.Load())
-	r.reportCommit(c)
+	if r.direct != nil {
+		c.Age = r.direct.age()
+		r.reportCommit(c)
+	}
 }
 
 // deadLetterSet remembers which of the records that are being accepted have a dead
@@ -50,7 +54,7 @@ func (s *deadLetterSet) add(recs []*shareconsumer.Record) {
 	if s.at == nil {
 		s.at = make(map[position]bool)
 	}
-	for _, rec := range loop.AsRead(recs) {
+	for _, rec := range asRead(recs) {
 		s.at[positionOf(rec)] = true
 	}
 }

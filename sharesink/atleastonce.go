@@ -4,55 +4,72 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// atLeastOnce writes output outside of transactions, and acknowledges its input afterwards.
+// atLeastOnce is the member.Committer that writes output outside of transactions, and acknowledges its
+// input afterward.
 type atLeastOnce struct {
-	r  *runner
-	cl *kgo.Client
+	source       adapter.ShareSource[*shareconsumer.Record]
+	cl           *kgo.Client
+	deadLettered deadLetterSet
 
-	mu     sync.Mutex // guards the fields below, and those of writes
-	writes *writes
+	mu           sync.Mutex // guards the fields below, and those of writes
+	writes       *writes
+	pendingSince time.Time // of the first Put that the current commit covers
+	isPending    bool
 }
 
 // writes are the records that were produced since the last Put that failed.
 type writes struct {
-	unanswered int
-	err        error         // of the first that failed since the last flush
-	answered   chan struct{} // gets a value when none is unanswered
+	inFlight int
+	err      error         // of the first that failed since the last flush
+	idle     chan struct{} // gets a value when none is in flight
 }
 
-func newWrites() *writes { return &writes{answered: make(chan struct{}, 1)} }
+func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
 
-func newAtLeastOnce(r *runner) (*atLeastOnce, error) {
-	// The module's producer needs a session, hence a kgo client: with the settings of the
-	// netclient, but without its hooks, which may allow only one client.
-	cl, err := kgo.NewClient(append(transport.Settings(r.w.nc.KgoClient()), kgo.ProducerLinger(0))...)
+func newAtLeastOnce(nc *netclient.Client, source adapter.ShareSource[*shareconsumer.Record]) (*atLeastOnce, error) {
+	// The module's producer needs a session, hence a kgo client: with the settings of the netclient, but
+	// without its hooks, which may allow only one client.
+	cl, err := kgo.NewClient(append(transport.Settings(nc.KgoClient()), kgo.ProducerLinger(0))...)
 	if err != nil {
 		return nil, err
 	}
-	return &atLeastOnce{r: r, cl: cl, writes: newWrites()}, nil
+	return &atLeastOnce{source: source, cl: cl, writes: newWrites()}, nil
 }
 
-// Begin forgets the failure of what the task has produced between two Puts: the next
-// batch must not be put again for it.
-func (a *atLeastOnce) Begin(context.Context) error {
+func (*atLeastOnce) Begin(context.Context) error { return nil }
+
+// beginPut forgets the failure of what the task has produced between two Puts, for which the next
+// batch must not be put again.
+func (a *atLeastOnce) beginPut(now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.writes.err = nil
-	return nil
+	if a.writes.err = nil; !a.isPending {
+		a.pendingSince, a.isPending = now, true
+	}
+}
+
+func (a *atLeastOnce) age() time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return time.Since(a.pendingSince)
 }
 
 func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	a.mu.Lock()
 	writes := a.writes
-	writes.unanswered++
+	writes.inFlight++
 	a.mu.Unlock()
 	a.cl.Produce(ctx, rec, func(rec *kgo.Record, err error) {
 		if promise != nil {
@@ -60,25 +77,25 @@ func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func
 		}
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		writes.unanswered--
+		writes.inFlight--
 		if err != nil && writes.err == nil {
-			writes.err = &loop.OutputError{Topic: rec.Topic, Err: err}
+			writes.err = &member.OutputError{Topic: rec.Topic, Err: err}
 		}
-		if writes.unanswered == 0 {
+		if writes.inFlight == 0 {
 			select {
-			case writes.answered <- struct{}{}:
+			case writes.idle <- struct{}{}:
 			default:
 			}
 		}
 	})
 }
 
-// flush waits until all records are written, and returns the first failure.
-func (a *atLeastOnce) flush(ctx context.Context) error {
+// Flush waits until all records are written, and returns the first failure.
+func (a *atLeastOnce) Flush(ctx context.Context) error {
 	for {
 		a.mu.Lock()
 		writes := a.writes
-		if writes.unanswered == 0 {
+		if writes.inFlight == 0 {
 			err := writes.err
 			writes.err = nil
 			a.mu.Unlock()
@@ -86,82 +103,62 @@ func (a *atLeastOnce) flush(ctx context.Context) error {
 		}
 		a.mu.Unlock()
 		select {
-		case <-writes.answered:
+		case <-writes.idle:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// Settle acknowledges at once, unless the task has still to flush. After the error of a dead letter
-// only those of reject are left to settle that are still locked, after another error all records.
-func (a *atLeastOnce) Settle(ctx context.Context, accept []*shareconsumer.Record, reject []rejection) error {
-	if err := a.flush(ctx); err != nil {
-		return err
+// Reject acknowledges each record whose dead letter is written, even if others are not: one broker may
+// accept its dead letters while another rejects them.
+func (a *atLeastOnce) Reject(ctx context.Context, recs []*shareconsumer.Record, letters []*kgo.Record) error {
+	if letters == nil {
+		a.source.MarkAcks(a.source.AckOfRejected(), a.source.StillLocked(recs))
+		return nil
 	}
-	if a.r.flusher != nil {
-		a.r.m.Pending.Accept = append(a.r.m.Pending.Accept, accept...)
-	} else {
-		a.r.share.Consumer.MarkAcks(kgo.AckAccept, accept...)
-	}
-	done, err := a.writeDeadLetters(ctx, reject)
-	done = loop.StillLocked(done) // a lock may have ended before its dead letter was written
-	if a.r.cfg.DeadLetterTopic != "" {
-		a.r.deadLetters.add(done)
-	}
-	a.r.share.Consumer.MarkAcks(a.r.share.AckOfRejected(), done...)
-	return err
-}
-
-// writeDeadLetters writes the dead letters of rejected records, if there is a topic for
-// them. It returns the records that can be acknowledged, also with an error: one broker
-// may take its dead letters while another refuses them (TestDeadLettersAreWrittenOnce).
-func (a *atLeastOnce) writeDeadLetters(ctx context.Context, reject []rejection) (done []*shareconsumer.Record, err error) {
-	letters := a.r.m.DeadLetters(reject)
-	if len(letters) == 0 {
-		return loop.RecordsOf(reject), nil
-	}
-	var written []*shareconsumer.Record // guarded by a.mu
+	var written []*shareconsumer.Record // guarded by a.mu, since promises still run if ctx is done
 	for i, letter := range letters {
 		a.Produce(ctx, letter, func(_ *kgo.Record, err error) {
 			if err == nil {
 				a.mu.Lock()
 				defer a.mu.Unlock()
-				written = append(written, reject[i].Record)
+				written = append(written, recs[i])
 			}
 		})
 	}
-	if err = a.flush(ctx); err != nil {
-		err = &loop.DeadLetterError{Err: err}
-	}
+	err := a.Flush(ctx)
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	return slices.Clone(written), err // a copy, since promises still run if ctx has ended
+	done := slices.Clone(written)
+	a.mu.Unlock()
+	done = a.source.StillLocked(done) // a lock may have expired before its dead letter was written
+	a.deadLettered.add(done)
+	a.source.MarkAcks(a.source.AckOfRejected(), done)
+	if err != nil {
+		return &member.DeadLetterError{Err: err}
+	}
+	return nil
 }
 
 // Commit sends the acknowledgements and waits for their results, which onAcks reports.
-func (a *atLeastOnce) Commit(ctx context.Context) error {
-	if err := a.flush(ctx); err != nil {
-		return err
+func (a *atLeastOnce) Commit(ctx context.Context, commit scheduler.Commit[*shareconsumer.Record]) (scheduler.Outcome, error) {
+	for _, c := range commit.Calls {
+		a.source.MarkAcks(kgo.AckAccept, c.Accepted)
 	}
-	a.r.share.Consumer.MarkAcks(kgo.AckAccept, a.r.m.Pending.Accept...)
-	_, err := a.r.share.Consumer.FlushAcks(ctx)
-	a.r.m.Pending.Take()
-	return err
+	err := a.source.FlushAcks(ctx)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.isPending = false; err != nil {
+		return scheduler.Aborted, err
+	}
+	return scheduler.Succeeded, nil
 }
 
-func (a *atLeastOnce) Abort() []*shareconsumer.Record {
-	a.UndoBatch()
-	return a.r.m.Pending.Take()
-}
-
-// UndoBatch cannot take back what is written. It drops what is still unanswered, or its
-// failure would count against the next batch (TestOutputOfAnEarlierPut).
-func (a *atLeastOnce) UndoBatch() []*shareconsumer.Record {
+// Abort cannot take back what is written. It drops what is still in flight, whose failure would
+// otherwise count against the next batch.
+func (a *atLeastOnce) Abort(context.Context) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.writes = newWrites()
 	return nil
 }
-
-func (a *atLeastOnce) Close() { a.cl.Close() }

@@ -1,13 +1,15 @@
 package sharesink
 
 import (
-	"errors"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // Commit is the progress of a task: acknowledgements that a broker has
@@ -63,6 +65,14 @@ type HookFailure interface {
 	OnSinkFailure(Failure)
 }
 
+// Committed reports a transaction. Outside of transactions, onAcks reports the acknowledgements.
+func (r *runner) Committed(c member.Commit) {
+	r.retries.committed()
+	if r.direct == nil {
+		r.reportCommit(Commit{Accepted: c.Accepted, Rejected: c.Rejected, Age: time.Since(c.Began)})
+	}
+}
+
 // reportCommit tells the hooks about a commit.
 func (r *runner) reportCommit(c Commit) {
 	if c.Accepted == 0 && c.Rejected == 0 {
@@ -81,28 +91,57 @@ func (r *runner) reportCommit(c Commit) {
 
 // reportNoRenewals reports, once for all tasks, that locks cannot be renewed.
 func (r *runner) reportNoRenewals(why error) {
-	r.w.noRenewals.Do(func() { r.Failed(loop.Failure{Op: "renew", Err: why}) })
+	r.w.noRenewals.Do(func() { r.Failed(scheduler.Failure{Op: "renew", Err: why}) })
 }
 
 // Failed tells the log and the hooks about a failure.
-func (r *runner) Failed(of loop.Failure) {
+func (r *runner) Failed(of scheduler.Failure) {
 	f := Failure{Worker: r.cfg.Name, Group: r.cfg.Group, Task: r.id, Op: of.Op, Records: of.Records, Backoff: of.Backoff, Fatal: of.Fatal, Err: of.Err}
 	level := kgo.LogLevelWarn
 	switch {
 	case f.Backoff > 0:
-		level = kgo.LogLevelInfo // the member warns if the retries go on
+		level = kgo.LogLevelInfo // retryLog warns if the retries continue
 	case f.Fatal:
 		level = kgo.LogLevelError
 	}
 	keyvals := []any{"worker", f.Worker, "task", f.Task, "op", f.Op,
 		"records", f.Records, "backoff", f.Backoff, "fatal", f.Fatal, "err", f.Err}
-	if p, ok := errors.AsType[*PanicError](f.Err); ok {
-		keyvals = append(keyvals, "stack", string(p.Stack))
+	if stack := stackOf(f.Err); stack != nil {
+		keyvals = append(keyvals, "stack", string(stack))
 	}
-	r.log.Log(level, "sink failure", keyvals...)
+	r.w.log.Log(level, "sink failure", keyvals...)
+	if f.Backoff > 0 {
+		r.retries.failed(r.w.log, f)
+	}
 	link.Transport(r.w.nc).EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookFailure); ok {
 			h.OnSinkFailure(f)
 		}
 	})
+}
+
+// retryLog warns of retries that continue for 5 s, and then once a minute.
+type retryLog struct {
+	mu      sync.Mutex
+	waiting *transport.WaitLog // nil unless a retry is pending
+	retryAt time.Time
+}
+
+func (l *retryLog) failed(log kgo.Logger, f Failure) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.waiting == nil || time.Since(l.retryAt) > time.Minute { // an idle task commits nothing to end a streak
+		l.waiting = new(transport.NewWaitLog(log, "a share sink's retries to succeed"))
+	}
+	l.retryAt = time.Now().Add(f.Backoff)
+	l.waiting.Failed(f.Err, "worker", f.Worker, "task", f.Task, "op", f.Op, "records", f.Records)
+}
+
+func (l *retryLog) committed() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.waiting != nil && !time.Now().Before(l.retryAt) {
+		l.waiting.Over()
+		l.waiting = nil
+	}
 }

@@ -3,144 +3,252 @@ package sharesink
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Process gives a batch to the task, and settles each record by the task's verdict. An error
-// ends the task.
-func (r *runner) Process(b batch) error {
-	began := time.Now()
-	if r.m.Pending.Since.IsZero() {
-		r.pendingSince.Store(began.UnixNano())
-	}
-	if err := r.m.Output.Begin(r.m.WorkCtx); err != nil {
-		return r.m.BeginFailed(b.Records, err)
-	}
-	err := r.call(r.m.WorkCtx, func(ctx context.Context) error { return r.task.Put(ctx, b.Records) })
-	if err != nil && r.m.WorkCtx.Err() != nil {
-		return r.putInterrupted(began, b.Records, err)
-	}
-	v := verdictOf(b.Records, err)
-	switch {
-	case v.fatal && r.isOfTransaction(err):
-		r.m.Keep(b.Records, err)
-		r.m.Abort(err)
-		return r.m.RetryOrEnd(loop.Failure{Op: "put", Records: len(b.Records), Err: err})
-	case v.fatal:
-		return r.reject("put", v)
-	case len(v.retry) == len(b.Records):
-		r.m.UndoBatch(err)
-		r.postpone("put", b, b.Records, true, v.err)
-		return nil
-	}
-	return r.settle(began, b, v)
+type (
+	result    = scheduler.Result[*shareconsumer.Record]
+	rejection = scheduler.Rejection[*shareconsumer.Record]
+)
+
+// put is one call of the task's Put.
+type put struct {
+	r    *runner
+	call member.Call[*shareconsumer.Record]
 }
 
-// isOfTransaction reports whether a task's error says that the transaction has failed, as
-// the error of a promise does. That is no fault of the records.
+// NewInvocation implements member.Application.
+func (r *runner) NewInvocation(call member.Call[*shareconsumer.Record]) member.Invocation[*shareconsumer.Record] {
+	return &put{r, call}
+}
+
+var errNotJoined = errors.New("the transaction could not begin")
+
+// Run joins the transaction first, because a task produces directly.
+func (p *put) Run() error {
+	r := p.r
+	if p.call.Join() != nil {
+		return errNotJoined
+	}
+	if r.direct != nil {
+		r.direct.beginPut(p.call.Began)
+	}
+	recs := slices.Clone(p.call.Records)
+	if p.call.Repeat {
+		recs = asRead(recs) // the task may have changed them
+	}
+	// Not the call's context, which is canceled with the call: records that the task has produced outlive it.
+	return r.call(r.contexts.Work, func(ctx context.Context) error { return r.task.Put(ctx, recs) })
+}
+
+// Finish settles each record by the task's verdict.
+func (p *put) Finish(err error) (result, []member.Output) {
+	r, recs := p.r, p.call.Records
+	if errors.Is(err, errNotJoined) { // the member has reported why
+		return requeued(nil, nil), nil
+	}
+	v := verdictOf(recs, err)
+	switch {
+	case err != nil && r.contexts.Work.Err() != nil:
+		return p.interrupted(v, err), nil
+	case v.fatal && r.isOfTransaction(err):
+		return requeued(err, r.failure("put", len(recs), err)), nil
+	case v.fatal || len(v.retry) == len(recs):
+		return r.undone("put", v), nil
+	}
+	return p.settle(v), nil
+}
+
+// requeued returns the result by which records are put again, or released if the task is ending.
+func requeued(why error, f *scheduler.Failure) result {
+	return result{Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Requeue, Err: why}, Failure: f}
+}
+
+// isOfTransaction reports whether a task's error says that the transaction has failed, as the error of
+// a promise does. The records are not at fault then.
 func (r *runner) isOfTransaction(err error) bool {
 	_, ok := errors.AsType[*txnsession.Error](err)
-	return ok && r.cfg.Mode == ExactlyOnce && !loop.IsUnwritable(err)
+	return ok && r.cfg.Mode == ExactlyOnce && !member.IsUnwritable(err)
 }
 
-// settle settles a batch of which the task has accepted or rejected at least some records.
-func (r *runner) settle(began time.Time, b batch, v verdict) error {
-	if err := r.m.Output.Settle(r.m.CommitCtx, v.accept, v.reject); err != nil {
-		return r.settleFailed(began, b, v, err)
+// failure ends the task if it is permanent.
+func (r *runner) failure(op string, records int, err error) *scheduler.Failure {
+	if member.IsPermanent(err) || r.source.IsPermanent(err) || txnsession.IsFatal(err) || txnsession.IsFenced(err) {
+		return scheduler.Ending(op, records, err)
 	}
-	r.scheduleCommit(began, b)
-	rejectErr, retryErr := v.errOf(loop.RecordsOf(v.reject)), v.errOf(v.retry)
-	if len(v.reject) > 0 && r.endsWorker(v) {
-		r.m.Keep(v.retry, retryErr)
-		if err := r.m.Commit(); err != nil {
-			return err
-		}
-		return r.m.End("put", len(v.reject), rejectErr)
+	return &scheduler.Failure{Op: op, Records: records, Err: err}
+}
+
+// resultOf marks the records that the task has not accepted. Rejected ones end the worker as OnFatal
+// says, once their rejection is committed.
+func (r *runner) resultOf(op string, v verdict) (res result) {
+	if v.err == nil {
+		return res
 	}
-	if len(v.reject) > 0 {
-		r.Failed(loop.Failure{Op: "put", Records: len(v.reject), Fatal: true, Err: rejectErr})
+	res.Marks = make(map[*shareconsumer.Record]scheduler.Mark, len(v.retry)+len(v.reject))
+	for _, rec := range v.retry {
+		res.Marks[rec] = scheduler.Mark{Verdict: scheduler.Retry, Err: v.errOfOne(rec)}
+	}
+	for _, rejected := range v.reject {
+		res.Marks[rejected.Record] = scheduler.Mark{Verdict: scheduler.Reject, Err: rejected.Err}
 	}
 	if len(v.retry) > 0 {
-		r.postpone("put", b, v.retry, false, retryErr)
+		res.Failure = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}
 	}
-	return nil
+	if len(v.reject) > 0 {
+		res.Notice = &scheduler.Failure{
+			Op: op, Records: len(v.reject), Fatal: true, Err: v.errOf(member.RecordsOf(v.reject)),
+			Ends: r.cfg.OnFatal == StopWorker && (v.fatal || r.cfg.DeadLetterTopic == ""),
+		}
+	}
+	return res
 }
 
-// settleFailed handles the error of output, or of dead letters, that could not be written.
-func (r *runner) settleFailed(began time.Time, b batch, v verdict, err error) error {
-	left := b.Records
+// undone is resultOf for a Put or Flush whose output is dropped. The records that it has not named are
+// put again: only the task knows how much of them it has written.
+func (r *runner) undone(op string, v verdict) result {
+	res := r.resultOf(op, v)
+	res.Undo, res.Mark = true, scheduler.Mark{Verdict: scheduler.Requeue, Err: v.err}
+	return res
+}
+
+// settle returns the result of a Put that has accepted or rejected at least some records.
+func (p *put) settle(v verdict) result {
+	r := p.r
+	res := r.resultOf("put", v)
+	res.CommitBy = p.commitBy()
+	if r.direct != nil {
+		res = p.settleDirectly(v, res)
+	}
+	if res.Notice != nil && res.Notice.Ends {
+		res.CommitBy = time.Now()
+	}
+	if !res.Undo {
+		r.reportRejections(&res)
+	}
+	return res
+}
+
+// reportRejections reports the records that RecordErrors has rejected, unless they end the worker.
+func (r *runner) reportRejections(res *result) {
+	if res.Notice != nil && !res.Notice.Ends {
+		r.Failed(*res.Notice)
+		res.Notice.Reported = true
+	}
+}
+
+// settleDirectly waits for the output of an at-least-once Put, and acknowledges its records unless
+// they have to wait for Flush. The next fetch then carries the acknowledgements.
+func (p *put) settleDirectly(v verdict, res result) result {
+	r, ctx := p.r, p.r.contexts.Commit
+	if err := r.direct.Flush(ctx); err != nil {
+		if rejected := r.OutputFailed(len(p.call.Records), err); rejected != nil {
+			return *rejected
+		}
+		return requeued(err, member.OutputFailure(len(p.call.Records), err))
+	}
+	if r.flusher == nil {
+		r.source.MarkAcks(kgo.AckAccept, v.accept)
+		res.Mark.Verdict = scheduler.Remove
+	}
+	rejected := scheduler.Mark{Verdict: scheduler.Remove}
+	if err := member.Reject(ctx, r.direct, r.source, &r.deadLetters, v.reject); err != nil {
+		// Those whose dead letters were written are acknowledged, and the member drops them.
+		rejected = scheduler.Mark{Verdict: scheduler.Requeue, Err: err}
+		res.Notice, res.Failure = nil, member.OutputFailure(len(v.retry)+len(v.reject), err)
+		for _, rec := range v.retry {
+			res.Marks[rec] = rejected
+		}
+	}
+	for _, rejection := range v.reject {
+		res.Marks[rejection.Record] = rejected
+	}
+	return res
+}
+
+// commitBy returns the end of CommitInterval, or the time at which half of a lock is over.
+func (p *put) commitBy() time.Time {
+	began, by := p.call.Began, time.Now().Add(p.r.cfg.CommitInterval)
+	for _, rec := range p.call.Records {
+		if half := began.Add(rec.AcquisitionDeadline().Sub(began) / 2); half.Before(by) {
+			by = half
+		}
+	}
+	return by
+}
+
+// interrupted handles the error of a Put whose context is done. A task that then returns RecordErrors
+// has taken the other records: they are committed, or another worker would do their work again. Those
+// that it names are released even if their errors are not retriable, since it had no time for them.
+func (p *put) interrupted(v verdict, err error) result {
+	all := requeued(err, p.r.interruption("put", len(p.call.Records), err))
+	if len(v.accept) == 0 {
+		return all
+	}
+	res := p.settle(verdict{accept: v.accept})
+	if res.Undo {
+		return all
+	}
+	res.Marks = make(map[*shareconsumer.Record]scheduler.Mark)
+	for _, rec := range slices.Concat(v.retry, member.RecordsOf(v.reject)) {
+		res.Marks[rec] = scheduler.Mark{Verdict: scheduler.Requeue, Err: v.errOfOne(rec)}
+	}
+	res.Failure = p.r.interruption("put", len(res.Marks), err)
+	return res
+}
+
+func (r *runner) interruption(op string, records int, err error) *scheduler.Failure {
+	if r.stuck.Load() {
+		return scheduler.Ending(op, records, err)
+	}
+	return &scheduler.Failure{Op: op, Records: records, Err: err}
+}
+
+// BeforeCommit calls the task's Flush. What Put has taken by the end of StopTimeout is finished work,
+// and ctx leaves time to flush it.
+func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
+	var accepted []*shareconsumer.Record
+	for _, c := range calls {
+		accepted = append(accepted, c.Accepted...)
+	}
 	switch {
-	case loop.IsDeadLetter(err):
-		left = slices.Concat(v.retry, loop.RecordsOf(v.reject))
-		if len(v.accept) > 0 {
-			r.scheduleCommit(began, batch{Records: v.accept, Retries: b.Retries})
+	case r.flusher == nil || len(accepted) == 0:
+		return nil
+	case r.stuck.Load(): // a task's methods are never called concurrently
+		return new(requeued(ErrStuck, nil))
+	}
+	err := r.call(ctx, r.flusher.Flush)
+	switch v := verdictOf(accepted, err); {
+	case v.err == nil:
+		return nil
+	case r.contexts.Work.Err() != nil:
+		return new(requeued(err, r.interruption("flush", len(accepted), err)))
+	case r.isOfTransaction(err):
+		return new(requeued(err, r.failure("flush", len(accepted), err)))
+	default:
+		res := r.undone("flush", v)
+		if !v.fatal {
+			r.reportRejections(&res)
 		}
-	case loop.IsUnwritable(err):
-		return r.reject("produce", verdict{reject: rejectAll(b.Records, err), fatal: true, err: err})
+		return &res
 	}
-	r.m.UndoBatch(err)
-	r.m.Keep(left, err)
-	return r.m.OutputFailed(len(left), err)
 }
 
-// putInterrupted handles the error of a Put whose context has ended. A task that then
-// returns RecordErrors has taken the other records: they are committed, or another worker
-// would do their work again.
-func (r *runner) putInterrupted(began time.Time, recs []*shareconsumer.Record, err error) error {
-	v := verdictOf(recs, err)
-	if len(v.accept) == 0 || r.m.Output.Settle(r.m.CommitCtx, v.accept, nil) != nil {
-		r.m.UndoBatch(err)
-		return r.interrupted("put", recs, err)
-	}
-	r.scheduleCommit(began, batch{Records: v.accept})
-	// Those that it names are released, even if their errors are not retriable: it had no
-	// time for them.
-	return r.interrupted("put", slices.Concat(v.retry, loop.RecordsOf(v.reject)), err)
-}
-
-// interrupted keeps the records of a Put or Flush that did not finish before its context
-// ended. They are released when the task ends.
-func (r *runner) interrupted(op string, recs []*shareconsumer.Record, err error) error {
-	r.m.Keep(recs, err)
-	if r.stuck {
-		return r.m.End(op, len(recs), err)
-	}
-	r.Failed(loop.Failure{Op: op, Records: len(recs), Err: err})
-	return nil
-}
-
-// reject rejects the records of a fatal error, none of which is pending. The task then
-// goes on or ends, as OnFatal says.
-func (r *runner) reject(op string, v verdict) error {
-	recs := loop.RecordsOf(v.reject)
-	why := v.errOf(recs)
-	r.m.UndoBatch(why)
-	if err := r.m.CommitRejected(r.m.CommitCtx, v.reject); err != nil {
-		r.m.Keep(recs, why)
-		f := loop.Failure{Op: op, Records: len(recs), Fatal: true, Err: fmt.Errorf("%w; the records could not be rejected either: %w", why, err)}
-		if r.m.IsPermanent(err) || loop.IsUnwritable(err) {
-			return r.m.End(f.Op, f.Records, f.Err)
-		}
-		r.m.WaitForRetry(&r.m.Work, f)
+// OutputFailed rejects the records of a transaction if no broker accepts their output.
+func (r *runner) OutputFailed(records int, err error) *result {
+	if !member.IsUnwritable(err) {
 		return nil
 	}
-	if r.cfg.Mode == AtLeastOnce {
-		r.share.SendAcks()
+	return &result{
+		Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Reject, Err: err},
+		Notice: &scheduler.Failure{Op: "produce", Records: records, Fatal: true, Ends: r.cfg.OnFatal == StopWorker, Err: err},
 	}
-	if r.endsWorker(v) {
-		return r.m.End(op, len(recs), why)
-	}
-	r.Failed(loop.Failure{Op: op, Records: len(recs), Fatal: true, Err: why})
-	return nil
-}
-
-// endsWorker reports whether the worker ends because of rejected records.
-func (r *runner) endsWorker(v verdict) bool {
-	return r.cfg.OnFatal == StopWorker && (v.fatal || r.cfg.DeadLetterTopic == "")
 }

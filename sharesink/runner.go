@@ -4,105 +4,89 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-type (
-	batch     = loop.Batch[*shareconsumer.Record]
-	rejection = loop.Rejection[*shareconsumer.Record]
-)
-
-// runner runs one task, as the worker of a member of the group: it gives records to the task,
-// and settles them by what the task returns.
+// runner runs one task as the member.Application of a group member.
 type runner struct {
-	m     *loop.Member[*shareconsumer.Record]
-	share *loop.Share
-	w     *Worker
-	cfg   Config
-	id    int
-	log   kgo.Logger
+	w   *Worker
+	cfg Config
+	id  int
 
-	claimLog string // the topic, or ""
+	contexts    *member.Contexts
+	source      adapter.ShareSource[*shareconsumer.Record]
+	committer   member.Committer[*shareconsumer.Record]
+	direct      *atLeastOnce // the committer, or nil in exactly-once mode
+	deadLetters member.DeadLetters
 
 	task    Task
-	flusher Flusher // the task, if it is one
+	flusher Flusher     // the task, if it is one
+	stuck   atomic.Bool // a method of the task has not returned
 
-	pendingSince atomic.Int64 // Pending.Since in Unix nanoseconds, for onAcks
-	noNewBefore  time.Time    // until then the task gets no new records
-	stuck        bool         // a method of the task has not returned
-
-	deadLetters deadLetterSet
+	retries retryLog
 }
 
-// run runs the task until stop ends or it fails for good.
-func (r *runner) run(stop context.Context) (err error) {
-	r.m = loop.NewMember[*shareconsumer.Record](stop, loop.Config{
-		Client: r.w.nc, Name: r.cfg.Name, Number: r.id, Kind: "a share sink", Keyvals: []any{"worker", r.cfg.Name, "task", r.id},
-		DeadLetterTopic: r.cfg.DeadLetterTopic, StopTimeout: r.cfg.StopTimeout, MaxBackoff: r.cfg.MaxBackoff,
-	})
-	defer r.m.EndContexts()
-	r.m.Worker = r
-	if r.m.Output, err = r.newOutput(); err != nil {
-		return r.m.StartFailed(err)
+// run runs the task until stop is done or it fails permanently.
+func (r *runner) run(stop context.Context) error {
+	r.contexts = member.NewContexts(stop, r.cfg.StopTimeout)
+	defer r.contexts.Cancel()
+	r.deadLetters = member.DeadLetters{Topic: r.cfg.DeadLetterTopic, Name: r.cfg.Name, Number: r.id, StackOf: stackOf}
+	if err := r.open(); err != nil {
+		return r.startFailed(err)
 	}
-	defer r.m.Output.Close()
-	if r.share, err = r.newSource(); err != nil {
-		return r.m.StartFailed(err)
+	closeCommitter, err := r.openCommitter()
+	defer closeCommitter()
+	if err == nil {
+		err = r.call(stop, func(ctx context.Context) error { return r.task.Start(ctx, r) })
 	}
-	defer r.share.Close()
-	r.m.Source = r.share
-	if err := r.start(stop); err != nil {
-		return r.m.StartFailed(err)
+	if err != nil {
+		r.source.Close()
+		return r.startFailed(err)
 	}
-	err = r.m.Run()
-	r.share.Close()
-	if !r.stuck {
+	err = member.New(member.Config[*shareconsumer.Record]{
+		Scheduler: r.schedulerConfig(), Contexts: r.contexts, Source: r.source, Committer: r.committer, Application: r,
+		DeadLetters: r.deadLetters, FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker,
+	}).Run()
+	if !r.stuck.Load() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(stop), r.cfg.StopTimeout)
 		defer cancel()
 		if stopErr := r.call(ctx, r.task.Stop); stopErr != nil {
-			err = errors.Join(err, r.m.End("stop", 0, stopErr))
+			err = errors.Join(err, r.end("stop", stopErr))
 		}
 	}
 	return err
 }
 
-func (r *runner) newOutput() (loop.Output[*shareconsumer.Record], error) {
-	if r.cfg.Mode != ExactlyOnce {
-		return newAtLeastOnce(r)
+func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
+	cfg := scheduler.Config[*shareconsumer.Record]{
+		Ordering: scheduler.Unordered, Concurrency: 1, MaxRecords: 500, AtLeastOnce: r.cfg.Mode == AtLeastOnce,
+		MaxBytes: math.MaxInt64 / 2, // the numbers of records are the limit
+		Retry:    scheduler.Postpone, MaxBackoff: r.cfg.MaxBackoff, StopTimeout: r.cfg.StopTimeout,
 	}
-	ids := &loop.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
-	opts := []txnsession.Opt{txnsession.TransactionSessionTimeout(r.cfg.TransactionSessionTimeout)}
-	if r.claimLog == "" || r.w.hasTimeout { // else the session takes that of the locks
-		opts = append(opts, txnsession.TransactionTimeout(r.cfg.TransactionTimeout))
+	if n, err := parseInt32(r.cfg.Consumer["max.poll.records"], 1); err == nil {
+		cfg.MaxRecords = int(n)
 	}
-	return loop.NewTransactions(r.m, func() *loop.IDs { return ids }, opts, nil), nil
+	if acceptsAtCommit := r.cfg.Mode == ExactlyOnce || r.flusher != nil; acceptsAtCommit {
+		cfg.MaxPending, cfg.CommitRecords, cfg.IsolateRetries = r.cfg.TransactionRecords, r.cfg.TransactionRecords, true
+	}
+	return cfg
 }
 
-func (r *runner) newSource() (*loop.Share, error) {
-	return loop.NewShare(r.m, loop.ShareConfig{
-		Group: r.cfg.Group, ClaimLog: r.claimLog, EndsAtLoss: r.cfg.OnFatal == StopWorker,
-		Opts: append([]shareconsumer.Opt{
-			shareconsumer.Topics(r.cfg.Topics...), link.OnNoRenewals(r.reportNoRenewals).(shareconsumer.Opt), shareconsumer.OnAcks(r.onAcks),
-		}, r.w.opts...),
-		ErrorsOf: func(b batch) map[*shareconsumer.Record]error {
-			named, _ := errors.AsType[RecordErrors](b.Err)
-			return named.withKeysOf(b.Records)
-		},
-	})
-}
-
-// start makes the task, checks what it needs, and starts it.
-func (r *runner) start(stop context.Context) error {
-	err := r.call(r.m.Ctx, func(context.Context) error {
+// open creates the task and the source, and checks what they need.
+func (r *runner) open() error {
+	err := r.call(r.contexts.Run, func(context.Context) error {
 		r.w.newTaskMu.Lock()
 		defer r.w.newTaskMu.Unlock()
 		if r.task = r.w.newTask(); r.task == nil {
@@ -114,27 +98,54 @@ func (r *runner) start(stop context.Context) error {
 		return err
 	}
 	r.flusher, _ = r.task.(Flusher)
-	if r.cfg.TopicsRegex != "" {
-		r.share.SubscribeMatching(regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$")) // New has compiled it
-	}
-	if err := r.m.FindDeadLetterTopic(); err != nil {
+	if err := adapter.CheckDeadLetters(r.contexts.Run, link.Transport(r.w.nc), &r.deadLetters, r.cfg.MaxBackoff, r.Failed); err != nil {
 		return err
 	}
-	if txns, ok := r.m.Output.(*loop.Transactions[*shareconsumer.Record]); ok {
-		if err := r.share.CheckTransactional(); err != nil {
-			return err
-		}
-		if err := txns.NextSession(r.m.Ctx); err != nil { // aborts what the last worker with this id left open
-			return err
-		}
+	opts := append([]shareconsumer.Opt{shareconsumer.Topics(r.cfg.Topics...), shareconsumer.OnAcks(r.onAcks)}, r.w.opts...)
+	if r.cfg.Mode == ExactlyOnce && r.cfg.ClaimLog != "" {
+		opts = append(opts, shareconsumer.ClaimLog(r.cfg.ClaimLog))
 	}
-	return r.call(stop, func(ctx context.Context) error { return r.task.Start(ctx, r) })
+	cfg := adapter.ShareConfig{
+		Client: r.w.nc, Group: r.cfg.Group, Opts: opts, DeadLetterTopic: r.cfg.DeadLetterTopic, Transactional: r.cfg.Mode == ExactlyOnce,
+		OnNoRenewals: r.reportNoRenewals, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+	}
+	if r.cfg.TopicsRegex != "" {
+		cfg.Pattern = regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$") // New has compiled it
+	}
+	opened, err := adapter.OpenShareSource(r.contexts, cfg)
+	r.source, _ = opened.(adapter.ShareSource[*shareconsumer.Record])
+	return err
 }
 
-// call calls a method of the task. A panic is an error with the stack. A method
-// that does not heed the end of ctx is left behind.
+// openCommitter returns a function that closes the committer, even with an error.
+func (r *runner) openCommitter() (closeCommitter func(), err error) {
+	if r.cfg.Mode == AtLeastOnce {
+		if r.direct, err = newAtLeastOnce(r.w.nc, r.source); err != nil {
+			return func() {}, err
+		}
+		r.committer = r.direct
+		return r.direct.cl.Close, nil
+	}
+	ids := &adapter.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
+	opts := []txnsession.Opt{txnsession.TransactionSessionTimeout(r.cfg.TransactionSessionTimeout)}
+	if !r.source.HasClaimLog() || r.w.hasTimeout { // otherwise the session takes the lock duration
+		opts = append(opts, txnsession.TransactionTimeout(r.cfg.TransactionTimeout))
+	}
+	txns := adapter.NewTransactions(adapter.TransactionsConfig{
+		Client: r.w.nc, IDs: func() (*adapter.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+	})
+	r.committer = adapter.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
+	return func() {
+		ctx, cancel := r.contexts.Cleanup()
+		defer cancel()
+		txns.Close(ctx)
+	}, txns.Initialize(r.contexts.Run)
+}
+
+// call calls a method of the task. One that does not return when ctx is done is left behind.
 func (r *runner) call(ctx context.Context, fn func(context.Context) error) error {
-	done := loop.Go(func() error { return fn(ctx) }, func(v any, stack []byte) error { return &PanicError{Value: v, Stack: stack} })
+	done := make(chan error, 1)
+	member.Go(func() error { return fn(ctx) }, r.Panicked, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -143,26 +154,44 @@ func (r *runner) call(ctx context.Context, fn func(context.Context) error) error
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(loop.StuckAfter):
-		r.stuck = true
+	case <-time.After(scheduler.StuckAfter):
+		r.stuck.Store(true)
 		return ErrStuck
 	}
 }
 
-// WrapError returns the error with which the task ends.
-func (r *runner) WrapError(op string, err error) error {
+// Panicked implements member.Application.
+func (*runner) Panicked(value any, stack []byte) error {
+	return &PanicError{Value: value, Stack: stack}
+}
+
+// Error returns the error with which the task ends.
+func (r *runner) Error(op string, err error) error {
 	return &Error{Worker: r.cfg.Name, Task: r.id, Op: op, Err: err}
+}
+
+// end reports the error that ends the task, and returns it.
+func (r *runner) end(op string, err error) error {
+	r.Failed(*scheduler.Ending(op, 0, err))
+	return r.Error(op, err)
+}
+
+// startFailed returns the error of a task that could not start, which is nil if it was told to stop.
+func (r *runner) startFailed(err error) error {
+	if member.IsCanceled(r.contexts.Run, err) {
+		return nil
+	}
+	return r.end("start", err)
 }
 
 // Produce and Config make the runner the task's TaskContext.
 func (r *runner) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
-	// A Put that is told to stop may produce its last records and return, and its
-	// context ends. They must be written all the same: the commit would fail without
-	// them, and another worker would do the work again.
-	if ctx.Done() == r.m.WorkCtx.Done() {
-		ctx = contextWithValues{r.m.CommitCtx, context.WithoutCancel(ctx)}
+	// A Put that is told to stop may produce its last records and return after its context is done.
+	// They must be written all the same, or another worker would do the work again.
+	if ctx.Done() == r.contexts.Work.Done() {
+		ctx = contextWithValues{r.contexts.Commit, context.WithoutCancel(ctx)}
 	}
-	r.m.Output.Produce(ctx, rec, promise)
+	r.committer.Produce(ctx, rec, promise)
 }
 
 // contextWithValues is a context that has the values of another one too.

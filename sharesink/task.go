@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -103,9 +103,9 @@ func (e RecordErrors) Error() string {
 		return fmt.Sprintf("%d records failed", len(e))
 	}
 	var first int
-	read := loop.AsRead(failed)
+	read := asRead(failed)
 	for i, r := range read {
-		if loop.ComparePositions(r, read[first]) < 0 {
+		if member.CompareRecords(r.Record, read[first].Record) < 0 {
 			first = i
 		}
 	}
@@ -134,11 +134,11 @@ func (e RecordErrors) withKeysOf(batch []*shareconsumer.Record) RecordErrors {
 		return e
 	}
 	at := make(map[position]*shareconsumer.Record, len(batch))
-	for i, rec := range loop.AsRead(batch) {
+	for i, rec := range asRead(batch) {
 		at[positionOf(rec)] = batch[i]
 	}
 	e = maps.Clone(e)
-	for i, rec := range loop.AsRead(others) {
+	for i, rec := range asRead(others) {
 		if same := at[positionOf(rec)]; same != nil {
 			e[same] = e[others[i]]
 			delete(e, others[i])

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -21,7 +22,7 @@ type verdict struct {
 // verdictOf reads the error of a Put, or of a Flush.
 func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 	var errs RecordErrors
-	_, panicked := err.(*PanicError) //nolint:errorlint // what it wraps is not the task's answer
+	_, panicked := err.(*PanicError) //nolint:errorlint // what it wraps is not the task's verdict
 	switch {
 	case err == nil:
 		return verdict{accept: recs}
@@ -34,15 +35,16 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 	var v verdict
 	for _, rec := range recs {
 		recErr, named := errs[rec]
+		recErr = member.Usable(recErr)
 		switch {
 		case !named:
 			v.accept = append(v.accept, rec)
 		case isRetriable(recErr):
 			v.retry = append(v.retry, rec)
 		case recErr == nil:
-			v.reject = append(v.reject, newRejection(rec, errors.New("the task returned no error for this record")))
+			v.reject = append(v.reject, rejection{Record: rec, Err: errors.New("the task returned no error for this record")})
 		default:
-			v.reject = append(v.reject, newRejection(rec, recErr))
+			v.reject = append(v.reject, rejection{Record: rec, Err: recErr})
 		}
 	}
 	switch named := len(v.retry) + len(v.reject); {
@@ -67,18 +69,18 @@ func (v verdict) errOf(recs []*shareconsumer.Record) error {
 	return errs
 }
 
-func newRejection(rec *shareconsumer.Record, err error) rejection {
-	r := rejection{Record: rec, Err: err}
-	if p, ok := errors.AsType[*PanicError](err); ok {
-		r.Stack = p.Stack
+// errOfOne returns the task's error for a record that it has not accepted.
+func (v verdict) errOfOne(rec *shareconsumer.Record) error {
+	if err := member.Usable(v.named[rec]); err != nil {
+		return err
 	}
-	return r
+	return v.err
 }
 
 func rejectAll(recs []*shareconsumer.Record, err error) []rejection {
 	rs := make([]rejection, len(recs))
 	for i, rec := range recs {
-		rs[i] = newRejection(rec, err)
+		rs[i] = rejection{Record: rec, Err: err}
 	}
 	return rs
 }

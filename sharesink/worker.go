@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/loop"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -73,21 +72,10 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer w.running.Store(false)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	var claimLog string
-	var err error
-	if w.cfg.Mode == ExactlyOnce {
-		claimLog, err = loop.FindClaimLog(ctx, w.nc, w.cfg.ClaimLog)
-	}
-	switch {
-	case loop.EndedBy(ctx, err):
-		return nil
-	case err != nil:
-		return &Error{Worker: w.cfg.Name, Op: "start", Err: err}
-	}
 	errs := make([]error, w.cfg.Tasks)
 	var tasks sync.WaitGroup
 	for i := range errs {
-		r := &runner{w: w, cfg: w.cfg, id: i, log: w.log, claimLog: claimLog}
+		r := &runner{w: w, cfg: w.cfg, id: i}
 		tasks.Go(func() {
 			if errs[i] = r.run(ctx); errs[i] != nil {
 				stop()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"regexp"
 	"slices"
 	"time"
@@ -12,37 +13,38 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/txnloop/internal/group"
 )
 
-// ConsumerGroup reads topics as a member of a consumer group. A new group begins at their
-// first records. If a process is killed, others go on with its partitions after
-// kgo.SessionTimeout.
+// ConsumerGroup reads topics as a member of a consumer group. A new group starts at their first
+// records, or at kgo.ConsumeStartOffset, and commits that position before it fetches. If a process is
+// killed, others take over its partitions after kgo.SessionTimeout.
 //
-// Each member has a kgo client with the netclient's settings, but not its hooks, and with
-// opts: balancers, timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Unlike
-// kgo's, the defaults are read_committed, a FetchMaxWait of 500 ms, a HeartbeatInterval of
-// 1 s, and a MetadataMaxAge of at most 15 s, within which new partitions and topics are
-// found. With [Members], each but the first adds its number to a kgo.InstanceID.
+// Each member has a kgo client with the netclient's settings, but not its hooks, and with opts:
+// balancers, timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Unlike kgo's, the defaults
+// are read_committed, a FetchMaxWait of 500 ms, a HeartbeatInterval of 1 s, and a MetadataMaxAge of at
+// most 15 s, within which new partitions and topics are found. With [Members], each but the first
+// appends its number to a kgo.InstanceID.
 func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
-	return source{group, func(l *Loop) (prepareFunc, error) {
-		if err := errors.Join(l.cfg.checkTopics(topics), refuse(opts)); err != nil {
+	return source{group, func(l *Loop) (runFunc, error) {
+		if err := errors.Join(l.cfg.checkTopics(topics), rejectOwnOptions(opts)); err != nil {
 			return nil, err
 		}
-		g := &consumerGroup{l: l, topics: topics}
-		return g.prepare, g.configure(opts)
+		g := &consumerGroup{l: l}
+		g.cfg.Client, g.cfg.Group, g.cfg.Topics, g.cfg.HandlerTimeout = l.nc, l.group, topics, l.cfg.handlerTimeout
+		return g.run, g.configure(opts)
 	}}
 }
 
 type consumerGroup struct {
 	l          *Loop
-	topics     []string
-	regex      bool // the topics are regular expressions
 	instanceID string
-	cfg        loop.GroupConfig
+	cfg        group.Config
 }
 
 const metadataMaxAge = 15 * time.Second
@@ -55,10 +57,10 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	defaults := append(transport.Settings(l.nc.KgoClient()),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.FetchMaxWait(500*time.Millisecond), // a partition that is new or resumed waits for the fetch in flight
-		kgo.HeartbeatInterval(time.Second),     // a member hears of a rebalance by its heartbeat
+		kgo.HeartbeatInterval(time.Second),     // a member learns of a rebalance by its heartbeat
 	)
-	own := []kgo.Opt{kgo.ConsumerGroup(l.group), kgo.ConsumeTopics(g.topics...), kgo.RebalanceTimeout(l.cfg.rebalanceTimeout())}
-	if g.regex && l.cfg.deadLetters != "" {
+	own := []kgo.Opt{kgo.ConsumerGroup(l.group), kgo.ConsumeTopics(g.cfg.Topics...), kgo.RebalanceTimeout(l.cfg.rebalanceTimeout())}
+	if g.cfg.IsRegex && l.cfg.deadLetters != "" {
 		own = append(own, kgo.ConsumeExcludeTopics("^"+regexp.QuoteMeta(l.cfg.deadLetters)+"$"))
 	}
 	g.cfg.IDPrefix, g.cfg.Opts = l.cfg.idPrefix+l.group, slices.Concat(defaults, opts, own)
@@ -76,11 +78,11 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	for _, o := range opts {
 		switch o.(type) {
 		case kgo.ProducerOpt:
-			return fmt.Errorf("%s is given to ConsumerGroup; it belongs into ProducerOpts", optname.Of(o))
+			return fmt.Errorf("%s is given to ConsumerGroup; it belongs in ProducerOpts", optname.Of(o))
 		case kgo.GroupOpt:
 			read = append(read, o)
 		default:
-			if name := optname.Of(o); name == "kgo.WithContext" || name == "kgo.ConsumeRegex" {
+			if name := optname.Of(o); name == "kgo.WithContext" || name == "kgo.ConsumeRegex" || name == "kgo.ConsumeExcludeTopics" {
 				read = append(read, o)
 			}
 		}
@@ -90,53 +92,63 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 		return err
 	}
 	defer cl.Close()
-	type callback = func(context.Context, *kgo.Client, map[string][]int32)
 	g.cfg.Values = cl.Context() //nolint:fatcontext // it is set once
-	g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(callback)
-	g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(callback)
-	g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(callback)
-	g.cfg.OnBlocked, _ = cl.OptValue(kgo.OnPartitionsCallbackBlocked).(func(context.Context, *kgo.Client))
-	g.regex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
+	g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
+	g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(group.Callback)
+	g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(group.Callback)
+	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
+	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
+	if excluded, _ := cl.OptValue(kgo.ConsumeExcludeTopics).([]string); g.cfg.IsRegex {
+		g.l.readsTopic = func(topic string) bool { return matchesAny(g.cfg.Topics, topic) && !matchesAny(excluded, topic) }
+	}
 	return nil
 }
 
-// prepare refuses a cluster that would commit the offsets of a member that has lost its partitions.
-func (g *consumerGroup) prepare(ctx context.Context) (memberFunc, error) {
+func matchesAny(patterns []string, topic string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		matches, _ := regexp.MatchString(pattern, topic) // kgo has validated it
+		return matches
+	})
+}
+
+// checkBroker rejects a cluster that would commit the offsets of a member that has lost its partitions.
+func (g *consumerGroup) checkBroker(ctx context.Context) error {
 	const withGeneration = 3 // the first such version of TxnOffsetCommit
 	res := g.l.tc.Lookup().Do(ctx, transport.Call{New: func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() }, MaxVersion: 2})
 	if res.Err != nil {
-		return nil, res.Err
+		return res.Err
 	}
 	for _, k := range res.Resp.(*kmsg.ApiVersionsResponse).ApiKeys {
 		if k.ApiKey == int16(kmsg.TxnOffsetCommit) && k.MaxVersion < withGeneration {
-			return nil, fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
+			return fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
 		}
 	}
-	return g.run, nil
+	return nil
 }
 
-func (g *consumerGroup) run(ctx context.Context, number int) error {
-	w := newWorker(ctx, g.l, number, func(r *kgo.Record) *kgo.Record { return r })
-	m := w.m
-	defer m.EndContexts()
-	err := m.FindDeadLetterTopic()
-	if err == nil && !g.regex {
-		err = m.ReportMissing(g.topics)
+func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
+	app := newApplication(g.l, contexts, number, func(r *kgo.Record) *kgo.Record { return r })
+	err := g.checkBroker(contexts.Run)
+	if err == nil {
+		err = app.checkDeadLetters()
 	}
 	if err != nil {
-		return m.StartFailed(err)
+		return app.startFailed(err)
 	}
 	cfg := g.cfg
 	if g.instanceID != "" && number > 0 {
 		cfg.Opts = append(slices.Clip(cfg.Opts), kgo.InstanceID(fmt.Sprintf("%s-%d", g.instanceID, number)))
 	}
-	group, err := loop.NewGroup(m, cfg)
-	if err != nil {
-		return m.StartFailed(err)
+	cfg.Warn = func(msg string, keyvals ...any) { g.l.log(g.l.metrics.levelOf(msg), number, msg, keyvals...) }
+	src := group.New(cfg)
+	seed := maphash.MakeSeed()
+	sched := scheduler.Config[*kgo.Record]{
+		Ordering: scheduler.ByPartition, Detach: detach,
+		Key: func(r *kgo.Record) (uint64, bool) { return maphash.Bytes(seed, r.Key), r.Key != nil },
 	}
-	defer group.Close()
-	w.retries.ordered = true
-	w.pollMore = func() ([]*kgo.Record, error) { return m.Poll(loop.Ended, g.l.cfg.maxRecords) }
-	return w.run(group, group.IDs)
+	if g.l.cfg.concurrency > 1 {
+		sched.Ordering = scheduler.ByKey
+	}
+	return app.run(sched, src, src.IDs, src.Acknowledge)
 }

@@ -2,6 +2,7 @@ package txnloop
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -36,6 +37,19 @@ func copyRecords(recs []*kgo.Record) []kgo.Record {
 		}
 	}
 	return copies
+}
+
+// detach returns copies that do not keep the records' fetch responses in memory.
+func detach(recs []*kgo.Record) []*kgo.Record {
+	copies := copyRecords(recs)
+	detached := make([]*kgo.Record, len(copies))
+	for i := range copies {
+		detached[i] = &copies[i]
+		for j, h := range copies[i].Headers {
+			copies[i].Headers[j].Key = strings.Clone(h.Key)
+		}
+	}
+	return detached
 }
 
 // copyInto copies s to the beginning of free, and takes that off. An append to the copy does not touch

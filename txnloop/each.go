@@ -8,12 +8,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Each returns a handler that calls handle for one record after the other. It stops at the
+// Each returns a handler that calls handle for each record in turn. It stops at the
 // first error, and returns a [*RecordError], by which the loop knows which record fails. The
-// records before it in the same call come again too.
+// records before it in the same call are retried too.
 //
 // If you give the result to New as it is, a call takes no further record after a second, or a
-// quarter of [HandlerTimeout]. What is done is committed, and the rest comes with the next call.
+// quarter of [HandlerTimeout]. What is done is committed, and the rest goes to the next call.
 // So slow records need no lower [MaxRecords], and delay neither a rebalance nor a stop.
 func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
 	if handle == nil {
@@ -24,7 +24,7 @@ func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler
 
 type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
 
-// isEach reports whether Each has made the handler. One that only calls such a handler may have done
+// isEach reports whether Each has created the handler. One that only calls such a handler may have done
 // something for all its records, and must not get some of them again.
 func isEach(h Handler) bool {
 	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer()

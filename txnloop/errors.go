@@ -7,21 +7,21 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/adapter"
 )
 
 // Errors to use with errors.Is.
 var (
-	// ErrRunning is returned by Run if another Run of the loop is still going on.
+	// ErrRunning is returned by Run if another Run of the loop is in progress.
 	ErrRunning = errors.New("the loop is already running")
 	// ErrTxDone is the error of a [Tx] whose handler has returned. The call had no effect.
-	ErrTxDone = errors.New("the handler has returned, and its Tx takes nothing more")
+	ErrTxDone = errors.New("Tx used after the handler returned")
 	// ErrStuck is returned by Run if the handler has not returned a second after
 	// [StopTimeout]. Its goroutine is left behind, and nothing of the call is committed.
-	ErrStuck = errors.New("the handler did not return after its context had ended")
-	// ErrGroupNotSetUp is returned by Run if nobody has said where a [ShareGroup] begins, or
-	// whether it reads aborted records. Nothing was read.
-	ErrGroupNotSetUp = loop.ErrGroupNotSetUp
+	ErrStuck = errors.New("the handler did not return after its context was canceled")
+	// ErrGroupNotSetUp is returned by Run if a [ShareGroup]'s start offset or isolation level
+	// has not been chosen. Nothing was read.
+	ErrGroupNotSetUp = adapter.ErrGroupNotSetUp
 )
 
 // Error is the error type of New and Run.
@@ -93,9 +93,35 @@ func (e *PanicError) Error() string {
 	return fmt.Sprintf("the handler panicked: %v", e.Value)
 }
 
+// Unwrap returns the value if it is an error.
+func (e *PanicError) Unwrap() error {
+	err, _ := e.Value.(error)
+	return err
+}
+
 func stackOf(err error) []byte {
 	if p, ok := errors.AsType[*PanicError](err); ok {
 		return p.Stack
 	}
 	return nil
+}
+
+// Retriable marks an error of the handler as not the fault of its records, such as a database that
+// is down. They are retried forever, with no probe and no dead letter, except at a share group's
+// delivery limit. It may be wrapped. Retriable(nil) is nil.
+func Retriable(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &retriableError{err}
+}
+
+type retriableError struct{ error }
+
+func (e *retriableError) Unwrap() error { return e.error }
+
+// isRetriable is false for a panic, whatever its value.
+func isRetriable(err error) bool {
+	_, ok := errors.AsType[*retriableError](err)
+	return ok && stackOf(err) == nil
 }

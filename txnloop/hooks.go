@@ -1,12 +1,14 @@
 package txnloop
 
 import (
+	"context"
+	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
 // Commit is a committed transaction.
@@ -35,20 +37,21 @@ type Failure struct {
 	Group  string
 	Member int
 	// Op is what failed: "handle", "produce", "commit", "poll" and so on. It is "give up" for
-	// a record that has become a dead letter after RetryFor.
+	// a record that has been dead-lettered after RetryFor. docs/txnloop.md lists them all.
 	Op string
-	// Records is how many records are concerned.
+	// Records is how many records are affected.
 	Records int
 	// Backoff is how long it takes until the next try, or 0 if there is none.
 	Backoff time.Duration
-	// Fatal is true if the records are given up, or Run ends.
+	// Fatal is true if the records are dead-lettered, or Run ends.
 	Fatal bool
-	// Err is the cause.
+	// Err is the cause. If a single record has failed, it wraps a [*RecordError].
 	Err error
 }
 
-// HookFailure is called when something fails, whether or not the loop goes on. See
-// [HookCommit] for how to register hooks.
+// HookFailure is called when something fails, whether or not the loop continues, and
+// every few seconds while the loop cannot fetch or commit. See [HookCommit] for how to
+// register hooks.
 type HookFailure interface {
 	// OnLoopFailure is passed what has failed.
 	OnLoopFailure(Failure)
@@ -67,86 +70,83 @@ type Stats struct {
 	HandlerTime, CommitTime time.Duration
 }
 
-// Stats returns what the loop has done so far. Any goroutine may call it.
+// Stats returns what the loop has done so far. It is safe for concurrent use.
 func (l *Loop) Stats() Stats {
-	l.figures.mu.Lock()
-	defer l.figures.mu.Unlock()
-	return l.figures.Stats
+	l.metrics.mu.Lock()
+	defer l.metrics.mu.Unlock()
+	return l.metrics.Stats
 }
 
-// figures is what the members of a loop count together.
-type figures struct {
+// metrics holds the counters shared by all members.
+type metrics struct {
 	Stats
 
 	mu       sync.Mutex
 	warnedAt map[string]time.Time // by Failure.Op
 }
 
-func (f *figures) update(change func(*figures)) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	change(f)
+func (m *metrics) update(change func(*Stats)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	change(&m.Stats)
 }
 
-func (w *worker[R]) noteCall(took time.Duration) {
-	w.handlerTime.Add(int64(took))
-	w.l.figures.update(func(f *figures) { f.HandlerTime += took })
+// warnInterval is how often failures of one kind are a warning. The others are logged at DEBUG.
+const warnInterval = time.Minute
+
+func (m *metrics) levelOf(op string) kgo.LogLevel {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.warnedAt[op]) <= warnInterval {
+		return kgo.LogLevelDebug
+	}
+	m.warnedAt[op] = time.Now()
+	return kgo.LogLevelWarn
 }
 
-func (w *worker[R]) reportCommit(c Commit) {
-	c.Group, c.Member, c.HandlerTime = w.l.group, w.m.Number, time.Duration(w.handlerTime.Swap(0))
-	w.l.figures.update(func(f *figures) {
-		f.Transactions++
-		f.Records += int64(c.Records)
-		f.DeadLetters += int64(c.DeadLetters)
-		f.CommitTime += c.CommitTime
+// log writes to the netclient's logger. Without one, warnings and errors go to slog.Default.
+func (l *Loop) log(level kgo.LogLevel, number int, msg string, keyvals ...any) {
+	keyvals = append([]any{"group", l.group, "member", number}, keyvals...)
+	switch {
+	case l.tc.HasLogger():
+		l.tc.Logger().Log(level, msg, keyvals...)
+	case level == kgo.LogLevelWarn:
+		slog.Default().Log(context.Background(), slog.LevelWarn, "txnloop: "+msg, keyvals...)
+	case level == kgo.LogLevelError:
+		slog.Default().Log(context.Background(), slog.LevelError, "txnloop: "+msg, keyvals...)
+	}
+}
+
+func (l *Loop) reportCommit(c Commit) {
+	l.metrics.update(func(s *Stats) {
+		s.Transactions++
+		s.Records += int64(c.Records)
+		s.DeadLetters += int64(c.DeadLetters)
+		s.CommitTime += c.CommitTime
 	})
-	w.l.tc.EachHook(func(h kgo.Hook) {
+	l.tc.EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookCommit); ok {
 			h.OnLoopCommit(c)
 		}
 	})
 }
 
-func (w *worker[R]) reportLate(err error) { w.Failed(loop.Failure{Op: "use Tx", Err: err}) }
-
-// warnEvery is how often failures of one kind are a warning. The others are logged at DEBUG.
-const warnEvery = time.Minute
-
-func (f *figures) levelOf(op string) kgo.LogLevel {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if time.Since(f.warnedAt[op]) <= warnEvery {
-		return kgo.LogLevelDebug
-	}
-	f.warnedAt[op] = time.Now()
-	return kgo.LogLevelWarn
-}
-
-// logRejected keeps a handler from emptying a topic into the dead letters without a word.
-func (w *worker[R]) logRejected(reject []loop.Rejection[R]) {
-	if len(reject) > 0 {
-		w.l.tc.Logger().Log(w.l.figures.levelOf("reject"), "the handler rejects records", "group", w.l.group, "member", w.m.Number,
-			"records", len(reject), "topic", w.m.DeadLetterTopic, "err", errorOf(w.record(reject[0].Record), reject[0].Err))
-	}
-}
-
-// Failed tells the log and the hooks about a failure.
-func (w *worker[R]) Failed(of loop.Failure) {
-	f := Failure{Group: w.l.group, Member: w.m.Number, Op: of.Op, Records: of.Records, Backoff: of.Backoff, Fatal: of.Fatal, Err: of.Err}
+// reportFailure passes a failure of a member to the log and the hooks.
+func (l *Loop) reportFailure(number int, of scheduler.Failure) {
+	f := Failure{Group: l.group, Member: number, Op: of.Op, Records: of.Records, Backoff: of.Backoff, Fatal: of.Fatal, Err: of.Err}
 	if f.Backoff > 0 && f.Records > 0 {
-		w.l.figures.update(func(sums *figures) { sums.Retries++ })
+		l.metrics.update(func(s *Stats) { s.Retries++ })
 	}
 	level := kgo.LogLevelError
 	if !f.Fatal {
-		level = w.l.figures.levelOf(f.Op)
+		level = l.metrics.levelOf(f.Op)
 	}
-	keyvals := []any{"group", f.Group, "member", f.Member, "op", f.Op, "records", f.Records, "backoff", f.Backoff, "err", f.Err}
+	keyvals := []any{"op", f.Op, "records", f.Records, "backoff", f.Backoff, "err", f.Err}
 	if stack := stackOf(f.Err); stack != nil {
 		keyvals = append(keyvals, "stack", string(stack))
 	}
-	w.l.tc.Logger().Log(level, "loop failure", keyvals...)
-	w.l.tc.EachHook(func(h kgo.Hook) {
+	l.log(level, number, "loop failure", keyvals...)
+	l.tc.EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookFailure); ok {
 			h.OnLoopFailure(f)
 		}

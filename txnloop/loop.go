@@ -3,6 +3,7 @@ package txnloop
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -10,40 +11,45 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Handler processes records, and writes its results with tx. If it returns an error or
-// panics, nothing of the call is committed. ctx ends after [HandlerTimeout], or
-// [StopTimeout] after the loop was told to stop.
+// Handler processes records, and writes its results with tx. If it returns an error or panics,
+// nothing of the call is committed. ctx is canceled after [HandlerTimeout], [StopTimeout] after the
+// loop was told to stop, or when the call can no longer be committed.
 //
-// Records may come again, even after nil, since a transaction may be aborted: only what is
-// written with tx happens exactly once. Each call gets them as they were read, in copies
-// that it may change and keep. In a consumer group, the records of a partition are in order,
-// except that one may be tried early, with its output aborted, while an earlier one fails.
+// Records may be retried even after nil, since a transaction may be aborted: only what is written with
+// tx happens exactly once. Each call gets them as they were read, in copies that it may change and
+// keep. In a consumer group, the records of a partition are in order, or with [Concurrency] those of a
+// key. The only exception is a probe: see [Tx.IsProbe].
 type Handler func(ctx context.Context, tx *Tx, records []*kgo.Record) error
 
 // Loop runs a handler on the records of a group. Create one with New.
 type Loop struct {
-	nc      *netclient.Client
-	tc      *transport.Client
-	group   string
-	handle  Handler
-	isEach  bool // Each has made the handler
-	cfg     config
-	prepare prepareFunc
+	nc        *netclient.Client
+	tc        *transport.Client
+	group     string
+	handle    Handler
+	isEach    bool // Each has created the handler
+	cfg       config
+	runMember runFunc
+
+	readsTopic    func(string) bool // nil unless a pattern selects the topics
+	checkedTopics sync.Map          // the output topics that were passed to readsTopic
+
 	running atomic.Bool
-	figures figures
+	paused  atomic.Bool
+	metrics metrics
+	members members
 }
 
-// New returns a loop. It does no I/O. The error is an [*Error] that names each option that
-// is invalid, or that the loop sets itself, also among those of the source and of
-// [ProducerOpts].
+// New returns a loop. It does no I/O. The error is an [*Error] that names each option that is invalid
+// or that the loop sets itself, including those of the source and of [ProducerOpts].
 func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, error) {
 	src, _ := in.(source)
-	l := &Loop{nc: nc, tc: link.Transport(nc), group: src.group, handle: handle, isEach: isEach(handle), figures: figures{warnedAt: make(map[string]time.Time)}}
+	l := &Loop{nc: nc, tc: link.Transport(nc), group: src.group, handle: handle, isEach: isEach(handle), metrics: metrics{warnedAt: make(map[string]time.Time)}}
 	var err error
 	switch {
 	case l.tc == nil:
@@ -57,7 +63,7 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 	default:
 		var sourceErr error
 		l.cfg, err = newConfig(nc, opts)
-		l.prepare, sourceErr = src.check(l)
+		l.runMember, sourceErr = src.check(l)
 		err = errors.Join(err, sourceErr)
 	}
 	if err != nil {
@@ -66,28 +72,27 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 	return l, nil
 }
 
-// Run processes records until ctx ends. Then it lets the handler finish, commits, leaves the
-// group, and returns nil. That takes at most [StopTimeout] plus 12 s, whatever the brokers do.
-// What could not be committed by then is processed by another member, or by the next Run.
+// Run processes records until ctx is done. Then it lets the handler finish, commits, leaves the group,
+// and returns nil. That takes at most [StopTimeout] plus 12 s, whatever the brokers do. What could not
+// be committed by then is processed by another member, or by the next Run.
 //
-// Run waits out brokers that are down, rebalances and errors of the handler. It returns an
-// [*Error] sooner only if somebody has to act: a right or a setting is missing, or a record
-// cannot be processed and there are no [DeadLetters] ([*RecordError]). The first member that
-// ends stops the others. You can call Run again, but not while it is running ([ErrRunning]).
+// Run waits out broker outages, rebalances and errors of the handler; [Loop.Status] shows them. It
+// returns an [*Error] sooner only if somebody has to act: an ACL or a setting is missing, a partition
+// cannot be read from its offset, or a record cannot be processed and there are no [DeadLetters]
+// ([*RecordError]). The first member that ends stops the others. You can call Run again, but not while
+// it is running ([ErrRunning]).
 func (l *Loop) Run(ctx context.Context) error {
 	if !l.running.CompareAndSwap(false, true) {
 		return l.fail("run", ErrRunning)
 	}
 	defer l.running.Store(false)
-	runMember, err := l.prepare(ctx)
-	switch {
-	case loop.EndedBy(ctx, err):
+	l.members.begin(l.cfg.members)
+	all, ctx := errgroup.WithContext(ctx)
+	all.Go(func() error {
+		l.watchStart(ctx)
 		return nil
-	case err != nil:
-		return l.fail("start", err)
-	}
-	members, ctx := errgroup.WithContext(ctx)
-	members.Go(func() error { // a consumer group has its own clients, which would go on
+	})
+	all.Go(func() error { // a consumer group has its own clients, which would continue
 		select {
 		case <-ctx.Done():
 		case <-l.tc.Done():
@@ -98,34 +103,29 @@ func (l *Loop) Run(ctx context.Context) error {
 		return nil
 	})
 	for number := range l.cfg.members {
-		members.Go(func() error { return runMember(ctx, number) })
+		all.Go(func() error {
+			contexts := member.NewContexts(ctx, l.cfg.stopTimeout)
+			defer contexts.Cancel()
+			return l.runMember(contexts, number)
+		})
 	}
-	return members.Wait()
+	err := all.Wait()
+	l.members.end(err)
+	return err
 }
 
-// maxBackoff is the longest wait between two tries. A rebalance may wait that long too.
+// maxBackoff is the longest wait between two attempts.
 const maxBackoff = time.Second
-
-func (l *Loop) memberConfig(number int) loop.Config {
-	return loop.Config{
-		Client: l.nc, Name: l.group, Number: number, Kind: "a loop", Keyvals: []any{"group", l.group, "member", number},
-		DeadLetterTopic: l.cfg.deadLetters, StopTimeout: l.cfg.stopTimeout, MaxBackoff: maxBackoff, ReplaceSessions: true,
-	}
-}
 
 // Source is where a loop reads: a [ConsumerGroup] or a [ShareGroup].
 type Source interface{ source() }
 
 type source struct {
 	group string
-	check func(*Loop) (prepareFunc, error) // is called by New
+	check func(*Loop) (runFunc, error) // is called by New
 }
 
 func (source) source() {}
 
-type (
-	// prepareFunc finds out, once for a Run, what all its members need.
-	prepareFunc func(context.Context) (memberFunc, error)
-	// memberFunc runs one member until ctx ends.
-	memberFunc func(ctx context.Context, number int) error
-)
+// runFunc runs one member.
+type runFunc func(contexts *member.Contexts, number int) error

@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/optname"
-	"github.com/ktxn/ktxn/internal/writer"
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -24,103 +24,113 @@ type opt func(*config)
 func (opt) loopOpt() {}
 
 type config struct {
-	idPrefix       string
-	members        int
-	maxRecords     int
-	handlerTimeout time.Duration
-	commitEvery    time.Duration
-	retryFor       time.Duration
-	stopTimeout    time.Duration
-	deadLetters    string
-	hasDeadLetters bool
-	producerOpts   []kgo.ProducerOpt
-	oneTopic       bool // the producer ignores the Topic of records
+	idPrefix         string
+	members          int
+	concurrency      int
+	maxBufferedBytes int64
+	maxRecords       int
+	handlerTimeout   time.Duration
+	commitEvery      time.Duration
+	retryFor         time.Duration
+	stopTimeout      time.Duration
+	deadLetters      string
+	hasDeadLetters   bool
+	producerOpts     []kgo.ProducerOpt
+	defaultTopic     string
+	oneTopic         bool // the producer ignores the Topic of records
 }
 
-// TransactionalIDs sets what the loop's transactional ids have before the group's name, for
-// ACLs. It must be the same in every process. The default is nothing.
+// TransactionalIDs sets a prefix for the loop's transactional IDs, before the group's name, for
+// ACLs. It must be the same in every process. The default is none.
 func TransactionalIDs(prefix string) Opt { return opt(func(c *config) { c.idPrefix = prefix }) }
 
-// Members sets how many members of the group the loop runs. The default is 1. With more, the
-// handler is called by several goroutines at once.
+// Members sets how many group members the loop runs. The default is 1. With more, the handler is
+// called concurrently.
 func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 
-// MaxRecords sets how many records a call of the handler gets at most, and in a share group
-// also a fetch. The default is 500.
+// Concurrency sets how many calls each member runs concurrently. The default is 1, with which each
+// call gets a batch. With more, each call gets one record, and output is still committed exactly once.
+//
+// Records with the same key in a partition are processed in order. Records without a key, and those of
+// a share group, are unordered. A record that fails is retried alone while other keys continue.
+//
+// A consumer group commits plain offsets, so a slow or failing record delays the commit of everything
+// after it in its partition. Those results wait within [MaxBufferedBytes]. At a rebalance or shutdown,
+// results behind a failing record are dropped, and their calls are repeated.
+//
+// A concurrent call cannot use [Tx.Enlist], and must not produce more than 64 MiB or MaxBufferedBytes,
+// whichever is larger. Run fails if it does.
+func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) }
+
+// MaxBufferedBytes limits the uncommitted input and output of each member. The default is 64 MiB. A
+// record counts as its key, value and headers plus 300 bytes.
+//
+// Fetching stops at the limit, but running calls may exceed it, and a partition with a failing record
+// always keeps two records. Such partitions together get at most three quarters, so that the others
+// continue. kgo's fetch buffers come on top: see kgo.FetchMaxBytes.
+func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedBytes = n }) }
+
+// MaxRecords limits the records of a call, and in a share group also those of a fetch. The default
+// is 500.
 func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
 
-// HandlerTimeout sets after how long the context of a call ends. The default is 30 s. Ten
-// seconds later a rebalance goes on without the member, and the records of a share group are
-// released. The transaction timeout is that time and CommitEvery, but at most 15 minutes.
+// HandlerTimeout sets when the context of a call is canceled. The default is 30 s. Ten seconds later
+// a rebalance continues without the member, and the records of a share group are released. The
+// transaction timeout is that time plus CommitEvery, but at most 15 minutes.
 func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handlerTimeout = d }) }
 
-// CommitEvery sets for how long calls of the handler share a transaction, up to a minute. It
-// is committed sooner if no records wait. The default is 100 ms. With 0, each call is a
-// transaction. The next call may begin while one is committed.
+// CommitEvery sets how long calls share a transaction, up to a minute. It is committed sooner if no
+// records are waiting. The default is 100 ms. With 0, each call is a transaction, except that with
+// [Concurrency] a transaction takes all calls that have finished. Calls continue during a commit.
 func CommitEvery(d time.Duration) Opt {
 	return opt(func(c *config) { c.commitEvery = min(d, time.Minute) })
 }
 
-// DeadLetters sets the topic for records that cannot be processed; it must exist. A dead
-// letter is the record as it was read, with Kafka Connect's headers (__connect.errors.*) for
-// its origin and the cause. Without the option, such a record ends Run.
+// DeadLetters sets the topic for records that cannot be processed; it must exist. A dead letter is
+// the record as it was read, with Kafka Connect's headers (__connect.errors.*) for its origin and the
+// cause. Without the option, such a record ends Run.
 func DeadLetters(topic string) Opt {
 	return opt(func(c *config) { c.deadLetters, c.hasDeadLetters = topic, true })
 }
 
-// RetryFor sets how long a record may fail while others succeed. The default is one minute.
-// If no other record succeeds, or there is none, it is retried without end: an outage makes
-// no dead letters.
+// RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The
+// default is one minute. If no other record succeeds, or its error is [Retriable], it is retried
+// forever, so an outage makes no dead letters.
 func RetryFor(d time.Duration) Opt { return opt(func(c *config) { c.retryFor = d }) }
 
-// StopTimeout sets how long the handler may go on after the context of Run has ended. The
-// default is 10 s.
+// StopTimeout sets how long the handler may continue after the context of Run is done. The default
+// is 10 s.
 func StopTimeout(d time.Duration) Opt { return opt(func(c *config) { c.stopTimeout = d }) }
 
-// ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New refuses
-// those that [producer.New] does, and kgo.ManualFlushing. The default kgo.ProducerLinger is
-// 10 ms, for which no commit waits.
+// ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New rejects those that
+// [producer.New] does, and kgo.ManualFlushing. The default kgo.ProducerLinger is 10 ms, which never
+// delays a commit.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {
 	opts = slices.Clone(opts)
 	return opt(func(c *config) { c.producerOpts = append(c.producerOpts, opts...) })
 }
 
 const (
-	// commitMargin is the time that a member has for its commit after HandlerTimeout.
-	commitMargin = 10 * time.Second
 	// maxTransactionTimeout is Kafka's default for transaction.max.timeout.ms.
-	maxTransactionTimeout = 15 * time.Minute
-	maxHandlerTimeout     = 7 * 24 * time.Hour
-	maxMaxRecords         = 1 << 30
+	maxTransactionTimeout   = 15 * time.Minute
+	maxHandlerTimeout       = 7 * 24 * time.Hour
+	maxMaxRecords           = 1 << 30
+	defaultMaxBufferedBytes = 64 << 20
 )
 
-func (c *config) rebalanceTimeout() time.Duration { return c.handlerTimeout + commitMargin }
+func (c *config) rebalanceTimeout() time.Duration { return c.handlerTimeout + scheduler.ExpelAfter }
 
 func (c *config) transactionTimeout() txnsession.Opt {
 	return txnsession.TransactionTimeout(min(c.rebalanceTimeout()+c.commitEvery, maxTransactionTimeout))
 }
 
-// allProducerOpts returns the loop's defaults and the user's options.
-func (c *config) allProducerOpts() []kgo.ProducerOpt {
-	standard := writer.DefaultOptions().BatchMaxBytes
-	return append([]kgo.ProducerOpt{
-		// Or the first record of a call would leave in a request of its own.
-		kgo.ProducerLinger(10 * time.Millisecond),
-		// A dead letter is larger than its record, which may have failed for its size. Only the
-		// broker's limit counts for it.
-		kgo.ProducerBatchMaxBytesFn(func(topic string) int32 {
-			if topic == c.deadLetters {
-				return maxHeldBytes
-			}
-			return standard(topic)
-		}),
-	}, c.producerOpts...)
-}
-
 var errNilOption = errors.New("an option is nil")
 
 func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
-	c := config{members: 1, maxRecords: 500, handlerTimeout: 30 * time.Second, commitEvery: 100 * time.Millisecond, retryFor: time.Minute, stopTimeout: 10 * time.Second}
+	c := config{
+		members: 1, concurrency: 1, maxRecords: 500, maxBufferedBytes: defaultMaxBufferedBytes,
+		handlerTimeout: 30 * time.Second, commitEvery: 100 * time.Millisecond, retryFor: time.Minute, stopTimeout: 10 * time.Second,
+	}
 	for _, o := range opts {
 		set, ok := o.(opt)
 		if !ok {
@@ -135,6 +145,8 @@ func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 		}
 	}
 	must(c.members > 0, "Members", c.members, "at least 1")
+	must(c.concurrency > 0, "Concurrency", c.concurrency, "at least 1")
+	must(c.maxBufferedBytes > 0, "MaxBufferedBytes", c.maxBufferedBytes, "at least 1")
 	must(c.maxRecords > 0 && c.maxRecords <= maxMaxRecords, "MaxRecords", c.maxRecords, fmt.Sprint("between 1 and ", maxMaxRecords))
 	must(c.handlerTimeout > 0 && c.handlerTimeout <= maxHandlerTimeout, "HandlerTimeout", c.handlerTimeout, "more than 0, and at most a week")
 	must(c.commitEvery >= 0, "CommitEvery", c.commitEvery, "0 or more")
@@ -145,22 +157,32 @@ func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 }
 
 func (c *config) readProducerOpts(nc *netclient.Client) error {
-	if err := refuse(c.producerOpts); err != nil {
+	if err := rejectOwnOptions(c.producerOpts); err != nil {
 		return err
 	}
-	c.oneTopic = slices.ContainsFunc(c.producerOpts, func(o kgo.ProducerOpt) bool { return optname.Of(o) == "kgo.DefaultProduceTopicAlways" })
+	for _, o := range c.producerOpts {
+		switch optname.Of(o) {
+		case "kgo.DefaultProduceTopicAlways":
+			c.oneTopic = true
+		case "kgo.DefaultProduceTopic":
+			if cl, err := kgo.NewClient(o, kgo.DisableClientMetrics()); err == nil { // only a client can read an option
+				c.defaultTopic, _ = cl.OptValue(kgo.DefaultProduceTopic).(string)
+				cl.Close()
+			}
+		}
+	}
 	p, err := producer.NewTransactional(nc, "unused", c.producerOpts...)
 	if err != nil {
 		return err
 	}
-	return p.Close(loop.Ended)
+	return p.Close(member.Canceled)
 }
 
 const (
 	bySource  = "the source names the group and its topics"
 	byTimeout = "it follows from HandlerTimeout"
 	byCommit  = "the loop commits in its transactions"
-	byLoop    = "the loop sees to that itself"
+	byLoop    = "the loop handles that itself"
 )
 
 // ownOptions are the options that the loop sets itself, or cannot work with, and why.
@@ -180,19 +202,19 @@ var ownOptions = map[string]string{
 	"kgo.ManualFlushing":       byLoop,
 	"kgo.RebalanceTimeout":     byTimeout,
 	"kgo.TransactionTimeout":   byTimeout,
-	"kgo.TransactionalID":      "the loop makes its ids; TransactionalIDs sets how they begin",
+	"kgo.TransactionalID":      "the loop derives its IDs; TransactionalIDs sets their prefix",
 
-	"producer.SessionOpts": "the loop makes its sessions; their timeout follows from HandlerTimeout",
+	"producer.SessionOpts": "the loop creates its sessions; their timeout follows from HandlerTimeout",
 
 	"shareconsumer.Topics":         bySource,
 	"shareconsumer.ImplicitAcks":   byCommit,
 	"shareconsumer.AutoRenew":      byLoop,
-	"shareconsumer.ReleaseOnAbort": "each abort would use up a delivery",
+	"shareconsumer.ReleaseOnAbort": "each abort would increment the delivery count",
 	"shareconsumer.MaxRecords":     "use txnloop.MaxRecords",
 }
 
-// refuse returns an error for each of the loop's own options.
-func refuse[O any](opts []O) error {
+// rejectOwnOptions returns an error for each of the loop's own options.
+func rejectOwnOptions[O any](opts []O) error {
 	var errs []error
 	for _, o := range opts {
 		if any(o) == nil {
@@ -211,7 +233,7 @@ func (c *config) checkTopics(topics []string) error {
 	case len(topics) == 0 || slices.Contains(topics, ""):
 		return errors.New("the source needs topics, and none with an empty name")
 	case slices.Contains(topics, c.deadLetters):
-		return fmt.Errorf("DeadLetters is %q, which the loop reads: they would go round without end", c.deadLetters)
+		return fmt.Errorf("the DeadLetters topic %q must not be an input topic", c.deadLetters)
 	}
 	return nil
 }

@@ -179,8 +179,7 @@ func TestDeletedTopicDoesNotHoldUpTheOthers(t *testing.T) {
 		_, err := k.admin.CreateTopic(k.Context(), 1, 1, nil, "old")
 		require.NoError(k, err)
 		require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: "old"}).FirstErr())
-		// kfake answers a fetch session with a deleted topic at once, and the bubble's clock would stand.
-		in := txnloop.ConsumerGroup(k.group, []string{k.in, "old"}, kgo.DisableFetchSessions())
+		in := txnloop.ConsumerGroup(k.group, []string{k.in, "old"})
 		k.process().run(in, oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 			if recs[0].Topic == "old" {
 				_, _ = k.admin.DeleteTopic(ctx, "old")

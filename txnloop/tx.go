@@ -11,81 +11,106 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Tx is the transaction, as one call of the handler sees it. It is safe for concurrent use.
-// Once the handler has returned, its methods have no effect and report [ErrTxDone].
+// Tx is the transaction, as one call of the handler sees it. It is safe for concurrent use. Once the
+// handler has returned, its methods have no effect and report [ErrTxDone].
 type Tx struct {
-	ctx, values context.Context // of the handler, and the same without its end
+	ctx, values context.Context // of the handler, and the same without its cancellation
 
-	late     func(error)   // reports a call after the end that has no other way to
 	read     []*kgo.Record // the input as it was read
 	copies   []kgo.Record  // the input as the handler has it
 	topics   []string      // of the input, to which it must not be forwarded
 	oneTopic bool          // the producer ignores the Topic of records
+	isProbe  bool
+	maxHeld  int64
+	late     func(error) // reports a use after the end that has no other way to
 
-	// The member's goroutine does all that needs the session. For each function that it receives it
-	// begins the transaction, writes what is held, and calls the function.
-	requests chan func(*txnsession.Session, error)
-	done     chan struct{} // closed at the end of the call
+	txn        *earlyTxn // nil if the call cannot write before it returns
+	cannotJoin error     // why
 
 	mu        sync.Mutex // guards what follows
 	running   bool
-	held      []heldRecord
-	heldBytes int
-	index     map[*kgo.Record]int // of copies; made when it is needed
+	held      []member.Output
+	heldBytes int64
+	index     map[*kgo.Record]int // of copies; created when it is needed
 	rejected  map[int]error
 	misuse    error         // ends Run
 	timeLimit time.Duration // see Each
 	left      int           // records at the end of the input that Each has not begun
-
 }
 
-// heldRecord is a record that is written when the handler has returned.
-type heldRecord struct {
-	record  *kgo.Record
-	promise func(*kgo.Record, error)
+// earlyTxn is the transaction of a call that writes before it returns.
+type earlyTxn struct {
+	join func() error
+	txns adapter.Transactions
+	ctx  context.Context
+
+	turn    chan struct{} // guards what follows, and is held while writing
+	joined  bool
+	joinErr error
 }
 
-const (
-	// maxHeldBytes is how much output a call may hold back.
-	maxHeldBytes = 64 << 20
-	// recordOverhead is about the size of a kgo.Record.
-	recordOverhead = 200
-)
+// err returns why the call could not join the transaction. The call has ended.
+func (e *earlyTxn) err() error {
+	if e == nil {
+		return nil
+	}
+	return e.joinErr
+}
 
-// Produce writes r in the transaction. If r cannot be written, nothing of the call is
-// committed, so promise may be nil. Do not change r afterwards.
+func newTx(ctx context.Context, read []*kgo.Record) *Tx {
+	return &Tx{ctx: ctx, values: context.WithoutCancel(ctx), read: read, running: true}
+}
+
+// IsProbe reports whether this call overtakes a failing record, only to test whether its own record
+// succeeds. Its output is discarded, and the record is processed again in its turn.
 //
-// Records are held back until the handler returns, so that no transaction is open while it
-// works. The handler must therefore not wait for a promise. Only beyond 64 MiB are they
-// written at once; ctx limits the wait for that, and never drops the record. A promise
-// without an error means that r is written, not that it is committed.
+// A probe is the last resort for a record that has failed for all of [RetryFor] while nothing else
+// succeeded, and never follows a [Retriable] error. A handler that stores the highest offset it has
+// applied, and skips records up to that, must not store it in a probe: it would then skip the records
+// in between. It should still call what it depends on, since a probe that returns nil counts as proof
+// that there is no outage.
+func (t *Tx) IsProbe() bool { return t.isProbe }
+
+// Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so
+// promise may be nil. The loop uses r and the bytes of its key, value and headers after the handler
+// has returned: do not change them until promise is called, or ever if it is nil.
 //
-// r may be one of the handler's records. Give it another Topic, or "" for the
-// kgo.DefaultProduceTopic: with its own it would go round without end, and Run fails.
+// Records are held until their call is committed, so that no transaction is open while the handler
+// works. The handler must therefore not wait for a promise. Only beyond 64 MiB, or [MaxBufferedBytes]
+// if that is larger, are they written during the call; ctx limits the wait for that, and never drops
+// the record. A promise without an error means that r is written, not that it is committed.
+//
+// r may be one of the handler's records. Give it another Topic, or "" for the kgo.DefaultProduceTopic:
+// with its own it would be processed forever, and Run fails.
 func (t *Tx) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	full, err := t.hold(ctx, heldRecord{r, promise})
+	isFull, err := t.hold(ctx, member.Output{Record: r, Promise: promise})
 	switch {
 	case err != nil && promise != nil:
 		promise(r, err)
 	case errors.Is(err, ErrTxDone):
 		t.reportLate("Produce")
-	case full:
+	case isFull:
 		select {
-		case t.requests <- func(*txnsession.Session, error) {}:
-		case <-t.done:
+		case t.txn.turn <- struct{}{}:
+			go func() {
+				_ = t.write() // Finish reads the error
+				<-t.txn.turn
+			}()
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (t *Tx) hold(ctx context.Context, h heldRecord) (full bool, err error) {
-	r := h.record
+func (t *Tx) hold(ctx context.Context, o member.Output) (isFull bool, err error) {
+	r := o.Record
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -93,6 +118,8 @@ func (t *Tx) hold(ctx context.Context, h heldRecord) (full bool, err error) {
 		return false, ErrTxDone
 	case r == nil:
 		return false, t.misused(errors.New("the record given to Produce is nil"))
+	case t.txn == nil && t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld:
+		return false, t.misused(t.cannotJoin)
 	case slices.Contains(t.topics, r.Topic):
 		if i, ok := t.indexOf(r); ok && t.read[i].Topic == r.Topic {
 			return false, t.misused(errorOf(t.read[i], errors.New("the handler has produced the record to the topic that it was read from: set its Topic")))
@@ -103,15 +130,15 @@ func (t *Tx) hold(ctx context.Context, h heldRecord) (full bool, err error) {
 	}
 	r.Context = t.withoutCancel(ctx)
 	if t.held == nil {
-		t.held = make([]heldRecord, 0, len(t.read))
+		t.held = make([]member.Output, 0, len(t.read))
 	}
-	t.held = append(t.held, h)
-	t.heldBytes += recordOverhead + bytesOf(r)
-	return t.heldBytes > maxHeldBytes, nil
+	t.held = append(t.held, o)
+	t.heldBytes += int64(member.SizeOf(r))
+	return t.txn != nil && t.heldBytes > t.maxHeld, nil
 }
 
-// withoutCancel returns the values of ctx. A record whose context ends fails its transaction, and
-// handlers cancel theirs when they return. The handler's own context costs no allocation.
+// withoutCancel returns the values of ctx. A record whose context is canceled fails its transaction,
+// and handlers cancel theirs when they return. The handler's own context costs no allocation.
 func (t *Tx) withoutCancel(ctx context.Context) context.Context {
 	if ctx == t.ctx {
 		return t.values
@@ -119,12 +146,34 @@ func (t *Tx) withoutCancel(ctx context.Context) context.Context {
 	return context.WithoutCancel(ctx)
 }
 
-// Reject sends r, one of the handler's records, to the [DeadLetters] topic in this
-// transaction, as it was read. What the handler has produced for it is committed too. Without
-// such a topic nothing of the call is committed, and Run ends with a [*RecordError] that has
-// the cause.
+// write joins the transaction and produces what is held. The caller has the turn.
+func (t *Tx) write() error {
+	e := t.txn
+	t.mu.Lock()
+	running := t.running
+	t.mu.Unlock()
+	if !running {
+		return ErrTxDone
+	}
+	if !e.joined { // only once: if the transaction failed meanwhile, a new one would lack the first part
+		e.joined, e.joinErr = true, e.join()
+	}
+	held, _ := t.takeHeld()
+	if e.joinErr != nil {
+		member.Discard(held)
+		return e.joinErr
+	}
+	for _, o := range held {
+		e.txns.Produce(e.ctx, o.Record, o.Promise)
+	}
+	return nil
+}
+
+// Reject sends r, one of the handler's records, to the [DeadLetters] topic in this transaction, as it
+// was read. What the handler has produced for it is committed too. Without such a topic nothing of the
+// call is committed, and Run ends with a [*RecordError] that has the cause.
 func (t *Tx) Reject(r *kgo.Record, cause error) {
-	if !t.reject(r, cause) {
+	if !t.reject(r, member.Usable(cause)) {
 		t.reportLate("Reject")
 	}
 }
@@ -149,27 +198,30 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 	return true
 }
 
-// Enlist adds a participant to the transaction, as [txnsession.Session.Enlist] does. Several
-// calls of the handler may share a transaction. Enlist begins it if need be, and it is not
-// committed before the handler returns. An error of the participant's Flush counts against
-// no record: the transaction is repeated until it succeeds.
-func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (txn *txnsession.Txn, err error) {
-	if t.done == nil {
-		return nil, ErrTxDone
-	}
-	answered := make(chan struct{})
-	select {
-	case t.requests <- func(s *txnsession.Session, beginErr error) {
-		defer close(answered)
-		if err = beginErr; err == nil {
-			txn, err = s.Enlist(p, phase)
+// Enlist adds a participant to the transaction, as [txnsession.Session.Enlist] does. It begins the
+// transaction if necessary, which is then not committed before the handler returns. It fails, and ends
+// Run, if [Concurrency] is above 1.
+//
+// Several calls may share a transaction. When Enlist returns, the member's earlier transactions have
+// ended, and the output of earlier calls and of this one so far has been produced. What the call
+// produces afterward is held, so it follows whatever the participant writes during the call. All output
+// is written before the participant's Flush is called. An error of Flush counts against no record: the
+// transaction is repeated until it succeeds.
+func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (*txnsession.Txn, error) {
+	if t.txn == nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if !t.running {
+			return nil, ErrTxDone
 		}
-	}:
-		<-answered
-		return txn, err
-	case <-t.done:
-		return nil, ErrTxDone
+		return nil, t.misused(t.cannotJoin)
 	}
+	t.txn.turn <- struct{}{}
+	defer func() { <-t.txn.turn }()
+	if err := t.write(); err != nil {
+		return nil, err
+	}
+	return t.txn.txns.Session().Enlist(p, phase)
 }
 
 func (t *Tx) reportLate(method string) {
@@ -178,7 +230,7 @@ func (t *Tx) reportLate(method string) {
 	}
 }
 
-// misused notes the first mistake that no retry mends. t.mu is held.
+// misused records the first mistake that no retry fixes. t.mu is held.
 func (t *Tx) misused(err error) error {
 	t.misuse = cmp.Or(t.misuse, err)
 	return err
@@ -196,29 +248,21 @@ func (t *Tx) indexOf(r *kgo.Record) (int, bool) {
 	return i, ok
 }
 
-// end has the Tx take nothing more.
-func (t *Tx) end() {
+// end makes the Tx reject further use, and returns the output that it still holds.
+func (t *Tx) end() (held []member.Output, bytes int64) {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.running {
-		t.running = false
-		close(t.done)
+	t.running = false
+	t.mu.Unlock()
+	if t.txn != nil { // a write may be in progress
+		t.txn.turn <- struct{}{}
+		defer func() { <-t.txn.turn }()
 	}
+	return t.takeHeld()
 }
 
-func (t *Tx) takeHeld() []heldRecord {
+func (t *Tx) takeHeld() (held []member.Output, bytes int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	held := t.held
-	t.held, t.heldBytes = nil, 0
-	return held
-}
-
-// dropHeld tells the promises of records that will not be written.
-func (t *Tx) dropHeld() {
-	for _, h := range t.takeHeld() {
-		if h.promise != nil {
-			h.promise(h.record, kgo.ErrAborting)
-		}
-	}
+	held, bytes, t.held, t.heldBytes = t.held, t.heldBytes, nil, 0
+	return held, bytes
 }

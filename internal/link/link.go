@@ -2,7 +2,6 @@ package link
 
 import (
 	"context"
-	"time"
 
 	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -33,28 +32,11 @@ var (
 	// Set by txnsession.
 	AddShareAcks func(ctx context.Context, session, participant any, acks *shareack.Work) error
 
-	// OnNoRenewals returns a shareconsumer.Opt that calls fn, instead of logging, when a
-	// consumer with AutoRenew detects that locks are not being renewed. Set by
-	// shareconsumer.
-	OnNoRenewals func(fn func(why error)) (opt any)
-
-	// StrictIfPossible returns a shareconsumer.Opt like MaxRecordsStrict, which older
-	// brokers ignore. Set by shareconsumer.
-	StrictIfPossible func() (opt any)
-
-	// ClaimLogOf validates a []shareconsumer.Opt and returns its ClaimLog topic, if any.
-	// Set by shareconsumer.
-	ClaimLogOf func(opts any) (string, error)
-
 	// LoopSession returns a txnsession.Opt for txnloop's sessions. Such a session
 	// alternates with another, so it need not poll for the markers of its previous
 	// transaction. It also does not warn about a long timeout, because other members abort
 	// its transaction if it dies. Set by txnsession.
 	LoopSession func() (opt any)
-
-	// Held reports whether a polled *shareconsumer.Record is believed to be locked and is
-	// neither acknowledged nor queued to be polled again. Set by shareconsumer.
-	Held func(record any) bool
 
 	// AsRead takes a []*shareconsumer.Record and returns each record as it was fetched,
 	// with its original topic, partition and offset, even if the application has since
@@ -62,17 +44,6 @@ var (
 	// given record's lock: acknowledging either acknowledges both. A record that did not
 	// come from Poll is returned unchanged. Set by shareconsumer.
 	AsRead func(records any) any
-
-	// LockLeft returns how much longer a polled *shareconsumer.Record can be held: until a
-	// tenth of its lock duration remains, which never happens while locks are being
-	// renewed. lost is true if the lock was lost while the application held the record. Set
-	// by shareconsumer.
-	LockLeft func(record any) (left time.Duration, lost bool)
-
-	// Drain stops a *shareconsumer.Consumer from fetching and returns the records not yet
-	// polled, as a []*shareconsumer.Record. ctx bounds the wait for an in-flight fetch. Set
-	// by shareconsumer.
-	Drain func(ctx context.Context, consumer any) any
 )
 
 // Closer is a resource that is closed along with its session.

@@ -81,11 +81,10 @@ func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
 			return scheduler.Done[R]{}
 		}
 		accepted, rejected := count(c.Calls)
-		res := m.resultOf(op, accepted+rejected, err)
 		if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
-			res = m.deadLettersFailed(c.Calls[0], res.Failure, err)
+			return scheduler.Done[R]{Outcome: outcome, Result: m.deadLettersFailed(c.Calls[0], err)}
 		}
-		return scheduler.Done[R]{Outcome: outcome, Result: res}
+		return scheduler.Done[R]{Outcome: outcome, Result: m.resultOf(op, accepted+rejected, err)}
 	})
 }
 
@@ -161,16 +160,14 @@ func OutputFailure(records int, err error) *scheduler.Failure {
 
 // deadLettersFailed keeps the cause for which the records were rejected, and adds it to the failure.
 // Records in their last delivery get no further attempt during a shutdown, and are lost.
-func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], f *scheduler.Failure, err error) scheduler.Result[R] {
-	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue}}
-	err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
-	switch {
-	case c.LastDelivery && m.cfg.Contexts.Run.Err() != nil, f.Ends && c.Notice.Op != scheduler.OpDeadLettered:
-		res.Failure = scheduler.Ending(c.Notice.Op, len(c.Rejected), err)
-	default:
-		res.Failure = &scheduler.Failure{Op: "dead letter", Records: len(c.Rejected), Fatal: f.Ends, Ends: f.Ends, Err: err}
+func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], err error) scheduler.Result[R] {
+	ends := m.isPermanent(err) || IsUnwritable(err) || c.LastDelivery && m.cfg.Contexts.Run.Err() != nil
+	f := &scheduler.Failure{Op: "dead letter", Records: len(c.Rejected), Fatal: ends, Ends: ends}
+	f.Err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
+	if ends && c.Notice.Op != scheduler.OpDeadLettered {
+		f.Op = c.Notice.Op
 	}
-	return res
+	return scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue}, Failure: f}
 }
 
 // noteResult forgets the calls of a transaction once it is committed, and describes it.

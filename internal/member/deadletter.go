@@ -27,7 +27,8 @@ type DeadLetters struct {
 
 const (
 	connectHeaders = "__connect.errors."
-	// timestampHeader holds the timestamp of the record as it was read, in decimal Unix milliseconds.
+	// timestampHeader holds a record's original timestamp, in decimal Unix milliseconds, if its dead
+	// letter has another.
 	timestampHeader = "__ktxn.errors.timestamp"
 	// maxErrorText keeps a long error from making the dead letter too large.
 	maxErrorText = 16 << 10
@@ -63,7 +64,7 @@ func RecordsOf[R comparable](rejected []scheduler.Rejection[R]) []R {
 // They replace those of an earlier failure, which a replayed dead letter has.
 func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		return strings.HasPrefix(h.Key, connectHeaders) || h.Key == timestampHeader
+		return strings.HasPrefix(h.Key, connectHeaders)
 	})
 	add := func(key, value string) { headers = append(headers, kgo.RecordHeader{Key: key, Value: []byte(value)}) }
 	add(connectHeaders+"topic", r.Topic)
@@ -76,12 +77,14 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	if stack := d.StackOf(cause); stack != nil {
 		add(connectHeaders+"exception.stacktrace", clip(string(stack)))
 	}
-	add(timestampHeader, strconv.FormatInt(r.Timestamp.UnixMilli(), 10))
-	letter := &kgo.Record{Topic: d.Topic, Key: r.Key, Value: r.Value, Headers: headers, Timestamp: r.Timestamp}
-	if age := time.Since(r.Timestamp); age > d.MaxAge || age < -maxClockSkew {
-		letter.Timestamp = time.Now()
+	timestamp := r.Timestamp
+	if age := time.Since(timestamp); age > d.MaxAge || age < -maxClockSkew {
+		if !slices.ContainsFunc(headers, func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }) {
+			add(timestampHeader, strconv.FormatInt(timestamp.UnixMilli(), 10))
+		}
+		timestamp = time.Now()
 	}
-	return letter
+	return &kgo.Record{Topic: d.Topic, Key: r.Key, Value: r.Value, Headers: headers, Timestamp: timestamp}
 }
 
 func clip(text string) string {

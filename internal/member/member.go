@@ -269,9 +269,13 @@ func (m *Member[R]) startFetch(f scheduler.Fetch) {
 	}
 }
 
+func (m *Member[R]) isPermanent(err error) bool {
+	return IsPermanent(err) || m.cfg.Source.IsPermanent(err)
+}
+
 // failure returns a failure that ends the member if it is permanent.
 func (m *Member[R]) failure(op string, records int, err error) *scheduler.Failure {
-	if IsPermanent(err) || m.cfg.Source.IsPermanent(err) {
+	if m.isPermanent(err) {
 		return scheduler.Ending(op, records, err)
 	}
 	return &scheduler.Failure{Op: op, Records: records, Err: err}

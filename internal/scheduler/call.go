@@ -77,6 +77,10 @@ func (s *Scheduler[R]) startCalls() {
 	}
 }
 
+// maxOverlap is how old a commit may be when a serial call starts. One that takes longer is in trouble,
+// and would probably undo the call.
+const maxOverlap = 500 * time.Millisecond
+
 func (s *Scheduler[R]) canStartCall() bool {
 	if s.paused || s.frozen || s.stalled || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) {
 		return false
@@ -86,7 +90,8 @@ func (s *Scheduler[R]) canStartCall() bool {
 	}
 	// A serial call gets at most one transaction ahead. A share group has fetched nothing to get
 	// ahead with, and a participant expects one transaction at a time.
-	overlaps := s.cfg.isOrdered() && !s.hasJoined && s.operation == opCommit && s.commit.tag() == nil
+	overlaps := s.cfg.isOrdered() && !s.hasJoined && s.operation == opCommit && s.commit.tag() == nil &&
+		s.now.Sub(s.operationSince) < maxOverlap
 	return (s.operation == opNone || overlaps) && !s.mustAbort && len(s.trials) == 0 && !(len(s.done) > 0 && s.isCommitDue())
 }
 

@@ -47,7 +47,7 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 				s.remove(r)
 			}
 		}
-		if c.Notice != nil {
+		if c.Notice != nil && !c.Notice.Reported {
 			s.report(*c.Notice)
 		}
 	}

@@ -69,8 +69,8 @@ type Config[R comparable] struct {
 	StallAfter time.Duration
 	// StopTimeout is how long calls may continue after [Stop].
 	StopTimeout time.Duration
-	// ErrStuck is reported if a call is still running [StuckAfter] after StopTimeout, with CallOp as
-	// the operation.
+	// ErrStuck, if set, abandons a call that is still running [StuckAfter] after StopTimeout. It is
+	// reported with CallOp as the operation.
 	ErrStuck error
 	CallOp   string
 }

@@ -153,7 +153,7 @@ func (s *Scheduler[R]) overdueAt(c *Call[R]) time.Time {
 
 // watchCalls deals with calls that ignore their context.
 func (s *Scheduler[R]) watchCalls() {
-	if s.stopping && len(s.running) > 0 && s.hasCome(s.stuckAt) {
+	if s.stopping && s.cfg.ErrStuck != nil && len(s.running) > 0 && s.hasCome(s.stuckAt) {
 		s.abandonCalls()
 	}
 	if s.cfg.CallTimeout == 0 {

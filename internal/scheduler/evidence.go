@@ -111,7 +111,8 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 		h.clockStarted, h.clock = false, 0
 	}
 	if isHealthy && !h.clockStarted {
-		h.clockStarted, h.tries = true, 0 // an outage's backoff would leave it only a few tries
+		// An outage's backoff would leave it only a few tries.
+		h.clockStarted, h.tries, s.delayedBackoff = true, 0, throttle{}
 	}
 	h.tries++
 	h.wasRetriable = retriable

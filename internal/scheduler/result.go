@@ -73,6 +73,8 @@ type Failure struct {
 	Fatal   bool          // the records are rejected, or the loop ends
 	Ends    bool          // the loop ends
 	Err     error
+	// Reported is set on a Notice that the application has reported itself.
+	Reported bool
 }
 
 // Ending returns a failure that ends the loop.

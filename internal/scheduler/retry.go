@@ -177,7 +177,7 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need != needNothing {
 		g.backoff = doubled(searchBackoff, g.tries, s.cfg.MaxBackoff)
-		g.due, f.Backoff = s.now.Add(g.backoff), max(f.Backoff, g.backoff)
+		g.due, f.Backoff = s.now.Add(g.backoff), max(g.backoff, s.delayedBackoff.until.Sub(s.now))
 		s.group([]*Record[R]{r}, g)
 		s.report(f)
 		s.seekEvidence(r, need)

@@ -221,6 +221,9 @@ func (c *Client) Done() <-chan struct{} { return c.ctx.Done() }
 // Logger returns the user's logger, never nil. It drops lines above the user's level.
 func (c *Client) Logger() kgo.Logger { return c.log }
 
+// HasLogger reports whether the user has configured a logger.
+func (c *Client) HasLogger() bool { return c.log.(levelLogger).Logger != kgo.Logger(quietLogger{}) }
+
 // EachHook calls fn for each hook of the user, those of kgo.WithHooks first.
 func (c *Client) EachHook(fn func(kgo.Hook)) {
 	for _, h := range c.hooks {

@@ -1,0 +1,209 @@
+package producer
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/writer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+func init() { adapter.NewTransactions = newTransactions }
+
+// transactions writes the output of a loop or sink, with one producer for each of its transactional
+// IDs. It implements adapter.Transactions.
+type transactions struct {
+	cfg  adapter.TransactionsConfig
+	opts []kgo.ProducerOpt
+
+	ids       *adapter.IDs
+	producers []*Producer // each is nil until it is needed
+	turn      int
+	current   atomic.Pointer[Producer] // of the open transaction, or of the last
+	isOpen    bool                     // from Begin to End or Abort, even if it has failed
+
+	deadLetterErr atomic.Pointer[member.DeadLetterError] // the transaction's first
+}
+
+// maxDeadLetterBatch is beyond any broker's limit in practice. A dead letter is larger than its
+// record, which may have failed for its size.
+const maxDeadLetterBatch = 64 << 20
+
+func newTransactions(cfg adapter.TransactionsConfig) adapter.Transactions {
+	var opts []kgo.ProducerOpt
+	if cfg.LargeTopic != "" {
+		standard := writer.DefaultOptions().BatchMaxBytes
+		opts = append(opts, kgo.ProducerBatchMaxBytesFn(func(topic string) int32 {
+			if topic == cfg.LargeTopic {
+				return maxDeadLetterBatch
+			}
+			return standard(topic)
+		}))
+	}
+	return &transactions{cfg: cfg, opts: slices.Concat(opts, cfg.ProducerOpts, []kgo.ProducerOpt{SessionOpts(cfg.SessionOpts...)})}
+}
+
+func (t *transactions) Session() *txnsession.Session { return t.current.Load().session }
+
+func (t *transactions) state() txnsession.State {
+	if t.current.Load() == nil {
+		return txnsession.StateClosed
+	}
+	return t.Session().State()
+}
+
+// Initialize takes the next ID, and initializes its session if that is new.
+func (t *transactions) Initialize(ctx context.Context) error {
+	ids, err := t.cfg.IDs()
+	if err != nil {
+		return err
+	}
+	if ids != t.ids {
+		t.Close(ctx)
+		t.ids, t.producers = ids, make([]*Producer, len(ids.Names))
+	}
+	t.turn = (t.turn + 1) % len(ids.Names)
+	if t.producers[t.turn] == nil {
+		if t.producers[t.turn], err = NewTransactional(t.cfg.Client, ids.Names[t.turn], t.opts...); err != nil {
+			return err
+		}
+	}
+	t.current.Store(t.producers[t.turn])
+	if t.state() == txnsession.StateUninitialized {
+		return t.Session().Initialize(ctx)
+	}
+	return nil
+}
+
+func (t *transactions) Begin(ctx context.Context) error {
+	switch {
+	case t.isOpen && t.state() == txnsession.StateInTransaction:
+		return nil
+	case t.isOpen:
+		// A new transaction would commit the records without the output that this one had.
+		return t.classify(t.writeErr())
+	}
+	err := t.Abort(ctx) // the last one may have got no response
+	if err == nil {
+		err = t.Initialize(ctx)
+	}
+	if err == nil {
+		t.deadLetterErr.Store(nil)
+		err = t.Session().Begin(ctx)
+	}
+	t.isOpen = err == nil
+	return t.classify(err)
+}
+
+// classify marks the errors after which a session that cannot be replaced is of no use.
+func (t *transactions) classify(err error) error {
+	if err != nil && !t.cfg.ReplaceSessions && (txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting) {
+		return member.Permanent(err)
+	}
+	return err
+}
+
+func (t *transactions) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
+	t.current.Load().Produce(ctx, r, promise)
+}
+
+func (t *transactions) ProduceDeadLetters(ctx context.Context, letters []*kgo.Record) error {
+	w, err := writer.For(t.Session(), nil)
+	if err != nil {
+		return err
+	}
+	src := w.Source(writer.SourceOptions{}) // the user's partitioner and topic are not meant for them
+	for _, letter := range letters {
+		src.Produce(ctx, letter, t.deadLetterDone, true)
+	}
+	return nil
+}
+
+func (t *transactions) deadLetterDone(r *kgo.Record, err error) {
+	if err != nil && !writer.Dropped(err) && !errors.Is(err, txnsession.ErrState) { // otherwise another record is at fault
+		t.deadLetterErr.CompareAndSwap(nil, &member.DeadLetterError{Err: &member.OutputError{Topic: r.Topic, Err: err}})
+	}
+}
+
+// writeErr returns why a record of the transaction could not be written.
+func (t *transactions) writeErr() error {
+	err := t.Session().Err()
+	switch letterErr := t.deadLetterErr.Load(); {
+	case err == nil:
+		return txnsession.ErrState // something else has ended the transaction
+	case txnsession.IsFatal(err):
+		return err
+	case letterErr != nil:
+		return letterErr
+	case errors.Is(err, writer.ErrNoTopic):
+		err = member.Permanent(err)
+	}
+	return &member.OutputError{Err: err}
+}
+
+func (t *transactions) Flush(ctx context.Context) error {
+	err := t.current.Load().Flush(ctx)
+	if err == nil && t.state() != txnsession.StateInTransaction {
+		err = t.writeErr()
+	}
+	return t.classify(err)
+}
+
+// unknownTries is after how many inconclusive responses a commit is left to the group, whose offsets
+// or deliveries show what is done.
+const unknownTries = 3
+
+func (t *transactions) End(ctx context.Context) (scheduler.Outcome, error) {
+	t.isOpen = false
+	for failures := 1; ; failures++ {
+		err := t.Session().Commit(ctx)
+		switch {
+		case err == nil:
+			return scheduler.Succeeded, nil
+		case !txnsession.IsOutcomeUnknown(err) && (txnsession.IsNotCommitted(err) || txnsession.NeverSent(err)):
+			return scheduler.Aborted, t.classify(err)
+		case !txnsession.IsOutcomeUnknown(err), txnsession.IsFatal(err), ctx.Err() != nil, errors.Is(err, kgo.ErrClientClosed),
+			t.cfg.ReplaceSessions && failures == unknownTries:
+			return scheduler.Unknown, t.classify(err)
+		}
+		wait := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		t.cfg.Report(scheduler.Failure{Op: "commit", Err: err, Backoff: wait})
+		member.Sleep(ctx, wait)
+	}
+}
+
+// Abort replaces a session that is not ready afterward. Initializing its successor then ends the
+// transaction, whatever has kept this session from doing so.
+func (t *transactions) Abort(ctx context.Context) (err error) {
+	t.isOpen = false
+	switch t.state() {
+	case txnsession.StateInTransaction, txnsession.StateAbortableError, txnsession.StateAborting:
+		err = t.Session().Abort(ctx)
+	}
+	switch state := t.state(); {
+	case !t.cfg.ReplaceSessions, state == txnsession.StateReady, state == txnsession.StateUninitialized, state == txnsession.StateClosed:
+	default:
+		_ = t.current.Load().Close(ctx) // its records have failed with the transaction
+		t.producers[t.turn] = nil
+		t.turn += len(t.producers) - 1 // the next transaction uses the same ID
+	}
+	return err
+}
+
+func (t *transactions) Close(ctx context.Context) {
+	var closing sync.WaitGroup
+	for _, p := range t.producers {
+		if p != nil {
+			closing.Go(func() { _ = p.Close(ctx) }) // if its abort is lost, whoever takes over aborts
+		}
+	}
+	closing.Wait()
+}

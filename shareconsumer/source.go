@@ -1,0 +1,159 @@
+package shareconsumer
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// source is a consumer as the source of a loop or sink. Records that wait for a retry stay locked,
+// and the consumer renews their locks.
+type source struct {
+	c        *Consumer
+	cfg      adapter.ShareConfig
+	contexts *member.Contexts
+
+	deliveryLimit atomic.Int64 // of the group, as last read; 0 if unknown
+	peekedAt      time.Time
+	hasPolled     atomic.Bool
+
+	mu          sync.Mutex // guards what follows
+	problem     error
+	unreachable bool
+}
+
+var _ adapter.ShareSource[*Record] = (*source)(nil)
+
+func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
+	var background sync.WaitGroup
+	running := s.contexts.Run
+	if s.cfg.Pattern != nil {
+		background.Go(func() { s.subscribeMatching(running) })
+	}
+	if s.cfg.AbortsLeftovers {
+		background.Go(func() { s.watchMembers(running) })
+	}
+	if s.cfg.ForLoop {
+		background.Go(func() { s.watchHealth(running) })
+	}
+	<-ctx.Done()
+	background.Wait()
+	s.Close()
+}
+
+// Close releases the records that are still locked.
+func (s *source) Close() {
+	ctx, cancel := s.contexts.Cleanup()
+	defer cancel()
+	if err := s.c.Close(ctx); err != nil { // the locks will expire
+		s.c.log.Log(kgo.LogLevelWarn, "unable to close the share consumer cleanly", "group", s.c.group, "err", err)
+	}
+}
+
+func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[*Record], error) {
+	if f.Drain {
+		return scheduler.Fetched[*Record]{Batches: batchesOf(s.c.drain(ctx))}, nil
+	}
+	s.hasPolled.Store(true)
+	polled, err := s.c.Poll(ctx, f.Records)
+	if s.deliveryLimit.Load() == 0 { // if the last delivery ends in an outage, no broker responds
+		s.learnDeliveryLimit(context.WithoutCancel(ctx), polled.Records)
+	}
+	for _, e := range polled.Errs {
+		s.cfg.Report(scheduler.Failure{Op: "poll", Err: e})
+	}
+	if member.IsCanceled(ctx, err) {
+		err = nil
+	}
+	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
+	return scheduler.Fetched[*Record]{Batches: batchesOf(polled.Records), More: len(polled.Records) == f.Records}, err
+}
+
+func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
+	all := make([]scheduler.Record[*Record], len(recs))
+	start := 0
+	for i, r := range recs {
+		all[i] = scheduler.Record[*Record]{Value: r, Offset: r.Offset, Size: member.SizeOf(r.Record)}
+		if i+1 == len(recs) || recs[i+1].Partition != r.Partition || recs[i+1].Topic != r.Topic {
+			batches = append(batches, scheduler.Batch[*Record]{Partition: scheduler.PartitionID{Topic: r.Topic, Index: r.Partition}, Records: all[start : i+1]})
+			start = i + 1
+		}
+	}
+	return batches
+}
+
+func (*source) AsRead(recs []*Record) []*kgo.Record {
+	read := make([]*kgo.Record, len(recs))
+	for i, r := range asRead(recs) {
+		read[i] = r.Record
+	}
+	return read
+}
+
+func (*source) IsPermanent(err error) bool {
+	return member.IsAny(err, ErrTransactionalAcksUnsupported, ErrClaimLogConfig, ErrClaimLogLost, ErrClosed, ErrOtherCluster)
+}
+
+func (s *source) HasClaimLog() bool { return s.c.claims != nil }
+
+// IDs names a member's transactions after its member ID, by which others see that it is gone.
+func (s *source) IDs() *adapter.IDs {
+	return adapter.TwoIDs(s.cfg.IDPrefix + "/" + s.c.GroupMetadata().MemberID)
+}
+
+func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, commit scheduler.Commit[*Record]) error {
+	size := 0
+	for _, call := range commit.Calls {
+		size += len(call.Accepted) + len(call.Rejected)
+	}
+	acks := make([]Ack, 0, size)
+	for _, call := range commit.Calls {
+		for _, r := range call.Accepted {
+			acks = append(acks, Ack{r, kgo.AckAccept})
+		}
+		for _, r := range call.Rejected {
+			// A record without a lock would fail the transaction, and its dead letter with it.
+			if !call.LastDelivery || r.Record.held() {
+				acks = append(acks, Ack{r.Record, s.AckOfRejected()})
+			}
+		}
+	}
+	isStaged, err := s.c.acknowledgeTransactionally(ctx, session, acks)
+	if isStaged {
+		s.c.mu.Lock()
+		defer s.c.mu.Unlock()
+		for _, a := range acks {
+			a.Record.wasStaged = true
+		}
+	}
+	return err
+}
+
+// AckOfRejected accepts records that have a dead letter. From Kafka 4.4 on, a group can have a
+// dead-letter topic of its own, to which the broker would write a rejected record too.
+func (s *source) AckOfRejected() kgo.AckStatus {
+	if s.cfg.DeadLetterTopic != "" {
+		return kgo.AckAccept
+	}
+	return kgo.AckReject
+}
+
+func (*source) StillLocked(recs []*Record) []*Record {
+	return slices.DeleteFunc(slices.Clone(recs), func(r *Record) bool { return !r.held() })
+}
+
+func (s *source) MarkAcks(status kgo.AckStatus, recs []*Record) { s.c.MarkAcks(status, recs...) }
+
+func (s *source) FlushAcks(ctx context.Context) error {
+	_, err := s.c.FlushAcks(ctx)
+	return err
+}

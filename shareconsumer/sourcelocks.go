@@ -1,0 +1,132 @@
+package shareconsumer
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// LockOf holds a record until a tenth of its lock duration remains, which never happens while locks
+// are being renewed.
+func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	l, now := r.lock, s.c.now()
+	left := l.deadline.Sub(now) - l.from.lockDuration/10
+	switch {
+	case l.stage == done && !l.acked && !l.redelivered:
+		// Its transaction was aborted after the lock was lost, or a fetch detected the expiry.
+		return scheduler.Expiring, 0
+	case l.stage != delivered || r.wasStaged:
+		return scheduler.Returned, 0
+	case left <= 0 || l.from.lost():
+		return scheduler.Expiring, 0
+	}
+	return scheduler.Held, left
+}
+
+// defaultDeliveryLimit is Kafka's default.
+const defaultDeliveryLimit = 5
+
+func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record]) (last []scheduler.Rejection[*Record]) {
+	all := make([]*Record, len(recs))
+	for i, r := range recs {
+		all[i] = r.Record
+	}
+	s.learnDeliveryLimit(ctx, all)
+	limit := cmp.Or(s.deliveryLimit.Load(), defaultDeliveryLimit)
+	var released []*Record
+	for _, r := range recs {
+		switch lock, _ := s.LockOf(r.Record); {
+		case lock == scheduler.Returned:
+		case int64(r.Record.DeliveryCount()) < limit:
+			released = append(released, r.Record)
+		default:
+			r.Err = fmt.Errorf("not taken in %d deliveries: %w", r.Record.DeliveryCount(), r.Err)
+			last = append(last, r)
+		}
+	}
+	s.Drop(ctx, released)
+	return last
+}
+
+func (s *source) Drop(ctx context.Context, recs []*Record) {
+	s.MarkAcks(kgo.AckRelease, s.StillLocked(recs))
+	_ = s.FlushAcks(ctx) // otherwise they are redelivered when their locks expire
+}
+
+// learnDeliveryLimit reads how often the group delivers a record, but only if one of recs was
+// delivered before, since the limit is at least 2. If no broker responds, the last value stays.
+func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
+	if !slices.ContainsFunc(recs, func(r *Record) bool { return r.DeliveryCount() > 1 }) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if limit, responded := s.groupSetting(ctx, "share.delivery.count.limit"); responded {
+		s.deliveryLimit.Store(cmp.Or(limit, defaultDeliveryLimit))
+	}
+}
+
+// groupSetting returns a positive setting of the group, or 0 if there is none or an ACL is missing.
+func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
+	settings, _ := adapter.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group, key)
+	if value, _ = settings.Int(key); value > 0 || settings == nil {
+		return value, settings != nil
+	}
+	// Before Kafka 4.3 only the brokers have it, and each describes only itself.
+	brokers, _ := s.c.tc.Brokers(ctx)
+	if len(brokers) == 0 {
+		return 0, false
+	}
+	key, node := "group."+key, brokers[rand.IntN(len(brokers))]
+	settings, _ = adapter.Describe(ctx, s.c.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
+	value, _ = settings.Int(key)
+	return max(value, 0), settings != nil
+}
+
+const (
+	defaultWindow = 2000 // Kafka's default for share.partition.max.record.locks
+	peekInterval  = 10 * time.Second
+	peekTimeout   = 2 * time.Second
+	peekRecords   = 500
+)
+
+// Peek finds a record for a probe when the group delivers none. A broker locks records within a window
+// that begins at the oldest unfinished one. If one member has only a failing record and the others
+// finish the rest of the window, no member gets a record to compare it with.
+func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Peeked[*Record]) {
+	if time.Since(s.peekedAt) < peekInterval {
+		return peeked
+	}
+	s.peekedAt = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
+	defer cancel()
+	window, _ := s.groupSetting(ctx, "share.partition.max.record.locks")
+	at := behind.Offset + cmp.Or(window, defaultWindow)
+	cl, err := kgo.NewClient(append(transport.Settings(s.cfg.Client.KgoClient()),
+		kgo.WithContext(ctx), kgo.DisableClientMetrics(), kgo.DisableFetchSessions(), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{behind.Topic: {behind.Partition: kgo.NewOffset().At(at)}}), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
+	)...)
+	if err != nil {
+		return peeked
+	}
+	defer cl.Close()
+	recs := cl.PollRecords(ctx, peekRecords).Records()
+	if len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
+		return peeked
+	}
+	r := recs[rand.IntN(len(recs))]
+	return scheduler.Peeked[*Record]{Record: &Record{Record: r}, Offset: r.Offset}
+}

@@ -1,0 +1,181 @@
+package shareconsumer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// matchInterval is how often a regular expression is matched against the cluster's topics.
+const matchInterval = 30 * time.Second
+
+// subscribeMatching keeps the consumer subscribed to the topics that match, because a share group
+// knows topics only by name.
+func (s *source) subscribeMatching(ctx context.Context) {
+	var subscribed []string
+	for wait := time.Duration(0); member.Sleep(ctx, wait); {
+		all, err := adapter.LookUpTopics(ctx, s.c.tc, nil)
+		if wait = matchInterval; err != nil {
+			if wait = scheduler.Backoff(4, s.cfg.MaxBackoff); ctx.Err() == nil {
+				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: wait})
+			}
+			continue
+		}
+		maps.DeleteFunc(all, func(name string, t adapter.Topic) bool {
+			return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.c.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
+		})
+		if topics := slices.Sorted(maps.Keys(all)); !slices.Equal(topics, subscribed) {
+			subscribed = topics
+			s.c.Subscribe(topics...)
+		}
+	}
+}
+
+const (
+	epochInterval = 100 * time.Millisecond // for reading the member's epoch, without I/O
+	sweepInterval = 10 * time.Second       // for querying the brokers although the epoch is the same
+)
+
+// watchMembers aborts the open transactions of former members. When one leaves or is expelled, the
+// others get a new epoch.
+func (s *source) watchMembers(ctx context.Context) {
+	var epoch int32
+	var sweptAt time.Time
+	for member.Sleep(ctx, epochInterval) {
+		if now := s.c.GroupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
+			epoch, sweptAt = now, time.Now()
+			adapter.TakeOver(ctx, s.cfg.Client, s.leftovers, s.cfg.Report)
+		}
+	}
+}
+
+// leftovers returns the IDs of former members' open transactions. It lists the transactions before
+// the members, or a member could join and begin one in between.
+func (s *source) leftovers(ctx context.Context) (ids []string, _ error) {
+	committer, err := txnsession.NewCommitter(s.cfg.Client)
+	if err != nil {
+		return nil, err
+	}
+	prefix := s.cfg.IDPrefix + "/"
+	open, err := committer.Leftovers(ctx, prefix)
+	if err != nil || len(open) == 0 {
+		return nil, err
+	}
+	members, err := s.members(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range open {
+		// With more slashes, it is the ID of another group whose name begins like this one's.
+		id, turn, _ := strings.Cut(strings.TrimPrefix(t.TransactionalID, prefix), "/")
+		if (turn == "0" || turn == "1") && len(id) == len(s.c.GroupMetadata().MemberID) && !members[id] {
+			ids = append(ids, t.TransactionalID)
+		}
+	}
+	return ids, nil
+}
+
+// members returns the member IDs of the group.
+func (s *source) members(ctx context.Context) (map[string]bool, error) {
+	res := s.c.tc.Lookup().Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(s.c.group),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrShareGroupDescribeRequest()
+			req.GroupIDs = []string{s.c.group}
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
+				return g.ErrorCode, ""
+			}
+			return kerr.UnknownServerError.Code, ""
+		},
+	})
+	if res.Err != nil {
+		return nil, fmt.Errorf("describing the members of group %q: %w", s.c.group, res.Err)
+	}
+	members := make(map[string]bool)
+	for _, m := range res.Resp.(*kmsg.ShareGroupDescribeResponse).Groups[0].Members {
+		members[m.MemberID] = true
+	}
+	return members, nil
+}
+
+// watchHealth reports why the member cannot fetch, for as long as that lasts.
+func (s *source) watchHealth(ctx context.Context) {
+	ticker := time.NewTicker(adapter.CheckInterval)
+	defer ticker.Stop()
+	hadProblem := false
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		op, isUnreachable, err := s.checkHealth(ctx)
+		persists := hadProblem && err != nil && ctx.Err() == nil
+		hadProblem = err != nil
+		s.mu.Lock()
+		if s.problem, s.unreachable = nil, persists && isUnreachable; persists {
+			s.problem = err
+		}
+		s.mu.Unlock()
+		if persists {
+			s.cfg.Report(scheduler.Failure{Op: op, Err: err})
+		}
+	}
+}
+
+func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	defer cancel()
+	s.c.mu.Lock()
+	names := append([]string{}, s.c.topics...)
+	s.c.mu.Unlock()
+	topics, err := adapter.LookUpTopics(ctx, s.c.tc, names)
+	switch {
+	case err != nil:
+		return "poll", true, adapter.Unreachable(err)
+	case len(names) == 0:
+		return "find topics", false, fmt.Errorf("no topic matches %q", s.cfg.Pattern)
+	case adapter.MissingTopics(topics) != nil:
+		return "find topics", false, adapter.MissingTopics(topics)
+	}
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	// A leader's last error is current only while the consumer keeps trying.
+	if s.c.pollsWaiting > 0 || s.c.epoch == 0 && s.hasPolled.Load() {
+		if err := s.c.waitReason(); !errors.Is(err, errNotAssigned) {
+			return "poll", false, err
+		}
+	}
+	return "", false, nil
+}
+
+func (s *source) Health() member.Health {
+	s.mu.Lock()
+	h := member.Health{Joined: !s.unreachable, Err: s.problem, Ends: make(map[scheduler.PartitionID]int64)}
+	s.mu.Unlock()
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	h.Joined = h.Joined && s.c.epoch > 0
+	for key := range s.c.assignment {
+		if p := s.c.partitions[key]; p != nil {
+			h.Ends[scheduler.PartitionID{Topic: p.topic, Index: key.partition}] = -1
+		}
+	}
+	return h
+}

@@ -1,0 +1,111 @@
+package txnloop
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// application is the handler as the member.Application of one member, whose records are of type R.
+type application[R comparable] struct {
+	l           *Loop
+	number      int
+	contexts    *member.Contexts
+	record      func(R) *kgo.Record
+	deadLetters member.DeadLetters
+	txns        adapter.Transactions
+	handlerTime atomic.Int64 // nanoseconds since the last commit
+}
+
+func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
+	return &application[R]{
+		l: l, number: number, contexts: contexts, record: record,
+		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Name: l.group, Number: number, StackOf: stackOf},
+	}
+}
+
+func (a *application[R]) checkDeadLetters() error {
+	return adapter.CheckDeadLetters(a.contexts.Run, a.l.tc, &a.deadLetters, maxBackoff, a.Failed)
+}
+
+// startFailed returns the error of a member that could not start, which is nil if it was told to stop.
+func (a *application[R]) startFailed(err error) error {
+	if member.IsCanceled(a.contexts.Run, err) {
+		return nil
+	}
+	a.Failed(*scheduler.Ending("start", 0, err))
+	return a.Error("start", err)
+}
+
+// stallAfter is how long a commit may take before it is reported.
+const stallAfter = 10 * time.Second
+
+// run runs the member. sched has the settings that depend on the kind of group.
+func (a *application[R]) run(
+	sched scheduler.Config[R], src member.Source[R], ids func() (*adapter.IDs, error),
+	acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error,
+) error {
+	cfg := &a.l.cfg
+	a.txns = adapter.NewTransactions(adapter.TransactionsConfig{
+		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ReplaceSessions: true, MaxBackoff: maxBackoff, Report: a.Failed,
+		SessionOpts: []txnsession.Opt{cfg.transactionTimeout(), link.LoopSession().(txnsession.Opt)},
+		// Without a linger, the first record of a transaction would leave in a request of its own.
+		ProducerOpts: append([]kgo.ProducerOpt{kgo.ProducerLinger(10 * time.Millisecond)}, cfg.producerOpts...),
+	})
+	defer func() {
+		ctx, cancel := a.contexts.Cleanup()
+		defer cancel()
+		a.txns.Close(ctx)
+	}()
+	sched.Describe = func(r R, err error) error { return errorOf(a.record(r), err) }
+	sched.Concurrency, sched.MaxRecords, sched.MaxBytes, sched.CommitWhenIdle = cfg.concurrency, cfg.maxRecords, cfg.maxBufferedBytes, true
+	sched.Retry, sched.IsolateRetries, sched.RetryFor = scheduler.Search, cfg.concurrency == 1, cfg.retryFor
+	sched.DeadLetters, sched.MaxBackoff = cfg.deadLetters != "", maxBackoff
+	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
+	sched.ErrStuck, sched.CallOp = ErrStuck, opHandle
+	m := member.New(member.Config[R]{
+		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: adapter.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
+		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
+	})
+	a.l.members.add(m)
+	return m.Run()
+}
+
+func (*application[R]) Panicked(value any, stack []byte) error { return panicked(value, stack) }
+
+func panicked(value any, stack []byte) error { return &PanicError{Value: value, Stack: stack} }
+
+func (*application[R]) BeforeCommit(context.Context, []*scheduler.Call[R]) *scheduler.Result[R] {
+	return nil
+}
+
+// OutputFailed treats output that is rejected for what it is as an error of the handler.
+func (*application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
+	if !member.IsUnwritable(err) && !member.IsMissingTopic(err) && !errors.Is(err, kerr.InvalidTopicException) {
+		return nil
+	}
+	return &scheduler.Result[R]{
+		Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err}, OutputRejected: true, Failure: &scheduler.Failure{Op: "produce", Err: err},
+	}
+}
+
+func (a *application[R]) Committed(c member.Commit) {
+	a.l.reportCommit(Commit{
+		Group: a.l.group, Member: a.number, Records: c.Accepted + c.Rejected, DeadLetters: c.Rejected,
+		HandlerTime: time.Duration(a.handlerTime.Swap(0)), CommitTime: c.Took,
+	})
+}
+
+func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.number, f) }
+
+func (a *application[R]) Error(op string, err error) error { return a.l.fail(op, err) }

@@ -1,0 +1,171 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// health is what keeps a member from fetching. kgo retries most of it without a word.
+type health struct {
+	isJoined     bool
+	joiningSince time.Time                  // zero unless the member can do nothing until it has joined
+	groupErr     error                      // the last since it has joined
+	starting     map[partitionKey]time.Time // assigned, but without a position
+
+	problem       error
+	isUnreachable bool
+}
+
+// watch checks the member's health until the membership is abandoned.
+func (ms *membership) watch() {
+	ticker := time.NewTicker(adapter.CheckInterval)
+	defer ticker.Stop()
+	hadProblem, hasCheckedTimeout := false, false
+	for isFirst := true; ; isFirst = false {
+		f, isUnreachable := ms.check()
+		if ms.ctx.Err() != nil {
+			return
+		}
+		persists := f.Err != nil && (hadProblem || isFirst && f.Op == opMissingTopics && !ms.cfg.IsRegex)
+		hadProblem = f.Err != nil
+		ms.mu.Lock()
+		if ms.problem, ms.isUnreachable = nil, persists && isUnreachable; persists {
+			ms.problem = f.Err
+		}
+		isKIP848 := ms.isJoined && !ms.owned.isClassic
+		ms.mu.Unlock()
+		if persists {
+			ms.report(f)
+		}
+		if isKIP848 && !hasCheckedTimeout {
+			hasCheckedTimeout = true
+			ms.checkSessionTimeout()
+		}
+		select {
+		case <-ticker.C:
+		case <-ms.ctx.Done():
+			return
+		}
+	}
+}
+
+const opMissingTopics = "find topics"
+
+// check returns the most fundamental problem. Its Err is nil if there is none.
+func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
+	ctx, cancel := context.WithTimeout(ms.ctx, adapter.CheckTimeout)
+	defer cancel()
+	names := ms.cfg.Topics
+	if ms.cfg.IsRegex {
+		names = append([]string{}, ms.cl.GetConsumeTopics()...)
+	}
+	topics, err := adapter.LookUpTopics(ctx, ms.tc, names)
+	if err != nil {
+		return scheduler.Failure{Op: "poll", Err: adapter.Unreachable(err)}, true
+	}
+	ms.noteTopicIDs(topics)
+	fetchErr := ms.checkPartitions(ctx)
+	if err := adapter.MissingTopics(topics); err != nil && !ms.cfg.IsRegex {
+		return scheduler.Failure{Op: opMissingTopics, Err: err}, false
+	}
+	if len(names) == 0 {
+		return scheduler.Failure{Op: opMissingTopics, Err: fmt.Errorf("no topic matches %q", ms.cfg.Topics)}, false
+	}
+	if err := ms.checkGroup(); err != nil {
+		return scheduler.Failure{Op: "join", Err: err}, false
+	}
+	return scheduler.Failure{Op: "poll", Err: fetchErr}, false
+}
+
+var errRebalancing = errors.New("the group is waiting for a slow or dead member, or its coordinator does not respond")
+
+func (ms *membership) checkGroup() error {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
+		return fmt.Errorf("the member has been joining its group for %v: %w", time.Since(since).Round(time.Second), cmp.Or(ms.groupErr, errRebalancing))
+	}
+	for key, since := range ms.starting {
+		if time.Since(since) >= adapter.CheckTimeout {
+			return partitionErr(key.topic, key.index, errors.New(
+				"its start offset is still unknown: an open transaction has offsets for it, or its leader or the group coordinator does not respond"))
+		}
+	}
+	return nil
+}
+
+// checkPartitions updates the end offsets, and returns why a partition cannot be fetched.
+func (ms *membership) checkPartitions(ctx context.Context) error {
+	ends, err := ms.listOwned(ctx, latest, func(*assignment) bool { return true })
+	ms.mu.Lock()
+	polled := ms.polled
+	if ms.polled = 0; ms.interruptPoll != nil {
+		polled, ms.pollSince = polled+time.Since(ms.pollSince), time.Now()
+	}
+	isStuck := make(map[*assignment]bool)
+	for key, a := range ms.owned.partitions {
+		// Records were there at the last check, and the member has mostly been waiting for some.
+		isStuck[a] = !a.paused && a.next == a.checked && a.next < a.end && polled > adapter.CheckInterval/2
+		if end, ok := ends[key]; ok {
+			a.end = end.offset
+		}
+		a.checked = a.next
+	}
+	ms.mu.Unlock()
+
+	starts, _ := ms.listOwned(ctx, earliest, func(a *assignment) bool { return isStuck[a] })
+	var resets []scheduler.Failure
+	ms.mu.Lock()
+	for key, a := range ms.owned.partitions {
+		switch {
+		case !isStuck[a] || a.next != a.checked:
+		case starts[key].offset > a.next: // kgo has skipped to the end, where no record shows the gap
+			resets = append(resets, jumped(a, a.end))
+		case err == nil:
+			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))
+		}
+	}
+	ms.mu.Unlock()
+	for _, f := range resets {
+		ms.report(f)
+	}
+	return err
+}
+
+func (ms *membership) listOwned(ctx context.Context, timestamp int64, include func(*assignment) bool) (map[partitionKey]listed, error) {
+	timestamps := make(map[partitionKey]int64)
+	ms.mu.Lock()
+	for key, a := range ms.owned.partitions {
+		if include(a) {
+			timestamps[key] = timestamp
+		}
+	}
+	ms.mu.Unlock()
+	if len(timestamps) == 0 {
+		return map[partitionKey]listed{}, nil
+	}
+	return ms.list(ctx, timestamps)
+}
+
+// checkSessionTimeout warns if a call may outlast the session of a KIP-848 member. kgo sends
+// heartbeats while the member finishes a call for one reassignment, but not once a second has begun.
+func (ms *membership) checkSessionTimeout() {
+	ctx, cancel := context.WithTimeout(ms.ctx, adapter.CheckTimeout)
+	defer cancel()
+	const key, kafkaDefault = "consumer.session.timeout.ms", 45_000
+	settings, _ := adapter.Describe(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
+	millis, _ := settings.Int(key)
+	if session := time.Duration(cmp.Or(millis, kafkaDefault)) * time.Millisecond; ms.cfg.HandlerTimeout > session && ms.ctx.Err() == nil {
+		ms.cfg.Warn("HandlerTimeout exceeds the session timeout of the KIP-848 group; a call that spans two reassignments may be repeated: raise "+key,
+			"handler_timeout", ms.cfg.HandlerTimeout, "session_timeout", session)
+	}
+}

@@ -1,0 +1,246 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// membership is a kgo client in the group. Source.mu guards its state.
+type membership struct {
+	*Source
+
+	cl          *kgo.Client
+	ready       chan struct{} // closed when cl is set
+	closeClient context.CancelFunc
+	// ctx is canceled when the membership is abandoned. Nothing is committed under it from then on.
+	ctx     context.Context
+	abandon context.CancelFunc
+
+	owned    ownership
+	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
+
+	polling
+	health
+}
+
+func (s *Source) newMembership(ctx context.Context) (*membership, error) {
+	ms := &membership{Source: s, ready: make(chan struct{}), knownIDs: make(map[string][16]byte)}
+	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
+	ms.ctx, ms.abandon = context.WithCancel(ctx)
+	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
+	both := func(ours func(map[string][]int32), users Callback) Callback {
+		return func(ctx context.Context, cl *kgo.Client, partitions map[string][]int32) {
+			<-ms.ready
+			ours(partitions)
+			if users != nil {
+				users(ctx, cl, partitions)
+			}
+		}
+	}
+	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),
+		kgo.WithContext(clientCtx), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.KeepControlRecords(), kgo.WithHooks(hooks{ms}),
+		kgo.OnPartitionsAssigned(both(ms.assigned, s.cfg.OnAssigned)),
+		kgo.OnPartitionsRevoked(both(ms.revoked, s.cfg.OnRevoked)),
+		kgo.OnPartitionsLost(both(ms.lost, s.cfg.OnLost)),
+		kgo.AdjustFetchOffsetsFn(ms.start),
+	)...)
+	if err != nil {
+		ms.abandon()
+		closeClient()
+		return nil, err
+	}
+	defer close(ms.ready)
+	instanceID, _ := cl.OptValue(kgo.InstanceID).(string)
+	balancers, _ := cl.OptValue(kgo.Balancers).([]kgo.GroupBalancer)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ms.cl, ms.closeClient, ms.owned.isStatic = cl, closeClient, instanceID != ""
+	ms.owned.hasEagerBalancer = slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() })
+	return ms, nil
+}
+
+// hooks are a membership's kgo hooks.
+type hooks struct{ ms *membership }
+
+// OnBrokerWrite notices the classic protocol, to which kgo may fall back from KIP-848.
+func (h hooks) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if key == int16(kmsg.JoinGroup) {
+		h.ms.mu.Lock()
+		defer h.ms.mu.Unlock()
+		h.ms.owned.isClassic = true
+	}
+}
+
+// OnGroupManageError reports an error even while the member does not poll.
+func (h hooks) OnGroupManageError(err error) {
+	ms := h.ms
+	if ms.ctx.Err() != nil {
+		return
+	}
+	ms.mu.Lock()
+	ms.groupErr = err
+	ms.mu.Unlock()
+	f := scheduler.Failure{Op: "poll", Err: &kgo.ErrGroupSession{Err: err}}
+	f.Ends = member.IsPermanent(err) || ms.IsPermanent(err)
+	f.Fatal = f.Ends
+	ms.report(f)
+}
+
+func (ms *membership) generation() (g generation) {
+	g.memberID, g.number = ms.cl.GroupMetadata()
+	return g
+}
+
+var errInterrupted = errors.New("the member has missed a rebalance, so it restarts at the group's committed offsets")
+
+// assigned ends a rebalance, and aborts what the last owner of the new partitions has left open. kgo
+// fetches their offsets afterward, which it cannot while such a transaction has some.
+func (ms *membership) assigned(added map[string][]int32) {
+	ms.forget(added) // kgo assigns a recreated topic again
+	g := ms.generation()
+	var ids []string
+	ms.mu.Lock()
+	isContinuous := ms.owned.enter(g)
+	if !isContinuous {
+		ms.abandon()
+	}
+	ms.isJoined, ms.joiningSince, ms.groupErr, ms.problem = true, time.Time{}, nil, nil
+	for topic, indexes := range added {
+		for _, i := range indexes {
+			ms.starting[partitionKey{topic, i}] = time.Now()
+			ids = append(ids, ms.idsOf(topic, i).Names...)
+		}
+	}
+	ms.mu.Unlock()
+	if !isContinuous {
+		ms.report(scheduler.Failure{Op: "join", Err: errInterrupted})
+	}
+	if ms.ctx.Err() != nil {
+		return
+	}
+	ms.post(scheduler.Rejoined{})
+	if len(ids) > 0 {
+		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, ms.report)
+	}
+}
+
+// idsOf returns a partition's transactional IDs. They are distinct because no topic name has a slash.
+func (s *Source) idsOf(topic string, index int32) *adapter.IDs {
+	return adapter.TwoIDs(fmt.Sprintf("%s/%s/%d", s.cfg.IDPrefix, topic, index))
+}
+
+// mayBeOpen leaves out the IDs that are known to have no open transaction, at the cost of one request
+// for each coordinator. Brokers before Kafka 3.0 cannot tell.
+func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
+	ctx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	defer cancel()
+	req := kmsg.NewPtrDescribeTransactionsRequest()
+	req.TransactionalIDs = ids
+	ended := make(map[string]bool, len(ids))
+	for _, shard := range s.cfg.Client.KgoClient().RequestSharded(ctx, req) {
+		if resp, ok := shard.Resp.(*kmsg.DescribeTransactionsResponse); ok && resp != nil {
+			for _, t := range resp.TransactionStates {
+				ended[t.TransactionalID] = t.ErrorCode == kerr.TransactionalIDNotFound.Code || t.ErrorCode == 0 && t.State != "Ongoing"
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return ended[id] })
+}
+
+// revoked waits until the work on the partitions is committed. kgo also calls it before each join,
+// without partitions if the group is cooperative. Only a cautious member waits then: others keep
+// working during the join, and with KIP-848 kgo sends no heartbeat until that call returns.
+func (ms *membership) revoked(partitions map[string][]int32) {
+	allowed := make(chan struct{})
+	ms.mu.Lock()
+	owned := ms.owned.among(partitions)
+	for _, a := range owned {
+		a.revoking = true
+	}
+	e := scheduler.Revoking{Partitions: idsOf(owned), Suspend: ms.owned.isCautious(), Allow: func() { close(allowed) }}
+	ms.mu.Unlock()
+	if ms.ctx.Err() != nil {
+		return
+	}
+	if ms.post(e); len(owned) > 0 || e.Suspend {
+		select {
+		case <-allowed:
+		case <-ms.ctx.Done():
+		}
+	}
+	ms.forget(partitions)
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if e.Suspend && ms.joiningSince.IsZero() {
+		ms.joiningSince = time.Now()
+	}
+}
+
+// lost drops everything. kgo names what the group has assigned last, which leaves out a revocation
+// that had not begun.
+func (ms *membership) lost(map[string][]int32) {
+	all := make(map[string][]int32)
+	ms.mu.Lock()
+	if ms.isJoined = false; ms.joiningSince.IsZero() {
+		ms.joiningSince = time.Now()
+	}
+	for key := range ms.owned.partitions {
+		all[key.topic] = append(all[key.topic], key.index)
+	}
+	clear(ms.starting)
+	ms.mu.Unlock()
+	ms.forget(all)
+}
+
+// forget ends the assignments of partitions. Those of an abandoned membership end in close.
+func (ms *membership) forget(partitions map[string][]int32) {
+	ms.mu.Lock()
+	var owned []*assignment
+	if ms.ctx.Err() == nil {
+		owned = ms.owned.among(partitions)
+	}
+	for _, a := range owned {
+		delete(ms.owned.partitions, keyOf(a.id))
+		ms.setPaused(a, false) // kgo would keep it paused for the next assignment
+	}
+	for topic, indexes := range partitions {
+		for _, i := range indexes {
+			delete(ms.starting, partitionKey{topic, i})
+		}
+	}
+	ms.mu.Unlock()
+	if len(owned) > 0 {
+		ms.post(scheduler.Lost{Partitions: idsOf(owned)})
+	}
+}
+
+// leaveLimit bounds the wait for a group that is rebalancing, or for a coordinator that is gone.
+const leaveLimit = 3 * time.Second
+
+// close leaves the group and closes the client.
+func (ms *membership) close() {
+	ms.mu.Lock()
+	lost := scheduler.Lost{Partitions: idsOf(slices.Collect(maps.Values(ms.owned.partitions)))}
+	ms.mu.Unlock()
+	ms.post(lost)
+	ctx, cancel := context.WithTimeout(context.Background(), leaveLimit)
+	defer cancel()
+	if err := ms.cl.LeaveGroupContext(ctx); err != nil {
+		ms.report(scheduler.Failure{Op: "leave", Err: fmt.Errorf("the group may wait for this member until its session timeout: %w", err)})
+	}
+	ms.closeClient() // otherwise Close would wait for the group too
+	ms.cl.Close()
+	ms.post(lost) // a callback may have been about to announce them
+}

@@ -1,0 +1,141 @@
+package group
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+type partitionKey struct {
+	topic string
+	index int32
+}
+
+func keyOf(id scheduler.PartitionID) partitionKey { return partitionKey{id.Topic, id.Index} }
+
+// assignment is the time for which a member owns a partition.
+type assignment struct {
+	id       scheduler.PartitionID
+	topicID  [16]byte
+	ids      *adapter.IDs
+	revoking bool
+
+	next    int64 // after everything polled
+	end     int64 // the last stable offset; -1 if unknown
+	checked int64 // next at the last health check
+
+	paused   bool
+	rewinds  int
+	rewindTo *scheduler.Position // nil unless a rewind is pending
+}
+
+// generation identifies a member in one generation of its group. With KIP-848, the number is the
+// member's epoch.
+type generation struct {
+	memberID string
+	number   int32
+}
+
+// ownership is what a member knows about its partitions. It does no I/O.
+//
+// A broker checks only the generation of an offset commit, not its partitions, and kgo has a new
+// generation before it says what that has taken away. Usually that is safe: a dynamic member takes
+// part in every generation or gets a new member ID, and a cooperative rebalance or KIP-848 leaves a
+// partition unassigned until its owner has revoked it. There are two exceptions in classic groups:
+//
+//   - A static member stays in the group when it misses a rebalance, so others may have had its
+//     partitions, and it may even get them back without a revocation.
+//   - A group with an eager balancer may fall back to it, which reassigns partitions immediately.
+//
+// Such a member is cautious: it finishes its work before it joins, and commits only under the
+// generation of its last assignment.
+type ownership struct {
+	isClassic, isStatic, hasEagerBalancer bool
+
+	assignedIn generation
+	partitions map[partitionKey]*assignment
+	inUse      *assignment // whose transactional IDs the member uses
+}
+
+var errRevoked = errors.New("the group has taken the partitions away, and another member may process their records")
+
+func (o *ownership) isCautious() bool { return o.isClassic && (o.isStatic || o.hasEagerBalancer) }
+
+// enter records that the group has completed a generation. It returns false if another member may
+// have had the partitions that this one has kept.
+func (o *ownership) enter(g generation) bool {
+	last := o.assignedIn
+	o.assignedIn = g
+	missedOne := o.isClassic && o.isStatic && g.number > last.number+1
+	return len(o.partitions) == 0 || g.memberID == last.memberID && !missedOne
+}
+
+// check returns nil if offsets may be committed under g, which must have been read before the call.
+func (o *ownership) check(g generation, offsets []scheduler.Offset) error {
+	if g.memberID != o.assignedIn.memberID || o.isCautious() && g != o.assignedIn {
+		return errRevoked
+	}
+	for _, offset := range offsets {
+		if o.of(offset.Partition) == nil {
+			return errRevoked
+		}
+	}
+	return nil
+}
+
+// of returns an assignment, or nil if it has ended.
+func (o *ownership) of(id scheduler.PartitionID) *assignment {
+	if a := o.partitions[keyOf(id)]; a != nil && a.id == id {
+		return a
+	}
+	return nil
+}
+
+// among returns the assignments of those partitions that the member owns.
+func (o *ownership) among(partitions map[string][]int32) (owned []*assignment) {
+	for topic, indexes := range partitions {
+		for _, i := range indexes {
+			if a := o.partitions[partitionKey{topic, i}]; a != nil {
+				owned = append(owned, a)
+			}
+		}
+	}
+	return owned
+}
+
+// ids returns the transactional IDs of the member's lowest partition, and keeps to them while it has
+// that. The partition's next owner knows by them where to look for an open transaction, so those of a
+// partition that is being revoked are the last choice.
+func (o *ownership) ids() (*adapter.IDs, error) {
+	if len(o.partitions) == 0 {
+		return nil, errRevoked
+	}
+	if a := o.inUse; a != nil && o.of(a.id) != nil && !a.revoking {
+		return a.ids, nil
+	}
+	rank := func(a *assignment) int {
+		switch {
+		case !a.revoking:
+			return 0
+		case a == o.inUse:
+			return 1
+		}
+		return 2
+	}
+	o.inUse = slices.MinFunc(slices.Collect(maps.Values(o.partitions)), func(a, b *assignment) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.id.Topic, b.id.Topic), cmp.Compare(a.id.Index, b.id.Index))
+	})
+	return o.inUse.ids, nil
+}
+
+func idsOf(assignments []*assignment) []scheduler.PartitionID {
+	ids := make([]scheduler.PartitionID, len(assignments))
+	for i, a := range assignments {
+		ids[i] = a.id
+	}
+	return ids
+}

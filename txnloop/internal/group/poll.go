@@ -1,0 +1,237 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+type fetched = scheduler.Fetched[*kgo.Record]
+
+type polling struct {
+	interruptPoll context.CancelFunc // nil between polls
+	mustRewind    bool               // a partition with a pending rewind has been resumed
+	pollSince     time.Time
+	polled        time.Duration // the time in polls since the last health check
+	recordSize    int64         // the average of the last poll; used only by Poll
+}
+
+// Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
+// done; the OnPartitionsRevoked callback does the waiting.
+func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result fetched, _ error) {
+	var ms *membership
+	if !s.await(ctx, func() bool { ms = s.active(); return ms != nil }) {
+		return result, nil
+	}
+	pollCtx, interrupt := context.WithCancel(ms.ctx)
+	defer interrupt()
+	defer context.AfterFunc(ctx, interrupt)()
+	defer ms.cl.AllowRebalance()
+	ms.mu.Lock()
+	mustRewind := ms.mustRewind
+	ms.interruptPoll, ms.pollSince, ms.mustRewind = interrupt, time.Now(), false
+	ms.mu.Unlock()
+	if mustRewind {
+		ms.rewind()
+	}
+	fetches := ms.pollUpTo(pollCtx, f)
+	result, failures := ms.take(fetches)
+	result.More = ms.cl.BufferedFetchRecords() > 0
+	var err error
+	for _, f := range failures {
+		if errors.Is(f.Err, kerr.UnknownTopicID) {
+			ms.abandon() // kgo never fetches a recreated topic again
+		}
+		switch {
+		case f.Op != "poll":
+			ms.report(f)
+		case ms.isStale(pollCtx, f.Err):
+		case err == nil || member.IsPermanent(f.Err):
+			err = f.Err
+		}
+	}
+	return result, err
+}
+
+// isStale reports whether the error of a poll only says that it was interrupted, or has been reported
+// by OnGroupManageError.
+func (ms *membership) isStale(ctx context.Context, err error) bool {
+	_, isOfGroup := errors.AsType[*kgo.ErrGroupSession](err)
+	return isOfGroup || member.IsCanceled(ctx, err) || ms.ctx.Err() != nil && errors.Is(err, kgo.ErrClientClosed)
+}
+
+// pollUpTo turns the limit in bytes into one in records, which is all that kgo has.
+func (ms *membership) pollUpTo(ctx context.Context, f scheduler.Fetch) kgo.Fetches {
+	limit := func() int { return int(min(int64(f.Records), max(1, f.Bytes/ms.recordSize))) }
+	if ms.recordSize > 0 {
+		return ms.cl.PollRecords(ctx, limit())
+	}
+	fetches := ms.cl.PollRecords(ctx, 1)
+	for r := range fetches.RecordsAll() {
+		if ms.recordSize = int64(member.SizeOf(r)); limit() > 1 {
+			var noWait context.Context // nil makes kgo return what it has
+			return append(fetches, ms.cl.PollRecords(noWait, limit()-1)...)
+		}
+	}
+	return fetches
+}
+
+// take notes how far a poll has read, and returns its records without the markers.
+func (ms *membership) take(fetches kgo.Fetches) (result fetched, failures []scheduler.Failure) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.interruptPoll, ms.polled = nil, ms.polled+time.Since(ms.pollSince)
+	var count, bytes int64
+	for _, fetch := range fetches {
+		for _, topic := range fetch.Topics {
+			for i := range topic.Partitions {
+				f := &topic.Partitions[i]
+				a := ms.owned.partitions[partitionKey{topic.Topic, f.Partition}]
+				if f.Err != nil {
+					failures = append(failures, failureOf(topic.Topic, f, a))
+				}
+				if a == nil || len(f.Records) == 0 || a.rewindTo != nil {
+					continue
+				}
+				if isOtherTopic(a.topicID, topic.TopicID) {
+					ms.abandon()
+					continue
+				}
+				if first := f.Records[0].Offset; first < a.next || first > a.next && f.LogStartOffset > a.next {
+					failures = append(failures, jumped(a, first))
+				}
+				b := batchOf(a, f)
+				for i := range b.Records {
+					count, bytes = count+1, bytes+int64(b.Records[i].Size)
+				}
+				result.Batches = append(result.Batches, b)
+			}
+		}
+	}
+	if count > 0 {
+		ms.recordSize = bytes / count
+	}
+	return result, failures
+}
+
+func isOtherTopic(a, b [16]byte) bool { return a != b && a != [16]byte{} && b != [16]byte{} }
+
+func batchOf(a *assignment, f *kgo.FetchPartition) scheduler.Batch[*kgo.Record] {
+	recs := make([]scheduler.Record[*kgo.Record], len(f.Records))
+	n := 0
+	for _, r := range f.Records {
+		if !r.Attrs.IsControl() {
+			rec := &recs[n]
+			rec.Value, rec.Offset, rec.LeaderEpoch, rec.Size = r, r.Offset, r.LeaderEpoch, member.SizeOf(r)
+			n++
+		}
+	}
+	last := f.Records[len(f.Records)-1]
+	a.next, a.end = last.Offset+1, max(f.LastStableOffset, last.Offset+1)
+	return scheduler.Batch[*kgo.Record]{Partition: a.id, Records: recs[:n], Next: scheduler.Position{Offset: a.next, LeaderEpoch: last.LeaderEpoch}, Rewinds: a.rewinds}
+}
+
+// jumped describes how kgo has reset a partition's position, and records the new one.
+func jumped(a *assignment, to int64) scheduler.Failure {
+	from := a.next
+	a.next = to
+	err := fmt.Errorf("offsets %d to %d were deleted, by retention for example, before they were processed", from, to-1)
+	if to < from {
+		err = fmt.Errorf("the log does not have offset %d any more, so records are read again from offset %d", from, to)
+	}
+	return scheduler.Failure{Op: "reset offset", Err: partitionErr(a.id.Topic, a.id.Index, err)}
+}
+
+func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
+	err := f.Err
+	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok && a != nil && loss.ResetTo != a.next {
+		failure := jumped(a, loss.ResetTo)
+		failure.Err = fmt.Errorf("%w: %w", failure.Err, err)
+		return failure
+	}
+	switch {
+	case errors.Is(err, kerr.OffsetOutOfRange) && a != nil: // kgo returns it only with NoResetOffset
+		err = member.Permanent(fmt.Errorf("offset %d is not in the log, and kgo.NoResetOffset is set: reset the group's offset: %w", a.next, err))
+	case errors.Is(err, kgo.ErrMaxDecompress):
+		err = member.Permanent(fmt.Errorf("raise kgo.MaxDecompressBatchBytes, or move the group's offset past the batch: %w", err))
+	}
+	if topic != "" {
+		err = partitionErr(topic, f.Partition, err)
+	}
+	return scheduler.Failure{Op: "poll", Err: err}
+}
+
+func partitionErr(topic string, index int32, err error) error {
+	return fmt.Errorf("partition %d of topic %q: %w", index, topic, err)
+}
+
+// withAssignment calls fn under s.mu, unless the assignment has ended.
+func (s *Source) withAssignment(id scheduler.PartitionID, fn func(*membership, *assignment)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ms := s.active(); ms != nil && ms.owned.of(id) != nil {
+		fn(ms, ms.owned.of(id))
+	}
+}
+
+// PauseFetch leaves a partition out of fetches.
+func (s *Source) PauseFetch(id scheduler.PartitionID) {
+	s.withAssignment(id, func(ms *membership, a *assignment) { ms.setPaused(a, true) })
+}
+
+// ResumeFetch undoes PauseFetch.
+func (s *Source) ResumeFetch(id scheduler.PartitionID) {
+	s.withAssignment(id, func(ms *membership, a *assignment) {
+		ms.setPaused(a, false)
+		if a.rewindTo == nil {
+			return
+		}
+		if ms.mustRewind = true; ms.interruptPoll != nil {
+			ms.interruptPoll()
+		}
+	})
+}
+
+// Rewind is put off until a partition that needs it is resumed, because it makes kgo drop what it has
+// buffered for all partitions.
+func (s *Source) Rewind(to scheduler.Offset, serial int) {
+	s.withAssignment(to.Partition, func(_ *membership, a *assignment) { a.rewindTo, a.rewinds = &to.Position, serial })
+}
+
+// setPaused is called with s.mu held.
+func (ms *membership) setPaused(a *assignment, paused bool) {
+	partition := map[string][]int32{a.id.Topic: {a.id.Index}}
+	switch {
+	case paused == a.paused:
+	case paused:
+		ms.cl.PauseFetchPartitions(partition)
+	default:
+		ms.cl.ResumeFetchPartitions(partition)
+	}
+	a.paused = paused
+}
+
+func (ms *membership) rewind() {
+	ms.cl.PollRecords(member.Canceled, 1) // takes no records, but blocks rebalances
+	defer ms.cl.AllowRebalance()
+	offsets := make(map[string]map[int32]kgo.EpochOffset)
+	ms.mu.Lock()
+	for key, a := range ms.owned.partitions {
+		if to := a.rewindTo; to != nil {
+			if offsets[key.topic] == nil {
+				offsets[key.topic] = make(map[int32]kgo.EpochOffset)
+			}
+			offsets[key.topic][key.index] = kgo.EpochOffset{Epoch: to.LeaderEpoch, Offset: to.Offset}
+			a.next, a.rewindTo = to.Offset, nil
+		}
+	}
+	ms.mu.Unlock()
+	ms.cl.SetOffsets(offsets)
+}

@@ -1,0 +1,167 @@
+package group
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// The timestamps that ListOffsets gives a meaning of their own.
+const (
+	latest       = -1
+	earliest     = -2
+	maxTimestamp = -3
+)
+
+var (
+	atCommitted = kgo.NewOffset().AtCommitted().EpochOffset().Offset
+	atLookback  = kgo.LookbackOffset(0).EpochOffset().Offset
+
+	errNoCommittedOffset = errors.New("the group has no committed offset, and the start offset is AtCommitted: commit one, or choose another kgo.ConsumeStartOffset")
+)
+
+// wanted is the content of a kgo.Offset.
+type wanted struct {
+	at, relative int64
+	epoch        int32
+	isTime       bool // at is in Unix milliseconds, or atLookback or kgo's rewind
+	lookback     time.Duration
+}
+
+// read uses the JSON form, in which kgo exposes the fields that have no accessor.
+func read(o kgo.Offset) wanted {
+	var fields struct {
+		Relative int64
+		Lookback string
+	}
+	if text, err := o.MarshalJSON(); err == nil {
+		_ = json.Unmarshal(text, &fields)
+	}
+	at := o.EpochOffset()
+	w := wanted{at: at.Offset, relative: fields.Relative, epoch: at.Epoch, isTime: o != o.Relative(fields.Relative)}
+	w.lookback, _ = time.ParseDuration(fields.Lookback)
+	return w
+}
+
+// resolve returns the positions at which kgo would start. It waits for partitions without a leader.
+func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partitionKey]scheduler.Position, error) {
+	positions, open := make(map[partitionKey]scheduler.Position), make(map[partitionKey]wanted)
+	var err error
+	eachOffset(offsets, func(key partitionKey, o kgo.Offset) {
+		switch w := read(o); {
+		case w.at == atCommitted:
+			err = member.Permanent(partitionErr(key.topic, key.index, errNoCommittedOffset))
+		case w.at >= 0 && !w.isTime:
+			positions[key] = scheduler.Position{Offset: max(0, w.at+w.relative), LeaderEpoch: w.epoch}
+		default:
+			open[key] = w
+		}
+	})
+	if err != nil || len(open) == 0 {
+		return positions, err
+	}
+	// Each step lists a timestamp for the partitions that need it.
+	list := func(timestampOf func(partitionKey, wanted) (int64, bool)) map[partitionKey]listed {
+		timestamps := make(map[partitionKey]int64)
+		for key, w := range open {
+			if t, ok := timestampOf(key, w); ok && err == nil {
+				timestamps[key] = t
+			}
+		}
+		result, listErr := ms.listUntilKnown(ctx, timestamps)
+		err = errors.Join(err, listErr)
+		return result
+	}
+	starts := list(func(partitionKey, wanted) (int64, bool) { return earliest, true })
+	ends := list(func(_ partitionKey, w wanted) (int64, bool) { return latest, w.at != earliest || w.relative != 0 })
+	newest := list(func(_ partitionKey, w wanted) (int64, bool) { return maxTimestamp, w.at == atLookback })
+	byTime := list(func(key partitionKey, w wanted) (int64, bool) {
+		if w.at != atLookback {
+			return w.at, w.isTime && w.at >= 0
+		}
+		from := newest[key].timestamp
+		if from <= 0 {
+			from = time.Now().UnixMilli()
+		}
+		return max(1, from-w.lookback.Milliseconds()), true
+	})
+	for key, w := range open {
+		at, end := starts[key].offset, max(starts[key].offset, ends[key].offset)
+		if found, ok := byTime[key]; ok && found.offset >= 0 {
+			at = found.offset
+		} else if ok || w.at == latest {
+			at = end
+		}
+		positions[key] = scheduler.Position{Offset: max(starts[key].offset, min(end, at+w.relative)), LeaderEpoch: -1}
+	}
+	return positions, err
+}
+
+type listed struct{ offset, timestamp int64 }
+
+func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
+	all := make(map[partitionKey]listed)
+	for failures := 1; len(timestamps) > 0; failures++ {
+		found, err := ms.list(ctx, timestamps)
+		maps.Copy(all, found)
+		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
+			_, ok := found[key]
+			return ok || t == maxTimestamp // brokers before Kafka 3.0 reject it
+		})
+		switch {
+		case len(timestamps) == 0:
+		case member.IsPermanent(err):
+			return nil, err
+		case errors.Is(err, kerr.UnknownTopicOrPartition) && failures > 8:
+			ms.abandon() // the topic was deleted, and would hold up the others
+			return nil, err
+		case !member.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
+			return nil, ctx.Err()
+		}
+	}
+	return all, nil
+}
+
+// list sends ListOffsets to the leaders. It returns what it has found, and one of the errors.
+func (ms *membership) list(ctx context.Context, timestamps map[partitionKey]int64) (found map[partitionKey]listed, err error) {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.IsolationLevel, _ = ms.cl.OptValue(kgo.FetchIsolationLevel).(int8)
+	byTopic := make(map[string][]kmsg.ListOffsetsRequestTopicPartition)
+	for key, timestamp := range timestamps {
+		p := kmsg.NewListOffsetsRequestTopicPartition()
+		p.Partition, p.Timestamp = key.index, timestamp
+		byTopic[key.topic] = append(byTopic[key.topic], p)
+	}
+	for name, partitions := range byTopic {
+		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: name, Partitions: partitions})
+	}
+	found = make(map[partitionKey]listed)
+	for _, shard := range ms.cl.RequestSharded(ctx, req) {
+		if shard.Err != nil {
+			err = shard.Err
+			if sent, ok := shard.Req.(*kmsg.ListOffsetsRequest); ok && len(sent.Topics) > 0 && len(sent.Topics[0].Partitions) > 0 {
+				err = partitionErr(sent.Topics[0].Topic, sent.Topics[0].Partitions[0].Partition, err)
+			}
+			continue
+		}
+		for _, t := range shard.Resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range t.Partitions {
+				if p.ErrorCode != 0 {
+					err = partitionErr(t.Topic, p.Partition, kerr.ErrorForCode(p.ErrorCode))
+				} else {
+					found[partitionKey{t.Topic, p.Partition}] = listed{p.Offset, p.Timestamp}
+				}
+			}
+		}
+	}
+	return found, err
+}

@@ -1,0 +1,175 @@
+// Package group is a consumer group as the source of a loop. It tracks which partitions the member
+// owns, and commits offsets only under a generation in which that is known.
+package group
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/netclient"
+)
+
+// Callback is the type of kgo's OnPartitions callbacks.
+type Callback = func(context.Context, *kgo.Client, map[string][]int32)
+
+// Offsets is the type that kgo.AdjustFetchOffsetsFn works with.
+type Offsets = map[string]map[int32]kgo.Offset
+
+// Config says how a consumer group is read.
+type Config struct {
+	Client *netclient.Client
+	Group  string
+	// Topics are regular expressions if IsRegex is set.
+	Topics  []string
+	IsRegex bool
+	// Opts are those of the kgo client, with the group and its topics.
+	Opts []kgo.Opt
+	// Values has the values for the client's context.
+	Values context.Context
+	// IDPrefix is what the transactional IDs begin with.
+	IDPrefix       string
+	HandlerTimeout time.Duration
+	// Warn logs a warning that is not a failure.
+	Warn func(msg string, keyvals ...any)
+
+	// The user's callbacks, each of which may be nil.
+	OnAssigned, OnRevoked, OnLost Callback
+	AdjustOffsets                 func(context.Context, Offsets) (Offsets, error)
+}
+
+// Source implements member.Source and member.PartitionSource. When its positions may be wrong, it
+// abandons its kgo client and joins with a new one, which starts at the committed offsets.
+type Source struct {
+	cfg  Config
+	tc   *transport.Client
+	post func(scheduler.Event) // set before the first membership
+
+	mu        sync.Mutex // guards what follows, and the state of the memberships
+	current   *membership
+	changed   chan struct{} // closed when current or hasLeft changes
+	hasLeft   bool
+	epochs    int64
+	topicIDs  map[string][16]byte // as last seen
+	recreated map[string]bool
+}
+
+// New does no I/O.
+func New(cfg Config) *Source {
+	return &Source{cfg: cfg, tc: link.Transport(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool)}
+}
+
+// rejoinInterval keeps a persistent problem from making the group rebalance continuously.
+const rejoinInterval = time.Second
+
+// Run stays in the group until ctx is done.
+func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
+	s.post = post
+	for s.await(ctx, func() bool { return !s.hasLeft }) {
+		began := time.Now()
+		ms, err := s.newMembership(ctx)
+		if err != nil {
+			post(scheduler.Failed{Failure: *scheduler.Ending("join", 0, err)})
+			return
+		}
+		s.update(func() { s.current = ms })
+		ms.watch()
+		s.update(func() { s.current = nil })
+		ms.close()
+		member.Sleep(ctx, rejoinInterval-time.Since(began))
+	}
+}
+
+func (s *Source) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+// await waits until a condition holds, which it checks under s.mu. It returns false if ctx is done.
+func (s *Source) await(ctx context.Context, holds func() bool) bool {
+	for ctx.Err() == nil {
+		s.mu.Lock()
+		ok, changed := holds(), s.changed
+		s.mu.Unlock()
+		if ok {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return false
+}
+
+// active returns the current membership, or nil if it is abandoned. s.mu is held.
+func (s *Source) active() *membership {
+	if s.current == nil || s.current.ctx.Err() != nil {
+		return nil
+	}
+	return s.current
+}
+
+// Leave leaves the group until Join.
+func (s *Source) Leave() {
+	s.update(func() {
+		if s.hasLeft = true; s.current != nil {
+			s.current.abandon()
+		}
+	})
+}
+
+// Join undoes Leave.
+func (s *Source) Join() { s.update(func() { s.hasLeft = false }) }
+
+// IDs returns the transactional IDs for the next transaction.
+func (s *Source) IDs() (*adapter.IDs, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ms := s.active(); ms != nil {
+		return ms.owned.ids()
+	}
+	return nil, errRevoked
+}
+
+// AsRead returns the records themselves, because the handler gets copies.
+func (*Source) AsRead(recs []*kgo.Record) []*kgo.Record { return recs }
+
+// IsPermanent reports whether the group has rejected the member's configuration.
+func (*Source) IsPermanent(err error) bool {
+	return member.IsAny(err, kerr.FencedInstanceID, kerr.InvalidSessionTimeout, kerr.InconsistentGroupProtocol, kerr.UnsupportedAssignor)
+}
+
+func (s *Source) report(f scheduler.Failure) { s.post(scheduler.Failed{Failure: f}) }
+
+var errRejoining = errors.New("the member is rejoining its group")
+
+// Health returns the result of the last check.
+func (s *Source) Health() member.Health {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ms := s.active()
+	if ms == nil {
+		if s.epochs > 0 {
+			return member.Health{Err: errRejoining}
+		}
+		return member.Health{}
+	}
+	h := member.Health{Joined: ms.isJoined && !ms.isUnreachable, Err: ms.problem, Ends: make(map[scheduler.PartitionID]int64)}
+	for key, a := range ms.owned.partitions {
+		h.Ends[scheduler.PartitionID{Topic: key.topic, Index: key.index}] = a.end
+	}
+	return h
+}

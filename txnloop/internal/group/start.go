@@ -1,0 +1,174 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// start is called with the offsets of new partitions, before kgo fetches them. It turns each into an
+// exact position, and commits those of partitions without a committed offset. Otherwise a group that
+// starts at the end would do so again after a restart, and skip the records that were being retried.
+func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(ms.ctx, cancel)()
+	initial, _ := ms.cl.OptValue(kgo.ConsumeStartOffset).(kgo.Offset)
+	isNew := make(map[partitionKey]bool)
+	eachOffset(offsets, func(key partitionKey, o kgo.Offset) { isNew[key] = o == initial })
+	topics, err := adapter.LookUpTopics(ctx, ms.tc, slices.AppendSeq([]string{}, maps.Keys(offsets)))
+	if err != nil {
+		return nil, err
+	}
+	recreated := ms.noteTopicIDs(topics)
+	eachOffset(offsets, func(key partitionKey, _ kgo.Offset) {
+		if isNew[key] && recreated[key.topic] {
+			offsets[key.topic][key.index] = kgo.NewOffset().AtStart()
+		}
+	})
+	if ms.cfg.AdjustOffsets != nil {
+		if offsets, err = ms.cfg.AdjustOffsets(ctx, offsets); err != nil {
+			return nil, err
+		}
+	}
+	positions, err := ms.resolve(ctx, offsets)
+	if err != nil {
+		return nil, err
+	}
+	uncommitted := maps.Clone(positions)
+	maps.DeleteFunc(uncommitted, func(key partitionKey, _ scheduler.Position) bool { return !isNew[key] })
+	if err := ms.commitStart(ctx, uncommitted, topics); err != nil {
+		return nil, err
+	}
+	for key, at := range positions {
+		offsets[key.topic][key.index] = kgo.NewOffset().At(at.Offset).WithEpoch(at.LeaderEpoch)
+	}
+	ms.own(positions, topics)
+	return offsets, nil
+}
+
+func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
+	for topic, partitions := range offsets {
+		for i, o := range partitions {
+			fn(partitionKey{topic, i}, o)
+		}
+	}
+}
+
+// own begins the assignments.
+func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) {
+	var e scheduler.Assigned
+	ms.mu.Lock()
+	clear(ms.starting)
+	for key, at := range positions {
+		if ms.ctx.Err() != nil || ms.owned.partitions[key] != nil {
+			ms.abandon() // kgo is about to move the position of a partition that is being processed
+			break
+		}
+		ms.epochs++
+		id := scheduler.PartitionID{Topic: key.topic, Index: key.index, Epoch: ms.epochs}
+		ms.owned.partitions[key] = &assignment{id: id, topicID: topics[key.topic].ID, ids: ms.idsOf(key.topic, key.index), next: at.Offset, end: -1, checked: -1}
+		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: at})
+	}
+	ms.mu.Unlock()
+	ms.post(e)
+}
+
+// noteTopicIDs reports topics that have been recreated, and returns all that ever were. If kgo knows
+// the old topic, the membership is abandoned.
+func (ms *membership) noteTopicIDs(topics map[string]adapter.Topic) (recreated map[string]bool) {
+	var changed []string
+	ms.mu.Lock()
+	for name, t := range topics {
+		if t.Err != nil {
+			continue
+		}
+		if isOtherTopic(ms.topicIDs[name], t.ID) {
+			ms.recreated[name], changed = true, append(changed, name)
+		}
+		if isOtherTopic(ms.knownIDs[name], t.ID) {
+			ms.abandon()
+		}
+		ms.topicIDs[name], ms.knownIDs[name] = t.ID, t.ID
+	}
+	recreated = maps.Clone(ms.recreated)
+	ms.mu.Unlock()
+	for _, name := range changed {
+		ms.report(scheduler.Failure{Op: "find topics", Err: fmt.Errorf(
+			"topic %q is read from its start, and the uncommitted records of its predecessor are dropped: %w", name, txnsession.ErrTopicRecreated)})
+	}
+	return recreated
+}
+
+// commitStart commits positions outside of a transaction. It abandons the membership rather than
+// repeat a request that got no response: that could arrive after a later commit and undo it, unless
+// the member ID has changed.
+func (ms *membership) commitStart(ctx context.Context, positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) error {
+	const maxPartitions = 1000 // keeps the offsets below the broker's limit for one batch
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(positions)), maxPartitions) {
+		call := transport.Call{
+			Target: transport.GroupCoordinator(ms.cfg.Group),
+			New:    func() kmsg.Request { return ms.offsetCommit(keys, positions, topics) },
+			StopIf: func(r transport.Result) bool { return r.NoResponse },
+		}
+		for {
+			g := ms.generation()
+			res := ms.tc.Lookup().Do(ms.ctx, call) // canceling it for a rebalance would leave it in doubt
+			if res.NoResponse {
+				ms.abandon()
+			}
+			err := res.Err
+			if err == nil {
+				err = offsetCommitErr(res.Resp.(*kmsg.OffsetCommitResponse))
+			}
+			if err == nil {
+				break
+			}
+			if !errors.Is(err, kerr.StaleMemberEpoch) || !ms.awaitNextGeneration(ctx, g) {
+				ms.tc.Forget(call.Target, res.Node)
+				return fmt.Errorf("committing the start offsets: %w", err) // kgo rejoins
+			}
+		}
+	}
+	return nil
+}
+
+func (ms *membership) offsetCommit(keys []partitionKey, positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) kmsg.Request {
+	group := txnsession.GroupOf(ms.cl)
+	req := kmsg.NewPtrOffsetCommitRequest()
+	req.Group, req.MemberID, req.Generation, req.InstanceID = group.Group, group.MemberID, group.Generation, group.InstanceID
+	byTopic := make(map[string][]kmsg.OffsetCommitRequestTopicPartition)
+	for _, key := range keys {
+		p := kmsg.NewOffsetCommitRequestTopicPartition()
+		p.Partition, p.Offset, p.Metadata = key.index, positions[key].Offset, new("")
+		byTopic[key.topic] = append(byTopic[key.topic], p)
+	}
+	for name, partitions := range byTopic {
+		t := kmsg.NewOffsetCommitRequestTopic()
+		t.Topic, t.TopicID, t.Partitions = name, topics[name].ID, partitions
+		req.Topics = append(req.Topics, t)
+	}
+	return req
+}
+
+func offsetCommitErr(resp *kmsg.OffsetCommitResponse) error {
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode != 0 {
+				return kerr.ErrorForCode(p.ErrorCode)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,183 @@
+package txnloop
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+)
+
+// Status is the state of a loop, for readiness probes and dashboards.
+type Status struct {
+	// Ready is true if every member has joined its group and reaches the cluster.
+	Ready bool
+	// Paused is true between Pause and Resume.
+	Paused bool
+	// Err is why some work is not progressing, or nil if the loop is healthy or idle. It shows a failing
+	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. After Run
+	// has returned, it is Run's error.
+	Err error
+	// LastCommit is when a member last committed, or zero if none has.
+	LastCommit time.Time
+	// Partitions are those of all members, sorted by topic and partition.
+	Partitions []PartitionStatus
+}
+
+// PartitionStatus is the progress of an assigned partition.
+type PartitionStatus struct {
+	Topic     string
+	Partition int32
+	// Offset is that of the oldest uncommitted record, or else the next to read. Lag is the number of
+	// offsets from there to the end, as of a few seconds ago. Each is -1 if unknown: a member of a share
+	// group knows only the records that it holds.
+	Offset, Lag int64
+	// BlockedSince is zero unless the record at Offset is failing.
+	BlockedSince time.Time
+}
+
+// Pause stops the loop from starting calls, until Resume. Running calls finish and are committed, and
+// heartbeats and lock renewal continue, so the members keep their partitions and records. The pause
+// does not count toward [RetryFor]. Pause does not block, and may be called before Run or from the
+// handler.
+func (l *Loop) Pause() { l.setPaused(true) }
+
+// Resume undoes Pause.
+func (l *Loop) Resume() { l.setPaused(false) }
+
+func (l *Loop) setPaused(paused bool) {
+	l.paused.Store(paused)
+	started, _, _ := l.members.snapshot()
+	for _, m := range started {
+		m.Wake()
+	}
+}
+
+// Status returns the current state. It never blocks and sends no request.
+func (l *Loop) Status() Status {
+	started, isComplete, st := l.members.snapshot()
+	st.Ready, st.Paused = isComplete, l.paused.Load()
+	partitions := make(map[scheduler.PartitionID]PartitionStatus)
+	for _, m := range started {
+		sched, health := m.Status()
+		st.Ready, st.Err = st.Ready && health.Joined, cmp.Or(st.Err, health.Err, sched.Err)
+		st.LastCommit = later(st.LastCommit, sched.LastCommit)
+		addPartitions(partitions, sched.Partitions, health.Ends)
+	}
+	st.Partitions = slices.SortedFunc(maps.Values(partitions), func(a, b PartitionStatus) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return st
+}
+
+// addPartitions keeps the lowest offset of a partition, which several members of a share group may have.
+func addPartitions(all map[scheduler.PartitionID]PartitionStatus, of []scheduler.PartitionStatus, ends map[scheduler.PartitionID]int64) {
+	for id := range ends {
+		if _, ok := all[id]; !ok {
+			all[id] = PartitionStatus{Topic: id.Topic, Partition: id.Index, Offset: -1, Lag: -1}
+		}
+	}
+	for _, p := range of {
+		id := scheduler.PartitionID{Topic: p.Partition.Topic, Index: p.Partition.Index}
+		if known, ok := all[id]; ok && known.Offset >= 0 && known.Offset <= p.Offset {
+			continue
+		}
+		st := PartitionStatus{Topic: id.Topic, Partition: id.Index, Offset: p.Offset, Lag: -1, BlockedSince: p.BlockedSince}
+		if end, ok := ends[id]; ok && end >= 0 {
+			st.Lag = max(0, end-p.Offset)
+		}
+		all[id] = st
+	}
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// startedMember is a member.Member of either kind of group.
+type startedMember interface {
+	Wake()
+	Status() (scheduler.Status, member.Health)
+}
+
+// members holds the members of the current Run.
+type members struct {
+	mu         sync.Mutex
+	started    []startedMember
+	wanted     int   // 0 outside of Run
+	err        error // why some have not started, or why Run has ended
+	lastCommit time.Time
+}
+
+func (ms *members) begin(wanted int) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.wanted, ms.err = wanted, nil
+}
+
+func (ms *members) add(m startedMember) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if ms.started = append(ms.started, m); len(ms.started) == ms.wanted {
+		ms.err = nil
+	}
+}
+
+// stillStarting records why, and reports whether some member has not started.
+func (ms *members) stillStarting(why error) bool {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if len(ms.started) < ms.wanted {
+		ms.err = why
+	}
+	return len(ms.started) < ms.wanted
+}
+
+func (ms *members) end(err error) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	for _, m := range ms.started {
+		st, _ := m.Status()
+		ms.lastCommit = later(ms.lastCommit, st.LastCommit)
+	}
+	ms.started, ms.wanted, ms.err = nil, 0, err
+}
+
+// snapshot also returns the part of the status that does not come from a running member.
+func (ms *members) snapshot() (started []startedMember, isComplete bool, _ Status) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return slices.Clone(ms.started), ms.wanted > 0 && len(ms.started) == ms.wanted, Status{Err: ms.err, LastCommit: ms.lastCommit}
+}
+
+var errSlowStart = errors.New("brokers respond, but not to the requests that check the topics and the group's settings")
+
+// watchStart reports members that cannot start. Once they have, their sources take over.
+func (l *Loop) watchStart(ctx context.Context) {
+	began := time.Now()
+	for wait := 2 * adapter.CheckInterval; member.Sleep(ctx, wait); wait = adapter.CheckInterval {
+		if _, isComplete, _ := l.members.snapshot(); isComplete {
+			return
+		}
+		pingCtx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+		cause := errSlowStart
+		if err := l.tc.Ping(pingCtx); err != nil {
+			cause = adapter.Unreachable(err)
+		}
+		cancel()
+		err := fmt.Errorf("the loop has been starting for %v: %w", time.Since(began).Round(time.Second), cause)
+		if ctx.Err() == nil && l.members.stillStarting(err) {
+			l.reportFailure(0, scheduler.Failure{Op: "start", Err: err})
+		}
+	}
+}
