@@ -80,13 +80,13 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/claimlog/*.go", "**/internal/link/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -96,8 +96,9 @@ linters:
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/claimlog
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/member
         layer-3-netclient:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/netclient/*.go"]
@@ -110,8 +111,9 @@ linters:
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/claimlog
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/member
         layer-4-session:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/txnsession/*.go"]
@@ -124,12 +126,13 @@ linters:
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/claimlog
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/writer/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/adapter/*.go", "**/internal/writer/*.go", "**/shareconsumer/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -139,14 +142,17 @@ linters:
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/claimlog
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
+            - github.com/ktxn/ktxn/internal/adapter
             - github.com/ktxn/ktxn/internal/writer
+            - github.com/ktxn/ktxn/shareconsumer/internal/claimlog
         layer-6-loops:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/loop/*.go", "**/txnloop/*.go", "**/sharesink/*.go"]
+          files: ["!$test", "!**/examples/**", "**/txnloop/internal/**", "**/txnloop/*.go", "**/sharesink/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -156,14 +162,20 @@ linters:
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/claimlog
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/writer
+            - github.com/ktxn/ktxn/internal/adapter
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
-            - github.com/ktxn/ktxn/internal/loop
+            - github.com/ktxn/ktxn/txnloop/internal
+        scheduler:
+          # It does no I/O, and knows neither kgo nor the rest of the module.
+          list-mode: strict
+          files: ["!$test", "**/internal/scheduler/*.go"]
+          allow: [container/heap, errors, fmt, math, slices, time]
         programs:
           list-mode: lax
           files: ["$all", "!**/e2e/**", "!**/examples/**"]
