@@ -13,7 +13,7 @@ func (t *Tx) copyInput() []*kgo.Record {
 	given := make([]*kgo.Record, len(t.copies))
 	for i := range given {
 		given[i] = &t.copies[i]
-		if topic := given[i].Topic; !t.oneTopic && !slices.Contains(t.topics, topic) {
+		if topic := given[i].Topic; !t.oneTopic && topic != "" && !slices.Contains(t.topics, topic) {
 			t.topics = append(t.topics, topic)
 		}
 	}

@@ -1,4 +1,5 @@
-// Package txnlooptest runs a handler of txnloop on a cluster of txntest.
+// Package txnlooptest tests handlers of txnloop. [Call] and [Replay] need no cluster, and fail at the
+// first error. [Run] runs a whole loop on a cluster of txntest, and retries as in production.
 package txnlooptest
 
 import (
@@ -25,7 +26,7 @@ const defaultTimeout = 10 * time.Second
 // output with [txntest.Cluster.ReadCommitted]. Nobody else, not even the handler, may write
 // to the input's topics meanwhile.
 //
-// Errors of the handler are retried, as in production. Run gives up when ctx ends, or after
+// Errors of the handler are retried, as in production. Run fails when ctx is done, or after
 // 10 s if ctx has no deadline; its error then wraps the loop's last failure. Some records may
 // be committed by then.
 func Run(ctx context.Context, cluster *txntest.Cluster, handle txnloop.Handler, input []*kgo.Record, opts ...txnloop.Opt) error {
