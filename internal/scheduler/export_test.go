@@ -1,0 +1,33 @@
+package scheduler
+
+import "fmt"
+
+// Bytes returns Status.Bytes without the cost of a snapshot.
+func (s *Scheduler[R]) Bytes() int64 { return s.bytes }
+
+// Leftovers names the counters and lists that are not empty.
+func (s *Scheduler[R]) Leftovers() (names []string) {
+	if s.cfg.Ordering == ByKey {
+		s.countPending() // it counts what has been processed since the last commit, undone or not
+	}
+	listed := 0
+	for _, q := range s.queues {
+		listed += len(q)
+	}
+	for _, c := range []struct {
+		name string
+		n    int
+	}{
+		{"bytes", int(s.bytes)}, {"output", int(s.output)}, {"queued", s.queued}, {"listed", listed},
+		{"partitions", len(s.partitions)}, {"byID", len(s.byID)}, {"watched", len(s.watched)},
+		{"running", len(s.running)}, {"exclusive", len(s.exclusive)}, {"done", len(s.done)},
+		{"pendingRecords", s.pendingRecords}, {"pendingBytes", int(s.pendingBytes)}, {"trials", len(s.trials)},
+		{"failing", s.failing}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
+		{"expiring", len(s.expiring)}, {"releasing", len(s.releasing)},
+	} {
+		if c.n != 0 {
+			names = append(names, fmt.Sprintf("%s=%d", c.name, c.n))
+		}
+	}
+	return names
+}
