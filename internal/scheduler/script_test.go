@@ -105,14 +105,16 @@ func (s *script) isRoutine(a scheduler.Action) bool {
 	}
 	switch a := a.(type) {
 	case scheduler.StartCall[*record]:
-		if !a.Call.Probe && s.outage.resultOf(a.Call).Undo {
+		if !a.Call.Probe && s.outage.fails(a.Call) {
 			s.hidden++
 			return true
 		}
 	case scheduler.Discard[*record]:
-		return s.outage.resultOf(a.Call).Undo
+		return s.outage.fails(a.Call)
+	case commit:
+		return !a.Trial && s.outage.outcomeOf(a).Result.OutputRejected
 	case scheduler.Report:
-		return a.Failure.Op == "handle" && !a.Failure.Ends
+		return (a.Failure.Op == "handle" || a.Failure.Op == "produce") && !a.Failure.Ends
 	}
 	return false
 }

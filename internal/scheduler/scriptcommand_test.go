@@ -15,7 +15,7 @@ import (
 //	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [no-dead-letters]
 //	assign|revoke|suspend|lose TOPIC...
 //	rejoin|pause|resume|stop|status
-//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error]
+//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind]
 //	return RECORD [OPTION]...     finishes the call that starts with RECORD; see options.resultOf
 //	join RECORD
 //	done [OPTION]...              finishes the operation; see options.outcomeOf
@@ -125,7 +125,7 @@ func (s *script) fetched(args []string, opts options) {
 		e.Failure = &scheduler.Failure{Op: "poll", Err: errBroker}
 	}
 	for _, arg := range args {
-		if arg == "more" || arg == "error" {
+		if !strings.ContainsAny(arg, "0123456789") {
 			continue
 		}
 		topic := arg[:1]
@@ -134,6 +134,12 @@ func (s *script) fetched(args []string, opts options) {
 			e.Batches = append(e.Batches, batch{Partition: id, Rewinds: s.rewinds[topic]})
 		}
 		b := &e.Batches[len(e.Batches)-1]
+		if opts.has("old-epoch") {
+			b.Partition.Epoch = s.ids[topic].Epoch - 1
+		}
+		if opts.has("old-rewind") {
+			b.Rewinds = s.rewinds[topic] - 1
+		}
 		if _, next, ok := strings.Cut(arg, "@"); ok {
 			b.Next.Offset, _ = strconv.ParseInt(next, 10, 64)
 			continue
@@ -202,6 +208,11 @@ func (o options) resultOf(c *call) (res result) {
 	}
 	res.OutputBytes = int64(o.number("output", 0))
 	return res
+}
+
+// fails reports whether a call or its output fails.
+func (o options) fails(c *call) bool {
+	return o.resultOf(c).Undo || slices.ContainsFunc(c.Records, func(r *record) bool { return o.names("bad-output", r) })
 }
 
 // outcomeOf applies the options aborted, unknown, ends, bad-output[=RECORDS] and, for a release,

@@ -58,7 +58,7 @@ func (w *world) commitElsewhere(l *log) {
 	}
 }
 
-func (w *world) assignLater() { w.after(w.upTo(50*time.Millisecond), w.assign) }
+func (w *world) assignLater() { w.after(w.upTo(pick(w, 0, 50*time.Millisecond)), w.assign) }
 
 func (w *world) somePartitions() (ids []scheduler.PartitionID) {
 	for _, l := range w.logs {

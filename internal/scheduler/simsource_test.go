@@ -161,7 +161,7 @@ func (w *world) poll() {
 		return
 	}
 	w.waiting = false
-	w.after(w.upTo(2*time.Millisecond), func() {
+	w.after(w.upTo(pick[time.Duration](w, 2, 2, 2, 30)*time.Millisecond), func() {
 		w.fetching = false
 		w.post(e)
 	})
