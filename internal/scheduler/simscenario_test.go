@@ -122,8 +122,9 @@ func (w *world) chooseScenario() {
 	w.outageFrom = w.upTo(w.calmAt / 2)
 	w.outageTo = w.outageFrom + w.upTo(4*time.Second)
 	w.poisonLeft = pick(w, 1, 1, 3)
-	// Poison records may have to wait for a person if they outnumber the good ones in the buffer.
-	w.poisonHeals = w.poisonLeft > 1 || w.faults[blockedPartition] || w.faults[rejects] || w.isSink() ||
+	// A poison record may have to wait for a person if other failing records compete with it for the
+	// good ones in the buffer.
+	w.poisonHeals = w.poisonLeft > 1 || w.faults[blockedPartition] || w.faults[rejects] || w.faults[flakyCalls] || w.isSink() ||
 		w.faults[outage] && w.outageKind == partialOutage
 	w.namesCulprit = w.oneIn(3)
 	w.keys = pick(w, 1, 3, 10)
