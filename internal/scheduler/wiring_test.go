@@ -66,7 +66,7 @@ func (w wiring) config() config {
 	case sink, sinkAtLeastOnce:
 		cfg.Ordering, cfg.Retry, cfg.AtLeastOnce = scheduler.Unordered, scheduler.Postpone, w == sinkAtLeastOnce
 		cfg.CommitRecords, cfg.MaxPending = 6, 6
-		cfg.CommitWhenIdle, cfg.CallTimeout, cfg.StallAfter = false, 0, 0
+		cfg.CommitWhenIdle, cfg.CallTimeout, cfg.StallAfter, cfg.ErrStuck = false, 0, 0, nil
 	}
 	cfg.IsolateRetries = cfg.Concurrency == 1
 	return cfg
