@@ -2,7 +2,12 @@ package docs_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -49,3 +54,78 @@ func TestShareLoopReadsEarlierCommittedOrders(t *testing.T) {
 		e.requireCommitted("bad-orders", "garbage")
 	})
 }
+
+func charge(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	var o order
+	if err := json.Unmarshal(r.Value, &o); err != nil {
+		tx.Reject(r, err) // a retry cannot help
+		return nil
+	}
+	receipt, err := payments.Charge(ctx, o)
+	if err != nil {
+		return txnloop.Retriable(err) // the record is not at fault
+	}
+	tx.Produce(ctx, &kgo.Record{Topic: "bills", Key: r.Key, Value: receipt}, nil)
+	return nil
+}
+
+func runCharges(ctx context.Context, nc *netclient.Client) error {
+	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("charges", []string{"orders"}),
+		txnloop.Each(charge), txnloop.Concurrency(256), txnloop.DeadLetters("bad-orders"))
+	if err != nil {
+		return err
+	}
+	return loop.Run(ctx)
+}
+
+func readiness(loop *txnloop.Loop) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if status := loop.Status(); !status.Ready {
+			http.Error(w, fmt.Sprint("not ready: ", status.Err), http.StatusServiceUnavailable)
+		}
+	}
+}
+
+// payments fails every other call.
+var payments flakyPayments
+
+type flakyPayments struct{ calls atomic.Int32 }
+
+func (p *flakyPayments) Charge(_ context.Context, o order) ([]byte, error) {
+	if p.calls.Add(1)%2 == 1 {
+		return nil, errors.New("connection refused")
+	}
+	return fmt.Append(nil, o.Count*o.Price), nil
+}
+
+func TestChargesAreRetriedOrRejected(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.write(`{"count": 2, "price": 3}`, "garbage", `{"count": 1, "price": 4}`)
+		require.NoError(t, runCharges(e.timeout(10*time.Second), e.nc))
+		e.requireCommitted("bills", "6", "4")
+		e.requireCommitted("bad-orders", "garbage")
+	})
+}
+
+func TestReadinessFollowsTheLoop(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		var loop *txnloop.Loop
+		probe := func() int {
+			response := httptest.NewRecorder()
+			readiness(loop)(response, nil)
+			return response.Code
+		}
+		var whileRunning int
+		loop, err := txnloop.New(e.nc, txnloop.ConsumerGroup("g", []string{"orders"}), func(context.Context, *txnloop.Tx, []*kgo.Record) error {
+			whileRunning = probe()
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, http.StatusServiceUnavailable, probe())
+		e.write("tea")
+		require.NoError(t, loop.Run(e.timeout(10*time.Second)))
+		require.Equal(t, http.StatusOK, whileRunning)
+	})
+}
+
+type order struct{ Count, Price int }

@@ -38,9 +38,9 @@ func (m Mode) String() string {
 type FatalPolicy uint8
 
 const (
-	// StopWorker ends Run with the error. All other records are given back.
+	// StopWorker ends Run with the error. All other records are released.
 	StopWorker FatalPolicy = iota
-	// RejectAndContinue goes on with the next records.
+	// RejectAndContinue continues with the next records.
 	RejectAndContinue
 )
 
@@ -73,14 +73,14 @@ type Config struct {
 	// is 1.
 	Tasks int
 	// TransactionalIDPrefix, "-" and the number of the task make up the
-	// transactional id. It is required in exactly-once mode. Workers that
+	// transactional ID. It is required in exactly-once mode. Workers that
 	// run at the same time must have different ones.
 	TransactionalIDPrefix string
 	// TransactionTimeout is how long it takes until the coordinator aborts
 	// the transaction of a worker that died. The default is 1 minute, or with
 	// a claim log the duration of the group's locks. A Put and the commit after
 	// it must not take longer either: the transaction would be aborted and the
-	// same records put again, without end.
+	// same records put again forever.
 	TransactionTimeout time.Duration
 	// TransactionSessionTimeout is how long the coordinator waits for a
 	// heartbeat before it does so, if the cluster has KIP-1309. Records
@@ -101,8 +101,8 @@ type Config struct {
 	// or of a transaction) while there is something to commit. The default
 	// is 1 s. A commit comes sooner when half of a record's lock is over.
 	CommitInterval time.Duration
-	// DeadLetterTopic is the topic for records that a task refuses for
-	// good. They get Kafka Connect's headers (__connect.errors.*). The
+	// DeadLetterTopic is the topic for records that a task rejects
+	// permanently. They get Kafka Connect's headers (__connect.errors.*). The
 	// default is none.
 	DeadLetterTopic string
 	// OnFatal says what happens after a fatal error and, without a
@@ -112,7 +112,7 @@ type Config struct {
 	// MaxBackoff limits the time between two tries after retriable errors,
 	// which starts at 100 ms and doubles. The default is 10 s.
 	MaxBackoff time.Duration
-	// StopTimeout is how long a task may go on after the worker was told to
+	// StopTimeout is how long a task may continue after the worker was told to
 	// stop. The default is 5 s.
 	StopTimeout time.Duration
 	// Consumer has settings for the share consumers, under Kafka's names:

@@ -16,7 +16,11 @@
 //
 //	w, err := sharesink.New(nc, sharesink.Config{Group: "printers", Topics: []string{"orders"}},
 //		func() sharesink.Task { return printer{} })
-//	err = w.Run(ctx) // until ctx ends
+//	err = w.Run(ctx) // until ctx is canceled
+//
+// A plain error from Put rejects the batch, whereas one from a txnloop handler is
+// retried. Prefer txnloop unless you need at-least-once mode, a [Flusher] or Kafka
+// Connect's configuration.
 //
 // # Modes
 //
@@ -34,12 +38,12 @@
 // # What Put returns
 //
 //	nil            the records are taken
-//	Retriable      the records are put again after a back-off, until they are taken
+//	Retriable      the records are put again after a backoff, until they are taken
 //	RecordErrors   the named records go to the dead letter topic or are rejected,
 //	               or are put again later if their error is Retriable; the others
 //	               are taken, with all that was produced
 //	another error  fatal: the whole batch goes to the dead letter topic or is
-//	               rejected, and Config.OnFatal says whether the worker goes on
+//	               rejected, and Config.OnFatal says whether the worker continues
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // also return or wrap the error of a promise, or panic with it. If that error
@@ -47,22 +51,22 @@
 // again.
 //
 // Records are also put again if their output could not be written, or the dead
-// letters of refused ones. In exactly-once mode a failed Put or commit undoes
+// letters of rejected ones. In exactly-once mode a failed Put or commit undoes
 // the whole transaction, and the records of the Puts before are put again.
-// Whatever comes again comes as it was read, even if the task has changed it,
+// A record that is put again is as it was read, even if the task has changed it,
 // for example to produce it to another topic.
 //
 // Output that no broker accepts, because it is too large, is a fatal error of
 // the batch too. If the output topic does not exist or may not be written to,
-// the worker ends and gives the records back. It also ends if a dead letter
+// the worker ends and releases the records. It also ends if a dead letter
 // cannot be written for one of these reasons. A missing dead letter topic is
 // found before the first Put.
 //
 // # Deliveries
 //
 // A broker delivers a record 5 times and then never again. Records that are put
-// again stay locked, the worker renews the locks, and no delivery is used up,
-// however long an outage lasts. A delivery is used up if the worker stops before
+// again stay locked, the worker renews the locks, and their delivery count stays the
+// same however long an outage lasts. It is incremented if the worker stops before
 // the record is done, if it dies, or if the lock is lost with a connection.
 //
 // What is not taken in its last delivery goes to the dead letter topic. If there
@@ -77,16 +81,16 @@
 //
 // If locks cannot be renewed (Kafka 4.1, or share.renew.acknowledge.enable=false),
 // the worker keeps records until shortly before their locks expire. An outage
-// then uses up a delivery each share.record.lock.duration.ms: by default, the
+// then increments the count each share.record.lock.duration.ms: by default, the
 // last one ends after 2.5 minutes. Put and the commit must be done within that
 // time too. The worker reports this once (a Failure with Op "renew").
 //
 // # Stopping
 //
-// When the context of Run ends, a running Put may go on for
+// When the context of Run is done, a running Put may continue for
 // [Config.StopTimeout], and what it has taken is committed. Then its own
-// context ends. If it returns [RecordErrors], only the records that these name
-// are given back, else all of them, at once.
+// context is canceled. If it returns [RecordErrors], only the records that these
+// name are released, and otherwise all of them.
 //
 // # Several workers
 //

@@ -8,14 +8,14 @@ import (
 
 // Errors to use with errors.Is.
 var (
-	// ErrRunning is returned by Run if another Run of the worker is still
-	// going on.
+	// ErrRunning is returned by Run if another Run of the worker is in
+	// progress.
 	ErrRunning = errors.New("the worker is already running")
 	// ErrStuck is the cause if a task's method, or the function that
-	// creates tasks, did not return after its context had ended. Its
-	// records are given back and its goroutine is left behind. Stop is not
+	// creates tasks, did not return after its context was canceled. Its
+	// records are released and its goroutine is left behind. Stop is not
 	// called.
-	ErrStuck = errors.New("the task did not return after its context had ended")
+	ErrStuck = errors.New("the task did not return after its context was canceled")
 )
 
 // Error is the error of one task of a worker.

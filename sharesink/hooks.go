@@ -14,13 +14,13 @@ import (
 
 // Commit is the progress of a task: acknowledgements that a broker has
 // accepted, or a committed transaction. Acknowledgements outside of
-// transactions are reported as the answers arrive, so one commit may be
+// transactions are reported as the responses arrive, so one commit may be
 // reported in parts.
 type Commit struct {
 	Worker, Group string
 	Task          int
 	// Accepted and Rejected are the numbers of records that the task has
-	// taken and refused. Rejected includes the dead letters.
+	// taken and rejected. Rejected includes the dead letters.
 	Accepted, Rejected int
 	// DeadLettered is how many of the rejected records are in the dead
 	// letter topic.
@@ -46,7 +46,7 @@ type Failure struct {
 	Task          int
 	// Op is what failed, as in Error.Op.
 	Op string
-	// Records is how many records are given back, put again or rejected
+	// Records is how many records are released, put again or rejected
 	// because of it.
 	Records int
 	// Backoff is how long it takes until the next try, or 0 if there is none.
@@ -58,8 +58,8 @@ type Failure struct {
 	Err error
 }
 
-// HookFailure is called when something fails, whether or not the worker goes
-// on. See [HookCommit] for how to register hooks.
+// HookFailure is called when something fails, whether or not the worker
+// continues. See [HookCommit] for how to register hooks.
 type HookFailure interface {
 	// OnSinkFailure is passed what has failed.
 	OnSinkFailure(Failure)

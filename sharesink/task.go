@@ -16,23 +16,23 @@ import (
 // Task takes records and puts them somewhere. Its methods are called one at a
 // time, but not always by the same goroutine.
 type Task interface {
-	// Start is called once, before the first Put. ctx ends when the worker
+	// Start is called once, before the first Put. ctx is canceled when the worker
 	// is told to stop. An error ends the worker, and Stop is not called.
 	Start(ctx context.Context, tc TaskContext) error
 	// Put takes a batch; the package comment says what its error means. The
-	// records are locked while it runs. ctx ends StopTimeout after the
+	// records are locked while it runs. ctx is canceled StopTimeout after the
 	// worker was told to stop. If Put then returns RecordErrors, the named
-	// records are given back, whatever their error, and the others are
-	// taken. After any other error all are given back.
+	// records are released, whatever their error, and the others are
+	// taken. After any other error all are released.
 	Put(ctx context.Context, rs []*shareconsumer.Record) error
 	// Stop is called once after the last Put, unless that did not return.
-	// ctx ends after StopTimeout. Run returns the error.
+	// ctx is canceled after StopTimeout. Run returns the error.
 	Stop(ctx context.Context) error
 }
 
 // Flusher is implemented by tasks whose Put only buffers records. Flush is
 // called before each commit, and the records are accepted only after it has
-// returned nil. When the worker stops, ctx ends 3 s later than that of Put.
+// returned nil. When the worker stops, ctx is canceled 3 s later than that of Put.
 //
 // Its error is treated like that of a Put of all records since the last commit,
 // except that it accepts none: after [RecordErrors] the others are put again at
@@ -52,7 +52,7 @@ type TaskContext interface {
 	// Produce writes a record. It returns when the record is buffered;
 	// promise, which may be nil, gets the result. The records of a batch
 	// are accepted only if everything that was produced in its Put is
-	// written. Produce may be called by several goroutines at once.
+	// written. Produce may be called by several goroutines concurrently.
 	//
 	// In exactly-once mode the record is part of the transaction. Produce
 	// is then legal only in Put and Flush; elsewhere the error is
@@ -64,7 +64,7 @@ type TaskContext interface {
 }
 
 // Retriable marks an error as temporary: the worker backs off and puts the
-// records again, until they are taken. This uses up no deliveries. Between two
+// records again, until they are taken. Their delivery count stays. Between two
 // tries the task may get other records. Retriable(nil) is nil.
 func Retriable(err error) error {
 	if err == nil {

@@ -50,19 +50,19 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: link.Transport(nc).Logger(), newTask: newTask}, nil
 }
 
-// Run runs the tasks until ctx ends, and then stops them gracefully. It returns
+// Run runs the tasks until ctx is done, and then stops them gracefully. It returns
 // nil if they stop without an error. See the package comment for what happens
 // to the records.
 //
-// The error joins an [*Error] for each task that ended by itself or could not
+// The error joins an [*Error] for each task that failed or could not
 // stop. Its cause can be a fatal error under [StopWorker]. With
 // txnsession.IsFenced, another worker with the same TransactionalIDPrefix has
 // taken over. With txnsession.IsOutcomeUnknown, the last transaction could not
 // be resolved in time. The first task that ends stops the others.
 //
-// After ctx has ended, Run takes at most StopTimeout for the work in progress,
+// After ctx is done, Run takes at most StopTimeout for the work in progress,
 // 5 s to clean up, and StopTimeout for Stop, whatever the brokers do. If the
-// 5 s are used up, the last requests, which release records and abort the open
+// 5 s have passed, the last requests, which release records and abort the open
 // transaction, still have 2 s each. You can then call Run again, but not while
 // it is running ([ErrRunning]).
 func (w *Worker) Run(ctx context.Context) error {

@@ -1,5 +1,5 @@
-// Package txnloop reads records, has a handler process them, and commits what it writes
-// together with the fact that they are done.
+// Package txnloop reads records, has a handler process them, and commits what it writes together with
+// the offsets or acknowledgements of the input.
 //
 //	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}),
 //		func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
@@ -13,26 +13,28 @@
 //	}
 //	return loop.Run(ctx) // until SIGTERM
 //
-// Readers with read_committed see the output of each record exactly once, whichever
-// processes and brokers die. Run the same program as often as you like: there are no
-// transactional ids to configure. With [ShareGroup] in place of [ConsumerGroup], the same
-// handler reads from a share group.
+// Readers with read_committed see the output of each record exactly once, whichever processes and
+// brokers die. Run the same program in any number of processes: there are no transactional IDs to
+// configure. With [ShareGroup] in place of [ConsumerGroup], the same handler reads from a share group.
+// If the handler waits for a database or service, [Concurrency] runs many records at a time, in order
+// per key.
 //
 // # When the handler fails
 //
-// Nothing of that call is committed, and its records come again after a back-off. If they
-// fail again, the loop divides them until it has found the record that fails; [Each] spares
-// that. In a consumer group the records behind it in its partition wait, and all others go
-// on.
+// If a retry cannot help, call [Tx.Reject]: the record goes to the [DeadLetters] topic and nothing
+// waits. If the record is not at fault, return [Retriable]: it is retried until it succeeds.
 //
-// A record that fails for [RetryFor] while others succeed goes to the [DeadLetters] topic,
-// or ends Run if there is none. As long as all records fail, none is given up. To tell the
-// two apart, the loop now and then calls the handler with one of the waiting records, and
-// aborts its output. If you know that a record is bad, call [Tx.Reject], and nothing waits.
+// After any other error or a panic, the loop finds out which it is. Nothing of the call is committed,
+// and its records are retried after a backoff, in ever smaller batches until one fails alone; [Each]
+// saves that search. In a consumer group the records behind it wait, and all others continue. A record
+// that fails for [RetryFor] while others succeed is dead-lettered, or ends Run if there is no such
+// topic. If nothing else succeeds for that long, the loop calls the handler with a later record as a
+// probe. A handler that stores offsets must be prepared for that: see [Tx.IsProbe].
 //
-// # Seeing what happens
+// # Monitoring
 //
-// Failures go to the netclient's logger (kgo.WithLogger): the first of a kind at once, then
-// one a minute. [HookFailure] gets all of them, [HookCommit] each transaction, and
-// [Loop.Stats] has the sums.
+// [Loop.Status] says whether the loop is ready and what blocks it. [HookFailure] gets each failure,
+// [HookCommit] each transaction, and [Loop.Stats] has the sums. Failures are also logged, the first of
+// a kind immediately and then one a minute: to the netclient's logger (kgo.WithLogger), or else to
+// slog.Default.
 package txnloop

@@ -19,6 +19,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
+func TestBillIsIdempotent(t *testing.T) {
+	order := &kgo.Record{Topic: "orders", Value: []byte(`{"count": 2, "price": 3}`)}
+	result, err := txnlooptest.Replay(t.Context(), txnloop.Each(bill), order)
+	require.NoError(t, err)
+	require.Equal(t, "6", string(result.Output[0].Value))
+	require.Empty(t, result.Rejected)
+}
+
 func TestBill(t *testing.T) {
 	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders", "bills"))
 	orders := []*kgo.Record{{Topic: "orders", Value: []byte(`{"count": 2, "price": 3}`)}}
