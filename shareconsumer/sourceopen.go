@@ -22,9 +22,7 @@ import (
 
 func init() {
 	link.AsRead = func(records any) any { return asRead(records.([]*Record)) }
-	adapter.OpenShareSource = func(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error) {
-		return openSource(contexts, cfg)
-	}
+	adapter.OpenShareSource = openSource
 }
 
 // defaultClaimLog is the topic that loops and sinks use if it exists.

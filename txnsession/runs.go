@@ -113,7 +113,7 @@ func (tr *runTracker) add(p Polled, at positions) *pollRuns {
 // if one has restarted.
 func (p *pollRuns) unverified(call *offsetsCall) (map[partition]*run, error) {
 	if p == nil {
-		return nil, nil
+		return nil, nil //nolint:nilnil // a nil map has no runs
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

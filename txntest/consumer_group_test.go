@@ -101,12 +101,12 @@ func TestConsumerThatRevokesOrRejoinsInTimeIsKept(t *testing.T) {
 		m := g.heartbeater(new("static"), time.Second)
 		m.awaitTopics(1)
 		m.send(-2)
-		time.Sleep(40 * time.Second) // the session timeout is 45 seconds
+		time.Sleep(40 * time.Second) // the bubble's clock; the session timeout is 45 seconds
 		require.Empty(t, g.heartbeater(nil, longTimeout).assigned, "the partition is reserved")
 		m.send(0)
 		m.req.SubscribedTopicNames = []string{"other"}
 		m.awaitTopics(0)
-		time.Sleep(40 * time.Second)
+		time.Sleep(40 * time.Second) // the bubble's clock
 		require.Zero(t, m.beat())
 	})
 }
@@ -120,7 +120,7 @@ func TestMembersThatDieAfterJoiningAreRemoved(t *testing.T) {
 		g.heartbeater(nil, longTimeout)
 		g.heartbeater(new("static"), longTimeout)
 		shareOn(t, c.Opts(), 0, "share", "t").cl.Close()
-		time.Sleep(46 * time.Second)
+		time.Sleep(46 * time.Second) // the bubble's clock
 
 		admin := kadm.NewClient(g.cl)
 		consumers, err := admin.DescribeConsumerGroups(t.Context(), "g")

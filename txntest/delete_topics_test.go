@@ -125,13 +125,13 @@ func TestFetchingADeletedTopicLetsTheClockAdvance(t *testing.T) {
 				cl := kgoClient(t, c, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t", "other"), kgo.WithHooks(&breaker))
 				produceTo(t, c.Opts(), "t", 0, "x")
 				require.Len(t, cl.PollFetches(t.Context()).Records(), 1)
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // the bubble's clock
 				_, err := kadm.NewClient(kgoClient(t, c)).DeleteTopic(t.Context(), "t")
 				require.NoError(t, err)
 				if recreate {
 					createTopic(t, c.Opts(), "t")
 				}
-				time.Sleep(10 * time.Second)
+				time.Sleep(10 * time.Second) // the bubble's clock
 				require.Less(t, breaker.fetches.Load(), int64(spinningFetches))
 				produceTo(t, c.Opts(), "other", 0, "y")
 				for ctx := ctxOf(t); len(cl.PollFetches(ctx).Records()) == 0; {

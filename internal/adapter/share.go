@@ -54,7 +54,7 @@ type ShareSource[R comparable] interface {
 	// IDs returns the transactional IDs of a loop's member.
 	IDs() *IDs
 	// Acknowledge stages the acknowledgements of a commit.
-	Acknowledge(context.Context, *txnsession.Session, scheduler.Commit[R]) error
+	Acknowledge(ctx context.Context, s *txnsession.Session, commit scheduler.Commit[R]) error
 	// StillLocked returns the records that are locked and not acknowledged.
 	StillLocked(recs []R) []R
 	// AckOfRejected returns how rejected records are acknowledged.

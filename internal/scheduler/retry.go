@@ -9,6 +9,8 @@ import (
 // retry is a set of records that have failed together. They run together, and with no others. Each
 // further failure replaces it.
 type retry[R comparable] struct {
+	history
+
 	records []*Record[R] // may include records that have moved on
 	live    int          // how many have not
 
@@ -17,7 +19,6 @@ type retry[R comparable] struct {
 	due            time.Time // when its own backoff ends; zero if it has none
 	retriable      bool
 	outputRejected bool
-	history
 
 	notice       *Failure // set if the records are condemned; reported once they are dead letters
 	lastDelivery bool
@@ -29,6 +30,8 @@ func (g *retry[R]) isSearched() bool {
 }
 
 type retries[R comparable] struct {
+	evidence
+
 	groups []*retry[R] // may include some without live records
 
 	// These count records.
@@ -36,8 +39,6 @@ type retries[R comparable] struct {
 
 	// Delayed records back off separately, or one poison record would slow down all others.
 	backoff, delayedBackoff throttle
-
-	evidence
 }
 
 func (s *Scheduler[R]) setRetry(r *Record[R], g *retry[R]) {

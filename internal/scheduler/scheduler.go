@@ -4,6 +4,13 @@ import "time"
 
 // Scheduler is the state of one group member. It is not safe for concurrent use.
 type Scheduler[R comparable] struct {
+	buffer[R]
+	calls[R]
+	commits[R]
+	retries[R]
+	probes[R]
+	draining[R]
+
 	cfg Config[R]
 
 	now     time.Time
@@ -17,13 +24,6 @@ type Scheduler[R comparable] struct {
 	queues     [parked]queue[R]
 	queued     int
 	paused     bool
-
-	buffer[R]
-	calls[R]
-	commits[R]
-	retries[R]
-	probes[R]
-	draining[R]
 }
 
 // New returns a scheduler without partitions.

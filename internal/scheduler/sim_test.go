@@ -47,6 +47,12 @@ func TestSimulation(t *testing.T) {
 // world is one simulation. It drives the scheduler as package member does.
 type world struct {
 	scenario
+	source
+	group
+	share
+	application
+	committer
+
 	rand  *rand.Rand
 	sched *scheduler.Scheduler[*record]
 
@@ -59,12 +65,6 @@ type world struct {
 
 	tracing bool
 	trace   []string
-
-	source
-	group
-	share
-	application
-	committer
 }
 
 type timer struct {

@@ -51,11 +51,12 @@ type delivery struct {
 
 // log is the only partition of a topic. Gaps between its offsets are transaction markers.
 type log struct {
+	assignment
+
 	topic      string
 	entries    []*entry
 	end        int64
 	unfinished int
-	assignment
 }
 
 // source models the logs and the fetch in progress.
@@ -161,7 +162,7 @@ func (w *world) poll() {
 		return
 	}
 	w.waiting = false
-	w.after(w.upTo(pick[time.Duration](w, 2, 2, 2, 30)*time.Millisecond), func() {
+	w.after(w.upTo(time.Duration(pick(w, 2, 2, 2, 30))*time.Millisecond), func() {
 		w.fetching = false
 		w.post(e)
 	})

@@ -20,6 +20,8 @@ import (
 // membership is a kgo client in the group. Source.mu guards its state.
 type membership struct {
 	*Source
+	polling
+	health
 
 	cl          *kgo.Client
 	ready       chan struct{} // closed when cl is set
@@ -30,9 +32,6 @@ type membership struct {
 
 	owned    ownership
 	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
-
-	polling
-	health
 }
 
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {

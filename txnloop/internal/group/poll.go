@@ -13,8 +13,6 @@ import (
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
-type fetched = scheduler.Fetched[*kgo.Record]
-
 type polling struct {
 	interruptPoll context.CancelFunc // nil between polls
 	mustRewind    bool               // a partition with a pending rewind has been resumed
@@ -25,7 +23,7 @@ type polling struct {
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
 // done; the OnPartitionsRevoked callback does the waiting.
-func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result fetched, _ error) {
+func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.Fetched[*kgo.Record], _ error) {
 	var ms *membership
 	if !s.await(ctx, func() bool { ms = s.active(); return ms != nil }) {
 		return result, nil
@@ -84,7 +82,7 @@ func (ms *membership) pollUpTo(ctx context.Context, f scheduler.Fetch) kgo.Fetch
 }
 
 // take notes how far a poll has read, and returns its records without the markers.
-func (ms *membership) take(fetches kgo.Fetches) (result fetched, failures []scheduler.Failure) {
+func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.Record], failures []scheduler.Failure) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	ms.interruptPoll, ms.polled = nil, ms.polled+time.Since(ms.pollSince)
