@@ -24,7 +24,8 @@ type application[R comparable] struct {
 	record      func(R) *kgo.Record
 	deadLetters member.DeadLetters
 	txns        adapter.Transactions
-	handlerTime atomic.Int64 // nanoseconds since the last commit
+	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
+	handlerTime atomic.Int64  // nanoseconds since the last commit
 }
 
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {

@@ -28,7 +28,8 @@ import (
 // balancers, timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Unlike kgo's, the defaults
 // are read_committed, a FetchMaxWait of 500 ms, a HeartbeatInterval of 1 s, and a MetadataMaxAge of at
 // most 15 s, within which new partitions and topics are found. With [Members], each but the first
-// appends its number to a kgo.InstanceID.
+// appends its number to a kgo.InstanceID. Without [Concurrency], a member's OnPartitions callbacks never
+// run during one of its calls.
 func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
 	return source{group, func(l *Loop) (runFunc, error) {
@@ -96,6 +97,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
 	g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(group.Callback)
 	g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(group.Callback)
+	g.cfg.OnBlocked, _ = cl.OptValue(kgo.OnPartitionsCallbackBlocked).(func(context.Context, *kgo.Client))
 	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
 	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
@@ -141,6 +143,10 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 		cfg.Opts = append(slices.Clip(cfg.Opts), kgo.InstanceID(fmt.Sprintf("%s-%d", g.instanceID, number)))
 	}
 	cfg.Warn = func(msg string, keyvals ...any) { g.l.log(g.l.metrics.levelOf(msg), number, msg, keyvals...) }
+	if cfg.IsSet() && g.l.cfg.concurrency == 1 {
+		cfg.Turn = make(chan struct{}, 1)
+		app.turn = cfg.Turn
+	}
 	src := group.New(cfg)
 	seed := maphash.MakeSeed()
 	sched := scheduler.Config[*kgo.Record]{

@@ -48,6 +48,13 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 func (a *application[R]) reportLate(err error) { a.Failed(scheduler.Failure{Op: "use Tx", Err: err}) }
 
 func (inv *invocation[R]) Run() error {
+	if turn := inv.app.turn; turn != nil {
+		turn <- struct{}{}
+		defer func() { <-turn }()
+		if ctx := inv.call.Ctx; errors.Is(ctx.Err(), context.Canceled) { // its partitions may have been lost meanwhile
+			return context.Cause(ctx)
+		}
+	}
 	return inv.app.l.handle(inv.call.Ctx, inv.tx, inv.tx.copyInput())
 }
 

@@ -51,7 +51,9 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 			s.enqueue(p, &b.Records[i])
 		}
 		if s.cfg.isOrdered() {
-			p.next = b.Next
+			if p.next = b.Next; p.committed.Offset < 0 {
+				s.commitAt = s.now
+			}
 			s.scheduleMarkers(p)
 			s.watch(p)
 		}

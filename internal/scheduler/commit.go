@@ -228,8 +228,13 @@ func (s *Scheduler[R]) offsets() (offsets []Offset, unchanged bool) {
 			at = p.next // past any markers, or the group's lag would never be 0
 		case last != nil:
 			at = last.after()
+		case at.Offset < 0:
+			offsets = append(offsets, Offset{p.id, Position{p.head.Offset, -1}})
+			continue
 		}
 		switch {
+		case at.Offset < 0:
+			continue
 		case last != nil || at.Offset != p.committed.Offset:
 			unchanged = false
 		case s.refreshing && refreshed < maxRefreshed && s.now.Sub(p.committedAt) >= refreshAge:

@@ -28,7 +28,8 @@ type Offset struct {
 	Position  Position
 }
 
-// Assigned adds partitions of a consumer group at their committed positions.
+// Assigned adds partitions of a consumer group at their committed positions. If an Offset is
+// negative, that of the first fetched record is committed.
 type Assigned struct {
 	isEvent
 

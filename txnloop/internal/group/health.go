@@ -16,10 +16,10 @@ import (
 
 // health is what keeps a member from fetching. kgo retries most of it without a word.
 type health struct {
-	isJoined     bool
-	joiningSince time.Time                  // zero unless the member can do nothing until it has joined
-	groupErr     error                      // the last since it has joined
-	starting     map[partitionKey]time.Time // assigned, but without a position
+	isJoined      bool
+	joiningSince  time.Time // zero unless the member can do nothing until it has joined
+	groupErr      error     // the last since it has joined
+	startingSince time.Time // zero unless assigned partitions wait for their offsets
 
 	problem       error
 	isUnreachable bool
@@ -94,11 +94,8 @@ func (ms *membership) checkGroup() error {
 	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
 		return fmt.Errorf("the member has been joining its group for %v: %w", time.Since(since).Round(time.Second), cmp.Or(ms.groupErr, errRebalancing))
 	}
-	for key, since := range ms.starting {
-		if time.Since(since) >= adapter.CheckTimeout {
-			return partitionErr(key.topic, key.index, errors.New(
-				"its start offset is still unknown: an open transaction has offsets for it, or its leader or the group coordinator does not respond"))
-		}
+	if since := ms.startingSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
+		return errors.New("the offsets of newly assigned partitions are still unknown: an open transaction has some, or the group coordinator does not respond")
 	}
 	return nil
 }
@@ -107,14 +104,11 @@ func (ms *membership) checkGroup() error {
 func (ms *membership) checkPartitions(ctx context.Context) error {
 	ends, err := ms.listOwned(ctx, latest, func(*assignment) bool { return true })
 	ms.mu.Lock()
-	polled := ms.polled
-	if ms.polled = 0; ms.interruptPoll != nil {
-		polled, ms.pollSince = polled+time.Since(ms.pollSince), time.Now()
-	}
+	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= adapter.CheckTimeout
 	isStuck := make(map[*assignment]bool)
 	for key, a := range ms.owned.partitions {
-		// Records were there at the last check, and the member has mostly been waiting for some.
-		isStuck[a] = !a.paused && a.next == a.checked && a.next < a.end && polled > adapter.CheckInterval/2
+		// Records were there at the last check, and the member has been waiting for any.
+		isStuck[a] = !a.paused && a.next == a.checked && a.next >= 0 && a.next < a.end && isStarved
 		if end, ok := ends[key]; ok {
 			a.end = end.offset
 		}

@@ -32,27 +32,21 @@ type membership struct {
 
 	owned    ownership
 	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
+
+	// postponed holds callbacks of the user. It belongs to kgo's callbacks, which never overlap.
+	postponed []func()
 }
 
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	ms := &membership{Source: s, ready: make(chan struct{}), knownIDs: make(map[string][16]byte)}
-	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
+	ms.owned.partitions, ms.joiningSince = make(map[partitionKey]*assignment), time.Now()
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
-	both := func(ours func(map[string][]int32), users Callback) Callback {
-		return func(ctx context.Context, cl *kgo.Client, partitions map[string][]int32) {
-			<-ms.ready
-			ours(partitions)
-			if users != nil {
-				users(ctx, cl, partitions)
-			}
-		}
-	}
 	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),
 		kgo.WithContext(clientCtx), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.KeepControlRecords(), kgo.WithHooks(hooks{ms}),
-		kgo.OnPartitionsAssigned(both(ms.assigned, s.cfg.OnAssigned)),
-		kgo.OnPartitionsRevoked(both(ms.revoked, s.cfg.OnRevoked)),
-		kgo.OnPartitionsLost(both(ms.lost, s.cfg.OnLost)),
+		kgo.OnPartitionsAssigned(ms.callback(ms.assigned, s.cfg.OnAssigned, false)),
+		kgo.OnPartitionsRevoked(ms.callback(ms.revoked, s.cfg.OnRevoked, true)),
+		kgo.OnPartitionsLost(ms.callback(ms.lost, s.cfg.OnLost, false)),
 		kgo.AdjustFetchOffsetsFn(ms.start),
 	)...)
 	if err != nil {
@@ -118,9 +112,11 @@ func (ms *membership) assigned(added map[string][]int32) {
 	ms.isJoined, ms.joiningSince, ms.groupErr, ms.problem = true, time.Time{}, nil, nil
 	for topic, indexes := range added {
 		for _, i := range indexes {
-			ms.starting[partitionKey{topic, i}] = time.Now()
 			ids = append(ids, ms.idsOf(topic, i).Names...)
 		}
+	}
+	if ms.startingSince = (time.Time{}); len(ids) > 0 {
+		ms.startingSince = time.Now()
 	}
 	ms.mu.Unlock()
 	if !isContinuous {
@@ -198,7 +194,6 @@ func (ms *membership) lost(map[string][]int32) {
 	for key := range ms.owned.partitions {
 		all[key.topic] = append(all[key.topic], key.index)
 	}
-	clear(ms.starting)
 	ms.mu.Unlock()
 	ms.forget(all)
 }
@@ -213,11 +208,6 @@ func (ms *membership) forget(partitions map[string][]int32) {
 	for _, a := range owned {
 		delete(ms.owned.partitions, keyOf(a.id))
 		ms.setPaused(a, false) // kgo would keep it paused for the next assignment
-	}
-	for topic, indexes := range partitions {
-		for _, i := range indexes {
-			delete(ms.starting, partitionKey{topic, i})
-		}
 	}
 	ms.mu.Unlock()
 	if len(owned) > 0 {

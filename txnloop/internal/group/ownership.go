@@ -24,7 +24,7 @@ type assignment struct {
 	ids      *adapter.IDs
 	revoking bool
 
-	next    int64 // after everything polled
+	next    int64 // after everything polled; -1 if unknown
 	end     int64 // the last stable offset; -1 if unknown
 	checked int64 // next at the last health check
 

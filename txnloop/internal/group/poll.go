@@ -17,8 +17,8 @@ type polling struct {
 	interruptPoll context.CancelFunc // nil between polls
 	mustRewind    bool               // a partition with a pending rewind has been resumed
 	pollSince     time.Time
-	polled        time.Duration // the time in polls since the last health check
-	recordSize    int64         // the average of the last poll; used only by Poll
+	inCallback    bool  // kgo blocks polls meanwhile
+	recordSize    int64 // the average of the last poll; used only by Poll
 }
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
@@ -58,6 +58,12 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	return result, err
 }
 
+func (ms *membership) setInCallback(inCallback bool) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.inCallback, ms.pollSince = inCallback, time.Now()
+}
+
 // isStale reports whether the error of a poll only says that it was interrupted, or has been reported
 // by OnGroupManageError.
 func (ms *membership) isStale(ctx context.Context, err error) bool {
@@ -85,7 +91,7 @@ func (ms *membership) pollUpTo(ctx context.Context, f scheduler.Fetch) kgo.Fetch
 func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.Record], failures []scheduler.Failure) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	ms.interruptPoll, ms.polled = nil, ms.polled+time.Since(ms.pollSince)
+	ms.interruptPoll = nil
 	var count, bytes int64
 	for _, fetch := range fetches {
 		for _, topic := range fetch.Topics {
@@ -102,7 +108,7 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 					ms.abandon()
 					continue
 				}
-				if first := f.Records[0].Offset; first < a.next || first > a.next && f.LogStartOffset > a.next {
+				if first := f.Records[0].Offset; a.next >= 0 && (first < a.next || first > a.next && f.LogStartOffset > a.next) {
 					failures = append(failures, jumped(a, first))
 				}
 				b := batchOf(a, f)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
@@ -52,7 +53,11 @@ func read(o kgo.Offset) wanted {
 	return w
 }
 
-// resolve returns the positions at which kgo would start. It waits for partitions without a leader.
+// unresolved is the position of a partition whose leader does not respond. Waiting for it would hold up
+// all others, so kgo resolves it later, and the scheduler commits the offset of its first record.
+var unresolved = scheduler.Position{Offset: -1, LeaderEpoch: -1}
+
+// resolve returns the positions at which kgo would start.
 func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partitionKey]scheduler.Position, error) {
 	positions, open := make(map[partitionKey]scheduler.Position), make(map[partitionKey]wanted)
 	var err error
@@ -78,6 +83,10 @@ func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partiti
 			}
 		}
 		result, listErr := ms.listUntilKnown(ctx, timestamps)
+		for key := range timestamps { // those that are left
+			positions[key] = unresolved
+			delete(open, key)
+		}
 		err = errors.Join(err, listErr)
 		return result
 	}
@@ -108,10 +117,13 @@ func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partiti
 
 type listed struct{ offset, timestamp int64 }
 
+// listUntilKnown retries for a few seconds, and deletes from timestamps what it has found.
 func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
+	bounded, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	defer cancel()
 	all := make(map[partitionKey]listed)
 	for failures := 1; len(timestamps) > 0; failures++ {
-		found, err := ms.list(ctx, timestamps)
+		found, err := ms.list(bounded, timestamps)
 		maps.Copy(all, found)
 		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
 			_, ok := found[key]
@@ -121,11 +133,8 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		case len(timestamps) == 0:
 		case member.IsPermanent(err):
 			return nil, err
-		case errors.Is(err, kerr.UnknownTopicOrPartition) && failures > 8:
-			ms.abandon() // the topic was deleted, and would hold up the others
-			return nil, err
-		case !member.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
-			return nil, ctx.Err()
+		case !member.Sleep(bounded, scheduler.Backoff(failures, time.Second)):
+			return all, ctx.Err()
 		}
 	}
 	return all, nil

@@ -19,14 +19,13 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Callback is the type of kgo's OnPartitions callbacks.
-type Callback = func(context.Context, *kgo.Client, map[string][]int32)
-
 // Offsets is the type that kgo.AdjustFetchOffsetsFn works with.
 type Offsets = map[string]map[int32]kgo.Offset
 
 // Config says how a consumer group is read.
 type Config struct {
+	Callbacks
+
 	Client *netclient.Client
 	Group  string
 	// Topics are regular expressions if IsRegex is set.
@@ -42,17 +41,22 @@ type Config struct {
 	// Warn logs a warning that is not a failure.
 	Warn func(msg string, keyvals ...any)
 
-	// The user's callbacks, each of which may be nil.
-	OnAssigned, OnRevoked, OnLost Callback
-	AdjustOffsets                 func(context.Context, Offsets) (Offsets, error)
+	// AdjustOffsets is the user's kgo.AdjustFetchOffsetsFn, if any.
+	AdjustOffsets func(context.Context, Offsets) (Offsets, error)
+	// Turn, if set, is a one-slot channel that the handler holds during a call. Callbacks then take
+	// turns with it, so they may share state without a lock.
+	Turn chan struct{}
 }
 
 // Source implements member.Source and member.PartitionSource. When its positions may be wrong, it
 // abandons its kgo client and joins with a new one, which starts at the committed offsets.
 type Source struct {
-	cfg  Config
-	tc   *transport.Client
-	post func(scheduler.Event) // set before the first membership
+	cfg Config
+	tc  *transport.Client
+
+	// These are set before the first membership.
+	post    func(scheduler.Event)
+	stopped <-chan struct{}
 
 	mu        sync.Mutex // guards what follows, and the state of the memberships
 	current   *membership
@@ -73,7 +77,7 @@ const rejoinInterval = time.Second
 
 // Run stays in the group until ctx is done.
 func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
-	s.post = post
+	s.post, s.stopped = post, ctx.Done()
 	for s.await(ctx, func() bool { return !s.hasLeft }) {
 		began := time.Now()
 		ms, err := s.newMembership(ctx)

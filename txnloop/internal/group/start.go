@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -42,20 +44,35 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 			return nil, err
 		}
 	}
+	ms.applySeeks(offsets)
 	positions, err := ms.resolve(ctx, offsets)
 	if err != nil {
 		return nil, err
 	}
 	uncommitted := maps.Clone(positions)
-	maps.DeleteFunc(uncommitted, func(key partitionKey, _ scheduler.Position) bool { return !isNew[key] })
+	maps.DeleteFunc(uncommitted, func(key partitionKey, at scheduler.Position) bool { return !isNew[key] || at == unresolved })
 	if err := ms.commitStart(ctx, uncommitted, topics); err != nil {
 		return nil, err
 	}
 	for key, at := range positions {
-		offsets[key.topic][key.index] = kgo.NewOffset().At(at.Offset).WithEpoch(at.LeaderEpoch)
+		if at != unresolved {
+			offsets[key.topic][key.index] = kgo.NewOffset().At(at.Offset).WithEpoch(at.LeaderEpoch)
+		}
 	}
 	ms.own(positions, topics)
 	return offsets, nil
+}
+
+// applySeeks anticipates kgo, which prefers what SetOffsets has set in OnPartitionsAssigned.
+func (ms *membership) applySeeks(offsets Offsets) {
+	set, moved := ms.cl.CommittedOffsets(), ms.cl.UncommittedOffsets()
+	eachOffset(offsets, func(key partitionKey, _ kgo.Offset) {
+		for _, seeks := range []map[string]map[int32]kgo.EpochOffset{set, moved} {
+			if to, ok := seeks[key.topic][key.index]; ok {
+				offsets[key.topic][key.index] = kgo.NewOffset().At(to.Offset).WithEpoch(to.Epoch)
+			}
+		}
+	})
 }
 
 func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
@@ -70,7 +87,7 @@ func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
 func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) {
 	var e scheduler.Assigned
 	ms.mu.Lock()
-	clear(ms.starting)
+	ms.startingSince = time.Time{}
 	for key, at := range positions {
 		if ms.ctx.Err() != nil || ms.owned.partitions[key] != nil {
 			ms.abandon() // kgo is about to move the position of a partition that is being processed
@@ -122,7 +139,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			New:    func() kmsg.Request { return ms.offsetCommit(keys, positions, topics) },
 			StopIf: func(r transport.Result) bool { return r.NoResponse },
 		}
-		for {
+		for failures := 1; ; failures++ {
 			g := ms.generation()
 			res := ms.tc.Lookup().Do(ms.ctx, call) // canceling it for a rebalance would leave it in doubt
 			if res.NoResponse {
@@ -135,8 +152,11 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			if err == nil {
 				break
 			}
-			if !errors.Is(err, kerr.StaleMemberEpoch) || !ms.awaitNextGeneration(ctx, g) {
-				ms.tc.Forget(call.Target, res.Node)
+			ms.tc.Forget(call.Target, res.Node)
+			switch {
+			case errors.Is(err, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
+			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && member.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
+			default:
 				return fmt.Errorf("committing the start offsets: %w", err) // kgo rejoins
 			}
 		}
