@@ -16,11 +16,12 @@ const jobEnv = "KTXN_ONCE_JOB"
 
 // job is what a worker's process needs to know.
 type job struct {
-	Seeds      []string
-	Worker     int
-	NoClaimLog bool
-	Loop       Group
-	Records    int
+	Seeds       []string
+	Worker      int
+	NoClaimLog  bool
+	Loop        Group
+	Records     int
+	Concurrency int
 }
 
 // point is a place in a transaction where a worker can halt. Without a claim log, nothing happens
@@ -34,7 +35,8 @@ const (
 	afterClaim   point = "after the claim"
 	beforeCommit point = "just before the commit"
 	afterCommit  point = "between commit and acknowledgement"
-	// inTransaction is where a loop has written its output and its offsets or its claim.
+	// inTransaction is where a loop has written its output and its offsets or its claim. With
+	// concurrent calls, it may have written only some of its output.
 	inTransaction point = "with an open transaction"
 	// inOutage does not halt the worker. A loop's handler fails while it is in effect.
 	inOutage point = "in an outage"
@@ -45,6 +47,7 @@ type event struct {
 	Counter    Counter // incremented by N
 	N          int
 	Delivery   int32  // the highest delivery count in a transaction
+	Overlap    int    // the most handler calls that have run concurrently
 	HaltedWith string // the value of a record that the worker holds
 	Warning    string // a library warning, without its key-value pairs
 	Log        string
@@ -88,12 +91,13 @@ type control struct {
 	mu      sync.Mutex
 	changed *sync.Cond
 	haltAt  point
+	halted  bool // a goroutine has reached haltAt
 }
 
 func (c *control) order(haltAt point) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.haltAt = haltAt
+	c.haltAt, c.halted = haltAt, false
 	c.changed.Broadcast()
 }
 
@@ -103,11 +107,13 @@ func (c *control) ordered() point {
 	return c.haltAt
 }
 
-// reach blocks for as long as the run tells the worker to halt at this point.
+// reach blocks for as long as the run tells the worker to halt at this point. Only the first
+// of several concurrent calls reports it, since the run receives one report per order.
 func (c *control) reach(at point, held *kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.haltAt == at {
+	if c.haltAt == at && !c.halted {
+		c.halted = true
 		c.report(event{HaltedWith: string(held.Value)})
 	}
 	for c.haltAt == at {

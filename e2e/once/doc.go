@@ -10,7 +10,8 @@
 //
 // With [Config.Loop] the workers run txnloop. Some inputs are then invalid and must be
 // dead-lettered, and the handler fails too. Worker faults do not overlap, so that the run can
-// measure how long a killed member's work is stalled.
+// measure how long a killed member's work is stalled. [Config.Concurrency] makes calls overlap, and
+// [Config.Released] mixes two versions of txnloop in the group.
 //
 // The workers are copies of the running program, so main or TestMain must begin with:
 //

@@ -9,11 +9,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// keys is a multiple of the number of partitions, so that each key stays in one.
-const keys = 60
+// keys is a multiple of the number of partitions, so that each key stays in one. Each of three loops
+// gets enough of them for 64 concurrent calls.
+const keys = 240
 
 // tailStart returns the start of the last part of a loop's input. That part has no poison
-// records, because a loop dead-letters a record only while others succeed.
+// records, because each dead letter needs another record's success after its first failure.
 func tailStart(records int) int { return records - min(records/5, 5000) }
 
 // isPoison reports whether a loop's handler always fails at input n. The distance is a prime, so

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os/signal"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,31 +27,39 @@ const (
 	loopTransactionTimeout = 40*time.Second + 100*time.Millisecond
 	// failEvery is the number of calls between sporadic failures.
 	failEvery = 50
+	// A concurrent call takes a random time in this range, so that calls overtake each other.
+	minCallTime, maxCallTime = time.Millisecond, 10 * time.Millisecond
 )
 
 var errInjected = errors.New("injected handler failure")
 
 // loopWorker copies the input to the output with txnloop. It is the loop's handler and its hooks.
 type loopWorker struct {
-	job     job
-	control *control
-	calls   int
-	// unlucky holds the first record of each call that failed sporadically. No record fails this
-	// way twice: with such a short retryFor, a few failures would rightly dead-letter it.
-	unlucky map[string]bool
+	job         job
+	control     *control
+	calls       atomic.Int64
+	lastWritten atomic.Pointer[kgo.Record] // only with concurrent calls
+
+	mu               sync.Mutex // guards what follows
+	running, overlap int        // calls now, and the most so far
+	// hasFailed holds the first record of each call that failed sporadically or in an outage. It
+	// does not fail sporadically after that: with such a short retryFor, a few failures would rightly
+	// dead-letter it.
+	hasFailed map[string]bool
 }
 
 // runLoop runs until ctx is done or SIGTERM arrives. An error fails the run.
 func runLoop(ctx context.Context, j job, c *control) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
-	w := &loopWorker{job: j, control: c, unlucky: make(map[string]bool)}
+	w := &loopWorker{job: j, control: c, hasFailed: make(map[string]bool)}
 	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(w))
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	loop, err := txnloop.New(nc, j.Loop.source(), w.handle, txnloop.DeadLetters(deadTopic), txnloop.RetryFor(retryFor))
+	opts := append(versionOpts(j), txnloop.DeadLetters(deadTopic), txnloop.RetryFor(retryFor))
+	loop, err := txnloop.New(nc, j.Loop.source(), w.handle, opts...)
 	if err != nil {
 		return err
 	}
@@ -71,26 +82,48 @@ func (g Group) source() txnloop.Source {
 
 // handle fails only after it has produced, so that there is output to drop.
 func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+	w.addRunning(1)
+	defer w.addRunning(-1)
 	err := txnloop.Each(w.copyRecord)(ctx, tx, recs)
-	w.calls++
 	at := w.control.ordered()
 	switch {
 	case at == inOutage:
+		w.markFailed(recs)
 		return w.fail(failedInOutage)
 	case errors.Is(err, errInjected) && w.job.Worker == 0:
 		return errInjected // the error does not identify the record, so the loop must search for it
 	case err != nil:
 		return err
-	case w.calls%failEvery == 10 && !w.unlucky[string(recs[0].Value)]: // early enough for a process with a short life
-		w.unlucky[string(recs[0].Value)] = true
+	case w.calls.Add(1)%failEvery == 10 && w.markFailed(recs): // early enough for a process with a short life
 		return w.fail(failedByChance)
 	}
 	reach := func(at point) { w.control.reach(at, recs[0]) }
 	reach(afterPoll)
-	if at == inTransaction || at == afterCommit { // not always: Enlist makes the loop write sooner than it would
+	if !w.isConcurrent() && (at == inTransaction || at == afterCommit) { // not always: Enlist makes the loop write sooner than it would
 		_, err = tx.Enlist(&inCommit{reach, inTransaction}, txnsession.PhaseVerify)
 	}
 	return err
+}
+
+func (w *loopWorker) isConcurrent() bool { return w.job.Concurrency > 1 }
+
+func (w *loopWorker) addRunning(n int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.running += n; w.running > w.overlap {
+		w.overlap = w.running
+		w.control.report(event{Overlap: w.overlap})
+	}
+}
+
+// markFailed notes that a call fails, and reports whether its first record has not failed before.
+func (w *loopWorker) markFailed(recs []*kgo.Record) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	first := string(recs[0].Value)
+	isNew := !w.hasFailed[first]
+	w.hasFailed[first] = true
+	return isNew
 }
 
 func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
@@ -98,15 +131,31 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 	if err != nil {
 		return err
 	}
+	var promise func(*kgo.Record, error)
+	if w.isConcurrent() {
+		promise = w.written
+		if !pause(ctx, minCallTime+rand.N(maxCallTime-minCallTime)) {
+			return context.Cause(ctx)
+		}
+	}
 	if isRejected(n, w.job.Records) {
 		tx.Reject(r, errInjected)
 		return nil
 	}
-	tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, nil)
+	tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, promise)
 	if isPoison(n, w.job.Records) {
 		return w.fail(failedAtPoison)
 	}
 	return nil
+}
+
+// written lets a concurrent loop, which cannot enlist a participant, halt with an open transaction:
+// the commit waits for all promises.
+func (w *loopWorker) written(r *kgo.Record, err error) {
+	if err == nil {
+		w.lastWritten.Store(r)
+		w.control.reach(inTransaction, r)
+	}
 }
 
 func (w *loopWorker) fail(why Counter) error {
@@ -114,8 +163,14 @@ func (w *loopWorker) fail(why Counter) error {
 	return errInjected
 }
 
-// OnLoopCommit counts a transaction.
-func (w *loopWorker) OnLoopCommit(txnloop.Commit) { w.control.report(event{Counter: committed, N: 1}) }
+// OnLoopCommit counts a transaction. It is also where a concurrent loop halts after a commit.
+func (w *loopWorker) OnLoopCommit(c txnloop.Commit) {
+	w.control.report(event{Counter: committed, N: 1})
+	w.control.report(event{Counter: committedByThisVersion, N: c.Records})
+	if r := w.lastWritten.Load(); r != nil {
+		w.control.reach(afterCommit, r)
+	}
+}
 
 // OnLoopFailure reports the failures that are not the handler's.
 func (w *loopWorker) OnLoopFailure(f txnloop.Failure) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,11 @@ type Config struct {
 	Records  int           // number of input records
 	// Loop, if set, makes the workers run txnloop on that kind of group.
 	Loop Group
+	// Concurrency, if above 1, is the loops' txnloop.Concurrency. Released workers ignore it.
+	Concurrency int
+	// Released, if set, is a commit against which half of the loops are built. The working directory
+	// must then be in a clone that has it.
+	Released string
 	// KillNodeEvery is the interval between node kills. If it is 0, no node is killed.
 	KillNodeEvery time.Duration
 	// NoClaimLog makes the workers acknowledge after the commit, without claims. The run then
@@ -42,17 +48,22 @@ func (c Config) Validate() error {
 		return fmt.Errorf("the loop's group is %q; it must be eager, cooperative, kip848 or share", c.Loop)
 	case c.Loop != "" && c.NoClaimLog:
 		return errors.New("a run without a claim log cannot use txnloop")
+	case c.Concurrency < 0:
+		return errors.New("the concurrency must not be negative")
+	case c.Loop == "" && (c.Concurrency > 1 || c.Released != ""):
+		return errors.New("concurrent calls and released workers require txnloop")
 	}
 	return nil
 }
 
 // run is one run of the proof.
 type run struct {
-	cfg     Config
-	c       *kafkatest.Cluster
-	cl      *kgo.Client // writes the input, and follows the committed output
-	fail    context.CancelCauseFunc
-	workers []*process // nil: not started; a fault that has taken a number may replace its process
+	cfg            Config
+	c              *kafkatest.Cluster
+	cl             *kgo.Client // writes the input, and follows the committed output
+	fail           context.CancelCauseFunc
+	workers        []*process // nil: not started; a fault that has taken a number may replace its process
+	releasedWorker string     // the executable, with Config.Released
 
 	hadEachFault atomic.Bool  // of the first round of loopFaults
 	nodesCalmAt  atomic.Int64 // when the last fault of a node ended, in Unix nanoseconds; the maximum during one
@@ -75,6 +86,17 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	r := &run{cfg: cfg, c: c, fail: fail, report: newReport(cfg, c.Spec()), output: newTally(cfg), workers: make([]*process, cfg.workers())}
+	if cfg.Released != "" {
+		dir, err := os.MkdirTemp("", "ktxn-once-")
+		if err != nil {
+			return r.report, err
+		}
+		defer os.RemoveAll(dir)
+		cfg.Log("building the worker against %s", cfg.Released)
+		if r.releasedWorker, err = buildReleased(ctx, cfg.Released, dir); err != nil {
+			return r.report, err
+		}
+	}
 	if err := r.setUp(ctx); err != nil {
 		return r.report, err
 	}

@@ -27,15 +27,19 @@ type process struct {
 // unexpectedly or writes to stderr. The latter catches data races in processes that are
 // killed later.
 func (r *run) startWorker(n int) error {
-	self, err := os.Executable()
+	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	env, err := json.Marshal(job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records})
+	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency}
+	if r.cfg.isReleased(n) {
+		program, j.Concurrency = r.releasedWorker, 1
+	}
+	env, err := json.Marshal(j)
 	if err != nil {
 		return err
 	}
-	p := &process{cmd: exec.Command(self), halted: make(chan string, 1), exited: make(chan struct{})}
+	p := &process{cmd: exec.Command(program), halted: make(chan string, 1), exited: make(chan struct{})}
 	var stderr strings.Builder
 	p.cmd.Env, p.cmd.Stderr, p.cmd.SysProcAttr = append(os.Environ(), jobEnv+"="+string(env)), &stderr, workerAttr()
 	if p.orders, err = p.cmd.StdinPipe(); err != nil {
@@ -72,6 +76,8 @@ func (r *run) readEvents(n int, p *process, events io.Reader) {
 			p.halted <- e.HaltedWith
 		case e.Warning != "":
 			r.update(func(p *Report) { p.Warnings[e.Warning]++ })
+		case e.Overlap > 0:
+			r.update(func(p *Report) { p.Overlap = max(p.Overlap, e.Overlap) })
 		case e.Counter != "":
 			r.add(e.Counter, e.N)
 			r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })

@@ -33,6 +33,9 @@ const (
 	failedInOutage Counter = "calls that failed in an outage"
 	failedByChance Counter = "calls that failed by chance"
 	failedAtPoison Counter = "calls that failed at a poison record"
+	// A worker chooses between these by how it was built.
+	committedByCurrent  Counter = "records committed by the current version"
+	committedByReleased Counter = "records committed by the released version"
 )
 
 // at returns the counter of the kills or stops that targeted p.
@@ -47,6 +50,7 @@ type Report struct {
 	Counters        map[Counter]int
 	Warnings        map[string]int // logged by the library, by message
 	HighestDelivery int32          // the highest delivery count of a record that a worker has processed
+	Overlap         int            // the most handler calls that a loop has run concurrently
 	Counts          []Count
 	// Standstills has the times from the kill of a loop with an open transaction until a reader saw one
 	// of its records. Those that overlap with the fault of a node are in StandstillsWithNode.
@@ -83,6 +87,9 @@ func (r Report) required() []Counter {
 	case !r.Config.NoClaimLog:
 		counters = append(counters, trims, duplicates, suppressed)
 	}
+	if r.Config.Released != "" {
+		counters = append(counters, committedByCurrent, committedByReleased)
+	}
 	if r.Config.KillNodeEvery > 0 {
 		counters = append(counters, nodeKills)
 		if r.Spec.Nodes > 1 {
@@ -109,6 +116,11 @@ func (r Report) check() error {
 		if r.Counters[f] == 0 {
 			errs = append(errs, fmt.Errorf("the run proves nothing: it had no %s", f))
 		}
+	}
+	if limit := max(r.Config.Concurrency, 1); r.Overlap > limit {
+		errs = append(errs, fmt.Errorf("a loop had %d concurrent calls, with a limit of %d", r.Overlap, limit))
+	} else if limit > 1 && r.Overlap < 2 {
+		errs = append(errs, errors.New("the run proves nothing: no calls overlapped"))
 	}
 	if len(r.Standstills) > 0 && median(r.Standstills) > loopTransactionTimeout-sessionTimeout {
 		errs = append(errs, errors.New("the work of killed members has waited for the transaction timeout"))
@@ -156,6 +168,12 @@ func (r Report) String() string {
 	} else {
 		fmt.Fprintf(&b, "\ntxnloop, %s: session timeout %v, transaction timeout %v, RetryFor %v\n", r.Config.Loop, sessionTimeout, loopTransactionTimeout, retryFor)
 		fmt.Fprintf(&b, "  standstill after a kill: %s\n  the same with a node's fault: %s\n  shutdown: %s\n", summary(r.Standstills), summary(r.StandstillsWithNode), summary(r.Shutdowns))
+		if r.Config.Concurrency > 1 {
+			fmt.Fprintf(&b, "  concurrent calls: up to %d, with a limit of %d\n", r.Overlap, r.Config.Concurrency)
+		}
+		if r.Config.Released != "" {
+			fmt.Fprintf(&b, "  released version: %s, in the workers with odd numbers\n", r.Config.Released)
+		}
 	}
 	for _, f := range slices.Sorted(maps.Keys(r.Counters)) {
 		fmt.Fprintf(&b, "%8d %s\n", r.Counters[f], f)

@@ -69,11 +69,14 @@ func loopReport(g Group, change func(topics map[string][]int)) Report {
 
 func TestOnlyConsumerGroupsMustKeepTheOrderOfAKey(t *testing.T) {
 	swapFirstWith := func(n int) func(map[string][]int) {
-		return func(topics map[string][]int) { topics[outputTopic][0], topics[outputTopic][n] = n, 0 }
+		return func(topics map[string][]int) {
+			out := topics[outputTopic]
+			out[slices.Index(out, n)], out[0] = 0, n
+		}
 	}
 	require.NoError(t, loopReport(Eager, swapFirstWith(1)).check())
 	require.NoError(t, loopReport(Share, swapFirstWith(keys)).check())
-	require.ErrorContains(t, loopReport(Eager, swapFirstWith(keys)).check(), "input 0 after 60")
+	require.ErrorContains(t, loopReport(Eager, swapFirstWith(keys)).check(), "input 0 after 240")
 }
 
 func TestExactlyTheBadInputsMustBeDeadLetters(t *testing.T) {
@@ -89,6 +92,26 @@ func TestExactlyTheBadInputsMustBeDeadLetters(t *testing.T) {
 func TestRunOfLoopsFailsIfAFaultIsMissing(t *testing.T) {
 	for _, f := range []Counter{kills.at(inTransaction), longStops.at(afterPoll), terms, outages, failedByChance} {
 		r := loopReport(Eager, func(map[string][]int) {})
+		r.Counters[f] = 0
+		require.ErrorContains(t, r.check(), "it had no "+string(f))
+	}
+}
+
+func TestRunOfLoopsFailsUnlessCallsOverlapUpToTheLimit(t *testing.T) {
+	r := loopReport(Eager, func(map[string][]int) {})
+	r.Config.Concurrency, r.Overlap = 8, 8
+	require.NoError(t, r.check())
+	r.Overlap = 1
+	require.ErrorContains(t, r.check(), "no calls overlapped")
+	r.Overlap = 9
+	require.ErrorContains(t, r.check(), "9 concurrent calls")
+}
+
+func TestMixedRunFailsUnlessBothVersionsCommit(t *testing.T) {
+	for _, f := range []Counter{committedByCurrent, committedByReleased} {
+		r := loopReport(Eager, func(map[string][]int) {})
+		r.Config.Released, r.Counters[committedByCurrent], r.Counters[committedByReleased] = "v1", 1, 1
+		require.NoError(t, r.check())
 		r.Counters[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))
 	}

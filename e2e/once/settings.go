@@ -21,7 +21,9 @@ const (
 	workers = 4
 	// partitions is less than workers, or no two workers would compete for a record.
 	partitions = 2
-	lock       = 2 * time.Second
+	// groupPartitions gives each member of a consumer group at least one.
+	groupPartitions = 6
+	lock            = 2 * time.Second
 	// sessionTimeout applies to every kind of group.
 	sessionTimeout = 4 * time.Second
 )
@@ -42,15 +44,18 @@ func (g Group) isConsumerGroup() bool { return g == Eager || g == Cooperative ||
 func (c Config) hasClaimLog() bool { return !c.NoClaimLog && !c.Loop.isConsumerGroup() }
 
 func (c Config) workers() int {
-	if c.Loop != "" {
+	if c.Loop != "" && c.Released == "" {
 		return 3
 	}
 	return workers
 }
 
+// isReleased reports whether worker n is built against [Config.Released].
+func (c Config) isReleased(n int) bool { return c.Released != "" && n%2 == 1 }
+
 func (c Config) partitions() int {
 	if c.Loop.isConsumerGroup() {
-		return 2 * c.workers()
+		return groupPartitions
 	}
 	return partitions
 }

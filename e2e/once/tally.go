@@ -35,6 +35,7 @@ func (t *tally) add(topic, value string) {
 	n, ok := t.number(value)
 	if !ok {
 		c.Foreign++
+		c.examplef("%.200q in %s", value, topic)
 		return
 	}
 	if t.times[n]++; t.times[n] == 1 {

@@ -4,6 +4,7 @@
 //
 //	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
+//	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released eb42de2
 //
 // It exits with status 1 if verification fails. It needs Java 17 and Maven.
 package main
@@ -37,6 +38,8 @@ func command(ctx context.Context, args []string) int {
 	fs := flag.NewFlagSet("once", flag.ContinueOnError)
 	version := fs.String("version", kafkatest.Latest().Version, "Kafka version, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
 	fs.StringVar((*string)(&cfg.Loop), "loop", "", "run txnloop on this kind of group: eager, cooperative, kip848 or share")
+	fs.IntVar(&cfg.Concurrency, "concurrency", 1, "with -loop, concurrent handler calls per worker")
+	fs.StringVar(&cfg.Released, "released", "", "with -loop, build two of four workers against this commit")
 	nodes := fs.Int("nodes", 1, "number of nodes, 1 or 3")
 	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "time over which the input is produced")
 	fs.IntVar(&cfg.Records, "records", 1_000_000, "number of input records")
