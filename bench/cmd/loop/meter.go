@@ -21,25 +21,34 @@ type meter struct {
 	group string
 	stop  context.CancelFunc
 
-	mu                    sync.Mutex // guards what follows
-	ready                 map[*kgo.Client]bool
-	commits, done         int
-	began                 time.Time
-	run                   *report.Run
-	records, transactions int
-	usage                 report.Usage
+	mu            sync.Mutex // guards what follows
+	ready         map[*kgo.Client]bool
+	commits, done int
+	began         time.Time
+	run           *report.Run
+	sample
 }
 
-func measure(ctx context.Context, cfg config, run func(context.Context, *meter) error) (*meter, error) {
+// sample is the result of one run.
+type sample struct {
+	Records, Transactions int
+	Usage                 report.Usage
+}
+
+func inProcess(name string, run func(context.Context, *meter) error) side {
+	return side{name, func(ctx context.Context, cfg config) (sample, error) { return measure(ctx, cfg, run) }}
+}
+
+func measure(ctx context.Context, cfg config, run func(context.Context, *meter) error) (sample, error) {
 	runtime.GC()
-	ctx, stop := context.WithTimeout(ctx, cfg.window+time.Minute)
+	ctx, stop := context.WithTimeout(ctx, cfg.Window+time.Minute)
 	defer stop()
 	m := &meter{cfg: cfg, group: fmt.Sprint("bench-", time.Now().UnixNano()), stop: stop, ready: make(map[*kgo.Client]bool)}
 	err := run(ctx, m)
-	if err == nil && m.usage.Wall == 0 {
+	if err == nil && m.Usage.Wall == 0 {
 		err = errors.New("the run has ended before it was measured")
 	}
-	return m, err
+	return m.sample, err
 }
 
 // consumerOpts are the same for both clients.
@@ -54,13 +63,13 @@ func (m *meter) consumerOpts() []kgo.Opt {
 func (m *meter) assigned(_ context.Context, cl *kgo.Client, assigned map[string][]int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	cl.PauseFetchTopics(m.cfg.in)
-	if len(assigned[m.cfg.in]) == partitions/m.cfg.members {
+	cl.PauseFetchTopics(m.cfg.In)
+	if len(assigned[m.cfg.In]) == partitions/m.cfg.Members {
 		m.ready[cl] = true
 	}
-	if len(m.ready) == m.cfg.members {
+	if len(m.ready) == m.cfg.Members {
 		for cl := range m.ready {
-			cl.ResumeFetchTopics(m.cfg.in)
+			cl.ResumeFetchTopics(m.cfg.In)
 		}
 	}
 }
@@ -74,13 +83,13 @@ func (m *meter) committed(records int) {
 	m.commits++
 	m.done += records
 	switch {
-	case m.commits == 3*m.cfg.members:
+	case m.commits == 3*m.cfg.Members:
 		m.began, m.run = time.Now(), report.Begin()
 	case m.run != nil:
-		m.records += records
-		m.transactions++
-		if time.Since(m.began) > m.cfg.window || m.done > m.cfg.n*3/4 { // before a member runs dry
-			m.usage, m.run = m.run.Usage(), nil
+		m.Records += records
+		m.Transactions++
+		if time.Since(m.began) > m.cfg.Window || m.done > m.cfg.N*3/4 { // before a member runs dry
+			m.Usage, m.run = m.run.Usage(), nil
 			m.stop()
 		}
 	}
