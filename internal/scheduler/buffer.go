@@ -228,17 +228,15 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	}
 	// A commit in progress may already cover the markers after last.
 	p.next = Position{last.next.Offset, last.LeaderEpoch}
-	before, detached := p.bytes, p.detached
+	before := p.bytes
 	for r := last.next; r != nil; {
 		s.remove(r)
 		r, r.next = r.next, nil
 	}
-	if detached != nil && p.detached == nil {
-		p.detached = last
-	}
-	last.next, p.tail = nil, last
+	last.next, p.tail, p.detached = nil, last, nil
 	p.parked = slices.DeleteFunc(p.parked, func(r *Record[R]) bool { return r.state == removed })
 	for r := p.head; r != nil; r = r.next {
+		r.isDetached = false // its copy shares memory with those of the dropped records
 		if r.successor == nil || r.successor.state != removed {
 			continue
 		}
@@ -262,19 +260,33 @@ func (s *Scheduler[R]) detach(p *partition[R]) {
 	if p.detached != nil {
 		first = p.detached.next
 	}
-	var values []R
+	var recs []*Record[R]
 	for r := first; r != nil; r = r.next {
-		if r.state == queued { // a call's result names the others by their current values
+		recs = append(recs, r)
+	}
+	p.detached = p.tail
+	s.detachQueued(recs)
+}
+
+// detachQueued skips the records of calls, whose results name them by their current values. It is
+// called again for those that fail.
+func (s *Scheduler[R]) detachQueued(recs []*Record[R]) {
+	isDue := func(r *Record[R]) bool { return r.state == queued && !r.isDetached && r.partition.detached != nil }
+	var values []R
+	for _, r := range recs {
+		if isDue(r) {
 			values = append(values, r.Value)
 		}
 	}
+	if len(values) == 0 {
+		return
+	}
 	values = s.cfg.Detach(values)
-	for r := first; r != nil; r = r.next {
-		if r.state == queued {
-			r.Value, values = values[0], values[1:]
+	for _, r := range recs {
+		if isDue(r) {
+			r.Value, r.isDetached, values = values[0], true, values[1:]
 		}
 	}
-	p.detached = p.tail
 }
 
 const detachAfter = 100 * time.Millisecond

@@ -226,4 +226,5 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 		s.operationFailed(*f)
 	}
 	s.limitDrains(recs)
+	s.detachQueued(recs)
 }

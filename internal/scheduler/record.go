@@ -21,7 +21,8 @@ type Record[R comparable] struct {
 	index        int32 // in its queue
 	state        state
 	queue        queueID
-	waits        bool  // its predecessor is not processed
+	waits        bool // its predecessor is not processed
+	isDetached   bool
 	failedProbes uint8 // since it last succeeded
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -111,11 +112,11 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 				if first := f.Records[0].Offset; a.next >= 0 && (first < a.next || first > a.next && f.LogStartOffset > a.next) {
 					failures = append(failures, jumped(a, first))
 				}
-				b := batchOf(a, f)
-				for i := range b.Records {
-					count, bytes = count+1, bytes+int64(b.Records[i].Size)
+				for recs := range slices.Chunk(f.Records, batchSize) {
+					b, size := batchOf(a, recs)
+					result.Batches, count, bytes = append(result.Batches, b), count+int64(len(b.Records)), bytes+size
 				}
-				result.Batches = append(result.Batches, b)
+				a.end = max(f.LastStableOffset, a.next)
 			}
 		}
 	}
@@ -127,19 +128,22 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 
 func isOtherTopic(a, b [16]byte) bool { return a != b && a != [16]byte{} && b != [16]byte{} }
 
-func batchOf(a *assignment, f *kgo.FetchPartition) scheduler.Batch[*kgo.Record] {
-	recs := make([]scheduler.Record[*kgo.Record], len(f.Records))
+// batchSize limits how much memory one record keeps alive, since those of a batch are allocated together.
+const batchSize = 128
+
+func batchOf(a *assignment, polled []*kgo.Record) (_ scheduler.Batch[*kgo.Record], size int64) {
+	recs := make([]scheduler.Record[*kgo.Record], len(polled))
 	n := 0
-	for _, r := range f.Records {
+	for _, r := range polled {
 		if !r.Attrs.IsControl() {
 			rec := &recs[n]
 			rec.Value, rec.Offset, rec.LeaderEpoch, rec.Size = r, r.Offset, r.LeaderEpoch, member.SizeOf(r)
-			n++
+			n, size = n+1, size+int64(rec.Size)
 		}
 	}
-	last := f.Records[len(f.Records)-1]
-	a.next, a.end = last.Offset+1, max(f.LastStableOffset, last.Offset+1)
-	return scheduler.Batch[*kgo.Record]{Partition: a.id, Records: recs[:n], Next: scheduler.Position{Offset: a.next, LeaderEpoch: last.LeaderEpoch}, Rewinds: a.rewinds}
+	last := polled[len(polled)-1]
+	a.next = last.Offset + 1
+	return scheduler.Batch[*kgo.Record]{Partition: a.id, Records: recs[:n], Next: scheduler.Position{Offset: a.next, LeaderEpoch: last.LeaderEpoch}, Rewinds: a.rewinds}, size
 }
 
 // jumped describes how kgo has reset a partition's position, and records the new one.
