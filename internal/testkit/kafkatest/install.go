@@ -98,8 +98,9 @@ func classpath(dirs ...string) (string, error) {
 	return strings.Join(all, string(os.PathListSeparator)), nil
 }
 
-// fastJVM has the flags with which Java starts fast on few cores.
-var fastJVM = []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xshare:auto"}
+// fastJVM has the flags with which Java starts fast on few cores. Its own warnings, such as that of a
+// stale class archive, go to stderr, where they cannot be mistaken for a tool's output.
+var fastJVM = []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xshare:auto", "-Xlog:disable", "-Xlog:all=warning:stderr"}
 
 // command returns the arguments of java that run one of Kafka's tools.
 func (inst *installation) command(mainClass string, args ...string) []string {
