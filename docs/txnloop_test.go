@@ -81,7 +81,7 @@ func runCharges(ctx context.Context, nc *netclient.Client) error {
 func readiness(loop *txnloop.Loop) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if status := loop.Status(); !status.Ready {
-			http.Error(w, fmt.Sprint("not ready: ", status.Err), http.StatusServiceUnavailable)
+			http.Error(w, fmt.Sprintf("%+v", status), http.StatusServiceUnavailable)
 		}
 	}
 }

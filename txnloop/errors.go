@@ -120,8 +120,9 @@ type retriableError struct{ error }
 
 func (e *retriableError) Unwrap() error { return e.error }
 
-// isRetriable is false for a panic, whatever its value.
-func isRetriable(err error) bool {
+// IsRetriable reports whether a loop treats err as [Retriable], for example in a test of your handler.
+// It is false for a panic, whatever its value.
+func IsRetriable(err error) bool {
 	_, ok := errors.AsType[*retriableError](err)
 	return ok && stackOf(err) == nil
 }

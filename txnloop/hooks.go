@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/txnloop/internal/group"
 )
 
 // Commit is a committed transaction.
@@ -137,8 +138,13 @@ func (l *Loop) reportFailure(number int, of scheduler.Failure) {
 	if f.Backoff > 0 && f.Records > 0 {
 		l.metrics.update(func(s *Stats) { s.Retries++ })
 	}
-	level := kgo.LogLevelError
-	if !f.Fatal {
+	var level kgo.LogLevel
+	switch {
+	case f.Fatal:
+		level = kgo.LogLevelError
+	case f.Op == group.OpRecreated || f.Op == group.OpReset:
+		level = kgo.LogLevelWarn
+	default:
 		level = l.metrics.levelOf(f.Op)
 	}
 	keyvals := []any{"op", f.Op, "records", f.Records, "backoff", f.Backoff, "err", f.Err}

@@ -95,7 +95,7 @@ func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 		return undone[R](scheduler.Requeue, err, f)
 	}
 	res := undone[R](scheduler.Retry, err, f)
-	res.Retriable = isRetriable(err)
+	res.Retriable = IsRetriable(err)
 	named, _ := errors.AsType[*RecordError](err)
 	if i := slices.IndexFunc(tx.read, named.names); i >= 0 {
 		res.Culprit = inv.call.Records[i]

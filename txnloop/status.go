@@ -23,7 +23,7 @@ type Status struct {
 	Paused bool
 	// Err is why some work is not progressing, or nil if the loop is healthy or idle. It shows a failing
 	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. After Run
-	// has returned, it is Run's error.
+	// has returned, it is Run's error. To encode it as JSON, use its text.
 	Err error
 	// LastCommit is when a member last committed, or zero if none has.
 	LastCommit time.Time

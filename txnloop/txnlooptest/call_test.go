@@ -57,6 +57,17 @@ func TestCallAndReplayFailImmediately(t *testing.T) {
 	}
 }
 
+func TestCallShowsWhetherAnErrorIsRetriable(t *testing.T) {
+	for want, handle := range map[bool]txnloop.Handler{
+		true:  txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error { return txnloop.Retriable(errBad) }),
+		false: func(context.Context, *txnloop.Tx, []*kgo.Record) error { panic(txnloop.Retriable(errBad)) },
+	} {
+		_, err := txnlooptest.Call(t.Context(), handle, input("a")...)
+		require.ErrorIs(t, err, errBad)
+		require.Equal(t, want, txnloop.IsRetriable(err))
+	}
+}
+
 func TestCallReturnsWhenItsContextIsDone(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	_, err := txnlooptest.Call(ctx, func(context.Context, *txnloop.Tx, []*kgo.Record) error {

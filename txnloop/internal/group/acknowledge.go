@@ -39,7 +39,10 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 		switch {
 		case member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
 			continue // an abort would repeat the work, although the partitions may have stayed
-		case member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID), errors.Is(err, txnsession.ErrTopicRecreated):
+		case errors.Is(err, txnsession.ErrTopicRecreated):
+			ms.abandon()
+			return txnsession.ErrTopicRecreated // without the advice to do what the loop has just done
+		case member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID):
 			// kgo keeps the partitions of a deleted topic, whose records would fail each transaction.
 			ms.abandon()
 		}

@@ -75,15 +75,26 @@ func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	ms.noteTopicIDs(topics)
 	fetchErr := ms.checkPartitions(ctx)
 	if err := adapter.MissingTopics(topics); err != nil && !ms.cfg.IsRegex {
+		ms.restartJoinClock()
 		return scheduler.Failure{Op: opMissingTopics, Err: err}, false
 	}
 	if len(names) == 0 {
+		ms.restartJoinClock()
 		return scheduler.Failure{Op: opMissingTopics, Err: fmt.Errorf("no topic matches %q", ms.cfg.Topics)}, false
 	}
 	if err := ms.checkGroup(); err != nil {
 		return scheduler.Failure{Op: "join", Err: err}, false
 	}
 	return scheduler.Failure{Op: "poll", Err: fetchErr}, false
+}
+
+// restartJoinClock leaves out the time without topics, in which kgo does not try to join.
+func (ms *membership) restartJoinClock() {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if !ms.joiningSince.IsZero() {
+		ms.joiningSince = time.Now().Add(adapter.CheckInterval)
+	}
 }
 
 var errRebalancing = errors.New("the group is waiting for a slow or dead member, or its coordinator does not respond")

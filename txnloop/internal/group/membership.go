@@ -127,7 +127,12 @@ func (ms *membership) assigned(added map[string][]int32) {
 	}
 	ms.post(scheduler.Rejoined{})
 	if len(ids) > 0 {
-		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, ms.report)
+		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
+			if errors.Is(f.Err, kerr.TransactionalIDAuthorizationFailed) { // the first commit would fail too
+				f = *scheduler.Ending(f.Op, 0, fmt.Errorf("missing WRITE ACL on the transactional IDs with the prefix %q: %w", ms.cfg.IDPrefix+"/", kerr.TransactionalIDAuthorizationFailed))
+			}
+			ms.report(f)
+		})
 	}
 }
 

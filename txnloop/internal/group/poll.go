@@ -154,7 +154,7 @@ func jumped(a *assignment, to int64) scheduler.Failure {
 	if to < from {
 		err = fmt.Errorf("the log does not have offset %d any more, so records are read again from offset %d", from, to)
 	}
-	return scheduler.Failure{Op: "reset offset", Err: partitionErr(a.id.Topic, a.id.Index, err)}
+	return scheduler.Failure{Op: OpReset, Err: partitionErr(a.id.Topic, a.id.Index, err)}
 }
 
 func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
@@ -177,6 +177,9 @@ func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Fai
 }
 
 func partitionErr(topic string, index int32, err error) error {
+	if index < 0 { // kgo's way to say that it concerns the whole topic
+		return fmt.Errorf("topic %q: %w", topic, err)
+	}
 	return fmt.Errorf("partition %d of topic %q: %w", index, topic, err)
 }
 

@@ -19,6 +19,12 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
+// The Ops of failures that report lost records. Each happens once, so none may be left out of the log.
+const (
+	OpRecreated = "reset topic"
+	OpReset     = "reset offset"
+)
+
 // Offsets is the type that kgo.AdjustFetchOffsetsFn works with.
 type Offsets = map[string]map[int32]kgo.Offset
 

@@ -122,7 +122,7 @@ func (ms *membership) noteTopicIDs(topics map[string]adapter.Topic) (recreated m
 	recreated = maps.Clone(ms.recreated)
 	ms.mu.Unlock()
 	for _, name := range changed {
-		ms.report(scheduler.Failure{Op: "find topics", Err: fmt.Errorf(
+		ms.report(scheduler.Failure{Op: OpRecreated, Err: fmt.Errorf(
 			"topic %q is read from its start, and the uncommitted records of its predecessor are dropped: %w", name, txnsession.ErrTopicRecreated)})
 	}
 	return recreated
@@ -156,6 +156,8 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			switch {
 			case errors.Is(err, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
 			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && member.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
+			case ctx.Err() != nil:
+				return ctx.Err()
 			default:
 				return fmt.Errorf("committing the start offsets: %w", err) // kgo rejoins
 			}
