@@ -158,11 +158,26 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 	defer s.c.mu.Unlock()
 	// A leader's last error is current only while the consumer keeps trying.
 	if s.c.pollsWaiting > 0 || s.c.epoch == 0 && s.hasPolled.Load() {
-		if err := s.c.waitReason(); !errors.Is(err, errNotAssigned) {
+		if err := s.c.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {
 			return "poll", false, err
 		}
 	}
-	return "", false, nil
+	return "poll", false, s.c.overdueResponse()
+}
+
+// overdueResponse returns an error if a leader is slow to respond. The request itself fails only after
+// more than ten seconds, which is too late for two health checks. c.mu is held.
+func (c *Consumer) overdueResponse() error {
+	for key := range c.assignment {
+		p := c.partitions[key]
+		if p == nil || p.node.flight == nil {
+			continue
+		}
+		if f := p.node.flight; c.now().Sub(f.startedAt) > f.maxWait+adapter.CheckTimeout {
+			return errPartition(p.topic, key.partition, fmt.Errorf("its leader, broker %d, does not respond", p.node.id))
+		}
+	}
+	return nil
 }
 
 func (s *source) Health() member.Health {
