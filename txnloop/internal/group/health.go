@@ -18,7 +18,7 @@ import (
 type health struct {
 	isJoined      bool
 	joiningSince  time.Time // zero unless the member can do nothing until it has joined
-	groupErr      error     // the last since it has joined
+	groupErr      error     // the last since it had the offsets of all its partitions
 	startingSince time.Time // zero unless assigned partitions wait for their offsets
 
 	problem       error

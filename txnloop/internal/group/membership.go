@@ -109,14 +109,16 @@ func (ms *membership) assigned(added map[string][]int32) {
 	if !isContinuous {
 		ms.abandon()
 	}
-	ms.isJoined, ms.joiningSince, ms.groupErr, ms.problem = true, time.Time{}, nil, nil
+	ms.isJoined, ms.joiningSince, ms.problem = true, time.Time{}, nil
 	for topic, indexes := range added {
 		for _, i := range indexes {
 			ids = append(ids, ms.idsOf(topic, i).Names...)
 		}
 	}
 	if ms.startingSince = (time.Time{}); len(ids) > 0 {
-		ms.startingSince = time.Now()
+		ms.startingSince = time.Now() // groupErr stays, because it may end this session too
+	} else {
+		ms.groupErr = nil
 	}
 	ms.mu.Unlock()
 	if !isContinuous {
