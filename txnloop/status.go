@@ -17,7 +17,8 @@ import (
 
 // Status is the state of a loop, for readiness probes and dashboards.
 type Status struct {
-	// Ready is true if every member has joined its group and reaches the cluster.
+	// Ready is true if every member has joined its group and reaches the cluster. A member of a share
+	// group joins with its first fetch, so not while a pause that began before Run lasts.
 	Ready bool
 	// Paused is true between Pause and Resume.
 	Paused bool
