@@ -19,7 +19,7 @@ import (
 )
 
 // The handler overwrites its records and fails. Then it forwards them, with a context that it cancels.
-func TestRecordsComeAgainAsTheyWereRead(t *testing.T) {
+func TestRecordsAreRetriedAsTheyWereRead(t *testing.T) {
 	on(t, alsoKafka, 2, func(k *kit) {
 		k.produce(10)
 		calls := 0
@@ -80,13 +80,13 @@ func (p participant) Settle(v txnsession.Verdict) { p.verdicts <- v }
 func TestTxFailsOnceTheHandlerHasReturned(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(1)
-		kept := make(chan *txnloop.Tx, 1)
+		escaped := make(chan *txnloop.Tx, 1)
 		p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
-			kept <- tx
+			escaped <- tx
 			return k.mirror(ctx, tx, recs)
 		})
 		k.finished()
-		for _, tx := range []*txnloop.Tx{<-kept, new(txnloop.Tx)} {
+		for _, tx := range []*txnloop.Tx{<-escaped, new(txnloop.Tx)} {
 			var err error
 			tx.Produce(k.Context(), &kgo.Record{Topic: k.out}, func(_ *kgo.Record, e error) { err = e })
 			require.ErrorIs(k, err, txnloop.ErrTxDone)
@@ -99,7 +99,7 @@ func TestTxFailsOnceTheHandlerHasReturned(t *testing.T) {
 }
 
 // The second call of a transaction enlists a participant and fails, which undoes the first too.
-func TestParticipantsShareTheFateOfTheCall(t *testing.T) {
+func TestParticipantIsAbortedWithItsCall(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(2)
 		db, failed := participant{make(chan txnsession.Verdict, 2)}, false
@@ -141,13 +141,13 @@ func TestSlowCallDoesNotOvertakeAnAbortedOne(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(2)
 		p := k.process()
-		refused := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
+		rejected := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
 		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 			k.pass(time.Duration(number(recs[0])) * time.Second)
 			return k.mirror(ctx, tx, recs)
 		}, txnloop.MaxRecords(1))
 		k.finished()
-		require.Equal(k, 1, refused.Hits())
+		require.Equal(k, 1, rejected.Hits())
 	})
 }
 
@@ -171,7 +171,7 @@ func TestLargeOutputIsNotHeldInMemory(t *testing.T) {
 
 // The handler hangs. Another process does its work, and the first commits nothing when it wakes.
 func TestHandlerOutlastsTheRebalanceTimeout(t *testing.T) {
-	on(t, []setup{cooperative, embeddedGroups[1], kafkaGroup, withClaims, withKIP1289}, 1, func(k *kit) {
+	on(t, []setup{cooperative, eagerTV0, kafkaGroup, withClaims, withKIP1289}, 1, func(k *kit) {
 		k.produce(3)
 		var hung atomic.Bool
 		wake, letWake := context.WithCancel(k.Context())
@@ -191,7 +191,7 @@ func TestHandlerOutlastsTheRebalanceTimeout(t *testing.T) {
 	})
 }
 
-func TestBatchThatTakesTooLongIsDivided(t *testing.T) {
+func TestBatchThatTakesTooLongIsBisected(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(10)
 		slow := oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
@@ -207,7 +207,7 @@ func TestBatchThatTakesTooLongIsDivided(t *testing.T) {
 }
 
 // A whole poll would take longer than HandlerTimeout and StopTimeout.
-func TestEachCommitsSlowRecordsAsItGoes(t *testing.T) {
+func TestEachCommitsSlowRecordsIncrementally(t *testing.T) {
 	on(t, embedded, 2, func(k *kit) {
 		k.produce(80)
 		var calls atomic.Int32

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,10 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
-	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/netclient"
@@ -54,19 +50,16 @@ var (
 	kafkaGroup  = setup{name: "kafka 4.4, cooperative", kafka: new(kafkatest.Latest())}
 	kafkaShare  = setup{name: "kafka 4.4, share group", kafka: new(kafkatest.Latest()), share: true, claims: true}
 
-	embeddedGroups = []setup{
-		cooperative,
-		{name: "eager, old rules", consumer: eagerOpts, cluster: []txntest.Opt{txntest.TransactionVersion(0)}},
-		{name: "KIP-848", consumer: kip848Opts},
-	}
-	groups = append([]setup{
-		kafkaGroup,
-		{name: "kafka 3.9, eager", kafka: new(kafkatest.Kafka39()), consumer: eagerOpts},
-		{name: "kafka 4.4, KIP-848", kafka: new(kafkatest.Latest()), consumer: kip848Opts},
-	}, embeddedGroups...)
-	embedded   = []setup{cooperative, withClaims, withKIP1289}
-	alsoKafka  = append([]setup{kafkaGroup, kafkaShare}, embedded...)
-	everywhere = append([]setup{withClaims, withKIP1289, kafkaShare}, groups...)
+	eagerTV0    = setup{name: "eager, transaction version 0", consumer: eagerOpts, cluster: []txntest.Opt{txntest.TransactionVersion(0)}}
+	kip848      = setup{name: "KIP-848", consumer: kip848Opts}
+	kafka39     = setup{name: "kafka 3.9, eager", kafka: new(kafkatest.Kafka39()), consumer: eagerOpts}
+	kafkaKIP848 = setup{name: "kafka 4.4, KIP-848", kafka: new(kafkatest.Latest()), consumer: kip848Opts}
+
+	embeddedGroups = []setup{cooperative, eagerTV0, kip848}
+	groups         = append([]setup{kafkaGroup, kafka39, kafkaKIP848}, embeddedGroups...)
+	embedded       = []setup{cooperative, withClaims, withKIP1289}
+	alsoKafka      = append([]setup{kafkaGroup, kafkaShare}, embedded...)
+	everywhere     = append([]setup{withClaims, withKIP1289, kafkaShare}, groups...)
 )
 
 func on(t *testing.T, setups []setup, partitions int, test func(*kit)) {
@@ -84,8 +77,8 @@ func on(t *testing.T, setups []setup, partitions int, test func(*kit)) {
 	}
 }
 
-// kit is a cluster with a group, and topics for input, output and dead letters. The input is a row of
-// numbers.
+// kit is a cluster with a group, and topics for input, output and dead letters. The input is a
+// sequence of numbers.
 type kit struct {
 	*testing.T
 	setup
@@ -96,6 +89,7 @@ type kit struct {
 	admin                   *kadm.Client
 	group, in, out, letters string
 	partitions, sent        int
+	keys                    int // if set, a number's key is its remainder
 }
 
 const sessionTimeout = 6 * time.Second
@@ -158,7 +152,7 @@ func (k *kit) kgo(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-// produce writes the next n numbers, in turn to the partitions.
+// produce writes the next n numbers, round-robin to the partitions.
 func (k *kit) produce(n int) { k.produceBy(k.raw, n) }
 
 func (k *kit) produceBy(cl *kgo.Client, n int) {
@@ -166,6 +160,9 @@ func (k *kit) produceBy(cl *kgo.Client, n int) {
 	recs := make([]*kgo.Record, n)
 	for i := range recs {
 		recs[i] = &kgo.Record{Topic: k.in, Partition: int32(k.sent % k.partitions), Value: fmt.Append(nil, k.sent), Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("v")}}}
+		if k.keys > 0 {
+			recs[i].Key = fmt.Append(nil, k.sent%k.keys)
+		}
 		k.sent++
 	}
 	require.NoError(k, cl.ProduceSync(k.Context(), recs...).FirstErr())
@@ -184,7 +181,7 @@ func (k *kit) mirror(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) er
 	return nil
 }
 
-var errBad = errors.New("the endpoint says no")
+var errBad = errors.New("the endpoint rejects the record")
 
 // failing returns mirror, which then fails if it had one of the bad numbers.
 func (k *kit) failing(bad func(n int) bool) txnloop.Handler {
@@ -194,6 +191,21 @@ func (k *kit) failing(bad func(n int) bool) txnloop.Handler {
 			return errBad
 		}
 		return nil
+	}
+}
+
+// retriable marks the errors of h as Retriable.
+func retriable(h txnloop.Handler) txnloop.Handler {
+	return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		return txnloop.Retriable(h(ctx, tx, recs))
+	}
+}
+
+// taking returns mirror as a handler whose calls take d.
+func (k *kit) taking(d time.Duration) txnloop.Handler {
+	return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		<-time.After(d)
+		return k.mirror(ctx, tx, recs)
 	}
 }
 
@@ -212,7 +224,24 @@ func (k *kit) source() txnloop.Source {
 	case k.share:
 		return txnloop.ShareGroup(k.group, []string{k.in})
 	}
-	return txnloop.ConsumerGroup(k.group, []string{k.in}, append(slices.Clip(k.consumer), kgo.SessionTimeout(sessionTimeout))...)
+	return k.consumerGroup()
+}
+
+func (k *kit) consumerGroup(opts ...kgo.Opt) txnloop.Source {
+	return k.consumerGroupOf([]string{k.in}, opts...)
+}
+
+func (k *kit) consumerGroupOf(topics []string, opts ...kgo.Opt) txnloop.Source {
+	return txnloop.ConsumerGroup(k.group, topics, slices.Concat(k.consumer, []kgo.Opt{kgo.SessionTimeout(sessionTimeout)}, opts)...)
+}
+
+// committed returns the group's offset in a partition of the input, or -1.
+func (k *kit) committed(partition int32) int64 {
+	offsets, _ := k.admin.FetchOffsets(k.Context(), k.group)
+	if o, ok := offsets.Lookup(k.in, partition); ok && o.Err == nil {
+		return o.At
+	}
+	return -1
 }
 
 func (k *kit) records(topic string) []*kgo.Record {
@@ -237,18 +266,18 @@ func (k *kit) eventually(what string, holds func() bool) {
 	}
 }
 
-// pass lets time pass.
+// pass advances the clock of the synctest bubble.
 func (k *kit) pass(d time.Duration) {
 	require.Nil(k, k.kafka)
-	time.Sleep(d) // the bubble's clock
+	time.Sleep(d)
 }
 
-// finished waits until the output has each number once, in the order of its partition if the group
-// has one, but for those that are dead letters.
+// finished waits until each number is either in the output or dead-lettered, exactly once. In a
+// consumer group, the output of each partition must be in order.
 func (k *kit) finished(dead ...int) {
 	k.Helper()
 	lastRead := int64(-1)
-	k.eventually("all is done", func() bool {
+	k.eventually("all records are processed", func() bool {
 		stable := k.stableOffsets()
 		if stable >= 0 && stable == lastRead {
 			return false // reading costs two new clients
@@ -280,101 +309,10 @@ func (k *kit) stableOffsets() (sum int64) {
 	return sum
 }
 
-// ids returns the group's transactional ids in one of the states, or all.
+// ids returns the group's transactional IDs in one of the states, or all.
 func (k *kit) ids(states ...string) []string {
 	k.Helper()
 	listed, err := k.admin.ListTransactions(k.Context(), nil, states)
 	require.NoError(k, err)
 	return slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return !strings.Contains(id, k.group) })
-}
-
-// process is a loop with a network, a netclient, a log and hooks of its own.
-type process struct {
-	*txnloop.Loop
-
-	k      *kit
-	net    *faultnet.Net
-	nc     *netclient.Client
-	cancel context.CancelFunc
-	ended  chan struct{}
-	err    error
-
-	mu       sync.Mutex
-	lines    []string
-	commits  []txnloop.Commit
-	failures []txnloop.Failure
-}
-
-func (k *kit) process() *process {
-	dial := k.raw.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
-	p := &process{k: k, net: faultnet.New(faultnet.WithDialer(dial)), ended: make(chan struct{})}
-	k.Cleanup(p.net.Close)
-	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p))
-	return p
-}
-
-func (k *kit) run(h txnloop.Handler, opts ...txnloop.Opt) *process {
-	return k.process().run(k.source(), h, opts...)
-}
-
-func (p *process) run(in txnloop.Source, h txnloop.Handler, opts ...txnloop.Opt) *process {
-	var err error
-	p.Loop, err = txnloop.New(p.nc, in, h, opts...)
-	require.NoError(p.k, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	p.cancel = cancel
-	go func() {
-		defer close(p.ended)
-		p.err = p.Run(ctx)
-	}()
-	p.k.Cleanup(func() {
-		if err := p.stop(); p.k.Failed() {
-			p.k.Logf("Run: %v, %+v\n%s", err, p.Stats(), strings.Join(p.said(""), "\n"))
-		}
-	})
-	return p
-}
-
-func (p *process) stop() error {
-	p.cancel()
-	return p.wait()
-}
-
-func (p *process) wait() error {
-	select {
-	case <-p.ended:
-	case <-time.After(90 * time.Second):
-		require.Fail(p.k, "Run does not return")
-	}
-	return p.err
-}
-
-func (p *process) inject(key kmsg.Key, a faultnet.Action, times int, code int16) *faultnet.Injection {
-	return p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code})
-}
-
-func (*process) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (p *process) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.lines = append(p.lines, fmt.Sprint(msg, keyvals))
-}
-
-func (p *process) said(word string) []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(p.lines), func(line string) bool { return !strings.Contains(line, word) })
-}
-
-func (p *process) OnLoopCommit(c txnloop.Commit) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.commits = append(p.commits, c)
-}
-
-func (p *process) OnLoopFailure(f txnloop.Failure) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.failures = append(p.failures, f)
 }

@@ -56,7 +56,7 @@ func TestCallsShareATransactionUpToCommitEvery(t *testing.T) {
 	})
 }
 
-func TestTwoIDsOfTheLowestPartitionAreUsedInTurn(t *testing.T) {
+func TestTwoIDsOfTheLowestPartitionAlternate(t *testing.T) {
 	on(t, []setup{cooperative}, 3, func(k *kit) {
 		k.produce(6)
 		k.run(k.mirror, txnloop.TransactionalIDs("team."), txnloop.MaxRecords(1), txnloop.CommitEvery(0))
@@ -77,7 +77,7 @@ func TestLagGoesToZeroAfterTransactionalInput(t *testing.T) {
 			require.NoError(k, cl.BeginTransaction())
 			k.produceBy(cl, 6)
 			require.NoError(k, cl.EndTransaction(k.Context(), end))
-			k.eventually("the group is behind the markers", func() bool {
+			k.eventually("the offsets are past the markers", func() bool {
 				at, _ := k.admin.FetchOffsets(k.Context(), k.group)
 				return at[k.in][0].At+at[k.in][1].At == int64(k.sent/6*8)
 			})
@@ -154,7 +154,7 @@ func TestStopIsBounded(t *testing.T) {
 	})
 }
 
-func TestRunEndsWithItsNetclient(t *testing.T) {
+func TestRunEndsWhenItsNetclientIsClosed(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(1)
 		p := k.run(k.mirror)
@@ -197,34 +197,36 @@ func TestMissingTopicsAreNamed(t *testing.T) {
 	})
 }
 
-func TestNewRefusesOptionsByName(t *testing.T) {
+func TestNewRejectsOptionsByName(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		p, topics := k.process(), []string{k.in}
-		refused := func(names string, in txnloop.Source, opts ...txnloop.Opt) {
+		rejects := func(names string, in txnloop.Source, opts ...txnloop.Opt) {
 			_, err := txnloop.New(p.nc, in, k.mirror, opts...)
 			require.ErrorAs(k, err, new(*txnloop.Error), names)
 			for name := range strings.FieldsSeq(names) {
 				require.ErrorContains(k, err, name)
 			}
 		}
-		refused("SeedBrokers ConsumerGroup ConsumeTopics DisableAutoCommit AutoCommitMarks BlockRebalanceOnPoll KeepControlRecords RebalanceTimeout TransactionalID",
+		rejects("SeedBrokers ConsumerGroup ConsumeTopics DisableAutoCommit AutoCommitMarks BlockRebalanceOnPoll KeepControlRecords RebalanceTimeout TransactionalID",
 			txnloop.ConsumerGroup("g", topics, kgo.SeedBrokers("x"), kgo.ConsumerGroup("x"), kgo.ConsumeTopics("x"), kgo.DisableAutoCommit(), kgo.AutoCommitMarks(),
 				kgo.BlockRebalanceOnPoll(), kgo.KeepControlRecords(), kgo.RebalanceTimeout(time.Minute), kgo.TransactionalID("x")))
-		refused("Topics ImplicitAcks AutoRenew ReleaseOnAbort MaxRecords", txnloop.ShareGroup("g", topics,
+		rejects("Topics ImplicitAcks AutoRenew ReleaseOnAbort MaxRecords", txnloop.ShareGroup("g", topics,
 			shareconsumer.Topics("x"), shareconsumer.ImplicitAcks(), shareconsumer.AutoRenew(), shareconsumer.ReleaseOnAbort(), shareconsumer.MaxRecords(1)))
-		refused("ManualFlushing SessionOpts TransactionTimeout", k.source(), txnloop.ProducerOpts(kgo.ManualFlushing(), producer.SessionOpts(), kgo.TransactionTimeout(time.Minute)))
-		refused("RequiredAcks", k.source(), txnloop.ProducerOpts(kgo.RequiredAcks(kgo.LeaderAck())))
-		refused("Members MaxRecords HandlerTimeout CommitEvery RetryFor StopTimeout DeadLetters", k.source(),
-			txnloop.Members(0), txnloop.MaxRecords(0), txnloop.HandlerTimeout(0), txnloop.CommitEvery(-1), txnloop.RetryFor(-1), txnloop.StopTimeout(-1), txnloop.DeadLetters(""))
-		refused("DeadLetters", k.source(), txnloop.DeadLetters(k.in))
-		refused("ProducerLinger ProducerOpts", txnloop.ConsumerGroup("g", topics, kgo.ProducerLinger(0)))
-		refused("MinBytes", txnloop.ShareGroup("g", topics, shareconsumer.MinBytes(-1)))
-		refused("regular", txnloop.ConsumerGroup("g", []string{"("}, kgo.ConsumeRegex()))
-		refused("topics", txnloop.ConsumerGroup("g", nil))
-		refused("name", txnloop.ShareGroup("", topics))
-		refused("nil", nil)
-		refused("nil", k.source(), nil)
-		refused("nil", txnloop.ConsumerGroup("g", topics, nil))
+		rejects("ManualFlushing SessionOpts TransactionTimeout", k.source(), txnloop.ProducerOpts(kgo.ManualFlushing(), producer.SessionOpts(), kgo.TransactionTimeout(time.Minute)))
+		rejects("RequiredAcks", k.source(), txnloop.ProducerOpts(kgo.RequiredAcks(kgo.LeaderAck())))
+		rejects("Members Concurrency MaxBufferedBytes MaxRecords HandlerTimeout CommitEvery RetryFor StopTimeout DeadLetters", k.source(),
+			txnloop.Members(0), txnloop.Concurrency(0), txnloop.MaxBufferedBytes(0), txnloop.MaxRecords(0), txnloop.HandlerTimeout(0), txnloop.CommitEvery(-1), txnloop.RetryFor(-1), txnloop.StopTimeout(-1), txnloop.DeadLetters(""))
+		rejects("Concurrency MaxBufferedBytes MaxRecords HandlerTimeout", k.source(),
+			txnloop.Concurrency(-1), txnloop.MaxBufferedBytes(-1), txnloop.MaxRecords(1<<30+1), txnloop.HandlerTimeout(8*24*time.Hour))
+		rejects("DeadLetters", k.source(), txnloop.DeadLetters(k.in))
+		rejects("ProducerLinger ProducerOpts", txnloop.ConsumerGroup("g", topics, kgo.ProducerLinger(0)))
+		rejects("MinBytes", txnloop.ShareGroup("g", topics, shareconsumer.MinBytes(-1)))
+		rejects("regular", txnloop.ConsumerGroup("g", []string{"("}, kgo.ConsumeRegex()))
+		rejects("topics", txnloop.ConsumerGroup("g", nil))
+		rejects("name", txnloop.ShareGroup("", topics))
+		rejects("nil", nil)
+		rejects("nil", k.source(), nil)
+		rejects("nil", txnloop.ConsumerGroup("g", topics, nil))
 		_, err := txnloop.New(nil, k.source(), k.mirror)
 		require.ErrorContains(k, err, "netclient")
 		_, err = txnloop.New(p.nc, k.source(), txnloop.Each(nil))
@@ -235,7 +237,7 @@ func TestNewRefusesOptionsByName(t *testing.T) {
 	})
 }
 
-func TestBrokerThatFencesNoOffsetsIsRefused(t *testing.T) {
+func TestBrokerThatCannotFenceOffsetsIsRejected(t *testing.T) {
 	k := testkit.Embedded.Start(t, 1, kfake.MaxVersions(kversion.V2_4_0()))
 	l, err := txnloop.New(k.Client(), txnloop.ConsumerGroup("g", []string{k.Topic}), new(kit).mirror)
 	require.NoError(t, err)

@@ -84,12 +84,12 @@ func TestBadRecordEndsRunWithoutDeadLetters(t *testing.T) {
 	})
 }
 
-// The transaction with the dead letters is aborted once. Its records come again in order.
+// The transaction with the dead letters is aborted once. Its records are retried in order.
 func TestRejectedRecordsAreDeadLettersOfTheSameTransaction(t *testing.T) {
 	on(t, alsoKafka, 1, func(k *kit) {
 		k.produce(9)
 		p := k.process()
-		refused := p.inject(kmsg.Produce, faultnet.Answer, 1, kerr.TransactionAbortable.Code)
+		rejected := p.inject(kmsg.Produce, faultnet.Answer, 1, kerr.TransactionAbortable.Code)
 		p.run(k.source(), oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 			if r := recs[0]; number(r) == 1 || number(r) == 8 {
 				r.Value = nil
@@ -99,7 +99,7 @@ func TestRejectedRecordsAreDeadLettersOfTheSameTransaction(t *testing.T) {
 			return k.mirror(ctx, tx, recs)
 		}), txnloop.DeadLetters(k.letters), txnloop.MaxRecords(3))
 		k.finished(1, 8)
-		require.Equal(k, 1, refused.Hits())
+		require.Equal(k, 1, rejected.Hits())
 		require.Len(k, p.said("rejects records"), 1)
 		require.NoError(k, p.stop())
 		k.produce(1)
@@ -109,7 +109,7 @@ func TestRejectedRecordsAreDeadLettersOfTheSameTransaction(t *testing.T) {
 }
 
 // Everything is down for much longer than RetryFor, and some endpoints a little longer than others.
-func TestOutageMakesNoDeadLetters(t *testing.T) {
+func TestOutageCausesNoDeadLetters(t *testing.T) {
 	on(t, embedded, 2, func(k *kit) {
 		k.produce(1500)
 		began := time.Now()
@@ -117,7 +117,7 @@ func TestOutageMakesNoDeadLetters(t *testing.T) {
 			return time.Since(began) < 150*time.Second || n%10 < 2 && time.Since(began) < 157*time.Second
 		})), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
 		k.pass(149 * time.Second)
-		require.Less(k, p.Stats().Retries, int64(400), "it backs off")
+		require.Less(k, p.Stats().Retries, int64(400), "retries back off")
 		require.Len(k, p.said(errBad.Error()), 3, "once a minute")
 		k.finished()
 	})
@@ -182,22 +182,22 @@ func TestRecordWithNothingToCompareIsRetried(t *testing.T) {
 	})
 }
 
-func TestOtherRecordsGoOnWhileOneFails(t *testing.T) {
+func TestOtherRecordsContinueWhileOneFails(t *testing.T) {
 	on(t, []setup{cooperative, withClaims}, 2, func(k *kit) {
-		var mended atomic.Bool
+		var recovered atomic.Bool
 		k.produce(3000)
-		k.run(k.failing(func(n int) bool { return n == 0 && !mended.Load() }), txnloop.RetryFor(time.Hour))
+		k.run(k.failing(func(n int) bool { return n == 0 && !recovered.Load() }), txnloop.RetryFor(time.Hour))
 		want := 1500 // the other partition
 		if k.share {
-			want = 1998 // Kafka gives out only so many records behind one that is not done
+			want = 1998 // Kafka locks only so many records behind an unfinished one
 		}
 		k.eventually("the others are done", func() bool { return len(k.read(k.out)) >= want })
-		mended.Store(true)
+		recovered.Store(true)
 		k.finished()
 	})
 }
 
-// While one member works on record 0, the other one finishes all that the broker gives out behind it.
+// While one member works on record 0, the other one finishes all that the broker delivers behind it.
 func TestBadRecordAloneInItsWindowIsADeadLetter(t *testing.T) {
 	on(t, []setup{withClaims, withKIP1289}, 1, func(k *kit) {
 		k.produce(1)
@@ -234,9 +234,9 @@ func TestRejectedRecordKeepsItsPlaceAfterAnAbort(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(3)
 		p := k.process()
-		refused := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
+		rejected := p.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.IllegalGeneration.Code)
 		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
-			if refused.Hits() == 0 {
+			if rejected.Hits() == 0 {
 				tx.Reject(recs[0], errBad)
 			}
 			return k.mirror(ctx, tx, recs)
@@ -257,9 +257,9 @@ func TestLargestRecordFitsIntoADeadLetter(t *testing.T) {
 	})
 }
 
-// A record's back-off has grown to RetryFor in an outage. A few failures by chance after that must not
-// be all the tries that it gets.
-func TestRecordIsTriedOftenAfterAnOutage(t *testing.T) {
+// A record's backoff has grown to RetryFor in an outage. A few failures by chance after that must not
+// exhaust its retries.
+func TestRecordIsRetriedOftenAfterAnOutage(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(2)
 		began, unlucky := time.Now(), 4

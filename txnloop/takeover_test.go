@@ -41,14 +41,14 @@ func TestTakeOverWithoutDescribeTransactions(t *testing.T) {
 		require.NoError(k, killed.BeginTransaction())
 		require.NoError(k, killed.ProduceSync(k.Context(), &kgo.Record{Topic: k.out}).FirstErr())
 		p := k.process()
-		refused := p.inject(kmsg.DescribeTransactions, faultnet.Answer, faultnet.Forever, kerr.UnsupportedVersion.Code)
+		rejected := p.inject(kmsg.DescribeTransactions, faultnet.Answer, faultnet.Forever, kerr.UnsupportedVersion.Code)
 		p.run(k.source(), k.mirror)
 		k.finished()
-		require.Positive(k, refused.Hits())
+		require.Positive(k, rejected.Hits())
 	})
 }
 
-// Processes come and go while transactions are open and records wait for their retry.
+// Processes join and leave while transactions are open and records wait for their retry.
 func TestRebalancesInMidTransaction(t *testing.T) {
 	on(t, groups, 4, func(k *kit) {
 		var assigned, revoked, calls atomic.Int32
@@ -56,11 +56,11 @@ func TestRebalancesInMidTransaction(t *testing.T) {
 			return func(_ context.Context, _ *kgo.Client, ps map[string][]int32) { n.Add(int32(len(ps[k.in]))) }
 		}
 		k.consumer = append(slices.Clip(k.consumer), kgo.OnPartitionsAssigned(count(&assigned)), kgo.OnPartitionsRevoked(count(&revoked)), kgo.OnPartitionsLost(count(&revoked)))
-		var mended atomic.Bool
+		var recovered atomic.Bool
 		start := func() *process {
 			p := k.run(k.failing(func(n int) bool {
 				<-time.After(time.Millisecond)
-				return n == 23 && !mended.Load() || calls.Add(1)%200 == 0
+				return n == 23 && !recovered.Load() || calls.Add(1)%200 == 0
 			}), txnloop.MaxRecords(10), txnloop.CommitEvery(time.Second), txnloop.RetryFor(time.Hour))
 			k.eventually("it has work", func() bool {
 				k.produce(40)
@@ -74,7 +74,7 @@ func TestRebalancesInMidTransaction(t *testing.T) {
 			require.NoError(k, last.stop())
 			last = next
 		}
-		mended.Store(true)
+		recovered.Store(true)
 		k.finished()
 		require.NoError(k, last.stop())
 		require.Greater(k, assigned.Load(), int32(4))
@@ -82,14 +82,14 @@ func TestRebalancesInMidTransaction(t *testing.T) {
 	})
 }
 
-// A member's JoinGroup takes so long that the group goes on without it. It comes back to the same
+// A member's JoinGroup takes so long that the group continues without it. It returns to the same
 // partition, with a record that another member has processed since.
 func TestMemberIsExpelledWhileItJoins(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(1)
-		var mended atomic.Bool
-		p := k.run(k.failing(func(int) bool { return !mended.Load() }))
-		k.eventually("it keeps the record", func() bool { return p.Stats().Retries > 0 })
+		var recovered atomic.Bool
+		p := k.run(k.failing(func(int) bool { return !recovered.Load() }))
+		k.eventually("the record is queued for retry", func() bool { return p.Stats().Retries > 0 })
 		join := p.inject(kmsg.JoinGroup, faultnet.DelayRequest, 1, 0)
 		other := k.run(k.mirror)
 		k.finished()
@@ -97,14 +97,14 @@ func TestMemberIsExpelledWhileItJoins(t *testing.T) {
 		require.Equal(k, 1, join.Hits())
 		join.Release()
 		k.pass(5 * time.Second)
-		mended.Store(true)
+		recovered.Store(true)
 		k.produce(1)
 		k.pass(10 * time.Second)
 		k.finished()
 	})
 }
 
-// A commit succeeds without an answer, and then somebody takes the id. The transaction has no output
+// A commit succeeds without a response, and then its ID is fenced. The transaction has no output
 // whose marker could show the outcome.
 func TestCommitWithUnknownOutcomeIsNotRepeated(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
@@ -162,7 +162,7 @@ func TestAllBrokersAreDownForMinutes(t *testing.T) {
 	})
 }
 
-func TestMissingRightEndsRun(t *testing.T) {
+func TestMissingACLEndsRun(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(1)
 		for key, denied := range map[kmsg.Key]*kerr.Error{kmsg.InitProducerID: kerr.TransactionalIDAuthorizationFailed, kmsg.Produce: kerr.TopicAuthorizationFailed} {
@@ -174,7 +174,7 @@ func TestMissingRightEndsRun(t *testing.T) {
 	})
 }
 
-func TestDeletedTopicDoesNotHoldUpTheOthers(t *testing.T) {
+func TestDeletedTopicDoesNotBlockTheOthers(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		_, err := k.admin.CreateTopic(k.Context(), 1, 1, nil, "old")
 		require.NoError(k, err)

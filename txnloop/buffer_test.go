@@ -1,0 +1,95 @@
+package txnloop_test
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// The buffer holds about 25 records. Partition 0 fills it before partition 1 has any, so it is
+// trimmed, and fetched again after it recovers.
+func TestBlockedPartitionStarvesNoOther(t *testing.T) {
+	for _, concurrency := range []int{1, 8} {
+		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
+			on(t, embeddedGroups, 2, func(k *kit) {
+				produceTo := func(partition int) {
+					var recs []*kgo.Record
+					for n := partition; n < 400; n += 2 {
+						recs = append(recs, &kgo.Record{Topic: k.in, Partition: int32(partition), Key: []byte("k"), Value: fmt.Append(nil, n)})
+					}
+					require.NoError(k, k.raw.ProduceSync(k.Context(), recs...).FirstErr())
+					k.sent += len(recs)
+				}
+				produceTo(0)
+				var log callLog
+				var recovered atomic.Bool
+				p := k.run(log.wrap(retriable(k.failing(func(n int) bool { return n == 0 && !recovered.Load() }))),
+					txnloop.MaxBufferedBytes(8000), txnloop.Concurrency(concurrency))
+				k.pass(10 * time.Second)
+				produceTo(1)
+				p.awaitRecords(200)
+				require.Zero(k, k.committed(0))
+				recovered.Store(true)
+				k.finished()
+				require.Len(k, log.succeeded(), 400)
+				require.Empty(k, p.failed("reset offset"))
+			})
+		})
+	}
+}
+
+// Deleting the partition's records shows which of them the loop still has.
+func TestBlockedPartitionIsTrimmed(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(200)
+		var log callLog
+		var recovered atomic.Bool
+		p := k.run(log.wrap(retriable(k.failing(func(int) bool { return !recovered.Load() }))), txnloop.MaxBufferedBytes(8000))
+		k.pass(10 * time.Second)
+		fetched := slices.Max(log.all()) + 1
+		require.InDelta(k, 8000/350, fetched, 2, "fetching stops at the limit")
+		k.deleteRecordsBefore(200)
+		recovered.Store(true)
+		gap := p.awaitFailure("reset offset")
+		kept := len(log.succeeded())
+		require.Positive(k, kept)
+		require.LessOrEqual(k, kept, fetched*3/4)
+		require.ErrorContains(k, gap.Err, fmt.Sprintf("offsets %d to 199", kept))
+	})
+}
+
+func TestRecordsLargerThanTheBufferAreProcessed(t *testing.T) {
+	for _, concurrency := range []int{1, 8} {
+		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
+			on(t, embedded, 2, func(k *kit) {
+				k.keys = 3
+				k.produce(20)
+				k.run(k.failing(oneOf(4)), txnloop.MaxBufferedBytes(1), txnloop.Concurrency(concurrency), txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+				k.finished(4)
+			})
+		})
+	}
+}
+
+func TestCatchUpAfterAnOutageUsesFullBatches(t *testing.T) {
+	on(t, []setup{cooperative, withClaims}, 4, func(k *kit) {
+		k.produce(3000)
+		var log callLog
+		var recovered atomic.Bool
+		p := k.run(log.wrap(k.failing(func(int) bool { return !recovered.Load() })), txnloop.MaxRecords(100), txnloop.RetryFor(20*time.Second))
+		k.pass(time.Minute)
+		failed := log.count()
+		recovered.Store(true)
+		k.finished()
+		// The batches that were bisected take a few calls each.
+		require.Less(k, log.count()-failed, 3000/100+70)
+		require.Less(k, p.Stats().Transactions, int64(3000/100+70))
+	})
+}

@@ -1,0 +1,135 @@
+package txnloop_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+func TestNoProbeBeforeRetryFor(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(10)
+		var log callLog
+		var recovered atomic.Bool
+		p := k.run(oneByOne(log.wrap(k.failing(func(n int) bool { return n == 0 && !recovered.Load() }))), txnloop.RetryFor(20*time.Second))
+		k.pass(19 * time.Second)
+		require.Zero(k, slices.Max(log.all()))
+		recovered.Store(true)
+		k.finished()
+		require.Empty(k, log.probed())
+		require.Empty(k, p.failed("overtaken"))
+	})
+}
+
+func TestRecordThatSucceedsAfterAProbeIsReported(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(10)
+		var log callLog
+		p := k.run(oneByOne(log.wrap(k.failing(func(n int) bool { return n == 0 && len(log.probed()) == 0 }))), txnloop.RetryFor(20*time.Second))
+		k.finished() // the probe's output is discarded
+		require.Equal(k, []int{1}, log.probed())
+		require.Len(k, p.failed("overtaken"), 1)
+		var overtaken *txnloop.RecordError
+		require.ErrorAs(k, p.failed("overtaken")[0].Err, &overtaken)
+		require.Zero(k, overtaken.Offset)
+	})
+}
+
+func TestProbesTryTheNearestRecordFirst(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(100)
+		var log callLog
+		p := k.run(oneByOne(log.wrap(k.failing(func(int) bool { return len(log.probed()) < 4 }))),
+			txnloop.RetryFor(5*time.Second), txnloop.DeadLetters(k.letters))
+		k.finished()
+		require.Equal(k, []int{1, 2, 3, 4}, log.probed())
+		require.Empty(k, p.failed("overtaken"), "no probe has succeeded")
+	})
+}
+
+func TestNoProbeWhileOtherPartitionsSucceed(t *testing.T) {
+	on(t, []setup{cooperative}, 2, func(k *kit) {
+		var log callLog
+		k.run(oneByOne(log.wrap(k.failing(oneOf(0)))), txnloop.RetryFor(10*time.Second), txnloop.DeadLetters(k.letters))
+		for range 20 {
+			k.produce(2)
+			k.pass(time.Second)
+		}
+		require.Equal(k, []int{0}, k.read(k.letters))
+		k.finished(0)
+		require.Empty(k, log.probed())
+	})
+}
+
+// A handler may reject a record without calling the service that is down.
+func TestRejectedProbeIsNotASuccess(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(3)
+		var log callLog
+		k.run(oneByOne(log.wrap(func(_ context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if number(recs[0]) == 0 {
+				return errBad
+			}
+			tx.Reject(recs[0], errBad)
+			return nil
+		})), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		k.pass(time.Minute)
+		require.NotEmpty(k, log.probed())
+		require.Empty(k, k.read(k.letters))
+	})
+}
+
+func TestRetriableErrorCausesNoProbeAndNoDeadLetter(t *testing.T) {
+	require.NoError(t, txnloop.Retriable(nil))
+	require.ErrorIs(t, txnloop.Retriable(errBad), errBad)
+	on(t, embedded, 2, func(k *kit) {
+		k.produce(10)
+		var log callLog
+		var recovered atomic.Bool
+		h := retriable(k.failing(func(n int) bool { return n == 0 && !recovered.Load() }))
+		p := k.run(oneByOne(log.wrap(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if err := h(ctx, tx, recs); err != nil {
+				return fmt.Errorf("wrapped: %w", err)
+			}
+			return nil
+		})), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		for range 3 {
+			k.pass(20 * time.Second)
+			k.produce(2)
+		}
+		require.ErrorIs(k, p.Status().Err, errBad)
+		recovered.Store(true)
+		k.finished()
+		require.Empty(k, log.probed())
+	})
+}
+
+// During an outage, record 1 succeeds because it needs no database.
+func TestOneSuccessJustifiesOneDeadLetter(t *testing.T) {
+	for _, concurrency := range []int{1, 4} {
+		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
+			on(t, embedded, 1, func(k *kit) {
+				k.keys = 5
+				k.produce(20)
+				var recovered atomic.Bool
+				p := k.run(oneByOne(k.failing(func(n int) bool { return n != 1 && !recovered.Load() })),
+					txnloop.RetryFor(2*time.Second), txnloop.DeadLetters(k.letters), txnloop.Concurrency(concurrency))
+				k.pass(2 * time.Minute)
+				require.ErrorIs(k, p.Status().Err, errBad)
+				recovered.Store(true)
+				p.awaitRecords(k.sent)
+				dead := k.read(k.letters)
+				require.LessOrEqual(k, len(dead), 1)
+				k.finished(dead...)
+			})
+		})
+	}
+}
