@@ -128,7 +128,7 @@ func TestNoTransactionIsOpenWhileTheHandlerWorks(t *testing.T) {
 			k.pass(time.Duration(number(recs[0])) * 5 * time.Minute)
 			return ctx.Err()
 		}, txnloop.MaxRecords(1), txnloop.HandlerTimeout(time.Hour))
-		k.pass(4 * time.Minute)
+		k.pass(4*time.Minute + 15*time.Second) // between two recommits of the idle offset
 		require.Empty(k, k.ids("Ongoing"))
 		require.Equal(k, []int{0}, k.read(k.out))
 		k.finished()
