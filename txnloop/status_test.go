@@ -135,7 +135,7 @@ func TestBlockedRequestsAreReported(t *testing.T) {
 		"fetch, storage error":       {[]setup{cooperative}, kmsg.Fetch, kerr.KafkaStorageError, `partition 0 of topic "in"`},
 		"share fetch, no response":   {[]setup{withClaims}, kmsg.ShareFetch, nil, `partition 0 of topic "in"`},
 		"share fetch, storage error": {[]setup{withClaims}, kmsg.ShareFetch, kerr.KafkaStorageError, `partition 0 of topic "in"`},
-		"fetch offsets, unstable":    {[]setup{cooperative}, kmsg.OffsetFetch, kerr.UnstableOffsetCommit, `partition 0 of topic "in": its start offset`},
+		"fetch offsets, unstable":    {[]setup{cooperative}, kmsg.OffsetFetch, kerr.UnstableOffsetCommit, "offsets of newly assigned partitions"},
 		"join, no response":          {[]setup{cooperative}, kmsg.JoinGroup, nil, "joining"},
 		"join, group is full":        {[]setup{cooperative}, kmsg.JoinGroup, kerr.GroupMaxSizeReached, "GROUP_MAX_SIZE_REACHED"},
 		"KIP-848 join, no response":  {[]setup{kip848}, kmsg.ConsumerGroupHeartbeat, nil, "joining"},
