@@ -166,6 +166,23 @@ func TestBlockedRequestsAreReported(t *testing.T) {
 	}
 }
 
+// kgo restarts a KIP-848 session without a backoff if it cannot connect to fetch the offsets. A busy
+// loop would stop the bubble's clock, and this test would time out.
+func TestConnectionRefusedWhileFetchingOffsetsIsNoBusyLoop(t *testing.T) {
+	on(t, embeddedGroups, 1, func(k *kit) {
+		k.produce(1)
+		p := k.process()
+		held := p.inject(kmsg.OffsetFetch, faultnet.DelayRequest, 1, 0)
+		p.run(k.source(), k.mirror)
+		require.NoError(k, held.WaitHits(k.Context(), 1))
+		p.net.DownAll()
+		p.requireReported()
+		p.net.UpAll()
+		k.finished()
+		p.awaitHealthy()
+	})
+}
+
 func TestUnsupportedAssignorEndsRun(t *testing.T) {
 	on(t, []setup{kip848}, 1, func(k *kit) {
 		p := k.process()

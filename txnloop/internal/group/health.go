@@ -16,10 +16,12 @@ import (
 
 // health is what keeps a member from fetching. kgo retries most of it without a word.
 type health struct {
-	isJoined      bool
-	joiningSince  time.Time // zero unless the member can do nothing until it has joined
-	groupErr      error     // the last since it had the offsets of all its partitions
-	startingSince time.Time // zero unless assigned partitions wait for their offsets
+	isJoined     bool
+	joiningSince time.Time // zero unless the member can do nothing until it has joined
+	groupErr     error     // the last since it had the offsets of all its partitions
+	// starting has the assigned partitions that wait for their offsets, which may take several sessions.
+	starting   map[partitionKey]time.Time
+	assignedAt time.Time
 
 	problem       error
 	isUnreachable bool
@@ -105,8 +107,10 @@ func (ms *membership) checkGroup() error {
 	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
 		return fmt.Errorf("the member has been joining its group for %v: %w", time.Since(since).Round(time.Second), cmp.Or(ms.groupErr, errRebalancing))
 	}
-	if since := ms.startingSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
-		return errors.New("the offsets of newly assigned partitions are still unknown: an open transaction has some, or the group coordinator does not respond")
+	for _, since := range ms.starting {
+		if time.Since(since) >= adapter.CheckTimeout {
+			return errors.New("the offsets of newly assigned partitions are still unknown: an open transaction has some, or the group coordinator does not respond")
+		}
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ type membership struct {
 
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	ms := &membership{Source: s, ready: make(chan struct{}), knownIDs: make(map[string][16]byte)}
-	ms.owned.partitions, ms.joiningSince = make(map[partitionKey]*assignment), time.Now()
+	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
 	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),
@@ -101,6 +101,7 @@ var errInterrupted = errors.New("the member has missed a rebalance, so it restar
 // assigned ends a rebalance, and aborts what the last owner of the new partitions has left open. kgo
 // fetches their offsets afterward, which it cannot while such a transaction has some.
 func (ms *membership) assigned(added map[string][]int32) {
+	ms.paceRestarts()
 	ms.forget(added) // kgo assigns a recreated topic again
 	g := ms.generation()
 	var ids []string
@@ -109,15 +110,17 @@ func (ms *membership) assigned(added map[string][]int32) {
 	if !isContinuous {
 		ms.abandon()
 	}
-	ms.isJoined, ms.joiningSince, ms.problem = true, time.Time{}, nil
+	ms.isJoined, ms.joiningSince = true, time.Time{}
+	if len(ms.starting) == 0 { // otherwise kgo has only restarted the session
+		ms.problem = nil
+	}
 	for topic, indexes := range added {
 		for _, i := range indexes {
+			ms.starting[partitionKey{topic, i}] = time.Now()
 			ids = append(ids, ms.idsOf(topic, i).Names...)
 		}
 	}
-	if ms.startingSince = (time.Time{}); len(ids) > 0 {
-		ms.startingSince = time.Now() // groupErr stays, because it may end this session too
-	} else {
+	if len(ms.starting) == 0 { // otherwise the same error may end this session too
 		ms.groupErr = nil
 	}
 	ms.mu.Unlock()
@@ -135,6 +138,24 @@ func (ms *membership) assigned(added map[string][]int32) {
 			}
 			ms.report(f)
 		})
+	}
+}
+
+// restartInterval is the least time between two sessions that do not get their offsets.
+const restartInterval = 250 * time.Millisecond
+
+// paceRestarts prevents a busy loop: if kgo cannot connect to fetch the offsets, it restarts a KIP-848
+// session without a backoff.
+func (ms *membership) paceRestarts() {
+	var wait time.Duration
+	ms.mu.Lock()
+	if len(ms.starting) > 0 {
+		wait = max(0, restartInterval-time.Since(ms.assignedAt))
+	}
+	ms.assignedAt = time.Now().Add(wait)
+	ms.mu.Unlock()
+	if wait > 0 {
+		member.Sleep(ms.ctx, wait)
 	}
 }
 
@@ -201,6 +222,7 @@ func (ms *membership) lost(map[string][]int32) {
 	for key := range ms.owned.partitions {
 		all[key.topic] = append(all[key.topic], key.index)
 	}
+	clear(ms.starting)
 	ms.mu.Unlock()
 	ms.forget(all)
 }
@@ -215,6 +237,11 @@ func (ms *membership) forget(partitions map[string][]int32) {
 	for _, a := range owned {
 		delete(ms.owned.partitions, keyOf(a.id))
 		ms.setPaused(a, false) // kgo would keep it paused for the next assignment
+	}
+	for topic, indexes := range partitions {
+		for _, i := range indexes {
+			delete(ms.starting, partitionKey{topic, i})
+		}
 	}
 	ms.mu.Unlock()
 	if len(owned) > 0 {

@@ -87,7 +87,8 @@ func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
 func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) {
 	var e scheduler.Assigned
 	ms.mu.Lock()
-	ms.startingSince, ms.groupErr = time.Time{}, nil
+	clear(ms.starting)
+	ms.groupErr = nil
 	for key, at := range positions {
 		if ms.ctx.Err() != nil || ms.owned.partitions[key] != nil {
 			ms.abandon() // kgo is about to move the position of a partition that is being processed
