@@ -81,3 +81,30 @@ func TestPartitionWithoutALeaderDoesNotDelayTheStartOfOthers(t *testing.T) {
 		k.finished()
 	})
 }
+
+func TestBlockedCallbackCanEndTheCallThatDelaysARebalance(t *testing.T) {
+	on(t, []setup{eagerTV0}, 2, func(k *kit) {
+		k.produce(4)
+		isCalled, blocked := make(chan struct{}, 4), make(chan struct{}, 1)
+		in := k.consumerGroup(kgo.OnPartitionsCallbackBlocked(func(context.Context, *kgo.Client) {
+			select {
+			case blocked <- struct{}{}:
+			default:
+			}
+		}))
+		p := k.process().run(in, func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if isCalled <- struct{}{}; len(isCalled) == 1 {
+				select {
+				case <-blocked:
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+			}
+			return k.mirror(ctx, tx, recs)
+		})
+		k.eventually("the handler is called", func() bool { return len(isCalled) > 0 })
+		k.run(k.mirror)
+		k.finished()
+		require.Empty(k, p.failed("handle"))
+	})
+}

@@ -53,7 +53,7 @@ func TestRecreatedTopicIsReadFromItsStart(t *testing.T) {
 				isDown.Store(false)
 				k.finished()
 				k.eventually("the offset is that of the new topic", func() bool { return k.committed(0) == 20 })
-				require.True(k, slices.ContainsFunc(p.failed("find topics"), func(f txnloop.Failure) bool { return errors.Is(f.Err, txnsession.ErrTopicRecreated) }))
+				require.True(k, slices.ContainsFunc(p.failed("reset topic"), func(f txnloop.Failure) bool { return errors.Is(f.Err, txnsession.ErrTopicRecreated) }))
 			})
 		})
 	}

@@ -1,0 +1,41 @@
+package txnloop_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// kgo serves one partition for a long time while the others wait, which is not a stuck fetch.
+func TestSlowProgressOnABacklogIsHealthy(t *testing.T) {
+	on(t, embeddedGroups, 4, func(k *kit) {
+		k.produce(400)
+		p := k.run(k.taking(time.Second), txnloop.MaxRecords(2))
+		for p.Stats().Records < 400 {
+			k.pass(time.Second)
+			require.NoError(k, p.Status().Err)
+		}
+		require.NoError(k, p.stop())
+		require.Empty(k, p.failures)
+	})
+}
+
+func TestMissingIDACLEndsAnIdleLoop(t *testing.T) {
+	on(t, []setup{cooperative, kip848}, 1, func(k *kit) {
+		p := k.process()
+		for _, key := range []kmsg.Key{kmsg.DescribeTransactions, kmsg.InitProducerID} {
+			p.inject(key, faultnet.Answer, faultnet.Forever, kerr.TransactionalIDAuthorizationFailed.Code)
+		}
+		began := time.Now()
+		err := p.run(k.source(), k.mirror).wait()
+		require.Less(k, time.Since(began), reportLimit, "not only at the first commit")
+		require.ErrorIs(k, err, kerr.TransactionalIDAuthorizationFailed)
+		require.ErrorContains(k, err, "missing WRITE ACL")
+	})
+}
