@@ -48,10 +48,12 @@ func TestSetOffsetsInOnPartitionsAssignedChoosesTheStart(t *testing.T) {
 	on(t, embeddedGroups, 1, func(k *kit) {
 		k.produce(3)
 		k.sent = 0 // these are skipped
-		k.produce(2)
 		p := k.process().run(k.consumerGroup(kgo.OnPartitionsAssigned(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) {
 			cl.SetOffsets(map[string]map[int32]kgo.EpochOffset{k.in: {0: {Epoch: -1, Offset: 3}}})
 		})), k.mirror)
+		p.awaitPartitions(1)
+		require.EqualValues(k, 3, k.committed(0))
+		k.produce(2)
 		k.finished()
 		require.Empty(k, p.failures)
 	})
