@@ -56,7 +56,7 @@ func (m *meter) rate() float64 { return float64(m.records) / m.usage.Wall.Second
 
 // call is the work of both clients for one record. A call that fails takes as long as any other.
 func (m *meter) call(r *kgo.Record) (*kgo.Record, error) {
-	time.Sleep(m.cfg.call)
+	time.Sleep(m.cfg.call) //nolint:forbidigo // the simulated work
 	m.calls.Add(1)
 	if rand.Float64() < m.side.failing {
 		return nil, errInjected

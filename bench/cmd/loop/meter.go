@@ -26,7 +26,7 @@ type meter struct {
 	commits, done int
 	began         time.Time
 	run           *report.Run
-	sample
+	result        sample
 }
 
 // sample is the result of one run.
@@ -45,10 +45,10 @@ func measure(ctx context.Context, cfg config, run func(context.Context, *meter) 
 	defer stop()
 	m := &meter{cfg: cfg, group: fmt.Sprint("bench-", time.Now().UnixNano()), stop: stop, ready: make(map[*kgo.Client]bool)}
 	err := run(ctx, m)
-	if err == nil && m.Usage.Wall == 0 {
+	if err == nil && m.result.Usage.Wall == 0 {
 		err = errors.New("the run has ended before it was measured")
 	}
-	return m.sample, err
+	return m.result, err
 }
 
 // consumerOpts are the same for both clients.
@@ -86,10 +86,10 @@ func (m *meter) committed(records int) {
 	case m.commits == 3*m.cfg.Members:
 		m.began, m.run = time.Now(), report.Begin()
 	case m.run != nil:
-		m.Records += records
-		m.Transactions++
+		m.result.Records += records
+		m.result.Transactions++
 		if time.Since(m.began) > m.cfg.Window || m.done > m.cfg.N*3/4 { // before a member runs dry
-			m.Usage, m.run = m.run.Usage(), nil
+			m.result.Usage, m.run = m.run.Usage(), nil
 			m.stop()
 		}
 	}

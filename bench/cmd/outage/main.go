@@ -41,6 +41,7 @@ func main() {
 	}
 	// synctest needs a *testing.T.
 	testing.Main(func(_, _ string) (bool, error) { return true, nil }, []testing.InternalTest{{Name: "outage", F: func(t *testing.T) {
+		t.Helper()
 		if *profile != "" {
 			f, err := os.Create(*profile)
 			check(t, err)
@@ -60,6 +61,7 @@ func or(n int, all ...int) []int {
 }
 
 func run(t *testing.T, cfg config) {
+	t.Helper()
 	fmt.Println("| partitions | concurrency | minutes | records | failed calls | heap in outage, MiB | heap in catch-up, MiB | bound, MiB | CPU in outage, s | CPU in catch-up, s | catch-up, simulated s |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|---|")
 	partitions, concurrencies, minutes := or(cfg.partitions, 10, 1000), or(cfg.concurrency, 1, 64), or(cfg.minutes, 1, 10)

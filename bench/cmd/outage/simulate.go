@@ -45,6 +45,7 @@ type phase struct {
 
 // simulate runs one outage. It must be called in a synctest bubble.
 func simulate(t *testing.T, cfg config) (r result) {
+	t.Helper()
 	ctx := t.Context()
 	c := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(int32(cfg.partitions), "in"), txntest.SeedTopics(1, "out", "dead"))
 	// Compression would let a fetch hold more than FetchMaxBytes.
@@ -70,7 +71,7 @@ func simulate(t *testing.T, cfg config) (r result) {
 	var recovered atomic.Bool
 	var failedCalls atomic.Int64
 	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("g", []string{"in"}), func(ctx context.Context, tx *txnloop.Tx, records []*kgo.Record) error {
-		time.Sleep(callTime)
+		time.Sleep(callTime) //nolint:forbidigo // the simulated work
 		if !recovered.Load() {
 			failedCalls.Add(1)
 			return errDown
@@ -120,7 +121,7 @@ func watch(baseline int64, step func(elapsed time.Duration) bool) (p phase) {
 	began := time.Now()
 	for second, done := 1, false; !done; second++ {
 		run := report.Begin()
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) //nolint:forbidigo // advances the simulated clock
 		done = step(time.Since(began))
 		synctest.Wait()
 		p.cpu += run.Usage().CPU
@@ -134,6 +135,7 @@ func watch(baseline int64, step func(elapsed time.Duration) bool) (p phase) {
 
 // verify checks that out has each of n inputs once, with each key in order.
 func verify(t *testing.T, out []*kgo.Record, n int) {
+	t.Helper()
 	if len(out) != n {
 		t.Fatalf("the output has %d records, but the input has %d", len(out), n)
 	}
