@@ -135,12 +135,17 @@ func (s *Scheduler[R]) hasFresh(n int) bool {
 	if s.cfg.Ordering != ByPartition {
 		return len(s.queues[fresh]) >= n
 	}
-	for _, r := range s.queues[fresh] {
-		if n -= r.partition.queued; n <= 0 {
-			return true
+	for _, c := range s.running { // the records that wait for it are not listed
+		if last := len(c.records) - 1; last >= 0 && c.records[last].partition.failing == 0 {
+			n -= c.records[last].partition.queued
 		}
 	}
-	return false
+	for _, r := range s.queues[fresh] {
+		if n -= r.partition.queued; n <= 0 {
+			break
+		}
+	}
+	return n <= 0
 }
 
 func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
