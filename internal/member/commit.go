@@ -9,17 +9,9 @@ import (
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
-// queueCommitJob never blocks.
-func (m *Member[R]) queueCommitJob(job func()) {
-	if len(m.commitJobs) == 0 {
-		select {
-		case m.commit <- job:
-			return
-		default:
-		}
-	}
-	m.commitJobs = append(m.commitJobs, job)
-}
+// queueCommitJob never blocks. The job is handed over after the step's other actions, because Go first
+// runs the goroutine that was woken last, and commits limit the throughput.
+func (m *Member[R]) queueCommitJob(job func()) { m.commitJobs = append(m.commitJobs, job) }
 
 func (m *Member[R]) operate(operation func() scheduler.Done[R]) {
 	m.queueCommitJob(func() { m.post(operation()) })

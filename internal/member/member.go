@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -102,7 +103,7 @@ func (m *Member[R]) loop() {
 		var e scheduler.Event = scheduler.Tick{}
 		select {
 		case commit <- job:
-			m.commitJobs[0], m.commitJobs = nil, m.commitJobs[1:]
+			m.commitJobs = slices.Delete(m.commitJobs, 0, 1)
 			continue
 		case e = <-m.events:
 		case <-timer.C:
