@@ -110,3 +110,50 @@ func TestBlockedCallbackCanEndTheCallThatDelaysARebalance(t *testing.T) {
 		require.Empty(k, p.failed("handle"))
 	})
 }
+
+func TestCallbacksThatWaitForAStuckCallDoNotKeepItsPartitions(t *testing.T) {
+	on(t, []setup{cooperative, eagerTV0}, 1, func(k *kit) {
+		k.produce(3)
+		var isStuck atomic.Bool
+		var revoked atomic.Int32
+		wake, letWake := context.WithCancel(k.Context())
+		callback := func(context.Context, *kgo.Client, map[string][]int32) { assert.False(k, isStuck.Load()) }
+		in := k.consumerGroup(kgo.SessionTimeout(45*time.Second), kgo.OnPartitionsAssigned(callback),
+			kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, partitions map[string][]int32) {
+				callback(ctx, cl, partitions)
+				revoked.Add(int32(len(partitions[k.in])))
+			}))
+		slow := k.process().run(in, func(context.Context, *txnloop.Tx, []*kgo.Record) error {
+			isStuck.Store(true)
+			defer isStuck.Store(false)
+			<-wake.Done()
+			return errBad
+		}, txnloop.HandlerTimeout(time.Second))
+		k.eventually("the call is stuck", isStuck.Load)
+		other := k.run(k.mirror, txnloop.HandlerTimeout(time.Second))
+		k.pass(20 * time.Second)
+		require.EqualValues(k, 3, other.Stats().Records)
+		require.Empty(k, slow.failed("leave"))
+		letWake()
+		k.eventually("the callback learns of the revocation", func() bool { return revoked.Load() > 0 })
+		k.finished()
+	})
+}
+
+func TestRebalanceWithoutCallbacksDoesNotWaitForACall(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		called := make(chan struct{}, 1)
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			called <- struct{}{}
+			return k.taking(25*time.Second)(ctx, tx, recs)
+		})
+		<-called
+		began := time.Now()
+		for n := 2; n <= 3; n++ { // the second join needs the first one's callbacks to have returned
+			k.run(k.mirror).awaitPartitions(0)
+		}
+		require.Less(k, time.Since(began), 15*time.Second)
+		k.finished()
+	})
+}

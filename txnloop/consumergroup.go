@@ -94,9 +94,16 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	}
 	defer cl.Close()
 	g.cfg.Values = cl.Context() //nolint:fatcontext // it is set once
-	g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
-	g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(group.Callback)
-	g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(group.Callback)
+	for _, o := range read {    // kgo has a callback even where none was given
+		switch optname.Of(o) {
+		case "kgo.OnPartitionsAssigned":
+			g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
+		case "kgo.OnPartitionsRevoked":
+			g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(group.Callback)
+		case "kgo.OnPartitionsLost":
+			g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(group.Callback)
+		}
+	}
 	g.cfg.OnBlocked, _ = cl.OptValue(kgo.OnPartitionsCallbackBlocked).(func(context.Context, *kgo.Client))
 	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
 	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)

@@ -184,6 +184,7 @@ func TestHandlerOutlastsTheRebalanceTimeout(t *testing.T) {
 		other := k.run(k.mirror, txnloop.HandlerTimeout(time.Second))
 		k.finished()
 		require.Len(k, slow.said("rebalance timeout"), 1)
+		require.Empty(k, slow.failed("leave"))
 		require.NoError(k, other.stop())
 		letWake()
 		k.produce(1)

@@ -32,20 +32,23 @@ func (ms *membership) callback(ours func(map[string][]int32), users Callback, is
 			go ms.cfg.OnBlocked(ctx, cl) // as kgo does when a rebalance waits for the application
 		}
 		ours(partitions)
+		ms.postponedMu.Lock()
+		defer ms.postponedMu.Unlock()
 		if users != nil {
 			ms.postponed = append(ms.postponed, func() { users(ctx, cl, partitions) })
 		}
 		// The call before a join takes nothing away. Waiting for the handler there would delay the whole
 		// group, and stop a KIP-848 member's heartbeats, so the user's callback runs with the next.
 		if ms.cfg.Turn == nil || !isRevoke || len(partitions) > 0 || ms.ctx.Err() != nil {
-			ms.runPostponed()
+			ms.runPostponed(ms.mustLeave)
 		}
 	}
 }
 
 // runPostponed runs the user's callbacks. With a Turn, it waits until no call is running and those for
-// lost partitions have been canceled. Only a shutdown ends that wait, since a stuck call never would.
-func (ms *membership) runPostponed() {
+// lost partitions have been canceled. A stuck call may never return, so a shutdown runs them anyway,
+// and giveUp leaves them postponed.
+func (ms *membership) runPostponed(giveUp <-chan struct{}) {
 	if len(ms.postponed) > 0 && ms.cfg.Turn != nil {
 		noted := make(chan struct{})
 		ms.post(scheduler.Revoking{Allow: func() { close(noted) }})
@@ -57,6 +60,8 @@ func (ms *membership) runPostponed() {
 		case ms.cfg.Turn <- struct{}{}:
 			defer func() { <-ms.cfg.Turn }()
 		case <-ms.stopped:
+		case <-giveUp:
+			return
 		}
 	}
 	for _, callback := range ms.postponed {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -33,12 +34,14 @@ type membership struct {
 	owned    ownership
 	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
 
-	// postponed holds callbacks of the user. It belongs to kgo's callbacks, which never overlap.
-	postponed []func()
+	postponedMu sync.Mutex // guards postponed, and is held while they run
+	postponed   []func()   // callbacks of the user
+	// mustLeave is closed when callbacks may no longer wait for a call, because kgo leaves only after them.
+	mustLeave chan struct{}
 }
 
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
-	ms := &membership{Source: s, ready: make(chan struct{}), knownIDs: make(map[string][16]byte)}
+	ms := &membership{Source: s, ready: make(chan struct{}), mustLeave: make(chan struct{}), knownIDs: make(map[string][16]byte)}
 	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
@@ -260,8 +263,13 @@ func (ms *membership) close() {
 	ms.post(lost)
 	ctx, cancel := context.WithTimeout(context.Background(), leaveLimit)
 	defer cancel()
+	defer time.AfterFunc(leaveLimit/3, func() { close(ms.mustLeave) }).Stop()
 	if err := ms.cl.LeaveGroupContext(ctx); err != nil {
 		ms.report(scheduler.Failure{Op: "leave", Err: fmt.Errorf("the group may wait for this member until its session timeout: %w", err)})
+	}
+	if ms.postponedMu.TryLock() { // otherwise a callback of the user has not returned
+		ms.runPostponed(nil)
+		ms.postponedMu.Unlock()
 	}
 	ms.closeClient() // otherwise Close would wait for the group too
 	ms.cl.Close()
