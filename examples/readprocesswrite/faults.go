@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
 	"sync/atomic"
 	"time"
 
@@ -82,7 +83,8 @@ func (a *app) runWithFaults(ctx context.Context, workers *errgroup.Group, number
 			return a.runWithFaults(ctx, workers, number)
 		})
 	})
-	nc, err := netclient.New(append(a.cluster.Opts(), plug.Dialer(), netclient.WithHooks(p, kill))...)
+	quiet := kgo.WithLogger(kgo.BasicLogger(io.Discard, kgo.LogLevelError, nil)) // the example reports its own faults
+	nc, err := netclient.New(append(a.cluster.Opts(), plug.Dialer(), quiet, netclient.WithHooks(p, kill))...)
 	if err != nil {
 		return err
 	}
