@@ -269,7 +269,7 @@ func (k *kit) eventually(what string, holds func() bool) {
 // pass advances the clock of the synctest bubble.
 func (k *kit) pass(d time.Duration) {
 	require.Nil(k, k.kafka)
-	time.Sleep(d)
+	time.Sleep(d) //nolint:forbidigo // the clock is simulated
 }
 
 // finished waits until each number is either in the output or dead-lettered, exactly once. In a
