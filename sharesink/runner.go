@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	_ "github.com/ktxn/ktxn/producer" // sets adapter.NewTransactions
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
