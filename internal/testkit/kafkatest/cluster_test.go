@@ -149,6 +149,7 @@ func TestKillAndRestartKeepTheData(t *testing.T) {
 
 	// A stopped node keeps its connections open and does not respond.
 	require.NoError(t, c.Stop(1))
+	require.NoError(t, c.Stop(1), "it is stopped already")
 	mute, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	require.ErrorIs(t, cl.Ping(mute), context.DeadlineExceeded)

@@ -151,6 +151,9 @@ func (n *node) signal(send func(*os.Process) error, paused bool) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if paused && n.paused { // pause would wait for a second stop
+		return nil
+	}
 	if err := send(p.Process); err != nil {
 		return fmt.Errorf("kafkatest: node %d: %w", n.id, err)
 	}
