@@ -112,7 +112,7 @@ func TestMarkRejectedWithAnotherIsResentImmediately(t *testing.T) {
 		late := k.locked(c, k.shortLock(), "late")
 		k.over(late)
 		for len(told) > 0 {
-			<-told // of what locked has released
+			<-told // of what locked has accepted
 		}
 		k.until(late.AcquisitionDeadline().Add(k.shortLock()/2), "also for the broker")
 		c.MarkAcks(kgo.AckAccept, good, late)

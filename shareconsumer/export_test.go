@@ -1,9 +1,19 @@
 package shareconsumer
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 func OnNoRenewals(fn func(why error)) Opt { return opt{func(c *config) { c.onNoRenewals = fn }} }
 
 func (r *Record) Held() bool { return r.held() }
+
+// LockDuration is what the broker granted.
+func (r *Record) LockDuration() time.Duration {
+	r.lock.from.c.mu.Lock()
+	defer r.lock.from.c.mu.Unlock()
+	return r.lock.from.lockDuration
+}
 
 func (c *Consumer) Drain(ctx context.Context) []*Record { return c.drain(ctx) }

@@ -22,16 +22,16 @@ import (
 func (k *kit) locked(c *shareconsumer.Consumer, lock time.Duration, value string) *shareconsumer.Record {
 	k.Helper()
 	k.config("share.record.lock.duration.ms", fmt.Sprint(lock.Milliseconds()))
-	k.write(value)
 	for {
-		began := time.Now()
+		k.write(value)
 		r := k.poll(c, 1)[0]
 		require.Equal(k, value, string(r.Value))
-		// A node hears of a group's configuration a moment later.
-		if d := r.AcquisitionDeadline().Sub(began); d > lock/2 && d < 2*lock {
+		if r.LockDuration() == lock {
 			return r
 		}
-		r.Ack(kgo.AckRelease)
+		// A node hears of a group's configuration a moment later. Releasing the record instead would
+		// use up the deliveries that the test needs.
+		r.Ack(kgo.AckAccept)
 		k.flush(c)
 	}
 }
@@ -116,29 +116,17 @@ func TestManyLateAcknowledgements(t *testing.T) {
 // acknowledgements below the group's start offset, so the result is nil.
 func TestLateAcknowledgementOfWhatIsDone(t *testing.T) {
 	each(t, func(k *kit) {
+		// With one partition, both members have it. Kafka 4.1 assigns several by a hash of the member ID.
+		k.Topic = k.newTopic()
 		slow := k.consumer()
 		late := k.locked(slow, k.shortLock(), "late")
 		k.over(late)
 		k.config("share.record.lock.duration.ms", "30000")
-		got := make(chan *shareconsumer.Record, 1)
-		ctx := k.Ctx()
-		for range 2 * partitions { // for each partition to have two members
-			go func(c *shareconsumer.Consumer) {
-				if b, err := c.Poll(ctx, 1); err == nil && len(b.Records) > 0 {
-					b.Records[0].Ack(kgo.AckAccept)
-					rs, err := c.FlushAcks(ctx)
-					if err == nil && rs.FirstErr() == nil {
-						got <- b.Records[0]
-					}
-				}
-			}(k.consumer())
-		}
-		select {
-		case again := <-got:
-			require.Equal(k, late.Value, again.Value)
-		case <-ctx.Done():
-			require.Fail(k, "another member gets the record")
-		}
+		other := k.consumer()
+		again := k.poll(other, 1)[0]
+		require.Equal(k, late.Offset, again.Offset)
+		again.Ack(kgo.AckAccept)
+		k.flush(other)
 
 		late.Ack(kgo.AckAccept)
 		rs, err := slow.FlushAcks(k.Ctx())
