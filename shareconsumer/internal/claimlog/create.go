@@ -137,11 +137,15 @@ func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group stri
 	l.mu.Lock()
 	isEmpty := l.view.Next() == 0
 	next := l.view.Generation(group) + 1
+	_, isVerified := l.view.done[verifiedName(group)]
 	l.mu.Unlock()
 	if isEmpty {
 		return 0, fmt.Errorf("%w: topic %q has no records; CreateClaimLog writes the first one", ErrConfig, topic)
 	}
 	record := Record{Checkpoint: map[string]Done{group: {Generation: next}}}
+	if isVerified {
+		record.Checkpoint[verifiedName(group)] = Done{Generation: next}
+	}
 	if err := l.write(ctx, record.Encode()); err != nil {
 		return 0, err
 	}

@@ -18,6 +18,10 @@ type bounds struct {
 	// With readsLate a member reads only to validate its claim and to make a checkpoint. That leaves
 	// out most states, among them those with a view that is older than the first claim.
 	readsLate bool
+	// With drops the group may drop records, and the members look for them.
+	drops bool
+	// empty are the offsets that have no record, such as markers.
+	empty recordSet
 }
 
 // unlimited is for faults. They add nothing to the log, so the number of states stays finite.
@@ -27,11 +31,12 @@ const unlimited = math.MaxUint8
 type check string
 
 const (
-	committedTwice check = "a record is committed twice"
-	recordLost     check = "a record is acknowledged and not committed"
-	falselyDone    check = "a view has a record as done that is not committed"
-	viewHasGap     check = "a view has a gap"
-	noProgress     check = "steps without faults do not finish the records"
+	committedTwice  check = "a record is committed twice"
+	recordLost      check = "a record is acknowledged and not committed"
+	falselyDone     check = "a view has a record as done that is not committed"
+	viewHasGap      check = "a view has a gap"
+	falselyVerified check = "a view has a record as verified that is not committed"
+	noProgress      check = "steps without faults do not finish the records"
 )
 
 // driver runs the package's View and Record in a simulated cluster. It has no clock and no
@@ -61,7 +66,7 @@ type mutation struct {
 
 func newDriver(b bounds, m mutation) *driver {
 	return &driver{
-		bounds: b, mutation: m, all: 1<<b.records - 1, finishes: make(map[world]bool),
+		bounds: b, mutation: m, all: (1<<b.records - 1) &^ b.empty, finishes: make(map[world]bool),
 		entries: make([]logEntry, 1), entryIDs: make(map[logEntry]entryID), claimIDs: make(map[ownClaim]entryID),
 		views: make(map[string]*frozenView), newViews: make(map[[2]int]*frozenView),
 	}
@@ -75,10 +80,10 @@ func (d *driver) allowed(buffer []step, w *world) []step {
 			return w.claims == d.claims
 		case beginView, replaceView, read:
 			return d.readsLate && w.members[s.who].phase != validating
-		case makeCheckpoint:
+		case makeCheckpoint, verify:
 			return w.checkpoints == d.checkpoints
 		}
-		return s.action > makeCheckpoint && w.faults == d.faults
+		return s.action > verify && w.faults == d.faults
 	})
 }
 
@@ -90,9 +95,9 @@ func (d *driver) takeAndCount(w *world, s step) {
 	switch {
 	case s.action == writeClaim && len(w.log) > end:
 		w.claims++
-	case s.action == makeCheckpoint:
+	case s.action == makeCheckpoint, s.action == verify:
 		w.checkpoints++
-	case s.action > makeCheckpoint && d.faults != unlimited:
+	case s.action > verify && d.faults != unlimited:
 		w.faults++
 	}
 }
@@ -110,8 +115,10 @@ func (d *driver) checkSafety(w *world) check {
 		case v == nil:
 		case v.hasGap && d.without != viewHasGap:
 			return viewHasGap
-		case v.done&^w.committed != 0 && d.without != falselyDone:
+		case v.done&d.all&^w.committed != 0 && d.without != falselyDone:
 			return falselyDone
+		case v.verified&d.all&^w.committed != 0 && d.without != falselyVerified:
+			return falselyVerified
 		}
 	}
 	return ""
@@ -136,7 +143,7 @@ func (d *driver) checkProgress(w world) check {
 			}
 		}
 		atRest := next.action == makeCheckpoint
-		if atRest && w.acked == d.all && w.members == [len(w.members)]member{} {
+		if atRest && w.acked|w.dropped&w.committed == d.all && w.members == [len(w.members)]member{} {
 			break
 		}
 		if atRest || len(w.log) == math.MaxUint8 || len(path) > 2000 {
@@ -163,7 +170,7 @@ func (t trace) String() string {
 	var b strings.Builder
 	for _, s := range t {
 		fmt.Fprintf(&b, "\n%d: %s", s.who, actionNames[s.action])
-		if s.action == deliver || s.action == makeCheckpoint {
+		if slices.Contains([]action{deliver, makeCheckpoint, findDropped, drop}, s.action) {
 			fmt.Fprintf(&b, " (%d)", s.arg)
 		}
 	}

@@ -17,6 +17,7 @@ type world struct {
 	start    uint8 // of the log
 
 	acked, committed, twice recordSet
+	dropped                 recordSet // by the group, at the delivery limit
 
 	claims, checkpoints, faults uint8 // how much of the bounds is used
 }
@@ -81,10 +82,14 @@ const (
 	findDuplicate
 	writeClaim
 	freeLock
+	chooseBaseline
 	deliver
-	// This one is no fault, but nothing may depend on it.
+	findDropped
+	// These are no faults, but nothing may depend on them.
 	makeCheckpoint
+	verify
 	// These are faults.
+	drop
 	expireLock
 	timeOut
 	stopWaiting
@@ -101,11 +106,14 @@ var actionNames = [actions]string{
 	beginView: "member begins a view", replaceView: "member finds its view lost", read: "member reads",
 	sendCommit: "member sends EndTxn(commit)", findDuplicate: "member finds a duplicate", writeClaim: "member claims",
 	freeLock: "locks of forgotten records expire", deliver: "record is delivered", makeCheckpoint: "member makes a checkpoint",
+	chooseBaseline: "member chooses a baseline", findDropped: "member finds a dropped record",
+	verify: "member raises the verified offsets", drop: "group drops a record",
 	expireLock: "locks expire", timeOut: "transaction times out", stopWaiting: "member stops waiting",
 	loseResponse: "outcome of the commit is unknown", loseAck: "acknowledgement is lost", crash: "member crashes",
 }
 
-// step is an action of a member or trimmer. For deliver, arg is the record. For makeCheckpoint it
+// step is an action of a member or trimmer. For deliver, drop and findDropped,
+// arg is the record. For makeCheckpoint it
 // limits the start offsets that the brokers report, since they advance them lazily.
 type step struct {
 	action   action
@@ -114,7 +122,7 @@ type step struct {
 
 // possible appends the steps that can happen in w, whatever is left of the bounds.
 func (d *driver) possible(steps []step, w *world) []step {
-	free := d.all &^ w.acked
+	free := d.all &^ w.acked &^ w.dropped
 	for _, m := range w.members {
 		free &^= m.locked
 	}
@@ -122,11 +130,14 @@ func (d *driver) possible(steps []step, w *world) []step {
 		for set := d.memberActions(w, who); set != 0; set &= set - 1 {
 			steps = append(steps, step{action(bits.TrailingZeros32(set)), who, 0})
 		}
-		for set := free; set != 0 && w.members[who].phase == idle; set &= set - 1 {
+		for set := free; set != 0 && w.members[who].phase == idle && d.mayFetch(w, who); set &= set - 1 {
 			steps = append(steps, step{deliver, who, uint8(bits.TrailingZeros8(uint8(set)))})
 		}
-		if len(w.log) > int(w.start) && (w.trimmers[0] == trimmer{} || w.trimmers[1] == trimmer{}) {
-			starts := w.startOffsets(perPartition)
+		if d.drops {
+			steps = d.dropSteps(steps, w, who)
+		}
+		if len(w.log) > int(w.start) && w.hasFreeTrimmer() {
+			starts := d.startOffsets(w, perPartition)
 			for limit := range max(starts[0], starts[1]) + 1 {
 				steps = append(steps, step{makeCheckpoint, who, uint8(limit)})
 			}
@@ -237,6 +248,8 @@ func (d *driver) take(w *world, s step) {
 		m.locked = 0
 	case makeCheckpoint:
 		d.checkpoint(w, s)
+	case drop, findDropped, chooseBaseline, verify:
+		d.takeDropStep(w, s)
 	case writeCheckpoint:
 		t := &w.trimmers[s.who]
 		if d.mistake == deletesToCheckpoint {
@@ -260,9 +273,9 @@ func (w *world) acknowledge(m *member, records recordSet) {
 	m.held &^= records
 }
 
-func (w *world) startOffsets(limit int) (starts startOffsets) {
+func (d *driver) startOffsets(w *world, limit int) (starts startOffsets) {
 	for i := range starts {
-		starts[i] = min(limit, bits.TrailingZeros8(^uint8(w.acked>>(i*perPartition))))
+		starts[i] = min(limit, bits.TrailingZeros8(^uint8((w.acked|w.dropped|d.empty)>>(i*perPartition))))
 	}
 	return starts
 }
@@ -331,7 +344,7 @@ func (d *driver) readToEnd(w *world, who uint8) *frozenView {
 
 // checkpoint does what Log.Trim does before it writes.
 func (d *driver) checkpoint(w *world, s step) {
-	starts := w.startOffsets(int(s.arg))
+	starts := d.startOffsets(w, int(s.arg))
 	if d.mistake == foldsTooFar {
 		starts[0]++
 	}
@@ -340,9 +353,17 @@ func (d *driver) checkpoint(w *world, s step) {
 		f.trimmer.checkpoint = 0
 	}
 	w.views[s.who] = f.view
+	w.addTrimmer(f.trimmer)
+}
+
+func (w *world) hasFreeTrimmer() bool {
+	return w.trimmers[0] == trimmer{} || w.trimmers[1] == trimmer{}
+}
+
+func (w *world) addTrimmer(t trimmer) {
 	if w.trimmers[0] == (trimmer{}) {
-		w.trimmers[0] = f.trimmer
+		w.trimmers[0] = t
 	} else {
-		w.trimmers[1] = f.trimmer
+		w.trimmers[1] = t
 	}
 }

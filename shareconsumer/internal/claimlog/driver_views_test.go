@@ -64,6 +64,8 @@ type frozenView struct {
 	next        int
 	hasGap      bool
 	done        recordSet
+	hasBaseline bool
+	verified    recordSet
 	after       map[entryID]*frozenView
 	skipped     map[int]*frozenView
 	validations map[ownClaim]claimlog.Validation
@@ -94,6 +96,9 @@ func (d *driver) freeze(v *claimlog.View) *frozenView {
 		}
 		for i, p := range inputs {
 			done := v.Done("g", p, claimlog.Ranges{{First: 0, Last: perPartition - 1}})
+			verified, hasBaseline := v.Verified("g", p)
+			f.hasBaseline = hasBaseline
+			f.verified |= (1<<verified - 1) << (i * perPartition)
 			for offset := range perPartition {
 				if done.Has(int64(offset)) {
 					f.done |= 1 << (i*perPartition + offset)
@@ -144,8 +149,12 @@ func (d *driver) fold(f *frozenView, starts startOffsets) foldedView {
 	return remember(f.folded, starts, func() foldedView {
 		v := f.view.Clone()
 		for i, start := range starts {
+			advance := v.Advance
+			if d.drops && d.mistake != foldsGaps {
+				advance = v.AdvanceVerified
+			}
 			if start > 0 {
-				v.Advance("g", inputs[i], claimlog.Progress{Start: int64(start), Finished: -1})
+				advance("g", inputs[i], claimlog.Progress{Start: int64(start), Finished: -1})
 			}
 		}
 		done, covers := v.CheckpointWithout(d.broken)

@@ -36,6 +36,8 @@ type Log struct {
 	topic string
 	group string
 
+	keepsGaps bool // see KeepGaps
+
 	turn chan struct{} // semaphore, held while reading the topic
 
 	noStartSince time.Time // see startTimeout; survives a canceled CheckProgress

@@ -136,10 +136,14 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	for p, now := range progress {
 		all, missing := l.view.Unclaimed(l.group, p, now.Start)
 		passed, unclaimed = passed+all, unclaimed+missing
-		l.view.Advance(l.group, p, now)
+		if l.keepsGaps {
+			l.view.AdvanceVerified(l.group, p, now)
+		} else {
+			l.view.Advance(l.group, p, now)
+		}
 	}
 	// Transaction markers and deleted records need no claim, but are rarely this numerous.
-	if passed >= 1000 && unclaimed > passed*3/4 && !l.warnedUnclaimed {
+	if passed >= 1000 && unclaimed > passed*3/4 && !l.warnedUnclaimed && !l.keepsGaps {
 		l.warnedUnclaimed = true
 		l.tc.Logger().Log(kgo.LogLevelWarn, "the share group has finished many records without a claim; if a member reads without ClaimLog, or with another topic, records are processed twice",
 			"group", l.group, "topic", l.topic, "offsets", passed, "without_claim", unclaimed)

@@ -16,7 +16,11 @@ import (
 // acknowledged without one. Three members work on eight records of two partitions, in random order.
 func TestEachRecordIsCommittedOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := newDriver(bounds{members: 3, records: 8, claims: 60, checkpoints: 30, faults: unlimited}, mutation{})
+		b := bounds{members: 3, records: 8, claims: 60, checkpoints: 30, faults: unlimited, drops: rapid.Bool().Draw(t, "drops")}
+		if b.drops {
+			b.empty = recordSet(rapid.Uint8().Draw(t, "empty")) & 0b0110_1101
+		}
+		d := newDriver(b, mutation{})
 		r := d.runAtRandom(t)
 		require.Empty(t, r.failed, "%v", r.trace)
 	})
@@ -74,12 +78,16 @@ var (
 	threeClaims = bounds{members: 2, records: 1, claims: 3, faults: 2, readsLate: true}
 	oneTrimmer  = bounds{members: 2, records: 1, claims: 2, checkpoints: 1, faults: 1}
 	twoTrimmers = bounds{members: 2, records: 1, claims: 2, checkpoints: 2, faults: 1, readsLate: true}
+	// A member may still commit a record that the group has dropped. The marker before it is no drop.
+	oneDrop = bounds{members: 2, records: 2, empty: 0b01, claims: 2, faults: 2, drops: true, readsLate: true}
+	// The checkpoints include the records that raise the verified offsets.
+	dropAndTrimmers = bounds{members: 1, records: 2, empty: 0b01, claims: 2, checkpoints: 2, faults: 2, drops: true, readsLate: true}
 )
 
 // Every state within the bounds is safe, and from each of them the record gets finished.
 func TestOneRecordIsCommittedOnceInEveryOrder(t *testing.T) {
 	var taken [actions]int
-	for _, b := range []bounds{anyFaults, threeClaims, oneTrimmer, twoTrimmers} {
+	for _, b := range []bounds{anyFaults, threeClaims, oneTrimmer, twoTrimmers, oneDrop, dropAndTrimmers} {
 		for a, n := range requireAllStatesHold(t, b).taken {
 			taken[a] += n
 		}
@@ -129,6 +137,12 @@ const (
 	ignoresAbortMarkers
 	neverSkips
 	keepsEpoch
+	foldsGaps
+	verifiesOpenClaims
+	verifiesUnread
+	fetchesBeforeBaseline
+	replacesBaseline
+	neverLooks
 )
 
 // Removing any one rule makes a check fail. With -v the test prints the shortest failing trace.
@@ -177,6 +191,12 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"EndTxn arrives twice and bumps no epoch", mutation{mistake: keepsEpoch}, noTrimmer, []check{committedTwice}},
 		{"abort markers are ignored", mutation{mistake: ignoresAbortMarkers}, noTrimmer, []check{noProgress}},
 		{"duplicates are not acknowledged", mutation{mistake: neverSkips}, noTrimmer, []check{noProgress}},
+		{"a checkpoint forgets a gap", mutation{mistake: foldsGaps}, dropAndTrimmers, []check{falselyDone, noProgress}},
+		{"an open claim counts as verified", mutation{mistake: verifiesOpenClaims}, dropAndTrimmers, []check{falselyVerified, noProgress}},
+		{"a gap is verified without reading it", mutation{mistake: verifiesUnread}, dropAndTrimmers, []check{falselyVerified, noProgress}},
+		{"fetched before the baseline is stored", mutation{mistake: fetchesBeforeBaseline}, oneDrop, []check{falselyVerified, noProgress}},
+		{"each member stores a baseline", mutation{mistake: replacesBaseline}, oneDrop, []check{falselyVerified, noProgress}},
+		{"no one looks for dropped records", mutation{mistake: neverLooks}, oneDrop, []check{noProgress}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := newDriver(c.bounds, c.mutation)

@@ -58,6 +58,33 @@ func (rs Ranges) Common(other Ranges) (both Ranges) {
 	return both
 }
 
+// Without returns the offsets that are not in other.
+func (rs Ranges) Without(other Ranges) (left Ranges) {
+	j := 0
+	for _, r := range rs {
+		for j < len(other) && other[j].Last < r.First {
+			j++
+		}
+		isCovered := false
+		for _, o := range other[j:] {
+			if o.First > r.Last {
+				break
+			}
+			if o.First > r.First {
+				left = append(left, Range{r.First, o.First - 1})
+			}
+			if isCovered = o.Last >= r.Last; isCovered {
+				break
+			}
+			r.First = o.Last + 1
+		}
+		if !isCovered {
+			left = append(left, r)
+		}
+	}
+	return left
+}
+
 // dropBelow removes the offsets below floor.
 func (rs *Ranges) dropBelow(floor int64) {
 	retained := (*rs)[:0]

@@ -41,6 +41,7 @@ func TestRangesAreSetsOfOffsets(t *testing.T) {
 			}
 			other := uint(rapid.Uint16().Draw(t, "other"))
 			require.Equal(t, rangesOf(set&other), rs.Common(rangesOf(other)))
+			require.Equal(t, rangesOf(set&^other), rs.Without(rangesOf(other)))
 		})
 	}
 }

@@ -37,7 +37,7 @@ const (
 )
 
 func (g *growth) add(r Record, size int) {
-	if r.Checkpoint != nil {
+	if r.Checkpoint != nil && !r.onlyVerifies() {
 		*g = growth{checkpoint: size, since: time.Now(), trimming: g.trimming}
 		return
 	}

@@ -1,0 +1,218 @@
+package claimlog
+
+import (
+	"context"
+	"maps"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// KeepGaps makes this member's checkpoints keep the gaps that are still to be verified. It must
+// precede Open.
+func (l *Log) KeepGaps() { l.keepsGaps = true }
+
+// Survey compares what a group has finished with what it has committed.
+type Survey struct {
+	generation int64
+	// Partitions has those with a baseline for which the brokers have reported a start offset.
+	Partitions map[Partition]Surveyed
+}
+
+// Surveyed is a partition in a [Survey].
+type Surveyed struct {
+	Topic string
+	// End is the offset below which the group has finished everything.
+	End int64
+	// Gaps are the offsets below End that are neither verified, committed nor claimed.
+	Gaps Ranges
+	// Forgotten are the offsets that a member without KeepGaps has folded before they were verified.
+	Forgotten Ranges
+
+	idleAt int64 // the partition's end offset if the group had no lag, or else 0
+}
+
+// position is where a group is in a partition, according to the brokers.
+type position struct {
+	Progress // both -1 if unknown
+
+	topic     string
+	end       int64 // of the partition; -1 if unknown
+	isInGroup bool
+}
+
+// Survey stores the baselines that are missing in topics and returns the gaps. fromStart says that the
+// group begins at the start of a partition that is new to it. previous may be nil.
+func (l *Log) Survey(ctx context.Context, topics []string, fromStart bool, previous *Survey) (*Survey, error) {
+	l.mu.Lock()
+	s := &Survey{generation: l.view.Generation(l.group), Partitions: make(map[Partition]Surveyed)}
+	l.mu.Unlock()
+	positions, err := l.positions(ctx, topics)
+	if err == nil {
+		// Read second. A record is acknowledged after its commit and fetched after its baseline is
+		// stored, so the log then has both for all that the group has passed.
+		err = l.ReadToEnd(ctx)
+	}
+	if err == nil {
+		err = l.storeBaselines(ctx, s.generation, positions, fromStart)
+	}
+	if err != nil {
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.view.isWhole() || l.view.Generation(l.group) != s.generation { // the positions may predate a reset
+		return s, nil
+	}
+	for p, at := range positions {
+		verified, hasBaseline := l.view.Verified(l.group, p)
+		if !hasBaseline || at.Start < 0 {
+			continue
+		}
+		found := Surveyed{Topic: at.topic, End: at.Start}
+		if at.end >= 0 && at.Finished == at.end {
+			found.idleAt = at.end
+		}
+		// Brokers store a start offset only with the next acknowledgement, which an idle partition does
+		// not get. Its lag tells instead, but may be wrong for a moment.
+		if previous != nil && previous.Partitions[p].idleAt == found.idleAt {
+			found.End = max(found.End, found.idleAt)
+		}
+		gaps := l.view.Gaps(l.group, p, found.End)
+		found.Gaps = gaps.Without(l.view.Claimed(l.group, p, gaps))
+		if floor := l.view.done[l.group].Partitions[p].Floor; floor > verified {
+			found.Forgotten, found.End = Ranges{{verified, floor - 1}}, max(found.End, floor)
+		}
+		s.Partitions[p] = found
+	}
+	return s, nil
+}
+
+// positions returns the group's position in every partition of the topics.
+func (l *Log) positions(ctx context.Context, topics []string) (map[Partition]position, error) {
+	ends, err := l.ends(ctx, topics) // first, or records that arrive in between would count as finished
+	if err != nil {
+		return nil, err
+	}
+	starts, err := l.starts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	positions := make(map[Partition]position)
+	for _, name := range topics {
+		t, err := l.tc.Topic(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		for i := range t.Partitions {
+			p, at := Partition{t.ID, int32(i)}, position{Progress: Progress{-1, -1}, topic: name, end: -1}
+			if end, ok := ends[p]; ok {
+				at.end = end
+			}
+			if start, ok := starts[p]; ok {
+				at.isInGroup, at.Start, at.Finished = true, start.StartOffset, start.StartOffset
+				if at.Start >= 0 && at.end >= 0 && start.Lag >= 0 {
+					at.Finished = max(at.Start, at.end-start.Lag)
+				}
+			}
+			positions[p] = at
+		}
+	}
+	return positions, nil
+}
+
+// storeBaselines gives a baseline to each partition that has none, if it is known where the group is.
+// A partition that the group lists without a start offset may be new, or its state may be unreadable
+// for a moment. Taking it for new would make every record that was ever accepted a dropped one.
+func (l *Log) storeBaselines(ctx context.Context, generation int64, positions map[Partition]position, fromStart bool) error {
+	baselines, atLogStart := make(map[Partition]int64), make(map[Partition]string)
+	l.mu.Lock()
+	if !l.view.isWhole() {
+		positions = nil
+	}
+	reached := l.view.reached(l.group)
+	for p, at := range positions {
+		_, hasBaseline := l.view.Verified(l.group, p)
+		had, hasClaims := reached[p]
+		switch {
+		case hasBaseline:
+		case at.Start >= 0 && hasClaims:
+			baselines[p] = max(at.Start, had.Start)
+		case at.Start >= 0: // the start offset lags behind what was accepted before there was a claim log
+			baselines[p] = at.Finished
+		case at.end == 0:
+			baselines[p] = 0
+		case fromStart && !at.isInGroup:
+			atLogStart[p] = at.topic
+		}
+	}
+	l.mu.Unlock()
+	starts, err := l.logStarts(ctx, atLogStart)
+	if err != nil {
+		return err
+	}
+	maps.Copy(baselines, starts)
+	return l.storeVerified(ctx, generation, baselines)
+}
+
+// logStarts returns the first offsets of partitions, given with their topics' names. It is 0 for one
+// whose leader does not tell.
+func (l *Log) logStarts(ctx context.Context, partitions map[Partition]string) (map[Partition]int64, error) {
+	type place struct {
+		topic  *transport.Topic
+		leader int32
+	}
+	starts, topics, indexes := make(map[Partition]int64), make(map[string]*transport.Topic), make(map[place][]int32)
+	for p, name := range partitions {
+		if topics[name] == nil {
+			t, err := l.tc.Topic(ctx, name)
+			if err != nil {
+				return nil, err
+			}
+			topics[name] = t
+		}
+		starts[p] = 0
+		if t := topics[name]; t.ID == p.TopicID && t.Partitions[p.Index].Leader >= 0 {
+			at := place{t, t.Partitions[p.Index].Leader}
+			indexes[at] = append(indexes[at], p.Index)
+		}
+	}
+	for at, list := range indexes {
+		res := l.tc.Lookup().Do(ctx, transport.ListOffsets(at.leader, at.topic.Name, earliest, list...))
+		if res.Err != nil {
+			continue
+		}
+		for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range t.Partitions {
+				starts[Partition{at.topic.ID, p.Partition}] = max(p.Offset, 0)
+			}
+		}
+	}
+	return starts, nil
+}
+
+// Verify raises the verified offsets of a survey's partitions over what is committed, and over the
+// offsets in empty, which have no record.
+func (l *Log) Verify(ctx context.Context, s *Survey, empty map[Partition]Ranges) error {
+	raised := make(map[Partition]int64)
+	l.mu.Lock()
+	for p, found := range s.Partitions {
+		now, hasBaseline := l.view.Verified(l.group, p)
+		if next := l.view.NextVerified(l.group, p, found.End, empty[p]); hasBaseline && next > now {
+			raised[p] = next
+		}
+	}
+	l.mu.Unlock()
+	return l.storeVerified(ctx, s.generation, raised)
+}
+
+func (l *Log) storeVerified(ctx context.Context, generation int64, offsets map[Partition]int64) error {
+	if len(offsets) == 0 {
+		return nil
+	}
+	if err := l.write(ctx, VerifiedRecord(l.group, generation, offsets).Encode()); err != nil {
+		return err
+	}
+	return l.ReadToEnd(ctx)
+}
