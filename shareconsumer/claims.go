@@ -159,14 +159,9 @@ func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error 
 	for _, a := range acks {
 		recs = append(recs, a.rec)
 	}
-	type place struct {
-		partitionKey
-
-		offset int64
-	}
 	copies := make(map[place]*lockedRecord, len(recs))
 	for _, r := range recs {
-		at := place{r.from.partition.key, r.offset}
+		at := r.place()
 		if other := copies[at]; other != nil && other != r {
 			return fmt.Errorf("%w: offset %d of partition %d of topic %q was delivered twice, and the transaction would contain both copies", ErrDuplicate, r.offset, at.partition, r.from.partition.topic)
 		}

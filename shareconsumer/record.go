@@ -62,6 +62,15 @@ const (
 	done                   // acknowledged, or no longer held
 )
 
+// place identifies a record across its deliveries.
+type place struct {
+	partitionKey
+
+	offset int64
+}
+
+func (r *lockedRecord) place() place { return place{r.from.partition.key, r.offset} }
+
 // isUnacked reports whether the record has neither been marked nor staged.
 func (r *lockedRecord) isUnacked() bool { return r.stage <= delivered }
 

@@ -121,9 +121,12 @@ func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 			acks = append(acks, Ack{r, kgo.AckAccept})
 		}
 		for _, r := range call.Rejected {
-			// A record without a lock would fail the transaction, and its dead letter with it.
-			if !call.LastDelivery || r.Record.held() {
+			// KIP-1289 cannot acknowledge a record without a lock, so its dead letter is committed alone.
+			switch l := r.Record.lock; {
+			case !call.LastDelivery || r.Record.held():
 				acks = append(acks, Ack{r.Record, s.AckOfRejected()})
+			case s.HasClaimLog():
+				acks = append(acks, Ack{s.c.unlocked(l.from.partition, l.offset), s.AckOfRejected()})
 			}
 		}
 	}

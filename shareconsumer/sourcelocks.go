@@ -47,12 +47,14 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	s.learnDeliveryLimit(ctx, all)
 	limit := cmp.Or(s.deliveryLimit.Load(), defaultDeliveryLimit)
 	var released []*Record
+	isLast := make(map[place]bool) // if the limit is higher than assumed, recs may have two deliveries of a record
 	for _, r := range recs {
 		switch lock, _ := s.LockOf(r.Record); {
 		case lock == scheduler.Returned:
-		case int64(r.Record.DeliveryCount()) < limit:
+		case int64(r.Record.DeliveryCount()) < limit, isLast[r.Record.lock.place()]:
 			released = append(released, r.Record)
 		default:
+			isLast[r.Record.lock.place()] = true
 			r.Err = fmt.Errorf("not taken in %d deliveries: %w", r.Record.DeliveryCount(), r.Err)
 			last = append(last, r)
 		}

@@ -72,6 +72,11 @@ func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
 		if err == nil {
 			return scheduler.Done[R]{}
 		}
+		if len(c.Calls) > 0 && c.Calls[0].LastDelivery {
+			if res, ok := m.withoutFinished(ctx, c.Calls[0]); ok {
+				return scheduler.Done[R]{Outcome: outcome, Result: res}
+			}
+		}
 		accepted, rejected := count(c.Calls)
 		if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
 			return scheduler.Done[R]{Outcome: outcome, Result: m.deadLettersFailed(c.Calls[0], err)}

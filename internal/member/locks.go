@@ -2,6 +2,8 @@ package member
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -55,12 +57,12 @@ func (m *Member[R]) release(recs []scheduler.Rejection[R]) scheduler.Result[R] {
 	ctx, cancel := m.cfg.Contexts.Cleanup()
 	defer cancel()
 	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Remove}}
-	last := m.locks.Release(ctx, recs)
+	last := m.unfinished(ctx, m.locks.Release(ctx, recs))
 	if len(last) == 0 {
 		return res
 	}
 	lost := RecordsOf(last)
-	f := &scheduler.Failure{Op: "last delivery", Records: len(last), Fatal: true, Err: fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(lost)), last[0].Err)}
+	f := &scheduler.Failure{Op: opLastDelivery, Records: len(last), Fatal: true, Err: fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(lost)), last[0].Err)}
 	if m.cfg.DeadLetters.Topic == "" {
 		m.locks.Drop(ctx, lost)
 		f.Ends, res.Failure = m.cfg.FailOnDeliveryLimit, f
@@ -71,6 +73,36 @@ func (m *Member[R]) release(recs []scheduler.Rejection[R]) scheduler.Result[R] {
 		res.Marks[r.Record] = scheduler.Mark{Verdict: scheduler.Reject, Err: r.Err}
 	}
 	return res
+}
+
+const opLastDelivery = "last delivery"
+
+var errForgotten = errors.New("no dead letter is written, because the claim log no longer shows whether another member has committed the records")
+
+// unfinished returns the records in their last delivery that may still be dead-lettered. It reports
+// those that may not, unless a transaction is known to have committed them.
+func (m *Member[R]) unfinished(ctx context.Context, last []scheduler.Rejection[R]) []scheduler.Rejection[R] {
+	finished, forgotten := m.locks.Finished(ctx, RecordsOf(last))
+	if len(forgotten) > 0 && m.cfg.DeadLetters.Topic != "" {
+		cause := last[slices.IndexFunc(last, func(r scheduler.Rejection[R]) bool { return r.Record == forgotten[0] })].Err
+		m.cfg.Application.Failed(scheduler.Failure{
+			Op: opLastDelivery, Records: len(forgotten), Fatal: true,
+			Err: fmt.Errorf("%s: %w; %w", listOffsets(m.cfg.Source.AsRead(forgotten)), cause, errForgotten),
+		})
+		finished = append(finished, forgotten...)
+	}
+	return slices.DeleteFunc(slices.Clone(last), func(r scheduler.Rejection[R]) bool { return slices.Contains(finished, r.Record) })
+}
+
+// withoutFinished follows the failed commit of last deliveries. If some of the records are finished,
+// they would fail every further attempt, so it returns a result that removes them.
+func (m *Member[R]) withoutFinished(ctx context.Context, c *scheduler.Call[R]) (_ scheduler.Result[R], ok bool) {
+	left := m.unfinished(ctx, c.Rejected)
+	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Remove}, Marks: make(map[R]scheduler.Mark, len(left)), Corrected: true}
+	for _, r := range left {
+		res.Marks[r.Record] = scheduler.Mark{Verdict: scheduler.Requeue}
+	}
+	return res, len(left) < len(c.Rejected)
 }
 
 // surrender releases the records of a call that does not return. Those in their last delivery stay.

@@ -212,7 +212,7 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 			rejected = append(rejected, r)
 		case m.Verdict == Retry:
 			failed = append(failed, r)
-		case s.stopping && r.retry != nil && r.retry.notice != nil:
+		case s.stopping && !res.Corrected && r.retry != nil && r.retry.notice != nil:
 			s.abandonDeadLetter(r)
 		}
 	}

@@ -48,7 +48,11 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 			}
 		}
 		if c.Notice != nil && !c.Notice.Reported {
-			s.report(*c.Notice)
+			notice := *c.Notice
+			if c.DeadLetterOnly { // it may have only some of the records that were condemned together
+				notice.Records = len(c.Rejected)
+			}
+			s.report(notice)
 		}
 	}
 }

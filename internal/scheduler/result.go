@@ -40,6 +40,9 @@ type Result[R comparable] struct {
 	Retriable bool
 	// OutputRejected means that the call succeeded, but no broker accepts its output.
 	OutputRejected bool
+	// Corrected means that the cause of a failed transaction is gone, so its dead letters get another
+	// attempt even during a shutdown.
+	Corrected bool
 
 	// OutputBytes is the size of the output that the call holds.
 	OutputBytes int64

@@ -1,0 +1,51 @@
+package shareconsumer
+
+import (
+	"context"
+	"time"
+
+	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+)
+
+// The group archives a record whose lock is lost in its last delivery, so a loop or sink must
+// dead-letter it without a lock. A stalled member may still have an earlier delivery. The dead letter
+// is therefore committed under a claim, which lets only one of the two commit.
+
+// unlocked returns a record by which a transaction claims an offset that the consumer holds no lock
+// on. Nothing is acknowledged if it commits, and Poll does not return the record if it aborts. It
+// serves for one transaction, and requires a claim log.
+func (c *Consumer) unlocked(p *sharePartition, offset int64) *Record {
+	from := &acquisition{c: c, partition: p, session: &session{lost: true}, unfinished: 1}
+	return &Record{TopicID: p.key.topicID, lock: &lockedRecord{offset: offset, from: from, stage: delivered}}
+}
+
+// fateTimeout limits the read of the claim log in Finished. If it fails, the commit finds out.
+const fateTimeout = time.Second
+
+func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+	c, cl := s.c, s.c.claims
+	if cl == nil || len(recs) == 0 {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, fateTimeout)
+	defer cancel()
+	_ = cl.log.ReadToEnd(ctx)
+	c.mu.Lock()
+	defer c.unlockAndNotify()
+	var held []*lockedRecord
+	for _, r := range recs {
+		switch cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset) {
+		case claimlog.Unfinished:
+			continue
+		case claimlog.Committed:
+			committed = append(committed, r)
+		case claimlog.Forgotten:
+			forgotten = append(forgotten, r)
+		}
+		if r.lock.stage == delivered && !r.wasStaged {
+			held = append(held, r.lock)
+		}
+	}
+	cl.acknowledge(held)
+	return committed, forgotten
+}

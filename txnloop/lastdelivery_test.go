@@ -1,0 +1,146 @@
+package txnloop_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+const shortLock = 3 * time.Second
+
+// stalledMember has the first of two deliveries of three records, and lets their locks expire.
+type stalledMember struct {
+	k    *kit
+	c    *shareconsumer.Consumer
+	recs []*shareconsumer.Record
+}
+
+func (k *kit) stalledMember() *stalledMember {
+	k.Helper()
+	k.config(map[string]string{"share.delivery.count.limit": "2", "share.record.lock.duration.ms": "3000"})
+	k.produce(3)
+	c, err := shareconsumer.New(k.nc, k.group, shareconsumer.Topics(k.in), shareconsumer.ClaimLog(k.claimLog()))
+	require.NoError(k, err)
+	k.Cleanup(func() { _ = c.Close(context.Background()) })
+	b, err := c.Poll(k.Context(), 3)
+	require.NoError(k, err)
+	require.Len(k, b.Records, 3)
+	return &stalledMember{k, c, b.Records}
+}
+
+// commit commits the output of record n.
+func (m *stalledMember) commit(n int) error {
+	k, ctx := m.k, m.k.Context()
+	k.Helper()
+	p, err := producer.NewTransactional(k.nc, "stalled")
+	require.NoError(k, err)
+	defer p.Close(ctx)
+	s := p.TransactionSession()
+	require.NoError(k, s.Initialize(ctx))
+	require.NoError(k, s.Begin(ctx))
+	require.NoError(k, m.c.AcknowledgeTransactionally(ctx, s, shareconsumer.Accept(m.recs[n])...))
+	p.Produce(ctx, &kgo.Record{Topic: k.out, Value: m.recs[n].Value}, nil)
+	return s.Commit(ctx)
+}
+
+// inLastDelivery runs a loop whose handler always fails, until it has been given records.
+func (k *kit) inLastDelivery() *process {
+	p := k.run(retriable(k.failing(func(int) bool { return true })), txnloop.DeadLetters(k.letters))
+	p.awaitFailure("handle")
+	return p
+}
+
+func (p *process) breakConnections() {
+	p.net.DownAll()
+	p.net.UpAll()
+}
+
+func (p *process) recordsFailed(op string) (n int) {
+	for _, f := range p.failed(op) {
+		n += f.Records
+	}
+	return n
+}
+
+func TestStalledMemberCannotCommitADeadLetteredRecord(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		stalled := k.stalledMember()
+		k.inLastDelivery().breakConnections()
+		k.finished(0, 1, 2)
+		require.ErrorIs(k, stalled.commit(1), shareconsumer.ErrDuplicate)
+		k.finished(0, 1, 2)
+	})
+}
+
+func TestRecordThatAStalledMemberHasCommittedGetsNoDeadLetter(t *testing.T) {
+	for name, end := range map[string]func(*process){
+		"lost lock": (*process).breakConnections,
+		"stop":      func(p *process) { require.NoError(p.k, p.stop()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{withClaims}, 1, func(k *kit) {
+				stalled, p := k.stalledMember(), k.inLastDelivery()
+				require.NoError(k, stalled.commit(1))
+				end(p)
+				k.finished(0, 2)
+				require.NoError(k, p.stop())
+				require.Equal(k, 2, p.recordsFailed("last delivery"))
+			})
+		})
+	}
+}
+
+func TestStalledMemberOvertakesTheDeadLetters(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		stalled, p := k.stalledMember(), k.inLastDelivery()
+		letters := p.inject(kmsg.Produce, faultnet.DelayRequest, 1, 0)
+		p.breakConnections()
+		require.NoError(k, letters.WaitHits(k.Context(), 1))
+		require.NoError(k, stalled.commit(1))
+		letters.Release()
+		k.finished(0, 2)
+		require.NoError(k, p.stop())
+		require.Equal(k, 2, p.recordsFailed("last delivery"))
+	})
+}
+
+// A checkpoint has passed the archived records, so the loop cannot tell which of them is committed.
+func TestLastDeliveriesThatTheClaimLogHasForgottenAreReported(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		stalled, p := k.stalledMember(), k.inLastDelivery()
+		p.net.DownAll()
+		k.pass(shortLock)
+		require.NoError(k, stalled.commit(1))
+		stalled.trim()
+		p.net.UpAll()
+		require.ErrorContains(k, p.awaitFailure("last delivery").Err, "offsets 0 to 2 of partition 0")
+		require.NoError(k, p.stop())
+		require.Equal(k, []int{1}, k.read(k.out))
+		require.Empty(k, k.read(k.letters))
+	})
+}
+
+// trim leaves the group, which writes a checkpoint, and deletes the claim log up to it.
+func (m *stalledMember) trim() {
+	k := m.k
+	k.Helper()
+	require.NoError(k, m.c.Close(k.Context()))
+	ends, err := k.admin.ListEndOffsets(k.Context(), k.claimLog())
+	require.NoError(k, err)
+	end, _ := ends.Lookup(k.claimLog(), 0)
+	below := ends.Offsets()
+	below.Delete(k.claimLog(), 0)
+	below.AddOffset(k.claimLog(), 0, end.Offset-1, -1)
+	deleted, err := k.admin.DeleteRecords(k.Context(), below)
+	require.NoError(k, err)
+	require.NoError(k, deleted.Error())
+}
