@@ -160,7 +160,21 @@ func (p *put) settleDirectly(v verdict, res result) result {
 		res.Mark.Verdict = scheduler.Remove
 	}
 	rejected := scheduler.Mark{Verdict: scheduler.Remove}
-	if err := member.Reject(ctx, r.direct, r.source, &r.deadLetters, v.reject); err != nil {
+	err := member.Reject(ctx, r.direct, r.source, &r.deadLetters, v.reject)
+	if r.deadLetters.Correct(err) {
+		err = member.Reject(ctx, r.direct, r.source, &r.deadLetters, slices.DeleteFunc(slices.Clone(v.reject), r.isUnlocked))
+	}
+	if member.IsUnwritable(err) {
+		// The commit tries the remaining dead letters again, and finds the one that the broker rejects.
+		for _, rejection := range v.reject {
+			if r.isUnlocked(rejection) {
+				res.Marks[rejection.Record] = scheduler.Mark{Verdict: scheduler.Requeue, Err: rejection.Err}
+			}
+		}
+		res.CommitBy = time.Now()
+		return res
+	}
+	if err != nil {
 		// Those whose dead letters were written are acknowledged, and the member drops them.
 		rejected = scheduler.Mark{Verdict: scheduler.Requeue, Err: err}
 		res.Notice, res.Failure = nil, member.OutputFailure(len(v.retry)+len(v.reject), err)
@@ -172,6 +186,11 @@ func (p *put) settleDirectly(v verdict, res result) result {
 		res.Marks[rejection.Record] = rejected
 	}
 	return res
+}
+
+// isUnlocked reports whether a record's dead letter is written, or its lock is lost.
+func (r *runner) isUnlocked(rejected rejection) bool {
+	return len(r.source.StillLocked([]*shareconsumer.Record{rejected.Record})) == 0
 }
 
 // commitBy returns the end of CommitInterval, or the time at which half of a lock is over.

@@ -72,17 +72,44 @@ func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
 		if err == nil {
 			return scheduler.Done[R]{}
 		}
-		if len(c.Calls) > 0 && c.Calls[0].LastDelivery {
-			if res, ok := m.withoutFinished(ctx, c.Calls[0]); ok {
-				return scheduler.Done[R]{Outcome: outcome, Result: res}
-			}
-		}
-		accepted, rejected := count(c.Calls)
-		if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
-			return scheduler.Done[R]{Outcome: outcome, Result: m.deadLettersFailed(c.Calls[0], err)}
-		}
-		return scheduler.Done[R]{Outcome: outcome, Result: m.resultOf(op, accepted+rejected, err)}
+		return scheduler.Done[R]{Outcome: outcome, Result: m.commitFailed(ctx, c, op, err)}
 	})
+}
+
+// commitFailed returns what becomes of the records of a commit that has failed in the step op.
+func (m *Member[R]) commitFailed(ctx context.Context, c scheduler.Commit[R], op string, err error) (res scheduler.Result[R]) {
+	if len(c.Calls) > 0 && c.Calls[0].LastDelivery {
+		if res, ok := m.withoutFinished(ctx, c.Calls[0]); ok {
+			return res
+		}
+	}
+	accepted, rejected := count(c.Calls)
+	if m.cfg.DeadLetters.Correct(err) {
+		err = fmt.Errorf("%w; the topic is probably compacted, so dead letters without a key now get their origin as the key", err)
+		return scheduler.Result[R]{
+			Mark: scheduler.Mark{Verdict: scheduler.Requeue}, Corrected: true,
+			Failure: &scheduler.Failure{Op: opDeadLetter, Records: accepted + rejected, Err: err},
+		}
+	}
+	letterErr, isLetter := errors.AsType[*DeadLetterError](err)
+	isRejected := isLetter && rejected > 0 && IsUnwritable(err)
+	if isRejected {
+		err = &DeadLetterError{Err: fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(RecordsOf(rejectionsOf(c.Calls)))), letterErr.Err)}
+	}
+	if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
+		res = m.deadLettersFailed(c.Calls[0], err)
+	} else {
+		res = m.resultOf(op, accepted+rejected, err)
+	}
+	res.LetterRejected = isRejected
+	return res
+}
+
+func rejectionsOf[R comparable](calls []*scheduler.Call[R]) (rejected []scheduler.Rejection[R]) {
+	for _, call := range calls {
+		rejected = append(rejected, call.Rejected...)
+	}
+	return rejected
 }
 
 // commitContext has no deadline before the shutdown, because a deadline would turn a slow commit
@@ -103,11 +130,10 @@ func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls [
 	if err := m.write(ctx, calls); err != nil {
 		return "begin", scheduler.Aborted, err
 	}
-	var rejected []scheduler.Rejection[R]
-	for _, call := range c.Calls {
-		rejected = append(rejected, call.Rejected...)
+	var err error
+	if !c.Trial {
+		err = Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
 	}
-	err := Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejected)
 	if err == nil {
 		// Rejected output must show while the member still holds the input: once acknowledgements
 		// are staged, an abort returns their records to the consumer.
@@ -147,7 +173,7 @@ func (m *Member[R]) resultOf(op string, records int, err error) scheduler.Result
 func OutputFailure(records int, err error) *scheduler.Failure {
 	op := "produce"
 	if d, ok := errors.AsType[*DeadLetterError](err); ok {
-		op, err = "dead letter", d.Err
+		op, err = opDeadLetter, d.Err
 	}
 	if IsPermanent(err) || IsUnwritable(err) {
 		return scheduler.Ending(op, records, err)
@@ -159,7 +185,7 @@ func OutputFailure(records int, err error) *scheduler.Failure {
 // Records in their last delivery get no further attempt during a shutdown, and are lost.
 func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], err error) scheduler.Result[R] {
 	ends := m.isPermanent(err) || IsUnwritable(err) || c.LastDelivery && m.cfg.Contexts.Run.Err() != nil
-	f := &scheduler.Failure{Op: "dead letter", Records: len(c.Rejected), Fatal: ends, Ends: ends}
+	f := &scheduler.Failure{Op: opDeadLetter, Records: len(c.Rejected), Fatal: ends, Ends: ends}
 	f.Err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
 	if ends && c.Notice.Op != scheduler.OpDeadLettered {
 		f.Op = c.Notice.Op

@@ -2,11 +2,14 @@ package member
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
@@ -23,6 +26,22 @@ type DeadLetters struct {
 	MaxAge time.Duration
 	// StackOf returns the stack of a panic in err, or nil.
 	StackOf func(err error) []byte
+
+	sawKeyless bool // the last dead letters included one without a key
+	addsKeys   bool
+}
+
+const opDeadLetter = "dead letter"
+
+// Correct reports whether err, the error of the last dead letters, is worth another attempt. A
+// compacted topic rejects records without a key, so from then on those get their origin as the key.
+func (d *DeadLetters) Correct(err error) bool {
+	_, isLetter := errors.AsType[*DeadLetterError](err)
+	if !isLetter || !d.sawKeyless || !errors.Is(err, kerr.InvalidRecord) {
+		return false
+	}
+	d.sawKeyless, d.addsKeys = false, true
+	return true
 }
 
 const (
@@ -47,6 +66,7 @@ func Reject[R comparable](ctx context.Context, c Committer[R], source Source[R],
 		for i, r := range source.AsRead(recs) {
 			letters = append(letters, d.letterOf(r, rejected[i].Err))
 		}
+		d.sawKeyless = slices.ContainsFunc(letters, func(r *kgo.Record) bool { return r.Key == nil })
 	}
 	return c.Reject(ctx, recs, letters)
 }
@@ -84,7 +104,11 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 		}
 		timestamp = time.Now()
 	}
-	return &kgo.Record{Topic: d.Topic, Key: r.Key, Value: r.Value, Headers: headers, Timestamp: timestamp}
+	key := r.Key
+	if key == nil && d.addsKeys {
+		key = fmt.Appendf(nil, "%s/%d/%d", r.Topic, r.Partition, r.Offset)
+	}
+	return &kgo.Record{Topic: d.Topic, Key: key, Value: r.Value, Headers: headers, Timestamp: timestamp}
 }
 
 func clip(text string) string {

@@ -88,7 +88,7 @@ type Commit[R comparable] struct {
 
 	Calls   []*Call[R]
 	Offsets []Offset
-	// Trial only tests that the output can be written, and then aborts.
+	// Trial only tests that the output can be written, without dead letters, and then aborts.
 	Trial bool
 	// Refresh means that Offsets are all committed already.
 	Refresh bool

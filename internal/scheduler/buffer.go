@@ -84,7 +84,7 @@ func (s *Scheduler[R]) regulateFetch() {
 	case !s.fetching && limit > 0:
 		s.startFetch(Fetch{Records: limit, Bytes: s.room()})
 	case !s.fetching || s.canceling || limit > 0:
-	case s.paused || s.stopping || !s.cfg.isOrdered() && s.cfg.isSerial():
+	case s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():
 		// A share group's records would be locked while they cannot be processed.
 		s.canceling = true
 		s.emit(CancelFetch{})
@@ -94,6 +94,12 @@ func (s *Scheduler[R]) regulateFetch() {
 func (s *Scheduler[R]) startFetch(f Fetch) {
 	s.fetching, s.fetchSince = true, s.now
 	s.emit(f)
+}
+
+// startDrainFetch fetches the records that a share group has locked already. It is not canceled.
+func (s *Scheduler[R]) startDrainFetch() {
+	s.startFetch(Fetch{Drain: true})
+	s.canceling = true
 }
 
 // room returns how many more bytes may be fetched.
@@ -109,7 +115,7 @@ func (s *Scheduler[R]) room() int64 {
 
 // fetchLimit returns how many records to fetch now. A consumer group stays one call ahead.
 func (s *Scheduler[R]) fetchLimit() int {
-	if s.paused || s.stopping || s.suspended || s.room() <= 0 || !s.hasCome(s.fetchBackoff.until) {
+	if s.paused || s.stopping || s.ending != nil || s.suspended || s.room() <= 0 || !s.hasCome(s.fetchBackoff.until) {
 		return 0
 	}
 	if s.cfg.isOrdered() {

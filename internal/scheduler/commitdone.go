@@ -59,6 +59,10 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 
 func (s *Scheduler[R]) commitFailed(commit Commit[R], outcome Outcome, res *Result[R]) {
 	s.failedWhileStopping = s.stopping
+	if res.LetterRejected {
+		s.lettersRejected(commit.Calls, res)
+		return
+	}
 	s.fail(commit.Calls, res)
 	s.undoAllIfEnding(res)
 	if outcome == Unknown && s.cfg.isOrdered() { // rule 6

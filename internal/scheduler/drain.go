@@ -38,7 +38,10 @@ const (
 	overdueAfter = 100 * time.Millisecond
 )
 
-var errStopped = errors.New("the worker ended before it was done")
+var (
+	errStopped  = errors.New("the worker ended before it was done")
+	errLockLost = errors.New("its lock was lost while it waited for its turn")
+)
 
 func (s *Scheduler[R]) isDraining(p *partition[R]) bool {
 	return p.revoking || s.suspended || s.stopping
@@ -250,8 +253,7 @@ func (s *Scheduler[R]) releaseAll() bool {
 		return false
 	case !s.hasDrainedSource:
 		s.hasDrainedSource = true
-		s.startFetch(Fetch{Drain: true})
-		s.canceling = true
+		s.startDrainFetch()
 		return false
 	case s.queued == 0:
 		return true

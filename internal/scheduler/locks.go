@@ -33,9 +33,11 @@ func (s *Scheduler[R]) startRelease() {
 	s.releasing, s.expiring = s.expiring, nil
 	recs := make([]Rejection[R], len(s.releasing))
 	for i, r := range s.releasing {
-		recs[i] = Rejection[R]{r.Value, errStopped}
+		recs[i] = Rejection[R]{r.Value, errLockLost}
 		if r.cause != nil {
 			recs[i].Err = *r.cause
+		} else if s.stopping {
+			recs[i].Err = errStopped
 		}
 	}
 	s.begin(opRelease, Release[R]{Records: recs})

@@ -105,6 +105,8 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 	switch g := r.retry; {
 	case g == nil:
 		r.queue = fresh
+	case g.unwritable:
+		return
 	case g.notice != nil:
 		r.queue = condemned
 	case g.due.IsZero():

@@ -40,6 +40,9 @@ type Result[R comparable] struct {
 	Retriable bool
 	// OutputRejected means that the call succeeded, but no broker accepts its output.
 	OutputRejected bool
+	// LetterRejected means that no broker accepts one of the transaction's dead letters. It requires a
+	// Failure that ends the loop, which is postponed until that record has failed alone.
+	LetterRejected bool
 	// Corrected means that the cause of a failed transaction is gone, so its dead letters get another
 	// attempt even during a shutdown.
 	Corrected bool

@@ -19,6 +19,8 @@ type retry[R comparable] struct {
 	due            time.Time // when its own backoff ends; zero if it has none
 	retriable      bool
 	outputRejected bool
+	isolated       bool // one of the records may have a dead letter that the broker rejects
+	unwritable     bool // the record has, and does not run again
 
 	notice       *Failure // set if the records are condemned; reported once they are dead letters
 	lastDelivery bool
@@ -255,7 +257,7 @@ const fewRecords = 8
 // endSearches lets the records that have failed only during an outage run in full batches again.
 func (s *Scheduler[R]) endSearches() {
 	for _, g := range s.groups {
-		if g.notice != nil || g.clockStarted {
+		if g.notice != nil || g.clockStarted || g.unwritable {
 			continue
 		}
 		for _, r := range g.records {

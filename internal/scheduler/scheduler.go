@@ -10,6 +10,7 @@ type Scheduler[R comparable] struct {
 	retries[R]
 	probes[R]
 	draining[R]
+	unwritables[R]
 
 	cfg Config[R]
 
@@ -101,6 +102,7 @@ func (s *Scheduler[R]) apply(e Event) {
 func (s *Scheduler[R]) decide() {
 	s.watchCalls()
 	s.watchOperation()
+	s.endIfDue()
 	s.releaseReserveIfUnneeded()
 	s.allowRebalances()
 	s.regulatePartitions()

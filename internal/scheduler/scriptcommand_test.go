@@ -215,8 +215,8 @@ func (o options) fails(c *call) bool {
 	return o.resultOf(c).Undo || slices.ContainsFunc(c.Records, func(r *record) bool { return o.names("bad-output", r) })
 }
 
-// outcomeOf applies the options aborted, unknown, ends, bad-output[=RECORDS], finished=RECORDS and,
-// for a release, last=RECORDS.
+// outcomeOf applies the options aborted, unknown, ends, bad-output[=RECORDS], bad-letter=RECORDS,
+// finished=RECORDS and, for a release, last=RECORDS.
 func (o options) outcomeOf(operation scheduler.Action) (e done) {
 	switch a := operation.(type) {
 	case scheduler.Release[*record]:
@@ -230,6 +230,9 @@ func (o options) outcomeOf(operation scheduler.Action) (e done) {
 	case commit:
 		for _, c := range a.Calls {
 			for _, r := range c.Rejected {
+				if o.names("bad-letter", r.Record) {
+					return done{Outcome: scheduler.Aborted, Result: letterRejected()}
+				}
 				if o.names("finished", r.Record) {
 					e.Outcome, e.Result.Mark.Verdict, e.Result.Corrected = scheduler.Aborted, scheduler.Requeue, true
 					mark(&e.Result, r.Record, scheduler.Remove)

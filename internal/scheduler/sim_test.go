@@ -214,6 +214,10 @@ func (w *world) dispatch(a scheduler.Action) {
 	case scheduler.Report:
 		check(a.Failure.Err != nil, "a failure has no error")
 		check(!a.Failure.Ends || w.mayEnd(), "the loop ends without a reason")
+		if a.Failure.Ends && a.Failure.Op == "dead letter" {
+			check(w.failedAlone, "the loop ends before the rejected dead letter is found")
+			w.endedByLetter = true
+		}
 		w.checkStatus()
 	case scheduler.Stopping:
 		check(!w.stopping, "Stopping is repeated")
@@ -244,6 +248,7 @@ func (w *world) isComplete() bool {
 func (w *world) checkExit() {
 	check(w.stopping, "Exit without Stopping")
 	check(!w.busy && !w.open, "Exit with a transaction open")
+	check(w.endedByLetter == w.failedAlone, "a rejected dead letter does not end the loop")
 	check(!w.revoking, "a rebalance is never allowed")
 	for _, inv := range w.invocations {
 		if inv.state != committed && inv.state != discarded {

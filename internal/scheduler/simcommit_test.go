@@ -15,6 +15,8 @@ type committer struct {
 	committing        []*call
 	hasPendingOffsets bool
 	hasJoined         bool
+	failedAlone       bool // the broker has rejected a dead letter that was alone in its transaction
+	endedByLetter     bool
 	afterWrite        time.Duration // how long the joining call continues
 }
 
@@ -195,6 +197,9 @@ func (w *world) outcomeOf(c commit, recs []*record) done {
 		w.noteFailures(recs, res)
 		return done{Outcome: scheduler.Aborted, Result: res}
 	}
+	if w.isLetterRejected(c) {
+		return done{Outcome: scheduler.Aborted, Result: letterRejected()}
+	}
 	outcome, applies := scheduler.Succeeded, !c.Trial
 	switch {
 	case w.inject(aborts, 4) || !c.Trial && w.isFenced(c, recs):
@@ -231,6 +236,20 @@ func (w *world) isOutputRejected(c commit, recs []*record) bool {
 				return true
 			}
 			if w.outageKind == outputOutage && w.isOutage() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// isLetterRejected reports whether a commit has a dead letter that the broker never accepts.
+func (w *world) isLetterRejected(c commit) bool {
+	for _, sc := range c.Calls {
+		for _, r := range sc.Rejected {
+			if w.faults[badLetters] && !c.Trial && r.Record.offset%3 == 0 {
+				w.injected[badLetters]++
+				w.failedAlone = w.failedAlone || len(c.Calls) == 1 && len(sc.Accepted)+len(sc.Rejected) == 1
 				return true
 			}
 		}

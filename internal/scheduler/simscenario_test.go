@@ -34,13 +34,14 @@ const (
 	stalls
 	brokenCommitter
 	lostLocks
+	badLetters
 	numFaults
 )
 
 var faultNames = [numFaults]string{
 	"revocations", "suspensions", "pauses", "earlyStop", "slowCalls", "joins", "rejects", "partialCalls",
 	"losses", "fetchErrors", "flakyCalls", "poison", "badOutput", "outage", "blockedPartition", "stuckCalls",
-	"aborts", "unknownOutcomes", "stalls", "brokenCommitter", "lostLocks",
+	"aborts", "unknownOutcomes", "stalls", "brokenCommitter", "lostLocks", "badLetters",
 }
 
 type outageKind string
@@ -96,7 +97,7 @@ func (s *scenario) mayRepeatCalls() bool {
 }
 
 func (s *scenario) mayEnd() bool {
-	return !s.cfg.DeadLetters || s.faults[brokenCommitter] || s.faults[stuckCalls] || s.faults[stalls]
+	return !s.cfg.DeadLetters || s.faults[brokenCommitter] || s.faults[stuckCalls] || s.faults[stalls] || s.faults[badLetters]
 }
 
 func (w *world) chooseScenario() {

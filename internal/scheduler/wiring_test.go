@@ -90,6 +90,10 @@ func outputRejected() result {
 	return res
 }
 
+func letterRejected() result {
+	return result{Mark: scheduler.Mark{Verdict: scheduler.Requeue}, LetterRejected: true, Failure: scheduler.Ending("dead letter", 0, errBroker)}
+}
+
 func fatal() result {
 	return result{
 		Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Reject, Err: errHandler},
