@@ -89,5 +89,10 @@ func (cl *claims) runCheck(ctx context.Context, topics []string) error {
 	if err := cl.log.CheckProgress(ctx, topics); err != nil {
 		return err
 	}
+	if cl.finder != nil {
+		if err := cl.finder.prepare(ctx, topics); err != nil {
+			return err
+		}
+	}
 	return c.joinSiblings(ctx)
 }

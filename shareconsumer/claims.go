@@ -93,10 +93,12 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 	return generation, nil
 }
 
-// claims holds a consumer's claim log state. The consumer's mu guards all fields except log.
+// claims holds a consumer's claim log state. The consumer's mu guards all fields except log and
+// finder.
 type claims struct {
-	c   *Consumer
-	log *claimlog.Log
+	c      *Consumer
+	log    *claimlog.Log
+	finder *finder // nil unless a loop or sink looks for dropped records
 
 	check     *claimCheck     // running, or failed with an error that no call has returned yet
 	opened    bool            // the log was read

@@ -50,7 +50,9 @@ func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 	b := c.takeBuffered(maxRecords)
 	c.flushedSincePoll = false
 	c.pollsWaiting++
-	isEmpty := func() bool { return len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0 && c.pollErr == nil }
+	isEmpty := func() bool {
+		return len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0 && c.pollErr == nil && !c.hasFound()
+	}
 	for ended := false; isEmpty() && !ended; {
 		c.sendPending()
 		err := c.wait(ctx)

@@ -101,6 +101,7 @@ type acquisition struct {
 	partition   *sharePartition
 	session     *session
 	leaderMoved bool // the new leader does not know the locks
+	wasDropped  bool // no share fetch acquired the records: see finder
 	recs        []lockedRecord
 	unfinished  int // how many of them are not done
 	raw         rawRecords

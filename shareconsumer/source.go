@@ -45,6 +45,9 @@ func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 	if s.cfg.ForLoop {
 		background.Go(func() { s.watchHealth(running) })
 	}
+	if s.cfg.FindsDropped {
+		background.Go(func() { s.c.claims.finder.run(running) })
+	}
 	<-ctx.Done()
 	background.Wait()
 	s.Close()
@@ -75,7 +78,7 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 		err = nil
 	}
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
-	return scheduler.Fetched[*Record]{Batches: batchesOf(polled.Records), More: len(polled.Records) == f.Records}, err
+	return scheduler.Fetched[*Record]{Batches: append(batchesOf(polled.Records), s.c.takeFound()...), More: len(polled.Records) == f.Records}, err
 }
 
 func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {

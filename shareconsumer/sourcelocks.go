@@ -51,8 +51,11 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	for _, r := range recs {
 		switch lock, _ := s.LockOf(r.Record); {
 		case lock == scheduler.Returned:
-		case int64(r.Record.DeliveryCount()) < limit, isLast[r.Record.lock.place()]:
+		case int64(r.Record.DeliveryCount()) < limit && !r.Record.lock.from.wasDropped, isLast[r.Record.lock.place()]:
 			released = append(released, r.Record)
+		case r.Record.lock.from.wasDropped:
+			isLast[r.Record.lock.place()], r.Err = true, errDropped
+			last = append(last, r)
 		default:
 			isLast[r.Record.lock.place()] = true
 			r.Err = fmt.Errorf("not taken in %d deliveries: %w", r.Record.DeliveryCount(), r.Err)

@@ -51,11 +51,24 @@ func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error)
 	if cfg.Transactional && c.claims == nil {
 		err = errors.Join(err, s.checkTransactionalAcks(ctx))
 	}
+	if cfg.FindsDropped {
+		err = errors.Join(err, s.findDropped())
+	}
 	if err != nil {
 		s.Close()
 		return nil, err
 	}
 	return s, nil
+}
+
+func (s *source) findDropped() error {
+	cl := s.c.claims
+	if cl == nil {
+		return fmt.Errorf("%w: DeadLetterDropped needs one: call shareconsumer.CreateClaimLog for the topic %s, or name another topic", ErrClaimLogConfig, defaultClaimLog)
+	}
+	cl.log.KeepGaps()
+	cl.finder = &finder{c: s.c, report: s.cfg.Report}
+	return nil
 }
 
 func (s *source) checkTransactionalAcks(ctx context.Context) error {

@@ -105,6 +105,13 @@ type Config struct {
 	// permanently. They get Kafka Connect's headers (__connect.errors.*). The
 	// default is none.
 	DeadLetterTopic string
+	// DeadLetterDropped also dead-letters the records that the group drops at
+	// its delivery limit without any worker noticing, for example because they
+	// kill the process. It requires ExactlyOnce, a claim log and a
+	// DeadLetterTopic, and all workers of the group need it. After moving the
+	// group's offsets forward, call [shareconsumer.BumpGeneration], or the
+	// skipped records count as dropped.
+	DeadLetterDropped bool
 	// OnFatal says what happens after a fatal error and, without a
 	// DeadLetterTopic, after RecordErrors and after the last delivery of a
 	// record that was not taken. The default is StopWorker.
@@ -163,6 +170,9 @@ func (c Config) check() error {
 	}
 	if c.Mode == ExactlyOnce && c.TransactionalIDPrefix == "" {
 		bad("TransactionalIDPrefix", "must not be empty in exactly-once mode")
+	}
+	if c.DeadLetterDropped && (c.Mode != ExactlyOnce || c.DeadLetterTopic == "") {
+		bad("DeadLetterDropped", "requires exactly-once mode and a dead-letter topic")
 	}
 	if c.OnFatal > RejectAndContinue {
 		bad("OnFatal", "unknown value %v", c.OnFatal)

@@ -108,7 +108,7 @@ func (r *runner) open() error {
 	}
 	cfg := adapter.ShareConfig{
 		Client: r.w.nc, Group: r.cfg.Group, Opts: opts, DeadLetterTopic: r.cfg.DeadLetterTopic, Transactional: r.cfg.Mode == ExactlyOnce,
-		OnNoRenewals: r.reportNoRenewals, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+		FindsDropped: r.cfg.DeadLetterDropped, OnNoRenewals: r.reportNoRenewals, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
 	}
 	if r.cfg.TopicsRegex != "" {
 		cfg.Pattern = regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$") // New has compiled it

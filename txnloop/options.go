@@ -35,6 +35,7 @@ type config struct {
 	stopTimeout      time.Duration
 	deadLetters      string
 	hasDeadLetters   bool
+	findsDropped     bool
 	producerOpts     []kgo.ProducerOpt
 	defaultTopic     string
 	oneTopic         bool // the producer ignores the Topic of records
@@ -93,6 +94,17 @@ func DeadLetters(topic string) Opt {
 	return opt(func(c *config) { c.deadLetters, c.hasDeadLetters = topic, true })
 }
 
+// DeadLetterDropped also dead-letters the records that a share group drops at its delivery limit
+// without any member noticing, for example because they kill the process. Every record then has either
+// output or a dead letter, exactly once. It requires [DeadLetters] and a claim log. A consumer group
+// drops nothing, and ignores the option.
+//
+// Every few seconds, members look for offsets that the group has passed without a claim, and fetch
+// them from their partition. The handler never gets these records. All members of the group need the
+// option, and none may accept records outside a transaction. After moving the group's offsets forward,
+// call [shareconsumer.BumpGeneration], or the skipped records count as dropped.
+func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = true }) }
+
 // RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The
 // default is one minute. If no other record succeeds, or its error is [Retriable], it is retried
 // forever, so an outage makes no dead letters.
@@ -143,6 +155,9 @@ func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 		if !ok {
 			errs = append(errs, fmt.Errorf("%s is %v; it must be %s", name, is, be))
 		}
+	}
+	if c.findsDropped && !c.hasDeadLetters {
+		errs = append(errs, errors.New("DeadLetterDropped requires DeadLetters"))
 	}
 	must(c.members > 0, "Members", c.members, "at least 1")
 	must(c.concurrency > 0, "Concurrency", c.concurrency, "at least 1")

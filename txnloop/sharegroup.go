@@ -25,8 +25,8 @@ import (
 //
 // Retries do not increment a record's delivery count. A member that stops, dies or loses its
 // connection does. A record that is not done in its last delivery goes to the [DeadLetters] topic, or
-// Run ends with its offset. Only a process that dies during that delivery cannot report it: raise
-// share.delivery.count.limit, which is 5.
+// Run ends with its offset. A process that dies during that delivery cannot report it; use
+// [DeadLetterDropped] to find such records. The group's share.delivery.count.limit is 5 by default.
 func ShareGroup(group string, topics []string, opts ...shareconsumer.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
 	return source{group, func(l *Loop) (runFunc, error) {
@@ -75,7 +75,7 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 	l := g.l
 	app := newApplication(l, contexts, number, func(r *shareconsumer.Record) *kgo.Record { return r.Record })
 	opened, err := adapter.OpenShareSource(contexts, adapter.ShareConfig{
-		Client: l.nc, Group: l.group, Opts: g.opts, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true,
+		Client: l.nc, Group: l.group, Opts: g.opts, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true, FindsDropped: l.cfg.findsDropped,
 		ForLoop: true, IDPrefix: l.cfg.idPrefix + l.group, AbortsLeftovers: number == 0, MaxBackoff: maxBackoff, Report: app.Failed,
 	})
 	src, isOpen := opened.(adapter.ShareSource[*shareconsumer.Record])

@@ -30,6 +30,9 @@ type ShareConfig struct {
 	// Transactional requires a claim log or KIP-1289. Without the ClaimLog option, the default topic
 	// is used if it exists.
 	Transactional bool
+	// FindsDropped makes Poll also return the records that the group has dropped. It requires a claim
+	// log.
+	FindsDropped bool
 
 	// ForLoop limits fetches strictly, requires the group's settings to be chosen, and reports why
 	// the member cannot fetch.

@@ -49,6 +49,9 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 		}
 		for i := range b.Records {
 			s.enqueue(p, &b.Records[i])
+			if b.Dropped {
+				s.expire(&b.Records[i])
+			}
 		}
 		if s.cfg.isOrdered() {
 			if p.next = b.Next; p.committed.Offset < 0 {

@@ -67,6 +67,9 @@ type Batch[R comparable] struct {
 	Next Position
 	// Rewinds is the Serial of the last [Rewind] that the source had applied.
 	Rewinds int
+	// Dropped means that a share group has given up on the records. No call gets them, since one of
+	// them may be what killed the last process. They are released like records whose locks are lost.
+	Dropped bool
 }
 
 // Fetched is the result of a [Fetch].

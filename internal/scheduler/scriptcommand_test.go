@@ -131,7 +131,7 @@ func (s *script) fetched(args []string, opts options) {
 		topic := arg[:1]
 		if n := len(e.Batches); n == 0 || e.Batches[n-1].Partition.Topic != topic {
 			id := scheduler.PartitionID{Topic: topic, Epoch: s.ids[topic].Epoch}
-			e.Batches = append(e.Batches, batch{Partition: id, Rewinds: s.rewinds[topic]})
+			e.Batches = append(e.Batches, batch{Partition: id, Rewinds: s.rewinds[topic], Dropped: opts.has("dropped")})
 		}
 		b := &e.Batches[len(e.Batches)-1]
 		if opts.has("old-epoch") {

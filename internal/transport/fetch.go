@@ -31,16 +31,44 @@ const maxFetchBytes = 1 << 20
 // It includes transaction markers and the records of open and aborted transactions. If no
 // data is available, the broker blocks for up to wait.
 func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait time.Duration) (kgo.FetchPartition, int64, error) {
-	var none kgo.FetchPartition
+	rp, err := c.fetch(ctx, leader, from, fetchOpts{wait: wait, maxBytes: maxFetchBytes})
+	if err != nil {
+		return kgo.FetchPartition{}, 0, err
+	}
+	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+		KeepControlRecords: true, Offset: from.Offset, IsolationLevel: kgo.ReadUncommitted(),
+		Topic: from.Topic, Partition: from.Partition,
+	}, rp, kgo.DefaultDecompressor(), nil)
+	return fp, next, fp.Err
+}
+
+// FetchCommitted reads one chunk of a partition below its last stable offset, or only the first
+// batch. It neither waits for data nor decodes it.
+func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position, oneBatch bool) (*kmsg.FetchResponseTopicPartition, error) {
+	opts := fetchOpts{maxBytes: maxFetchBytes, isolationLevel: 1}
+	if oneBatch {
+		opts.maxBytes = 1 // brokers return at least one batch
+	}
+	return c.fetch(ctx, leader, from, opts)
+}
+
+type fetchOpts struct {
+	wait           time.Duration
+	maxBytes       int32
+	isolationLevel int8
+}
+
+func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fetchOpts) (*kmsg.FetchResponseTopicPartition, error) {
 	call := Call{
 		Target: Node(leader),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrFetchRequest()
-			req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait/time.Millisecond), 1, maxFetchBytes
+			req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(opts.wait/time.Millisecond), 1, opts.maxBytes
+			req.IsolationLevel = opts.isolationLevel
 			rt := kmsg.NewFetchRequestTopic()
 			rt.Topic, rt.TopicID = from.Topic, from.TopicID
 			rp := kmsg.NewFetchRequestTopicPartition()
-			rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = from.Partition, from.Offset, maxFetchBytes
+			rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = from.Partition, from.Offset, opts.maxBytes
 			rt.Partitions = append(rt.Partitions, rp)
 			req.Topics = append(req.Topics, rt)
 			return req
@@ -56,20 +84,16 @@ func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait ti
 	res := c.lookup.Do(ctx, call)
 	switch {
 	case res.Class == ClassRefresh:
-		return none, 0, errors.Join(ErrLeaderMoved, res.Err)
+		return nil, errors.Join(ErrLeaderMoved, res.Err)
 	case res.Err != nil:
-		return none, 0, res.Err
+		return nil, res.Err
 	}
 	for _, rt := range res.Resp.(*kmsg.FetchResponse).Topics {
 		for i := range rt.Partitions {
-			fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-				KeepControlRecords: true, Offset: from.Offset, IsolationLevel: kgo.ReadUncommitted(),
-				Topic: from.Topic, Partition: from.Partition,
-			}, &rt.Partitions[i], kgo.DefaultDecompressor(), nil)
-			return fp, next, fp.Err
+			return &rt.Partitions[i], nil
 		}
 	}
-	return none, 0, errors.New("the Fetch response does not include the partition")
+	return nil, errors.New("the Fetch response does not include the partition")
 }
 
 func fetchCode(r kmsg.Response) (int16, string) {

@@ -17,12 +17,13 @@ const (
 func (l *Log) FateOf(p Partition, offset int64) Fate {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	verified, _ := l.view.Verified(l.group, p)
 	switch done := l.view.done[l.group].Partitions[p]; {
 	case !l.view.isWhole():
 		return Unfinished
-	case offset < done.Floor:
+	case offset < done.Floor && offset >= verified:
 		return Forgotten
-	case done.Above.Has(offset):
+	case offset < done.Floor, done.Above.Has(offset):
 		return Committed
 	}
 	return Unfinished

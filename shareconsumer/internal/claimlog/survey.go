@@ -16,6 +16,7 @@ func (l *Log) KeepGaps() { l.keepsGaps = true }
 // Survey compares what a group has finished with what it has committed.
 type Survey struct {
 	generation int64
+	listed     map[string]map[Partition]bool // the partitions that existed, by topic
 	// Partitions has those with a baseline for which the brokers have reported a start offset.
 	Partitions map[Partition]Surveyed
 }
@@ -37,9 +38,9 @@ type Surveyed struct {
 type position struct {
 	Progress // both -1 if unknown
 
-	topic     string
-	end       int64 // of the partition; -1 if unknown
-	isInGroup bool
+	topic string
+	end   int64 // of the partition; -1 if unknown
+	isNew bool  // the group has never read it, or not before the previous survey
 }
 
 // Survey stores the baselines that are missing in topics and returns the gaps. fromStart says that the
@@ -48,7 +49,7 @@ func (l *Log) Survey(ctx context.Context, topics []string, fromStart bool, previ
 	l.mu.Lock()
 	s := &Survey{generation: l.view.Generation(l.group), Partitions: make(map[Partition]Surveyed)}
 	l.mu.Unlock()
-	positions, err := l.positions(ctx, topics)
+	positions, err := l.positions(ctx, topics, s, previous)
 	if err == nil {
 		// Read second. A record is acknowledged after its commit and fetched after its baseline is
 		// stored, so the log then has both for all that the group has passed.
@@ -89,8 +90,8 @@ func (l *Log) Survey(ctx context.Context, topics []string, fromStart bool, previ
 	return s, nil
 }
 
-// positions returns the group's position in every partition of the topics.
-func (l *Log) positions(ctx context.Context, topics []string) (map[Partition]position, error) {
+// positions returns the group's position in every partition of the topics, and lists them in s.
+func (l *Log) positions(ctx context.Context, topics []string, s, previous *Survey) (map[Partition]position, error) {
 	ends, err := l.ends(ctx, topics) // first, or records that arrive in between would count as finished
 	if err != nil {
 		return nil, err
@@ -100,18 +101,26 @@ func (l *Log) positions(ctx context.Context, topics []string) (map[Partition]pos
 		return nil, err
 	}
 	positions := make(map[Partition]position)
+	s.listed = make(map[string]map[Partition]bool)
 	for _, name := range topics {
 		t, err := l.tc.Topic(ctx, name)
 		if err != nil {
 			return nil, err
 		}
+		if t.Err != nil && !isMissing(t.Err) {
+			continue
+		}
+		s.listed[name] = make(map[Partition]bool)
 		for i := range t.Partitions {
 			p, at := Partition{t.ID, int32(i)}, position{Progress: Progress{-1, -1}, topic: name, end: -1}
 			if end, ok := ends[p]; ok {
 				at.end = end
 			}
-			if start, ok := starts[p]; ok {
-				at.isInGroup, at.Start, at.Finished = true, start.StartOffset, start.StartOffset
+			start, isInGroup := starts[p]
+			at.isNew = !isInGroup || previous != nil && previous.listed[name] != nil && !previous.listed[name][p]
+			s.listed[name][p] = true
+			if isInGroup {
+				at.Start, at.Finished = start.StartOffset, start.StartOffset
 				if at.Start >= 0 && at.end >= 0 && start.Lag >= 0 {
 					at.Finished = max(at.Start, at.end-start.Lag)
 				}
@@ -137,14 +146,14 @@ func (l *Log) storeBaselines(ctx context.Context, generation int64, positions ma
 		had, hasClaims := reached[p]
 		switch {
 		case hasBaseline:
+		case fromStart && at.isNew && had.Start == 0:
+			atLogStart[p] = at.topic
 		case at.Start >= 0 && hasClaims:
 			baselines[p] = max(at.Start, had.Start)
 		case at.Start >= 0: // the start offset lags behind what was accepted before there was a claim log
 			baselines[p] = at.Finished
 		case at.end == 0:
 			baselines[p] = 0
-		case fromStart && !at.isInGroup:
-			atLogStart[p] = at.topic
 		}
 	}
 	l.mu.Unlock()

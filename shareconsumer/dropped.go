@@ -1,0 +1,212 @@
+package shareconsumer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+)
+
+const (
+	// searchInterval is the shortest time between two searches that find nothing. It is jittered up to
+	// twice that, so that each member reads only what has arrived since another one searched.
+	searchInterval = 5 * time.Second
+	// quickInterval follows a search while dropped records are being dead-lettered.
+	quickInterval = 500 * time.Millisecond
+	searchTimeout = 20 * time.Second
+	// offerAgainAfter is when records that were found but are still not committed are offered again.
+	offerAgainAfter = time.Minute
+	// maxSkipped is more than a group locks in a partition at once, whatever its settings.
+	maxSkipped = 10_000
+
+	opFindDropped = "find dropped records"
+)
+
+var errDropped = errors.New("the share group dropped the record before any transaction committed it, probably at its delivery limit")
+
+// finder finds the records that the group has finished although no transaction has committed them,
+// and offers them to the source, whose member dead-letters them. Any number of members may find the
+// same record, because only one claim on it commits.
+type finder struct {
+	c      *Consumer
+	report func(scheduler.Failure)
+
+	found []*Record // for the source's next Poll; guarded by c.mu
+
+	// These belong to the goroutine of run.
+	survey    *claimlog.Survey
+	offered   map[claimlog.Partition]claimlog.Ranges
+	offeredAt time.Time
+}
+
+// prepare stores the baselines of topics before their first record is fetched. It fails if the group
+// was moved far ahead, since everything that it skipped would be dead-lettered.
+func (f *finder) prepare(ctx context.Context, topics []string) error {
+	survey, err := f.c.claims.log.Survey(ctx, topics, f.startsAtEarliest(ctx), nil)
+	if err != nil {
+		return err
+	}
+	for p, at := range survey.Partitions {
+		if len(at.Gaps) == 0 {
+			continue
+		}
+		last := at.Gaps[len(at.Gaps)-1]
+		if last.Last+1 < at.End || last.Last-last.First < maxSkipped {
+			continue
+		}
+		records := 0
+		read := gapReader{c: f.c, topic: at.Topic, partition: p, unread: claimlog.Ranges{last}, report: func(claimlog.Ranges, error) {}}
+		for len(read.unread) > 0 && records <= maxSkipped {
+			recs, err := read.next(ctx)
+			if err != nil {
+				return err
+			}
+			records += len(recs)
+		}
+		if records > maxSkipped {
+			return fmt.Errorf("%w: the share group has passed offsets %d to %d of partition %d of topic %q without a claim, which is too many to have been dropped; "+
+				"if its offsets were moved forward on purpose, call BumpGeneration, and otherwise reset them to %[2]d first", ErrClaimLogConfig, last.First, last.Last, p.Index, at.Topic)
+		}
+	}
+	return nil
+}
+
+// startsAtEarliest is false without the DESCRIBE_CONFIGS ACL.
+func (f *finder) startsAtEarliest(ctx context.Context) bool {
+	const key = "share.auto.offset.reset"
+	settings, _ := adapter.Describe(ctx, f.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.c.group, key)
+	return settings[key].Value != nil && *settings[key].Value == "earliest"
+}
+
+func (f *finder) run(ctx context.Context) {
+	for wait := quickInterval; member.Sleep(ctx, wait); {
+		f.c.mu.Lock()
+		topics := slices.DeleteFunc(slices.Clone(f.c.topics), func(t string) bool { return !f.c.claims.checked[t] })
+		f.c.mu.Unlock()
+		if len(topics) == 0 {
+			continue
+		}
+		if err := f.search(ctx, topics); err != nil && ctx.Err() == nil {
+			f.report(scheduler.Failure{Op: opFindDropped, Err: err})
+		}
+		if wait = searchInterval + rand.N(searchInterval); len(f.offered) > 0 && time.Since(f.offeredAt) < searchInterval {
+			wait = quickInterval
+		}
+	}
+}
+
+func (f *finder) search(ctx context.Context, topics []string) error {
+	log := f.c.claims.log
+	surveying, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	survey, err := log.Survey(surveying, topics, f.startsAtEarliest(surveying), f.survey)
+	if err != nil {
+		return err
+	}
+	f.survey = survey
+	for p, at := range survey.Partitions {
+		if len(at.Forgotten) > 0 {
+			f.reportUnverified(at.Topic, p, at.Forgotten, errors.New("a member that does not look for dropped records has passed them"))
+		}
+	}
+	var empty map[claimlog.Partition]claimlog.Ranges
+	if !f.isWaiting() {
+		empty, err = f.readGaps(surveying)
+	}
+	storing, cancel := context.WithTimeout(ctx, searchTimeout) // what was read in time still counts
+	defer cancel()
+	return errors.Join(err, log.Verify(storing, survey, empty))
+}
+
+// isWaiting reports whether the member is still busy with the last records that were found. Finding
+// them again meanwhile would fill its buffer with copies.
+func (f *finder) isWaiting() bool {
+	maps.DeleteFunc(f.offered, func(p claimlog.Partition, offsets claimlog.Ranges) bool {
+		done, _ := f.c.claims.log.Known(p, offsets)
+		return len(offsets.Without(done)) == 0
+	})
+	f.c.mu.Lock()
+	defer f.c.mu.Unlock()
+	return len(f.found) > 0 || len(f.offered) > 0 && time.Since(f.offeredAt) < offerAgainAfter
+}
+
+// maxFound ends a search, as does the eighth fetch that has found records.
+const (
+	maxFound        = 500
+	maxFoundFetches = 8
+)
+
+// readGaps offers the records in the survey's gaps, and returns the offsets that have none.
+func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]claimlog.Ranges, firstErr error) {
+	empty, f.offered = make(map[claimlog.Partition]claimlog.Ranges), make(map[claimlog.Partition]claimlog.Ranges)
+	var found []*Record
+	fetches := 0
+	for p, at := range f.survey.Partitions {
+		read := gapReader{c: f.c, topic: at.Topic, partition: p, unread: at.Gaps}
+		read.report = func(offsets claimlog.Ranges, why error) { f.reportUnverified(at.Topic, p, offsets, why) }
+		for len(read.unread) > 0 && len(found) < maxFound && fetches < maxFoundFetches {
+			recs, err := read.next(ctx)
+			if err != nil {
+				if firstErr == nil {
+					firstErr = errPartition(at.Topic, p.Index, err)
+				}
+				break
+			}
+			if len(recs) == 0 {
+				continue
+			}
+			recs = recs[:min(len(recs), maxFound-len(found))]
+			offsets := f.offered[p]
+			for _, r := range recs {
+				offsets.Add(claimlog.Range{First: r.Offset, Last: r.Offset})
+			}
+			f.offered[p], found, fetches = offsets, append(found, recs...), fetches+1
+		}
+		empty[p] = read.empty
+	}
+	if len(found) > 0 {
+		f.offeredAt = time.Now()
+		f.c.mu.Lock()
+		defer f.c.mu.Unlock()
+		f.found = found
+		f.c.wakeWaiters()
+	}
+	return empty, firstErr
+}
+
+// reportUnverified reports offsets that are given up although they may have had a dropped record.
+func (f *finder) reportUnverified(topic string, p claimlog.Partition, offsets claimlog.Ranges, why error) {
+	f.report(scheduler.Failure{Op: opFindDropped, Fatal: true, Err: errPartition(topic, p.Index, fmt.Errorf(
+		"records between offsets %d and %d may have been dropped, and get no dead letter: %w", offsets[0].First, offsets[len(offsets)-1].Last, why))})
+}
+
+// hasFound reports whether a Poll must return, so that the source takes dropped records. c.mu is held.
+func (c *Consumer) hasFound() bool {
+	return c.claims != nil && c.claims.finder != nil && len(c.claims.finder.found) > 0
+}
+
+// takeFound returns the dropped records that were found, as batches that no call gets.
+func (c *Consumer) takeFound() []scheduler.Batch[*Record] {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.hasFound() {
+		return nil
+	}
+	batches := batchesOf(c.claims.finder.found)
+	c.claims.finder.found = nil
+	for i := range batches {
+		batches[i].Dropped = true
+	}
+	return batches
+}

@@ -1,0 +1,148 @@
+package shareconsumer
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+)
+
+// gapReader fetches the offsets of a partition that have no claim, outside of the share group. Most
+// have no record either: they are markers, were aborted, or were removed by compaction.
+type gapReader struct {
+	c         *Consumer
+	topic     string
+	partition claimlog.Partition
+	// report is called for offsets that can never be read. They count as empty afterward.
+	report func(offsets claimlog.Ranges, why error)
+
+	unread claimlog.Ranges
+	empty  claimlog.Ranges
+}
+
+const (
+	// gapTimeout keeps a leader that does not respond from using up a search.
+	gapTimeout = 10 * time.Second
+	// farApart is from how many offsets between two markers a fetch for each is cheaper than reading
+	// the records in between.
+	farApart = 100
+)
+
+var errRetention = errors.New("retention or DeleteRecords has removed them")
+
+// next fetches once, and returns the committed records that it finds in the unread offsets.
+func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
+	ctx, cancel := context.WithTimeout(ctx, gapTimeout)
+	defer cancel()
+	t, err := g.c.tc.Topic(ctx, g.topic)
+	if err != nil {
+		return nil, err
+	}
+	if t.ID != g.partition.TopicID || int(g.partition.Index) >= len(t.Partitions) {
+		return nil, kerr.UnknownTopicID
+	}
+	leader, first := t.Partitions[g.partition.Index].Leader, g.unread[0]
+	if leader < 0 {
+		g.c.tc.RefreshTopics(g.topic)
+		return nil, kerr.LeaderNotAvailable
+	}
+	oneBatch := first.First == first.Last && (len(g.unread) == 1 || g.unread[1].First-first.Last > farApart)
+	from := transport.Position{Topic: g.topic, TopicID: t.ID, Partition: g.partition.Index, Offset: first.First}
+	rp, err := g.c.tc.FetchCommitted(ctx, leader, from, oneBatch)
+	switch {
+	case errors.Is(err, kerr.OffsetOutOfRange):
+		return nil, g.skipDeleted(ctx, leader)
+	case err != nil:
+		g.c.tc.RefreshTopics(g.topic)
+		return nil, err
+	}
+	return g.decode(rp), nil
+}
+
+func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
+	from := g.unread[0].First
+	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+		Offset: from, IsolationLevel: kgo.ReadCommitted(), Topic: g.topic, Partition: g.partition.Index,
+	}, rp, g.c.cfg.decompressor, nil)
+	if next <= from {
+		batches, _ := splitBatches(rp.RecordBatches)
+		if fp.Err == nil || len(batches) == 0 { // an open transaction hides the rest for now
+			g.unread = nil
+			return nil
+		}
+		end := baseOffset(batches[0]) + int64(int32(binary.BigEndian.Uint32(batches[0][23:]))) + 1
+		if len(batches) > 1 { // the header may be what is corrupt
+			end = baseOffset(batches[1])
+		}
+		g.giveUp(max(end, from+1), fmt.Errorf("their batch cannot be read: %w", fp.Err))
+		return nil
+	}
+	read := g.takeBelow(next)
+	acq := &acquisition{
+		c: g.c, session: &session{lost: true}, raw: rawRecords{rp.RecordBatches, from}, wasDropped: true,
+		partition: &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
+	}
+	var recs []*Record
+	var offsets claimlog.Ranges
+	for _, r := range fp.Records {
+		if read.Has(r.Offset) {
+			lock := &lockedRecord{offset: r.Offset, record: r, from: acq, stage: delivered}
+			recs = append(recs, new(lock.forApplication(r)))
+			offsets.Add(claimlog.Range{First: r.Offset, Last: r.Offset})
+		}
+	}
+	acq.unfinished = len(recs)
+	g.addEmpty(read.Without(offsets))
+	return recs
+}
+
+// skipDeleted gives up the offsets below the start of the partition.
+func (g *gapReader) skipDeleted(ctx context.Context, leader int32) error {
+	const earliest = -2
+	res := g.c.tc.Lookup().Do(ctx, transport.ListOffsets(leader, g.topic, earliest, g.partition.Index))
+	if res.Err != nil {
+		return res.Err
+	}
+	for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, p := range t.Partitions {
+			if p.Offset > g.unread[0].First {
+				g.giveUp(p.Offset, errRetention)
+				return nil
+			}
+		}
+	}
+	return kerr.OffsetOutOfRange // the leader is behind
+}
+
+func (g *gapReader) giveUp(below int64, why error) {
+	offsets := g.takeBelow(below)
+	g.report(offsets, why)
+	g.addEmpty(offsets)
+}
+
+func (g *gapReader) addEmpty(offsets claimlog.Ranges) {
+	for _, r := range offsets {
+		g.empty.Add(r)
+	}
+}
+
+// takeBelow removes the unread offsets below end and returns them.
+func (g *gapReader) takeBelow(end int64) (taken claimlog.Ranges) {
+	for len(g.unread) > 0 && g.unread[0].First < end {
+		r := g.unread[0]
+		if r.Last >= end {
+			g.unread = append(claimlog.Ranges{{First: end, Last: r.Last}}, g.unread[1:]...)
+			return append(taken, claimlog.Range{First: r.First, Last: end - 1})
+		}
+		taken, g.unread = append(taken, r), g.unread[1:]
+	}
+	return taken
+}
