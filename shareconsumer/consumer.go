@@ -68,6 +68,7 @@ type Consumer struct {
 	buffer        recordBuffer
 	pace          pace
 	paused        map[string]bool // topics
+	lastDelivery  int64           // the delivery count from which records are kept without a lock; 0 if none is
 	drained       bool            // no more fetches: see drain
 	fetchingAhead bool            // sendPending also fetches from nodes that have no records in the buffer
 	pollsWaiting  int

@@ -68,7 +68,7 @@ func (cl *claims) resolve() {
 	var open, committed, free, release []*lockedRecord
 	for _, r := range cl.inDoubt {
 		r.inDoubt = false
-		if r.stage == buffered && r.isGone(now) {
+		if r.stage == buffered && r.isGone(now) && !r.isKept() {
 			r.finish()
 		}
 		if r.stage != buffered { // also if the application has marked it after an abort

@@ -11,6 +11,23 @@ import (
 // dead-letter it without a lock. A stalled member may still have an earlier delivery. The dead letter
 // is therefore committed under a claim, which lets only one of the two commit.
 
+// minDeliveryLimit is the lowest limit that brokers allow.
+const minDeliveryLimit = 2
+
+// keepFrom makes Poll return the records with at least this delivery count even if their locks are
+// lost before. The group will not deliver them again, so they would vanish without a report.
+func (c *Consumer) keepFrom(deliveryCount int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastDelivery = deliveryCount
+}
+
+// isKept reports whether a record waits for Poll even without a lock. c.mu is held.
+func (r *lockedRecord) isKept() bool {
+	c := r.from.c
+	return r.stage == buffered && c.lastDelivery > 0 && int64(r.deliveryCount) >= c.lastDelivery && r.record != nil && !c.isClosing()
+}
+
 // unlocked returns a record by which a transaction claims an offset that the consumer holds no lock
 // on. Nothing is acknowledged if it commits, and Poll does not return the record if it aborts. It
 // serves for one transaction, and requires a claim log.

@@ -82,7 +82,7 @@ func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 }
 
 // takeBuffered returns buffered records and partition errors. It drops records whose locks
-// have expired, since another member may have acquired them. c.mu is held.
+// have expired, since another member may have acquired them, but see keepFrom. c.mu is held.
 func (c *Consumer) takeBuffered(limit int) Batch {
 	b := Batch{Errs: c.partitionErrs}
 	c.partitionErrs = nil
@@ -95,7 +95,7 @@ func (c *Consumer) takeBuffered(limit int) Batch {
 	expired, fetchAhead := 0, false
 	for c.buffer.len() > 0 && len(b.Records) < limit {
 		r := c.buffer.pop()
-		if r.stage == buffered && (r.from.lost() || now.After(r.deadline)) {
+		if r.stage == buffered && (r.from.lost() || now.After(r.deadline)) && !r.isKept() {
 			if !r.from.lost() {
 				expired++
 			}

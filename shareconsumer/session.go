@@ -83,7 +83,7 @@ func (n *node) releaseHeld() {
 func (n *node) forgetExpired(now time.Time) {
 	for acq := range n.session.acquisitions {
 		for i := range acq.recs {
-			if r := &acq.recs[i]; r.isUnacked() && now.After(r.deadline.Add(acq.lockDuration)) {
+			if r := &acq.recs[i]; r.isUnacked() && now.After(r.deadline.Add(acq.lockDuration)) && !r.isKept() {
 				r.finish()
 			}
 		}

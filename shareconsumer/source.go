@@ -66,7 +66,9 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	if f.Drain {
 		return scheduler.Fetched[*Record]{Batches: batchesOf(s.c.drain(ctx))}, nil
 	}
-	s.hasPolled.Store(true)
+	if !s.hasPolled.Swap(true) {
+		s.c.keepFrom(minDeliveryLimit) // until the limit is known
+	}
 	polled, err := s.c.Poll(ctx, f.Records)
 	if s.deliveryLimit.Load() == 0 { // if the last delivery ends in an outage, no broker responds
 		s.learnDeliveryLimit(context.WithoutCancel(ctx), polled.Records)

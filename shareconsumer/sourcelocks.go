@@ -80,7 +80,9 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	if limit, responded := s.groupSetting(ctx, "share.delivery.count.limit"); responded {
-		s.deliveryLimit.Store(cmp.Or(limit, defaultDeliveryLimit))
+		limit = cmp.Or(limit, defaultDeliveryLimit)
+		s.deliveryLimit.Store(limit)
+		s.c.keepFrom(limit)
 	}
 }
 

@@ -84,6 +84,7 @@ type kit struct {
 	setup
 
 	opts                    []kgo.Opt
+	embedded                *txntest.Cluster // nil on Kafka
 	nc                      *netclient.Client
 	raw                     *kgo.Client
 	admin                   *kadm.Client
@@ -110,10 +111,11 @@ func newKit(t *testing.T, s setup, partitions int) *kit {
 		k.in, k.out, k.letters = kafkatest.Topic(t, c, partitions), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
 	} else {
 		k.in, k.out, k.letters = "in", "out", "letters"
-		k.opts = txntest.NewCluster(t, append([]txntest.Opt{
+		k.embedded = txntest.NewCluster(t, append([]txntest.Opt{
 			txntest.InMemory(), txntest.NumBrokers(1), txntest.KfakeOpts(kfake.BrokerConfigs(timing)),
 			txntest.SeedTopics(int32(partitions), k.in), txntest.SeedTopics(1, k.out, k.letters),
-		}, s.cluster...)...).Opts()
+		}, s.cluster...)...)
+		k.opts = k.embedded.Opts()
 	}
 	k.nc, k.raw = k.client(), k.kgo()
 	k.admin = kadm.NewClient(k.raw)

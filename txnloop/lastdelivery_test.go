@@ -2,6 +2,8 @@ package txnloop_test
 
 import (
 	"context"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 const shortLock = 3 * time.Second
@@ -143,4 +146,31 @@ func (m *stalledMember) trim() {
 	deleted, err := k.admin.DeleteRecords(k.Context(), below)
 	require.NoError(k, err)
 	require.NoError(k, deleted.Error())
+}
+
+// The loop takes 500 records during an outage. Those from the other brokers wait in the consumer.
+func TestPrefetchedLastDeliveriesOutliveTheirLocks(t *testing.T) {
+	spread := func(s setup) setup {
+		s.cluster = append(slices.Clone(s.cluster), txntest.NumBrokers(3))
+		return s
+	}
+	on(t, []setup{spread(withKIP1289)}, 3, func(k *kit) {
+		k.config(map[string]string{"share.delivery.count.limit": "2", "share.record.lock.duration.ms": "3000"})
+		for i := range int32(3) {
+			require.NoError(k, k.embedded.MoveLeader(k.in, i, i))
+		}
+		k.produce(1500)
+		var isUp atomic.Bool
+		p := k.run(retriable(k.failing(func(int) bool { return !isUp.Load() })), txnloop.DeadLetters(k.letters))
+		for range 2 {
+			k.pass(3 * shortLock)
+			p.breakConnections()
+		}
+		k.pass(3 * shortLock)
+		isUp.Store(true)
+		p.awaitRecords(k.sent)
+		require.NoError(k, p.stop())
+		require.NotEmpty(k, k.read(k.letters))
+		k.finished(k.read(k.letters)...)
+	})
 }
