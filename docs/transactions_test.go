@@ -63,21 +63,15 @@ func startPool(ctx context.Context, nc *netclient.Client, instance string) (*txn
 }
 
 func placeOrder(ctx context.Context, pool *txnsession.Pool, order, payment *kgo.Record) error {
-	session, err := pool.Acquire(ctx)
-	if err != nil {
-		return err
-	}
-	defer pool.Release(session)
-	p, err := producer.For(session)
-	if err != nil {
-		return err
-	}
-	if err := session.Begin(ctx); err != nil {
-		return err
-	}
-	p.Produce(ctx, order, nil)
-	p.Produce(ctx, payment, nil)
-	return session.Commit(ctx) // after IsOutcomeUnknown, do not place the order again
+	return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
+		p, err := producer.For(session)
+		if err != nil {
+			return err
+		}
+		p.Produce(ctx, order, nil)
+		p.Produce(ctx, payment, nil)
+		return nil
+	}) // after IsOutcomeUnknown, do not place the order again
 }
 
 func cleanUp(ctx context.Context, committer *txnsession.Committer) error {

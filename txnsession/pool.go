@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
@@ -19,13 +20,17 @@ import (
 )
 
 // Pool lends sessions to callers that each run their own transaction, such as
-// the handlers of a server. Create one with NewPool. It is safe for concurrent
-// use.
+// the handlers of a server. Create one with NewPool, and run transactions with
+// [Pool.Do]. It is safe for concurrent use.
 //
 // Its transactional IDs are used in turn, so the coordinator writes the markers
 // of one transaction while the next runs with another ID. A pool guarantees no
 // ordering across its IDs: readers may see a transaction before one that was
 // committed earlier.
+//
+// A pool may be idle for longer than the brokers keep its IDs: see [Pool.Acquire].
+// While it is idle, it sends one DescribeTransactions request every 10 s to detect
+// that another process has taken over.
 type Pool struct {
 	nc     *netclient.Client
 	tc     *transport.Client
@@ -54,6 +59,8 @@ type poolID struct {
 	session  *Session
 	restored chan struct{} // closed when restore returns; nil if restore does not run
 	err      error         // why the last step of restore failed
+	used     time.Time     // the coordinator has updated the ID since then
+	checked  time.Time     // when Acquire last described the ID
 }
 
 var (
@@ -66,7 +73,9 @@ var (
 //
 // Give each process its own prefix, and the same one after a restart. If n is
 // lower after a crash, transactions of the IDs that are no longer used stay open
-// until they time out.
+// until they time out. A process without a stable name, such as a pod of a
+// Deployment, needs a prefix that is unique to it, and a short
+// [TransactionTimeout], because no successor aborts what a crash leaves open.
 func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, error) {
 	const op = "new pool"
 	switch {
@@ -122,7 +131,7 @@ func (p *Pool) Initialize(ctx context.Context) error {
 	g.SetLimit(initConcurrency)
 	for _, id := range p.ids {
 		if failed.Err() == nil && id.session.State() != StateReady {
-			g.Go(func() error { return id.session.Initialize(ctx) })
+			g.Go(func() error { return p.initializeID(ctx, id, id.session) })
 		}
 	}
 	if err := g.Wait(); err != nil {
@@ -134,32 +143,41 @@ func (p *Pool) Initialize(ctx context.Context) error {
 	for _, id := range p.ids {
 		p.idle <- id
 	}
+	go p.watchForSuccessor()
 	return nil
 }
 
 // Acquire returns the session that has been idle longest. It is in StateReady,
 // and the markers of its last transaction are written, unless the coordinator
 // does not confirm that within a second. The session is yours until you call
-// Release.
+// Release. Prefer [Pool.Do], unless you prepare transactions or resolve unknown
+// outcomes yourself.
+//
+// If the session's ID has been unused for 10 s, Acquire first queries its
+// coordinator, and reinitializes the session if the ID has expired
+// (transactional.id.expiration.ms). This needs Kafka 3.0, and never takes the ID
+// from an owner that the coordinator knows.
 //
 // If no session is idle, Acquire waits for one, behind earlier callers. ctx
 // limits only the wait. The error is [ErrState] before Initialize has succeeded,
-// and [ErrClosed] once Close has begun. After another owner has taken over one of
-// the IDs and that session was released, every Acquire fails with [IsFenced]:
-// close the pool, since a newer process does the work. The pool also stops like
-// this if, after lost responses, it cannot distinguish its own epoch from a
-// successor's.
+// and [ErrClosed] once Close has begun. Once the pool has found that another owner
+// has taken over one of the IDs, every Acquire fails with [IsFenced]: close the
+// pool, since a newer process does the work. The pool also stops like this if,
+// after lost responses, it cannot distinguish its own identity from a successor's.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	for {
 		if err := p.checkAcquire(ctx); err != nil {
 			return nil, err
 		}
-		s := p.lendNext(ctx)
+		id, s := p.lendNext(ctx)
 		if s == nil {
 			continue
 		}
+		if p.needsRenewal(ctx, id, s) && !p.renew(ctx, id, s) {
+			continue
+		}
 		// The last user may have closed the session after releasing it.
-		if s.awaitMarkers(ctx) == nil && s.isIdle() && p.lending.Err() == nil {
+		if ctx.Err() == nil && s.awaitMarkers(ctx) == nil && s.isIdle() && p.lending.Err() == nil {
 			return s, nil
 		}
 		p.Release(s)
@@ -167,21 +185,21 @@ func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 }
 
 // lendNext waits for an idle session. It returns nil if checkAcquire has an error by now.
-func (p *Pool) lendNext(ctx context.Context) *Session {
+func (p *Pool) lendNext(ctx context.Context) (*poolID, *Session) {
 	var id *poolID
 	select {
 	case id = <-p.idle:
 	case <-ctx.Done():
-		return nil
+		return nil, nil
 	case <-p.lending.Done():
-		return nil
+		return nil, nil
 	case <-p.tc.Done():
-		return nil
+		return nil, nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lent[id.session] = id
-	return id.session
+	return id, id.session
 }
 
 // checkAcquire returns the error that Acquire must fail with, or nil.

@@ -33,21 +33,15 @@ func ExamplePool() {
 	}
 
 	place := func(order string) error {
-		session, err := pool.Acquire(ctx)
-		if err != nil {
-			return err
-		}
-		defer pool.Release(session) // This aborts a transaction that is still open.
-		p, err := producer.For(session, kgo.DefaultProduceTopic("orders"))
-		if err != nil {
-			return err
-		}
-		if err := session.Begin(ctx); err != nil {
-			return err
-		}
-		fmt.Println(order, "with", session.TransactionalID())
-		p.Produce(ctx, kgo.StringRecord(order), nil)
-		return session.Commit(ctx)
+		return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
+			p, err := producer.For(session, kgo.DefaultProduceTopic("orders"))
+			if err != nil {
+				return err // Do aborts the transaction.
+			}
+			fmt.Println(order, "with", session.TransactionalID())
+			p.Produce(ctx, kgo.StringRecord(order), nil)
+			return nil // Do commits it.
+		})
 	}
 	for _, order := range []string{"order 1", "order 2", "order 3"} {
 		if err := place(order); err != nil {

@@ -77,7 +77,7 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	case state == StateReady:
 		return nil
 	case state == StateUninitialized && !left.commitUnresolved:
-		return s.Initialize(p.lending)
+		return p.initializeID(p.lending, id, s)
 	case state == StateUninitialized, state == StateClosed, state == StateFatalError, left.prepared:
 		return p.replace(id, released)
 	case state == StateCommitting:
@@ -146,7 +146,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if err != nil {
 		return errors.Join(err, s.closeWithin(ctx))
 	}
-	return s.Initialize(p.lending)
+	return p.initializeID(p.lending, id, s)
 }
 
 // identityToPassOn returns the identity that the replacement of s initializes with. It

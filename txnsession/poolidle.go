@@ -1,0 +1,144 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// A coordinator forgets a transactional ID after transactional.id.expiration.ms without a
+// transaction or InitProducerId. Reading that setting needs an ACL on the cluster, so the
+// pool uses fixed times.
+const (
+	// checkAfter is how long an ID may be unused before the pool describes it.
+	checkAfter = 10 * time.Second
+	// renewAfter is how long an ID may be unused before Acquire reinitializes it even
+	// though it has not expired. Describing an ID does not postpone its expiration, which
+	// could otherwise fall between Acquire and the first record.
+	renewAfter = 10 * time.Minute
+	// watchLimit bounds one query of watchForSuccessor, which delays a concurrent Begin.
+	watchLimit = 3 * time.Second
+)
+
+// unusedForLocked returns an upper bound for how long the coordinator has not updated the ID.
+// Acquiring a session or committing an empty transaction is not a use, since it sends nothing.
+func (id *poolID) unusedForLocked() time.Duration {
+	s := id.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.txn; t != nil && t.registered && t.began.After(id.used) {
+		id.used = t.began
+	}
+	return time.Since(id.used)
+}
+
+// needsRenewal reports whether the lent session s must be reinitialized before it is used.
+// If the coordinator cannot describe the ID, as before Kafka 3.0, the result is false:
+// InitProducerId could then abort a successor's transaction.
+func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
+	p.mu.Lock()
+	unused := id.unusedForLocked()
+	// Without a renewal, a busy pool whose transactions are empty would check every time.
+	overdue := unused > checkAfter && (unused > renewAfter || time.Since(id.checked) < checkAfter)
+	if unused > checkAfter {
+		id.checked = time.Now()
+	}
+	p.mu.Unlock()
+	if unused <= checkAfter {
+		return false
+	}
+	ctx, cancel := joinContext(ctx, p.lending)
+	defer cancel()
+	st, err := s.describe(ctx)
+	if err != nil {
+		return errors.Is(err, kerr.TransactionalIDNotFound)
+	}
+	return overdue || identity{st.ProducerID, st.ProducerEpoch} != identity{s.ProducerID(), s.ProducerEpoch()}
+}
+
+// renew reinitializes the lent session s, which fences s instead if its ID has another owner.
+// If ctx is done first, renew returns false and releases s later. ctx must not interrupt
+// InitProducerId: an expired ID gets a new producer ID, which without the response looks like a
+// successor's.
+func (p *Pool) renew(ctx context.Context, id *poolID, s *Session) (stillLent bool) {
+	handBack := make(chan struct{})
+	go func() {
+		_ = p.initializeID(p.lending, id, s) // The session's state tells Release what to do.
+		select {
+		case handBack <- struct{}{}:
+		case <-ctx.Done():
+			p.Release(s)
+		}
+	}()
+	select {
+	case <-handBack:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// initializeID initializes s, the session of id, and records that as a use.
+func (p *Pool) initializeID(ctx context.Context, id *poolID, s *Session) error {
+	began := time.Now()
+	if err := s.Initialize(ctx); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	id.used = began
+	return nil
+}
+
+// watchForSuccessor fences an idle pool whose IDs another process has taken over. It runs
+// until the pool stops lending. A successor of any size takes the first ID, so one query is
+// enough.
+//
+// This prevents the following sequence: a newer process takes over, both are idle until the
+// IDs expire, and this pool renews them as if they had never had another owner.
+func (p *Pool) watchForSuccessor() {
+	id := p.ids[0]
+	for {
+		select {
+		case <-time.After(checkAfter):
+		case <-p.lending.Done():
+			return
+		case <-p.tc.Done():
+			return
+		}
+		p.mu.Lock()
+		s, idle := id.session, id.unusedForLocked() >= checkAfter
+		p.mu.Unlock()
+		if idle && s.hasSuccessor(p.lending) {
+			p.mu.Lock()
+			p.fenceLocked(s, kerr.ProducerFenced)
+			p.mu.Unlock()
+		}
+	}
+}
+
+// hasSuccessor reports whether s is in StateReady and its ID certainly has another owner. It
+// holds the slot, because a transaction of s would bump the epoch as a takeover does.
+func (s *Session) hasSuccessor(ctx context.Context) bool {
+	select {
+	case s.op <- struct{}{}:
+		defer func() { <-s.op }()
+	default:
+		return false
+	}
+	if !s.isIdle() {
+		return false
+	}
+	ctx, stop := joinContext(ctx, s.closing)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, watchLimit)
+	defer cancel()
+	held := identity{s.ProducerID(), s.ProducerEpoch()}
+	if st, err := s.describe(ctx); err != nil || held == (identity{st.ProducerID, st.ProducerEpoch}) {
+		return false
+	}
+	who, _, _ := s.whoOwns(ctx, held)
+	return who == ownerOther
+}

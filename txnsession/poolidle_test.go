@@ -1,0 +1,142 @@
+package txnsession_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// expiring runs a test in bubbles, on TV2 and TV0 clusters that forget IDs after expiration.
+func expiring(t *testing.T, expiration time.Duration, test func(*testing.T, *kit)) {
+	t.Helper()
+	configs := map[string]string{"transactional.id.expiration.ms": fmt.Sprint(expiration.Milliseconds())}
+	for _, version := range []int16{2, 0} {
+		t.Run(fmt.Sprint("TV", version), func(t *testing.T) {
+			inBubble(t, test, txntest.TransactionVersion(version), txntest.KfakeOpts(kfake.BrokerConfigs(configs)))
+		})
+	}
+}
+
+func idleFor(d time.Duration) {
+	time.Sleep(d) //nolint:forbidigo // the bubble's clock
+}
+
+func (k *kit) requireExpired(id string) {
+	k.Helper()
+	require.Equal(k, kerr.TransactionalIDNotFound.Code, k.describe(id).ErrorCode)
+}
+
+func TestPoolRenewsExpiredIDs(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		p := k.pool(3)
+		var want []string
+		for range 3 {
+			idleFor(45 * time.Second)
+			k.requireExpired("p-2")
+			for range 4 {
+				want = append(want, fmt.Sprint(len(want)))
+				require.NoError(t, p.Do(k.Ctx(), k.producing(want[len(want)-1])))
+			}
+		}
+		require.Equal(t, want, k.committed(0))
+	})
+}
+
+func TestPoolKeepsIDsThatOnlyHaveEmptyTransactions(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		for range 600 {
+			require.NoError(t, p.Do(k.Ctx(), func(context.Context, *txnsession.Session) error { return nil }))
+			idleFor(100 * time.Millisecond)
+		}
+		require.Less(t, k.Requests(kmsg.DescribeTransactions), 30)
+		require.NoError(t, p.Do(k.Ctx(), k.producing("a")))
+	})
+}
+
+func TestPoolRenewsAnIDThatIsAboutToExpire(t *testing.T) {
+	expiring(t, 15*time.Minute, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		idleFor(15*time.Minute - time.Second)
+		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+			idleFor(5 * time.Second)
+			return k.producing("a")(ctx, s)
+		}))
+	})
+}
+
+func TestPoolChecksOnlyUnusedIDs(t *testing.T) {
+	expiring(t, time.Hour, func(t *testing.T, k *kit) {
+		p := k.pool(4)
+		const transactions = 40
+		for range transactions {
+			require.NoError(t, p.Do(k.Ctx(), k.producing("a")))
+			idleFor(time.Second)
+		}
+		require.LessOrEqual(t, k.Requests(kmsg.DescribeTransactions), transactions/3, "only the polls for markers")
+		idleFor(time.Minute)
+		require.NoError(t, p.Do(k.Ctx(), k.producing("a")))
+		require.Equal(t, 4, k.Requests(kmsg.InitProducerID), "the ID has not expired")
+	})
+}
+
+func TestPoolLeavesAnExpiredIDToItsSuccessor(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		idleFor(45 * time.Second)
+		k.requireExpired("p-0")
+		k.takeOver("p-0") // Unlike Kafka, txntest issues the expired identity once more.
+		next := k.takeOver("p-0")
+		require.NoError(t, next.Begin(k.Ctx()))
+		require.NoError(t, k.writer(next).write(0, "successor's"))
+		_, err := p.Acquire(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		require.NoError(t, next.Commit(k.Ctx()))
+	})
+}
+
+func TestIdlePoolStaysFencedAfterItsSuccessorsIDsExpire(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		old := k.pool(2)
+		next := k.pool(2)
+		idleFor(45 * time.Second)
+		k.requireExpired("p-0")
+		err := old.Do(k.Ctx(), k.producing("zombie's"))
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+		require.NoError(t, next.Do(k.Ctx(), k.producing("successor's")))
+		require.Equal(t, []string{"successor's"}, k.committed())
+	})
+}
+
+func TestCanceledAcquireDoesNotInterruptARenewal(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		idleFor(45 * time.Second)
+		slow := k.delayResponse(kmsg.InitProducerID, 2*time.Second)
+		_, err := p.Acquire(k.Within(time.Second))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, 1, slow.Hits())
+		require.NoError(t, p.Do(k.Ctx(), k.producing("a")))
+	})
+}
+
+func TestPoolDoesNotRenewAnIDThatItCannotDescribe(t *testing.T) {
+	expiring(t, time.Hour, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		idleFor(11*time.Minute + time.Second)
+		denied := k.inject(kmsg.DescribeTransactions, faultnet.Answer, 1, kerr.TransactionalIDAuthorizationFailed.Code)
+		k.acquire(p)
+		require.Equal(t, 1, denied.Hits())
+		require.Equal(t, 1, k.Requests(kmsg.InitProducerID))
+	})
+}
