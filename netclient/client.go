@@ -37,6 +37,12 @@ type Client struct {
 // and anything kgo.NewClient rejects. As in kgo, kgo.SeedBrokers defaults to
 // 127.0.0.1:9092.
 //
+// Seeds may be written as in bootstrap.servers: "a:9092,b:9092", or
+// "PLAINTEXT://a:9092". Only options configure security, so New rejects SSL://
+// and SASL_SSL:// without TLS, and SASL_PLAINTEXT:// and SASL_SSL:// without
+// kgo.SASL. With a kgo.Dialer and a seed that needs TLS, a dial fails unless the
+// connection has the ConnectionState method of a *tls.Conn.
+//
 // kgo.RequestRetries and kgo.RetryTimeout do not limit sessions and producers:
 // only the caller's context limits each call. They apply to your own requests
 // through [Client.KgoClient].
@@ -67,8 +73,12 @@ func build(who string, base, opts []kgo.Opt) (*Client, error) {
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
+	kgoOpts, err := withPlainSeeds(append(base, cfg.kgo...))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", who, err)
+	}
 	t, err := transport.New(transport.Options{
-		Kgo:                 append(base, cfg.kgo...),
+		Kgo:                 kgoOpts,
 		Hooks:               cfg.hooks,
 		CoordinatorLanes:    cfg.coordinatorLanes,
 		ProduceLanes:        cfg.produceLanes,
@@ -82,6 +92,7 @@ func build(who string, base, opts []kgo.Opt) (*Client, error) {
 		}
 		return nil, fmt.Errorf("%s: %w", who, err)
 	}
+	warnAboutUnusedHooks(t.Logger(), cfg.hooks)
 	return &Client{t: t}, nil
 }
 

@@ -93,7 +93,8 @@ func atLeastOne(name string, n int) error {
 
 // WithHooks adds hooks, like kgo.WithHooks. It also accepts hooks that only
 // implement interfaces of this module, which kgo rejects. A hook may implement
-// any number of interfaces of kgo and of this module.
+// any number of interfaces of kgo and of this module. One that implements none
+// is logged at WARN.
 func WithHooks(hooks ...kgo.Hook) Opt {
 	return newOpt(func(cfg *config) error {
 		for _, h := range hooks {

@@ -1,0 +1,117 @@
+package netclient
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/optname"
+)
+
+type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
+
+// seedList is a list of seeds with their security protocols removed.
+type seedList struct {
+	addrs []string
+	tls   string // a seed whose protocol needs TLS, if any
+	sasl  string // likewise for SASL
+}
+
+// parseSeeds reads seeds as they are written in bootstrap.servers. kgo would take "a:1,b:2" or
+// "PLAINTEXT://a:1" for an IPv6 address, and fail only when it dials.
+func parseSeeds(seeds []string) (seedList, error) {
+	var list seedList
+	for _, joined := range seeds {
+		for seed := range strings.SplitSeq(joined, ",") {
+			seed = strings.TrimSpace(seed)
+			if seed == "" && joined != "" { // to kgo, "" is the local host
+				continue
+			}
+			protocol, addr, ok := strings.Cut(seed, "://")
+			if !ok {
+				protocol, addr = "PLAINTEXT", seed
+			}
+			switch strings.ToUpper(protocol) {
+			case "PLAINTEXT":
+			case "SSL":
+				list.tls = seed
+			case "SASL_PLAINTEXT":
+				list.sasl = seed
+			case "SASL_SSL":
+				list.tls, list.sasl = seed, seed
+			default:
+				return list, fmt.Errorf("seed %q: %q is not PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL; write host:port, and set TLS and SASL with options", seed, protocol)
+			}
+			list.addrs = append(list.addrs, addr)
+		}
+	}
+	return list, nil
+}
+
+// withPlainSeeds returns opts with options appended that make the seeds plain addresses. All
+// other kgo clients copy their seeds and dialer from the one that gets these options. A
+// protocol never turns security off, and one that the options do not provide is an error.
+func withPlainSeeds(opts []kgo.Opt) ([]kgo.Opt, error) {
+	// Only a client can read an option. This one never dials, and gets no hooks or SASL
+	// mechanisms, which would see it close.
+	read := []kgo.Opt{kgo.DisableClientMetrics()}
+	var hasDialer, hasSASL bool
+	for _, o := range opts {
+		switch optname.Of(o) {
+		case "kgo.Dialer":
+			hasDialer = true
+			read = append(read, o)
+		case "kgo.SeedBrokers", "kgo.DialTLSConfig":
+			read = append(read, o)
+		case "kgo.SASL":
+			hasSASL = true
+		}
+	}
+	cl, err := kgo.NewClient(read...)
+	if err != nil {
+		if strings.Contains(err.Error(), "addr") {
+			err = fmt.Errorf("%w (give each seed a port, and pass IPv6 seeds as separate arguments)", err)
+		}
+		return nil, err
+	}
+	defer cl.Close()
+	seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
+	hasTLS, _ := cl.OptValue(kgo.DialTLS).(bool)
+	dial, _ := cl.OptValue(kgo.Dialer).(dialFunc)
+
+	list, err := parseSeeds(seeds)
+	if err != nil {
+		return nil, err
+	}
+	opts = append(slices.Clip(opts), kgo.SeedBrokers(list.addrs...))
+	switch {
+	case list.tls != "" && !hasTLS && !hasDialer:
+		return nil, fmt.Errorf("seed %q needs TLS: add kgo.DialTLS or kgo.DialTLSConfig", list.tls)
+	case list.sasl != "" && !hasSASL:
+		return nil, fmt.Errorf("seed %q needs SASL: add kgo.SASL", list.sasl)
+	case list.tls != "" && !hasTLS:
+		opts = append(opts, kgo.Dialer(requireTLS(dial, list.tls)))
+	}
+	return opts, nil
+}
+
+// requireTLS returns a dialer that closes a connection of dial, before anything is sent, unless
+// it uses TLS.
+func requireTLS(dial dialFunc, seed string) dialFunc {
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := dial(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		if _, ok := conn.(interface{ ConnectionState() tls.ConnectionState }); !ok {
+			_ = conn.Close()
+			return nil, fmt.Errorf("seed %q needs TLS, but the dialer returned a %T: dial with TLS, or write the seed as host:port if the connection is encrypted in another way", seed, conn)
+		}
+		return conn, nil
+	}
+}

@@ -1,0 +1,9 @@
+package txnloop
+
+import "github.com/ktxn/ktxn/internal/link"
+
+// netclient warns about a hook that implements no registered interface.
+func init() {
+	link.RegisterHook[HookCommit]()
+	link.RegisterHook[HookFailure]()
+}
