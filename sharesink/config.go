@@ -126,7 +126,8 @@ type Config struct {
 	// client.rack, fetch.max.bytes, fetch.max.wait.ms, fetch.min.bytes,
 	// max.poll.records, share.acquire.mode.
 	Consumer map[string]string
-	// Task is the task's own configuration. The worker ignores it.
+	// Task is the task's own configuration. The worker ignores it. ParseConfig
+	// fills it with the connector's keys that are not Connect's.
 	Task map[string]string
 }
 

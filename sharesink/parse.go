@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -32,14 +33,46 @@ import (
 // exactly_once), transactional.id.prefix, claim.log, transaction.max.records,
 // transaction.timeout.ms, transaction.session.timeout.ms, commit.interval.ms
 // (overrides the worker's interval) and task.<key>, which sets <key> in
-// [Config.Task].
+// [Config.Task]. An empty topics or topics.regex is not set, and an
+// errors.retry.delay.max.ms of 0 selects the default.
 //
-// Settings of Connect itself are ignored: brokers and their security, which are
-// the netclient's, connector.class, converters, storage topics, plugins, REST.
-// The error joins a [*ConfigError] for each other key that is unknown, and for
-// each invalid value.
+// # Keys of the task
+//
+// Any other connector key, such as connection.url, is copied to [Config.Task]
+// with its value unchanged. A near miss of a known key, such as tasks.maxx, is an
+// error instead; if the task needs it, write task.tasks.maxx.
+//
+// # Keys without effect
+//
+// These settings of Connect are accepted and have no effect:
+//
+//   - errors.log.enable and errors.log.include.messages: failures always go to the
+//     netclient's logger and to [HookFailure]
+//   - errors.retry.timeout: [Retriable] errors are retried until they succeed
+//   - errors.deadletterqueue.context.headers.enable: the headers are always written
+//   - errors.deadletterqueue.topic.replication.factor: the topic must exist
+//   - connector.class, connector.plugin.version, tasks.max.enforce,
+//     config.action.reload, and converters: tasks get the records' bytes
+//   - brokers, security, client IDs, network settings and metrics, of the worker
+//     or its consumers: the netclient's options apply
+//   - the producer and admin settings of the worker, and their overrides
+//   - the consumer settings allow.auto.create.topics, auto.commit.interval.ms,
+//     check.crcs, default.api.timeout.ms, enable.auto.commit, group.instance.id,
+//     heartbeat.interval.ms, max.partition.fetch.bytes, max.poll.interval.ms,
+//     partition.assignment.strategy and session.timeout.ms
+//   - the worker's settings for its own group, storage topics, plugins, config
+//     providers, REST and source connectors
+//
+// # Errors
+//
+// The error joins a [*ConfigError] for each invalid value, each unknown worker
+// key or consumer setting, and whatever would change the records that tasks get
+// if it were ignored: transforms and predicates, a consumer's group.id,
+// auto.offset.reset and isolation.level, and references to the worker's config
+// providers. Unlike Connect's consumers, a new share group starts at the latest
+// offsets, unless its share.auto.offset.reset is set.
 func ParseConfig(worker, connector map[string]string) (Config, error) {
-	p := parser{cfg: Config{}, consumer: make(map[string]setting)}
+	p := parser{consumer: make(map[string]setting), providers: strings.Split(worker["config.providers"], ",")}
 	p.each("worker", worker, workerKeys, "consumer.")
 	p.overrides = p.policy == "" || p.policy == "All"
 	p.each("connector", connector, connectorKeys, "consumer.override.")
@@ -60,6 +93,7 @@ type parser struct {
 	overrides bool               // whether the policy allows consumer.override.<setting>
 	consumer  map[string]setting // by the name of the setting; the connector's replace the worker's
 	ackMode   *setting           // the connector's own share.acknowledgement.mode
+	providers []string           // the worker's config.providers
 	errs      []error
 }
 
@@ -86,6 +120,9 @@ var connectorKeys = map[string]keyFunc{
 		return nil
 	},
 	"topics": func(p *parser, v string) error {
+		if v == "" {
+			return nil
+		}
 		for t := range strings.SplitSeq(v, ",") {
 			if t = strings.TrimSpace(t); t == "" {
 				return errors.New("contains an empty name")
@@ -94,10 +131,14 @@ var connectorKeys = map[string]keyFunc{
 		}
 		return nil
 	},
-	"topics.regex":                      func(p *parser, v string) error { return text(v, &p.cfg.TopicsRegex) },
+	"topics.regex":                      func(p *parser, v string) error { p.cfg.TopicsRegex = v; return nil },
 	"tasks.max":                         func(p *parser, v string) error { return count(v, &p.cfg.Tasks) },
 	"errors.deadletterqueue.topic.name": func(p *parser, v string) error { p.cfg.DeadLetterTopic = v; return nil },
-	"errors.retry.delay.max.ms":         func(p *parser, v string) error { return millis(v, &p.cfg.MaxBackoff) },
+	"errors.retry.delay.max.ms": func(p *parser, v string) error {
+		n, err := parseInt32(v, 0)
+		p.cfg.MaxBackoff = time.Duration(n) * time.Millisecond
+		return err
+	},
 	"errors.tolerance": func(p *parser, v string) error {
 		if v == "all" {
 			p.cfg.OnFatal = RejectAndContinue
@@ -116,6 +157,23 @@ var connectorKeys = map[string]keyFunc{
 	"transaction.timeout.ms":         func(p *parser, v string) error { return millis(v, &p.cfg.TransactionTimeout) },
 	"transaction.session.timeout.ms": func(p *parser, v string) error { return millis(v, &p.cfg.TransactionSessionTimeout) },
 	"commit.interval.ms":             func(p *parser, v string) error { return millis(v, &p.cfg.CommitInterval) },
+
+	"errors.deadletterqueue.context.headers.enable":   unusedBool,
+	"errors.deadletterqueue.topic.replication.factor": unusedNumber,
+	"errors.log.enable":           unusedBool,
+	"errors.log.include.messages": unusedBool,
+	"errors.retry.timeout":        unusedNumber,
+}
+
+// unusedBool and unusedNumber validate a value that has no effect.
+
+func unusedBool(_ *parser, v string) error { return oneOf(strings.ToLower(v), "true", "false") }
+
+func unusedNumber(_ *parser, v string) error {
+	if _, err := strconv.ParseInt(v, 10, 64); err != nil {
+		return fmt.Errorf("%q is not a whole number", v)
+	}
+	return nil
 }
 
 // unsupported has the consumer settings that a share group does not take from its
@@ -130,26 +188,6 @@ var unsupported = map[string]string{
 	"consumer.override.isolation.level":   "it is a setting of the group: share.isolation.level",
 }
 
-// ignored has keys of every installation of Connect that mean nothing here: how its
-// processes find each other and their brokers, which class is the task, and how its
-// records are decoded. A key that ends in a dot stands for all that begin with it.
-var ignored = map[string][]string{
-	"worker": {
-		"bootstrap.servers", "client.id", "config.storage.", "group.id", "header.converter", "key.converter",
-		"listeners", "offset.flush.timeout.ms", "offset.storage.", "plugin.", "rest.", "sasl.", "security.protocol",
-		"ssl.", "status.storage.", "value.converter",
-	},
-	"connector": {"connector.class", "header.converter", "key.converter", "value.converter"},
-}
-
-// isIgnored reports whether a key, or the part of it before a dot, is ignored.
-func isIgnored(whose, key string) bool {
-	return slices.ContainsFunc(ignored[whose], func(known string) bool {
-		rest, ok := strings.CutPrefix(key, known)
-		return ok && (rest == "" || strings.HasSuffix(known, ".") || rest[0] == '.')
-	})
-}
-
 func (p *parser) badf(key, format string, args ...any) {
 	p.errs = append(p.errs, &ConfigError{key, fmt.Sprintf(format, args...)})
 }
@@ -162,30 +200,74 @@ func (p *parser) each(whose string, props map[string]string, known map[string]ke
 		reason, isUnsupported := unsupported[key]
 		read := known[key]
 		name, isConsumer := strings.CutPrefix(key, prefix)
-		taskKey, isTask := strings.CutPrefix(key, "task.")
-		switch {
-		case isIgnored(whose, key):
+		switch provider := p.providerIn(value); {
+		case hasNoEffect(whose, key):
 		case isUnsupported:
 			p.badf(key, "not supported here: %s", reason)
+		case isConsumer && name != "" && whose == "connector" && !p.overrides:
+			p.badf(key, "not allowed, because connector.client.config.override.policy is %s", p.policy)
+		case isConsumer && hasNoEffect("consumer", name):
+		case provider != "":
+			p.badf(key, "refers to the config provider %q, but providers are not supported: substitute the value first", provider)
 		case read != nil:
 			if err := read(p, value); err != nil {
 				p.badf(key, "%v", err)
 			}
 		case isConsumer && name != "":
-			if whose == "connector" && !p.overrides {
-				p.badf(key, "not allowed, because connector.client.config.override.policy is %s", p.policy)
-				continue
-			}
 			p.consumer[name] = setting{key, value}
-		case isTask && taskKey != "" && whose == "connector":
-			if p.cfg.Task == nil {
-				p.cfg.Task = make(map[string]string)
-			}
-			p.cfg.Task[taskKey] = props[key]
+		case whose == "connector":
+			p.passToTask(key, props)
 		default:
-			p.badf(key, "unknown %s key", whose)
+			p.badf(key, "unknown worker key")
 		}
 	}
+}
+
+// providerIn returns the config provider that Connect would call for a value such as
+// ${file:/path:key}, or "".
+func (p *parser) providerIn(value string) string {
+	for _, name := range p.providers {
+		if name = strings.TrimSpace(name); name != "" && strings.Contains(value, "${"+name+":") {
+			return name
+		}
+	}
+	return ""
+}
+
+// passToTask adds a connector key that the worker does not read to Config.Task, unless it is
+// probably meant for Connect.
+func (p *parser) passToTask(key string, props map[string]string) {
+	name, isExplicit := strings.CutPrefix(key, "task.")
+	explicit, hasExplicit := props["task."+key]
+	section, _, _ := strings.Cut(key, ".")
+	switch {
+	case isExplicit && name != "":
+	case section == "transforms", section == "predicates":
+		// If the list of aliases is given, its error or its being empty covers their settings.
+		if list, hasList := props[section]; !hasList || key == section && strings.TrimSpace(list) != "" {
+			p.badf(key, "not supported here: transforms and their predicates are Java classes; change the records in the task's Put")
+		}
+		return
+	case key == "" || strings.HasSuffix(key, "."):
+		p.badf(key, "unknown connector key: the name is incomplete")
+		return
+	case strings.Trim(key, " \t\r\n\u00a0\ufeff") != key:
+		p.badf(key, "unknown connector key: %+q has whitespace or a byte order mark around it", key)
+		return
+	case workerKeys[key] != nil:
+		p.badf(key, "unknown connector key: it belongs in the worker's properties")
+		return
+	case intendedKey(key) != "":
+		p.badf(key, "unknown connector key: did you mean %s? To pass it to the task, write task.%s", intendedKey(key), key)
+		return
+	case hasExplicit && explicit != props[key]:
+		p.badf(key, "conflicts with task.%s, which sets the same key of the task", key)
+		return
+	}
+	if p.cfg.Task == nil {
+		p.cfg.Task = make(map[string]string)
+	}
+	p.cfg.Task[name] = props[key]
 }
 
 // resolve checks what can be set in several places, now that all of them are read.
@@ -194,7 +276,7 @@ func (p *parser) resolve() {
 	delete(p.consumer, "group.protocol")
 	switch {
 	case !ok:
-		p.badf("consumer.group.protocol", "must be share, but is not set")
+		p.badf("consumer.group.protocol", "must be share, but is not set: set it for the worker, or consumer.override.group.protocol for the connector")
 	case !strings.EqualFold(protocol.value, "share"):
 		p.badf(protocol.key, "must be share, not %q", protocol.value)
 	}

@@ -148,9 +148,9 @@ func TestParseConfigRefuses(t *testing.T) {
 			require.Zero(t, cfg)
 		})
 	}
-	_, err := sharesink.ParseConfig(share, with(least, "tasks.max", "x", "bogus", "y"))
+	_, err := sharesink.ParseConfig(share, with(least, "tasks.max", "x", "transforms", "y"))
 	require.ErrorContains(t, err, "tasks.max")
-	require.ErrorContains(t, err, "bogus")
+	require.ErrorContains(t, err, "transforms")
 }
 
 func TestNewRefuses(t *testing.T) {
