@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // PreparedTxn identifies a prepared transaction, for a committer in another
@@ -79,9 +80,19 @@ func (p PreparedTxn) String() string {
 	}, ":")
 }
 
-// ParsePreparedTxn reads the output of [PreparedTxn.String].
+// trimPadding removes what files and editors add around a text: whitespace, and a byte order mark.
+func trimPadding(s string) string {
+	return strings.TrimFunc(s, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' })
+}
+
+// ParsePreparedTxn reads the output of [PreparedTxn.String], exactly as it was
+// returned. Trim a text that you read from a file: trailing whitespace becomes
+// part of the transactional ID, which may contain any character.
 func ParsePreparedTxn(s string) (PreparedTxn, error) {
 	fields := strings.SplitN(s, ":", 8)
+	if fields[0] != preparedPrefix && trimPadding(fields[0]) == preparedPrefix {
+		return PreparedTxn{}, parseError("%.64q has whitespace or a byte order mark around %q: trim the text", s, preparedPrefix)
+	}
 	if len(fields) != 8 || fields[0] != preparedPrefix {
 		return PreparedTxn{}, parseError("%.64q", s)
 	}
@@ -170,6 +181,9 @@ func (p PreparedTxn) PreparedState() string {
 func ParsePreparedState(transactionalID, state string) (PreparedTxn, error) {
 	if state == "" && transactionalID != "" {
 		return PreparedTxn{}, nil
+	}
+	if trimPadding(state) != state {
+		return PreparedTxn{}, parseError("%.64q has whitespace or a byte order mark around it: trim the text", state)
 	}
 	id, epoch, ok := strings.Cut(state, ":")
 	var errs []error

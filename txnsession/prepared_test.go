@@ -155,3 +155,13 @@ func FuzzParsePreparedTxn(f *testing.F) {
 		}
 	})
 }
+
+func TestParseErrorsPointAtWhitespace(t *testing.T) {
+	text := txnsession.PreparedTxn{TransactionalID: "orders", ProducerID: 7}.String()
+	for _, padding := range []string{" ", "\r\n", "\ufeff"} {
+		_, err := txnsession.ParsePreparedTxn(padding + text)
+		require.ErrorContains(t, err, "whitespace")
+		_, err = txnsession.ParsePreparedState("orders", "7:0"+padding)
+		require.ErrorContains(t, err, "whitespace")
+	}
+}
