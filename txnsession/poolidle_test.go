@@ -127,6 +127,7 @@ func TestCanceledAcquireDoesNotInterruptARenewal(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, 1, slow.Hits())
 		require.NoError(t, p.Do(k.Ctx(), k.producing("a")))
+		require.Equal(t, 2, k.Requests(kmsg.InitProducerID), "the renewal is not repeated")
 	})
 }
 
