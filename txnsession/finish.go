@@ -92,7 +92,7 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 	case c.verdict == Committed:
 		err = errors.Join(errElsewhere, r.err)
 	case c.verdict == Unknown:
-		err = fmt.Errorf("%w: %w", ErrOutcomeLost, r.err)
+		err = fmt.Errorf("%w: %w", unknownIDError(s.id), r.err)
 		cause = err
 	case c.next == failSession && r.found.owner == ownerUnclear:
 		err = fmt.Errorf("%w: %w", errEpochRejected, r.err)
@@ -117,7 +117,7 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 	case c.applied:
 		ev.Text = "EndTxn succeeded"
 	case c.verdict == Unknown:
-		ev = Evidence{Source: "none", Text: ErrOutcomeLost.Error() + ": " + r.err.Error()}
+		ev = Evidence{Source: "none", Text: unknownIDError(t.s.id).Error() + ": " + r.err.Error()}
 	case c.verdict == Aborted && c.next == failSession:
 		ev.Text = "no commit was applied, and the session has lost the transactional ID: " + r.err.Error()
 	case c.verdict == Aborted && c.failed && r.found.Verdict != Aborted:

@@ -85,6 +85,18 @@ func trimPadding(s string) string {
 	return strings.TrimFunc(s, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' })
 }
 
+// unknownIDError returns the error for a transactional ID that its coordinator does not know.
+// An ID with whitespace around it is legal, but more likely comes from a text form with a
+// trailing newline, whose transaction can still be ended.
+func unknownIDError(id string) error {
+	if trimPadding(id) == id {
+		return ErrOutcomeLost
+	}
+	text := fmt.Sprintf("the coordinator does not know the transactional ID %q, which has leading or trailing whitespace: "+
+		"if that is not part of the ID, trim the stored text and try again", id)
+	return &messageError{text, []error{ErrOutcomeLost}}
+}
+
 // ParsePreparedTxn reads the output of [PreparedTxn.String], exactly as it was
 // returned. Trim a text that you read from a file: trailing whitespace becomes
 // part of the transactional ID, which may contain any character.

@@ -165,3 +165,21 @@ func TestParseErrorsPointAtWhitespace(t *testing.T) {
 		require.ErrorContains(t, err, "whitespace")
 	}
 }
+
+func TestCommitPointsAtATrailingNewline(t *testing.T) {
+	each(t, func(t *testing.T, k *kit) {
+		_, stored := k.prepared("orders", "a")
+		read, err := txnsession.ParsePreparedTxn(stored.String() + "\n")
+		require.NoError(t, err)
+		result := k.committer().Commit(k.Ctx(), []txnsession.PreparedTxn{read})[0]
+		require.NotContains(t, result.Outcome.Evidence.Text, "lost")
+		read.Witness = txnsession.Witness{} // each search for its marker takes a second
+		for _, err := range []error{result.Err, k.resume(read).Commit(k.Ctx()), k.resume(read).Abort(k.Ctx())} {
+			require.ErrorContains(t, err, `orders\n", which has leading or trailing whitespace`)
+			require.NotContains(t, err.Error(), "lost")
+			require.ErrorIs(t, err, txnsession.ErrOutcomeLost)
+		}
+		require.NoError(t, k.resume(stored).Commit(k.Ctx()))
+		require.Equal(t, []string{"a"}, k.committed())
+	})
+}
