@@ -29,7 +29,8 @@ func billShared(ctx context.Context, nc *netclient.Client, bill txnloop.Handler)
 	}); err != nil {
 		return err
 	}
-	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill, txnloop.DeadLetters("bad-orders"))
+	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill,
+		txnloop.DeadLetters("bad-orders"), txnloop.DeadLetterDropped())
 	if err != nil {
 		return err
 	}

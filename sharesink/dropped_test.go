@@ -49,3 +49,12 @@ func TestDeadLetterDroppedNeedsExactlyOnceAndATopic(t *testing.T) {
 		}
 	})
 }
+
+func TestDeadLetterDroppedIsConfigured(t *testing.T) {
+	cfg, err := sharesink.ParseConfig(map[string]string{"consumer.group.protocol": "share"}, map[string]string{
+		"name": "a", "topics": "t", "processing.guarantee": "exactly_once", "transactional.id.prefix": "a",
+		"errors.deadletterqueue.topic.name": "letters", "errors.deadletterqueue.dropped.enable": "true",
+	})
+	require.NoError(t, err)
+	require.True(t, cfg.DeadLetterDropped)
+}

@@ -30,7 +30,8 @@ import (
 // errors.tolerance (none is StopWorker, all is RejectAndContinue),
 // errors.deadletterqueue.topic.name and errors.retry.delay.max.ms (MaxBackoff).
 // Not from Kafka Connect are processing.guarantee (at_least_once,
-// exactly_once), transactional.id.prefix, claim.log, transaction.max.records,
+// exactly_once), transactional.id.prefix, claim.log,
+// errors.deadletterqueue.dropped.enable (DeadLetterDropped), transaction.max.records,
 // transaction.timeout.ms, transaction.session.timeout.ms, commit.interval.ms
 // (overrides the worker's interval) and task.<key>, which sets <key> in
 // [Config.Task]. An empty topics or topics.regex is not set, and an
@@ -151,8 +152,12 @@ var connectorKeys = map[string]keyFunc{
 		}
 		return oneOf(v, AtLeastOnce.String(), ExactlyOnce.String())
 	},
-	"transactional.id.prefix":        func(p *parser, v string) error { return text(v, &p.cfg.TransactionalIDPrefix) },
-	"claim.log":                      func(p *parser, v string) error { return text(v, &p.cfg.ClaimLog) },
+	"transactional.id.prefix": func(p *parser, v string) error { return text(v, &p.cfg.TransactionalIDPrefix) },
+	"claim.log":               func(p *parser, v string) error { return text(v, &p.cfg.ClaimLog) },
+	"errors.deadletterqueue.dropped.enable": func(p *parser, v string) error {
+		p.cfg.DeadLetterDropped = strings.EqualFold(v, "true")
+		return oneOf(strings.ToLower(v), "true", "false")
+	},
 	"transaction.max.records":        func(p *parser, v string) error { return count(v, &p.cfg.TransactionRecords) },
 	"transaction.timeout.ms":         func(p *parser, v string) error { return millis(v, &p.cfg.TransactionTimeout) },
 	"transaction.session.timeout.ms": func(p *parser, v string) error { return millis(v, &p.cfg.TransactionSessionTimeout) },
