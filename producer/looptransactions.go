@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/adapter"
@@ -103,9 +104,19 @@ func (t *transactions) Begin(ctx context.Context) error {
 	return t.classify(err)
 }
 
+// mayReplace reports whether a new session would fence no successor. That is so in any case if the
+// coordinator has forgotten the ID, as it does after a week without input.
+func (t *transactions) mayReplace() bool {
+	if t.cfg.ReplaceSessions || t.state() != txnsession.StateFatalError {
+		return t.cfg.ReplaceSessions
+	}
+	err := t.Session().Err()
+	return errors.Is(err, kerr.InvalidProducerIDMapping) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err)
+}
+
 // classify marks the errors after which a session that cannot be replaced is of no use.
 func (t *transactions) classify(err error) error {
-	if err != nil && !t.cfg.ReplaceSessions && (txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting) {
+	if err != nil && !t.mayReplace() && (txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting) {
 		return member.Permanent(err)
 	}
 	return err
@@ -189,7 +200,7 @@ func (t *transactions) Abort(ctx context.Context) (err error) {
 		err = t.Session().Abort(ctx)
 	}
 	switch state := t.state(); {
-	case !t.cfg.ReplaceSessions, state == txnsession.StateReady, state == txnsession.StateUninitialized, state == txnsession.StateClosed:
+	case !t.mayReplace(), state == txnsession.StateReady, state == txnsession.StateUninitialized, state == txnsession.StateClosed:
 	default:
 		_ = t.current.Load().Close(ctx) // its records have failed with the transaction
 		t.producers[t.turn] = nil

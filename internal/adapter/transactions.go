@@ -29,7 +29,8 @@ type TransactionsConfig struct {
 	// LargeTopic, if set, is a topic for whose batches only the broker's size limit counts.
 	LargeTopic string
 	// ReplaceSessions is set if the group, not the transactional ID, decides who does the work. A
-	// session that is fenced or has failed is then replaced. Otherwise its error is permanent.
+	// session that is fenced or has failed is then replaced. Otherwise its error is permanent, unless
+	// its ID has expired.
 	ReplaceSessions bool
 	MaxBackoff      time.Duration
 	// Report is called for failures that are retried.
