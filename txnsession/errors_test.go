@@ -62,7 +62,7 @@ func TestErrorsInTheLog(t *testing.T) {
 
 	s := k.begun("orders-0")
 	k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
-	const denied = `offsets of group "g": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; the session is abortable_error; allowed calls: Initialize, Abort, Outcome, Close`
+	const denied = `offsets of group "g": missing READ ACL on topic "t": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; the session is abortable_error; allowed calls: Initialize, Abort, Outcome, Close`
 	is("txnsession: send offsets: the transaction of orders-0 is not committed: "+denied, k.sendOffsets(ctx, s))
 	is("txnsession: commit: the transaction of orders-0 is not committed: send offsets: "+denied, s.Commit(ctx))
 	require.NoError(t, s.Close(ctx))

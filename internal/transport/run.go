@@ -47,6 +47,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 	}
 	r.res.Err, r.res.Class = f.err, f.class
 	if !f.class.Retries() {
+		r.res.Err = r.nameACL(f.err)
 		return false
 	}
 	if f.class == ClassRefresh && r.call.Target.kind == targetNode {

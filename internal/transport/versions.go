@@ -254,7 +254,7 @@ func (c *Client) TransactionVersion(ctx context.Context, id string, fresh bool) 
 		if id != "" {
 			var err error
 			if node, err = c.coordinators.txn.find(ctx, id); err != nil {
-				return 0, err
+				return 0, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
 			}
 		}
 		v, err := c.NodeVersions(ctx, node, fresh)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -239,6 +240,7 @@ func (p *partition) errorf(err error) error {
 
 // rejectionError returns the error for records that the brokers rejected permanently.
 func (t *topic) rejectionError(err error) error {
+	err = transport.DeniedID(transport.DeniedTopic(err, kmsg.ACLOperationWrite, t.name), kmsg.ACLOperationWrite, "")
 	if t.explain != nil {
 		return t.explain(err)
 	}
