@@ -15,6 +15,8 @@ var errChecking = errors.New("the claim log is still being read and compared wit
 type claimCheck struct {
 	done chan struct{}
 	err  error // set before done is closed
+
+	waitReason error // why the brokers could not tell at the last attempt; c.mu guards it
 }
 
 // prepare waits until the log has been read and compared with the group's offsets in the
@@ -44,8 +46,19 @@ func (cl *claims) prepare(ctx context.Context) error {
 		}
 		return check.err
 	default:
-		return fmt.Errorf("%w: %w", context.Cause(ctx), errChecking)
+		return fmt.Errorf("%w: %w", context.Cause(ctx), cl.checkReason())
 	}
+}
+
+// checkReason returns why Poll waits for a check, or nil if there is none. c.mu is held.
+func (cl *claims) checkReason() error {
+	switch {
+	case cl == nil, cl.check == nil:
+		return nil
+	case cl.check.waitReason != nil:
+		return fmt.Errorf("%w: %w", errChecking, cl.check.waitReason)
+	}
+	return errChecking
 }
 
 // startCheck returns the check to wait for, or nil if none is needed. c.mu is held.
@@ -62,7 +75,7 @@ func (cl *claims) startCheck() *claimCheck {
 	cl.check = check
 	c.work.Go(func() {
 		defer close(check.done)
-		if check.err = cl.runCheck(c.closing, topics); check.err != nil {
+		if check.err = cl.runCheck(c.closing, check, topics); check.err != nil {
 			return
 		}
 		c.mu.Lock()
@@ -75,7 +88,7 @@ func (cl *claims) startCheck() *claimCheck {
 	return check
 }
 
-func (cl *claims) runCheck(ctx context.Context, topics []string) error {
+func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []string) error {
 	c := cl.c
 	switch version, err := c.tc.TransactionVersion(ctx, "", true); {
 	case err != nil:
@@ -86,7 +99,12 @@ func (cl *claims) runCheck(ctx context.Context, topics []string) error {
 	if err := cl.log.Open(ctx); err != nil {
 		return err
 	}
-	if err := cl.log.CheckProgress(ctx, topics); err != nil {
+	waiting := func(why error) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		check.waitReason = why
+	}
+	if err := cl.log.CheckProgress(ctx, topics, waiting); err != nil {
 		return err
 	}
 	if cl.finder != nil {

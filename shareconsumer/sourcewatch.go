@@ -156,6 +156,9 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 	}
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
+	if err := s.c.claims.checkReason(); err != nil {
+		return "poll", false, err
+	}
 	// A leader's last error is current only while the consumer keeps trying.
 	if s.c.pollsWaiting > 0 || s.c.epoch == 0 && s.hasPolled.Load() {
 		if err := s.c.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {

@@ -16,17 +16,17 @@ import (
 )
 
 // progress returns the group's progress in topics. Partitions that it has never read are omitted,
-// and the result is empty if the group does not exist.
+// and the result is empty if the group does not exist. failed has the partitions for which the
+// coordinator returned an error code, such as those without a leader. Their Start is -1.
 //
 // Finished is computed from the lag that the group coordinator reports and from the partitions'
 // end offsets, which take separate requests. If records arrive in between, Finished is too small
 // with endsFirst, and too large without.
-func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (map[Partition]Progress, error) {
+func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (_ map[Partition]Progress, failed map[Partition]error, err error) {
 	var ends map[Partition]int64
-	var err error
 	if endsFirst {
 		if ends, err = l.ends(ctx, topics); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	starts, err := l.starts(ctx)
@@ -34,17 +34,20 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (ma
 		ends, err = l.ends(ctx, topics)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	progress := make(map[Partition]Progress)
+	progress, failed := make(map[Partition]Progress), make(map[Partition]error)
 	for p, at := range starts {
+		if at.ErrorCode != 0 {
+			failed[p] = kerr.ErrorForCode(at.ErrorCode)
+		}
 		now := Progress{at.StartOffset, -1}
 		if end, ok := ends[p]; ok && at.StartOffset >= 0 && at.Lag >= 0 { // Kafka 4.1 reports no lag
 			now.Finished = max(now.Start, end-at.Lag)
 		}
 		progress[p] = now
 	}
-	return progress, nil
+	return progress, failed, nil
 }
 
 // starts queries the coordinator for the start offset and lag of the group's partitions.
@@ -69,7 +72,7 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 	case errors.Is(res.Err, kerr.GroupIDNotFound):
 		return nil, nil //nolint:nilnil // an empty map
 	case errors.Is(res.Err, kerr.GroupAuthorizationFailed):
-		return nil, fmt.Errorf("%w: missing DESCRIBE ACL on group %q: %w", ErrConfig, l.group, res.Err)
+		return nil, fmt.Errorf("%w: %w", ErrConfig, transport.DeniedGroup(res.Err, kmsg.ACLOperationRead, l.group))
 	case res.Err != nil:
 		return nil, fmt.Errorf("describing the offsets of share group %q: %w", l.group, res.Err)
 	}
@@ -120,7 +123,7 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	l.mu.Lock()
 	topics, generation := slices.Collect(maps.Keys(l.topics)), l.view.Generation(l.group)
 	l.mu.Unlock()
-	progress, err := l.progress(ctx, topics, true)
+	progress, _, err := l.progress(ctx, topics, true)
 	if err == nil {
 		err = l.ReadToEnd(ctx) // read the claims on the offsets that the group has passed
 	}
@@ -156,29 +159,35 @@ func (l *Log) learnProgress(ctx context.Context) error {
 const startTimeout = 20 * time.Second
 
 // CheckProgress returns an ErrConfig if, in any of the topics, the group was rewound to records
-// that are done, since all of them would be skipped. Calls must not overlap.
-func (l *Log) CheckProgress(ctx context.Context, topics []string) error {
+// that are done, since all of them would be skipped. As long as the brokers cannot tell for some
+// partition, it waits, and passes the reason to waiting. Calls must not overlap.
+func (l *Log) CheckProgress(ctx context.Context, topics []string, waiting func(why error)) error {
 	wait := transport.NewWaitLog(l.tc.Logger(), "the share group's start offsets")
-	for {
+	for failures := 1; ; failures++ {
 		err := l.compareProgress(ctx, topics)
-		if !errors.Is(err, errNoStart) {
+		switch {
+		case errors.Is(err, errUnavailable):
+			l.noStartSince = time.Time{}
+		case !errors.Is(err, errNoStart):
 			l.noStartSince = time.Time{}
 			return err
-		}
-		if l.noStartSince.IsZero() {
+		case l.noStartSince.IsZero():
 			l.noStartSince = time.Now()
+		case time.Since(l.noStartSince) > startTimeout:
+			return fmt.Errorf("%w: %w (if a partition of __share_group_state is offline, wait for it instead)", errReset, err)
 		}
-		if time.Since(l.noStartSince) > startTimeout {
-			return fmt.Errorf("%w: %w", errReset, err)
-		}
+		waiting(err)
 		wait.Failed(err, "group", l.group)
-		if ended := pause(ctx, 200*time.Millisecond); ended != nil {
+		if ended := pause(ctx, time.Duration(min(failures, 5))*200*time.Millisecond); ended != nil {
 			return fmt.Errorf("%w: %w", ended, err)
 		}
 	}
 }
 
-var errNoStart = errors.New("the brokers report no start offset")
+var (
+	errNoStart     = errors.New("the brokers report no start offset")
+	errUnavailable = errors.New("waiting for the share group's start offset")
+)
 
 // compareProgress reads the log before it queries the group. In the opposite order, other members
 // could make progress in between, and the group would appear to be behind the log.
@@ -189,9 +198,15 @@ func (l *Log) compareProgress(ctx context.Context, topics []string) error {
 	l.mu.Lock()
 	reached := l.view.reached(l.group)
 	l.mu.Unlock()
-	progress, err := l.progress(ctx, topics, false)
+	progress, failed, err := l.progress(ctx, topics, false)
 	if err != nil {
 		return err
+	}
+	// The coordinator omits a topic that was deleted or may not be described, which the cache may still have.
+	select {
+	case <-l.tc.RefreshTopics(topics...):
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 	for _, name := range topics {
 		t, err := l.tc.Topic(ctx, name)
@@ -204,6 +219,8 @@ func (l *Log) compareProgress(ctx context.Context, topics []string) error {
 			now, inGroup := progress[p]
 			switch {
 			case !anyDone, inGroup && !had.isAheadOf(now):
+			case failed[p] != nil:
+				return fmt.Errorf("%w in partition %d of topic %q: %w", errUnavailable, i, name, failed[p])
 			case !inGroup:
 				return fmt.Errorf("%w: the group has no offsets for partition %d of topic %q, which is done up to offset %d", errReset, i, name, had.lastDone)
 			case now.Start < 0:
