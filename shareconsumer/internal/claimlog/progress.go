@@ -72,7 +72,7 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 	case errors.Is(res.Err, kerr.GroupIDNotFound):
 		return nil, nil //nolint:nilnil // an empty map
 	case errors.Is(res.Err, kerr.GroupAuthorizationFailed):
-		return nil, fmt.Errorf("%w: %w", ErrConfig, transport.DeniedGroup(res.Err, kmsg.ACLOperationRead, l.group))
+		return nil, groupError{transport.DeniedGroup(res.Err, kmsg.ACLOperationRead, l.group)}
 	case res.Err != nil:
 		return nil, fmt.Errorf("describing the offsets of share group %q: %w", l.group, res.Err)
 	}

@@ -36,6 +36,7 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 				return nil, err
 			}
 			return l.existing(ctx)
+		case errors.Is(err, kerr.LeaderNotAvailable): // it is being created
 		case !isMissing(err):
 			return nil, err
 		case time.Since(began) > topicTimeout:
@@ -137,11 +138,28 @@ func pause(ctx context.Context, d time.Duration) error {
 
 // explain wraps err with the operation and, if there is one, the remedy.
 func (l *Log) explain(doing string, err error) error {
-	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return fmt.Errorf("%w: %s topic %q: READ and WRITE ACLs on the topic are required, and DELETE to trim it: %w", ErrConfig, doing, l.topic, err)
+	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return fmt.Errorf("%s the claim log in topic %q: %w", doing, l.topic, err)
 	}
-	return fmt.Errorf("%s the claim log in topic %q: %w", doing, l.topic, err)
+	op := kmsg.ACLOperationRead
+	switch doing {
+	case "writing":
+		op = kmsg.ACLOperationWrite
+	case "trimming":
+		op = kmsg.ACLOperationDelete
+	}
+	return Denied(transport.DeniedTopic(err, op, l.topic))
 }
+
+// Denied wraps an error that names a missing ACL on a claim log.
+func Denied(err error) error {
+	return fmt.Errorf("%w: members need READ and WRITE on it, and DELETE to trim it: %w", ErrConfig, err)
+}
+
+// groupError is an ErrConfig whose message does not blame the claim log for a problem of the group.
+type groupError struct{ error }
+
+func (e groupError) Unwrap() []error { return []error{ErrConfig, e.error} }
 
 // ExplainWrite wraps the error from writing a claim.
 func (l *Log) ExplainWrite(err error) error {
