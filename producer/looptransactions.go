@@ -61,8 +61,21 @@ func (t *transactions) state() txnsession.State {
 	return t.Session().State()
 }
 
-// Initialize takes the next ID, and initializes its session if that is new.
 func (t *transactions) Initialize(ctx context.Context) error {
+	for failures := 1; ; failures++ {
+		err := t.classify(t.takeNextID(ctx))
+		if err == nil || ctx.Err() != nil || member.IsPermanent(err) || t.current.Load() == nil {
+			return err
+		}
+		wait := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		t.cfg.Report(scheduler.Failure{Op: "start", Err: err, Backoff: wait})
+		_ = t.Abort(ctx) // there is no transaction: it only replaces a failed session
+		member.Sleep(ctx, wait)
+	}
+}
+
+// takeNextID switches to the next ID, and initializes its session if that is new.
+func (t *transactions) takeNextID(ctx context.Context) error {
 	ids, err := t.cfg.IDs()
 	if err != nil {
 		return err
@@ -94,7 +107,7 @@ func (t *transactions) Begin(ctx context.Context) error {
 	}
 	err := t.Abort(ctx) // the last one may have got no response
 	if err == nil {
-		err = t.Initialize(ctx)
+		err = t.takeNextID(ctx)
 	}
 	if err == nil {
 		t.deadLetterErr.Store(nil)

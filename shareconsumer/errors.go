@@ -6,6 +6,9 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // Errors to use with errors.Is.
@@ -78,5 +81,5 @@ func (e *Error) Error() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 func (c *Consumer) fail(op string, err error) error {
-	return &Error{Op: op, Group: c.group, Err: err}
+	return &Error{Op: op, Group: c.group, Err: transport.DeniedGroup(err, kmsg.ACLOperationRead, c.group)}
 }

@@ -3,12 +3,15 @@ package shareconsumer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -22,15 +25,50 @@ const groupResource kmsg.ConfigResourceType = 32
 // share.delivery.count.limit. They apply to all members until they are changed
 // again. The group need not exist yet.
 //
-// It requires the ALTER_CONFIGS ACL on the group. If ctx is done before the
-// response arrives, the settings may still be changed; the call is safe to
-// retry.
+// It requires the ALTER_CONFIGS ACL on the group. Brokers learn of settings with
+// a delay, so it waits until they no longer have the default start offset and
+// isolation level, if it sets those. If ctx is done first, the settings may
+// still be changed; the call is safe to retry.
 func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, configs map[string]string) error {
 	const op = "set group config"
 	if nc == nil || link.Transport(nc) == nil {
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	tc := link.Transport(nc)
+	wait := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the group's settings")
+	for attempt := 1; ; attempt++ {
+		// Each attempt sends the settings again, or ones that are deleted meanwhile would be awaited forever.
+		if err := alterGroupConfig(ctx, tc, group, configs); err != nil {
+			return &Error{Op: op, Group: group, Err: err}
+		}
+		if !someBrokerLags(ctx, tc, group, configs) {
+			wait.Over()
+			return nil
+		}
+		wait.Failed(errSettingsUnknown, "group", group)
+		if !member.Sleep(ctx, backoff(attempt)) {
+			return &Error{Op: op, Group: group, Err: fmt.Errorf("%w: %w", context.Cause(ctx), errSettingsUnknown)}
+		}
+	}
+}
+
+var errSettingsUnknown = errors.New("the settings are stored, but some broker does not have them yet")
+
+// someBrokerLags reports whether a broker still has a risky default that configs replace. A member
+// that joined now could skip records. Values are not compared, because brokers normalize them.
+func someBrokerLags(ctx context.Context, tc *transport.Client, group string, configs map[string]string) bool {
+	replaced := slices.DeleteFunc(slices.Clone(riskyDefaults), func(d riskyDefault) bool { return configs[d.name] == "" })
+	if len(replaced) == 0 {
+		return false
+	}
+	responses, _ := tc.EveryBroker(ctx, adapter.DescribeCall(groupResource, group)) // the settings are stored in any case
+	return slices.ContainsFunc(responses, func(resp kmsg.Response) bool {
+		settings, _ := adapter.SettingsOf(resp)
+		return slices.ContainsFunc(replaced, func(d riskyDefault) bool { return settings[d.name].Value != nil && !d.isChosen(settings) })
+	})
+}
+
+func alterGroupConfig(ctx context.Context, tc *transport.Client, group string, configs map[string]string) error {
 	res := tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.AnyNode(),
 		New: func() kmsg.Request {
@@ -56,12 +94,8 @@ func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, con
 			return rs[0].ErrorCode, ""
 		},
 	})
-	err := res.Err
-	if err == nil && len(res.Resp.(*kmsg.IncrementalAlterConfigsResponse).Resources) == 0 {
-		err = errors.New("the broker's response does not include the group: the settings may not have been changed")
+	if res.Err == nil && len(res.Resp.(*kmsg.IncrementalAlterConfigsResponse).Resources) == 0 {
+		return errors.New("the broker's response does not include the group: the settings may not have been changed")
 	}
-	if err != nil {
-		return &Error{Op: op, Group: group, Err: err}
-	}
-	return nil
+	return transport.DeniedGroup(res.Err, kmsg.ACLOperationAlterConfigs, group)
 }

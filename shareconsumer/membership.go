@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -80,7 +81,7 @@ func (c *Consumer) heartbeats() {
 			rejoins++
 			timer.Reset(min(interval, backoff(rejoins)))
 		default:
-			c.heartbeatRejected(res.Err)
+			c.heartbeatRejected(adapter.NameReadACL(c.closing, c.tc, res.Err, c.group, topics))
 			timer.Reset(interval)
 		}
 	}

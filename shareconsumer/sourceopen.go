@@ -31,12 +31,14 @@ const defaultClaimLog = "ktxn-claims"
 func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error) {
 	ctx := contexts.Run
 	opts := append(slices.Clip(cfg.Opts.([]Opt)), AutoRenew(), opt{func(c *config) { c.prefersStrict, c.onNoRenewals = cfg.ForLoop, cfg.OnNoRenewals }})
+	var hidden error // why it is unknown whether the default claim log exists
 	if given, _ := newConfig(opts); cfg.Transactional && !given.claims {
-		exists, err := claimlog.Exists(ctx, link.Transport(cfg.Client), defaultClaimLog)
-		if err != nil {
+		switch exists, err := claimlog.Exists(ctx, link.Transport(cfg.Client), defaultClaimLog); {
+		case errors.Is(err, kerr.TopicAuthorizationFailed):
+			hidden = claimlog.Denied(transport.DeniedTopic(err, kmsg.ACLOperationRead, defaultClaimLog))
+		case err != nil:
 			return nil, err
-		}
-		if exists {
+		case exists:
 			opts = append(opts, ClaimLog(defaultClaimLog))
 		}
 	}
@@ -46,15 +48,19 @@ func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error)
 	}
 	s := &source{c: c, cfg: cfg, contexts: contexts}
 	if cfg.ForLoop {
-		err = s.checkSettings(ctx)
+		err = errors.Join(s.checkSettings(ctx), adapter.Require(ctx, c.tc, kmsg.ACLOperationRead, c.cfg.topics...))
 	}
 	if cfg.Transactional && c.claims == nil {
-		err = errors.Join(err, s.checkTransactionalAcks(ctx))
+		acksErr := s.checkTransactionalAcks(ctx)
+		if hidden != nil && errors.Is(acksErr, ErrTransactionalAcksUnsupported) {
+			acksErr = hidden
+		}
+		err = errors.Join(err, acksErr)
 	}
 	if cfg.FindsDropped {
 		err = errors.Join(err, s.findDropped())
 	}
-	if err != nil {
+	if err = errors.Join(err, s.checkWrites(ctx)); err != nil {
 		s.Close()
 		return nil, err
 	}
@@ -69,6 +75,29 @@ func (s *source) findDropped() error {
 	cl.log.KeepGaps()
 	cl.finder = &finder{c: s.c, report: s.cfg.Report}
 	return nil
+}
+
+// checkWrites returns an error if the member could not write a claim or a dead letter. Found later,
+// that would end it with records in hand, and each restart would increment their delivery count. The
+// first Poll checks the rest of the claim log before it fetches.
+func (s *source) checkWrites(ctx context.Context) error {
+	var errs []error
+	if log := s.c.cfg.claimLog; log != "" {
+		err := adapter.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, log)
+		if errors.Is(err, kerr.TopicAuthorizationFailed) {
+			err = claimlog.Denied(err)
+		}
+		errs = append(errs, err)
+	}
+	if letters := s.cfg.DeadLetterTopic; letters != "" {
+		if err := adapter.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, letters); err != nil {
+			errs = append(errs, &member.DeadLetterError{Err: err})
+		}
+		if letters == s.c.cfg.claimLog {
+			errs = append(errs, fmt.Errorf("%w: topic %q must not be the dead-letter topic too", ErrClaimLogConfig, letters))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 func (s *source) checkTransactionalAcks(ctx context.Context) error {
@@ -87,8 +116,15 @@ func (s *source) checkTransactionalAcks(ctx context.Context) error {
 	}
 }
 
-// riskyDefaults are the settings that somebody must have chosen.
-var riskyDefaults = []struct{ name, standard, advice string }{
+// riskyDefault is a setting that somebody must have chosen.
+type riskyDefault struct{ name, standard, advice string }
+
+func (d riskyDefault) isChosen(settings adapter.Settings) bool {
+	is := settings[d.name]
+	return is.Value != nil && (*is.Value != d.standard || is.Source == kmsg.ConfigSourceGroupConfig)
+}
+
+var riskyDefaults = []riskyDefault{
 	{"share.auto.offset.reset", "latest", "earliest (or latest, to skip what the topics have now)"},
 	{"share.isolation.level", "read_uncommitted", "read_committed (or read_uncommitted, to process aborted records too)"},
 }
@@ -103,15 +139,18 @@ func (s *source) checkSettings(ctx context.Context) error {
 		settings, err := adapter.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(
-				"cannot verify share.auto.offset.reset and share.isolation.level: missing DESCRIBE_CONFIGS ACL on the group: %w", err)})
+				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.c.group))})
 			return nil
+		}
+		if kerr.IsRetriable(err) && ctx.Err() == nil {
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("reading the settings of the share group, which needs Kafka 4.2 or later: %w", err)
 		}
 		var missing []string
 		for _, d := range riskyDefaults {
-			if is := settings[d.name]; is.Value == nil || *is.Value == d.standard && is.Source != kmsg.ConfigSourceGroupConfig {
+			if !d.isChosen(settings) {
 				missing = append(missing, d.name+"="+d.advice)
 			}
 		}

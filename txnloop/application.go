@@ -51,11 +51,8 @@ func (a *application[R]) startFailed(err error) error {
 // stallAfter is how long a commit may take before it is reported.
 const stallAfter = 10 * time.Second
 
-// run runs the member. sched has the settings that depend on the kind of group.
-func (a *application[R]) run(
-	sched scheduler.Config[R], src member.Source[R], ids func() (*adapter.IDs, error),
-	acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error,
-) error {
+// openTransactions does no I/O. It must precede run.
+func (a *application[R]) openTransactions(ids func() (*adapter.IDs, error)) (closeTransactions func()) {
 	cfg := &a.l.cfg
 	a.txns = adapter.NewTransactions(adapter.TransactionsConfig{
 		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ReplaceSessions: true, MaxBackoff: maxBackoff, Report: a.Failed,
@@ -63,11 +60,18 @@ func (a *application[R]) run(
 		// Without a linger, the first record of a transaction would leave in a request of its own.
 		ProducerOpts: append([]kgo.ProducerOpt{kgo.ProducerLinger(10 * time.Millisecond)}, cfg.producerOpts...),
 	})
-	defer func() {
+	return func() {
 		ctx, cancel := a.contexts.Cleanup()
 		defer cancel()
 		a.txns.Close(ctx)
-	}()
+	}
+}
+
+// run runs the member. sched has the settings that depend on the kind of group.
+func (a *application[R]) run(
+	sched scheduler.Config[R], src member.Source[R], acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error,
+) error {
+	cfg := &a.l.cfg
 	sched.Describe = func(r R, err error) error { return errorOf(a.record(r), err) }
 	sched.Concurrency, sched.MaxRecords, sched.MaxBytes, sched.CommitWhenIdle = cfg.concurrency, cfg.maxRecords, cfg.maxBufferedBytes, true
 	sched.Retry, sched.IsolateRetries, sched.RetryFor = scheduler.Search, cfg.concurrency == 1, cfg.retryFor
@@ -109,4 +113,9 @@ func (a *application[R]) Committed(c member.Commit) {
 
 func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.number, f) }
 
-func (a *application[R]) Error(op string, err error) error { return a.l.fail(op, err) }
+func (a *application[R]) Error(op string, err error) error {
+	if op == "begin" {
+		err = adapter.NameIDsACL(err, a.l.cfg.idPrefix+a.l.group)
+	}
+	return a.l.fail(op, err)
+}

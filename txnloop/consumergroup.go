@@ -163,5 +163,6 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	if g.l.cfg.concurrency > 1 {
 		sched.Ordering = scheduler.ByKey
 	}
-	return app.run(sched, src, src.IDs, src.Acknowledge)
+	defer app.openTransactions(src.IDs)()
+	return app.run(sched, src, src.Acknowledge)
 }

@@ -158,7 +158,11 @@ func TestEnlistFailsIfTheTransactionCannotBegin(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(1)
 		p := k.process()
-		rejected := p.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.InvalidRequest.Code)
+		fault := faultnet.Fault{Key: int16(kmsg.InitProducerID), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequest.Code}
+		if k.share {
+			fault.Skip = 1 // the member initializes its other ID before it fetches
+		}
+		rejected := p.net.Inject(fault)
 		var failures atomic.Int32
 		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 			_ = k.mirror(ctx, tx, recs)

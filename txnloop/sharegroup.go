@@ -23,6 +23,9 @@ import (
 //     [shareconsumer.SetGroupConfig]. By default Kafka skips what the topics have, and delivers
 //     aborted records ([ErrGroupNotSetUp]).
 //
+// Before its first fetch, a member checks its transactional IDs, the claim log and the dead-letter
+// topic, including their ACLs, so restarts that fail for those reasons cost no deliveries.
+//
 // Retries do not increment a record's delivery count. A member that stops, dies or loses its
 // connection does. A record that is not done in its last delivery goes to the [DeadLetters] topic, or
 // Run ends with its offset. A process that dies during that delivery cannot report it; use
@@ -74,18 +77,28 @@ const maxPendingLocks = 200
 func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 	l := g.l
 	app := newApplication(l, contexts, number, func(r *shareconsumer.Record) *kgo.Record { return r.Record })
+	idPrefix := l.cfg.idPrefix + l.group
 	opened, err := adapter.OpenShareSource(contexts, adapter.ShareConfig{
 		Client: l.nc, Group: l.group, Opts: g.opts, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true, FindsDropped: l.cfg.findsDropped,
-		ForLoop: true, IDPrefix: l.cfg.idPrefix + l.group, AbortsLeftovers: number == 0, MaxBackoff: maxBackoff, Report: app.Failed,
+		ForLoop: true, IDPrefix: idPrefix, AbortsLeftovers: number == 0, MaxBackoff: maxBackoff, Report: app.Failed,
 	})
 	src, isOpen := opened.(adapter.ShareSource[*shareconsumer.Record])
-	if err = errors.Join(err, app.checkDeadLetters()); err != nil {
+	if _, isKnown := errors.AsType[*member.DeadLetterError](err); !isKnown {
+		err = errors.Join(err, app.checkDeadLetters())
+	}
+	if err != nil {
 		if isOpen {
 			src.Close()
 		}
 		return app.startFailed(err)
 	}
 	ids := src.IDs()
+	defer app.openTransactions(func() (*adapter.IDs, error) { return ids, nil })()
+	// At the first commit, a rejected ID or timeout would cost the fetched records a delivery.
+	if err := app.txns.Initialize(contexts.Run); err != nil {
+		src.Close()
+		return app.startFailed(adapter.NameIDsACL(err, idPrefix))
+	}
 	sched := scheduler.Config[*shareconsumer.Record]{Ordering: scheduler.Unordered, CommitRecords: maxPendingLocks}
-	return app.run(sched, src, func() (*adapter.IDs, error) { return ids, nil }, src.Acknowledge)
+	return app.run(sched, src, src.Acknowledge)
 }

@@ -161,7 +161,7 @@ func (ms *members) snapshot() (started []startedMember, isComplete bool, _ Statu
 	return slices.Clone(ms.started), ms.wanted > 0 && len(ms.started) == ms.wanted, Status{Err: ms.err, LastCommit: ms.lastCommit}
 }
 
-var errSlowStart = errors.New("brokers respond, but not to the requests that check the topics and the group's settings")
+var errSlowStart = errors.New("brokers respond, but not to the requests that check the topics, the transactional IDs and the group's settings")
 
 // watchStart reports members that cannot start. Once they have, their sources take over.
 func (l *Loop) watchStart(ctx context.Context) {

@@ -78,19 +78,31 @@ func (s Settings) Int(key string) (n int64, ok bool) {
 }
 
 // Describe returns the named settings of a resource, or all. They are nil only if no broker has responded.
-func Describe(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string, keys ...string) (_ Settings, err error) {
-	res := tc.Lookup().Do(ctx, transport.Call{Target: of, New: func() kmsg.Request {
+func Describe(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string, keys ...string) (Settings, error) {
+	call := DescribeCall(kind, name, keys...)
+	call.Target = of
+	res := tc.Lookup().Do(ctx, call)
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	return SettingsOf(res.Resp)
+}
+
+// DescribeCall returns the call that [Describe] sends.
+func DescribeCall(kind kmsg.ConfigResourceType, name string, keys ...string) transport.Call {
+	return transport.Call{New: func() kmsg.Request {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		resource := kmsg.NewDescribeConfigsRequestResource()
 		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kind, name, keys
 		req.Resources = append(req.Resources, resource)
 		return req
-	}})
-	if res.Err != nil {
-		return nil, res.Err
-	}
+	}}
+}
+
+// SettingsOf reads the response to a [DescribeCall].
+func SettingsOf(resp kmsg.Response) (_ Settings, err error) {
 	settings := make(Settings)
-	for _, resource := range res.Resp.(*kmsg.DescribeConfigsResponse).Resources {
+	for _, resource := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 		err = kerr.ErrorForCode(resource.ErrorCode)
 		for _, cfg := range resource.Configs {
 			settings[cfg.Name] = cfg
@@ -116,7 +128,7 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 			return nil
 		}
 		isMissing := errors.Is(err, kerr.UnknownTopicOrPartition) && failures > 4 // some brokers may not know a new topic yet
-		err = &member.DeadLetterError{Err: fmt.Errorf("topic %q: %w", d.Topic, err)}
+		err = &member.DeadLetterError{Err: fmt.Errorf("topic %q: %w", d.Topic, transport.DeniedTopic(err, kmsg.ACLOperationWrite, d.Topic))}
 		if member.IsPermanent(err) || isMissing || ctx.Err() != nil {
 			return err
 		}

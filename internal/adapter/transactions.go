@@ -40,7 +40,8 @@ type TransactionsConfig struct {
 // Transactions writes output in Kafka transactions. Its methods are those of a member.Committer
 // that do not depend on the type of the input.
 type Transactions interface {
-	// Initialize aborts what the previous owner of the ID has left open. Begin does that too.
+	// Initialize takes an ID before the first transaction, which proves that the ID can be used and
+	// aborts what its previous owner has left open. It retries until ctx is done, unless that cannot help.
 	Initialize(ctx context.Context) error
 	Begin(ctx context.Context) error
 	// Session returns the session of the open transaction.

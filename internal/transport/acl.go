@@ -34,6 +34,13 @@ func DeniedTopic(err error, op kmsg.ACLOperation, topics ...string) error {
 	return denied(err, kerr.TopicAuthorizationFailed, op, "topic", topics...)
 }
 
+// DeniedProduce names the missing ACL in the error of a kgo producer. A user who may write no topic
+// at all gets no producer ID, for which the broker blames the cluster.
+func DeniedProduce(err error, topic string) error {
+	const write = kmsg.ACLOperationWrite
+	return denied(DeniedTopic(err, write, topic), kerr.ClusterAuthorizationFailed, write, "topic", topic)
+}
+
 // DeniedGroup is like [DeniedTopic] for GROUP_AUTHORIZATION_FAILED.
 func DeniedGroup(err error, op kmsg.ACLOperation, group string) error {
 	return denied(err, kerr.GroupAuthorizationFailed, op, "group", group)

@@ -82,6 +82,8 @@ func number(s string) int {
 	return n
 }
 
+var errUnreachable = errors.New("the broker does not respond")
+
 // describeConfigs returns the configs of a topic or a broker.
 func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.ConfigResourceType, name string) (map[string]string, error) {
 	target := transport.AnyNode()
@@ -106,7 +108,10 @@ func describeConfigs(ctx context.Context, tc *transport.Client, kind kmsg.Config
 		// Retrying will not make a missing topic appear.
 		StopIf: func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownTopicOrPartition) },
 	})
-	if res.Err != nil {
+	switch {
+	case res.Class == transport.ClassRefresh:
+		return nil, fmt.Errorf("%w: %w", errUnreachable, res.Err)
+	case res.Err != nil:
 		return nil, res.Err
 	}
 	configs := make(map[string]string)
@@ -132,8 +137,12 @@ func describeTopics(ctx context.Context, tc *transport.Client, topics ...string)
 	if res.Err != nil {
 		return nil, res.Err
 	}
+	return shapesOf(res.Resp), nil
+}
+
+func shapesOf(metadata kmsg.Response) map[string]topicShape {
 	shapes := make(map[string]topicShape)
-	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
+	for _, t := range metadata.(*kmsg.MetadataResponse).Topics {
 		shape := topicShape{partitions: len(t.Partitions), err: kerr.ErrorForCode(t.ErrorCode)}
 		for i, p := range t.Partitions {
 			if i == 0 || len(p.Replicas) < shape.replicas { // a partition being reassigned has extra replicas
@@ -144,5 +153,5 @@ func describeTopics(ctx context.Context, tc *transport.Client, topics ...string)
 			shapes[*t.Topic] = shape
 		}
 	}
-	return shapes, nil
+	return shapes
 }

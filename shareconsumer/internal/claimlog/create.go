@@ -19,7 +19,7 @@ import (
 const createTimeout = 15 * time.Second
 
 // Create creates the topic of a claim log, or checks it if it already exists. configs are added
-// to the topic's configuration.
+// to the topic's configuration. It waits until the brokers know the topic.
 func Create(ctx context.Context, tc *transport.Client, topic string, configs map[string]string) error {
 	l := New(tc, topic, "")
 	defer func() { _ = l.Close(ctx, false) }()
@@ -39,6 +39,55 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	if err := checkConfigs(all); err != nil {
 		return fmt.Errorf("%w: topic %q: %w", ErrConfig, topic, err)
 	}
+	mayBeOurs := false
+	wait := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the claim log")
+	for failures := 1; ; failures++ {
+		// Each attempt creates the topic again, or one that is deleted meanwhile would be awaited forever.
+		created, err := createTopic(ctx, tc, topic, replicas, all)
+		if err != nil {
+			return fmt.Errorf("creating topic %q: %w", topic, err)
+		}
+		mayBeOurs = mayBeOurs || created
+		if err = l.initialize(ctx, mayBeOurs); !isMissing(err) && !errors.Is(err, ErrLost) {
+			wait.Over()
+			return err
+		}
+		wait.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
+		if ended := pause(ctx, time.Duration(min(failures, 20))*50*time.Millisecond); ended != nil {
+			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", ended, topic)
+		}
+	}
+}
+
+// initialize checks a topic that the controller has, and writes the first record if it may be new.
+// It fails with UNKNOWN_TOPIC_OR_PARTITION while some broker would tell a member that it is missing.
+func (l *Log) initialize(ctx context.Context, mayBeNew bool) error {
+	responses, err := l.tc.EveryBroker(ctx, transport.TopicMetadata(l.topic))
+	if err != nil {
+		return l.explain("checking", err)
+	}
+	for _, resp := range responses {
+		if err := shapesOf(resp)[l.topic].err; isMissing(err) || mayBeNew && errors.Is(err, kerr.TopicAuthorizationFailed) {
+			return l.explain("writing", err)
+		}
+	}
+	t, err := l.find(ctx)
+	if err != nil || !mayBeNew {
+		return err
+	}
+	l.mu.Lock()
+	l.id = t.ID
+	l.mu.Unlock()
+	if end, err := l.offset(ctx, latest); err != nil || end > 0 {
+		return err
+	}
+	// The first record identifies the topic as a claim log: see BumpGeneration.
+	return l.write(ctx, Record{Checkpoint: make(map[string]Done)}.Encode())
+}
+
+// createTopic succeeds if the topic exists afterward. It reports whether this call may have created
+// it, which includes an attempt that has timed out.
+func createTopic(ctx context.Context, tc *transport.Client, topic string, replicas int, configs map[string]string) (created bool, _ error) {
 	call := transport.Call{
 		StopIf: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },
 		New: func() kmsg.Request {
@@ -46,9 +95,9 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			req.TimeoutMillis = int32(createTimeout / time.Millisecond)
 			t := kmsg.NewCreateTopicsRequestTopic()
 			t.Topic, t.NumPartitions, t.ReplicationFactor = topic, 1, int16(replicas)
-			for _, name := range slices.Sorted(maps.Keys(all)) {
+			for _, name := range slices.Sorted(maps.Keys(configs)) {
 				c := kmsg.NewCreateTopicsRequestTopicConfig()
-				c.Name, c.Value = name, kmsg.StringPtr(all[name])
+				c.Name, c.Value = name, kmsg.StringPtr(configs[name])
 				t.Configs = append(t.Configs, c)
 			}
 			req.Topics = append(req.Topics, t)
@@ -62,22 +111,28 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		},
 	}
 	res := tc.Lookup().Do(ctx, call)
-	if res.Code == kerr.NotController.Code {
-		call.Target, call.StopIf = controller(ctx, tc), nil
+	for created = res.Attempts > 1; res.Class.Retries(); created = created || res.Attempts > 1 || res.NoResponse {
+		if ended := pause(ctx, 20*time.Millisecond); ended != nil {
+			return false, fmt.Errorf("%w; last attempt: %w", ended, res.Err)
+		}
+		call.Target = controller(ctx, tc)
 		res = tc.Lookup().Do(ctx, call)
 	}
-	existed := errors.Is(res.Err, kerr.TopicAlreadyExists)
-	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) { // also returned for an existing topic
-		existed, _ = Exists(ctx, tc, topic)
+	switch {
+	case res.Err == nil:
+		return true, nil
+	case errors.Is(res.Err, kerr.TopicAlreadyExists):
+		return created, nil
+	case !errors.Is(res.Err, kerr.TopicAuthorizationFailed):
+		return false, res.Err
 	}
-	if res.Err != nil && !existed {
-		return fmt.Errorf("creating topic %q: %w", topic, res.Err)
+	switch exists, err := Exists(ctx, tc, topic); { // the code is also returned for an existing topic
+	case errors.Is(err, kerr.TopicAuthorizationFailed):
+		return false, fmt.Errorf("%w; if the topic exists, DESCRIBE on it is enough", transport.DeniedTopic(err, kmsg.ACLOperationCreate, topic))
+	case err != nil || exists:
+		return false, err
 	}
-	if _, err := l.find(ctx); err != nil || existed {
-		return err
-	}
-	// The first record identifies the topic as a claim log: see BumpGeneration.
-	return l.write(ctx, Record{Checkpoint: make(map[string]Done)}.Encode())
+	return false, transport.DeniedTopic(res.Err, kmsg.ACLOperationCreate, topic)
 }
 
 // controller returns the node that metadata reports as the controller. Any Kafka broker would
@@ -91,29 +146,26 @@ func controller(ctx context.Context, tc *transport.Client) transport.Target {
 	return transport.AnyNode()
 }
 
-// Exists reports whether a topic exists and is visible to the user. Unlike other metadata
-// lookups, it never auto-creates the topic.
+// Exists reports whether a topic exists. If the user may not know, it fails with
+// TOPIC_AUTHORIZATION_FAILED. Unlike other metadata lookups, it never auto-creates the topic.
 func Exists(ctx context.Context, tc *transport.Client, topic string) (bool, error) {
 	shapes, err := describeTopics(ctx, tc, topic)
-	return shapes[topic].partitions > 0, err
+	shape := shapes[topic]
+	if errors.Is(shape.err, kerr.TopicAuthorizationFailed) {
+		return false, shape.err
+	}
+	return shape.partitions > 0 || errors.Is(shape.err, kerr.LeaderNotAvailable), err
 }
 
 // transactionLogSafety returns the replication factor and minimum ISR of the transaction log. The
 // log may not exist yet, since brokers create it on first use. For a user without permission to
 // see these values it returns -1 and 0, which select the cluster's defaults.
 func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, isr int, err error) {
-	nodes, err := tc.Brokers(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	if len(nodes) == 0 {
-		return -1, 0, nil
-	}
 	shapes, err := describeTopics(ctx, tc, transactionLog)
 	if err != nil {
 		return 0, 0, err
 	}
-	configs, err := describeConfigs(ctx, tc, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(nodes[0])))
+	configs, err := brokerConfigs(ctx, tc)
 	if err != nil && !errors.Is(err, kerr.ClusterAuthorizationFailed) {
 		return 0, 0, err
 	}
@@ -125,6 +177,23 @@ func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, 
 		replicas = -1
 	}
 	return replicas, number(configs["transaction.state.log.min.isr"]), nil
+}
+
+// brokerConfigs returns the configs of a broker, trying each in turn until one responds.
+func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string, error) {
+	for attempt := 0; ; attempt++ {
+		nodes, err := tc.Brokers(ctx)
+		if err != nil || len(nodes) == 0 {
+			return nil, err
+		}
+		configs, err := describeConfigs(ctx, tc, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(nodes[attempt%len(nodes)])))
+		if !errors.Is(err, errUnreachable) {
+			return configs, err
+		}
+		if ended := pause(ctx, 100*time.Millisecond); ended != nil {
+			return nil, fmt.Errorf("%w; last attempt: %w", ended, err)
+		}
+	}
 }
 
 // BumpGeneration lets a group reprocess records that are done. It returns the new generation.

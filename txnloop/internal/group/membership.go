@@ -86,6 +86,13 @@ func (h hooks) OnGroupManageError(err error) {
 		return
 	}
 	ms.mu.Lock()
+	topics := ms.cfg.Topics
+	if ms.cfg.IsRegex {
+		topics = slices.Collect(maps.Keys(ms.knownIDs))
+	}
+	ms.mu.Unlock()
+	err = adapter.NameReadACL(ms.ctx, ms.tc, err, ms.cfg.Group, topics)
+	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()
 	f := scheduler.Failure{Op: "poll", Err: &kgo.ErrGroupSession{Err: err}}
@@ -137,7 +144,7 @@ func (ms *membership) assigned(added map[string][]int32) {
 	if len(ids) > 0 {
 		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
 			if errors.Is(f.Err, kerr.TransactionalIDAuthorizationFailed) { // the first commit would fail too
-				f = *scheduler.Ending(f.Op, 0, fmt.Errorf("missing WRITE ACL on the transactional IDs with the prefix %q: %w", ms.cfg.IDPrefix+"/", kerr.TransactionalIDAuthorizationFailed))
+				f = *scheduler.Ending(f.Op, 0, adapter.NameIDsACL(f.Err, ms.cfg.IDPrefix))
 			}
 			ms.report(f)
 		})
@@ -168,21 +175,25 @@ func (s *Source) idsOf(topic string, index int32) *adapter.IDs {
 }
 
 // mayBeOpen leaves out the IDs that are known to have no open transaction, at the cost of one request
-// for each coordinator. Brokers before Kafka 3.0 cannot tell.
+// for each coordinator. Brokers before Kafka 3.0 cannot tell. IDs that are known to have one come first,
+// so that they do not queue behind those of an unreachable coordinator.
 func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
 	defer cancel()
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = ids
-	ended := make(map[string]bool, len(ids))
+	ended, open := make(map[string]bool, len(ids)), []string{}
 	for _, shard := range s.cfg.Client.KgoClient().RequestSharded(ctx, req) {
 		if resp, ok := shard.Resp.(*kmsg.DescribeTransactionsResponse); ok && resp != nil {
 			for _, t := range resp.TransactionStates {
 				ended[t.TransactionalID] = t.ErrorCode == kerr.TransactionalIDNotFound.Code || t.ErrorCode == 0 && t.State != "Ongoing"
+				if t.ErrorCode == 0 && t.State == "Ongoing" {
+					open = append(open, t.TransactionalID)
+				}
 			}
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return ended[id] })
+	return append(open, slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return ended[id] || slices.Contains(open, id) })...)
 }
 
 // revoked waits until the work on the partitions is committed. kgo also calls it before each join,

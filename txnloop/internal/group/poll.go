@@ -9,9 +9,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 type polling struct {
@@ -177,6 +179,7 @@ func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Fai
 }
 
 func partitionErr(topic string, index int32, err error) error {
+	err = transport.DeniedTopic(err, kmsg.ACLOperationRead, topic)
 	if index < 0 { // kgo's way to say that it concerns the whole topic
 		return fmt.Errorf("topic %q: %w", topic, err)
 	}

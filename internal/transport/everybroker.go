@@ -1,0 +1,58 @@
+package transport
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// stragglerTimeout is how long EveryBroker waits for the other brokers once one has responded.
+const stragglerTimeout = 2 * time.Second
+
+// EveryBroker sends a read-only call to each live broker, and returns the responses. It waits
+// for the first as long as ctx allows, but leaves out brokers that fail or respond much later.
+func (c *Client) EveryBroker(ctx context.Context, call Call) ([]kmsg.Response, error) {
+	for attempt := 1; ; attempt++ {
+		nodes, err := c.Brokers(ctx)
+		if err != nil {
+			return nil, err
+		}
+		responses, failed := c.sendToEach(ctx, nodes, call)
+		switch {
+		case len(responses) > 0:
+			return responses, nil
+		case failed.Err != nil && !failed.Class.Retries():
+			return nil, failed.Err
+		}
+		if sleep(ctx, c.backoff(attempt), c.Done()) != nil && ctx.Err() != nil {
+			return nil, newContextError(ctx, failed.Err)
+		}
+	}
+}
+
+func (c *Client) sendToEach(ctx context.Context, nodes []int32, call Call) (responses []kmsg.Response, failed Result) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan Result, len(nodes))
+	call.StopIf = func(Result) bool { return true }
+	for _, node := range nodes {
+		call := call
+		call.Target = Node(node)
+		go func() { results <- c.lookup.Do(ctx, call) }()
+	}
+	stragglers := time.AfterFunc(stragglerTimeout, cancel)
+	stragglers.Stop()
+	defer stragglers.Stop()
+	for range nodes {
+		res := <-results
+		if res.Err != nil {
+			failed = res
+			continue
+		}
+		if responses = append(responses, res.Resp); len(responses) == 1 {
+			stragglers.Reset(stragglerTimeout)
+		}
+	}
+	return responses, failed
+}
