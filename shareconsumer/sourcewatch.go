@@ -47,6 +47,7 @@ func (s *source) subscribeMatching(ctx context.Context) {
 const (
 	epochInterval = 100 * time.Millisecond // for reading the member's epoch, without I/O
 	sweepInterval = 10 * time.Second       // for querying the brokers although the epoch is the same
+	listTimeout   = 8 * time.Second        // for the brokers to list their open transactions
 )
 
 // watchMembers aborts the open transactions of former members. When one leaves or is expelled, the
@@ -57,23 +58,37 @@ func (s *source) watchMembers(ctx context.Context) {
 	for member.Sleep(ctx, epochInterval) {
 		if now := s.c.GroupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
 			epoch, sweptAt = now, time.Now()
-			adapter.TakeOver(ctx, s.cfg.Client, s.leftovers, s.cfg.Report)
+			s.sweep(ctx)
 		}
 	}
 }
 
-// leftovers returns the IDs of former members' open transactions. It lists the transactions before
-// the members, or a member could join and begin one in between.
-func (s *source) leftovers(ctx context.Context) (ids []string, _ error) {
+// sweep aborts the open transactions of former members, as far as their coordinators respond. It
+// lists the transactions before the members, or a member could join and begin one in between.
+func (s *source) sweep(ctx context.Context) {
+	open, listErr := s.openTransactions(ctx)
+	adapter.TakeOver(ctx, s.cfg.Client, func(ctx context.Context) ([]string, error) {
+		ids, err := s.ofFormerMembers(ctx, open)
+		return ids, errors.Join(listErr, err)
+	}, s.cfg.Report)
+}
+
+func (s *source) openTransactions(ctx context.Context) ([]txnsession.Leftover, error) {
 	committer, err := txnsession.NewCommitter(s.cfg.Client)
 	if err != nil {
 		return nil, err
 	}
-	prefix := s.cfg.IDPrefix + "/"
-	open, err := committer.Leftovers(ctx, prefix)
-	if err != nil || len(open) == 0 {
-		return nil, err
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	return committer.Leftovers(ctx, s.cfg.IDPrefix+"/")
+}
+
+// ofFormerMembers returns the IDs of those transactions whose member has left the group.
+func (s *source) ofFormerMembers(ctx context.Context, open []txnsession.Leftover) (ids []string, _ error) {
+	if len(open) == 0 {
+		return nil, nil
 	}
+	prefix := s.cfg.IDPrefix + "/"
 	members, err := s.members(ctx)
 	if err != nil {
 		return nil, err
@@ -104,6 +119,9 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 			return kerr.UnknownServerError.Code, ""
 		},
 	})
+	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) {
+		res.Err = fmt.Errorf("missing DESCRIBE ACL on a topic that another member reads: %w", res.Err)
+	}
 	if res.Err != nil {
 		return nil, fmt.Errorf("describing the members of group %q: %w", s.c.group, res.Err)
 	}

@@ -3,11 +3,13 @@ package txnsession
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -89,7 +91,8 @@ func (l *Leftover) UnmarshalJSON(b []byte) error {
 // prefix, sorted by ID: use it to find transactions abandoned by writers that
 // never restarted. It does not list transactions that are decided and only wait
 // for their markers. It queries every broker, and lists only IDs for which you
-// have the DESCRIBE ACL.
+// have the DESCRIBE ACL. If a broker has not responded when ctx is done, it
+// returns an error along with the transactions of the other brokers.
 //
 // If you have stored the PreparedTxn of a transaction, you can commit it. To
 // end the others use AbortLeftovers, which fences nobody. A new Session with
@@ -100,24 +103,39 @@ func (c *Committer) Leftovers(ctx context.Context, prefix string) ([]Leftover, e
 	if err != nil {
 		return nil, &Error{Op: op, Err: err, flags: isClassified}
 	}
-	var left []Leftover
-	for _, node := range nodes {
-		ids, err := c.openIDs(ctx, node, prefix)
-		if err != nil {
-			return nil, &Error{Op: op, Err: err, flags: isClassified}
-		}
-		// Batching bounds the size of requests and responses.
-		for batch := range slices.Chunk(ids, 500) {
-			found, err := c.describeAll(ctx, node, batch)
-			if err != nil {
-				return nil, &Error{Op: op, Err: err, flags: isClassified}
+	found, errs := make([][]Leftover, len(nodes)), make([]error, len(nodes))
+	var all sync.WaitGroup
+	for i, node := range nodes {
+		all.Go(func() {
+			if found[i], errs[i] = c.leftoversAt(ctx, node, prefix); errs[i] != nil {
+				errs[i] = fmt.Errorf("broker %d: %w", node, errs[i])
 			}
-			left = append(left, found...)
-		}
+		})
 	}
+	all.Wait()
+	if err = errors.Join(errs...); err != nil {
+		err = &Error{Op: op, Err: err, flags: isClassified}
+	}
+	left := slices.Concat(found...)
 	slices.SortFunc(left, func(a, b Leftover) int { return strings.Compare(a.TransactionalID, b.TransactionalID) })
 	// A transaction whose coordinator moved may be listed twice.
-	return slices.CompactFunc(left, func(a, b Leftover) bool { return a.TransactionalID == b.TransactionalID }), nil
+	return slices.CompactFunc(left, func(a, b Leftover) bool { return a.TransactionalID == b.TransactionalID }), err
+}
+
+func (c *Committer) leftoversAt(ctx context.Context, node int32, prefix string) (left []Leftover, _ error) {
+	ids, err := c.openIDs(ctx, node, prefix)
+	if err != nil {
+		return nil, err
+	}
+	// Batching bounds the size of requests and responses.
+	for batch := range slices.Chunk(ids, 500) {
+		found, err := c.describeAll(ctx, node, batch)
+		if err != nil {
+			return nil, err
+		}
+		left = append(left, found...)
+	}
+	return left, nil
 }
 
 // AbortLeftovers aborts the transactions. WasAborted with a nil error means success. A

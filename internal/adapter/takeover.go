@@ -2,6 +2,7 @@ package adapter
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -19,15 +20,13 @@ const (
 
 // TakeOver aborts the transactions of the IDs that find returns, which a killed member may have left
 // open. Until then, their records are not processed again and readers of their output wait. Exactly
-// once does not depend on it: if it fails, the transactions time out.
+// once does not depend on it: if it fails, the transactions time out. find may return some IDs along
+// with an error.
 func TakeOver(ctx context.Context, nc *netclient.Client, find func(context.Context) ([]string, error), report func(scheduler.Failure)) {
 	bounded, cancel := context.WithTimeout(ctx, takeoverLimit)
 	defer cancel()
 	ids, err := find(bounded)
-	if err == nil {
-		err = fence(bounded, nc, ids)
-	}
-	if err != nil && ctx.Err() == nil {
+	if err = errors.Join(err, fence(bounded, nc, ids)); err != nil && ctx.Err() == nil {
 		report(scheduler.Failure{Op: "take over", Err: fmt.Errorf("a transaction of a member that has died may stay open until it times out: %w", err)})
 	}
 }

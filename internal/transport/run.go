@@ -290,6 +290,9 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 	}
 	switch {
 	case ctx.Err() != nil:
+		if r.call.Target.kind == targetAny && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			r.l.lazy.nextBroker() // calls with a short timeout would otherwise never leave a silent broker
+		}
 		return f
 	case r.l.lazy.isClosed() || errors.Is(err, kgo.ErrClientClosed):
 		f.class, f.err = ClassFatal, closedError(r.lastErr)
