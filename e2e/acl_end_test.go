@@ -26,6 +26,7 @@ func TestACLRevokedDuringATransaction(t *testing.T) {
 
 	err := s.Commit(l.Ctx())
 	require.ErrorIs(t, err, kerr.TransactionalIDAuthorizationFailed)
+	require.ErrorContains(t, err, l.txn.missing())
 	require.True(t, txnsession.IsNotCommitted(err), "%v", err)
 	require.Equal(t, txnsession.StateAbortableError, s.State())
 	err = s.Abort(l.Ctx())
@@ -58,6 +59,7 @@ func TestACommitterNeedsOneACL(t *testing.T) {
 			require.NoError(t, err)
 			err = c.Commit(l.Ctx())
 			require.ErrorIs(t, err, kerr.TransactionalIDAuthorizationFailed)
+			require.ErrorContains(t, err, l.txn.missing())
 			require.False(t, txnsession.IsNotCommitted(err), "another may commit it: %v", err)
 			require.Empty(t, l.Committed())
 

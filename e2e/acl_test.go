@@ -2,6 +2,8 @@ package e2e_test
 
 import (
 	"crypto/tls"
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -53,6 +55,17 @@ type acl struct {
 func (r acl) describe() acl {
 	r.op = kmsg.ACLOperationDescribe
 	return r
+}
+
+// missing returns how an error names the ACL.
+func (r acl) missing() string {
+	kind := map[kmsg.ACLResourceType]string{
+		kmsg.ACLResourceTypeTopic: "topic", kmsg.ACLResourceTypeGroup: "group", kmsg.ACLResourceTypeTransactionalId: "transactional ID",
+	}[r.resource]
+	if prefix, ok := strings.CutSuffix(r.name, "*"); ok {
+		return fmt.Sprintf("missing %v ACL on the %ss with the prefix %q", r.op, kind, prefix)
+	}
+	return fmt.Sprintf("missing %v ACL on %s %q", r.op, kind, r.name)
 }
 
 // loop is a user of a secured cluster who reads the topic input in a group and
@@ -204,6 +217,8 @@ func TestAUserMissingOneACL(t *testing.T) {
 				err = run("not allowed")
 			}
 			require.ErrorIs(t, err, c.err, c.name)
+			require.ErrorContains(t, err, "missing "+c.missing.op.String()+" ACL", c.name)
+			require.ErrorContains(t, err, c.missing.name, c.name)
 			var typed *txnsession.Error
 			require.ErrorAs(t, err, &typed, c.name)
 			require.Equal(t, c.state, s.State(), c.name)

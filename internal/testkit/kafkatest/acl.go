@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -42,12 +43,14 @@ func (c *Cluster) AddUser(ctx context.Context, name string) error {
 }
 
 // Allow gives a user a right and returns when all running nodes know it. name is the
-// resource's whole name or "*" for all; the name of the cluster is "kafka-cluster".
+// resource's whole name, a prefix followed by "*", or "*" for all; the name of the cluster is
+// "kafka-cluster".
 func (c *Cluster) Allow(ctx context.Context, user string, resource kmsg.ACLResourceType, name string, op kmsg.ACLOperation) error {
 	return c.changeACL(ctx, user, resource, name, op, true, func(ctx context.Context, p peer) error {
 		req := kmsg.NewPtrCreateACLsRequest()
 		acl := kmsg.NewCreateACLsRequestCreation()
-		acl.ResourceType, acl.ResourceName, acl.ResourcePatternType = resource, name, kmsg.ACLResourcePatternTypeLiteral
+		acl.ResourceType = resource
+		acl.ResourceName, acl.ResourcePatternType = patternOf(name)
 		acl.Principal, acl.Host, acl.Operation, acl.PermissionType = "User:"+user, "*", op, kmsg.ACLPermissionTypeAllow
 		req.Creations = append(req.Creations, acl)
 		return p.do(ctx, req)
@@ -59,11 +62,19 @@ func (c *Cluster) Revoke(ctx context.Context, user string, resource kmsg.ACLReso
 	return c.changeACL(ctx, user, resource, name, op, false, func(ctx context.Context, p peer) error {
 		req := kmsg.NewPtrDeleteACLsRequest()
 		f := kmsg.NewDeleteACLsRequestFilter()
-		f.ResourceType, f.ResourceName, f.ResourcePatternType = resource, kmsg.StringPtr(name), kmsg.ACLResourcePatternTypeLiteral
+		text, pattern := patternOf(name)
+		f.ResourceType, f.ResourceName, f.ResourcePatternType = resource, &text, pattern
 		f.Principal, f.Host, f.Operation, f.PermissionType = kmsg.StringPtr("User:"+user), kmsg.StringPtr("*"), op, kmsg.ACLPermissionTypeAllow
 		req.Filters = append(req.Filters, f)
 		return p.do(ctx, req)
 	})
+}
+
+func patternOf(name string) (string, kmsg.ACLResourcePatternType) {
+	if prefix, ok := strings.CutSuffix(name, "*"); ok && prefix != "" {
+		return prefix, kmsg.ACLResourcePatternTypePrefixed
+	}
+	return name, kmsg.ACLResourcePatternTypeLiteral
 }
 
 // changeACL makes a change and waits until all running nodes know it.
@@ -77,7 +88,8 @@ func (c *Cluster) changeACL(ctx context.Context, user string, resource kmsg.ACLR
 	return c.eachNode(ctx, func(ctx context.Context, p peer) error {
 		return poll(ctx, fmt.Sprintf("node %d knows the ACL of %s", p.id, user), func(ctx context.Context) error {
 			req := kmsg.NewPtrDescribeACLsRequest()
-			req.ResourceType, req.ResourceName, req.ResourcePatternType = resource, kmsg.StringPtr(name), kmsg.ACLResourcePatternTypeLiteral
+			text, pattern := patternOf(name)
+			req.ResourceType, req.ResourceName, req.ResourcePatternType = resource, &text, pattern
 			req.Principal, req.Operation, req.PermissionType = kmsg.StringPtr("User:"+user), op, kmsg.ACLPermissionTypeAllow
 			resp, err := req.RequestWith(ctx, p)
 			if err != nil {
