@@ -64,13 +64,15 @@ func (t *transactions) state() txnsession.State {
 func (t *transactions) Initialize(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		err := t.classify(t.takeNextID(ctx))
-		if err == nil || ctx.Err() != nil || member.IsPermanent(err) || t.current.Load() == nil {
+		if err == nil || member.IsCanceled(ctx, err) || member.IsPermanent(err) || t.current.Load() == nil {
 			return err
 		}
 		wait := scheduler.Backoff(failures, t.cfg.MaxBackoff)
 		t.cfg.Report(scheduler.Failure{Op: "start", Err: err, Backoff: wait})
 		_ = t.Abort(ctx) // there is no transaction: it only replaces a failed session
-		member.Sleep(ctx, wait)
+		if !member.Sleep(ctx, wait) {
+			return context.Cause(ctx)
+		}
 	}
 }
 

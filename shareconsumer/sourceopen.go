@@ -142,7 +142,7 @@ func (s *source) checkSettings(ctx context.Context) error {
 				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.c.group))})
 			return nil
 		}
-		if kerr.IsRetriable(err) && ctx.Err() == nil {
+		if settings != nil && kerr.IsRetriable(err) {
 			continue
 		}
 		if err != nil {

@@ -18,6 +18,11 @@ import (
 // createTimeout is how long the brokers may take to create the topic.
 const createTimeout = 15 * time.Second
 
+// backoff returns the pause after a number of failed attempts.
+func backoff(failures int) time.Duration {
+	return time.Duration(min(failures, 20)) * 50 * time.Millisecond
+}
+
 // Create creates the topic of a claim log, or checks it if it already exists. configs are added
 // to the topic's configuration. It waits until the brokers know the topic.
 func Create(ctx context.Context, tc *transport.Client, topic string, configs map[string]string) error {
@@ -53,7 +58,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			return err
 		}
 		wait.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
-		if ended := pause(ctx, time.Duration(min(failures, 20))*50*time.Millisecond); ended != nil {
+		if ended := pause(ctx, backoff(failures)); ended != nil {
 			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", ended, topic)
 		}
 	}
@@ -110,13 +115,17 @@ func createTopic(ctx context.Context, tc *transport.Client, topic string, replic
 			return kerr.UnknownServerError.Code, ""
 		},
 	}
-	res := tc.Lookup().Do(ctx, call)
-	for created = res.Attempts > 1; res.Class.Retries(); created = created || res.Attempts > 1 || res.NoResponse {
-		if ended := pause(ctx, 20*time.Millisecond); ended != nil {
+	var res transport.Result
+	for failures := 1; ; failures++ {
+		res = tc.Lookup().Do(ctx, call)
+		created = created || res.Attempts > 1 || res.NoResponse
+		if !res.Class.Retries() { // otherwise the node is not the controller, or does not respond
+			break
+		}
+		if ended := pause(ctx, backoff(failures)); ended != nil {
 			return false, fmt.Errorf("%w; last attempt: %w", ended, res.Err)
 		}
 		call.Target = controller(ctx, tc)
-		res = tc.Lookup().Do(ctx, call)
 	}
 	switch {
 	case res.Err == nil:
@@ -190,7 +199,7 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 		if !errors.Is(err, errUnreachable) {
 			return configs, err
 		}
-		if ended := pause(ctx, 100*time.Millisecond); ended != nil {
+		if ended := pause(ctx, backoff(attempt+1)); ended != nil {
 			return nil, fmt.Errorf("%w; last attempt: %w", ended, err)
 		}
 	}
