@@ -38,9 +38,9 @@ func waitsFor(k *testkit.Kit, f faultnet.Fault, call func(ctx context.Context, n
 	select {
 	case err := <-done:
 		require.FailNow(k, "the call has not waited", "%v", err)
-	case <-time.After(time.Minute):
+	case <-time.After(30 * time.Second):
 	}
-	require.ErrorIs(k, call(k.Within(time.Minute), "hasty"), context.DeadlineExceeded)
+	require.ErrorIs(k, call(k.Within(5*time.Second), "hasty"), context.DeadlineExceeded)
 	require.Positive(k, fault.Hits())
 	fault.Remove()
 	require.NoError(k, <-done)

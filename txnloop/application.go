@@ -3,6 +3,7 @@ package txnloop
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -114,8 +115,9 @@ func (a *application[R]) Committed(c member.Commit) {
 func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.number, f) }
 
 func (a *application[R]) Error(op string, err error) error {
-	if op == "begin" {
-		err = adapter.NameIDsACL(err, a.l.cfg.idPrefix+a.l.group)
+	base := a.l.cfg.idPrefix + a.l.group
+	if e, ok := errors.AsType[*txnsession.Error](err); ok && e != nil && e.Op == "initialize" && strings.HasPrefix(e.TransactionalID, base+"/") {
+		err = adapter.NameIDsACL(err, base)
 	}
 	return a.l.fail(op, err)
 }
