@@ -49,6 +49,7 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 type request struct {
 	key, version int16
 	corr         int32
+	clientID     string
 	frame        []byte // as received, including the size prefix
 	body         []byte // without the header
 
@@ -61,7 +62,9 @@ type request struct {
 func parse(frame []byte, flexible func(key, version int16) bool) (*request, error) {
 	b := kbin.Reader{Src: frame[4:]}
 	r := &request{frame: frame, key: b.Int16(), version: b.Int16(), corr: b.Int32()}
-	b.NullableString() // the client ID
+	if id := b.NullableString(); id != nil {
+		r.clientID = *id
+	}
 	if b.Complete() == nil && flexible(r.key, r.version) {
 		kmsg.SkipTags(&b)
 	}

@@ -21,6 +21,8 @@ type node struct {
 	kfake *pipeListener
 	admin *adminConn
 
+	fetchQuotas sync.Map // *fetchQuota by client ID
+
 	mu       sync.Mutex
 	front    net.Listener // nil while the node is down
 	frozen   *freeze      // nil unless the node is frozen

@@ -140,20 +140,26 @@ func batchSum(batch []byte) uint32 {
 
 // handleFetch marks the batches of topics with LogAppendTime, which kfake does not do.
 // Readers then use the time of the batch, set by applyTopicRules, instead of that of
-// each record. It also delays the errors for deleted topics.
+// each record. It also delays the errors for deleted topics, and enforces quotas.
 func handleFetch(c *conn, r *request) (kmsg.Response, action) {
-	if !c.cluster.logAppendTime.Load() && !c.cluster.topicDeleted.Load() {
+	quota := c.fetchQuota(r)
+	if quota == nil && !c.cluster.logAppendTime.Load() && !c.cluster.topicDeleted.Load() {
 		return nil, pass
 	}
 	if r.decode() != nil {
 		return nil, hangup
 	}
-	kresp, err := c.forwardDecoded(r)
+	req := r.req.(*kmsg.FetchRequest)
+	req.MaxBytes = quota.maxBytes(req.MaxBytes)
+	kresp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.FetchResponse)
 	c.delayUnknownTopic(resp)
+	if millis := quota.charge(c.cluster.clock.now(), resp); millis > 0 {
+		resp.ThrottleMillis, resp.Topics = millis, nil
+	}
 	if !c.cluster.logAppendTime.Load() {
 		return resp, respond
 	}

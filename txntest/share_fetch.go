@@ -15,6 +15,7 @@ type shareFetch struct {
 	req  *kmsg.ShareFetchRequest
 	resp *kmsg.ShareFetchResponse
 
+	quota     *fetchQuota
 	isNew     bool  // the session has not been added to the group yet
 	nextEpoch int32 // the session's epoch, unless another request arrives before the response
 
@@ -27,8 +28,9 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.ShareFetchRequest)
 	f := &shareFetch{
 		c: c, req: req, resp: req.ResponseKind().(*kmsg.ShareFetchResponse),
-		results: make(map[sharePart]*kmsg.ShareFetchResponseTopicPartition),
+		results: make(map[sharePart]*kmsg.ShareFetchResponseTopicPartition), quota: c.fetchQuota(r),
 	}
+	req.MaxBytes = f.quota.maxBytes(req.MaxBytes)
 	group, member, code := shareMember(req.GroupID, req.MemberID)
 	if code == 0 {
 		code = checkRenewal(req)
@@ -220,7 +222,11 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 	if f.req.MaxRecords <= 0 {   // for kfake 0 means no limit
 		parts, empty = nil, len(parts)
 	}
-	resp, err := storeFetch(f.c.call, f.g.name, f.req, parts)
+	fetch := storeFetch
+	if f.quota != nil {
+		fetch = storeFetchWithin
+	}
+	resp, err := fetch(f.c.call, f.g.name, f.req, parts)
 	if err != nil || resp.ErrorCode != 0 {
 		if err == nil {
 			code = resp.ErrorCode
@@ -322,5 +328,22 @@ func (f *shareFetch) done() (kmsg.Response, action) {
 			f.s.mustInclude[part] = p.ErrorCode != 0
 		}
 	}
+	if millis := f.quota.charge(f.g.now(), f.resp); millis > 0 {
+		f.throttle(millis)
+	}
 	return f.resp, respond
+}
+
+// throttle leaves only the results of acknowledgements in the response. The
+// acquired records stay locked.
+func (f *shareFetch) throttle(millis int32) {
+	f.resp.ThrottleMillis, f.resp.Topics = millis, nil
+	for _, acks := range acksOfFetch(f.req.Topics) {
+		result := f.resultFor(acks.sharePart)
+		p := kmsg.NewShareFetchResponseTopicPartition()
+		p.Partition, p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage = result.Partition, result.AcknowledgeErrorCode, result.AcknowledgeErrorMessage
+		t := kmsg.NewShareFetchResponseTopic()
+		t.TopicID, t.Partitions = acks.topic, append(t.Partitions, p)
+		f.resp.Topics = append(f.resp.Topics, t)
+	}
 }
