@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,7 +30,8 @@ const maxFetchBytes = 1 << 20
 
 // Fetch reads one chunk of a partition from its leader and returns it with the next offset.
 // It includes transaction markers and the records of open and aborted transactions. If no
-// data is available, the broker blocks for up to wait.
+// data is available, the broker blocks for up to wait. While the client is over its quota,
+// Fetch waits and retries until ctx is done.
 func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait time.Duration) (kgo.FetchPartition, int64, error) {
 	rp, err := c.fetch(ctx, leader, from, fetchOpts{wait: wait, maxBytes: maxFetchBytes})
 	if err != nil {
@@ -42,8 +44,8 @@ func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait ti
 	return fp, next, fp.Err
 }
 
-// FetchCommitted reads one chunk of a partition below its last stable offset, or only the first
-// batch. It neither waits for data nor decodes it.
+// FetchCommitted is like Fetch, but stops at the last stable offset or after one batch. It
+// neither waits for data nor decodes it.
 func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position, oneBatch bool) (*kmsg.FetchResponseTopicPartition, error) {
 	opts := fetchOpts{maxBytes: maxFetchBytes, isolationLevel: 1}
 	if oneBatch {
@@ -59,6 +61,36 @@ type fetchOpts struct {
 }
 
 func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fetchOpts) (*kmsg.FetchResponseTopicPartition, error) {
+	// A throttled response does not count toward the quota, so one that exceeds it alone must shrink.
+	for ; ; opts.maxBytes = max(1, opts.maxBytes/4) {
+		res := c.lookup.Do(ctx, fetchCall(leader, from, opts))
+		switch {
+		case res.Class == ClassRefresh:
+			return nil, errors.Join(ErrLeaderMoved, res.Err)
+		case res.Err != nil:
+			return nil, res.Err
+		}
+		resp := res.Resp.(*kmsg.FetchResponse)
+		for _, rt := range resp.Topics {
+			for i := range rt.Partitions {
+				return &rt.Partitions[i], nil
+			}
+		}
+		if resp.ThrottleMillis <= 0 {
+			return nil, errors.New("the Fetch response does not include the partition")
+		}
+		// kgo would wait too, but in the goroutine that writes all of the lane's requests to the broker.
+		select {
+		case <-time.After(time.Duration(resp.ThrottleMillis) * time.Millisecond):
+		case <-c.Done():
+			return nil, kgo.ErrClientClosed
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: the client is over its fetch quota on broker %d", context.Cause(ctx), leader)
+		}
+	}
+}
+
+func fetchCall(leader int32, from Position, opts fetchOpts) Call {
 	call := Call{
 		Target: Node(leader),
 		New: func() kmsg.Request {
@@ -81,19 +113,7 @@ func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fe
 	} else {
 		call.MinVersion = namesTopicsByID
 	}
-	res := c.lookup.Do(ctx, call)
-	switch {
-	case res.Class == ClassRefresh:
-		return nil, errors.Join(ErrLeaderMoved, res.Err)
-	case res.Err != nil:
-		return nil, res.Err
-	}
-	for _, rt := range res.Resp.(*kmsg.FetchResponse).Topics {
-		for i := range rt.Partitions {
-			return &rt.Partitions[i], nil
-		}
-	}
-	return nil, errors.New("the Fetch response does not include the partition")
+	return call
 }
 
 func fetchCode(r kmsg.Response) (int16, string) {
