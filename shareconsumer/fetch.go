@@ -19,6 +19,7 @@ func (c *Consumer) handleFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 	if resp.AcquisitionLockTimeoutMillis > 0 {
 		c.lockDuration = lock
 	}
+	f.n.trackQuota(resp, lock)
 	for _, b := range f.before {
 		if b.partition.inSession { // the response may omit partitions without records or errors
 			b.partition.err = nil

@@ -15,6 +15,7 @@ type node struct {
 	session    *session
 	flight     *flight // the request in flight, or nil
 
+	quota     quota
 	buffered  int // its records in the consumer's buffer
 	notBefore time.Time
 	failures  int   // consecutive failed requests
@@ -102,7 +103,7 @@ func (n *node) lastFlight() *flight {
 // wantsFetch reports whether to fetch from the node, for a waiting Poll or to fetch ahead.
 func (n *node) wantsFetch(now time.Time) bool {
 	c := n.c
-	if c.drained || !(c.pollsWaiting > 0 && c.buffer.len() == 0 || c.fetchingAhead && n.buffered == 0) {
+	if c.drained || now.Before(n.quota.notBefore) || !(c.pollsWaiting > 0 && c.buffer.len() == 0 || c.fetchingAhead && n.buffered == 0) {
 		return false
 	}
 	for _, p := range n.partitions {
@@ -125,14 +126,15 @@ func (n *node) isIdle() bool {
 
 // pending reports whether there is anything to acknowledge or renew, and whether some
 // acknowledgements cannot be piggybacked on a fetch. That is the case if they are due before
-// the next fetch, or if their partition must not be fetched, for example because it is
-// paused: including a partition's acknowledgements in a fetch also fetches from it.
+// the next fetch, if a quota delays that fetch, or if their partition must not be fetched,
+// for example because it is paused: including a partition's acknowledgements in a fetch also
+// fetches from it.
 func (n *node) pending() (acks, renewals, notWithFetch bool) {
 	now := n.c.now()
 	for _, p := range n.partitions {
 		a, r := p.pending()
 		acks, renewals = acks || a, renewals || r
-		notWithFetch = notWithFetch || a && (!p.isFetchable(now) || p.acksDue(now))
+		notWithFetch = notWithFetch || a && (!p.isFetchable(now) || p.acksDue(now) || now.Before(n.quota.notBefore))
 	}
 	return acks, renewals, notWithFetch
 }

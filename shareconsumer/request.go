@@ -100,7 +100,10 @@ func (f *flight) buildFetch(now time.Time) {
 	n, c := f.n, f.n.c
 	req := kmsg.NewPtrShareFetchRequest()
 	req.GroupID, req.MemberID, req.ShareSessionEpoch = &c.group, &c.memberID, n.session.epoch
-	req.MinBytes, req.MaxBytes = c.cfg.minBytes, c.cfg.maxBytes
+	req.MinBytes, req.MaxBytes = c.cfg.minBytes, n.quota.maxBytes(now, c.cfg.maxBytes)
+	if req.MaxBytes < c.cfg.maxBytes {
+		req.MinBytes = min(req.MinBytes, req.MaxBytes)
+	}
 	req.MaxRecords, req.BatchSize = c.pace.limit, c.pace.limit
 	f.req, f.fetch, f.strict = req, true, c.cfg.strict
 	if f.strict || c.cfg.prefersStrict || c.pace.isSlow() { // version 1 lacks the field and returns whole batches
@@ -133,7 +136,7 @@ func (f *flight) buildFetch(now time.Time) {
 		rt.TopicID = topicID
 		for _, p := range partitions {
 			rp := kmsg.NewShareFetchRequestTopicPartition()
-			rp.Partition, rp.PartitionMaxBytes = p.key.partition, c.cfg.maxBytes
+			rp.Partition, rp.PartitionMaxBytes = p.key.partition, req.MaxBytes
 			for _, a := range f.acks[p] {
 				rp.AcknowledgementBatches = append(rp.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a.batch()))
 			}

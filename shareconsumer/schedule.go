@@ -30,6 +30,7 @@ func (c *Consumer) setTimer(now time.Time) {
 	}
 	for _, n := range c.nodes {
 		at(n.notBefore)
+		at(n.quota.notBefore)
 		if t, ok := n.keepAliveAt(); ok {
 			at(t)
 		}

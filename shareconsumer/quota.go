@@ -1,0 +1,108 @@
+package shareconsumer
+
+import (
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// quota keeps the fetches from one broker below the client's quota. The broker acquires the records
+// of a fetch before it checks the quota. If that is exceeded, it returns none, but they stay locked
+// and their delivery count has increased. Waiting for the throttle time is not enough:
+//
+//  1. The quota counts the bytes of the last 11 seconds. The throttle time assumes that they were
+//     spread evenly, so after a burst the next fetches are throttled too.
+//  2. When their locks expire, those records are the oldest, and are acquired first.
+//  3. After a few such rounds the group archives them, although no member has seen them.
+//
+// A throttled fetch therefore stops fetching for a whole quota window. Small fetches then continue at
+// a rate below the one that the broker has served. That rate stays until the records are redelivered,
+// and then grows, since the quota may have been raised. The consumer's mu guards a quota.
+type quota struct {
+	served    [quotaSamples]servedBytes // by the second
+	rate      float64                   // bytes per second at growsAt; 0 if there is no limit
+	growsAt   time.Time
+	notBefore time.Time // of the next fetch
+}
+
+type servedBytes struct{ second, bytes int64 }
+
+const (
+	// quotaSamples and quotaWindow are Kafka's defaults.
+	quotaSamples = 11
+	quotaWindow  = quotaSamples * time.Second
+	// quotaShare leaves room for the claim log's fetches.
+	quotaShare = 0.8
+	// minRate applies if other clients have used up the quota.
+	minRate = 8 << 10
+	// maxRate is a rate that limits nothing.
+	maxRate = 1 << 30
+	// rateDoubling is how long the rate takes to double.
+	rateDoubling = 30 * time.Second
+	// maxRedeliveryWait keeps a long lock duration from freezing the rate.
+	maxRedeliveryWait = time.Minute
+)
+
+// limit returns the bytes per second that may be fetched. ok is false if there is no limit.
+func (q *quota) limit(now time.Time) (rate float64, ok bool) {
+	if q.rate == 0 {
+		return 0, false
+	}
+	rate = q.rate * math.Exp2(max(0, now.Sub(q.growsAt).Seconds())/rateDoubling.Seconds())
+	return rate, rate < maxRate
+}
+
+// maxBytes lowers the size of a fetch to one second's worth. A broker returns at least one batch.
+func (q *quota) maxBytes(now time.Time, configured int32) int32 {
+	if rate, ok := q.limit(now); ok {
+		return min(configured, int32(rate))
+	}
+	return configured
+}
+
+// fetched delays the next fetch for as long as the bytes take at the current rate.
+func (q *quota) fetched(now time.Time, bytes int64) {
+	second := now.Unix()
+	sample := &q.served[second%quotaSamples]
+	if sample.second != second {
+		*sample = servedBytes{second: second}
+	}
+	sample.bytes += bytes
+	if rate, ok := q.limit(now); ok {
+		q.notBefore = now.Add(min(quotaWindow, time.Duration(float64(bytes)/rate*float64(time.Second))))
+	}
+}
+
+// throttled pauses the fetches and lowers their rate. lock is the group's lock duration.
+func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
+	var bytes int64
+	for _, sample := range q.served {
+		if now.Unix()-sample.second < quotaSamples {
+			bytes += sample.bytes
+		}
+	}
+	q.rate = max(minRate, quotaShare*float64(bytes)/quotaWindow.Seconds())
+	q.notBefore = now.Add(max(throttle, quotaWindow))
+	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
+}
+
+// trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
+// list partitions, with the results of their acknowledgements. c.mu is held.
+func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
+	var bytes int64
+	for _, rt := range resp.Topics {
+		for i := range rt.Partitions {
+			bytes += int64(len(rt.Partitions[i].Records))
+		}
+	}
+	c, now := n.c, n.c.now()
+	if resp.ThrottleMillis <= 0 || bytes > 0 {
+		n.quota.fetched(now, bytes)
+		return
+	}
+	n.quota.throttled(now, time.Duration(resp.ThrottleMillis)*time.Millisecond, lock)
+	c.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota; its records will be redelivered when their locks expire, and fetching slows down",
+		"group", c.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
+}
