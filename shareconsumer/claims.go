@@ -109,6 +109,7 @@ type claims struct {
 	inDoubt   []*lockedRecord // may already be committed; see addInDoubt
 	resolving bool            // resolveLoop is running
 	arrived   bool            // some of inDoubt arrived after the log was last read
+	followed  []*lockedRecord // see follow; followLoop runs while there are any
 	skipped   []Range         // for the next Poll
 	warnedAt  time.Time       // see warnOfFirstDelivery
 }

@@ -40,6 +40,7 @@ func (cl *claims) addInDoubt(r *lockedRecord) {
 	cl.inDoubt = append(cl.inDoubt, r)
 	cl.arrived = true
 	cl.startResolving()
+	cl.follow(r)
 }
 
 // requeue puts in doubt the records of a transaction that is not known to have committed.

@@ -24,8 +24,13 @@ func (c *Consumer) keepFrom(deliveryCount int64) {
 
 // isKept reports whether a record waits for Poll even without a lock. c.mu is held.
 func (r *lockedRecord) isKept() bool {
+	return r.stage == buffered && r.isLast() && r.record != nil && !r.from.c.isClosing()
+}
+
+// isLast reports whether a loop or sink may have the record in its last delivery. c.mu is held.
+func (r *lockedRecord) isLast() bool {
 	c := r.from.c
-	return r.stage == buffered && c.lastDelivery > 0 && int64(r.deliveryCount) >= c.lastDelivery && r.record != nil && !c.isClosing()
+	return c.lastDelivery > 0 && int64(r.deliveryCount) >= c.lastDelivery
 }
 
 // unlocked returns a record by which a transaction claims an offset that the consumer holds no lock
@@ -51,13 +56,13 @@ func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgo
 	defer c.unlockAndNotify()
 	var held []*lockedRecord
 	for _, r := range recs {
-		switch cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset) {
-		case claimlog.Unfinished:
-			continue
-		case claimlog.Committed:
+		switch fate := cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset); {
+		case fate == claimlog.Committed || r.lock.committed:
 			committed = append(committed, r)
-		case claimlog.Forgotten:
+		case fate == claimlog.Forgotten:
 			forgotten = append(forgotten, r)
+		default:
+			continue
 		}
 		if r.lock.stage == delivered && !r.wasStaged {
 			held = append(held, r.lock)

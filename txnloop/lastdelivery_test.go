@@ -116,7 +116,32 @@ func TestStalledMemberOvertakesTheDeadLetters(t *testing.T) {
 	})
 }
 
-// A checkpoint has passed the archived records, so the loop cannot tell which of them is committed.
+// The loop is busy, so a checkpoint passes the archived records before it can dead-letter them.
+func TestCheckpointDoesNotPreventTheDeadLettersOfLastDeliveries(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		stalled := k.stalledMember()
+		called, proceed := make(chan struct{}, 1), make(chan struct{})
+		p := k.run(func(context.Context, *txnloop.Tx, []*kgo.Record) error {
+			called <- struct{}{}
+			<-proceed
+			return txnloop.Retriable(errBad)
+		}, txnloop.DeadLetters(k.letters))
+		<-called
+		p.breakConnections()
+		k.pass(shortLock)
+		require.NoError(k, stalled.commit(1))
+		k.pass(time.Second)
+		stalled.trim()
+		k.pass(time.Second)
+		close(proceed)
+		k.finished(0, 2)
+		require.NoError(k, p.stop())
+		require.Equal(k, 2, p.recordsFailed("last delivery"))
+	})
+}
+
+// While the loop cannot read the claim log, a checkpoint has passed the archived records. It cannot
+// tell which of them is committed.
 func TestLastDeliveriesThatTheClaimLogHasForgottenAreReported(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
 		stalled, p := k.stalledMember(), k.inLastDelivery()
@@ -154,7 +179,7 @@ func TestPrefetchedLastDeliveriesOutliveTheirLocks(t *testing.T) {
 		s.cluster = append(slices.Clone(s.cluster), txntest.NumBrokers(3))
 		return s
 	}
-	on(t, []setup{spread(withKIP1289)}, 3, func(k *kit) {
+	on(t, []setup{spread(withClaims), spread(withKIP1289)}, 3, func(k *kit) {
 		k.config(map[string]string{"share.delivery.count.limit": "2", "share.record.lock.duration.ms": "3000"})
 		for i := range int32(3) {
 			require.NoError(k, k.embedded.MoveLeader(k.in, i, i))

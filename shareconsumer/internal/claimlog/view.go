@@ -10,6 +10,7 @@ type View struct {
 	gap    int64 // the log's start, until a checkpoint has covered what was deleted below it; then 0
 	done   map[string]Done
 	open   map[int64][]openClaim // by the producer ID of their transaction
+	hold   hold
 }
 
 // openClaim is a claim whose transaction has no marker yet.
@@ -80,7 +81,7 @@ func (v *View) learn(group string, more Done) {
 		for _, r := range offsets.Above {
 			now.Above.Add(r)
 		}
-		now.Floor, now.Finished = max(now.Floor, offsets.Floor), max(now.Finished, offsets.Finished)
+		now.Floor, now.Finished = max(now.Floor, v.hold.limit(group, p, offsets.Floor)), max(now.Finished, offsets.Finished)
 		now.Above.dropBelow(now.Floor)
 		have.Partitions[p] = now
 	}
