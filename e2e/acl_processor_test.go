@@ -199,7 +199,7 @@ func (p *processor) failsWithout(missing acl, hasDescribe bool) {
 	p.Helper()
 	r, _ := p.start()
 	if p.isSink && missing == p.read && hasDescribe { // a sink waits for a partition that it cannot read
-		require.Eventually(p, func() bool { return strings.Contains(fmt.Sprint(r.reported()), missing.name) }, 2*time.Minute, 20*time.Millisecond)
+		require.Eventually(p, func() bool { return strings.Contains(fmt.Sprint(r.reported()), missing.missing()) }, 2*time.Minute, 20*time.Millisecond)
 		require.NoError(p, r.stop())
 		return
 	}
@@ -209,7 +209,7 @@ func (p *processor) failsWithout(missing acl, hasDescribe bool) {
 	if p.isSink && missing == p.txn {
 		require.ErrorContains(p, r.err, "missing WRITE ACL on")
 		require.ErrorContains(p, r.err, missing.name)
-	} else if !p.isAtLeastOnce || missing != p.write {
+	} else {
 		require.ErrorContains(p, r.err, missing.missing())
 	}
 	require.NotContains(p, r.err.Error(), "DESCRIBE")

@@ -81,7 +81,7 @@ func TestErrorOfARecordWhosePartitionIsRejected(t *testing.T) {
 	require.NoError(t, p.Initialize(t.Context()))
 	require.NoError(t, p.Begin(t.Context()))
 	cluster.Inject(txntest.Fault{Key: int16(kmsg.AddPartitionsToTxn), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.TopicAuthorizationFailed.Code})
-	const why = `add partitions: partition 0 of topic "t": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; ` +
+	const why = `add partitions: partition 0 of topic "t": missing WRITE ACL on topic "t": TOPIC_AUTHORIZATION_FAILED: Not authorized to access topics: [Topic authorization failed.]; ` +
 		"the session is abortable_error; allowed calls: Initialize, Abort, Outcome, Close"
 	err = p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr()
 	require.EqualError(t, err, "txnsession: produce: the transaction of orders-0 is not committed: dropped, because the transaction has failed: "+why)

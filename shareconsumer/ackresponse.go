@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -33,7 +34,7 @@ func (c *Consumer) handleAckResponse(f *flight, p *sharePartition, code int16, m
 		}
 		return
 	}
-	err := codeError(code, message)
+	err := transport.DeniedTopic(codeError(code, message), kmsg.ACLOperationRead, p.topic)
 	invalid := code == kerr.InvalidRecordState.Code
 	switch {
 	case forbidsRenewal(err):

@@ -146,7 +146,7 @@ func (c *Consumer) acceptResponse(f *flight, key, code int16, message *string) b
 		n.session.confirmedAt = c.now()
 		return true
 	}
-	err := codeError(code, message)
+	err := transport.DeniedGroup(codeError(code, message), kmsg.ACLOperationRead, c.group)
 	now := c.now()
 	switch class := transport.Classify(key, code); {
 	case code == kerr.InvalidShareSessionEpoch.Code && n.mayReplaceSession():

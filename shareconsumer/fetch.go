@@ -64,7 +64,7 @@ func (f *flight) lockGranted(millis int32) time.Duration {
 }
 
 func (c *Consumer) fetchFailed(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition) {
-	err := codeError(rp.ErrorCode, rp.ErrorMessage)
+	err := transport.DeniedTopic(codeError(rp.ErrorCode, rp.ErrorMessage), kmsg.ACLOperationRead, p.topic)
 	p.backOff(c.now(), err)
 	switch transport.Classify(keyShareFetch, rp.ErrorCode) {
 	case transport.ClassRefresh:

@@ -79,7 +79,7 @@ func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func
 		defer a.mu.Unlock()
 		writes.inFlight--
 		if err != nil && writes.err == nil {
-			writes.err = &member.OutputError{Topic: rec.Topic, Err: err}
+			writes.err = &member.OutputError{Topic: rec.Topic, Err: transport.DeniedProduce(err, rec.Topic)}
 		}
 		if writes.inFlight == 0 {
 			select {

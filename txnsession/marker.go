@@ -129,7 +129,7 @@ func (s *Session) witnessTopic(ctx context.Context, name string) (*transport.Top
 		}
 		var ke *kerr.Error
 		if !errors.As(info.Err, &ke) || !transport.Classify(int16(kmsg.Metadata), ke.Code).Retries() {
-			return nil, info.Err
+			return nil, transport.DeniedTopic(info.Err, kmsg.ACLOperationRead, name)
 		}
 		missing := ke.Code == kerr.UnknownTopicOrPartition.Code || ke.Code == kerr.UnknownTopicID.Code
 		if missing && time.Since(began) > markerPatience {

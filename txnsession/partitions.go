@@ -226,7 +226,8 @@ func rejectedPartitions(res transport.Result) (rejected map[partition]error, why
 			if rp.ErrorCode == 0 || rp.ErrorCode == kerr.OperationNotAttempted.Code {
 				continue
 			}
-			err := fmt.Errorf("partition %d of topic %q: %w", rp.Partition, rt.Topic, kerr.ErrorForCode(rp.ErrorCode))
+			err := transport.DeniedID(kerr.ErrorForCode(rp.ErrorCode), kmsg.ACLOperationWrite, "")
+			err = fmt.Errorf("partition %d of topic %q: %w", rp.Partition, rt.Topic, transport.DeniedTopic(err, kmsg.ACLOperationWrite, rt.Topic))
 			rejected[partition{rt.Topic, rp.Partition}] = err
 			if rp.ErrorCode == res.Code {
 				why = err
