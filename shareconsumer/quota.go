@@ -24,7 +24,8 @@ type quota struct {
 	served    [quotaSamples]servedBytes // by the second
 	rate      float64                   // bytes per second at growsAt; 0 if there is no limit
 	growsAt   time.Time
-	notBefore time.Time // of the next fetch
+	doubling  time.Duration // how long the rate takes to double
+	notBefore time.Time     // of the next fetch
 }
 
 type servedBytes struct{ second, bytes int64 }
@@ -39,8 +40,10 @@ const (
 	minRate = 8 << 10
 	// maxRate is a rate that limits nothing.
 	maxRate = 1 << 30
-	// rateDoubling is how long the rate takes to double.
-	rateDoubling = 30 * time.Second
+	// slowDoubling follows a rate that the broker has served. fastDoubling follows a first fetch that is
+	// throttled, which says nothing about the quota: the process may have used it up before a restart.
+	slowDoubling = 30 * time.Second
+	fastDoubling = 5 * time.Second
 	// maxRedeliveryWait keeps a long lock duration from freezing the rate.
 	maxRedeliveryWait = time.Minute
 )
@@ -50,7 +53,7 @@ func (q *quota) limit(now time.Time) (rate float64, ok bool) {
 	if q.rate == 0 {
 		return 0, false
 	}
-	rate = q.rate * math.Exp2(max(0, now.Sub(q.growsAt).Seconds())/rateDoubling.Seconds())
+	rate = q.rate * math.Exp2(max(0, now.Sub(q.growsAt).Seconds())/q.doubling.Seconds())
 	return rate, rate < maxRate
 }
 
@@ -83,7 +86,11 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 			bytes += sample.bytes
 		}
 	}
-	q.rate = max(minRate, quotaShare*float64(bytes)/quotaWindow.Seconds())
+	q.rate, q.doubling = quotaShare*float64(bytes)/quotaWindow.Seconds(), slowDoubling
+	if bytes == 0 && q.growsAt.IsZero() {
+		q.doubling = fastDoubling
+	}
+	q.rate = max(q.rate, minRate)
 	q.notBefore = now.Add(max(throttle, quotaWindow))
 	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
 }

@@ -24,7 +24,7 @@ func TestQuotaLimitsFetchesAfterAThrottle(t *testing.T) {
 	require.WithinDuration(t, now.Add(2*time.Second), q.notBefore, time.Millisecond)
 
 	require.InDelta(t, 80_000, q.maxBytes(now.Add(lock), configured), 1, "until the records are redelivered")
-	require.InDelta(t, 160_000, q.maxBytes(now.Add(lock+rateDoubling), configured), 1)
+	require.InDelta(t, 160_000, q.maxBytes(now.Add(lock+slowDoubling), configured), 1)
 	require.EqualValues(t, configured, q.maxBytes(now.Add(24*time.Hour), configured))
 }
 
@@ -34,6 +34,7 @@ func TestQuotaThatOthersHaveUsedUp(t *testing.T) {
 	q.throttled(now, time.Minute, time.Second)
 	require.Equal(t, now.Add(time.Minute), q.notBefore)
 	require.EqualValues(t, minRate, q.maxBytes(q.notBefore, 1<<20))
+	require.EqualValues(t, 2*minRate, q.maxBytes(q.notBefore.Add(time.Second+fastDoubling), 1<<20))
 
 	now = q.notBefore
 	q.fetched(now, 1<<20)
