@@ -2,6 +2,7 @@ package txntest
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -38,12 +39,20 @@ func storeFetchWithin(call callFunc, group string, like *kmsg.ShareFetchRequest,
 		}
 		got.AcquiredRecords = append(got.AcquiredRecords, more.AcquiredRecords...)
 		for _, batch := range splitBatches(more.Records) {
-			if lastOffset(batch) > lastOffset(last) {
+			if lastOffset(batch) > lastOffset(last) && hasAcquired(batch, more.AcquiredRecords) {
 				got.Records = append(got.Records[:len(got.Records):len(got.Records)], batch...)
 			}
 		}
 	}
 	return resp, nil
+}
+
+// hasAcquired reports whether a batch has some of the acquired offsets. kfake also
+// returns the batches between them, however many there are.
+func hasAcquired(batch []byte, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) bool {
+	return slices.ContainsFunc(acquired, func(r kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) bool {
+		return r.FirstOffset <= lastOffset(batch) && r.LastOffset >= int64(binary.BigEndian.Uint64(batch))
+	})
 }
 
 // firstAcquired returns the first partition with acquired records, or nil.
