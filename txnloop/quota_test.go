@@ -28,9 +28,9 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 		rate, members int
 		lock          string
 	}{
-		"short locks":                    {100_000, 1, "1000"},
-		"default locks":                  {100_000, 1, "30000"},
-		"members share the quota":        {100_000, 4, "1000"},
+		"short locks":                    {60_000, 1, "1000"},
+		"default locks":                  {60_000, 1, "30000"},
+		"members share the quota":        {60_000, 4, "1000"},
 		"one fetch is more than a quota": {30_000, 1, "1000"},
 	} {
 		t.Run(name, func(t *testing.T) {
