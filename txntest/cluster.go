@@ -41,6 +41,8 @@ type Cluster struct {
 	logAppendTime atomic.Bool                              // a topic has LogAppendTime
 	down          atomic.Int32                             // how many nodes are down
 
+	offline offline
+
 	classic   sync.Map // *classicGroup by name
 	consumers consumerMembers
 
@@ -86,6 +88,7 @@ func Start(opts ...Opt) (*Cluster, error) {
 		closing: make(chan struct{}),
 
 		topicsBusy: make(chan struct{}, 1),
+		offline:    offline{ending: make(chan struct{}, 1)},
 	}
 	if cfg.inMemory {
 		c.mem = newMemNetwork()

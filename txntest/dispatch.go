@@ -49,7 +49,7 @@ func init() {
 		int16(kmsg.ApiVersions):    {handle: handleAPIVersions},
 		int16(kmsg.UpdateFeatures): {handle: handleUpdateFeatures},
 
-		int16(kmsg.Metadata):        {handle: handleMetadata},
+		int16(kmsg.Metadata):        {handle: withOutages(handleMetadata)},
 		int16(kmsg.DescribeCluster): {handle: handleDescribeCluster},
 		int16(kmsg.FindCoordinator): {handle: handleFindCoordinator},
 
@@ -69,16 +69,20 @@ func init() {
 
 		int16(kmsg.OffsetForLeaderEpoch): {handle: handleOffsetForLeaderEpoch},
 
-		int16(kmsg.Produce):              {handle: handleProduce, raw: true},
-		int16(kmsg.Fetch):                {handle: handleFetch, raw: true},
+		int16(kmsg.Produce):              {handle: withOutages(handleProduce), raw: true},
+		int16(kmsg.Fetch):                {handle: withOutages(handleFetch), raw: true},
 		int16(kmsg.InitProducerID):       {handle: handleInitProducerID, make: newInitProducerID, added: initProducerIDAdded},
 		int16(kmsg.AddPartitionsToTxn):   {handle: handleAddPartitionsToTxn},
 		int16(kmsg.AddOffsetsToTxn):      {handle: handleAddOffsetsToTxn},
-		int16(kmsg.TxnOffsetCommit):      {handle: handleTxnOffsetCommit},
+		int16(kmsg.TxnOffsetCommit):      {handle: withOutages(handleTxnOffsetCommit)},
 		int16(kmsg.EndTxn):               {handle: handleEndTxn},
 		int16(kmsg.DescribeTransactions): {handle: handleDescribeTransactions},
 		int16(kmsg.ListTransactions):     {handle: handleListTransactions},
 		wire.TxnHeartbeatKey:             {handle: handleTxnHeartbeat, make: newTxnHeartbeat, added: heartbeatAdded},
+
+		int16(kmsg.ListOffsets):       {handle: withOutages(nil), raw: true},
+		int16(kmsg.OffsetFetch):       {handle: withOutages(nil), raw: true},
+		int16(kmsg.DescribeProducers): {handle: withOutages(nil), raw: true},
 
 		int16(kmsg.CreateACLs):   {handle: handleCreateACLs},
 		int16(kmsg.DescribeACLs): {handle: handleDescribeACLs},
@@ -88,7 +92,7 @@ func init() {
 		int16(kmsg.ShareAcknowledge): {handle: handleShareAcknowledge},
 		wire.TxnShareAcknowledgeKey:  {handle: handleTxnShareAcknowledge, make: newTxnShareAcknowledge, added: kip1289Added},
 		wire.AddShareAcksToTxnKey:    {handle: handleAddShareAcksToTxn, make: newAddShareAcksToTxn, added: kip1289Added},
-		int16(kmsg.WriteTxnMarkers):  {handle: handleWriteTxnMarkers},
+		int16(kmsg.WriteTxnMarkers):  {handle: withOutages(handleWriteTxnMarkers)},
 
 		int16(kmsg.SASLHandshake):    {handle: handleSASLHandshake},
 		int16(kmsg.SASLAuthenticate): {handle: handleSASLAuthenticate},

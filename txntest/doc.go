@@ -45,6 +45,7 @@
 // requests. [Cluster.StallMarkers], [Cluster.MoveLeader],
 // [Cluster.MoveCoordinator], [Cluster.KillNode], [Cluster.RestartNode],
 // [Cluster.FreezeNode], [Cluster.WakeNode], [Cluster.SetEpoch],
+// [Cluster.TakeOffline], [Cluster.TakeGroupOffline],
 // [Cluster.LoseShareState] and [Cluster.Advance] trigger events that a test
 // would otherwise have to wait for.
 //

@@ -109,6 +109,11 @@ func (co *coordinator) stall(t *transaction) bool {
 func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
 	outcome := *t.pending
 	t.pending = nil
+	done, err := co.dropMarkers(t, outcome.commit)
+	defer done()
+	if err != nil {
+		return kerr.UnknownServerError.Code
+	}
 	if code := co.endWithoutStaleOffsets(t, outcome.commit, bump); code != 0 {
 		return code
 	}

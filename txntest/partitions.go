@@ -30,8 +30,10 @@ func handleAddOffsetsToTxn(c *conn, r *request) (kmsg.Response, action) {
 func (co *coordinator) recordWork(t *transaction, req kmsg.Request) {
 	switch req := req.(type) {
 	case *kmsg.AddOffsetsToTxnRequest:
+		t.addGroup(req.Group)
 		co.addPartitions(t, offsetsTopic, groupPartition(req.Group))
 	case *kmsg.TxnOffsetCommitRequest:
+		t.addGroup(req.Group)
 		co.addPartitions(t, offsetsTopic, groupPartition(req.Group))
 	default:
 		co.begin(t)
@@ -143,6 +145,9 @@ func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 		return nil, hangup
 	}
 	co.recordOffsets(t, req.Group, resp.(*kmsg.TxnOffsetCommitResponse))
+	if hasSuccess(resp) {
+		co.recordSentOffsets(t, req)
+	}
 	if hasSuccess(resp) || registers && slices.ContainsFunc(faultnet.ErrorCodes(resp), rejectedByGroup) {
 		co.recordWork(t, req)
 	}

@@ -78,6 +78,8 @@ type transaction struct {
 	timedOut    identity                  // the owner of a transaction that the coordinator has aborted
 	wrote       map[written]bool
 	offsets     map[groupOffset][16]byte // the topic IDs of the pending offsets
+	sentOffsets map[groupOffset]int64    // their values
+	groups      map[string]bool          // added to the transaction
 
 	// outdated is true in a frozen node's snapshot, which can serve responses but
 	// cannot write to the log.

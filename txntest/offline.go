@@ -1,0 +1,333 @@
+package txntest
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+)
+
+// TakeOffline leaves a partition without a leader until you call restore, which bumps its leader epoch
+// twice. Meanwhile Produce fails.
+//
+// As in Kafka 4.3 and 4.4, a transaction that ends during that time is completed without its marker in
+// the partition. It stays open there, for read_committed consumers and DescribeProducers, until the next
+// marker of its producer ID decides it: that of a later transaction, or of WriteTxnMarkers. Share groups
+// that read the partition see the original outcome.
+func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ error) {
+	key := tp{topic, partition}
+	if err := c.bumpLeaderEpoch(key); err != nil {
+		return nil, err
+	}
+	back := c.offline.take(key)
+	return sync.OnceFunc(func() {
+		_ = c.bumpLeaderEpoch(key) // fails only if the topic or the cluster is gone
+		back()
+	}), nil
+}
+
+// TakeGroupOffline is [Cluster.TakeOffline] for the partition that stores a consumer group's offsets.
+// TxnOffsetCommit and OffsetFetch fail until you call restore, and the offsets of a transaction without
+// its marker stay pending. The group's members are not affected.
+func (c *Cluster) TakeGroupOffline(group string) (restore func()) {
+	return c.offline.take(groupKey(group))
+}
+
+// groupKey stands for a group's partition of __consumer_offsets.
+func groupKey(group string) tp { return tp{group, -1} }
+
+func (c *Cluster) bumpLeaderEpoch(key tp) error {
+	return c.unlessClosed(func() error {
+		info := c.fake.PartitionInfo(key.topic, key.partition)
+		if info == nil {
+			return fmt.Errorf("txntest: partition %d of topic %q does not exist", key.partition, key.topic)
+		}
+		return c.fake.MoveTopicPartition(key.topic, key.partition, info.Leader)
+	})
+}
+
+// offline holds the partitions without a leader, and the markers that were lost. kfake always writes
+// a marker, so the proxy hides it from clients.
+type offline struct {
+	used   atomic.Bool   // until then no request is affected
+	ending chan struct{} // holds a token while a transaction ends
+
+	mu   sync.Mutex // guards what follows
+	down map[tp]int
+	lost []*lostMarker
+}
+
+func (o *offline) take(key tp) (restore func()) {
+	o.used.Store(true)
+	add := func(n int) {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		if o.down == nil {
+			o.down = make(map[tp]int)
+		}
+		o.down[key] += n
+	}
+	add(1)
+	return sync.OnceFunc(func() { add(-1) })
+}
+
+func (o *offline) isDown(key tp) bool {
+	if !o.used.Load() {
+		return false
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.down[key] > 0
+}
+
+// withOutages wraps the handler of a request that an offline partition or a lost marker affects.
+// handle may be nil.
+func withOutages(handle handler) handler {
+	return func(c *conn, r *request) (kmsg.Response, action) {
+		used := c.cluster.offline.used.Load()
+		if used && r.req == nil && r.decode() != nil {
+			return nil, hangup
+		}
+		if used {
+			if code := c.cluster.outageCode(r.req); code != 0 {
+				return faultnet.ErrorResponse(r.req, code), respond
+			}
+		}
+		resp, act := kmsg.Response(nil), pass
+		if handle != nil {
+			resp, act = handle(c, r)
+		}
+		if !c.cluster.offline.used.Load() || act != pass && act != respond {
+			return resp, act
+		}
+		var err error
+		if r.req == nil {
+			err = r.decode()
+		}
+		if act == pass && err == nil {
+			resp, err = c.forwardWithFailover(r)
+		}
+		if err != nil {
+			return nil, hangup
+		}
+		c.showOutages(r.req, resp)
+		return resp, respond
+	}
+}
+
+// outageCode returns the error for a request to an offline partition or group, or 0. Unlike in Kafka,
+// it applies to the whole request.
+func (c *Cluster) outageCode(req kmsg.Request) int16 {
+	var keys []tp
+	switch req := req.(type) {
+	case *kmsg.ProduceRequest:
+		for _, rt := range req.Topics {
+			for _, rp := range rt.Partitions {
+				keys = append(keys, tp{c.nameOf(rt.Topic, rt.TopicID), rp.Partition})
+			}
+		}
+	case *kmsg.TxnOffsetCommitRequest:
+		keys = append(keys, groupKey(req.Group))
+	case *kmsg.OffsetFetchRequest:
+		keys = append(keys, groupKey(req.Group))
+		for _, g := range req.Groups {
+			keys = append(keys, groupKey(g.Group))
+		}
+	}
+	switch i := slices.IndexFunc(keys, c.offline.isDown); {
+	case i < 0:
+		return 0
+	case keys[i].partition < 0:
+		return kerr.CoordinatorNotAvailable.Code
+	}
+	return kerr.NotLeaderForPartition.Code
+}
+
+// nameOf returns the name of a topic in a request that has either its name or its ID.
+func (c *Cluster) nameOf(name string, id [16]byte) string {
+	if name == "" {
+		if info := c.fake.TopicIDInfo(id); info != nil {
+			return info.Topic
+		}
+	}
+	return name
+}
+
+// lostMarker is a marker that clients do not see.
+type lostMarker struct {
+	tp
+	producer kmsg.DescribeProducersResponseTopicPartitionActiveProducer // before the marker
+	offset   int64
+	pending  map[groupOffset]pendingOffset // for a group
+
+	decidedAt int64 // the offset of the marker that has decided it, at most; -1 while it is open
+	committed bool
+}
+
+// pendingOffset is an offset of a transaction, and the committed one that it was to replace.
+type pendingOffset struct{ offset, replaces int64 }
+
+// openLost returns the producer's lost markers in a partition that are not decided yet. o.mu is held.
+func (o *offline) openLost(key tp, producerID int64) (open []*lostMarker) {
+	for _, m := range o.lost {
+		if m.tp == key && m.decidedAt < 0 && (producerID < 0 || m.producer.ProducerID == producerID) {
+			open = append(open, m)
+		}
+	}
+	return open
+}
+
+// decide applies a marker to the producer's lost ones in a partition, and returns them.
+func (c *Cluster) decide(key tp, producerID int64, commit bool) []*lostMarker {
+	end := c.endOf(key)
+	c.offline.mu.Lock()
+	defer c.offline.mu.Unlock()
+	open := c.offline.openLost(key, producerID)
+	for _, m := range open {
+		m.decidedAt, m.committed = end, commit
+	}
+	return open
+}
+
+func (c *Cluster) endOf(key tp) int64 {
+	if info := c.fake.PartitionInfo(key.topic, key.partition); info != nil {
+		return info.HighWatermark
+	}
+	return 0
+}
+
+// dropMarkers is called before kfake ends t. It loses the markers of offline partitions and groups, and
+// lets the others decide what was lost before. t is held. Until done is called no other transaction ends,
+// because its marker could take the offset of a lost one.
+func (co *coordinator) dropMarkers(t *transaction, commit bool) (done func(), _ error) {
+	c := co.c
+	groups, sent := t.groups, t.sentOffsets
+	t.groups, t.sentOffsets = nil, nil
+	if !c.offline.used.Load() {
+		return func() {}, nil
+	}
+	c.offline.ending <- struct{}{}
+	done = func() { <-c.offline.ending }
+	for group := range groups {
+		co.endGroup(t, group, sent, commit)
+	}
+	req := kmsg.NewPtrDescribeTransactionsRequest()
+	req.TransactionalIDs = []string{t.id}
+	resp, err := co.adminAt(t).call(req)
+	if err != nil {
+		return done, err
+	}
+	for _, st := range resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+		for _, topic := range st.Topics {
+			for _, partition := range topic.Partitions {
+				if key := (tp{topic.Topic, partition}); c.offline.isDown(key) {
+					err = errors.Join(err, c.loseMarker(key, t.inKfake.id))
+				} else {
+					c.decide(key, t.inKfake.id, commit)
+				}
+			}
+		}
+	}
+	return done, err
+}
+
+// loseMarker hides the marker that kfake is about to write.
+func (c *Cluster) loseMarker(key tp, producerID int64) error {
+	info := c.fake.PartitionInfo(key.topic, key.partition)
+	if info == nil {
+		return nil
+	}
+	req := kmsg.NewPtrDescribeProducersRequest()
+	req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: key.topic, Partitions: []int32{key.partition}}}
+	resp, err := c.nodes[info.Leader].admin.call(req)
+	if err != nil {
+		return err
+	}
+	c.offline.mu.Lock()
+	defer c.offline.mu.Unlock()
+	for _, p := range resp.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ActiveProducers {
+		if p.ProducerID == producerID {
+			m := &lostMarker{tp: key, producer: p, offset: info.HighWatermark, decidedAt: -1}
+			if p.CurrentTxnStartOffset < 0 { // it has written nothing, so nothing stays open
+				m.decidedAt, m.committed = m.offset, true
+			}
+			c.offline.lost = append(c.offline.lost, m)
+		}
+	}
+	return nil
+}
+
+// endGroup is dropMarkers for a group. kfake applies the offsets in t when it commits, so they are
+// reverted if the marker is lost, and sent again with the marker that decides them.
+func (co *coordinator) endGroup(t *transaction, group string, sent map[groupOffset]int64, commit bool) {
+	c, key := co.c, groupKey(group)
+	if !c.offline.isDown(key) {
+		for _, m := range slices.Backward(c.decide(key, t.inKfake.id, commit)) {
+			for o, pending := range m.pending {
+				if _, newer := sent[o]; !newer && c.committedOffset(o) == pending.replaces {
+					co.sendOffset(t, o, pending.offset)
+				}
+			}
+		}
+		return
+	}
+	if c.fake.GroupInfo(group) == nil { // Kafka creates it with the first pending offset, kfake with the commit
+		req := kmsg.NewPtrOffsetCommitRequest()
+		req.Version, req.Group, req.Generation = min(c.kfakeKeys[req.Key()].MaxVersion, 7), group, -1
+		_, _ = c.callCoordinator(group, req) // fails only if the cluster is closing
+	}
+	m := &lostMarker{tp: key, pending: make(map[groupOffset]pendingOffset), decidedAt: -1}
+	m.producer.ProducerID = t.inKfake.id
+	for o, offset := range sent {
+		if o.group == group {
+			m.pending[o] = pendingOffset{offset, c.committedOffset(o)}
+			co.revertOffset(t, o)
+		}
+	}
+	c.offline.mu.Lock()
+	defer c.offline.mu.Unlock()
+	c.offline.lost = append(c.offline.lost, m)
+}
+
+func (c *Cluster) committedOffset(o groupOffset) int64 {
+	if info := c.fake.GroupInfo(o.group); info != nil {
+		if committed, ok := info.Commits[o.topic][o.partition]; ok {
+			return committed.Offset
+		}
+	}
+	return -1
+}
+
+func (co *coordinator) sendOffset(t *transaction, o groupOffset, offset int64) {
+	p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
+	p.Partition, p.Offset = o.partition, offset
+	req := kmsg.NewPtrTxnOffsetCommitRequest()
+	req.Version = min(co.c.kfakeKeys[req.Key()].MaxVersion, 2)
+	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = t.id, o.group, t.inKfake.id, t.inKfake.epoch
+	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: o.topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{p}}}
+	_, _ = co.c.callCoordinator(o.group, req) // fails only if the cluster is closing
+}
+
+// addGroup records that a group is part of t. t is held.
+func (t *transaction) addGroup(group string) {
+	if t.groups == nil {
+		t.groups, t.sentOffsets = make(map[string]bool), make(map[groupOffset]int64)
+	}
+	t.groups[group] = true
+}
+
+// recordSentOffsets records the values of offsets that kfake has accepted. t is held.
+func (co *coordinator) recordSentOffsets(t *transaction, req *kmsg.TxnOffsetCommitRequest) {
+	t.addGroup(req.Group)
+	for _, rt := range req.Topics {
+		for _, rp := range rt.Partitions {
+			t.sentOffsets[groupOffset{req.Group, co.c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = rp.Offset
+		}
+	}
+}

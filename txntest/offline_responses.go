@@ -1,0 +1,182 @@
+package txntest
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// showOutages changes kfake's response so that offline partitions have no leader, and lost markers do
+// not exist.
+func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
+	cl := c.cluster
+	switch resp := resp.(type) {
+	case *kmsg.MetadataResponse:
+		for _, rt := range resp.Topics {
+			for i := range rt.Partitions {
+				if rp := &rt.Partitions[i]; rt.Topic != nil && cl.offline.isDown(tp{*rt.Topic, rp.Partition}) {
+					rp.Leader, rp.ErrorCode = -1, kerr.LeaderNotAvailable.Code
+				}
+			}
+		}
+	case *kmsg.FetchResponse:
+		c.hideFromFetch(req.(*kmsg.FetchRequest), resp)
+	case *kmsg.ListOffsetsResponse:
+		for _, rt := range resp.Topics {
+			for i := range rt.Partitions {
+				if rp := &rt.Partitions[i]; req.(*kmsg.ListOffsetsRequest).IsolationLevel == 1 {
+					rp.Offset = min(rp.Offset, cl.offline.stableOffset(tp{rt.Topic, rp.Partition}))
+				}
+			}
+		}
+	case *kmsg.DescribeProducersResponse:
+		for _, rt := range resp.Topics {
+			for i := range rt.Partitions {
+				cl.offline.addProducers(rt.Topic, &rt.Partitions[i])
+			}
+		}
+	case *kmsg.OffsetFetchResponse:
+		if req := req.(*kmsg.OffsetFetchRequest); req.RequireStable {
+			cl.showPending(req.Group, resp)
+		}
+	case *kmsg.WriteTxnMarkersResponse:
+		for i, m := range resp.Markers {
+			for _, rt := range m.Topics {
+				for _, rp := range rt.Partitions {
+					if rp.ErrorCode == 0 {
+						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed)
+					}
+				}
+			}
+		}
+	}
+}
+
+// stableOffset returns the first offset of the transactions that stay open in a partition.
+func (o *offline) stableOffset(key tp) int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	stable := int64(math.MaxInt64)
+	for _, m := range o.openLost(key, -1) {
+		stable = min(stable, m.producer.CurrentTxnStartOffset)
+	}
+	return stable
+}
+
+// addProducers shows the transactions that stay open. If their producer has written again, the
+// partition has its later epoch and the earlier first offset.
+func (o *offline) addProducers(topic string, rp *kmsg.DescribeProducersResponseTopicPartition) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, m := range slices.Backward(o.openLost(tp{topic, rp.Partition}, -1)) {
+		switch i := slices.IndexFunc(rp.ActiveProducers, func(p kmsg.DescribeProducersResponseTopicPartitionActiveProducer) bool {
+			return p.ProducerID == m.producer.ProducerID
+		}); {
+		case rp.ErrorCode != 0:
+		case i < 0:
+			rp.ActiveProducers = append(rp.ActiveProducers, m.producer)
+		case rp.ActiveProducers[i].CurrentTxnStartOffset < 0:
+			rp.ActiveProducers[i] = m.producer
+		default:
+			rp.ActiveProducers[i].CurrentTxnStartOffset = m.producer.CurrentTxnStartOffset
+		}
+	}
+}
+
+func (c *Cluster) showPending(group string, resp *kmsg.OffsetFetchResponse) {
+	mark := func(o groupOffset, code *int16, offset *int64) {
+		c.offline.mu.Lock()
+		defer c.offline.mu.Unlock()
+		for _, m := range c.offline.openLost(groupKey(o.group), -1) {
+			if _, pending := m.pending[o]; pending && *code == 0 {
+				*code, *offset = kerr.UnstableOffsetCommit.Code, -1
+			}
+		}
+	}
+	for _, rt := range resp.Topics {
+		for i := range rt.Partitions {
+			rp := &rt.Partitions[i]
+			mark(groupOffset{group, rt.Topic, rp.Partition}, &rp.ErrorCode, &rp.Offset)
+		}
+	}
+	for _, g := range resp.Groups {
+		for _, rt := range g.Topics {
+			for i := range rt.Partitions {
+				rp := &rt.Partitions[i]
+				mark(groupOffset{g.Group, c.nameOf(rt.Topic, rt.TopicID), rp.Partition}, &rp.ErrorCode, &rp.Offset)
+			}
+		}
+	}
+}
+
+// blockedFetchDelay delays a Fetch whose records were all withheld. The client fetches again
+// immediately, so in a testing/synctest bubble the clock would never advance.
+const blockedFetchDelay = 100 * time.Millisecond
+
+func (c *conn) hideFromFetch(req *kmsg.FetchRequest, resp *kmsg.FetchResponse) {
+	had, has := false, false
+	for _, rt := range resp.Topics {
+		name := c.cluster.nameOf(rt.Topic, rt.TopicID)
+		for i := range rt.Partitions {
+			rp := &rt.Partitions[i]
+			had = had || len(rp.RecordBatches) > 0
+			c.cluster.offline.hideMarkers(tp{name, rp.Partition}, rp, req.IsolationLevel == 1)
+			has = has || len(rp.RecordBatches) > 0
+		}
+	}
+	if had && !has {
+		select {
+		case <-time.After(blockedFetchDelay):
+		case <-c.done:
+		}
+	}
+}
+
+// hideMarkers gives each lost marker to a producer that does not exist, which keeps the offsets
+// contiguous. It also corrects what a read_committed consumer gets.
+func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, readCommitted bool) {
+	stable := o.stableOffset(key)
+	rp.LastStableOffset = min(rp.LastStableOffset, stable)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	lost := slices.DeleteFunc(slices.Clone(o.lost), func(m *lostMarker) bool { return m.tp != key })
+	first := int64(-1)
+	for at := 0; len(rp.RecordBatches)-at >= batchHead; {
+		batch := rp.RecordBatches[at:]
+		offset, size := int64(binary.BigEndian.Uint64(batch)), 12+int(binary.BigEndian.Uint32(batch[8:]))
+		if size > len(batch) || readCommitted && offset >= stable {
+			rp.RecordBatches = rp.RecordBatches[:at]
+			break
+		}
+		if at == 0 {
+			first = offset
+		}
+		producerID, isControl := int64(binary.BigEndian.Uint64(batch[batchProducer:])), batch[batchAttrs+1]&0x20 != 0
+		if isControl && slices.ContainsFunc(lost, func(m *lostMarker) bool { return m.hides(producerID, offset) }) {
+			binary.BigEndian.PutUint64(batch[batchProducer:], math.MaxInt64)
+			binary.BigEndian.PutUint32(batch[batchCRC:], batchSum(batch[:size]))
+		}
+		at += size
+	}
+	for _, m := range lost {
+		aborted := kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: m.producer.ProducerID, FirstOffset: m.producer.CurrentTxnStartOffset}
+		rp.AbortedTransactions = slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+			return a.ProducerID == aborted.ProducerID && a.FirstOffset == aborted.FirstOffset
+		})
+		if readCommitted && m.decidedAt >= 0 && !m.committed && first >= 0 && first <= m.offset {
+			// The abort that has decided it covers both transactions.
+			rp.AbortedTransactions = append(slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+				return a.ProducerID == aborted.ProducerID && a.FirstOffset > aborted.FirstOffset && a.FirstOffset < m.decidedAt
+			}), aborted)
+		}
+	}
+}
+
+// hides reports whether a marker is m.
+func (m *lostMarker) hides(producerID, offset int64) bool {
+	return producerID == m.producer.ProducerID && offset == m.offset
+}
