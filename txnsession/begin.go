@@ -13,7 +13,8 @@ import (
 // its first work. Before transaction version 2 (TV2), Begin queries the current
 // version first. If that has changed, or a request of an earlier transaction may
 // still be in flight, Begin reinitializes the session. It can then fail like
-// Initialize and leave the session in StateUninitialized.
+// Initialize and leave the session in StateUninitialized. After a broker
+// outage it checks for lost markers and repairs them: see [ErrLostMarker].
 func (s *Session) Begin(ctx context.Context) error {
 	const op = "begin"
 	if err := s.take(ctx, statemachine.CallBegin, op); err != nil {
@@ -23,9 +24,12 @@ func (s *Session) Begin(ctx context.Context) error {
 	ctx = s.bound(ctx)
 
 	s.mu.Lock()
-	preTV2 := s.txnVersion < 2
+	preTV2, ledger := s.txnVersion < 2, s.ledger
 	s.mu.Unlock()
 	version, err := s.tc.TransactionVersion(ctx, s.id, preTV2)
+	if err == nil && (version < 2) == preTV2 {
+		err = s.repairBeforeBegin(ctx, ledger)
+	}
 	if err != nil {
 		return s.fail(op, isNeverSent, false, err)
 	}
@@ -44,7 +48,7 @@ func (s *Session) Begin(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	t := s.newTransaction(s.ident, s.txnVersion)
-	s.txn = t
+	s.txn, t.ledger = t, ledger
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked(t)
 	s.startHeartbeatsLocked(t)

@@ -187,6 +187,9 @@ func (c *cell) ownerBehind() {
 	if c.sc.key == kmsg.InitProducerID {
 		skip = 1 // the preceding query
 	}
+	if c.sc.name == "begin after an open end" {
+		skip++ // after the broken connection, Begin checks for lost markers
+	}
 	c.taker = c.net.Inject(faultnet.Fault{
 		Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Skip: skip, Times: faultnet.Forever, Action: faultnet.Rewrite,
 		Edit: func(_ kmsg.Request, r kmsg.Response) {

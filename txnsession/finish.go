@@ -160,6 +160,7 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 	parts := t.parts
 	t.parts, t.adding = nil, nil
 	ownerMaps.free(&t.owners)
+	s.expectMarkersLocked(t)
 	return func(err error) {
 		for _, p := range parts {
 			p.p.Settle(out.Verdict)

@@ -151,6 +151,9 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 // holds the slot.
 func (s *Session) initialize(ctx context.Context, op string, keep bool, settle func()) error {
 	version, err := s.beforeInit(ctx, keep)
+	if err == nil {
+		err = s.openLedger(ctx, version, keep)
+	}
 	if err != nil {
 		return s.fail(op, isNeverSent, false, err)
 	}
@@ -251,6 +254,7 @@ func (s *Session) adoptLocked(id identity) {
 		sequenceMaps.free(&s.seqs)
 	}
 	s.ident = id
+	s.ledger.hold(id)
 }
 
 func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) error {

@@ -16,6 +16,7 @@ import (
 var (
 	errNoWitness   = errors.New("cannot search for the marker: no record of the transaction is known")
 	errWitnessGone = errors.New("the transaction's witness record was deleted: a later marker may belong to another transaction")
+	errLaterMarker = errors.New("the partition's next marker belongs to a later epoch: Kafka has lost the transaction's own")
 	errNoMarker    = errors.New("the partition has no marker of the transaction")
 )
 
@@ -25,7 +26,8 @@ const (
 )
 
 // findMarker looks for the first marker of the transaction's producer ID after
-// its witness. The epoch is not compared: the coordinator may have bumped it.
+// its witness. Ending a transaction bumps the epoch at most once, so a marker with a higher
+// one, or after a later epoch's record, belongs to another transaction.
 func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()
@@ -33,6 +35,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 	if t.stored.TransactionalID != "" {
 		id, epoch = t.stored.ProducerID, t.stored.ProducerEpoch
 	}
+	highest := int(max(epoch, t.ident.epoch)) + 1 // they differ if a new owner has kept it prepared
+	commitBumps := t.version < 0 || t.tv2() || epoch != t.ident.epoch
 	s.mu.Unlock()
 	if w.Topic == "" {
 		return Outcome{}, errNoWitness
@@ -54,11 +58,13 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		for _, r := range fp.Records {
 			seen = seen || r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch
 			committed, isMarker := transport.TxnMarker(r)
-			if !isMarker || r.ProducerID != id || r.Offset < w.Offset {
+			switch {
+			case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
 				continue
-			}
-			if !seen {
+			case !seen:
 				return Outcome{}, errWitnessGone
+			case !isMarker, int(r.ProducerEpoch) > highest, committed && r.ProducerEpoch > epoch && !commitBumps:
+				return Outcome{}, errLaterMarker
 			}
 			out := Outcome{Aborted, Evidence{
 				Source: "marker", Topic: w.Topic, Partition: w.Partition, Offset: r.Offset,

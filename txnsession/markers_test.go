@@ -107,9 +107,10 @@ func TestPollingAdaptsToMarkerLatency(t *testing.T) {
 func TestOldMarkersAreNotPolled(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s := k.justCommitted("id")
-		time.Sleep(time.Second) // the bubble's clock
+		time.Sleep(time.Second)                         // the bubble's clock
+		before := k.Requests(kmsg.DescribeTransactions) // Initialize has sent one
 		k.commitNext(s, "later")
-		require.Zero(t, k.Requests(kmsg.DescribeTransactions))
+		require.Equal(t, before, k.Requests(kmsg.DescribeTransactions))
 	})
 }
 
@@ -121,7 +122,7 @@ func TestCloseStopsMarkerPolling(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, s.Close(k.Ctx()))
 		polls := k.Requests(kmsg.DescribeTransactions)
-		require.Positive(t, polls)
+		require.Greater(t, polls, 1, "Initialize has sent one")
 		time.Sleep(time.Second) // the bubble's clock
 		require.Equal(t, polls, k.Requests(kmsg.DescribeTransactions))
 	})

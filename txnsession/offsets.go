@@ -140,6 +140,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		},
 		forget: func(t *transaction) {
 			t.groups = append(t.groups, group.Group)
+			t.ledger.wrote(partition{group.Group, groupPart})
 			t.offsetsTakenLocked(call)
 		},
 	}
@@ -150,6 +151,9 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 			return transport.Result{Err: err, Sent: ctx.Err() == nil}
 		}
 		if err := s.verifyRuns(ctx, t, call, group); err != nil {
+			return failedCheck(ctx, transport.Result{}, err)
+		}
+		if err := t.admit(ctx, partition{group.Group, groupPart}, call.partitions(), false); err != nil {
 			return failedCheck(ctx, transport.Result{}, err)
 		}
 		defer s.holdNewPartitions(ctx, t, group.Group)()
@@ -243,14 +247,16 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		}
 		return missing && time.Since(began) > topicBound
 	}
-	var recreated error
+	var stopped error
 	c.BeforeRetry = func(ctx context.Context, r transport.Result) bool {
 		if r.Code == kerr.UnknownTopicID.Code {
 			if err := s.checkTopicIDs(ctx, call, group); errors.Is(err, ErrTopicRecreated) {
-				recreated = err
+				stopped = err
 			}
+		} else if transport.IsDisruption(r.Err) {
+			stopped = t.admit(ctx, partition{group.Group, groupPart}, call.partitions(), true)
 		}
-		return recreated == nil
+		return stopped == nil
 	}
 	c.New = func() kmsg.Request {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
@@ -276,8 +282,8 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		return req
 	}
 	res := s.lane.Do(ctx, c)
-	if recreated != nil {
-		return failedCheck(ctx, res, recreated)
+	if stopped != nil {
+		return failedCheck(ctx, res, stopped)
 	}
 	if res.Err == nil && res.Version < 6 {
 		// A check before the request would miss a topic that is recreated in between. If

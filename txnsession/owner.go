@@ -109,6 +109,7 @@ const abortLimit = 2 * time.Second
 func (c claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
 		st, err := describeConfirmed(ctx, s.tc, s.id)
+		s.observe(st)
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
 			return st, err
 		}

@@ -60,14 +60,20 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	if err := markers.Wait(ctx, t.ctx); err != nil {
 		return s.fail(opPartitions, isNeverSent, false, err)
 	}
-	if t.tv2() {
-		return nil
-	}
 	all := make([]partition, 0, n)
 	for topic, parts := range partitions {
 		for _, p := range parts {
 			all = append(all, partition{topic, p})
 		}
+	}
+	for _, key := range all {
+		if err := t.admitOrFail(ctx, opPartitions, key, false); err != nil {
+			return err
+		}
+		t.ledger.wrote(key) // the session does not see the writes
+	}
+	if t.tv2() {
+		return nil
 	}
 	for _, w := range s.enqueue(t, all...) {
 		select {
@@ -162,15 +168,7 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 				return transport.Result{Err: err}
 			}
 			defer func() { <-t.turn }()
-			res := s.lane.Do(ctx, transport.Call{
-				Target:     transport.TxnCoordinator(s.id),
-				MaxVersion: 3, // 4 is for brokers
-				StopIf: func(r transport.Result) bool {
-					return r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
-				},
-				New:  func() kmsg.Request { return s.addPartitionsRequest(t, batch) },
-				Code: func(r kmsg.Response) (int16, string) { return addPartitionsCode(r, len(batch)) },
-			})
+			res := s.lane.Do(ctx, s.addPartitionsCall(t, batch, began))
 			if res.Err == nil {
 				s.recordRegistered(t, res)
 			}
@@ -195,6 +193,18 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 		}
 	}
 	return errs
+}
+
+func (s *Session) addPartitionsCall(t *transaction, batch map[partition][]chan error, began time.Time) transport.Call {
+	return transport.Call{
+		Target:     transport.TxnCoordinator(s.id),
+		MaxVersion: 3, // 4 is for brokers
+		StopIf: func(r transport.Result) bool {
+			return r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
+		},
+		New:  func() kmsg.Request { return s.addPartitionsRequest(t, batch) },
+		Code: func(r kmsg.Response) (int16, string) { return addPartitionsCode(r, len(batch)) },
+	}
 }
 
 func (s *Session) addPartitionsRequest(t *transaction, batch map[partition][]chan error) kmsg.Request {

@@ -68,6 +68,7 @@ type Session struct {
 
 	txn     *transaction       // the open one, or the last
 	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for
+	ledger  *ledger            // of markers that Kafka may lose; nil before Initialize
 
 	sendsHeartbeats    bool // automatically, while a transaction is open
 	stopHeartbeats     context.CancelFunc

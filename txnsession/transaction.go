@@ -19,6 +19,11 @@ type transaction struct {
 
 	turn chan struct{} // held by takeTurn's caller; nil under TV2
 
+	ledger       *ledger // nil unless Begin has opened it; its mu guards the next three fields
+	touches      map[partition]touch
+	touchesEnded bool
+	heals        bool // its marker also decides a committed transaction
+
 	// The session's mu guards the fields below.
 
 	version  int16       // the transaction version; -1: see ranUnder

@@ -46,6 +46,9 @@ func (t *Txn) Ending() <-chan struct{} { return t.t.gateClosed }
 // participant owns the partition, and with [ErrState] once the transaction
 // accepts no more work. After Own the transaction counts as having work, so
 // EndTxn is sent for it.
+//
+// If the first batch fails because the leader is gone, call Own again before you
+// retry it. Own then waits for a leader, and may fail with [ErrLostMarker].
 func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int32) (nextSequence int32, err error) {
 	tx, s := t.t, t.t.s
 	key := partition{topic, part}
@@ -64,9 +67,6 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 		ownerMaps.set(&tx.owners, key, o)
 		tx.worked = true
 		tx.warnOfLoopLocked(topic)
-	case o.registered:
-		defer s.mu.Unlock()
-		return s.seqs[key], nil
 	}
 	markers := s.markers
 	s.mu.Unlock()
@@ -74,7 +74,10 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	if err := markers.Wait(ctx, tx.ctx); err != nil {
 		return 0, s.fail("own", isNeverSent, false, err)
 	}
-	if !tx.tv2() {
+	if err := tx.admitOrFail(ctx, "own", key, o.registered); err != nil {
+		return 0, err
+	}
+	if !tx.tv2() && !o.registered {
 		if err := s.register(ctx, tx, topic, part); err != nil {
 			return 0, err
 		}
@@ -103,6 +106,7 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 		return
 	}
 	tx.registered = true
+	tx.ledger.wrote(key)
 	// Sequence numbers wrap from MaxInt32 to 0.
 	sequenceMaps.set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
 }

@@ -34,6 +34,8 @@ type topicCache struct {
 	maxAge time.Duration
 	auto   bool // create missing topics
 
+	outages outages
+
 	entries sync.Map // of *topicEntry by name; writes are under mu
 
 	mu      sync.Mutex // guards what follows

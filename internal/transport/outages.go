@@ -1,0 +1,164 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// This file supports the repair of lost markers: see txnsession/lostmarker.go.
+
+// outages is what a client has noticed of brokers that went away.
+type outages struct {
+	disruptions atomic.Uint64
+
+	once    sync.Once
+	watcher any
+}
+
+// Disruptions counts the failed attempts whose error satisfies [IsDisruption]. It does not
+// change on a healthy cluster.
+func (c *Client) Disruptions() uint64 { return c.topics.outages.disruptions.Load() }
+
+// NoteDisruption increments Disruptions.
+func (c *Client) NoteDisruption() { c.topics.outages.disruptions.Add(1) }
+
+// noteRetry counts a retry if it is a disruption. A repaired marker is reported as a retry of
+// WriteTxnMarkers, and must not cause the next check.
+func (c *Client) noteRetry(r Retry) {
+	if r.Key != int16(kmsg.WriteTxnMarkers) && IsDisruption(r.Err) {
+		c.NoteDisruption()
+	}
+}
+
+// OnBrokerWrite counts a broken connection that kgo may replace without reporting an error.
+func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
+	if err != nil && !errors.Is(err, context.Canceled) {
+		w.c.NoteDisruption()
+	}
+}
+
+// IsDisruption reports whether the error of a failed attempt may mean that a leader or a
+// coordinator went away.
+func IsDisruption(err error) bool {
+	ke, ok := errors.AsType[*kerr.Error](err)
+	if !ok {
+		return err != nil
+	}
+	switch ke {
+	case kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.FencedLeaderEpoch, kerr.KafkaStorageError,
+		kerr.NotCoordinator, kerr.CoordinatorNotAvailable, kerr.CoordinatorLoadInProgress,
+		kerr.RequestTimedOut, kerr.NetworkException:
+		return true
+	}
+	return false
+}
+
+// MarkerWatcher returns the client's one watcher of lost markers, which create makes on first
+// use. Its type belongs to a higher layer.
+func MarkerWatcher[T any](c *Client, create func() *T) *T {
+	o := &c.topics.outages
+	o.once.Do(func() { o.watcher = create() })
+	return o.watcher.(*T)
+}
+
+// Go runs fn in a goroutine that Close cancels and waits for. After Close it does nothing.
+func (c *Client) Go(fn func(context.Context)) { c.spawn(func() { fn(c.ctx) }) }
+
+// Coordinator returns the node of a coordinator. It sends no request if the node is cached.
+func (c *Client) Coordinator(ctx context.Context, of Target) (int32, error) {
+	return c.lookup.resolve(ctx, of)
+}
+
+// Leaders returns the current metadata of topics, and the live brokers. Unlike RefreshTopics,
+// it never creates a topic.
+func (c *Client) Leaders(ctx context.Context, names ...string) (map[string]*Topic, []int32, error) {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	res := c.lookup.Do(ctx, Call{
+		MinVersion: 7, // the first with leader epochs
+		SharedAs:   "leaders of " + strings.Join(names, " "),
+		New: func() kmsg.Request {
+			req := brokersRequest()
+			for _, name := range names {
+				req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+			}
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.MetadataResponse).ErrorCode, "" },
+	})
+	if res.Err != nil {
+		return nil, nil, res.Err
+	}
+	resp := res.Resp.(*kmsg.MetadataResponse)
+	topics := make(map[string]*Topic, len(resp.Topics))
+	for i := range resp.Topics {
+		if t := newTopic(&resp.Topics[i]); t != nil {
+			topics[t.Name] = t
+		}
+	}
+	return topics, nodeIDs(resp), nil
+}
+
+// Producer is a producer's state in a partition.
+type Producer = kmsg.DescribeProducersResponseTopicPartitionActiveProducer
+
+// OpenProducers returns, by partition, the producers that have an open transaction there. It
+// needs READ on the topic.
+func (c *Client) OpenProducers(ctx context.Context, leader int32, topic string, partitions ...int32) (map[int32][]Producer, Result) {
+	var open map[int32][]Producer
+	res := c.lookup.Do(ctx, Call{
+		Target: Node(leader),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrDescribeProducersRequest()
+			req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: partitions}}
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			var worst int16
+			open = make(map[int32][]Producer)
+			for _, rt := range r.(*kmsg.DescribeProducersResponse).Topics {
+				for _, rp := range rt.Partitions {
+					worst = WorseCode(keyDescribeProducers, worst, rp.ErrorCode)
+					open[rp.Partition] = slices.DeleteFunc(rp.ActiveProducers, func(p Producer) bool { return p.CurrentTxnStartOffset < 0 })
+				}
+			}
+			return CheckComplete(worst, "", len(open), len(partitions))
+		},
+	})
+	return open, res
+}
+
+// TransactionalIDs returns the transactional IDs that the user may describe, and only those of
+// the given producers if there are any. It queries every broker.
+func (c *Client) TransactionalIDs(ctx context.Context, producers ...int64) (ids []string, _ error) {
+	nodes, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, node := range nodes {
+		res := c.lookup.Do(ctx, Call{
+			Target: Node(node),
+			New: func() kmsg.Request {
+				req := kmsg.NewPtrListTransactionsRequest()
+				req.ProducerIDFilters = producers
+				return req
+			},
+			Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.ListTransactionsResponse).ErrorCode, "" },
+		})
+		if res.Err != nil {
+			return nil, res.Err
+		}
+		for _, t := range res.Resp.(*kmsg.ListTransactionsResponse).TransactionStates {
+			ids = append(ids, t.TransactionalID)
+		}
+	}
+	return ids, nil
+}

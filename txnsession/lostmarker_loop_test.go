@@ -1,0 +1,130 @@
+package txnsession_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func (o *outage) input(value string) {
+	o.Helper()
+	require.NoError(o, o.admin.ProduceSync(o.ctx(), &kgo.Record{Topic: "in", Value: []byte(value)}).FirstErr())
+}
+
+func (o *outage) shareGroup() txnloop.Source {
+	o.Helper()
+	nc, err := o.cluster.NewClient()
+	require.NoError(o, err)
+	defer nc.Close()
+	require.NoError(o, shareconsumer.CreateClaimLog(o.ctx(), nc, "claims", nil))
+	require.NoError(o, shareconsumer.SetGroupConfig(o.ctx(), nc, "g", map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}))
+	return txnloop.ShareGroup("g", []string{"in"}, shareconsumer.ClaimLog("claims"))
+}
+
+// loop copies the input to the output. beforeCommit, if set, runs just before the first commit.
+func (o *outage) loop(nc *netclient.Client, in txnloop.Source, beforeCommit func()) (stop func()) {
+	o.Helper()
+	var once sync.Once
+	l, err := txnloop.New(nc, in, func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) (err error) {
+		for _, r := range recs {
+			tx.Produce(ctx, &kgo.Record{Topic: "out", Value: r.Value}, nil)
+		}
+		if beforeCommit != nil {
+			_, err = tx.Enlist(&part{flush: func(context.Context) error { once.Do(beforeCommit); return nil }}, txnsession.PhaseVerify)
+		}
+		return err
+	}, txnloop.ProducerOpts(kgo.RecordPartitioner(kgo.ManualPartitioner())))
+	require.NoError(o, err)
+	ctx, cancel := context.WithCancel(o.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = l.Run(ctx) }) // the tests check its output
+	stop = func() { cancel(); running.Wait() }
+	o.Cleanup(stop)
+	return stop
+}
+
+func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
+	for _, user := range []string{superuser, documented} {
+		for _, kind := range []string{"consumer", "share"} {
+			t.Run(user+"/"+kind, func(t *testing.T) {
+				inOutage(t, user, 2, func(o *outage) {
+					in := txnloop.ConsumerGroup("g", []string{"in"})
+					if kind == "share" {
+						in = o.shareGroup()
+					}
+					o.input("first")
+					dead, restores := o.process(), make(chan func(), 1)
+					stop := o.loop(dead, in, func() { restores <- o.offline() })
+					restore := <-restores
+					o.pass(time.Second)
+					stop()
+					dead.Close()
+					restore()
+					require.True(o, o.pending())
+
+					o.loop(o.process(), in, nil)
+					o.input("second")
+					o.pass(2 * time.Minute)
+					require.Equal(o, []string{"first", "second"}, o.visible())
+					require.False(o, o.pending())
+				})
+			})
+		}
+	}
+}
+
+// Its member dies before it acknowledges the record, and nobody uses the transactional ID again.
+func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
+	for name, commit := range map[string]bool{"commit": true, "abort": false} {
+		t.Run(name, func(t *testing.T) {
+			inOutage(t, documented, 2, func(o *outage) {
+				in := o.shareGroup()
+				o.input("first")
+				nc := o.process()
+				p := o.producerOf(nc, "g/dead")
+				c, err := shareconsumer.New(nc, "g", shareconsumer.Topics("in"), shareconsumer.ClaimLog("claims"))
+				require.NoError(o, err)
+				batch, err := c.Poll(o.ctx(), 1)
+				require.NoError(o, err)
+				require.NoError(o, p.Begin(o.ctx()))
+				p.Produce(o.ctx(), &kgo.Record{Topic: "out", Value: batch.Records[0].Value}, nil)
+				require.NoError(o, c.AcknowledgeTransactionally(o.ctx(), p.TransactionSession(), shareconsumer.Accept(batch.Records...)...))
+				var restore func()
+				_, err = p.TransactionSession().Enlist(&part{flush: func(context.Context) error {
+					restore = o.topicOffline("claims")
+					if commit {
+						return nil
+					}
+					return context.Canceled
+				}}, txnsession.PhaseVerify)
+				require.NoError(o, err)
+				noAcks := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.ShareAcknowledge), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+				if p.Commit(o.ctx()) != nil {
+					o.end(p, false)
+				}
+				kill(p)
+				_ = c.Close(o.ctx())
+				noAcks.Remove()
+				restore()
+
+				o.loop(o.process(), in, nil)
+				o.pass(2 * time.Minute)
+				require.Equal(o, []string{"first"}, o.visible())
+				fetches := o.cluster.Requests(int16(kmsg.Fetch))
+				o.pass(time.Minute)
+				require.Equal(o, fetches, o.cluster.Requests(int16(kmsg.Fetch)), "the member no longer waits for the claim")
+			})
+		})
+	}
+}

@@ -1,0 +1,290 @@
+package txnsession_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// eachOutcome is eachOutage for a lost commit and a lost abort.
+func eachOutcome(t *testing.T, test func(o *outage, commit bool), users ...string) {
+	t.Helper()
+	for _, commit := range []bool{true, false} {
+		t.Run(fmt.Sprint("commit=", commit), func(t *testing.T) { eachOutage(t, func(o *outage) { test(o, commit) }, users...) })
+	}
+}
+
+// requireOwnOutcomes ends the open transaction, which has "second" and offset 20, the other way than the first.
+func (o *outage) requireOwnOutcomes(p *producer.Producer, firstCommitted bool) {
+	o.Helper()
+	o.end(p, !firstCommitted)
+	if firstCommitted {
+		o.requireSettled(10, "first")
+	} else {
+		o.requireSettled(20, "second")
+	}
+}
+
+func TestIdleSessionRepairsLostMarkers(t *testing.T) {
+	eachOutcome(t, func(o *outage, commit bool) {
+		p := o.producer()
+		restore := o.lose(p, commit)
+		o.pass(2 * time.Minute)
+		restore()
+		require.True(o, o.pending())
+		o.pass(time.Minute)
+		o.requireFirst(commit)
+		require.EqualValues(o, 2, o.repairs.Load())
+		if o.user == superuser {
+			require.Equal(o, 1, o.cluster.Requests(int16(kmsg.WriteTxnMarkers)))
+		}
+
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, commit)
+		o.pass(time.Minute)
+		sent := o.cluster.Requests(int16(kmsg.DescribeTransactions))
+		o.pass(2 * time.Hour)
+		require.Equal(o, sent, o.cluster.Requests(int16(kmsg.DescribeTransactions)), "the checks end")
+	})
+}
+
+func TestBeginRepairsLostMarkersAfterADisruption(t *testing.T) {
+	eachOutcome(t, func(o *outage, commit bool) {
+		p := o.producer()
+		o.lose(p, commit)()
+		o.disconnect()
+		o.producerOf(p.TransactionSession().Client(), "g/other") // notices it
+		require.NoError(o, p.Begin(o.ctx()))
+		require.NoError(o, o.work(p, "second", 20))
+		o.requireOwnOutcomes(p, commit)
+		require.EqualValues(o, 2, o.repairs.Load())
+	})
+}
+
+// The session suspects nothing until its next write fails.
+func TestRetriedWriteWaitsForTheRepair(t *testing.T) {
+	eachOutcome(t, func(o *outage, commit bool) {
+		p := o.producer()
+		time.AfterFunc(3*time.Second, o.lose(p, commit))
+		o.begin(p, "second", 20)
+		if commit && !o.tv2 && o.user != superuser {
+			// The partition was added before the failure, so only this commit can supply the marker.
+			o.end(p, true)
+			o.requireSettled(20, "first", "second")
+			return
+		}
+		o.requireOwnOutcomes(p, commit)
+		require.Positive(o, o.repairs.Load())
+	})
+}
+
+func TestRetriedOffsetsWaitForTheRepair(t *testing.T) {
+	inOutage(t, documented, 2, func(o *outage) {
+		p := o.producer()
+		o.begin(p, "first", 10)
+		time.AfterFunc(3*time.Second, o.cluster.TakeGroupOffline("g"))
+		o.end(p, true)
+		require.NoError(o, p.Begin(o.ctx()))
+		err := p.SendOffsets(o.ctx(), map[string]map[int32]kgo.EpochOffset{"in": {0: {Offset: 20}}}, txnsession.Unfenced("g"))
+		require.ErrorIs(o, err, txnsession.ErrLostMarker)
+		require.True(o, txnsession.IsAbortable(err))
+		o.end(p, false)
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, true)
+	})
+}
+
+func TestLostMarkerOfATimeoutIsRepaired(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		p := o.producer()
+		o.begin(p, "first", 10)
+		restore := o.offline()
+		o.cluster.Advance(time.Hour)
+		require.True(o, txnsession.IsNotCommitted(p.Commit(o.ctx())))
+		o.end(p, false)
+		time.AfterFunc(3*time.Second, restore)
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, false)
+	})
+}
+
+func TestTransactionsElsewhereDoNotHideALostMarker(t *testing.T) {
+	eachOutcome(t, func(o *outage, commit bool) {
+		p := o.producer()
+		restore := o.lose(p, commit)
+		o.pass(time.Minute)
+		require.NoError(o, p.Begin(o.ctx()))
+		require.NoError(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1, Value: []byte("elsewhere")}).FirstErr())
+		o.end(p, !commit)
+		restore()
+		o.pass(time.Minute)
+		if commit {
+			o.requireSettled(10, "first")
+		} else {
+			o.requireSettled(-1, "elsewhere")
+		}
+	})
+}
+
+func TestFailoverNeedsNoRepair(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		p := o.producer()
+		o.begin(p, "first", 10)
+		o.end(p, true)
+		require.NoError(o, o.cluster.MoveLeader("out", 0, 0))
+		o.disconnect()
+		require.NoError(o, p.Begin(o.ctx()))
+		require.NoError(o, o.work(p, "second", 20))
+		o.requireOwnOutcomes(p, true)
+		o.pass(time.Minute)
+		require.Zero(o, o.repairs.Load())
+	})
+}
+
+// If Begin or Initialize went ahead, it would abort the empty commit and with it the records.
+func TestInterruptedRepairIsFinishedFirst(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		p := o.producer()
+		o.lose(p, true)()
+		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		o.pass(25 * time.Second)
+		require.Positive(o, cut.Hits())
+		for _, call := range []func(context.Context) error{p.Begin, p.Initialize} {
+			ctx, cancel := context.WithTimeout(o.ctx(), 12*time.Second)
+			require.True(o, txnsession.NeverSent(call(ctx)))
+			cancel()
+		}
+		cut.Remove()
+		require.NoError(o, p.Initialize(o.ctx()))
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, true)
+	}, documented)
+}
+
+func TestSuccessorRepairsWithThePredecessorsOutcome(t *testing.T) {
+	eachOutcome(t, func(o *outage, commit bool) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		restore := o.topicOffline("out")
+		o.end(old, commit)
+		kill(old)
+		restore()
+		p := o.producer()
+		if !commit && !o.tv2 { // the epoch does not show that the abort was this transaction's
+			require.NoError(o, p.Begin(o.ctx()))
+			require.ErrorContains(o, o.work(p, "second", 20), "outcome is unknown")
+			return
+		}
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, commit)
+		require.EqualValues(o, 1, o.repairs.Load())
+	}, superuser, reader)
+}
+
+func TestSuccessorRepairsTheAbortOfItsTakeover(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		kill(old)
+		restore := o.topicOffline("out")
+		p := o.producer()
+		restore()
+		o.pass(time.Minute)
+		o.requireFirst(false)
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, false)
+	})
+}
+
+// The predecessor's last transaction was aborted, but the one with the lost marker was committed.
+func TestSuccessorDoesNotGuess(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		restore := o.topicOffline("out")
+		o.end(old, true)
+		require.NoError(o, old.Begin(o.ctx()))
+		require.NoError(o, old.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1}).FirstErr())
+		o.end(old, false)
+		kill(old)
+		restore()
+
+		p := o.producer()
+		require.NoError(o, p.Begin(o.ctx()))
+		err := o.work(p, "second", 20)
+		if o.user == documented { // it cannot tell whose transaction is open
+			require.NoError(o, err)
+			o.end(p, true)
+			o.requireSettled(20, "first", "second")
+		} else {
+			require.ErrorIs(o, err, txnsession.ErrLostMarker)
+			require.ErrorContains(o, err, `partition 0 of topic "out", and its outcome is unknown`)
+			o.end(p, false)
+			o.pass(time.Minute)
+			require.True(o, o.pending())
+		}
+		require.Zero(o, o.repairs.Load())
+	})
+}
+
+func TestWriterRepairsWhatACommitterHasLost(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		nc := o.process()
+		old := o.producerOf(nc, "g/id")
+		o.begin(old, "first", 10)
+		prepared, err := old.TransactionSession().Prepare(o.ctx())
+		require.NoError(o, err)
+		require.NoError(o, old.Close(o.ctx()))
+		o.pass(30 * time.Second)
+
+		committer, err := txnsession.NewCommitter(o.process())
+		require.NoError(o, err)
+		restore := o.cluster.TakeGroupOffline("g")
+		require.Equal(o, txnsession.WasCommitted, committer.Commit(o.ctx(), []txnsession.PreparedTxn{prepared})[0].Status)
+		o.pass(time.Second)
+		restore()
+		o.disconnect()
+
+		p := o.producerOf(nc, "g/id")
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, true)
+	}, documented)
+}
+
+func TestOutcomeIgnoresALaterEpochsMarker(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		prepared, err := old.TransactionSession().Prepare(o.ctx())
+		require.NoError(o, err)
+		restore := o.topicOffline("out")
+		o.end(old, true)
+		kill(old)
+		restore()
+
+		other, err := kgo.NewClient(append(o.cluster.Opts(), kgo.TransactionalID("g/id"), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+		require.NoError(o, err)
+		defer other.Close()
+		require.NoError(o, other.BeginTransaction())
+		require.NoError(o, other.ProduceSync(o.ctx(), &kgo.Record{Topic: "out"}).FirstErr())
+		require.NoError(o, other.EndTransaction(o.ctx(), kgo.TryAbort))
+		require.Empty(o, o.visible(), "a client without the repair loses the record")
+
+		resumed, err := txnsession.ResumePrepared(o.process(), prepared)
+		require.NoError(o, err)
+		defer resumed.Close(o.ctx())
+		out, err := resumed.Outcome(o.ctx())
+		require.NoError(o, err)
+		require.Equal(o, txnsession.Unknown, out.Verdict, out.Evidence.Text)
+		require.Contains(o, out.Evidence.Text, "later epoch")
+	}, reader)
+}

@@ -1,0 +1,145 @@
+package txnsession
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/netclient"
+)
+
+// adoption is a loop's request to look for the lost markers of dead members, whose IDs may never be
+// used again. The topics that they wrote to are unknown, so it covers those that loops on this netclient
+// write to, as they become known.
+type adoption struct {
+	link.Orphans
+	done    <-chan struct{}
+	began   time.Time
+	visited map[partition]bool // used only by the watcher's round
+}
+
+func init() {
+	link.AdoptOrphans = func(ctx context.Context, nc any, o link.Orphans) {
+		w := watcherOf(nc.(*netclient.Client))
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.adoptions = slices.DeleteFunc(w.adoptions, func(a *adoption) bool { return o.Replaces != "" && a.Replaces == o.Replaces })
+		w.adoptions = append(w.adoptions, &adoption{o, ctx.Done(), time.Now(), make(map[partition]bool)})
+		w.scheduleLocked()
+	}
+}
+
+func (w *markerWatcher) addOutput(topic string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.outputs[topic] = true
+}
+
+func (a *adoption) isOver() bool {
+	select {
+	case <-a.done:
+		return true
+	default:
+		return time.Since(a.began) > keepFor
+	}
+}
+
+// adopt visits each topic and group of each adoption once. After an error it tries again in the next round.
+func (w *markerWatcher) adopt(ctx context.Context) {
+	w.mu.Lock()
+	w.adoptions = slices.DeleteFunc(w.adoptions, (*adoption).isOver)
+	adoptions, outputs := slices.Clone(w.adoptions), slices.Collect(maps.Keys(w.outputs))
+	w.mu.Unlock()
+	for _, a := range adoptions {
+		ctx, cancel := context.WithTimeout(ctx, watchInterval)
+		if blocked, visited := w.findBlocked(ctx, a, outputs); len(blocked) == 0 || w.expectOrphans(ctx, a, blocked) == nil {
+			for _, key := range visited {
+				a.visited[key] = true
+			}
+		}
+		cancel()
+	}
+}
+
+// findBlocked returns where some transaction stays open, and the topics and groups that it has covered.
+func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []string) (blocked, visited []partition) {
+	if group := (partition{a.Group, groupPart}); len(a.Offsets) > 0 && !a.visited[group] {
+		pending, err := offsetsPending(ctx, w.tc, a.Group, a.Offsets, blockedAfter)
+		if err == nil {
+			visited = append(visited, group)
+		}
+		if pending {
+			blocked = append(blocked, group)
+		}
+	}
+	outputs = slices.DeleteFunc(slices.Clone(outputs), func(name string) bool { return a.visited[partition{name, 0}] })
+	if len(outputs) == 0 {
+		return blocked, visited
+	}
+	topics, _, _ := w.tc.Leaders(ctx, outputs...)
+	for name, topic := range topics {
+		byLeader, complete := make(map[int32][]int32), true
+		for part, p := range topic.Partitions {
+			byLeader[p.Leader] = append(byLeader[p.Leader], int32(part))
+		}
+		for leader, parts := range byLeader {
+			var res transport.Result
+			if leader >= 0 { // otherwise all of them may turn out to be blocked
+				parts, res = blockedPartitions(ctx, w.tc, topicAt{name, leader}, parts)
+			}
+			complete = complete && res.Err == nil
+			for _, part := range parts {
+				blocked = append(blocked, partition{name, part})
+			}
+		}
+		if complete {
+			visited = append(visited, partition{name, 0})
+		}
+	}
+	return blocked, visited
+}
+
+// expectOrphans enters the blocked partitions and groups in the ledger of each dead member's ID.
+func (w *markerWatcher) expectOrphans(ctx context.Context, a *adoption, blocked []partition) error {
+	ids, err := a.IDs(ctx)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := w.ledgerOf(id).adopt(ctx, a, blocked); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) error {
+	if err := l.take(ctx); err != nil {
+		return err
+	}
+	defer l.release()
+	if l.liveSession() == nil {
+		version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
+		if err != nil {
+			return err
+		}
+		switch st, err := describe(ctx, l.w.tc.Lookup(), l.id); {
+		case err == nil:
+			l.inherit(st, version >= 2)
+		case ctx.Err() != nil || !isKafkaErr(err):
+			return err
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.orphan = true
+	for _, key := range blocked {
+		if !l.visited[partition{key.topic, min(key.part, 0)}] { // otherwise its session has checked, and may be writing
+			l.expectInheritedLocked(key, a.Offsets)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,248 @@
+package txnsession
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// writeMarker sends WriteTxnMarkers, which needs ALTER on the cluster, and reports whether the marker
+// is written. It carries the epoch of the records, so the leader rejects it once a later epoch has
+// written. The caller holds the turn.
+func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p transport.Producer, txn ended) bool {
+	if l.mustBump {
+		return false
+	}
+	res := l.w.tc.Lookup().Do(ctx, transport.Call{
+		Target: transport.Node(leader),
+		StopIf: func(transport.Result) bool { return true },
+		New: func() kmsg.Request {
+			m := kmsg.NewWriteTxnMarkersRequestMarker()
+			m.ProducerID, m.ProducerEpoch, m.Committed = p.ProducerID, int16(p.ProducerEpoch), txn.verdict == Committed
+			m.CoordinatorEpoch = max(p.CoordinatorEpoch, 0) // -1 before the producer's first marker
+			m.Topics = []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: in.topic, Partitions: []int32{in.part}}}
+			req := kmsg.NewPtrWriteTxnMarkersRequest()
+			req.Markers = append(req.Markers, m)
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			for _, m := range r.(*kmsg.WriteTxnMarkersResponse).Markers {
+				for _, rt := range m.Topics {
+					for _, rp := range rt.Partitions {
+						return rp.ErrorCode, ""
+					}
+				}
+			}
+			return kerr.UnknownServerError.Code, ""
+		},
+	})
+	l.mustBump = !txn.tv2 && res.NoResponse
+	return res.Err == nil
+}
+
+// report logs a marker that was written again, and passes it to the retry hooks.
+func (l *ledger) report(key partition, node int32, txn ended, how loss) {
+	text, err := "repaired a transaction marker that Kafka lost", fmt.Errorf("%w in %s", ErrLostMarker, key.place())
+	if how != lossCertain {
+		text, err = "repeated a transaction marker that Kafka may have lost", fmt.Errorf("%w, or may be", err)
+	}
+	l.w.tc.Logger().Log(kgo.LogLevelWarn, text,
+		"transactional_id", l.id, "producer_id", txn.ident.id, "producer_epoch", txn.ident.epoch, "verdict", txn.verdict.String(), "in", key.place())
+	l.w.tc.Retried(transport.Retry{Key: int16(kmsg.WriteTxnMarkers), Node: node, Attempt: 1, Err: err})
+}
+
+// emptyTxn is a transaction without records that makes the coordinator write markers again.
+type emptyTxn struct {
+	s       *Session
+	ident   identity
+	tv2     bool
+	verdict Verdict
+	added   map[partition]expected
+}
+
+// emptyGrace is how long the end of an empty transaction outlasts the caller's context. If a commit is
+// left open, its timeout aborts the records that it was meant to commit.
+const emptyGrace = 2 * time.Second
+
+// repairable returns the lost markers with a verdict that a transaction of the producer ID can write.
+func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lost := make(map[partition]expected)
+	for key, e := range l.markers {
+		if e.loss >= lossPossible && e.verdict == v && e.ident.id == producerID {
+			lost[key] = e
+		}
+	}
+	return lost
+}
+
+// repairByEmpty repairs what the last check found lost. The caller holds the turn and the slot of s,
+// which has no open transaction. After a failure the markers stay in the ledger.
+func (l *ledger) repairByEmpty(ctx context.Context, s *Session) {
+	l.repairing.Store(true)
+	defer func() { l.repairing.Store(l.unfinished != nil) }()
+	for _, v := range []Verdict{Committed, Aborted} {
+		s.mu.Lock()
+		held, mustInit, tv2 := s.ident, s.mustInit, s.txnVersion >= 2
+		s.mu.Unlock()
+		lost := l.repairable(held.id, v)
+		if len(lost) == 0 || !l.belongsTo(s) {
+			continue
+		}
+		if (mustInit || l.mustBump || held.epoch > lastEpoch) && !l.bump(ctx, s, held) {
+			return
+		}
+		s.mu.Lock()
+		e := &emptyTxn{s: s, ident: s.ident, tv2: tv2, verdict: v, added: make(map[partition]expected)}
+		s.mu.Unlock()
+		if e.ident.id != held.id || !e.add(ctx, lost) {
+			return
+		}
+		l.unfinished = e
+		graced, cancel := context.WithCancel(context.WithoutCancel(ctx))
+		stop := context.AfterFunc(ctx, func() { time.AfterFunc(emptyGrace, cancel) })
+		err := l.finishEmpty(graced)
+		stop()
+		cancel()
+		if err != nil {
+			return
+		}
+	}
+}
+
+func (l *ledger) belongsTo(s *Session) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.session.Value() == s
+}
+
+// bump bumps the epoch without changing the session's state, so that no delayed request becomes part
+// of the empty transaction.
+func (l *ledger) bump(ctx context.Context, s *Session, held identity) bool {
+	res := s.sendInit(ctx, held, false)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next, _ := readInit(res.Resp)
+	if res.Err != nil || next.id < 0 {
+		s.mustInit = true
+		return false
+	}
+	s.adoptLocked(next)
+	l.mustBump = false
+	return true
+}
+
+// add adds the partitions and groups, and reports whether the coordinator may have opened the transaction.
+// Kafka accepts both requests under TV2 as well.
+func (e *emptyTxn) add(ctx context.Context, lost map[partition]expected) (opened bool) {
+	s, began := e.s, time.Now()
+	t := s.newTransaction(e.ident, 0) // only to build the requests
+	defer t.cancel(ErrState)
+	send := func(res transport.Result, keys ...partition) {
+		opened = opened || res.Err == nil || res.NoResponse
+		if res.NoResponse && !e.tv2 {
+			s.requireInit()
+		}
+		for _, key := range keys {
+			if res.Err == nil {
+				e.added[key] = lost[key]
+			}
+		}
+	}
+	var keys []partition
+	batch := make(map[partition][]chan error)
+	for key := range lost {
+		if key.isGroup() {
+			send(s.addGroup(ctx, t, key.topic), key)
+		} else {
+			keys, batch[key] = append(keys, key), nil
+		}
+	}
+	if len(keys) > 0 {
+		send(s.lane.Do(ctx, s.addPartitionsCall(t, batch, began)), keys...)
+	}
+	return opened
+}
+
+func (s *Session) requireInit() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mustInit = true
+}
+
+// finishEmpty ends the empty transaction, if one is open. Until it succeeds, the ID must neither begin a
+// transaction nor be initialized. The caller holds the turn.
+func (l *ledger) finishEmpty(ctx context.Context) error {
+	e := l.unfinished
+	if e == nil {
+		return nil
+	}
+	call := transport.Call{
+		Target: transport.TxnCoordinator(l.id), MinVersion: 5,
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrEndTxnRequest()
+			req.TransactionalID, req.Commit = l.id, e.verdict == Committed
+			req.ProducerID, req.ProducerEpoch = e.ident.id, e.ident.epoch
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
+	}
+	if !e.tv2 {
+		call.MinVersion, call.MaxVersion = 0, 4
+	}
+	res := l.w.tc.LaneOf(l.id).Do(ctx, call)
+	if res.Err != nil || res.NoResponse && !e.tv2 {
+		e.s.requireInit()
+	}
+	next := e.ident
+	switch classifyEnd(res, ctx.Err() != nil) {
+	case resultInconclusive:
+		return fmt.Errorf("ending the empty transaction that repairs a lost marker: %w", res.Err)
+	case resultDone:
+		if resp := res.Resp.(*kmsg.EndTxnResponse); resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
+			next = identity{resp.ProducerID, resp.ProducerEpoch}
+		}
+		l.repaired(e)
+	default:
+		st, err := describeConfirmed(ctx, l.w.tc, l.id)
+		if err != nil && !isKafkaErr(err) {
+			return err
+		}
+		now := identity{st.ProducerID, st.ProducerEpoch}
+		if e.tv2 && verdictOf(st) != Unknown && e.ident.leadsTo(now) {
+			next = now
+		}
+		if next != e.ident && verdictOf(st) == e.verdict {
+			l.repaired(e)
+		} else if e.verdict == Committed && len(e.added) > 0 {
+			l.w.tc.Logger().Log(kgo.LogLevelError, "the empty transaction that repairs a lost commit marker was not committed; committed records or offsets may have been aborted",
+				"transactional_id", l.id, "producer_id", e.ident.id, "err", res.Err)
+		}
+	}
+	l.unfinished = nil
+	e.s.mu.Lock()
+	defer e.s.mu.Unlock()
+	if e.s.ident == e.ident {
+		e.s.adoptLocked(next)
+	}
+	return nil
+}
+
+// repaired reports the markers of an empty transaction, and expects them: they can be lost too.
+func (l *ledger) repaired(txn *emptyTxn) {
+	for key, e := range txn.added {
+		l.report(key, -1, e.ended, e.loss)
+		e.touch, e.loss, e.since = e.repaired, lossUnchecked, time.Now()
+		e.listed, e.rewritten = true, true
+		l.mu.Lock()
+		l.putLocked(key, e)
+		l.mu.Unlock()
+	}
+}
