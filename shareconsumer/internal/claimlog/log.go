@@ -38,7 +38,8 @@ type Log struct {
 
 	keepsGaps bool // see KeepGaps
 
-	turn chan struct{} // semaphore, held while reading the topic
+	turn    chan struct{} // semaphore, held while reading the topic
+	overdue overdue
 
 	noStartSince time.Time // see startTimeout; survives a canceled CheckProgress
 
@@ -55,6 +56,7 @@ type Log struct {
 	lastAtEnd int        // the latest fetch that reached the end of the log
 	growth    growth
 	committed *ownClaim       // the member's last committed claim
+	calmSince uint64          // the client's count of disruptions when the member's last claim was validated
 	topics    map[string]bool // that the group reads
 	writer    *kgo.Client     // of checkpoints
 
@@ -191,6 +193,9 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 		return l.begin(ctx) // another member trimmed entries that this one had not read
 	case err != nil:
 		return err
+	}
+	if next >= fp.HighWatermark {
+		defer l.resolveOverdue(ctx) // after mu is released
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,7 +12,8 @@ func (l *Log) Committed(producerID, offset int64) {
 
 // applyOwn avoids the Fetch for a claim if no one else has written to the log since the member's
 // last commit. A transaction writes only after the markers of its producer's previous one, so a
-// single entry between two claims of a producer must be that marker.
+// single entry between two claims of a producer must be that marker. That does not hold after a
+// disruption: if Kafka has lost the marker, the entry may be another member's claim.
 func (l *Log) applyOwn(claim *Claim, at ownClaim) {
 	select {
 	case l.turn <- struct{}{}:
@@ -22,7 +23,9 @@ func (l *Log) applyOwn(claim *Claim, at ownClaim) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.committed == nil || *l.committed != (ownClaim{at.producerID, at.offset - 2}) || l.view.Next() != at.offset-1 {
+	before := l.calmSince
+	l.calmSince = l.tc.Disruptions()
+	if l.calmSince != before || l.committed == nil || *l.committed != (ownClaim{at.producerID, at.offset - 2}) || l.view.Next() != at.offset-1 {
 		return
 	}
 	rec := Record{Claim: claim}
