@@ -9,6 +9,9 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/netclient"
 )
 
 // jobEnv is the environment variable that passes a worker process its job.
@@ -123,6 +126,13 @@ func (c *control) reach(at point, held *kgo.Record) {
 
 func (*control) report(e event) {
 	_ = json.NewEncoder(os.Stdout).Encode(e) // fails only when the run has ended
+}
+
+// OnRetry counts the markers that the library has written again.
+func (c *control) OnRetry(r netclient.Retry) {
+	if r.Key == int16(kmsg.WriteTxnMarkers) {
+		c.report(event{Counter: repairs, N: 1})
+	}
 }
 
 // Level enables warnings and errors.

@@ -53,7 +53,7 @@ func runLoop(ctx context.Context, j job, c *control) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
 	w := &loopWorker{job: j, control: c, hasFailed: make(map[string]bool)}
-	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(w))
+	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(w, c))
 	if err != nil {
 		return err
 	}

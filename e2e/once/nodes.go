@@ -2,13 +2,18 @@ package once
 
 import (
 	"context"
+	"fmt"
 	"math"
+	"strconv"
 	"time"
 )
 
 // disturbNodes kills and restarts the nodes in turn until input is done. The next kill waits
 // until the node is back in sync. If it returns nil, all nodes are running.
 func (r *run) disturbNodes(ctx, input context.Context) error {
+	if r.cfg.NodeKills > 0 {
+		return r.killNodes(ctx)
+	}
 	input, cancel := context.WithTimeout(input, r.cfg.Duration) // do not further delay input that is behind schedule
 	defer cancel()
 	began := time.Now()
@@ -17,6 +22,29 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 			return err
 		}
 	}
+	return nil
+}
+
+// killNodes kills a node Config.NodeKills times, each time right after a commit, whose markers may
+// not be written yet.
+func (r *run) killNodes(ctx context.Context) error {
+	began := time.Now()
+	for round := range r.cfg.NodeKills {
+		pause(ctx, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery)))
+		before := r.inputsInOutput()
+		if !await(ctx, waitTimeout, func() bool { return r.inputsInOutput() > before }) {
+			return fmt.Errorf("the output has not grown for %v\n%s", waitTimeout, r.describeStall(ctx, strconv.Itoa(before)))
+		}
+		select {
+		case <-r.commits:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if err := r.disturbNode(ctx, round); err != nil {
+			return err
+		}
+	}
+	r.hadEachFault.Store(true)
 	return nil
 }
 

@@ -29,6 +29,9 @@ type Config struct {
 	Released string
 	// KillNodeEvery is the interval between node kills. If it is 0, no node is killed.
 	KillNodeEvery time.Duration
+	// NodeKills, if set, makes node kills the only fault, and keeps the input flowing until there have
+	// been that many. It requires Loop and KillNodeEvery.
+	NodeKills int
 	// NoClaimLog makes the workers acknowledge after the commit, without claims. The run then
 	// fails unless the output has duplicates.
 	NoClaimLog bool
@@ -48,6 +51,8 @@ func (c Config) Validate() error {
 		return fmt.Errorf("the loop's group is %q; it must be eager, cooperative, kip848 or share", c.Loop)
 	case c.Loop != "" && c.NoClaimLog:
 		return errors.New("a run without a claim log cannot use txnloop")
+	case c.NodeKills < 0, c.NodeKills > 0 && (c.Loop == "" || c.KillNodeEvery <= 0):
+		return errors.New("a number of node kills must be positive, and requires txnloop and an interval")
 	case c.Concurrency < 0:
 		return errors.New("the concurrency must not be negative")
 	case c.Loop == "" && (c.Concurrency > 1 || c.Released != ""):
@@ -65,8 +70,9 @@ type run struct {
 	workers        []*process // nil: not started; a fault that has taken a number may replace its process
 	releasedWorker string     // the executable, with Config.Released
 
-	hadEachFault atomic.Bool  // of the first round of loopFaults
-	nodesCalmAt  atomic.Int64 // when the last fault of a node ended, in Unix nanoseconds; the maximum during one
+	commits      chan struct{} // gets a value, if somebody waits for one, when a worker reports a commit
+	hadEachFault atomic.Bool   // of the first round of loopFaults, or of Config.NodeKills
+	nodesCalmAt  atomic.Int64  // when the last fault of a node ended, in Unix nanoseconds; the maximum during one
 
 	mu     sync.Mutex
 	report Report
@@ -85,7 +91,7 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	r := &run{cfg: cfg, c: c, fail: fail, report: newReport(cfg, c.Spec()), output: newTally(cfg), workers: make([]*process, cfg.workers())}
+	r := &run{cfg: cfg, c: c, fail: fail, commits: make(chan struct{}), report: newReport(cfg, c.Spec()), output: newTally(cfg), workers: make([]*process, cfg.workers())}
 	if cfg.Released != "" {
 		dir, err := os.MkdirTemp("", "ktxn-once-")
 		if err != nil {
@@ -149,7 +155,9 @@ func (r *run) process(ctx context.Context) error {
 	if r.cfg.Loop != "" {
 		disturb = r.disturbLoops
 	}
-	work.Go(func() error { return disturb(working, input) })
+	if r.cfg.NodeKills == 0 {
+		work.Go(func() error { return disturb(working, input) })
+	}
 	if r.cfg.KillNodeEvery > 0 {
 		work.Go(func() error { return r.disturbNodes(working, input) })
 	}

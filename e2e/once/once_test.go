@@ -12,24 +12,22 @@ import (
 )
 
 func TestEachInputIsCommittedOnceWhileWorkersAreKilledAndStopped(t *testing.T) {
-	prove(t, kafkatest.Latest().Version, once.Config{Records: 30_000})
+	prove(t, once.Config{Records: 30_000})
 }
 
-// Not on Kafka 4.4.0, which can lose the markers of a commit when its only node is killed: see
-// docs/compatibility.md.
 func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T) {
 	for _, group := range []once.Group{once.Cooperative, once.Share} {
 		t.Run(string(group), func(t *testing.T) {
 			t.Parallel()
-			prove(t, "4.2.0", once.Config{Loop: group, Records: 15_000, KillNodeEvery: 45 * time.Second})
+			prove(t, once.Config{Loop: group, Records: 15_000, KillNodeEvery: 45 * time.Second})
 		})
 	}
 }
 
 // prove does a run of a minute on one node.
-func prove(t *testing.T, version string, cfg once.Config) {
+func prove(t *testing.T, cfg once.Config) {
 	cfg.Duration, cfg.Seed, cfg.Log = time.Minute, testkit.Seed(t), t.Logf
-	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(version, 1)), cfg)
+	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(kafkatest.Latest().Version, 1)), cfg)
 	t.Log(report)
 	require.NoError(t, err)
 	require.Equal(t, cfg.Records, report.Counts[0].Once)

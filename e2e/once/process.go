@@ -79,6 +79,12 @@ func (r *run) readEvents(n int, p *process, events io.Reader) {
 		case e.Overlap > 0:
 			r.update(func(p *Report) { p.Overlap = max(p.Overlap, e.Overlap) })
 		case e.Counter != "":
+			if e.Counter == committed {
+				select {
+				case r.commits <- struct{}{}:
+				default:
+				}
+			}
 			r.add(e.Counter, e.N)
 			r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })
 			if e.Counter == committed || e.Counter == duplicates || e.Counter == failed {

@@ -26,6 +26,8 @@ const (
 	duplicates       Counter = "transactions aborted as duplicates"
 	failed           Counter = "transactions that failed otherwise"
 
+	repairs Counter = "lost markers repaired"
+
 	// Only loops have these.
 	longStops      Counter = "stops beyond the session timeout"
 	terms          Counter = "shutdowns by SIGTERM"
@@ -75,6 +77,9 @@ func newReport(cfg Config, spec kafkatest.Spec) Report {
 	for _, f := range r.required() {
 		r.Counters[f] = 0
 	}
+	if cfg.KillNodeEvery > 0 {
+		r.Counters[repairs] = 0 // reported, but Kafka loses a marker only now and then
+	}
 	return r
 }
 
@@ -82,6 +87,8 @@ func newReport(cfg Config, spec kafkatest.Spec) Report {
 func (r Report) required() []Counter {
 	counters := []Counter{kills.at(afterCommit), stops}
 	switch {
+	case r.Config.NodeKills > 0:
+		counters = []Counter{committed}
 	case r.Config.Loop != "":
 		counters = []Counter{kills.at(inTransaction), kills.at(afterCommit), longStops.at(afterPoll), longStops.at(inTransaction), terms, outages, failedInOutage, failedByChance, failedAtPoison}
 	case !r.Config.NoClaimLog:

@@ -31,7 +31,7 @@ type worker struct {
 // copyRecords runs until ctx is done. Nobody resets the group or damages the claim log, so an error
 // that says so is a false alarm, and fails the run.
 func copyRecords(ctx context.Context, j job, c *control) error {
-	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c))
+	nc, err := netclient.New(kgo.SeedBrokers(j.Seeds...), kgo.WithLogger(c), netclient.WithHooks(c))
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@
 //	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released eb42de2
+//	go run ./e2e/cmd/once -loop cooperative -records 300000 -duration 10m -kill-nodes 20s -node-kills 30
 //
 // It exits with status 1 if verification fails. It needs Java 17 and Maven.
 package main
@@ -44,6 +45,7 @@ func command(ctx context.Context, args []string) int {
 	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "time over which the input is produced")
 	fs.IntVar(&cfg.Records, "records", 1_000_000, "number of input records")
 	fs.DurationVar(&cfg.KillNodeEvery, "kill-nodes", 0, "kill a node this often, such as 20s; on three nodes also move leaders and coordinators")
+	fs.IntVar(&cfg.NodeKills, "node-kills", 0, "with -loop and -kill-nodes, spare the workers and run until a node was killed this many times")
 	fs.BoolVar(&cfg.NoClaimLog, "no-claim-log", false, "acknowledge after the commit, without claims; the output must have duplicates")
 	fs.Uint64Var(&cfg.Seed, "seed", 0, "random seed; 0 picks one")
 	quiet := fs.Bool("quiet", false, "print the summary only")
