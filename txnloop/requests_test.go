@@ -42,10 +42,10 @@ func TestRequestsPerTransaction(t *testing.T) {
 				run := func(n int) {
 					for range n {
 						transact()
-						time.Sleep(time.Second) //nolint:forbidigo // in a bubble
+						time.Sleep(500 * time.Millisecond) //nolint:forbidigo // in a bubble
 					}
 				}
-				run(30)
+				run(60)
 				before := len(net.Log())
 				const transactions = 100
 				run(transactions)

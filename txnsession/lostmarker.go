@@ -180,9 +180,13 @@ func (s *Session) expectMarkersLocked(t *transaction) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	replaced := l.session.Value() != s
 	txn, now := ended{t.ident, t.verdict, t.tv2(), t.stored.StartMillis}, time.Now()
 	for key, touch := range t.touches {
 		e, earlier := l.markers[key]
+		if replaced && (!earlier || e.ident.epoch > t.ident.epoch) {
+			continue // the session that has taken over may have written there since
+		}
 		if earlier {
 			e.later, e.touched = txn, false
 		} else {
@@ -199,7 +203,7 @@ func (s *Session) expectMarkersLocked(t *transaction) {
 func (l *ledger) inherit(st txnState, tv2 bool) {
 	now := identity{st.ProducerID, st.ProducerEpoch}
 	l.observe(st)
-	if known, held := l.known(); now == known || held && tv2 && verdictOf(st) != Unknown && known.leadsTo(now) {
+	if known, held := l.known(); now == known && st.State != "Ongoing" || held && tv2 && verdictOf(st) != Unknown && known.leadsTo(now) {
 		return // nobody else has written since; at most a committer or the timeout has ended the transaction
 	}
 	p := &predecessor{ended: ended{now, verdictOf(st), tv2, max(st.StartTimestamp, 0)}, now: now, at: time.Now()}
