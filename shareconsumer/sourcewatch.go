@@ -57,6 +57,9 @@ func (s *source) watchMembers(ctx context.Context) {
 	var sweptAt time.Time
 	for member.Sleep(ctx, epochInterval) {
 		if now := s.c.GroupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
+			if now != epoch {
+				s.adoptOrphans(ctx)
+			}
 			epoch, sweptAt = now, time.Now()
 			s.sweep(ctx)
 		}

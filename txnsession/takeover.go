@@ -125,7 +125,7 @@ func (s *Session) initCall(held identity, keep bool) transport.Call {
 	s.mu.Lock()
 	heartbeats, timeout := s.sendsHeartbeats, s.timeoutLocked()
 	s.mu.Unlock()
-	c := transport.Call{Target: transport.TxnCoordinator(s.id)}
+	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.observeBeforeInitRetry}
 	plain := kmsg.NewInitProducerIDRequest()
 	plain.TransactionalID = kmsg.StringPtr(s.id)
 	plain.TransactionTimeoutMillis = int32(timeout / time.Millisecond)

@@ -69,6 +69,7 @@ func (f *forwarder) OnBrokerDisconnect(meta kgo.BrokerMetadata, conn net.Conn) {
 }
 
 func (f *forwarder) OnBrokerWrite(meta kgo.BrokerMetadata, key int16, n int, wait, took time.Duration, err error) {
+	f.watcher.OnBrokerWrite(meta, key, n, wait, took, err)
 	for _, h := range f.write {
 		h.OnBrokerWrite(meta, key, n, wait, took, err)
 	}

@@ -91,6 +91,7 @@ func (c *Client) Forget(t Target, node int32) { c.lookup.forget(t, node) }
 
 // Retried logs a failed attempt that will be retried and calls the user's hooks.
 func (c *Client) Retried(r Retry) {
+	c.noteRetry(r)
 	c.log.Log(kgo.LogLevelDebug, "retrying request",
 		"request", c.keyName(r.Key), "broker", r.Node, "attempt", r.Attempt,
 		"backoff", r.Backoff, "maybe_sent", r.MaybeSent, "err", r.Err)

@@ -101,7 +101,10 @@ func (p *partition) applyOwnResult(seq int32, err error) {
 		p.tx.fail(shortSessionError(err), false) // err names the partition
 		return
 	}
-	p.own, p.nextSeq = owned, seq
+	p.own = owned
+	if !slices.ContainsFunc(p.batches, func(b *batch) bool { return b.numbered }) { // otherwise Own preceded a retry
+		p.nextSeq = seq
+	}
 	for _, b := range p.batches {
 		if b.state == batchClosed && !b.numbered {
 			p.number(b)
@@ -117,10 +120,6 @@ func (p *partition) switchTopic(topicID [16]byte) bool {
 	if p.accepted || p.inflight > 0 {
 		return false
 	}
-	if p.own == owning {
-		p.topicID = topicID // ownPartitions sees the change and calls Own again
-		return true
-	}
 	if slices.ContainsFunc(p.batches, func(b *batch) bool { return b.maybeSent }) {
 		return false
 	}
@@ -130,6 +129,10 @@ func (p *partition) switchTopic(topicID [16]byte) bool {
 			b.state = batchClosed
 		}
 	}
-	p.queueOwn(topicID)
+	if p.own == owning {
+		p.topicID = topicID // ownPartitions sees the change and calls Own again
+	} else {
+		p.queueOwn(topicID)
+	}
 	return true
 }

@@ -63,9 +63,13 @@ func (q *request) withhold() bool {
 }
 
 // withBatches decides whether AppendTo encodes the batches. kgo may call AppendTo again
-// for a new connection if it could write nothing to the old one. That call also omits the
-// batches once the transaction has ended.
+// for a new connection if it could write nothing to the old one. That call omits the
+// batches: the broken connection may mean an outage, after which Txn.Own has to check for a lost
+// marker before the retry.
 func (q *request) withBatches() bool {
+	if q.maybeWritten() {
+		return false
+	}
 	if q.tx.state.Load() != txActive || q.tx.sessionDead() {
 		q.withhold()
 	} else {

@@ -56,6 +56,9 @@ func (s *sink) handle(q *request) {
 		}
 		b.handleResponse(q)
 		b.response = nil
+		if !p.accepted && p.own == owned && !b.state.finished() && transport.IsDisruption(q.retry.Err) {
+			p.queueOwn(p.topicID) // the outage may have cost the previous transaction its marker
+		}
 		if p.paused {
 			q.retry.Backoff = max(q.retry.Backoff, p.pause)
 		}

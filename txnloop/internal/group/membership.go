@@ -142,6 +142,7 @@ func (ms *membership) assigned(added map[string][]int32) {
 	}
 	ms.post(scheduler.Rejoined{})
 	if len(ids) > 0 {
+		ms.adoptOrphans(added)
 		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
 			if errors.Is(f.Err, kerr.TransactionalIDAuthorizationFailed) { // the first commit would fail too
 				f = *scheduler.Ending(f.Op, 0, adapter.NameIDsACL(f.Err, ms.cfg.IDPrefix))
