@@ -84,6 +84,8 @@ func init() {
 		int16(kmsg.OffsetFetch):       {handle: withOutages(nil), raw: true},
 		int16(kmsg.DescribeProducers): {handle: withOutages(nil), raw: true},
 
+		int16(kmsg.DescribeShareGroupOffsets): {handle: withOutages(nil), raw: true},
+
 		int16(kmsg.CreateACLs):   {handle: handleCreateACLs},
 		int16(kmsg.DescribeACLs): {handle: handleDescribeACLs},
 		int16(kmsg.DeleteACLs):   {handle: handleDeleteACLs},

@@ -39,6 +39,16 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 				cl.offline.addProducers(rt.Topic, &rt.Partitions[i])
 			}
 		}
+	case *kmsg.DescribeShareGroupOffsetsResponse:
+		for _, g := range resp.Groups {
+			for _, rt := range g.Topics {
+				for i := range rt.Partitions { // the coordinator needs the leader to compute the lag
+					if rp := &rt.Partitions[i]; cl.offline.isDown(tp{rt.Topic, rp.Partition}) {
+						rp.ErrorCode, rp.StartOffset, rp.Lag = kerr.LeaderNotAvailable.Code, 0, -1
+					}
+				}
+			}
+		}
 	case *kmsg.OffsetFetchResponse:
 		if req := req.(*kmsg.OffsetFetchRequest); req.RequireStable {
 			cl.showPending(req.Group, resp)
