@@ -16,6 +16,7 @@ const (
 	ReadToEnd            // a new view is read to the end of the log first
 	KeepOpen             // open claims are not deleted
 	WriteCheckpoint      // a checkpoint holds everything that is done
+	HoldIfWhole          // a floor is ignored only by a view that has missed nothing
 )
 
 // ValidateWithout is Validate with rule r disabled. It does not modify v.
@@ -44,6 +45,14 @@ func (v *View) CheckpointWithout(r Rule) (done map[string]Done, deleteBelow int6
 		c.done = nil
 	}
 	return c.Checkpoint()
+}
+
+// HoldWithout is Hold with rule r disabled.
+func (v *View) HoldWithout(r Rule, group string, from map[Partition]int64) {
+	if r == HoldIfWhole {
+		v.hold = hold{group, from}
+	}
+	v.Hold(group, from)
 }
 
 // Clone returns a view that knows the same, and can read on without changing v.

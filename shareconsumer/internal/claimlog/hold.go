@@ -22,7 +22,13 @@ func (h hold) limit(group string, p Partition, floor int64) int64 {
 func (l *Log) Hold(from map[Partition]int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.view.isWhole() { // otherwise a floor may stand for claims that were deleted unread
-		l.view.hold = hold{l.group, from}
+	l.view.Hold(l.group, from)
+}
+
+// Hold keeps the group's floors from passing these offsets. A view that is not whole ignores it, since
+// a floor may then stand for claims that were deleted unread.
+func (v *View) Hold(group string, from map[Partition]int64) {
+	if v.isWhole() {
+		v.hold = hold{group, from}
 	}
 }
