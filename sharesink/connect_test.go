@@ -1,6 +1,7 @@
 package sharesink_test
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -38,9 +39,7 @@ func TestParseConfigPassesOtherKeysToTheTask(t *testing.T) {
 		"bootstrap.servers": "target:9092", "consumer.max.poll.records": "1",
 	}
 	connector := with(minimal, "task.topic", "audit", "task.mode", "upsert")
-	for key, value := range task {
-		connector[key] = value
-	}
+	maps.Copy(connector, task)
 	cfg, err := sharesink.ParseConfig(share, connector)
 	require.NoError(t, err)
 	require.Equal(t, with(task, "topic", "audit"), cfg.Task)

@@ -72,7 +72,10 @@
 // What is not taken in its last delivery goes to the dead letter topic. If there
 // is none, [Config.OnFatal] says whether the worker ends. Both are reported with
 // the offsets (a [Failure] with Op "last delivery"), where the records can still
-// be read. Only a worker that dies cannot report them.
+// be read. A worker that dies cannot report them: see [Config.DeadLetterDropped].
+// If the broker rejects a dead letter, the worker first finishes its other
+// records, which may repeat a Put. One without a key that a compacted topic
+// rejects is retried with its origin as the key.
 //
 // The limit is the group's share.delivery.count.limit (Kafka 4.3 and later; see
 // [shareconsumer.SetGroupConfig]), or else the brokers'

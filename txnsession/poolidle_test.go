@@ -28,7 +28,7 @@ func expiring(t *testing.T, expiration time.Duration, test func(*testing.T, *kit
 }
 
 func idleFor(d time.Duration) {
-	time.Sleep(d) //nolint:forbidigo // the bubble's clock
+	time.Sleep(d)
 }
 
 func (k *kit) requireExpired(id string) {

@@ -31,7 +31,7 @@
 // Consumer groups have Kafka's session and rebalance timeouts, static members
 // included. Deleting a topic drops its committed and pending offsets.
 //
-// kfake handles everything else: records, groups, ACLs, SASL, quotas, storage.
+// kfake handles everything else: records, groups, ACLs, SASL, storage.
 //
 // txntest's own state is in memory only. A cluster restarted on the same
 // kfake.DataDir retains records, transactional IDs with their epochs, and open
@@ -47,7 +47,8 @@
 // [Cluster.FreezeNode], [Cluster.WakeNode], [Cluster.SetEpoch],
 // [Cluster.TakeOffline], [Cluster.TakeGroupOffline],
 // [Cluster.LoseShareState] and [Cluster.Advance] trigger events that a test
-// would otherwise have to wait for.
+// would otherwise have to wait for. [Cluster.SetFetchQuota] throttles a client's
+// fetches; quotas set with AlterClientQuotas are only stored.
 //
 // A Cluster is safe for concurrent use.
 package txntest

@@ -40,15 +40,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 			}
 		}
 	case *kmsg.DescribeShareGroupOffsetsResponse:
-		for _, g := range resp.Groups {
-			for _, rt := range g.Topics {
-				for i := range rt.Partitions { // the coordinator needs the leader to compute the lag
-					if rp := &rt.Partitions[i]; cl.offline.isDown(tp{rt.Topic, rp.Partition}) {
-						rp.ErrorCode, rp.StartOffset, rp.Lag = kerr.LeaderNotAvailable.Code, 0, -1
-					}
-				}
-			}
-		}
+		cl.offline.hideStartOffsets(resp)
 	case *kmsg.OffsetFetchResponse:
 		if req := req.(*kmsg.OffsetFetchRequest); req.RequireStable {
 			cl.showPending(req.Group, resp)
@@ -60,6 +52,19 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 					if rp.ErrorCode == 0 {
 						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed)
 					}
+				}
+			}
+		}
+	}
+}
+
+// hideStartOffsets fails the offline partitions, whose leader the coordinator needs to compute the lag.
+func (o *offline) hideStartOffsets(resp *kmsg.DescribeShareGroupOffsetsResponse) {
+	for _, g := range resp.Groups {
+		for _, rt := range g.Topics {
+			for i := range rt.Partitions {
+				if rp := &rt.Partitions[i]; o.isDown(tp{rt.Topic, rp.Partition}) {
+					rp.ErrorCode, rp.StartOffset, rp.Lag = kerr.LeaderNotAvailable.Code, 0, -1
 				}
 			}
 		}

@@ -40,7 +40,7 @@ func storeFetchWithin(call callFunc, group string, like *kmsg.ShareFetchRequest,
 		got.AcquiredRecords = append(got.AcquiredRecords, more.AcquiredRecords...)
 		for _, batch := range splitBatches(more.Records) {
 			if lastOffset(batch) > lastOffset(last) && hasAcquired(batch, more.AcquiredRecords) {
-				got.Records = append(got.Records[:len(got.Records):len(got.Records)], batch...)
+				got.Records = append(slices.Clip(got.Records), batch...)
 			}
 		}
 	}
