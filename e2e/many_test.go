@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"sync"
 	"testing"
 
@@ -77,7 +78,10 @@ func TestAThousandSessions(t *testing.T) {
 	require.Less(t, many, few+50, "more sessions need no more goroutines")
 
 	log := k.Net.Log()
-	coordinators, produce := carrying(log, coordinatorKeys...), carrying(log, kmsg.Produce)
+	// The DescribeTransactions before a takeover uses the lookup lane.
+	writes := slices.DeleteFunc(slices.Clone(coordinatorKeys), func(key kmsg.Key) bool { return key == kmsg.DescribeTransactions })
+	coordinators, produce := carrying(log, writes...), carrying(log, kmsg.Produce)
+	require.LessOrEqual(t, len(carrying(log, kmsg.DescribeTransactions)), lookupLanes*nodes)
 	t.Logf("connections: %d in all, %d to coordinators, %d with Produce; %d requests", len(keysOf(log)), len(coordinators), len(produce), len(log))
 	require.LessOrEqual(t, len(coordinators), coordinatorLanes*nodes)
 	require.LessOrEqual(t, len(produce), produceLanes*nodes)
