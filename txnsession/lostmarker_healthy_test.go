@@ -2,16 +2,52 @@ package txnsession_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
+
+// topics creates n topics that the users may write to.
+func (o *outage) topics(n int) (names []string) {
+	o.Helper()
+	for i := range n {
+		names = append(names, fmt.Sprint("out", i))
+	}
+	_, err := kadm.NewClient(o.admin).CreateTopics(o.ctx(), 1, 1, nil, names...)
+	require.NoError(o, err)
+	return names
+}
+
+func (o *outage) write(p *producer.Producer, topics ...string) error {
+	var recs []*kgo.Record
+	for _, topic := range topics {
+		recs = append(recs, &kgo.Record{Topic: topic, Value: []byte("value")})
+	}
+	return p.ProduceSync(o.ctx(), recs...).FirstErr()
+}
+
+// longTransaction keeps another client's transaction open in the topics.
+func (o *outage) longTransaction(topics ...string) {
+	o.Helper()
+	other, err := kgo.NewClient(append(o.cluster.Opts(), kgo.TransactionalID("long"), kgo.TransactionTimeout(15*time.Minute),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	require.NoError(o, err)
+	o.Cleanup(other.Close)
+	require.NoError(o, other.BeginTransaction())
+	for _, topic := range topics {
+		require.NoError(o, other.ProduceSync(o.ctx(), &kgo.Record{Topic: topic}).FirstErr())
+	}
+}
 
 // Before TV2, the owner's next transaction has the epoch of the one that the takeover saw.
 func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
@@ -38,4 +74,50 @@ func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
 		o.pass(time.Second)
 		o.requireFirst(true)
 	}, superuser)
+}
+
+// Each topic and leader has a transaction that stays open for as long as the check waits.
+func TestBeginRepairsInManyTopics(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		topics, p := o.topics(4), o.producer()
+		require.NoError(o, p.Begin(o.ctx()))
+		require.NoError(o, o.write(p, topics...))
+		var restores []func()
+		for _, topic := range topics {
+			restores = append(restores, o.topicOffline(topic))
+		}
+		o.end(p, false)
+		o.pass(time.Second)
+		for _, restore := range restores {
+			restore()
+		}
+		o.disconnect()
+		o.producerOf(p.TransactionSession().Client(), "g/other") // notices it
+		var err error
+		for range 20 {
+			require.NoError(o, p.Begin(o.ctx()))
+			if err = o.write(p, topics...); err == nil {
+				break
+			}
+			o.end(p, false)
+		}
+		require.NoError(o, err)
+	}, documented)
+}
+
+func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		topics, old := o.topics(4), o.producer()
+		require.NoError(o, old.Begin(o.ctx()))
+		require.NoError(o, o.write(old, topics...))
+		kill(old)
+		o.longTransaction(topics...)
+
+		p, began := o.producer(), time.Now()
+		for range 10 {
+			require.NoError(o, p.Begin(o.ctx()))
+			o.end(p, o.write(p, topics...) == nil)
+		}
+		require.Less(o, time.Since(began), 10*time.Second)
+	}, documented)
 }
