@@ -121,3 +121,16 @@ func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 		require.Less(o, time.Since(began), 10*time.Second)
 	}, documented)
 }
+
+func TestLongTransactionOfAnotherDoesNotFailASuccessor(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		kill(old)
+		o.longTransaction("out")
+
+		p := o.producer()
+		require.NoError(o, p.Begin(o.ctx()))
+		require.NoError(o, o.work(p, "second", 20))
+	}, documented)
+}
