@@ -128,7 +128,10 @@ func (s *Session) hasSuccessor(ctx context.Context) bool {
 	default:
 		return false
 	}
-	if !s.isIdle() {
+	s.mu.Lock()
+	l := s.ledger
+	s.mu.Unlock()
+	if !s.isIdle() || l != nil && l.repairing.Load() { // an unfinished repair may have bumped it too
 		return false
 	}
 	ctx, stop := joinContext(ctx, s.closing)
