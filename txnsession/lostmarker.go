@@ -149,7 +149,7 @@ func (l *ledger) release() { <-l.turn }
 
 func (l *ledger) putLocked(key partition, e expected) {
 	l.serial++
-	e.serial, l.hasLosses = l.serial, l.hasLosses || e.loss != lossUnchecked || e.disruptions != l.calmAt
+	e.serial, l.hasLosses = l.serial, l.hasLosses || e.loss != lossUnchecked || e.disruptions != l.calmAt || e.inherited
 	expectedMaps.set(&l.markers, key, e)
 	l.watchLocked()
 }

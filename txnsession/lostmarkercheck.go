@@ -1,11 +1,13 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -102,7 +104,8 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 	isOpen := func(txn ended) bool {
 		return ongoing && now == txn.ident && txn.verdict != Nothing && (txn.tv2 || txn.verdict == Unknown)
 	}
-	if strings.HasPrefix(c.st.State, "Prepare") || isOpen(e.ended) || isOpen(e.later) {
+	ownerIsWriting := ongoing && e.inherited && now == e.ident // no takeover has fenced it
+	if strings.HasPrefix(c.st.State, "Prepare") || isOpen(e.ended) || isOpen(e.later) || ownerIsWriting {
 		c.record(key, lossUndecided)
 		return false
 	}
@@ -165,33 +168,51 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 			c.entries[key] = e
 		}
 	}
+	// Concurrently, since each query may take blockedAfter, and Begin allows only a few of those.
+	var queries sync.WaitGroup
+	var leaders []*leaderCheck
 	for at, parts := range suspects {
-		if err := c.checkLeader(ctx, at, parts); err != nil {
-			return err
-		}
+		q := &leaderCheck{at: at, parts: parts}
+		leaders = append(leaders, q)
+		queries.Go(func() { q.query(ctx, c.w.tc) })
 	}
-	return nil
+	queries.Wait()
+	for _, q := range leaders {
+		err = cmp.Or(err, c.applyLeader(ctx, q))
+	}
+	return err
 }
 
-// checkLeader checks suspect partitions with DescribeProducers or, without READ on the topic, by
+// leaderCheck checks suspect partitions with DescribeProducers or, without READ on the topic, by
 // their last stable offsets.
-func (c *markerCheck) checkLeader(ctx context.Context, at topicAt, parts []int32) error {
-	open, res := c.w.tc.OpenProducers(ctx, at.leader, at.topic, parts...)
-	var blocked []int32
-	exact := res.Class != transport.ClassDenied
-	if !exact {
-		blocked, res = blockedPartitions(ctx, c.w.tc, at, parts)
+type leaderCheck struct {
+	at    topicAt
+	parts []int32
+
+	exact   bool
+	open    map[int32][]transport.Producer
+	blocked []int32
+	res     transport.Result
+}
+
+func (q *leaderCheck) query(ctx context.Context, tc *transport.Client) {
+	q.open, q.res = tc.OpenProducers(ctx, q.at.leader, q.at.topic, q.parts...)
+	if q.exact = q.res.Class != transport.ClassDenied; !q.exact {
+		q.blocked, q.res = blockedPartitions(ctx, tc, q.at, q.parts)
 	}
-	if res.Err != nil && res.Class != transport.ClassRefresh {
-		return res.Err
+}
+
+func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) error {
+	if q.res.Err != nil && q.res.Class != transport.ClassRefresh {
+		return q.res.Err
 	}
-	for _, part := range parts {
-		switch key := (partition{at.topic, part}); {
-		case res.Err != nil:
+	for _, part := range q.parts {
+		switch key := (partition{q.at.topic, part}); {
+		case q.res.Err != nil:
 			c.record(key, lossUndecided)
-		case exact:
-			c.applyProducers(ctx, key, key, at.leader, open[part])
-		case slices.Contains(blocked, part):
+		case q.exact:
+			c.applyProducers(ctx, key, key, q.at.leader, q.open[part])
+		case slices.Contains(q.blocked, part):
 			c.applyBlocked(key)
 		default:
 			c.confirm(key)
@@ -258,6 +279,8 @@ func (c *markerCheck) applyProducers(ctx context.Context, key, in partition, lea
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
 	shared := !txn.tv2 && e.touched && (key != c.key || key.isGroup() || txn.verdict != Committed)
+	// A predecessor that is not fenced may have begun another transaction with that epoch since st.
+	shared = shared || !txn.tv2 && e.inherited && txn.ident == identity{c.st.ProducerID, c.st.ProducerEpoch}
 	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
 		c.report(key, leader, txn, lossCertain)
 		c.confirm(key)

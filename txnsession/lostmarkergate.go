@@ -98,7 +98,8 @@ func (s *Session) repairBeforeBegin(ctx context.Context, l *ledger) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, beginCheckLimit)
 	defer cancel()
-	if _, err := l.check(bounded, nil, everywhere); err == nil {
+	// If a check that runs out of time repaired nothing, every transaction would fail with ErrLostMarker.
+	if _, err := l.check(bounded, nil, everywhere); err == nil || bounded.Err() != nil && ctx.Err() == nil {
 		l.repairByEmpty(ctx, s)
 	}
 	if err := l.finishEmpty(ctx); err != nil {
@@ -115,7 +116,7 @@ func (l *ledger) hasSuspects() bool {
 		return false // without a scan, which would cost a small transaction too much
 	}
 	for _, e := range l.markers {
-		if e.loss != lossUnchecked || e.disruptions != disruptions {
+		if e.loss != lossUnchecked || e.disruptions != disruptions || e.inherited && !e.rewritten {
 			return true
 		}
 	}
