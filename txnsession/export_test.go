@@ -12,6 +12,10 @@ func QueryCoordinator(ctx context.Context, s *Session) error {
 	return err
 }
 
+// WatchMarkers starts the poll for the last transaction's markers, which Begin skips if that ended
+// long ago.
+func WatchMarkers(s *Session) { s.lastMarkers().Watch() }
+
 // countingMutex is the type of Session.mu in the build that TestCommitTakesFewLocks runs.
 type countingMutex struct {
 	sync.Mutex

@@ -239,6 +239,7 @@ func callOutcome(c *cell, ctx context.Context) error {
 // callNext is the first work of the next transaction, which waits for the
 // markers of the last.
 func callNext(c *cell, ctx context.Context) error {
+	txnsession.WatchMarkers(c.s) // on a busy machine, the commit may be long ago
 	if err := c.s.Begin(ctx); err != nil {
 		return err
 	}
