@@ -77,7 +77,9 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 // rewinding the group's offsets or deleting the group. Otherwise those records
 // are skipped: Poll fails if it can detect the reset, and logs a warning if
 // not. Stop the members first, and call it only if the reset succeeded, or
-// records that are committed but not yet acknowledged are processed twice.
+// records that are committed but not yet acknowledged are processed twice. That
+// also applies to partitions that were not reset, so if a member was killed, let
+// another catch up and stop cleanly before the reset.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
 	if nc == nil || link.Transport(nc) == nil {
@@ -91,6 +93,26 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 		return 0, &Error{Op: op, Group: group, Err: err}
 	}
 	return generation, nil
+}
+
+// MarkSkipped records in a [ClaimLog] that a share group's offsets were moved
+// forward on purpose, in the given partitions of a topic or in all of them.
+// Loops and sinks with DeadLetterDropped would otherwise take the skipped
+// records for dropped ones. Call it after the reset and before starting the
+// members. Unlike [BumpGeneration], it keeps all claims, and the dropped records
+// of other partitions are still found. It may be repeated.
+func MarkSkipped(ctx context.Context, nc *netclient.Client, claimTopic, group, topic string, partitions ...int32) error {
+	const op = "mark skipped"
+	if nc == nil || link.Transport(nc) == nil {
+		return &Error{Op: op, Group: group, Err: errNoClient}
+	}
+	if group == "" {
+		return &Error{Op: op, Err: errNoGroup}
+	}
+	if err := claimlog.MarkSkipped(ctx, link.Transport(nc), claimTopic, group, topic, partitions); err != nil {
+		return &Error{Op: op, Group: group, Err: err}
+	}
+	return nil
 }
 
 // claims holds a consumer's claim log state. The consumer's mu guards all fields except log and

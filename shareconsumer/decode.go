@@ -16,6 +16,8 @@ type decodedPartition struct {
 	raw  rawRecords
 	gaps []ackRange // acquired offsets without a record, and those that cannot be read
 	errs []PartitionError
+
+	markers []int64 // their offsets, only for a finder
 }
 
 // decodeFetch decodes the records of a response and calls the hooks for them. c.mu is not
@@ -55,6 +57,9 @@ func (c *Consumer) decodePartition(p *sharePartition, rp *kmsg.ShareFetchRespons
 		next := a.FirstOffset
 		for ; i < len(recs) && recs[i].Offset <= a.LastOffset; i++ {
 			r := recs[i]
+			if r.Attrs.IsControl() && c.finder() != nil {
+				got.markers = append(got.markers, r.Offset)
+			}
 			if r.Offset < next || r.Attrs.IsControl() {
 				continue // not acquired; or the marker of a transaction, which is acknowledged as a gap
 			}

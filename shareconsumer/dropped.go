@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -33,7 +34,7 @@ const (
 	opFindDropped = "find dropped records"
 )
 
-var errDropped = errors.New("the share group dropped the record before any transaction committed it, probably at its delivery limit")
+var errDropped = errors.New("the share group dropped the record before any transaction committed it, at its delivery limit or by an offset reset")
 
 // finder finds the records that the group has finished although no transaction has committed them,
 // and offers them to the source, whose member dead-letters them. Any number of members may find the
@@ -42,7 +43,9 @@ type finder struct {
 	c      *Consumer
 	report func(scheduler.Failure)
 
-	found []*Record // for the source's next Poll; guarded by c.mu
+	// c.mu guards these.
+	found   []*Record                              // for the source's next Poll
+	markers map[claimlog.Partition]claimlog.Ranges // that share fetches have returned, and that may be in a gap
 
 	// These belong to the goroutine of run.
 	survey    *claimlog.Survey
@@ -76,7 +79,7 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 		}
 		if records > maxSkipped {
 			return fmt.Errorf("%w: the share group has passed offsets %d to %d of partition %d of topic %q without a claim, which is too many to have been dropped; "+
-				"if its offsets were moved forward on purpose, call BumpGeneration, and otherwise reset them to %[2]d first", ErrClaimLogConfig, last.First, last.Last, p.Index, at.Topic)
+				"if its offsets were moved forward on purpose, call MarkSkipped; otherwise reset them to %[2]d", ErrClaimLogConfig, last.First, last.Last, p.Index, at.Topic)
 		}
 	}
 	return nil
@@ -153,7 +156,11 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 	var found []*Record
 	fetches := 0
 	for p, at := range f.survey.Partitions {
-		read := gapReader{c: f.c, topic: at.Topic, partition: p, unread: at.Gaps}
+		markers, isAssigned := f.markersIn(p, at)
+		read := gapReader{c: f.c, topic: at.Topic, partition: p, empty: markers}
+		if isAssigned { // otherwise another member has seen the markers
+			read.unread = at.Gaps.Without(markers)
+		}
 		read.report = func(offsets claimlog.Ranges, why error) { f.reportUnverified(at.Topic, p, offsets, why) }
 		for len(read.unread) > 0 && len(found) < maxFound && fetches < maxFoundFetches {
 			recs, err := read.next(ctx)
@@ -185,16 +192,54 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 	return empty, firstErr
 }
 
+// maxMarkers limits the markers remembered per partition while searches fail.
+const maxMarkers = 100_000
+
+// sawMarkers saves a search from fetching markers again. c.mu is held.
+func (f *finder) sawMarkers(p claimlog.Partition, offsets []int64) {
+	markers := f.markers[p]
+	for _, offset := range offsets {
+		if len(markers) < maxMarkers {
+			markers.Add(claimlog.Range{First: offset, Last: offset})
+		}
+	}
+	if len(markers) > 0 {
+		f.markers[p] = markers
+	}
+}
+
+// markersIn returns the known markers in a partition's gaps, and forgets those that are verified.
+func (f *finder) markersIn(p claimlog.Partition, at claimlog.Surveyed) (markers claimlog.Ranges, isAssigned bool) {
+	f.c.mu.Lock()
+	defer f.c.mu.Unlock()
+	markers = at.Gaps.Common(f.markers[p])
+	from := at.End
+	if len(at.Gaps) > 0 {
+		from = at.Gaps[0].First
+	}
+	f.markers[p] = f.markers[p].Common(claimlog.Ranges{{First: from, Last: math.MaxInt64}})
+	if len(f.markers[p]) == 0 {
+		delete(f.markers, p)
+	}
+	return markers, f.c.assignment[partitionKey{p.TopicID, p.Index}]
+}
+
 // reportUnverified reports offsets that are given up although they may have had a dropped record.
 func (f *finder) reportUnverified(topic string, p claimlog.Partition, offsets claimlog.Ranges, why error) {
 	f.report(scheduler.Failure{Op: opFindDropped, Fatal: true, Err: errPartition(topic, p.Index, fmt.Errorf(
 		"records between offsets %d and %d may have been dropped, and get no dead letter: %w", offsets[0].First, offsets[len(offsets)-1].Last, why))})
 }
 
-// hasFound reports whether a Poll must return, so that the source takes dropped records. c.mu is held.
-func (c *Consumer) hasFound() bool {
-	return c.claims != nil && c.claims.finder != nil && len(c.claims.finder.found) > 0
+// finder returns nil unless a loop or sink looks for dropped records.
+func (c *Consumer) finder() *finder {
+	if c.claims == nil {
+		return nil
+	}
+	return c.claims.finder
 }
+
+// hasFound reports whether a Poll must return, so that the source takes dropped records. c.mu is held.
+func (c *Consumer) hasFound() bool { return c.finder() != nil && len(c.finder().found) > 0 }
 
 // takeFound returns the dropped records that were found, as batches that no call gets.
 func (c *Consumer) takeFound() []scheduler.Batch[*Record] {

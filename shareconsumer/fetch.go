@@ -81,6 +81,9 @@ func (c *Consumer) fetchFailed(p *sharePartition, rp *kmsg.ShareFetchResponseTop
 func (c *Consumer) addAcquired(f *flight, p *sharePartition, got *decodedPartition, lock time.Duration) {
 	p.queued = append(p.queued, got.gaps...)
 	c.partitionErrs = append(c.partitionErrs, got.errs...)
+	if len(got.markers) > 0 {
+		c.finder().sawMarkers(p.logKey(), got.markers)
+	}
 	if len(got.gaps) > 0 {
 		p.scheduleAcks(f.locksFrom.Add(lock), lock)
 	}

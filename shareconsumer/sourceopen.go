@@ -73,7 +73,7 @@ func (s *source) findDropped() error {
 		return fmt.Errorf("%w: DeadLetterDropped needs one: call shareconsumer.CreateClaimLog for the topic %s, or name another topic", ErrClaimLogConfig, defaultClaimLog)
 	}
 	cl.log.KeepGaps()
-	cl.finder = &finder{c: s.c, report: s.cfg.Report}
+	cl.finder = &finder{c: s.c, report: s.cfg.Report, markers: make(map[claimlog.Partition]claimlog.Ranges)}
 	return nil
 }
 

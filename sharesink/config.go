@@ -109,7 +109,7 @@ type Config struct {
 	// its delivery limit without any worker noticing, for example because they
 	// kill the process. It requires ExactlyOnce, a claim log and a
 	// DeadLetterTopic, and all workers of the group need it. After moving the
-	// group's offsets forward, call [shareconsumer.BumpGeneration], or the
+	// group's offsets forward, call [shareconsumer.MarkSkipped], or the
 	// skipped records count as dropped.
 	DeadLetterDropped bool
 	// OnFatal says what happens after a fatal error and, without a

@@ -175,22 +175,25 @@ func TestCheckpointsKeepTheGapOfADroppedRecord(t *testing.T) {
 	})
 }
 
-func TestVerifiedGapsAreNotReadAgain(t *testing.T) {
+// The first process sees the markers in its share fetches. The second exits before it searches.
+func TestMarkersAreFetchedAtMostOnce(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
-		for range 3 {
-			k.produceInTransaction(200, kgo.TryCommit)
-		}
-		reads := func() int {
+		reads := func(transactions int, lifetime time.Duration) int {
+			for range transactions {
+				k.produceInTransaction(200, kgo.TryCommit)
+			}
 			p := k.process()
 			gaps := p.onGapReads(faultnet.Rewrite)
 			p.run(k.source(), k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
-			k.pass(time.Minute)
+			k.pass(lifetime)
 			require.NoError(k, p.stop())
+			k.finished()
 			return gaps.Hits()
 		}
-		require.Equal(k, 3, reads(), "one for each marker")
-		require.Zero(k, reads())
-		k.finished()
+		require.Zero(k, reads(3, time.Minute))
+		require.Zero(k, reads(2, 400*time.Millisecond))
+		require.Equal(k, 2, reads(0, time.Minute))
+		require.Zero(k, reads(0, time.Minute))
 	})
 }
 
@@ -263,23 +266,60 @@ func TestGapThatAMemberWithoutTheOptionPassedIsReported(t *testing.T) {
 	})
 }
 
-func TestForwardResetRequiresANewGeneration(t *testing.T) {
-	on(t, []setup{withClaims}, 1, func(k *kit) {
-		k.storeBaseline()
-		k.produce(10_001)
-		k.moveGroupTo(int64(k.sent))
-		err := k.finding(k.mirror).wait()
-		require.ErrorIs(k, err, shareconsumer.ErrClaimLogConfig)
-		require.ErrorContains(k, err, "offsets 1 to 10001")
+func TestLongForwardResetMustBeConfirmed(t *testing.T) {
+	for name, confirm := range map[string]func(*kit){
+		"MarkSkipped": func(k *kit) {
+			require.NoError(k, shareconsumer.MarkSkipped(k.Context(), k.nc, k.claimLog(), k.group, k.in))
+		},
+		"BumpGeneration": func(k *kit) {
+			_, err := shareconsumer.BumpGeneration(k.Context(), k.nc, k.claimLog(), k.group)
+			require.NoError(k, err)
+		},
+		"moved back": func(k *kit) {
+			k.moveGroupTo(1)
+			p := k.finding(k.mirror)
+			k.finished()
+			require.NoError(k, p.stop())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{withClaims}, 1, func(k *kit) {
+				k.storeBaseline()
+				k.produce(10_001)
+				k.moveGroupTo(int64(k.sent))
+				err := k.finding(k.mirror).wait()
+				require.ErrorIs(k, err, shareconsumer.ErrClaimLogConfig)
+				require.ErrorContains(k, err, "offsets 1 to 10001")
 
-		_, err = shareconsumer.BumpGeneration(k.Context(), k.nc, k.claimLog(), k.group)
-		require.NoError(k, err)
+				confirm(k)
+				k.storeBaseline()
+				k.produce(1)
+				dropped := k.drop(1)
+				k.finding(k.mirror)
+				k.pass(time.Minute)
+				require.Equal(k, dropped, k.read(k.letters))
+			})
+		})
+	}
+}
+
+func TestMarkSkippedLeavesOtherPartitionsAlone(t *testing.T) {
+	on(t, []setup{withClaims}, 2, func(k *kit) {
 		k.storeBaseline()
 		k.produce(1)
-		dropped := k.drop(1)
+		dropped := k.drop(1) // in partition 1
+		k.produce(1)
+		k.moveGroupTo(2)
+		mark := func(topic string, partitions ...int32) error {
+			return shareconsumer.MarkSkipped(k.Context(), k.nc, k.claimLog(), k.group, topic, partitions...)
+		}
+		require.ErrorContains(k, mark(k.in, 0, 7), "partition 7")
+		require.ErrorContains(k, mark("missing"), "does not exist")
+		require.NoError(k, mark(k.in, 0))
 		k.finding(k.mirror)
 		k.pass(time.Minute)
 		require.Equal(k, dropped, k.read(k.letters))
+		require.Equal(k, []int{0}, k.read(k.out))
 	})
 }
 

@@ -102,7 +102,7 @@ func DeadLetters(topic string) Opt {
 // Every few seconds, members look for offsets that the group has passed without a claim, and fetch
 // them from their partition. The handler never gets these records. All members of the group need the
 // option, and none may accept records outside a transaction. After moving the group's offsets forward,
-// call [shareconsumer.BumpGeneration], or the skipped records count as dropped.
+// call [shareconsumer.MarkSkipped], or the skipped records count as dropped.
 func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = true }) }
 
 // RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The

@@ -205,6 +205,11 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 	}
 }
 
+// notInitialized is the error for an empty topic, which may not be meant as a claim log.
+func (l *Log) notInitialized() error {
+	return fmt.Errorf("%w: topic %q has no records; CreateClaimLog writes the first one", ErrConfig, l.topic)
+}
+
 // BumpGeneration lets a group reprocess records that are done. It returns the new generation.
 func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group string) (int64, error) {
 	l := New(tc, topic, group)
@@ -218,7 +223,7 @@ func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group stri
 	_, isVerified := l.view.done[verifiedName(group)]
 	l.mu.Unlock()
 	if isEmpty {
-		return 0, fmt.Errorf("%w: topic %q has no records; CreateClaimLog writes the first one", ErrConfig, topic)
+		return 0, l.notInitialized()
 	}
 	record := Record{Checkpoint: map[string]Done{group: {Generation: next}}}
 	if isVerified {
