@@ -108,6 +108,9 @@ func TestBeginRepairsInManyTopics(t *testing.T) {
 func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		topics, old := o.topics(4), o.producer()
+		for _, topic := range topics {
+			o.topicOffline(topic)() // so that the leader epoch rules nothing out
+		}
 		require.NoError(o, old.Begin(o.ctx()))
 		require.NoError(o, o.write(old, topics...))
 		kill(old)
@@ -124,6 +127,7 @@ func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 
 func TestLongTransactionOfAnotherDoesNotFailASuccessor(t *testing.T) {
 	eachOutage(t, func(o *outage) {
+		o.topicOffline("out")() // so that the leader epoch rules nothing out
 		old := o.producer()
 		o.begin(old, "first", 10)
 		kill(old)

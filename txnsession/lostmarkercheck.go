@@ -172,7 +172,7 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 	var queries sync.WaitGroup
 	var leaders []*leaderCheck
 	for at, parts := range suspects {
-		q := &leaderCheck{at: at, parts: parts}
+		q := &leaderCheck{at: at, parts: parts, topic: topics[at.topic]}
 		leaders = append(leaders, q)
 		queries.Go(func() { q.query(ctx, c.w.tc) })
 	}
@@ -188,6 +188,7 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 type leaderCheck struct {
 	at    topicAt
 	parts []int32
+	topic *transport.Topic
 
 	exact   bool
 	open    map[int32][]transport.Producer
@@ -197,8 +198,15 @@ type leaderCheck struct {
 
 func (q *leaderCheck) query(ctx context.Context, tc *transport.Client) {
 	q.open, q.res = tc.OpenProducers(ctx, q.at.leader, q.at.topic, q.parts...)
-	if q.exact = q.res.Class != transport.ClassDenied; !q.exact {
-		q.blocked, q.res = blockedPartitions(ctx, tc, q.at, q.parts)
+	if q.exact = q.res.Class != transport.ClassDenied; q.exact {
+		return
+	}
+	// If a partition has had a leader since it was created, its open transaction is another producer's.
+	parts := slices.DeleteFunc(slices.Clone(q.parts), func(part int32) bool {
+		return !touch{leaderEpoch: 0}.mayHaveLostLeader(q.topic.Partitions[part])
+	})
+	if q.res = (transport.Result{}); len(parts) > 0 {
+		q.blocked, q.res = blockedPartitions(ctx, tc, q.at, parts)
 	}
 }
 

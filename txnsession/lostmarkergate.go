@@ -4,17 +4,33 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 	"weak"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // beginCheckLimit bounds the check in Begin, so that an unreachable leader does not delay
 // transactions that never write to it. The first write checks again.
 const beginCheckLimit = 3 * time.Second
+
+func init() {
+	// Otherwise a transaction that fails in its first topic would hide the others from the next Begin,
+	// and fail once for each.
+	link.AnnounceWrite = func(txn any, topic string) {
+		if t, ok := txn.(*Txn); ok && t.t.ledger != nil {
+			l := t.t.ledger
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.visitLocked(partition{topic, 0}, nil)
+		}
+	}
+}
 
 // openLedger attaches the session to the ledger of its ID before InitProducerId. That request
 // erases the last outcome, and would abort an interrupted repair. The caller holds the slot.
@@ -85,6 +101,7 @@ func (s *Session) repairBeforeBegin(ctx context.Context, l *ledger) error {
 	if l == nil {
 		return nil
 	}
+	l.visitOutputs()
 	suspect := l.hasSuspects()
 	if !suspect && !l.repairing.Load() {
 		return nil
@@ -106,6 +123,24 @@ func (s *Session) repairBeforeBegin(ctx context.Context, l *ledger) error {
 		return err
 	}
 	return context.Cause(ctx)
+}
+
+// visitOutputs expects a predecessor's commit markers, before a loop's ID first writes, in the topics
+// that loops are known to write to. Begin can then repair them, and no transaction has to fail.
+func (l *ledger) visitOutputs() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.orphan || len(l.visited) > 0 || l.previous == nil || l.previous.verdict != Committed {
+		return
+	}
+	l.w.mu.Lock()
+	outputs := slices.Collect(maps.Keys(l.w.outputs))
+	l.w.mu.Unlock()
+	for _, name := range outputs {
+		if _, cached := partitionOf(l.w.tc.CachedTopic(name), 0); cached {
+			l.visitLocked(partition{name, 0}, nil)
+		}
+	}
 }
 
 func (l *ledger) hasSuspects() bool {

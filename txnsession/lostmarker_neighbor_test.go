@@ -1,0 +1,64 @@
+package txnsession_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// fanOut copies each input record to all topics, and counts the handler's calls.
+func (o *outage) fanOut(nc *netclient.Client, in txnloop.Source, topics ...string) (calls *atomic.Int64, stop func()) {
+	o.Helper()
+	calls = new(atomic.Int64)
+	l, err := txnloop.New(nc, in, func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		calls.Add(1)
+		for _, r := range recs {
+			for _, topic := range topics {
+				tx.Produce(ctx, &kgo.Record{Topic: topic, Value: r.Value}, nil)
+			}
+		}
+		return nil
+	}, txnloop.ProducerOpts(kgo.RecordPartitioner(kgo.ManualPartitioner())))
+	require.NoError(o, err)
+	ctx, cancel := context.WithCancel(o.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = l.Run(ctx) }) // the tests check its progress
+	stop = func() { cancel(); running.Wait() }
+	o.Cleanup(stop)
+	return calls, stop
+}
+
+func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
+	for name, attempts := range map[string]int64{"first leader": 1, "earlier outage": 2} {
+		t.Run(name, func(t *testing.T) {
+			eachOutage(t, func(o *outage) {
+				topics, in := o.topics(6), txnloop.ConsumerGroup("g", []string{"in"})
+				if attempts > 1 {
+					for _, topic := range topics {
+						o.topicOffline(topic)()
+					}
+				}
+				o.input("first")
+				_, stop := o.fanOut(o.process(), in, topics...)
+				o.pass(10 * time.Second)
+				stop()
+				o.longTransaction(topics...)
+
+				o.input("second")
+				calls, _ := o.fanOut(o.process(), in, topics...)
+				o.pass(time.Minute)
+				offset, _ := o.offset()
+				require.EqualValues(o, 2, offset)
+				require.Equal(o, attempts, calls.Load())
+			}, documented)
+		})
+	}
+}
