@@ -32,7 +32,7 @@ import (
 // the next Begin writes the marker. If nobody knows the earlier outcome, the error says so and
 // recurs until an operator writes the marker.
 //
-// Each marker that is written again is logged as a warning, and reported to
+// Each marker that is written again is logged, and reported to
 // [netclient.HookRetry] as a retry of WriteTxnMarkers with this error.
 var ErrLostMarker = errors.New("the marker of an earlier transaction is missing")
 

@@ -62,3 +62,32 @@ func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
 		})
 	}
 }
+
+// runMember runs a new process's member of a share group for one record, until it has looked for orphans.
+func (o *outage) runMember(in txnloop.Source, value string) {
+	o.Helper()
+	nc := o.process()
+	_, stop := o.fanOut(nc, in, "out")
+	o.input(value)
+	o.pass(time.Minute)
+	stop()
+	nc.Close()
+}
+
+func TestDeadMembersAreRepairedOnce(t *testing.T) {
+	inOutage(t, documented, 2, func(o *outage) {
+		in := o.shareGroup()
+		o.topicOffline("out")() // so that the leader epoch rules nothing out
+		o.longTransaction("out")
+		o.runMember(in, "first")
+		o.runMember(in, "second")
+		perMember := o.repairs.Swap(0)
+		require.Positive(o, perMember)
+		o.runMember(in, "third")
+		require.Equal(o, perMember, o.repairs.Swap(0), "only the second member's IDs")
+
+		o.topicOffline("out")() // may have dropped the markers of those repairs
+		o.runMember(in, "fourth")
+		require.Equal(o, 3*perMember, o.repairs.Load())
+	})
+}

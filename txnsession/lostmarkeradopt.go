@@ -2,6 +2,8 @@ package txnsession
 
 import (
 	"context"
+	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"time"
@@ -142,4 +144,32 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 		}
 	}
 	return nil
+}
+
+// repairTimeout returns the transaction timeout for the repair of a dead member's ID. The coordinator
+// stores it, so its milliseconds tell other processes which partitions the repair has covered, and at
+// which leader epochs. It is never a whole number of seconds, as an application's would be.
+func repairTimeout(lost map[partition]expected) time.Duration {
+	var places []string
+	for key, e := range lost {
+		places = append(places, fmt.Sprintln(key.topic, key.part, e.repaired.leaderEpoch))
+	}
+	slices.Sort(places)
+	sum := time.Duration(crc32.ChecksumIEEE(fmt.Append(nil, places)))
+	return watchInterval + sum%10*time.Second + (1+sum/10%999)*time.Millisecond
+}
+
+// forgetRepeated forgets commit markers that the ID's last transaction has already repeated, and reports
+// whether it did. What stays open there is another producer's. It keeps them all if one is certainly
+// lost, or is in a group, which has no leader epoch to show that the repeated marker was written.
+func (l *ledger) forgetRepeated(lost map[partition]expected) bool {
+	for key, e := range lost {
+		if key.isGroup() || e.loss != lossPossible {
+			return false
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.markers, func(key partition, e expected) bool { return lost[key].serial == e.serial })
+	return len(lost) > 0
 }

@@ -290,7 +290,7 @@ func (c *markerCheck) applyProducers(ctx context.Context, key, in partition, lea
 	// A predecessor that is not fenced may have begun another transaction with that epoch since st.
 	shared = shared || !txn.tv2 && e.inherited && txn.ident == identity{c.st.ProducerID, c.st.ProducerEpoch}
 	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
-		c.report(key, leader, txn, lossCertain)
+		c.report(key, leader, txn, lossCertain, e.inherited)
 		c.confirm(key)
 		return
 	}

@@ -47,12 +47,16 @@ func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p 
 }
 
 // report logs a marker that was written again, and passes it to the retry hooks.
-func (l *ledger) report(key partition, node int32, txn ended, how loss) {
+func (l *ledger) report(key partition, node int32, txn ended, how loss, inherited bool) {
+	level := kgo.LogLevelWarn
+	if how != lossCertain && inherited {
+		level = kgo.LogLevelInfo // more likely another producer has a long transaction
+	}
 	text, err := "repaired a transaction marker that Kafka lost", fmt.Errorf("%w in %s", ErrLostMarker, key.place())
 	if how != lossCertain {
 		text, err = "repeated a transaction marker that Kafka may have lost", fmt.Errorf("%w, or may be", err)
 	}
-	l.w.tc.Logger().Log(kgo.LogLevelWarn, text,
+	l.w.tc.Logger().Log(level, text,
 		"transactional_id", l.id, "producer_id", txn.ident.id, "producer_epoch", txn.ident.epoch, "verdict", txn.verdict.String(), "in", key.place())
 	l.w.tc.Retried(transport.Retry{Key: int16(kmsg.WriteTxnMarkers), Node: node, Attempt: 1, Err: err})
 }
@@ -238,7 +242,7 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 // repaired reports the markers of an empty transaction, and expects them: they can be lost too.
 func (l *ledger) repaired(txn *emptyTxn) {
 	for key, e := range txn.added {
-		l.report(key, -1, e.ended, e.loss)
+		l.report(key, -1, e.ended, e.loss, e.inherited)
 		e.touch, e.loss, e.since = e.repaired, lossUnchecked, time.Now()
 		e.listed, e.rewritten = true, true
 		l.mu.Lock()

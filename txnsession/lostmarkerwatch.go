@@ -248,7 +248,12 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	if err != nil || st.State == "Ongoing" || now != known && (verdictOf(st) == Unknown || !known.leadsTo(now)) {
 		return
 	}
-	s, err := New(l.w.nc, l.id, TransactionTimeout(watchInterval))
+	commits := l.repairable(now.id, Committed)
+	timeout := repairTimeout(commits)
+	if st.State == "CompleteCommit" && int64(st.TimeoutMillis) == timeout.Milliseconds() && l.forgetRepeated(commits) {
+		return
+	}
+	s, err := New(l.w.nc, l.id, TransactionTimeout(timeout))
 	if err != nil {
 		return
 	}
