@@ -10,8 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // fanOut copies each input record to all topics, and counts the handler's calls.
@@ -89,5 +92,28 @@ func TestDeadMembersAreRepairedOnce(t *testing.T) {
 		o.topicOffline("out")() // may have dropped the markers of those repairs
 		o.runMember(in, "fourth")
 		require.Equal(o, 3*perMember, o.repairs.Load())
+	})
+}
+
+// Before TV2 a commit does not bump the epoch, so one at the next epoch is a new owner's.
+func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
+	inOutage(t, documented, 0, func(o *outage) {
+		old, err := producer.NewTransactional(o.process(), "g/id", kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			producer.SessionOpts(link.LoopSession().(txnsession.Opt)))
+		require.NoError(o, err)
+		require.NoError(o, old.Initialize(o.ctx()))
+		o.begin(old, "first", 10)
+		restore := o.topicOffline("out")
+		o.end(old, true)
+		require.NoError(o, old.Close(o.ctx()))
+		restore()
+
+		elsewhere, next := o.topics(1), o.producer()
+		for range 2 {
+			require.NoError(o, next.Begin(o.ctx()))
+			require.NoError(o, o.write(next, elsewhere...))
+			o.end(next, true)
+			o.pass(time.Minute)
+		}
 	})
 }

@@ -245,7 +245,9 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	st, err := describe(ctx, l.w.tc.Lookup(), l.id)
 	now := identity{st.ProducerID, st.ProducerEpoch}
 	known, _ := l.known()
-	if err != nil || st.State == "Ongoing" || now != known && (verdictOf(st) == Unknown || !known.leadsTo(now)) {
+	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
+	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
+	if err != nil || st.State == "Ongoing" || now != known && (!endBumps || !known.leadsTo(now)) {
 		return
 	}
 	commits := l.repairable(now.id, Committed)
