@@ -58,6 +58,11 @@ func eachOutage(t *testing.T, test func(*outage), users ...string) {
 
 func inOutage(t *testing.T, user string, version int16, test func(*outage)) {
 	t.Helper()
+	inOutageOf(t, 1, user, version, test)
+}
+
+func inOutageOf(t *testing.T, brokers int, user string, version int16, test func(*outage)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		allow := func(kind kmsg.ACLResourceType, prefix string, op kmsg.ACLOperation) kfake.ACL {
 			return kfake.ACL{Resource: kind, Name: prefix, Pattern: kmsg.ACLResourcePatternTypePrefixed, Operation: op, Allow: true}
@@ -71,7 +76,7 @@ func inOutage(t *testing.T, user string, version int16, test func(*outage)) {
 			allow(kmsg.ACLResourceTypeTopic, "claims", kmsg.ACLOperationWrite),
 		}
 		o := &outage{T: t, user: user, tv2: version == 2}
-		o.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.TransactionVersion(version),
+		o.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(brokers), txntest.TransactionVersion(version),
 			txntest.SeedTopics(2, "out"), txntest.SeedTopics(1, "in"), txntest.Superuser("PLAIN", superuser, "p"),
 			txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", documented, "p", acls...),
 				kfake.User("PLAIN", reader, "p", append(slices.Clip(acls), allow(kmsg.ACLResourceTypeTopic, "out", kmsg.ACLOperationRead))...)))

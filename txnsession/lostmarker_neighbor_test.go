@@ -9,12 +9,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // fanOut copies each input record to all topics, and counts the handler's calls.
@@ -115,5 +117,24 @@ func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
 			o.end(next, true)
 			o.pass(time.Minute)
 		}
+	})
+}
+
+func TestMarkerCheckDoesNotWaitForAnotherPartitionsLeader(t *testing.T) {
+	inOutageOf(t, 2, reader, 2, func(o *outage) {
+		for node := range int32(2) {
+			require.NoError(o, o.cluster.MoveLeader("out", node, node))
+		}
+		old := o.producer()
+		o.begin(old, "first", 10)
+		o.end(old, true)
+		kill(old)
+		o.cluster.Inject(txntest.Fault{Key: int16(kmsg.DescribeProducers), Node: 1, Action: txntest.Delay, Times: -1})
+
+		p := o.producer()
+		require.NoError(o, p.Begin(o.ctx()))
+		began := time.Now()
+		require.NoError(o, o.write(p, "out"))
+		require.Less(o, time.Since(began), time.Second) // the bubble's clock
 	})
 }

@@ -150,6 +150,9 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 	if err != nil {
 		return err
 	}
+	// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
+	// leader's other topics are included for a successor, which would otherwise wait for blockedAfter in each.
+	own, _ := partitionOf(topics[c.key.topic], c.key.part)
 	suspects := make(map[topicAt][]int32)
 	for key, e := range c.entries {
 		if key.isGroup() {
@@ -161,7 +164,9 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 			c.confirm(key)
 		case p.Leader < 0:
 			c.record(key, lossUndecided)
-		case c.key == everywhere || c.key.topic == key.topic && !c.key.isGroup():
+		case c.key == everywhere,
+			key.topic == c.key.topic && !c.key.isGroup() && (p.Leader == own.Leader || e.touched),
+			p.Leader == own.Leader && e.inherited && !e.touched:
 			at := topicAt{key.topic, p.Leader}
 			suspects[at] = append(suspects[at], key.part)
 			e.repaired = touch{leaderEpoch: p.LeaderEpoch, disruptions: disruptions}
@@ -178,7 +183,9 @@ func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error
 	}
 	queries.Wait()
 	for _, q := range leaders {
-		err = cmp.Or(err, c.applyLeader(ctx, q))
+		if failed := c.applyLeader(ctx, q); c.key == everywhere || q.at.topic == c.key.topic {
+			err = cmp.Or(err, failed)
+		}
 	}
 	return err
 }
