@@ -128,3 +128,40 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 		})
 	}
 }
+
+func TestLookupOfAClaimsMarkerDoesNotDelayOtherClaims(t *testing.T) {
+	inOutage(t, documented, 2, func(o *outage) {
+		in := o.shareGroup()
+		o.input("held")
+		claimed, release := make(chan struct{}), make(chan struct{})
+		defer close(release)
+		nc := o.process()
+		s := o.producerOf(nc, "g/slow").TransactionSession()
+		c, err := shareconsumer.New(nc, "g", shareconsumer.Topics("in"), shareconsumer.ClaimLog("claims"))
+		require.NoError(o, err)
+		o.Cleanup(func() { _ = c.Close(context.Background()) })
+		batch, err := c.Poll(o.ctx(), 1)
+		require.NoError(o, err)
+		require.NoError(o, s.Begin(o.ctx()))
+		require.NoError(o, c.AcknowledgeTransactionally(o.ctx(), s, shareconsumer.Accept(batch.Records...)...))
+		_, err = s.Enlist(&part{flush: func(context.Context) error { close(claimed); <-release; return nil }}, txnsession.PhaseVerify)
+		require.NoError(o, err)
+		var committing sync.WaitGroup
+		ctx := o.ctx()
+		committing.Go(func() { _ = s.Commit(ctx) }) // only its open claim matters
+		o.Cleanup(committing.Wait)
+		<-claimed
+
+		o.loop(o.process(), in, nil)
+		o.input("0")
+		o.pass(2 * time.Second)
+		lookups := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.ListTransactions), Node: txntest.AnyNode, Action: txntest.Delay, Times: -1})
+		defer lookups.Remove()
+		for i := range 8 {
+			require.Len(o, o.visible(), i+1)
+			o.input("next")
+			o.pass(2 * time.Second)
+		}
+		require.Positive(o, lookups.Hits())
+	})
+}

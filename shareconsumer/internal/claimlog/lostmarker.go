@@ -19,40 +19,46 @@ import (
 // time between two lookups.
 const overdueAfter = 5 * time.Second
 
-// overdue tracks the oldest open claim. Log.turn guards it.
+// overdue tracks the oldest open claim. Log.mu guards it.
 type overdue struct {
-	offset int64
-	since  time.Time
+	offset    int64
+	since     time.Time
+	resolving bool
 }
 
 // resolveOverdue applies the outcome of transactions whose marker Kafka has lost. If their member is
 // dead, nobody may ever write it, and their records would wait forever. It changes only this member's
-// view. The caller holds l.turn, and has just read to the end of the log.
-func (l *Log) resolveOverdue(ctx context.Context) {
-	oldest := int64(-1)
+// view, and runs in the background, since an unreachable broker must not delay the validation of other
+// claims. The caller has just read to the end of the log.
+func (l *Log) resolveOverdue(context.Context) {
 	l.mu.Lock()
+	defer l.mu.Unlock()
+	oldest := int64(-1)
 	for _, claims := range l.view.open {
 		if oldest < 0 || claims[0].offset < oldest {
 			oldest = claims[0].offset
 		}
 	}
-	l.mu.Unlock()
-	if oldest < 0 || oldest != l.overdue.offset || l.overdue.since.IsZero() {
-		l.overdue = overdue{oldest, time.Now()}
+	o := &l.overdue
+	if oldest < 0 || oldest != o.offset || o.since.IsZero() {
+		o.offset, o.since = oldest, time.Now()
 	}
-	if time.Since(l.overdue.since) < overdueAfter {
+	if o.resolving || time.Since(o.since) < overdueAfter || l.closing.Err() != nil {
 		return
 	}
-	l.mu.Lock()
+	o.resolving = true
 	producers := slices.Collect(maps.Keys(l.view.open))
-	l.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, overdueAfter)
-	defer cancel()
-	ids, _ := l.tc.TransactionalIDs(ctx, producers...) // after an error the claims stay open
-	for _, id := range ids {
-		l.resolveLost(ctx, id)
-	}
-	l.overdue.since = time.Now()
+	l.trimming.Go(func() { // which Close waits for
+		ctx, cancel := context.WithTimeout(l.closing, overdueAfter)
+		defer cancel()
+		ids, _ := l.tc.TransactionalIDs(ctx, producers...) // after an error the claims stay open
+		for _, id := range ids {
+			l.resolveLost(ctx, id)
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		o.since, o.resolving = time.Now(), false
+	})
 }
 
 // resolveLost applies the outcome of an ID's last transaction if that is complete but still open in the log.
