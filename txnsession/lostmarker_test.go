@@ -288,3 +288,39 @@ func TestOutcomeIgnoresALaterEpochsMarker(t *testing.T) {
 		require.Contains(o, out.Evidence.Text, "later epoch")
 	}, reader)
 }
+
+// InitializeKeepPrepared and the new owner's commit each bump the epoch. So do a transaction whose marker
+// is lost and the next one, but only if the partition has been without a leader.
+func TestOutcomeAcceptsALaterEpochsMarkerIfNoneCanBeLost(t *testing.T) {
+	for leaderChanges, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Committed, txnsession.Unknown} {
+		t.Run(fmt.Sprint("leaderChanges=", leaderChanges), func(t *testing.T) {
+			inOutage(t, reader, 2, func(o *outage) {
+				o.topicOffline("out")() // before the transaction
+				old := o.producer()
+				o.begin(old, "first", 10)
+				prepared, err := old.TransactionSession().Prepare(o.ctx())
+				require.NoError(o, err)
+				kill(old)
+				for range leaderChanges {
+					require.NoError(o, o.cluster.MoveLeader("out", 0, 0))
+				}
+				req := kmsg.NewPtrWriteTxnMarkersRequest() // txntest's own markers have the records' epoch
+				req.Markers = []kmsg.WriteTxnMarkersRequestMarker{{
+					ProducerID: prepared.ProducerID, ProducerEpoch: prepared.ProducerEpoch + 2, Committed: true,
+					Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: "out", Partitions: []int32{0}}},
+				}}
+				resp, err := req.RequestWith(o.ctx(), o.admin.Broker(0))
+				require.NoError(o, err)
+				require.Zero(o, resp.Markers[0].Topics[0].Partitions[0].ErrorCode)
+				o.producer() // the coordinator forgets the transaction
+
+				resumed, err := txnsession.ResumePrepared(o.process(), prepared)
+				require.NoError(o, err)
+				defer resumed.Close(o.ctx())
+				out, err := resumed.Outcome(o.ctx())
+				require.NoError(o, err)
+				require.Equal(o, want, out.Verdict, out.Evidence.Text)
+			})
+		})
+	}
+}

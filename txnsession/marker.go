@@ -27,7 +27,9 @@ const (
 
 // findMarker looks for the first marker of the transaction's producer ID after
 // its witness. Ending a transaction bumps the epoch at most once, so a marker with a higher
-// one, or after a later epoch's record, belongs to another transaction.
+// one, or after a later epoch's record, belongs to another transaction. The exception is a
+// transaction that another owner has kept prepared. Its marker is recognized if the partition has had a
+// leader ever since the witness, because no earlier marker can then have been lost.
 func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()
@@ -42,6 +44,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		return Outcome{}, errNoWitness
 	}
 	offset, began, seen := w.Offset, time.Now(), false
+	written := touch{leaderEpoch: -1}
 	for {
 		fp, next, err := s.fetchMarkers(ctx, w, offset)
 		if errors.Is(err, transport.ErrLeaderMoved) {
@@ -56,14 +59,17 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 			return Outcome{}, fmt.Errorf("reading the markers in partition %d of topic %q from offset %d: %w", w.Partition, w.Topic, offset, err)
 		}
 		for _, r := range fp.Records {
-			seen = seen || r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch
+			if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
+				seen, written.leaderEpoch = true, r.LeaderEpoch
+			}
+			mayFollowLoss := written.mayHaveLostLeader(transport.Partition{LeaderEpoch: r.LeaderEpoch})
 			committed, isMarker := transport.TxnMarker(r)
 			switch {
 			case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
 				continue
 			case !seen:
 				return Outcome{}, errWitnessGone
-			case !isMarker, int(r.ProducerEpoch) > highest, committed && r.ProducerEpoch > epoch && !commitBumps:
+			case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss, committed && r.ProducerEpoch > epoch && !commitBumps:
 				return Outcome{}, errLaterMarker
 			}
 			out := Outcome{Aborted, Evidence{
