@@ -195,7 +195,7 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 		return err
 	}
 	if next >= fp.HighWatermark {
-		defer l.resolveOverdue(ctx) // after mu is released
+		defer l.resolveOverdue() // after mu is released
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

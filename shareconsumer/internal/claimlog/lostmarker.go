@@ -30,7 +30,7 @@ type overdue struct {
 // dead, nobody may ever write it, and their records would wait forever. It changes only this member's
 // view, and runs in the background, since an unreachable broker must not delay the validation of other
 // claims. The caller has just read to the end of the log.
-func (l *Log) resolveOverdue(context.Context) {
+func (l *Log) resolveOverdue() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	oldest := int64(-1)
