@@ -150,13 +150,13 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 // stores it, so its milliseconds tell other processes which partitions the repair has covered, and at
 // which leader epochs. It is never a whole number of seconds, as an application's would be.
 func repairTimeout(lost map[partition]expected) time.Duration {
-	var places []string
+	places := make([]string, 0, len(lost))
 	for key, e := range lost {
 		places = append(places, fmt.Sprintln(key.topic, key.part, e.repaired.leaderEpoch))
 	}
 	slices.Sort(places)
-	sum := time.Duration(crc32.ChecksumIEEE(fmt.Append(nil, places)))
-	return watchInterval + sum%10*time.Second + (1+sum/10%999)*time.Millisecond
+	sum := crc32.ChecksumIEEE(fmt.Append(nil, places))
+	return watchInterval + time.Duration(sum%10)*time.Second + time.Duration(1+sum/10%999)*time.Millisecond
 }
 
 // forgetRepeated forgets commit markers that the ID's last transaction has already repeated, and reports

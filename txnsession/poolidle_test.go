@@ -28,7 +28,7 @@ func expiring(t *testing.T, expiration time.Duration, test func(*testing.T, *kit
 }
 
 func idleFor(d time.Duration) {
-	time.Sleep(d)
+	time.Sleep(d) // the bubble's clock
 }
 
 func (k *kit) requireExpired(id string) {

@@ -16,13 +16,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 	cl := c.cluster
 	switch resp := resp.(type) {
 	case *kmsg.MetadataResponse:
-		for _, rt := range resp.Topics {
-			for i := range rt.Partitions {
-				if rp := &rt.Partitions[i]; rt.Topic != nil && cl.offline.isDown(tp{*rt.Topic, rp.Partition}) {
-					rp.Leader, rp.ErrorCode = -1, kerr.LeaderNotAvailable.Code
-				}
-			}
-		}
+		cl.offline.hideLeaders(resp)
 	case *kmsg.FetchResponse:
 		c.hideFromFetch(req.(*kmsg.FetchRequest), resp)
 	case *kmsg.ListOffsetsResponse:
@@ -53,6 +47,16 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed)
 					}
 				}
+			}
+		}
+	}
+}
+
+func (o *offline) hideLeaders(resp *kmsg.MetadataResponse) {
+	for _, rt := range resp.Topics {
+		for i := range rt.Partitions {
+			if rp := &rt.Partitions[i]; rt.Topic != nil && o.isDown(tp{*rt.Topic, rp.Partition}) {
+				rp.Leader, rp.ErrorCode = -1, kerr.LeaderNotAvailable.Code
 			}
 		}
 	}
