@@ -118,9 +118,10 @@ func TestMarkRejectedWithAnotherIsResentImmediately(t *testing.T) {
 		c.MarkAcks(kgo.AckAccept, good, late)
 		require.Equal(k, "late", string(k.poll(c, 1)[0].Value))
 		ctx := k.Ctx()
-		for range 2 {
+		for results := 0; results < 2; { // one call may have both
 			select {
 			case rs := <-told:
+				results += len(rs)
 				for _, r := range rs {
 					require.Equal(k, r.First == good.Offset, r.Err == nil, r)
 				}
