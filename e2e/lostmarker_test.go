@@ -2,9 +2,7 @@ package e2e_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,22 +20,12 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// repairCounter counts the markers that were written again.
-type repairCounter struct{ atomic.Int64 }
-
-func (n *repairCounter) OnRetry(r netclient.Retry) {
-	if errors.Is(r.Err, txnsession.ErrLostMarker) {
-		n.Add(1)
-	}
-}
-
 // lostMarkerCase is a session with its own partition and group on the node that is killed.
 type lostMarkerCase struct {
-	user    string
-	commit  bool
-	group   string
-	p       *producer.Producer
-	repairs repairCounter
+	user   string
+	commit bool
+	group  string
+	p      *producer.Producer
 }
 
 // The super user repairs with WriteTxnMarkers. The other has only the documented ACLs.
@@ -101,7 +89,7 @@ func TestIdleSessionsRepairMarkersThatKafkaLoses(t *testing.T) {
 		})
 		require.NoError(t, c.Allow(ctx, user, kmsg.ACLResourceTypeGroup, s.group, kmsg.ACLOperationRead))
 		require.NoError(t, c.Allow(ctx, user, kmsg.ACLResourceTypeTransactionalId, s.group, kmsg.ACLOperationWrite))
-		nc, err := netclient.New(append(c.UserOpts(s.user), netclient.WithHooks(&s.repairs))...)
+		nc, err := netclient.New(c.UserOpts(s.user)...)
 		require.NoError(t, err)
 		defer nc.Close()
 		s.p, err = producer.NewTransactional(nc, s.group, kgo.RecordPartitioner(kgo.ManualPartitioner()), producer.SessionOpts(txnsession.TransactionTimeout(10*time.Minute)))
@@ -118,7 +106,21 @@ func TestIdleSessionsRepairMarkersThatKafkaLoses(t *testing.T) {
 	require.NoError(t, c.Restart(ctx, victim))
 
 	for i, s := range cases {
-		await("both markers are repaired", func() bool { return s.repairs.Load() >= 2 })
+		// HookRetry cannot tell, because it misses a repair whose response is lost.
+		await(fmt.Sprint("the output marker of case ", i, " is repaired"), func() bool {
+			stable, _ := admin.ListCommittedOffsets(ctx, output)
+			o, ok := stable.Lookup(output, int32(i))
+			return ok && o.Err == nil && o.Offset > 0
+		})
+		await(fmt.Sprint("the offsets marker of case ", i, " is repaired"), func() bool {
+			attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+			defer cancel()
+			req := kmsg.NewPtrOffsetFetchRequest()
+			req.Group, req.RequireStable = s.group, true
+			req.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: input, Partitions: []int32{0}}}
+			resp, err := req.RequestWith(attempt, cl)
+			return err == nil && resp.ErrorCode == 0 && len(resp.Topics) == 1 && resp.Topics[0].Partitions[0].ErrorCode == 0
+		})
 		write(i, "second", 20)
 		end(s.p, !s.commit)
 		offsets, err := admin.FetchOffsets(ctx, s.group)

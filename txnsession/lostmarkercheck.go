@@ -146,7 +146,8 @@ type topicAt struct {
 
 func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error {
 	disruptions := c.w.tc.Disruptions()
-	topics, _, err := c.w.tc.Leaders(ctx, names...)
+	// If the coordinator has dropped a marker, its own metadata shows the outage.
+	topics, _, err := c.w.tc.LeadersAt(ctx, transport.TxnCoordinator(c.id), names...)
 	if err != nil {
 		return err
 	}

@@ -191,8 +191,8 @@ func (l *ledger) liveSession() *Session {
 }
 
 // repairIdle checks the ledger, and repairs by an empty transaction if no other is open.
-func (l *ledger) repairIdle(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, watchInterval)
+func (l *ledger) repairIdle(round context.Context) {
+	ctx, cancel := context.WithTimeout(round, watchInterval)
 	defer cancel()
 	if l.take(ctx) != nil {
 		return
@@ -207,6 +207,9 @@ func (l *ledger) repairIdle(ctx context.Context) {
 		return
 	}
 	if len(l.repairable(st.ProducerID, Committed))+len(l.repairable(st.ProducerID, Aborted)) > 0 {
+		// The check may have spent its time waiting for a broker, and an interrupted empty commit is dangerous.
+		ctx, cancel := context.WithTimeout(round, watchInterval)
+		defer cancel()
 		if s := l.liveSession(); s == nil {
 			l.repairOrphan(ctx)
 		} else {

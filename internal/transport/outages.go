@@ -81,8 +81,14 @@ func (c *Client) Coordinator(ctx context.Context, of Target) (int32, error) {
 // Leaders returns the current metadata of topics, and the live brokers. Unlike RefreshTopics,
 // it never creates a topic.
 func (c *Client) Leaders(ctx context.Context, names ...string) (map[string]*Topic, []int32, error) {
+	return c.LeadersAt(ctx, AnyNode(), names...)
+}
+
+// LeadersAt is Leaders according to one broker. Another's metadata may be seconds behind.
+func (c *Client) LeadersAt(ctx context.Context, at Target, names ...string) (map[string]*Topic, []int32, error) {
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	res := c.lookup.Do(ctx, Call{
+		Target:     at,
 		MinVersion: 7, // the first with leader epochs
 		SharedAs:   "leaders of " + strings.Join(names, " "),
 		New: func() kmsg.Request {
