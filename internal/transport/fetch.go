@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -96,7 +97,10 @@ func fetchCall(leader int32, from Position, opts fetchOpts) Call {
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrFetchRequest()
 			req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(opts.wait/time.Millisecond), 1, opts.maxBytes
-			req.IsolationLevel = opts.isolationLevel
+			if req.IsolationLevel = opts.isolationLevel; req.IsolationLevel != 0 {
+				// The partition's limit is enough. At the response's, kfake omits the aborted transactions.
+				req.MaxBytes = math.MaxInt32
+			}
 			rt := kmsg.NewFetchRequestTopic()
 			rt.Topic, rt.TopicID = from.Topic, from.TopicID
 			rp := kmsg.NewFetchRequestTopicPartition()
