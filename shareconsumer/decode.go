@@ -140,7 +140,7 @@ func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
 		// A full fetch may end in the middle of a batch, but then the broker has not acquired
 		// that batch, and addGaps finds none of its offsets in this range.
 		if n := len(batches); n > 0 {
-			from = baseOffset(batches[n-1]) + int64(int32(binary.BigEndian.Uint32(batches[n-1][23:]))) + 1
+			from = endOffset(batches[n-1])
 		}
 		damaged = append(damaged, damagedRange{from, math.MaxInt64, errIncomplete})
 	}
@@ -167,6 +167,11 @@ func splitBatches(raw []byte) (batches [][]byte, complete bool) {
 const batchHeader = 61
 
 func baseOffset(batch []byte) int64 { return int64(binary.BigEndian.Uint64(batch)) }
+
+// endOffset returns the offset after the batch, according to its header.
+func endOffset(batch []byte) int64 {
+	return baseOffset(batch) + int64(int32(binary.BigEndian.Uint32(batch[23:]))) + 1
+}
 
 // process decodes batches with kgo.
 func (d decoder) process(from int64, raw []byte) kgo.FetchPartition {

@@ -56,7 +56,7 @@ type finder struct {
 // prepare stores the baselines of topics before their first record is fetched. It fails if the group
 // was moved far ahead, since everything that it skipped would be dead-lettered.
 func (f *finder) prepare(ctx context.Context, topics []string) error {
-	survey, err := f.c.claims.log.Survey(ctx, topics, f.startsAtEarliest(ctx), nil)
+	survey, err := f.c.claims.log.Survey(ctx, topics, f.startsAtEarliest, nil)
 	if err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (f *finder) search(ctx context.Context, topics []string) error {
 	log := f.c.claims.log
 	surveying, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	survey, err := log.Survey(surveying, topics, f.startsAtEarliest(surveying), f.survey)
+	survey, err := log.Survey(surveying, topics, f.startsAtEarliest, f.survey)
 	if err != nil {
 		return err
 	}
@@ -243,13 +243,14 @@ func (c *Consumer) hasFound() bool { return c.finder() != nil && len(c.finder().
 
 // takeFound returns the dropped records that were found, as batches that no call gets.
 func (c *Consumer) takeFound() []scheduler.Batch[*Record] {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.hasFound() {
+	f := c.finder()
+	if f == nil {
 		return nil
 	}
-	batches := batchesOf(c.claims.finder.found)
-	c.claims.finder.found = nil
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	batches := batchesOf(f.found)
+	f.found = nil
 	for i := range batches {
 		batches[i].Dropped = true
 	}

@@ -2,7 +2,6 @@ package shareconsumer
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -78,7 +77,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 			g.unread = nil
 			return nil
 		}
-		end := baseOffset(batches[0]) + int64(int32(binary.BigEndian.Uint32(batches[0][23:]))) + 1
+		end := endOffset(batches[0])
 		if len(batches) > 1 { // the header may be what is corrupt
 			end = baseOffset(batches[1])
 		}

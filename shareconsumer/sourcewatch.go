@@ -66,44 +66,48 @@ func (s *source) watchMembers(ctx context.Context) {
 	}
 }
 
-// sweep aborts the open transactions of former members, as far as their coordinators respond. It
-// lists the transactions before the members, or a member could join and begin one in between.
+// sweep aborts the open transactions of former members, as far as their coordinators respond.
 func (s *source) sweep(ctx context.Context) {
-	open, listErr := s.openTransactions(ctx)
+	open, listErr := s.openIDs(ctx)
 	adapter.TakeOver(ctx, s.cfg.Client, func(ctx context.Context) ([]string, error) {
 		ids, err := s.ofFormerMembers(ctx, open)
 		return ids, errors.Join(listErr, err)
 	}, s.cfg.Report)
 }
 
-func (s *source) openTransactions(ctx context.Context) ([]txnsession.Leftover, error) {
+// openIDs returns the group's transactional IDs that have an open transaction. It may return some along
+// with an error.
+func (s *source) openIDs(ctx context.Context) (ids []string, _ error) {
 	committer, err := txnsession.NewCommitter(s.cfg.Client)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	return committer.Leftovers(ctx, s.cfg.IDPrefix+"/")
+	open, err := committer.Leftovers(ctx, s.cfg.IDPrefix+"/")
+	for _, t := range open {
+		ids = append(ids, t.TransactionalID)
+	}
+	return ids, err
 }
 
-// ofFormerMembers returns the IDs of those transactions whose member has left the group.
-func (s *source) ofFormerMembers(ctx context.Context, open []txnsession.Leftover) (ids []string, _ error) {
-	if len(open) == 0 {
+// ofFormerMembers returns those of the transactional IDs whose member has left the group. They must
+// have been listed before the call, or a member could join and begin a transaction in between.
+func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, error) {
+	if len(ids) == 0 {
 		return nil, nil
 	}
-	prefix := s.cfg.IDPrefix + "/"
 	members, err := s.members(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, t := range open {
+	self := s.c.GroupMetadata().MemberID
+	return slices.DeleteFunc(ids, func(id string) bool {
 		// With more slashes, it is the ID of another group whose name begins like this one's.
-		id, turn, _ := strings.Cut(strings.TrimPrefix(t.TransactionalID, prefix), "/")
-		if (turn == "0" || turn == "1") && len(id) == len(s.c.GroupMetadata().MemberID) && !members[id] {
-			ids = append(ids, t.TransactionalID)
-		}
-	}
-	return ids, nil
+		rest, ours := strings.CutPrefix(id, s.cfg.IDPrefix+"/")
+		memberID, turn, _ := strings.Cut(rest, "/")
+		return !ours || turn != "0" && turn != "1" || len(memberID) != len(self) || members[memberID]
+	}), nil
 }
 
 // members returns the member IDs of the group.

@@ -72,14 +72,7 @@ func offsetsPending(ctx context.Context, tc *transport.Client, group string, off
 			Target:     transport.GroupCoordinator(group),
 			MinVersion: 7, // the first with RequireStable
 			MaxVersion: 7, // later versions batch groups
-			New: func() kmsg.Request {
-				req := kmsg.NewPtrOffsetFetchRequest()
-				req.Group, req.RequireStable = group, true
-				for topic, parts := range offsets {
-					req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
-				}
-				return req
-			},
+			New:        func() kmsg.Request { return stableOffsetsRequest(group, offsets) },
 			Code: func(r kmsg.Response) (int16, string) {
 				resp := r.(*kmsg.OffsetFetchResponse)
 				for _, rt := range resp.Topics {

@@ -107,14 +107,7 @@ func (s *Session) stableOffsets(ctx context.Context, t *transaction, group strin
 	res := s.lane.Do(ctx, transport.Call{
 		Target:     transport.GroupCoordinator(group),
 		MaxVersion: 7, // later versions batch groups
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrOffsetFetchRequest()
-			req.Group, req.RequireStable = group, true
-			for topic, parts := range byTopic {
-				req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
-			}
-			return req
-		},
+		New:        func() kmsg.Request { return stableOffsetsRequest(group, byTopic) },
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
 			worst, returned := resp.ErrorCode, 0
@@ -141,4 +134,14 @@ func (s *Session) stableOffsets(ctx context.Context, t *transaction, group strin
 		}
 	}
 	return committed, nil
+}
+
+// stableOffsetsRequest returns an OffsetFetch, up to version 7, that fails for pending offsets.
+func stableOffsetsRequest(group string, partitions map[string][]int32) kmsg.Request {
+	req := kmsg.NewPtrOffsetFetchRequest()
+	req.Group, req.RequireStable = group, true
+	for topic, parts := range partitions {
+		req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
+	}
+	return req
 }

@@ -205,26 +205,32 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 	}
 }
 
-// notInitialized is the error for an empty topic, which may not be meant as a claim log.
-func (l *Log) notInitialized() error {
-	return fmt.Errorf("%w: topic %q has no records; CreateClaimLog writes the first one", ErrConfig, l.topic)
+// openInitialized is Open, but rejects an empty topic, which may not be meant as a claim log. It returns
+// the group's generation.
+func (l *Log) openInitialized(ctx context.Context) (generation int64, _ error) {
+	if err := l.Open(ctx); err != nil {
+		return 0, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.view.Next() == 0 {
+		return 0, fmt.Errorf("%w: topic %q has no records; CreateClaimLog writes the first one", ErrConfig, l.topic)
+	}
+	return l.view.Generation(l.group), nil
 }
 
 // BumpGeneration lets a group reprocess records that are done. It returns the new generation.
 func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group string) (int64, error) {
 	l := New(tc, topic, group)
 	defer func() { _ = l.Close(ctx, false) }()
-	if err := l.Open(ctx); err != nil {
+	generation, err := l.openInitialized(ctx)
+	if err != nil {
 		return 0, err
 	}
 	l.mu.Lock()
-	isEmpty := l.view.Next() == 0
-	next := l.view.Generation(group) + 1
 	_, isVerified := l.view.done[verifiedName(group)]
 	l.mu.Unlock()
-	if isEmpty {
-		return 0, l.notInitialized()
-	}
+	next := generation + 1
 	record := Record{Checkpoint: map[string]Done{group: {Generation: next}}}
 	if isVerified {
 		record.Checkpoint[verifiedName(group)] = Done{Generation: next}

@@ -93,7 +93,13 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 // ends returns the end offsets of the topics' partitions, omitting those whose leader does not
 // respond.
 func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, error) {
-	ends := make(map[Partition]int64)
+	return l.listOffsets(ctx, topics, latest, func(Partition) bool { return true })
+}
+
+// listOffsets returns the start or end offsets of the topics' wanted partitions, omitting those that have
+// no leader or whose leader does not respond.
+func (l *Log) listOffsets(ctx context.Context, topics []string, which int64, wanted func(Partition) bool) (map[Partition]int64, error) {
+	offsets := make(map[Partition]int64)
 	for _, name := range topics {
 		t, err := l.tc.Topic(ctx, name)
 		if err != nil {
@@ -101,21 +107,23 @@ func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, e
 		}
 		byLeader := make(map[int32][]int32)
 		for i, p := range t.Partitions {
-			byLeader[p.Leader] = append(byLeader[p.Leader], int32(i))
+			if p.Leader >= 0 && wanted(Partition{t.ID, int32(i)}) {
+				byLeader[p.Leader] = append(byLeader[p.Leader], int32(i))
+			}
 		}
 		for leader, partitions := range byLeader {
-			res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, name, latest, partitions...))
+			res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, name, which, partitions...))
 			if res.Err != nil {
 				continue
 			}
 			for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
 				for _, rp := range rt.Partitions {
-					ends[Partition{t.ID, rp.Partition}] = rp.Offset
+					offsets[Partition{t.ID, rp.Partition}] = rp.Offset
 				}
 			}
 		}
 	}
-	return ends, nil
+	return offsets, nil
 }
 
 // learnProgress records the group's progress in the topics passed to CheckProgress.

@@ -13,14 +13,9 @@ import (
 func MarkSkipped(ctx context.Context, tc *transport.Client, topic, group, input string, partitions []int32) error {
 	l := New(tc, topic, group)
 	defer func() { _ = l.Close(ctx, false) }()
-	if err := l.Open(ctx); err != nil {
+	generation, err := l.openInitialized(ctx)
+	if err != nil {
 		return err
-	}
-	l.mu.Lock()
-	isEmpty, generation := l.view.Next() == 0, l.view.Generation(group)
-	l.mu.Unlock()
-	if isEmpty {
-		return l.notInitialized()
 	}
 	positions, err := l.positions(ctx, []string{input}, new(Survey), nil)
 	if err != nil {

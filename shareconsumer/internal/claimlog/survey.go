@@ -3,10 +3,7 @@ package claimlog
 import (
 	"context"
 	"maps"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/ktxn/ktxn/internal/transport"
+	"slices"
 )
 
 // KeepGaps makes this member's checkpoints keep the gaps that are still to be verified. It must
@@ -43,9 +40,10 @@ type position struct {
 	isNew bool  // the group has never read it, or not before the previous survey
 }
 
-// Survey stores the baselines that are missing in topics and returns the gaps. fromStart says that the
-// group begins at the start of a partition that is new to it. previous may be nil.
-func (l *Log) Survey(ctx context.Context, topics []string, fromStart bool, previous *Survey) (*Survey, error) {
+// Survey stores the baselines that are missing in topics and returns the gaps. fromStart reports
+// whether the group begins at the start of a partition that is new to it, and is called only if there is
+// one. previous may be nil.
+func (l *Log) Survey(ctx context.Context, topics []string, fromStart func(context.Context) bool, previous *Survey) (*Survey, error) {
 	l.mu.Lock()
 	s := &Survey{generation: l.view.Generation(l.group), Partitions: make(map[Partition]Surveyed)}
 	l.mu.Unlock()
@@ -134,20 +132,22 @@ func (l *Log) positions(ctx context.Context, topics []string, s, previous *Surve
 // storeBaselines gives a baseline to each partition that has none, if it is known where the group is.
 // A partition that the group lists without a start offset may be new, or its state may be unreadable
 // for a moment. Taking it for new would make every record that was ever accepted a dropped one.
-func (l *Log) storeBaselines(ctx context.Context, generation int64, positions map[Partition]position, fromStart bool) error {
-	baselines, atLogStart := make(map[Partition]int64), make(map[Partition]string)
+func (l *Log) storeBaselines(ctx context.Context, generation int64, positions map[Partition]position, fromStart func(context.Context) bool) error {
+	baselines, unread := make(map[Partition]int64), make(map[Partition]string)
 	l.mu.Lock()
 	if !l.view.isWhole() {
 		positions = nil
 	}
 	reached := l.view.reached(l.group)
 	for p, at := range positions {
-		_, hasBaseline := l.view.Verified(l.group, p)
+		if _, hasBaseline := l.view.Verified(l.group, p); hasBaseline {
+			continue
+		}
 		had, hasClaims := reached[p]
+		if at.isNew && had.Start == 0 {
+			unread[p] = at.topic
+		}
 		switch {
-		case hasBaseline:
-		case fromStart && at.isNew && had.Start == 0:
-			atLogStart[p] = at.topic
 		case at.Start >= 0 && hasClaims:
 			baselines[p] = max(at.Start, had.Start)
 		case at.Start >= 0: // the start offset lags behind what was accepted before there was a claim log
@@ -157,48 +157,17 @@ func (l *Log) storeBaselines(ctx context.Context, generation int64, positions ma
 		}
 	}
 	l.mu.Unlock()
-	starts, err := l.logStarts(ctx, atLogStart)
-	if err != nil {
-		return err
+	if len(unread) > 0 && fromStart(ctx) {
+		topics := slices.Compact(slices.Sorted(maps.Values(unread)))
+		starts, err := l.listOffsets(ctx, topics, earliest, func(p Partition) bool { return unread[p] != "" })
+		if err != nil {
+			return err
+		}
+		for p := range unread {
+			baselines[p] = max(starts[p], 0) // 0 if its leader does not tell
+		}
 	}
-	maps.Copy(baselines, starts)
 	return l.storeVerified(ctx, generation, baselines)
-}
-
-// logStarts returns the first offsets of partitions, given with their topics' names. It is 0 for one
-// whose leader does not tell.
-func (l *Log) logStarts(ctx context.Context, partitions map[Partition]string) (map[Partition]int64, error) {
-	type place struct {
-		topic  *transport.Topic
-		leader int32
-	}
-	starts, topics, indexes := make(map[Partition]int64), make(map[string]*transport.Topic), make(map[place][]int32)
-	for p, name := range partitions {
-		if topics[name] == nil {
-			t, err := l.tc.Topic(ctx, name)
-			if err != nil {
-				return nil, err
-			}
-			topics[name] = t
-		}
-		starts[p] = 0
-		if t := topics[name]; t.ID == p.TopicID && t.Partitions[p.Index].Leader >= 0 {
-			at := place{t, t.Partitions[p.Index].Leader}
-			indexes[at] = append(indexes[at], p.Index)
-		}
-	}
-	for at, list := range indexes {
-		res := l.tc.Lookup().Do(ctx, transport.ListOffsets(at.leader, at.topic.Name, earliest, list...))
-		if res.Err != nil {
-			continue
-		}
-		for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-			for _, p := range t.Partitions {
-				starts[Partition{at.topic.ID, p.Partition}] = max(p.Offset, 0)
-			}
-		}
-	}
-	return starts, nil
 }
 
 // Verify raises the verified offsets of a survey's partitions over what is committed, and over the
