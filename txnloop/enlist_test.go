@@ -19,6 +19,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // journal is a participant that records what happens to it, among the events of a test.
@@ -83,6 +84,44 @@ func TestEnlistWritesEarlierOutputAndHoldsLaterOutput(t *testing.T) {
 		require.Equal(k, []int{0, 1}, duringCall)
 		require.Equal(k, []int{0, 1, 2}, atFlush)
 	})
+}
+
+// A call holds what it produces after it has joined the transaction. The next call that joins must
+// write that first, whether or not there are other calls in between.
+func TestOutputAfterAJoinIsNotOvertaken(t *testing.T) {
+	padding := make([]byte, 900<<10)
+	joins := map[string]func(context.Context, *kit, *txnloop.Tx){
+		"Enlist": func(_ context.Context, k *kit, tx *txnloop.Tx) {
+			_, err := tx.Enlist(new(journal), txnsession.PhaseWork)
+			assert.NoError(k, err)
+		},
+		"output too large to hold": func(ctx context.Context, k *kit, tx *txnloop.Tx) {
+			written := make(chan struct{})
+			tx.Produce(ctx, &kgo.Record{Topic: "padding"}, func(*kgo.Record, error) { close(written) })
+			for range 64<<20/len(padding) + 1 {
+				tx.Produce(ctx, &kgo.Record{Topic: "padding", Value: padding}, nil)
+			}
+			<-written
+		},
+	}
+	padded := cooperative
+	padded.cluster = []txntest.Opt{txntest.SeedTopics(1, "padding")}
+	for name, join := range joins {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{padded}, 1, func(k *kit) {
+				k.produce(5)
+				p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+					if oneOf(0, 2, 3)(number(recs[0])) {
+						join(ctx, k, tx)
+					}
+					return k.mirror(ctx, tx, recs)
+				}, txnloop.MaxRecords(1), txnloop.CommitEvery(time.Minute))
+				k.finished()
+				require.NoError(k, p.stop())
+				require.EqualValues(k, 1, p.Stats().Transactions, "the calls share a transaction")
+			})
+		})
+	}
 }
 
 // A participant such as a database connection serves one transaction at a time.

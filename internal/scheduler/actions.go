@@ -71,8 +71,8 @@ type Discard[R comparable] struct {
 	Call *Call[R]
 }
 
-// Write begins a transaction unless one is open, writes the output of Earlier, and lets Call use
-// the transaction until it returns. It is followed by [Done].
+// Write begins a transaction unless one is open, writes the output that Earlier still hold, and lets
+// Call use the transaction until it returns. It is followed by [Done].
 type Write[R comparable] struct {
 	isAction
 

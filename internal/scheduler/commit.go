@@ -144,7 +144,9 @@ func (s *Scheduler[R]) begin(op operation, a Action) {
 func (s *Scheduler[R]) startWrite() {
 	w := Write[R]{Call: s.joining}
 	for _, c := range s.done {
-		if !c.written {
+		// A call that has joined holds what it produced afterward. If that waited for the commit, the
+		// output of this call would overtake it.
+		if !c.written || c.output > 0 {
 			c.written, w.Earlier = true, append(w.Earlier, c)
 		}
 	}

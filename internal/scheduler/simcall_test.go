@@ -26,7 +26,8 @@ type invocation struct {
 	processed []*record // accepted or rejected
 
 	stuck, canceled, waitsForWrite bool
-	writtenTo                      int // the number of a transaction, or 0
+	holdsOutput                    bool // even after a join, which writes only what was produced before it
+	writtenTo                      int  // the number of a transaction, or 0
 }
 
 // application models the handler or the sink.
@@ -166,9 +167,10 @@ func (w *world) returnNow(inv *invocation) {
 	inv.state, inv.waitsForWrite = returned, false
 	w.running = slices.DeleteFunc(w.running, func(other *invocation) bool { return other == inv })
 	res := inv.result
-	if res.CommitBy = inv.Began.Add(w.commitInterval); inv.writtenTo != 0 {
+	if res.CommitBy = inv.Began.Add(w.commitInterval); inv.writtenTo != 0 && (w.isSink() || w.oneIn(2)) {
 		res.OutputBytes = 0
 	}
+	inv.holdsOutput = res.OutputBytes > 0
 	w.noteFailures(inv.Records, res)
 	for _, r := range inv.Records {
 		switch v := verdictOf(res, r); {

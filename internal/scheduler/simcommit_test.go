@@ -48,6 +48,7 @@ func (w *world) writeOutput(inv *invocation) {
 		w.open = true
 		w.transactions++
 	}
+	inv.holdsOutput = false
 	if inv.writtenTo == 0 {
 		inv.writtenTo, w.written = w.transactions, append(w.written, inv)
 	}
@@ -98,13 +99,13 @@ func (w *world) write(a scheduler.Write[*record]) {
 	check(!w.open || w.mayCommitOpenTransaction(), "a call joins a transaction that has output of an undone call")
 	for _, c := range a.Earlier {
 		if !c.DeadLetterOnly {
-			check(w.calls[c].state == returned && w.calls[c].writtenTo == 0, "Write for a call without pending output")
+			check(w.calls[c].state == returned, "Write for the output of a call that has not returned")
 			w.writeOutput(w.calls[c])
 		}
 	}
 	w.writeOutput(inv)
 	for _, r := range inv.Records {
-		if p := r.previous; p != nil && !p.finished && !inv.Probe && p.isProcessed() && p.lastCall.writtenTo == 0 {
+		if p := r.previous; p != nil && !p.finished && !inv.Probe && p.isProcessed() && (p.lastCall.writtenTo == 0 || p.lastCall.holdsOutput) {
 			failf("the output of %v is written before that of %v", r, p)
 		}
 	}
