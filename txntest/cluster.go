@@ -41,7 +41,9 @@ type Cluster struct {
 	logAppendTime atomic.Bool                              // a topic has LogAppendTime
 	down          atomic.Int32                             // how many nodes are down
 
-	offline offline
+	offline     offline
+	offsets     offsetsLog
+	assignments assignments
 
 	featureUpdates atomic.Uint64 // counts UpdateFeatures requests
 

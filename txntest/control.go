@@ -191,7 +191,7 @@ func (c *Cluster) StallMarkers() (resume func()) {
 				if !t.hold(c.closing) {
 					return errClosed
 				}
-				if t.pending != nil {
+				if t.pending != nil && !co.awaitReplicas(t) {
 					co.writeMarkers(t, t.inKfake != t.owner)
 				}
 				t.release()

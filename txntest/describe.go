@@ -125,6 +125,9 @@ func handleListTransactions(c *conn, r *request) (kmsg.Response, action) {
 	all := resp.TransactionStates
 	resp.TransactionStates = nil
 	for _, s := range all {
+		if s.TransactionalID == ownTransactionalID {
+			continue
+		}
 		t := c.cluster.txns.take(s.TransactionalID, c.done)
 		if t == nil {
 			return nil, hangup

@@ -67,7 +67,8 @@ func init() {
 		int16(kmsg.CreatePartitions): {handle: handleCreatePartitions},
 		int16(kmsg.DeleteTopics):     {handle: handleDeleteTopics},
 
-		int16(kmsg.OffsetForLeaderEpoch): {handle: handleOffsetForLeaderEpoch},
+		int16(kmsg.AlterPartitionAssignments): {handle: handleAlterPartitionAssignments},
+		int16(kmsg.OffsetForLeaderEpoch):      {handle: handleOffsetForLeaderEpoch},
 
 		int16(kmsg.Produce):              {handle: withOutages(handleProduce), raw: true},
 		int16(kmsg.Fetch):                {handle: withOutages(handleFetch), raw: true},
@@ -82,7 +83,7 @@ func init() {
 
 		int16(kmsg.ListOffsets):       {handle: withOutages(nil), raw: true},
 		int16(kmsg.OffsetFetch):       {handle: withOutages(nil), raw: true},
-		int16(kmsg.DescribeProducers): {handle: withOutages(nil), raw: true},
+		int16(kmsg.DescribeProducers): {handle: withOutages(handleDescribeProducers)},
 
 		int16(kmsg.DescribeShareGroupOffsets): {handle: withOutages(nil), raw: true},
 

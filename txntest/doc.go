@@ -31,6 +31,15 @@
 // Consumer groups have Kafka's session and rebalance timeouts, static members
 // included. Deleting a topic drops its committed and pending offsets.
 //
+// A marker decides a producer's offsets in every group that Kafka would store in
+// the same partition of __consumer_offsets. That topic exists only if you create
+// it, with 50 partitions. It has no records, but DescribeProducers and
+// WriteTxnMarkers then work on the groups' pending offsets.
+//
+// A partition that you reassign (AlterPartitionAssignments) has those replicas in
+// sync whose nodes are up. Below min.insync.replicas it rejects records, and its
+// transactions stay in PrepareCommit or PrepareAbort.
+//
 // kfake handles everything else: records, groups, ACLs, SASL, storage.
 //
 // txntest's own state is in memory only. A cluster restarted on the same

@@ -94,8 +94,12 @@ func (co *coordinator) end(t *transaction, commit, bump bool) int16 {
 	return co.writeMarkers(t, bump)
 }
 
-// stall queues t's markers if StallMarkers is active, and reports whether it did.
+// stall queues t's markers if StallMarkers is active or a partition lacks replicas, and reports
+// whether it did.
 func (co *coordinator) stall(t *transaction) bool {
+	if co.awaitReplicas(t) {
+		return true
+	}
 	co.mu.Lock()
 	defer co.mu.Unlock()
 	if co.stalls > 0 {

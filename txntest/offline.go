@@ -33,14 +33,16 @@ func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ 
 }
 
 // TakeGroupOffline is [Cluster.TakeOffline] for the partition that stores a consumer group's offsets.
-// TxnOffsetCommit and OffsetFetch fail until you call restore, and the offsets of a transaction without
-// its marker stay pending. The group's members are not affected.
+// TxnOffsetCommit and OffsetFetch fail until you call restore, for every group in that partition of
+// __consumer_offsets, and the offsets of a transaction without its marker stay pending. The groups'
+// members are not affected.
 func (c *Cluster) TakeGroupOffline(group string) (restore func()) {
-	return c.offline.take(groupKey(group))
+	key := groupKey(group)
+	if restore, err := c.TakeOffline(key.topic, key.partition); err == nil { // the test has created the topic
+		return restore
+	}
+	return c.offline.take(key)
 }
-
-// groupKey stands for a group's partition of __consumer_offsets.
-func groupKey(group string) tp { return tp{group, -1} }
 
 func (c *Cluster) bumpLeaderEpoch(key tp) error {
 	return c.unlessClosed(func() error {
@@ -86,11 +88,14 @@ func (o *offline) isDown(key tp) bool {
 	return o.down[key] > 0
 }
 
-// withOutages wraps the handler of a request that an offline partition or a lost marker affects.
+// hasOutages reports whether a partition may be, or have been, offline or short of replicas.
+func (c *Cluster) hasOutages() bool { return c.offline.used.Load() || c.assignments.used.Load() }
+
+// withOutages wraps the handler of a request that such a partition or a lost marker affects.
 // handle may be nil.
 func withOutages(handle handler) handler {
 	return func(c *conn, r *request) (kmsg.Response, action) {
-		used := c.cluster.offline.used.Load()
+		used := c.cluster.hasOutages()
 		if used && r.req == nil && r.decode() != nil {
 			return nil, hangup
 		}
@@ -103,7 +108,7 @@ func withOutages(handle handler) handler {
 		if handle != nil {
 			resp, act = handle(c, r)
 		}
-		if !c.cluster.offline.used.Load() || act != pass && act != respond {
+		if !c.cluster.hasOutages() || act != pass && act != respond {
 			return resp, act
 		}
 		var err error
@@ -121,11 +126,20 @@ func withOutages(handle handler) handler {
 	}
 }
 
-// outageCode returns the error for a request to an offline partition or group, or 0. Unlike in Kafka,
-// it applies to the whole request.
+// outageCode returns the error for a request to an offline partition or group, or to a partition below
+// min.insync.replicas, or 0. Unlike in Kafka, it applies to the whole request.
 func (c *Cluster) outageCode(req kmsg.Request) int16 {
 	var keys []tp
+	offlineCode := kerr.NotLeaderForPartition.Code
 	switch req := req.(type) {
+	case *kmsg.WriteTxnMarkersRequest:
+		for _, m := range req.Markers {
+			for _, rt := range m.Topics {
+				for _, partition := range rt.Partitions {
+					keys = append(keys, tp{rt.Topic, partition})
+				}
+			}
+		}
 	case *kmsg.ProduceRequest:
 		for _, rt := range req.Topics {
 			for _, rp := range rt.Partitions {
@@ -133,20 +147,23 @@ func (c *Cluster) outageCode(req kmsg.Request) int16 {
 			}
 		}
 	case *kmsg.TxnOffsetCommitRequest:
-		keys = append(keys, groupKey(req.Group))
+		keys, offlineCode = append(keys, groupKey(req.Group)), kerr.CoordinatorNotAvailable.Code
 	case *kmsg.OffsetFetchRequest:
-		keys = append(keys, groupKey(req.Group))
+		offlineCode = kerr.CoordinatorNotAvailable.Code
+		if len(req.Groups) == 0 {
+			keys = append(keys, groupKey(req.Group))
+		}
 		for _, g := range req.Groups {
 			keys = append(keys, groupKey(g.Group))
 		}
 	}
-	switch i := slices.IndexFunc(keys, c.offline.isDown); {
-	case i < 0:
-		return 0
-	case keys[i].partition < 0:
-		return kerr.CoordinatorNotAvailable.Code
+	switch {
+	case slices.ContainsFunc(keys, c.offline.isDown):
+		return offlineCode
+	case slices.ContainsFunc(keys, c.lacksReplicas):
+		return kerr.NotEnoughReplicas.Code
 	}
-	return kerr.NotLeaderForPartition.Code
+	return 0
 }
 
 // nameOf returns the name of a topic in a request that has either its name or its ID.
@@ -162,7 +179,7 @@ func (c *Cluster) nameOf(name string, id [16]byte) string {
 // lostMarker is a marker that clients do not see.
 type lostMarker struct {
 	tp
-	producer kmsg.DescribeProducersResponseTopicPartitionActiveProducer // before the marker
+	producer activeProducer // before the marker
 	offset   int64
 	pending  map[groupOffset]pendingOffset // for a group
 
@@ -207,34 +224,32 @@ func (c *Cluster) endOf(key tp) int64 {
 // because its marker could take the offset of a lost one.
 func (co *coordinator) dropMarkers(t *transaction, commit bool) (done func(), _ error) {
 	c := co.c
-	groups, sent := t.groups, t.sentOffsets
-	t.groups, t.sentOffsets = nil, nil
 	if !c.offline.used.Load() {
+		co.endGroups(t, commit)
 		return func() {}, nil
 	}
 	c.offline.ending <- struct{}{}
-	done = func() { <-c.offline.ending }
-	for group := range groups {
-		co.endGroup(t, group, sent, commit)
-	}
-	req := kmsg.NewPtrDescribeTransactionsRequest()
-	req.TransactionalIDs = []string{t.id}
-	resp, err := co.adminAt(t).call(req)
-	if err != nil {
-		return done, err
-	}
-	for _, st := range resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
-		for _, topic := range st.Topics {
-			for _, partition := range topic.Partitions {
-				if key := (tp{topic.Topic, partition}); c.offline.isDown(key) {
-					err = errors.Join(err, c.loseMarker(key, t.inKfake.id))
-				} else {
-					c.decide(key, t.inKfake.id, commit)
-				}
-			}
+	co.endGroups(t, commit)
+	keys, err := co.keysOf(t)
+	for _, key := range keys {
+		if c.offline.isDown(key) {
+			err = errors.Join(err, c.loseMarker(key, t.inKfake.id))
+		} else {
+			c.decide(key, t.inKfake.id, commit)
 		}
 	}
-	return done, err
+	return func() { <-c.offline.ending }, err
+}
+
+// keysOf is partitionsOf as a flat list. t is held.
+func (co *coordinator) keysOf(t *transaction) (keys []tp, _ error) {
+	topics, err := co.partitionsOf(t)
+	for _, topic := range topics {
+		for _, partition := range topic.Partitions {
+			keys = append(keys, tp{topic.Topic, partition})
+		}
+	}
+	return keys, err
 }
 
 // loseMarker hides the marker that kfake is about to write.
@@ -263,28 +278,34 @@ func (c *Cluster) loseMarker(key tp, producerID int64) error {
 	return nil
 }
 
-// endGroup is dropMarkers for a group. kfake applies the offsets in t when it commits, so they are
-// reverted if the marker is lost, and sent again with the marker that decides them.
-func (co *coordinator) endGroup(t *transaction, group string, sent map[groupOffset]int64, commit bool) {
-	c, key := co.c, groupKey(group)
-	if !c.offline.isDown(key) {
-		for _, m := range slices.Backward(c.decide(key, t.inKfake.id, commit)) {
-			for o, pending := range m.pending {
-				if _, newer := sent[o]; !newer && c.committedOffset(o) == pending.replaces {
-					co.sendOffset(t, o, pending.offset)
-				}
-			}
+// endGroups is dropMarkers for the groups of t. kfake applies the offsets in t when it commits, so
+// they are reverted if their marker is lost, or if WriteTxnMarkers has already decided them.
+func (co *coordinator) endGroups(t *transaction, commit bool) {
+	for group := range t.groups {
+		if key := groupKey(group); co.c.offline.isDown(key) {
+			co.loseGroupMarker(t, group)
+		} else {
+			co.c.decideOffsets(key.partition, identity{t.inKfake.id, t.owner.epoch}, commit)
 		}
-		return
 	}
+	for o := range t.offsets {
+		if _, pending := t.sentOffsets[o]; !pending {
+			co.revertOffset(t, o)
+		}
+	}
+	t.groups, t.sentOffsets = nil, nil
+}
+
+func (co *coordinator) loseGroupMarker(t *transaction, group string) {
+	c := co.c
 	if c.fake.GroupInfo(group) == nil { // Kafka creates it with the first pending offset, kfake with the commit
 		req := kmsg.NewPtrOffsetCommitRequest()
 		req.Version, req.Group, req.Generation = min(c.kfakeKeys[req.Key()].MaxVersion, 7), group, -1
 		_, _ = c.callCoordinator(group, req) // fails only if the cluster is closing
 	}
-	m := &lostMarker{tp: key, pending: make(map[groupOffset]pendingOffset), decidedAt: -1}
+	m := &lostMarker{tp: groupKey(group), pending: make(map[groupOffset]pendingOffset), decidedAt: -1}
 	m.producer.ProducerID = t.inKfake.id
-	for o, offset := range sent {
+	for o, offset := range t.sentOffsets {
 		if o.group == group {
 			m.pending[o] = pendingOffset{offset, c.committedOffset(o)}
 			co.revertOffset(t, o)
@@ -325,6 +346,7 @@ func (t *transaction) addGroup(group string) {
 // recordSentOffsets records the values of offsets that kfake has accepted. t is held.
 func (co *coordinator) recordSentOffsets(t *transaction, req *kmsg.TxnOffsetCommitRequest) {
 	t.addGroup(req.Group)
+	co.c.offsets.appendOffsets(t, req.Group)
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
 			t.sentOffsets[groupOffset{req.Group, co.c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = rp.Offset

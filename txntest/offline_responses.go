@@ -16,6 +16,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 	cl := c.cluster
 	switch resp := resp.(type) {
 	case *kmsg.MetadataResponse:
+		cl.showReplicas(resp)
 		cl.offline.hideLeaders(resp)
 	case *kmsg.FetchResponse:
 		c.hideFromFetch(req.(*kmsg.FetchRequest), resp)
@@ -30,7 +31,9 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 	case *kmsg.DescribeProducersResponse:
 		for _, rt := range resp.Topics {
 			for i := range rt.Partitions {
-				cl.offline.addProducers(rt.Topic, &rt.Partitions[i])
+				if rt.Topic != offsetsTopic { // offsetsLog never gets a lost marker
+					cl.offline.addProducers(rt.Topic, &rt.Partitions[i])
+				}
 			}
 		}
 	case *kmsg.DescribeShareGroupOffsetsResponse:
@@ -43,7 +46,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 		for i, m := range resp.Markers {
 			for _, rt := range m.Topics {
 				for _, rp := range rt.Partitions {
-					if rp.ErrorCode == 0 {
+					if rp.ErrorCode == 0 && rt.Topic != offsetsTopic { // see writeOffsetsMarker
 						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed)
 					}
 				}
@@ -92,7 +95,7 @@ func (o *offline) addProducers(topic string, rp *kmsg.DescribeProducersResponseT
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, m := range slices.Backward(o.openLost(tp{topic, rp.Partition}, -1)) {
-		switch i := slices.IndexFunc(rp.ActiveProducers, func(p kmsg.DescribeProducersResponseTopicPartitionActiveProducer) bool {
+		switch i := slices.IndexFunc(rp.ActiveProducers, func(p activeProducer) bool {
 			return p.ProducerID == m.producer.ProducerID
 		}); {
 		case rp.ErrorCode != 0:

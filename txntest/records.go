@@ -3,6 +3,7 @@ package txntest
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ type topicRules struct {
 	altered       int64 // shareGroups.altered when they were read
 	compacted     bool  // every record needs a key
 	logAppendTime bool  // the broker's time replaces the records'
+	minInSync     int
 }
 
 // rulesOf returns a topic's rules, reloading them from kfake if they may have changed.
@@ -31,7 +33,7 @@ func (c *Cluster) rulesOf(topic string) (topicRules, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceTypeTopic, topic
-	res.ConfigNames = []string{"cleanup.policy", "message.timestamp.type"}
+	res.ConfigNames = []string{"cleanup.policy", "message.timestamp.type", "min.insync.replicas"}
 	req.Resources = append(req.Resources, res)
 	resp, err := c.callKfake(req)
 	if err != nil {
@@ -44,6 +46,8 @@ func (c *Cluster) rulesOf(topic string) (topicRules, error) {
 			rules.compacted = strings.Contains(*cfg.Value, "compact")
 		case cfg.Name == "message.timestamp.type":
 			rules.logAppendTime = *cfg.Value == "LogAppendTime"
+		case cfg.Name == "min.insync.replicas":
+			rules.minInSync, _ = strconv.Atoi(*cfg.Value) // 0 requires none
 		}
 	}
 	c.topics.Store(topic, rules)

@@ -1,8 +1,12 @@
 package txntest
 
 import (
+	"slices"
+
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
 // transactionEnded applies the outcome of a transaction to what it has staged. It is
@@ -25,31 +29,42 @@ func (sg *shareGroups) resolve(txn shareTxn, commit bool) {
 	})
 }
 
-// handleWriteTxnMarkers serves a request that brokers send each other. The proxy
-// handles the markers for __share_group_state, and kfake the others.
+// handleWriteTxnMarkers serves a request of brokers and admin tools. The proxy handles the markers
+// for __share_group_state and __consumer_offsets, and kfake the others.
 func handleWriteTxnMarkers(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.WriteTxnMarkersRequest)
 	kresp, err := c.call(req)
+	if err == nil && slices.Contains(faultnet.ErrorCodes(kresp), kerr.ClusterAuthorizationFailed.Code) && c.mayAlterCluster() {
+		kresp, err = c.node.admin.call(req) // Kafka accepts ALTER too, kfake only CLUSTER_ACTION
+	}
 	if err != nil {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.WriteTxnMarkersResponse)
 	for i := range min(len(req.Markers), len(resp.Markers)) {
 		m := req.Markers[i]
-		for j := range resp.Markers[i].Topics {
-			t := &resp.Markers[i].Topics[j]
-			if t.Topic != shareStateTopic {
-				continue
-			}
-			for k := range t.Partitions {
-				if t.Partitions[k].ErrorCode == kerr.UnknownTopicOrPartition.Code { // kfake has no such topic
-					t.Partitions[k].ErrorCode = 0
+		for _, rt := range resp.Markers[i].Topics {
+			for k := range rt.Partitions {
+				switch rp := &rt.Partitions[k]; {
+				case isOffsetsPartition(rt.Topic, rp.Partition) && rp.ErrorCode == 0:
+					rp.ErrorCode = c.writeOffsetsMarker(rp.Partition, m)
+				case rt.Topic == shareStateTopic && rp.ErrorCode == kerr.UnknownTopicOrPartition.Code: // kfake has no such topic
+					rp.ErrorCode = 0
 					c.cluster.share.resolve(c.cluster.producerOf(m), m.Committed)
 				}
 			}
 		}
 	}
 	return resp, respond
+}
+
+// mayAlterCluster reports whether the client has ALTER on the cluster.
+func (c *conn) mayAlterCluster() bool {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Version = min(10, c.cluster.kfakeKeys[req.Key()].MaxVersion) // later versions lack the field
+	req.Topics, req.IncludeClusterAuthorizedOperations = []kmsg.MetadataRequestTopic{}, true
+	resp, err := c.call(req)
+	return err == nil && resp.(*kmsg.MetadataResponse).AuthorizedOperations&(1<<kmsg.ACLOperationAlter) != 0
 }
 
 // producerOf returns the identity of the records that a marker applies to. With

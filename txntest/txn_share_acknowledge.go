@@ -74,7 +74,7 @@ func groupPartition(group string) int32 {
 	if hash == math.MinInt32 {
 		return 0 // its absolute value does not fit
 	}
-	return max(hash, -hash) % 50
+	return max(hash, -hash) % offsetsPartitions
 }
 
 // mayStage returns an error code if the client lacks WRITE on the transactional ID or
