@@ -82,6 +82,7 @@ func build(who string, base, opts []kgo.Opt) (*Client, error) {
 		Hooks:               cfg.hooks,
 		CoordinatorLanes:    cfg.coordinatorLanes,
 		ProduceLanes:        cfg.produceLanes,
+		Repair:              cfg.repair,
 		Drafts:              cfg.drafts,
 		OnRetry:             onRetry,
 		OnCoordinatorChange: onCoordinatorChange,

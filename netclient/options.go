@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -34,6 +35,7 @@ type config struct {
 	hooks            []kgo.Hook // hooks that implement no kgo interface
 	coordinatorLanes int
 	produceLanes     int
+	repair           transport.Repair
 	drafts           map[string]wire.Proof
 }
 
@@ -84,6 +86,23 @@ func atLeastOne(name string, n int) error {
 		return fmt.Errorf("netclient.%s(%d): at least 1 is needed", name, n)
 	}
 	return nil
+}
+
+// RepairLostMarkers turns the search for lost markers on or off. By default it runs
+// only where a broker's release can lose them: once some broker runs Kafka 4.3 or
+// later, and while one has never responded.
+//
+// Turn it on for a fork that has the bug (KAFKA-20734) under another release's
+// version, and off for one that has the fix. With it off, a lost marker blocks
+// read_committed consumers, and takes the outcome of its ID's next transaction.
+func RepairLostMarkers(on bool) Opt {
+	return newOpt(func(cfg *config) error {
+		cfg.repair = transport.RepairNever
+		if on {
+			cfg.repair = transport.RepairAlways
+		}
+		return nil
+	})
 }
 
 // WithHooks adds hooks, like kgo.WithHooks. It also accepts hooks that only

@@ -49,7 +49,7 @@ func (t *transaction) withdrawIfNotOpen(ctx context.Context) {
 	s.mu.Lock()
 	registered := t.registered
 	s.mu.Unlock()
-	if l == nil || registered || !l.expectsAny() {
+	if l == nil || registered || !l.expectsAny() || !s.tc.Repairs(ctx, s.id) {
 		return
 	}
 	if st, err := describe(ctx, s.tc.Lookup(), s.id); err != nil || st.State == "Ongoing" {

@@ -26,6 +26,9 @@ type adoption struct {
 func init() {
 	link.AdoptOrphans = func(ctx context.Context, nc any, o link.Orphans) {
 		w := watcherOf(nc.(*netclient.Client))
+		if w.tc.NeverRepairs() {
+			return
+		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.adoptions = slices.DeleteFunc(w.adoptions, func(a *adoption) bool { return o.Replaces != "" && a.Replaces == o.Replaces })
@@ -55,6 +58,9 @@ func (w *markerWatcher) adopt(ctx context.Context) {
 	w.adoptions = slices.DeleteFunc(w.adoptions, (*adoption).isOver)
 	adoptions, outputs := slices.Clone(w.adoptions), slices.Collect(maps.Keys(w.outputs))
 	w.mu.Unlock()
+	if len(adoptions) == 0 || !w.tc.Repairs(ctx, "") {
+		return
+	}
 	for _, a := range adoptions {
 		ctx, cancel := context.WithTimeout(ctx, watchInterval)
 		if blocked, visited := w.findBlocked(ctx, a, outputs); len(blocked) == 0 || w.expectOrphans(ctx, a, blocked) == nil {

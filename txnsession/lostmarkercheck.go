@@ -42,7 +42,10 @@ func (l *ledger) check(ctx context.Context, t *transaction, key partition) (txnS
 	if len(c.entries) == 0 {
 		return c.st, nil
 	}
-	err := c.run(ctx)
+	err := error(kerr.UnsupportedVersion)
+	if l.w.tc.Repairs(ctx, l.id) {
+		err = c.run(ctx)
+	}
 	if errors.Is(err, kerr.UnsupportedVersion) { // such a broker does not have the bug
 		for key := range c.entries {
 			c.confirm(key)

@@ -47,6 +47,9 @@ func init() {
 // openLedger attaches the session to the ledger of its ID before InitProducerId. That request
 // erases the last outcome, and would abort an interrupted repair. The caller holds the slot.
 func (s *Session) openLedger(ctx context.Context, version int16, keep bool) error {
+	if s.tc.NeverRepairs() {
+		return nil
+	}
 	s.mu.Lock()
 	l, takesOver := s.ledger, s.ident == noIdentity
 	s.mu.Unlock()
@@ -60,7 +63,7 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	if err := l.finishEmpty(ctx); err != nil {
 		return err
 	}
-	if takesOver && !keep {
+	if takesOver && !keep && s.tc.Repairs(ctx, s.id) {
 		switch st, err := describe(ctx, s.tc.Lookup(), s.id); {
 		case err == nil:
 			l.inherit(st, version >= 2)

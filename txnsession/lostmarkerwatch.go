@@ -118,41 +118,16 @@ func (l *ledger) waiting() map[partition]expected {
 // Metadata request for all of them, and none if every session is busy.
 func (w *markerWatcher) probe(ctx context.Context, ledgers []*ledger) (suspects []*ledger) {
 	waiting := make(map[*ledger]map[partition]expected)
-	var names []string
 	for _, l := range ledgers {
 		if old := l.waiting(); len(old) > 0 || l.repairing.Load() {
 			waiting[l] = old
-			for key := range old {
-				if !key.isGroup() {
-					names = append(names, key.topic)
-				}
-			}
 		}
 	}
 	if len(waiting) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, watchInterval)
-	defer cancel()
-	topics, brokers, err := w.tc.Leaders(ctx, names...)
-	if err != nil {
+	if w.tc.Repairs(ctx, "") && w.noteOutages(ctx, waiting) != nil {
 		return slices.Collect(maps.Keys(waiting))
-	}
-	isDown := func(coordinator transport.Target) bool {
-		node, err := w.tc.Coordinator(ctx, coordinator)
-		return err != nil || !slices.Contains(brokers, node)
-	}
-	disrupted := false
-	for l, old := range waiting {
-		disrupted = disrupted || isDown(transport.TxnCoordinator(l.id))
-		for key, e := range old {
-			p, _ := partitionOf(topics[key.topic], key.part)
-			disrupted = disrupted || key.isGroup() && isDown(transport.GroupCoordinator(key.topic)) ||
-				e.loss == lossUnchecked && e.leaderEpoch >= 0 && (p.Leader < 0 || p.LeaderEpoch != e.leaderEpoch)
-		}
-	}
-	if disrupted { // the broker may have coordinated any group as well
-		w.tc.NoteDisruption()
 	}
 	for l, old := range waiting {
 		if !l.settle(old) || l.repairing.Load() {
@@ -160,6 +135,44 @@ func (w *markerWatcher) probe(ctx context.Context, ledgers []*ledger) (suspects 
 		}
 	}
 	return suspects
+}
+
+// noteOutages looks for the disruptions that idle sessions do not notice, because they send nothing.
+func (w *markerWatcher) noteOutages(ctx context.Context, waiting map[*ledger]map[partition]expected) error {
+	var names []string
+	for _, old := range waiting {
+		for key := range old {
+			if !key.isGroup() {
+				names = append(names, key.topic)
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, watchInterval)
+	defer cancel()
+	topics, brokers, err := w.tc.Leaders(ctx, names...)
+	if err != nil {
+		return err
+	}
+	isDown := func(coordinator transport.Target) bool {
+		node, err := w.tc.Coordinator(ctx, coordinator)
+		return err != nil || !slices.Contains(brokers, node)
+	}
+	down, moved := false, false
+	for l, old := range waiting {
+		down = down || isDown(transport.TxnCoordinator(l.id))
+		for key, e := range old {
+			p, _ := partitionOf(topics[key.topic], key.part)
+			unchecked := e.loss == lossUnchecked && e.leaderEpoch >= 0
+			down = down || key.isGroup() && isDown(transport.GroupCoordinator(key.topic)) || unchecked && p.Leader < 0
+			moved = moved || unchecked && p.LeaderEpoch != e.leaderEpoch
+		}
+	}
+	if down { // the broker may have coordinated any group as well
+		w.tc.NoteOutage()
+	} else if moved {
+		w.tc.NoteDisruption()
+	}
+	return nil
 }
 
 // settle forgets the markers that have settled, and reports whether there is no reason to check the others.

@@ -28,6 +28,8 @@ type Options struct {
 	// CoordinatorLanes and ProduceLanes fix the number of lanes. With 0, it follows the demand.
 	CoordinatorLanes int
 	ProduceLanes     int
+	// Repair says where to search for lost markers.
+	Repair Repair
 	// Drafts holds the user's proofs by capability. The defaults match what the embedded
 	// test cluster advertises.
 	Drafts map[string]wire.Proof

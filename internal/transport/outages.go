@@ -19,6 +19,8 @@ import (
 // outages is what a client has noticed of brokers that went away.
 type outages struct {
 	disruptions atomic.Uint64
+	lastOutage  atomic.Uint64 // the count after the last disruption that was an outage
+	releases    releases
 
 	once    sync.Once
 	watcher any
@@ -31,18 +33,41 @@ func (c *Client) Disruptions() uint64 { return c.topics.outages.disruptions.Load
 // NoteDisruption increments Disruptions.
 func (c *Client) NoteDisruption() { c.topics.outages.disruptions.Add(1) }
 
+// NoteOutage is NoteDisruption for a broker that is unreachable, or a partition or group that none serves.
+func (c *Client) NoteOutage() {
+	o := &c.topics.outages
+	for now := o.disruptions.Add(1); ; {
+		if last := o.lastOutage.Load(); last >= now || o.lastOutage.CompareAndSwap(last, now) {
+			return
+		}
+	}
+}
+
+// OutageSince reports whether there was an outage after Disruptions returned count. A leader or coordinator
+// that hands over to another broker causes none.
+func (c *Client) OutageSince(count uint64) bool { return c.topics.outages.lastOutage.Load() > count }
+
 // noteRetry counts a retry if it is a disruption. A repaired marker is reported as a retry of
 // WriteTxnMarkers, and must not cause the next check.
 func (c *Client) noteRetry(r Retry) {
-	if r.Key != int16(kmsg.WriteTxnMarkers) && IsDisruption(r.Err) {
+	switch {
+	case r.Key == int16(kmsg.WriteTxnMarkers), !IsDisruption(r.Err):
+	case isHandover(r.Err):
 		c.NoteDisruption()
+	default:
+		c.NoteOutage()
 	}
+}
+
+func isHandover(err error) bool {
+	ke, _ := errors.AsType[*kerr.Error](err)
+	return slices.Contains([]*kerr.Error{kerr.NotLeaderForPartition, kerr.FencedLeaderEpoch, kerr.NotCoordinator, kerr.CoordinatorLoadInProgress}, ke)
 }
 
 // OnBrokerWrite counts a broken connection that kgo may replace without reporting an error.
 func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
 	if err != nil && !errors.Is(err, context.Canceled) {
-		w.c.NoteDisruption()
+		w.c.NoteOutage()
 	}
 }
 

@@ -149,7 +149,7 @@ func newTopic(rt *kmsg.MetadataResponseTopic) *Topic {
 		if int(rp.Partition) < 0 || int(rp.Partition) >= len(t.Partitions) {
 			continue // the response omits a partition, which keeps its error from above
 		}
-		p := Partition{Leader: rp.Leader, LeaderEpoch: rp.LeaderEpoch, Err: codeErrorOrNil(rp.ErrorCode)}
+		p := Partition{Leader: rp.Leader, LeaderEpoch: rp.LeaderEpoch, InSync: len(rp.ISR) >= len(rp.Replicas), Err: codeErrorOrNil(rp.ErrorCode)}
 		if p.Err == nil && p.Leader < 0 {
 			p.Err = kerr.LeaderNotAvailable
 		}

@@ -23,6 +23,7 @@ type Topic struct {
 type Partition struct {
 	Leader      int32 // -1: none
 	LeaderEpoch int32 // -1: unknown
+	InSync      bool  // all of its replicas are
 	Err         error
 }
 

@@ -241,6 +241,7 @@ func (vc *versionCache) queryBroker(ctx context.Context, to *kgo.Broker, node in
 	if code := versions.ErrorCode; code != 0 && (code != kerr.UnsupportedVersion.Code || len(versions.ApiKeys) < 2) {
 		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), codeError(code, ""))
 	}
+	vc.c.noteRelease(node, versions)
 	v := vc.parse(versions)
 	vc.store(node, v, drops)
 	return v, nil

@@ -51,9 +51,11 @@ func (l *Log) resolveOverdue() {
 	l.trimming.Go(func() { // which Close waits for
 		ctx, cancel := context.WithTimeout(l.closing, overdueAfter)
 		defer cancel()
-		ids, _ := l.tc.TransactionalIDs(ctx, producers...) // after an error the claims stay open
-		for _, id := range ids {
-			l.resolveLost(ctx, id)
+		if l.tc.Repairs(ctx, "") {
+			ids, _ := l.tc.TransactionalIDs(ctx, producers...) // after an error the claims stay open
+			for _, id := range ids {
+				l.resolveLost(ctx, id)
+			}
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()

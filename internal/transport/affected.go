@@ -1,0 +1,157 @@
+package transport
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Repair says on which clusters a client searches for lost markers.
+type Repair uint8
+
+// The values of Repair.
+const (
+	RepairIfAffected Repair = iota
+	RepairAlways
+	RepairNever
+)
+
+const (
+	featureMetadataVersion = "metadata.version"
+	// firstAffected is the highest metadata.version that Kafka 4.3 supports. A broker lists that for its
+	// binary, whatever the cluster has finalized. No release with the fix is known, so there is no last one.
+	firstAffected = 30
+
+	// releaseWait is how long a caller waits for brokers to report their release.
+	releaseWait = time.Second
+	// releaseRetry is the time between two queries of a broker that has not responded.
+	releaseRetry = 10 * time.Second
+)
+
+// releases records whether the brokers run a release that can lose markers.
+type releases struct {
+	affected atomic.Bool // some broker does or did
+
+	mu    sync.Mutex // guards what follows
+	nodes map[int32]release
+}
+
+// release is what is known about one broker.
+type release struct {
+	responded   bool
+	disruptions uint64 // the client's count at its last response; it may have been upgraded since
+
+	queried time.Time
+	failed  bool          // the last query
+	pending chan struct{} // closed when that has returned
+}
+
+func (rs *releases) update(node int32, change func(*release)) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	r := rs.nodes[node]
+	change(&r)
+	if rs.nodes == nil {
+		rs.nodes = make(map[int32]release)
+	}
+	rs.nodes[node] = r
+}
+
+// noteRelease records the release in a broker's response. node is negative if it is unknown.
+func (c *Client) noteRelease(node int32, resp *kmsg.ApiVersionsResponse) {
+	rs := &c.topics.outages.releases
+	for _, f := range resp.SupportedFeatures {
+		if f.Name == featureMetadataVersion && f.MaxVersion >= firstAffected {
+			rs.affected.Store(true)
+		}
+	}
+	if node >= 0 {
+		rs.update(node, func(r *release) { r.responded, r.failed, r.disruptions = true, false, c.Disruptions() })
+	}
+}
+
+// NeverRepairs reports whether the user has turned the search for lost markers off.
+func (c *Client) NeverRepairs() bool { return c.opts.Repair == RepairNever }
+
+// Repairs reports whether to search for lost markers now: see MayLoseMarkers.
+func (c *Client) Repairs(ctx context.Context, id string) bool {
+	return !c.NeverRepairs() && c.MayLoseMarkers(ctx, id)
+}
+
+// MayLoseMarkers reports whether some broker runs an affected release, or has never responded.
+//
+// It queries each broker once, and again after a disruption, which may have been an upgrade. Of those later
+// responses it waits only for that of the ID's coordinator, if id is not empty: the disruption may be another
+// broker that has frozen, and only a coordinator drops markers.
+func (c *Client) MayLoseMarkers(ctx context.Context, id string) bool {
+	rs := &c.topics.outages.releases
+	if c.opts.Repair == RepairAlways || rs.affected.Load() {
+		return true
+	}
+	if !c.capsHave(keyAPIVersions) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, releaseWait)
+	defer cancel()
+	nodes := c.knownNodes(ctx)
+	coordinator := anyNode
+	if id != "" {
+		coordinator, _ = c.Coordinator(ctx, TxnCoordinator(id)) // without one, the last responses decide
+	}
+	var awaited []chan struct{}
+	for _, node := range nodes {
+		rs.update(node, func(r *release) {
+			if node == coordinator || !r.failed || time.Since(r.queried) >= releaseRetry {
+				c.queryRelease(node, r)
+			}
+			if r.pending != nil && time.Since(r.queried) < releaseWait && (node == coordinator || !r.responded && !r.failed) {
+				awaited = append(awaited, r.pending)
+			}
+		})
+	}
+	for _, done := range awaited {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+	unknown := len(nodes) == 0
+	for _, node := range nodes {
+		rs.update(node, func(r *release) { unknown = unknown || !r.responded })
+	}
+	return unknown || rs.affected.Load()
+}
+
+// queryRelease starts a query if r is outdated. The mutex of releases is held.
+func (c *Client) queryRelease(node int32, r *release) {
+	if r.pending != nil || r.responded && r.disruptions == c.Disruptions() {
+		return
+	}
+	done := make(chan struct{})
+	running := c.spawn(func() {
+		_, err := c.NodeVersions(c.ctx, node, true)
+		c.topics.outages.releases.update(node, func(r *release) { r.pending, r.failed = nil, err != nil })
+		close(done)
+	})
+	if running {
+		r.pending, r.queried = done, time.Now()
+	}
+}
+
+// knownNodes returns the brokers that the client has heard of. It sends a request only if kgo knows more.
+func (c *Client) knownNodes(ctx context.Context) (nodes []int32) {
+	for node := range c.brokerMetas.Range {
+		if node.(int32) >= 0 {
+			nodes = append(nodes, node.(int32))
+		}
+	}
+	if discovered := len(c.lookupClient.DiscoveredBrokers()); discovered == 0 || len(nodes) < discovered {
+		if all, err := c.Brokers(ctx); err == nil {
+			return all
+		}
+	}
+	return nodes
+}
