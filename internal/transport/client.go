@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/wire"
@@ -133,10 +134,10 @@ func New(o Options) (*Client, error) {
 		c.produceLanes = append(c.produceLanes, &ProduceLane{c: c, lazy: newLazyClient(c)})
 	}
 	if len(c.lanes) == 0 {
-		c.pool = newLanePool(c)
+		c.pool = newLanePool(c, kmsg.Metadata)
 	}
 	if len(c.produceLanes) == 0 {
-		c.producePool = newLanePool(c)
+		c.producePool = newLanePool(c, kmsg.Produce)
 	}
 	if ctx := value[context.Context](look, kgo.WithContext, nil); ctx != nil {
 		c.mu.Lock() // if ctx is already done, Close runs concurrently

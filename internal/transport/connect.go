@@ -1,5 +1,7 @@
 package transport
 
+import "github.com/ktxn/ktxn/internal/wire"
+
 // Connect opens the lane's connection to the coordinator of a transactional ID in the background,
 // if the lane was never used. The first Initialize of a netclient would otherwise dial a seed,
 // load the brokers and dial the coordinator once for its lookups, and then again for the lane.
@@ -25,8 +27,12 @@ func (l *Lane) Connect(id string) {
 			return
 		}
 		lc.discover(c.ctx, cl)
-		if node, ok := c.coordinators.txn.await(id); ok && lc.discovered.Load() {
-			_, _ = lc.broker(cl, node).Request(c.ctx, brokersRequest()) // kgo connects only to send
+		switch node, ok := c.coordinators.txn.await(id); {
+		case !ok || !lc.discovered.Load():
+		case l.pool != nil:
+			l.pool.connect(node)
+		default:
+			_ = wire.Connect(c.ctx, lc.broker(cl, node), wire.Track(brokersRequest()))
 		}
 	})
 }

@@ -37,7 +37,7 @@ func eventHooks(hooks []kgo.Hook) (parts []kgo.Hook) {
 
 func brokerHooks(h kgo.Hook) (parts []kgo.Hook) {
 	if h, ok := h.(kgo.HookBrokerConnect); ok {
-		parts = append(parts, struct{ kgo.HookBrokerConnect }{h})
+		parts = append(parts, connectHook{h})
 	}
 	if h, ok := h.(kgo.HookBrokerDisconnect); ok {
 		parts = append(parts, struct{ kgo.HookBrokerDisconnect }{h})

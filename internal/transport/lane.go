@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wire"
 )
 
 // Lane sends requests to coordinators, lookups, or those of one consumer's share sessions. Its
@@ -23,18 +25,29 @@ type Lane struct {
 
 func (c *Client) newLane() *Lane { return &Lane{c: c, lazy: newLazyClient(c)} }
 
-// acquire returns the kgo client for the next request to node.
-func (l *Lane) acquire(node int32) (*lazyClient, lease) {
-	if l.pool == nil {
-		return l.lazy, lease{route: route{node: node}}
+// acquire returns the kgo client for the next request to node, even if it fails.
+func (l *Lane) acquire(ctx context.Context, node int32) (*lazyClient, lease, error) {
+	unpooled := lease{route: route{node: node}}
+	switch {
+	case l.pool == nil:
+		return l.lazy, unpooled, nil
+	case node < 0:
+		return l.pool.first(), unpooled, nil
 	}
-	return l.pool.acquire(route{l.sender, node}, l.limit)
+	return l.pool.acquire(ctx, route{l.sender, node}, l.limit)
 }
 
-// release follows each acquire.
+// release follows each acquire. A pool itself notes the connections that it fails to open.
 func (l *Lane) release(held lease, how ending) {
-	if held.release(how); how == refused {
+	if held.release(how); how == refused && l.pool == nil {
 		l.c.noteRefusal(held.route.node)
+	}
+}
+
+// guard keeps kgo from dialing for req if its connection is a pool's.
+func (l lease) guard(req wire.Tracked) {
+	if l.conn != nil {
+		req.GuardDial(l.conn)
 	}
 }
 
@@ -44,6 +57,15 @@ func (l *Lane) done() <-chan struct{} {
 		return l.lazy.done
 	}
 	return l.c.Done()
+}
+
+func (l *Lane) isClosed() bool {
+	select {
+	case <-l.done():
+		return true
+	default:
+		return false
+	}
 }
 
 // Lane returns a coordinator lane for a sender without a transactional ID. Fixed lanes are

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -9,16 +10,18 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wire"
 )
 
 const (
 	// MaxLanes is how many lanes of one kind a client opens unless their number is set.
 	MaxLanes = 64
-	// firstLanes are never closed, and may connect at once to a broker that has not responded yet.
-	// With one, all sessions would queue behind each attempt to reach a broker that is down.
+	// firstLanes are never closed.
 	firstLanes = 4
-	// growthPause follows a connection that a responsive broker has refused, as it does beyond
-	// max.connections.per.ip.
+	// growthPause follows a connection that a responsive broker has rejected or left hanging.
 	growthPause = 30 * time.Second
 	// laneIdle is how long a lane stays open without a request.
 	laneIdle = 30 * time.Second
@@ -28,10 +31,14 @@ const (
 // connection, so each request takes the first lane that has none in flight to its broker. The last
 // lanes are thus the first to become idle, and are closed.
 //
+// A request only takes a connection on which the broker has responded; lanegrow.go opens them.
+//
 // The requests of one sender to one broker must arrive in order. They share a lane while any of them
 // is in flight.
 type lanePool struct {
-	c *Client
+	c      *Client
+	key    kmsg.Key                 // of a request for which kgo uses the same connection as for the pool's
+	opener func(*connAttempt) error // tests replace it
 
 	mu        sync.Mutex // guards what follows, and the values that it points to
 	lanes     []pooledLane
@@ -44,24 +51,55 @@ type lanePool struct {
 
 type pooledLane struct {
 	lazy      *lazyClient // nil: closed
-	inFlight  int
+	inFlight  int         // requests and connection attempts
 	lastUsed  time.Time
 	keepUntil time.Time // for the order of an abandoned request
 }
 
 // brokerConns are the connections to one broker, by lane.
 type brokerConns struct {
+	pool      *lanePool
+	node      int32
+	addr      string // of the last connection that was opened
 	conns     []*conn
+	waiters   []*waiter // oldest first
 	growAfter time.Time
 }
 
 // conn is the connection of one lane to one broker.
 type conn struct {
+	to        *brokerConns
 	lane      int
+	state     connState
 	inFlight  int
-	works     bool    // it has had a response since the broker's last failure
 	leases    uint64  // counts requests
 	abandoned []route // whose callers stopped waiting for a request that may still arrive
+}
+
+type connState uint8
+
+const (
+	connClosed  connState = iota
+	connOpening           // for less than connectPatience
+	connOverdue           // still opening
+	connInDoubt           // was ready when another connection to the broker broke
+	connReady
+)
+
+func (c *conn) isReady() bool  { return c.state == connReady }
+func (c *conn) isUsable() bool { return c.state == connReady || c.state == connInDoubt }
+
+// waiter is a request that has no connection yet.
+type waiter struct {
+	route route
+	limit int
+	got   chan grant // buffered
+}
+
+type grant struct {
+	lazy  *lazyClient
+	lease lease
+	err   error
 }
 
 // sender identifies requests that must stay in order: those of a transactional ID, or of one writer
@@ -87,7 +125,7 @@ type binding struct {
 
 // lease is the right to send one request on a lane. The zero lease needs no release.
 type lease struct {
-	pool   *lanePool
+	conn   *conn
 	route  route
 	number uint64
 }
@@ -99,7 +137,8 @@ const (
 	withdrawn ending = iota // never sent, through no fault of the connection
 	abandoned               // its caller has stopped waiting
 	responded
-	refused // the connection could not be opened, although the broker may be up
+	notConnected // never sent, because kgo had already closed the connection
+	refused      // the connection could not be opened, although the broker may be up
 	broken
 )
 
@@ -109,39 +148,80 @@ func endingOf(err error, written, canceled bool) ending {
 		return responded
 	case canceled:
 		return abandoned
-	case written, errors.Is(err, syscall.ECONNREFUSED): // a broker at its limit accepts, and then closes
+	case written, errors.Is(err, syscall.ECONNREFUSED): // a broker at its limit does not refuse the dial
 		return broken
+	case errors.Is(err, errNotConnected):
+		return notConnected
 	case errors.Is(err, kerr.UnsupportedVersion):
 		return withdrawn
 	}
 	return refused
 }
 
-func newLanePool(c *Client) *lanePool {
-	return &lanePool{c: c, brokers: make(map[int32]*brokerConns), bindings: make(map[route]binding)}
+func newLanePool(c *Client, key kmsg.Key) *lanePool {
+	return &lanePool{
+		c: c, key: key, opener: (*connAttempt).open,
+		brokers: make(map[int32]*brokerConns), bindings: make(map[route]binding),
+	}
 }
 
-// acquire returns the lane for the next request of a route. Unless the route is bound, it is one of
-// the first limit.
-func (p *lanePool) acquire(r route, limit int) (*lazyClient, lease) {
+// acquire returns the lane for the next request of a route, and opens connections for it on the
+// first limit lanes only. If no connection to the broker works and none can be opened, it returns
+// the error of the last attempt. The lane is never nil.
+func (p *lanePool) acquire(ctx context.Context, r route, limit int) (*lazyClient, lease, error) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	b, bound := p.bindings[r]
-	if !bound {
-		to := p.brokers[r.node]
-		if to == nil {
-			to = new(brokerConns)
-			p.brokers[r.node] = to
-		}
-		b.conn = to.choose(min(limit, p.allowed()))
+	to := p.broker(r.node)
+	if c := to.choose(r, limit, to.waiters); c != nil {
+		defer p.mu.Unlock()
+		g := p.take(c, r)
+		return g.lazy, g.lease, nil
 	}
+	w := &waiter{r, limit, make(chan grant, 1)}
+	to.waiters = append(to.waiters, w)
+	p.mu.Unlock()
+
+	var err error
+	select {
+	case g := <-w.got:
+		return g.lazy, g.lease, g.err
+	case <-ctx.Done():
+		err = ctx.Err()
+	case <-p.c.Done():
+	}
+	if p.c.ctx.Err() != nil {
+		err = kgo.ErrClientClosed
+	}
+	p.mu.Lock()
+	to.waiters = slices.DeleteFunc(to.waiters, func(other *waiter) bool { return other == w })
+	p.mu.Unlock()
+	select {
+	case g := <-w.got:
+		g.lease.release(withdrawn)
+	default:
+	}
+	return p.first(), lease{}, err
+}
+
+func (p *lanePool) broker(node int32) *brokerConns {
+	to := p.brokers[node]
+	if to == nil {
+		to = &brokerConns{pool: p, node: node}
+		p.brokers[node] = to
+	}
+	return to
+}
+
+// take leases c to a route.
+func (p *lanePool) take(c *conn, r route) grant {
+	b := p.bindings[r]
+	b.conn = c
 	b.inFlight++
 	p.bindings[r] = b
-	b.conn.inFlight++
-	b.conn.leases++
-	lane := p.open(b.conn.lane, r.node)
+	c.inFlight++
+	c.leases++
+	lane := &p.lanes[c.lane]
 	lane.inFlight++
-	return lane.lazy, lease{p, r, b.conn.leases}
+	return grant{lazy: lane.lazy, lease: lease{c, r, c.leases}}
 }
 
 // first returns the lane that a request takes while no other is in flight.
@@ -158,39 +238,81 @@ func (p *lanePool) allowed() int {
 	return cmp.Or(p.limit, MaxLanes)
 }
 
-// choose returns the first free connection that works, a new one, or the one with the shortest queue.
-// No more are opened at a time than already work, so their number at most doubles.
-func (to *brokerConns) choose(limit int) *conn {
-	var shortest *conn
-	unused, working, opening := limit, 0, 0
-	for i := range limit {
-		switch c := to.conn(i); {
-		case c != nil && c.works && c.inFlight == 0:
-			return c
-		case c != nil && c.works:
-			working++
-			if shortest == nil || c.inFlight < shortest.inFlight {
-				shortest = c
-			}
-		case c != nil && c.inFlight > 0:
-			opening++
-		case i < unused:
-			unused = i
+// choose returns the connection for a request, or nil if it should wait behind those ahead.
+func (to *brokerConns) choose(r route, limit int, ahead []*waiter) *conn {
+	p := to.pool
+	if b, bound := p.bindings[r]; bound {
+		if b.conn.isUsable() {
+			return b.conn
+		}
+		if b.inFlight > 0 {
+			return nil // kgo may yet send those on a new connection
+		}
+		p.unbindAbandoned(b.conn, b.conn.leases+1)
+	}
+	limit = min(limit, p.allowed())
+	best := to.shortest(limit, (*conn).isReady)
+	if best != nil && best.inFlight == 0 {
+		return best
+	}
+	usable := to.shortest(limit, (*conn).isUsable)
+	if best != nil && usable.inFlight == 0 {
+		return usable
+	}
+	if to.grow(r, limit, ahead) {
+		return nil
+	}
+	return cmp.Or(best, usable)
+}
+
+// shortest returns the first eligible connection with the shortest queue, or nil. It is beyond limit
+// only if there is no other.
+func (to *brokerConns) shortest(limit int, eligible func(*conn) bool) (best *conn) {
+	for _, c := range to.conns {
+		if best != nil && (best.inFlight == 0 || c.lane >= limit) {
+			break
+		}
+		if eligible(c) && (best == nil || c.inFlight < best.inFlight) {
+			best = c
 		}
 	}
-	switch {
-	case working == 0 && unused < firstLanes,
-		unused < limit && opening < max(working, firstLanes-working) && working > 0 && !time.Now().Before(to.growAfter):
-		return to.add(unused)
-	case working > 0:
-		return shortest
-	}
-	for i := range firstLanes {
-		if c := to.add(i); shortest == nil || c.inFlight < shortest.inFlight {
-			shortest = c
+	return best
+}
+
+// serve gives connections to the waiters that need not wait any longer.
+func (to *brokerConns) serve() {
+	all, still := to.waiters, to.waiters[:0]
+	for _, w := range all {
+		if c := to.choose(w.route, w.limit, still); c != nil {
+			w.got <- to.pool.take(c, w.route)
+		} else {
+			still = append(still, w)
 		}
 	}
-	return shortest
+	clear(all[len(still):])
+	to.waiters = still
+}
+
+// offer gives c, which has just responded, to the oldest waiter. The connection that is being opened
+// for that waiter may hang, and c may never become free.
+func (to *brokerConns) offer(c *conn) {
+	if len(to.waiters) == 0 {
+		return
+	}
+	w := to.waiters[0]
+	if _, bound := to.pool.bindings[w.route]; !bound {
+		to.waiters = slices.Delete(to.waiters, 0, 1)
+		w.got <- to.pool.take(c, w.route)
+	}
+}
+
+func (to *brokerConns) count(state connState) (n int) {
+	for _, c := range to.conns {
+		if c.state == state {
+			n++
+		}
+	}
+	return n
 }
 
 func (to *brokerConns) conn(lane int) *conn {
@@ -202,7 +324,7 @@ func (to *brokerConns) conn(lane int) *conn {
 
 func (to *brokerConns) add(lane int) *conn {
 	for len(to.conns) <= lane {
-		to.conns = append(to.conns, &conn{lane: len(to.conns)})
+		to.conns = append(to.conns, &conn{to: to, lane: len(to.conns)})
 	}
 	return to.conns[lane]
 }
@@ -216,7 +338,7 @@ func (p *lanePool) open(i int, node int32) *pooledLane {
 	if lane.lazy != nil {
 		return lane
 	}
-	lane.lazy = newLazyClient(p.c)
+	lane.lazy = newLazyClient(p.c, kgo.Dialer(wire.GuardedDialer(value[wire.Dialer](p.c.lookupClient, kgo.Dialer, nil))))
 	lane.lazy.leavesSeed = true
 	if p.brokers[node].works() {
 		lane.lazy.via = p.c.seedsFor(node)
@@ -228,14 +350,14 @@ func (p *lanePool) open(i int, node int32) *pooledLane {
 }
 
 func (l lease) release(how ending) {
-	p := l.pool
-	if p == nil {
+	c := l.conn
+	if c == nil {
 		return
 	}
+	p := c.to.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b := p.bindings[l.route]
-	c := b.conn
 	b.inFlight--
 	c.inFlight--
 	if how == abandoned {
@@ -252,8 +374,9 @@ func (l lease) release(how ending) {
 	}
 	if how != abandoned && how != withdrawn {
 		p.unbindAbandoned(c, l.number)
-		p.brokers[l.route.node].learn(c, how)
+		c.to.learn(c, how)
 	}
+	c.to.serve()
 	if c.lane >= p.allowed() && lane.inFlight == 0 {
 		p.shrinkSoon()
 	}
@@ -281,19 +404,24 @@ func (p *lanePool) unbindAbandoned(c *conn, before uint64) {
 }
 
 func (to *brokerConns) works() bool {
-	return to != nil && slices.ContainsFunc(to.conns, func(c *conn) bool { return c.works })
+	return to != nil && slices.ContainsFunc(to.conns, (*conn).isReady)
 }
 
 func (to *brokerConns) learn(c *conn, how ending) {
-	switch {
-	case how == responded:
-		c.works = true
-	case c.works:
-		// After a restart the others are dead too, and a retry must not have to try them all.
-		for _, other := range to.conns {
-			other.works = false
-		}
-	case how == refused && to.works():
-		to.growAfter = time.Now().Add(growthPause)
+	if how == responded {
+		c.state = connReady
+		to.offer(c)
+		return
 	}
+	if how == broken && c.isReady() {
+		// After a restart the others are dead too, and a retry must not have to try them all. So it
+		// opens a connection, and falls back on them if that fails or hangs.
+		for _, other := range to.conns {
+			if other.isReady() {
+				other.state = connInDoubt
+			}
+		}
+		to.growAfter = time.Time{}
+	}
+	c.state = connClosed
 }

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,7 +15,7 @@ func (c *Client) noteRefusal(node int32) {
 		return
 	}
 	if first, second := c.pool.halve(node), c.producePool.halve(node); first || second {
-		c.log.Log(kgo.LogLevelWarn, "a broker has refused a connection while others work, so fewer are used for a while; "+
+		c.log.Log(kgo.LogLevelWarn, "a broker has not accepted a connection while others work, so fewer are used for a while; "+
 			"if it limits connections, set netclient.ProduceLanes and netclient.CoordinatorLanes", "broker", node, "pause", growthPause)
 	}
 }
@@ -40,7 +41,7 @@ func (p *lanePool) halve(node int32) bool {
 	}
 	working := 0
 	for i := range p.allowed() {
-		if c := p.brokers[node].conn(i); c != nil && c.works {
+		if c := p.brokers[node].conn(i); c != nil && c.isReady() {
 			working++
 		}
 	}
@@ -59,7 +60,7 @@ func (p *lanePool) shrink() {
 	for i := firstLanes; i < len(p.lanes); i++ {
 		switch lane := &p.lanes[i]; {
 		case lane.lazy == nil:
-		case lane.inFlight > 0, now.Before(lane.keepUntil), i < p.allowed() && now.Sub(lane.lastUsed) < laneIdle:
+		case lane.inFlight > 0, now.Before(lane.keepUntil), now.Sub(lane.lastUsed) < laneIdle && (i < p.allowed() || p.isFirstReady(i)):
 			open++
 		default:
 			idle, lane.lazy = append(idle, lane.lazy), nil
@@ -79,10 +80,20 @@ func (p *lanePool) shrink() {
 	}
 }
 
+// isFirstReady reports whether no lower lane can take over this one's requests to some broker.
+func (p *lanePool) isFirstReady(lane int) bool {
+	for _, to := range p.brokers {
+		if slices.IndexFunc(to.conns, (*conn).isReady) == lane {
+			return true
+		}
+	}
+	return false
+}
+
 func (p *lanePool) forgetConns(lane int) {
 	for _, to := range p.brokers {
 		if c := to.conn(lane); c != nil {
-			c.works = false
+			c.state = connClosed
 			p.unbindAbandoned(c, c.leases+1)
 		}
 	}

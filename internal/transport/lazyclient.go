@@ -38,6 +38,7 @@ type lazyClient struct {
 	cl          *kgo.Client
 	closed      bool
 	discovering chan struct{} // closed when discoverNow has returned; nil if it is not running
+	discoverErr error         // of the last discoverNow
 }
 
 func newLazyClient(c *Client, opts ...kgo.Opt) *lazyClient {
@@ -73,15 +74,6 @@ func (lc *lazyClient) client() (*kgo.Client, error) {
 	return lc.cl, nil
 }
 
-func (lc *lazyClient) isClosed() bool {
-	select {
-	case <-lc.done:
-		return true
-	default:
-		return false
-	}
-}
-
 // close closes the kgo client, which fails all requests in flight on it. A second call
 // waits for the first.
 func (lc *lazyClient) close() {
@@ -112,9 +104,9 @@ func (lc *lazyClient) discover(ctx context.Context, cl *kgo.Client) {
 	if over == nil {
 		over = make(chan struct{})
 		running := lc.c.spawn(func() {
-			lc.discoverNow(cl)
+			err := lc.discoverNow(cl)
 			lc.mu.Lock()
-			lc.discovering = nil
+			lc.discovering, lc.discoverErr = nil, err
 			lc.mu.Unlock()
 			close(over)
 		})
@@ -132,13 +124,19 @@ func (lc *lazyClient) discover(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-func (lc *lazyClient) discoverNow(cl *kgo.Client) {
+func (lc *lazyClient) discoveryError() error {
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	return lc.discoverErr
+}
+
+func (lc *lazyClient) discoverNow(cl *kgo.Client) error {
 	if len(cl.DiscoveredBrokers()) > 0 {
 		if lc.leavesSeed {
 			lc.restoreSeeds(cl)
 		}
 		lc.discovered.Store(true)
-		return
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(lc.c.ctx, refreshBound)
 	defer cancel()
@@ -157,6 +155,7 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) {
 		lc.restoreSeeds(cl)
 	}
 	lc.discovered.Store(err == nil)
+	return err
 }
 
 func (lc *lazyClient) restoreSeeds(cl *kgo.Client) {

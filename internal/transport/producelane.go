@@ -40,9 +40,10 @@ func (l *ProduceLane) Produce(node int32, req kmsg.Request, written func(), done
 		if written != nil {
 			t.OnWritten(written)
 		}
-		lc, held := (*Lane)(l).acquire(node)
-		resp, err := l.send(lc, node, t)
-		(*Lane)(l).release(held, endingOf(err, t.Written(), false))
+		lc, resp, err := l.send(node, t)
+		if err != nil {
+			err = l.failure(lc, node, t, sendError(err))
+		}
 		done(resp, t.Written(), err)
 	})
 	if !running {
@@ -50,29 +51,42 @@ func (l *ProduceLane) Produce(node int32, req kmsg.Request, written func(), done
 	}
 }
 
-func (l *ProduceLane) send(lc *lazyClient, node int32, t wire.Tracked) (kmsg.Response, error) {
-	cl, err := lc.client()
-	if err != nil {
-		return nil, err
+// send sends t, and returns the lane that it tried last.
+func (l *ProduceLane) send(node int32, t wire.Tracked) (*lazyClient, kmsg.Response, error) {
+	for {
+		lc, held, err := (*Lane)(l).acquire(l.c.ctx, node)
+		if err != nil {
+			return lc, nil, err
+		}
+		var resp kmsg.Response
+		cl, err := lc.client()
+		if err == nil {
+			lc.discover(l.c.ctx, cl)
+			held.guard(t)
+			resp, err = wire.Send(context.Background(), lc.broker(cl, node), t)
+		}
+		how := endingOf(err, t.Written(), false)
+		if (*Lane)(l).release(held, how); how != notConnected {
+			return lc, resp, err
+		}
 	}
-	lc.discover(l.c.ctx, cl)
-	resp, err := wire.Send(context.Background(), lc.broker(cl, node), t)
-	if err == nil {
-		return resp, nil
-	}
-	if lc.isClosed() {
-		return nil, kgo.ErrClientClosed
+}
+
+// failure returns the error to report for a request that got no response.
+func (l *ProduceLane) failure(lc *lazyClient, node int32, t wire.Tracked, err error) error {
+	if l.c.ctx.Err() != nil {
+		return kgo.ErrClientClosed
 	}
 	if t.Written() {
-		return nil, err
+		return err
 	}
 	// Only the user's version caps can rule out Produce on every broker.
 	if l.c.minVersions != nil || !l.c.capsHave(keyProduce) {
 		var class Class
 		if class, err = l.c.classifyUnsent(l.c.ctx, node, t, err); class == ClassUnsupported {
-			return nil, err
+			return err
 		}
 	}
 	lc.refreshBrokers() // the node may have restarted at another address
-	return nil, err
+	return err
 }

@@ -20,6 +20,7 @@ type run struct {
 	res  Result
 
 	lazy    *lazyClient // of the last attempt
+	held    lease       // likewise
 	key     int16       // of the request, once one has been built
 	lastErr error       // of the last failed attempt
 	streak  streak
@@ -105,16 +106,11 @@ func (r *run) once(ctx context.Context) *failure {
 	if err != nil {
 		return r.lookupFailure(ctx, err)
 	}
-	var held lease
-	r.lazy, held = r.l.acquire(node)
+	err = r.acquire(ctx, node)
 	how := withdrawn
-	defer func() { r.l.release(held, how) }()
-	cl, err := r.lazy.client()
-	if err != nil {
+	defer func() { r.l.release(r.held, how) }()
+	if _, err := r.lazy.client(); err != nil {
 		return &failure{class: ClassFatal, err: err}
-	}
-	if node >= 0 {
-		r.lazy.discover(ctx, cl)
 	}
 	if r.call.Before != nil {
 		if err := r.call.Before(ctx); err != nil {
@@ -127,8 +123,15 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	r.res.Node = node
 	r.res.Attempts++
-	req, resp, err := r.sendOrShare(ctx, r.lazy.broker(cl, node), req)
-	how = endingOf(err, req.Written(), ctx.Err() != nil)
+	var resp kmsg.Response
+	for err == nil {
+		req, resp, err = r.sendOrShare(ctx, req)
+		if how = endingOf(err, req.Written(), ctx.Err() != nil); how != notConnected {
+			break
+		}
+		r.l.release(r.held, how)
+		how, err = withdrawn, r.acquire(ctx, node)
+	}
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
 		r.res.Sent, r.res.NoResponse = true, true
@@ -138,10 +141,22 @@ func (r *run) once(ctx context.Context) *failure {
 		r.res.Sent, r.res.Version = true, req.GetVersion()
 	}
 	if err != nil {
-		return r.networkFailure(ctx, req, err)
+		return r.networkFailure(ctx, req, sendError(err))
 	}
 	r.res.Resp, r.netErrs = resp, 0
 	return r.responseFailure(req.Key(), resp)
+}
+
+// acquire sets lazy and held for a request to node.
+func (r *run) acquire(ctx context.Context, node int32) (err error) {
+	if r.lazy, r.held, err = r.l.acquire(ctx, node); err != nil {
+		return err
+	}
+	cl, err := r.lazy.client()
+	if err == nil && node >= 0 {
+		r.lazy.discover(ctx, cl)
+	}
+	return err
 }
 
 func (r *run) track() wire.Tracked {
@@ -173,7 +188,12 @@ type exchange struct {
 
 // sendOrShare sends req or waits for another call's identical request. It returns the
 // request that was sent.
-func (r *run) sendOrShare(ctx context.Context, to *kgo.Broker, req wire.Tracked) (wire.Tracked, kmsg.Response, error) {
+func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, kmsg.Response, error) {
+	cl, err := r.lazy.client()
+	if err != nil {
+		return req, nil, err
+	}
+	to := r.lazy.broker(cl, r.res.Node)
 	if r.call.SharedAs == "" {
 		resp, err := r.send(ctx, to, req)
 		return req, resp, err
@@ -198,6 +218,7 @@ func (r *run) sendOrShare(ctx context.Context, to *kgo.Broker, req wire.Tracked)
 // returns errDetached and the request continues in the background.
 func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.Response, error) {
 	if !cancelClosesConnection(req) {
+		r.held.guard(req) // the others use connections that no pool opens
 		return wire.Send(ctx, to, req)
 	}
 	type result struct {
@@ -304,7 +325,7 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 			r.lazy.nextBroker() // calls with a short timeout would otherwise never leave a silent broker
 		}
 		return f
-	case r.lazy.isClosed() || errors.Is(err, kgo.ErrClientClosed):
+	case r.l.isClosed() || errors.Is(err, kgo.ErrClientClosed):
 		f.class, f.err = ClassFatal, closedError(r.lastErr)
 		return f
 	}

@@ -32,8 +32,8 @@ func (e *VersionError) Unwrap() error { return kerr.UnsupportedVersion }
 // If ctx is canceled first, t.Written reports whether the request may have been applied.
 func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, error) {
 	b := t.base()
-	if b.minVersion() > 0 || b.once {
-		b.ctx.Context = ctx //nolint:fatcontext // a Tracked is sent once
+	if b.minVersion() > 0 || b.once || b.guard != nil {
+		b.ctx.Context, b.ctx.of = ctx, b //nolint:fatcontext // replaces the context, and does not nest it
 		ctx = &b.ctx
 	}
 	resp, err := to.Request(ctx, t)
@@ -57,6 +57,7 @@ var errWriteFailed = errors.New("the connection broke while the request was bein
 // (TestSendRejectsALowVersion).
 type sendContext struct {
 	context.Context
+	of       *tracked
 	rejected atomic.Bool
 }
 

@@ -30,6 +30,10 @@ type Tracked interface {
 	// connection, and report nothing. It returns its receiver.
 	WriteOnce() Tracked
 
+	// GuardDial makes [Send] consult g before kgo opens a connection for the request. The client
+	// must have a [GuardedDialer]. It returns its receiver.
+	GuardDial(g DialGuard) Tracked
+
 	// OnWritten sets a function that is called once, when Written becomes true. Any request
 	// issued to the same broker afterward is ordered after this one. fn runs on that
 	// broker's write goroutine and must not block. It is not called if the request fails
@@ -108,6 +112,7 @@ type tracked struct {
 	highest  int16       // by CapVersion
 	required int16       // by RequireVersion
 	once     bool        // by WriteOnce
+	guard    DialGuard   // by GuardDial
 	ctx      sendContext // passed to kgo by Send
 
 	onWritten func()
@@ -138,6 +143,11 @@ func (t *tracked) RequireVersion(version int16) Tracked {
 
 func (t *tracked) WriteOnce() Tracked {
 	t.once = true
+	return t.self
+}
+
+func (t *tracked) GuardDial(g DialGuard) Tracked {
+	t.guard = g
 	return t.self
 }
 
