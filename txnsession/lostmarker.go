@@ -5,26 +5,31 @@ package txnsession
 // transactions. The files lostmarker*.go repair that, and can be deleted with their call sites
 // once those releases are no longer supported.
 //
-//	lostmarker.go         the ledger: which markers a transactional ID still expects
-//	lostmarkergate.go     what a session calls before it initializes, begins or writes
-//	lostmarkeradd.go      the same before it retries adding a partition or group
-//	lostmarkercheck.go    whether an expected marker is missing
-//	lostmarkerquery.go    the requests for that
-//	lostmarkerrepair.go   WriteTxnMarkers and the empty transaction
-//	lostmarkerwatch.go    the same for idle sessions
-//	lostmarkeradopt.go    the same for the dead members of a loop
+// One rule governs them: a repair repeats only an outcome that is known for this ID, and does nothing
+// that could change visible data or stall an ID if the marker was not lost after all.
+//
+//	lostmarker.go             the ledger: which markers a transactional ID still expects
+//	lostmarkerprevious.go     those of the ID's previous owner
+//	lostmarkergate.go         what a session calls before it initializes, begins or writes
+//	lostmarkeradd.go          the same before it retries adding a partition or group
+//	lostmarkercheck.go        whether an expected marker is missing
+//	lostmarkerpartitions.go   the same in a topic
+//	lostmarkergroups.go       the same in a group's offsets
+//	lostmarkerwhose.go        which transaction is open there, and its outcome
+//	lostmarkerquery.go        the requests for that
+//	lostmarkersilence.go      when to stop waiting for them
+//	lostmarkerrepair.go       WriteTxnMarkers and the empty transaction
+//	lostmarkerwatch.go        the same for idle sessions
+//	lostmarkeradopt.go        the same for the dead members of a loop
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 	"weak"
-
-	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // ErrLostMarker means that Kafka may have dropped the marker of an earlier transaction of the
@@ -60,10 +65,19 @@ type ended struct {
 
 // touch is a partition or group that a transaction may have written to.
 type touch struct {
-	leaderEpoch int32              // before the write; -1: unknown
-	disruptions uint64             // the client's count before the write
-	offsets     map[string][]int32 // for a group
+	leaderEpoch int32     // at most that of the write; -1: unknown
+	disruptions uint64    // the client's count before the write
+	records     span      // for a partition
+	offsets     offsetSet // for a group
 }
+
+// span holds the offsets of a transaction's first and last acknowledged batch in a partition.
+type span struct{ first, last int64 }
+
+var noRecords = span{-1, -1}
+
+// begins reports whether the open transaction that starts at offset is the span's.
+func (s span) begins(offset int64) bool { return s != noRecords && s.first == offset }
 
 // expected is a marker that has not been confirmed yet.
 type expected struct {
@@ -80,11 +94,22 @@ type expected struct {
 	inherited bool // from a previous owner, which may never have written here
 	listed    bool // inherited, and the coordinator has listed the partition
 	touched   bool // the open transaction may be writing here
+	wanted    bool // a transaction has failed because it could not write here
 	rewritten bool // by an empty transaction
 	warned    bool
 
-	loss     loss  // the result of the last check
-	repaired touch // as of that check, for the marker that replaces a lost one
+	loss  loss // the result of the last check
+	found lossDetail
+	// deferredAt is one more than the count of disruptions when Begin last left the entry to the watcher, or 0.
+	deferredAt uint64
+}
+
+// lossDetail is what a check has learned about a marker that may be lost.
+type lossDetail struct {
+	leaderEpoch int32  // for the marker that replaces it
+	disruptions uint64 // likewise
+	isShort     bool   // the partition has a replica out of sync
+	isApplied   bool   // the group has the offsets that the transaction has committed
 }
 
 // loss is what is known about the loss of an expected marker.
@@ -93,17 +118,9 @@ type loss uint8
 const (
 	lossUnchecked loss = iota
 	lossUndecided      // the coordinator is still writing markers, or there is no leader
-	lossPossible       // some transaction stays open there, and the ACLs do not show whose
+	lossPossible       // some old transaction stays open there, and the ACLs do not show whose
 	lossCertain
 )
-
-// predecessor is the last transaction of an ID's previous owner.
-type predecessor struct {
-	ended
-	now    identity           // the coordinator's, when it was described
-	listed map[partition]bool // empty unless it was still in progress
-	at     time.Time
-}
 
 // ledger holds the expected markers of a transactional ID. It belongs to the netclient, so it
 // passes from a session to the one that replaces it.
@@ -116,17 +133,20 @@ type ledger struct {
 	unfinished *emptyTxn   // guarded by turn
 	repairing  atomic.Bool // an empty transaction is running or unfinished
 	mustBump   bool        // guarded by turn: a delayed WriteTxnMarkers could decide the next transaction
+	silence    silence     // guarded by turn
 
-	mu       sync.Mutex            // guards what follows, and transaction.touches; acquired after Session.mu
-	session  weak.Pointer[Session] // the last to initialize
-	held     identity              // the latest that a session of this netclient has had
-	markers  map[partition]expected
-	serial   uint64
-	previous *predecessor
-	visited  []partition // the topics (as partition 0) and groups that were checked for previous, sorted
-	orphan   bool        // a loop's ID, which may be initialized for a repair if it has no session
-	watched  bool
-	checking bool // a write must wait for the check, which may send WriteTxnMarkers
+	mu        sync.Mutex            // guards what follows, and transaction.touches; acquired after Session.mu
+	session   weak.Pointer[Session] // the last to initialize
+	held      identity              // the latest that a session of this netclient has had
+	markers   map[partition]expected
+	groups    []partition // the keys of markers that are groups, and some that were
+	serial    uint64
+	previous  *predecessor
+	visited   []partition // the topics (as partition 0) and groups that were checked for previous, sorted
+	orphan    bool        // a loop's ID, which may be initialized for a repair if it has no session
+	exclusive bool        // a loop's or relay's ID, which no other client uses
+	watched   bool
+	checking  bool // a write must wait for the check, which may send WriteTxnMarkers
 
 	hasLosses bool   // some entry may be lost or undecided
 	calmAt    uint64 // the count of disruptions at which no entry was suspect
@@ -152,6 +172,9 @@ func (l *ledger) putLocked(key partition, e expected) {
 	l.serial++
 	e.serial, l.hasLosses = l.serial, l.hasLosses || e.loss != lossUnchecked || e.disruptions != l.calmAt || e.inherited
 	expectedMaps.set(&l.markers, key, e)
+	if key.isGroup() {
+		l.indexGroupLocked(key)
+	}
 	l.watchLocked()
 }
 
@@ -173,6 +196,23 @@ func (l *ledger) wrote(key partition) {
 	delete(l.markers, key)
 }
 
+// wroteAt records the offset of a batch that a leader has accepted.
+func (t *transaction) wroteAt(key partition, offset int64) {
+	l := t.ledger
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if touch, has := t.touches[key]; has {
+		if touch.records == noRecords || offset < touch.records.first {
+			touch.records.first = offset
+		}
+		touch.records.last = max(touch.records.last, offset)
+		t.touches[key] = touch
+	}
+}
+
 // expectMarkersLocked enters the markers of t, which has ended. s.mu is held.
 func (s *Session) expectMarkersLocked(t *transaction) {
 	l := t.ledger
@@ -184,12 +224,18 @@ func (s *Session) expectMarkersLocked(t *transaction) {
 	replaced := l.session.Value() != s
 	txn, now := ended{t.ident, t.verdict, t.tv2(), t.stored.StartMillis}, time.Now()
 	for key, touch := range t.touches {
+		if !replaced {
+			l.setTouchedLocked(key, false)
+		}
 		e, earlier := l.markers[key]
 		if replaced && (!earlier || e.ident.epoch > t.ident.epoch) {
 			continue // the session that has taken over may have written there since
 		}
 		if earlier {
-			e.later, e.touched = txn, false
+			e.later, e.touched, e.deferredAt = txn, false, 0
+			if key.isGroup() {
+				e.offsets = touch.offsets.with(e.offsets)
+			}
 		} else {
 			e = expected{ended: txn, touch: touch, lastSeq: s.seqs[key] - 1, later: ended{verdict: Nothing}}
 		}
@@ -200,120 +246,9 @@ func (s *Session) expectMarkersLocked(t *transaction) {
 	t.touchesEnded = true
 }
 
-// inherit records what the coordinator says about the ID before a takeover erases it.
-func (l *ledger) inherit(st txnState, tv2 bool) {
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	l.observe(st)
-	if known, held := l.known(); now == known && st.State != "Ongoing" || held && tv2 && verdictOf(st) != Unknown && known.leadsTo(now) {
-		return // nobody else has written since; at most a committer or the timeout has ended the transaction
+func (l *ledger) setTouchedLocked(key partition, touched bool) {
+	for key, e := range l.decidedWithLocked(key) {
+		e.touched = touched
+		l.markers[key] = e
 	}
-	p := &predecessor{ended: ended{now, verdictOf(st), tv2, max(st.StartTimestamp, 0)}, now: now, at: time.Now()}
-	if tv2 && p.verdict != Unknown {
-		p.ident.epoch-- // ending it has bumped the epoch
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.previous, l.visited, l.held = p, nil, noIdentity
-	p.listed = make(map[partition]bool)
-	for _, topic := range st.Topics {
-		for _, part := range topic.Partitions {
-			p.listed[partition{topic.Topic, part}] = true
-		}
-	}
-	for key := range p.listed {
-		if key.topic != offsetsTopic {
-			l.expectInheritedLocked(key, nil)
-		}
-	}
-	l.watchLocked()
-}
-
-// hold records an identity that a session has got.
-func (l *ledger) hold(id identity) {
-	if l == nil {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if id.id != l.held.id || id.epoch > l.held.epoch {
-		l.held = id
-	}
-}
-
-// known returns the last identity that this netclient has held or seen.
-func (l *ledger) known() (_ identity, held bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.held == noIdentity && l.previous != nil {
-		return l.previous.now, false
-	}
-	return l.held, true
-}
-
-func (l *ledger) expectInheritedLocked(key partition, offsets map[string][]int32) {
-	if _, has := l.markers[key]; has || l.previous == nil {
-		return
-	}
-	l.putLocked(key, expected{
-		ended: l.previous.ended, later: ended{verdict: Nothing}, since: time.Now(),
-		touch:     touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), offsets: offsets},
-		inherited: true, listed: l.previous.listed[key],
-	})
-}
-
-// verdictOf returns the outcome of the last transaction that st describes.
-func verdictOf(st txnState) Verdict {
-	switch {
-	case strings.HasSuffix(st.State, "Commit"):
-		return Committed
-	case strings.HasSuffix(st.State, "Abort"):
-		return Aborted
-	}
-	return Unknown
-}
-
-// observe learns outcomes from a description of the ID.
-func (l *ledger) observe(st txnState) {
-	if l == nil || verdictOf(st) == Unknown {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.previous != nil {
-		l.previous.learn(st)
-	}
-	for key, e := range l.markers {
-		if first, second := e.learn(st), e.later.learn(st); first || second {
-			e.since = time.Now()
-			l.markers[key] = e
-		}
-	}
-}
-
-// learn takes the verdict from st if that describes the transaction, and reports whether it did.
-func (e *ended) learn(st txnState) bool {
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	same := e.ident.leadsTo(now)
-	if !e.tv2 { // only the start time tells the transactions of an epoch apart
-		same = (same || now == e.ident) && e.start != 0 && e.start == st.StartTimestamp
-	}
-	if e.verdict != Unknown || !same {
-		return false
-	}
-	e.verdict = verdictOf(st)
-	return true
-}
-
-// mayHaveLostLeader reports whether the partition may have been without a leader since the
-// write. A direct failover bumps the leader epoch once; losing and regaining a leader, twice.
-func (t touch) mayHaveLostLeader(p transport.Partition) bool {
-	return p.Leader < 0 || t.leaderEpoch < 0 || p.LeaderEpoch < t.leaderEpoch || p.LeaderEpoch > t.leaderEpoch+1
-}
-
-// partitionOf returns a partition of a topic, which may be nil.
-func partitionOf(topic *transport.Topic, part int32) (transport.Partition, bool) {
-	if topic == nil || part < 0 || int(part) >= len(topic.Partitions) {
-		return transport.Partition{Leader: -1, LeaderEpoch: -1}, false
-	}
-	return topic.Partitions[part], true
 }

@@ -108,13 +108,13 @@ func TestBeginRepairsInManyTopics(t *testing.T) {
 func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		topics, old := o.topics(4), o.producer()
-		for _, topic := range topics {
-			o.topicOffline(topic)() // so that the leader epoch rules nothing out
-		}
 		require.NoError(o, old.Begin(o.ctx()))
 		require.NoError(o, o.write(old, topics...))
 		kill(old)
 		o.longTransaction(topics...)
+		for _, topic := range topics {
+			o.topicOffline(topic)() // so that the leader epoch rules nothing out
+		}
 
 		p, began := o.producer(), time.Now()
 		for range 10 {
@@ -127,11 +127,11 @@ func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 
 func TestLongTransactionOfAnotherDoesNotFailASuccessor(t *testing.T) {
 	eachOutage(t, func(o *outage) {
-		o.topicOffline("out")() // so that the leader epoch rules nothing out
+		o.longTransaction("out")
 		old := o.producer()
 		o.begin(old, "first", 10)
 		kill(old)
-		o.longTransaction("out")
+		o.topicOffline("out")() // so that the leader epoch rules nothing out
 
 		p := o.producer()
 		require.NoError(o, p.Begin(o.ctx()))

@@ -42,20 +42,24 @@ func (o *outage) fanOut(nc *netclient.Client, in txnloop.Source, topics ...strin
 }
 
 func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
-	for name, attempts := range map[string]int64{"first leader": 1, "earlier outage": 2} {
+	for name, attempts := range map[string]int64{"outage before the long transaction": 1, "outage during it": 2} {
 		t.Run(name, func(t *testing.T) {
 			eachOutage(t, func(o *outage) {
 				topics, in := o.topics(6), txnloop.ConsumerGroup("g", []string{"in"})
-				if attempts > 1 {
+				outage := func() {
 					for _, topic := range topics {
 						o.topicOffline(topic)()
 					}
 				}
+				outage()
 				o.input("first")
 				_, stop := o.fanOut(o.process(), in, topics...)
 				o.pass(10 * time.Second)
 				stop()
 				o.longTransaction(topics...)
+				if attempts > 1 {
+					outage()
+				}
 
 				o.input("second")
 				calls, _ := o.fanOut(o.process(), in, topics...)
@@ -82,8 +86,8 @@ func (o *outage) runMember(in txnloop.Source, value string) {
 func TestDeadMembersAreRepairedOnce(t *testing.T) {
 	inOutage(t, documented, 2, func(o *outage) {
 		in := o.shareGroup()
-		o.topicOffline("out")() // so that the leader epoch rules nothing out
 		o.longTransaction("out")
+		o.topicOffline("out")() // so that the leader epoch rules nothing out
 		o.runMember(in, "first")
 		o.runMember(in, "second")
 		perMember := o.repairs.Swap(0)

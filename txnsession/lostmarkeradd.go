@@ -12,7 +12,7 @@ import (
 // Before TV2 this is a transaction's first request, so its failure may be the first sign of an
 // outage. The keys are therefore admitted again before a retry: once they are added, t's marker
 // would replace a lost one.
-func (t *transaction) add(ctx context.Context, call transport.Call, offsets map[string][]int32, keys ...partition) transport.Result {
+func (t *transaction) add(ctx context.Context, call transport.Call, offsets offsetSet, keys ...partition) transport.Result {
 	admit := func(ctx context.Context, retry bool) error {
 		for _, key := range keys {
 			if err := t.admit(ctx, key, offsets, retry); err != nil {
@@ -52,7 +52,7 @@ func (t *transaction) withdrawIfNotOpen(ctx context.Context) {
 	if l == nil || registered || !l.expectsAny() || !s.tc.Repairs(ctx, s.id) {
 		return
 	}
-	if st, err := describe(ctx, s.tc.Lookup(), s.id); err != nil || st.State == "Ongoing" {
+	if st, err := l.describeBriefly(ctx); err != nil || st.State == "Ongoing" {
 		return
 	}
 	if l.take(ctx) != nil { // a running check has its own copy of the entries
@@ -62,9 +62,8 @@ func (t *transaction) withdrawIfNotOpen(ctx context.Context) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key := range t.touches {
-		if e, has := l.markers[key]; has {
-			e.touched = false
-			l.markers[key] = e
+		for range l.decidedWithLocked(key) {
+			l.setTouchedLocked(key, false)
 			delete(t.touches, key)
 		}
 	}

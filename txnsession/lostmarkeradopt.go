@@ -6,10 +6,10 @@ import (
 	"hash/crc32"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -37,10 +37,38 @@ func init() {
 	}
 }
 
-func (w *markerWatcher) addOutput(topic string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.outputs[topic] = true
+// These limit the topics that a netclient's adoptions cover, for loops that write to ever new ones.
+const (
+	maxOutputs     = 1024
+	keepOutputsFor = 24 * time.Hour
+)
+
+// outputs holds the topics that loops have written to, and when they last did.
+type outputs struct {
+	mu   sync.Mutex // acquired after ledger.mu
+	last map[string]time.Time
+}
+
+func (o *outputs) add(topic string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.last == nil {
+		o.last = make(map[string]time.Time)
+	}
+	if o.last[topic] = time.Now(); len(o.last) <= maxOutputs {
+		return
+	}
+	byAge := slices.SortedFunc(maps.Keys(o.last), func(a, b string) int { return o.last[a].Compare(o.last[b]) })
+	for _, old := range byAge[:maxOutputs/4] { // many at a time, so that sorting is rare
+		delete(o.last, old)
+	}
+}
+
+func (o *outputs) list() []string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	maps.DeleteFunc(o.last, func(_ string, at time.Time) bool { return time.Since(at) > keepOutputsFor })
+	return slices.Collect(maps.Keys(o.last))
 }
 
 func (a *adoption) isOver() bool {
@@ -56,11 +84,12 @@ func (a *adoption) isOver() bool {
 func (w *markerWatcher) adopt(ctx context.Context) {
 	w.mu.Lock()
 	w.adoptions = slices.DeleteFunc(w.adoptions, (*adoption).isOver)
-	adoptions, outputs := slices.Clone(w.adoptions), slices.Collect(maps.Keys(w.outputs))
+	adoptions := slices.Clone(w.adoptions)
 	w.mu.Unlock()
 	if len(adoptions) == 0 || !w.tc.Repairs(ctx, "") {
 		return
 	}
+	outputs := w.outputs.list()
 	for _, a := range adoptions {
 		ctx, cancel := context.WithTimeout(ctx, watchInterval)
 		if blocked, visited := w.findBlocked(ctx, a, outputs); len(blocked) == 0 || w.expectOrphans(ctx, a, blocked) == nil {
@@ -75,7 +104,7 @@ func (w *markerWatcher) adopt(ctx context.Context) {
 // findBlocked returns where some transaction stays open, and the topics and groups that it has covered.
 func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []string) (blocked, visited []partition) {
 	if group := (partition{a.Group, groupPart}); len(a.Offsets) > 0 && !a.visited[group] {
-		pending, err := offsetsPending(ctx, w.tc, a.Group, a.Offsets, blockedAfter)
+		pending, err := offsetsPending(ctx, w.tc, a.Group, offsetSetOf(a.Offsets), blockedAfter)
 		if err == nil {
 			visited = append(visited, group)
 		}
@@ -94,11 +123,11 @@ func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []
 			byLeader[p.Leader] = append(byLeader[p.Leader], int32(part))
 		}
 		for leader, parts := range byLeader {
-			var res transport.Result
+			var err error
 			if leader >= 0 { // otherwise all of them may turn out to be blocked
-				parts, res = blockedPartitions(ctx, w.tc, topicAt{name, leader}, parts)
+				parts, err = blockedPartitions(ctx, w.tc, leader, topic, parts)
 			}
-			complete = complete && res.Err == nil
+			complete = complete && err == nil
 			for _, part := range parts {
 				blocked = append(blocked, partition{name, part})
 			}
@@ -143,10 +172,11 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.orphan = true
+	l.orphan, l.exclusive = true, true
+	offsets := offsetSetOf(a.Offsets)
 	for _, key := range blocked {
-		if !slices.Contains(l.visited, partition{key.topic, min(key.part, 0)}) { // otherwise its session has checked, and may be writing
-			l.expectInheritedLocked(key, a.Offsets)
+		if _, visited := l.findVisitedLocked(key); !visited { // otherwise its session has checked, and may be writing
+			l.expectInheritedLocked(key, offsets)
 		}
 	}
 	return nil
@@ -158,7 +188,7 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 func repairTimeout(lost map[partition]expected) time.Duration {
 	places := make([]string, 0, len(lost))
 	for key, e := range lost {
-		places = append(places, fmt.Sprintln(key.topic, key.part, e.repaired.leaderEpoch))
+		places = append(places, fmt.Sprintln(key.topic, key.part, e.found.leaderEpoch))
 	}
 	slices.Sort(places)
 	sum := crc32.ChecksumIEEE(fmt.Append(nil, places))

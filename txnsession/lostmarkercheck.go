@@ -1,13 +1,11 @@
 package txnsession
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
-	"slices"
 	"strings"
-	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -21,15 +19,24 @@ var everywhere partition
 // markerCheck is one pass over the expected markers of a ledger.
 type markerCheck struct {
 	*ledger
-	txn     *transaction // that waits to write to key; nil if key is everywhere
-	key     partition
-	st      txnState
-	entries map[partition]expected // as they were before st was requested
+	txn      *transaction // that waits to write to key; nil if key is everywhere
+	key      partition
+	st       txnState
+	entries  map[partition]expected // not concluded yet, as they were before st was requested
+	failures []failedQuery
 }
 
-// check forgets the markers that were written, writes the missing ones if the ACLs allow, and
-// records the loss of the rest. It returns the coordinator's state. The caller holds the turn.
-func (l *ledger) check(ctx context.Context, t *transaction, key partition) (txnState, error) {
+// failedQuery is a request of a check that has failed, and the entries that it has left unchecked.
+type failedQuery struct {
+	err  error
+	node int32 // -1: none was found
+	keys []partition
+}
+
+// check forgets the markers that were written, writes the missing ones if the ACLs allow, and records the
+// loss of the rest. Its requests may take as long as limit; isComplete is false if one has failed. It returns
+// the coordinator's state. The caller holds the turn.
+func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction, key partition) (_ txnState, isComplete bool, _ error) {
 	c := markerCheck{ledger: l, txn: t, key: key}
 	l.mu.Lock()
 	l.checking, c.entries = true, maps.Clone(l.markers)
@@ -39,26 +46,28 @@ func (l *ledger) check(ctx context.Context, t *transaction, key partition) (txnS
 		defer l.mu.Unlock()
 		l.checking = false
 	}()
-	if len(c.entries) == 0 {
-		return c.st, nil
-	}
-	err := error(kerr.UnsupportedVersion)
-	if l.w.tc.Repairs(ctx, l.id) {
-		err = c.run(ctx)
-	}
-	if errors.Is(err, kerr.UnsupportedVersion) { // such a broker does not have the bug
+	if len(c.entries) == 0 || !l.w.tc.Repairs(ctx, l.id) {
 		for key := range c.entries {
 			c.confirm(key)
 		}
-		err = nil
+		return c.st, true, nil
 	}
-	return c.st, err
+	bounded, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	c.run(bounded)
+	return c.st, len(c.failures) == 0, c.applyFailures(ctx)
 }
 
-func (c *markerCheck) run(ctx context.Context) (err error) {
+func (c *markerCheck) run(ctx context.Context) {
+	coordinator := transport.TxnCoordinator(c.id)
 	// The coordinator comes first: until it has completed a transaction, it may yet drop a marker.
-	if c.st, err = describe(ctx, c.w.tc.Lookup(), c.id); err != nil && !errors.Is(err, kerr.TransactionalIDNotFound) {
-		return err
+	node, err := c.w.tc.Coordinator(ctx, coordinator)
+	if err == nil {
+		c.st, err = c.describe(ctx)
+	}
+	if err != nil {
+		c.failAll(node, err)
+		return
 	}
 	c.observe(c.st)
 	var topics []string
@@ -71,18 +80,30 @@ func (c *markerCheck) run(ctx context.Context) (err error) {
 		}
 	}
 	if len(topics) > 0 {
-		if err := c.checkPartitions(ctx, topics); err != nil {
-			return err
+		disruptions := c.w.tc.Disruptions()
+		// If the coordinator has dropped a marker, its own metadata shows the outage.
+		metadata, _, err := c.w.tc.LeadersAt(ctx, coordinator, topics...)
+		if err != nil {
+			c.failAll(node, err)
+			return
 		}
+		c.checkPartitions(ctx, metadata, disruptions)
 	}
 	for key, e := range c.entries {
-		if key.isGroup() && (c.key == everywhere || c.key == key) {
-			if err := c.checkGroup(ctx, key, e); err != nil {
-				return err
-			}
+		// In the background, the open transaction's own offsets would look like those of a lost marker.
+		if key.isGroup() && (c.key.isGroup() || c.key == everywhere && !e.touched) && ctx.Err() == nil {
+			c.checkGroup(ctx, key, e)
 		}
 	}
-	return nil
+}
+
+// describe returns the zero state for an ID that the coordinator has forgotten.
+func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
+	st, err := describe(ctx, c.w.tc.Lookup(), c.id)
+	if errors.Is(err, kerr.TransactionalIDNotFound) {
+		err = nil
+	}
+	return st, err
 }
 
 // applyCoordinator applies what the coordinator's state shows, and reports whether the entry needs
@@ -95,7 +116,7 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 		case ongoing && t.tv2() && listed: // a leader has added it, after the earlier markers
 			c.confirm(key)
 			return false
-		case key == c.key && (!ongoing || t.tv2() && !key.isGroup()): // the failed attempt had no effect
+		case key.sharesMarker(c.key) && (!ongoing || t.tv2() && !key.isGroup()): // the failed attempt had no effect
 			e.touched = false
 			c.entries[key] = e
 			c.update(key, func(e *expected) {
@@ -131,6 +152,15 @@ func (c *markerCheck) record(key partition, result loss) {
 	delete(c.entries, key)
 }
 
+// recordLoss is record for the lost marker of txn.
+func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
+	found := c.entries[key].found
+	c.update(key, func(e *expected) {
+		e.ended, e.later, e.found, e.deferredAt = txn, ended{verdict: Nothing}, found, 0
+	})
+	c.record(key, result)
+}
+
 // confirm concludes the check of an entry by removing it from the ledger.
 func (c *markerCheck) confirm(key partition) {
 	c.mu.Lock()
@@ -141,221 +171,60 @@ func (c *markerCheck) confirm(key partition) {
 	delete(c.entries, key)
 }
 
-// topicAt is a topic and one of its leaders.
-type topicAt struct {
-	topic  string
-	leader int32
+func (c *markerCheck) fail(node int32, err error, keys ...partition) {
+	c.failures = append(c.failures, failedQuery{err, node, keys})
 }
 
-func (c *markerCheck) checkPartitions(ctx context.Context, names []string) error {
-	disruptions := c.w.tc.Disruptions()
-	// If the coordinator has dropped a marker, its own metadata shows the outage.
-	topics, _, err := c.w.tc.LeadersAt(ctx, transport.TxnCoordinator(c.id), names...)
-	if err != nil {
-		return err
+func (c *markerCheck) failAll(node int32, err error) {
+	keys := make([]partition, 0, len(c.entries))
+	for key := range c.entries {
+		keys = append(keys, key)
 	}
-	// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
-	// leader's other topics are included for a successor, which would otherwise wait for blockedAfter in each.
-	own, _ := partitionOf(topics[c.key.topic], c.key.part)
-	suspects := make(map[topicAt][]int32)
+	c.fail(node, err, keys...)
+}
+
+// applyFailures gives up the entries whose check a broker rejects or ignores, since their writes would wait
+// forever. The others stay for the next check.
+func (c *markerCheck) applyFailures(ctx context.Context) error {
+	var silent *failedQuery
+	for i, f := range c.failures {
+		switch {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case errors.Is(f.err, kgo.ErrClientClosed):
+			return f.err
+		case isFinal(f.err):
+			c.giveUp(f.err, f.keys)
+		case silent == nil && !isKafkaErr(f.err) && c.responds(ctx, f.node):
+			silent = &c.failures[i]
+		}
+	}
+	if !c.silence.lasts(silent != nil) {
+		return nil
+	}
+	// Each of the other partitions and topics would make its first write wait as long again.
 	for key, e := range c.entries {
-		if key.isGroup() {
-			continue
-		}
-		topic := topics[key.topic]
-		switch p, exists := partitionOf(topic, key.part); {
-		case !exists && (topic == nil || !errors.Is(topic.Err, kerr.LeaderNotAvailable)), !e.mayHaveLostLeader(p):
-			c.confirm(key)
-		case p.Leader < 0:
-			c.record(key, lossUndecided)
-		case c.key == everywhere,
-			key.topic == c.key.topic && !c.key.isGroup() && (p.Leader == own.Leader || e.touched),
-			p.Leader == own.Leader && e.inherited && !e.touched:
-			at := topicAt{key.topic, p.Leader}
-			suspects[at] = append(suspects[at], key.part)
-			e.repaired = touch{leaderEpoch: p.LeaderEpoch, disruptions: disruptions}
-			c.entries[key] = e
+		if e.loss == lossUnchecked {
+			silent.keys = append(silent.keys, key)
 		}
 	}
-	// Concurrently, since each query may take blockedAfter, and Begin allows only a few of those.
-	var queries sync.WaitGroup
-	var leaders []*leaderCheck
-	for at, parts := range suspects {
-		q := &leaderCheck{at: at, parts: parts, topic: topics[at.topic]}
-		leaders = append(leaders, q)
-		queries.Go(func() { q.query(ctx, c.w.tc) })
-	}
-	queries.Wait()
-	for _, q := range leaders {
-		if failed := c.applyLeader(ctx, q); c.key == everywhere || q.at.topic == c.key.topic {
-			err = cmp.Or(err, failed)
-		}
-	}
-	return err
-}
-
-// leaderCheck checks suspect partitions with DescribeProducers or, without READ on the topic, by
-// their last stable offsets.
-type leaderCheck struct {
-	at    topicAt
-	parts []int32
-	topic *transport.Topic
-
-	exact   bool
-	open    map[int32][]transport.Producer
-	blocked []int32
-	res     transport.Result
-}
-
-func (q *leaderCheck) query(ctx context.Context, tc *transport.Client) {
-	q.open, q.res = tc.OpenProducers(ctx, q.at.leader, q.at.topic, q.parts...)
-	if q.exact = q.res.Class != transport.ClassDenied; q.exact {
-		return
-	}
-	// If a partition has had a leader since it was created, its open transaction is another producer's.
-	parts := slices.DeleteFunc(slices.Clone(q.parts), func(part int32) bool {
-		return !touch{leaderEpoch: 0}.mayHaveLostLeader(q.topic.Partitions[part])
-	})
-	if q.res = (transport.Result{}); len(parts) > 0 {
-		q.blocked, q.res = blockedPartitions(ctx, tc, q.at, parts)
-	}
-}
-
-func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) error {
-	if q.res.Err != nil && q.res.Class != transport.ClassRefresh {
-		return q.res.Err
-	}
-	for _, part := range q.parts {
-		switch key := (partition{q.at.topic, part}); {
-		case q.res.Err != nil:
-			c.record(key, lossUndecided)
-		case q.exact:
-			c.applyProducers(ctx, key, key, q.at.leader, q.open[part])
-		case slices.Contains(q.blocked, part):
-			c.applyBlocked(key)
-		default:
-			c.confirm(key)
-		}
-	}
+	c.giveUp(silent.err, silent.keys)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.previous = nil
 	return nil
 }
 
-// checkGroup checks a group by its pending offsets. The documented ACLs do not include
-// __consumer_offsets, which would show whose they are.
-func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected) error {
-	tc := c.w.tc
-	e.repaired = touch{leaderEpoch: -1, disruptions: tc.Disruptions(), offsets: e.offsets}
-	c.entries[key] = e
-	pending, err := offsetsPending(ctx, tc, key.topic, e.offsets, 0)
-	if err != nil {
-		return err
-	}
-	if pending {
-		if in, leader, ok := offsetsPartition(ctx, tc, key.topic); ok {
-			if open, res := tc.OpenProducers(ctx, leader, in.topic, in.part); res.Err == nil {
-				e.listed = e.inherited && c.wasListed(in)
-				c.entries[key] = e
-				c.applyProducers(ctx, key, in, leader, open[in.part])
-				return nil
-			}
-		}
-		patience := blockedAfter
-		if e.touched {
-			patience = 0 // they may be the open transaction's own
-		}
-		if pending, err = offsetsPending(ctx, tc, key.topic, e.offsets, patience); err != nil {
-			return err
+// giveUp forgets markers that cannot be checked, unless an earlier check has found them lost.
+func (c *markerCheck) giveUp(err error, keys []partition) {
+	var forgotten []partition
+	for _, key := range keys {
+		if e, has := c.entries[key]; has && e.loss < lossPossible {
+			c.confirm(key)
+			forgotten = append(forgotten, key)
 		}
 	}
-	if pending {
-		c.applyBlocked(key)
-	} else {
-		c.confirm(key)
+	if len(forgotten) > 0 {
+		c.warnUnchecked(err, "in", forgotten[0].place(), "others", len(forgotten)-1)
 	}
-	return nil
-}
-
-func (l *ledger) wasListed(key partition) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.previous != nil && l.previous.listed[key]
-}
-
-// applyProducers concludes the check of key from the open transactions in its partition.
-func (c *markerCheck) applyProducers(ctx context.Context, key, in partition, leader int32, open []transport.Producer) {
-	e := c.entries[key]
-	i := slices.IndexFunc(open, func(p transport.Producer) bool { return p.ProducerID == e.ident.id })
-	if i < 0 {
-		c.confirm(key)
-		return
-	}
-	p := open[i]
-	txn, ours := e.transactionOf(p, key.isGroup())
-	if !ours {
-		c.confirm(key)
-		return
-	}
-	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
-	// written. A commit's last sequence number rules out the latter.
-	shared := !txn.tv2 && e.touched && (key != c.key || key.isGroup() || txn.verdict != Committed)
-	// A predecessor that is not fenced may have begun another transaction with that epoch since st.
-	shared = shared || !txn.tv2 && e.inherited && txn.ident == identity{c.st.ProducerID, c.st.ProducerEpoch}
-	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
-		c.report(key, leader, txn, lossCertain, e.inherited)
-		c.confirm(key)
-		return
-	}
-	c.recordLoss(key, txn, lossCertain)
-}
-
-// transactionOf returns the transaction that is open in a partition, or false if it is a later one.
-func (e expected) transactionOf(p transport.Producer, isGroup bool) (ended, bool) {
-	epoch := int16(p.ProducerEpoch)
-	grown := !e.tv2 && !isGroup && !e.inherited && e.verdict == Committed && p.LastSequence != e.lastSeq
-	switch {
-	case e.later.verdict != Nothing && epoch == e.later.ident.epoch && (epoch != e.ident.epoch || grown):
-		return e.later, true
-	case epoch > e.ident.epoch, grown:
-		return ended{}, false
-	case epoch < e.ident.epoch && (e.tv2 || !e.listed):
-		e.verdict = Unknown // an even earlier transaction
-	case !e.tv2 && !isGroup && !e.inherited && e.verdict == Committed:
-	case !e.tv2 && (e.inherited || epoch == e.later.ident.epoch):
-		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
-	}
-	e.ident.epoch = epoch
-	return e.ended, true
-}
-
-// unverifiedVerdict returns the outcome of whichever transaction of the ID is open in the partition.
-//
-// A predecessor's last abort says nothing about partitions that the coordinator has not listed. It may
-// have committed, lost that marker, and then aborted the next transaction because of the same outage.
-func (e expected) unverifiedVerdict() Verdict {
-	if e.later.verdict != Nothing && e.later.verdict != e.verdict || e.inherited && !e.listed && e.verdict != Committed {
-		return Unknown
-	}
-	return e.verdict
-}
-
-// applyBlocked concludes the check of key when some transaction stays open there.
-func (c *markerCheck) applyBlocked(key partition) {
-	e := c.entries[key]
-	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown {
-		c.recordLoss(key, e.ended, lossPossible)
-		return
-	}
-	level := kgo.LogLevelWarn
-	if e.inherited {
-		level = kgo.LogLevelInfo // there is no sign of an outage
-	}
-	c.w.tc.Logger().Log(level, `a transaction stays open, and the ACLs do not show whose; run "ktxn hanging" to see whether Kafka has lost its marker`,
-		"transactional_id", c.id, "producer_id", e.ident.id, "in", key.place())
-	c.confirm(key)
-}
-
-func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
-	repaired := c.entries[key].repaired
-	c.update(key, func(e *expected) { e.ended, e.later, e.repaired = txn, ended{verdict: Nothing}, repaired })
-	c.record(key, result)
 }

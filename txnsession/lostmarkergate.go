@@ -1,16 +1,11 @@
 package txnsession
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 	"weak"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -39,6 +34,7 @@ func init() {
 		if l != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
+			l.exclusive = true
 			l.visitCachedLocked(topics)
 		}
 	}
@@ -64,11 +60,12 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 		return err
 	}
 	if takesOver && !keep && s.tc.Repairs(ctx, s.id) {
-		switch st, err := describe(ctx, s.tc.Lookup(), s.id); {
-		case err == nil:
-			l.inherit(st, version >= 2)
-		case ctx.Err() != nil:
+		st, found, err := l.describeBeforeTakeover(ctx)
+		if err != nil {
 			return err
+		}
+		if found {
+			l.inherit(st, version >= 2)
 		}
 	}
 	s.mu.Lock()
@@ -77,6 +74,7 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	defer l.mu.Unlock()
 	if s.ledger == nil || takesOver {
 		s.ledger, l.session, l.orphan = l, weak.Make(s), l.orphan || s.cfg.ofLoop
+		l.exclusive = l.exclusive || l.orphan
 	}
 	l.watchLocked()
 	return nil
@@ -103,7 +101,7 @@ func (s *Session) observeBeforeInitRetry(ctx context.Context, _ transport.Result
 	open := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
 	l.mu.Unlock()
 	if open {
-		if st, err := describe(ctx, s.tc.Lookup(), s.id); err == nil {
+		if st, err := l.describeBriefly(ctx); err == nil {
 			l.observe(st)
 		}
 	}
@@ -128,11 +126,11 @@ func (s *Session) repairBeforeBegin(ctx context.Context, l *ledger) error {
 	if err := l.finishEmpty(ctx); err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, beginCheckLimit)
-	defer cancel()
+	l.untouchAll(s)
 	// If a check that runs out of time repaired nothing, every transaction would fail with ErrLostMarker.
-	if _, err := l.check(bounded, nil, everywhere); err == nil || bounded.Err() != nil && ctx.Err() == nil {
+	if _, isComplete, err := l.check(ctx, beginCheckLimit, nil, everywhere); err == nil {
 		l.repairByEmpty(ctx, s)
+		l.deferRest(isComplete)
 	}
 	if err := l.finishEmpty(ctx); err != nil {
 		return err
@@ -140,26 +138,32 @@ func (s *Session) repairBeforeBegin(ctx context.Context, l *ledger) error {
 	return context.Cause(ctx)
 }
 
-// visitOutputs expects a predecessor's commit markers, before a loop's ID first writes, in the topics
-// that loops are known to write to. Begin can then repair them, and no transaction has to fail.
-func (l *ledger) visitOutputs() {
+// untouchAll clears what the abandoned transaction of an earlier session has touched. s has none open.
+func (l *ledger) untouchAll(s *Session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.orphan || len(l.visited) > 0 || l.previous == nil || l.previous.verdict != Committed {
-		return
-	}
-	l.w.mu.Lock()
-	outputs := slices.Collect(maps.Keys(l.w.outputs))
-	l.w.mu.Unlock()
-	l.visitCachedLocked(outputs)
-}
-
-func (l *ledger) visitCachedLocked(topics []string) {
-	for _, name := range topics {
-		if _, cached := partitionOf(l.w.tc.CachedTopic(name), 0); cached {
-			l.visitLocked(partition{name, 0}, nil)
+	for key, e := range l.markers {
+		if e.touched && l.session.Value() == s {
+			l.setTouchedLocked(key, false)
 		}
 	}
+}
+
+// deferRest leaves to the watcher what Begin could not check or repair, since it would delay every transaction.
+func (l *ledger) deferRest(wasChecked bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, e := range l.markers {
+		if e.loss < lossPossible && !wasChecked || e.loss >= lossPossible && !e.canRepeat() {
+			e.deferredAt = l.w.tc.Disruptions() + 1
+			l.markers[key] = e
+		}
+	}
+}
+
+// isSuspect reports whether the marker must be checked, given the client's count of disruptions.
+func (e expected) isSuspect(disruptions uint64) bool {
+	return e.loss != lossUnchecked || e.disruptions != disruptions || e.inherited && !e.rewritten
 }
 
 func (l *ledger) hasSuspects() bool {
@@ -170,7 +174,7 @@ func (l *ledger) hasSuspects() bool {
 		return false // without a scan, which would cost a small transaction too much
 	}
 	for _, e := range l.markers {
-		if e.loss != lossUnchecked || e.disruptions != disruptions || e.inherited && !e.rewritten {
+		if e.isSuspect(disruptions) && e.deferredAt != disruptions+1 {
 			return true
 		}
 	}
@@ -181,7 +185,7 @@ func (l *ledger) hasSuspects() bool {
 // admit returns once t may write to a partition or group without deciding an earlier transaction.
 // It sends nothing unless there is reason for suspicion, such as an attempt to write that has failed
 // with a disruption (retry). offsets are those for a group.
-func (t *transaction) admit(ctx context.Context, key partition, offsets map[string][]int32, retry bool) error {
+func (t *transaction) admit(ctx context.Context, key partition, offsets offsetSet, retry bool) error {
 	l := t.ledger
 	if l == nil || l.tryAdmit(t, key, offsets, retry) {
 		return nil
@@ -194,11 +198,11 @@ func (t *transaction) admit(ctx context.Context, key partition, offsets map[stri
 		}
 		var err error
 		if l.expects(key) { // the check for another partition may have covered it
-			_, err = l.check(ctx, t, key)
+			_, _, err = l.check(ctx, checkLimit, t, key)
 		}
 		admitted := false
-		if ctx.Err() == nil {
-			admitted, err = l.admitChecked(t, key, offsets, err)
+		if err == nil && ctx.Err() == nil {
+			admitted, err = l.admitChecked(t, key, offsets)
 		}
 		l.release()
 		if admitted || err != nil && ctx.Err() == nil {
@@ -213,107 +217,94 @@ func (t *transaction) admit(ctx context.Context, key partition, offsets map[stri
 func (l *ledger) expects(key partition) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, has := l.markers[key]
-	return has
+	for range l.decidedWithLocked(key) {
+		return true
+	}
+	return false
 }
 
 // tryAdmit admits a write if that needs no check.
-func (l *ledger) tryAdmit(t *transaction, key partition, offsets map[string][]int32, retry bool) bool {
+func (l *ledger) tryAdmit(t *transaction, key partition, offsets offsetSet, retry bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, again := t.touches[key]
-	e, has := l.markers[key]
-	if again && (!has || !retry) {
-		l.touchLocked(t, key, offsets)
-		return true
-	}
-	if l.visitLocked(key, offsets) {
-		e, has = l.markers[key]
-	}
-	suspect := retry || e.inherited && !e.rewritten || e.loss != lossUnchecked || e.disruptions != l.w.tc.Disruptions()
-	if has && !suspect && !key.isGroup() && e.leaderEpoch >= 0 {
-		p, cached := partitionOf(l.w.tc.CachedTopic(key.topic), key.part)
-		suspect = cached && p.LeaderEpoch >= e.leaderEpoch && e.mayHaveLostLeader(p) // an older cache knows nothing
-	}
-	if has && (suspect || l.checking) {
-		return false
+	if _, again := t.touches[key]; !again || retry {
+		l.visitLocked(key, offsets)
+		for key, e := range l.decidedWithLocked(key) {
+			if retry || l.checking || e.isSuspect(l.w.tc.Disruptions()) || !key.isGroup() && l.cacheShowsOutage(key, e) {
+				return false
+			}
+		}
 	}
 	l.touchLocked(t, key, offsets)
 	return true
 }
 
-// visitLocked expects the predecessor's markers in a topic or group when the ID first writes to it.
-// The coordinator does not say where a completed transaction wrote.
-func (l *ledger) visitLocked(key partition, offsets map[string][]int32) (first bool) {
-	whole := partition{key.topic, min(key.part, 0)}
-	i, again := slices.BinarySearchFunc(l.visited, whole, func(a, b partition) int {
-		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.part, b.part))
-	})
-	if again {
-		return false
-	}
-	l.visited = slices.Insert(l.visited, i, whole) // a map would add a tenth to an idle session
-	l.expectInheritedLocked(key, offsets)
-	if key.isGroup() {
-		return true
-	}
-	if topic := l.w.tc.CachedTopic(key.topic); topic != nil {
-		for part := range topic.Partitions {
-			l.expectInheritedLocked(partition{key.topic, int32(part)}, nil)
-		}
-	}
-	if l.orphan {
-		l.w.addOutput(key.topic)
-	}
-	return true
+func (l *ledger) cacheShowsOutage(key partition, e expected) bool {
+	p, cached := partitionOf(l.w.tc.CachedTopic(key.topic), key.part)
+	isNewer := cached && e.leaderEpoch >= 0 && p.LeaderEpoch >= e.leaderEpoch // an older cache knows nothing
+	return isNewer && (p.Leader < 0 || mayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch))
 }
 
-func (l *ledger) touchLocked(t *transaction, key partition, offsets map[string][]int32) {
+func (l *ledger) touchLocked(t *transaction, key partition, offsets offsetSet) {
 	if t.touchesEnded {
 		return
 	}
-	if e, has := l.markers[key]; has {
-		e.touched = true
-		l.markers[key] = e
-	}
+	l.setTouchedLocked(key, true)
 	now, again := t.touches[key]
 	if !again {
-		now = touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions()}
+		now = touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), records: noRecords}
 		if !key.isGroup() {
 			p, _ := partitionOf(l.w.tc.CachedTopic(key.topic), key.part)
 			now.leaderEpoch = p.LeaderEpoch
 		}
 	}
-	if len(offsets) > 0 {
-		now.offsets = offsets // one marker decides all offsets of the group, so any will do
-	}
+	now.offsets = now.offsets.with(offsets)
 	touchMaps.set(&t.touches, key, now)
 }
 
 // admitChecked decides on a write after a check. If it neither admits nor fails it, the caller waits.
-func (l *ledger) admitChecked(t *transaction, key partition, offsets map[string][]int32, checkErr error) (bool, error) {
+func (l *ledger) admitChecked(t *transaction, written partition, offsets offsetSet) (bool, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch e, has := l.markers[key]; {
-	case errors.Is(checkErr, kgo.ErrClientClosed):
-		return false, checkErr
-	case !has, checkErr != nil && e.loss < lossPossible: // a broker that rejects the check must not stop all writes
-	case e.loss < lossPossible:
-		return false, nil
-	case e.verdict == Unknown:
-		return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", ErrLostMarker, key.place(), e.ident.id)
-	case e.verdict == Committed && (e.touched || l.dependsOnCommitLocked(t)):
-		// t may include such a partition already, and its abort would then discard committed records.
-		t.heals = true
-	case e.verdict == Committed && e.inherited && e.loss == lossPossible && !l.orphan:
-		// More likely another producer has a long transaction, which must not fail every first one.
-	case e.ident.id != t.ident.id:
-		// The epochs were exhausted, and no marker of the new producer ID affects the old one.
-	default:
-		return false, fmt.Errorf("%w in %s, or may be: abort, and the next Begin writes it", ErrLostMarker, key.place())
+	for key, e := range l.decidedWithLocked(written) {
+		sent := t.touches[key].offsets
+		if key == written {
+			sent = sent.with(offsets)
+		}
+		switch {
+		case e.loss < lossPossible:
+			return false, nil
+		case e.verdict == Unknown:
+			return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", ErrLostMarker, key.place(), e.ident.id)
+		case e.found.isApplied, key.isGroup() && e.verdict == Aborted && !e.inherited && len(e.offsets.without(sent)) == 0:
+			// Either outcome of t leaves the right offsets: the group has the earlier ones, or t replaces them all.
+		case e.verdict == Committed && (e.touched || l.dependsOnCommitLocked(t)):
+			// t may include such a partition already, and its abort would then discard committed records.
+			t.heals = true
+		case e.loss == lossPossible && !l.orphan && !l.isLikelyLost(key, e):
+			// More likely another producer has a long transaction. Only a loop retries at no cost to its user.
+		case e.ident.id != t.ident.id:
+			// The epochs were exhausted, and no marker of the new producer ID affects the old one.
+		default:
+			e.wanted, e.deferredAt = true, 0
+			l.markers[key], l.hasLosses = e, true
+			return false, fmt.Errorf("%w in %s, or may be: abort, and the next Begin writes it", ErrLostMarker, key.place())
+		}
 	}
-	l.touchLocked(t, key, offsets)
+	l.touchLocked(t, written, offsets)
 	return true, nil
+}
+
+// isLikelyLost reports whether there is more evidence for a possible loss than another open transaction.
+func (l *ledger) isLikelyLost(key partition, e expected) bool {
+	switch {
+	case e.inherited && !e.rewritten:
+		return e.verdict == Aborted // the coordinator has listed the partition
+	case key.isGroup() && e.verdict == Committed && !e.inherited:
+		return true // the group lacks the committed offsets
+	}
+	// A reassignment and a failover bump the leader epoch twice as well, but break no connection.
+	return l.w.tc.OutageSince(e.disruptions)
 }
 
 // dependsOnCommitLocked reports whether t may include a partition or group whose commit marker is lost.
@@ -342,17 +333,6 @@ func (t *transaction) admitOrFail(ctx context.Context, op string, key partition,
 		return s.failLocked(op, 0, err, ownerUnclear)
 	}
 	return s.errorLocked(op, isNeverSent, false, err)
-}
-
-// partitions returns the partitions that have an offset, by topic.
-func (c *offsetsCall) partitions() map[string][]int32 {
-	all := make(map[string][]int32, len(c.offsets))
-	for topic, parts := range c.offsets {
-		for part := range parts {
-			all[topic] = append(all[topic], part)
-		}
-	}
-	return all
 }
 
 func sleep(ctx context.Context, d time.Duration) error {

@@ -1,7 +1,10 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -21,38 +24,52 @@ const (
 	blockedPause = 100 * time.Millisecond
 )
 
-// blockedPartitions returns the partitions in which a transaction stays open for blockedAfter. It
-// needs only DESCRIBE on the topic.
-func blockedPartitions(ctx context.Context, tc *transport.Client, at topicAt, parts []int32) ([]int32, transport.Result) {
-	ends, res := listEnds(ctx, tc, at, parts, false)
-	for began := time.Now(); res.Err == nil; {
+// blockedPartitions returns the partitions in which a transaction stays open for blockedAfter.
+func blockedPartitions(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32) ([]int32, error) {
+	ends, err := listEnds(ctx, tc, leader, topic, parts, false)
+	for began := time.Now(); err == nil; {
 		var stable map[int32]int64
-		if stable, res = listEnds(ctx, tc, at, parts, true); res.Err != nil {
+		if stable, err = listEnds(ctx, tc, leader, topic, parts, true); err != nil {
 			break
 		}
 		parts = slices.DeleteFunc(slices.Clone(parts), func(p int32) bool { return stable[p] >= ends[p] })
 		if len(parts) == 0 || time.Since(began) >= blockedAfter {
-			return parts, res
+			return parts, nil
 		}
-		res.Err = sleep(ctx, blockedPause)
+		err = sleep(ctx, blockedPause)
 	}
-	return nil, res
+	return nil, err
 }
 
-// listEnds returns the high watermarks, or the last stable offsets.
-func listEnds(ctx context.Context, tc *transport.Client, at topicAt, parts []int32, stable bool) (map[int32]int64, transport.Result) {
+// sharedAs names a request for partitions at their leader epochs, so that concurrent checks send it once.
+func sharedAs(request string, topic *transport.Topic, parts []int32) string {
+	name := fmt.Append(nil, request, " of ", topic.Name)
+	for _, part := range parts {
+		name = fmt.Appendf(name, " %d@%d", part, topic.Partitions[part].LeaderEpoch)
+	}
+	return string(name)
+}
+
+// listEnds returns the high watermarks, or the last stable offsets. It fails unless the broker leads the
+// partitions at topic's leader epochs.
+func listEnds(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32, stable bool) (map[int32]int64, error) {
 	const latest, readCommitted = -1, 1
-	call := transport.ListOffsets(at.leader, at.topic, latest, parts...)
-	if uncommitted := call.New; stable {
-		call.New = func() kmsg.Request {
-			req := uncommitted().(*kmsg.ListOffsetsRequest)
+	call := transport.ListOffsets(leader, topic.Name, latest, parts...)
+	plain := call.New
+	call.SharedAs = sharedAs(fmt.Sprint("ends, stable=", stable), topic, parts)
+	call.New = func() kmsg.Request {
+		req := plain().(*kmsg.ListOffsetsRequest)
+		if stable {
 			req.IsolationLevel = readCommitted
-			return req
 		}
+		for i, part := range parts {
+			req.Topics[0].Partitions[i].CurrentLeaderEpoch = topic.Partitions[part].LeaderEpoch
+		}
+		return req
 	}
 	res := tc.Lookup().Do(ctx, call)
 	if res.Err != nil {
-		return nil, res
+		return nil, leaderError(res)
 	}
 	ends := make(map[int32]int64, len(parts))
 	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
@@ -60,35 +77,54 @@ func listEnds(ctx context.Context, tc *transport.Client, at topicAt, parts []int
 			ends[rp.Partition] = rp.Offset
 		}
 	}
-	return ends, res
+	return ends, nil
+}
+
+// endsOfOldEpochs returns the offsets below which the records were written two or more leader epochs ago.
+func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32) (map[int32]int64, error) {
+	var ends map[int32]int64
+	res := tc.Lookup().Do(ctx, transport.Call{
+		Target:     transport.Node(leader),
+		MinVersion: 3, // the first for clients
+		SharedAs:   sharedAs("old epochs", topic, parts),
+		StopIf:     func(transport.Result) bool { return true }, // the next check has new leaders
+		New: func() kmsg.Request {
+			rt := kmsg.OffsetForLeaderEpochRequestTopic{Topic: topic.Name}
+			for _, part := range parts {
+				now := topic.Partitions[part].LeaderEpoch
+				rt.Partitions = append(rt.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: part, CurrentLeaderEpoch: now, LeaderEpoch: now - 2})
+			}
+			req := kmsg.NewPtrOffsetForLeaderEpochRequest()
+			req.ReplicaID, req.Topics = -1, append(req.Topics, rt)
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			var code int16
+			ends = make(map[int32]int64, len(parts))
+			for _, rt := range r.(*kmsg.OffsetForLeaderEpochResponse).Topics {
+				for _, rp := range rt.Partitions {
+					code, ends[rp.Partition] = cmp.Or(code, rp.ErrorCode), rp.EndOffset
+				}
+			}
+			return transport.CheckComplete(code, "", len(ends), len(parts))
+		},
+	})
+	if err := leaderError(res); err != nil && !isFinal(err) {
+		return nil, err
+	}
+	if res.Err != nil || slices.Min(slices.Collect(maps.Values(ends))) < 0 { // the leader does not say, so any record may be old
+		return listEnds(ctx, tc, leader, topic, parts, false)
+	}
+	return ends, nil
 }
 
 // offsetsPending reports whether one of a group's offsets belongs to an open transaction for as long as
 // patience.
-func offsetsPending(ctx context.Context, tc *transport.Client, group string, offsets map[string][]int32, patience time.Duration) (bool, error) {
+func offsetsPending(ctx context.Context, tc *transport.Client, group string, offsets offsetSet, patience time.Duration) (bool, error) {
 	for began := time.Now(); ; {
-		pending := false
-		res := tc.Lookup().Do(ctx, transport.Call{
-			Target:     transport.GroupCoordinator(group),
-			MinVersion: 7, // the first with RequireStable
-			MaxVersion: 7, // later versions batch groups
-			New:        func() kmsg.Request { return stableOffsetsRequest(group, offsets) },
-			Code: func(r kmsg.Response) (int16, string) {
-				resp := r.(*kmsg.OffsetFetchResponse)
-				for _, rt := range resp.Topics {
-					for _, rp := range rt.Partitions {
-						pending = pending || rp.ErrorCode == kerr.UnstableOffsetCommit.Code
-					}
-				}
-				if resp.ErrorCode == kerr.UnstableOffsetCommit.Code || resp.ErrorCode == kerr.GroupIDNotFound.Code {
-					pending = pending || resp.ErrorCode == kerr.UnstableOffsetCommit.Code
-					return 0, ""
-				}
-				return resp.ErrorCode, ""
-			},
-		})
-		if res.Err != nil || !pending || time.Since(began) >= patience {
-			return pending, res.Err
+		_, pending, err := fetchOffsets(ctx, tc, group, offsets, true)
+		if err != nil || !pending || time.Since(began) >= patience {
+			return pending, err
 		}
 		if err := sleep(ctx, blockedPause); err != nil {
 			return false, err
@@ -96,13 +132,44 @@ func offsetsPending(ctx context.Context, tc *transport.Client, group string, off
 	}
 }
 
-// offsetsPartition returns the partition that stores a group's offsets and its leader, if the ACLs
-// allow. Kafka chooses it by Java's hash code of the name.
-func offsetsPartition(ctx context.Context, tc *transport.Client, group string) (_ partition, leader int32, ok bool) {
-	topics, _, _ := tc.Leaders(ctx, offsetsTopic)
+// fetchOffsets returns a group's committed offsets for the partitions of a set. With stable, it also reports whether
+// an open transaction has sent one.
+func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of offsetSet, stable bool) (committed offsetSet, pending bool, _ error) {
+	res := tc.Lookup().Do(ctx, transport.Call{
+		Target:     transport.GroupCoordinator(group),
+		MinVersion: 7, // the first with RequireStable
+		MaxVersion: 7, // later versions batch groups
+		New: func() kmsg.Request {
+			req := stableOffsetsRequest(group, of.byTopic()).(*kmsg.OffsetFetchRequest)
+			req.RequireStable = stable
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) {
+			resp := r.(*kmsg.OffsetFetchResponse)
+			committed, pending = make(offsetSet), resp.ErrorCode == kerr.UnstableOffsetCommit.Code
+			for _, rt := range resp.Topics {
+				for _, rp := range rt.Partitions {
+					committed[partition{rt.Topic, rp.Partition}] = rp.Offset
+					pending = pending || rp.ErrorCode == kerr.UnstableOffsetCommit.Code
+				}
+			}
+			if resp.ErrorCode == kerr.UnstableOffsetCommit.Code || resp.ErrorCode == kerr.GroupIDNotFound.Code {
+				return 0, ""
+			}
+			return resp.ErrorCode, ""
+		},
+	})
+	return committed, pending, res.Err
+}
+
+// offsetsPartition returns the partition that stores a group's offsets and its metadata, if the ACLs
+// allow. Kafka chooses it by Java's hash code of the name. Another broker than the coordinator might name a former
+// leader, which responds to DescribeProducers from its own, older state.
+func offsetsPartition(ctx context.Context, tc *transport.Client, group string) (partition, transport.Partition, bool) {
+	topics, _, _ := tc.LeadersAt(ctx, transport.GroupCoordinator(group), offsetsTopic)
 	topic := topics[offsetsTopic]
 	if topic == nil || len(topic.Partitions) == 0 {
-		return partition{}, -1, false
+		return partition{}, transport.Partition{}, false
 	}
 	var hash int32
 	for _, unit := range utf16.Encode([]rune(group)) {
@@ -112,6 +179,5 @@ func offsetsPartition(ctx context.Context, tc *transport.Client, group string) (
 		hash = 0
 	}
 	part := max(hash, -hash) % int32(len(topic.Partitions))
-	leader = topic.Partitions[part].Leader
-	return partition{offsetsTopic, part}, leader, leader >= 0
+	return partition{offsetsTopic, part}, topic.Partitions[part], true
 }

@@ -74,13 +74,23 @@ type emptyTxn struct {
 // left open, its timeout aborts the records that it was meant to commit.
 const emptyGrace = 2 * time.Second
 
+// canRepeat reports whether an empty transaction may include the marker's partition or group.
+//
+// Suppose that the partition is below min.insync.replicas, and blocked only because another producer's marker waits
+// for that. The coordinator would retry this one too, and the ID could begin no transaction, even one that writes
+// elsewhere. Reading the setting needs another ACL, so all replicas must be in sync, unless the marker is
+// certainly lost or the ID is waiting to write there anyway.
+func (e expected) canRepeat() bool {
+	return e.verdict != Unknown && (e.loss == lossCertain || e.loss == lossPossible && (e.wanted || !e.found.isShort))
+}
+
 // repairable returns the lost markers with a verdict that a transaction of the producer ID can write.
 func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	lost := make(map[partition]expected)
 	for key, e := range l.markers {
-		if e.loss >= lossPossible && e.verdict == v && e.ident.id == producerID {
+		if e.canRepeat() && e.verdict == v && e.ident.id == producerID {
 			lost[key] = e
 		}
 	}
@@ -244,8 +254,8 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 func (l *ledger) repaired(txn *emptyTxn) {
 	for key, e := range txn.added {
 		l.report(key, -1, e.ended, e.loss, e.inherited)
-		e.touch, e.loss, e.since = e.repaired, lossUnchecked, time.Now()
-		e.listed, e.rewritten = true, true
+		e.leaderEpoch, e.disruptions, e.loss, e.since = e.found.leaderEpoch, e.found.disruptions, lossUnchecked, time.Now()
+		e.listed, e.rewritten, e.wanted = true, true, false
 		l.mu.Lock()
 		l.putLocked(key, e)
 		l.mu.Unlock()

@@ -37,10 +37,12 @@ type markerWatcher struct {
 	nc *netclient.Client
 	tc *transport.Client
 
+	outputs outputs
+	surveys surveys
+
 	mu        sync.Mutex // guards what follows; acquired after ledger.mu
 	ledgers   map[*ledger]bool
 	byID      map[string]*ledger
-	outputs   map[string]bool // the topics that loops have written to
 	adoptions []*adoption
 	scheduled bool
 }
@@ -48,7 +50,7 @@ type markerWatcher struct {
 func watcherOf(nc *netclient.Client) *markerWatcher {
 	tc := link.Transport(nc)
 	return transport.MarkerWatcher(tc, func() *markerWatcher {
-		return &markerWatcher{nc: nc, tc: tc, ledgers: make(map[*ledger]bool), byID: make(map[string]*ledger), outputs: make(map[string]bool)}
+		return &markerWatcher{nc: nc, tc: tc, ledgers: make(map[*ledger]bool), byID: make(map[string]*ledger)}
 	})
 }
 
@@ -81,6 +83,7 @@ func (w *markerWatcher) scheduleLocked() {
 }
 
 func (w *markerWatcher) round(ctx context.Context) {
+	defer w.surveys.clear()
 	w.adopt(ctx)
 	w.mu.Lock()
 	ledgers := slices.Collect(maps.Keys(w.ledgers))
@@ -215,7 +218,7 @@ func (l *ledger) repairIdle(round context.Context) {
 		return
 	}
 	l.repairing.Store(false)
-	st, err := l.check(ctx, nil, everywhere)
+	st, _, err := l.check(round, watchInterval, nil, everywhere)
 	if err != nil {
 		return
 	}

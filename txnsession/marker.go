@@ -44,7 +44,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		return Outcome{}, errNoWitness
 	}
 	offset, began, seen := w.Offset, time.Now(), false
-	written := touch{leaderEpoch: -1}
+	written := int32(-1) // the witness's leader epoch
 	for {
 		fp, next, err := s.fetchMarkers(ctx, w, offset)
 		if errors.Is(err, transport.ErrLeaderMoved) {
@@ -60,16 +60,16 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		}
 		for _, r := range fp.Records {
 			if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
-				seen, written.leaderEpoch = true, r.LeaderEpoch
+				seen, written = true, r.LeaderEpoch
 			}
-			mayFollowLoss := written.mayHaveLostLeader(transport.Partition{LeaderEpoch: r.LeaderEpoch})
+			mayFollowLoss := func() bool { return mayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "") }
 			committed, isMarker := transport.TxnMarker(r)
 			switch {
 			case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
 				continue
 			case !seen:
 				return Outcome{}, errWitnessGone
-			case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss, committed && r.ProducerEpoch > epoch && !commitBumps:
+			case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
 				return Outcome{}, errLaterMarker
 			}
 			out := Outcome{Aborted, Evidence{

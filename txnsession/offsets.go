@@ -153,13 +153,14 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		if err := s.verifyRuns(ctx, t, call, group); err != nil {
 			return failedCheck(ctx, transport.Result{}, err)
 		}
-		if err := t.admit(ctx, partition{group.Group, groupPart}, call.partitions(), false); err != nil {
+		set := call.set()
+		if err := t.admit(ctx, partition{group.Group, groupPart}, set, false); err != nil {
 			return failedCheck(ctx, transport.Result{}, err)
 		}
 		defer s.holdNewPartitions(ctx, t, group.Group)()
 		sent := false
 		if !t.tv2() {
-			res := s.addGroup(ctx, t, group.Group, call.partitions())
+			res := s.addGroup(ctx, t, group.Group, set)
 			if res.Err != nil {
 				w.key = int16(kmsg.AddOffsetsToTxn)
 				return res
@@ -179,7 +180,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 }
 
 // addGroup sends AddOffsetsToTxn, which is required before TV2.
-func (s *Session) addGroup(ctx context.Context, t *transaction, group string, offsets map[string][]int32) transport.Result {
+func (s *Session) addGroup(ctx context.Context, t *transaction, group string, offsets offsetSet) transport.Result {
 	if err := t.takeTurn(ctx); err != nil {
 		return transport.Result{Err: err}
 	}
@@ -254,7 +255,7 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 				stopped = err
 			}
 		} else if transport.IsDisruption(r.Err) {
-			stopped = t.admit(ctx, partition{group.Group, groupPart}, call.partitions(), true)
+			stopped = t.admit(ctx, partition{group.Group, groupPart}, call.set(), true)
 		}
 		return stopped == nil
 	}

@@ -111,16 +111,21 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	sequenceMaps.set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
 }
 
-// Wrote reports an acknowledged record of this transaction, to be the witness in
-// PreparedTxn and Outcome. Only the first one is used.
+// Wrote reports an acknowledged record of this transaction. The first one becomes the
+// witness in PreparedTxn and Outcome. Report the first record of each batch, if you can:
+// their offsets tell a lost marker from another producer's open transaction.
 func (t *Txn) Wrote(topic string, part int32, offset int64) {
 	tx, s := t.t, t.t.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if tx.stage == stageEnded || tx.witness.Topic != "" || offset < 0 {
+	if tx.stage == stageEnded || offset < 0 {
 		return
 	}
-	tx.witness = Witness{Topic: topic, TopicID: tx.owners[partition{topic, part}].id, Partition: part, Offset: offset}
+	key := partition{topic, part}
+	tx.wroteAt(key, offset)
+	if tx.witness.Topic == "" {
+		tx.witness = Witness{Topic: topic, TopicID: tx.owners[key].id, Partition: part, Offset: offset}
+	}
 }
 
 // SendOffsets is Session.SendOffsets for a participant. It is also accepted

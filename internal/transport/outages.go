@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -146,7 +147,8 @@ type Producer = kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 func (c *Client) OpenProducers(ctx context.Context, leader int32, topic string, partitions ...int32) (map[int32][]Producer, Result) {
 	var open map[int32][]Producer
 	res := c.lookup.Do(ctx, Call{
-		Target: Node(leader),
+		Target:   Node(leader),
+		SharedAs: fmt.Sprint("producers of ", topic, partitions),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrDescribeProducersRequest()
 			req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: partitions}}
@@ -158,7 +160,12 @@ func (c *Client) OpenProducers(ctx context.Context, leader int32, topic string, 
 			for _, rt := range r.(*kmsg.DescribeProducersResponse).Topics {
 				for _, rp := range rt.Partitions {
 					worst = WorseCode(keyDescribeProducers, worst, rp.ErrorCode)
-					open[rp.Partition] = slices.DeleteFunc(rp.ActiveProducers, func(p Producer) bool { return p.CurrentTxnStartOffset < 0 })
+					open[rp.Partition] = nil
+					for _, p := range rp.ActiveProducers {
+						if p.CurrentTxnStartOffset >= 0 {
+							open[rp.Partition] = append(open[rp.Partition], p)
+						}
+					}
 				}
 			}
 			return CheckComplete(worst, "", len(open), len(partitions))

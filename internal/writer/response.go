@@ -149,10 +149,7 @@ func (b *batch) accepted() {
 	b.freeBuf()
 	p.accepted, p.fails, p.unknown, p.lastFailure = true, 0, 0, waitReason{}
 	tx.txn.Advance(p.topic.name, p.topicID, p.id, int32(b.numRecords))
-	if !tx.wrote && b.baseOffset >= 0 {
-		tx.wrote = true
-		tx.txn.Wrote(p.topic.name, p.id, b.baseOffset)
-	}
+	tx.txn.Wrote(p.topic.name, p.id, b.baseOffset)
 }
 
 // handleNoResponse handles a request that completed without a response for b. The broker

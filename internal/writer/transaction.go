@@ -39,7 +39,6 @@ type transaction struct {
 	partitions   []*partition
 	one          [1]*partition      // initial backing array of partitions
 	unfinished   int64              // records whose promise has not returned
-	wrote        bool               // Txn.Wrote has been called
 	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 

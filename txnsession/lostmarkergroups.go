@@ -1,0 +1,162 @@
+package txnsession
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// offsetSet holds a group's offsets by the partitions that it consumes. An offset is -1 if only the partition is
+// known. The set is immutable.
+type offsetSet map[partition]int64
+
+// set returns the offsets of the call.
+func (c *offsetsCall) set() offsetSet {
+	all := make(offsetSet, c.size())
+	for topic, parts := range c.offsets {
+		for part, o := range parts {
+			all[partition{topic, part}] = o.Offset
+		}
+	}
+	return all
+}
+
+func offsetSetOf(partitions map[string][]int32) offsetSet {
+	all := make(offsetSet)
+	for topic, parts := range partitions {
+		for _, part := range parts {
+			all[partition{topic, part}] = -1
+		}
+	}
+	return all
+}
+
+// with returns the union of both sets, in which later offsets replace earlier ones.
+func (s offsetSet) with(later offsetSet) offsetSet {
+	if len(s) == 0 || maps.Equal(s, later) {
+		return later
+	}
+	s = maps.Clone(s)
+	maps.Copy(s, later)
+	return s
+}
+
+// without returns the offsets of the partitions that other lacks.
+func (s offsetSet) without(other offsetSet) offsetSet {
+	s = maps.Clone(s)
+	maps.DeleteFunc(s, func(p partition, _ int64) bool { _, has := other[p]; return has })
+	return s
+}
+
+func (s offsetSet) byTopic() map[string][]int32 {
+	all := make(map[string][]int32)
+	for p := range s {
+		all[p.topic] = append(all[p.topic], p.part)
+	}
+	return all
+}
+
+// sharesMarker reports whether one marker may decide both keys. A marker in __consumer_offsets decides the
+// producer's offsets in all groups of that partition, and the documented ACLs do not show which those are.
+func (p partition) sharesMarker(other partition) bool {
+	return p == other || p.isGroup() && other.isGroup()
+}
+
+// decidedWithLocked yields the entries that a write to key may decide.
+func (l *ledger) decidedWithLocked(key partition) iter.Seq2[partition, expected] {
+	return func(yield func(partition, expected) bool) {
+		if !key.isGroup() {
+			if e, has := l.markers[key]; has {
+				yield(key, e)
+			}
+			return
+		}
+		for _, group := range l.groups {
+			if e, has := l.markers[group]; has && !yield(group, e) {
+				return
+			}
+		}
+	}
+}
+
+// indexGroupLocked adds key to l.groups, and drops the groups that have no entry.
+func (l *ledger) indexGroupLocked(key partition) {
+	l.groups = append(slices.DeleteFunc(l.groups, func(group partition) bool {
+		_, has := l.markers[group]
+		return !has || group == key
+	}), key)
+}
+
+// checkGroup checks a group by its pending offsets.
+func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected) {
+	node, err := c.w.tc.Coordinator(ctx, transport.GroupCoordinator(key.topic))
+	if err == nil {
+		err = c.checkOffsets(ctx, key, e)
+	}
+	if err != nil {
+		c.fail(node, err, key)
+	}
+}
+
+func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expected) error {
+	tc, group := c.w.tc, key.topic
+	e.found = lossDetail{leaderEpoch: -1, disruptions: tc.Disruptions()}
+	// If a TxnOffsetCommit is retried, its first attempt may have made its partitions pending. One marker decides
+	// all of them, so any other partition of the earlier transaction will do.
+	offsets, patience := e.offsets, blockedAfter
+	if e.touched {
+		c.mu.Lock()
+		others := offsets.without(c.txn.touches[key].offsets)
+		c.mu.Unlock()
+		if len(others) > 0 {
+			offsets = others
+		} else {
+			patience = 0
+		}
+	}
+	pending, err := offsetsPending(ctx, tc, group, offsets, 0)
+	if err != nil || !pending {
+		return c.confirmUnless(err, key)
+	}
+	// Only __consumer_offsets shows whose they are, and the documented ACLs do not include it.
+	if in, p, ok := offsetsPartition(ctx, tc, group); ok && p.Leader >= 0 {
+		e.found.isShort = !p.InSync
+		open, res := tc.OpenProducers(ctx, p.Leader, in.topic, in.part)
+		i := slices.IndexFunc(open[in.part], func(p transport.Producer) bool { return p.ProducerID == e.ident.id })
+		switch {
+		case res.Class == transport.ClassDenied:
+		case res.Err != nil || i < 0:
+			return c.confirmUnless(leaderError(res), key)
+		default:
+			e.listed = e.inherited && c.wasListed(in)
+			c.entries[key] = e
+			return c.applyProducer(ctx, key, in, p.Leader, open[in.part][i])
+		}
+	} else if ok {
+		c.record(key, lossUndecided) // it has just gone offline
+		return nil
+	}
+	if pending, err = offsetsPending(ctx, tc, group, offsets, patience); err != nil || !pending {
+		return c.confirmUnless(err, key)
+	}
+	if e.verdict == Committed && !e.inherited {
+		committed, _, err := fetchOffsets(ctx, tc, group, e.offsets, false)
+		if err != nil {
+			return err
+		}
+		e.found.isApplied = maps.Equal(committed, e.offsets)
+	}
+	c.entries[key] = e
+	c.applyBlocked(key)
+	return nil
+}
+
+func (c *markerCheck) confirmUnless(err error, key partition) error {
+	if err == nil {
+		c.confirm(key)
+	}
+	return err
+}

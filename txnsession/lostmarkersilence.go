@@ -1,0 +1,115 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+const (
+	// checkLimit bounds one attempt to check what a write or a takeover waits for.
+	checkLimit = 4 * time.Second
+	// A broker ignores the checks once silentChecks of them have got no response, over at least silentFor.
+	// That outlasts the 10 s after which kgo replaces a dead connection.
+	silentChecks = 4
+	silentFor    = 11 * time.Second
+	// respondsWithin is how soon a broker must respond to count as working.
+	respondsWithin = time.Second
+)
+
+// silence counts the consecutive checks that got no response from a broker that otherwise works, as behind a
+// proxy that drops unknown requests.
+//
+// A plain time limit would not do. While the broker is down, the check times out. If the write were then let
+// through, it would reach the restarted broker unchecked, just when a marker is most likely to be lost.
+type silence struct {
+	checks int
+	since  time.Time
+}
+
+// lasts records one check, and reports whether to stop waiting for a response.
+func (s *silence) lasts(wasSilent bool) bool {
+	if !wasSilent {
+		*s = silence{}
+		return false
+	}
+	if s.checks++; s.checks == 1 {
+		s.since = time.Now()
+	}
+	if s.checks < silentChecks || time.Since(s.since) < silentFor {
+		return false
+	}
+	*s = silence{}
+	return true
+}
+
+// responds reports whether a broker works. It uses the ID's lane, since an ignored request blocks the lookup lane.
+func (l *ledger) responds(ctx context.Context, node int32) bool {
+	if node < 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, respondsWithin)
+	defer cancel()
+	return l.w.tc.LaneOf(l.id).Do(ctx, transport.Call{
+		Target: transport.Node(node), MaxVersion: 2, // later versions need the client's name
+		New: func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() },
+	}).Err == nil
+}
+
+// errNewLeader marks the error of a request to a partition's leader that the next check may find elsewhere.
+var errNewLeader = errors.New("the leader may have changed")
+
+func leaderError(res transport.Result) error {
+	if res.Err != nil && res.Class.Retries() {
+		return fmt.Errorf("%w: %w", errNewLeader, res.Err)
+	}
+	return res.Err
+}
+
+// isFinal reports whether the next check would fail with the same error.
+func isFinal(err error) bool {
+	return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, errNewLeader)
+}
+
+// describeBeforeTakeover returns the ID's state, or false if the coordinator does not know the ID, or rejects or
+// ignores the request. The caller holds the turn.
+func (l *ledger) describeBeforeTakeover(ctx context.Context) (txnState, bool, error) {
+	for {
+		node, err := l.w.tc.Coordinator(ctx, transport.TxnCoordinator(l.id))
+		if err != nil {
+			return txnState{}, false, context.Cause(ctx) // otherwise InitProducerId fails, with a better error
+		}
+		st, err := l.describeBriefly(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return st, false, err
+		case isFinal(err):
+			l.silence.lasts(false)
+			return st, err == nil, nil
+		case l.silence.lasts(!isKafkaErr(err) && l.responds(ctx, node)):
+			l.warnUnchecked(err)
+			return st, false, nil
+		}
+	}
+}
+
+func (l *ledger) describeBriefly(ctx context.Context) (txnState, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkLimit)
+	defer cancel()
+	return describe(ctx, l.w.tc.Lookup(), l.id)
+}
+
+func (l *ledger) warnUnchecked(err error, where ...any) {
+	if errors.Is(err, kerr.UnsupportedVersion) {
+		return // such a broker does not have the bug
+	}
+	l.w.tc.Logger().Log(kgo.LogLevelWarn, `cannot check for lost transaction markers, and continues without; if read_committed consumers are blocked, run "ktxn hanging"`,
+		append([]any{"transactional_id", l.id, "err", err}, where...)...)
+}

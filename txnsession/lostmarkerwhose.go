@@ -1,0 +1,185 @@
+package txnsession
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// recordLead is how much older than its transaction a record's timestamp may be. A client sets it when it
+// buffers the record, and the transaction starts when its first request reaches the coordinator.
+const recordLead = 500 * time.Millisecond
+
+// applyProducer concludes the check of key, in whose partition p, the ID's producer, has an open transaction.
+func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, leader int32, p transport.Producer) error {
+	e, now := c.entries[key], identity{c.st.ProducerID, c.st.ProducerEpoch}
+	isCurrent := now == identity{p.ProducerID, int16(p.ProducerEpoch)}
+	if isCurrent {
+		// The owner may have begun a transaction since the coordinator was queried, and p would be that one.
+		st, err := c.describe(ctx)
+		if err != nil {
+			return err
+		}
+		if st.State != c.st.State || st.StartTimestamp != c.st.StartTimestamp || st.ProducerEpoch != now.epoch {
+			c.record(key, lossUndecided)
+			return nil
+		}
+		c.st = st
+	}
+	// Before TV2, the open transaction has the epoch of earlier ones. It can be in a group's partition
+	// without having touched the group, because groups share partitions.
+	isLive := isCurrent && c.st.State == "Ongoing" && (e.touched || hasPartition(c.st, Witness{Topic: in.topic, Partition: in.part}))
+	txn, ours := c.transactionOf(e, p, key.isGroup(), isLive)
+	if !ours {
+		c.confirm(key)
+		return nil
+	}
+	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
+	// written. A commit's last sequence number rules out the latter.
+	shared := !txn.tv2 && (e.touched || isLive) && (key != c.key || key.isGroup() || txn.verdict != Committed || p.LastSequence != e.lastSeq)
+	// A predecessor that is not fenced may begin another transaction with that epoch at any time.
+	shared = shared || e.inherited && isCurrent
+	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
+		c.report(key, leader, txn, lossCertain, e.inherited)
+		c.confirm(key)
+		return nil
+	}
+	c.recordLoss(key, txn, lossCertain)
+	return nil
+}
+
+// transactionOf returns the ended transaction that p has open, or false if p's may be a later one. Its verdict
+// is Unknown unless the coordinator or this ledger has that very transaction's.
+func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, isLive bool) (ended, bool) {
+	if e.inherited {
+		return c.inheritedTransaction(e, p, isLive)
+	}
+	epoch := int16(p.ProducerEpoch)
+	// The sequence number is compared if no unacknowledged write can have raised it. After one, the session
+	// bumps the epoch, so the open transaction would have another.
+	grown := !e.tv2 && !isGroup && (e.verdict == Committed || isLive) && p.LastSequence != e.lastSeq
+	switch {
+	case epoch == e.ident.epoch && e.records.begins(p.CurrentTxnStartOffset):
+	case isLive && (grown || isGroup && p.LastTimestamp >= c.st.StartTimestamp):
+		return ended{}, false
+	case e.later.verdict != Nothing && epoch == e.later.ident.epoch && (epoch != e.ident.epoch || grown):
+		return e.later, true
+	case epoch > e.ident.epoch, grown:
+		return ended{}, false
+	case epoch < e.ident.epoch && (e.tv2 || !e.listed):
+		e.verdict = Unknown // an even earlier transaction
+	case !e.tv2 && epoch == e.later.ident.epoch && (isGroup || e.verdict != Committed):
+		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
+	}
+	e.ident.epoch = epoch
+	return e.ended, true
+}
+
+// inheritedTransaction is transactionOf for a predecessor's marker.
+//
+// The request's version decides whether EndTxn bumps the epoch, and the coordinator does not say which it was.
+// Suppose that it shows a commit at epoch 5, and a transaction of epoch 4 is open. A TV2 client has committed
+// that one. But an older client may have aborted it, restarted, and committed another at epoch 5. Only the
+// time tells them apart: in that case the open transaction's records are older than the committed one.
+func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isLive bool) (ended, bool) {
+	c.mu.Lock()
+	previous, tookOver, exclusive := c.previous, c.held != noIdentity, c.exclusive
+	c.mu.Unlock()
+	epoch := int16(p.ProducerEpoch)
+	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
+	switch {
+	case isLive:
+		return ended{}, false
+	case e.later.verdict != Nothing && epoch == e.later.ident.epoch && epoch != e.ident.epoch:
+		return e.later, true
+	case e.tv2 && previous != nil && epoch == previous.now.epoch && epoch > e.ident.epoch && (tookOver || epoch == c.st.ProducerEpoch):
+		e.tv2 = false // its end has not bumped the epoch
+		e.verdict = e.unverifiedVerdict()
+	case epoch > e.ident.epoch:
+		return ended{}, false
+	case epoch < e.ident.epoch && (e.tv2 || !e.listed || e.verdict != Aborted || epoch+1 < e.ident.epoch):
+		e.verdict = Unknown // an even earlier transaction; before TV2, only a coordinator's abort bumps the epoch
+	case !e.tv2:
+		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
+	case !exclusive && !e.listed && !isRecent:
+		e.verdict = Unknown
+	}
+	e.ident.epoch = epoch
+	return e.ended, true
+}
+
+// unverifiedVerdict returns the outcome of whichever transaction of the ID is open in the partition.
+//
+// A predecessor's last abort says nothing about partitions that the coordinator has not listed. It may
+// have committed, lost that marker, and then aborted the next transaction because of the same outage.
+func (e expected) unverifiedVerdict() Verdict {
+	if e.later.verdict != Nothing && e.later.verdict != e.verdict || e.inherited && !e.listed && e.verdict != Committed {
+		return Unknown
+	}
+	return e.verdict
+}
+
+// applyBlocked concludes the check of key when some transaction stays open there, and the ACLs do not show whose.
+func (c *markerCheck) applyBlocked(key partition) {
+	e := c.entries[key]
+	c.mu.Lock()
+	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
+	mayBeElsewhere := e.inherited && !e.listed && !c.exclusive
+	c.mu.Unlock()
+	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere {
+		c.recordLoss(key, e.ended, lossPossible)
+		return
+	}
+	level := kgo.LogLevelWarn
+	if key.isGroup() && (e.inherited || e.touched) {
+		level = kgo.LogLevelInfo // a group has no leader epoch that would point to an outage
+	}
+	c.w.tc.Logger().Log(level, `a transaction stays open, and the ACLs do not show whose; run "ktxn hanging" to see whether Kafka has lost its marker`,
+		"transactional_id", c.id, "producer_id", e.ident.id, "in", key.place())
+	c.confirm(key)
+}
+
+// verdictOf returns the outcome of the last transaction that st describes.
+func verdictOf(st txnState) Verdict {
+	switch {
+	case strings.HasSuffix(st.State, "Commit"):
+		return Committed
+	case strings.HasSuffix(st.State, "Abort"):
+		return Aborted
+	}
+	return Unknown
+}
+
+// observe learns outcomes from a description of the ID.
+func (l *ledger) observe(st txnState) {
+	if l == nil || verdictOf(st) == Unknown {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.previous != nil {
+		l.previous.learn(st)
+	}
+	for key, e := range l.markers {
+		if first, second := e.learn(st), e.later.learn(st); first || second {
+			e.since = time.Now()
+			l.markers[key] = e
+		}
+	}
+}
+
+// learn takes the verdict from st if that describes the transaction, and reports whether it did. Only the
+// start time tells apart the transactions of a client that keeps its epoch.
+func (e *ended) learn(st txnState) bool {
+	now, sameStart := identity{st.ProducerID, st.ProducerEpoch}, e.start != 0 && e.start == st.StartTimestamp
+	same := sameStart && (now == e.ident || e.ident.leadsTo(now)) || e.tv2 && e.start == 0 && e.ident.leadsTo(now)
+	if e.verdict != Unknown || !same {
+		return false
+	}
+	e.verdict = verdictOf(st)
+	return true
+}
