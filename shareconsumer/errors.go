@@ -22,7 +22,7 @@ var (
 	ErrNotHeld = errors.New("the consumer does not hold the record")
 	// ErrRenewUnsupported is returned by Renew if the broker cannot renew
 	// locks (Kafka before 4.2). Nothing was sent.
-	ErrRenewUnsupported = fmt.Errorf("the broker does not support the renewal of acquisition locks (KIP-1222): %w", kerr.UnsupportedVersion)
+	ErrRenewUnsupported = fmt.Errorf("the broker does not support the renewal of acquisition locks (KIP-1222), which needs Kafka 4.2 or later: %w", kerr.UnsupportedVersion)
 )
 
 // errRenewForbidden is the result of a renewal that the group's settings forbid. The record

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/adapter"
@@ -96,6 +97,11 @@ func alterGroupConfig(ctx context.Context, tc *transport.Client, group string, c
 	})
 	if res.Err == nil && len(res.Resp.(*kmsg.IncrementalAlterConfigsResponse).Resources) == 0 {
 		return errors.New("the broker's response does not include the group: the settings may not have been changed")
+	}
+	if errors.Is(res.Err, kerr.InvalidRequest) || errors.Is(res.Err, kerr.UnsupportedVersion) {
+		if ok, err := tc.Supports(ctx, transport.CapShareGroups); err == nil && !ok {
+			return fmt.Errorf("share groups need Kafka 4.2 or later: %w", res.Err)
+		}
 	}
 	return transport.DeniedGroup(res.Err, kmsg.ACLOperationAlterConfigs, group)
 }

@@ -45,7 +45,7 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	case version < 2 && t.stored.StartMillis != 0:
 		return s.checkStart(ctx, t) // before every attempt, since a later transaction may be open by then
 	case version < 2 && !s.cfg.resumePreTV2:
-		return &reply{err: fmt.Errorf("%w: below 2 every transaction has the same epoch, so a later one could be ended instead; resume from a PreparedTxn, or use AllowResumeOldRules", ErrTransactionVersion)}
+		return &reply{err: fmt.Errorf("%w: below 2 every transaction has the same epoch, so a later one could be ended instead; resume from a PreparedTxn of Kafka 3.0 or later, or use AllowResumeOldRules", ErrTransactionVersion)}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

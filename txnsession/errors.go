@@ -31,7 +31,7 @@ var (
 	// ErrTwoPhaseCommitUnsupported is returned if the cluster does not
 	// support what KIP-939 needs. Nothing was sent that could abort a
 	// transaction. Prepare and ResumePrepared work without it.
-	ErrTwoPhaseCommitUnsupported = errors.New("the cluster does not support two-phase commit (KIP-939)")
+	ErrTwoPhaseCommitUnsupported = errors.New("the cluster does not support two-phase commit (KIP-939): it needs Kafka 4.1 or later with unstable.api.versions.enable and transaction.two.phase.commit.enable, and no release keeps prepared transactions")
 	// ErrHeartbeatUnsupported is returned if the cluster has no
 	// TxnHeartbeat (KIP-1309). Nothing was sent.
 	ErrHeartbeatUnsupported = errors.New("the cluster does not support transaction heartbeats (KIP-1309)")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/topics"
@@ -252,7 +253,7 @@ func requireStoppedShareGroup(ctx context.Context, c *cluster, group string) err
 		err = groups[group].Err
 	}
 	if err != nil {
-		return fmt.Errorf("describing share group %q: %w", group, err)
+		return fmt.Errorf("describing share group %q: %w", group, link.Transport(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
 	}
 	if n := len(groups[group].Members); n > 0 {
 		return fmt.Errorf("share group %q still has members (%d); stop them and reset its offsets first, or wait for the session of a killed one to time out", group, n)

@@ -10,7 +10,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/link"
 )
 
 func (a *app) listTxnsCommand() *cobra.Command {
@@ -57,6 +61,9 @@ func (c *cluster) listTxns(ctx context.Context, prefix string, states []string) 
 		return nil, err
 	}
 	listed, failed := c.adm.ListTransactions(ctx, nil, states)
+	if shards, ok := errors.AsType[*kadm.ShardErrors](failed); ok && len(shards.Errs) > 0 {
+		failed = link.Transport(c.nc).NameRelease(ctx, shards.Errs[0].Broker.NodeID, kmsg.ListTransactions, failed)
+	}
 	note := func(err error) {
 		if failed == nil {
 			failed = err

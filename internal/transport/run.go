@@ -119,7 +119,7 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	req := r.track()
 	if !r.l.c.capsHave(req.Key()) {
-		return &failure{class: ClassUnsupported, err: fmt.Errorf("the netclient's kgo.MaxVersions rules out %s: %w", r.l.c.keyName(req.Key()), kerr.UnsupportedVersion)}
+		return &failure{class: ClassUnsupported, err: r.l.c.missingRequest(node, req.Key())}
 	}
 	r.res.Node = node
 	r.res.Attempts++

@@ -23,7 +23,7 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	var code *kerr.Error
 	switch {
 	case errors.As(err, &version):
-		return ClassUnsupported, err
+		return ClassUnsupported, c.lowVersion(version)
 	case untrusted(err):
 		return ClassDenied, err
 	case isNetwork(err):
@@ -38,7 +38,7 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	}
 	negotiated := v.MaxVersion(key)
 	if negotiated < 0 {
-		return ClassUnsupported, fmt.Errorf("%s has no version of %s that the netclient allows (kgo.MaxVersions): %w: %w", brokerName(node), c.keyName(key), kerr.UnsupportedVersion, err)
+		return ClassUnsupported, c.missingRequest(node, key)
 	}
 	if c.minVersions != nil {
 		// The request may have its own cap: transactions before TV2 need older versions.

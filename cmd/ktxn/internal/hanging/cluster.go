@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -128,15 +129,16 @@ func (c *Cluster) leader(p Partition) (int32, error) {
 
 // broker sends read-only requests to one node.
 type broker struct {
-	cl   *kgo.Client
+	c    *Cluster
 	node int32
 }
 
 func (b broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	resp, err := b.cl.Broker(int(b.node)).RetriableRequest(ctx, req)
+	resp, err := b.c.cl.Broker(int(b.node)).RetriableRequest(ctx, req)
 	if err != nil {
+		err = link.Transport(b.c.nc).NameRelease(ctx, b.node, kmsg.Key(req.Key()), err)
 		return nil, fmt.Errorf("%s to broker %d: %w", kmsg.NameForKey(req.Key()), b.node, err)
 	}
 	return resp, nil
@@ -177,7 +179,7 @@ func atLeaders[T any](ctx context.Context, c *Cluster, parts []Partition, q quer
 				var err error
 				for chunk := range slices.Chunk(led, perRequest) {
 					if err == nil { // a frozen broker costs one timeout
-						err = q(ctx, broker{c.cl, node}, chunk, set)
+						err = q(ctx, broker{c, node}, chunk, set)
 					}
 					if err != nil {
 						mu.Lock()

@@ -122,7 +122,7 @@ func (c *Cluster) listOwners(ctx context.Context, producerIDs []int64, probes []
 	)
 	for _, node := range c.brokers {
 		brokers.Go(func() {
-			states, served, err := broker{c.cl, node}.listOwners(ctx, producerIDs, probes)
+			states, served, err := broker{c, node}.listOwners(ctx, producerIDs, probes)
 			mu.Lock()
 			defer mu.Unlock()
 			failed = cmp.Or(failed, err)
@@ -210,7 +210,7 @@ func (b broker) describe(ctx context.Context, ids []string) (map[string]descript
 func (c *Cluster) hiddenIDs(ctx context.Context) (err error) {
 	for _, node := range c.brokers {
 		var hidden error
-		if hidden, err = (broker{c.cl, node}).hiddenIDs(ctx); err == nil {
+		if hidden, err = (broker{c, node}).hiddenIDs(ctx); err == nil {
 			return hidden
 		}
 	}

@@ -69,7 +69,7 @@ func (c *Cluster) fetch(ctx context.Context, in Partition, offset int64, maxByte
 		req := kmsg.NewPtrFetchRequest()
 		req.MaxBytes = maxBytes
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: in.Topic, TopicID: c.topics[in.Topic].id, Partitions: []kmsg.FetchRequestTopicPartition{rp}}}
-		resp, err := req.RequestWith(ctx, broker{c.cl, node})
+		resp, err := req.RequestWith(ctx, broker{c, node})
 		switch {
 		case err != nil:
 			return nil, err
