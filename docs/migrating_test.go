@@ -34,6 +34,9 @@ func TestRollingDeploymentFromKgo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			if name == "KIP-848" {
+				kafkatest.Needs(t, kafkatest.KIP848)
+			}
 			d := newDeployment(t, c.spec, c.balancer...)
 			stopFirst, stopSecond := d.startOld("-0"), d.startOld("-1")
 			stopLoop := d.startNew()

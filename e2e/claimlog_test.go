@@ -81,6 +81,7 @@ func TestACLsOnAClaimLog(t *testing.T) {
 
 // A claim log must keep its records as safely as the transaction log.
 func TestReplicasOfAClaimLog(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	k := onKafka(t, kafkatest.ThreeNodes(), 1)
 	nc, adm := k.Client(), kadm.NewClient(k.Kgo())
 	require.NoError(t, k.Session(nc, kafkatest.UniqueID(t)).Initialize(k.Ctx())) // creates the transaction log

@@ -57,6 +57,7 @@ func (throttlePrinter) OnBrokerThrottle(kgo.BrokerMetadata, time.Duration, bool)
 func TestEachInputHasOutputOrADeadLetterDespiteQuotaAndCrashes(t *testing.T) {
 	t.Parallel()
 	const records, size, quota = 1500, 500, 40_000
+	kafkatest.Needs(t, kafkatest.GroupLimits)
 	c, group := kafkatest.Shared(t, kafkatest.Latest()), kafkatest.UniqueID(t)
 	in, out, letters := kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)

@@ -31,6 +31,7 @@ type lostMarkerCase struct {
 // The super user repairs with WriteTxnMarkers. The other has only the documented ACLs.
 func TestIdleSessionsRepairMarkersThatKafkaLoses(t *testing.T) {
 	const victim, user, output, input = 3, "documented", "output", "input"
+	kafkatest.Needs(t, kafkatest.LostMarkers)
 	spec := kafkatest.Secured()
 	spec.Nodes, spec.Overrides = 3, "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=3\ntransaction.state.log.num.partitions=1"
 	c := kafkatest.Own(t, spec)

@@ -18,6 +18,10 @@ import (
 func TestTorture(t *testing.T) {
 	for name, spec := range map[string]kafkatest.Spec{"TV2": torture.Spec(kafkatest.Default), "TV0": torture.Spec(0)} {
 		t.Run(name, func(t *testing.T) {
+			kafkatest.Needs(t, kafkatest.DescribeTransactions)
+			if name == "TV2" {
+				kafkatest.Needs(t, kafkatest.TV2)
+			}
 			report, err := torture.Run(t.Context(), kafkatest.Own(t, spec), torture.Config{
 				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 1500 * time.Millisecond, Seed: testkit.Seed(t), Log: t.Logf,
 			})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 
@@ -27,15 +28,20 @@ func TestCapabilitiesOfKafka(t *testing.T) {
 		v    int16
 		can  []netclient.Capability
 	}{
-		"4.4":                    {kafkatest.Latest(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups}},
-		"4.4, TV0":               {kafkatest.TV0(), 0, []netclient.Capability{netclient.ShareGroups}},
-		"4.4, unstable versions": {kafkatest.Prepared(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups, netclient.TwoPhaseCommit}},
-		"3.9":                    {kafkatest.Kafka39(), 0, nil},
+		"latest":                    {kafkatest.Latest(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups}},
+		"latest, TV0":               {kafkatest.TV0(), 0, []netclient.Capability{netclient.ShareGroups}},
+		"latest, unstable versions": {kafkatest.Prepared(), 2, []netclient.Capability{netclient.TransactionsV2, netclient.ShareGroups, netclient.TwoPhaseCommit}},
+		"3.9":                       {kafkatest.Kafka39(), 0, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			nc := newClient(t, kafkatest.Shared(t, tc.spec).Opts()...)
 			v, err := nc.TransactionVersion(within(t))
 			require.NoError(t, err)
+			if !tc.spec.Has(kafkatest.TV2) {
+				tc.v, tc.can = 0, nil
+			} else if !tc.spec.Has(kafkatest.ShareGroups) {
+				tc.can = append([]netclient.Capability(nil), slices.DeleteFunc(tc.can, func(c netclient.Capability) bool { return c == netclient.ShareGroups })...)
+			}
 			require.Equal(t, tc.v, v)
 			var can []netclient.Capability
 			for _, k := range []netclient.Capability{

@@ -132,5 +132,6 @@ func tableContext(t *testing.T) context.Context {
 
 func kafkaCluster(t *testing.T) *tableCluster {
 	t.Helper()
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	return newTableCluster(&testkit.Kit{T: t, Backend: backends[1], Seeds: kafkatest.Shared(t, *backends[1].Kafka).Seeds()}, nil)
 }

@@ -125,6 +125,7 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 			} else {
 				cleaning := *b.Kafka
 				cleaning.Overrides = every + "=200"
+				kafkatest.Needs(t, kafkatest.ShareGroups)
 				k = newKitOn(t, b, kafkatest.Own(t, cleaning))
 			}
 			k.Topic += "-compacted"

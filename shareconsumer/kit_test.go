@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 
 var backends = []testkit.Backend{
 	testkit.Embedded,
-	{Name: "kafka 4.4.0", Kafka: new(kafkatest.Latest())},
+	{Name: "kafka " + kafkatest.Version(), Kafka: new(kafkatest.Latest())},
 	{Name: "kafka 4.1", Kafka: new(kafkatest.Kafka41())},
 }
 
@@ -84,6 +84,7 @@ const partitions = 3
 func newKit(t *testing.T, b testkit.Backend, opts ...txntest.Opt) *kit {
 	t.Helper()
 	if b.Kafka != nil {
+		kafkatest.Needs(t, kafkatest.ShareGroups)
 		return newKitOn(t, b, kafkatest.Shared(t, *b.Kafka))
 	}
 	topic := "t-" + kafkatest.UniqueID(t)

@@ -214,6 +214,7 @@ func newCrowd(t *testing.T, b testkit.Backend, faults bool) (*crowd, *kafkatest.
 	case faults:
 		own := *b.Kafka
 		own.Overrides = "group.share.delivery.count.limit=" + limit
+		kafkatest.Needs(t, kafkatest.ShareGroups)
 		nodes = kafkatest.Own(t, own)
 		k = newKitOn(t, b, nodes)
 	default:

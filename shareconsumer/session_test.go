@@ -189,6 +189,7 @@ func newSessionLimitKit(t *testing.T, b testkit.Backend) *kit {
 	}
 	limited := *b.Kafka
 	limited.Overrides = limit + "=1\ngroup.share.max.size=1"
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	return newKitOn(t, b, kafkatest.Own(t, limited))
 }
 

@@ -42,7 +42,7 @@ func spec(s kafkatest.Spec) *kafkatest.Spec { return &s }
 
 var (
 	embedded = backend{name: "embedded"}
-	kafka44  = backend{name: "kafka 4.4.0", real: spec(kafkatest.Latest())}
+	kafka44  = backend{name: "kafka " + kafkatest.Version(), real: spec(kafkatest.Latest())}
 	kafka41  = backend{name: "kafka 4.1", real: spec(kafkatest.Kafka41())}
 
 	onlyEmbedded = []backend{embedded}
@@ -128,6 +128,7 @@ func newKit(t *testing.T, b backend, partitions int, opts ...txntest.Opt) *kit {
 	t.Helper()
 	k := &kit{T: t, partitions: partitions, name: kafkatest.UniqueID(t)}
 	if b.real != nil {
+		kafkatest.Needs(t, kafkatest.ShareGroups)
 		k.real = kafkatest.Shared(t, *b.real)
 		k.opts = []kgo.Opt{kgo.SeedBrokers(k.real.Seeds()...)}
 		k.in, k.out, k.letters = kafkatest.Topic(t, k.real, partitions), kafkatest.Topic(t, k.real, partitions), kafkatest.Topic(t, k.real, partitions)

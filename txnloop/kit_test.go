@@ -47,13 +47,13 @@ var (
 	cooperative = setup{name: "cooperative"}
 	withClaims  = setup{name: "share group with claims", share: true, claims: true}
 	withKIP1289 = setup{name: "share group with KIP-1289", share: true, cluster: []txntest.Opt{txntest.KIP1289(txntest.LocksHeld)}}
-	kafkaGroup  = setup{name: "kafka 4.4, cooperative", kafka: new(kafkatest.Latest())}
-	kafkaShare  = setup{name: "kafka 4.4, share group", kafka: new(kafkatest.Latest()), share: true, claims: true}
+	kafkaGroup  = setup{name: "kafka, cooperative", kafka: new(kafkatest.Latest())}
+	kafkaShare  = setup{name: "kafka, share group", kafka: new(kafkatest.Latest()), share: true, claims: true}
 
 	eagerTV0    = setup{name: "eager, transaction version 0", consumer: eagerOpts, cluster: []txntest.Opt{txntest.TransactionVersion(0)}}
 	kip848      = setup{name: "KIP-848", consumer: kip848Opts}
 	kafka39     = setup{name: "kafka 3.9, eager", kafka: new(kafkatest.Kafka39()), consumer: eagerOpts}
-	kafkaKIP848 = setup{name: "kafka 4.4, KIP-848", kafka: new(kafkatest.Latest()), consumer: kip848Opts}
+	kafkaKIP848 = setup{name: "kafka, KIP-848", kafka: new(kafkatest.Latest()), consumer: kip848Opts}
 
 	embeddedGroups = []setup{cooperative, eagerTV0, kip848}
 	groups         = append([]setup{kafkaGroup, kafka39, kafkaKIP848}, embeddedGroups...)
@@ -106,6 +106,11 @@ func newKit(t *testing.T, s setup, partitions int) *kit {
 		timing[kind+".heartbeat.interval.ms"], timing[kind+".session.timeout.ms"] = "500", fmt.Sprint(sessionTimeout.Milliseconds())
 	}
 	if s.kafka != nil {
+		if s.share {
+			kafkatest.Needs(t, kafkatest.ShareGroups)
+		} else if s.name == kafkaKIP848.name {
+			kafkatest.Needs(t, kafkatest.KIP848)
+		}
 		c := kafkatest.Shared(t, *s.kafka)
 		k.opts = c.Opts()
 		k.in, k.out, k.letters = kafkatest.Topic(t, c, partitions), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
@@ -119,7 +124,11 @@ func newKit(t *testing.T, s setup, partitions int) *kit {
 	}
 	k.nc, k.raw = k.client(), k.kgo()
 	k.admin = kadm.NewClient(k.raw)
-	if s.kafka != nil && *s.kafka == kafkatest.Latest() {
+	if s.kafka != nil && s.kafka.Has(kafkatest.KIP848) {
+		if !s.kafka.Has(kafkatest.ShareGroups) {
+			delete(timing, "share.heartbeat.interval.ms")
+			delete(timing, "share.session.timeout.ms")
+		}
 		k.config(timing)
 	}
 	if s.share {

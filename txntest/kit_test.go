@@ -87,6 +87,7 @@ var backends = []struct {
 
 func onKafka(t *testing.T, spec kafkatest.Spec) *raw {
 	t.Helper()
+	kafkatest.Needs(t, kafkatest.ModeledByTxntest)
 	k := kafkatest.Shared(t, spec)
 	name := fmt.Sprintf("txntest-%d-%d", time.Now().UnixNano(), unique.Add(1))
 	createTopic(t, k.Opts(), name)

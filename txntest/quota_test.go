@@ -26,6 +26,7 @@ func TestFetchOverQuota(t *testing.T) {
 		require.Len(t, limited.fetchLog(1).Topics, 1)
 	})
 	t.Run("Kafka 4.4.0", func(t *testing.T) {
+		kafkatest.Needs(t, kafkatest.ModeledByTxntest)
 		opts, name := kafkatest.Shared(t, kafkatest.Latest()).Opts(), kafkatest.UniqueID(t)
 		cl, err := kgo.NewClient(opts...)
 		require.NoError(t, err)

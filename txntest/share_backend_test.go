@@ -45,6 +45,7 @@ var shareBackends = []struct {
 	}},
 	{"Kafka 4.4.0", func(t *testing.T) *shareBackend {
 		t.Helper()
+		kafkatest.Needs(t, kafkatest.ModeledByTxntest)
 		k := kafkatest.Shared(t, kafkatest.Latest())
 		return &shareBackend{t: t, opts: k.Opts(), node: 1, expire: func() {
 			timer := time.NewTimer(lockTime + lockTime/2)

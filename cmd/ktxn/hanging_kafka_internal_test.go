@@ -65,6 +65,7 @@ func (k *hangKit) createOnNode(topic string, partitions int, node int32) {
 // Each partition of "invoices" has another kind of hanging transaction, and so have a group's offsets.
 func TestRepairOfMarkersThatKafkaReallyLoses(t *testing.T) {
 	const victim = 3
+	kafkatest.Needs(t, kafkatest.LostMarkers)
 	spec := kafkatest.ThreeNodes()
 	spec.Overrides = "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=3\ntransaction.state.log.num.partitions=2\n" +
 		"transaction.partition.verification.enable=false\nbroker.session.timeout.ms=5000"

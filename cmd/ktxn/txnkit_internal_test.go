@@ -61,8 +61,11 @@ func eachTxnKit(t *testing.T, versions []int16, test func(*testing.T, *txnKit)) 
 		t.Run(fmt.Sprint("kafka TV", version), func(t *testing.T) {
 			t.Parallel()
 			spec := kafkatest.Latest()
+			kafkatest.Needs(t, kafkatest.DescribeTransactions)
 			if version == 0 {
 				spec = kafkatest.TV0()
+			} else {
+				kafkatest.Needs(t, kafkatest.TV2)
 			}
 			test(t, kafkaTxnKit(t, kafkatest.Shared(t, spec)))
 		})

@@ -26,6 +26,9 @@ func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T
 
 // prove does a run of a minute on one node.
 func prove(t *testing.T, cfg once.Config) {
+	if cfg.Loop != once.Cooperative {
+		kafkatest.Needs(t, kafkatest.ShareGroups)
+	}
 	cfg.Duration, cfg.Seed, cfg.Log = time.Minute, testkit.Seed(t), t.Logf
 	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(kafkatest.Latest().Version, 1)), cfg)
 	t.Log(report)

@@ -80,7 +80,7 @@ func Spec(version string, nodes int) kafkatest.Spec {
 		"offsets.topic.num.partitions=1",
 	}
 	spec := kafkatest.Kafka39()
-	if !strings.HasPrefix(version, "3.") {
+	if (kafkatest.Spec{Version: version}).Has(kafkatest.KIP848) {
 		spec, settings = kafkatest.Latest(), append(settings, kafka4Settings(version)...)
 	}
 	spec.Version, spec.Nodes, spec.Overrides = version, nodes, strings.Join(settings, "\n")
@@ -110,7 +110,9 @@ func kafka4Settings(version string) []string {
 }
 
 // hasGroupLimits reports whether a group can have limits of its own, as from Kafka 4.3 on.
-func hasGroupLimits(version string) bool { return !strings.HasPrefix(version, "4.2.") }
+func hasGroupLimits(version string) bool {
+	return kafkatest.Spec{Version: version}.Has(kafkatest.GroupLimits)
+}
 
 func (c Config) groupSettings(version string) map[string]string {
 	if c.Loop.isConsumerGroup() {

@@ -30,13 +30,19 @@ type Backend struct {
 var (
 	Embedded    = Backend{Name: "embedded"}
 	EmbeddedTV0 = Backend{Name: "embedded TV0", TV0: true}
-	Backends    = []Backend{
-		Embedded, EmbeddedTV0,
-		{Name: "kafka 4.4.0", Kafka: new(kafkatest.Latest())},
-		{Name: "kafka 4.4.0 TV0", TV0: true, Kafka: new(kafkatest.TV0())},
-		{Name: "kafka 3.9", TV0: true, Kafka: new(kafkatest.Kafka39())},
-	}
+	Backends    = backends()
 )
+
+func backends() []Backend {
+	all, name := []Backend{Embedded, EmbeddedTV0}, "kafka "+kafkatest.Version()
+	if kafkatest.Latest().Has(kafkatest.TV2) {
+		all = append(all, Backend{Name: name, Kafka: new(kafkatest.Latest())})
+	}
+	return append(all,
+		Backend{Name: name + " TV0", TV0: true, Kafka: new(kafkatest.TV0())},
+		Backend{Name: "kafka 3.9", TV0: true, Kafka: new(kafkatest.Kafka39())},
+	)
+}
 
 // Kit is a cluster and a topic for one test, with a fault-injecting network between the
 // cluster and this module's clients. Everything is cleaned up when the test finishes.
@@ -88,6 +94,14 @@ func On(t *testing.T, c *kafkatest.Cluster, partitions int) *Kit {
 	k := New(t, c.Seeds(), kafkatest.Topic(t, c, partitions))
 	k.Kafka = c
 	return k
+}
+
+// Needs skips the test on a real Kafka if the chosen release lacks one of the features.
+func (k *Kit) Needs(features ...kafkatest.Feature) {
+	k.Helper()
+	if k.Kafka != nil {
+		kafkatest.Needs(k, features...)
+	}
 }
 
 // NewNet replaces the network for clients created from now on.

@@ -29,10 +29,11 @@ type Cluster struct {
 	shared bool
 
 	// These are set only if this process runs the nodes.
-	inst  *installation
-	nodes []*node
-	dir   string
-	owner *os.File // a lock: while it is held, no other process removes dir
+	inst      *installation
+	nodes     []*node
+	zooKeeper *process // nil with KRaft
+	dir       string
+	owner     *os.File // a lock: while it is held, no other process removes dir
 
 	closeOnce sync.Once
 }
@@ -89,9 +90,6 @@ func boot(ctx context.Context, inst *installation, spec Spec, jvm []string) (_ *
 	if err != nil {
 		return nil, err
 	}
-	id := randomBytes(16)
-	id[0] &= 0x3f // or it could begin with "-", like an option
-	clusterID := base64.RawURLEncoding.EncodeToString(id)
 	for id := 1; id <= spec.Nodes; id++ {
 		n, err := newNode(inst, spec, id, ports, c.dir, c.sec, jvm)
 		if err != nil {
@@ -105,13 +103,12 @@ func boot(ctx context.Context, inst *installation, spec Spec, jvm []string) (_ *
 			}
 		}
 	}
-	formatted := make([]error, len(c.nodes))
-	var wg sync.WaitGroup
-	for i, n := range c.nodes {
-		wg.Go(func() { formatted[i] = n.format(ctx, inst, spec, clusterID, c.sec) })
+	if spec.usesZooKeeper() {
+		err = c.startZooKeeper(ctx, zooKeeperPort(ports))
+	} else {
+		err = c.format(ctx)
 	}
-	wg.Wait()
-	if err := errors.Join(formatted...); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	for _, n := range c.nodes {
@@ -126,6 +123,20 @@ func boot(ctx context.Context, inst *installation, spec Spec, jvm []string) (_ *
 		return nil, err
 	}
 	return c, nil
+}
+
+// format prepares the nodes' data directories.
+func (c *Cluster) format(ctx context.Context) error {
+	id := randomBytes(16)
+	id[0] &= 0x3f // or it could begin with "-", like an option
+	clusterID := base64.RawURLEncoding.EncodeToString(id)
+	errs := make([]error, len(c.nodes))
+	var wg sync.WaitGroup
+	for i, n := range c.nodes {
+		wg.Go(func() { errs[i] = n.format(ctx, c.inst, c.spec, clusterID, c.sec) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
 }
 
 // Spec returns the cluster's specification, with defaults filled in.
@@ -159,6 +170,9 @@ func (c *Cluster) end() {
 	c.closeOnce.Do(func() {
 		for _, n := range c.nodes {
 			n.close()
+		}
+		if c.zooKeeper != nil {
+			c.zooKeeper.kill()
 		}
 		if c.dir != "" {
 			_ = os.RemoveAll(c.dir)

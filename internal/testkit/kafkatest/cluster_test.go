@@ -81,6 +81,7 @@ func TestSharedIsOneClusterThatNobodyDisturbs(t *testing.T) {
 }
 
 func TestDefaultFeatures(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	t.Parallel()
 	c := kafkatest.Shared(t, kafkatest.Latest())
 	fs := finalized(t, client(t, c.Opts()))
@@ -164,7 +165,7 @@ func TestKillAndRestartKeepTheData(t *testing.T) {
 func TestStartRejectsInvalidSpecs(t *testing.T) {
 	for name, spec := range map[string]kafkatest.Spec{
 		"version":             {Version: "latest"},
-		"too old":             {Version: "3.8.0"},
+		"too old":             {Version: "2.7.0"},
 		"two nodes":           {Version: "4.4.0", Nodes: 2},
 		"transaction.version": {Version: "3.9.1", TransactionVersion: 2},
 		"share.version":       {Version: "4.0.0", ShareVersion: 1},
@@ -183,7 +184,8 @@ func TestStartSaysWhyItFailed(t *testing.T) {
 	spec := kafkatest.Latest()
 	spec.Overrides = "listeners=CLIENT://127.0.0.1:1"
 	_, err := kafkatest.Start(bounded(t), spec)
-	require.ErrorContains(t, err, "controller.listener.names")
+	require.Error(t, err)
+	require.Regexp(t, "controller.listener.names|inter.broker.listener.name|advertised.listeners", err.Error())
 
 	spec.Overrides = "metric.reporters=nosuch.Reporter"
 	_, err = kafkatest.Start(bounded(t), spec)

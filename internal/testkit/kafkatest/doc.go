@@ -20,6 +20,12 @@
 // Each running node has a goroutine: a test that looks for leaked goroutines itself
 // calls goleak.IgnoreCurrent after Shared.
 //
+// # Which release
+//
+// [Latest] and the specs derived from it have the newest release, or the one in the environment
+// variable KTXN_KAFKA_VERSION, such as 2.8.2. A test that depends on a [Feature] says so with
+// [Needs], and is skipped on a release without it.
+//
 // # What is needed
 //
 // Java 17 or newer (java) and Maven (mvn) must be on the PATH, and Maven must reach its

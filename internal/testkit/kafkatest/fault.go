@@ -43,16 +43,27 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 		if p, err := n.running(); err == nil {
 			p.kill()
 		}
-		if err := n.start(c.inst.java); err != nil {
-			return err
-		}
-		if err := c.awaitNode(ctx, n); err != nil {
+		if err := c.rejoin(ctx, n); err != nil {
 			return err
 		}
 		return c.onNode(ctx, n.id, func(ctx context.Context, p peer) error {
 			return poll(ctx, fmt.Sprintf("node %d is in sync", n.id), p.inSync)
 		})
 	})
+}
+
+// rejoin starts a node that was killed. A broker exits if ZooKeeper still has its previous session,
+// so it is started until that has expired.
+func (c *Cluster) rejoin(ctx context.Context, n *node) error {
+	for try := 1; ; try++ {
+		if err := n.start(c.inst.java); err != nil {
+			return err
+		}
+		err := c.awaitNode(ctx, n)
+		if _, ended := n.running(); ended == nil || !c.spec.usesZooKeeper() || ctx.Err() != nil || try == 5 {
+			return err
+		}
+	}
 }
 
 // disturb calls f for a node, unless the cluster is shared.

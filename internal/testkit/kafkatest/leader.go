@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"unicode/utf16"
 
@@ -118,13 +119,20 @@ func (c *Cluster) MoveCoordinator(ctx context.Context, transactionalID string, n
 	}
 	return c.onNode(ctx, node, func(ctx context.Context, p peer) error {
 		return poll(ctx, fmt.Sprintf("node %d coordinates %s", node, transactionalID), func(ctx context.Context) error {
-			_, err := p.describeTxn(ctx, transactionalID)
-			if errors.Is(err, kerr.TransactionalIDNotFound) {
-				return nil // the node is the coordinator, and the ID is new
-			}
-			return err
+			return p.coordinates(ctx, transactionalID)
 		})
 	})
+}
+
+// coordinates returns nil if the node serves as an ID's coordinator. Every release has EndTxn, and
+// only a coordinator can tell that its producer ID is wrong.
+func (p peer) coordinates(ctx context.Context, transactionalID string) error {
+	req := kmsg.NewPtrEndTxnRequest()
+	req.TransactionalID, req.ProducerID = transactionalID, math.MaxInt64
+	if err := p.do(ctx, req); !errors.Is(err, kerr.InvalidProducerIDMapping) {
+		return err
+	}
+	return nil
 }
 
 // partitionOf returns the partition of __transaction_state that stores an ID: Java's

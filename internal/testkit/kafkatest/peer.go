@@ -14,10 +14,12 @@ import (
 )
 
 // peer is a client of the super user that sends requests to one node only, so that
-// other nodes may be killed or stopped. The node forwards the controller's requests.
+// other nodes may be killed or stopped. The node forwards the controller's requests,
+// except with ZooKeeper.
 type peer struct {
-	id int
-	cl *kgo.Client
+	id   int
+	cl   *kgo.Client
+	spec Spec
 }
 
 // requestTime bounds one request.
@@ -27,6 +29,9 @@ const requestTime = 10 * time.Second
 func (p peer) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
+	if _, forController := req.(kmsg.AdminRequest); forController && p.spec.usesZooKeeper() {
+		return p.cl.Request(ctx, req)
+	}
 	return p.cl.SeedBrokers()[0].Request(ctx, req)
 }
 
@@ -53,7 +58,7 @@ func (c *Cluster) dial(id int, user string) (peer, error) {
 	if err != nil {
 		return peer{}, fmt.Errorf("kafkatest: %w", err)
 	}
-	return peer{id, cl}, nil
+	return peer{id, cl, c.spec}, nil
 }
 
 // eachNode calls f for one node after another, but not for those that this process has

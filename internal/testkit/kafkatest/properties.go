@@ -18,15 +18,15 @@ func (p properties) String() string { return strings.Join(p, "\n") + "\n" }
 // nodes.
 func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec *security) string {
 	var p properties
-	var voters []string
-	for i, np := range ports {
-		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, np.controller))
+	listeners := fmt.Sprintf("CLIENT://127.0.0.1:%d,NODES://127.0.0.1:%d", ports[id-1].client, ports[id-1].nodes)
+	if spec.usesZooKeeper() {
+		p.zooKeeper(id, zooKeeperPort(ports))
+	} else {
+		p.controller(id, ports)
+		listeners += ",CONTROLLER://" + loopback(ports[id-1].controller)
 	}
-	p.set("process.roles", "broker,controller")
-	p.set("node.id", id)
-	p.set("controller.quorum.voters", strings.Join(voters, ","))
 	p.set("log.dirs", dataDir)
-	p.listeners(ports[id-1], sec)
+	p.listeners(listeners, ports[id-1], sec)
 
 	// Internal topics: few partitions, as many replicas as there are nodes.
 	rf, minISR := min(3, spec.Nodes), (spec.Nodes+1)/2
@@ -74,12 +74,23 @@ func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec 
 // transactionPartitions is how many partitions __transaction_state has.
 const transactionPartitions = 8
 
+// controller adds the settings of a node that is also a controller.
+func (p *properties) controller(id int, ports []nodePorts) {
+	var voters []string
+	for i, np := range ports {
+		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, np.controller))
+	}
+	p.set("process.roles", "broker,controller")
+	p.set("node.id", id)
+	p.set("controller.quorum.voters", strings.Join(voters, ","))
+	p.set("controller.listener.names", "CONTROLLER")
+}
+
 // listeners adds the listeners: CLIENT for clients, NODES for other brokers, CONTROLLER
 // for the quorum.
-func (p *properties) listeners(np nodePorts, sec *security) {
-	p.set("listeners", fmt.Sprintf("CLIENT://127.0.0.1:%d,NODES://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", np.client, np.nodes, np.controller))
+func (p *properties) listeners(listeners string, np nodePorts, sec *security) {
+	p.set("listeners", listeners)
 	p.set("advertised.listeners", fmt.Sprintf("CLIENT://127.0.0.1:%d,NODES://127.0.0.1:%d", np.advertisedClient, np.advertisedNodes))
-	p.set("controller.listener.names", "CONTROLLER")
 	p.set("inter.broker.listener.name", "NODES")
 	if sec == nil {
 		p.set("listener.security.protocol.map", "CLIENT:PLAINTEXT,NODES:PLAINTEXT,CONTROLLER:PLAINTEXT")
@@ -88,7 +99,7 @@ func (p *properties) listeners(np nodePorts, sec *security) {
 	sec.set(p)
 }
 
-// log4jProperties configures the log of Kafka 3. Kafka 4 takes flags.
+// log4jProperties configures the log before Kafka 4. Kafka 4 takes flags.
 const log4jProperties = `log4j.rootLogger=INFO, out
 log4j.appender.out=org.apache.log4j.ConsoleAppender
 log4j.appender.out.layout=org.apache.log4j.PatternLayout

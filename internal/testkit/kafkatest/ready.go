@@ -89,7 +89,7 @@ func (c *Cluster) ready(ctx context.Context, p peer) error {
 	if err != nil {
 		return err
 	}
-	if finalized["metadata.version"] == 0 {
+	if finalized["metadata.version"] == 0 && !c.spec.usesZooKeeper() {
 		return errors.New("no feature is finalized yet")
 	}
 	for name, want := range map[string]int{"transaction.version": c.spec.TransactionVersion, "share.version": c.spec.ShareVersion} {
@@ -136,6 +136,10 @@ func (c *Cluster) findCoordinator(ctx context.Context, kind int8, key string) (i
 			resp, err := req.RequestWith(ctx, p)
 			if err != nil {
 				return err
+			}
+			if resp.Version < 4 { // before Kafka 3.0, a request has one key
+				found = int(resp.NodeID)
+				return kerr.ErrorForCode(resp.ErrorCode)
 			}
 			got, err := sole(resp.Coordinators)
 			if err != nil {

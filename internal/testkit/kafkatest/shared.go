@@ -21,12 +21,7 @@ const provideTime = 8 * time.Minute
 // See [Require] for when the test is skipped.
 func Shared(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
-	Require(tb)
-	spec, err := spec.check()
-	if err != nil {
-		tb.Fatal(err)
-	}
-	c, err := shared.get(spec)
+	c, err := shared.get(requireSpec(tb, spec))
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -37,7 +32,7 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 // it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
-	Require(tb)
+	spec = requireSpec(tb, spec)
 	ctx, cancel := context.WithTimeout(context.Background(), provideTime)
 	defer cancel()
 	c, err := Start(ctx, spec)
@@ -57,7 +52,8 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 
 // Require skips the test with -short, or if Java or Maven is missing. If the environment
 // variable CI is set, a missing tool fails the test instead, so that a misconfigured runner
-// cannot pass without a broker. Shared and Own call Require.
+// cannot pass without a broker. Shared and Own call Require. If KTXN_KAFKA_VERSION is set, they also
+// skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
 	tb.Helper()
 	if testing.Short() {

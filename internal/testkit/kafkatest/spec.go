@@ -14,9 +14,10 @@ const Default = -1
 // so use one that other tests use too. Start from [Latest], [TV0] or another function
 // below: the zero value has TransactionVersion 0.
 type Spec struct {
-	// Version is the release of Apache Kafka, 3.9.0 or newer ("4.4.0").
+	// Version is the release of Apache Kafka, 2.8.0 or newer ("4.4.0").
 	Version string
-	// Nodes is 1 or 3. Each node is broker and controller. Node IDs start at 1.
+	// Nodes is 1 or 3. Each node is broker and controller, or before 3.3 a broker that
+	// uses ZooKeeper. Node IDs start at 1.
 	Nodes int
 	// TransactionVersion is the finalized transaction.version: 0, 1,
 	// 2, or Default. Brokers before 4.0 do not have the feature: 0 and Default
@@ -47,9 +48,9 @@ type Spec struct {
 	Overrides string
 }
 
-// Latest is one node of the newest release, with its defaults.
+// Latest is one node of the release that [Version] returns, with its defaults.
 func Latest() Spec {
-	return Spec{Version: "4.4.0", Nodes: 1, TransactionVersion: Default, ShareVersion: Default}
+	return Spec{Version: Version(), Nodes: 1, TransactionVersion: Default, ShareVersion: Default}
 }
 
 // TV0 is Latest with transaction.version 0.
@@ -107,16 +108,22 @@ func (s Spec) check() (Spec, error) {
 	switch {
 	case !versionPattern.MatchString(s.Version):
 		return s, fmt.Errorf("kafkatest: version %q is not of the form 4.4.0", s.Version)
-	case !s.atLeast(3, 9):
-		return s, fmt.Errorf("kafkatest: version %s is older than 3.9.0", s.Version)
+	case !s.atLeast(2, 8):
+		return s, fmt.Errorf("kafkatest: version %s is older than 2.8.0", s.Version)
 	case s.Nodes != 1 && s.Nodes != 3:
 		return s, fmt.Errorf("kafkatest: %d nodes, want 1 or 3", s.Nodes)
-	case s.TransactionVersion > 0 && !s.atLeast(4, 0):
-		return s, fmt.Errorf("kafkatest: %s has no transaction.version", s.Version)
 	case s.ShareVersion > 0 && !s.atLeast(4, 1):
 		return s, fmt.Errorf("kafkatest: %s has no share.version", s.Version)
 	}
+	for _, f := range s.needs() {
+		if !s.Has(f) {
+			return s, fmt.Errorf("kafkatest: %s lacks %s", s.Version, f.name)
+		}
+	}
 	s.TransactionVersion = max(s.TransactionVersion, Default)
+	if !s.Has(TV2) {
+		s.TransactionVersion = Default // so that Latest and TV0 share a cluster
+	}
 	s.ShareVersion = max(s.ShareVersion, Default)
 	return s, nil
 }

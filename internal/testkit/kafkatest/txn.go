@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
 // Txn is a coordinator's description of a transactional ID.
@@ -25,6 +27,9 @@ func (t Txn) ending() bool { return t.State == "PrepareCommit" || t.State == "Pr
 // coordinator moves or loads. For an unknown ID the error is
 // kerr.TransactionalIDNotFound.
 func DescribeTxn(ctx context.Context, c *Cluster, transactionalID string) (Txn, error) {
+	if !c.spec.Has(DescribeTransactions) {
+		return loggedTxn(ctx, c, transactionalID)
+	}
 	var txn Txn
 	var unknown error
 	err := poll(ctx, transactionalID+" is described", func(ctx context.Context) error {
@@ -42,6 +47,23 @@ func DescribeTxn(ctx context.Context, c *Cluster, transactionalID string) (Txn, 
 		return err
 	})
 	return txn, errors.Join(unknown, err)
+}
+
+// loggedTxn is DescribeTxn before Kafka 3.0.
+func loggedTxn(ctx context.Context, c *Cluster, id string) (Txn, error) {
+	txns, err := readback.LoggedTxns(ctx, c.Opts())
+	if err != nil {
+		return Txn{}, err
+	}
+	s, ok := txns[id]
+	if !ok {
+		return Txn{}, fmt.Errorf("kafkatest: describe %s: %w", id, kerr.TransactionalIDNotFound)
+	}
+	t := Txn{TransactionalID: id, State: s.State.String(), ProducerID: s.ProducerID, Epoch: s.ProducerEpoch, Topics: map[string][]int32{}}
+	for _, topic := range s.Topics {
+		t.Topics[topic.Topic] = topic.Partitions
+	}
+	return t, nil
 }
 
 // AwaitTxn waits until the coordinator has written the markers of a commit or an abort,

@@ -49,6 +49,12 @@ func AwaitMarkers(ctx context.Context, opts []kgo.Opt, topic string) error {
 	return retry(ctx, opts, topic, func(ctx context.Context, r *reader) error { return r.markersWritten(ctx) })
 }
 
+// AwaitEnded waits until every transaction of the topic has ended and its markers are written, so
+// that a read_committed consumer reaches the end of each partition.
+func AwaitEnded(ctx context.Context, opts []kgo.Opt, topic string) error {
+	return retry(ctx, opts, topic, func(ctx context.Context, r *reader) error { return r.noneOpen(ctx) })
+}
+
 const (
 	// attemptTime is how long to wait for an unresponsive node before trying another.
 	attemptTime = 5 * time.Second
@@ -97,6 +103,12 @@ func retry(ctx context.Context, opts []kgo.Opt, topic string, do func(context.Co
 func (r *reader) markersWritten(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
+	switch has, err := HasListTransactions(ctx, r.cl); {
+	case err != nil:
+		return err
+	case !has:
+		return r.markersLogged(ctx)
+	}
 	ending, err := r.adm.ListTransactions(ctx, nil, []string{"PrepareCommit", "PrepareAbort"})
 	if err != nil || len(ending) == 0 {
 		return err
@@ -113,6 +125,36 @@ func (r *reader) markersWritten(ctx context.Context) error {
 	return nil
 }
 
+var errOpen = errors.New("a transaction is open")
+
+// noneOpen returns errOpen if a last stable offset is behind the end of its partition.
+func (r *reader) noneOpen(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	defer cancel()
+	ends, err := r.list(ctx, r.adm.ListEndOffsets)
+	if err != nil {
+		return err
+	}
+	stable, err := r.list(ctx, r.adm.ListCommittedOffsets)
+	if err != nil {
+		return err
+	}
+	for partition, end := range ends[r.topic] {
+		if at := stable[r.topic][partition].Offset; at < end.Offset {
+			return fmt.Errorf("%w at offset %d of partition %d", errOpen, at, partition)
+		}
+	}
+	return nil
+}
+
+func (r *reader) list(ctx context.Context, list listOffsets) (kadm.ListedOffsets, error) {
+	listed, err := list(ctx, r.topic)
+	if err != nil {
+		return nil, err
+	}
+	return listed, listed.Error()
+}
+
 type listOffsets func(ctx context.Context, topics ...string) (kadm.ListedOffsets, error)
 
 // read reads the topic from its start to the ends that listEnds returns.
@@ -121,10 +163,7 @@ func (r *reader) read(ctx context.Context, isolation kgo.IsolationLevel, listEnd
 	defer cancel()
 	var offsets [2]kadm.ListedOffsets
 	for i, list := range []listOffsets{r.adm.ListStartOffsets, listEnds} {
-		listed, err := list(attemptCtx, r.topic)
-		if err == nil {
-			err = listed.Error()
-		}
+		listed, err := r.list(attemptCtx, list)
 		if err != nil {
 			return nil, err
 		}

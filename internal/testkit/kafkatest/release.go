@@ -1,0 +1,95 @@
+package kafkatest
+
+import (
+	"cmp"
+	"os"
+	"testing"
+)
+
+// versionEnv is the environment variable that chooses the release of [Latest].
+const versionEnv = "KTXN_KAFKA_VERSION"
+
+// newestVersion is the release of [Latest] unless versionEnv is set.
+const newestVersion = "4.4.0"
+
+// Version returns the release that the tests run on: KTXN_KAFKA_VERSION, or the newest.
+func Version() string { return cmp.Or(os.Getenv(versionEnv), newestVersion) }
+
+// Feature is something that only some releases have.
+type Feature struct {
+	name        string
+	first, last release // last is zero if the newest release and its successors have it
+}
+
+// release is a major and a minor version.
+type release struct{ major, minor int }
+
+// The features that tests depend on.
+var (
+	DescribeTransactions = Feature{name: "DescribeTransactions and ListTransactions", first: release{3, 0}}
+	FetchByTopicID       = Feature{name: "topic IDs in Fetch", first: release{3, 1}}
+	// Earlier releases take a first SCRAM user only through ZooKeeper.
+	SecureClusters = Feature{name: "SCRAM users at formatting", first: release{3, 5}}
+	TV2            = Feature{name: "transaction version 2", first: release{4, 0}}
+	KIP848         = Feature{name: "KIP-848 groups", first: release{4, 0}}
+	TwoPhaseCommit = Feature{name: "two-phase commit", first: release{4, 1}}
+	ShareGroups    = Feature{name: "share groups", first: release{4, 2}}
+	GroupLimits    = Feature{name: "a share group's own limits", first: release{4, 3}}
+	LostMarkers    = Feature{name: "the bug that loses markers", first: release{4, 3}, last: release{4, 4}}
+	// ModeledByTxntest is for tests that compare txntest with Kafka, response by response.
+	ModeledByTxntest = Feature{name: "the responses that txntest models", first: release{4, 4}}
+)
+
+// Has reports whether the spec's release has the feature.
+func (s Spec) Has(f Feature) bool {
+	if f.last != (release{}) && s.atLeast(f.last.major, f.last.minor+1) {
+		return false
+	}
+	return s.atLeast(f.first.major, f.first.minor)
+}
+
+// Needs skips the test unless the release of [Latest] has the features. Call it before the
+// cluster starts, and not for embedded clusters.
+func Needs(tb testing.TB, features ...Feature) {
+	tb.Helper()
+	spec := Latest()
+	if _, err := (Spec{Version: spec.Version}).check(); err != nil {
+		tb.Fatalf("%s: %v", versionEnv, err)
+	}
+	for _, f := range features {
+		if !spec.Has(f) {
+			tb.Skipf("needs %s, as in Kafka %d.%d but not in %s: unset %s", f.name, f.first.major, f.first.minor, spec.Version, versionEnv)
+		}
+	}
+}
+
+// requireSpec skips the test if it cannot run on the chosen release, and returns spec with its defaults.
+func requireSpec(tb testing.TB, spec Spec) Spec {
+	tb.Helper()
+	Require(tb)
+	if chosen := os.Getenv(versionEnv); chosen != "" {
+		Needs(tb, spec.needs()...)
+		if spec.Version != "" && spec.Version != chosen {
+			tb.Skipf("runs on Kafka %s only: unset %s", spec.Version, versionEnv)
+		}
+	}
+	spec, err := spec.check()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return spec
+}
+
+// needs returns the features without which no cluster can have this spec.
+func (s Spec) needs() (features []Feature) {
+	if s.Secure {
+		features = append(features, SecureClusters)
+	}
+	if s.TransactionVersion > 0 {
+		features = append(features, TV2)
+	}
+	if s.TwoPhaseCommit {
+		features = append(features, TwoPhaseCommit)
+	}
+	return features
+}
