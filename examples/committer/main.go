@@ -106,6 +106,9 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		return r, err
 	}
 	defer cluster.Close()
+	if err := cluster.NeedKafka30(ctx, "to identify and list the transactions of another process"); err != nil {
+		return r, err
+	}
 	dir, err := os.MkdirTemp("", "committer")
 	if err != nil {
 		return r, err

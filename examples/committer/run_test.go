@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -22,6 +23,7 @@ func requireAll(t *testing.T, brokers string) {
 func TestEmbedded(t *testing.T) { requireAll(t, "") }
 
 func TestRealKafka(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	for name, spec := range map[string]kafkatest.Spec{
 		"latest": kafkatest.Latest(), "TV0": kafkatest.TV0(), "3.9": kafkatest.Kafka39(),
 	} {
@@ -37,4 +39,9 @@ func TestUnknownCommand(t *testing.T) {
 
 func TestCommitWithoutItsFile(t *testing.T) {
 	require.ErrorIs(t, commit(t.Context(), nil, "", t.TempDir()+"/prepared", &strings.Builder{}), os.ErrNotExist)
+}
+
+func TestOldBrokerIsRejectedWithTheReleaseNeeded(t *testing.T) {
+	_, err := run(t.Context(), config{brokers: examplekit.Kafka28(t), txns: 1}, &strings.Builder{})
+	require.ErrorContains(t, err, "needs Kafka 3.0")
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
@@ -176,18 +177,18 @@ func (d *demo) failOnce(handler txnloop.Handler, redelivered *atomic.Int64) txnl
 	}
 }
 
-// awaitBilling waits until the outbox is empty and the loop has committed as many records as there are
-// orders. The relay and the loop retry forever, so it fails when billing has stood still for a minute.
+// awaitBilling waits until the outbox is empty and the billing group has committed the offsets of all
+// orders. If either stands still, the error includes what the relay and the loop are retrying.
 func (d *demo) awaitBilling(ctx context.Context, relay *outbox.Relay, loop *txnloop.Loop) error {
-	billed, billedAt := int64(0), time.Now()
-	for tick := time.Tick(50 * time.Millisecond); time.Since(billedAt) < time.Minute; <-tick {
-		if n := loop.Stats().Records; n > billed {
-			billed, billedAt = n, time.Now()
-		}
+	err := examplekit.Await(ctx, "orders are in the outbox", func() (int64, error) {
 		backlog, err := d.out.Backlog(ctx, d.db)
-		if err != nil || backlog.Rows == 0 && billed >= int64(len(d.orders)) {
-			return err
-		}
+		return backlog.Rows, err
+	})
+	if err == nil {
+		err = d.cluster.AwaitConsumed(ctx, d.group(), d.topic())
 	}
-	return errors.Join(fmt.Errorf("stuck after billing %d of %d orders", billed, len(d.orders)), relay.Status().Err, loop.Status().Err)
+	if err != nil {
+		return errors.Join(err, relay.Status().Err, loop.Status().Err)
+	}
+	return nil
 }

@@ -11,7 +11,7 @@ import (
 
 // prove compares the topic, read by a plain kgo consumer, and the balances with the posted orders.
 func (d *demo) prove(ctx context.Context) error {
-	records, err := d.cluster.ReadCommitted(ctx, d.topic())
+	records, err := d.cluster.ReadResult(ctx, d.topic())
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/outbox"
@@ -101,4 +102,8 @@ func TestProofFindsWrongResults(t *testing.T) {
 	require.ErrorContains(t, check(12, a, a, b), "order 1 is in Kafka 2 times")
 	require.ErrorContains(t, check(12, a, b, order{3, "c2", 1}), "3 records for 2 orders")
 	require.ErrorContains(t, check(17, a, b), "the balances are")
+}
+
+func TestRunsBeforeKafka30(t *testing.T) {
+	requireExact(t, config{brokers: examplekit.Kafka28(t), orders: 120})
 }

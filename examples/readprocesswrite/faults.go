@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"sync/atomic"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
@@ -13,40 +12,26 @@ import (
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
-	"github.com/ktxn/ktxn/txnsession"
 )
 
-// progress counts what the workers have committed, and the faults.
-type progress struct{ lines, transactions, failed, killed atomic.Int64 }
+// progress counts the faults, and the commits that the workers have seen. Those only time the faults.
+type progress struct{ lines, failed, killed atomic.Int64 }
 
-func (p *progress) OnLoopCommit(c txnloop.Commit) {
-	p.transactions.Add(1)
-	p.lines.Add(int64(c.Records))
-}
+func (p *progress) OnLoopCommit(c txnloop.Commit) { p.lines.Add(int64(c.Records)) }
 
-// work runs the workers until every line is committed and no transaction is open.
-func (a *app) work(ctx context.Context, nc *netclient.Client) error {
-	committer, err := txnsession.NewCommitter(nc)
-	if err != nil {
-		return err
-	}
+// work runs the workers until the output has counts for that many words.
+func (a *app) work(ctx context.Context, words int) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	workers, ctx := errgroup.WithContext(ctx)
 	for number := range a.cfg.workers {
 		workers.Go(func() error { return a.runWithFaults(ctx, workers, number) })
 	}
-	workers.Go(func() error {
-		for tick := time.Tick(100 * time.Millisecond); ctx.Err() == nil; <-tick {
-			if a.progress.lines.Load() < a.lines {
-				continue
-			}
-			if open, err := committer.Leftovers(ctx, a.name+"/"); err != nil || len(open) == 0 {
-				stop()
-				return err
-			}
+	workers.Go(func() (err error) {
+		if a.transactions, err = a.awaitOutput(ctx, words); err == nil {
+			stop()
 		}
-		return ctx.Err()
+		return err
 	})
 	return workers.Wait()
 }

@@ -16,7 +16,7 @@
 // stock broker that takes up to 21 s: the transaction's timeout, and the broker's next check.
 //
 // wordcount.go contains the application code, which uses txnloop. faults.go starts and kills
-// the workers, and proof.go verifies the result.
+// the workers, output.go waits for their result, and proof.go verifies it.
 package main
 
 import (
@@ -78,11 +78,12 @@ func main() {
 // app is a run of the program.
 type app struct {
 	job
-	cfg      config
-	cluster  *examplekit.Cluster
-	lines    int64 // of the input
-	progress progress
-	logf     func(format string, args ...any)
+	cfg          config
+	cluster      *examplekit.Cluster
+	lines        int64 // of the input
+	progress     progress
+	transactions int // that have committed output
+	logf         func(format string, args ...any)
 }
 
 // run reads the text, lets the workers count the words, and checks the counts. It returns an
@@ -138,8 +139,9 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 		// session timeout, 45 s.
 		partitions = 1
 	}
+	// The output has one partition, so that each transaction leaves one marker to count.
 	topics := []string{a.in, a.out}
-	if err := cluster.CreateTopics(ctx, partitions, nil, topics...); err != nil {
+	if err := errors.Join(cluster.CreateTopics(ctx, partitions, nil, a.in), cluster.CreateTopics(ctx, 1, nil, a.out)); err != nil {
 		return proof{}, err
 	}
 	if !cfg.keep {
@@ -166,7 +168,11 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 			return proof{}, err
 		}
 	}
-	if err := a.work(ctx, nc); err != nil {
+	words := 0
+	for _, n := range count(strings.Join(lines, "\n")) {
+		words += n
+	}
+	if err := a.work(ctx, words); err != nil {
 		return proof{}, err
 	}
 	return a.prove(ctx, lines)
@@ -197,7 +203,7 @@ func readsShared(ctx context.Context, nc *netclient.Client, source string) (bool
 		ok, err = nc.Supports(ctx, netclient.TransactionsV2)
 	}
 	if err == nil && !ok && source == "share" {
-		err = errors.New("-source share needs a cluster with share groups and transaction.version 2")
+		err = errors.New("-source share needs Kafka 4.2 or later, with share groups and transaction.version 2")
 	}
 	return ok, err
 }

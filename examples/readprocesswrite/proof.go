@@ -23,7 +23,7 @@ func (a *app) prove(ctx context.Context, lines []string) (proof, error) {
 			want[word] += n
 		}
 	}
-	visible, err := a.cluster.ReadCommitted(ctx, a.out)
+	visible, err := a.cluster.ReadResult(ctx, a.out)
 	if err != nil {
 		return proof{}, err
 	}
@@ -43,7 +43,7 @@ func (a *app) prove(ctx context.Context, lines []string) (proof, error) {
 	}
 	p := proof{
 		lines: len(lines), words: words, distinct: len(got),
-		committed: int(a.progress.transactions.Load()), failed: int(a.progress.failed.Load()), killed: int(a.progress.killed.Load()),
+		committed: a.transactions, failed: int(a.progress.failed.Load()), killed: int(a.progress.killed.Load()),
 		seen: len(seen), visible: len(visible),
 	}
 	a.logf("txns      %d committed, %d left open by a killed worker and aborted since", p.committed, p.killed)

@@ -6,12 +6,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 var defaults = config{workers: 3, batch: 3, fail: true, kill: true}
@@ -65,6 +68,9 @@ func TestRealKafka(t *testing.T) {
 		"3.9":           {kafkatest.Kafka39(), "", "read by a consumer group"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if strings.Contains(c.want, "share") {
+				kafkatest.Needs(t, kafkatest.ShareGroups)
+			}
 			cfg := defaults
 			cfg.brokers, cfg.source = strings.Join(kafkatest.Shared(t, c.spec).Seeds(), ","), c.source
 			require.Contains(t, requireExact(t, cfg), c.want)
@@ -144,4 +150,20 @@ func (s *stopper) Write(b []byte) (int, error) {
 		s.cancel()
 	}
 	return len(b), nil
+}
+
+func TestRunsBeforeKafka30(t *testing.T) {
+	cfg := defaults
+	cfg.brokers = examplekit.Kafka28(t)
+	requireExact(t, cfg)
+}
+
+// The kill then cuts off the response to a commit that the broker has applied.
+func TestEndsAlthoughNoWorkerSawACommit(t *testing.T) {
+	c := txntest.NewCluster(t)
+	late := c.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Times: -1, Action: txntest.Delay, Delay: 100 * time.Millisecond})
+	cfg := defaults
+	cfg.brokers, cfg.source, cfg.workers = strings.Join(c.ListenAddrs(), ","), "group", 1
+	requireExact(t, cfg)
+	require.Positive(t, late.Hits())
 }

@@ -54,14 +54,15 @@ type commits struct{ atomic.Int64 }
 
 func (c *commits) OnSinkCommit(done sharesink.Commit) { c.Add(int64(done.Accepted)) }
 
-// workAndDie runs a worker that is killed. It returns how many orders the worker
-// wrote and did not commit.
+// workAndDie runs a worker that is killed. It returns how many orders the worker wrote and did not
+// see committed. The broker may have committed some of them before the kill cut off its response.
 func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter int, brokers []kgo.Opt) (lost int, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var (
 		plug      examplekit.Plug
 		committed commits
+		killed    bool
 	)
 	nc, err := netclient.New(append(brokers, plug.Dialer(), netclient.WithHooks(&committed))...)
 	if err != nil {
@@ -73,12 +74,12 @@ func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter 
 		t.die = func() {
 			plug.Pull() // from here on the worker sends nothing, not even an abort
 			nc.Close()
-			lost = t.written - int(committed.Load())
+			killed, lost = true, t.written-int(committed.Load())
 			cancel()
 		}
 		return t
 	})
-	if lost > 0 {
+	if killed {
 		return lost, nil // whatever error a killed worker returns
 	}
 	return 0, fmt.Errorf("the worker exited before it was killed: %w", err)

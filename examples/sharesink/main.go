@@ -15,6 +15,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -22,9 +23,9 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -82,6 +83,14 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 		return r, err
 	}
 	defer cluster.Close()
+	nc, err := netclient.New(cluster.Opts()...)
+	if err != nil {
+		return r, err
+	}
+	defer nc.Close()
+	if ok, err := nc.Supports(ctx, netclient.ShareGroups); !ok {
+		return r, cmp.Or(err, errors.New("this example needs share groups: Kafka 4.2 or later, or 4.1 with share.version 1"))
+	}
 	name := examplekit.Unique("sharesink")
 	m := &mirror{name: name, input: name + "-orders", output: name + "-cents", deadLetters: name + "-unreadable", claims: name + "-claims"}
 	topics := []string{m.input, m.output, m.deadLetters}
@@ -97,11 +106,6 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	if err := write(ctx, cluster, m.input, opts.orders); err != nil {
 		return r, err
 	}
-	nc, err := netclient.New(cluster.Opts()...)
-	if err != nil {
-		return r, err
-	}
-	defer nc.Close()
 	cfg, exact, err := m.configure(ctx, nc)
 	if err != nil {
 		return r, err
@@ -114,7 +118,10 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	if r.killed, err = m.workAndDie(ctx, cfg, opts.orders/2, cluster.Opts()); err != nil {
 		return r, err
 	}
-	fmt.Fprintf(out, "worker 1 was killed when it had written %d orders that were not committed\n", r.killed)
+	byFirst, err := cluster.ReadUncommitted(ctx, m.output)
+	if err != nil {
+		return r, err
+	}
 	wctx, stop := context.WithCancel(ctx)
 	defer stop()
 	done := make(chan error, 1)
@@ -127,6 +134,12 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	if err := errors.Join(err, <-done); err != nil {
 		return r, err
 	}
+	if exact {
+		if r.killed, err = m.aborted(ctx, cluster, byFirst); err != nil {
+			return r, err
+		}
+	}
+	fmt.Fprintf(out, "worker 1 was killed when it had written %d orders that were not committed\n", r.killed)
 	fmt.Fprintln(out, "worker 2 took over, copied the rest and stopped")
 	return prove(ctx, cluster, m, opts.orders, r, out)
 }
@@ -154,17 +167,20 @@ func order(i int) string {
 
 // await waits until each order is copied.
 func (m *mirror) await(ctx context.Context, cluster *examplekit.Cluster, orders int) error {
-	for {
+	return examplekit.Await(ctx, "orders are not copied", func() (int64, error) {
 		got, err := m.effects(ctx, cluster)
-		if err != nil || len(got) == orders {
-			return err
-		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("%d of %d orders are copied: %w", len(got), orders, context.Cause(ctx))
-		}
+		return int64(orders - len(got)), err
+	})
+}
+
+// aborted returns how many of these output records were never committed.
+func (m *mirror) aborted(ctx context.Context, cluster *examplekit.Cluster, written []*kgo.Record) (int, error) {
+	visible, err := cluster.ReadResult(ctx, m.output)
+	committed := make(map[int64]bool)
+	for _, r := range visible {
+		committed[r.Offset] = true
 	}
+	return len(slices.DeleteFunc(written, func(r *kgo.Record) bool { return committed[r.Offset] })), err
 }
 
 // effects returns how often each order's key is in the output and among the dead
@@ -185,11 +201,11 @@ func (m *mirror) effects(ctx context.Context, cluster *examplekit.Cluster) (map[
 
 // prove compares output and dead letters with the input.
 func prove(ctx context.Context, cluster *examplekit.Cluster, m *mirror, orders int, r result, out io.Writer) (result, error) {
-	visible, err := cluster.ReadCommitted(ctx, m.output)
+	visible, err := cluster.ReadResult(ctx, m.output)
 	if err != nil {
 		return r, err
 	}
-	deadLetters, err := cluster.ReadCommitted(ctx, m.deadLetters)
+	deadLetters, err := cluster.ReadResult(ctx, m.deadLetters)
 	if err != nil {
 		return r, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -24,7 +25,8 @@ func TestEmbedded(t *testing.T) {
 
 // A claim log requires TV2. Kafka 4.1 cannot renew locks.
 func TestRealKafka(t *testing.T) {
-	for name, spec := range map[string]kafkatest.Spec{"4.4.0": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "TV0": kafkatest.TV0()} {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
+	for name, spec := range map[string]kafkatest.Spec{"latest": kafkatest.Latest(), "4.1": kafkatest.Kafka41(), "TV0": kafkatest.TV0()} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
 			r, err := run(t.Context(), options{brokers: strings.Join(kafkatest.Shared(t, spec).Seeds(), ","), orders: 200}, &out)
@@ -47,4 +49,9 @@ func TestCents(t *testing.T) {
 		_, err := cents(price)
 		require.Error(t, err)
 	}
+}
+
+func TestOldBrokerIsRejectedWithTheReleaseNeeded(t *testing.T) {
+	_, err := run(t.Context(), options{brokers: examplekit.Kafka28(t), orders: 1}, &strings.Builder{})
+	require.ErrorContains(t, err, "Kafka 4.2")
 }

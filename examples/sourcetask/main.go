@@ -104,7 +104,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 	}
 	fmt.Fprintf(out, "task 2 resumed after line %d and copied the other %d\n", r.resumed, to-r.resumed)
 
-	visible, err := cluster.ReadCommitted(ctx, data)
+	visible, err := cluster.ReadResult(ctx, data)
 	if err != nil {
 		return r, err
 	}

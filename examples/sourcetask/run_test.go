@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -26,4 +27,8 @@ func TestRealKafka(t *testing.T) {
 			requireCopy(t, strings.Join(kafkatest.Shared(t, spec).Seeds(), ","))
 		})
 	}
+}
+
+func TestRunsBeforeKafka30(t *testing.T) {
+	requireCopy(t, examplekit.Kafka28(t))
 }

@@ -110,7 +110,7 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		return r, err
 	}
 
-	visible, err := cluster.ReadCommitted(ctx, changelog)
+	visible, err := cluster.ReadResult(ctx, changelog)
 	if err != nil {
 		return r, err
 	}

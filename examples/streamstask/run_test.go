@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -33,4 +34,8 @@ func TestRealKafka(t *testing.T) {
 			requireCounts(t, strings.Join(kafkatest.Shared(t, spec).Seeds(), ","))
 		})
 	}
+}
+
+func TestRunsBeforeKafka30(t *testing.T) {
+	requireCounts(t, examplekit.Kafka28(t))
 }

@@ -105,6 +105,9 @@ func run(ctx context.Context, cfg config, out io.Writer) (r result, err error) {
 		return r, err
 	}
 	defer cluster.Close()
+	if err := cluster.NeedKafka30(ctx, "to identify the transaction that a killed process has prepared"); err != nil {
+		return r, err
+	}
 	dir, err := os.MkdirTemp("", "twophase")
 	if err != nil {
 		return r, err

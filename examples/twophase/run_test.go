@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -26,6 +27,7 @@ func TestEmbedded(t *testing.T) {
 }
 
 func TestRealKafka(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	for name, tt := range map[string]struct {
 		spec     kafkatest.Spec
 		twoPhase bool
@@ -46,4 +48,9 @@ func TestFailsWithoutTwoPhaseCommitSupport(t *testing.T) {
 	old := txntest.NewCluster(t)
 	_, err := run(t.Context(), config{brokers: strings.Join(old.ListenAddrs(), ","), twoPhase: true}, &strings.Builder{})
 	require.ErrorContains(t, err, "does not support two-phase commit")
+}
+
+func TestOldBrokerIsRejectedWithTheReleaseNeeded(t *testing.T) {
+	_, err := run(t.Context(), config{brokers: examplekit.Kafka28(t)}, &strings.Builder{})
+	require.ErrorContains(t, err, "needs Kafka 3.0")
 }

@@ -60,9 +60,24 @@ func (c *Cluster) Opts() []kgo.Opt {
 	}
 }
 
-// ReadCommitted returns what a read_committed consumer sees in a topic now.
+// ReadCommitted returns what a read_committed consumer sees in a topic now. From Kafka 3.0 on, it
+// first waits for the markers of transactions that have just ended.
 func (c *Cluster) ReadCommitted(ctx context.Context, topic string) ([]*kgo.Record, error) {
-	return readback.Committed(ctx, c.Opts(), topic)
+	switch has, err := readback.HasListTransactions(ctx, c.cl); {
+	case err != nil:
+		return nil, err
+	case has:
+		return readback.Committed(ctx, c.Opts(), topic)
+	}
+	return readback.Visible(ctx, c.Opts(), topic)
+}
+
+// ReadResult waits until all transactions of a topic have ended, and returns the committed records.
+func (c *Cluster) ReadResult(ctx context.Context, topic string) ([]*kgo.Record, error) {
+	if err := readback.AwaitEnded(ctx, c.Opts(), topic); err != nil {
+		return nil, err
+	}
+	return readback.Visible(ctx, c.Opts(), topic)
 }
 
 // ReadUncommitted returns every record of a topic, those of aborted and open

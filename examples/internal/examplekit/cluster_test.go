@@ -3,6 +3,7 @@ package examplekit_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -52,4 +53,14 @@ func TestPulledPlugSendsNothing(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	require.Error(t, cl.Ping(ctx))
+}
+
+func TestAwaitFailsOnlyWithoutProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		slow := func() (int64, error) { return 5 - int64(time.Since(began)/time.Minute), nil }
+		require.NoError(t, examplekit.Await(t.Context(), "are left", slow))
+		stuck := func() (int64, error) { return 3, nil }
+		require.ErrorContains(t, examplekit.Await(t.Context(), "are left", stuck), "3 are left, and nothing has changed")
+	})
 }
