@@ -50,11 +50,11 @@ jobs:
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
-    timeout-minutes: 150
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        group: [load, jitter, random, fuzz, torture, once, databases]
+        group: [load, jitter, random, fuzz, torture, once, databases, kafka-2.8, kafka-3.3, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
     steps:
       - *checkout
       - *go

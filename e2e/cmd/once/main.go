@@ -4,7 +4,7 @@
 //
 //	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
-//	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released eb42de2
+//	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released c6012ed3
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -duration 10m -kill-nodes 20s -node-kills 30
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -nodes 3 -round-trip 2ms -cut-nodes 20s -bursts 5s
 //
