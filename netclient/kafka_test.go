@@ -78,7 +78,9 @@ func TestManySessionsOnKafka(t *testing.T) {
 	}
 	sessions.Wait()
 	require.Equal(t, 1, lost.Hits())
-	require.Less(t, nw.Requests(int16(kmsg.FindCoordinator)), 20)
+	if cluster.Spec().Has(kafkatest.BatchedLookups) {
+		require.Less(t, nw.Requests(int16(kmsg.FindCoordinator)), 20)
+	}
 	require.LessOrEqual(t, nw.Conns(), 4+1+5, "the lanes' connections to one broker, and to it as a seed")
 }
 

@@ -113,6 +113,7 @@ func TestRejectedRecordFailsTheTransaction(t *testing.T) {
 // only says that the epoch is old.
 func TestFenced(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
+		k.Needs(kafkatest.DescribeTransactions)
 		s, p := k.start()
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, p.ProduceSync(k.Ctx(), k.rec(0, "mine")).FirstErr())

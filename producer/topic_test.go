@@ -24,6 +24,9 @@ func (k *kit) create(configs map[string]*string) {
 	k.Helper()
 	adm := kadm.NewClient(k.raw)
 	_, err := adm.CreateTopic(k.Ctx(), parts, 1, configs, k.Topic)
+	for errors.Is(err, kerr.TopicAlreadyExists) { // ZooKeeper keeps a deleted topic until its logs are gone
+		_, err = adm.CreateTopic(k.Ctx(), parts, 1, configs, k.Topic)
+	}
 	require.NoError(k, err)
 	require.Eventually(k, func() bool {
 		ends, err := adm.ListEndOffsets(k.Ctx(), k.Topic)

@@ -323,6 +323,9 @@ func (k *kit) stableOffsets() (sum int64) {
 // ids returns the group's transactional IDs in one of the states, or all.
 func (k *kit) ids(states ...string) []string {
 	k.Helper()
+	if k.kafka != nil {
+		kafkatest.Needs(k, kafkatest.DescribeTransactions)
+	}
 	listed, err := k.admin.ListTransactions(k.Context(), nil, states)
 	require.NoError(k, err)
 	return slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return !strings.Contains(id, k.group) })

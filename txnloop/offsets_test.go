@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -119,6 +120,9 @@ func TestStartOffsetIsResolvedAndCommitted(t *testing.T) {
 				offsets[k.in][0] = at.AtEnd().Relative(-2)
 				return offsets, nil
 			}), 8},
+		}
+		if k.kafka != nil && !k.kafka.Has(kafkatest.MaxTimestamp) {
+			delete(cases, "lookback") // it is then measured from the current time
 		}
 		group, processes := k.group, make(map[string]*process)
 		for name, c := range cases {

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -38,6 +39,7 @@ func (k *kit) manyPrepared(n int) []txnsession.PreparedTxn {
 
 func (k *kit) committer(opts ...txnsession.CommitterOpt) *txnsession.Committer {
 	k.Helper()
+	k.Needs(kafkatest.DescribeTransactions)
 	c, err := txnsession.NewCommitter(k.nc, opts...)
 	require.NoError(k, err)
 	return c
@@ -91,6 +93,7 @@ func forID(id string) func(faultnet.Request) bool {
 
 func TestCommitterResults(t *testing.T) {
 	each(t, func(t *testing.T, k *kit) {
+		k.Needs(kafkatest.DescribeTransactions)
 		txns := k.manyPrepared(4)
 		require.NoError(t, k.resume(txns[1]).Abort(k.Ctx()))
 		txns[2].Witness = txnsession.Witness{}

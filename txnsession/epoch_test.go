@@ -119,6 +119,7 @@ func TestTransactionAtEpoch32767(t *testing.T) {
 // A coordinator that restarts forgets the epoch before the current one. That makes no other
 // owner: a session continues after a timeout, and after a commit without a response.
 func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions) // or a timeout cannot be told from a takeover
 	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.TV0()} {
 		onOwnKafka(t, spec, func(t *testing.T, k *kit) {
 			timedOut, _ := k.open("timed out", "timed out", txnsession.TransactionTimeout(time.Second))

@@ -27,6 +27,8 @@ type release struct{ major, minor int }
 // The features that tests depend on.
 var (
 	DescribeTransactions = Feature{name: "DescribeTransactions and ListTransactions", first: release{3, 0}}
+	MaxTimestamp         = Feature{name: "the newest timestamp in ListOffsets", first: release{3, 0}}
+	BatchedLookups       = Feature{name: "several keys in FindCoordinator", first: release{3, 0}}
 	FetchByTopicID       = Feature{name: "topic IDs in Fetch", first: release{3, 1}}
 	// Earlier releases take a first SCRAM user only through ZooKeeper.
 	SecureClusters = Feature{name: "SCRAM users at formatting", first: release{3, 5}}
