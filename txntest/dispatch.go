@@ -82,7 +82,7 @@ func init() {
 		wire.TxnHeartbeatKey:             {handle: handleTxnHeartbeat, make: newTxnHeartbeat, added: heartbeatAdded},
 
 		int16(kmsg.ListOffsets):       {handle: withOutages(nil), raw: true},
-		int16(kmsg.OffsetFetch):       {handle: withOutages(nil), raw: true},
+		int16(kmsg.OffsetFetch):       {handle: withOutages(handleOffsetFetch), raw: true},
 		int16(kmsg.DescribeProducers): {handle: withOutages(handleDescribeProducers)},
 
 		int16(kmsg.DescribeShareGroupOffsets): {handle: withOutages(nil), raw: true},

@@ -34,7 +34,9 @@
 // A marker decides a producer's offsets in every group that Kafka would store in
 // the same partition of __consumer_offsets. That topic exists only if you create
 // it, with 50 partitions. It has no records, but DescribeProducers and
-// WriteTxnMarkers then work on the groups' pending offsets.
+// WriteTxnMarkers then work on the groups' pending offsets, its leaders are the
+// groups' coordinators, and OffsetFetch reports unstable offsets by partition
+// rather than by group.
 //
 // A partition that you reassign (AlterPartitionAssignments) has those replicas in
 // sync whose nodes are up. Below min.insync.replicas it rejects records, and its

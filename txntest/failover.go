@@ -51,7 +51,7 @@ func misdirected(resp kmsg.Response) bool {
 // controller. It also tries the brokers that have failed over to this node.
 func (c *conn) callWithFailover(req kmsg.Request) (kmsg.Response, error) {
 	resp, err := c.call(req)
-	for _, node := range c.node.standsFor() {
+	for _, node := range c.node.forwardsTo() {
 		if err != nil || !misdirected(resp) {
 			break
 		}
@@ -122,7 +122,7 @@ func mergeGroups[G any](groups, again []G, of func(*G) (name string, code int16)
 // response of this node's broker; misdirected parts are retried on the brokers
 // that have failed over to this node.
 func (c *conn) redirect(r *request, frame []byte) []byte {
-	for _, node := range c.node.standsFor() {
+	for _, node := range c.node.forwardsTo() {
 		if r.req == nil && r.decode() != nil {
 			break
 		}
@@ -161,6 +161,11 @@ func handleFindCoordinator(c *conn, r *request) (kmsg.Response, action) {
 		}
 		if req.CoordinatorType == 1 {
 			*node = c.cluster.txns.placed(key, *node)
+		}
+		if req.CoordinatorType == 0 {
+			if leader, ok := c.cluster.groupLeader(key); ok {
+				*node = leader
+			}
 		}
 		*node = c.cluster.failoverNode(*node)
 		if req.CoordinatorType == 1 && c.node.seemsCoordinator(key) {

@@ -40,7 +40,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 		cl.offline.hideStartOffsets(resp)
 	case *kmsg.OffsetFetchResponse:
 		if req := req.(*kmsg.OffsetFetchRequest); req.RequireStable {
-			cl.showPending(req.Group, resp)
+			cl.markUnstable(req.Group, resp, cl.offline.hasLostMarker)
 		}
 	case *kmsg.WriteTxnMarkersResponse:
 		for i, m := range resp.Markers {
@@ -109,14 +109,21 @@ func (o *offline) addProducers(topic string, rp *kmsg.DescribeProducersResponseT
 	}
 }
 
-func (c *Cluster) showPending(group string, resp *kmsg.OffsetFetchResponse) {
+// hasLostMarker reports whether an offset is pending because its marker was lost.
+func (o *offline) hasLostMarker(offset groupOffset) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.ContainsFunc(o.openLost(groupKey(offset.group), -1), func(m *lostMarker) bool {
+		_, pending := m.pending[offset]
+		return pending
+	})
+}
+
+// markUnstable fails the offsets in a response that are pending. group is that of a request before v8.
+func (c *Cluster) markUnstable(group string, resp *kmsg.OffsetFetchResponse, isPending func(groupOffset) bool) {
 	mark := func(o groupOffset, code *int16, offset *int64) {
-		c.offline.mu.Lock()
-		defer c.offline.mu.Unlock()
-		for _, m := range c.offline.openLost(groupKey(o.group), -1) {
-			if _, pending := m.pending[o]; pending && *code == 0 {
-				*code, *offset = kerr.UnstableOffsetCommit.Code, -1
-			}
+		if *code == 0 && isPending(o) {
+			*code, *offset = kerr.UnstableOffsetCommit.Code, -1
 		}
 	}
 	for _, rt := range resp.Topics {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,8 +12,7 @@ import (
 )
 
 // kfake stores offsets by group, and has no __consumer_offsets. If a test creates that topic, kfake
-// provides its leaders and checks its ACLs, and the proxy adds the transactions. A partition's leader
-// need not be the coordinator of its groups, which kfake chooses.
+// provides its leaders and checks its ACLs, and the proxy adds the transactions.
 
 // offsetsPartitions is Kafka's default of offsets.topic.num.partitions.
 const offsetsPartitions = 50
@@ -21,6 +21,8 @@ type activeProducer = kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 
 // offsetsLog is what the leaders of __consumer_offsets know about transactions.
 type offsetsLog struct {
+	hasTopic atomic.Bool // FindCoordinator has found __consumer_offsets in kfake
+
 	mu         sync.Mutex
 	partitions [offsetsPartitions]offsetsPartition
 }
@@ -105,8 +107,7 @@ func handleDescribeProducers(c *conn, r *request) (kmsg.Response, action) {
 
 // writeOffsetsMarker applies a client's marker to a partition of __consumer_offsets, and returns the
 // error code. As in Kafka, it decides the producer's pending offsets in every group of the partition,
-// even if the coordinator has not ended their transaction. Unlike in Kafka, OffsetFetch reports those
-// as unstable until it does.
+// even if the coordinator has not ended their transaction.
 func (c *conn) writeOffsetsMarker(partition int32, m kmsg.WriteTxnMarkersRequestMarker) int16 {
 	cl := c.cluster
 	find := func() (offsetsProducer, bool) {

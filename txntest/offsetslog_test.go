@@ -132,6 +132,28 @@ func TestMarkerOfAnotherGroupDecidesOffsetsThatLostTheirs(t *testing.T) {
 	}
 }
 
+func TestLeaderOfTheOffsetsCoordinatesTheGroup(t *testing.T) {
+	t.Parallel()
+	c := txntest.NewCluster(t, offsetsTopic, txntest.SeedTopics(2, "t"))
+	w := newOffsetWriter(t, c)
+	for node := range int32(3) {
+		require.NoError(t, c.MoveLeader("__consumer_offsets", sharedPartition, node))
+		w.send("Aa", 10)
+		w.end(true)
+		w.send("Aa", 20)
+		req := kmsg.OffsetFetchRequest{RequireStable: true, Groups: []kmsg.OffsetFetchRequestGroup{{
+			Group: "Aa", MemberEpoch: -1, Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", Partitions: []int32{0, 1}}},
+		}}}
+		resp, err := req.RequestWith(ctxOf(t), w.cl.Broker(int(node)))
+		require.NoError(t, err)
+		require.Equal(t, kerr.UnstableOffsetCommit.Code, resp.Groups[0].Topics[0].Partitions[0].ErrorCode)
+		require.Zero(t, resp.Groups[0].Topics[0].Partitions[1].ErrorCode)
+		resp, err = req.RequestWith(ctxOf(t), w.cl.Broker(int(node+1)%3))
+		require.NoError(t, err)
+		require.Equal(t, kerr.NotCoordinator.Code, resp.Groups[0].ErrorCode)
+	}
+}
+
 func TestWriteTxnMarkersAcceptsAlterOnTheCluster(t *testing.T) {
 	t.Parallel()
 	alter := kfake.ACL{Resource: kmsg.ACLResourceTypeCluster, Name: "kafka-cluster", Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAlter, Allow: true}

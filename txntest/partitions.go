@@ -115,6 +115,9 @@ func (c *conn) denied(req kmsg.Request) (resp kmsg.Response, denied bool, err er
 // request with the transaction coordinator.
 func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.TxnOffsetCommitRequest)
+	if c.node.lostGroup(req.Group) {
+		return c.reject(req, kerr.NotCoordinator.Code)
+	}
 	co := c.cluster.txns
 	t := co.take(req.TransactionalID, c.done)
 	if t == nil {
