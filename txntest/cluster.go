@@ -50,6 +50,8 @@ type Cluster struct {
 	classic   sync.Map // *classicGroup by name
 	consumers consumerMembers
 
+	producers pastProducers
+
 	// topicsBusy holds a token while a request creates or deletes topics, or relies
 	// on their IDs. Take it after a transaction, never before.
 	topicsBusy   chan struct{}

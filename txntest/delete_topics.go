@@ -21,6 +21,11 @@ func handleDeleteTopics(c *conn, r *request) (kmsg.Response, action) {
 	if err != nil {
 		return nil, hangup
 	}
+	for _, rt := range resp.(*kmsg.DeleteTopicsResponse).Topics {
+		if rt.ErrorCode == 0 && rt.Topic != nil {
+			c.cluster.producers.forget(*rt.Topic)
+		}
+	}
 	return resp, respond
 }
 

@@ -2,6 +2,7 @@ package txntest
 
 import (
 	"math"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -111,16 +112,18 @@ func (co *coordinator) stall(t *transaction) bool {
 // writeMarkers writes the markers for t.pending through kfake and notifies the
 // share groups. If bump is set, it also bumps kfake's epoch.
 func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
-	outcome := *t.pending
+	outcome, began := *t.pending, time.Now()
 	t.pending = nil
 	done, err := co.dropMarkers(t, outcome.commit)
 	defer done()
 	if err != nil {
 		return kerr.UnknownServerError.Code
 	}
-	if code := co.endWithoutStaleOffsets(t, outcome.commit, bump); code != 0 {
+	bumped := bump && !outcome.commit && co.c.txnVersion.Load() < 2 && co.bumpBeforeAbort(t)
+	if code := co.endWithoutStaleOffsets(t, outcome.commit, bump && !bumped); code != 0 {
 		return code
 	}
+	co.c.producers.add(t, outcome.producer, bump, began)
 	t.owner = t.inKfake
 	t.state = stateCompleteAbort
 	if outcome.commit {

@@ -1,6 +1,7 @@
 package txntest
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -46,6 +47,9 @@ func handleInitProducerID(c *conn, r *request) (kmsg.Response, action) {
 			resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 			return resp, respond
 		}
+	}
+	if c.cluster.txns.forgetIfExpired(t) != nil {
+		return nil, hangup
 	}
 	resp.ErrorCode = c.cluster.txns.initProducerID(t, req, resp)
 	if resp.ErrorCode == 0 {
@@ -94,6 +98,8 @@ func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRe
 		if code := co.keepPrepared(t); code != 0 {
 			return code
 		}
+	case t.state == stateOngoing && co.c.cfg.abortWithoutBump:
+		return cmp.Or(co.end(t, false, false), kerr.ConcurrentTransactions.Code)
 	case t.state == stateOngoing:
 		// Kafka aborts in the background, and the client retries.
 		if code := co.abort(t); code != 0 {

@@ -195,6 +195,21 @@ func TestTransactionTimeouts(t *testing.T) {
 	}
 }
 
+func TestAbortWithoutEpochBump(t *testing.T) {
+	t.Parallel()
+	c := oneNode(t, txntest.AbortWithoutEpochBump())
+	r := newRaw(t, c, "id")
+	o := r.init()
+	require.Zero(t, r.add(o))
+	require.Equal(t, int16(51), r.tryInit().ErrorCode)
+	require.Zero(t, r.add(o), "the owner is not fenced yet")
+	require.Equal(t, o.plus(1), r.init())
+	require.Equal(t, int16(90), r.add(o))
+
+	_, err := txntest.Start(txntest.AbortWithoutEpochBump(), txntest.TransactionVersion(2))
+	require.ErrorContains(t, err, "cannot be combined")
+}
+
 // kfake forgets an ID that is not used. Its owner gets a new identity.
 func TestExpiredTransactionalID(t *testing.T) {
 	t.Parallel()
@@ -205,6 +220,7 @@ func TestExpiredTransactionalID(t *testing.T) {
 		time.Sleep(time.Minute) // the bubble's clock
 		next := r.init(o)
 		require.Zero(t, next.epoch)
+		require.NotEqual(t, o.id, next.id)
 		r.work(next, 0, "x", 5)
 		code, _ := r.endTxn(next, true, 5)
 		require.Zero(t, code)

@@ -56,7 +56,7 @@ func (l *offsetsLog) appendOffsets(t *transaction, group string) {
 	if p.CurrentTxnStartOffset < 0 {
 		p.CurrentTxnStartOffset = part.end
 	}
-	p.ProducerEpoch, p.LastTimestamp = int32(t.inKfake.epoch), time.Now().UnixMilli()
+	p.ProducerEpoch, p.LastSequence, p.LastTimestamp = int32(t.inKfake.epoch), 0, time.Now().UnixMilli()
 	part.end++
 }
 
@@ -67,6 +67,9 @@ func (l *offsetsLog) appendMarker(partition int32, marker identity) {
 	part := &l.partitions[partition]
 	if p := part.producers[marker.id]; p != nil {
 		p.CurrentTxnStartOffset, p.CoordinatorEpoch = -1, 0
+		if int32(marker.epoch) > p.ProducerEpoch {
+			p.LastSequence = -1
+		}
 		p.ProducerEpoch, p.LastTimestamp = max(p.ProducerEpoch, int32(marker.epoch)), time.Now().UnixMilli()
 	}
 	part.end++
@@ -95,6 +98,7 @@ func handleDescribeProducers(c *conn, r *request) (kmsg.Response, action) {
 	}
 	for _, rt := range resp.(*kmsg.DescribeProducersResponse).Topics {
 		for i := range rt.Partitions {
+			c.cluster.showPastProducers(rt.Topic, &rt.Partitions[i])
 			if rp := &rt.Partitions[i]; isOffsetsPartition(rt.Topic, rp.Partition) && rp.ErrorCode == 0 {
 				for _, p := range c.cluster.offsets.producers(rp.Partition) {
 					rp.ActiveProducers = append(rp.ActiveProducers, p.activeProducer)

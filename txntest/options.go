@@ -31,6 +31,8 @@ type config struct {
 	inMemory   bool
 	tls        *tls.Config
 	superuser  *credentials
+
+	abortWithoutBump bool
 }
 
 type credentials struct{ method, user, pass string }
@@ -45,6 +47,12 @@ func newConfig(opts []Opt) (config, error) {
 		if err := o(&cfg); err != nil {
 			return config{}, fmt.Errorf("txntest: %w", err)
 		}
+	}
+	if cfg.abortWithoutBump {
+		if cfg.txnVersion == 2 {
+			return config{}, errors.New("txntest: AbortWithoutEpochBump cannot be combined with TransactionVersion(2)")
+		}
+		cfg.txnVersion = max(cfg.txnVersion, 0)
 	}
 	return cfg, nil
 }
@@ -103,6 +111,14 @@ func TransactionVersion(v int16) Opt {
 		cfg.txnVersion = v
 		return nil
 	})
+}
+
+// AbortWithoutEpochBump makes an InitProducerId that finds a transaction open
+// abort it at the same epoch, as Redpanda does. Only the retry bumps the epoch,
+// so a takeover bumps it once, where Kafka bumps it twice. The transaction
+// version defaults to 0, and cannot be 2.
+func AbortWithoutEpochBump() Opt {
+	return opt(func(cfg *config) error { cfg.abortWithoutBump = true; return nil })
 }
 
 // KIP939 adds two-phase commit: InitProducerId v6 with Enable2Pc and

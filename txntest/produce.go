@@ -58,6 +58,7 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 	resp, act := c.appendSome(r, rejected)
 	if act == respond {
 		c.cluster.txns.produced(t, resp.(*kmsg.ProduceResponse))
+		c.cluster.recordSequences(t, r.req.(*kmsg.ProduceRequest), resp.(*kmsg.ProduceResponse))
 	}
 	return resp, act
 }
