@@ -18,6 +18,9 @@ func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit boo
 		if r := s.checkResumed(ctx, t); r != nil {
 			return r
 		}
+		if t.anyClient && t.tv2() {
+			return s.checkUnshared(ctx, t, commit)
+		}
 	}
 	if commit {
 		return nil

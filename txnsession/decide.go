@@ -115,7 +115,7 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 		return conclusion{next: failSession, verdict: Unknown, failed: true}
 	case maybeCommitted && !(f.commit && found.Verdict == Nothing):
 		return staysUnresolved
-	case found.owner == ownerOther, found.owner == ownerNobody:
+	case found.owner == ownerOther, found.owner == ownerNobody, found.owner == ownerUnknowable:
 		return conclusion{next: failSession, verdict: Aborted, failed: true, fenced: found.owner == ownerOther}
 	case f.commit && f.resumed:
 		return conclusion{next: proceed, verdict: Aborted, failed: true}
@@ -157,7 +157,7 @@ func decideAborted(f endFacts, who owner) conclusion {
 	switch {
 	case f.resumed:
 		return conclusion{next: proceed, verdict: Aborted, failed: f.commit, fenced: f.commit && fenced}
-	case fenced, who == ownerNobody:
+	case fenced, who == ownerNobody, who == ownerUnknowable:
 		return conclusion{next: failSession, verdict: Aborted, failed: true, fenced: fenced}
 	case f.commit:
 		return conclusion{next: mustAbort, verdict: Aborted, failed: true}

@@ -30,7 +30,7 @@ var endResults = []struct {
 func findings() []finding {
 	found := []finding{{Outcome: Outcome{Verdict: Open}, owner: ownerUs}, {Outcome: Outcome{Verdict: Nothing}, owner: ownerUs}}
 	for _, v := range []Verdict{Committed, Aborted, Unknown} {
-		for _, o := range []owner{ownerUs, ownerUnclear, ownerOther, ownerNobody} {
+		for _, o := range []owner{ownerUs, ownerUnclear, ownerOther, ownerNobody, ownerUnknowable} {
 			found = append(found, finding{Outcome: Outcome{Verdict: v}, owner: o})
 		}
 	}
@@ -113,7 +113,8 @@ func outcomesPage() string {
 		"does. If the transaction is still open, EndTxn is sent again, up to five times (once after TRANSACTION_ABORTABLE).\n\n",
 		"Before transaction version 2 (TV2), a successful response is trusted only from the node that registered the transaction. A stale coordinator may ",
 		"replay its response for the previous transaction, so the session looks up the outcome in that case too.\n\n",
-		"\"Owner\" is the current owner of the transactional ID: *us*, *another* session, *nobody* (the coordinator has forgotten the ID), or *unclear*. ",
+		"\"Owner\" is the current owner of the transactional ID: *us*, *another* session, *nobody* (the coordinator has forgotten the ID), *unclear* (the session checks again), ",
+		"or *unknowable* (the broker does not distinguish a timeout from a takeover, as before Kafka 3.0). ",
 		"An empty cell matches any value.\n\nThis page is generated from the function `decide` in txnsession/decide.go.\n\n",
 	} {
 		b.WriteString(line)
@@ -158,7 +159,7 @@ func rejectedRows(f endFacts) (rows []string) {
 			if owners[result] == nil {
 				results = append(results, result)
 			}
-			owners[result] = append(owners[result], [...]string{"unclear", "us", "another", "nobody"}[found.owner])
+			owners[result] = append(owners[result], [...]string{"unclear", "us", "another", "nobody", "unknowable"}[found.owner])
 		}
 		for _, result := range results {
 			who := ""

@@ -3,6 +3,7 @@ package txnsession
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,6 +19,14 @@ import (
 func mayBeFence(err error) bool {
 	return errors.Is(err, kerr.ProducerFenced) || errors.Is(err, kerr.InvalidProducerEpoch) ||
 		errors.Is(err, kerr.InvalidProducerIDMapping)
+}
+
+var errTimedOutOrFenced = errors.New("the transaction has timed out or another session has taken over, " +
+	"and the broker does not say which; create a new session unless another process uses the transactional ID")
+
+// timedOutOrFenced returns the cause of a session's failure for ownerUnknowable.
+func timedOutOrFenced(rejection error) error {
+	return fmt.Errorf("%w: %w", errTimedOutOrFenced, rejection)
 }
 
 // whoOwns queries the coordinator for the owner and current identity of the transactional
@@ -68,6 +77,8 @@ func (s *Session) failLocked(op string, key int16, err error, who owner) *Error 
 	switch {
 	case who == ownerOther:
 		return s.killLocked(op, isFenced, err)
+	case who == ownerUnknowable:
+		return s.killLocked(op, 0, timedOutOrFenced(err))
 	case who == ownerNobody, hasCode && !mayBeFence(err) && transport.Classify(key, ke.Code) == transport.ClassFatal:
 		return s.killLocked(op, 0, err)
 	}

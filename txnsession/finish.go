@@ -98,6 +98,12 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 		err = fmt.Errorf("%w: %w", errEpochRejected, r.err)
 		cause = err
 	}
+	if c.next == failSession && r.found.owner == ownerUnknowable {
+		cause = timedOutOrFenced(r.err)
+		if c.verdict != Committed {
+			err = cause
+		}
+	}
 	settle := s.recordOutcomeLocked(t, Outcome{c.verdict, c.evidence(t, r)})
 	reported := err
 	if c.next == failSession {

@@ -56,7 +56,8 @@ func TestTransactionsOnOldKafka(t *testing.T) {
 		require.NoError(t, w.write(0, "fenced"))
 		k.takeOver("id")
 		err := s.Commit(k.Ctx())
-		require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsFenced(err), "%v", err)
+		require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsFatal(err), "%v", err)
+		require.False(t, txnsession.IsFenced(err), "a timeout looks the same: %v", err)
 		visible("a", "b", "c")
 	})
 }

@@ -1,6 +1,7 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,6 +109,9 @@ type finding struct {
 	// superseded is true if the coordinator reports an abort at the next epoch. Whoever
 	// caused it, the transaction's epoch is never accepted again.
 	superseded bool
+	// mayBeLater is true if the coordinator's state may be that of a later transaction, which
+	// an EndTxn would take for this one: see ruleOutLater.
+	mayBeLater bool
 }
 
 // inquire looks up the outcome of t and the owner of its transactional ID. It queries the
@@ -133,6 +137,9 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	switch {
 	case err == nil:
 		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(st)); err != nil {
+			return found, err
+		}
+		if found.Outcome, found.mayBeLater, err = s.ruleOutLater(ctx, view, st, found.Outcome); err != nil {
 			return found, err
 		}
 		if found.Verdict == Aborted {
@@ -217,6 +224,7 @@ type view struct {
 	ident         identity
 	tv2           bool
 	prepared      bool
+	anyClient     bool
 	registered    bool  // it was registered with the coordinator before the request
 	commitInDoubt bool  // a commit of it was sent and has no response
 	startMillis   int64 // start time of a prepared transaction, if known
@@ -227,9 +235,9 @@ func (s *Session) viewOf(t *transaction) view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return view{
-		ident: t.ident, tv2: t.tv2(), prepared: t.prepared, registered: t.registered,
+		ident: t.ident, tv2: t.tv2(), prepared: t.prepared, anyClient: t.anyClient, registered: t.registered,
 		commitInDoubt: t.endInDoubt && t.ending == committing,
-		startMillis:   t.stored.StartMillis, witness: t.witnessLocked(),
+		startMillis:   cmp.Or(t.stored.StartMillis, t.seenStart), witness: t.witnessLocked(),
 	}
 }
 
@@ -255,9 +263,9 @@ func (v view) outcome(st txnState) Outcome {
 	// reached the coordinator, the state is that of the previous transaction, and the
 	// verdict covers no data.
 	ended := sameEpoch && (v.tv2 && v.prepared || !v.tv2 && ours)
-	// Before TV2, an abort at the next epoch is the coordinator's timeout abort: a new
-	// owner that finds the transaction open bumps the epoch twice. But one that takes
-	// over after the commit bumps it once, and an abort of its own then looks the same.
+	// Before TV2, an abort at the next epoch is the coordinator's timeout abort, or that of
+	// a new owner. Either way a transaction that nobody has tried to commit is aborted. But
+	// a new owner may also have taken over after the commit.
 	timedOut := next && (v.tv2 || ours && (v.prepared || !v.commitInDoubt))
 	commit := strings.HasSuffix(st.State, "Commit")
 	abort := strings.HasSuffix(st.State, "Abort")

@@ -14,10 +14,11 @@ import (
 type owner uint8
 
 const (
-	ownerUnclear owner = iota // no response, or an ambiguous one: the session may continue and checks again
-	ownerUs                   // this session: it continues
-	ownerOther                // another session has taken over: this one is fenced
-	ownerNobody               // the coordinator has expired the ID or never knew it: fatal for this session
+	ownerUnclear    owner = iota // no response, or an ambiguous one: the session may continue and checks again
+	ownerUs                      // this session: it continues
+	ownerOther                   // another session has taken over: this one is fenced
+	ownerNobody                  // the coordinator has expired the ID or never knew it: fatal for this session
+	ownerUnknowable              // the epoch is rejected, and a timeout cannot be told from a takeover: fatal, but not fenced
 )
 
 // claim is what a session knows about an identity it holds before it queries the
@@ -25,17 +26,19 @@ const (
 type claim struct {
 	held         identity
 	tv2          bool
-	registered   bool     // the coordinator has had a transaction of held
-	mayBeOpen    bool     // a transaction of held may be open, or the coordinator has aborted it
-	notCommitted bool     // that transaction certainly was not committed
-	lostInit     identity // the identity sent in an InitProducerId that got no response
+	registered   bool      // the coordinator has had a transaction of held
+	mayBeOpen    bool      // a transaction of held may be open, or the coordinator has aborted it
+	notCommitted bool      // that transaction certainly was not committed
+	lostInit     identity  // the identity sent in an InitProducerId that got no response
+	lostTimeout  int32     // its timeout in milliseconds, if the ID had expired: see renewalTimeoutLocked
+	nextAbort    nextAbort // set by query
 }
 
 // claimTo returns what the session knows of held.
 func (s *Session) claimTo(held identity) claim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := claim{held: held, lostInit: s.lostInit}
+	c := claim{held: held, lostInit: s.lostInit, lostTimeout: s.lostTimeout}
 	if t := s.txn; t != nil && t.ident == held {
 		ended := t.stage == stageEnded
 		commitInDoubt := t.endInDoubt && t.ending == committing
@@ -59,8 +62,8 @@ func (t *transaction) neverOpenedLocked() bool {
 //
 // It accounts for epoch bumps. Under TV2, ending a transaction bumps the epoch by one;
 // before TV2, only the coordinator's timeout abort does. A takeover bumps it by one if no
-// transaction is open, otherwise by two. A single bump can therefore be ours or another
-// session's, and ownerOther is returned only if it cannot be ours.
+// transaction is open, otherwise by two, or by one on some brokers. A single bump can
+// therefore be ours or another session's, and ownerOther is returned only if it cannot be ours.
 func (c claim) owner(st txnState, err error) owner {
 	now := identity{st.ProducerID, st.ProducerEpoch}
 	oneAhead := c.held.leadsTo(now)
@@ -69,8 +72,12 @@ func (c claim) owner(st txnState, err error) owner {
 		return ownerNobody
 	case err != nil:
 		return ownerUnclear
-	case now == c.held:
+	case now == c.held, c.isOurRenewal(st):
 		return ownerUs
+	case c.nextAbort == abortOfSuccessor:
+		return ownerOther
+	case c.nextAbort == abortOfEither:
+		return ownerUnknowable
 	case now.id == c.held.id && now.epoch < c.held.epoch:
 		return ownerUnclear // a stale response
 	case strings.HasSuffix(st.State, "Abort") && oneAhead && (c.tv2 || c.notCommitted),
@@ -93,6 +100,12 @@ func (c claim) perhapsOurInit(now identity) bool {
 	return c.lostInit != noIdentity && (c.lostInit.leadsTo(now) || c.mayBeOpen && first.leadsTo(now))
 }
 
+// isOurRenewal reports whether st results from an InitProducerId of this session that got no
+// response, and gave the expired ID a new producer ID.
+func (c claim) isOurRenewal(st txnState) bool {
+	return c.lostTimeout != 0 && st.TimeoutMillis == c.lostTimeout && st.State == "Empty" && st.ProducerEpoch == 0
+}
+
 // aboutToBeAborted reports whether st may show our transaction timing out: the
 // coordinator bumps the epoch first, waits for its replicas, and then changes the state.
 // Another session that has found no transaction open, and has begun one, looks the same
@@ -105,11 +118,14 @@ func (c claim) aboutToBeAborted(st txnState) bool {
 const abortLimit = 2 * time.Second
 
 // query describes the transactional ID, polling while the coordinator may be about to
-// abort the transaction.
-func (c claim) query(ctx context.Context, s *Session) (txnState, error) {
+// abort the transaction. It also determines whose abort the coordinator reports.
+func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
 		st, err := describeConfirmed(ctx, s.tc, s.id)
 		s.observe(st)
+		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.leadsTo(identity{st.ProducerID, st.ProducerEpoch}) {
+			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
+		}
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
 			return st, err
 		}

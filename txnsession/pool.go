@@ -54,7 +54,7 @@ type Pool struct {
 	initialized bool
 	announced   bool // OnPoolOpen has returned
 	closeBegun  bool
-	fenced      *Error // what Acquire returns once another owner has taken over an ID
+	lostID      *Error // what Acquire returns once another owner has or may have taken over an ID
 }
 
 // poolID is one transactional ID of a pool. It is idle, lent, or being restored.
@@ -168,6 +168,9 @@ func (p *Pool) Initialize(ctx context.Context) error {
 // has taken over one of the IDs, every Acquire fails with [IsFenced]: close the
 // pool, since a newer process does the work. The pool also stops like this if,
 // after lost responses, it cannot distinguish its own identity from a successor's.
+// Where the broker does not distinguish a transaction timeout from a takeover, as
+// before Kafka 3.0, either stops the pool with [IsFatal] alone: create a new pool,
+// unless another process uses the prefix.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	for {
 		if err := p.checkAcquire(ctx); err != nil {
@@ -229,8 +232,8 @@ func (p *Pool) stoppedLocked(op string) error {
 	switch {
 	case p.closeBegun:
 		return &Error{Op: op, State: StateClosed, Err: errPoolClosed, flags: isNeverSent}
-	case p.fenced != nil:
-		e := *p.fenced
+	case p.lostID != nil:
+		e := *p.lostID
 		e.Op = op
 		return &e
 	}
@@ -286,8 +289,8 @@ func (p *Pool) Release(s *Session) {
 			s.lastMarkers().WatchIfDistant() // the session will be needed soon
 		}
 		p.idle <- id
-	case IsFenced(s.Err()):
-		p.fenceLocked(s, s.Err())
+	case mayHaveSuccessor(s.Err()):
+		p.stopLocked(s, IsFenced(s.Err()), s.Err())
 	default:
 		id.restored = make(chan struct{})
 		go p.restore(id)
@@ -301,10 +304,16 @@ func (s *Session) isIdle() bool {
 	return s.state == StateReady && !s.busy && !s.closeBegun
 }
 
-// fenceLocked stops the whole pool, because a successor takes over all of its IDs.
-func (p *Pool) fenceLocked(s *Session, cause error) {
-	if p.fenced == nil {
-		p.fenced = &Error{TransactionalID: s.id, State: StateFatalError, Err: cause, flags: isFenced | isFatal | isNeverSent}
+// mayHaveSuccessor reports whether err means that a session has lost its ID, certainly or possibly to
+// another owner. A new session would abort that owner's transaction, and before Kafka 2.5 fence it.
+func mayHaveSuccessor(err error) bool {
+	return IsFenced(err) || errors.Is(err, errTimedOutOrFenced)
+}
+
+// stopLocked stops the whole pool, because a successor takes over all of its IDs.
+func (p *Pool) stopLocked(s *Session, fenced bool, cause error) {
+	if p.lostID == nil {
+		p.lostID = &Error{TransactionalID: s.id, State: StateFatalError, Err: cause, flags: flagIf(fenced, isFenced) | isFatal | isNeverSent}
 	}
 	p.stopLending()
 }

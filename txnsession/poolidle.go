@@ -59,9 +59,8 @@ func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 }
 
 // renew reinitializes the lent session s, which fences s instead if its ID has another owner.
-// If ctx is done first, renew returns false and releases s later. ctx must not interrupt
-// InitProducerId: an expired ID gets a new producer ID, which without the response looks like a
-// successor's.
+// If ctx is done first, renew returns false and releases s later. ctx does not interrupt
+// InitProducerId, whose result the next caller needs too.
 func (p *Pool) renew(ctx context.Context, id *poolID, s *Session) (stillLent bool) {
 	handBack := make(chan struct{})
 	go func() {
@@ -113,7 +112,7 @@ func (p *Pool) watchForSuccessor() {
 		p.mu.Unlock()
 		if idle && s.hasSuccessor(p.lending) {
 			p.mu.Lock()
-			p.fenceLocked(s, kerr.ProducerFenced)
+			p.stopLocked(s, true, kerr.ProducerFenced)
 			p.mu.Unlock()
 		}
 	}

@@ -95,7 +95,6 @@ func TestPoolLeavesAnExpiredIDToItsSuccessor(t *testing.T) {
 		p := k.pool(1)
 		idleFor(45 * time.Second)
 		k.requireExpired("p-0")
-		k.takeOver("p-0") // Unlike Kafka, txntest issues the expired identity once more.
 		next := k.takeOver("p-0")
 		require.NoError(t, next.Begin(k.Ctx()))
 		require.NoError(t, k.writer(next).write(0, "successor's"))

@@ -53,8 +53,8 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 	defer p.mu.Unlock()
 	id.err = nil
 	switch {
-	case IsFenced(err):
-		p.fenceLocked(id.session, err)
+	case mayHaveSuccessor(err):
+		p.stopLocked(id.session, IsFenced(err), err)
 	case id.session.isIdle():
 		p.idle <- id
 	case p.stoppedLocked("release") == nil:
@@ -121,7 +121,7 @@ func (s *Session) stateAfterCall() State {
 // (TestPoolDoesNotFenceItsSuccessor).
 func (p *Pool) replace(id *poolID, released time.Time) error {
 	old := id.session
-	if err := old.Err(); IsFenced(err) {
+	if err := old.Err(); mayHaveSuccessor(err) {
 		return err
 	}
 	ctx := p.lending
@@ -166,6 +166,9 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	switch {
 	case found.owner == ownerOther:
 		return noIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
+	case found.owner == ownerUnknowable,
+		errors.Is(err, kerr.UnsupportedVersion) && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
+		return noIdentity, s.fail("release", isFatal, false, timedOutOrFenced(kerr.ProducerFenced))
 	case found.owner == ownerNobody:
 		// A coordinator accepts any identity for an ID that it does not know. Without
 		// one, a retry would take the ID from a successor that took over meanwhile.
@@ -231,7 +234,8 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		return found, errStillPrepared
 	}
 	// AllowResumeOldRules is safe here: s begins no later transaction with this epoch.
-	r, err := Resume(s.nc, s.id, t.ident.id, t.ident.epoch, AllowResumeOldRules())
+	open := PreparedTxn{TransactionalID: s.id, ProducerID: t.ident.id, ProducerEpoch: t.ident.epoch, TransactionVersion: t.version}
+	r, err := ResumePrepared(s.nc, open, AllowResumeOldRules())
 	if err != nil {
 		return found, err
 	}

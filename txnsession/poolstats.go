@@ -17,7 +17,7 @@ type PoolStats struct {
 func (p *Pool) Stats() PoolStats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	st := PoolStats{Prefix: p.prefix, Idle: len(p.idle), Acquired: len(p.lent), Waiting: int(p.waiting.Load()), Fenced: p.fenced != nil}
+	st := PoolStats{Prefix: p.prefix, Idle: len(p.idle), Acquired: len(p.lent), Waiting: int(p.waiting.Load()), Fenced: p.lostID != nil && IsFenced(p.lostID)}
 	for _, id := range p.ids {
 		if id.restored != nil {
 			st.Restoring++

@@ -99,6 +99,8 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 		return s.stateErrorLocked(op)
 	case found.owner == ownerOther:
 		return s.killLocked(op, isFenced, err)
+	case found.owner == ownerUnknowable:
+		return s.killLocked(op, 0, timedOutOrFenced(err))
 	}
 	return s.moveLocked(statemachine.Fail, op, isAbortable|flagIf(found.Verdict != Committed, isNotCommitted), false, err)
 }

@@ -46,7 +46,7 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 			r.err = fmt.Errorf("%w (%s)", r.err, found.Evidence.Text)
 		}
 		if found.blind && res.Class == transport.ClassFenced {
-			found.owner = ownerOther // or a timeout abort: indistinguishable before Kafka 3.0
+			found.owner = ownerUnknowable // before Kafka 3.0, a timeout gets the same code as a takeover
 		}
 		if err != nil { // the search was interrupted: the next one may find the marker
 			found.blind = false

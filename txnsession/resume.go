@@ -16,6 +16,13 @@ import (
 // Under transaction version 0 or 1 these values do not identify a single
 // transaction. Ending it fails with [ErrTransactionVersion] unless
 // [AllowResumeOldRules] is set; prefer ResumePrepared.
+//
+// A client from before version 2 keeps its epoch on any cluster. Commit and Abort
+// therefore query the coordinator first. If the transaction is no longer open, its
+// outcome is unknown unless a partition proves that the coordinator describes no
+// later one. That search needs READ on one of the transaction's topics. To skip
+// both for a writer that uses version 2, pass a PreparedTxn with that
+// TransactionVersion to ResumePrepared.
 func Resume(nc *netclient.Client, transactionalID string, producerID int64, producerEpoch int16, opts ...Opt) (*Session, error) {
 	return ResumePrepared(nc, PreparedTxn{
 		TransactionalID: transactionalID, ProducerID: producerID, ProducerEpoch: producerEpoch, TransactionVersion: -1,
@@ -51,5 +58,6 @@ func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	t.closeGateLocked()
 	t.stage, t.prepared, t.stored, t.witness = stageSealed, true, p, p.Witness
 	t.worked, t.resumed = !p.Empty, true
+	t.anyClient = p.TransactionVersion < 0 || p.StartMillis != 0 // under TV2, Prepare returns neither
 	return t
 }

@@ -38,6 +38,8 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		call.MinVersion = 5
 	} else {
 		call.MaxVersion = 4
+	}
+	if !t.tv2() || t.anyClient {
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
 		call.BeforeRetry = func(ctx context.Context, res transport.Result) bool {

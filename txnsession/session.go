@@ -61,11 +61,12 @@ type Session struct {
 	running statemachine.Call // the call that has put its value into op, while busy
 	busy    bool
 
-	ident      identity
-	seqs       map[partition]int32 // the next sequence numbers of ident
-	txnVersion int16               // transaction.version at the last Initialize or Begin
-	lostInit   identity            // the identity sent in an InitProducerId that got no response
-	mustInit   bool                // Begin must bump the epoch first: a late request could join the next transaction
+	ident       identity
+	seqs        map[partition]int32 // the next sequence numbers of ident
+	txnVersion  int16               // transaction.version at the last Initialize or Begin
+	lostInit    identity            // the identity sent in an InitProducerId that got no response
+	lostTimeout int32               // its timeout in milliseconds, if it was to renew an expired ID; else 0
+	mustInit    bool                // Begin must bump the epoch first: a late request could join the next transaction
 
 	txn     *transaction       // the open one, or the last
 	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -37,7 +39,8 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 // takeOver sends the first InitProducerId of a session. It names no identity, so that the
 // coordinator fences whoever has the transactional ID.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
-	res := lane.Do(ctx, s.initCall(noIdentity, keep))
+	call, _ := s.initCall(noIdentity, keep, false)
+	res := lane.Do(ctx, call)
 	if res.Class == transport.ClassFenced {
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
 	}
@@ -60,13 +63,16 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		return notSent(transport.ClassRetriable, err)
 	case who == ownerOther:
 		return notSent(transport.ClassFenced, kerr.ProducerFenced)
+	case who == ownerUnknowable:
+		return notSent(transport.ClassFatal, timedOutOrFenced(kerr.ProducerFenced))
 	}
 	for repeated := false; ; {
-		send := held
+		send, expired := held, who == ownerNobody
 		if who == ownerUs {
 			send = now // ending a transaction may have bumped the epoch
+			held = s.adoptRenewal(held, now)
 		}
-		call := s.initCall(send, keep)
+		call, timeout := s.initCall(send, keep, expired)
 		// If this request aborts our transaction and bumps the epoch to the last one, the
 		// broker fails every retry with UNKNOWN_SERVER_ERROR.
 		nearEnd := !repeated && send.epoch >= lastEpoch-1
@@ -76,7 +82,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		again := lane.Do(ctx, call)
 		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse
 		res = again
-		s.recordInit(send, res)
+		s.recordInit(send, expired, timeout, res)
 		rejected, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
 		if !rejected && (!serverError || ctx.Err() != nil) {
 			return res
@@ -92,6 +98,8 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 			continue
 		case who == ownerOther:
 			res.Class = transport.ClassFenced
+		case who == ownerUnknowable:
+			res.Class, res.Err = transport.ClassFatal, timedOutOrFenced(res.Err)
 		case ctx.Err() != nil:
 			res.Class, res.Err = transport.ClassUnknown, errors.Join(err, res.Err)
 		case rejected || who == ownerUnclear && err == nil: // a retry would fail the same way
@@ -103,14 +111,46 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 
 // recordInit records an InitProducerId that got no response and may still take effect. The
 // resulting identity would be ours.
-func (s *Session) recordInit(sent identity, res transport.Result) {
+func (s *Session) recordInit(sent identity, expired bool, timeoutMillis int32, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if res.Err == nil {
-		s.lostInit = noIdentity
+		s.lostInit, s.lostTimeout = noIdentity, 0
 	} else if res.NoResponse {
 		s.lostInit = sent
+		if expired {
+			s.lostTimeout = timeoutMillis
+		}
 	}
+}
+
+// renewalTimeoutLocked returns the transaction timeout for an InitProducerId that renews an
+// expired ID. It is shorter than the configured one by a random 1% and 100 ms at most, but by at
+// least 1 ms. s.mu is held.
+//
+// The coordinator assigns a new producer ID, and rejects a retry because that names the old one.
+// If the first response is lost, the ID looks as if a successor had taken over. Only the timeout,
+// which DescribeTransactions reports, shows whose request it was.
+func (s *Session) renewalTimeoutLocked() int32 {
+	if s.lostTimeout != 0 {
+		return s.lostTimeout // the earlier request may still arrive
+	}
+	millis := int32(s.timeoutLocked() / time.Millisecond)
+	return max(1, millis-1-rand.Int32N(min(max(millis/100, 1), 100))) //nolint:gosec // not a secret
+}
+
+// adoptRenewal returns the identity that the session holds, given that now is its own. If now
+// comes from a renewal without a response, the session adopts it, because the next InitProducerId
+// erases the evidence and may get no response either.
+func (s *Session) adoptRenewal(held, now identity) identity {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lostTimeout == 0 || now == held {
+		return held
+	}
+	s.adoptLocked(now)
+	s.lostInit, s.lostTimeout = noIdentity, 0
+	return now
 }
 
 // notSent is the result of a request that was not worth sending.
@@ -120,21 +160,27 @@ func notSent(class transport.Class, err error) transport.Result {
 
 // initCall builds the request with the minimum version that the session's options
 // require: a broker that does not know Enable2Pc or KeepPreparedTxn must not apply the
-// rest.
-func (s *Session) initCall(held identity, keep bool) transport.Call {
+// rest. It also returns the timeout that the coordinator will report.
+func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call, timeoutMillis int32) {
 	s.mu.Lock()
-	heartbeats, timeout := s.sendsHeartbeats, s.timeoutLocked()
+	heartbeats, timeoutMillis := s.sendsHeartbeats, int32(s.timeoutLocked()/time.Millisecond)
+	if expired && !s.cfg.twoPhase {
+		timeoutMillis = s.renewalTimeoutLocked()
+	}
 	s.mu.Unlock()
 	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.observeBeforeInitRetry}
 	plain := kmsg.NewInitProducerIDRequest()
 	plain.TransactionalID = kmsg.StringPtr(s.id)
-	plain.TransactionTimeoutMillis = int32(timeout / time.Millisecond)
+	plain.TransactionTimeoutMillis = timeoutMillis
 	plain.ProducerID, plain.ProducerEpoch = held.id, held.epoch
 	if !keep && !s.cfg.twoPhase && !heartbeats {
 		c.MaxVersion = 5
 		c.New = func() kmsg.Request { req := plain; return &req }
 		c.Code = func(r kmsg.Response) (int16, string) { return r.(*kmsg.InitProducerIDResponse).ErrorCode, "" }
-		return c
+		return c, timeoutMillis
+	}
+	if s.cfg.twoPhase {
+		timeoutMillis = math.MaxInt32
 	}
 	c.MinVersion = 6
 	if heartbeats {
@@ -150,7 +196,7 @@ func (s *Session) initCall(held identity, keep bool) transport.Call {
 		return req
 	}
 	c.Code = func(r kmsg.Response) (int16, string) { return r.(*wire.InitProducerIDResponse).ErrorCode, "" }
-	return c
+	return c, timeoutMillis
 }
 
 // readInit returns the identity that the session has from now on, and that of the

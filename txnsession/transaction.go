@@ -38,23 +38,26 @@ type transaction struct {
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
-	worked      bool                    // a request may have registered it with the coordinator
-	registered  bool                    // a response confirmed the registration
-	registrar   int32                   // the node that confirmed it, before TV2; -1: none
-	failed      bool                    // it has been in an abortable error state
-	prepared    bool                    // another process may commit or abort it
-	resumed     bool                    // built from a PreparedTxn, so the ID may have later transactions
-	endInDoubt  bool                    // an EndTxn of this session got no response
-	workInDoubt bool                    // a request that adds work got no response, and may still arrive
-	seenOpen    bool                    // the coordinator had it open a moment before InitProducerId
-	checked     bool                    // checkResumed need not look again
-	owners      map[partition]ownership // nil once it has ended
-	adding      *adding
-	offsets     []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
-	groups      []string            // whose offsets are part of it
-	consumed    map[string]bool     // topics of those offsets
-	shareAcks   []*shareack.Request // interrupted, likewise
-	staged      bool                // share acknowledgements are or may be part of it
+	worked       bool                    // a request may have registered it with the coordinator
+	registered   bool                    // a response confirmed the registration
+	registeredAt time.Time               // when the first one did, before TV2
+	registrar    int32                   // the node that confirmed it, before TV2; -1: none
+	failed       bool                    // it has been in an abortable error state
+	prepared     bool                    // another process may commit or abort it
+	resumed      bool                    // built from a PreparedTxn, so the ID may have later transactions
+	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see sharedepoch.go
+	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
+	endInDoubt   bool                    // an EndTxn of this session got no response
+	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
+	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId
+	checked      bool                    // checkResumed need not look again
+	owners       map[partition]ownership // nil once it has ended
+	adding       *adding
+	offsets      []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
+	groups       []string            // whose offsets are part of it
+	consumed     map[string]bool     // topics of those offsets
+	shareAcks    []*shareack.Request // interrupted, likewise
+	staged       bool                // share acknowledgements are or may be part of it
 }
 
 // stage says who may still add work to a transaction.
@@ -100,6 +103,14 @@ func (s *Session) newTransaction(id identity, version int16) *transaction {
 }
 
 func (t *transaction) tv2() bool { return t.version >= 2 }
+
+// setRegisteredLocked records that the coordinator has t. s.mu is held.
+func (t *transaction) setRegisteredLocked() {
+	if !t.registered && !t.tv2() {
+		t.registeredAt = time.Now()
+	}
+	t.registered = true
+}
 
 // takeTurn waits for the turn to send AddPartitionsToTxn or AddOffsetsToTxn; the caller
 // receives from t.turn after the response. The coordinator rejects one that arrives while

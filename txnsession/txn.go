@@ -105,7 +105,7 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	if tx.stage == stageEnded || s.txn != tx || records < 0 {
 		return
 	}
-	tx.registered = true
+	tx.setRegisteredLocked()
 	tx.ledger.wrote(key)
 	// Sequence numbers wrap from MaxInt32 to 0.
 	sequenceMaps.set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))

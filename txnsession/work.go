@@ -54,7 +54,7 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.registered = true
+	t.setRegisteredLocked()
 	if w.forget != nil {
 		w.forget(t)
 	}
@@ -93,7 +93,8 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 func (s *Session) recordRegistered(t *transaction, res transport.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.registered, t.registrar = true, res.Node
+	t.setRegisteredLocked()
+	t.registrar = res.Node
 }
 
 // recordWorkInDoubt records a request that may still arrive: before TV2

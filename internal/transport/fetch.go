@@ -55,6 +55,15 @@ func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position
 	return c.fetch(ctx, leader, from, opts)
 }
 
+// BatchAt returns the batch that contains an offset, or the next one. Its records are not decoded.
+func (c *Client) BatchAt(ctx context.Context, leader int32, at Position) (batch kmsg.RecordBatch, _ error) {
+	rp, err := c.fetch(ctx, leader, at, fetchOpts{maxBytes: 1}) // brokers return at least one batch
+	if err == nil {
+		err = batch.ReadFrom(rp.RecordBatches)
+	}
+	return batch, err
+}
+
 type fetchOpts struct {
 	wait           time.Duration
 	maxBytes       int32

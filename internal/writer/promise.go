@@ -174,8 +174,8 @@ func (w *Writer) produceError(err error, maybeSent bool) error {
 		own.Op, own.Err = "produce", err
 		return &own
 	}
-	if errors.As(w.session.Err(), &e) && txnsession.IsFenced(e) && errors.Is(e.Err, err) {
-		fence := *e // the session has determined that err means it was fenced
+	if errors.As(w.session.Err(), &e) && txnsession.IsFatal(e) && errors.Is(e.Err, err) {
+		fence := *e // the session has determined whether err means that it was fenced
 		fence.State, fence.MaybeSent, fence.Err = w.session.State(), maybeSent, err
 		return &fence
 	}

@@ -1,0 +1,168 @@
+package txnsession
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// On a TV2 cluster, the epoch identifies a transaction only if its writer uses TV2. An older client
+// keeps its epoch from one transaction to the next, and gets the next epoch when it restarts. If it
+// commits at epoch 3, restarts, and aborts at epoch 4, the coordinator reports what it would for a
+// TV2 abort of the first transaction, and responds to EndTxn in the same way.
+//
+// This file handles transactions whose writer is not known: those given by their identity alone,
+// and those found at the coordinator.
+
+// producerSearchLimit bounds the search of endedByBump, so that a broker that is down does not block it.
+const producerSearchLimit = 30 * time.Second
+
+// checkUnshared is checkBeforeEnd for a transaction of any client on a TV2 cluster.
+func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool) *reply {
+	st, _, err := s.describeBeforeEnd(ctx, false) // a stale coordinator cannot end the transaction
+	if err != nil && !isKafkaErr(err) {
+		return &reply{err: err}
+	}
+	start := s.viewOf(t).startMillis
+	if err == nil && st.State == "Ongoing" && t.ident == (identity{st.ProducerID, st.ProducerEpoch}) && (start == 0 || start == st.StartTimestamp) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		t.seenStart = st.StartTimestamp
+		return nil
+	}
+	found, err := s.inquire(ctx, t)
+	switch {
+	case err != nil:
+		return &reply{err: err}
+	case found.Verdict == Committed && (!commit || found.mayBeLater):
+		return &reply{result: resultNotNeeded, found: found}
+	case found.mayBeLater, found.Verdict == Unknown && t.ident.leadsTo(found.now): // a later one may end at any moment
+		return &reply{result: resultNotNeeded, found: found, err: errors.New(found.Evidence.Text)}
+	}
+	return nil
+}
+
+// ruleOutLater returns reported, the outcome that st implies under TV2, unless st may describe a later
+// transaction than that of v. It fails only if ctx or the client interrupts it.
+func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
+	if !v.anyClient || !v.tv2 || reported.Verdict == Unknown || reported.Verdict == Nothing {
+		return reported, false, nil
+	}
+	var doubt error
+	switch {
+	case v.startMillis != 0 && v.startMillis != st.StartTimestamp:
+		doubt = errors.New("that is a later transaction")
+	case v.startMillis == 0 && reported.Verdict != Open:
+		doubt = s.endedByBump(ctx, v.ident, identity{st.ProducerID, st.ProducerEpoch}, reported.Verdict)
+	}
+	switch {
+	case doubt == nil:
+		return reported, false, nil
+	case ctx.Err() != nil:
+		return Outcome{}, false, fmt.Errorf("describing the partitions' producers: %w", context.Cause(ctx))
+	case errors.Is(doubt, kgo.ErrClientClosed):
+		return Outcome{}, false, doubt
+	}
+	reported.Verdict, reported.Evidence.Source = Unknown, "none"
+	reported.Evidence.Text += ", but " + doubt.Error()
+	return reported, true, nil
+}
+
+var (
+	errKeepsEpoch = errors.New("that may be a later transaction: the writer is a client from before transaction version 2, or has continued")
+	errNoBump     = errors.New("that may be a later transaction of a client from before transaction version 2: " +
+		"no partition shows otherwise, which needs the READ ACL on a topic of the transaction")
+)
+
+// endedByBump returns nil if the partitions show that the coordinator got its identity, now, by ending a
+// transaction, and that nothing was written with it since. A marker that bumps the epoch resets the
+// producer's sequence number, whereas the marker of an older client leaves it.
+func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict Verdict) error {
+	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
+	defer cancel()
+	markerEpoch := int32(writer.epoch)
+	if now != writer {
+		markerEpoch++ // even if now has a new producer ID
+	}
+	states, err := s.tc.ProducerStates(ctx, writer.id, now.id)
+	var bumped []transport.ProducerState
+	for _, p := range states {
+		hasRecords, isOpen := p.LastSequence >= 0, p.CurrentTxnStartOffset >= 0
+		switch {
+		case isStateOf(p, now) && (hasRecords || isOpen):
+			return errKeepsEpoch
+		case isStateOf(p, writer) && isOpen:
+			bumped = append(bumped, p) // the marker is not written yet
+		case isStateOf(p, writer) && hasRecords:
+			return errKeepsEpoch
+		case p.ProducerID == writer.id && p.ProducerEpoch == markerEpoch:
+			bumped = append(bumped, p)
+		}
+	}
+	// A timeout bumps the epoch of an older client too.
+	followsAnother := func(p transport.ProducerState) bool { return s.abortedFollowsAnother(ctx, p, writer) }
+	switch {
+	case verdict == Aborted && now != writer && slices.ContainsFunc(bumped, followsAnother):
+		return errKeepsEpoch
+	case len(bumped) > 0 && ctx.Err() == nil:
+		return nil
+	case err != nil, ctx.Err() != nil:
+		return fmt.Errorf("%w: %w", errNoBump, cmp.Or(err, context.Cause(ctx)))
+	}
+	return errNoBump
+}
+
+// abortedFollowsAnother reports whether the partition shows that the last transaction of writer, which
+// is aborted, was not the first of its epoch: only the first begins with sequence number 0.
+func (s *Session) abortedFollowsAnother(ctx context.Context, p transport.ProducerState, writer identity) bool {
+	at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: p.CurrentTxnStartOffset}
+	if at.Offset < 0 {
+		at.Offset = s.lastAbortedStart(ctx, p)
+	}
+	if at.Offset < 0 {
+		return false
+	}
+	batch, err := s.tc.BatchAt(ctx, p.Leader, at)
+	return err == nil && writer == identity{batch.ProducerID, batch.ProducerEpoch} && batch.FirstSequence > 0
+}
+
+// lastAbortedStart returns the first offset of the transaction that the producer's last marker has
+// aborted, or -1 if the leader does not report it.
+func (s *Session) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
+	res := s.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, p.LastTimestamp, p.Partition))
+	if res.Err != nil {
+		return -1
+	}
+	marker := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: -1}
+	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, rp := range rt.Partitions {
+			marker.Offset = rp.Offset
+		}
+	}
+	if marker.Offset < 0 {
+		return -1
+	}
+	fetched, err := s.tc.FetchCommitted(ctx, p.Leader, marker, false)
+	if err != nil {
+		return -1
+	}
+	start := int64(-1)
+	for _, aborted := range fetched.AbortedTransactions {
+		if aborted.ProducerID == p.ProducerID {
+			start = max(start, aborted.FirstOffset)
+		}
+	}
+	return start
+}
+
+func isStateOf(p transport.ProducerState, id identity) bool {
+	return p.ProducerID == id.id && p.ProducerEpoch == int32(id.epoch)
+}

@@ -1,0 +1,70 @@
+package txnsession
+
+import (
+	"context"
+	"time"
+)
+
+// nextAbort says whose transaction the coordinator has aborted, if it reports an abort at the
+// epoch after the session's. It matters before TV2.
+type nextAbort uint8
+
+const (
+	abortMayBeOurs   nextAbort = iota // nothing contradicts the session's timeout
+	abortOfSuccessor                  // it is not the session's timeout
+	abortOfEither                     // the timeout has passed, but the abort does not look like it
+)
+
+const (
+	// markerLimit bounds the marker search of whoseAbort, whose partition may have no leader.
+	markerLimit = 1500 * time.Millisecond
+	// maxClockLead is how far whoseAbort lets a coordinator's clock be ahead of ours.
+	maxClockLead = 2 * time.Second
+)
+
+// whoseAbort examines st, an abort at the epoch after held. It fails only if ctx is done.
+//
+// This prevents the following sequence on a broker that aborts without bumping the epoch: a
+// successor takes over, which bumps the epoch only once, and aborts a transaction of its own. The
+// old session takes that for its timeout, adopts the epoch, and fences the successor.
+//
+// The start time usually settles the question without a request. Otherwise the marker does, since
+// Kafka writes a timeout's marker with the bumped epoch. Without a marker, only clocks remain.
+func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (nextAbort, error) {
+	s.mu.Lock()
+	t := s.txn
+	if t == nil || t.ident != held || t.stage == stageEnded || t.resumed || t.registeredAt.IsZero() {
+		s.mu.Unlock()
+		return abortMayBeOurs, nil
+	}
+	timeout, knownStart := s.timeoutLocked(), t.stored.StartMillis
+	if s.sendsHeartbeats {
+		timeout = min(timeout, s.cfg.sessionTimeout)
+	}
+	startsLater := time.Duration(st.StartTimestamp-t.registeredAt.UnixMilli()) * time.Millisecond
+	s.mu.Unlock()
+	if st.StartTimestamp == knownStart || st.StartTimestamp >= t.began.UnixMilli() && startsLater <= 0 {
+		return abortMayBeOurs, nil
+	}
+
+	bounded, cancel := context.WithTimeout(ctx, markerLimit)
+	defer cancel()
+	marker, err := s.findMarker(bounded, t)
+	// The monotonic clock may stop while the machine is suspended.
+	overdue := max(time.Since(t.began), time.Since(t.began.Round(0))) >= timeout
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return abortMayBeOurs, context.Cause(ctx)
+	case err == nil && marker.Evidence.ProducerEpoch != held.epoch:
+		return abortMayBeOurs, nil
+	case err == nil && marker.Verdict == Committed:
+		return abortOfSuccessor, nil
+	case err != nil && st.StartTimestamp > time.Now().UnixMilli():
+		return abortMayBeOurs, nil // the coordinator's clock is ahead, so its start time proves nothing
+	case !overdue && (err == nil || startsLater > 0):
+		return abortOfSuccessor, nil
+	case err == nil || startsLater > maxClockLead:
+		return abortOfEither, nil // Redpanda's timeout leaves the same traces
+	}
+	return abortMayBeOurs, nil
+}
