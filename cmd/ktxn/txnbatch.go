@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -193,33 +195,69 @@ var endResults = map[txnsession.CommitStatus]endResult{
 // transaction, and commit only that part of its work.
 //
 // The coordinator aborts an open transaction at the first InitProducerId, and responds with CONCURRENT_TRANSACTIONS.
-// A retry is sent only if the same transaction is still open: it would erase the outcome, or abort a successor.
+// A retry is sent only while the ID has the same epoch: it would erase the outcome, or abort a successor.
 func (b *endBatch) abortByFencing(ctx context.Context, job *endJob) {
-	p := job.txn
+	p, mayHaveAborted := job.txn, false
 	for job.result == resultPending {
-		res := link.Transport(b.c.nc).Lookup().Do(ctx, transport.Call{
-			Target: transport.TxnCoordinator(p.TransactionalID),
-			New: func() kmsg.Request {
-				req := kmsg.NewPtrInitProducerIDRequest()
-				req.TransactionalID, req.ProducerID, req.ProducerEpoch = &p.TransactionalID, p.ProducerID, p.ProducerEpoch
-				req.TransactionTimeoutMillis = 1000 // unused, but it must not exceed the broker's limit
-				return req
-			},
-			Code:      func(r kmsg.Response) (int16, string) { return r.(*kmsg.InitProducerIDResponse).ErrorCode, "" },
-			WriteOnce: true,
-			StopIf:    func(transport.Result) bool { return true },
-		})
+		res := b.sendFence(ctx, p)
+		mayHaveAborted = mayHaveAborted || res.NoResponse || errors.Is(res.Err, kerr.ConcurrentTransactions)
 		if b.lookUpTxn(ctx, job, resultUnknown); job.result != resultPending {
-			return
+			break
 		}
 		if res.Err != nil && !res.Class.Retries() {
 			job.result, job.detail = resultNotTried, txnErrorText(transport.DeniedID(res.Err, kmsg.ACLOperationWrite, p.TransactionalID))
 			return
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		member.Sleep(ctx, fenceBackoff)
 		b.lookUpTxn(ctx, job, resultUnknown)
 	}
+	if mayHaveAborted && job.result != resultCommitted {
+		if err := b.bumpEpoch(ctx, p); err != nil {
+			job.result, job.detail = resultUnknown, "a running writer may commit the rest of its work: "+txnErrorText(err)
+		}
+	}
+}
+
+const fenceBackoff = 100 * time.Millisecond
+
+var errCommittedMeanwhile = errors.New("it has committed a transaction before its epoch was bumped")
+
+// bumpEpoch repeats InitProducerId until the ID no longer has the epoch of p, which has ended. Kafka
+// bumps the epoch when it aborts, so nothing is sent there. Redpanda bumps it only at the next request
+// that finds no transaction open.
+func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) error {
+	for attempt := 0; ; attempt++ {
+		t, err := b.c.describeTxn(ctx, p.TransactionalID)
+		switch {
+		case err != nil:
+			return err
+		case t.ProducerID != p.ProducerID || t.ProducerEpoch != p.ProducerEpoch:
+			return nil
+		case strings.HasSuffix(t.State, "Commit"):
+			return errCommittedMeanwhile
+		}
+		switch res := b.sendFence(ctx, p); {
+		case res.Err == nil:
+			return nil
+		case !res.Class.Retries() && res.Class != transport.ClassFenced:
+			return res.Err
+		}
+		member.Sleep(ctx, min(time.Duration(attempt)*time.Millisecond, fenceBackoff)) // the writer is not fenced meanwhile
+	}
+}
+
+// sendFence sends one InitProducerId with the identity of p.
+func (b *endBatch) sendFence(ctx context.Context, p txnsession.PreparedTxn) transport.Result {
+	return link.Transport(b.c.nc).Lookup().Do(ctx, transport.Call{
+		Target: transport.TxnCoordinator(p.TransactionalID),
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrInitProducerIDRequest()
+			req.TransactionalID, req.ProducerID, req.ProducerEpoch = &p.TransactionalID, p.ProducerID, p.ProducerEpoch
+			req.TransactionTimeoutMillis = 1000 // unused, but it must not exceed the broker's limit
+			return req
+		},
+		Code:      func(r kmsg.Response) (int16, string) { return r.(*kmsg.InitProducerIDResponse).ErrorCode, "" },
+		WriteOnce: true,
+		StopIf:    func(transport.Result) bool { return true },
+	})
 }

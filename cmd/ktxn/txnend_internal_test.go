@@ -145,6 +145,59 @@ func TestAbortedWriterCannotCommitTheRest(t *testing.T) {
 	})
 }
 
+func TestAbortBumpsTheEpochWhereTheAbortDoesNot(t *testing.T) {
+	k := embeddedTxnKit(t, txntest.AbortWithoutEpochBump())
+	for name, fault := range map[string]txntest.Fault{
+		"no fault": {}, "first response lost": {Action: txntest.CutAfter}, "second request lost": {Action: txntest.CutBefore, Skip: 1},
+	} {
+		w := k.writer(name).open("first half")
+		hits := func() int { return 1 }
+		if fault.Key, fault.Node = int16(kmsg.InitProducerID), txntest.AnyNode; name != "no fault" {
+			hits = k.embedded.Inject(fault).Hits
+		}
+		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", w.id, "--yes"), name)
+		require.Equal(t, 1, hits(), name)
+		_ = w.write(1, "second half") // if it fails, so does the commit
+		require.Error(t, w.Commit(k.Ctx()), name)
+	}
+	require.Empty(t, k.Committed())
+
+	id := k.writer("denied").open("first half").id
+	k.embedded.Inject(txntest.Fault{
+		Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Skip: 1, Action: txntest.Answer, Code: kerr.TransactionalIDAuthorizationFailed.Code,
+	})
+	require.Regexp(t, `unknown +a running writer may commit the rest`, k.ktxn(exitUnknown, "", "abort", id, "--yes").stdout)
+}
+
+func TestAbortSendsOneInitProducerIDToKafka(t *testing.T) {
+	k := embeddedTxnKit(t, txntest.TransactionVersion(0))
+	id := k.writer("a").open("one").id
+	k.ktxn(exitOK, "", "abort", id, "--yes")
+	require.Equal(t, 2, k.embedded.Requests(int16(kmsg.InitProducerID)), "the first is the writer's")
+	require.Equal(t, "CompleteAbort", k.describe(id).State)
+}
+
+func TestRowOfAnOlderClientGetsNoLaterOutcome(t *testing.T) {
+	eachTxnKit(t, []int16{2}, func(t *testing.T, k *txnKit) {
+		for _, first := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort} {
+			id := fmt.Sprint(k.mark, first)
+			run := func(end kgo.TransactionEndTry) string {
+				old := k.Kgo(kgo.TransactionalID(id), kgo.MaxVersions(kversion.V3_9_0()))
+				require.NoError(t, old.BeginTransaction())
+				require.NoError(t, old.ProduceSync(k.Ctx(), &kgo.Record{Topic: k.Topic}).FirstErr())
+				row := txnTriple(k.describe(id).Prepared)
+				require.NoError(t, old.EndTransaction(k.Ctx(), end))
+				return row
+			}
+			row := run(first)
+			run(!first)
+			for _, command := range [][]string{{"commit", "--dry-run"}, {"commit"}, {"abort", "--yes"}} {
+				require.Equal(t, []endResult{resultUnknown}, k.results(exitUnknown, row, command...), command)
+			}
+		}
+	})
+}
+
 // promptReader runs a function while the command waits for the operator's "y".
 type promptReader func()
 

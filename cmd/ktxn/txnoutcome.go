@@ -113,17 +113,7 @@ func (c *cluster) outcomeOf(ctx context.Context, p txnsession.PreparedTxn) (txns
 		return txnsession.Outcome{}, err
 	}
 	defer s.Close(ctx)
-	out, err := s.Outcome(ctx)
-	if err != nil || out.Verdict == txnsession.Unknown || !isObserved(p) || p.TransactionVersion < 2 {
-		return out, err
-	}
-	// Under TV2 the library goes by the epoch. An older client keeps its epoch from one transaction
-	// to the next even there, so only the start time distinguishes them.
-	t, err := c.describeTxn(ctx, p.TransactionalID)
-	if err == nil && t.StartMillis != p.StartMillis {
-		return unknownOutcome("the transaction has ended, and the coordinator describes a later one"), nil
-	}
-	return out, err
+	return s.Outcome(ctx)
 }
 
 func txnEvidenceText(ev txnsession.Evidence) string {
