@@ -223,7 +223,7 @@ func TestDraftsKeepTheirNameAndRows(t *testing.T) {
 
 	e := start(t, proof)
 	e.nw.RegisterRequest(newRequest)
-	e.announce(apiKey(key, 0))
+	e.announce(feature("f", 1), apiKey(key, 0))
 	e.fault(key, faultnet.Answer, code(kerr.InvalidTxnState.Code))
 	r = e.c.Lane().Do(within(t), call)
 	require.Equal(t, transport.ClassAbortable, r.Class, "%v", r.Err)

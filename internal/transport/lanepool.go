@@ -146,6 +146,8 @@ func endingOf(err error, written, canceled bool) ending {
 	switch {
 	case err == nil:
 		return responded
+	case errors.Is(err, errNoProof):
+		return withdrawn
 	case canceled:
 		return abandoned
 	case written, errors.Is(err, syscall.ECONNREFUSED): // a broker at its limit does not refuse the dial

@@ -194,6 +194,9 @@ func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, 
 		return req, nil, err
 	}
 	to := r.lazy.broker(cl, r.res.Node)
+	if err := r.checkDrafts(ctx, to, req); err != nil {
+		return req, nil, err
+	}
 	if r.call.SharedAs == "" {
 		resp, err := r.send(ctx, to, req)
 		return req, resp, err

@@ -22,6 +22,8 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	var version *wire.VersionError
 	var code *kerr.Error
 	switch {
+	case errors.Is(err, errNoProof) && errors.Is(err, kerr.UnsupportedVersion):
+		return ClassUnsupported, err
 	case errors.As(err, &version):
 		return ClassUnsupported, c.lowVersion(version)
 	case untrusted(err):

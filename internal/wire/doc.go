@@ -16,8 +16,9 @@
 //
 // All of them use flexible encoding (KIP-482). Because drafts may still change,
 // an advertised version or key is not enough: the sender needs a [Proof] that
-// the broker uses this layout. Decoding is strict: trailing bytes indicate a
-// different layout and are an error.
+// the broker uses this layout, which transport checks before each request.
+// Decoding is strict: trailing bytes indicate a different layout and are an
+// error.
 //
 // # Version downgrades
 //

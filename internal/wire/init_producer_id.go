@@ -56,11 +56,11 @@ func (v *InitProducerIDRequest) NeededVersion() int16 {
 	return 0
 }
 
-// MaxVersion is kmsg's, or the version needed if that is higher. It is not the
-// highest that can be encoded, since the newer layouts may still change: a request
-// that does not need them does not depend on them.
+// MaxVersion is the version needed, or the last one before the new fields. It does not follow kmsg:
+// once that has a v7, kgo would choose it for a request that needs only v6, and a broker would read
+// our draft's layout as Kafka's.
 func (v *InitProducerIDRequest) MaxVersion() int16 {
-	return max(v.InitProducerIDRequest.MaxVersion(), v.NeededVersion())
+	return max(TwoPhaseCommitVersion-1, v.NeededVersion())
 }
 
 // Unreadable reports whether the version is too low to carry the fields that are
