@@ -184,6 +184,14 @@ func TestTransactionsUseTheConnectionsThatWork(t *testing.T) {
 	}
 }
 
+func TestLanesDoNotConnectInOrderToRefreshMetadata(t *testing.T) {
+	onFullBroker(t, 1, func(b *fullBroker) {
+		connectionLimits["hangs in the accept queue"](b)
+		b.limit()
+		require.Less(b, b.load(11*60), time.Second, "kgo refreshes every 5 minutes by default")
+	})
+}
+
 // firstUsedFor returns the oldest connection that has carried a request.
 func (b *fullBroker) firstUsedFor(key kmsg.Key) net.Conn {
 	log := b.open.Log()

@@ -25,6 +25,10 @@ const (
 	growthPause = 30 * time.Second
 	// laneIdle is how long a lane stays open without a request.
 	laneIdle = 30 * time.Second
+	// laneMetadataAge is the maximum that kgo allows. For its periodic refresh, kgo opens a second
+	// connection on a produce lane, and sends no Produce to that broker while it hangs. A lane needs
+	// only the brokers' addresses, and reloads them when it fails to connect.
+	laneMetadataAge = time.Hour
 )
 
 // lanePool holds lanes whose number follows the demand. A broker serves one request at a time per
@@ -340,7 +344,9 @@ func (p *lanePool) open(i int, node int32) *pooledLane {
 	if lane.lazy != nil {
 		return lane
 	}
-	lane.lazy = newLazyClient(p.c, kgo.Dialer(wire.GuardedDialer(value[wire.Dialer](p.c.lookupClient, kgo.Dialer, nil))))
+	lane.lazy = newLazyClient(p.c,
+		kgo.Dialer(wire.GuardedDialer(value[wire.Dialer](p.c.lookupClient, kgo.Dialer, nil))),
+		kgo.MetadataMaxAge(laneMetadataAge))
 	lane.lazy.leavesSeed = true
 	if p.brokers[node].works() {
 		lane.lazy.via = p.c.seedsFor(node)

@@ -112,7 +112,7 @@ func (r *run) once(ctx context.Context) *failure {
 	if _, err := r.lazy.client(); err != nil {
 		return &failure{class: ClassFatal, err: err}
 	}
-	if r.call.Before != nil {
+	if r.call.Before != nil && (err == nil || ctx.Err() == nil) { // it would mistake the cancellation for a failed check
 		if err := r.call.Before(ctx); err != nil {
 			return &failure{class: ClassFatal, err: err}
 		}
