@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,6 +53,10 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction,
 		}
 		return c.st, true, nil
 	}
+	if l.silence.isIgnored() {
+		c.forgetUnchecked()
+		return c.st, true, nil
+	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c.run(bounded)
@@ -66,7 +71,7 @@ func (c *markerCheck) run(ctx context.Context) {
 		c.st, err = c.describe(ctx)
 	}
 	if err != nil {
-		c.failAll(node, err)
+		c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 		return
 	}
 	c.observe(c.st)
@@ -84,7 +89,7 @@ func (c *markerCheck) run(ctx context.Context) {
 		// If the coordinator has dropped a marker, its own metadata shows the outage.
 		metadata, _, err := c.w.tc.LeadersAt(ctx, coordinator, topics...)
 		if err != nil {
-			c.failAll(node, err)
+			c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 			return
 		}
 		c.checkPartitions(ctx, metadata, disruptions)
@@ -175,14 +180,6 @@ func (c *markerCheck) fail(node int32, err error, keys ...partition) {
 	c.failures = append(c.failures, failedQuery{err, node, keys})
 }
 
-func (c *markerCheck) failAll(node int32, err error) {
-	keys := make([]partition, 0, len(c.entries))
-	for key := range c.entries {
-		keys = append(keys, key)
-	}
-	c.fail(node, err, keys...)
-}
-
 // applyFailures gives up the entries whose check a broker rejects or ignores, since their writes would wait
 // forever. The others stay for the next check.
 func (c *markerCheck) applyFailures(ctx context.Context) error {
@@ -199,32 +196,28 @@ func (c *markerCheck) applyFailures(ctx context.Context) error {
 			silent = &c.failures[i]
 		}
 	}
-	if !c.silence.lasts(silent != nil) {
-		return nil
+	if c.silence.lasts(silent != nil) {
+		c.giveUp(silent.err, silent.keys)
 	}
-	// Each of the other partitions and topics would make its first write wait as long again.
-	for key, e := range c.entries {
-		if e.loss == lossUnchecked {
-			silent.keys = append(silent.keys, key)
-		}
-	}
-	c.giveUp(silent.err, silent.keys)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.previous = nil
 	return nil
 }
 
 // giveUp forgets markers that cannot be checked, unless an earlier check has found them lost.
 func (c *markerCheck) giveUp(err error, keys []partition) {
-	var forgotten []partition
+	keys = slices.DeleteFunc(keys, func(key partition) bool { return c.entries[key].loss >= lossPossible })
 	for _, key := range keys {
-		if e, has := c.entries[key]; has && e.loss < lossPossible {
-			c.confirm(key)
-			forgotten = append(forgotten, key)
-		}
+		c.confirm(key)
 	}
-	if len(forgotten) > 0 {
-		c.warnUnchecked(err, "in", forgotten[0].place(), "others", len(forgotten)-1)
+	if len(keys) > 0 {
+		c.warnUnchecked(err, "in", keys[0].place(), "others", len(keys)-1)
+	}
+}
+
+// forgetUnchecked forgets all markers that no check has found lost.
+func (c *markerCheck) forgetUnchecked() {
+	for key, e := range c.entries {
+		if e.loss < lossPossible {
+			c.confirm(key)
+		}
 	}
 }

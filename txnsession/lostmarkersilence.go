@@ -20,6 +20,9 @@ const (
 	// That outlasts the 10 s after which kgo replaces a dead connection.
 	silentChecks = 4
 	silentFor    = 11 * time.Second
+	// ignoredFor is how long an ID then writes unchecked. An ignored request ends in a broken connection, which
+	// would cause the next check.
+	ignoredFor = time.Minute
 	// respondsWithin is how soon a broker must respond to count as working.
 	respondsWithin = time.Second
 )
@@ -32,12 +35,15 @@ const (
 type silence struct {
 	checks int
 	since  time.Time
+	gaveUp time.Time
 }
+
+func (s *silence) isIgnored() bool { return !s.gaveUp.IsZero() && time.Since(s.gaveUp) < ignoredFor }
 
 // lasts records one check, and reports whether to stop waiting for a response.
 func (s *silence) lasts(wasSilent bool) bool {
 	if !wasSilent {
-		*s = silence{}
+		s.checks = 0
 		return false
 	}
 	if s.checks++; s.checks == 1 {
@@ -46,7 +52,7 @@ func (s *silence) lasts(wasSilent bool) bool {
 	if s.checks < silentChecks || time.Since(s.since) < silentFor {
 		return false
 	}
-	*s = silence{}
+	*s = silence{gaveUp: time.Now()}
 	return true
 }
 

@@ -218,7 +218,7 @@ func (l *ledger) repairIdle(round context.Context) {
 		return
 	}
 	l.repairing.Store(false)
-	st, _, err := l.check(round, watchInterval, nil, everywhere)
+	st, _, err := l.check(round, checkLimit, nil, everywhere)
 	if err != nil {
 		return
 	}
