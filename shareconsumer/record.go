@@ -43,6 +43,7 @@ type lockedRecord struct {
 	acked         bool                // already marked or committed; later marks are ignored
 	txn           *txnsession.Session // whose transaction has staged it
 	unconfirmed   bool                // the call that staged it failed and may be retried
+	rejected      bool                // the leader rejected the last attempt to stage it
 	redelivered   bool                // redelivered while staged; must not be committed
 	inDoubt       bool                // withheld until the claim log shows whether it is committed
 	claimed       bool                // included in its transaction's claim

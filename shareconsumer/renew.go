@@ -105,9 +105,13 @@ func (n *node) autoRenews() bool {
 // needsRenewal reports whether the record's lock is renewed automatically. In-doubt records
 // are renewed even without AutoRenew: a dead member's claim may stay open for several lock
 // durations, each expiry counts as a delivery, and the group would archive a record that was
-// never processed (TestOpenClaimDoesNotIncrementDeliveryCount). c.mu is held.
+// never processed (TestOpenClaimDoesNotIncrementDeliveryCount).
+//
+// A record that the leader would not stage is not renewed. If its lock was lost unnoticed and another
+// member has finished it, the leader ignores renewals without an error. The record would then return
+// after each abort and fail the next transaction, forever. c.mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
-	return (r.from.c.cfg.autoRenew || r.inDoubt) && r.isUnacked() && r.deadline.After(now)
+	return (r.from.c.cfg.autoRenew || r.inDoubt) && r.isUnacked() && !r.rejected && r.deadline.After(now)
 }
 
 // autoRenew queues the renewals that are due. c.mu is held.

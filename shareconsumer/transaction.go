@@ -152,7 +152,7 @@ func (c *Consumer) acknowledgeTransactionally(ctx context.Context, s *txnsession
 	if isStaged {
 		c.mu.Lock()
 		for _, a := range staging {
-			a.rec.unconfirmed = err != nil
+			a.rec.unconfirmed, a.rec.rejected = err != nil, errors.Is(err, kerr.InvalidRecordState)
 			if s := a.rec.from.session; err == nil && began.After(s.confirmedAt) {
 				s.confirmedAt = began // the leader has confirmed the locks since then
 			}

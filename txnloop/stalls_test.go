@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -150,5 +151,32 @@ func TestLagDoesNotJumpUnderABacklog(t *testing.T) {
 			st := p.Status().Partitions[0]
 			require.EqualValues(k, 3000, st.Offset+st.Lag)
 		}
+	})
+}
+
+// The member loses a lock without noticing, and another member finishes the record. The broker ignores
+// renewals of finished records, so only the rejected transactions show that the lock is gone.
+func TestRecordThatAnotherMemberFinishedIsNotRetriedForever(t *testing.T) {
+	on(t, []setup{withKIP1289}, 1, func(k *kit) {
+		k.produce(1)
+		calls, proceed := new(callLog), make(chan struct{})
+		slow := k.run(calls.wrap(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			<-proceed
+			return k.mirror(ctx, tx, recs)
+		}))
+		k.pass(time.Second)
+		k.embedded.LoseShareState(k.group)
+		other := k.run(k.mirror)
+		other.awaitRecords(1)
+		require.NoError(k, other.stop())
+		close(proceed)
+		require.ErrorIs(k, slow.awaitFailure("commit").Err, kerr.InvalidRecordState)
+
+		k.pass(time.Minute)
+		before := calls.count()
+		k.pass(time.Minute)
+		require.Equal(k, before, calls.count())
+		k.produce(1)
+		k.finished()
 	})
 }
