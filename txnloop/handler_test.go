@@ -227,3 +227,22 @@ func TestEachCommitsSlowRecordsIncrementally(t *testing.T) {
 		require.EqualValues(k, 80, calls.Load())
 	})
 }
+
+func TestPromisesOfAStuckCallAreCalledWhenItReturns(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(1)
+		entered, proceed, promised := make(chan struct{}), make(chan struct{}), make(chan error, 2)
+		p := k.run(func(ctx context.Context, tx *txnloop.Tx, _ []*kgo.Record) error {
+			tx.Produce(ctx, &kgo.Record{Topic: k.out}, func(_ *kgo.Record, err error) { promised <- err })
+			close(entered)
+			<-proceed
+			return nil
+		})
+		<-entered
+		require.ErrorIs(k, p.stop(), txnloop.ErrStuck)
+		close(proceed)
+		k.pass(time.Second)
+		require.Len(k, promised, 1)
+		require.ErrorIs(k, <-promised, kgo.ErrAborting)
+	})
+}

@@ -15,6 +15,9 @@ type call struct {
 	cancel context.CancelCauseFunc
 	joined chan error               // gets the result of a Write
 	output atomic.Pointer[[]Output] // set when the call returns, which an abandoned one does late
+	// discarded is set when the scheduler has dropped the call. If that was still running, no one else
+	// will take its output.
+	discarded atomic.Bool
 }
 
 var errUndone = fmt.Errorf("the call cannot be committed, and its records will be processed again: %w", context.Canceled)
@@ -45,6 +48,10 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 			result, output := inv.Finish(err)
 			cancel(nil)
 			c.output.Store(&output)
+			if c.discarded.Load() {
+				<-m.ended // a commit may still be calling other promises
+				m.discardOutput(c)
+			}
 			m.post(scheduler.CallDone[R]{Call: sc, Result: result})
 		})
 	}()
@@ -67,11 +74,14 @@ func (m *Member[R]) discard(sc *scheduler.Call[R]) {
 		return
 	}
 	delete(m.calls, sc)
+	c.discarded.Store(true)
 	if c.output.Load() != nil {
-		m.queueCommitJob(func() {
-			m.promises.Lock()
-			defer m.promises.Unlock()
-			Discard(c.takeOutput())
-		})
+		m.queueCommitJob(func() { m.discardOutput(c) })
 	}
+}
+
+func (m *Member[R]) discardOutput(c *call) {
+	m.promises.Lock()
+	defer m.promises.Unlock()
+	Discard(c.takeOutput())
 }

@@ -33,7 +33,8 @@ type Member[R comparable] struct {
 
 	events chan scheduler.Event
 	wake   chan struct{}
-	exited chan struct{}
+	exited chan struct{} // the scheduler has exited
+	ended  chan struct{} // Run has returned
 	fetch  chan func()
 	commit chan func() // one goroutine runs these, so promises never run concurrently
 	work   sync.WaitGroup
@@ -60,7 +61,7 @@ type Member[R comparable] struct {
 func New[R comparable](cfg Config[R]) *Member[R] {
 	m := &Member[R]{
 		cfg: cfg, sched: scheduler.New(cfg.Scheduler), calls: make(map[*scheduler.Call[R]]*call), cancelFetch: func() {},
-		events: make(chan scheduler.Event, 64), wake: make(chan struct{}, 1), exited: make(chan struct{}),
+		events: make(chan scheduler.Event, 64), wake: make(chan struct{}, 1), exited: make(chan struct{}), ended: make(chan struct{}),
 		fetch: make(chan func(), 1), commit: make(chan func(), 1),
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
@@ -71,6 +72,7 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 // Run processes records until Contexts.Run is done or a failure ends the member. Then it commits what
 // is finished, and leaves the group.
 func (m *Member[R]) Run() error {
+	defer close(m.ended)
 	sourceCtx, closeSource := context.WithCancel(context.WithoutCancel(m.cfg.Contexts.Run))
 	m.work.Go(func() { m.cfg.Source.Run(sourceCtx, m.post) })
 	for _, jobs := range []chan func(){m.fetch, m.commit} {
