@@ -239,3 +239,21 @@ func TestFlushErrorCountsAgainstNoRecord(t *testing.T) {
 		k.finished()
 	})
 }
+
+// The producer's buffer is full and stays so. Enlist must not hold the handler until it counts as stuck.
+func TestStopInterruptsEnlistDuringAnOutage(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(5)
+		p := k.process()
+		outage := p.inject(kmsg.Produce, faultnet.CutBefore, faultnet.Forever, 0)
+		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			_ = k.mirror(ctx, tx, recs)
+			_, err := tx.Enlist(new(journal), txnsession.PhaseWork)
+			return err
+		}, txnloop.ProducerOpts(kgo.MaxBufferedRecords(2)), txnloop.StopTimeout(time.Second))
+		require.NoError(k, outage.WaitHits(k.Context(), 1))
+		require.NoError(k, p.stop())
+		k.run(k.mirror)
+		k.finished()
+	})
+}

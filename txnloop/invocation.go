@@ -35,7 +35,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	tx := newTx(call.Ctx, read)
 	tx.isProbe, tx.oneTopic, tx.maxHeld, tx.late = call.Probe, cfg.oneTopic, max(defaultMaxBufferedBytes, cfg.maxBufferedBytes), a.reportLate
 	if cfg.concurrency == 1 {
-		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, ctx: a.contexts.Commit, turn: make(chan struct{}, 1)}
+		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, turn: make(chan struct{}, 1)}
 	} else {
 		tx.cannotJoin = errConcurrentJoin
 	}

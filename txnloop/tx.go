@@ -50,7 +50,7 @@ type Tx struct {
 type earlyTxn struct {
 	join func() error
 	txns adapter.Transactions
-	ctx  context.Context
+	work context.Context // is canceled StopTimeout after a stop
 
 	turn    chan struct{} // guards what follows, and is held while writing
 	joined  bool
@@ -166,8 +166,12 @@ func (t *Tx) write() error {
 		member.Discard(held)
 		return e.joinErr
 	}
+	// In an outage, Produce waits for buffer space. A stop must end that wait, or the handler counts as
+	// stuck. It must not drop the records afterward, since a call that returns in time is still committed.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(e.work))
+	defer context.AfterFunc(e.work, cancel)()
 	for _, o := range held {
-		e.txns.Produce(e.ctx, o.Record, o.Promise)
+		e.txns.Produce(ctx, o.Record, o.Promise)
 	}
 	return nil
 }
