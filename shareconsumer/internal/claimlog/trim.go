@@ -110,8 +110,10 @@ func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
 func (l *Log) write(ctx context.Context, value []byte) error {
 	l.mu.Lock()
 	if l.writer == nil {
-		// Duplicate checkpoints are harmless.
-		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()), kgo.DisableIdempotentWrite(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
+		// Duplicate checkpoints are harmless. With client metrics, Close would wait a second for a broker
+		// that is unreachable, and so outlast the consumer's.
+		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()),
+			kgo.DisableIdempotentWrite(), kgo.DisableClientMetrics(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
 		if err != nil {
 			l.mu.Unlock()
 			return err
