@@ -88,6 +88,9 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 // cannot renew locks, or the group's settings forbid it
 // (share.renew.acknowledge.enable), that is logged once. It is off by default,
 // because a record that is held forever is never delivered to another member.
+//
+// A record that a transaction could not acknowledge (INVALID_RECORD_STATE) is
+// not renewed, since its lock may be lost already.
 func AutoRenew() Opt { return opt{func(c *config) { c.autoRenew = true }} }
 
 // MaxRecords sets how many records a Poll returns by default

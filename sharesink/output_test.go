@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -79,6 +80,25 @@ func TestMissingOutputTopicEndsTheWorker(t *testing.T) {
 		require.Equal(k, "produce", se.Op)
 		require.Len(k, h.of("produce"), 1)
 		k.redelivered(3)
+	})
+}
+
+func TestOutputOfPutsInOneTransactionKeepsItsOrder(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.produce(20)
+		cfg, h := k.exactlyOnce(), new(hooks)
+		cfg.Consumer["max.poll.records"], cfg.CommitInterval = "2", time.Second
+		var want []string
+		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			for _, r := range rs {
+				want = append(want, "out "+string(r.Value))
+			}
+			return k.mirror(ctx, tc, rs)
+		}}))
+		k.eventually(func() bool { accepted, _, _ := h.sum(); return accepted == 20 }, "all is committed")
+		require.NoError(k, w.stop())
+		require.Len(k, h.commits, 1)
+		require.Equal(k, want, testkit.Values(k.records(k.out)))
 	})
 }
 
