@@ -1,0 +1,125 @@
+package randomtest
+
+import (
+	"go/ast"
+	"go/build"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"path"
+	"path/filepath"
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// coverage counts what has happened in all seeds together. Without it, the test would still pass after
+// a change that keeps it from reaching an option, a fault or an outcome.
+type coverage struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+// What some seed must reach, besides the API and the entries of the tables.
+const (
+	seedFinished     = "a seed finishes"
+	probed           = "a record is probed"
+	responseDropped  = "a request hits a fault"
+	outputOverflowed = "a call produces too much to hold"
+	letterRejected   = "a rejected record is dead-lettered"
+	letterFailed     = "a failing record is dead-lettered"
+	runEnded         = "Run ends with an error"
+	runRepeated      = "a loop runs again"
+)
+
+func (c *coverage) add(name string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = make(map[string]int)
+	}
+	c.counts[name]++
+}
+
+func (c *coverage) count(name string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.counts[name]
+}
+
+// use counts a function or method of txnloop, and returns it for the caller to call.
+func use[F any](c *coverage, f F) F {
+	c.add(nameOf(f))
+	return f
+}
+
+// nameOf returns a name such as "txnloop.Members" or "txnloop.(*Tx).Reject".
+func nameOf(f any) string {
+	return strings.TrimSuffix(path.Base(runtime.FuncForPC(reflect.ValueOf(f).Pointer()).Name()), "-fm")
+}
+
+func (c *coverage) check(t *testing.T) {
+	want := append(exportedAPI(t), probed, responseDropped, outputOverflowed, letterRejected, letterFailed, runEnded, runRepeated,
+		"verdict committed", "verdict aborted")
+	for _, g := range groupKinds {
+		want = append(want, g.name)
+	}
+	for _, tr := range troubles {
+		want = append(want, tr.name)
+	}
+	for _, f := range faults {
+		want = append(want, nameOf(f))
+	}
+	for _, name := range want {
+		t.Logf("%7d %s", c.count(name), name)
+		assert.Positive(t, c.count(name), "no seed has drawn %q: add it to the scenario, the handler or the faults", name)
+	}
+}
+
+// exportedAPI reads txnloop's source, and returns its functions, which include the options, and the
+// methods of its types and hooks.
+func exportedAPI(t *testing.T) (names []string) {
+	pkg, err := build.ImportDir("../..", 0)
+	require.NoError(t, err)
+	for _, name := range pkg.GoFiles {
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(pkg.Dir, name), nil, parser.SkipObjectResolution)
+		require.NoError(t, err)
+		ast.FileExports(file)
+		for node := range ast.Preorder(file) {
+			switch node := node.(type) {
+			case *ast.FuncDecl:
+				if name, ok := apiName(node); ok {
+					names = append(names, name)
+				}
+			case *ast.InterfaceType:
+				for _, method := range node.Methods.List {
+					for _, name := range method.Names {
+						names = append(names, name.Name)
+					}
+				}
+			}
+		}
+	}
+	require.Subset(t, names, []string{"txnloop.Members", "txnloop.(*Tx).Produce", "OnLoopCommit"})
+	return names
+}
+
+// apiName returns the name as nameOf does. It leaves out the methods of unexported types, and those
+// that only format or unwrap a value.
+func apiName(f *ast.FuncDecl) (name string, ok bool) {
+	if f.Recv == nil {
+		return "txnloop." + f.Name.Name, true
+	}
+	receiver := types.ExprString(f.Recv.List[0].Type)
+	ok = token.IsExported(strings.TrimPrefix(receiver, "*")) && !slices.Contains([]string{"Error", "Unwrap", "String", "MarshalJSON"}, f.Name.Name)
+	if strings.HasPrefix(receiver, "*") {
+		receiver = "(" + receiver + ")"
+	}
+	return "txnloop." + receiver + "." + f.Name.Name, ok
+}

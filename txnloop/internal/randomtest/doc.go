@@ -1,0 +1,18 @@
+// Package randomtest tests txnloop from outside, with random scenarios. The scheduler's simulation
+// models the adapters and so cannot see their faults. This test runs real loops through the public API,
+// on txntest inside testing/synctest.
+//
+// A seed draws a scenario: a kind of group, a transaction version, a value for every option, and what
+// the handler does with each record. It then runs in three phases:
+//
+//  1. Records arrive while processes start, stop, die and lose their network, and the cluster drops
+//     responses and moves leaders.
+//  2. The faults end, and the remaining processes must finish all records.
+//  3. The processes stop, and what a plain consumer reads is compared with what the handler did.
+//
+// By default the test runs the same 200 seeds. A seed repeats the choices, but not the scheduling of
+// goroutines, so a failure may need several runs:
+//
+//	KTXN_SEEDS=5000 go test ./txnloop/internal/randomtest -timeout 1h   # that many new seeds
+//	KTXN_SEED=17 go test ./txnloop/internal/randomtest -count 20        # one, with its full log
+package randomtest
