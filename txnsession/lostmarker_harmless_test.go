@@ -259,6 +259,7 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 		"abort, restart, commit":   {kgo.TryAbort, "commit", unknown},
 		"commit, restart, abort":   {kgo.TryCommit, "abort", unknown},
 		"commit, then its timeout": {kgo.TryCommit, "timeout", unknown},
+		"commit, then the timeout of one that began immediately": {kgo.TryCommit, "immediate", unknown},
 	} {
 		for _, user := range []string{superuser, reader, documented} {
 			t.Run(name+"/"+user, func(t *testing.T) {
@@ -275,13 +276,19 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 						require.NoError(o, cl.ProduceSync(o.ctx(), &kgo.Record{Topic: topic, Value: []byte("older")}).FirstErr())
 					}
 					start()
+					if c.next == "immediate" { // only the sequence numbers show that its transactions share an epoch
+						write("out")
+						require.NoError(o, cl.EndTransaction(o.ctx(), kgo.TryAbort))
+					}
 					write("out")
 					restore := o.topicOffline("out")
 					require.NoError(o, cl.EndTransaction(o.ctx(), c.lost))
-					o.pass(time.Second)
+					if o.pass(10 * time.Millisecond); c.next != "immediate" {
+						o.pass(time.Second)
+					}
 					restore()
 					switch c.next {
-					case "timeout":
+					case "timeout", "immediate":
 						write("in")
 						o.cluster.Advance(time.Hour)
 					case "commit", "abort":

@@ -96,10 +96,10 @@ func (o *outage) OnRetry(r netclient.Retry) {
 }
 
 // process returns a new netclient of the user.
-func (o *outage) process() *netclient.Client {
+func (o *outage) process(opts ...kgo.Opt) *netclient.Client {
 	o.Helper()
-	nc, err := netclient.New(kgo.SeedBrokers(o.cluster.ListenAddrs()...), kgo.Dialer(testkit.DialerOf(o.T, o.cluster.Opts())),
-		kgo.SASL(plain.Auth{User: o.user, Pass: "p"}.AsMechanism()), netclient.WithHooks(o))
+	nc, err := netclient.New(append(opts, kgo.SeedBrokers(o.cluster.ListenAddrs()...), kgo.Dialer(testkit.DialerOf(o.T, o.cluster.Opts())),
+		kgo.SASL(plain.Auth{User: o.user, Pass: "p"}.AsMechanism()), netclient.WithHooks(o))...)
 	require.NoError(o, err)
 	o.Cleanup(nc.Close)
 	return nc

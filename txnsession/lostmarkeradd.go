@@ -52,7 +52,7 @@ func (t *transaction) withdrawIfNotOpen(ctx context.Context) {
 	if l == nil || registered || !l.expectsAny() || !s.tc.Repairs(ctx, s.id) {
 		return
 	}
-	if st, err := l.describeBriefly(ctx); err != nil || st.State == "Ongoing" {
+	if st, found := l.describePatiently(ctx, new(silence)); !found || st.State == "Ongoing" {
 		return
 	}
 	if l.take(ctx) != nil { // a running check has its own copy of the entries

@@ -47,18 +47,23 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction,
 		defer l.mu.Unlock()
 		l.checking = false
 	}()
-	if len(c.entries) == 0 || !l.w.tc.Repairs(ctx, l.id) {
-		for key := range c.entries {
-			c.confirm(key)
-		}
+	if len(c.entries) == 0 {
 		return c.st, true, nil
 	}
-	if l.silence.isIgnored() {
+	repairs := l.w.tc.Repairs(ctx, l.id)
+	bounded, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if !repairs && key == everywhere {
+		// A coordinator that is down may return with an affected release, and drop the markers then.
+		if _, err := l.w.tc.TransactionVersion(bounded, l.id, false); err != nil {
+			return c.st, false, context.Cause(ctx)
+		}
+		repairs = l.w.tc.Repairs(ctx, l.id)
+	}
+	if !repairs || l.silence.isIgnored() {
 		c.forgetUnchecked()
 		return c.st, true, nil
 	}
-	bounded, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	c.run(bounded)
 	return c.st, len(c.failures) == 0, c.applyFailures(ctx)
 }
@@ -161,6 +166,8 @@ func (c *markerCheck) record(key partition, result loss) {
 func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	found := c.entries[key].found
 	c.update(key, func(e *expected) {
+		// A loop or relay that has just written there will do so again, and would then wait for the replicas anyway.
+		found.isShort = found.isShort && (!c.exclusive || e.inherited && !e.listed)
 		e.ended, e.later, e.found, e.deferredAt = txn, ended{verdict: Nothing}, found, 0
 	})
 	c.record(key, result)

@@ -60,12 +60,10 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 		return err
 	}
 	if takesOver && !keep && s.tc.Repairs(ctx, s.id) {
-		st, found, err := l.describeBeforeTakeover(ctx)
-		if err != nil {
-			return err
-		}
-		if found {
+		if st, found := l.describePatiently(ctx, &l.silence); found {
 			l.inherit(st, version >= 2)
+		} else if ctx.Err() != nil {
+			return fmt.Errorf("looking up the last transaction of the ID: %w", context.Cause(ctx))
 		}
 	}
 	s.mu.Lock()
@@ -101,7 +99,7 @@ func (s *Session) observeBeforeInitRetry(ctx context.Context, _ transport.Result
 	open := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
 	l.mu.Unlock()
 	if open {
-		if st, err := l.describeBriefly(ctx); err == nil {
+		if st, found := l.describePatiently(ctx, new(silence)); found {
 			l.observe(st)
 		}
 	}
@@ -281,8 +279,8 @@ func (l *ledger) admitChecked(t *transaction, written partition, offsets offsetS
 		case e.verdict == Committed && (e.touched || l.dependsOnCommitLocked(t)):
 			// t may include such a partition already, and its abort would then discard committed records.
 			t.heals = true
-		case e.loss == lossPossible && !l.orphan && !l.isLikelyLost(key, e):
-			// More likely another producer has a long transaction. Only a loop retries at no cost to its user.
+		case e.loss == lossPossible && !l.exclusive && !l.isLikelyLost(key, e):
+			// More likely another producer has a long transaction. Only a loop or relay retries at no cost to its user.
 		case e.ident.id != t.ident.id:
 			// The epochs were exhausted, and no marker of the new producer ID affects the old one.
 		default:

@@ -187,7 +187,7 @@ func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) {
 			c.confirm(key)
 		case isOpen:
 			if err := c.applyProducer(ctx, key, key, q.leader, p); err != nil {
-				c.fail(-1, err, key)
+				c.fail(q.leader, err, key)
 			}
 		case isSuspect && e.records.begins(s.stable) && e.verdict != Unknown:
 			c.recordLoss(key, e.ended, lossCertain)

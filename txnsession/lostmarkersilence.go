@@ -69,47 +69,39 @@ func (l *ledger) responds(ctx context.Context, node int32) bool {
 	}).Err == nil
 }
 
-// errNewLeader marks the error of a request to a partition's leader that the next check may find elsewhere.
-var errNewLeader = errors.New("the leader may have changed")
-
+// leaderError returns the error of a request to a partition's leader, which the next check may find elsewhere.
 func leaderError(res transport.Result) error {
 	if res.Err != nil && res.Class.Retries() {
-		return fmt.Errorf("%w: %w", errNewLeader, res.Err)
+		return fmt.Errorf("%w: %w", transport.ErrLeaderMoved, res.Err)
 	}
 	return res.Err
 }
 
 // isFinal reports whether the next check would fail with the same error.
 func isFinal(err error) bool {
-	return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, errNewLeader)
+	return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, transport.ErrLeaderMoved)
 }
 
-// describeBeforeTakeover returns the ID's state, or false if the coordinator does not know the ID, or rejects or
-// ignores the request. The caller holds the turn.
-func (l *ledger) describeBeforeTakeover(ctx context.Context) (txnState, bool, error) {
-	for {
+// describePatiently returns the ID's state, however long its coordinator is down. It returns false if ctx is
+// done, or if the coordinator does not know the ID, rejects the request or ignores it.
+func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnState, bool) {
+	for !silent.isIgnored() {
 		node, err := l.w.tc.Coordinator(ctx, transport.TxnCoordinator(l.id))
 		if err != nil {
-			return txnState{}, false, context.Cause(ctx) // otherwise InitProducerId fails, with a better error
+			break
 		}
-		st, err := l.describeBriefly(ctx)
-		switch {
-		case ctx.Err() != nil:
-			return st, false, err
-		case isFinal(err):
-			l.silence.lasts(false)
-			return st, err == nil, nil
-		case l.silence.lasts(!isKafkaErr(err) && l.responds(ctx, node)):
+		bounded, cancel := context.WithTimeout(ctx, checkLimit)
+		st, err := describe(bounded, l.w.tc.Lookup(), l.id)
+		cancel()
+		if ctx.Err() != nil || isFinal(err) {
+			silent.lasts(false)
+			return st, err == nil
+		}
+		if silent.lasts(!isKafkaErr(err) && l.responds(ctx, node)) {
 			l.warnUnchecked(err)
-			return st, false, nil
 		}
 	}
-}
-
-func (l *ledger) describeBriefly(ctx context.Context) (txnState, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkLimit)
-	defer cancel()
-	return describe(ctx, l.w.tc.Lookup(), l.id)
+	return txnState{}, false
 }
 
 func (l *ledger) warnUnchecked(err error, where ...any) {

@@ -38,6 +38,17 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 		c.confirm(key)
 		return nil
 	}
+	if e.inherited && txn.tv2 && txn.verdict != Unknown && !key.isGroup() {
+		at := transport.Position{Topic: key.topic, Partition: key.part, Offset: p.CurrentTxnStartOffset}
+		first, err := c.w.tc.BatchAt(ctx, leader, at)
+		if !isFinal(err) {
+			return err
+		}
+		// Under TV2, each transaction has an epoch of its own, and so begins at sequence number 0.
+		if err == nil && first.ProducerID == p.ProducerID && (first.FirstSequence != 0 || first.ProducerEpoch != txn.ident.epoch) {
+			txn.verdict = Unknown
+		}
+	}
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
 	shared := !txn.tv2 && (e.touched || isLive) && (key != c.key || key.isGroup() || txn.verdict != Committed || p.LastSequence != e.lastSeq)

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,6 +43,7 @@ type releases struct {
 // release is what is known about one broker.
 type release struct {
 	responded   bool
+	isGone      bool   // it has never responded, and the cluster no longer lists it
 	disruptions uint64 // the client's count at its last response; it may have been upgraded since
 
 	queried time.Time
@@ -120,7 +122,7 @@ func (c *Client) MayLoseMarkers(ctx context.Context, id string) bool {
 	}
 	unknown := len(nodes) == 0
 	for _, node := range nodes {
-		rs.update(node, func(r *release) { unknown = unknown || !r.responded })
+		rs.update(node, func(r *release) { unknown = unknown || !r.responded && !r.isGone })
 	}
 	return unknown || rs.affected.Load()
 }
@@ -130,15 +132,23 @@ func (c *Client) queryRelease(node int32, r *release) {
 	if r.pending != nil || r.responded && r.disruptions == c.Disruptions() {
 		return
 	}
-	done := make(chan struct{})
+	done, responded := make(chan struct{}), r.responded
 	running := c.spawn(func() {
 		_, err := c.NodeVersions(c.ctx, node, true)
-		c.topics.outages.releases.update(node, func(r *release) { r.pending, r.failed = nil, err != nil })
+		isGone := err != nil && !responded && c.isUnlisted(node)
+		c.topics.outages.releases.update(node, func(r *release) { r.pending, r.failed, r.isGone = nil, err != nil, isGone })
 		close(done)
 	})
 	if running {
 		r.pending, r.queried = done, time.Now()
 	}
+}
+
+func (c *Client) isUnlisted(node int32) bool {
+	ctx, cancel := context.WithTimeout(c.ctx, releaseRetry)
+	defer cancel()
+	nodes, err := c.Brokers(ctx)
+	return err == nil && !slices.Contains(nodes, node)
 }
 
 // knownNodes returns the brokers that the client has heard of. It sends a request only if kgo knows more.
