@@ -36,7 +36,8 @@ import (
 // transactional ID, as Kafka 4.3 and 4.4 do for a partition without a leader. Writing there would
 // give both transactions the same outcome, so the open one has failed ([IsAbortable]). Abort it;
 // the next Begin writes the marker. If nobody knows the earlier outcome, the error says so and
-// recurs until an operator writes the marker: the command "ktxn hanging" shows how.
+// recurs until an operator writes the marker: the command "ktxn hanging" shows how. It does not occur
+// on earlier releases: see [netclient.RepairLostMarkers].
 //
 // Each marker that is written again is logged, and reported to
 // [netclient.HookRetry] as a retry of WriteTxnMarkers with this error.
