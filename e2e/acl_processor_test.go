@@ -41,6 +41,9 @@ type processorKind struct {
 
 func newProcessor(t *testing.T, kind processorKind) *processor {
 	t.Helper()
+	if kind.isShare {
+		kafkatest.Needs(t, kafkatest.GroupLimits)
+	}
 	p := &processor{loop: newLoop(t), processorKind: kind}
 	p.letters, p.claims = kafkatest.Topic(t, p.Kafka, 1), "claims-"+p.input
 	p.txn.name = p.group.name + "/*"
@@ -278,6 +281,7 @@ func TestLoopsAndSinksNeedTheDocumentedACLs(t *testing.T) {
 }
 
 func TestSetupCallsNeedTheDocumentedACLs(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	l := newLoop(t)
 	nc := l.securedClient(l.user)
 	on := func(op kmsg.ACLOperation, topic string) acl { return acl{kmsg.ACLResourceTypeTopic, topic, op} }

@@ -35,6 +35,7 @@ func (c *wordCounter) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
 // The error names each ACL that is missing on the claim log. Without DELETE, processing
 // continues.
 func TestACLsOnAClaimLog(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	t.Parallel()
 	l := newLoop(t)
 	log, admin := "claims-"+l.user, l.Kgo(kgo.DefaultProduceTopic(l.input), kgo.ProducerLinger(0))

@@ -15,6 +15,7 @@ import (
 // resumed and closed again, leave the transaction as it is: no EndTxn is sent
 // and the coordinator still has it open. A third can then commit it.
 func TestCloseLeavesWhatIsPrepared(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	k := onKafka(t, kafkatest.Latest(), 1)
 	nc := k.Client()
 	s := k.ready(nc)

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -23,6 +24,7 @@ import (
 // what happened, and the writer continues.
 func TestEndedElsewhere(t *testing.T) {
 	both(t, 1, func(k *kit) {
+		k.Needs(kafkatest.TV2)
 		t := k.T
 		nc := k.Client()
 		var want []string

@@ -26,6 +26,7 @@ import (
 // one is committed at the second one's epoch. No session may take that response as the
 // outcome of its second transaction, or report that it was fenced.
 func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	const frozen, other, sessions = 1, 2, 20
 	c := kafkatest.Own(t, kafkatest.ThreeNodes())
 	k := &kit{testkit.On(t, c, 1)}

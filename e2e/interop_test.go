@@ -14,6 +14,7 @@ import (
 // A transaction that Java's producer began and left open is committed by a
 // session that knows its ID, producer ID and epoch, and nothing else.
 func TestJavaBeginsAndASessionCommits(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.TV2)
 	k := onKafka(t, kafkatest.Latest(), 1)
 	nc := k.Client()
 	id := kafkatest.UniqueID(t)

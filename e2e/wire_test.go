@@ -100,6 +100,7 @@ func TestConnectionsForProduceHaveNoOtherRequests(t *testing.T) {
 // InitProducerId.
 func TestACommitterSendsNoData(t *testing.T) {
 	both(t, 1, func(k *kit) {
+		k.Needs(kafkatest.DescribeTransactions)
 		t := k.T
 		writers := k.Client()
 		var txns []txnsession.PreparedTxn

@@ -126,6 +126,9 @@ func (k *kit) follow() {
 
 func (k *kit) config(name, value string) {
 	k.Helper()
+	if k.Kafka != nil {
+		kafkatest.NeedsGroupSetting(k, name)
+	}
 	require.NoError(k, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, map[string]string{name: value}))
 }
 

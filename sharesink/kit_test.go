@@ -168,6 +168,9 @@ func (k *kit) network(opts ...faultnet.Option) *faultnet.Net {
 
 func (k *kit) config(name, value string) {
 	k.Helper()
+	if k.real != nil {
+		kafkatest.NeedsGroupSetting(k, name)
+	}
 	require.NoError(k, shareconsumer.SetGroupConfig(k.ctx(), k.nc, k.name, map[string]string{name: value}))
 }
 

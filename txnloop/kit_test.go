@@ -144,6 +144,11 @@ func (k *kit) claimLog() string { return "claims-" + k.in }
 
 func (k *kit) config(settings map[string]string) {
 	k.Helper()
+	if k.kafka != nil {
+		for name := range settings {
+			kafkatest.NeedsGroupSetting(k, name)
+		}
+	}
 	require.NoError(k, shareconsumer.SetGroupConfig(k.Context(), k.nc, k.group, settings))
 }
 

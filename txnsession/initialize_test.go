@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -53,6 +54,9 @@ func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
 			}, txnsession.Committed},
 		} {
 			t.Run(name, func(t *testing.T) {
+				if c.want == txnsession.Aborted && k.Kafka != nil {
+					kafkatest.Needs(t, kafkatest.DescribeTransactions) // or its own abort cannot be told from a takeover
+				}
 				k := k.again(t)
 				s, _ := k.open("id", "r")
 				c.leave(k, s)

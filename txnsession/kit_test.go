@@ -216,6 +216,7 @@ func (k *kit) prepared(id, value string) (*txnsession.Session, txnsession.Prepar
 
 func (k *kit) resume(p txnsession.PreparedTxn, opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
+	k.Needs(kafkatest.DescribeTransactions) // for the start time, which identifies the transaction
 	r, err := txnsession.ResumePrepared(k.nc, p, opts...)
 	require.NoError(k, err)
 	k.Cleanup(func() { _ = r.Close(context.Background()) })

@@ -192,6 +192,7 @@ func TestSendOffsetsAgainAfterAnInterruptedFlush(t *testing.T) {
 // has left is rejected.
 func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 	onKafka(t, kafkatest.Latest(), func(t *testing.T, k *kit) {
+		k.Needs(kafkatest.KIP848)
 		member := func() *kgo.Client {
 			return k.kgo(kgo.ConsumerGroup(k.mark+"group"), kgo.ConsumeTopics(k.Topic), kgo.DisableAutoCommit(),
 				kgo.ServerSideBalancer(), kgo.HeartbeatInterval(100*time.Millisecond))

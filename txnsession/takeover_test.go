@@ -187,6 +187,7 @@ func TestRejectedEpochIsNoFenceAfterALostResponse(t *testing.T) {
 // The coordinator has forgotten an ID that was idle for long. A session that has a successor by
 // now is fenced, and one without is only of no more use.
 func TestForgottenOrTakenOver(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	spec := kafkatest.Latest()
 	spec.Overrides = "transactional.id.expiration.ms=1000\ntransaction.remove.expired.transaction.cleanup.interval.ms=500"
 	onOwnKafka(t, spec, func(t *testing.T, k *kit) {

@@ -49,6 +49,7 @@ func TestTwoPhaseCommitOnKafka(t *testing.T) {
 		require.Equal(t, txnsession.Committed, verdict)
 		require.Equal(t, []string{"r"}, k.committed())
 	})
+	kafkatest.Needs(t, kafkatest.TwoPhaseCommit)
 	spec := kafkatest.Latest()
 	spec.UnstableAPIs = true
 	onKafka(t, spec, func(t *testing.T, k *kit) { // the broker has it switched off

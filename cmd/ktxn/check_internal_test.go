@@ -72,6 +72,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 }
 
 func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
 	c := kafkatest.Shared(t, kafkatest.Secured())
 	u, group, shared := newSecuredUser(t, c), kafkatest.UniqueID(t), kafkatest.UniqueID(t)
 	in, out, letters, claims := kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1), kafkatest.UniqueID(t)

@@ -32,6 +32,7 @@ func emptyClaim(group string) *kgo.Record {
 
 func TestClaimsCommandsFollowAGroupThroughAReset(t *testing.T) {
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
+		k.Needs(kafkatest.ShareGroups)
 		topic, group := kafkatest.UniqueID(t), kafkatest.UniqueID(t)
 		log := "--claim-log=" + topic
 		require.Contains(t, k.ktxn(exitOK, "claims", "create", log, "--dry-run").stdout, "Would create claim log")

@@ -321,6 +321,7 @@ func (k *txnKit) prepareMany(count int) []txnsession.PreparedTxn {
 
 // The cluster is not shared, because so many open transactions would slow down other tests' searches.
 func TestTenThousandCommitsFromAFile(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.TV2)
 	const count = 10_000
 	k := kafkaTxnKit(t, kafkatest.Own(t, kafkatest.Latest()))
 	var content strings.Builder

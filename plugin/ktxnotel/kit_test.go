@@ -80,6 +80,9 @@ func newKit(t *testing.T, s setup) *kit {
 	t.Helper()
 	k := &kit{T: t, setup: s, group: kafkatest.UniqueID(t), spans: tracetest.NewSpanRecorder(), reader: sdkmetric.NewManualReader()}
 	if s.kafka {
+		if s.share {
+			kafkatest.Needs(t, kafkatest.ShareGroups)
+		}
 		c := kafkatest.Shared(t, kafkatest.Latest())
 		k.opts, k.in, k.out, k.letters = c.Opts(), kafkatest.Topic(t, c, 2), kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
 	} else {

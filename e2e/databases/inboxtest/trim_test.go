@@ -264,6 +264,9 @@ func TestTrimOnKafkaNeedsOnlyTheLoopsACLs(t *testing.T) {
 	for name, isShare := range map[string]bool{"consumer": false, "share": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			if isShare {
+				kafkatest.Needs(t, kafkatest.ShareGroups)
+			}
 			c := kafkatest.Shared(t, kafkatest.Secured())
 			k := &loopKit{kit: newKit(t, dbtest.New(t, dbtest.SQLite)), isShare: isShare, partitions: 2}
 			k.group, k.in, k.letters = kafkatest.UniqueID(t), kafkatest.Topic(t, c, 2), kafkatest.Topic(t, c, 1)

@@ -29,7 +29,6 @@ var (
 	DescribeTransactions = Feature{name: "DescribeTransactions and ListTransactions", first: release{3, 0}}
 	MaxTimestamp         = Feature{name: "the newest timestamp in ListOffsets", first: release{3, 0}}
 	BatchedLookups       = Feature{name: "several keys in FindCoordinator", first: release{3, 0}}
-	FetchByTopicID       = Feature{name: "topic IDs in Fetch", first: release{3, 1}}
 	// Earlier releases take a first SCRAM user only through ZooKeeper.
 	SecureClusters = Feature{name: "SCRAM users at formatting", first: release{3, 5}}
 	TV2            = Feature{name: "transaction version 2", first: release{4, 0}}
@@ -62,6 +61,15 @@ func Needs(tb testing.TB, features ...Feature) {
 		if !spec.Has(f) {
 			tb.Skipf("needs %s, as in Kafka %d.%d but not in %s: unset %s", f.name, f.first.major, f.first.minor, spec.Version, versionEnv)
 		}
+	}
+}
+
+// NeedsGroupSetting is Needs for a setting that a test gives a share group.
+func NeedsGroupSetting(tb testing.TB, name string) {
+	tb.Helper()
+	switch name {
+	case "share.delivery.count.limit", "share.renew.acknowledge.enable", "share.partition.max.record.locks":
+		Needs(tb, GroupLimits)
 	}
 }
 
