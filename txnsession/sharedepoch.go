@@ -99,7 +99,7 @@ func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict
 		switch {
 		case isStateOf(p, now) && (hasRecords || isOpen):
 			return errKeepsEpoch
-		case isStateOf(p, writer) && isOpen:
+		case p.ProducerID == writer.id && p.ProducerEpoch == markerEpoch-1 && isOpen:
 			bumped = append(bumped, p) // the marker is not written yet
 		case isStateOf(p, writer) && hasRecords:
 			return errKeepsEpoch

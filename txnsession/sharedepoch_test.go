@@ -152,6 +152,10 @@ func TestBareIdentityWhileMarkersAreUnwritten(t *testing.T) {
 	require.NoError(t, k.resume(bare).Commit(k.Ctx()))
 	verdict, evidence := k.outcome(k.resume(bare))
 	require.Equal(t, txnsession.Committed, verdict, evidence.Text)
+
+	bare.ProducerEpoch++ // the next transaction of a TV2 writer, which has written nothing
+	verdict, evidence = k.outcome(k.resume(bare))
+	require.NotEqual(t, txnsession.Unknown, verdict, evidence.Text)
 }
 
 func TestBareIdentityWithoutRead(t *testing.T) {
