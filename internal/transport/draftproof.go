@@ -60,7 +60,7 @@ func (r *run) checkDrafts(ctx context.Context, to *kgo.Broker, req wire.Tracked)
 	}
 	for _, capability := range capabilities {
 		if has, _ := c.requirement(capability); !has(v) {
-			return fmt.Errorf("%s not sent: %w: %s lacks the feature %s or the requests of the draft %s: %w",
+			return fmt.Errorf("%s not sent: %w: %s lacks the feature %s or the requests of the draft %s, which no Kafka release has: %w",
 				c.keyName(req.Key()), errNoProof, brokerName(node), c.drafts.proofs[capability].Feature, capability, kerr.UnsupportedVersion)
 		}
 	}
