@@ -64,6 +64,7 @@ type Client struct {
 	minVersions *kversion.Versions // the user's kgo.MinVersions; nil: none
 	hooks       []kgo.Hook
 	announced   announcements
+	logins      logins
 
 	backoff        func(n int) time.Duration // after the nth consecutive failure
 	busyBackoff    time.Duration             // the longest wait after CONCURRENT_TRANSACTIONS

@@ -66,8 +66,10 @@ func isHandover(err error) bool {
 }
 
 // OnBrokerWrite counts a broken connection that kgo may replace without reporting an error.
-func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
-	if err != nil && !errors.Is(err, context.Canceled) {
+func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if err == nil {
+		w.c.logins.noteWrite(kmsg.Key(key))
+	} else if !errors.Is(err, context.Canceled) {
 		w.c.NoteOutage()
 	}
 }

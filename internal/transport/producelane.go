@@ -80,6 +80,7 @@ func (l *ProduceLane) failure(lc *lazyClient, node int32, t wire.Tracked, err er
 	if t.Written() {
 		return err
 	}
+	err = l.c.RetryLogin(err)
 	// Only the user's version caps can rule out Produce on every broker.
 	if l.c.minVersions != nil || !l.c.capsHave(keyProduce) {
 		var class Class

@@ -21,14 +21,14 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	key := req.Key()
 	var version *wire.VersionError
 	var code *kerr.Error
-	switch {
+	switch err = c.RetryLogin(err); {
 	case errors.Is(err, errNoProof) && errors.Is(err, kerr.UnsupportedVersion):
 		return ClassUnsupported, err
 	case errors.As(err, &version):
 		return ClassUnsupported, c.lowVersion(version)
 	case untrusted(err):
 		return ClassDenied, err
-	case isNetwork(err):
+	case isNetwork(err), errors.As(err, new(loginError)):
 		return ClassRetriable, err
 	case errors.As(err, &code):
 		// The broker rejected the SASL or ApiVersions handshake.

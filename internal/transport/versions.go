@@ -353,7 +353,7 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 // also returns the error to report.
 func (c *Client) canRetryLookup(err error) (bool, error) {
 	var code *kerr.Error
-	switch {
+	switch err = c.RetryLogin(err); {
 	case c.ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed):
 		return false, kgo.ErrClientClosed
 	case untrusted(err):

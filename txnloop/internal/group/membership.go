@@ -91,7 +91,7 @@ func (h hooks) OnGroupManageError(err error) {
 		topics = slices.Collect(maps.Keys(ms.knownIDs))
 	}
 	ms.mu.Unlock()
-	err = adapter.NameReadACL(ms.ctx, ms.tc, err, ms.cfg.Group, topics)
+	err = adapter.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
 	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()

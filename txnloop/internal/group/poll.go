@@ -50,7 +50,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 		if errors.Is(f.Err, kerr.UnknownTopicID) {
 			ms.abandon() // kgo never fetches a recreated topic again
 		}
-		switch {
+		switch f.Err = ms.tc.RetryLogin(f.Err); {
 		case f.Op != "poll":
 			ms.report(f)
 		case ms.isStale(pollCtx, f.Err):

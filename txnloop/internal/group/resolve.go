@@ -131,7 +131,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		})
 		switch {
 		case len(timestamps) == 0:
-		case member.IsPermanent(err):
+		case member.IsPermanent(ms.tc.RetryLogin(err)):
 			return nil, err
 		case !member.Sleep(bounded, scheduler.Backoff(failures, time.Second)):
 			return all, ctx.Err()

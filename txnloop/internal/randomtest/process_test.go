@@ -1,4 +1,4 @@
-package randomtest_test
+package randomtest
 
 import (
 	"context"
