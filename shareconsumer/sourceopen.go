@@ -63,6 +63,9 @@ func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error)
 	}
 	if err = errors.Join(err, s.checkWrites(ctx)); err != nil {
 		s.Close()
+		if ok, unknown := cfg.Client.Supports(ctx, netclient.ShareGroups); unknown == nil && !ok {
+			err = fmt.Errorf("the cluster has no share groups, which need Kafka 4.2 or later; after an upgrade, also fix this: %w", err)
+		}
 		return nil, err
 	}
 	return s, nil
