@@ -25,9 +25,8 @@ var offsetsTopic = txntest.SeedTopics(50, "__consumer_offsets")
 // offsetWriter is a client from before TV2 that commits offsets of topic "t".
 type offsetWriter struct {
 	*testing.T
-	owner
-
 	cl *kgo.Client
+	owner
 }
 
 func newOffsetWriter(t *testing.T, c *txntest.Cluster) offsetWriter {
