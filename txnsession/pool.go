@@ -64,6 +64,8 @@ type poolID struct {
 	err      error         // why the last step of restore failed
 	used     time.Time     // the coordinator has updated the ID since then
 	checked  time.Time     // when Acquire last described the ID
+
+	isRenewing bool // it counts as lent, but Acquire has not returned it
 }
 
 var (
@@ -247,12 +249,18 @@ func (p *Pool) stoppedLocked(op string) error {
 
 // usageLocked describes the pool's usage for the error of a failed Acquire.
 func (p *Pool) usageLocked() string {
-	text := fmt.Sprintf("pool %q: %d of %d sessions are acquired and not released", p.prefix, len(p.lent), len(p.ids))
+	acquired := 0
+	for _, id := range p.lent {
+		if !id.isRenewing {
+			acquired++
+		}
+	}
+	text := fmt.Sprintf("pool %q: %d of %d sessions are acquired and not released", p.prefix, acquired, len(p.ids))
 	for _, id := range p.ids {
 		switch {
 		case id.err != nil:
 			return fmt.Sprintf("%s; %s is not ready: %s", text, id.session.id, causeText(id.err))
-		case id.restored != nil:
+		case id.restored != nil, id.isRenewing:
 			return fmt.Sprintf("%s; %s is %s and waits for its coordinator", text, id.session.id, id.session.State())
 		}
 	}

@@ -63,8 +63,15 @@ func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 // InitProducerId, whose result the next caller needs too.
 func (p *Pool) renew(ctx context.Context, id *poolID, s *Session) (stillLent bool) {
 	handBack := make(chan struct{})
+	setRenewing := func(is bool) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		id.isRenewing = is
+	}
+	setRenewing(true)
 	go func() {
 		_ = p.initializeID(p.lending, id, s) // The session's state tells Release what to do.
+		setRenewing(false)
 		select {
 		case handBack <- struct{}{}:
 		case <-ctx.Done():

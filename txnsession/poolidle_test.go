@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -49,6 +50,44 @@ func TestPoolRenewsExpiredIDs(t *testing.T) {
 			}
 		}
 		require.Equal(t, want, k.committed(0))
+	})
+}
+
+func TestExpiredIDIsInitializedAgainOnThreeBrokers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(3),
+			txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": "30000"})))
+		nc, err := cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		producerIDs := make(map[int64]bool)
+		for range 2 {
+			s, err := txnsession.New(nc, "id")
+			require.NoError(t, err)
+			require.NoError(t, s.Initialize(ctx))
+			producerIDs[s.ProducerID()] = true
+			require.NoError(t, s.Close(ctx))
+			idleFor(time.Minute)
+		}
+		require.Len(t, producerIDs, 2)
+	})
+}
+
+func TestAcquireDoesNotBlameTheCallerForASlowRenewal(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		idleFor(45 * time.Second)
+		unavailable := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.InitProducerID), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.CoordinatorNotAvailable.Code,
+		})
+		defer unavailable.Remove()
+		ctx, cancel := context.WithTimeout(k.Ctx(), 3*time.Second)
+		defer cancel()
+		_, err := p.Acquire(ctx)
+		require.ErrorContains(t, err, "0 of 1 sessions are acquired and not released; p-0 is initializing and waits for its coordinator")
+		require.Positive(t, unavailable.Hits())
 	})
 }
 

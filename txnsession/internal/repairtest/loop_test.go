@@ -1,4 +1,4 @@
-package repairtest_test
+package repairtest
 
 import (
 	"context"
