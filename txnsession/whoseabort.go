@@ -28,7 +28,7 @@ const (
 // successor takes over, which bumps the epoch only once, and aborts a transaction of its own. The
 // old session takes that for its timeout, adopts the epoch, and fences the successor.
 //
-// The start time usually settles the question without a request. Otherwise the marker does, since
+// The start time usually decides that without a request. Otherwise the marker does, since
 // Kafka writes a timeout's marker with the bumped epoch. Without a marker, only clocks remain.
 func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (nextAbort, error) {
 	s.mu.Lock()
