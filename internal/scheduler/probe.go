@@ -89,6 +89,9 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		if s.reserve != nil && usable(s.reserve) {
 			return s.reserve
 		}
+		if s.reserve != nil && s.probeNeed == needToken && s.tokens.isSpent(s.reserve.token) {
+			s.releaseReserve() // it has justified a dead letter already, and would wait until this member gets another record
+		}
 		if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
 			s.peeking = true
 			s.emit(Peek[R]{Behind: failing.Value})
@@ -212,7 +215,7 @@ func (s *Scheduler[R]) needsReserve() bool {
 }
 
 func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
-	if len(c.records) != 1 || len(c.Accepted) != 1 || !s.wantsReserve() {
+	if len(c.records) != 1 || len(c.Accepted) != 1 || !s.wantsReserve() || s.tokens.isSpent(c.records[0].token) {
 		return false
 	}
 	g := c.records[0].retry

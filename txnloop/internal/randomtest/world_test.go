@@ -124,7 +124,9 @@ func (w *world) finish() {
 		if w.t.Failed() {
 			w.t.FailNow()
 		}
-		ctx, cancel := context.WithTimeout(w.t.Context(), 2*time.Second)
+		// A member dead-letters a record only after another has succeeded there. At a fixed interval, each new
+		// record could arrive during its retry, and go to another member.
+		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second+w.upTo(2*time.Second))
 		for ctx.Err() == nil && len(finished) < len(w.inputs) {
 			for _, r := range w.client.PollFetches(ctx).Records() {
 				finished[w.inputIDOf(r)] = true
