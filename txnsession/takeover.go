@@ -136,7 +136,7 @@ func (s *Session) renewalTimeoutLocked() int32 {
 		return s.lostTimeout // the earlier request may still arrive
 	}
 	millis := int32(s.timeoutLocked() / time.Millisecond)
-	return max(1, millis-1-rand.Int32N(min(max(millis/100, 1), 100))) //nolint:gosec // not a secret
+	return max(1, millis-1-rand.Int32N(min(max(millis/100, 1), 100)))
 }
 
 // adoptRenewal returns the identity that the session holds, given that now is its own. If now

@@ -36,21 +36,20 @@ func (c *Cluster) retireProducerID(id int64) error {
 	defer c.holdTopics()()
 	create := kmsg.NewPtrCreateTopicsRequest()
 	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: scratchTopic, NumPartitions: 1, ReplicationFactor: 1}}
-	if _, err := c.callController(create); err != nil {
+	if err := c.callController(create); err != nil {
 		return err
 	}
 	produceErr := c.produceDummy(tp{scratchTopic, 0}, kmsg.RecordBatch{ProducerID: id})
 	remove := kmsg.NewPtrDeleteTopicsRequest()
 	remove.TopicNames = []string{scratchTopic}
-	_, err := c.callController(remove)
-	return errors.Join(produceErr, err)
+	return errors.Join(produceErr, c.callController(remove))
 }
 
-func (c *Cluster) callController(req kmsg.Request) (resp kmsg.Response, err error) {
+func (c *Cluster) callController(req kmsg.Request) error {
 	for _, n := range c.nodes {
-		if resp, err = n.admin.call(req); err != nil || !misdirected(resp) {
-			break
+		if resp, err := n.admin.call(req); err != nil || !misdirected(resp) {
+			return err
 		}
 	}
-	return resp, err
+	return kerr.NotController
 }

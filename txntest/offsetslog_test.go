@@ -25,8 +25,9 @@ var offsetsTopic = txntest.SeedTopics(50, "__consumer_offsets")
 // offsetWriter is a client from before TV2 that commits offsets of topic "t".
 type offsetWriter struct {
 	*testing.T
-	cl *kgo.Client
 	owner
+
+	cl *kgo.Client
 }
 
 func newOffsetWriter(t *testing.T, c *txntest.Cluster) offsetWriter {

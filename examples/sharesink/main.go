@@ -122,16 +122,7 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	if err != nil {
 		return r, err
 	}
-	wctx, stop := context.WithCancel(ctx)
-	defer stop()
-	done := make(chan error, 1)
-	go func() {
-		defer stop() // nothing is left to wait for if the worker fails
-		done <- work(wctx, nc, cfg, func() sharesink.Task { return &task{output: m.output} })
-	}()
-	err = m.await(wctx, cluster, opts.orders)
-	stop()
-	if err := errors.Join(err, <-done); err != nil {
+	if err := m.finish(ctx, nc, cfg, cluster, opts.orders); err != nil {
 		return r, err
 	}
 	if exact {
@@ -165,12 +156,21 @@ func order(i int) string {
 	return fmt.Sprintf("%d.%02d", i, i%100)
 }
 
-// await waits until each order is copied.
-func (m *mirror) await(ctx context.Context, cluster *examplekit.Cluster, orders int) error {
-	return examplekit.Await(ctx, "orders are not copied", func() (int64, error) {
+// finish runs a worker until each order is copied.
+func (m *mirror) finish(ctx context.Context, nc *netclient.Client, cfg sharesink.Config, cluster *examplekit.Cluster, orders int) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	done := make(chan error, 1)
+	go func() {
+		defer stop() // nothing is left to wait for if the worker fails
+		done <- work(ctx, nc, cfg, func() sharesink.Task { return &task{output: m.output} })
+	}()
+	err := examplekit.Await(ctx, "orders are not copied", func() (int64, error) {
 		got, err := m.effects(ctx, cluster)
 		return int64(orders - len(got)), err
 	})
+	stop()
+	return errors.Join(err, <-done)
 }
 
 // aborted returns how many of these output records were never committed.

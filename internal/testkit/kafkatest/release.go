@@ -29,7 +29,7 @@ var (
 	DescribeTransactions = Feature{name: "DescribeTransactions and ListTransactions", first: release{3, 0}}
 	MaxTimestamp         = Feature{name: "the newest timestamp in ListOffsets", first: release{3, 0}}
 	BatchedLookups       = Feature{name: "several keys in FindCoordinator", first: release{3, 0}}
-	// Earlier releases take a first SCRAM user only through ZooKeeper.
+	// SecureClusters need a first SCRAM user, which earlier releases take only through ZooKeeper.
 	SecureClusters = Feature{name: "SCRAM users at formatting", first: release{3, 5}}
 	TV2            = Feature{name: "transaction version 2", first: release{4, 0}}
 	KIP848         = Feature{name: "KIP-848 groups", first: release{4, 0}}

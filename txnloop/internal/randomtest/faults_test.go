@@ -1,4 +1,4 @@
-package randomtest
+package randomtest_test
 
 import (
 	"time"

@@ -1,4 +1,4 @@
-package repairtest
+package repairtest_test
 
 import (
 	"context"
