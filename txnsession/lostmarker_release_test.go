@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -118,5 +119,39 @@ func TestRepairRunsUntilEveryBrokerHasResponded(t *testing.T) {
 		describesAtTakeover() // queries the broker again, and does not wait for it
 		o.pass(time.Second)
 		require.False(o, describesAtTakeover())
+	})
+}
+
+// The cluster stops as Kafka 4.2 with a marker unwritten, and drops that marker when it starts as 4.4.
+func TestWriteDuringAnUpgradeWaitsForTheCoordinatorsRelease(t *testing.T) {
+	inRelease(t, kversion.Stable(), func(o *outage) {
+		network := faultnet.New(faultnet.WithDialer(testkit.DialerOf(o.T, o.cluster.Opts())))
+		o.Cleanup(network.Close)
+		older := network.Inject(faultnet.Fault{
+			Key: int16(kmsg.ApiVersions), Node: faultnet.Any, Action: faultnet.Rewrite, Times: forever,
+			Edit: func(_ kmsg.Request, r kmsg.Response) {
+				for i, f := range r.(*kmsg.ApiVersionsResponse).SupportedFeatures {
+					r.(*kmsg.ApiVersionsResponse).SupportedFeatures[i].MaxVersion = min(f.MaxVersion, 29)
+				}
+			},
+		})
+		p := o.producerOf(o.processWith(kgo.Dialer(network.Dial)), "g/id")
+		o.begin(p, "first", 10)
+		restore := o.topicOffline("out")
+		o.end(p, true)
+		require.NoError(o, p.Begin(o.ctx()))
+		o.pass(time.Second)
+		require.Positive(o, older.Hits())
+
+		network.DownAll()
+		p.Produce(o.ctx(), &kgo.Record{Topic: "out", Value: []byte("second")}, nil)
+		o.pass(8 * time.Second)
+		older.Remove()
+		restore()
+		network.UpAll()
+		require.NoError(o, p.Flush(o.ctx()))
+		o.end(p, false)
+		o.pass(time.Minute)
+		o.requireSettled(10, "first")
 	})
 }

@@ -53,9 +53,9 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction,
 	repairs := l.w.tc.Repairs(ctx, l.id)
 	bounded, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	if !repairs && key == everywhere {
+	if !repairs {
 		// A coordinator that is down may return with an affected release, and drop the markers then.
-		if _, err := l.w.tc.TransactionVersion(bounded, l.id, false); err != nil {
+		if _, err := l.w.tc.TransactionVersion(bounded, l.id, false); err != nil && bounded.Err() != nil {
 			return c.st, false, context.Cause(ctx)
 		}
 		repairs = l.w.tc.Repairs(ctx, l.id)
