@@ -3,6 +3,10 @@ package txnsession
 import (
 	"context"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // nextAbort says whose transaction the coordinator has aborted, if it reports an abort at the
@@ -37,7 +41,7 @@ func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (n
 		s.mu.Unlock()
 		return abortMayBeOurs, nil
 	}
-	timeout, knownStart := s.timeoutLocked(), t.stored.StartMillis
+	timeout, knownStart, mayHaveEnded := s.timeoutLocked(), t.stored.StartMillis, t.endInDoubt || t.prepared
 	if s.sendsHeartbeats {
 		timeout = min(timeout, s.cfg.sessionTimeout)
 	}
@@ -63,8 +67,20 @@ func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (n
 		return abortMayBeOurs, nil // the coordinator's clock is ahead, so its start time proves nothing
 	case !overdue && (err == nil || startsLater > 0):
 		return abortOfSuccessor, nil
-	case err == nil || startsLater > maxClockLead:
+	case err == nil || startsLater > maxClockLead && (mayHaveEnded || !s.takeoverBumpsTwice(ctx)):
 		return abortOfEither, nil // Redpanda's timeout leaves the same traces
 	}
 	return abortMayBeOurs, nil
+}
+
+// takeoverBumpsTwice reports whether the coordinator is Kafka's: unlike Redpanda's, its broker has
+// WriteTxnMarkers. There, a successor that finds a transaction open never gets the next epoch. Going
+// by the clocks instead would make each timeout fatal once the coordinator's clock is a few seconds ahead.
+func (s *Session) takeoverBumpsTwice(ctx context.Context) bool {
+	node, err := s.tc.Coordinator(ctx, transport.TxnCoordinator(s.id))
+	if err != nil {
+		return false
+	}
+	versions, err := s.tc.NodeVersions(ctx, node, false)
+	return err == nil && versions.MaxVersion(int16(kmsg.WriteTxnMarkers)) >= 0
 }

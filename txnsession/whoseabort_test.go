@@ -102,7 +102,7 @@ func TestTimeoutIsRecognizedDespiteClockSkew(t *testing.T) {
 	for _, c := range []struct {
 		lead    time.Duration // of the coordinator's clock
 		mayRead bool
-	}{{0, false}, {time.Second, false}, {time.Hour, false}, {-time.Hour, false}, {time.Hour, true}, {-time.Hour, true}} {
+	}{{0, false}, {time.Second, false}, {3 * time.Second, false}, {time.Hour, false}, {-time.Hour, false}, {time.Hour, true}, {-time.Hour, true}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
 				k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
@@ -112,7 +112,7 @@ func TestTimeoutIsRecognizedDespiteClockSkew(t *testing.T) {
 					k.denyRead()
 				}
 				s, w := k.open("id", "lost", txnsession.TransactionTimeout(time.Second))
-				idleFor(2 * time.Second)
+				idleFor(5 * time.Second)
 				require.Error(t, findByCommit(k, s, w))
 				require.NoError(t, s.Abort(k.Ctx()))
 				k.commitNext(s, "next")

@@ -61,6 +61,9 @@ func (n *node) advertise(resp *kmsg.ApiVersionsResponse) {
 		}
 		resp.ApiKeys[at].MaxVersion = max(resp.ApiKeys[at].MaxVersion, added)
 	}
+	if n.c.cfg.abortWithoutBump {
+		resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == int16(kmsg.WriteTxnMarkers) })
+	}
 	for _, proof := range n.c.cfg.proofs() {
 		s := kmsg.NewApiVersionsResponseSupportedFeature()
 		s.Name, s.MaxVersion = proof.Feature, proof.MinLevel

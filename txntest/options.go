@@ -116,7 +116,8 @@ func TransactionVersion(v int16) Opt {
 // AbortWithoutEpochBump makes an InitProducerId that finds a transaction open
 // abort it at the same epoch, as Redpanda does. Only the retry bumps the epoch,
 // so a takeover bumps it once, where Kafka bumps it twice. The transaction
-// version defaults to 0, and cannot be 2.
+// version defaults to 0, and cannot be 2. Like Redpanda, the cluster does not
+// advertise WriteTxnMarkers.
 func AbortWithoutEpochBump() Opt {
 	return opt(func(cfg *config) error { cfg.abortWithoutBump = true; return nil })
 }
