@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -107,11 +106,9 @@ func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict
 			bumped = append(bumped, p)
 		}
 	}
-	// A timeout bumps the epoch of an older client too.
-	followsAnother := func(p transport.ProducerState) bool { return s.abortedFollowsAnother(ctx, p, writer) }
 	switch {
-	case verdict == Aborted && now != writer && slices.ContainsFunc(bumped, followsAnother):
-		return errKeepsEpoch
+	case len(bumped) > 0 && verdict == Aborted && now != writer:
+		return s.abortedFirstOfEpoch(ctx, bumped, writer)
 	case len(bumped) > 0 && ctx.Err() == nil:
 		return nil
 	case err != nil, ctx.Err() != nil:
@@ -120,18 +117,35 @@ func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict
 	return errNoBump
 }
 
-// abortedFollowsAnother reports whether the partition shows that the last transaction of writer, which
-// is aborted, was not the first of its epoch: only the first begins with sequence number 0.
-func (s *Session) abortedFollowsAnother(ctx context.Context, p transport.ProducerState, writer identity) bool {
-	at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: p.CurrentTxnStartOffset}
-	if at.Offset < 0 {
-		at.Offset = s.lastAbortedStart(ctx, p)
+// abortedFirstOfEpoch returns nil if the partitions show that the aborted transaction was the first of
+// writer's epoch: only the first begins with sequence number 0.
+//
+// The marker alone proves nothing. An older client that has committed at epoch 3 leaves the same marker
+// if its next transaction times out, or if it restarts, adds the partition and aborts before it writes.
+func (s *Session) abortedFirstOfEpoch(ctx context.Context, partitions []transport.ProducerState, writer identity) error {
+	doubt := errNoBump
+	for _, p := range partitions {
+		at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: p.CurrentTxnStartOffset}
+		if at.Offset < 0 {
+			at.Offset = s.lastAbortedStart(ctx, p)
+		}
+		if at.Offset < 0 {
+			continue
+		}
+		switch batch, err := s.tc.BatchAt(ctx, p.Leader, at); {
+		case err != nil:
+			return fmt.Errorf("%w: %w", errNoBump, err)
+		case writer != identity{batch.ProducerID, batch.ProducerEpoch}:
+		case batch.FirstSequence > 0:
+			return errKeepsEpoch
+		default:
+			doubt = nil
+		}
 	}
-	if at.Offset < 0 {
-		return false
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", errNoBump, context.Cause(ctx))
 	}
-	batch, err := s.tc.BatchAt(ctx, p.Leader, at)
-	return err == nil && writer == identity{batch.ProducerID, batch.ProducerEpoch} && batch.FirstSequence > 0
+	return doubt
 }
 
 // lastAbortedStart returns the first offset of the transaction that the producer's last marker has

@@ -115,6 +115,31 @@ func TestLaterTimeoutOfAnOlderClientIsNotReported(t *testing.T) {
 	})
 }
 
+// Java aborts without records if it has added a partition and then drops the batch. That marker resets
+// the sequence number, as one that bumps the epoch does.
+func TestLaterAbortWithoutRecordsIsNotReported(t *testing.T) {
+	eachTV2(t, func(t *testing.T, k *kit) {
+		w := k.olderClient("id")
+		committed := w.open(0)
+		w.end(true)
+
+		w = k.olderClient("id")
+		id, epoch, err := w.ProducerID(k.Ctx())
+		require.NoError(t, err)
+		added, err := (&kmsg.AddPartitionsToTxnRequest{
+			TransactionalID: committed.TransactionalID, ProducerID: id, ProducerEpoch: epoch,
+			Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: k.Topic, Partitions: []int32{0}}},
+		}).RequestWith(k.Ctx(), w)
+		require.NoError(t, err)
+		require.Zero(t, added.Topics[0].Partitions[0].ErrorCode)
+		ended, err := (&kmsg.EndTxnRequest{TransactionalID: committed.TransactionalID, ProducerID: id, ProducerEpoch: epoch}).RequestWith(k.Ctx(), w)
+		require.NoError(t, err)
+		require.Zero(t, ended.ErrorCode)
+		k.AwaitMarkers()
+		k.requireUnknown(committed)
+	})
+}
+
 func TestBareIdentityKeepsItsProvableOutcome(t *testing.T) {
 	eachTV2(t, func(t *testing.T, k *kit) {
 		bareOf := func(s *txnsession.Session) txnsession.PreparedTxn {
