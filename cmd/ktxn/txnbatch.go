@@ -223,8 +223,10 @@ const fenceBackoff = 100 * time.Millisecond
 var errCommittedMeanwhile = errors.New("it has committed a transaction before its epoch was bumped")
 
 // bumpEpoch repeats InitProducerId until the ID no longer has the epoch of p, which has ended. Kafka
-// bumps the epoch when it aborts, so nothing is sent there. Redpanda bumps it only at the next request
-// that finds no transaction open.
+// bumps the epoch when it aborts, and Redpanda only at the next request that finds no transaction open.
+//
+// If the writer has opened another transaction by then, that one is aborted too. It may hold the rest of
+// the aborted work, and the coordinator no longer shows whether the writer ended p itself.
 func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) error {
 	for attempt := 0; ; attempt++ {
 		t, err := b.c.describeTxn(ctx, p.TransactionalID)
