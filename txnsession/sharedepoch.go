@@ -21,8 +21,12 @@ import (
 // This file handles transactions whose writer is not known: those given by their identity alone,
 // and those found at the coordinator.
 
-// producerSearchLimit bounds the search of endedByBump, so that a broker that is down does not block it.
+// producerSearchLimit bounds the search of proveOutcome, so that a broker that is down does not block it.
 const producerSearchLimit = 30 * time.Second
+
+// searchLead is how long before a transaction's start hasOneTransaction looks for its records, which get
+// their timestamps when the writer buffers them.
+const searchLead = 10 * time.Second
 
 // checkUnshared is checkBeforeEnd for a transaction of any client on a TV2 cluster.
 func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool) *reply {
@@ -60,7 +64,7 @@ func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reporte
 	case v.startMillis != 0 && v.startMillis != st.StartTimestamp:
 		doubt = errors.New("that is a later transaction")
 	case v.startMillis == 0 && reported.Verdict != Open:
-		doubt = s.endedByBump(ctx, v.ident, identity{st.ProducerID, st.ProducerEpoch}, reported.Verdict)
+		doubt = s.proveOutcome(ctx, v.ident, st, reported.Verdict)
 	}
 	switch {
 	case doubt == nil:
@@ -81,17 +85,66 @@ var (
 		"no partition shows otherwise, which needs the READ ACL on a topic of the transaction")
 )
 
+// proveOutcome returns nil if the partitions show that st describes the only transaction that writer has had.
+func (s *Session) proveOutcome(ctx context.Context, writer identity, st txnState, verdict Verdict) error {
+	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
+	defer cancel()
+	now := identity{st.ProducerID, st.ProducerEpoch}
+	states, err := s.tc.ProducerStates(ctx, writer.id, now.id)
+	doubt := s.endedByBump(ctx, states, writer, now, verdict)
+	switch {
+	case ctx.Err() != nil, err != nil && errors.Is(doubt, errNoBump):
+		return fmt.Errorf("%w: %w", errNoBump, cmp.Or(err, context.Cause(ctx)))
+	case err != nil, now != writer, !errors.Is(doubt, errKeepsEpoch):
+		return doubt
+	}
+	// An older client has ended it. Flink, for one, has only one transaction per epoch anyway.
+	for _, p := range states {
+		wrote := isStateOf(p, writer) && (p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0)
+		if wrote && !s.hasOneTransaction(ctx, p, st.StartTimestamp, verdict) {
+			return doubt
+		}
+	}
+	return nil
+}
+
+// hasOneTransaction reports whether all the records of p's epoch belong to one transaction, which has the
+// given start time and verdict. Sequence numbers count an epoch's records, so that is the case if
+// all of them come between that time and the producer's next marker.
+func (s *Session) hasOneTransaction(ctx context.Context, p transport.ProducerState, startMillis int64, verdict Verdict) bool {
+	if p.Topic == offsetsTopic { // it has no sequence numbers
+		return false
+	}
+	at := s.positionAt(ctx, p, max(startMillis-searchLead.Milliseconds(), 0))
+	for records, progressed := int32(0), time.Now(); at.Offset >= 0 && time.Since(progressed) < markerPatience; {
+		fetched, next, err := s.tc.Fetch(ctx, p.Leader, at, markerFetchWait)
+		if err != nil {
+			return false
+		}
+		for _, r := range fetched.Records {
+			switch committed, isMarker := transport.TxnMarker(r); {
+			case !isStateOf(p, identity{r.ProducerID, r.ProducerEpoch}):
+			case !isMarker:
+				records++
+			case records > 0:
+				return records == p.LastSequence+1 && committed == (verdict == Committed)
+			}
+		}
+		if next > at.Offset {
+			at.Offset, progressed = next, time.Now()
+		}
+	}
+	return false
+}
+
 // endedByBump returns nil if the partitions show that the coordinator got its identity, now, by ending a
 // transaction, and that nothing was written with it since. A marker that bumps the epoch resets the
 // producer's sequence number, whereas the marker of an older client leaves it.
-func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict Verdict) error {
-	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
-	defer cancel()
+func (s *Session) endedByBump(ctx context.Context, states []transport.ProducerState, writer, now identity, verdict Verdict) error {
 	markerEpoch := int32(writer.epoch)
 	if now != writer {
 		markerEpoch++ // even if now has a new producer ID
 	}
-	states, err := s.tc.ProducerStates(ctx, writer.id, now.id)
 	var bumped []transport.ProducerState
 	for _, p := range states {
 		hasRecords, isOpen := p.LastSequence >= 0, p.CurrentTxnStartOffset >= 0
@@ -107,14 +160,12 @@ func (s *Session) endedByBump(ctx context.Context, writer, now identity, verdict
 		}
 	}
 	switch {
-	case len(bumped) > 0 && verdict == Aborted && now != writer:
+	case len(bumped) == 0:
+		return errNoBump
+	case verdict == Aborted && now != writer:
 		return s.abortedFirstOfEpoch(ctx, bumped, writer)
-	case len(bumped) > 0 && ctx.Err() == nil:
-		return nil
-	case err != nil, ctx.Err() != nil:
-		return fmt.Errorf("%w: %w", errNoBump, cmp.Or(err, context.Cause(ctx)))
 	}
-	return errNoBump
+	return nil
 }
 
 // abortedFirstOfEpoch returns nil if the partitions show that the aborted transaction was the first of
@@ -142,25 +193,13 @@ func (s *Session) abortedFirstOfEpoch(ctx context.Context, partitions []transpor
 			doubt = nil
 		}
 	}
-	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", errNoBump, context.Cause(ctx))
-	}
 	return doubt
 }
 
 // lastAbortedStart returns the first offset of the transaction that the producer's last marker has
 // aborted, or -1 if the leader does not report it.
 func (s *Session) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
-	res := s.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, p.LastTimestamp, p.Partition))
-	if res.Err != nil {
-		return -1
-	}
-	marker := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: -1}
-	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-		for _, rp := range rt.Partitions {
-			marker.Offset = rp.Offset
-		}
-	}
+	marker := s.positionAt(ctx, p, p.LastTimestamp)
 	if marker.Offset < 0 {
 		return -1
 	}
@@ -175,6 +214,22 @@ func (s *Session) lastAbortedStart(ctx context.Context, p transport.ProducerStat
 		}
 	}
 	return start
+}
+
+// positionAt returns the first record of p's partition that is no older than millis. Its offset is -1 if the
+// leader reports none.
+func (s *Session) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
+	at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: -1}
+	res := s.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, millis, p.Partition))
+	if res.Err != nil {
+		return at
+	}
+	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, rp := range rt.Partitions {
+			at.Offset = rp.Offset
+		}
+	}
+	return at
 }
 
 func isStateOf(p transport.ProducerState, id identity) bool {

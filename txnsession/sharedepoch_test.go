@@ -83,6 +83,8 @@ func TestLaterOutcomeOfAnOlderClientIsNotReported(t *testing.T) {
 			w.end(c.commit)
 			verdict, _ := k.outcome(k.resume(observed))
 			require.Equal(t, c.commit, verdict == txnsession.Committed, id)
+			ofBare, evidence := k.outcome(k.resume(bare))
+			require.Equal(t, verdict, ofBare, "%s is its epoch's only transaction: %s", id, evidence.Text)
 			if c.restart {
 				w = k.olderClient(id)
 			}
