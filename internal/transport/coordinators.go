@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -220,6 +221,33 @@ func (cc *coordinatorCache) forget(id string, node int32) {
 	defer cc.mu.Unlock()
 	if p, ok := cc.known[id]; ok && p.node == node && !p.stale {
 		cc.known[id] = cachedCoordinator{node: node, stale: true}
+		cc.c.lookup.lazy.nextBroker()
+	}
+}
+
+// silentAfter is how long a request must get no response before its broker may be frozen.
+const silentAfter = 2 * time.Second
+
+// noteSilence records that node has not responded for as long as waited. If it may be frozen, all of
+// its IDs and groups are looked up again, so that they do not each wait for a timeout of their own.
+func (cs coordinators) noteSilence(node int32, waited time.Duration) {
+	if waited >= silentAfter {
+		cs.txn.forgetAll(node)
+		cs.group.forgetAll(node)
+	}
+}
+
+// forgetAll is forget for every ID whose coordinator is node.
+func (cc *coordinatorCache) forgetAll(node int32) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	found := false
+	for id, p := range cc.known {
+		if p.node == node && !p.stale {
+			cc.known[id], found = cachedCoordinator{node: node, stale: true}, true
+		}
+	}
+	if found {
 		cc.c.lookup.lazy.nextBroker()
 	}
 }

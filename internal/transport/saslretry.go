@@ -13,8 +13,9 @@ import (
 const (
 	// saslPatience is how long a client retries credentials that have worked before.
 	saslPatience = 5 * time.Second
-	// saslQuiet is the time without a rejection after which it has that patience again.
-	saslQuiet = 30 * time.Second
+	// saslQuiet is the time without a rejection after which it has that patience again. It must exceed
+	// kgo's longest default backoff, or a group's client would retry revoked credentials forever.
+	saslQuiet = 7 * time.Second
 )
 
 // logins tells rejected credentials from a broker that limits the rate of connections by failing SASL, as

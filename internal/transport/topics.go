@@ -98,7 +98,7 @@ func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 			return t, nil
 		}
 		err := c.topics.failure()
-		if again, err := c.canRetryLookup(err); !again {
+		if again, err := c.canRetryLookup(c.RetryLogin(err)); !again {
 			return nil, err
 		}
 		if err := retry.backOff(ctx, -1, true, err, "topic", name); err != nil {

@@ -233,7 +233,7 @@ func (vc *versionCache) queryBroker(ctx context.Context, to *kgo.Broker, node in
 		if ctx.Err() != nil && vc.c.ctx.Err() == nil {
 			return nil, newContextError(ctx, nil)
 		}
-		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), err)
+		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), vc.c.RetryLogin(err))
 	}
 	versions := resp.(*kmsg.ApiVersionsResponse)
 	// A broker that does not support the request's version returns UNSUPPORTED_VERSION but
@@ -328,11 +328,13 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 				return 0, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
 			}
 		}
+		began := time.Now()
 		v, err := c.versions.get(ctx, node, age)
 		if err == nil {
 			retry.wait.Over()
 			return v.Feature(featureTransactionVersion), nil
 		}
+		c.coordinators.noteSilence(node, time.Since(began))
 		if ctx.Err() != nil {
 			return 0, newContextError(ctx, retry.last)
 		}
@@ -353,7 +355,7 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 // also returns the error to report.
 func (c *Client) canRetryLookup(err error) (bool, error) {
 	var code *kerr.Error
-	switch err = c.RetryLogin(err); {
+	switch {
 	case c.ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed):
 		return false, kgo.ErrClientClosed
 	case untrusted(err):
