@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -53,8 +53,9 @@ func (cc *coordinatorCache) subject() string {
 }
 
 type cachedCoordinator struct {
-	node  int32
-	stale bool // needs a new lookup; node is only used to detect a move
+	node     int32
+	stale    bool // needs a new lookup; node is only used to detect a move
+	timedOut bool // node has not responded to a request in time
 }
 
 // pendingLookup is the lookup of one ID. node and err may be read once done is closed.
@@ -156,19 +157,24 @@ func (cc *coordinatorCache) enqueue(ids []string, found map[string]int32) map[st
 			found[id] = p.node
 			continue
 		}
-		l := cc.pending[id]
-		if l == nil {
-			l = &pendingLookup{done: make(chan struct{}), node: -1}
-			cc.pending[id] = l
-			cc.queue = append(cc.queue, id)
-		}
-		waits[id] = l
+		waits[id] = cc.lookupLocked(id)
+	}
+	return waits
+}
+
+// lookupLocked returns the pending lookup of an ID, which it queues if there is none.
+func (cc *coordinatorCache) lookupLocked(id string) *pendingLookup {
+	l := cc.pending[id]
+	if l == nil {
+		l = &pendingLookup{done: make(chan struct{}), node: -1}
+		cc.pending[id] = l
+		cc.queue = append(cc.queue, id)
 	}
 	if len(cc.queue) > 0 && !cc.sending {
 		// If the client is closed, nothing runs, and findAll returns because of Done.
 		cc.sending = cc.c.spawn(cc.sendQueued)
 	}
-	return waits
+	return l
 }
 
 // dequeue returns the IDs for the next request, or none if sendQueued should exit.
@@ -198,6 +204,9 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 		delete(cc.failed, id)
 		if p, ok := cc.known[id]; ok {
 			from, moved = p.node, p.node != node
+			if moved && p.timedOut {
+				cc.forgetAllLocked(from)
+			}
 		} else if len(cc.known) >= maxKnown {
 			clear(cc.known)
 		}
@@ -220,35 +229,44 @@ func (cc *coordinatorCache) forget(id string, node int32) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if p, ok := cc.known[id]; ok && p.node == node && !p.stale {
-		cc.known[id] = cachedCoordinator{node: node, stale: true}
+		p.stale = true
+		cc.known[id] = p
 		cc.c.lookup.lazy.nextBroker()
 	}
 }
 
-// silentAfter is how long a request must get no response before its broker may be frozen.
-const silentAfter = 2 * time.Second
-
-// noteSilence records that node has not responded for as long as waited. If it may be frozen, all of
-// its IDs and groups are looked up again, so that they do not each wait for a timeout of their own.
-func (cs coordinators) noteSilence(node int32, waited time.Duration) {
-	if waited >= silentAfter {
-		cs.txn.forgetAll(node)
-		cs.group.forgetAll(node)
+// doubtAfterTimeout looks up the coordinator of t again if a request to it, node, has timed out. Otherwise
+// callers whose deadline comes before the read timeout would never leave a frozen coordinator.
+func (c *Client) doubtAfterTimeout(ctx context.Context, t Target, node int32, err error) {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return
+	}
+	switch t.kind {
+	case targetTxn:
+		c.coordinators.txn.doubt(t.id, node)
+	case targetGroup:
+		c.coordinators.group.doubt(t.id, node)
 	}
 }
 
-// forgetAll is forget for every ID whose coordinator is node.
-func (cc *coordinatorCache) forgetAll(node int32) {
+// doubt starts a lookup of an ID whose coordinator, node, may be frozen. Unlike after forget, calls do not
+// wait for it: the broker may work, and the lookup may be queued behind the request that got no response.
+func (cc *coordinatorCache) doubt(id string, node int32) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
-	found := false
-	for id, p := range cc.known {
-		if p.node == node && !p.stale {
-			cc.known[id], found = cachedCoordinator{node: node, stale: true}, true
-		}
+	if p, ok := cc.known[id]; ok && p.node == node {
+		p.timedOut = true
+		cc.known[id] = p
+		cc.lookupLocked(id)
 	}
-	if found {
-		cc.c.lookup.lazy.nextBroker()
+}
+
+// forgetAllLocked marks every ID of a coordinator as stale, so that they do not each wait for a timeout there.
+func (cc *coordinatorCache) forgetAllLocked(node int32) {
+	for id, p := range cc.known {
+		if p.node == node {
+			cc.known[id] = cachedCoordinator{node: node, stale: true}
+		}
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -107,7 +106,6 @@ func (r *run) once(ctx context.Context) *failure {
 	if err != nil {
 		return r.lookupFailure(ctx, err)
 	}
-	began := time.Now()
 	err = r.acquire(ctx, node)
 	how := withdrawn
 	defer func() { r.l.release(r.held, how) }()
@@ -135,7 +133,7 @@ func (r *run) once(ctx context.Context) *failure {
 		how, err = withdrawn, r.acquire(ctx, node)
 	}
 	if err != nil {
-		r.leaveIfSilent(ctx, time.Since(began))
+		r.l.c.doubtAfterTimeout(ctx, r.call.Target, node, err)
 	}
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
@@ -150,18 +148,6 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	r.res.Resp, r.netErrs = resp, 0
 	return r.responseFailure(req.Key(), resp)
-}
-
-// leaveIfSilent makes later calls look for another coordinator after an attempt has waited in vain.
-// Otherwise callers whose deadline is shorter than the read timeout would never leave a frozen one.
-func (r *run) leaveIfSilent(ctx context.Context, waited time.Duration) {
-	if kind := r.call.Target.kind; kind == targetAny || kind == targetNode {
-		return
-	}
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		r.l.c.forget(r.lazy, r.call.Target, r.res.Node)
-	}
-	r.l.c.coordinators.noteSilence(r.res.Node, waited)
 }
 
 // acquire sets lazy and held for a request to node.

@@ -328,13 +328,12 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 				return 0, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
 			}
 		}
-		began := time.Now()
 		v, err := c.versions.get(ctx, node, age)
 		if err == nil {
 			retry.wait.Over()
 			return v.Feature(featureTransactionVersion), nil
 		}
-		c.coordinators.noteSilence(node, time.Since(began))
+		c.doubtAfterTimeout(ctx, TxnCoordinator(id), node, err)
 		if ctx.Err() != nil {
 			return 0, newContextError(ctx, retry.last)
 		}
