@@ -14,6 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -76,5 +77,32 @@ func TestEachBriefRejectionOfLoginsIsRetried(t *testing.T) {
 			commitOne(t, p)
 			require.Equal(t, 2, rejected.Hits())
 		}
+	})
+}
+
+// Before TV2, the coordinator rejects the new partition with PRODUCER_FENCED while the other record is in flight.
+func TestTimeoutFencesNoRecordInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "out", "other"), txntest.TransactionVersion(0))
+		p := producersAtNode0(t, cluster, 1)[0]
+		require.NoError(t, p.Begin(t.Context()))
+		require.NoError(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "out"}).FirstErr())
+		time.Sleep(2 * time.Minute) // the bubble's clock
+
+		cut := cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Times: -1, Action: txntest.CutAfter})
+		errs := make(chan error, 2)
+		for _, topic := range []string{"out", "other"} {
+			p.Produce(t.Context(), &kgo.Record{Topic: topic}, func(_ *kgo.Record, err error) { errs <- err })
+			synctest.Wait()
+		}
+		for range 2 {
+			err := <-errs
+			require.ErrorIs(t, err, kerr.ProducerFenced)
+			require.True(t, txnsession.IsAbortable(err) && !txnsession.IsFenced(err), "%v", err)
+		}
+		require.Positive(t, cut.Hits())
+		cut.Remove()
+		require.NoError(t, p.Abort(t.Context()))
+		commitOne(t, p)
 	})
 }

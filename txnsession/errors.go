@@ -172,6 +172,11 @@ func (e *Error) known() flags {
 	if e.flags != 0 {
 		return e.flags
 	}
+	// A record in flight fails with the error of another partition's AddPartitionsToTxn. After a timeout
+	// that is PRODUCER_FENCED, and only the session has checked whether there is a successor.
+	if cause, ok := errors.AsType[*Error](e.Err); ok && cause != nil && cause.flags&isClassified != 0 && mayBeFence(cause) {
+		return cause.flags & (isAbortable | isFatal | isFenced)
+	}
 	if ke, ok := errors.AsType[*kerr.Error](e.Err); ok {
 		switch transport.Classify(int16(kmsg.Produce), ke.Code) {
 		case transport.ClassFenced:
