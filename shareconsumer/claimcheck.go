@@ -81,11 +81,30 @@ func (cl *claims) startCheck() *claimCheck {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		cl.opened, cl.check = true, nil
-		for _, t := range topics {
-			cl.checked[t] = true
-		}
+		cl.setChecked(topics)
 	})
 	return check
+}
+
+// setChecked records that topics have passed a check. c.mu is held.
+func (cl *claims) setChecked(topics []string) {
+	for _, t := range topics {
+		cl.checked[t] = true
+	}
+}
+
+// checkAhead is prepare for topics that the consumer is about to subscribe to.
+func (cl *claims) checkAhead(ctx context.Context, topics []string) error {
+	if err := cl.prepare(ctx); err != nil { // so that only one check opens the log
+		return err
+	}
+	if err := cl.runCheck(ctx, new(claimCheck), topics); err != nil {
+		return err
+	}
+	cl.c.mu.Lock()
+	defer cl.c.mu.Unlock()
+	cl.setChecked(topics)
+	return nil
 }
 
 func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []string) error {

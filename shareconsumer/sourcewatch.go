@@ -27,21 +27,44 @@ const matchInterval = 30 * time.Second
 func (s *source) subscribeMatching(ctx context.Context) {
 	var subscribed []string
 	for wait := time.Duration(0); member.Sleep(ctx, wait); {
-		all, err := adapter.LookUpTopics(ctx, s.c.tc, nil)
+		topics, err := s.matchingTopics(ctx)
+		if err == nil {
+			err = s.prepareFinder(ctx, slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return slices.Contains(subscribed, t) }))
+		}
 		if wait = matchInterval; err != nil {
 			if wait = scheduler.Backoff(4, s.cfg.MaxBackoff); ctx.Err() == nil {
 				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: wait})
 			}
 			continue
 		}
-		maps.DeleteFunc(all, func(name string, t adapter.Topic) bool {
-			return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.c.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
-		})
-		if topics := slices.Sorted(maps.Keys(all)); !slices.Equal(topics, subscribed) {
+		if !slices.Equal(topics, subscribed) {
 			subscribed = topics
 			s.c.Subscribe(topics...)
 		}
 	}
+}
+
+func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
+	all, err := adapter.LookUpTopics(ctx, s.c.tc, nil)
+	maps.DeleteFunc(all, func(name string, t adapter.Topic) bool {
+		return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.c.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
+	})
+	return slices.Sorted(maps.Keys(all)), err
+}
+
+// prepareFinder starts the search for dropped records in topics, before the member subscribes to them.
+//
+// A Poll that is already waiting checks a new topic only when a record of it arrives. An idle topic would
+// never be searched, and a busy one would get its baseline after its first records were fetched.
+func (s *source) prepareFinder(ctx context.Context, topics []string) error {
+	if s.c.finder() == nil || len(topics) == 0 {
+		return nil
+	}
+	err := s.c.claims.checkAhead(ctx, topics)
+	if s.IsPermanent(err) || member.IsPermanent(err) {
+		return nil // Poll repeats the check, and ends the member
+	}
+	return err
 }
 
 const (

@@ -2,6 +2,7 @@ package txnloop_test
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strconv"
 	"testing"
@@ -130,6 +131,17 @@ func TestOnlyCommittedRecordsCountAsDropped(t *testing.T) {
 		require.NoError(k, p.stop())
 		require.Equal(k, 4, p.recordsFailed("last delivery"))
 		require.Empty(k, p.failed(opFind))
+		k.finished(dropped...)
+	})
+}
+
+func TestPatternFindsDroppedRecordsInAnIdleTopic(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		k.storeBaseline()
+		k.produce(2)
+		dropped := k.drop(2)
+		in := txnloop.ShareGroupMatching(k.group, regexp.MustCompile("^"+k.in+"$"), shareconsumer.ClaimLog(k.claimLog()))
+		k.process().run(in, k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
 		k.finished(dropped...)
 	})
 }
