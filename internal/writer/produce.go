@@ -160,7 +160,7 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 		}
 		if err == nil && tx.err != nil { // it has ended or failed during the wait
 			w.freeSpace([]promisedRecord{rec})
-			return tx, tx.err
+			return tx, tx.dropped
 		}
 	}
 	if err != nil {

@@ -188,7 +188,7 @@ var errNoMetadata = errors.New("no broker responded to the Metadata request for 
 func (w *Writer) placeWaiting(t *topic, tx *transaction) {
 	for _, rec := range t.takeWaiting() {
 		if tx.err != nil { // an earlier record has failed
-			w.dropRecord(tx, rec.promisedRecord, tx.err)
+			w.dropRecord(tx, rec.promisedRecord, tx.dropped)
 			continue
 		}
 		w.partitionRecord(rec.ctx, tx, t, rec.promisedRecord)

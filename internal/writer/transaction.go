@@ -35,6 +35,7 @@ type transaction struct {
 
 	// Writer.mu guards what follows.
 	err          error  // why it accepts no more records; nil while it is txActive
+	dropped      error  // err for the records that are not at fault
 	missingTopic *topic // set if a missing topic caused err
 	partitions   []*partition
 	one          [1]*partition      // initial backing array of partitions
@@ -148,7 +149,7 @@ func (tx *transaction) failAs(err error, maybeSent bool, dropped error) {
 // not in flight.
 func (tx *transaction) close(state uint32, err, dropped error) {
 	w := tx.w
-	tx.err = err
+	tx.err, tx.dropped = err, dropped
 	tx.state.Store(state)
 	tx.cancel()
 	for _, p := range tx.partitions {

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -391,4 +392,23 @@ func TestPromisesRunOnce(t *testing.T) {
 			pass(time.Second) // requests that were in flight
 		})
 	}
+}
+
+// The failed record frees its space, which admits the waiting one. If that had the same error, a loop would
+// blame its dead letter for the output's missing topic.
+func TestRecordThatWaitsForSpaceIsNotBlamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, unknownRetries(1), func(_ *rig, o *writer.Options) { o.MaxBufferedRecords = 2 })
+		r.begin()
+		p := &promised{r: r}
+		for _, topic := range []string{"missing", "missing", "t"} {
+			r.src.Produce(bg, &kgo.Record{Topic: topic}, p.promise, true)
+		}
+		synctest.Wait()
+		p.require(3, kerr.UnknownTopicOrPartition)
+		for i, err := range p.errs {
+			require.Equal(t, p.records[i].Topic == "t", writer.Dropped(err), "%v", err)
+		}
+		r.session.end(txnsession.Aborted)
+	})
 }
