@@ -133,7 +133,7 @@ linters:
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/adapter/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/shareconsumer/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/adapter/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -151,7 +151,7 @@ linters:
             - github.com/ktxn/ktxn/internal/adapter
             - github.com/ktxn/ktxn/internal/topics
             - github.com/ktxn/ktxn/internal/writer
-            - github.com/ktxn/ktxn/shareconsumer/internal/claimlog
+            - github.com/ktxn/ktxn/internal/claimlog
         layer-6-loops:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]

@@ -9,11 +9,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -31,8 +31,6 @@ var (
 	// could be processed twice or skipped. The error message says what to change.
 	ErrClaimLogConfig = claimlog.ErrConfig
 )
-
-func init() { link.PlanClaimLog, link.InspectClaimLog = claimlog.Plan, claimlog.Inspect }
 
 // errOutdated means that a transaction was not committed because BumpGeneration was called.
 var errOutdated = errors.New("BumpGeneration was called after the records were delivered; call Abort and process them again")

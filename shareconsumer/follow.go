@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // A loop or sink follows the claim log while it has records in their last delivery. Otherwise:

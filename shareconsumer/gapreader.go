@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
 )
 
 // gapReader fetches the offsets of a partition that have no claim, outside of the share group. Most

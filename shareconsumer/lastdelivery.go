@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // The group archives a record whose lock is lost in its last delivery, so a loop or sink must

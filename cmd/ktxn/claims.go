@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -40,7 +41,7 @@ var claimAdvice = strings.NewReplacer(
 func claimError(err error) error { return errors.New(claimAdvice.Replace(err.Error())) }
 
 // inspectClaimLog connects, and reads a claim log. group may be empty.
-func (a *app) inspectClaimLog(ctx context.Context, topic, group string) (*cluster, *link.ClaimLog, error) {
+func (a *app) inspectClaimLog(ctx context.Context, topic, group string) (*cluster, *claimlog.Status, error) {
 	if !topics.IsName(topic) {
 		return nil, nil, exitf(exitUsage, "--claim-log: %q is not a valid topic name", topic)
 	}
@@ -50,7 +51,7 @@ func (a *app) inspectClaimLog(ctx context.Context, topic, group string) (*cluste
 	}
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	log, err := link.InspectClaimLog(ctx, link.Transport(c.nc), topic, group)
+	log, err := claimlog.Inspect(ctx, link.Transport(c.nc), topic, group)
 	if err != nil {
 		return nil, nil, claimError(err)
 	}
@@ -112,7 +113,7 @@ func (a *app) createClaimLog(ctx context.Context, topic string, configs map[stri
 	}
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	replicas, all, err := link.PlanClaimLog(ctx, link.Transport(c.nc), topic, configs)
+	replicas, all, err := claimlog.Plan(ctx, link.Transport(c.nc), topic, configs)
 	if errors.Is(err, shareconsumer.ErrClaimLogConfig) {
 		return result, &exitError{exitUsage, err}
 	}
@@ -127,7 +128,7 @@ func (a *app) createClaimLog(ctx context.Context, topic string, configs map[stri
 }
 
 // claimLogDefect returns why members cannot use an existing log.
-func claimLogDefect(log *link.ClaimLog) error {
+func claimLogDefect(log *claimlog.Status) error {
 	for _, err := range []error{log.Misconfigured, log.Unreadable} {
 		if err != nil {
 			return claimError(err)
@@ -136,7 +137,7 @@ func claimLogDefect(log *link.ClaimLog) error {
 	return nil
 }
 
-func (a *app) noteHiddenClaimLogConfigs(log *link.ClaimLog) {
+func (a *app) noteHiddenClaimLogConfigs(log *claimlog.Status) {
 	if log.ConfigsHidden {
 		a.notef("Cannot verify the claim log's settings: missing DESCRIBE_CONFIGS ACL on the topic.")
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // overdueClaim is the age at which an open claim is a problem. Claims are written during Commit, so
@@ -93,7 +93,7 @@ generation, last checkpoint and progress. Writes nothing, and exits with 4 if it
 	return cmd
 }
 
-func newClaimLogStatus(topic, group string, log *link.ClaimLog) claimLogStatus {
+func newClaimLogStatus(topic, group string, log *claimlog.Status) claimLogStatus {
 	s := claimLogStatus{
 		ClaimLog: topic, Settings: "ok", StartOffset: log.Start, EndOffset: log.End, Records: log.Records, Bytes: log.Bytes,
 		OpenClaims: []openClaimStatus{}, Groups: append([]string{}, log.Groups...), Problems: []string{},

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -165,7 +165,7 @@ func (c *checker) checkClaimLog(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	switch state, err := link.InspectClaimLog(ctx, c.tc, c.ClaimLog, c.Group); {
+	switch state, err := claimlog.Inspect(ctx, c.tc, c.ClaimLog, c.Group); {
 	case err != nil:
 		c.add(name, Unverified, err.Error(), "")
 	case state.Misconfigured != nil:

@@ -1,24 +1,9 @@
-package link
+package claimlog
 
-import (
-	"context"
-	"time"
+import "time"
 
-	"github.com/ktxn/ktxn/internal/transport"
-)
-
-var (
-	// PlanClaimLog returns the replication factor (-1 for the cluster's default) and the configs with
-	// which CreateClaimLog would create a topic. Set by shareconsumer.
-	PlanClaimLog func(ctx context.Context, tc *transport.Client, topic string, configs map[string]string) (replicas int, all map[string]string, err error)
-
-	// InspectClaimLog reads a claim log, and a group's state in it unless group is empty. It writes
-	// nothing. Set by shareconsumer.
-	InspectClaimLog func(ctx context.Context, tc *transport.Client, topic, group string) (*ClaimLog, error)
-)
-
-// ClaimLog is the state of a claim log.
-type ClaimLog struct {
+// Status is the state of a claim log.
+type Status struct {
 	Exists bool
 	// Misconfigured is why members reject the topic's settings.
 	Misconfigured error
@@ -35,38 +20,38 @@ type ClaimLog struct {
 	// Groups are the share groups that the log lists, sorted.
 	Groups []string
 	// Group is nil if the log does not list the requested group.
-	Group *ClaimGroup
+	Group *GroupStatus
 }
 
-// ClaimEntry is a record of a claim log.
-type ClaimEntry struct {
+// Entry is a record of a claim log.
+type Entry struct {
 	Offset int64
 	Time   time.Time
 }
 
 // OpenClaim is a claim whose transaction has no marker yet.
 type OpenClaim struct {
-	ClaimEntry
+	Entry
 
 	Group           string
 	ProducerID      int64
 	TransactionalID string // empty if no coordinator reports it
 }
 
-// ClaimGroup is a share group's state in a claim log.
-type ClaimGroup struct {
+// GroupStatus is a share group's state in a claim log.
+type GroupStatus struct {
 	Generation int64
 	// Checkpoint is the last one that lists the group, or nil.
-	Checkpoint *ClaimEntry
+	Checkpoint *Entry
 	// Rewound is set if the group is behind records that are done, so that members fail to start.
 	Rewound error
 	// NoStart is set if the brokers report no start offset where one is needed to determine that.
 	NoStart    error
-	Partitions []ClaimPartition
+	Partitions []PartitionStatus
 }
 
-// ClaimPartition is a group's progress in an input partition. An unknown number is -1.
-type ClaimPartition struct {
+// PartitionStatus is a group's progress in an input partition. An unknown number is -1.
+type PartitionStatus struct {
 	Topic     string // empty if it was deleted or may not be described
 	TopicID   [16]byte
 	Partition int32

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // Invariant 12: each record takes effect in at most one committed transaction, and none is

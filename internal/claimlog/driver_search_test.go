@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // This file chooses the driver's steps, and checks the states that they lead to.

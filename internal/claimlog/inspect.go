@@ -12,20 +12,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Inspect implements [link.InspectClaimLog].
-func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*link.ClaimLog, error) {
+// Inspect reads a claim log, and a group's state in it unless group is empty. It writes nothing.
+func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*Status, error) {
 	l := New(tc, topic, group)
 	l.close() // a closed log can be read, but never trims the topic
 	exists, err := topics.Exists(ctx, tc, topic)
 	if err != nil {
 		return nil, l.explain("checking", err)
 	}
-	status := &link.ClaimLog{Exists: exists}
+	status := &Status{Exists: exists}
 	if !exists {
 		return status, nil
 	}
@@ -37,7 +36,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*l
 	_, err = topics.Configs(ctx, tc, kmsg.ConfigResourceTypeTopic, topic)
 	status.ConfigsHidden = errors.Is(err, kerr.TopicAuthorizationFailed)
 
-	seen := &contents{group: group, open: make(map[int64]link.OpenClaim)}
+	seen := &contents{group: group, open: make(map[int64]OpenClaim)}
 	if err := l.readAll(ctx, seen); isDefect(err) {
 		status.Unreadable = err
 		return status, nil
@@ -45,7 +44,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*l
 		return nil, err
 	}
 	status.Start, status.End, status.Records, status.Bytes = l.view.start, l.view.Next(), seen.records, seen.bytes
-	for _, claim := range slices.SortedFunc(maps.Values(seen.open), func(a, b link.OpenClaim) int { return cmp.Compare(a.Offset, b.Offset) }) {
+	for _, claim := range slices.SortedFunc(maps.Values(seen.open), func(a, b OpenClaim) int { return cmp.Compare(a.Offset, b.Offset) }) {
 		if ids, _ := tc.TransactionalIDs(ctx, claim.ProducerID); len(ids) == 1 { // best effort
 			claim.TransactionalID = ids[0]
 		}
@@ -70,13 +69,13 @@ type contents struct {
 	group          string
 	view           *View
 	records, bytes int64
-	open           map[int64]link.OpenClaim // by producer ID
-	checkpoint     *link.ClaimEntry
+	open           map[int64]OpenClaim // by producer ID
+	checkpoint     *Entry
 }
 
 func (c *contents) add(v *View, r *kgo.Record, rec Record) {
 	if c.view != v { // the log was trimmed, and is being read again from its new start
-		*c = contents{group: c.group, view: v, open: make(map[int64]link.OpenClaim)}
+		*c = contents{group: c.group, view: v, open: make(map[int64]OpenClaim)}
 	}
 	if r.Attrs.IsControl() {
 		delete(c.open, r.ProducerID)
@@ -84,12 +83,12 @@ func (c *contents) add(v *View, r *kgo.Record, rec Record) {
 	}
 	c.records++
 	c.bytes += int64(len(r.Value))
-	entry := link.ClaimEntry{Offset: r.Offset, Time: r.Timestamp}
+	entry := Entry{Offset: r.Offset, Time: r.Timestamp}
 	if _, ok := rec.Checkpoint[c.group]; ok {
 		c.checkpoint = &entry
 	}
 	if claims := v.open[r.ProducerID]; len(claims) == 1 && claims[0].offset == r.Offset {
-		c.open[r.ProducerID] = link.OpenClaim{ClaimEntry: entry, Group: rec.Claim.Group, ProducerID: r.ProducerID}
+		c.open[r.ProducerID] = OpenClaim{Entry: entry, Group: rec.Claim.Group, ProducerID: r.ProducerID}
 	}
 }
 
@@ -106,7 +105,7 @@ func (l *Log) readAll(ctx context.Context, into *contents) error {
 	return l.ReadToEnd(ctx)
 }
 
-func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*link.ClaimGroup, error) {
+func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, error) {
 	res := l.tc.Lookup().Do(ctx, transport.TopicMetadata()) // the log has only topic IDs
 	if res.Err != nil {
 		return nil, res.Err
@@ -119,7 +118,7 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*link.ClaimGrou
 	if err != nil {
 		return nil, err
 	}
-	g := &link.ClaimGroup{Generation: l.view.Generation(l.group), Checkpoint: seen.checkpoint}
+	g := &GroupStatus{Generation: l.view.Generation(l.group), Checkpoint: seen.checkpoint}
 	partitions := maps.Clone(l.view.done[l.group].Partitions)
 	for p := range starts {
 		if _, ok := partitions[p]; !ok {
@@ -129,7 +128,7 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*link.ClaimGrou
 	reached := l.view.reached(l.group)
 	var topics []string
 	for p, done := range partitions {
-		row := link.ClaimPartition{Topic: names[p.TopicID], TopicID: p.TopicID, Partition: p.Index, DoneBelow: done.Floor, LastDone: -1, Verified: -1, Start: -1, Lag: -1}
+		row := PartitionStatus{Topic: names[p.TopicID], TopicID: p.TopicID, Partition: p.Index, DoneBelow: done.Floor, LastDone: -1, Verified: -1, Start: -1, Lag: -1}
 		if len(done.Above) > 0 && done.Above[0].First == done.Floor {
 			row.DoneBelow = done.Above[0].Last + 1
 		}
@@ -147,7 +146,7 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*link.ClaimGrou
 		}
 		g.Partitions = append(g.Partitions, row)
 	}
-	slices.SortFunc(g.Partitions, func(a, b link.ClaimPartition) int {
+	slices.SortFunc(g.Partitions, func(a, b PartitionStatus) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
 	})
 	if len(topics) == 0 {

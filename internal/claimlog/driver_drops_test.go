@@ -1,6 +1,6 @@
 package claimlog_test
 
-import "github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+import "github.com/ktxn/ktxn/internal/claimlog"
 
 // This file has the driver's steps for records that the group drops. A member that finds one holds it
 // without a lock and commits it like any other, whether as output or as a dead letter.

@@ -3,7 +3,7 @@ package claimlog_test
 import (
 	"math"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // This file is where the driver calls the package. A search meets the same view in thousands of

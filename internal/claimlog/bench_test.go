@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/ktxn/ktxn/shareconsumer/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/claimlog"
 )
 
 // nthClaim returns a claim on the nth hundred records.
