@@ -87,7 +87,7 @@ linters:
               desc: a package imports only the layers below it
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -98,6 +98,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
         layer-3-netclient:
@@ -113,6 +115,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
         layer-4-session:
@@ -128,12 +132,14 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/adapter/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/query/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -144,17 +150,20 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/adapter
+            - github.com/ktxn/ktxn/internal/sources
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/topics
             - github.com/ktxn/ktxn/internal/writer
             - github.com/ktxn/ktxn/internal/claimlog
         layer-6-loops:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
+          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/internal/committer/*.go", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -165,11 +174,15 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/adapter
+            - github.com/ktxn/ktxn/internal/committer
+            - github.com/ktxn/ktxn/internal/sources
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/topics
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
@@ -183,6 +196,8 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/internal/topics

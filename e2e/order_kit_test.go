@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/wire"
@@ -37,7 +37,7 @@ func (k *kit) pair(nc *netclient.Client, opts ...txnsession.Opt) (a, b *txnsessi
 // onAnotherLane returns an ID whose sessions have another lane than those of ID, if nc
 // has several.
 func (k *kit) onAnotherLane(nc *netclient.Client, id string) string {
-	tc := link.Transport(nc)
+	tc := door.Of(nc)
 	other := id
 	for i := 0; i < 50 && (other == id || tc.LaneOf(other) == tc.LaneOf(id)); i++ {
 		other = fmt.Sprint(id, "-", i)

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
@@ -109,7 +109,7 @@ func TestEndTxnDoesNotWaitBehindTheDialOfAProducer(t *testing.T) {
 		a, b := k.ready(nc), k.ready(nc)
 		k.commitOffsets(a) // connects all that a needs
 		require.NoError(t, b.Begin(k.Ctx()))
-		_, err := link.Transport(nc).Topic(k.Ctx(), k.Topic) // and what b needs, but for Produce
+		_, err := door.Of(nc).Topic(k.Ctx(), k.Topic) // and what b needs, but for Produce
 		require.NoError(t, err)
 
 		holding.Store(true)

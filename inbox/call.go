@@ -8,14 +8,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
 // call is one call of a handler. Usually it takes one SQL transaction.
 type call struct {
-	link.Call
+	loopcall.Call
 	handler                *handler
 	timeLimit, idleTimeout time.Duration
 

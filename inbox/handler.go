@@ -10,7 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
@@ -73,7 +74,7 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 		return transaction{tx, func(ctx context.Context, r *kgo.Record) error { return handle(ctx, own, r) }}, err
 	}
 	h.trimmer = &trimmer{box: box, begin: func(ctx context.Context) (outbox.Tx, error) { return h.begin(ctx) }}
-	return link.LoopHandler(h.call).(txnloop.Handler)
+	return loopcall.MayLeave(h.call)
 }
 
 type handler struct {
@@ -91,7 +92,8 @@ type transaction struct {
 	handle func(context.Context, *kgo.Record) error
 }
 
-func (h *handler) call(ctx context.Context, loopCall link.Call, records []*kgo.Record) error {
+func (h *handler) call(ctx context.Context, tx *txnloop.Tx, records []*kgo.Record) error {
+	loopCall := door.Of(tx).TakeCall()
 	c, err := h.newCall(loopCall, records)
 	if err != nil {
 		return loopCall.Misused(fail("handle", err))
@@ -102,7 +104,7 @@ func (h *handler) call(ctx context.Context, loopCall link.Call, records []*kgo.R
 	return c.run(ctx)
 }
 
-func (h *handler) newCall(loopCall link.Call, records []*kgo.Record) (*call, error) {
+func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call, error) {
 	if h.err != nil {
 		return nil, h.err
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/netclient"
@@ -29,7 +29,7 @@ func (b *Box) Trim(ctx context.Context, db *sql.DB, nc *netclient.Client) (int64
 	if err := b.checkWith(db); err != nil {
 		return 0, fail("trim", err)
 	}
-	tc := link.Transport(nc)
+	tc := door.Of(nc)
 	if tc == nil {
 		return 0, fail("trim", invalidf("the netclient is nil or was not created with netclient.New"))
 	}

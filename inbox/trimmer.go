@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnloop"
@@ -35,7 +35,7 @@ type trimmer struct {
 }
 
 // note adds the partitions of marks to the next pass, and starts the passes if necessary.
-func (t *trimmer) note(loop *link.Loop, marks []mark) {
+func (t *trimmer) note(loop *loopcall.Loop, marks []mark) {
 	if t.box.trimEvery == 0 {
 		return
 	}
@@ -50,7 +50,7 @@ func (t *trimmer) note(loop *link.Loop, marks []mark) {
 	}
 }
 
-func (t *trimmer) run(ctx context.Context, loop *link.Loop) {
+func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop) {
 	for pass := 0; member.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
 		err := guard(ctx, func() error { return t.pass(ctx, loop, pass%fullPassEvery == 0) })
 		if err != nil && ctx.Err() == nil {
@@ -77,7 +77,7 @@ func guard(ctx context.Context, pass func() error) error {
 	}
 }
 
-func (t *trimmer) pass(ctx context.Context, loop *link.Loop, isFull bool) error {
+func (t *trimmer) pass(ctx context.Context, loop *loopcall.Loop, isFull bool) error {
 	t.mu.Lock()
 	handled := t.handled
 	t.handled = nil

@@ -8,24 +8,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
-func init() {
-	link.Transport = func(nc any) *transport.Client {
-		c, ok := nc.(*Client)
-		if !ok || c == nil {
-			return nil
-		}
-		return c.t
-	}
-}
-
 // Client holds the connections of sessions, producers and share consumers. It
 // is safe for concurrent use, and thousands of sessions can share one.
 type Client struct {
+	backDoor
+
 	t *transport.Client
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 	"go.uber.org/goleak"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -50,7 +50,7 @@ func newClient(t *testing.T, opts ...kgo.Opt) *netclient.Client {
 
 // initID sends an InitProducerId the way a session does.
 func initID(ctx context.Context, nc *netclient.Client, id string) transport.Result {
-	return link.Transport(nc).Lane().Do(ctx, transport.Call{
+	return door.Of(nc).Lane().Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(id),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrInitProducerIDRequest()
@@ -84,11 +84,11 @@ func TestNew(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, topics.Has("t"))
 
-	tr := link.Transport(nc)
+	tr := door.Of(nc)
 	require.Same(t, tr.Lane(), tr.Lane(), "one lane, as the option says")
 	require.NotSame(t, tr.ProduceLane(), tr.ProduceLane())
-	require.Nil(t, link.Transport("something else"))
-	require.Nil(t, link.Transport((*netclient.Client)(nil)))
+	require.Nil(t, door.Of(new(netclient.Client)))
+	require.Nil(t, door.Of((*netclient.Client)(nil)))
 }
 
 // wrappedOpt is an option that is not kgo's own type.
@@ -156,7 +156,7 @@ func TestTheLastOptionCounts(t *testing.T) {
 	keys["TxnHeartbeat"] = 97 // is the caller's own
 	nc := newClient(t, netclient.CoordinatorLanes(3), netclient.CoordinatorLanes(1),
 		netclient.DraftAPI(netclient.TxnHeartbeat, netclient.Proof{Feature: "f", MinLevel: 1, Keys: map[string]int16{"TxnHeartbeat": 3095}}), last)
-	tr := link.Transport(nc)
+	tr := door.Of(nc)
 	require.Same(t, tr.Lane(), tr.Lane())
 	require.Equal(t, int16(3096), tr.DraftKey("TxnHeartbeat"))
 }
@@ -187,7 +187,7 @@ func TestFromClient(t *testing.T) {
 	require.Empty(t, nc.KgoClient().OptValue(kgo.ConsumerGroup))
 	require.Empty(t, nc.KgoClient().OptValue(kgo.ConsumeTopics))
 	require.Empty(t, nc.KgoClient().OptValue(kgo.TransactionalID))
-	link.Transport(nc).EachHook(func(kgo.Hook) { t.Error("a hook came along") })
+	door.Of(nc).EachHook(func(kgo.Hook) { t.Error("a hook came along") })
 	nc.Close()
 
 	require.Len(t, cluster.GroupInfo("g").Members, 1, "nobody else joined")

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -111,6 +111,6 @@ func TestAuthFailuresOnKafka(t *testing.T) {
 	r = initID(within(t), nc, id)
 	require.Equal(t, transport.ClassDenied, r.Class, "%v", r.Err)
 	require.False(t, r.Sent)
-	_, err = link.Transport(nc).Topic(within(t), "t")
+	_, err = door.Of(nc).Topic(within(t), "t")
 	require.Error(t, err)
 }

@@ -49,7 +49,7 @@ func (s *session) relay(ctx context.Context) error {
 
 // nextBatch returns rows for writable topics. A row that cannot be decoded is returned alone.
 func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
-	q := query{at: s.at, maxRows: s.sizer.next(), maxBytes: s.cfg.batchBytes, skippedTopics: s.skipped.current(), skipsFailed: s.skipsFailed}
+	q := rowQuery{at: s.at, maxRows: s.sizer.next(), maxBytes: s.cfg.batchBytes, skippedTopics: s.skipped.current(), skipsFailed: s.skipsFailed}
 	var sel selection
 	if err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
 		sel, err = s.store.selectRows(ctx, q)

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -61,12 +61,12 @@ var errOwnTopic = errors.New("it is the topic of the relay's receipts")
 
 // lookUp makes each topic writable or skipped.
 func (s *session) lookUp(ctx context.Context, names []string) error {
-	found, err := adapter.LookUpTopics(ctx, s.tc, names)
+	found, err := query.LookUpTopics(ctx, s.tc, names)
 	if err != nil {
 		return err
 	}
 	// A write without the ACL fails immediately, so that is checked only once.
-	forbidden, err := adapter.Forbidden(ctx, s.tc, kmsg.ACLOperationWrite, slices.DeleteFunc(slices.Clone(names), s.isWritable)...)
+	forbidden, err := query.Forbidden(ctx, s.tc, kmsg.ACLOperationWrite, slices.DeleteFunc(slices.Clone(names), s.isWritable)...)
 	if err != nil {
 		return err
 	}

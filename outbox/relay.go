@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
@@ -41,7 +41,7 @@ type Relay struct {
 // must be the same in all processes, must not change, and must not be used for anything else in the cluster,
 // including another outbox.
 func (b *Box) Relay(db *sql.DB, nc *netclient.Client, name string, opts ...RelayOpt) (*Relay, error) {
-	r := &Relay{name: name, nc: nc, tc: link.Transport(nc)}
+	r := &Relay{name: name, nc: nc, tc: door.Of(nc)}
 	if err := b.withDB("relay", db, func(s *store) error { return r.configure(s, b.propagator, opts) }); err != nil {
 		return nil, err
 	}

@@ -20,8 +20,8 @@ type row struct {
 	err    error // why the row cannot be decoded
 }
 
-// query says which rows to select.
-type query struct {
+// rowQuery says which rows to select.
+type rowQuery struct {
 	at                progress
 	maxRows, maxBytes int
 	skippedTopics     []string
@@ -43,7 +43,7 @@ const fewRows = 256
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")
 
 // selectRows returns the rows with the lowest ids. A cursor would skip those that commit late (rule 1).
-func (s *store) selectRows(ctx context.Context, q query) (sel selection, _ error) {
+func (s *store) selectRows(ctx context.Context, q rowQuery) (sel selection, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	template, args := s.selectStatement(q)
@@ -76,7 +76,7 @@ func (s *store) selectRows(ctx context.Context, q query) (sel selection, _ error
 	return sel, rows.Err()
 }
 
-func (s *store) selectStatement(q query) (template string, args []any) {
+func (s *store) selectStatement(q rowQuery) (template string, args []any) {
 	template = `SELECT coalesce((SELECT batch FROM {_state} WHERE id = 1 AND box = ?), -1), failure,
 		id, nonce, topic, "key", "value", headers, "partition", "timestamp" FROM {}`
 	args = append(args, q.at.box)

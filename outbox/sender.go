@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -76,7 +76,7 @@ func (s *sender) start(ctx context.Context, pending []string) (offset int64, _ e
 	if err := s.session.Initialize(ctx); err != nil {
 		return 0, err
 	}
-	link.PredecessorWrote(s.session, pending)
+	door.Of(s.session).PredecessorWrote(pending)
 	if err := s.session.Begin(ctx); err != nil {
 		return 0, err
 	}

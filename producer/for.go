@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -23,14 +23,14 @@ func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	if s == nil {
 		return nil, newError(op, nil, errNilSession)
 	}
-	current, err := link.SwapProducer(s, nil, nil)
+	current, err := door.Of(s).SwapProducer(nil, nil)
 	if current == nil && err == nil {
 		var p *Producer
 		if p, err = New(s, opts...); err != nil {
 			return nil, err
 		}
 		// If another call won the race, p is dropped. It has nothing to close yet.
-		current, err = link.SwapProducer(s, nil, attached{p})
+		current, err = door.Of(s).SwapProducer(nil, attached{p})
 	}
 	if err != nil {
 		return nil, newError(op, s, err)
@@ -46,5 +46,5 @@ func (a attached) Close(ctx context.Context) error { return a.producer.src.Close
 
 // detach keeps For from returning p again.
 func (p *Producer) detach() {
-	_, _ = link.SwapProducer(p.session, attached{p}, nil) // It fails only if the session is closed, and then For fails too.
+	_, _ = door.Of(p.session).SwapProducer(attached{p}, nil) // It fails only if the session is closed, and then For fails too.
 }

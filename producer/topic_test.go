@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
@@ -57,7 +57,7 @@ func (k *kit) recreate() {
 func (k *kit) refresh() {
 	k.Helper()
 	select {
-	case <-link.Transport(k.nc).RefreshTopics(k.Topic):
+	case <-door.Of(k.nc).RefreshTopics(k.Topic):
 	case <-k.Ctx().Done():
 		k.Fatal("no metadata")
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
@@ -63,10 +63,10 @@ func ClaimLog(topic string) Opt {
 // on the topic.
 func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, configs map[string]string) error {
 	const op = "create claim log"
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return &Error{Op: op, Err: errNoClient}
 	}
-	if err := claimlog.Create(ctx, link.Transport(nc), topic, configs); err != nil {
+	if err := claimlog.Create(ctx, door.Of(nc), topic, configs); err != nil {
 		return &Error{Op: op, Err: err}
 	}
 	return nil
@@ -82,13 +82,13 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 // another catch up and stop cleanly before the reset.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return 0, &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	if group == "" {
 		return 0, &Error{Op: op, Err: errNoGroup}
 	}
-	generation, err = claimlog.BumpGeneration(ctx, link.Transport(nc), claimTopic, group)
+	generation, err = claimlog.BumpGeneration(ctx, door.Of(nc), claimTopic, group)
 	if err != nil {
 		return 0, &Error{Op: op, Group: group, Err: err}
 	}
@@ -103,13 +103,13 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 // of other partitions are still found. It may be repeated.
 func MarkSkipped(ctx context.Context, nc *netclient.Client, claimTopic, group, topic string, partitions ...int32) error {
 	const op = "mark skipped"
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	if group == "" {
 		return &Error{Op: op, Err: errNoGroup}
 	}
-	if err := claimlog.MarkSkipped(ctx, link.Transport(nc), claimTopic, group, topic, partitions); err != nil {
+	if err := claimlog.MarkSkipped(ctx, door.Of(nc), claimTopic, group, topic, partitions); err != nil {
 		return &Error{Op: op, Group: group, Err: err}
 	}
 	return nil
@@ -163,12 +163,12 @@ func (cl *claims) close(ctx context.Context) {
 
 // participants returns the two participants in a transaction of s: the claim validator, which
 // is flushed last, and the claim writer, which is flushed first.
-func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *shareack.Claims) {
+func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *shareack.Claims[txnsession.Participant]) {
 	cl.c.mu.Lock()
 	lock := cl.c.lockDuration
 	cl.c.mu.Unlock()
 	st := stager{cl.c, s}
-	return claimValidator{st}, &shareack.Claims{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
+	return claimValidator{st}, &shareack.Claims[txnsession.Participant]{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
 }
 
 // deliveredOnce returns an error if a transaction would contain two copies of a record: one

@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
@@ -21,6 +21,8 @@ import (
 // Consumer is a member of a share group. Create one with New. It is safe for
 // concurrent use.
 type Consumer struct {
+	backDoor
+
 	tc              *transport.Client
 	log             kgo.Logger
 	group           string
@@ -30,6 +32,7 @@ type Consumer struct {
 	shareLane       *transport.Lane // for fetches and acknowledgements; the share sessions belong to its connections
 	closeLane       func()          // closes shareLane
 	coordinatorLane *transport.Lane // for heartbeats
+	beforeStaging   func()          // lets tests interleave a call with AcknowledgeTransactionally
 
 	closing         context.Context // canceled when Close begins
 	beginClosing    context.CancelFunc
@@ -109,7 +112,7 @@ var (
 func New(nc *netclient.Client, group string, opts ...Opt) (*Consumer, error) {
 	const op = "new"
 	bad := func(err error) (*Consumer, error) { return nil, &Error{Op: op, Group: group, Err: err} }
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return bad(errNoClient)
 	}
 	if group == "" {
@@ -119,7 +122,7 @@ func New(nc *netclient.Client, group string, opts ...Opt) (*Consumer, error) {
 	if err != nil {
 		return bad(err)
 	}
-	tc := link.Transport(nc)
+	tc := door.Of(nc)
 	c := &Consumer{
 		tc: tc, log: tc.Logger(), group: group, memberID: newMemberID(), cfg: cfg, coordinatorLane: tc.Lane(),
 		closed: make(chan struct{}), heartbeatNow: make(chan struct{}, 1), heartbeatsEnded: make(chan struct{}), changed: make(chan struct{}),

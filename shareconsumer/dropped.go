@@ -12,9 +12,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -88,7 +88,7 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 // startsAtEarliest is false without the DESCRIBE_CONFIGS ACL.
 func (f *finder) startsAtEarliest(ctx context.Context) bool {
 	const key = "share.auto.offset.reset"
-	settings, _ := adapter.Describe(ctx, f.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.c.group, key)
+	settings, _ := query.Describe(ctx, f.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.c.group, key)
 	return settings[key].Value != nil && *settings[key].Value == "earliest"
 }
 

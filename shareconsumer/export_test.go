@@ -17,3 +17,7 @@ func (r *Record) LockDuration() time.Duration {
 }
 
 func (c *Consumer) Drain(ctx context.Context) []*Record { return c.drain(ctx) }
+
+// BeforeStaging has fn run in AcknowledgeTransactionally, when the consumer has looked at the records and
+// the session has not heard of the call.
+func (c *Consumer) BeforeStaging(fn func()) { c.beforeStaging = fn }

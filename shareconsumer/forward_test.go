@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -124,14 +124,14 @@ func TestAsRead(t *testing.T) {
 	r := k.poll(c, 1)[0]
 	want := *r.Record
 	forward(t, k.newTopic(), []*shareconsumer.Record{r}, func(rs ...*kgo.Record) kgo.ProduceResults { return k.raw.ProduceSync(k.Ctx(), rs...) })
-	again := link.AsRead([]*shareconsumer.Record{r}).([]*shareconsumer.Record)[0]
+	again := door.Of(c).AsRead([]*shareconsumer.Record{r})[0]
 	require.Equal(t, want, *again.Record)
 	require.Equal(t, r.AcquisitionDeadline(), again.AcquisitionDeadline())
 	again.Ack(kgo.AckAccept)
 	k.flush(c)
 	require.False(t, r.Held(), "the lock is the same")
 	byHand := &shareconsumer.Record{Record: kgo.StringRecord("made by hand")}
-	require.Same(t, byHand, link.AsRead([]*shareconsumer.Record{byHand}).([]*shareconsumer.Record)[0])
+	require.Same(t, byHand, door.Of(c).AsRead([]*shareconsumer.Record{byHand})[0])
 }
 
 // An application writes into the bytes of a record, for example to decrypt it in place.

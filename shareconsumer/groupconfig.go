@@ -10,9 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -32,10 +32,10 @@ const groupResource kmsg.ConfigResourceType = 32
 // still be changed; the call is safe to retry.
 func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, configs map[string]string) error {
 	const op = "set group config"
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
-	tc := link.Transport(nc)
+	tc := door.Of(nc)
 	wait := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the group's settings")
 	for attempt := 1; ; attempt++ {
 		// Each attempt sends the settings again, or ones that are deleted meanwhile would be awaited forever.
@@ -62,9 +62,9 @@ func someBrokerLags(ctx context.Context, tc *transport.Client, group string, con
 	if len(replaced) == 0 {
 		return false
 	}
-	responses, _ := tc.EveryBroker(ctx, adapter.DescribeCall(groupResource, group)) // the settings are stored in any case
+	responses, _ := tc.EveryBroker(ctx, query.DescribeCall(groupResource, group)) // the settings are stored in any case
 	return slices.ContainsFunc(responses, func(resp kmsg.Response) bool {
-		settings, _ := adapter.SettingsOf(resp)
+		settings, _ := query.SettingsOf(resp)
 		return slices.ContainsFunc(replaced, func(d riskyDefault) bool { return settings[d.name].Value != nil && !d.isChosen(settings) })
 	})
 }

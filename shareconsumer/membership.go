@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -81,7 +81,7 @@ func (c *Consumer) heartbeats() {
 			rejoins++
 			timer.Reset(min(interval, backoff(rejoins)))
 		default:
-			c.heartbeatRejected(adapter.NameReadACL(c.closing, c.tc, res.Err, c.group, topics))
+			c.heartbeatRejected(sources.NameReadACL(c.closing, c.tc, res.Err, c.group, topics))
 			timer.Reset(interval)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -178,7 +178,7 @@ func (r *lockedRecord) whyLost(expired bool) error {
 func (st stager) clusterKeepsStaged(ctx context.Context, nodes []int32) bool {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	tc := link.Transport(st.s.Client()) // the session's, since the consumer's may be closed
+	tc := door.Of(st.s.Client()) // the session's, since the consumer's may be closed
 	if ok, err := tc.Supports(ctx, transport.CapShareAcksHeld); err != nil || !ok {
 		return false
 	}

@@ -16,6 +16,7 @@ import (
 // returns the record again, it has its original fields. Do not modify the bytes
 // of Key, Value or header values in place.
 type Record struct {
+	recordDoor
 	*kgo.Record
 
 	// TopicID is the topic's ID. It changes if the topic is deleted and recreated.

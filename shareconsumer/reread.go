@@ -2,6 +2,7 @@ package shareconsumer
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -56,26 +57,28 @@ func (c *Consumer) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecord
 	return copies
 }
 
-// asRead returns records as they were fetched, with the same locks. Records that did not come
-// from a consumer are returned unchanged.
-func asRead(recs []*Record) []*Record {
-	byConsumer := make(map[*Consumer][]*lockedRecord)
+// asRead returns recs with each of c's records as it was fetched, with the same lock.
+func (c *Consumer) asRead(recs []*Record) []*Record {
+	var locked []*lockedRecord
 	for _, r := range recs {
-		if r != nil && r.lock != nil {
-			c := r.lock.from.c
-			byConsumer[c] = append(byConsumer[c], r.lock)
+		if r.consumer() == c {
+			locked = append(locked, r.lock)
 		}
 	}
-	result := make([]*Record, len(recs))
-	copy(result, recs)
-	for c, locked := range byConsumer {
-		copies := c.reread(locked, false)
-		for i, r := range recs {
-			if r != nil && copies[r.lock] != nil {
-				rec := r.lock.forApplication(copies[r.lock])
-				result[i] = &rec
-			}
+	result, copies := slices.Clone(recs), c.reread(locked, false)
+	for i, r := range recs {
+		if r != nil && copies[r.lock] != nil {
+			rec := r.lock.forApplication(copies[r.lock])
+			result[i] = &rec
 		}
 	}
 	return result
+}
+
+// consumer returns nil if r is nil or did not come from Poll.
+func (r *Record) consumer() *Consumer {
+	if r == nil || r.lock == nil {
+		return nil
+	}
+	return r.lock.from.c
 }

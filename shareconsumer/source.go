@@ -9,9 +9,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -19,7 +19,7 @@ import (
 // and the consumer renews their locks.
 type source struct {
 	c        *Consumer
-	cfg      adapter.ShareConfig
+	cfg      sources.ShareConfig
 	contexts *member.Contexts
 
 	deliveryLimit atomic.Int64 // of the group, as last read; 0 if unknown
@@ -32,7 +32,10 @@ type source struct {
 	unreachable bool
 }
 
-var _ adapter.ShareSource[*Record] = (*source)(nil)
+var (
+	_ member.Source[*Record]     = (*source)(nil)
+	_ member.LockSource[*Record] = (*source)(nil)
+)
 
 func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 	var background sync.WaitGroup
@@ -97,9 +100,9 @@ func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
 	return batches
 }
 
-func (*source) AsRead(recs []*Record) []*kgo.Record {
+func (s *source) AsRead(recs []*Record) []*kgo.Record {
 	read := make([]*kgo.Record, len(recs))
-	for i, r := range asRead(recs) {
+	for i, r := range s.c.asRead(recs) {
 		read[i] = r.Record
 	}
 	return read
@@ -112,8 +115,8 @@ func (*source) IsPermanent(err error) bool {
 func (s *source) HasClaimLog() bool { return s.c.claims != nil }
 
 // IDs names a member's transactions after its member ID, by which others see that it is gone.
-func (s *source) IDs() *adapter.IDs {
-	return adapter.TwoIDs(s.cfg.IDPrefix + "/" + s.c.GroupMetadata().MemberID)
+func (s *source) IDs() *sources.IDs {
+	return sources.TwoIDs(s.cfg.IDPrefix + "/" + s.c.GroupMetadata().MemberID)
 }
 
 func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, commit scheduler.Commit[*Record]) error {

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -88,7 +88,7 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 
 // groupSetting returns a positive setting of the group, or 0 if there is none or an ACL is missing.
 func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
-	settings, _ := adapter.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group, key)
+	settings, _ := query.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group, key)
 	if value, _ = settings.Int(key); value > 0 || settings == nil {
 		return value, settings != nil
 	}
@@ -98,7 +98,7 @@ func (s *source) groupSetting(ctx context.Context, key string) (value int64, res
 		return 0, false
 	}
 	key, node := "group."+key, brokers[rand.IntN(len(brokers))]
-	settings, _ = adapter.Describe(ctx, s.c.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
+	settings, _ = query.Describe(ctx, s.c.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
 	value, _ = settings.Int(key)
 	return max(value, 0), settings != nil
 }

@@ -4,52 +4,44 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
 
-func init() {
-	link.AsRead = func(records any) any { return asRead(records.([]*Record)) }
-	adapter.OpenShareSource = openSource
-}
-
 // defaultClaimLog is the topic that loops and sinks use if it exists.
 const defaultClaimLog = "ktxn-claims"
 
-func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error) {
-	ctx := contexts.Run
-	opts := append(slices.Clip(cfg.Opts.([]Opt)), AutoRenew(), opt{func(c *config) { c.prefersStrict, c.onNoRenewals = cfg.ForLoop, cfg.OnNoRenewals }})
+// open checks that the group can be read. After an error, the consumer is closed.
+func (s *source) open(ctx context.Context) (err error) {
+	c, cfg := s.c, s.cfg
+	c.cfg.autoRenew, c.cfg.prefersStrict, c.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
 	var hidden error // why it is unknown whether the default claim log exists
-	if given, _ := newConfig(opts); cfg.Transactional && !given.claims {
-		switch exists, err := topics.Exists(ctx, link.Transport(cfg.Client), defaultClaimLog); {
+	if cfg.Transactional && c.claims == nil {
+		switch exists, err := topics.Exists(ctx, c.tc, defaultClaimLog); {
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			hidden = claimlog.Denied(transport.DeniedTopic(err, kmsg.ACLOperationRead, defaultClaimLog))
 		case err != nil:
-			return nil, err
+			s.Close()
+			return err
 		case exists:
-			opts = append(opts, ClaimLog(defaultClaimLog))
+			c.cfg.claims, c.cfg.claimLog = true, defaultClaimLog
+			c.claims = newClaims(c)
 		}
 	}
-	c, err := New(cfg.Client, cfg.Group, opts...)
-	if err != nil {
-		return nil, err
-	}
-	s := &source{c: c, cfg: cfg, contexts: contexts}
 	if cfg.ForLoop {
-		err = errors.Join(s.checkSettings(ctx), adapter.Require(ctx, c.tc, kmsg.ACLOperationRead, c.cfg.topics...))
+		err = errors.Join(s.checkSettings(ctx), sources.Require(ctx, c.tc, kmsg.ACLOperationRead, c.cfg.topics...))
 	}
 	if cfg.Transactional && c.claims == nil {
 		acksErr := s.checkTransactionalAcks(ctx)
@@ -66,9 +58,8 @@ func openSource(contexts *member.Contexts, cfg adapter.ShareConfig) (any, error)
 		if ok, unknown := cfg.Client.Supports(ctx, netclient.ShareGroups); unknown == nil && !ok {
 			err = fmt.Errorf("the cluster has no share groups, which need Kafka 4.2 or later; after an upgrade, also fix this: %w", err)
 		}
-		return nil, err
 	}
-	return s, nil
+	return err
 }
 
 func (s *source) findDropped() error {
@@ -87,14 +78,14 @@ func (s *source) findDropped() error {
 func (s *source) checkWrites(ctx context.Context) error {
 	var errs []error
 	if log := s.c.cfg.claimLog; log != "" {
-		err := adapter.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, log)
+		err := sources.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, log)
 		if errors.Is(err, kerr.TopicAuthorizationFailed) {
 			err = claimlog.Denied(err)
 		}
 		errs = append(errs, err)
 	}
 	if letters := s.cfg.DeadLetterTopic; letters != "" {
-		if err := adapter.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, letters); err != nil {
+		if err := sources.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, letters); err != nil {
 			errs = append(errs, &member.DeadLetterError{Err: err})
 		}
 		if letters == s.c.cfg.claimLog {
@@ -123,7 +114,7 @@ func (s *source) checkTransactionalAcks(ctx context.Context) error {
 // riskyDefault is a setting that somebody must have chosen.
 type riskyDefault struct{ name, standard, advice string }
 
-func (d riskyDefault) isChosen(settings adapter.Settings) bool {
+func (d riskyDefault) isChosen(settings query.Settings) bool {
 	is := settings[d.name]
 	return is.Value != nil && (*is.Value != d.standard || is.Source == kmsg.ConfigSourceGroupConfig)
 }
@@ -140,7 +131,7 @@ const settingsDelay = 2 * time.Second
 // the same value. It must precede the first Poll, which fixes where the group starts.
 func (s *source) checkSettings(ctx context.Context) error {
 	for began := time.Now(); ; member.Sleep(ctx, 100*time.Millisecond) {
-		settings, err := adapter.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group)
+		settings, err := query.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(
 				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.c.group))})
@@ -162,7 +153,7 @@ func (s *source) checkSettings(ctx context.Context) error {
 			return nil
 		}
 		if time.Since(began) > settingsDelay {
-			return fmt.Errorf("%w: call shareconsumer.SetGroupConfig with %s", adapter.ErrGroupNotSetUp, strings.Join(missing, " and "))
+			return fmt.Errorf("%w: call shareconsumer.SetGroupConfig with %s", sources.ErrGroupNotSetUp, strings.Join(missing, " and "))
 		}
 	}
 }

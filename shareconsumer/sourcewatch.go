@@ -12,9 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -45,8 +46,8 @@ func (s *source) subscribeMatching(ctx context.Context) {
 }
 
 func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
-	all, err := adapter.LookUpTopics(ctx, s.c.tc, nil)
-	maps.DeleteFunc(all, func(name string, t adapter.Topic) bool {
+	all, err := query.LookUpTopics(ctx, s.c.tc, nil)
+	maps.DeleteFunc(all, func(name string, t query.Topic) bool {
 		return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.c.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
 	})
 	return slices.Sorted(maps.Keys(all)), err
@@ -92,7 +93,7 @@ func (s *source) watchMembers(ctx context.Context) {
 // sweep aborts the open transactions of former members, as far as their coordinators respond.
 func (s *source) sweep(ctx context.Context) {
 	open, listErr := s.openIDs(ctx)
-	adapter.TakeOver(ctx, s.cfg.Client, func(ctx context.Context) ([]string, error) {
+	sources.TakeOver(ctx, s.cfg.Client, func(ctx context.Context) ([]string, error) {
 		ids, err := s.ofFormerMembers(ctx, open)
 		return ids, errors.Join(listErr, err)
 	}, s.cfg.Report)
@@ -164,7 +165,7 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 
 // watchHealth reports why the member cannot fetch, for as long as that lasts.
 func (s *source) watchHealth(ctx context.Context) {
-	ticker := time.NewTicker(adapter.CheckInterval)
+	ticker := time.NewTicker(sources.CheckInterval)
 	defer ticker.Stop()
 	hadProblem := false
 	for {
@@ -188,19 +189,19 @@ func (s *source) watchHealth(ctx context.Context) {
 }
 
 func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
 	s.c.mu.Lock()
 	names := append([]string{}, s.c.topics...)
 	s.c.mu.Unlock()
-	topics, err := adapter.LookUpTopics(ctx, s.c.tc, names)
+	topics, err := query.LookUpTopics(ctx, s.c.tc, names)
 	switch {
 	case err != nil:
-		return "poll", true, adapter.Unreachable(err)
+		return "poll", true, sources.Unreachable(err)
 	case len(names) == 0:
 		return "find topics", false, fmt.Errorf("no topic matches %q", s.cfg.Pattern)
-	case adapter.MissingTopics(topics) != nil:
-		return "find topics", false, adapter.MissingTopics(topics)
+	case sources.MissingTopics(topics) != nil:
+		return "find topics", false, sources.MissingTopics(topics)
 	}
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
@@ -241,7 +242,7 @@ func (c *Consumer) overdueResponse() error {
 		if p == nil || p.node.flight == nil {
 			continue
 		}
-		if f := p.node.flight; c.now().Sub(f.startedAt) > f.maxWait+adapter.CheckTimeout {
+		if f := p.node.flight; c.now().Sub(f.startedAt) > f.maxWait+sources.CheckTimeout {
 			return errPartition(p.topic, key.partition, fmt.Errorf("its leader, broker %d, does not respond", p.node.id))
 		}
 	}

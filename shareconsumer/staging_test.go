@@ -1,32 +1,16 @@
 package shareconsumer_test
 
 import (
-	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/wire"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
-
-// between has fn run in the next AcknowledgeTransactionally, when the consumer has
-// looked at the records and the session has not heard of the call. Not for tests that
-// run in parallel.
-func between(t *testing.T, fn func()) {
-	t.Helper()
-	add := link.AddShareAcks
-	t.Cleanup(func() { link.AddShareAcks = add })
-	link.AddShareAcks = func(ctx context.Context, session, participant any, acks *shareack.Work) error {
-		fn()
-		return add(ctx, session, participant, acks)
-	}
-}
 
 // The transaction ends, and another begins, while records are being acknowledged:
 // they are in the new one, and in no Poll.
@@ -34,7 +18,7 @@ func TestTransactionChangesWhileAcknowledging(t *testing.T) {
 	k := newKit(t, backends[0], txntest.KIP1289(txntest.LocksExpire))
 	c, s, recs := k.begun(2)
 	require.NoError(t, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs[0])...))
-	between(t, func() {
+	c.BeforeStaging(func() {
 		require.NoError(t, s.Abort(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
 	})
@@ -54,7 +38,7 @@ func TestTransactionChangesWhileAcknowledging(t *testing.T) {
 func TestAcknowledgedWhileAcknowledging(t *testing.T) {
 	k := newKit(t, backends[0], txntest.KIP1289(txntest.LocksExpire))
 	c, s, recs := k.begun(1)
-	between(t, func() { recs[0].Ack(kgo.AckRelease) })
+	c.BeforeStaging(func() { recs[0].Ack(kgo.AckRelease) })
 	require.ErrorIs(t, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrNotHeld)
 	require.Zero(t, k.Net.Requests(wire.TxnShareAcknowledgeKey))
 	require.NoError(t, s.Commit(k.Ctx()), "there is nothing in it")

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -130,13 +130,16 @@ func (c *Consumer) acknowledgeTransactionally(ctx context.Context, s *txnsession
 	r := &shareack.Request{Group: member.Group, MemberID: member.MemberID, MemberEpoch: member.MemberEpoch, NewerEpoch: c.newerEpoch}
 	var taken []*lockedRecord
 	began := c.now()
-	participant, claims := txnsession.Participant(stager{c, s}), (*shareack.Claims)(nil)
+	participant, claims := txnsession.Participant(stager{c, s}), (*shareack.Claims[txnsession.Participant])(nil)
 	if c.claims != nil {
 		participant, claims = c.claims.participants(s)
 	} else {
 		r.Acks, r.Topics = stagedRanges(staging)
 	}
-	err = link.AddShareAcks(ctx, s, participant, &shareack.Work{
+	if c.beforeStaging != nil {
+		c.beforeStaging()
+	}
+	err = door.Of(s).AddShareAcks(ctx, participant, &shareack.Work[txnsession.Participant]{
 		Request: r, Capability: transport.CapTxnShareAcks, Claims: claims,
 		Begin: func() (err error) {
 			taken, err = c.stage(s, staging)
@@ -170,7 +173,7 @@ func (c *Consumer) acknowledgeTransactionally(ctx context.Context, s *txnsession
 }
 
 func (c *Consumer) sameCluster(ctx context.Context, s *txnsession.Session) error {
-	other := link.Transport(s.Client())
+	other := door.Of(s.Client())
 	if other == c.tc {
 		return nil
 	}

@@ -8,8 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -20,7 +19,7 @@ import (
 // atLeastOnce is the member.Committer that writes output outside of transactions, and acknowledges its
 // input afterward.
 type atLeastOnce struct {
-	source       adapter.ShareSource[*shareconsumer.Record]
+	source       shareSource
 	cl           *kgo.Client
 	deadLettered deadLetterSet
 
@@ -39,10 +38,10 @@ type writes struct {
 
 func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
 
-func newAtLeastOnce(nc *netclient.Client, source adapter.ShareSource[*shareconsumer.Record]) (*atLeastOnce, error) {
+func newAtLeastOnce(nc *netclient.Client, source shareSource) (*atLeastOnce, error) {
 	// The module's producer needs a session, hence a kgo client: with the settings and hooks of the
 	// netclient. The hooks do not see its creation, since they may allow only one client.
-	hooks := kgo.WithHooks(link.Transport(nc).EventHooks()...)
+	hooks := kgo.WithHooks(door.Of(nc).EventHooks()...)
 	cl, err := kgo.NewClient(append(transport.Settings(nc.KgoClient()), kgo.ProducerLinger(0), hooks)...)
 	if err != nil {
 		return nil, err

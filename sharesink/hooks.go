@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -75,7 +75,7 @@ type HookRun interface {
 }
 
 func (w *Worker) reportRun(report func(HookRun)) {
-	link.Transport(w.nc).EachHook(func(h kgo.Hook) {
+	door.Of(w.nc).EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookRun); ok {
 			report(h)
 		}
@@ -99,7 +99,7 @@ func (r *runner) reportCommit(c Commit) {
 		c.DeadLettered = c.Rejected // without a dead letter a record is not rejected
 	}
 	c.Worker, c.Group, c.Task = r.cfg.Name, r.cfg.Group, r.id
-	link.Transport(r.w.nc).EachHook(func(h kgo.Hook) {
+	door.Of(r.w.nc).EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookCommit); ok {
 			h.OnSinkCommit(c)
 		}
@@ -130,7 +130,7 @@ func (r *runner) Failed(of scheduler.Failure) {
 	if f.Backoff > 0 {
 		r.retries.failed(r.w.log, f)
 	}
-	link.Transport(r.w.nc).EachHook(func(h kgo.Hook) {
+	door.Of(r.w.nc).EachHook(func(h kgo.Hook) {
 		if h, ok := h.(HookFailure); ok {
 			h.OnSinkFailure(f)
 		}

@@ -1,7 +1,9 @@
 package sharesink
 
 import (
-	"github.com/ktxn/ktxn/internal/link"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -15,7 +17,15 @@ type position struct {
 // asRead returns records as they were read, with the same locks. A task that produces a record to
 // another topic changes its topic, partition and offset.
 func asRead(recs []*shareconsumer.Record) []*shareconsumer.Record {
-	return link.AsRead(recs).([]*shareconsumer.Record)
+	read := slices.Clone(recs)
+	var firsts []*shareconsumer.Record // of each consumer, since a task's error may name any records
+	for _, rec := range recs {
+		consumer := door.Of(rec)
+		if consumer != nil && !slices.ContainsFunc(firsts, func(first *shareconsumer.Record) bool { return door.Of(first) == consumer }) {
+			read, firsts = consumer.AsRead(read), append(firsts, rec)
+		}
+	}
+	return read
 }
 
 // positionOf returns the position of a record that asRead has returned.

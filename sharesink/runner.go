@@ -11,11 +11,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/committer"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
-	_ "github.com/ktxn/ktxn/producer" // sets adapter.NewTransactions
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -27,7 +27,7 @@ type runner struct {
 	id  int
 
 	contexts    *member.Contexts
-	source      adapter.ShareSource[*shareconsumer.Record]
+	source      shareSource
 	committer   member.Committer[*shareconsumer.Record]
 	direct      *atLeastOnce // the committer, or nil in exactly-once mode
 	deadLetters member.DeadLetters
@@ -99,22 +99,28 @@ func (r *runner) open() error {
 		return err
 	}
 	r.flusher, _ = r.task.(Flusher)
-	if err := adapter.CheckDeadLetters(r.contexts.Run, link.Transport(r.w.nc), &r.deadLetters, r.cfg.MaxBackoff, r.Failed); err != nil {
+	if err := sources.CheckDeadLetters(r.contexts.Run, door.Of(r.w.nc), &r.deadLetters, r.cfg.MaxBackoff, r.Failed); err != nil {
 		return err
 	}
 	opts := append([]shareconsumer.Opt{shareconsumer.Topics(r.cfg.Topics...), shareconsumer.OnAcks(r.onAcks)}, r.w.opts...)
 	if r.cfg.Mode == ExactlyOnce && r.cfg.ClaimLog != "" {
 		opts = append(opts, shareconsumer.ClaimLog(r.cfg.ClaimLog))
 	}
-	cfg := adapter.ShareConfig{
-		Client: r.w.nc, Group: r.cfg.Group, Opts: opts, DeadLetterTopic: r.cfg.DeadLetterTopic, Transactional: r.cfg.Mode == ExactlyOnce,
+	cfg := sources.ShareConfig{
+		Client: r.w.nc, DeadLetterTopic: r.cfg.DeadLetterTopic, Transactional: r.cfg.Mode == ExactlyOnce,
 		FindsDropped: r.cfg.DeadLetterDropped, OnNoRenewals: r.reportNoRenewals, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
 	}
 	if r.cfg.TopicsRegex != "" {
 		cfg.Pattern = regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$") // New has compiled it
 	}
-	opened, err := adapter.OpenShareSource(r.contexts, cfg)
-	r.source, _ = opened.(adapter.ShareSource[*shareconsumer.Record])
+	consumer, err := shareconsumer.New(r.w.nc, r.cfg.Group, opts...)
+	if err != nil {
+		return err
+	}
+	source, err := door.Of(consumer).OpenSource(r.contexts, cfg)
+	if err == nil {
+		r.source = source
+	}
 	return err
 }
 
@@ -127,15 +133,15 @@ func (r *runner) openCommitter() (closeCommitter func(), err error) {
 		r.committer = r.direct
 		return r.direct.cl.Close, nil
 	}
-	ids := &adapter.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
+	ids := &sources.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
 	opts := []txnsession.Opt{txnsession.TransactionSessionTimeout(r.cfg.TransactionSessionTimeout)}
 	if !r.source.HasClaimLog() || r.w.hasTimeout { // otherwise the session takes the lock duration
 		opts = append(opts, txnsession.TransactionTimeout(r.cfg.TransactionTimeout))
 	}
-	txns := adapter.NewTransactions(adapter.TransactionsConfig{
-		Client: r.w.nc, IDs: func() (*adapter.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+	txns := committer.New(committer.Config{
+		Client: r.w.nc, IDs: func() (*sources.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
 	})
-	r.committer = adapter.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
+	r.committer = committer.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
 	return func() {
 		ctx, cancel := r.contexts.Cleanup()
 		defer cancel()

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -34,7 +34,7 @@ type Worker struct {
 // [*ConfigError] for each invalid field.
 func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error) {
 	switch {
-	case nc == nil || link.Transport(nc) == nil:
+	case nc == nil || door.Of(nc) == nil:
 		return nil, errors.New("sharesink: the netclient is nil or was not created with netclient.New")
 	case newTask == nil:
 		return nil, errors.New("sharesink: newTask is nil")
@@ -47,7 +47,7 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 		return nil, err
 	}
 	cfg.Topics = slices.Clone(cfg.Topics)
-	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: link.Transport(nc).Logger(), newTask: newTask}, nil
+	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: door.Of(nc).Logger(), newTask: newTask}, nil
 }
 
 // Run runs the tasks until ctx is done, and then stops them gracefully. It returns

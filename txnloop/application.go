@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/committer"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -24,7 +24,7 @@ type application[R comparable] struct {
 	contexts    *member.Contexts
 	record      func(R) *kgo.Record
 	deadLetters member.DeadLetters
-	txns        adapter.Transactions
+	txns        *committer.Transactions
 	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
 	handlerTime atomic.Int64  // nanoseconds since the last commit
 }
@@ -37,7 +37,7 @@ func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int
 }
 
 func (a *application[R]) checkDeadLetters() error {
-	return adapter.CheckDeadLetters(a.contexts.Run, a.l.tc, &a.deadLetters, maxBackoff, a.Failed)
+	return sources.CheckDeadLetters(a.contexts.Run, a.l.tc, &a.deadLetters, maxBackoff, a.Failed)
 }
 
 // startFailed returns the error of a member that could not start, which is nil if it was told to stop.
@@ -53,11 +53,11 @@ func (a *application[R]) startFailed(err error) error {
 const stallAfter = 10 * time.Second
 
 // openTransactions does no I/O. It must precede run.
-func (a *application[R]) openTransactions(ids func() (*adapter.IDs, error)) (closeTransactions func()) {
+func (a *application[R]) openTransactions(ids func() (*sources.IDs, error)) (closeTransactions func()) {
 	cfg := &a.l.cfg
-	a.txns = adapter.NewTransactions(adapter.TransactionsConfig{
-		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ReplaceSessions: true, MaxBackoff: maxBackoff, Report: a.Failed,
-		SessionOpts: []txnsession.Opt{cfg.transactionTimeout(), link.LoopSession().(txnsession.Opt)},
+	a.txns = committer.New(committer.Config{
+		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ForLoop: true, ReplaceSessions: true, MaxBackoff: maxBackoff, Report: a.Failed,
+		SessionOpts: []txnsession.Opt{cfg.transactionTimeout()},
 		// Without a linger, the first record of a transaction would leave in a request of its own.
 		ProducerOpts: append([]kgo.ProducerOpt{kgo.ProducerLinger(10 * time.Millisecond)}, cfg.producerOpts...),
 	})
@@ -80,7 +80,7 @@ func (a *application[R]) run(
 	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
 	sched.ErrStuck, sched.CallOp = ErrStuck, opHandle
 	m := member.New(member.Config[R]{
-		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: adapter.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
+		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: committer.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
 	})
 	a.l.members.add(m)
@@ -117,7 +117,7 @@ func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.numbe
 func (a *application[R]) Error(op string, err error) error {
 	base := a.l.cfg.idPrefix + a.l.group
 	if e, ok := errors.AsType[*txnsession.Error](err); ok && e != nil && e.Op == "initialize" && strings.HasPrefix(e.TransactionalID, base+"/") {
-		err = adapter.NameIDsACL(err, base)
+		err = sources.NameIDsACL(err, base)
 	}
 	return a.l.fail(op, err)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
@@ -29,11 +30,11 @@ func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler
 
 type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
 
-// mayLeave reports whether Each or link.LoopHandler has created the handler. One that only calls such a
+// mayLeave reports whether Each or loopcall.MayLeave has created the handler. One that only calls such a
 // handler may have done something for all its records, and must not get some of them again.
 func mayLeave(h Handler) bool {
 	code := reflect.ValueOf(h).Pointer()
-	return code == reflect.ValueOf(each(nil).call).Pointer() || code == reflect.ValueOf(linked(nil).call).Pointer()
+	return code == reflect.ValueOf(each(nil).call).Pointer() || code == reflect.ValueOf(loopcall.MayLeave[Tx](nil)).Pointer()
 }
 
 // timeLimit returns how long a handler that may leave records takes new ones.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // Errors to use with errors.Is.
@@ -21,7 +21,7 @@ var (
 	ErrStuck = errors.New("the handler did not return after its context was canceled")
 	// ErrGroupNotSetUp is returned by Run if a [ShareGroup]'s start offset or isolation level
 	// has not been chosen. Nothing was read.
-	ErrGroupNotSetUp = adapter.ErrGroupNotSetUp
+	ErrGroupNotSetUp = sources.ErrGroupNotSetUp
 )
 
 // Error is the error type of New and Run.

@@ -32,7 +32,8 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	for i, r := range call.Records {
 		read[i] = a.record(r)
 	}
-	tx := newTx(call.Ctx, read)
+	tx := new(Tx)
+	tx.begin(call.Ctx, read)
 	tx.isProbe, tx.oneTopic, tx.maxHeld, tx.late = call.Probe, cfg.oneTopic, max(defaultMaxBufferedBytes, cfg.maxBufferedBytes), a.reportLate
 	if cfg.concurrency == 1 {
 		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, turn: make(chan struct{}, 1)}

@@ -10,7 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
@@ -41,7 +42,7 @@ type Loop struct {
 	checkedTopics sync.Map          // the output topics that were passed to readsTopic
 
 	running  atomic.Bool
-	linked   atomic.Pointer[link.Loop] // of the latest Run
+	linked   atomic.Pointer[loopcall.Loop] // of the latest Run
 	paused   atomic.Bool
 	warnings transport.Warnings
 	metrics  metrics
@@ -52,7 +53,7 @@ type Loop struct {
 // or that the loop sets itself, including those of the source and of [ProducerOpts].
 func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, error) {
 	src, _ := in.(source)
-	l := &Loop{nc: nc, tc: link.Transport(nc), group: src.group, isShareGroup: src.isShareGroup, handle: handle, mayLeave: mayLeave(handle)}
+	l := &Loop{nc: nc, tc: door.Of(nc), group: src.group, isShareGroup: src.isShareGroup, handle: handle, mayLeave: mayLeave(handle)}
 	var err error
 	switch {
 	case l.tc == nil:

@@ -7,9 +7,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -78,26 +79,29 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 	l := g.l
 	app := newApplication(l, contexts, number, func(r *shareconsumer.Record) *kgo.Record { return r.Record })
 	idPrefix := l.cfg.idPrefix + l.group
-	opened, err := adapter.OpenShareSource(contexts, adapter.ShareConfig{
-		Client: l.nc, Group: l.group, Opts: g.opts, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true, FindsDropped: l.cfg.findsDropped,
+	consumer, err := shareconsumer.New(l.nc, l.group, g.opts...)
+	if err != nil {
+		return app.startFailed(err)
+	}
+	src, err := door.Of(consumer).OpenSource(contexts, sources.ShareConfig{
+		Client: l.nc, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true, FindsDropped: l.cfg.findsDropped,
 		ForLoop: true, IDPrefix: idPrefix, AbortsLeftovers: number == 0, MaxBackoff: maxBackoff, Report: app.Failed,
 	})
-	src, isOpen := opened.(adapter.ShareSource[*shareconsumer.Record])
 	if _, isKnown := errors.AsType[*member.DeadLetterError](err); !isKnown {
 		err = errors.Join(err, app.checkDeadLetters())
 	}
 	if err != nil {
-		if isOpen {
+		if src != nil {
 			src.Close()
 		}
 		return app.startFailed(err)
 	}
 	ids := src.IDs()
-	defer app.openTransactions(func() (*adapter.IDs, error) { return ids, nil })()
+	defer app.openTransactions(func() (*sources.IDs, error) { return ids, nil })()
 	// At the first commit, a rejected ID or timeout would cost the fetched records a delivery.
 	if err := app.txns.Initialize(contexts.Run); err != nil {
 		src.Close()
-		return app.startFailed(adapter.NameIDsACL(err, idPrefix))
+		return app.startFailed(sources.NameIDsACL(err, idPrefix))
 	}
 	sched := scheduler.Config[*shareconsumer.Record]{Ordering: scheduler.Unordered, CommitRecords: maxPendingLocks}
 	return app.run(sched, src, src.Acknowledge)

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // Status is the state of a loop, for readiness probes and dashboards.
@@ -187,14 +187,14 @@ var errSlowStart = errors.New("brokers respond, but not to the requests that che
 // watchStart reports members that cannot start. Once they have, their sources take over.
 func (l *Loop) watchStart(ctx context.Context) {
 	began := time.Now()
-	for wait := 2 * adapter.CheckInterval; member.Sleep(ctx, wait); wait = adapter.CheckInterval {
+	for wait := 2 * sources.CheckInterval; member.Sleep(ctx, wait); wait = sources.CheckInterval {
 		if _, isComplete, _ := l.members.snapshot(); isComplete {
 			return
 		}
-		pingCtx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+		pingCtx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 		cause := errSlowStart
 		if err := l.tc.Ping(pingCtx); err != nil {
-			cause = adapter.Unreachable(err)
+			cause = sources.Unreachable(err)
 		}
 		cancel()
 		err := fmt.Errorf("the loop has been starting for %v: %w", time.Since(began).Round(time.Second), cause)

@@ -11,8 +11,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/committer"
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -20,6 +20,8 @@ import (
 // Tx is the transaction, as one call of the handler sees it. It is safe for concurrent use. Once the
 // handler has returned, its methods have no effect and report [ErrTxDone].
 type Tx struct {
+	backDoor
+
 	ctx, values context.Context // of the handler, and the same without its cancellation
 
 	read     []*kgo.Record // the input as it was read
@@ -28,8 +30,8 @@ type Tx struct {
 	oneTopic bool          // the producer ignores the Topic of records
 	isProbe  bool
 	maxHeld  int64
-	late     func(error) // reports a use after the end that has no other way to
-	loop     *link.Loop  // nil in txnlooptest
+	late     func(error)    // reports a use after the end that has no other way to
+	loop     *loopcall.Loop // nil in txnlooptest
 
 	txn        *earlyTxn // nil if the call cannot write before it returns
 	cannotJoin error     // why
@@ -49,7 +51,7 @@ type Tx struct {
 // earlyTxn is the transaction of a call that writes before it returns.
 type earlyTxn struct {
 	join func() error
-	txns adapter.Transactions
+	txns *committer.Transactions
 	work context.Context // is canceled StopTimeout after a stop
 
 	turn    chan struct{} // guards what follows, and is held while writing
@@ -65,8 +67,9 @@ func (e *earlyTxn) err() error {
 	return e.joinErr
 }
 
-func newTx(ctx context.Context, read []*kgo.Record) *Tx {
-	return &Tx{ctx: ctx, values: context.WithoutCancel(ctx), read: read, running: true}
+// begin prepares a new Tx for a call.
+func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
+	t.ctx, t.values, t.read, t.running = ctx, context.WithoutCancel(ctx), read, true
 }
 
 // IsProbe reports whether this call overtakes a failing record, only to test whether its own record

@@ -2,37 +2,19 @@ package txnsession
 
 import (
 	"context"
-	"sync"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 )
 
 // attachments holds the per-session state of other packages in this module.
 type attachments struct {
-	once   sync.Once
-	writer any // shared by the session's producers
-
-	producer link.Closer // the one that producer.For returns; guarded by Session.mu
+	writer   door.Slot // shared by the session's producers
+	producer closer    // the one that producer.For returns; guarded by Session.mu
 }
 
-func init() {
-	link.Attach = func(session any, make func() any) any {
-		a := &session.(*Session).attached
-		a.once.Do(func() { a.writer = make() })
-		return a.writer
-	}
-	link.SwapProducer = func(session any, old, next link.Closer) (link.Closer, error) {
-		s := session.(*Session)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.closeBegun {
-			return nil, ErrClosed
-		}
-		if s.attached.producer == old {
-			s.attached.producer = next
-		}
-		return s.attached.producer, nil
-	}
+// closer is a resource that is closed along with its session.
+type closer interface {
+	Close(ctx context.Context) error
 }
 
 // closeProducer closes the producer that producer.For created, if there is one.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
@@ -15,7 +14,7 @@ var errClaimsTwoPhase = errors.New("transactions of a TwoPhaseCommit session nev
 
 // addClaims adds share group records to t that are acknowledged after the commit. Until
 // then the claim log tracks them: the participants write and validate their claim.
-func (s *Session) addClaims(t *transaction, p Participant, acks *shareack.Work) error {
+func (s *Session) addClaims(t *transaction, p Participant, acks *shareWork) error {
 	reject := func(why error) error {
 		return s.fail(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Rejected, why))
 	}
@@ -53,8 +52,4 @@ func (s *Session) timeoutLocked() time.Duration {
 		return s.claimTimeout
 	}
 	return s.cfg.txnTimeout
-}
-
-func init() {
-	link.LoopSession = func() any { return sessionOpt{func(c *config) { c.ofLoop = true }} }
 }

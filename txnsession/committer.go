@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -72,7 +72,7 @@ func NewCommitter(nc *netclient.Client, opts ...CommitterOpt) (*Committer, error
 	}
 	var err error
 	switch {
-	case nc == nil || link.Transport(nc) == nil:
+	case nc == nil || door.Of(nc) == nil:
 		err = errNoClient
 	case c.cfg.inFlight < 1:
 		err = fmt.Errorf("MaxInFlight is %d; it must be at least 1", c.cfg.inFlight)
@@ -82,7 +82,7 @@ func NewCommitter(nc *netclient.Client, opts ...CommitterOpt) (*Committer, error
 	if err != nil {
 		return nil, &Error{Op: op, Err: err, flags: isNeverSent}
 	}
-	c.tc = link.Transport(nc)
+	c.tc = door.Of(nc)
 	return c, nil
 }
 

@@ -38,3 +38,6 @@ func Locks(s *Session) int {
 	}
 	return -1
 }
+
+// ForLoop is UseForLoop as an option.
+func ForLoop() Opt { return sessionOpt{func(c *config) { c.ofLoop = true }} }

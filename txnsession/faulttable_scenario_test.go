@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/faulttable"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -187,7 +187,7 @@ func ambiguous(c *cell, ctx context.Context) {
 // lookedUp: the client does not know the coordinator anymore.
 func lookedUp(c *cell, ctx context.Context) {
 	open(c, ctx)
-	link.Transport(c.nc).Forget(transport.TxnCoordinator(c.id), c.b.node)
+	door.Of(c.nc).Forget(transport.TxnCoordinator(c.id), c.b.node)
 }
 
 // moved: the coordinator will return NOT_COORDINATOR.

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -36,7 +36,7 @@ type produced struct {
 }
 
 func (c *cell) writer(s *txnsession.Session) *cellWriter {
-	return &cellWriter{c: c, s: s, lane: link.Transport(s.Client()).ProduceLane()}
+	return &cellWriter{c: c, s: s, lane: door.Of(s.Client()).ProduceLane()}
 }
 
 // hold takes a record, to be sent by the next Flush.

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -40,7 +40,7 @@ func frozenKit(t *testing.T, version int16) (*kit, *txnsession.Session) {
 // turnTo looks the coordinator up until a broker names node.
 func (k *kit) turnTo(node int32) {
 	k.Helper()
-	tc := link.Transport(k.nc)
+	tc := door.Of(k.nc)
 	for {
 		found, err := tc.Coordinators(k.Ctx(), []string{"id"})
 		require.NoError(k, err)

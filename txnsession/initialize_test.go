@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -146,7 +146,7 @@ func TestInitializeConnectsDuringItsLookups(t *testing.T) {
 			}
 			return open
 		}
-		_, err := link.Transport(k.nc).Coordinators(k.Ctx(), []string{"id"})
+		_, err := door.Of(k.nc).Coordinators(k.Ctx(), []string{"id"})
 		require.NoError(t, err)
 		described := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
 		done := make(chan error)

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -54,7 +54,7 @@ func TestCheckOfOneGroupLeavesTheOpenOffsetsOfAnother(t *testing.T) {
 		require.NoError(o, other.Begin(o.ctx()))
 		require.NoError(o, o.sendOffset(other, neighbor, 6))
 		o.begin(p, "first", 10)
-		link.Transport(nc).NoteOutage()
+		door.Of(nc).NoteOutage()
 		o.pass(25 * time.Second)
 		require.NoError(o, o.sendOffset(p, neighbor, 7))
 		o.end(p, commit)
@@ -73,7 +73,7 @@ func TestOffsetsOfOneGroupDoNotDecideTheLostMarkerOfAnother(t *testing.T) {
 		o.end(p, commit)
 		restore()
 		require.NoError(o, p.Begin(o.ctx()))
-		link.Transport(p.TransactionSession().Client()).NoteOutage()
+		door.Of(p.TransactionSession().Client()).NoteOutage()
 		err := o.sendOffset(p, neighbor, 20)
 		if o.user == documented {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
@@ -134,7 +134,7 @@ func TestFailoverAfterAReassignmentFailsNoTransaction(t *testing.T) {
 
 // Another producer's transaction cannot end in a partition that is below min.insync.replicas. Nor could an empty one.
 func TestRestartDoesNotAddAPartitionThatLacksReplicas(t *testing.T) {
-	for name, opts := range map[string][]txnsession.Opt{"producer": nil, "loop": {link.LoopSession().(txnsession.Opt)}} {
+	for name, opts := range map[string][]txnsession.Opt{"producer": nil, "loop": {txnsession.ForLoop()}} {
 		t.Run(name, func(t *testing.T) {
 			inOutageOf(t, 2, documented, 2, func(o *outage) {
 				admin := kadm.NewClient(o.admin)

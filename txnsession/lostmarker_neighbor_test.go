@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -105,7 +104,7 @@ func TestDeadMembersAreRepairedOnce(t *testing.T) {
 func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
 	inOutage(t, documented, 0, func(o *outage) {
 		old, err := producer.NewTransactional(o.process(), "g/id", kgo.RecordPartitioner(kgo.ManualPartitioner()),
-			producer.SessionOpts(link.LoopSession().(txnsession.Opt)))
+			producer.SessionOpts(txnsession.ForLoop()))
 		require.NoError(o, err)
 		require.NoError(o, old.Initialize(o.ctx()))
 		o.begin(old, "first", 10)

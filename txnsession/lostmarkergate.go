@@ -7,38 +7,12 @@ import (
 	"time"
 	"weak"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // beginCheckLimit bounds the check in Begin, so that an unreachable leader does not delay
 // transactions that never write to it. The first write checks again.
 const beginCheckLimit = 3 * time.Second
-
-func init() {
-	// Otherwise a transaction that fails in its first topic would hide the others from the next Begin,
-	// and fail once for each.
-	link.AnnounceWrite = func(txn any, topic string) {
-		if t, ok := txn.(*Txn); ok && t.t.ledger != nil {
-			l := t.t.ledger
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			l.visitLocked(partition{topic, 0}, nil)
-		}
-	}
-	link.PredecessorWrote = func(session any, topics []string) {
-		s := session.(*Session)
-		s.mu.Lock()
-		l := s.ledger
-		s.mu.Unlock()
-		if l != nil {
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			l.exclusive = true
-			l.visitCachedLocked(topics)
-		}
-	}
-}
 
 // openLedger attaches the session to the ledger of its ID before InitProducerId. That request
 // erases the last outcome, and would abort an interrupted repair. The caller holds the slot.

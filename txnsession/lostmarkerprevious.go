@@ -94,6 +94,21 @@ func (l *ledger) visitLocked(key partition, offsets offsetSet) {
 	}
 }
 
+// visit is visitLocked for a topic.
+func (l *ledger) visit(topic string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.visitLocked(partition{topic, 0}, nil)
+}
+
+// predecessorWrote visits the topics of a relay, whose ID no other client uses.
+func (l *ledger) predecessorWrote(topics []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.exclusive = true
+	l.visitCachedLocked(topics)
+}
+
 // whole returns the key that stands for all partitions of p's topic, or for p's group.
 func (p partition) whole() partition { return partition{p.topic, min(p.part, 0)} }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -48,8 +48,8 @@ type markerWatcher struct {
 }
 
 func watcherOf(nc *netclient.Client) *markerWatcher {
-	tc := link.Transport(nc)
-	return transport.MarkerWatcher(tc, func() *markerWatcher {
+	tc := door.Of(nc)
+	return door.Get(tc.MarkerWatcher(), func() *markerWatcher {
 		return &markerWatcher{nc: nc, tc: tc, ledgers: make(map[*ledger]bool), byID: make(map[string]*ledger)}
 	})
 }

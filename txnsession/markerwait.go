@@ -3,20 +3,8 @@ package txnsession
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
-
-func init() {
-	link.WatchMarkers = func(session any) {
-		s := session.(*Session)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.pollsForMarkersLocked() {
-			s.markers.WatchIfRecent()
-		}
-	}
-}
 
 // watchMarkersLocked makes the next transaction's first work wait for the last one's markers. It is
 // called by Begin rather than Commit so that a session that commits only once sends nothing after

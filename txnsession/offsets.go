@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -203,7 +202,7 @@ func (s *Session) addGroup(ctx context.Context, t *transaction, group string, of
 }
 
 // holdNewPartitions stops participants from producing to partitions that are new to t
-// until release is called, if group is new to t as well: see link.NewPartitionsHolder.
+// until release is called, if group is new to t as well: see transport.NewPartitionsHolder.
 func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group string) (release func()) {
 	s.mu.Lock()
 	known := !t.tv2() || slices.Contains(t.groups, group)
@@ -211,7 +210,7 @@ func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group s
 	s.mu.Unlock()
 	var held []func()
 	for _, p := range parts {
-		if h, ok := p.p.(link.NewPartitionsHolder); ok && !known {
+		if h, ok := p.p.(transport.NewPartitionsHolder); ok && !known {
 			held = append(held, h.HoldNewPartitions(ctx))
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -95,7 +94,7 @@ func TestLoopRepeatsOffsetsAfterARebalance(t *testing.T) {
 			require.ErrorIs(t, err, code)
 			return err
 		}
-		s := k.ready("loop", link.LoopSession().(txnsession.Opt))
+		s := k.ready("loop", txnsession.ForLoop())
 		k.Net.Reset()
 		for _, code := range []*kerr.Error{kerr.IllegalGeneration, kerr.StaleMemberEpoch} {
 			for _, repeat := range []bool{false, true} {

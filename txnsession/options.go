@@ -23,7 +23,7 @@ type config struct {
 	twoPhase         bool
 	resumePreTV2     bool
 	ownConnection    bool
-	ofLoop           bool // see link.LoopSession
+	ofLoop           bool // see inside.UseForLoop
 }
 
 // TransactionTimeout sets how long a transaction may stay open before the

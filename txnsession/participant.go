@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-
-	"github.com/ktxn/ktxn/internal/link"
 )
 
 // Participant takes part in a session's transactions: a producer, a share consumer
@@ -99,14 +97,4 @@ func (t *transaction) joinLocked(p Participant, phase Phase) *Txn {
 	e := &Txn{t: t, p: p, phase: phase}
 	t.parts = append(t.parts, e)
 	return e
-}
-
-func init() {
-	link.Enlist = func(ctx context.Context, session, participant any) (any, error) {
-		t, err := session.(*Session).enlist(ctx, "produce", participant.(Participant), PhaseSend)
-		if err != nil {
-			return nil, err
-		}
-		return t, nil
-	}
 }

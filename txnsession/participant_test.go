@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -28,9 +28,9 @@ func TestPhases(t *testing.T) {
 		late := &part{flush: note("send late")}
 		work := &part{flush: func(ctx context.Context) error {
 			order = append(order, "work")
-			txn, err := link.Enlist(ctx, s, late)
+			txn, err := door.Of(s).Enlist(ctx, late)
 			require.NoError(t, err)
-			require.NoError(t, k.writeIn(ctx, s.TransactionalID(), txn.(*txnsession.Txn), 0, "late"))
+			require.NoError(t, k.writeIn(ctx, s.TransactionalID(), txn, 0, "late"))
 			require.NoError(t, k.sendOffsets(ctx, s))
 			_, err = s.Enlist(&part{}, txnsession.PhaseSend)
 			require.ErrorIs(t, err, txnsession.ErrState)

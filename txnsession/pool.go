@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/closing"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -98,7 +98,7 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		ids[i] = &poolID{session: s}
 	}
 	p := &Pool{
-		nc: nc, tc: link.Transport(nc), prefix: prefix, opts: slices.Clone(opts), ids: ids,
+		nc: nc, tc: door.Of(nc), prefix: prefix, opts: slices.Clone(opts), ids: ids,
 		idle: make(chan *poolID, n), initializing: make(chan struct{}, 1),
 		closed: make(chan struct{}), lent: make(map[*Session]*poolID),
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
@@ -27,6 +27,8 @@ var noIdentity = identity{-1, -1}
 // Session is a transactional ID and its open transaction. Create one with New,
 // Resume or ResumePrepared. It is safe for concurrent use.
 type Session struct {
+	backDoor
+
 	nc           *netclient.Client
 	tc           *transport.Client
 	lane         *transport.Lane
@@ -99,7 +101,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	bad := func(err error) (*Session, error) {
 		return nil, &Error{Op: op, Err: err, flags: isNeverSent}
 	}
-	if nc == nil || link.Transport(nc) == nil {
+	if nc == nil || door.Of(nc) == nil {
 		return bad(errNoClient)
 	}
 	if transactionalID == "" {
@@ -114,7 +116,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		return bad(err)
 	}
 	s := &Session{
-		nc: nc, tc: link.Transport(nc), id: transactionalID, cfg: cfg,
+		nc: nc, tc: door.Of(nc), id: transactionalID, cfg: cfg,
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
 		op:     make(chan struct{}, 1),
 		closed: make(chan struct{}),

@@ -9,7 +9,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/shareack"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -73,7 +72,7 @@ func (s *Session) AddShareAcks(ctx context.Context, group ShareGroupMetadata, ac
 	for _, a := range acks {
 		r.Acks = append(r.Acks, shareack.Ack(a))
 	}
-	return s.addShareAcks(ctx, nil, &shareack.Work{
+	return s.addShareAcks(ctx, nil, &shareWork{
 		Request: r, Capability: transport.CapTxnShareAcks,
 		Send: func(ctx context.Context, t shareack.Txn) transport.Result {
 			registered := r.Register(ctx, t)
@@ -90,7 +89,7 @@ func (s *Session) AddShareAcks(ctx context.Context, group ShareGroupMetadata, ac
 const opShareAcks = "add share acknowledgements"
 
 // addShareAcks adds acknowledgements, which belong to p unless that is nil.
-func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareack.Work) error {
+func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWork) error {
 	t, err := s.enter(ctx, opShareAcks, statemachine.CallAddShareAcks, func(t *transaction) bool {
 		return slices.ContainsFunc(t.shareAcks, acks.Same)
 	})
@@ -141,7 +140,7 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareac
 // and Abort wait for this call, but an Abort may already have begun, the transaction may
 // have failed, or Close may have stopped waiting. In those cases p takes the records
 // back.
-func (s *Session) beginShareAcks(t *transaction, p Participant, acks *shareack.Work) error {
+func (s *Session) beginShareAcks(t *transaction, p Participant, acks *shareWork) error {
 	if p != nil {
 		if err := acks.Begin(); err != nil {
 			return err
@@ -160,15 +159,9 @@ func (s *Session) beginShareAcks(t *transaction, p Participant, acks *shareack.W
 		t.joinLocked(p, PhaseVerify)
 	}
 	if acks.Claims != nil {
-		t.joinLocked(acks.Claims.Writer.(Participant), phaseClaim)
+		t.joinLocked(acks.Claims.Writer, phaseClaim)
 	}
 	t.staged = true
 	s.mu.Unlock()
 	return nil
-}
-
-func init() {
-	link.AddShareAcks = func(ctx context.Context, session, participant any, acks *shareack.Work) error {
-		return session.(*Session).addShareAcks(ctx, participant.(Participant), acks)
-	}
 }

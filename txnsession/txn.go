@@ -14,6 +14,8 @@ import (
 // Once the transaction has ended, its methods are rejected or ignored, so that a
 // late response cannot affect the next transaction. Get it from Session.Enlist.
 type Txn struct {
+	txnDoor
+
 	t     *transaction
 	p     Participant
 	phase Phase

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -259,7 +259,7 @@ func (c *Cluster) NewClient(opts ...kgo.Opt) (*netclient.Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("txntest: %w", err)
 	}
-	link.Transport(nc).Ahead = c.clock.lead
-	link.Transport(nc).WatchFeatureUpdates(c.featureUpdates.Load)
+	door.Of(nc).Ahead = c.clock.lead
+	door.Of(nc).WatchFeatureUpdates(c.featureUpdates.Load)
 	return nc, nil
 }

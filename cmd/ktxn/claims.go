@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -51,7 +51,7 @@ func (a *app) inspectClaimLog(ctx context.Context, topic, group string) (*cluste
 	}
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	log, err := claimlog.Inspect(ctx, link.Transport(c.nc), topic, group)
+	log, err := claimlog.Inspect(ctx, door.Of(c.nc), topic, group)
 	if err != nil {
 		return nil, nil, claimError(err)
 	}
@@ -113,7 +113,7 @@ func (a *app) createClaimLog(ctx context.Context, topic string, configs map[stri
 	}
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	replicas, all, err := claimlog.Plan(ctx, link.Transport(c.nc), topic, configs)
+	replicas, all, err := claimlog.Plan(ctx, door.Of(c.nc), topic, configs)
 	if errors.Is(err, shareconsumer.ErrClaimLogConfig) {
 		return result, &exitError{exitUsage, err}
 	}
@@ -254,7 +254,7 @@ func requireStoppedShareGroup(ctx context.Context, c *cluster, group string) err
 		err = groups[group].Err
 	}
 	if err != nil {
-		return fmt.Errorf("describing share group %q: %w", group, link.Transport(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
+		return fmt.Errorf("describing share group %q: %w", group, door.Of(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
 	}
 	if n := len(groups[group].Members); n > 0 {
 		return fmt.Errorf("share group %q still has members (%d); stop them and reset its offsets first, or wait for the session of a killed one to time out", group, n)

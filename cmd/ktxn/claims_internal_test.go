@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -127,7 +127,7 @@ func TestInspectingAClaimLogNeverTrimsIt(t *testing.T) {
 		require.NoError(t, cl.ProduceSync(t.Context(), claims...).FirstErr())
 
 		for range 2 {
-			log, err := claimlog.Inspect(t.Context(), link.Transport(nc), "ktxn-claims", "billing")
+			log, err := claimlog.Inspect(t.Context(), door.Of(nc), "ktxn-claims", "billing")
 			require.NoError(t, err)
 			require.Equal(t, [2]int64{0, 2001}, [2]int64{log.Start, log.End})
 			time.Sleep(time.Minute) // the bubble's clock

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 )
 
@@ -61,7 +61,7 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	hasPositions := err == nil
 	if denied := err; !flags.pending && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)) {
 		state = new(replayState)
-		if state.letters, err = topics.TakeSnapshot(ctx, link.Transport(c.nc), topic); err == nil {
+		if state.letters, err = topics.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
 			a.notef("Cannot tell which dead letters are pending: %v", denied)
 		}
 	}

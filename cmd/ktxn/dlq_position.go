@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -89,7 +89,7 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 		return nil, err
 	}
 	// Taken last, or a running replay could move the positions past it.
-	if s.letters, err = topics.TakeSnapshot(ctx, link.Transport(c.nc), topic); err != nil {
+	if s.letters, err = topics.TakeSnapshot(ctx, door.Of(c.nc), topic); err != nil {
 		return nil, err
 	}
 	for i, p := range s.letters.Partitions {
@@ -107,7 +107,7 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 
 func (s *replayState) readStored(ctx context.Context, c *cluster, name string) (map[int32]storedPosition, error) {
 	stored := make(map[int32]storedPosition)
-	topic, err := topics.TakeSnapshot(ctx, link.Transport(c.nc), name)
+	topic, err := topics.TakeSnapshot(ctx, door.Of(c.nc), name)
 	if errors.Is(err, topics.ErrMissing) {
 		return stored, nil
 	}
@@ -155,7 +155,7 @@ func (s *replayState) readGroupOffsets(ctx context.Context, c *cluster, topic st
 func createPositionTopic(ctx context.Context, c *cluster, topic string) error {
 	ctx, cancel := withDLQStepTimeout(ctx)
 	defer cancel()
-	name, tc := replayName(topic), link.Transport(c.nc)
+	name, tc := replayName(topic), door.Of(c.nc)
 	described, err := c.adm.ListTopics(ctx, topic)
 	if err == nil {
 		replicas := int16(described[topic].Partitions.NumReplicas())

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/producer"
@@ -202,7 +202,7 @@ func (r *replay) checkRoute(ctx context.Context, d deadLetter) error {
 	}
 	partitions, isCached := r.sources[topic]
 	if !isCached {
-		switch t, err := topics.LookUp(ctx, link.Transport(r.c.nc), topic); {
+		switch t, err := topics.LookUp(ctx, door.Of(r.c.nc), topic); {
 		case err == nil:
 			partitions = len(t.Partitions)
 		case !errors.Is(err, kerr.UnknownTopicOrPartition):

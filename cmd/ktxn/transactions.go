@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -86,7 +86,7 @@ func (t *txnInfo) stateText() string {
 // frozen and replaced would describe an earlier transaction. For an unknown ID the error is
 // kerr.TransactionalIDNotFound.
 func (c *cluster) describeTxn(ctx context.Context, id string) (txnInfo, error) {
-	res := link.Transport(c.nc).Lookup().Do(ctx, transport.Call{
+	res := door.Of(c.nc).Lookup().Do(ctx, transport.Call{
 		Target: transport.ConfirmedTxnCoordinator(id),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrDescribeTransactionsRequest()

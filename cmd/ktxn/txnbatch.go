@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -103,7 +103,7 @@ func (b *endBatch) lookUp(ctx context.Context, step func()) {
 func (b *endBatch) lookUpTxn(ctx context.Context, job *endJob, onError endResult) {
 	// Open ones are found in batches. The coordinator is not confirmed, because a stale one cannot end them.
 	p := job.txn
-	if st, _ := link.Transport(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && st.State == stateOngoing && !p.Empty &&
+	if st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && st.State == stateOngoing && !p.Empty &&
 		st.ProducerID == p.ProducerID && st.ProducerEpoch == p.ProducerEpoch && (p.StartMillis == 0 || p.StartMillis == st.StartTimestamp) {
 		return
 	}
@@ -250,7 +250,7 @@ func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) erro
 
 // sendFence sends one InitProducerId with the identity of p.
 func (b *endBatch) sendFence(ctx context.Context, p txnsession.PreparedTxn) transport.Result {
-	return link.Transport(b.c.nc).Lookup().Do(ctx, transport.Call{
+	return door.Of(b.c.nc).Lookup().Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(p.TransactionalID),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrInitProducerIDRequest()

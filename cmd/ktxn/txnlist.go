@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 )
 
 func (a *app) listTxnsCommand() *cobra.Command {
@@ -62,7 +62,7 @@ func (c *cluster) listTxns(ctx context.Context, prefix string, states []string) 
 	}
 	listed, failed := c.adm.ListTransactions(ctx, nil, states)
 	if shards, ok := errors.AsType[*kadm.ShardErrors](failed); ok && len(shards.Errs) > 0 {
-		failed = link.Transport(c.nc).NameRelease(ctx, shards.Errs[0].Broker.NodeID, kmsg.ListTransactions, failed)
+		failed = door.Of(c.nc).NameRelease(ctx, shards.Errs[0].Broker.NodeID, kmsg.ListTransactions, failed)
 	}
 	note := func(err error) {
 		if failed == nil {

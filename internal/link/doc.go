@@ -1,5 +1,4 @@
-// Package link gives the packages of this module access to each other's
-// internals without exporting them to users. Each variable is set once, by the
-// init function of the package that owns the type, and is read-only afterward.
-// Parameters have type any because link cannot import those packages.
+// Package link holds the two registrations that init functions make: the hook interfaces of the packages
+// in the program, and txnsession's repair for a loop's dead members. Both are read-only afterward. Any other
+// access to a public type's internals goes through package door.
 package link

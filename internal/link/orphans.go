@@ -16,11 +16,3 @@ type Orphans struct {
 	// Replaces, if set, ends the earlier adoption with the same value.
 	Replaces string
 }
-
-// AnnounceWrite tells a *txnsession.Txn of a write that is queued behind another call of Own, so that
-// all of its topics are checked for lost markers together. It does not block. Set by txnsession.
-var AnnounceWrite func(txn any, topic string)
-
-// WatchMarkers makes the next transaction of a loop's *txnsession.Session wait for the markers of its
-// last one. Set by txnsession.
-var WatchMarkers func(session any)

@@ -49,7 +49,8 @@ type Txn struct {
 
 // Work describes how to add a Request to a transaction. The session calls
 // Begin, then Send.
-type Work struct {
+// P is txnsession.Participant, which is in a higher layer.
+type Work[P any] struct {
 	*Request
 	// Capability is what every broker must support; see transport.Client.Supports.
 	Capability string
@@ -62,15 +63,15 @@ type Work struct {
 	// Send sends the acknowledgements to the brokers.
 	Send func(ctx context.Context, t Txn) transport.Result
 	// Claims, if set, replaces Capability and Send: no request is sent.
-	Claims *Claims
+	Claims *Claims[P]
 }
 
 // Claims describes how to write acknowledgements to a claim log as part of the
 // transaction.
-type Claims struct {
-	// Writer is a txnsession.Participant that writes the claims once the rest of
+type Claims[P any] struct {
+	// Writer is the participant that writes the claims once the rest of
 	// the transaction is known.
-	Writer any
+	Writer P
 	// Lock is the longest that other members wait for a dead member's records.
 	Lock time.Duration
 	// Rejected is the error to wrap if the session's transactions are incompatible

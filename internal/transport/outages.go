@@ -6,13 +6,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/door"
 )
 
 // This file supports the repair of lost markers: see txnsession/lostmarker.go.
@@ -23,8 +24,7 @@ type outages struct {
 	lastOutage  atomic.Uint64 // the count after the last disruption that was an outage
 	releases    releases
 
-	once    sync.Once
-	watcher any
+	watcher door.Slot
 }
 
 // Disruptions counts the failed attempts whose error satisfies [IsDisruption]. It does not
@@ -90,13 +90,8 @@ func IsDisruption(err error) bool {
 	return false
 }
 
-// MarkerWatcher returns the client's one watcher of lost markers, which create makes on first
-// use. Its type belongs to a higher layer.
-func MarkerWatcher[T any](c *Client, create func() *T) *T {
-	o := &c.topics.outages
-	o.once.Do(func() { o.watcher = create() })
-	return o.watcher.(*T)
-}
+// MarkerWatcher returns the place of the client's one watcher of lost markers.
+func (c *Client) MarkerWatcher() *door.Slot { return &c.topics.outages.watcher }
 
 // Go runs fn in a goroutine that Close cancels and waits for. After Close it does nothing.
 func (c *Client) Go(fn func(context.Context)) { c.spawn(func() { fn(c.ctx) }) }

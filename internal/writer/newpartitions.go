@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // With transaction version 2 (TV2), the broker that receives a Produce adds its
@@ -55,7 +55,7 @@ func (q *request) endAdding() bool {
 	return true
 }
 
-var _ link.NewPartitionsHolder = (*transaction)(nil)
+var _ transport.NewPartitionsHolder = (*transaction)(nil)
 
 // HoldNewPartitions lets the session add something else to the transaction. It waits
 // until any request with new partitions has completed or has been in flight for

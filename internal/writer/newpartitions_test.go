@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/writer"
 )
 
@@ -181,7 +181,7 @@ func TestSessionHoldsNewPartitions(t *testing.T) {
 		r.produce(0, "a")
 		synctest.Wait()
 		held := make(chan func())
-		go func() { held <- tx.participants[0].(link.NewPartitionsHolder).HoldNewPartitions(bg) }()
+		go func() { held <- tx.participants[0].(transport.NewPartitionsHolder).HoldNewPartitions(bg) }()
 		synctest.Wait()
 		select {
 		case <-held:

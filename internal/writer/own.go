@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -20,8 +20,8 @@ func (p *partition) queueOwn(topicID [16]byte) {
 	w := p.tx.w
 	p.own, p.topicID = owning, topicID
 	w.unowned = append(w.unowned, p)
-	if w.owners > 0 {
-		link.AnnounceWrite(p.tx.txn, p.topic.name)
+	if txn, ok := p.tx.txn.(*txnsession.Txn); ok && w.owners > 0 {
+		door.Of(txn).AnnounceWrite(p.topic.name)
 	}
 	if w.owners == 0 || !p.tx.tv2 && w.owners < maxOwners {
 		w.owners++

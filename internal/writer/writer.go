@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -57,14 +57,14 @@ type sessionTxn interface {
 // realSession adapts a *txnsession.Session to the session interface.
 type realSession struct{ *txnsession.Session }
 
-// Enlist uses link.Enlist, which also accepts the context of a PhaseWork Flush once
+// Enlist also accepts the context of a PhaseWork Flush once
 // the gate is closed.
 func (s realSession) Enlist(ctx context.Context, p txnsession.Participant) (sessionTxn, error) {
-	t, err := link.Enlist(ctx, s.Session, p)
+	t, err := door.Of(s.Session).Enlist(ctx, p)
 	if err != nil {
 		return nil, err
 	}
-	return t.(*txnsession.Txn), nil
+	return t, nil
 }
 
 // Writer sends the Produce requests of one session. Get it with For. It is safe for
@@ -122,12 +122,12 @@ type Writer struct {
 // with options configures it; later ones with other options get a *ConflictError.
 // With nil options, the writer is returned as it is.
 func For(s *txnsession.Session, o *Options) (*Writer, error) {
-	w := link.Attach(s, func() any {
-		t := link.Transport(s.Client())
+	w := door.Get(door.Of(s).Writer(), func() *Writer {
+		t := door.Of(s.Client())
 		w := newWriter(realSession{s}, t, t.ProduceLane())
 		w.hooks.session = s
 		return w
-	}).(*Writer)
+	})
 	return w, w.configure(o)
 }
 

@@ -9,9 +9,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/txnloop"
-	"github.com/ktxn/ktxn/txnloop/internal/direct"
 )
 
 // Result is what a loop would commit for a call.
@@ -80,7 +80,7 @@ func call(ctx context.Context, handle txnloop.Handler, input []*kgo.Record) (res
 	if handle == nil || len(input) == 0 || slices.Contains(input, nil) {
 		return result, nil, errors.New("txnlooptest: a call needs a handler and records, none of them nil")
 	}
-	done, err := direct.Call(ctx, handle, input)
+	done, err := door.Of(new(txnloop.Tx)).RunAlone(ctx, handle, input)
 	if err != nil {
 		member.Discard(done.Output)
 		if p, ok := errors.AsType[*txnloop.PanicError](err); ok {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
-	"github.com/ktxn/ktxn/txnloop/internal/direct"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -54,7 +54,7 @@ func Run(ctx context.Context, cluster *txntest.Cluster, handle txnloop.Handler, 
 	if err != nil {
 		return err
 	}
-	if err := loop.Run(context.WithValue(ctx, direct.MadeUpGroup{}, true)); err != nil {
+	if err := loop.Run(context.WithValue(ctx, loopcall.MadeUpGroup{}, true)); err != nil {
 		return err
 	}
 	p.mu.Lock()

@@ -10,8 +10,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -30,7 +31,7 @@ type health struct {
 
 // watch checks the member's health until the membership is abandoned.
 func (ms *membership) watch() {
-	ticker := time.NewTicker(adapter.CheckInterval)
+	ticker := time.NewTicker(sources.CheckInterval)
 	defer ticker.Stop()
 	hadProblem, hasCheckedTimeout := false, false
 	for isFirst := true; ; isFirst = false {
@@ -65,19 +66,19 @@ const opMissingTopics = "find topics"
 
 // check returns the most fundamental problem. Its Err is nil if there is none.
 func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
-	ctx, cancel := context.WithTimeout(ms.ctx, adapter.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
 	names := ms.cfg.Topics
 	if ms.cfg.IsRegex {
 		names = append([]string{}, ms.cl.GetConsumeTopics()...)
 	}
-	topics, err := adapter.LookUpTopics(ctx, ms.tc, names)
+	topics, err := query.LookUpTopics(ctx, ms.tc, names)
 	if err != nil {
-		return scheduler.Failure{Op: "poll", Err: adapter.Unreachable(err)}, true
+		return scheduler.Failure{Op: "poll", Err: sources.Unreachable(err)}, true
 	}
 	ms.noteTopicIDs(topics)
 	fetchErr := ms.checkPartitions(ctx)
-	if err := adapter.MissingTopics(topics); err != nil && !ms.cfg.IsRegex {
+	if err := sources.MissingTopics(topics); err != nil && !ms.cfg.IsRegex {
 		ms.restartJoinClock()
 		return scheduler.Failure{Op: opMissingTopics, Err: err}, false
 	}
@@ -96,7 +97,7 @@ func (ms *membership) restartJoinClock() {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if !ms.joiningSince.IsZero() {
-		ms.joiningSince = time.Now().Add(adapter.CheckInterval)
+		ms.joiningSince = time.Now().Add(sources.CheckInterval)
 	}
 }
 
@@ -105,11 +106,11 @@ var errRebalancing = errors.New("the group is waiting for a slow or dead member,
 func (ms *membership) checkGroup() error {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= adapter.CheckTimeout {
+	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= sources.CheckTimeout {
 		return fmt.Errorf("the member has been joining its group for %v: %w", time.Since(since).Round(time.Second), cmp.Or(ms.groupErr, errRebalancing))
 	}
 	for _, since := range ms.starting {
-		if time.Since(since) >= adapter.CheckTimeout {
+		if time.Since(since) >= sources.CheckTimeout {
 			return errors.New("the offsets of newly assigned partitions are still unknown: an open transaction has some, or the group coordinator does not respond")
 		}
 	}
@@ -126,7 +127,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	listing.Wait()
 	var heldErr error
 	ms.mu.Lock()
-	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= adapter.CheckTimeout
+	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= sources.CheckTimeout
 	isStuck := make(map[*assignment]bool)
 	for key, a := range ms.owned.partitions {
 		// Records were there at the last check, and the member has been waiting for any.
@@ -197,10 +198,10 @@ func (ms *membership) listOwned(ctx context.Context, isolationLevel int8, timest
 // checkSessionTimeout warns if a call may outlast the session of a KIP-848 member. kgo sends
 // heartbeats while the member finishes a call for one reassignment, but not once a second has begun.
 func (ms *membership) checkSessionTimeout() {
-	ctx, cancel := context.WithTimeout(ms.ctx, adapter.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
 	const key, kafkaDefault = "consumer.session.timeout.ms", 45_000
-	settings, _ := adapter.Describe(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
+	settings, _ := query.Describe(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
 	millis, _ := settings.Int(key)
 	if session := time.Duration(cmp.Or(millis, kafkaDefault)) * time.Millisecond; ms.cfg.HandlerTimeout > session && ms.ctx.Err() == nil {
 		ms.cfg.Warn("HandlerTimeout exceeds the session timeout of the KIP-848 group; a call that spans two reassignments may be repeated: raise "+key,

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // membership is a kgo client in the group. Source.mu guards its state.
@@ -91,7 +91,7 @@ func (h hooks) OnGroupManageError(err error) {
 		topics = slices.Collect(maps.Keys(ms.knownIDs))
 	}
 	ms.mu.Unlock()
-	err = adapter.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
+	err = sources.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
 	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()
@@ -143,9 +143,9 @@ func (ms *membership) assigned(added map[string][]int32) {
 	ms.post(scheduler.Rejoined{})
 	if len(ids) > 0 {
 		ms.adoptOrphans(added)
-		adapter.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
+		sources.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
 			if errors.Is(f.Err, kerr.TransactionalIDAuthorizationFailed) { // the first commit would fail too
-				f = *scheduler.Ending(f.Op, 0, adapter.NameIDsACL(f.Err, ms.cfg.IDPrefix))
+				f = *scheduler.Ending(f.Op, 0, sources.NameIDsACL(f.Err, ms.cfg.IDPrefix))
 			}
 			ms.report(f)
 		})
@@ -171,15 +171,15 @@ func (ms *membership) paceRestarts() {
 }
 
 // idsOf returns a partition's transactional IDs. They are distinct because no topic name has a slash.
-func (s *Source) idsOf(topic string, index int32) *adapter.IDs {
-	return adapter.TwoIDs(fmt.Sprintf("%s/%s/%d", s.cfg.IDPrefix, topic, index))
+func (s *Source) idsOf(topic string, index int32) *sources.IDs {
+	return sources.TwoIDs(fmt.Sprintf("%s/%s/%d", s.cfg.IDPrefix, topic, index))
 }
 
 // mayBeOpen leaves out the IDs that are known to have no open transaction, at the cost of one request
 // for each coordinator. Brokers before Kafka 3.0 cannot tell. IDs that are known to have one come first,
 // so that they do not queue behind those of an unreachable coordinator.
 func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = ids

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 type partitionKey struct {
@@ -22,7 +22,7 @@ func keyOf(id scheduler.PartitionID) partitionKey { return partitionKey{id.Topic
 type assignment struct {
 	id       scheduler.PartitionID
 	topicID  [16]byte
-	ids      *adapter.IDs
+	ids      *sources.IDs
 	revoking bool
 
 	next    int64 // after everything polled; -1 if unknown
@@ -115,7 +115,7 @@ func (o *ownership) among(partitions map[string][]int32) (owned []*assignment) {
 // ids returns the transactional IDs of the member's lowest partition, and keeps to them while it has
 // that. The partition's next owner knows by them where to look for an open transaction, so those of a
 // partition that is being revoked are the last choice.
-func (o *ownership) ids() (*adapter.IDs, error) {
+func (o *ownership) ids() (*sources.IDs, error) {
 	if len(o.partitions) == 0 {
 		return nil, errRevoked
 	}

@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // assign begins an assignment, which replaces an earlier one of the partition.
@@ -14,7 +14,7 @@ func assign(o *ownership, topic string, index int32, epoch int64) *assignment {
 	if o.partitions == nil {
 		o.partitions = make(map[partitionKey]*assignment)
 	}
-	a := &assignment{id: scheduler.PartitionID{Topic: topic, Index: index, Epoch: epoch}, ids: new(adapter.IDs)}
+	a := &assignment{id: scheduler.PartitionID{Topic: topic, Index: index, Epoch: epoch}, ids: new(sources.IDs)}
 	o.partitions[keyOf(a.id)] = a
 	return a
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // The timestamps that ListOffsets gives a meaning of their own.
@@ -119,7 +119,7 @@ type listed struct{ offset, timestamp int64 }
 
 // listUntilKnown retries for a few seconds, and deletes from timestamps what it has found.
 func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
-	bounded, cancel := context.WithTimeout(ctx, adapter.CheckTimeout)
+	bounded, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
 	all := make(map[partitionKey]listed)
 	for failures := 1; len(timestamps) > 0; failures++ {

@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -76,7 +76,7 @@ type Source struct {
 
 // New does no I/O.
 func New(cfg Config) *Source {
-	return &Source{cfg: cfg, tc: link.Transport(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool)}
+	return &Source{cfg: cfg, tc: door.Of(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool)}
 }
 
 // rejoinInterval keeps a persistent problem from making the group rebalance continuously.
@@ -146,7 +146,7 @@ func (s *Source) Leave() {
 func (s *Source) Join() { s.update(func() { s.hasLeft = false }) }
 
 // IDs returns the transactional IDs for the next transaction.
-func (s *Source) IDs() (*adapter.IDs, error) {
+func (s *Source) IDs() (*sources.IDs, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ms := s.active(); ms != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -29,7 +29,7 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 	initial, _ := ms.cl.OptValue(kgo.ConsumeStartOffset).(kgo.Offset)
 	isNew := make(map[partitionKey]bool)
 	eachOffset(offsets, func(key partitionKey, o kgo.Offset) { isNew[key] = o == initial })
-	topics, err := adapter.LookUpTopics(ctx, ms.tc, slices.AppendSeq([]string{}, maps.Keys(offsets)))
+	topics, err := query.LookUpTopics(ctx, ms.tc, slices.AppendSeq([]string{}, maps.Keys(offsets)))
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
 }
 
 // own begins the assignments.
-func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) {
+func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) {
 	var e scheduler.Assigned
 	ms.mu.Lock()
 	clear(ms.starting)
@@ -105,7 +105,7 @@ func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics 
 
 // noteTopicIDs reports topics that have been recreated, and returns all that ever were. If kgo knows
 // the old topic, the membership is abandoned.
-func (ms *membership) noteTopicIDs(topics map[string]adapter.Topic) (recreated map[string]bool) {
+func (ms *membership) noteTopicIDs(topics map[string]query.Topic) (recreated map[string]bool) {
 	var changed []string
 	ms.mu.Lock()
 	for name, t := range topics {
@@ -132,7 +132,7 @@ func (ms *membership) noteTopicIDs(topics map[string]adapter.Topic) (recreated m
 // commitStart commits positions outside of a transaction. It abandons the membership rather than
 // repeat a request that got no response: that could arrive after a later commit and undo it, unless
 // the member ID has changed.
-func (ms *membership) commitStart(ctx context.Context, positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) error {
+func (ms *membership) commitStart(ctx context.Context, positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) error {
 	const maxPartitions = 1000 // keeps the offsets below the broker's limit for one batch
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(positions)), maxPartitions) {
 		call := transport.Call{
@@ -167,7 +167,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 	return nil
 }
 
-func (ms *membership) offsetCommit(keys []partitionKey, positions map[partitionKey]scheduler.Position, topics map[string]adapter.Topic) kmsg.Request {
+func (ms *membership) offsetCommit(keys []partitionKey, positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) kmsg.Request {
 	group := txnsession.GroupOf(ms.cl)
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.MemberID, req.Generation, req.InstanceID = group.Group, group.MemberID, group.Generation, group.InstanceID

@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -67,7 +67,7 @@ type checker struct {
 
 // Run checks the cluster and the loop, with the permissions of nc's principal.
 func Run(ctx context.Context, nc *netclient.Client, loop Loop) ([]Result, error) {
-	c := &checker{Loop: loop, nc: nc, tc: link.Transport(nc)}
+	c := &checker{Loop: loop, nc: nc, tc: door.Of(nc)}
 	if err := c.checkCluster(ctx); err != nil {
 		return nil, err
 	}
@@ -94,10 +94,10 @@ func (c *checker) sendToEach(ctx context.Context, call transport.Call) ([]kmsg.R
 	return c.tc.EveryBroker(ctx, call)
 }
 
-func (c *checker) settings(ctx context.Context, kind kmsg.ConfigResourceType, name string) (adapter.Settings, error) {
+func (c *checker) settings(ctx context.Context, kind kmsg.ConfigResourceType, name string) (query.Settings, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return adapter.Describe(ctx, c.tc, transport.AnyNode(), kind, name)
+	return query.Describe(ctx, c.tc, transport.AnyNode(), kind, name)
 }
 
 // topicInfo is a topic as the principal sees it.
@@ -123,6 +123,6 @@ func (c *checker) describeTopic(ctx context.Context, name string) topicInfo {
 	return topicInfo{kerr.ErrorForCode(topics[i].ErrorCode), operations(topics[i].AuthorizedOperations)}
 }
 
-func settingOf(settings adapter.Settings, name string) string {
+func settingOf(settings query.Settings, name string) string {
 	return *cmp.Or(settings[name].Value, new(string))
 }

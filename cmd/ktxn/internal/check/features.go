@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -55,7 +55,7 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	}
 	c.hasShareAcks = supports[netclient.TxnShareAcks]
 	// Only the broker itself knows its static settings.
-	settings, settingsErr := adapter.Describe(ctx, c.tc, transport.Node(c.brokers[0]), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(c.brokers[0])))
+	settings, settingsErr := query.Describe(ctx, c.tc, transport.Node(c.brokers[0]), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(c.brokers[0])))
 	if errors.Is(settingsErr, kerr.ClusterAuthorizationFailed) {
 		settingsErr = errors.New("missing DESCRIBE_CONFIGS ACL on the cluster")
 	}
@@ -95,7 +95,7 @@ func (c *checker) feature(name string, supported, required bool, needs, fix stri
 	}
 }
 
-func (c *checker) checkTransactions(ctx context.Context, all versions, settings adapter.Settings) {
+func (c *checker) checkTransactions(ctx context.Context, all versions, settings query.Settings) {
 	const name, factor, limit = "transactions", "transaction.state.log.replication.factor", "transaction.max.timeout.ms"
 	const loopTimeoutMillis = 40_100 // with txnloop's default options
 	replicas, _ := settings.Int(factor)
@@ -113,7 +113,7 @@ func (c *checker) checkTransactions(ctx context.Context, all versions, settings 
 	}
 }
 
-func (c *checker) checkTwoPhaseCommit(advertised bool, settings adapter.Settings, settingsErr error) {
+func (c *checker) checkTwoPhaseCommit(advertised bool, settings query.Settings, settingsErr error) {
 	const name, enable = "two-phase commit", "transaction.two.phase.commit.enable"
 	switch enabled := settingOf(settings, enable); {
 	case !advertised:

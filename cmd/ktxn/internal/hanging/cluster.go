@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -138,7 +138,7 @@ func (b broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, e
 	defer cancel()
 	resp, err := b.c.cl.Broker(int(b.node)).RetriableRequest(ctx, req)
 	if err != nil {
-		err = link.Transport(b.c.nc).NameRelease(ctx, b.node, kmsg.Key(req.Key()), err)
+		err = door.Of(b.c.nc).NameRelease(ctx, b.node, kmsg.Key(req.Key()), err)
 		return nil, fmt.Errorf("%s to broker %d: %w", kmsg.NameForKey(req.Key()), b.node, err)
 	}
 	return resp, nil

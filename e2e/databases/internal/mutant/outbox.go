@@ -99,7 +99,7 @@ func init() {
 			Edit{rows, "`key_hash NOT IN (SELECT key_hash FROM {} WHERE `", "`id NOT IN (SELECT id FROM {} WHERE `"}),
 
 		relayMutant("relay-lost-markers-unchecked", "^TestLostAbortMarkerIsRepairedBeforeTheStartRecord$",
-			Edit{sender, "link.PredecessorWrote(s.session, pending)", "link.PredecessorWrote(s.session, nil)"}),
+			Edit{sender, "door.Of(s.session).PredecessorWrote(pending)", "door.Of(s.session).PredecessorWrote(nil)"}),
 		relayMutant("relay-other-boxes-ignored", "^TestRestoreFromBeforeAResetSendsNothingAgain$",
 			Edit{recovery, "q.at.batch > 0 && err == nil", "false"}),
 		relayMutant("relay-mariadb-delete-in", "^TestRowThatCommitsLateIsSent$/mariadb",

@@ -1,4 +1,4 @@
-package adapter
+package sources
 
 import (
 	"context"
@@ -9,41 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Forbidden returns the topics on which a broker says that the user lacks an operation. It leaves
-// out those for which the broker does not say, such as missing ones. Nothing is read or written.
-func Forbidden(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, topics ...string) (forbidden []string, _ error) {
-	if len(topics) == 0 {
-		return nil, nil
-	}
-	call := transport.TopicMetadata(topics...)
-	plain := call.New
-	call.New = func() kmsg.Request {
-		req := plain().(*kmsg.MetadataRequest)
-		req.IncludeTopicAuthorizedOperations = true
-		return req
-	}
-	res := tc.Lookup().Do(ctx, call)
-	if res.Err != nil {
-		return nil, res.Err
-	}
-	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
-		allows := func(op kmsg.ACLOperation) bool { return t.AuthorizedOperations&(1<<op) != 0 }
-		// A broker that describes the topic without listing DESCRIBE does not fill in the field.
-		isListed := t.ErrorCode == 0 && allows(kmsg.ACLOperationDescribe)
-		if t.Topic != nil && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || isListed && !allows(op)) {
-			forbidden = append(forbidden, *t.Topic)
-		}
-	}
-	slices.Sort(forbidden)
-	return forbidden, nil
-}
-
-// Require returns an error if [Forbidden] returns all of the topics.
+// Require returns an error if [query.Forbidden] returns all of the topics.
 func Require(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, topics ...string) error {
-	forbidden, err := Forbidden(ctx, tc, op, topics...)
+	forbidden, err := query.Forbidden(ctx, tc, op, topics...)
 	if err != nil || slices.ContainsFunc(topics, func(t string) bool { return !slices.Contains(forbidden, t) }) {
 		return err
 	}
@@ -70,7 +42,7 @@ func NameReadACL(ctx context.Context, tc *transport.Client, err error, group str
 	if named == err { //nolint:errorlint // identity comparison: it had a name
 		return err
 	}
-	if forbidden, _ := Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
+	if forbidden, _ := query.Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
 		return deniedEach(err, kmsg.ACLOperationRead, forbidden)
 	}
 	return named

@@ -1,4 +1,5 @@
-package link
+// Package loopcall describes a call of a txnloop handler, for the inbox and txnlooptest.
+package loopcall
 
 import (
 	"context"
@@ -6,12 +7,17 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// LoopHandler returns a txnloop.Handler that calls handle. Like the result of txnloop.Each, it may leave
-// records for the next call. Set by txnloop.
-var LoopHandler func(handle func(ctx context.Context, call Call, records []*kgo.Record) error) (handler any)
+// MayLeave wraps a handler so that a loop recognizes it, and lets it leave records for the next call as
+// txnloop.Each does. Tx is txnloop.Tx. The loop goes by the wrapper's code, of which inlining would make copies.
+//
+//go:noinline
+func MayLeave[Tx any](handle func(context.Context, *Tx, []*kgo.Record) error) func(context.Context, *Tx, []*kgo.Record) error {
+	return func(ctx context.Context, tx *Tx, records []*kgo.Record) error { return handle(ctx, tx, records) }
+}
 
 // Call is one call of a loop's handler.
 type Call interface {
@@ -47,3 +53,14 @@ type Loop struct {
 	// and waits for it before it returns.
 	Go func(key any, task func(context.Context))
 }
+
+// Result is what a call without a loop has done with its Tx.
+type Result struct {
+	Output []member.Output
+	// Rejected has the causes by the index of the input record.
+	Rejected map[int]error
+}
+
+// MadeUpGroup is a key in the context of a Run whose group exists only for a test. A handler that belongs
+// to a group, as an inbox's does, then works as it does without a loop.
+type MadeUpGroup struct{}

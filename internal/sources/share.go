@@ -1,29 +1,21 @@
-package adapter
+package sources
 
 import (
-	"context"
 	"errors"
 	"regexp"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/txnsession"
 )
 
 // ErrGroupNotSetUp is the cause if a share group has a default by which records are skipped, or
 // aborted ones processed.
 var ErrGroupNotSetUp = errors.New("the share group is not set up")
 
-// ShareConfig configures a [ShareSource].
+// ShareConfig configures a share consumer as the source of a member.
 type ShareConfig struct {
 	Client *netclient.Client
-	Group  string
-	// Opts is a []shareconsumer.Opt.
-	Opts any
 	// Pattern, if set, selects the topics.
 	Pattern         *regexp.Regexp
 	DeadLetterTopic string
@@ -47,27 +39,3 @@ type ShareConfig struct {
 	MaxBackoff   time.Duration
 	Report       func(scheduler.Failure)
 }
-
-// ShareSource is a share group as the source of a member. R is *shareconsumer.Record.
-type ShareSource[R comparable] interface {
-	member.Source[R]
-	member.LockSource[R]
-
-	HasClaimLog() bool
-	// IDs returns the transactional IDs of a loop's member.
-	IDs() *IDs
-	// Acknowledge stages the acknowledgements of a commit.
-	Acknowledge(ctx context.Context, s *txnsession.Session, commit scheduler.Commit[R]) error
-	// StillLocked returns the records that are locked and not acknowledged.
-	StillLocked(recs []R) []R
-	// AckOfRejected returns how rejected records are acknowledged.
-	AckOfRejected() kgo.AckStatus
-	MarkAcks(status kgo.AckStatus, recs []R)
-	FlushAcks(ctx context.Context) error
-	// Close is needed only if Run is never called.
-	Close()
-}
-
-// OpenShareSource checks that the group can be read, and returns a ShareSource[*shareconsumer.Record]
-// that has not joined it. It is set by shareconsumer, whose types this package cannot name.
-var OpenShareSource func(*member.Contexts, ShareConfig) (any, error)

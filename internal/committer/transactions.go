@@ -1,4 +1,4 @@
-package producer
+package committer
 
 import (
 	"context"
@@ -11,27 +11,48 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/adapter"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/writer"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-func init() { adapter.NewTransactions = newTransactions }
+// Config configures [Transactions].
+type Config struct {
+	Client *netclient.Client
+	// IDs is called before each transaction.
+	IDs          func() (*sources.IDs, error)
+	SessionOpts  []txnsession.Opt
+	ProducerOpts []kgo.ProducerOpt
+	// LargeTopic, if set, is a topic for whose batches only the broker's size limit counts.
+	LargeTopic string
+	// ForLoop is set for the sessions of txnloop.
+	ForLoop bool
+	// ReplaceSessions is set if the group, not the transactional ID, decides who does the work. A
+	// session that is fenced or has failed is then replaced. Otherwise its error is permanent, unless
+	// its ID has expired.
+	ReplaceSessions bool
+	MaxBackoff      time.Duration
+	// Report is called for failures that are retried.
+	Report func(scheduler.Failure)
+}
 
-// transactions writes the output of a loop or sink, with one producer for each of its transactional
-// IDs. It implements adapter.Transactions.
-type transactions struct {
-	cfg  adapter.TransactionsConfig
+// Transactions writes the output of a loop or sink, with one producer for each of its transactional
+// IDs. Its methods are those of a member.Committer that do not depend on the type of the input.
+type Transactions struct {
+	cfg  Config
 	opts []kgo.ProducerOpt
 
-	ids       *adapter.IDs
-	producers []*Producer // each is nil until it is needed
-	dropped   []bool      // the ID may have an open transaction that only Initialize can end
+	ids       *sources.IDs
+	producers []*producer.Producer // each is nil until it is needed
+	dropped   []bool               // the ID may have an open transaction that only Initialize can end
 	turn      int
-	current   atomic.Pointer[Producer] // of the open transaction, or of the last
-	isOpen    bool                     // from Begin to End or Abort, even if it has failed
+	current   atomic.Pointer[producer.Producer] // of the open transaction, or of the last
+	isOpen    bool                              // from Begin to End or Abort, even if it has failed
 
 	slowCommits int // see noteCommit
 
@@ -42,7 +63,8 @@ type transactions struct {
 // record, which may have failed for its size.
 const maxDeadLetterBatch = 64 << 20
 
-func newTransactions(cfg adapter.TransactionsConfig) adapter.Transactions {
+// New does no I/O.
+func New(cfg Config) *Transactions {
 	var opts []kgo.ProducerOpt
 	if cfg.LargeTopic != "" {
 		standard := writer.DefaultOptions().BatchMaxBytes
@@ -53,19 +75,22 @@ func newTransactions(cfg adapter.TransactionsConfig) adapter.Transactions {
 			return standard(topic)
 		}))
 	}
-	return &transactions{cfg: cfg, opts: slices.Concat(opts, cfg.ProducerOpts, []kgo.ProducerOpt{SessionOpts(cfg.SessionOpts...)})}
+	return &Transactions{cfg: cfg, opts: slices.Concat(opts, cfg.ProducerOpts, []kgo.ProducerOpt{producer.SessionOpts(cfg.SessionOpts...)})}
 }
 
-func (t *transactions) Session() *txnsession.Session { return t.current.Load().session }
+// Session returns the session of the open transaction.
+func (t *Transactions) Session() *txnsession.Session { return t.current.Load().TransactionSession() }
 
-func (t *transactions) state() txnsession.State {
+func (t *Transactions) state() txnsession.State {
 	if t.current.Load() == nil {
 		return txnsession.StateClosed
 	}
 	return t.Session().State()
 }
 
-func (t *transactions) Initialize(ctx context.Context) error {
+// Initialize takes an ID before the first transaction, which proves that the ID can be used and
+// aborts what its previous owner has left open. It retries until ctx is done, unless that cannot help.
+func (t *Transactions) Initialize(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		err := t.classify(t.takeNextID(ctx))
 		if err == nil || member.IsCanceled(ctx, err) || member.IsPermanent(err) || t.current.Load() == nil {
@@ -81,14 +106,14 @@ func (t *transactions) Initialize(ctx context.Context) error {
 }
 
 // takeNextID switches to the next ID, or back to one whose session was dropped, and initializes its session if that is new.
-func (t *transactions) takeNextID(ctx context.Context) error {
+func (t *Transactions) takeNextID(ctx context.Context) error {
 	ids, err := t.cfg.IDs()
 	if err != nil {
 		return err
 	}
 	if ids != t.ids {
 		t.Close(ctx)
-		t.ids, t.producers, t.dropped = ids, make([]*Producer, len(ids.Names)), make([]bool, len(ids.Names))
+		t.ids, t.producers, t.dropped = ids, make([]*producer.Producer, len(ids.Names)), make([]bool, len(ids.Names))
 	}
 	if !slices.Contains(t.dropped, true) {
 		return t.takeID(ctx, (t.turn+1)%len(ids.Names))
@@ -104,11 +129,14 @@ func (t *transactions) takeNextID(ctx context.Context) error {
 	return nil
 }
 
-func (t *transactions) takeID(ctx context.Context, turn int) (err error) {
+func (t *Transactions) takeID(ctx context.Context, turn int) (err error) {
 	t.turn = turn
 	if t.producers[t.turn] == nil {
-		if t.producers[t.turn], err = NewTransactional(t.cfg.Client, t.ids.Names[t.turn], t.opts...); err != nil {
+		if t.producers[t.turn], err = producer.NewTransactional(t.cfg.Client, t.ids.Names[t.turn], t.opts...); err != nil {
 			return err
+		}
+		if t.cfg.ForLoop {
+			door.Of(t.producers[t.turn].TransactionSession()).UseForLoop()
 		}
 	}
 	t.current.Store(t.producers[t.turn])
@@ -118,7 +146,8 @@ func (t *transactions) takeID(ctx context.Context, turn int) (err error) {
 	return nil
 }
 
-func (t *transactions) Begin(ctx context.Context) error {
+// Begin begins a transaction with the next ID, unless one is open.
+func (t *Transactions) Begin(ctx context.Context) error {
 	switch {
 	case t.isOpen && t.state() == txnsession.StateInTransaction:
 		return nil
@@ -140,7 +169,7 @@ func (t *transactions) Begin(ctx context.Context) error {
 
 // mayReplace reports whether a new session would fence no successor. That is so in any case if the
 // coordinator has forgotten the ID, as it does after a week without input.
-func (t *transactions) mayReplace() bool {
+func (t *Transactions) mayReplace() bool {
 	if t.cfg.ReplaceSessions || t.state() != txnsession.StateFatalError {
 		return t.cfg.ReplaceSessions
 	}
@@ -149,18 +178,20 @@ func (t *transactions) mayReplace() bool {
 }
 
 // classify marks the errors after which a session that cannot be replaced is of no use.
-func (t *transactions) classify(err error) error {
+func (t *Transactions) classify(err error) error {
 	if err != nil && !t.mayReplace() && (txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting) {
 		return member.Permanent(err)
 	}
 	return err
 }
 
-func (t *transactions) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
+// Produce writes a record in the open transaction.
+func (t *Transactions) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	t.current.Load().Produce(ctx, r, promise)
 }
 
-func (t *transactions) ProduceDeadLetters(ctx context.Context, letters []*kgo.Record) error {
+// ProduceDeadLetters writes dead letters in the open transaction. Flush reports their errors.
+func (t *Transactions) ProduceDeadLetters(ctx context.Context, letters []*kgo.Record) error {
 	w, err := writer.For(t.Session(), nil)
 	if err != nil {
 		return err
@@ -172,14 +203,14 @@ func (t *transactions) ProduceDeadLetters(ctx context.Context, letters []*kgo.Re
 	return nil
 }
 
-func (t *transactions) deadLetterDone(r *kgo.Record, err error) {
+func (t *Transactions) deadLetterDone(r *kgo.Record, err error) {
 	if err != nil && !writer.Dropped(err) && !errors.Is(err, txnsession.ErrState) { // otherwise another record is at fault
 		t.deadLetterErr.CompareAndSwap(nil, &member.DeadLetterError{Err: &member.OutputError{Topic: r.Topic, Err: err}})
 	}
 }
 
 // writeErr returns why a record of the transaction could not be written.
-func (t *transactions) writeErr() error {
+func (t *Transactions) writeErr() error {
 	err := t.Session().Err()
 	switch letterErr := t.deadLetterErr.Load(); {
 	case err == nil:
@@ -194,7 +225,8 @@ func (t *transactions) writeErr() error {
 	return &member.OutputError{Err: err}
 }
 
-func (t *transactions) Flush(ctx context.Context) error {
+// Flush waits until all records are written, and fails if one was not.
+func (t *Transactions) Flush(ctx context.Context) error {
 	err := t.current.Load().Flush(ctx)
 	if err == nil && t.state() != txnsession.StateInTransaction {
 		err = t.writeErr()
@@ -206,7 +238,8 @@ func (t *transactions) Flush(ctx context.Context) error {
 // or deliveries show what is done.
 const unknownTries = 3
 
-func (t *transactions) End(ctx context.Context) (scheduler.Outcome, error) {
+// End commits, and waits to know the outcome until ctx is done.
+func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 	t.isOpen = false
 	for failures := 1; ; failures++ {
 		began := time.Now()
@@ -229,7 +262,7 @@ func (t *transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 
 // Abort replaces a session that is not ready afterward. Initializing its successor then ends the
 // transaction, whatever has kept this session from doing so.
-func (t *transactions) Abort(ctx context.Context) (err error) {
+func (t *Transactions) Abort(ctx context.Context) (err error) {
 	t.isOpen = false
 	switch t.state() {
 	case txnsession.StateInTransaction, txnsession.StateAbortableError, txnsession.StateAborting:
@@ -244,7 +277,8 @@ func (t *transactions) Abort(ctx context.Context) (err error) {
 	return err
 }
 
-func (t *transactions) Close(ctx context.Context) {
+// Close tries once to abort an open transaction.
+func (t *Transactions) Close(ctx context.Context) {
 	var closing sync.WaitGroup
 	for _, p := range t.producers {
 		if p != nil {

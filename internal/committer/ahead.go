@@ -1,4 +1,4 @@
-package producer
+package committer
 
 import (
 	"context"
@@ -6,8 +6,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -19,7 +20,7 @@ const (
 	slowRun    = 3
 )
 
-func (t *transactions) noteCommit(took time.Duration) {
+func (t *Transactions) noteCommit(took time.Duration) {
 	if t.slowCommits = min(t.slowCommits+1, slowRun); took < slowCommit {
 		t.slowCommits = 0
 	}
@@ -28,27 +29,28 @@ func (t *transactions) noteCommit(took time.Duration) {
 // nextTransaction is a transaction of the ID that is not committing. Until Adopt it shares only that
 // ID's producer with its owner.
 type nextTransaction struct {
-	owner    *transactions
+	owner    *Transactions
 	turn     int
-	producer *Producer
+	producer *producer.Producer
 	isOpen   bool
 }
 
-func (t *transactions) Next() member.NextTransaction {
+// Next returns a transaction of the other ID to write ahead in, or nil if that would not pay or the ID is not ready.
+func (t *Transactions) Next() member.NextTransaction {
 	if t.slowCommits < slowRun {
 		return nil
 	}
 	turn := (t.turn + 1) % len(t.producers)
 	p := t.producers[turn]
-	if ids, err := t.cfg.IDs(); err != nil || ids != t.ids || p == nil || p.session.State() != txnsession.StateReady {
+	if ids, err := t.cfg.IDs(); err != nil || ids != t.ids || p == nil || p.TransactionSession().State() != txnsession.StateReady {
 		return nil
 	}
 	return &nextTransaction{owner: t, turn: turn, producer: p}
 }
 
 func (n *nextTransaction) Begin(ctx context.Context) error {
-	link.WatchMarkers(n.producer.session)
-	err := n.producer.session.Begin(ctx)
+	door.Of(n.producer.TransactionSession()).WatchMarkers()
+	err := n.producer.TransactionSession().Begin(ctx)
 	n.isOpen = err == nil
 	return err
 }

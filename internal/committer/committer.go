@@ -1,0 +1,37 @@
+package committer
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// Committer is the member.Committer for Kafka transactions.
+type Committer[R comparable] struct {
+	*Transactions
+
+	// Acknowledge adds the offsets or acknowledgements of a commit to the session's transaction.
+	Acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error
+}
+
+var (
+	_ member.Committer[*kgo.Record] = Committer[*kgo.Record]{}
+	_ member.Overlapper             = Committer[*kgo.Record]{}
+)
+
+// Reject writes the dead letters. Commit acknowledges their records.
+func (c Committer[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record) error {
+	return c.ProduceDeadLetters(ctx, letters)
+}
+
+// Commit adds the progress to the transaction and commits it.
+func (c Committer[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
+	if err := c.Acknowledge(ctx, c.Session(), progress); err != nil {
+		return scheduler.Aborted, err
+	}
+	return c.End(ctx)
+}

@@ -1,0 +1,2 @@
+// Package query reads topics and configs for the library and the command.
+package query

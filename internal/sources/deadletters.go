@@ -1,0 +1,63 @@
+package sources
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// CheckDeadLetters returns an error if the dead-letter topic does not exist, and sets d.MaxAge.
+// Found later, a missing topic would end the member at its first bad record, and in a share group
+// each restart would increment that record's delivery count.
+func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadLetters, maxBackoff time.Duration, report func(scheduler.Failure)) error {
+	if d.Topic == "" {
+		return nil
+	}
+	for failures := 1; ; failures++ {
+		found, err := query.LookUpTopics(ctx, tc, []string{d.Topic})
+		if err == nil {
+			err = found[d.Topic].Err
+		}
+		if err == nil {
+			d.MaxAge = maxTimestampAge(ctx, tc, d.Topic)
+			return nil
+		}
+		isMissing := errors.Is(err, kerr.UnknownTopicOrPartition) && failures > 4 // some brokers may not know a new topic yet
+		err = &member.DeadLetterError{Err: fmt.Errorf("topic %q: %w", d.Topic, transport.DeniedTopic(err, kmsg.ACLOperationWrite, d.Topic))}
+		if member.IsPermanent(err) || isMissing || ctx.Err() != nil {
+			return err
+		}
+		wait := scheduler.Backoff(failures, maxBackoff)
+		report(scheduler.Failure{Op: "start", Err: err, Backoff: wait})
+		member.Sleep(ctx, wait)
+	}
+}
+
+// maxTimestampAge returns half of the age at which a topic deletes or rejects a record. Without the
+// DESCRIBE_CONFIGS ACL, it assumes the worst.
+func maxTimestampAge(ctx context.Context, tc *transport.Client, topic string) time.Duration {
+	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	defer cancel()
+	keys := []string{"retention.ms", "message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"}
+	settings, _ := query.Describe(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, keys...)
+	if _, ok := settings.Int(keys[0]); !ok {
+		return time.Minute
+	}
+	millis := int64(math.MaxInt64 / time.Millisecond)
+	for _, key := range keys {
+		if n, ok := settings.Int(key); ok && n >= 0 {
+			millis = min(millis, n)
+		}
+	}
+	return time.Duration(millis) * time.Millisecond / 2
+}

@@ -1,0 +1,40 @@
+package shareconsumer
+
+import (
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/sources"
+)
+
+// This file is what the rest of the module may use of the package: see package door.
+
+type (
+	backDoor = door.To[opener]
+	opener   struct{}
+	inside   Consumer
+)
+
+func (opener) Open(c *Consumer) *inside { return (*inside)(c) }
+
+// OpenSource makes a new consumer the source of a loop or sink, which then owns it. It checks that the group
+// can be read, and does not join it. After an error, the consumer is closed.
+func (c *inside) OpenSource(contexts *member.Contexts, cfg sources.ShareConfig) (*source, error) {
+	s := &source{c: (*Consumer)(c), cfg: cfg, contexts: contexts}
+	if err := s.open(contexts.Run); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// AsRead returns recs with each of the consumer's records as it was fetched, even if the application has since
+// changed its topic, partition or offset. Such a copy may be modified in turn. It shares the given record's
+// lock: acknowledging either acknowledges both.
+func (c *inside) AsRead(recs []*Record) []*Record { return (*Consumer)(c).asRead(recs) }
+
+type (
+	recordDoor   = door.To[recordOpener]
+	recordOpener struct{}
+)
+
+// Open leads to the consumer that has fetched r, or returns nil if there is none.
+func (recordOpener) Open(r *Record) *inside { return (*inside)(r.consumer()) }

@@ -1,0 +1,29 @@
+package sharesink
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// shareSource is a task's share consumer, as the source of its member.
+type shareSource interface {
+	member.Source[*shareconsumer.Record]
+
+	HasClaimLog() bool
+	// Acknowledge stages the acknowledgements of a commit.
+	Acknowledge(ctx context.Context, s *txnsession.Session, commit scheduler.Commit[*shareconsumer.Record]) error
+	// StillLocked returns the records that are locked and not acknowledged.
+	StillLocked(recs []*shareconsumer.Record) []*shareconsumer.Record
+	// AckOfRejected returns how rejected records are acknowledged.
+	AckOfRejected() kgo.AckStatus
+	MarkAcks(status kgo.AckStatus, recs []*shareconsumer.Record)
+	FlushAcks(ctx context.Context) error
+	// Close is needed only if Run is never called.
+	Close()
+}

@@ -1,0 +1,133 @@
+package txnloop
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/member"
+)
+
+// This file is what the rest of the module may use of the package: see package door.
+
+type (
+	backDoor = door.To[opener]
+	opener   struct{}
+	inside   Tx
+)
+
+// Open treats nil as a Tx whose handler has returned.
+func (opener) Open(tx *Tx) *inside {
+	if tx == nil {
+		return new(inside)
+	}
+	return (*inside)(tx)
+}
+
+var errNoTransaction = errors.New("Enlist needs a transaction: test this handler with txnlooptest.Run")
+
+// RunAlone calls a handler with this Tx, which must be new, and without a loop. The error is the handler's,
+// that of its panic, or a misuse of the Tx.
+func (t *inside) RunAlone(ctx context.Context, handle Handler, input []*kgo.Record) (loopcall.Result, error) {
+	tx := (*Tx)(t)
+	tx.begin(ctx, input)
+	tx.maxHeld, tx.cannotJoin = math.MaxInt64, errNoTransaction
+	done := make(chan error, 1)
+	member.Go(func() error { return handle(ctx, tx, tx.copyInput()) }, panicked, func(err error) { done <- err })
+	var err error
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	output, _ := tx.end()
+	return loopcall.Result{Output: output, Rejected: tx.rejected}, cmp.Or(tx.misuse, err)
+}
+
+// TakeCall returns the call in progress. Only the first result may leave records, since a later one
+// belongs to a handler inside another.
+func (t *inside) TakeCall() loopcall.Call {
+	tx := (*Tx)(t)
+	return linkedCall{tx, tx.takeTimeLimit() > 0}
+}
+
+// linkedCall implements loopcall.Call.
+type linkedCall struct {
+	*Tx
+	mayLeave bool
+}
+
+func (c linkedCall) Loop() *loopcall.Loop { return c.loop }
+
+func (c linkedCall) AsRead(r *kgo.Record) *kgo.Record {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if i, ok := c.indexOf(r); ok {
+		return c.read[i]
+	}
+	return r
+}
+
+func (linkedCall) ForHandler(ctx context.Context, r *kgo.Record) (context.Context, *kgo.Record) {
+	return contextOf(ctx, r), &copyRecords([]*kgo.Record{r})[0]
+}
+
+func (c linkedCall) Leave(n int) bool {
+	if c.mayLeave {
+		c.leave(n)
+	}
+	return c.mayLeave
+}
+
+func (c linkedCall) Skipped(records []*kgo.Record) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range records {
+		if i, ok := c.indexOf(r); ok && c.running {
+			c.skipped = append(c.skipped, i)
+		}
+	}
+}
+
+func (c linkedCall) Misused(err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.misused(err)
+}
+
+// link describes a Run to linked handlers. stop ends the tasks that they have started.
+func (l *Loop) link(ctx context.Context) (_ *loopcall.Loop, stop func()) {
+	if ctx.Value(loopcall.MadeUpGroup{}) != nil {
+		return nil, func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var (
+		mu      sync.Mutex // keeps a call that outlives Run from starting a task
+		started = map[any]bool{}
+		tasks   sync.WaitGroup
+	)
+	loop := &loopcall.Loop{
+		Transport: l.tc, Group: l.group, IsShareGroup: l.isShareGroup,
+		RetryFor: l.cfg.retryFor, HandlerTimeout: l.cfg.handlerTimeout, TimeLimit: l.cfg.timeLimit(),
+		Go: func(key any, task func(context.Context)) {
+			mu.Lock()
+			defer mu.Unlock()
+			if !started[key] && ctx.Err() == nil {
+				started[key] = true
+				tasks.Go(func() { task(ctx) })
+			}
+		},
+	}
+	return loop, func() {
+		mu.Lock()
+		cancel()
+		mu.Unlock()
+		tasks.Wait()
+	}
+}

@@ -1,0 +1,95 @@
+package txnsession
+
+import (
+	"context"
+
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/shareack"
+)
+
+// This file is what the rest of the module may use of the package: see package door.
+
+type (
+	backDoor = door.To[opener]
+	opener   struct{}
+	inside   Session
+)
+
+func (opener) Open(s *Session) *inside { return (*inside)(s) }
+
+// Writer returns the place of the writer that the session's producers share.
+func (s *inside) Writer() *door.Slot { return &s.attached.writer }
+
+// SwapProducer compares and swaps the producer that is closed along with the session: if it is old, it
+// becomes next. It returns the session's producer after the call. Any of the three may be nil. It fails
+// once the session has started closing.
+func (s *inside) SwapProducer(old, next closer) (closer, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closeBegun {
+		return nil, ErrClosed
+	}
+	if s.attached.producer == old {
+		s.attached.producer = next
+	}
+	return s.attached.producer, nil
+}
+
+// Enlist is [Session.Enlist] in PhaseSend, except that a caller with the context of a PhaseWork Flush may
+// pass the closed gate. Its errors report "produce" as the failed operation.
+func (s *inside) Enlist(ctx context.Context, p Participant) (*Txn, error) {
+	return (*Session)(s).enlist(ctx, "produce", p, PhaseSend)
+}
+
+// shareWork is the acknowledgements of one call.
+type shareWork = shareack.Work[Participant]
+
+// AddShareAcks adds acknowledgements to the open transaction, and enlists p in PhaseVerify to run their
+// pre-commit check.
+func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWork) error {
+	return (*Session)(s).addShareAcks(ctx, p, acks)
+}
+
+// UseForLoop makes a new session one of txnloop's. It must precede Initialize.
+//
+// Such a session alternates with another, so it need not poll for the markers of its previous transaction.
+// It also does not warn about a long timeout, because other members abort its transaction if it dies.
+func (s *inside) UseForLoop() { s.cfg.ofLoop = true }
+
+// WatchMarkers makes the next transaction of a loop's session wait for the markers of its last one.
+func (s *inside) WatchMarkers() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if (*Session)(s).pollsForMarkersLocked() {
+		s.markers.WatchIfRecent()
+	}
+}
+
+// PredecessorWrote tells an initialized session in which topics the previous owner of its ID may have
+// written last, so that the next Begin repairs the markers that Kafka has lost there. Topics whose metadata
+// is not cached are ignored.
+func (s *inside) PredecessorWrote(topics []string) {
+	s.mu.Lock()
+	l := s.ledger
+	s.mu.Unlock()
+	if l != nil {
+		l.predecessorWrote(topics)
+	}
+}
+
+type (
+	txnDoor   = door.To[txnOpener]
+	txnOpener struct{}
+	txnInside Txn
+)
+
+func (txnOpener) Open(t *Txn) *txnInside { return (*txnInside)(t) }
+
+// AnnounceWrite reports a write that is queued behind another call of Own, so that all the transaction's
+// topics are checked for lost markers together. Otherwise a transaction that fails in its first topic would
+// hide the others from the next Begin, and fail once for each. It does not block.
+func (t *txnInside) AnnounceWrite(topic string) {
+	if l := t.t.ledger; l != nil {
+		l.visit(topic)
+	}
+}
