@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // Commit is a committed Kafka transaction of a relay.
@@ -65,14 +66,6 @@ func init() {
 	link.RegisterHook[Propagator]()
 }
 
-func eachHook[H kgo.Hook](r *Relay, call func(H)) {
-	r.tc.EachHook(func(h kgo.Hook) {
-		if h, ok := h.(H); ok {
-			call(h)
-		}
-	})
-}
-
 // Stats are the sums of all runs of a relay.
 type Stats struct {
 	// Rows and Transactions are how many were committed. A commit whose response was lost is not counted.
@@ -106,7 +99,7 @@ func (r *Relay) reportCommit(c Commit) {
 		r.stats.CommitTime += c.CommitTime
 		r.health.lastCommit = time.Now()
 	})
-	eachHook(r, func(h HookCommit) { h.OnRelayCommit(c) })
+	transport.CallHooks(r.tc, func(h HookCommit) { h.OnRelayCommit(c) })
 }
 
 // report passes a failure to the log and the hooks. It takes Op from Err.
@@ -120,7 +113,7 @@ func (r *Relay) report(f Failure) {
 		level = r.warnings.Level(kindOf(f))
 	}
 	r.log(level, "relay failure", "op", f.Op, "backoff", f.Backoff, "err", f.Err)
-	eachHook(r, func(h HookFailure) { h.OnRelayFailure(f) })
+	transport.CallHooks(r.tc, func(h HookFailure) { h.OnRelayFailure(f) })
 }
 
 // kindOf keeps the warning for one topic or error code from suppressing that for another.

@@ -6,8 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -59,8 +57,8 @@ func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err
 		return err
 	}
 	r.store, r.propagator = s, propagator
-	r.tc.EachHook(func(h kgo.Hook) {
-		if p, ok := h.(Propagator); ok && r.propagator == nil {
+	transport.CallHooks(r.tc, func(p Propagator) {
+		if r.propagator == nil {
 			r.propagator = p
 		}
 	})
@@ -91,13 +89,13 @@ func (r *Relay) Run(ctx context.Context) error {
 	}
 	defer r.isRunning.Store(false)
 	r.update(func() { r.health = health{lastCommit: r.health.lastCommit} })
-	eachHook(r, func(h HookRun) { h.OnRelayStart(r) })
+	transport.CallHooks(r.tc, func(h HookRun) { h.OnRelayStart(r) })
 	err := newWorker(r).run(ctx)
 	if err != nil {
 		r.report(Failure{Fatal: true, Err: err})
 	}
 	r.update(func() { r.health = health{lastCommit: r.health.lastCommit, err: err} })
-	eachHook(r, func(h HookRun) { h.OnRelayStop(r, err) })
+	transport.CallHooks(r.tc, func(h HookRun) { h.OnRelayStop(r, err) })
 	return err
 }
 

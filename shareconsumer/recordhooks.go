@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -29,11 +30,7 @@ func (h *hooks) readDirectly(recs []*Record) {
 // reportStaged notifies the hooks of the records that a transaction has taken. It describes them by
 // their locks, because the application may be producing the records themselves.
 func (c *Consumer) reportStaged(s *txnsession.Session, recs []*lockedRecord) {
-	c.tc.EachHook(func(h kgo.Hook) {
-		hook, ok := h.(txnsession.HookTxnRecord)
-		if !ok {
-			return
-		}
+	transport.CallHooks(c.tc, func(hook txnsession.HookTxnRecord) {
 		for _, r := range recs {
 			p := r.from.partition
 			hook.OnTxnRecord(s, txnsession.TxnRecord{

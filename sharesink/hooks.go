@@ -74,14 +74,6 @@ type HookRun interface {
 	OnSinkStop(worker, group string, err error)
 }
 
-func (w *Worker) reportRun(report func(HookRun)) {
-	door.Of(w.nc).EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookRun); ok {
-			report(h)
-		}
-	})
-}
-
 // Committed reports a transaction. Outside of transactions, onAcks reports the acknowledgements.
 func (r *runner) Committed(c member.Commit) {
 	r.retries.committed()
@@ -99,11 +91,7 @@ func (r *runner) reportCommit(c Commit) {
 		c.DeadLettered = c.Rejected // without a dead letter a record is not rejected
 	}
 	c.Worker, c.Group, c.Task = r.cfg.Name, r.cfg.Group, r.id
-	door.Of(r.w.nc).EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookCommit); ok {
-			h.OnSinkCommit(c)
-		}
-	})
+	transport.CallHooks(door.Of(r.w.nc), func(h HookCommit) { h.OnSinkCommit(c) })
 }
 
 // reportNoRenewals reports, once for all tasks, that locks cannot be renewed.
@@ -130,11 +118,7 @@ func (r *runner) Failed(of scheduler.Failure) {
 	if f.Backoff > 0 {
 		r.retries.failed(r.w.log, f)
 	}
-	door.Of(r.w.nc).EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookFailure); ok {
-			h.OnSinkFailure(f)
-		}
-	})
+	transport.CallHooks(door.Of(r.w.nc), func(h HookFailure) { h.OnSinkFailure(f) })
 }
 
 // retryLog warns of retries that continue for 5 s, and then once a minute.

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -70,7 +71,7 @@ func (w *Worker) Run(ctx context.Context) error {
 		return &Error{Worker: w.cfg.Name, Op: "run", Err: ErrRunning}
 	}
 	defer w.running.Store(false)
-	w.reportRun(func(h HookRun) { h.OnSinkStart(w.cfg.Name, w.cfg.Group) })
+	transport.CallHooks(door.Of(w.nc), func(h HookRun) { h.OnSinkStart(w.cfg.Name, w.cfg.Group) })
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	errs := make([]error, w.cfg.Tasks)
@@ -85,6 +86,6 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	tasks.Wait()
 	err := errors.Join(errs...)
-	w.reportRun(func(h HookRun) { h.OnSinkStop(w.cfg.Name, w.cfg.Group, err) })
+	transport.CallHooks(door.Of(w.nc), func(h HookRun) { h.OnSinkStop(w.cfg.Name, w.cfg.Group, err) })
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 )
 
@@ -65,14 +66,6 @@ type HookRun interface {
 	OnLoopStop(l *Loop, err error)
 }
 
-func (l *Loop) reportRun(report func(HookRun)) {
-	l.tc.EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookRun); ok {
-			report(h)
-		}
-	})
-}
-
 // Stats are the sums of all members and runs of a loop.
 type Stats struct {
 	// Records is how many records of the input are done, and DeadLetters how many of them
@@ -117,11 +110,7 @@ func (l *Loop) reportCommit(c Commit) {
 		s.DeadLetters += int64(c.DeadLetters)
 		s.CommitTime += c.CommitTime
 	})
-	l.tc.EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookCommit); ok {
-			h.OnLoopCommit(c)
-		}
-	})
+	transport.CallHooks(l.tc, func(h HookCommit) { h.OnLoopCommit(c) })
 }
 
 // reportFailure passes a failure of a member to the log and the hooks.
@@ -144,9 +133,5 @@ func (l *Loop) reportFailure(number int, of scheduler.Failure) {
 		keyvals = append(keyvals, "stack", string(stack))
 	}
 	l.log(level, number, "loop failure", keyvals...)
-	l.tc.EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookFailure); ok {
-			h.OnLoopFailure(f)
-		}
-	})
+	transport.CallHooks(l.tc, func(h HookFailure) { h.OnLoopFailure(f) })
 }

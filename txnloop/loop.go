@@ -91,7 +91,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	}
 	defer l.running.Store(false)
 	l.members.begin(l.cfg.members)
-	l.reportRun(func(h HookRun) { h.OnLoopStart(l) })
+	transport.CallHooks(l.tc, func(h HookRun) { h.OnLoopStart(l) })
 	all, ctx := errgroup.WithContext(ctx)
 	linked, stopTasks := l.link(ctx)
 	l.linked.Store(linked)
@@ -119,7 +119,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	err := all.Wait()
 	stopTasks()
 	l.members.end(err)
-	l.reportRun(func(h HookRun) { h.OnLoopStop(l, err) })
+	transport.CallHooks(l.tc, func(h HookRun) { h.OnLoopStop(l, err) })
 	return err
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/statemachine"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // HookTxnEnd is called when the outcome of a transaction is decided, or can no longer be
@@ -48,7 +49,7 @@ type HookCommit interface {
 func (s *Session) Commit(ctx context.Context) error {
 	began := time.Now()
 	err := s.end(ctx, "commit", statemachine.CallCommit, true)
-	eachHook(s.tc, func(h HookCommit) { h.OnCommit(s.id, time.Since(began), err) })
+	transport.CallHooks(s.tc, func(h HookCommit) { h.OnCommit(s.id, time.Since(began), err) })
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/statemachine"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 var errElsewhere = errors.New("another process has committed the transaction")
@@ -170,11 +171,7 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 			p.p.Settle(out.Verdict)
 		}
 		age := time.Since(t.began)
-		s.tc.EachHook(func(h kgo.Hook) {
-			if h, ok := h.(HookTxnEnd); ok {
-				h.OnTxnEnd(s.id, out.Verdict, age, err)
-			}
-		})
+		transport.CallHooks(s.tc, func(h HookTxnEnd) { h.OnTxnEnd(s.id, out.Verdict, age, err) })
 	}
 }
 

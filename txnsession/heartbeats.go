@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/heartbeat"
@@ -132,11 +131,7 @@ func (s *Session) startHeartbeatsLocked(t *transaction) {
 		}
 		return 0, res.Err
 	}, heartbeat.OnMiss(func(missed int, left time.Duration, err error) {
-		s.tc.EachHook(func(h kgo.Hook) {
-			if h, ok := h.(HookHeartbeatMiss); ok {
-				h.OnHeartbeatMiss(s.id, missed, left, err)
-			}
-		})
+		transport.CallHooks(s.tc, func(h HookHeartbeatMiss) { h.OnHeartbeatMiss(s.id, missed, left, err) })
 	}))
 	s.work.Go(func() {
 		defer cancel()

@@ -1,5 +1,9 @@
 package txnsession
 
+import (
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
 // PoolStats is the usage of a pool.
 type PoolStats struct {
 	// Prefix is that of the pool's transactional IDs.
@@ -37,7 +41,7 @@ type HookPool interface {
 
 // reportOpen also reports a concurrent Close, which cannot do that until OnPoolOpen has returned.
 func (p *Pool) reportOpen() {
-	eachHook(p.tc, func(h HookPool) { h.OnPoolOpen(p) })
+	transport.CallHooks(p.tc, func(h HookPool) { h.OnPoolOpen(p) })
 	p.mu.Lock()
 	p.announced = true
 	missedClose := p.closeBegun
@@ -48,5 +52,5 @@ func (p *Pool) reportOpen() {
 }
 
 func (p *Pool) reportClose() {
-	eachHook(p.tc, func(h HookPool) { h.OnPoolClose(p) })
+	transport.CallHooks(p.tc, func(h HookPool) { h.OnPoolClose(p) })
 }

@@ -309,11 +309,7 @@ func joinContext(ctx, other context.Context) (context.Context, func()) {
 }
 
 func (s *Session) notify(c StateChange) {
-	s.tc.EachHook(func(h kgo.Hook) {
-		if h, ok := h.(HookStateChange); ok {
-			h.OnStateChange(c)
-		}
-	})
+	transport.CallHooks(s.tc, func(h HookStateChange) { h.OnStateChange(c) })
 	s.tc.Logger().Log(kgo.LogLevelDebug, "transaction session changed state",
 		"transactional_id", c.TransactionalID, "from", c.From.String(), "to", c.To.String(),
 		"producer_id", c.ProducerID, "producer_epoch", c.ProducerEpoch, "err", c.Err)

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/statemachine"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // State is the state of a session. docs/reference/state-machine.md has the table of
@@ -113,7 +114,7 @@ func (s *Session) unlockAndNotify() {
 		s.mu.Unlock()
 		for _, c := range changes {
 			s.notify(c)
-			eachHook(s.tc, func(h HookSessionChange) { h.OnSessionChange(s, c) })
+			transport.CallHooks(s.tc, func(h HookSessionChange) { h.OnSessionChange(s, c) })
 		}
 		s.mu.Lock()
 	}

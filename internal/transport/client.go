@@ -245,6 +245,15 @@ func (c *Client) EachHook(fn func(kgo.Hook)) {
 	}
 }
 
+// CallHooks calls fn for each hook that implements H, in the order of EachHook.
+func CallHooks[H kgo.Hook](c *Client, fn func(H)) {
+	for _, h := range c.hooks {
+		if h, ok := h.(H); ok {
+			fn(h)
+		}
+	}
+}
+
 // EventHooks returns the user's hooks for another kgo client, whose creation and closing they must
 // not see.
 func (c *Client) EventHooks() []kgo.Hook { return eventHooks(c.hooks) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -55,11 +56,7 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 
 // reportInput tells the hooks which records a transaction consumes.
 func (s *Source) reportInput(session *txnsession.Session, calls []*scheduler.Call[*kgo.Record]) {
-	s.tc.EachHook(func(h kgo.Hook) {
-		hook, ok := h.(txnsession.HookTxnRecord)
-		if !ok {
-			return
-		}
+	transport.CallHooks(s.tc, func(hook txnsession.HookTxnRecord) {
 		for _, call := range calls {
 			for _, r := range slices.Concat(call.Accepted, member.RecordsOf(call.Rejected)) {
 				hook.OnTxnRecord(session, txnsession.TxnRecord{
