@@ -87,7 +87,7 @@ linters:
               desc: a package imports only the layers below it
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/wait/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -100,6 +100,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
         layer-3-netclient:
@@ -117,6 +118,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
         layer-4-session:
@@ -134,6 +136,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
@@ -152,6 +155,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
@@ -176,6 +180,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
@@ -198,6 +203,7 @@ linters:
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/internal/topics

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 )
@@ -49,7 +49,7 @@ func (b *Box) trim(ctx context.Context, o offsets, begin beginFunc) (total int64
 				return total, fail("trim", fmt.Errorf("partition %d of topic %q: %w", p.index, p.topic, err))
 			}
 			if b.table.Dialect == sqltext.SQLite { // its writers poll for the lock, and would starve
-				member.Sleep(ctx, time.Since(began))
+				wait.Sleep(ctx, time.Since(began))
 			}
 			if total += deleted; deleted < trimBatch/2 {
 				break

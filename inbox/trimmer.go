@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -51,7 +52,7 @@ func (t *trimmer) note(loop *loopcall.Loop, marks []mark) {
 }
 
 func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop) {
-	for pass := 0; member.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
+	for pass := 0; wait.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
 		err := guard(ctx, func() error { return t.pass(ctx, loop, pass%fullPassEvery == 0) })
 		if err != nil && ctx.Err() == nil {
 			loop.Transport.LogOrSlog(t.warnings.Level("trim"), "inbox", "cannot trim marks", "group", loop.Group, "err", err)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -21,14 +22,14 @@ func (s *session) relay(ctx context.Context) error {
 	for ctx.Err() == nil {
 		began := time.Now()
 		rows, hasMore, err := s.nextBatch(ctx)
-		wait := s.cfg.pollEvery
+		delay := s.cfg.pollEvery
 		switch {
 		case err != nil:
 		case len(rows) == 0:
 			// Skipped rows, or deleted ones that an old snapshot keeps alive, can make each poll a long scan.
 			// One slow poll is no sign of that, and must not delay the next rows.
 			took := time.Since(began)
-			wait, lastPoll = max(wait, min(10*took, 10*lastPoll, time.Second)), took
+			delay, lastPoll = max(delay, min(10*took, 10*lastPoll, time.Second)), took
 		case rows[0].err != nil:
 			err = s.setAside(ctx, &rows[0], rows[0].err)
 		default:
@@ -40,8 +41,8 @@ func (s *session) relay(ctx context.Context) error {
 			return err
 		}
 		s.progressed()
-		if rest := wait - time.Since(began); !hasMore && rest > 0 {
-			member.Sleep(ctx, rest)
+		if rest := delay - time.Since(began); !hasMore && rest > 0 {
+			wait.Sleep(ctx, rest)
 		}
 	}
 	return nil
@@ -74,7 +75,7 @@ func (s *session) sendAndDelete(stop context.Context, rows []row) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	defer context.AfterFunc(stop, func() {
-		member.Sleep(ctx, stopTimeout)
+		wait.Sleep(ctx, stopTimeout)
 		cancel()
 	})()
 

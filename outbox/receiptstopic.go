@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // keepReceiptsFor is how old a backup may be for a relay to continue after its restore. Compaction keeps the
@@ -41,7 +42,7 @@ func (w *worker) ensureReceiptsTopic(ctx context.Context) error {
 			err = w.checkReceiptsTopic(ctx)
 		}
 		// Some brokers may not know a new topic yet.
-		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !member.Sleep(ctx, topics.Backoff(attempt)) {
+		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !wait.Sleep(ctx, topics.Backoff(attempt)) {
 			return transport.DeniedTopic(err, kmsg.ACLOperationWrite, w.name)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // session is a worker with one Kafka session, from its recovery to its first failure.
@@ -154,7 +154,7 @@ func (s *session) awaitStable(ctx context.Context, offset int64) (*topics.Snapsh
 			return nil, err
 		case len(receipts.Partitions) > 0 && receipts.Partitions[0].End > offset:
 			return receipts, nil
-		case !member.Sleep(ctx, scheduler.Backoff(attempt, time.Second)/20):
+		case !wait.Sleep(ctx, scheduler.Backoff(attempt, time.Second)/20):
 			return nil, fmt.Errorf("%w: an open transaction hides the last receipts; run ktxn hanging %s", context.Cause(ctx), s.name)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Status is the state of a relay, for dashboards and alerts.
@@ -89,7 +89,7 @@ func (r *Relay) keepCounting(ctx context.Context) {
 		bounded, cancel := context.WithTimeout(ctx, r.cfg.timeout)
 		backlog, err := r.store.backlog(bounded)
 		cancel()
-		wait := max(countInterval, min(20*time.Since(began), time.Minute))
+		delay := max(countInterval, min(20*time.Since(began), time.Minute))
 		switch {
 		case err == nil:
 			r.update(func() {
@@ -98,9 +98,9 @@ func (r *Relay) keepCounting(ctx context.Context) {
 				}
 			})
 		case ctx.Err() == nil:
-			r.report(Failure{Err: r.fail(opCount, err), Backoff: wait})
+			r.report(Failure{Err: r.fail(opCount, err), Backoff: delay})
 		}
-		if !member.Sleep(ctx, wait) {
+		if !wait.Sleep(ctx, delay) {
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // worker is one Run of a relay. It alternates between standing by and holding the lease.
@@ -65,7 +66,7 @@ func (w *worker) run(ctx context.Context) error {
 		case isFatal(err):
 			return err
 		case errors.Is(err, errGaveUp): // another process may reach what this one cannot
-			member.Sleep(ctx, 2*w.standbyInterval())
+			wait.Sleep(ctx, 2*w.standbyInterval())
 		}
 	}
 	return nil
@@ -116,7 +117,7 @@ func (w *worker) awaitLease(ctx context.Context) error {
 		default:
 			w.update(func() { w.health = health{lastCommit: w.health.lastCommit} })
 		}
-		member.Sleep(ctx, w.standbyInterval())
+		wait.Sleep(ctx, w.standbyInterval())
 	}
 }
 
@@ -171,7 +172,7 @@ func (w *worker) lead(ctx context.Context) (err error) {
 		if w.failures > 1 && time.Since(w.progressAt) > w.cfg.lease {
 			return errGaveUp
 		}
-		if !member.Sleep(ctx, backoff) {
+		if !wait.Sleep(ctx, backoff) {
 			return context.Cause(ctx)
 		}
 	}
@@ -180,7 +181,7 @@ func (w *worker) lead(ctx context.Context) (err error) {
 // keepLease renews the lease until it is lost. It does so whatever the worker is waiting for, because
 // relays would otherwise take a slow batch from each other forever.
 func (w *worker) keepLease(ctx context.Context) error {
-	for member.Sleep(ctx, w.cfg.lease/4) {
+	for wait.Sleep(ctx, w.cfg.lease/4) {
 		bounded, cancel := context.WithTimeout(ctx, w.cfg.timeout)
 		isHeld, err := w.store.renewLease(bounded, w.owner)
 		cancel()

@@ -13,10 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -93,7 +93,7 @@ func (f *finder) startsAtEarliest(ctx context.Context) bool {
 }
 
 func (f *finder) run(ctx context.Context) {
-	for wait := quickInterval; member.Sleep(ctx, wait); {
+	for delay := quickInterval; wait.Sleep(ctx, delay); {
 		f.c.mu.Lock()
 		topics := slices.DeleteFunc(slices.Clone(f.c.topics), func(t string) bool { return !f.c.claims.checked[t] })
 		f.c.mu.Unlock()
@@ -103,8 +103,8 @@ func (f *finder) run(ctx context.Context) {
 		if err := f.search(ctx, topics); err != nil && ctx.Err() == nil {
 			f.report(scheduler.Failure{Op: opFindDropped, Err: err})
 		}
-		if wait = searchInterval + rand.N(searchInterval); len(f.offered) > 0 && time.Since(f.offeredAt) < searchInterval {
-			wait = quickInterval
+		if delay = searchInterval + rand.N(searchInterval); len(f.offered) > 0 && time.Since(f.offeredAt) < searchInterval {
+			delay = quickInterval
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // A loop or sink follows the claim log while it has records in their last delivery. Otherwise:
@@ -34,7 +35,7 @@ func (cl *claims) followLoop() {
 			continue
 		}
 		failures++
-		pause(cl.c.closing, backoff(failures))
+		wait.Sleep(cl.c.closing, backoff(failures))
 	}
 }
 

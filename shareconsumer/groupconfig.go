@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -36,18 +36,18 @@ func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, con
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	tc := door.Of(nc)
-	wait := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the group's settings")
+	waitLog := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the group's settings")
 	for attempt := 1; ; attempt++ {
 		// Each attempt sends the settings again, or ones that are deleted meanwhile would be awaited forever.
 		if err := alterGroupConfig(ctx, tc, group, configs); err != nil {
 			return &Error{Op: op, Group: group, Err: err}
 		}
 		if !someBrokerLags(ctx, tc, group, configs) {
-			wait.Over()
+			waitLog.Over()
 			return nil
 		}
-		wait.Failed(errSettingsUnknown, "group", group)
-		if !member.Sleep(ctx, backoff(attempt)) {
+		waitLog.Failed(errSettingsUnknown, "group", group)
+		if !wait.Sleep(ctx, backoff(attempt)) {
 			return &Error{Op: op, Group: group, Err: fmt.Errorf("%w: %w", context.Cause(ctx), errSettingsUnknown)}
 		}
 	}

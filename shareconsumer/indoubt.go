@@ -1,12 +1,12 @@
 package shareconsumer
 
 import (
-	"context"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // With a claim log, a record is in doubt if a transaction may already have committed it. That
@@ -204,14 +204,7 @@ func (cl *claims) resolveLoop() {
 			return
 		}
 		if err != nil {
-			pause(c.closing, backoff(failures))
+			wait.Sleep(c.closing, backoff(failures))
 		}
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

@@ -4,9 +4,10 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // assign replaces the partitions that the coordinator has assigned to the member. c.mu is
@@ -165,9 +166,7 @@ func (c *Consumer) findLeaders() {
 		if !again {
 			return
 		}
-		select {
-		case <-time.After(backoff(attempt)):
-		case <-c.life.Done():
+		if !wait.Sleep(c.life, backoff(attempt)) {
 			return
 		}
 	}

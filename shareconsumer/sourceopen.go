@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -105,9 +106,9 @@ func (s *source) checkTransactionalAcks(ctx context.Context) error {
 		case err == nil, member.IsPermanent(err), ctx.Err() != nil:
 			return err
 		}
-		wait := scheduler.Backoff(failures, s.cfg.MaxBackoff)
-		s.cfg.Report(scheduler.Failure{Op: "look for capabilities", Err: err, Backoff: wait})
-		member.Sleep(ctx, wait)
+		delay := scheduler.Backoff(failures, s.cfg.MaxBackoff)
+		s.cfg.Report(scheduler.Failure{Op: "look for capabilities", Err: err, Backoff: delay})
+		wait.Sleep(ctx, delay)
 	}
 }
 
@@ -130,7 +131,7 @@ const settingsDelay = 2 * time.Second
 // checkSettings returns an ErrGroupNotSetUp unless each of the risky defaults is replaced, even by
 // the same value. It must precede the first Poll, which fixes where the group starts.
 func (s *source) checkSettings(ctx context.Context) error {
-	for began := time.Now(); ; member.Sleep(ctx, 100*time.Millisecond) {
+	for began := time.Now(); ; wait.Sleep(ctx, 100*time.Millisecond) {
 		settings, err := query.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(

@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -27,14 +28,14 @@ const matchInterval = 30 * time.Second
 // knows topics only by name.
 func (s *source) subscribeMatching(ctx context.Context) {
 	var subscribed []string
-	for wait := time.Duration(0); member.Sleep(ctx, wait); {
+	for delay := time.Duration(0); wait.Sleep(ctx, delay); {
 		topics, err := s.matchingTopics(ctx)
 		if err == nil {
 			err = s.prepareFinder(ctx, slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return slices.Contains(subscribed, t) }))
 		}
-		if wait = matchInterval; err != nil {
-			if wait = scheduler.Backoff(4, s.cfg.MaxBackoff); ctx.Err() == nil {
-				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: wait})
+		if delay = matchInterval; err != nil {
+			if delay = scheduler.Backoff(4, s.cfg.MaxBackoff); ctx.Err() == nil {
+				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: delay})
 			}
 			continue
 		}
@@ -79,7 +80,7 @@ const (
 func (s *source) watchMembers(ctx context.Context) {
 	var epoch int32
 	var sweptAt time.Time
-	for member.Sleep(ctx, epochInterval) {
+	for wait.Sleep(ctx, epochInterval) {
 		if now := s.c.GroupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
 			if now != epoch {
 				s.adoptOrphans(ctx)

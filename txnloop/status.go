@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Status is the state of a loop, for readiness probes and dashboards.
@@ -187,7 +188,7 @@ var errSlowStart = errors.New("brokers respond, but not to the requests that che
 // watchStart reports members that cannot start. Once they have, their sources take over.
 func (l *Loop) watchStart(ctx context.Context) {
 	began := time.Now()
-	for wait := 2 * sources.CheckInterval; member.Sleep(ctx, wait); wait = sources.CheckInterval {
+	for delay := 2 * sources.CheckInterval; wait.Sleep(ctx, delay); delay = sources.CheckInterval {
 		if _, isComplete, _ := l.members.snapshot(); isComplete {
 			return
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Leftover is an open transaction that [Committer.Leftovers] found.
@@ -199,9 +200,7 @@ func (c *Committer) query(ctx context.Context, node int32, call transport.Call) 
 			return res
 		}
 		// It could not be reached, or is starting.
-		select {
-		case <-time.After(queryBackoff):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, queryBackoff) {
 			res.Err = fmt.Errorf("%w: %w", context.Cause(ctx), res.Err)
 			return res
 		}

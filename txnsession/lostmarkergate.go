@@ -8,6 +8,7 @@ import (
 	"weak"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // beginCheckLimit bounds the check in Begin, so that an unreachable leader does not delay
@@ -180,8 +181,8 @@ func (t *transaction) admit(ctx context.Context, key partition, offsets offsetSe
 		if admitted || err != nil && ctx.Err() == nil {
 			return err
 		}
-		if err := sleep(ctx, pause); err != nil {
-			return fmt.Errorf("waiting for the last transaction's marker in %s: %w", key.place(), err)
+		if !wait.Sleep(ctx, pause) {
+			return fmt.Errorf("waiting for the last transaction's marker in %s: %w", key.place(), context.Cause(ctx))
 		}
 	}
 }
@@ -305,13 +306,4 @@ func (t *transaction) admitOrFail(ctx context.Context, op string, key partition,
 		return s.failLocked(op, 0, err, ownerUnclear)
 	}
 	return s.errorLocked(op, isNeverSent, false, err)
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

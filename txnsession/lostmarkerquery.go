@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const offsetsTopic = "__consumer_offsets"
@@ -36,7 +37,8 @@ func blockedPartitions(ctx context.Context, tc *transport.Client, leader int32, 
 		if len(parts) == 0 || time.Since(began) >= blockedAfter {
 			return parts, nil
 		}
-		err = sleep(ctx, blockedPause)
+		wait.Sleep(ctx, blockedPause)
+		err = context.Cause(ctx)
 	}
 	return nil, err
 }
@@ -126,8 +128,8 @@ func offsetsPending(ctx context.Context, tc *transport.Client, group string, off
 		if err != nil || !pending || time.Since(began) >= patience {
 			return pending, err
 		}
-		if err := sleep(ctx, blockedPause); err != nil {
-			return false, err
+		if !wait.Sleep(ctx, blockedPause) {
+			return false, context.Cause(ctx)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -283,7 +284,7 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	l.mu.Lock()
 	l.session = weak.Make(s)
 	l.mu.Unlock()
-	if l.bump(ctx, s, now) && sleep(ctx, rivalPause) == nil {
+	if l.bump(ctx, s, now) && wait.Sleep(ctx, rivalPause) {
 		l.repairByEmpty(ctx, s)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // owner is the current owner of a transactional ID, according to the coordinator.
@@ -129,9 +131,7 @@ func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
 			return st, err
 		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 50*time.Millisecond) {
 			return txnState{}, context.Cause(ctx)
 		}
 	}

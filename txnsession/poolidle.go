@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // A coordinator forgets a transactional ID after transactional.id.expiration.ms without a
@@ -106,14 +108,7 @@ func (p *Pool) initializeID(ctx context.Context, id *poolID, s *Session) error {
 // IDs expire, and this pool renews them as if they had never had another owner.
 func (p *Pool) watchForSuccessor() {
 	id := p.ids[0]
-	for {
-		select {
-		case <-time.After(checkAfter):
-		case <-p.lending.Done():
-			return
-		case <-p.tc.Done():
-			return
-		}
+	for wait.SleepUnlessClosed(p.lending, checkAfter, p.tc.Done()) == nil {
 		p.mu.Lock()
 		s, idle := id.session, id.unusedForLocked() >= checkAfter
 		p.mu.Unlock()

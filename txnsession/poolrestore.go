@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // The backoff after a failed restore step doubles between these bounds.
@@ -38,11 +40,7 @@ func (p *Pool) restore(id *poolID) {
 			p.tc.Logger().Log(kgo.LogLevelWarn, "a released session is not ready yet; the pool keeps trying",
 				"transactional_id", id.session.id, "err", err)
 		}
-		select {
-		case <-time.After(pause):
-		case <-p.lending.Done():
-		case <-p.tc.Done():
-		}
+		_ = wait.SleepUnlessClosed(p.lending, pause, p.tc.Done()) // the next attempt then fails
 		pause = min(2*pause, longestRestorePause)
 	}
 }

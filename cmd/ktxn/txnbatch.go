@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -208,7 +208,7 @@ func (b *endBatch) abortByFencing(ctx context.Context, job *endJob) {
 			job.result, job.detail = resultNotTried, txnErrorText(transport.DeniedID(res.Err, kmsg.ACLOperationWrite, p.TransactionalID))
 			return
 		}
-		member.Sleep(ctx, fenceBackoff)
+		wait.Sleep(ctx, fenceBackoff)
 		b.lookUpTxn(ctx, job, resultUnknown)
 	}
 	if mayHaveAborted && job.result != resultCommitted {
@@ -244,7 +244,7 @@ func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) erro
 		case !res.Class.Retries() && res.Class != transport.ClassFenced:
 			return res.Err
 		}
-		member.Sleep(ctx, min(time.Duration(attempt)*time.Millisecond, fenceBackoff)) // the writer is not fenced meanwhile
+		wait.Sleep(ctx, min(time.Duration(attempt)*time.Millisecond, fenceBackoff)) // the writer is not fenced meanwhile
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Plan returns the replication factor and the configs with which Create creates a topic.
@@ -40,7 +41,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		return err
 	}
 	mayBeOurs := false
-	wait := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the claim log")
+	waitLog := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the claim log")
 	for failures := 1; ; failures++ {
 		// Each attempt creates the topic again, or one that is deleted meanwhile would be awaited forever.
 		created, err := topics.CreateLog(ctx, tc, topic, replicas, all)
@@ -49,12 +50,12 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 		}
 		mayBeOurs = mayBeOurs || created
 		if err = l.initialize(ctx, mayBeOurs); !isMissing(err) && !errors.Is(err, ErrLost) {
-			wait.Over()
+			waitLog.Over()
 			return err
 		}
-		wait.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
-		if ended := pause(ctx, topics.Backoff(failures)); ended != nil {
-			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", ended, topic)
+		waitLog.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
+		if !wait.Sleep(ctx, topics.Backoff(failures)) {
+			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", context.Cause(ctx), topic)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // progress returns the group's progress in topics. Partitions that it has never read are omitted,
@@ -155,7 +156,7 @@ const startTimeout = 20 * time.Second
 // that are done, since all of them would be skipped. As long as the brokers cannot tell for some
 // partition, it waits, and passes the reason to waiting. Calls must not overlap.
 func (l *Log) CheckProgress(ctx context.Context, topics []string, waiting func(why error)) error {
-	wait := transport.NewWaitLog(l.tc.Logger(), "the share group's start offsets")
+	waitLog := transport.NewWaitLog(l.tc.Logger(), "the share group's start offsets")
 	for failures := 1; ; failures++ {
 		err := l.compareProgress(ctx, topics)
 		switch {
@@ -170,9 +171,9 @@ func (l *Log) CheckProgress(ctx context.Context, topics []string, waiting func(w
 			return fmt.Errorf("%w: %w (if a partition of __share_group_state is offline, wait for it instead)", errReset, err)
 		}
 		waiting(err)
-		wait.Failed(err, "group", l.group)
-		if ended := pause(ctx, time.Duration(min(failures, 5))*200*time.Millisecond); ended != nil {
-			return fmt.Errorf("%w: %w", ended, err)
+		waitLog.Failed(err, "group", l.group)
+		if !wait.Sleep(ctx, time.Duration(min(failures, 5))*200*time.Millisecond) {
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // topicTimeout is how long the brokers may report a topic as unknown, since a new topic takes
@@ -43,8 +43,8 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 		case time.Since(began) > topicTimeout:
 			return nil, l.missing(kerr.UnknownTopicOrPartition)
 		}
-		if err := pause(ctx, 100*time.Millisecond); err != nil {
-			return nil, err
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
+			return nil, context.Cause(ctx)
 		}
 	}
 }
@@ -125,13 +125,7 @@ func (l *Log) refresh(ctx context.Context) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	return pause(ctx, 20*time.Millisecond)
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	if member.Sleep(ctx, d) {
-		return nil
-	}
+	wait.Sleep(ctx, 20*time.Millisecond)
 	return context.Cause(ctx)
 }
 

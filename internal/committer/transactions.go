@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -96,10 +97,10 @@ func (t *Transactions) Initialize(ctx context.Context) error {
 		if err == nil || member.IsCanceled(ctx, err) || member.IsPermanent(err) || t.current.Load() == nil {
 			return err
 		}
-		wait := scheduler.Backoff(failures, t.cfg.MaxBackoff)
-		t.cfg.Report(scheduler.Failure{Op: "start", Err: err, Backoff: wait})
+		delay := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		t.cfg.Report(scheduler.Failure{Op: "start", Err: err, Backoff: delay})
 		_ = t.Abort(ctx) // there is no transaction: it only replaces a failed session
-		if !member.Sleep(ctx, wait) {
+		if !wait.Sleep(ctx, delay) {
 			return context.Cause(ctx)
 		}
 	}
@@ -254,9 +255,9 @@ func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 			t.cfg.ReplaceSessions && failures == unknownTries:
 			return scheduler.Unknown, t.classify(err)
 		}
-		wait := scheduler.Backoff(failures, t.cfg.MaxBackoff)
-		t.cfg.Report(scheduler.Failure{Op: "commit", Err: err, Backoff: wait})
-		member.Sleep(ctx, wait)
+		delay := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		t.cfg.Report(scheduler.Failure{Op: "commit", Err: err, Backoff: delay})
+		wait.Sleep(ctx, delay)
 	}
 }
 

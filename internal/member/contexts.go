@@ -93,17 +93,6 @@ func IsCanceled(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && IsAny(err, ctx.Err(), context.Cause(ctx))
 }
 
-// Sleep waits for d, and reports whether ctx is still not done.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
 // Canceled is a context that is already done.
 var Canceled = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -230,10 +231,6 @@ func (s *sending) refreshLeaders(ctx context.Context, attempt int) error {
 			return context.Cause(ctx)
 		}
 	}
-	select {
-	case <-time.After(min(time.Second, 10*time.Millisecond<<min(attempt, 7))):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	wait.Sleep(ctx, min(time.Second, 10*time.Millisecond<<min(attempt, 7)))
+	return context.Cause(ctx)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // CheckDeadLetters returns an error if the dead-letter topic does not exist, and sets d.MaxAge.
@@ -37,9 +38,9 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 		if member.IsPermanent(err) || isMissing || ctx.Err() != nil {
 			return err
 		}
-		wait := scheduler.Backoff(failures, maxBackoff)
-		report(scheduler.Failure{Op: "start", Err: err, Backoff: wait})
-		member.Sleep(ctx, wait)
+		delay := scheduler.Backoff(failures, maxBackoff)
+		report(scheduler.Failure{Op: "start", Err: err, Backoff: delay})
+		wait.Sleep(ctx, delay)
 	}
 }
 

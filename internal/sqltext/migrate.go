@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // attempts is enough for a process to lose a race at each script.
@@ -24,7 +24,7 @@ func Migrate(ctx context.Context, db *sql.DB, isCurrent string, scripts []string
 		if err == nil || attempt == attempts {
 			return err
 		}
-		if !member.Sleep(ctx, 5*time.Millisecond<<attempt) {
+		if !wait.Sleep(ctx, 5*time.Millisecond<<attempt) {
 			if errors.Is(err, ctx.Err()) {
 				return err
 			}

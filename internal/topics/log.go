@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // A log is a topic with one partition, whose records are written in transactions to tell later how they
@@ -123,7 +123,7 @@ func CreateLog(ctx context.Context, tc *transport.Client, topic string, replicas
 		if !res.Class.Retries() { // otherwise the node is not the controller, or does not respond
 			break
 		}
-		if !member.Sleep(ctx, Backoff(failures)) {
+		if !wait.Sleep(ctx, Backoff(failures)) {
 			return false, fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), res.Err)
 		}
 		call.Target = controller(ctx, tc)
@@ -189,7 +189,7 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 		if !errors.Is(err, errUnreachable) {
 			return configs, err
 		}
-		if !member.Sleep(ctx, Backoff(attempt+1)) {
+		if !wait.Sleep(ctx, Backoff(attempt+1)) {
 			return nil, fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
 		}
 	}

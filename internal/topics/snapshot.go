@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // stepTimeout bounds each request of a snapshot, including its retries.
@@ -182,9 +183,7 @@ func RetryWithFreshMetadata(ctx context.Context, tc *transport.Client, topic str
 			return err
 		}
 		tc.RefreshTopics(topic)
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -94,7 +95,7 @@ func (c *Client) querySupport(ctx context.Context, node int32, has func(*NodeVer
 			return false, err
 		}
 		c.lookup.lazy.refreshBrokers()
-		if serr := sleep(ctx, c.backoff(try), c.Done()); serr != nil {
+		if serr := wait.SleepUnlessClosed(ctx, c.backoff(try), c.Done()); serr != nil {
 			return false, err
 		}
 	}

@@ -276,27 +276,6 @@ func (c *Client) spawn(fn func()) bool {
 	return true
 }
 
-// sleep waits for d. It returns early with the cause if ctx is canceled, or with
-// kgo.ErrClientClosed if stop is closed.
-func sleep(ctx context.Context, d time.Duration, stop <-chan struct{}) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx) // even if there is nothing to wait for
-	}
-	if d <= 0 {
-		return nil
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-stop:
-		return kgo.ErrClientClosed
-	}
-}
-
 // contextError is returned by a call whose context is done. It wraps the context's error
 // and cause, and the error of the last attempt.
 type contextError struct {

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // stragglerTimeout is how long EveryBroker waits for the other brokers once one has responded.
@@ -25,7 +27,7 @@ func (c *Client) EveryBroker(ctx context.Context, call Call) ([]kmsg.Response, e
 		case failed.Err != nil && !failed.Class.Retries():
 			return nil, failed.Err
 		}
-		if sleep(ctx, c.backoff(attempt), c.Done()) != nil && ctx.Err() != nil {
+		if wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil && ctx.Err() != nil {
 			return nil, newContextError(ctx, failed.Err)
 		}
 	}

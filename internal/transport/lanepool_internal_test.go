@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // poolKit drives a pool without sending anything.
@@ -50,7 +52,7 @@ func inPool(t *testing.T, test func(*testing.T, *poolKit)) {
 }
 
 func (k *poolKit) after(d time.Duration, err error) error {
-	_ = sleep(context.Background(), d, k.c.Done())
+	_ = wait.SleepUnlessClosed(context.Background(), d, k.c.Done())
 	return err
 }
 

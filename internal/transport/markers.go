@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // markerWaitLimit bounds the wait for markers. After that, the client falls back to
@@ -226,7 +228,7 @@ func (p *markerPoller) run() {
 			return
 		}
 		if pause > 0 && p.c.ctx.Err() == nil {
-			_ = sleep(p.c.ctx, pause, p.wake) // nextPause recomputes the pause either way
+			_ = wait.SleepUnlessClosed(p.c.ctx, pause, p.wake) // nextPause recomputes the pause either way
 			continue
 		}
 		sentAt := time.Now()

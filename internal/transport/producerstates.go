@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // producerStatesChunk bounds a response, which lists every producer of each partition.
@@ -54,7 +56,7 @@ func (c *Client) ProducerStates(ctx context.Context, producerIDs ...int64) ([]Pr
 			})
 		}
 		leaders.Wait()
-		if failed == nil || attempt == producerStatesAttempts || sleep(ctx, c.backoff(attempt), c.Done()) != nil {
+		if failed == nil || attempt == producerStatesAttempts || wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil {
 			return states, failed
 		}
 	}

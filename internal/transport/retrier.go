@@ -1,6 +1,10 @@
 package transport
 
-import "context"
+import (
+	"context"
+
+	"github.com/ktxn/ktxn/internal/wait"
+)
 
 // retrier holds the retry state of a lookup, such as for a coordinator or topic metadata.
 // The caller runs the loop; retrier handles the backoff, logging and hooks between
@@ -31,9 +35,9 @@ func (rt *retrier) backOff(ctx context.Context, node int32, maybeSent bool, err 
 	}
 	rt.last = err
 	rt.wait.Failed(err, keyvals...)
-	wait := rt.c.backoff(rt.attempt)
-	rt.c.Retried(Retry{Key: rt.key, Node: node, Attempt: rt.attempt, Backoff: wait, MaybeSent: maybeSent, Err: err})
-	if err := sleep(ctx, wait, rt.c.Done()); err != nil {
+	delay := rt.c.backoff(rt.attempt)
+	rt.c.Retried(Retry{Key: rt.key, Node: node, Attempt: rt.attempt, Backoff: delay, MaybeSent: maybeSent, Err: err})
+	if err := wait.SleepUnlessClosed(ctx, delay, rt.c.Done()); err != nil {
 		if ctx.Err() != nil {
 			err = newContextError(ctx, rt.last)
 		}

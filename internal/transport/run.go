@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -66,12 +67,12 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 	}
 	r.lastErr = f.err
 	r.wait.Failed(f.err, append(r.call.Target.keyvals(), "request", r.l.c.keyName(r.key), "broker", r.res.Node, "attempts", r.res.Attempts)...)
-	wait := r.l.c.waitAfter(r.key, f.code, tries)
+	delay := r.l.c.waitAfter(r.key, f.code, tries)
 	r.l.c.Retried(Retry{
 		Key: r.key, Node: r.res.Node, Attempt: r.res.Attempts,
-		Backoff: wait, MaybeSent: f.sent, Err: f.err,
+		Backoff: delay, MaybeSent: f.sent, Err: f.err,
 	})
-	if err := sleep(ctx, wait, r.l.done()); err != nil {
+	if err := wait.SleepUnlessClosed(ctx, delay, r.l.done()); err != nil {
 		if ctx.Err() != nil {
 			return r.canceled(ctx, f.err)
 		}

@@ -7,6 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -51,8 +53,8 @@ func (c *Client) RefreshTopics(names ...string) <-chan struct{} {
 // run sends requests until there is none to send.
 func (tc *topicCache) run() {
 	for {
-		if wait := tc.spacing(); wait > 0 {
-			_ = sleep(tc.c.ctx, wait, nil) // if the client is closed, load fails
+		if delay := tc.spacing(); delay > 0 {
+			wait.Sleep(tc.c.ctx, delay) // if the client is closed, load fails
 		}
 		tc.mu.Lock()
 		load := tc.next

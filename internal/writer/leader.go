@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // findLeader looks up p's leader in the cached metadata. If there is none, p is paused
@@ -158,7 +160,7 @@ func (w *Writer) refreshLeaders(ctx context.Context, t *topic) {
 	if len(pausing) == 0 {
 		return
 	}
-	sleep(ctx, longest)
+	wait.Sleep(ctx, longest)
 	w.mu.Lock()
 	defer w.unlockAndSend()
 	t.useCachedMetadata(w)

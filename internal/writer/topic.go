@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // topic is a topic that records were produced to. Writer.mu guards it.
@@ -148,7 +149,7 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 			tx.fail(t.rejectionError(t.errorf(err)), false)
 		}
 		w.unlockAndSend()
-		if fatal || !sleep(tx.ctx, w.backoff(try)) {
+		if fatal || !wait.Sleep(tx.ctx, w.backoff(try)) {
 			return
 		}
 	}
@@ -245,19 +246,4 @@ func (t *topic) rejectionError(err error) error {
 		return t.explain(err)
 	}
 	return err
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

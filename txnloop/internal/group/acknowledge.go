@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -89,7 +90,7 @@ const generationDelay = 2 * time.Second
 // awaitNextGeneration polls, because kgo announces neither a JoinGroup response nor a new epoch.
 func (ms *membership) awaitNextGeneration(ctx context.Context, stale generation) bool {
 	for began := time.Now(); ms.generation() == stale; {
-		if time.Since(began) > generationDelay || !member.Sleep(ctx, 5*time.Millisecond) {
+		if time.Since(began) > generationDelay || !wait.Sleep(ctx, 5*time.Millisecond) {
 			return false
 		}
 	}

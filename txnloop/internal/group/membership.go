@@ -16,6 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // membership is a kgo client in the group. Source.mu guards its state.
@@ -158,15 +159,15 @@ const restartInterval = 250 * time.Millisecond
 // paceRestarts prevents a busy loop: if kgo cannot connect to fetch the offsets, it restarts a KIP-848
 // session without a backoff.
 func (ms *membership) paceRestarts() {
-	var wait time.Duration
+	var delay time.Duration
 	ms.mu.Lock()
 	if len(ms.starting) > 0 {
-		wait = max(0, restartInterval-time.Since(ms.assignedAt))
+		delay = max(0, restartInterval-time.Since(ms.assignedAt))
 	}
-	ms.assignedAt = time.Now().Add(wait)
+	ms.assignedAt = time.Now().Add(delay)
 	ms.mu.Unlock()
-	if wait > 0 {
-		member.Sleep(ms.ctx, wait)
+	if delay > 0 {
+		wait.Sleep(ms.ctx, delay)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // The timestamps that ListOffsets gives a meaning of their own.
@@ -133,7 +134,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		case len(timestamps) == 0:
 		case member.IsPermanent(ms.tc.RetryLogin(err)):
 			return nil, err
-		case !member.Sleep(bounded, scheduler.Backoff(failures, time.Second)):
+		case !wait.Sleep(bounded, scheduler.Backoff(failures, time.Second)):
 			return all, ctx.Err()
 		}
 	}

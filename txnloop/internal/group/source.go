@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -96,7 +97,7 @@ func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
 		ms.watch()
 		s.update(func() { s.current = nil })
 		ms.close()
-		member.Sleep(ctx, rejoinInterval-time.Since(began))
+		wait.Sleep(ctx, rejoinInterval-time.Since(began))
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -156,7 +157,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			ms.tc.Forget(call.Target, res.Node)
 			switch {
 			case errors.Is(err, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
-			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && member.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
+			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && wait.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
 			case ctx.Err() != nil:
 				return ctx.Err()
 			default:

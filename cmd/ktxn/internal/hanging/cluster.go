@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -206,15 +207,7 @@ func atLeaders[T any](ctx context.Context, c *Cluster, parts []Partition, q quer
 
 // pause waits after a failed attempt, and reports whether to make another.
 func pause(ctx context.Context, attempt int) bool {
-	if attempt >= len(retryPauses) {
-		return false
-	}
-	select {
-	case <-time.After(retryPauses[attempt]):
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return attempt < len(retryPauses) && wait.Sleep(ctx, retryPauses[attempt])
 }
 
 func topicsOf(parts []Partition) (names []string) {
