@@ -77,7 +77,7 @@ type Session struct {
 	sendsHeartbeats    bool // automatically, while a transaction is open
 	stopHeartbeats     context.CancelFunc
 	warnedNoHeartbeats bool
-	warnedLoop         bool
+	warnedOwnOutput    bool
 
 	claimTimeout  time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
 	warnedTimeout bool

@@ -1,16 +1,224 @@
 package txnsession
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
+
+// sendEnd sends EndTxn until a response is conclusive or ctx is done. The session moves
+// to StateCommitting or StateAborting when the first request is written. A non-nil reply
+// comes from the check between two attempts: the transaction has ended, or another
+// attempt could end a later one.
+func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (transport.Result, *reply, error) {
+	var stopped struct {
+		rejected error  // by the pre-commit check
+		found    *reply // by checkBeforeEnd
+	}
+	call := transport.Call{
+		Target: transport.TxnCoordinator(s.id),
+		New: func() kmsg.Request {
+			req := &writtenEnd{kmsg.NewEndTxnRequest(), t}
+			req.TransactionalID, req.Commit = s.id, commit
+			req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
+	}
+	if commit && hasPreCommitCheck(parts) {
+		call.Before = func(ctx context.Context) error {
+			stopped.rejected = s.preCommitCheck(ctx, t, parts)
+			return stopped.rejected
+		}
+	}
+	if t.tv2() {
+		call.MinVersion = 5
+	} else {
+		call.MaxVersion = 4
+	}
+	if !t.tv2() || t.anyClient {
+		// The transaction may have ended meanwhile and be followed by another of the
+		// same identity.
+		call.BeforeRetry = func(ctx context.Context, res transport.Result) bool {
+			s.recordEndInDoubt(t, res) // the check below depends on it
+			if s.kind.Resumed {
+				stopped.found = s.checkBeforeEnd(ctx, t, commit)
+			}
+			return stopped.found == nil
+		}
+	}
+	if commit {
+		if err := s.queueCommit(op, t); err != nil {
+			return transport.Result{}, nil, err
+		}
+	}
+	res := s.lane.Do(ctx, call)
+	if res.NoResponse || !res.Sent {
+		s.recordEndInDoubt(t, res)
+		s.unqueueCommit(t)
+	}
+	if stopped.rejected != nil {
+		return res, nil, s.flushFailed(ctx, op, stopped.rejected)
+	}
+	return res, stopped.found, nil
+}
+
+// queueCommit records that the lane may write t's commit at any moment from now on. Once
+// the session is closed no commit may be sent, because Close may have reported t as
+// aborted.
+func (s *Session) queueCommit(op string, t *transaction) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state == StateClosed {
+		return s.stateErrorLocked(op)
+	}
+	if t.ending == notEnding {
+		t.ending = commitQueued
+	}
+	return nil
+}
+
+// writtenEnd is an EndTxnRequest that notifies the session when it is encoded: from then
+// on it may have reached the coordinator.
+type writtenEnd struct {
+	kmsg.EndTxnRequest
+	t *transaction
+}
+
+// AppendTo is called by the connection when it writes.
+func (r *writtenEnd) AppendTo(dst []byte) []byte {
+	r.t.s.endWritten(r.t, r.Commit)
+	return r.EndTxnRequest.AppendTo(dst)
+}
+
+// endWritten changes the session's state when the first EndTxn of t is written.
+func (s *Session) endWritten(t *transaction, commit bool) {
+	s.mu.Lock()
+	defer s.unlockAndNotify()
+	if t.ending < committing {
+		s.moveToEndLocked(t, commit)
+	}
+}
+
+func (s *Session) moveToEndLocked(t *transaction, commit bool) {
+	if commit {
+		t.ending = committing
+		s.setState(statemachine.SendCommit, nil)
+	} else {
+		t.ending = aborting
+		s.setState(statemachine.SendAbort, nil)
+	}
+}
+
+// unqueueCommit records that the lane will no longer write a commit for t.
+func (s *Session) unqueueCommit(t *transaction) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.ending == commitQueued {
+		t.ending = notEnding
+	}
+}
+
+// recordEndInDoubt records whether an EndTxn of t may have been applied without a response.
+func (s *Session) recordEndInDoubt(t *transaction, res transport.Result) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t.endInDoubt = t.endInDoubt || res.NoResponse
+}
+
+// reply is the result of one attempt to commit or abort a transaction.
+type reply struct {
+	result endResult
+	resp   *kmsg.EndTxnResponse // set for resultDone and resultInDoubt
+	node   int32                // the node that sent resp
+	err    error                // the cause, for the other results
+	found  finding              // evidence gathered after an inconclusive response
+}
+
+// readEnd interprets an EndTxn response, and gathers evidence if it is inconclusive.
+//
+// A rejection proves only that this request had no effect. A fenced commit and the retry of
+// a successful one get the same code, and a coordinator that was frozen and replaced
+// rejects requests based on stale state.
+func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Result) reply {
+	r := reply{result: classifyEnd(res, ctx.Err() != nil), err: res.Err}
+	if t.ident.epoch > lastEpoch && errors.Is(res.Err, kerr.UnknownServerError) {
+		r.err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
+	}
+	if r.result == resultDone {
+		r.resp, r.node = res.Resp.(*kmsg.EndTxnResponse), res.Node
+		if t.tv2() || !s.mayBeStale(t, res.Node) {
+			return r
+		}
+		r.result, r.err = resultInDoubt, errStaleCoordinator
+	}
+	switch r.result {
+	case resultInDoubt, resultRejected, resultAbortable:
+		found, err := s.inquire(ctx, t)
+		if err != nil {
+			r.err = errors.Join(r.err, err)
+		} else if found.Verdict == Unknown { // the error code alone would hide a missing ACL
+			r.err = fmt.Errorf("%w (%s)", r.err, found.Evidence.Text)
+		}
+		if found.blind && res.Class == transport.ClassFenced {
+			found.owner = ownerUnknowable // before Kafka 3.0, a timeout gets the same code as a takeover
+		}
+		if err != nil { // the search was interrupted: the next one may find the marker
+			found.blind = false
+			if found.owner == ownerNobody {
+				found.owner = ownerUnclear
+			}
+		}
+		r.found = found
+	}
+	return r
+}
+
+// classifyEnd classifies the result of an EndTxn. ctxDone is true if the caller's
+// context stopped the retries.
+func classifyEnd(res transport.Result, ctxDone bool) endResult {
+	if res.Err == nil {
+		return resultDone
+	}
+	ke, ok := errors.AsType[*kerr.Error](res.Err)
+	if !ok || res.Class.Retries() || ctxDone {
+		return resultInconclusive
+	}
+	switch ke.Code {
+	case kerr.TransactionAbortable.Code:
+		return resultAbortable
+	case kerr.InvalidTxnState.Code, kerr.ProducerFenced.Code, kerr.InvalidProducerEpoch.Code,
+		kerr.InvalidProducerIDMapping.Code, kerr.TransactionalIDNotFound.Code:
+		return resultRejected
+	}
+	if res.Class == transport.ClassDenied && res.Sent {
+		return resultDenied
+	}
+	return resultInconclusive
+}
+
+var errStaleCoordinator = errors.New("the broker that responded may no longer be the coordinator and may not know the transaction")
+
+// mayBeStale reports whether a node may have acknowledged EndTxn without applying
+// it. Before TV2 all transactions of a session have the same epoch. A
+// coordinator that was frozen and replaced before this transaction began treats its
+// commit as a retry of the previous one and reports success.
+func (s *Session) mayBeStale(t *transaction, node int32) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	nobodyKnows := s.kind.Resumed && t.stored.StartMillis == 0 // AllowResumeOldRules
+	perhaps := !nobodyKnows && t.registrar != node
+	t.endInDoubt = t.endInDoubt || perhaps
+	return perhaps
+}
 
 var errElsewhere = errors.New("another process has committed the transaction")
 
