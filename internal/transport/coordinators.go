@@ -202,15 +202,7 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 		cc.failed[id] = err
 	} else {
 		delete(cc.failed, id)
-		if p, ok := cc.known[id]; ok {
-			from, moved = p.node, p.node != node
-			if moved && p.timedOut {
-				cc.forgetAllLocked(from)
-			}
-		} else if len(cc.known) >= maxKnown {
-			clear(cc.known)
-		}
-		cc.known[id] = cachedCoordinator{node: node}
+		from, moved = cc.storeLocked(id, node)
 	}
 	cc.mu.Unlock()
 	if moved && cc.kind == coordinatorTxn {
@@ -220,6 +212,19 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 		l.node, l.err = node, err
 		close(l.done)
 	}
+}
+
+// storeLocked caches the coordinator of an ID, and reports whether it has moved from another node.
+func (cc *coordinatorCache) storeLocked(id string, node int32) (from int32, moved bool) {
+	was, known := cc.known[id]
+	switch moved = known && was.node != node; {
+	case moved && was.timedOut:
+		cc.forgetAllLocked(was.node)
+	case !known && len(cc.known) >= maxKnown:
+		clear(cc.known)
+	}
+	cc.known[id] = cachedCoordinator{node: node}
+	return was.node, moved
 }
 
 // forget marks an ID's cached coordinator as stale if it is still node. The next lookup
