@@ -10,6 +10,9 @@ type (
 	opener   struct{}
 )
 
+// Linters do not see that other packages use a door.
+var _ = new(Client).backDoor
+
 // Open gives the rest of the module the client's transport. That is nil if c is nil or did not come from New.
 func (opener) Open(c *Client) *transport.Client {
 	if c == nil {

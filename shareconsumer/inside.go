@@ -14,6 +14,9 @@ type (
 	inside   Consumer
 )
 
+// Linters do not see that other packages use a door.
+var _, _ = new(Consumer).backDoor, new(Record).recordDoor
+
 func (opener) Open(c *Consumer) *inside { return (*inside)(c) }
 
 // OpenSource makes a new consumer the source of a loop or sink, which then owns it. It checks that the group

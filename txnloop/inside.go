@@ -22,6 +22,9 @@ type (
 	inside   Tx
 )
 
+// Linters do not see that other packages use a door.
+var _ = new(Tx).backDoor
+
 // Open treats nil as a Tx whose handler has returned.
 func (opener) Open(tx *Tx) *inside {
 	if tx == nil {

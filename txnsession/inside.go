@@ -15,6 +15,9 @@ type (
 	inside   Session
 )
 
+// Linters do not see that other packages use a door.
+var _, _ = new(Session).backDoor, new(Txn).txnDoor
+
 func (opener) Open(s *Session) *inside { return (*inside)(s) }
 
 // Writer returns the place of the writer that the session's producers share.
