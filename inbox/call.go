@@ -13,6 +13,40 @@ import (
 	"github.com/ktxn/ktxn/txnloop"
 )
 
+// The inbox is a loop's handler, and reaches the loop's timeouts, group and lifetime through
+// internal/loopcall. Tests cite its rules by number:
+//
+//  1. Insert a mark for each record, in the transaction that has its effect. Storing only the highest
+//     offset would lose records: in a share group or with Concurrency, offset 8 can finish before 7,
+//     and 7 would then be skipped. One sorted INSERT comes first, and its row count tells whether all,
+//     none or some of the marks are new.
+//  2. Never commit a probe, since it has overtaken a record and its effect would be out of order. The
+//     loop takes any success as proof that there is no outage, and may then dead-letter a failing
+//     record. So run a probe even if its record has a mark, and tell the loop which records were only
+//     skipped. The inbox's own database errors are Retriable, because no record is at fault.
+//  3. Hash the timestamp, key and value into the mark. A recreated topic reuses offsets, and the old
+//     marks would make the inbox skip its records.
+//  4. Produce only through the outbox. Suppose that the SQL transaction commits and the loop's Kafka
+//     transaction is aborted. The redelivered record is skipped, so direct output would be lost.
+//  5. Leave no mark for a rejected record. If the transaction with its dead letter were aborted, the
+//     redelivered record would be skipped, and get no dead letter. So roll back, commit the records
+//     before it, and try it again as the first of a transaction. If only some of a transaction's marks
+//     exist already, roll back and try half as many records.
+//  6. Limit how long a transaction may idle. A frozen member keeps its marks locked, so its successor's
+//     calls for those records would time out until good records became dead letters. Only PostgreSQL
+//     can set the limit per transaction; elsewhere it belongs in the DSN.
+//  7. Trim in small batches, and only marks that are both below the group's offset and older than
+//     KeepFor. By age alone, a long outage would remove the marks of records that are yet to be
+//     redelivered. By offset alone, a frozen member could wake up and apply its records again. A
+//     redelivery resets the age. On MySQL, delete under READ COMMITTED: see trimStatements.
+//
+// These alternatives were rejected:
+//
+//   - A savepoint per record would spare the rollbacks. But each costs a round trip, and PostgreSQL
+//     slows down beyond 64 subtransactions.
+//   - RETURNING would tell which marks are new, but MySQL lacks it.
+//   - A topic ID could replace the hash, but a record does not carry one.
+
 // call is one call of a handler. Usually it takes one SQL transaction.
 type call struct {
 	loopcall.Call

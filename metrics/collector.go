@@ -12,6 +12,13 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// Every metric is defined (desc.go) and collected once, in this package. The plugins are separate
+// modules that use only its exported API, so they need no release when a metric is added. The names of
+// metrics and labels are part of that API.
+//
+// Gauges are read from the running sessions, pools and loops at each export. A stored gauge could
+// outlive its subject, and keep reporting the last value of a loop that has stopped.
+
 // Collector is a hook that collects metrics. Create one with New, and pass it to netclient.WithHooks,
 // for any number of netclients. It is safe for concurrent use.
 //

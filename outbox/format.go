@@ -8,7 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Headers and receipts are stored formats, which docs/design.md specifies. Later releases must read them.
+// Headers and receipts are stored formats, which docs/reference/formats.md specifies. Later releases
+// must read them.
 const (
 	headersVersion = 1
 	receiptVersion = 1

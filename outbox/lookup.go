@@ -16,8 +16,10 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// recheckAfter is how long a lookup is trusted. Once a transaction has tried a partition with too few
-// in-sync replicas, Kafka cannot even abort it until they are back, and no other can begin.
+// recheckAfter is how long a lookup is trusted. It is short because a topic below its
+// min.insync.replicas must not even be tried. The broker adds the partition to the transaction, rejects
+// the records, and then rejects the abort marker too. The ID stays in PrepareAbort until the replicas
+// are back (seen on Kafka 4.4.0), and can begin no other transaction.
 const recheckAfter = time.Second
 
 // dropUnwritable returns the selected rows without those whose topics must be skipped. leftOut are the

@@ -13,6 +13,16 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
+// The state always names a receipt that must exist. Otherwise a relay whose topic was deleted, or that
+// is connected to the wrong cluster, would find no receipts and conclude that no row was sent. A new
+// outbox therefore commits an empty receipt before its first rows, and compaction removes a receipt
+// only in favor of a later one. Either mistake then shows as a gap.
+//
+// Reset starts over with a new key for the receipts, and a position of -1 that the next relay replaces
+// with the topic's end. If the database is then restored to before the Reset, it has the old key again,
+// and rows that were sent under the new one. So recovery also deletes the rows of receipts with other
+// keys.
+
 // session is a worker with one Kafka session, from its recovery to its first failure.
 type session struct {
 	*worker

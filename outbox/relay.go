@@ -12,10 +12,54 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Relay sends the rows of an outbox to Kafka, and deletes them. Create one with [Box.Relay]. Its methods
-// are safe for concurrent use.
+// A relay cannot commit to Kafka and delete from SQL atomically. If it crashes between the two, the
+// next relay finds rows that were sent already. Each Kafka transaction therefore includes a receipt
+// that lists its rows. After any doubt, a relay reads the committed receipts and deletes their rows
+// before it sends more. The state table holds the number (batch) and offset (position) of the last
+// receipt whose rows are deleted.
 //
-// The numbered rules in this package's comments are those of docs/design.md.
+// Comments and tests cite these rules by number:
+//
+//  1. Select the lowest IDs, with no cursor. Row 7 may commit after row 8 was sent, and a cursor would
+//     have passed it.
+//  2. Commit the rows and their receipt together, and only then delete. A crash after an early deletion
+//     would lose the rows, and a crash before a separate receipt would duplicate them.
+//  3. To recover: read the state, Initialize, commit a start record, read the receipts up to that
+//     record, and delete their rows. If the receipts were read earlier, a predecessor's last commit
+//     could become visible afterward, and its rows would be sent again.
+//  4. After any error, or if Begin changes the identity, drop the session and the selected rows, and
+//     recover. Otherwise a relay would repeat a commit whose response was lost, or wake up from a
+//     freeze and send rows that its successor has sent.
+//  5. Delete by ID and nonce. A restored database gives old IDs to new rows, and an old receipt would
+//     delete those rows unsent.
+//  6. Advance the state after the deletion, on the same connection, and only from the previous batch.
+//     Otherwise a database failover could lose the deletion but keep the advance, and no recovery would
+//     delete those rows.
+//  7. Select the state's batch along with the rows, and recover if it is not the expected one. A
+//     failover to a lagging replica brings deleted rows back, and they would be sent again.
+//  8. If a receipt is missing, reread the state, and stop if it is unchanged. Continuing would send
+//     duplicates unnoticed. If the state has changed, this relay was merely frozen while another one
+//     advanced, and need not stop.
+//  9. Reject a name other than the stored one. Two names are two transactional IDs, which do not fence
+//     each other, so both relays could send the same rows.
+//  10. Hold no SQL transaction or advisory lock. A relay that froze with one would block its successor.
+//  11. Take over only when the heartbeat has stood still for a lease. Otherwise relays would stay
+//     correct, but keep fencing each other.
+//  12. Look topics up at most a second before a batch, and skip those that are missing, forbidden,
+//     partly offline or short of replicas. One record for such a topic would stall all others.
+//  13. Divide a rejected batch until a row fails alone, and set that row aside, or it would stop the
+//     relay. Hold back the later rows with its key, or they would overtake it before PutBack.
+//
+// These alternatives were rejected:
+//
+//   - A stored PreparedTxn or a group's offset could replace the receipts. But either can lose the
+//     outcome after seven days, and neither repairs a restored database.
+//   - Numbering the rows in SQL before sending them halves the throughput, and needs a second fence.
+//   - LISTEN could replace polling. But it is not available through database/sql, and NOTIFY serializes
+//     the commits of all writers.
+
+// Relay sends the rows of an outbox to Kafka, and deletes them. Create one with [Box.Relay]. Its
+// methods are safe for concurrent use.
 type Relay struct {
 	name       string
 	cfg        relayConfig

@@ -17,6 +17,21 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// The package comment of internal/claimlog explains claims. A consumer uses them in these steps:
+//
+//  1. The first Poll checks the topic, reads it to the end, and compares it with the group's start
+//     offsets. It waits while the coordinator returns an error for a partition.
+//  2. AcknowledgeTransactionally stages the records and enlists two participants. It sends nothing.
+//  3. During Commit, claimWriter produces the claim between PhaseWork and PhaseSend. The claim thus
+//     includes records staged in an application's Flush, and is sent along with the output.
+//  4. claimValidator calls Log.Validate, which reads up to the claim, and further while an earlier
+//     claim on one of its records is open. Only then is EndTxn sent.
+//  5. After a commit, the records are acknowledged normally. Otherwise they are in doubt, as
+//     redelivered records are, until the log shows whether to skip them or return them from Poll.
+//
+// Step 4 alone prevents duplicates (invariant 12 of docs/design.md). Withholding the records that are
+// in doubt only saves work that would be aborted.
+
 var (
 	// ErrDuplicate means that a commit was not sent because another transaction
 	// has already committed some of its records. Call Abort; the next Poll returns

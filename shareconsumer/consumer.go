@@ -18,6 +18,21 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// This package implements the share group protocol itself. kgo's share consumer hides the member ID and
+// epoch, accepts the previous poll's records automatically, and keeps its acknowledgements private. A
+// transaction needs control of all three.
+//
+//   - Each leader has one request in flight, because the epochs of a share session must be consecutive.
+//     On a second connection, an acknowledgement could overtake the fetch with the epoch before it.
+//   - One mutex guards the state, and any code that changes the state calls sendPending. A goroutine
+//     and queue per leader would duplicate that state and allocate more.
+//   - Each record is in exactly one stage (record.go). A staged record belongs to its transaction, so
+//     MarkAcks fails for it and Poll never accepts it.
+//   - The application may modify a record, and then abort. To return the record a second time, the
+//     consumer therefore decodes the fetched bytes again.
+//   - When a connection closes or the broker forgets a share session, all locks of that session are
+//     lost together. Its outstanding acknowledgements then fail, since a retry could not succeed.
+
 // Consumer is a member of a share group. Create one with New. It is safe for
 // concurrent use.
 type Consumer struct {

@@ -36,9 +36,21 @@ const (
 
 var errDropped = errors.New("the share group dropped the record before any transaction committed it, at its delivery limit or by an offset reset")
 
-// finder finds the records that the group has finished although no transaction has committed them,
-// and offers them to the source, whose member dead-letters them. Any number of members may find the
-// same record, because only one claim on it commits.
+// finder finds the records that the group has finished although no transaction has committed them, and
+// offers them to the source, whose member dead-letters them. A search takes these steps:
+//
+//  1. It queries the group's start offsets, and then reads the claim log. In the opposite order, a
+//     record could be committed and acknowledged in between, and would look dropped.
+//  2. In the member's assigned partitions, it fetches the offsets without a claim, with read_committed.
+//     It leaves out the transaction markers that share fetches have returned already. Listing markers
+//     in claims would save more fetches, but two claims on one marker would conflict.
+//  3. It raises the verified offset over the offsets that have no record. It stops at an open claim,
+//     and at a record until that record is committed.
+//
+// A record that is found enters the scheduler as a last delivery whose lock is lost. Several members
+// may find the same record, and a stalled member may still be processing it, but only one of their
+// claims commits. A wrong guess can therefore send a good record to the dead-letter topic, but never
+// duplicate it.
 type finder struct {
 	c      *Consumer
 	report func(scheduler.Failure)

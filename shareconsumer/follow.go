@@ -13,6 +13,10 @@ import (
 //  1. A lock is lost. The group archives the record, and its start offset passes it.
 //  2. A member writes a checkpoint with that offset as the floor, and trims the log.
 //  3. The record's dead letter cannot be committed, since the record counts as done.
+//
+// While the member follows the log, its view ignores floors above those records: see claimlog.Log.Hold.
+// If the member still misses a trimmed entry, its rebuilt view cannot tell an archived record from a
+// committed one, and the member only reports the record.
 
 // followFor is how long after the end of its lock a polled record may still get a dead letter.
 const followFor = 10 * time.Minute

@@ -12,6 +12,16 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
+// Without a claim log, AcknowledgeTransactionally enlists the consumer and sends TxnShareAcknowledge
+// (KIP-1289) to the leader, which adds the group's state to the transaction. In the KIP's first
+// version, the leader stages the acknowledgement only in memory, under the record's lock. This file
+// rejects the commit if that lock may be gone, and the transaction must then be aborted.
+//
+// A lock can still be lost between the check and the coordinator's decision. A safety margin would
+// reject timely commits without closing that window. TestExactlyOnce therefore requires every duplicate
+// to match a broken connection or the KIP's corner case 1, 6, 12 or 13. There are no duplicates if the
+// cluster keeps staged records locked until the transaction ends, which only txntest does.
+
 // Flush is the pre-commit check, run before the session sends EndTxn. It prevents this
 // sequence, in which records are processed twice:
 //
@@ -43,8 +53,8 @@ func (st stager) Flush(ctx context.Context) error {
 }
 
 const (
-	// confirmedFor is how long a leader's response confirms its share session. A transaction
-	// that commits within this time of its acknowledgements needs no extra requests.
+	// confirmedFor is how long a leader's response confirms its share session. Confirming before every
+	// commit would add a round trip to short transactions.
 	confirmedFor = 100 * time.Millisecond
 	// longPollAfter is how long a fetch must be in flight to count as a long poll.
 	longPollAfter = 50 * time.Millisecond

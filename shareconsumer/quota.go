@@ -20,6 +20,9 @@ import (
 // A throttled fetch therefore stops fetching for a whole quota window. Small fetches then continue at
 // a rate below the one that the broker has served. That rate stays until the records are redelivered,
 // and then grows, since the quota may have been raised. The consumer's mu guards a quota.
+//
+// The consumer can neither release nor read the records of a throttled fetch, because the response does
+// not name them. Nor can it test the quota with an empty fetch, since throttled bytes are not counted.
 type quota struct {
 	served    [quotaSamples]servedBytes // by the second
 	rate      float64                   // bytes per second at growsAt; 0 if there is no limit

@@ -76,6 +76,11 @@ func (s *source) findDropped() error {
 // checkWrites returns an error if the member could not write a claim or a dead letter. Found later,
 // that would end it with records in hand, and each restart would increment their delivery count. The
 // first Poll checks the rest of the claim log before it fetches.
+//
+// It reads the authorized operations from Metadata, because a test write would leave a record or marker
+// at each start. Only an explicit denial fails the check, so a broker that omits the operations passes.
+// The member also initializes one transactional ID before it fetches, which tests that ACL and the
+// transaction timeout. Consumer groups skip these checks, since a restart costs their records nothing.
 func (s *source) checkWrites(ctx context.Context) error {
 	var errs []error
 	if log := s.c.cfg.claimLog; log != "" {

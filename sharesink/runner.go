@@ -20,6 +20,19 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// A sink runs on the same scheduler and driver as a loop (internal/member). It handles failures as
+// follows:
+//
+//   - Up to 500 records with retriable errors wait separately, so that one that never succeeds does not
+//     block the rest.
+//   - A dead-lettered record is accepted. If it were rejected, the group's own dead-letter topic (Kafka
+//     4.4) would receive it too.
+//   - Of Kafka's errors, only permanent ones stop a task, such as a missing ACL or topic, an
+//     unsupported broker, or fencing. A fenced session is not replaced, since the new session would
+//     fence the worker that has taken over.
+//   - Without a dead-letter topic, a task's fatal error rejects the batch and so loses it, as KIP-1302
+//     specifies. If the batch were released, the next worker would fail on the same record.
+
 // runner runs one task as the member.Application of a group member.
 type runner struct {
 	w   *Worker

@@ -8,6 +8,27 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
+// With TV2 (KIP-890), every EndTxn bumps the epoch, so brokers reject a delayed request of an earlier
+// transaction. With transaction version 0 or 1, consecutive transactions share an epoch, which allows
+// this sequence:
+//
+//  1. The EndTxn of transaction A is delayed in the network. Its retry commits A.
+//  2. Transaction B writes half of its records.
+//  3. The delayed EndTxn arrives, and commits that half.
+//
+// Likewise, a delayed Produce could arrive after its transaction's abort marker. Before TV2, Begin
+// therefore reinitializes, which bumps the epoch, after any request that got no response and after a
+// failed transaction is aborted. The shared epoch needs two more safeguards: mayBeStale and
+// checkbefore.go.
+//
+// One limit remains. A delayed AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction
+// after a commit. The next Begin normally ends it by reinitializing. If it times out first, Initialize
+// fails permanently and the application needs a new session. No data is lost.
+//
+// Initialize always queries the transaction version, whereas Begin uses a cached one: for 30 s with
+// TV2, and for 2 s before it. The older protocol remains valid after an upgrade, so only an
+// administrator's unsafe downgrade could make the cache wrong.
+
 // preTV2VersionAge is how old the cached transaction version may be in a Begin before TV2.
 //
 // Running the older protocol after an upgrade is safe, so the limit is short for another

@@ -11,6 +11,17 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
+// Before TV2, an identity does not name a single transaction. This file prevents the following
+// sequence:
+//
+//  1. A writer prepares transaction A, and A is committed.
+//  2. The writer begins transaction B, with the same epoch.
+//  3. A committer restarts, resumes A and commits it again. That EndTxn commits the unfinished B.
+//
+// A resumed session therefore first compares PreparedTxn.StartMillis with the coordinator's start time.
+// Without a start time it fails, unless AllowResumeOldRules is set. A and B can even start in the same
+// millisecond: isOpen rules that out for one transaction, and committersurvey.go for many at a time.
+
 // checkBeforeEnd checks whether an EndTxn could end a transaction other than t, or
 // whether t has ended already. It returns nil if the EndTxn may be sent.
 func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit bool) *reply {

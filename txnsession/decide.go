@@ -1,5 +1,28 @@
 package txnsession
 
+// A rejected EndTxn proves only that this one request had no effect. Suppose that the coordinator
+// commits, its response is lost, and another session takes over the ID. The retry is then rejected. If
+// Commit reported "not committed", the application would redo work that is committed. Retriable errors
+// in between say nothing about the first attempt either.
+//
+// The same error code can also mean that the takeover came before the commit, that the transaction
+// timed out, that a restarted coordinator forgot the previous epoch, or that a coordinator that was
+// frozen and replaced is responding from stale state. So the session gathers evidence for decide
+// (outcome.go):
+//
+//  1. It has the other brokers identify the coordinator, since the rejecting node may be the stale one.
+//  2. It sends DescribeTransactions there. If the transaction is still open, it retries the EndTxn.
+//  3. If the coordinator no longer knows the transaction, the producer's first marker after the witness
+//     decides.
+//
+// This costs one FindCoordinator per broker and one DescribeTransactions, and nothing on success.
+// Treating every rejection as fatal would lose sessions to network pauses. Treating every one as
+// abortable would let a fenced session continue.
+//
+// An error is IsFenced only if the coordinator shows another owner. Before Kafka 3.0 there is no
+// DescribeTransactions, and a timeout gets the same code as a takeover. Both are then IsFatal alone,
+// and stop a pool, whose next InitProducerId could abort a successor's transaction.
+
 // endResult classifies the result of one EndTxn attempt.
 type endResult uint8
 

@@ -211,6 +211,8 @@ var errStaleCoordinator = errors.New("the broker that responded may no longer be
 // it. Before TV2 all transactions of a session have the same epoch. A
 // coordinator that was frozen and replaced before this transaction began treats its
 // commit as a retry of the previous one and reports success.
+//
+// A success is therefore verified, unless it comes from the node that registered the transaction.
 func (s *Session) mayBeStale(t *transaction, node int32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -6,6 +6,28 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
+// The coordinator responds to EndTxn before it writes the markers. With TV2, a Produce that arrives in
+// between makes the broker back off for 20 ms (add.partitions.to.txn.retry.backoff.ms), during which
+// that connection serves nothing. Begin therefore starts polling DescribeTransactions in the
+// background, and the first Produce or SendOffsets waits up to 1 s for the markers.
+// internal/transport/markerpace.go times the polls. There are none:
+//
+//   - if the session begins no further transaction, as in a committer;
+//   - if the previous transaction ended much longer ago than markers take, and at least 100 ms ago;
+//   - before TV2, unless many sessions can share a poll;
+//   - in txnloop, which alternates between two IDs, unless it writes ahead (internal/committer).
+//
+// A write may guess that the markers are written, but Pool.Acquire guarantees it and so never guesses.
+// Its poll also covers the pool's idle IDs. With long round trips, a busy pool starts polling at
+// Release.
+//
+// These alternatives were rejected:
+//
+//   - Polling per session, rather than per coordinator, multiplies the requests.
+//   - Repeating EndTxn until CONCURRENT_TRANSACTIONS stops is faster, but sends an old epoch, against
+//     invariant 4 of docs/design.md.
+//   - Waiting inside Commit would also delay a session's last commit, which no write follows.
+
 // watchMarkersLocked makes the next transaction's first work wait for the last one's markers. It is
 // called by Begin rather than Commit so that a session that commits only once sends nothing after
 // EndTxn. s.mu is held.

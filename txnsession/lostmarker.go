@@ -1,12 +1,76 @@
 package txnsession
 
-// Kafka 4.3 and 4.4 drop the marker for a partition that has no leader, and complete the
-// transaction anyway (KAFKA-20734). The producer ID's next marker there then decides both
-// transactions. The files lostmarker*.go repair that, and can be deleted with their call sites
-// once those releases are no longer supported.
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+	"weak"
+)
+
+// Kafka 4.3 and 4.4 can lose a transaction's marker (KAFKA-20734). The files lostmarker*.go prevent
+// this sequence:
 //
-// One rule governs them: a repair repeats only an outcome that is known for this ID, and does nothing
-// that could change visible data or stall an ID if the marker was not lost after all.
+//  1. Transaction A writes to a partition, and Commit returns nil.
+//  2. The partition has no leader when the coordinator comes to write A's marker. The coordinator drops
+//     the marker and completes A anyway, so A stays open in that partition.
+//  3. Transaction B of the same producer ID writes to the partition, and is aborted.
+//  4. B's abort marker ends both transactions, and A's committed records are gone.
+//
+// With the outcomes swapped, aborted records become visible. Without a B, read_committed consumers wait
+// forever. So the session has to notice step 2, and get A's marker written before step 3.
+// docs/compatibility.md lists the cases in which it cannot.
+//
+// The session often cannot be sure that a marker is lost. One rule therefore governs the repair: repeat
+// only an outcome that is known for this ID, and do nothing that could change visible data or stall the
+// ID if the marker was not lost after all.
+//
+// # The ledger
+//
+// When a transaction ends, each of its partitions and groups gets an entry in the ID's ledger, with the
+// outcome, the leader epoch and the offsets of its batches. The entry is removed when a check finds the
+// marker written, when a later write there is accepted, or after 20 s without a disruption.
+//
+// The ledger is kept even on releases without the bug, where checks skip their queries. An upgrade to
+// an affected release restarts the brokers, so the transaction that began before the upgrade is the one
+// most likely to lose a marker.
+//
+// # When markers are checked
+//
+// Before B first writes to a partition, admit compares two numbers with those in A's entry: the
+// netclient's count of disruptions, and the cached leader epoch. If neither suggests an outage, the
+// write proceeds without any additional request. Otherwise it waits for a check. Begin also checks
+// after a disruption, and a watcher checks the ledgers of idle sessions.
+//
+// Often the first sign of an outage is that B's own Produce fails. A plain retry would reach the
+// restarted leader and complete step 3. The writer therefore calls Txn.Own, and thus admit, again
+// before it retries a partition's first batch. Before TV2, AddPartitionsToTxn and AddOffsetsToTxn come
+// first, so they check before a retry too, and keep kgo from silently repeating them on a new
+// connection.
+//
+// # How a marker is repaired
+//
+// If the ACLs allow it, the check sends WriteTxnMarkers. Otherwise B fails with ErrLostMarker
+// (admitChecked has the exceptions), and the next Begin runs an empty transaction that adds the
+// partition and ends with A's outcome.
+//
+// The coordinator does not tell a restarted process where its predecessor's completed transaction
+// wrote. If the session found the lost markers one topic at a time, a transaction would fail for each
+// topic. So the writer announces all topics that are queued behind a check, and a loop's ID starts with
+// the topics that the netclient's loops have written to. One Begin then repairs them all.
+//
+// # Rejected alternatives
+//
+//   - DescribeProducers after every transaction would cost a request per leader, and needs READ on the
+//     output.
+//   - An empty transaction after every broken connection would bump epochs and abort transactions on
+//     clusters that have lost nothing.
+//   - A successor could repeat the ID's last outcome, whatever it is. But the outage that loses A's
+//     commit marker usually aborts B too, and repeating that abort would erase A's records.
+//
+// # Files
 //
 //	lostmarker.go             the ledger: which markers a transactional ID still expects
 //	lostmarkerprevious.go     those of the ID's previous owner
@@ -21,16 +85,10 @@ package txnsession
 //	lostmarkerrepair.go       WriteTxnMarkers and the empty transaction
 //	lostmarkerwatch.go        the same for idle sessions
 //	lostmarkeradopt.go        the same for the dead members of a loop
-
-import (
-	"context"
-	"errors"
-	"fmt"
-	"sync"
-	"sync/atomic"
-	"time"
-	"weak"
-)
+//
+// The repair also includes outages.go and affected.go in internal/transport, lostmarker.go in
+// internal/claimlog, and the three files named orphans.go. It is needed only as long as the affected
+// releases are supported.
 
 // ErrLostMarker means that Kafka may have dropped the marker of an earlier transaction of the
 // transactional ID, as Kafka 4.3 and 4.4 do for a partition without a leader. Writing there would

@@ -182,9 +182,10 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 	return nil
 }
 
-// repairTimeout returns the transaction timeout for the repair of a dead member's ID. The coordinator
-// stores it, so its milliseconds tell other processes which partitions the repair has covered, and at
-// which leader epochs. It is never a whole number of seconds, as an application's would be.
+// repairTimeout returns the transaction timeout, 10 to 20 s, for the repair of a dead member's ID. It
+// encodes a checksum of the partitions and their leader epochs. The coordinator stores the timeout, so
+// other processes can recognize a repair that is already done. It is never a whole number of seconds,
+// as an application's would be.
 func repairTimeout(lost map[partition]expected) time.Duration {
 	places := make([]string, 0, len(lost))
 	for key, e := range lost {

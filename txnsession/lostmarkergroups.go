@@ -59,8 +59,9 @@ func (s offsetSet) byTopic() map[string][]int32 {
 	return all
 }
 
-// sharesMarker reports whether one marker may decide both keys. A marker in __consumer_offsets decides the
-// producer's offsets in all groups of that partition, and the documented ACLs do not show which those are.
+// sharesMarker reports whether one marker may decide both keys. A marker in __consumer_offsets decides
+// the producer's offsets in all groups of that partition, and the documented ACLs do not show which
+// those are. A write to one group therefore waits for the checks of all groups.
 func (p partition) sharesMarker(other partition) bool {
 	return p == other || p.isGroup() && other.isGroup()
 }

@@ -61,7 +61,8 @@ func (l *ledger) report(key partition, node int32, txn ended, how loss, inherite
 	l.w.tc.Retried(transport.Retry{Key: int16(kmsg.WriteTxnMarkers), Node: node, Attempt: 1, Err: err})
 }
 
-// emptyTxn is a transaction without records that makes the coordinator write markers again.
+// emptyTxn is a transaction without records that makes the coordinator write markers again. It bypasses
+// the state machine, so that hooks and Outcome continue to describe the application's transactions.
 type emptyTxn struct {
 	s       *Session
 	ident   identity
@@ -191,8 +192,11 @@ func (s *Session) requireInit() {
 	s.mustInit = true
 }
 
-// finishEmpty ends the empty transaction, if one is open. Until it succeeds, the ID must neither begin a
-// transaction nor be initialized. The caller holds the turn.
+// finishEmpty ends the empty transaction, if one is open. The caller holds the turn.
+//
+// Until it succeeds, the ID must neither begin a transaction nor be initialized. Suppose that an empty
+// commit has added its partition and is then interrupted. InitProducerId would abort it, and that abort
+// marker would erase the very records that the repair was meant to commit.
 func (l *ledger) finishEmpty(ctx context.Context) error {
 	e := l.unfinished
 	if e == nil {

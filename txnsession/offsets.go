@@ -20,8 +20,12 @@ import (
 // may have been deleted, so the wait must not last until the caller's deadline.
 const topicBound = 5 * time.Second
 
-// errOffsetsOpen rejects a commit that would leave out offsets which the
-// caller wanted in the transaction.
+// errOffsetsOpen rejects a commit after an interrupted SendOffsets, which may or may not have been
+// applied. If the output were committed without the offsets, their records would be processed twice.
+// The caller may repeat the call: forcing an abort would discard a transaction over a slow coordinator.
+//
+// A loop's session treats ILLEGAL_GENERATION and STALE_MEMBER_EPOCH as such an interruption, so that a
+// member that keeps its partitions in a rebalance need not abort.
 var errOffsetsOpen error = &messageError{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
 
 // offsetsCall holds the arguments of an interrupted SendOffsets.

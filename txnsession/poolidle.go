@@ -10,6 +10,18 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
+// If a pool is idle for long enough, the coordinator forgets its IDs, and the next transaction would
+// fail. Acquire therefore describes an ID that has not been used recently, and reinitializes its
+// session if the ID is gone. The request carries the old identity, which a coordinator accepts for an
+// unknown ID and rejects once a successor has the ID. renewalTimeoutLocked deals with a lost response,
+// and watchForSuccessor with a successor whose IDs have expired too.
+//
+// These alternatives were rejected:
+//
+//   - Pool.Do could retry the failed transaction, but its function may have side effects.
+//   - A periodic InitProducerId could keep the IDs alive, but not while the process is suspended. Each
+//     lost response would also risk an epoch that looks like a successor's.
+
 // A coordinator forgets a transactional ID after transactional.id.expiration.ms without a
 // transaction or InitProducerId. Reading that setting needs an ACL on the cluster, so the
 // pool uses fixed times.

@@ -18,8 +18,11 @@ import (
 // commits at epoch 3, restarts, and aborts at epoch 4, the coordinator reports what it would for a
 // TV2 abort of the first transaction, and responds to EndTxn in the same way.
 //
-// This file handles transactions whose writer is not known: those given by their identity alone,
-// and those found at the coordinator.
+// This file handles transactions whose writer is not known, and may still be running. One that was
+// found at the coordinator has a start time and no witness, so the session compares the start time just
+// before it sends EndTxn. For one that is given by its identity alone, the session accepts an outcome
+// only if the partitions prove it, as when DescribeProducers shows that a marker bumped the epoch.
+// Always reporting Unknown instead would keep a committer from rerunning its work.
 
 // producerSearchLimit bounds the search of proveOutcome, so that a broker that is down does not block it.
 const producerSearchLimit = 30 * time.Second

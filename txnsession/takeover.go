@@ -131,6 +131,8 @@ func (s *Session) recordInit(sent identity, expired bool, timeoutMillis int32, r
 // The coordinator assigns a new producer ID, and rejects a retry because that names the old one.
 // If the first response is lost, the ID looks as if a successor had taken over. Only the timeout,
 // which DescribeTransactions reports, shows whose request it was.
+//
+// Adopting any identity that has no transaction yet would fence a successor that has just started.
 func (s *Session) renewalTimeoutLocked() int32 {
 	if s.lostTimeout != 0 {
 		return s.lostTimeout // the earlier request may still arrive

@@ -9,6 +9,17 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
+// Before TV2, an abort at the epoch after the session's has two possible causes: the session's
+// transaction has timed out, or another owner has aborted a transaction of its own. The session goes by
+// what became of its work:
+//
+//   - If all of it was rejected, there was no transaction to time out, so the session is fenced.
+//   - If none was accepted but a response was lost, either cause is possible. The session fails without
+//     IsFenced, since adopting the epoch could share it with another owner.
+//   - If the transaction was registered, the session adopts the epoch, unless whoseAbort finds that the
+//     abort may be another owner's. Kafka rules that out by bumping the epoch twice when a takeover
+//     finds a transaction open, but Redpanda does not.
+
 // nextAbort says whose transaction the coordinator has aborted, if it reports an abort at the
 // epoch after the session's. It matters before TV2.
 type nextAbort uint8

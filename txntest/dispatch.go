@@ -12,6 +12,32 @@ import (
 // conn serves their requests. Most requests are forwarded to kfake unchanged.
 // The rest have a handler, which either builds the response or corrects
 // kfake's.
+//
+// The proxy exists because no released broker implements all of KIP-939, KIP-1289 and KIP-1309, or
+// drops a response on demand. kfake alone is not enough either: its transactions end instantly, it lets
+// zombies recover, and it releases share group records that a transaction may need locked. So kfake
+// stores records, groups and ACLs, the proxy implements the transaction coordinator and share group
+// locks, and faultnet injects faults.
+//
+//   - Each client connection has its own connection to kfake. Handlers use it where the client's ACLs
+//     apply, and a superuser connection otherwise.
+//   - A request that modifies a transaction holds it exclusively, even while waiting for kfake, and
+//     never holds two. No mutex is held during that wait.
+//   - Time comes from the cluster's clock, so that Cluster.Advance can move it.
+//   - kfake runs the group protocols, and the proxy corrects their timeouts by sending Heartbeat,
+//     LeaveGroup or JoinGroup on a member's behalf. A group coordinator in the proxy would also have to
+//     validate commits, expire offsets and serve the admin APIs.
+//   - A killed node is down only for clients. If it were removed from kfake, kfake would reassign all
+//     leaders and coordinators randomly, and lose its controller permanently.
+//
+// Tests pin each kfake behavior that the proxy relies on or corrects, and the same response tables run
+// against txntest and real Kafka.
+//
+// These alternatives were rejected:
+//
+//   - A fork of kfake would need maintenance.
+//   - kfake's control functions see neither the connection, the user nor the response.
+//   - Patching kfake's EndTxn responses would race with the next request.
 
 // action is what conn does with a request after its handler.
 type action uint8

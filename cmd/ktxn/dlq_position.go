@@ -22,6 +22,9 @@ import (
 // A replay commits its position twice: as a group's offsets, which lag monitors can read, and in a
 // compacted topic. Brokers delete the offsets of an idle group after a week, and the next replay would
 // then repeat the last one. The higher of the two counts.
+//
+// Storing the positions among the dead letters was rejected, because every other reader would see them.
+// So was deleting the replayed records, which is not atomic with the commit.
 
 // dlqStepTimeout bounds each transaction and each other step of a replay, including its retries.
 const dlqStepTimeout = time.Minute

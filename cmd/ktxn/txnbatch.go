@@ -17,6 +17,11 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// A transaction that the command finds at the coordinator may have a running writer, of any client.
+// That writer can end it and begin another with the same epoch, even on a TV2 cluster if it is an older
+// client. The start time is therefore compared just before the transaction is ended. There is no flag
+// for AllowResumeOldRules, because running the same command again could then end a later transaction.
+
 // endResult is what has become of a transaction that was to be committed or aborted.
 type endResult string
 

@@ -8,8 +8,36 @@
 // open, the worker waits for its outcome. Afterward it acknowledges the records as usual. A lost
 // acknowledgement is harmless: the record is redelivered, and the log shows that it is done.
 //
-// The log is the source of truth; the share group's locks only make conflicts rare.
+// This prevents the following sequence: worker A stalls, its lock expires, the group delivers the
+// record to worker B, and both commit their output. With claims, the worker whose claim is second in
+// the log commits only if the first claim was aborted.
 //
-// The record encoding and [View], a reader's state, do no I/O. A [Log] reads the topic into a
-// view, checks the topic's configuration, and trims it.
+// The single partition gives all workers the same order, and a claim commits atomically with the
+// output. So no clock, lock or delivery count has to be trusted; the share group's locks only make
+// conflicts rare. A transaction waits only for earlier claims, which rules out deadlock.
+//
+// Claims require transaction version 2. With earlier versions, consecutive transactions share an epoch,
+// so a delayed EndTxn could commit the next transaction before its claim is validated.
+//
+// The record encoding (docs/reference/formats.md) and [View], a reader's state, do no I/O, so tests can
+// run them under their own scheduler. A [Log] reads the topic into a view, checks the topic's
+// configuration, and trims it.
+//
+// # Trimming
+//
+// A worker writes a checkpoint through a separate kgo client, and then deletes the entries that the
+// checkpoint covers, never an open claim. The checkpoint normally raises each partition's floor to the
+// group's start offset; verified.go and hold.go have the exceptions.
+//
+// Another worker may not have read the deleted entries yet. It builds a new view from the log's start,
+// and validates nothing until it reaches the end, because only the checkpoint tells it what it has
+// missed.
+//
+// # Rejected alternatives
+//
+//   - With several partitions, a transaction would need several claims, written in a fixed order.
+//   - Retention and compaction cannot know which claims are still needed.
+//   - Tailing the log at all times would wake every worker for every claim.
+//   - Switching to KIP-1289 automatically, once brokers have it, would cause duplicates: workers would
+//     switch at different times, and one that has switched neither writes nor reads claims.
 package claimlog

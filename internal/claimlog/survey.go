@@ -73,8 +73,9 @@ func (l *Log) Survey(ctx context.Context, topics []string, fromStart func(contex
 		if at.end >= 0 && at.Finished == at.end {
 			found.idleAt = at.end
 		}
-		// Brokers store a start offset only with the next acknowledgement, which an idle partition does
-		// not get. Its lag tells instead, but may be wrong for a moment.
+		// Brokers store a start offset only with the next acknowledgement, so the last drop in an idle
+		// partition would stay hidden. A lag of 0 stands in for the start offset, but only in two consecutive
+		// surveys, because the lag may be wrong for a moment.
 		if previous != nil && previous.Partitions[p].idleAt == found.idleAt {
 			found.End = max(found.End, found.idleAt)
 		}

@@ -10,6 +10,10 @@ import "strings"
 // verifiedName is the name under which checkpoints list a group's verified offsets, as floors. Every
 // release copies such an entry like another group's, so all of them can share a log. The digit is
 // the version of this convention.
+//
+// A new record version was rejected: it would stop every older reader of the topic, including other
+// groups, and rule out a rollback. The price is that a member without DeadLetterDropped still folds
+// gaps into the floor. That shows as a floor above the verified offset, and is reported.
 func verifiedName(group string) string { return "\x00verified1\x00" + group }
 
 // VerifiedRecord returns a record that raises a group's verified offsets. The first for a partition

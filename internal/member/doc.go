@@ -7,5 +7,7 @@
 //   - an [Application] processes records and interprets the errors of user code,
 //   - a [Committer] writes the output and makes it final.
 //
-// Polls, calls and commits run in other goroutines and report back with events.
+// The adapters take arguments and return values, and the scheduler makes every decision. Polls, calls
+// and commits run in other goroutines and report back with events. However long one of them blocks, the
+// member can therefore still pause, report its status and allow a rebalance.
 package member

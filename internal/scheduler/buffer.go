@@ -12,6 +12,9 @@ import (
 //   - Once they hold three quarters, the records beyond that share are dropped and fetched again later.
 //   - Once output takes half of it, or that of blocked partitions a quarter, only each partition's
 //     oldest record may start. A share group waits for the next commit instead.
+//
+// Pausing alone could not bound memory, because a partition's records have been fetched by the time one
+// of them fails. The records that stay are copied: see detach.
 type buffer[R comparable] struct {
 	bytes, output               int64 // bytes includes output
 	blockedBytes, blockedOutput int64

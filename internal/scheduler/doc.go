@@ -24,4 +24,38 @@
 //     released while a transaction is open.
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
+//
+// TestSimulation checks the rules by feeding a scheduler failures, late results, rebalances and unknown
+// outcomes from 10,000 seeds, and testdata has scripts of events. The simulation only models the
+// adapters, so txnloop/internal/randomtest also runs real loops through the public API and checks what
+// a consumer reads.
+//
+// # Order
+//
+// Each record links to the next one that must wait for it: the next in its partition, the next with its
+// key, or none in a share group. A call takes records whose turn has come. Undoing a call follows the
+// links, so an abort repeats only the work that depended on that call.
+//
+// # Held output
+//
+// A call's output is held in memory until the commit, unless the call joins the transaction early (rule
+// 7). If output were written immediately, a slow handler would keep the transaction open, a failed call
+// would abort the output of the calls before it, and concurrent calls would write out of offset order.
+// The price is that a handler cannot wait for the promise of a held record.
+//
+// # Offsets
+//
+// Suppose that offset 7 is still running and 8 to 20 have finished. Only offsets up to 6 can be
+// committed (rule 2), so the partition's next owner repeats 8 to 20. Committing their output and
+// listing them in the commit's metadata was rejected: other clients and released versions of ktxn would
+// ignore the list, and duplicate that output.
+//
+// The offsets of idle partitions are refreshed in transactions too. A plain OffsetCommit could be
+// delayed, arrive after a later commit and undo it. A delayed transactional request is fenced.
+//
+// # Failing records
+//
+// The file evidence.go explains when a record is dead-lettered, buffer.go how memory stays bounded
+// until then, locks.go why a share group's records stay locked, and unwritable.go what happens if the
+// broker rejects a dead letter.
 package scheduler

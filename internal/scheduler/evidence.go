@@ -5,17 +5,30 @@ import (
 	"time"
 )
 
-// evidence tells a poison record from an outage, in which every record fails. A record that fails
-// alone is dead-lettered only if all of this holds:
+// evidence tells a poison record from an outage. While the application's database is down, nearly every
+// record fails, so a fixed number of attempts would dead-letter the whole input. A record that fails
+// alone, in a call without other records, is therefore dead-lettered only under three conditions.
 //
-//   - Its clock has reached RetryFor. The clock starts when another record succeeds. It counts the
-//     record's calls and backoffs, but not the time in which it waits for its turn, the loop is
-//     paused, or an outage is possible.
-//   - No outage is possible now. One is possible from the first failure of other records until the
-//     next success. A record that has failed alone both before and after a success says nothing
-//     about an outage.
-//   - A distinct record has succeeded since its first failure, and has not justified another dead
-//     letter. Otherwise one record that needs no database could turn an outage into dead letters.
+// First, the record's clock has reached RetryFor. Suppose that the database returns after an hour,
+// another record succeeds, and this one fails once more by chance. It has then failed for an hour, but
+// has had only one real attempt. So the clock starts only when another record succeeds. It counts the
+// record's calls and backoffs, but not the time in which the record waits for its turn, the loop is
+// paused, or an outage is possible.
+//
+// Second, no outage is possible now. Suppose that the clock has nearly run out when the database goes
+// down. The record's next failure then says nothing about the record. An outage counts as possible from
+// the first failure of other records until the next success. The exception is a record that has failed
+// alone both before and after a success: its failures suggest no outage, or two poison records would
+// keep stopping each other's clocks.
+//
+// Third, a distinct record has succeeded since the record first failed, and that success has not
+// justified another dead letter. Suppose that a hundred records fail during an outage, a tombstone
+// succeeds because it needs no database, and the hundred fail again. Each has now failed both before
+// and after a success, as a poison record does. So each success issues one token, and each dead letter
+// spends one: the tombstone causes at most one dead letter.
+//
+// If no other record runs that could succeed, probe.go tries one. docs/txnloop.md lists the limits that
+// remain.
 type evidence struct {
 	active  time.Duration // the time in which the loop was not paused
 	idle    time.Duration // the part of active in which a call could have started

@@ -3,8 +3,12 @@ package scheduler
 // HasQueued reports whether any record is queued, and so needs [CheckLocks] in a share group.
 func (s *Scheduler[R]) HasQueued() bool { return s.queued > 0 }
 
-// checkLocks keeps records until their locks are about to expire. Releasing them sooner, at each
-// failure for example, would reach the delivery limit within seconds of an outage.
+// checkLocks keeps records locked during their retries. Short of a shutdown, it releases a record only
+// if its lock is about to expire because it cannot be renewed.
+//
+// KIP-1302 releases a record at each failure instead. If the database is down for two seconds, the
+// record then fails, is redelivered and fails again until it reaches the delivery limit, and the group
+// drops it.
 func (s *Scheduler[R]) checkLocks(lockOf func(R) Lock) {
 	for _, p := range s.partitions {
 		for r := p.head; r != nil; r = r.next {

@@ -9,6 +9,9 @@ import (
 // say for which record, so the dead letters of the transaction are bisected first. A share group then
 // finishes the other records that it has locked: each restart would otherwise cost them a delivery,
 // until the group drops them.
+//
+// Those other records get up to StopTimeout. Truncating the dead letter until the broker accepts it was
+// rejected, because that would silently lose the record's content.
 type unwritables[R comparable] struct {
 	ending           *Failure // reported once the other records are finished, or at endBy
 	endBy            time.Time

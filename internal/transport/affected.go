@@ -24,6 +24,9 @@ const (
 	featureMetadataVersion = "metadata.version"
 	// firstAffected is the highest metadata.version that Kafka 4.3 supports. A broker lists that for its
 	// binary, whatever the cluster has finalized. No release with the fix is known, so there is no last one.
+	//
+	// The finalized metadata.version would not do. It stays at the old release's level throughout a rolling
+	// upgrade, which is just when partitions lose their leaders.
 	firstAffected = 30
 
 	// releaseWait is how long a caller waits for brokers to report their release.

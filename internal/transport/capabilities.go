@@ -10,6 +10,18 @@ import (
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
+// A capability counts only if every broker reports both the finalized feature level and the request
+// versions that it needs. A rolling upgrade thus enables nothing until it finishes. Advertised versions
+// alone would mislead:
+//
+//   - At transaction version 0, brokers still advertise EndTxn v5. Sending it makes the transactional
+//     ID unusable until the broker restarts.
+//   - Kafka 4.4 can advertise InitProducerId v6, but cannot keep a prepared transaction.
+//   - Kafka 4.4 uses the API key of a KIP-1289 draft for another request.
+//
+// A broker can change after this check, so each request is guarded too: see checkDrafts, and "Version
+// downgrades" in package wire.
+
 // Capability names, as exported by netclient.
 const (
 	CapTransactionsV2 = "KIP-890"

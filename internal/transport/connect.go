@@ -6,6 +6,9 @@ import "github.com/ktxn/ktxn/internal/wire"
 // if the lane was never used. The first Initialize of a netclient would otherwise dial a seed,
 // load the brokers and dial the coordinator once for its lookups, and then again for the lane.
 //
+// With Connect, the lane connects during the lookups of the coordinator, the version and the previous
+// outcome. The first Initialize then takes eight round trips in sequence, where kgo takes seven.
+//
 // Errors are left to the requests that follow, and so is the coordinator's lookup.
 func (l *Lane) Connect(id string) {
 	lc := l.lazy

@@ -18,6 +18,12 @@ import (
 // queue. A request that had been given to kgo would wait there, although other connections work.
 // Connections are therefore opened in the background, and kgo may not dial for a request. Requests
 // wait in the pool, and take whichever connection opens or responds first.
+//
+// A connection counts as open once its ApiVersions and SASL handshake has succeeded; no further request
+// tests it. A request joins the shortest queue if no connection can be opened for it, or after
+// connectPatience. Queuing immediately was rejected, because the request ahead may be throttled or wait
+// for a replica. A request gets a connection error only if the pool has no usable connection to its
+// broker.
 
 const (
 	// maxOpening limits a pool's concurrent attempts to connect to one broker. Those that hang are

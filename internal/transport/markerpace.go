@@ -22,6 +22,16 @@ const (
 
 // markerPace decides when to poll a coordinator for markers, and when to write without waiting for
 // a poll's response.
+//
+// It estimates how long the coordinator's markers usually take. If a round trip takes 1 ms or more,
+// waiting for the last poll's response would cost more than an occasional backoff, so the write leaves
+// at the estimated time. Polls then only correct the estimate, and become rarer with more busy
+// sessions.
+//
+// A write never guesses if sessions must share connections, because its backoff would stall the others.
+// They must with a fixed number of lanes, or with more than MaxLanes busy sessions per coordinator.
+// Where writes wait for polls and more than fewSessions are busy, a poll waits for others to join it:
+// see slackFor.
 type markerPace struct {
 	roundTrip time.Duration // of recent polls
 	shortest  time.Duration // of those round trips: the network's share, without queues

@@ -20,6 +20,8 @@
 // Decoding is strict: trailing bytes indicate a different layout and are an
 // error.
 //
+// A draft's version never follows kmsg's, where the same number may come to mean another layout.
+//
 // # Version downgrades
 //
 // A kgo client downgrades a request to the version that the broker and the
@@ -33,6 +35,9 @@
 //     at least one field, so the broker fails to parse the empty body and
 //     closes the connection. All other requests in flight on it lose their
 //     responses, which is why Send exists.
+//
+// Checking the broker's versions beforehand is not enough, because the next connection may reach a
+// broker that was rolled back. kgo.MinVersions would apply to every request of the client.
 //
 // # Write tracking
 //

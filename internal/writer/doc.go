@@ -3,6 +3,9 @@
 // the session's identity: if two producers both numbered a partition from 0, its
 // leader would drop the second one's batches as duplicates.
 //
+// A session's producers must therefore agree on their batching and buffering options, though each has
+// its own default topic and partitioner.
+//
 // # From a record to its promise
 //
 // A record passes through these files:
@@ -24,6 +27,10 @@
 // Meanwhile timers.go enforces deadlines, and waitreason.go reports why records are
 // waiting.
 //
+// ProducerLinger defaults to 0 instead of kgo's 10 ms. A partial batch is sent as soon as nothing is in
+// flight to its broker. A transaction of one record thus does not wait, and under load batches fill
+// during the previous request.
+//
 // # Order
 //
 // The batches of a partition are sent in sequence number order. If one must be retried,
@@ -33,6 +40,10 @@
 // five newer ones were accepted, the retry of the first would be rejected as out of
 // order. A partition moves to a new leader only when none of its batches is in flight.
 //
+// OUT_OF_ORDER_SEQUENCE_NUMBER is thus an error only for the oldest outstanding batch. Waiting for all
+// responses before a retry would add a round trip without improving the order. A partition's first
+// batch in a transaction has two more rules: see partition.sendableBy and newpartitions.go.
+//
 // # Transactions
 //
 // A record belongs to the transaction that is open when Produce is called. The writer
@@ -41,12 +52,22 @@
 // (Txn.Fail), so that a commit cannot miss the record. After that, nothing more is sent
 // for the transaction.
 //
+// The Java client does the same. Suppose that only the promise reported the failure: a promise may be
+// nil, or its result may be read only after Commit, so Commit would return nil with a record missing.
+// The transaction therefore becomes abortable before the promise runs. The exceptions are
+// kgo.ErrMaxBuffered, where the caller chose not to wait, and the state error of a record that never
+// joined a transaction. To skip oversized records, an application must check their size itself, or
+// abort and start over.
+//
 // # Locks
 //
 // Writer.mu guards all state. Unexported functions are called with mu held, unless
 // they lock it themselves or their comment says otherwise. Requests are never
 // handed to the network under mu: they are gathered in Writer.outbox, and
 // Writer.unlockAndSend sends them.
+//
+// A lock per partition gained nothing on two cores, and failing a transaction would have to take them
+// all.
 //
 // While holding mu, the writer calls the non-blocking methods of a Txn (Advance, Wrote);
 // the session holds no lock when it calls its participants. Partitioners, hooks for

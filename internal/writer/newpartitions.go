@@ -9,12 +9,11 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// With transaction version 2 (TV2), the broker that receives a Produce adds its
-// partitions to the transaction through the coordinator. The coordinator handles one such
-// request at a time; concurrent ones are rejected and must be retried after a backoff. So
-// only one request with partitions that are new to the transaction is in flight at a
-// time, and other new partitions wait for its response
-// (TestNewPartitionsGoOneRequestAtATime).
+// With transaction version 2 (TV2), the broker that receives a Produce adds its partitions to the
+// transaction through the coordinator. The coordinator handles one such request at a time; concurrent
+// ones are rejected with NOT_ENOUGH_REPLICAS and must be retried after a backoff. So only one request
+// with partitions that are new to the transaction is in flight at a time, and other new partitions wait
+// for its response (TestNewPartitionsGoOneRequestAtATime).
 
 // addTimeout limits that wait, since the broker may be down.
 const addTimeout = 500 * time.Millisecond

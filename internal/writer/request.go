@@ -48,6 +48,9 @@ type request struct {
 // without topics, which the broker treats as a no-op. Otherwise the batches would arrive
 // after the abort. Before TV2 they would even become part of the next transaction, which
 // has the same epoch (TestRequestOfAnAbortedTransactionIsEmpty).
+//
+// The request is still sent because kgo cannot withdraw one without closing the connection. Keeping the
+// topics and sending null records makes some brokers disconnect.
 const (
 	contentsOpen     uint32 = iota // not encoded yet
 	contentsBatches                // encoded with its batches, which a broker may have

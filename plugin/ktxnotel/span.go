@@ -18,6 +18,10 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// A transaction holds the records of many traces, so its span has no single parent. It is a root with
+// links, created when the transaction ends. HookTxnRecord reports one record at a time, so that the
+// library keeps no list of them and this plugin chooses the bound.
+
 const (
 	operation  = "transaction"
 	idKey      = attribute.Key("ktxn.transactional_id")

@@ -57,7 +57,8 @@ type generation struct {
 //   - A group with an eager balancer may fall back to it, which reassigns partitions immediately.
 //
 // Such a member is cautious: it finishes its work before it joins, and commits only under the
-// generation of its last assignment.
+// generation of its last assignment. Making every member cautious was rejected, because the whole group
+// would stop working while a rebalance waits for one dead member.
 type ownership struct {
 	isClassic, isStatic, hasEagerBalancer bool
 

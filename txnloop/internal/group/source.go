@@ -56,8 +56,9 @@ type Config struct {
 	Turn chan struct{}
 }
 
-// Source implements member.Source and member.PartitionSource. When its positions may be wrong, it
-// abandons its kgo client and joins with a new one, which starts at the committed offsets.
+// Source implements member.Source and member.PartitionSource. Its positions may be wrong after a missed
+// rebalance, a commit with an unknown outcome, or the recreation of a topic. Rather than repair them,
+// it abandons its kgo client and joins with a new one, which starts at the committed offsets.
 type Source struct {
 	cfg Config
 	tc  *transport.Client

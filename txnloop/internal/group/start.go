@@ -130,9 +130,10 @@ func (ms *membership) noteTopicIDs(topics map[string]query.Topic) (recreated map
 	return recreated
 }
 
-// commitStart commits positions outside of a transaction. It abandons the membership rather than
-// repeat a request that got no response: that could arrive after a later commit and undo it, unless
-// the member ID has changed.
+// commitStart commits positions with a plain OffsetCommit, since they must be stored before the first
+// fetch. A request that got no response could still arrive after a later commit and undo it. So
+// commitStart does not repeat it, but abandons the membership: once the member has rejoined under a new
+// ID, the coordinator rejects the delayed request.
 func (ms *membership) commitStart(ctx context.Context, positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) error {
 	const maxPartitions = 1000 // keeps the offsets below the broker's limit for one batch
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(positions)), maxPartitions) {

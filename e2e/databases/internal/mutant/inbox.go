@@ -4,7 +4,7 @@ func inboxMutant(name, test string, edits ...Edit) Mutant {
 	return Mutant{Name: "inbox-" + name, Edits: edits, Package: "./inboxtest", Test: test}
 }
 
-// The numbers are those of the inbox's rules in docs/design.md.
+// The numbers are those of the inbox's rules in inbox/call.go.
 func init() {
 	const (
 		call, marks, trim, loopTest = "inbox/call.go", "inbox/marks.go", "inbox/trim.go", "e2e/databases/inboxtest/loop_test.go"

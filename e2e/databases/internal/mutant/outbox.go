@@ -8,7 +8,7 @@ func relayMutant(name, test string, edits ...Edit) Mutant {
 	return Mutant{Name: name, Edits: edits, Package: "./relaytest", Test: test}
 }
 
-// The numbers are those of the relay's rules in docs/design.md.
+// The numbers are those of the relay's rules in outbox/relay.go.
 func init() {
 	const (
 		crash   = "^TestCrashAtAnyStep/sqlite/TV2/"
