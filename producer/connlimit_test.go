@@ -40,9 +40,10 @@ type fullBroker struct {
 	isFull     bool
 	acceptOne  time.Duration // if not 0, how often a full broker accepts a connection
 	nextAccept time.Time
-	conns      []net.Conn // accepted, oldest first
-	dials      int        // since limit
-	dialErrors int        // that a hook has seen
+	roundTrip  time.Duration // of a dial beyond the limit
+	conns      []net.Conn    // accepted, oldest first
+	dials      int           // since limit
+	dialErrors int           // that a hook has seen
 	committed  int
 }
 
@@ -87,6 +88,7 @@ func (b *fullBroker) dial(ctx context.Context, network, addr string) (net.Conn, 
 	}
 	b.mu.Unlock()
 	if isFull {
+		time.Sleep(b.roundTrip) // the bubble's clock
 		return b.beyond.Dial(ctx, network, addr)
 	}
 	if wait > 0 {
@@ -163,8 +165,12 @@ var connectionLimits = map[string]func(*fullBroker){
 	"fails SASL": func(b *fullBroker) {
 		b.injectBeyond(kmsg.SASLAuthenticate, faultnet.Answer, kerr.SaslAuthenticationFailed.Code)
 	},
-	"is closed":      func(b *fullBroker) { b.injectBeyond(kmsg.ApiVersions, faultnet.CutBefore, 0) },
-	"is refused":     func(b *fullBroker) { b.beyond.DownAll() },
+	"is closed":  func(b *fullBroker) { b.injectBeyond(kmsg.ApiVersions, faultnet.CutBefore, 0) },
+	"is refused": func(b *fullBroker) { b.beyond.DownAll() },
+	"is refused after a round trip": func(b *fullBroker) {
+		b.roundTrip = time.Millisecond
+		b.beyond.DownAll()
+	},
 	"waits its turn": func(b *fullBroker) { b.acceptOne = 3 * time.Second },
 }
 

@@ -49,6 +49,7 @@ func (to *brokerConns) grow(r route, limit int, ahead []*waiter) (wait bool) {
 	case opening+overdue > len(ahead): // one is being opened for it
 	case opening+overdue >= min(max(ready, firstLanes), maxOpening): // their number at most doubles
 	case overdue > 0 && to.isUsable(): // the next would only hang behind that one
+	case opening > 0 && to.lastFailed && to.works(): // one attempt shows whether the broker still rejects them
 	case time.Now().Before(to.growAfter):
 	case to.startOpening(limit):
 		opening++
@@ -160,7 +161,7 @@ func (a *connAttempt) finish(err error) failureCause {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer to.serve()
-	a.isOver = true
+	a.isOver, to.lastFailed = true, err != nil
 	p.lanes[c.lane].inFlight--
 	p.lanes[c.lane].lastUsed = time.Now()
 	if err == nil {

@@ -62,12 +62,13 @@ type pooledLane struct {
 
 // brokerConns are the connections to one broker, by lane.
 type brokerConns struct {
-	pool      *lanePool
-	node      int32
-	addr      string // of the last connection that was opened
-	conns     []*conn
-	waiters   []*waiter // oldest first
-	growAfter time.Time
+	pool       *lanePool
+	node       int32
+	addr       string // of the last connection that was opened
+	conns      []*conn
+	waiters    []*waiter // oldest first
+	growAfter  time.Time
+	lastFailed bool // the last attempt to open a connection has failed
 }
 
 // conn is the connection of one lane to one broker.
