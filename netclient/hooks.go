@@ -1,12 +1,10 @@
 package netclient
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -45,22 +43,6 @@ type HookCoordinatorChange interface {
 	// OnCoordinatorChange is passed the transactional ID and the node IDs of
 	// the old and new coordinators.
 	OnCoordinatorChange(transactionalID string, from, to int32)
-}
-
-func init() {
-	link.RegisterHook[HookRetry]()
-	link.RegisterHook[HookCoordinatorChange]()
-}
-
-// warnAboutUnusedHooks logs those of hooks, which kgo has rejected, that this module never
-// calls either.
-func warnAboutUnusedHooks(log kgo.Logger, hooks []kgo.Hook) {
-	for _, h := range hooks {
-		if !link.IsHook(h) {
-			log.Log(kgo.LogLevelWarn, "a hook implements no hook interface and is never called; check its method signatures, and pass a pointer if they have pointer receivers",
-				"hook", fmt.Sprintf("%T", h))
-		}
-	}
 }
 
 // onRetry and onCoordinatorChange forward transport events to one hook.

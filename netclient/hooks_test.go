@@ -3,6 +3,7 @@ package netclient_test
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -11,7 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/outbox"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 type loopHook struct{}
@@ -32,22 +37,55 @@ func TestHookWithoutAnInterfaceIsLogged(t *testing.T) {
 	require.Contains(t, lines[1], "misdeclaredHook")
 }
 
-// A hook that only implements an unregistered interface would be logged as never called.
-func TestEveryHookInterfaceIsRegistered(t *testing.T) {
+// A hook that only implements an interface that isModuleHook lacks would be logged as never called.
+func TestEveryHookInterfaceIsRecognized(t *testing.T) {
+	hooks := []kgo.Hook{
+		struct {
+			netclient.HookCoordinatorChange
+		}{},
+		struct{ netclient.HookRetry }{},
+		struct{ outbox.HookCommit }{},
+		struct{ outbox.HookFailure }{},
+		struct{ outbox.HookRun }{},
+		struct{ outbox.Propagator }{},
+		struct{ shareconsumer.HookLocksLost }{},
+		struct{ sharesink.HookCommit }{},
+		struct{ sharesink.HookFailure }{},
+		struct{ sharesink.HookRun }{},
+		struct{ txnloop.HookCommit }{},
+		struct{ txnloop.HookFailure }{},
+		struct{ txnloop.HookRun }{},
+		struct{ txnsession.HookCommit }{},
+		struct{ txnsession.HookHeartbeatMiss }{},
+		struct{ txnsession.HookPool }{},
+		struct{ txnsession.HookSessionChange }{},
+		struct{ txnsession.HookStateChange }{},
+		struct{ txnsession.HookTxnEnd }{},
+		struct{ txnsession.HookTxnRecord }{},
+	}
+	var listed []string
+	for _, h := range hooks {
+		listed = append(listed, reflect.TypeOf(h).Field(0).Type.String())
+	}
+	require.ElementsMatch(t, declaredHookInterfaces(t), listed)
+
+	var log strings.Builder
+	newClient(t, kgo.SeedBrokers(newCluster(t).ListenAddrs()...), kgo.WithLogger(kgo.BasicLogger(&log, kgo.LogLevelWarn, nil)),
+		netclient.WithHooks(hooks...)).Close()
+	require.Empty(t, log.String())
+}
+
+// declaredHookInterfaces returns the hook interfaces in the source of the public packages.
+func declaredHookInterfaces(t *testing.T) (names []string) {
 	paths, err := filepath.Glob("../*/*.go")
 	require.NoError(t, err)
-	find := func(pattern string) (names []string) {
-		re := regexp.MustCompile(pattern)
-		for _, path := range paths {
-			source, err := os.ReadFile(path)
-			require.NoError(t, err)
-			for _, m := range re.FindAllSubmatch(source, -1) {
-				names = append(names, filepath.Base(filepath.Dir(path))+"."+string(m[1]))
-			}
+	re := regexp.MustCompile(`(?m)^type (Hook\w+|Propagator) interface`) // a relay looks for a Propagator among the hooks
+	for _, path := range paths {
+		source, err := os.ReadFile(path)
+		require.NoError(t, err)
+		for _, m := range re.FindAllSubmatch(source, -1) {
+			names = append(names, filepath.Base(filepath.Dir(path))+"."+string(m[1]))
 		}
-		return names
 	}
-	declared := find(`(?m)^type (Hook\w+|Propagator) interface`) // a relay looks for a Propagator among the hooks
-	require.NotEmpty(t, declared)
-	require.ElementsMatch(t, declared, find(`link\.RegisterHook\[(\w+)\]`))
+	return names
 }

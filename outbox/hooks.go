@@ -7,7 +7,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/link"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -56,14 +55,6 @@ type HookRun interface {
 	OnRelayStart(*Relay)
 	// OnRelayStop is also passed the error of Run.
 	OnRelayStop(r *Relay, err error)
-}
-
-// netclient warns about a hook that implements no registered interface.
-func init() {
-	link.RegisterHook[HookCommit]()
-	link.RegisterHook[HookFailure]()
-	link.RegisterHook[HookRun]()
-	link.RegisterHook[Propagator]()
 }
 
 // Stats are the sums of all runs of a relay.

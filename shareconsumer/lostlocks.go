@@ -1,7 +1,5 @@
 package shareconsumer
 
-import "github.com/ktxn/ktxn/internal/link"
-
 // LostLocks describes records whose locks a consumer lost before they were acknowledged: a
 // lock expired, a connection broke, a leader changed or an acknowledgement failed. Each
 // such loss counts toward the record's delivery limit.
@@ -20,9 +18,6 @@ type HookLocksLost interface {
 	// OnLocksLost is passed what was lost.
 	OnLocksLost(LostLocks)
 }
-
-// netclient warns about a hook that implements no registered interface.
-func init() { link.RegisterHook[HookLocksLost]() }
 
 // countLostLocks queues a notification. c.mu is held.
 func (c *Consumer) countLostLocks(n int) {

@@ -2,8 +2,6 @@ package txnsession
 
 import (
 	"context"
-
-	"github.com/ktxn/ktxn/internal/link"
 )
 
 // TxnRecord is a record that a transaction produces or consumes.
@@ -29,5 +27,3 @@ type HookTxnRecord interface {
 	// OnTxnRecord is passed the session and one record of its transaction.
 	OnTxnRecord(s *Session, r TxnRecord)
 }
-
-func init() { link.RegisterHook[HookTxnRecord]() }
