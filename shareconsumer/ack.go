@@ -1,11 +1,13 @@
 package shareconsumer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // AckResult is the result of an acknowledgement.
@@ -38,66 +40,57 @@ func (rs AckResults) FirstErr() error {
 	return nil
 }
 
-// MarkAcks marks records with kgo.AckAccept (done), kgo.AckRelease (redeliver),
-// kgo.AckReject (never redeliver) or kgo.AckRenew (extend the lock; another
-// mark must follow). It does not block. Marks are sent with the next fetch, by
-// FlushAcks, or once half of the lock duration has elapsed. A Poll that returns
-// buffered records might not fetch.
-//
-// Only the first mark of a record counts, as in kgo. Later marks are ignored,
-// and so are other statuses, nil, and records of another consumer. If a record
-// is known to be no longer held, or belongs to a transaction, its result is
-// [ErrNotHeld].
-func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
+// markAcks implements [Consumer.MarkAcks].
+func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 	if status < kgo.AckAccept || status > kgo.AckRenew {
 		return
 	}
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	now := c.now()
-	send := len(c.flushing) > 0 || c.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	now := pr.now()
+	send := len(pr.flushing) > 0 || pr.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
 	for _, r := range rs {
-		if l := c.lockOf(r); l != nil {
-			earlier := c.markOne(status, l)
+		if l := pr.lockOf(r); l != nil {
+			earlier := pr.markOne(status, l)
 			// There may be no next fetch from a paused partition.
 			send = send || earlier || !l.from.partition.isFetchable(now)
 		}
 	}
 	if send {
-		c.sendPending()
+		pr.sendPending()
 	}
 }
 
-// mark is the internal form of MarkAcks. It is used to accept the previous Poll's records in
-// implicit mode, and to release records that must no longer be returned. c.mu is held.
-func (c *Consumer) mark(status kgo.AckStatus, rs []*lockedRecord) {
+// mark is markAcks for the consumer itself. It is used to accept the previous Poll's records in
+// implicit mode, and to release records that must no longer be returned. mu is held.
+func (pr *protocol) mark(status kgo.AckStatus, rs []*lockedRecord) {
 	earlier := false
 	for _, r := range rs {
-		earlier = c.markOne(status, r) || earlier
+		earlier = pr.markOne(status, r) || earlier
 	}
 	if earlier {
-		c.sendPending() // sets the timer
+		pr.sendPending() // sets the timer
 	}
 }
 
 // markOne marks a record. It reports whether the mark must be sent earlier than the other
-// marks of the partition. c.mu is held.
-func (c *Consumer) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool) {
+// marks of the partition. mu is held.
+func (pr *protocol) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool) {
 	p := r.from.partition
 	switch {
 	case r.stage == marked, r.stage == sending, r.stage == done && r.acked:
 		// Only the first mark counts.
 	case r.from.lost():
 		r.finish()
-		c.failMark(r, status, errSessionLost)
+		pr.failMark(r, status, errSessionLost)
 	case r.stage == done: // dropped without a mark
-		c.failMark(r, status, ErrNotHeld)
+		pr.failMark(r, status, ErrNotHeld)
 	case r.stage == staged:
-		c.failMark(r, status, fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld))
+		pr.failMark(r, status, fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld))
 	case status == kgo.AckRenew:
-		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: c.countMark()})
+		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: pr.countMark()})
 	default:
-		r.status, r.stage, r.round, r.acked = status, marked, c.countMark(), true
+		r.status, r.stage, r.round, r.acked = status, marked, pr.countMark(), true
 		p.marked = append(p.marked, r)
 		return p.scheduleAcks(r.deadline, r.from.lockDuration)
 	}
@@ -105,20 +98,20 @@ func (c *Consumer) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool)
 }
 
 // failMark fails a mark without sending a request.
-func (c *Consumer) failMark(r *lockedRecord, status kgo.AckStatus, err error) {
+func (pr *protocol) failMark(r *lockedRecord, status kgo.AckStatus, err error) {
 	r.acked = r.stage == done && status != kgo.AckRenew
-	c.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: c.countMark()}, err)
+	pr.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: pr.countMark()}, err)
 }
 
 // countMark counts a mark in the current round, which it returns.
-func (c *Consumer) countMark() int {
-	c.unresolved[c.round]++
-	return c.round
+func (pr *protocol) countMark() int {
+	pr.unresolved[pr.round]++
+	return pr.round
 }
 
 // finishAck completes an acknowledgement with the result err. Its records are done either
 // way: the broker redelivers a record whose acknowledgement failed.
-func (c *Consumer) finishAck(p *sharePartition, a ackRange, err error) {
+func (pr *protocol) finishAck(p *sharePartition, a ackRange, err error) {
 	for _, r := range a.recs {
 		if err != nil {
 			r.finishLost()
@@ -128,9 +121,9 @@ func (c *Consumer) finishAck(p *sharePartition, a ackRange, err error) {
 	}
 	switch {
 	case a.recs != nil:
-		c.reportResult(p, a, err)
+		pr.reportResult(p, a, err)
 	case err != nil:
-		c.log.Log(kgo.LogLevelDebug, "gap or damaged batch was not acknowledged", "group", c.group,
+		pr.log.Log(kgo.LogLevelDebug, "gap or damaged batch was not acknowledged", "group", pr.group,
 			"topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "err", err)
 	}
 }
@@ -140,31 +133,31 @@ const maxFailedAcks = 1000
 
 // reportResult passes the result of a mark to OnAcks and to the FlushAcks waiting for it. If
 // there is neither, a failure is logged and saved for the next FlushAcks.
-func (c *Consumer) reportResult(p *sharePartition, a ackRange, err error) {
+func (pr *protocol) reportResult(p *sharePartition, a ackRange, err error) {
 	res := AckResult{Range: p.rangeOf(a), Status: a.status, Err: err}
-	if c.unresolved[a.round] -= max(1, len(a.recs)); c.unresolved[a.round] == 0 {
-		delete(c.unresolved, a.round)
+	if pr.unresolved[a.round] -= max(1, len(a.recs)); pr.unresolved[a.round] == 0 {
+		delete(pr.unresolved, a.round)
 	}
 	if len(a.recs) > 0 && a.recs[0].committed { // if redelivered, the record is skipped
 		if err != nil {
-			c.log.Log(kgo.LogLevelDebug, "acknowledgement of committed records failed", "group", c.group, "topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "err", err)
+			pr.log.Log(kgo.LogLevelDebug, "acknowledgement of committed records failed", "group", pr.group, "topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "err", err)
 		}
 		return
 	}
-	if c.cfg.onAcks != nil {
-		c.results = append(c.results, res)
+	if pr.cfg.onAcks != nil {
+		pr.results = append(pr.results, res)
 	}
-	for _, f := range c.flushing {
+	for _, f := range pr.flushing {
 		if f.round >= a.round {
 			f.results = append(f.results, res)
 			return
 		}
 	}
-	if c.cfg.onAcks == nil && err != nil {
-		if len(c.failedAcks) < maxFailedAcks {
-			c.failedAcks = append(c.failedAcks, res)
+	if pr.cfg.onAcks == nil && err != nil {
+		if len(pr.failedAcks) < maxFailedAcks {
+			pr.failedAcks = append(pr.failedAcks, res)
 		}
-		c.log.Log(kgo.LogLevelWarn, "acknowledgement failed; the records will be redelivered", "group", c.group,
+		pr.log.Log(kgo.LogLevelWarn, "acknowledgement failed; the records will be redelivered", "group", pr.group,
 			"topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "status", a.status.String(), "err", err)
 	}
 }
@@ -175,51 +168,106 @@ type flush struct {
 	results AckResults
 }
 
-// FlushAcks sends all marks and waits for the results, including those of
-// acknowledgements already in flight. It returns after OnAcks has been called
-// with them. If OnAcks is not set, it also returns the failures since the last
-// FlushAcks. Only OnAcks sees the successes that arrived before the call. If ctx
-// is done first, FlushAcks returns the results so far, and the remaining
-// acknowledgements continue in the background. The error is always a context
-// error or [ErrClosed]; to check for failed acknowledgements, use
-// [AckResults.FirstErr].
-//
-// It may have to wait up to [MaxWait] for an in-flight fetch.
-//
-// With [ImplicitAcks] it accepts the records that the last Poll returned.
-func (c *Consumer) FlushAcks(ctx context.Context) (AckResults, error) {
+// flushAcks implements [Consumer.FlushAcks].
+func (pr *protocol) flushAcks(ctx context.Context) (AckResults, error) {
 	const op = "flush acknowledgements"
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	if c.isClosing() {
-		return nil, c.fail(op, ErrClosed)
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	if pr.isClosing() {
+		return nil, pr.fail(op, ErrClosed)
 	}
-	if c.cfg.implicit {
-		c.acceptPolled()
+	if pr.cfg.implicit {
+		pr.acceptPolled()
 	}
-	f := &flush{round: c.round, results: c.failedAcks}
-	c.failedAcks = nil
-	c.round++
-	c.flushing = append(c.flushing, f)
+	f := &flush{round: pr.round, results: pr.failedAcks}
+	pr.failedAcks = nil
+	pr.round++
+	pr.flushing = append(pr.flushing, f)
 	defer func() {
-		c.flushing = slices.DeleteFunc(c.flushing, func(g *flush) bool { return g == f })
+		pr.flushing = slices.DeleteFunc(pr.flushing, func(g *flush) bool { return g == f })
 	}()
-	c.flushedSincePoll = true
-	c.sendPending()
-	for c.hasUnresolved(f.round) || c.notifying || len(c.results) > 0 { // until OnAcks has returned, too
-		if err := c.wait(ctx); err != nil {
-			return f.results, c.fail(op, err)
+	pr.flushedSincePoll = true
+	pr.sendPending()
+	for pr.hasUnresolved(f.round) || pr.notifying || len(pr.results) > 0 { // until OnAcks has returned, too
+		if err := pr.wait(ctx); err != nil {
+			return f.results, pr.fail(op, err)
 		}
 	}
 	return f.results, nil
 }
 
 // hasUnresolved reports whether any mark up to and including round still has no result.
-func (c *Consumer) hasUnresolved(round int) bool {
-	for r := range c.unresolved {
+func (pr *protocol) hasUnresolved(round int) bool {
+	for r := range pr.unresolved {
 		if r <= round {
 			return true
 		}
 	}
 	return false
+}
+
+// ackRange is one acknowledgement batch of a request: consecutive offsets of a partition that
+// were acquired together and have the same status.
+type ackRange struct {
+	first, last int64
+	status      kgo.AckStatus   // 0 marks a gap
+	recs        []*lockedRecord // nil if the consumer has no records at these offsets
+	round       int             // see protocol.unresolved
+	renewal     *renewal        // the Renew that waits for it, or nil
+}
+
+func (a ackRange) isRenewal() bool { return a.status == kgo.AckRenew }
+
+// only returns the acknowledgement restricted to recs.
+func (a ackRange) only(recs []*lockedRecord) []ackRange {
+	ranges := ackRanges(recs)
+	for i := range ranges {
+		ranges[i].status, ranges[i].round, ranges[i].renewal = a.status, a.round, a.renewal
+	}
+	return ranges
+}
+
+// batch converts the range to a ShareAcknowledge batch. A ShareFetch batch has the same
+// fields.
+func (a ackRange) batch() kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch {
+	b := kmsg.NewShareAcknowledgeRequestTopicPartitionAcknowledgementBatch()
+	b.FirstOffset, b.LastOffset, b.AcknowledgeTypes = a.first, a.last, []int8{int8(a.status)}
+	return b
+}
+
+// ackRanges merges the marks of a partition's records into ranges. Records whose locks expire
+// at different times are not merged, because the leader may accept only some of them.
+func ackRanges(recs []*lockedRecord) []ackRange {
+	if !slices.IsSortedFunc(recs, byOffset) {
+		slices.SortFunc(recs, byOffset)
+	}
+	var ranges []ackRange
+	for i := 0; i < len(recs); {
+		first := recs[i]
+		j := i + 1
+		for j < len(recs) && recs[j].offset == recs[j-1].offset+1 && recs[j].from == first.from &&
+			recs[j].status == first.status && recs[j].round == first.round && recs[j].committed == first.committed && recs[j].deadline.Equal(first.deadline) {
+			j++
+		}
+		ranges = append(ranges, ackRange{
+			first: first.offset, last: recs[j-1].offset, status: first.status,
+			recs: recs[i:j:j], round: first.round,
+		})
+		i = j
+	}
+	return ranges
+}
+
+func byOffset(a, b *lockedRecord) int { return cmp.Compare(a.offset, b.offset) }
+
+// split partitions all into two new slices: the elements that match and those that do not.
+func split[T any](all []T, is func(T) bool) (yes, no []T) {
+	for _, one := range all {
+		if is(one) {
+			yes = append(yes, one)
+		} else {
+			no = append(no, one)
+		}
+	}
+	return yes, no
 }

@@ -16,7 +16,7 @@ var errOmitted = errors.New("the broker's response does not include the partitio
 
 // handleAckResponse handles the response to a partition's acknowledgements in f. lock is the
 // duration of renewed locks.
-func (c *Consumer) handleAckResponse(f *flight, p *sharePartition, code int16, message *string, lock time.Duration) {
+func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, message *string, lock time.Duration) {
 	acks := f.acks[p]
 	delete(f.acks, p)
 	if len(acks) == 0 {
@@ -27,9 +27,9 @@ func (c *Consumer) handleAckResponse(f *flight, p *sharePartition, code int16, m
 		for _, a := range acks {
 			if a.isRenewal() {
 				a.recs[0].from.lockDuration = lock // the group's setting may have changed
-				c.finishRenewal(p, a, f.locksFrom.Add(lock), nil)
+				pr.finishRenewal(p, a, f.locksFrom.Add(lock), nil)
 			} else {
-				c.finishAck(p, a, nil)
+				pr.finishAck(p, a, nil)
 			}
 		}
 		return
@@ -39,20 +39,20 @@ func (c *Consumer) handleAckResponse(f *flight, p *sharePartition, code int16, m
 	switch {
 	case forbidsRenewal(err):
 		err = fmt.Errorf("%w: %w", errRenewForbidden, err)
-		c.recordNoRenewals(err)
-		c.failRenewals(p, acks, err)
+		pr.recordNoRenewals(err)
+		pr.failRenewals(p, acks, err)
 	case invalid && acks[0].justReturned():
-		c.resendLater(p, acks, err)
+		pr.resendLater(p, acks, err)
 	case invalid && len(acks) == 1 && acks[0].isRenewal() && !allUnacked(acks[0].recs):
 		// Some of the records were acknowledged after the renewal was sent. takeAcks omits them
 		// from the retry.
 		p.resendFirst(acks)
 	case invalid && len(acks) > 1:
-		c.splitRejected(p, acks, err)
+		pr.splitRejected(p, acks, err)
 	case transport.Classify(keyShareAcknowledge, code) == transport.ClassRetriable:
-		c.resendLater(p, acks, err)
+		pr.resendLater(p, acks, err)
 	default:
-		c.failAcks(p, acks, err)
+		pr.failAcks(p, acks, err)
 	}
 }
 
@@ -64,10 +64,10 @@ func allUnacked(recs []*lockedRecord) bool {
 // a partition's acknowledgements in a request if one is for a record that this member does
 // not hold. Those with expired locks fail and the rest are resent. If no lock has expired,
 // the two halves are resent separately.
-func (c *Consumer) splitRejected(p *sharePartition, acks []ackRange, err error) {
-	now := c.now()
+func (pr *protocol) splitRejected(p *sharePartition, acks []ackRange, err error) {
+	now := pr.now()
 	late, others := split(acks, func(a ackRange) bool { return len(a.recs) > 0 && now.After(a.recs[0].deadline) })
-	c.failAcks(p, late, err)
+	pr.failAcks(p, late, err)
 	switch half := len(others) / 2; {
 	case len(late) == 0:
 		p.resendFirst(others[:half:half], others[half:])
@@ -87,17 +87,17 @@ const markerDelay = 5 * time.Second
 // justReturned reports whether the records were in a recently aborted transaction. The leader
 // rejects their acknowledgements until it receives the marker.
 func (a ackRange) justReturned() bool {
-	return len(a.recs) > 0 && !a.recs[0].returnedAt.IsZero() && a.recs[0].from.c.now().Sub(a.recs[0].returnedAt) < markerDelay
+	return len(a.recs) > 0 && !a.recs[0].returnedAt.IsZero() && a.recs[0].from.proto.now().Sub(a.recs[0].returnedAt) < markerDelay
 }
 
 // resendLater queues acknowledgements for retry after a backoff if their locks are still
 // valid, and fails the rest.
-func (c *Consumer) resendLater(p *sharePartition, acks []ackRange, err error) {
-	now := c.now()
+func (pr *protocol) resendLater(p *sharePartition, acks []ackRange, err error) {
+	now := pr.now()
 	again, failed := split(acks, func(a ackRange) bool {
-		return len(a.recs) > 0 && a.recs[0].deadline.After(now) && !c.isLeaving()
+		return len(a.recs) > 0 && a.recs[0].deadline.After(now) && !pr.isLeaving()
 	})
-	c.failAcks(p, failed, err)
+	pr.failAcks(p, failed, err)
 	if len(again) > 0 {
 		p.resendFirst(again)
 		p.resendFailures++
@@ -107,23 +107,23 @@ func (c *Consumer) resendLater(p *sharePartition, acks []ackRange, err error) {
 
 func (f *flight) resendAcks(err error) {
 	for p, acks := range f.acks {
-		f.n.c.resendLater(p, acks, err)
+		f.n.proto.resendLater(p, acks, err)
 	}
 }
 
 // failAcks fails every acknowledgement in the request that has no result yet.
 func (f *flight) failAcks(err error) {
 	for p, acks := range f.acks {
-		f.n.c.failAcks(p, acks, err)
+		f.n.proto.failAcks(p, acks, err)
 	}
 }
 
-func (c *Consumer) failAcks(p *sharePartition, acks []ackRange, err error) {
+func (pr *protocol) failAcks(p *sharePartition, acks []ackRange, err error) {
 	for _, a := range acks {
 		if a.isRenewal() {
-			c.finishRenewal(p, a, time.Time{}, err)
+			pr.finishRenewal(p, a, time.Time{}, err)
 		} else {
-			c.finishAck(p, a, err)
+			pr.finishAck(p, a, err)
 		}
 	}
 }

@@ -25,10 +25,11 @@ func BenchmarkAcquire(b *testing.B) {
 			defer nc.Close()
 			c, err := New(nc, "group", Topics("topic"))
 			require.NoError(b, err)
-			p := c.node(0).partition(partitionKey{}, "topic")
+			pr := &c.proto
+			p := pr.node(0).partition(partitionKey{}, "topic")
 			b.ReportAllocs()
 			for b.Loop() {
-				if got := c.decodePartition(p, rp, time.Now()); len(got.recs) != n {
+				if got := pr.decodePartition(p, rp, time.Now()); len(got.recs) != n {
 					b.Fatal(len(got.recs))
 				}
 			}
@@ -79,27 +80,28 @@ func fetchedBatch(b *testing.B, n, headers int) *kmsg.ShareFetchResponseTopicPar
 
 // holding returns a consumer that holds n records from one broker, 500 per fetch, and has no
 // requests to send.
-func holding(tb testing.TB, n int) (*Consumer, []*lockedRecord) {
+func holding(tb testing.TB, n int) (*protocol, []*lockedRecord) {
 	tb.Helper()
 	nc, err := netclient.New(kgo.SeedBrokers("127.0.0.1:1")) // never dialed
 	require.NoError(tb, err)
 	tb.Cleanup(nc.Close)
 	c, err := New(nc, "group", Topics("topic"), AutoRenew())
 	require.NoError(tb, err)
+	pr := &c.proto
 	tb.Cleanup(func() {
-		c.mu.Lock()
-		clear(c.nodes)
-		c.mu.Unlock()
+		pr.mu.Lock()
+		clear(pr.nodes)
+		pr.mu.Unlock()
 		_ = c.Close(tb.Context())
 	})
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	node := c.node(0)
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	node := pr.node(0)
 	node.flight = &flight{} // a fetch that the broker holds
 	p := node.partition(partitionKey{}, "topic")
 	var held []*lockedRecord
 	for len(held) < n {
-		acq := &acquisition{c: c, partition: p, session: node.session, lockDuration: time.Hour, recs: make([]lockedRecord, min(500, n-len(held)))}
+		acq := &acquisition{proto: pr, partition: p, session: node.session, lockDuration: time.Hour, recs: make([]lockedRecord, min(500, n-len(held)))}
 		acq.unfinished = len(acq.recs)
 		for i := range acq.recs {
 			acq.recs[i] = lockedRecord{offset: int64(len(held)), from: acq, deadline: time.Now().Add(time.Hour), stage: delivered}
@@ -107,18 +109,18 @@ func holding(tb testing.TB, n int) (*Consumer, []*lockedRecord) {
 		}
 		node.session.acquisitions[acq] = struct{}{}
 	}
-	return c, held
+	return pr, held
 }
 
 // What each change of the state costs while much is held.
 func BenchmarkKick(b *testing.B) {
 	for _, n := range []int{5_000, 50_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			c, _ := holding(b, n)
+			pr, _ := holding(b, n)
 			for b.Loop() {
-				c.mu.Lock()
-				c.sendPending()
-				c.mu.Unlock()
+				pr.mu.Lock()
+				pr.sendPending()
+				pr.mu.Unlock()
 			}
 		})
 	}

@@ -3,6 +3,7 @@ package shareconsumer
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -64,17 +65,17 @@ func (b *recordBuffer) sortPartitions() {
 }
 
 // isWanted reports whether Poll returns records of a topic: it is subscribed to and not
-// paused. c.mu is held.
-func (c *Consumer) isWanted(topic string) bool {
-	return c.subscribed[topic] && !c.paused[topic]
+// paused. mu is held.
+func (pr *protocol) isWanted(topic string) bool {
+	return pr.subscribed[topic] && !pr.paused[topic]
 }
 
-// releaseUnwanted releases the buffered records of paused and unsubscribed topics. c.mu is
+// releaseUnwanted releases the buffered records of paused and unsubscribed topics. mu is
 // held.
-func (c *Consumer) releaseUnwanted() {
+func (pr *protocol) releaseUnwanted() {
 	var release []*lockedRecord
-	c.unbuffer(func(r *lockedRecord) bool {
-		if c.isWanted(r.from.partition.topic) {
+	pr.unbuffer(func(r *lockedRecord) bool {
+		if pr.isWanted(r.from.partition.topic) {
 			return false
 		}
 		if r.stage == buffered {
@@ -82,20 +83,64 @@ func (c *Consumer) releaseUnwanted() {
 		}
 		return true
 	})
-	c.mark(kgo.AckRelease, release)
+	pr.mark(kgo.AckRelease, release)
 }
 
-// unbuffer discards the matching records from the buffer. c.mu is held.
-func (c *Consumer) unbuffer(which func(*lockedRecord) bool) {
-	remaining := c.buffer.recs[:0]
-	for _, r := range c.buffer.recs[c.buffer.head:] {
+// unbuffer discards the matching records from the buffer. mu is held.
+func (pr *protocol) unbuffer(which func(*lockedRecord) bool) {
+	remaining := pr.buffer.recs[:0]
+	for _, r := range pr.buffer.recs[pr.buffer.head:] {
 		if which(r) {
 			r.from.partition.node.buffered--
-			c.unbuffered = append(c.unbuffered, r.record)
+			pr.unbuffered = append(pr.unbuffered, r.record)
 			continue
 		}
 		remaining = append(remaining, r)
 	}
-	clear(c.buffer.recs[len(remaining):])
-	c.buffer.recs, c.buffer.head = remaining, 0
+	clear(pr.buffer.recs[len(remaining):])
+	pr.buffer.recs, pr.buffer.head = remaining, 0
 }
+
+// pace limits how many records a fetch requests. Records are locked while buffered. If the
+// application does not poll them before the locks expire, they are redelivered, and after a
+// few deliveries the group archives them even though no Poll returned them. So the limit
+// drops when locks expire in the buffer, and rises again while the application keeps up.
+// protocol.mu guards it.
+type pace struct {
+	most   int32         // MaxRecords
+	limit  int32         // record limit of the next fetch
+	taken  int           // records polled since the buffer was last refilled from empty
+	slowed bool          // the limit has dropped since then
+	last   *lockedRecord // last record polled, if the last Poll emptied the buffer after a full fetch
+}
+
+// refilled is called when records arrive in an empty buffer.
+func (p *pace) refilled() { p.taken, p.slowed = 0, false }
+
+// expired is called when locks have expired in the buffer. The application polls about
+// p.taken records per lock duration; half of that leaves it time to process the last of them.
+func (p *pace) expired() {
+	if !p.slowed {
+		p.slowed = true
+		p.limit = int32(max(1, min(int(p.limit), p.taken)/2))
+	}
+}
+
+// emptied is called when Poll empties the buffer. last is the last record it returned.
+func (p *pace) emptied(last *lockedRecord) {
+	if !p.slowed && p.taken >= int(p.limit) {
+		p.last = last
+	}
+}
+
+// polledAgain is called when the application has processed its records. If that took less
+// than half of the lock duration, the limit doubles.
+func (p *pace) polledAgain(now time.Time) {
+	if r := p.last; r != nil && r.deadline.Sub(now) > r.from.lockDuration/2 {
+		p.limit += min(p.limit, p.most-p.limit)
+	}
+	p.last = nil
+}
+
+// isSlow reports whether fetches request fewer than MaxRecords.
+func (p *pace) isSlow() bool { return p.limit < p.most }

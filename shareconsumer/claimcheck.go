@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/ktxn/ktxn/internal/shareack"
 )
@@ -16,17 +17,17 @@ type claimCheck struct {
 	done chan struct{}
 	err  error // set before done is closed
 
-	waitReason error // why the brokers could not tell at the last attempt; c.mu guards it
+	waitReason error // why the brokers could not tell at the last attempt; mu guards it
 }
 
 // prepare waits until the log has been read and compared with the group's offsets in the
 // subscribed topics. The check continues if ctx is canceled; otherwise Polls with a short
 // timeout would keep restarting it and it would never finish.
 func (cl *claims) prepare(ctx context.Context) error {
-	c := cl.c
-	c.mu.Lock()
+	pr := cl.proto
+	pr.mu.Lock()
 	check := cl.startCheck()
-	c.mu.Unlock()
+	pr.mu.Unlock()
 	if check == nil {
 		return nil
 	}
@@ -34,9 +35,9 @@ func (cl *claims) prepare(ctx context.Context) error {
 	case <-check.done:
 	case <-ctx.Done():
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.isClosing() {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if pr.isClosing() {
 		return ErrClosed
 	}
 	select {
@@ -50,7 +51,7 @@ func (cl *claims) prepare(ctx context.Context) error {
 	}
 }
 
-// checkReason returns why Poll waits for a check, or nil if there is none. c.mu is held.
+// checkReason returns why Poll waits for a check, or nil if there is none. mu is held.
 func (cl *claims) checkReason() error {
 	switch {
 	case cl == nil, cl.check == nil:
@@ -61,32 +62,32 @@ func (cl *claims) checkReason() error {
 	return errChecking
 }
 
-// startCheck returns the check to wait for, or nil if none is needed. c.mu is held.
+// startCheck returns the check to wait for, or nil if none is needed. mu is held.
 func (cl *claims) startCheck() *claimCheck {
-	c := cl.c
-	topics := slices.DeleteFunc(slices.Clone(c.topics), func(t string) bool { return cl.checked[t] })
+	pr := cl.proto
+	topics := slices.DeleteFunc(slices.Clone(pr.topics), func(t string) bool { return cl.checked[t] })
 	switch {
-	case c.isClosing(), cl.opened && len(topics) == 0:
+	case pr.isClosing(), cl.opened && len(topics) == 0:
 		return nil
 	case cl.check != nil:
 		return cl.check
 	}
 	check := &claimCheck{done: make(chan struct{})}
 	cl.check = check
-	c.work.Go(func() {
+	pr.work.Go(func() {
 		defer close(check.done)
-		if check.err = cl.runCheck(c.closing, check, topics); check.err != nil {
+		if check.err = cl.runCheck(pr.closing, check, topics); check.err != nil {
 			return
 		}
-		c.mu.Lock()
-		defer c.mu.Unlock()
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
 		cl.opened, cl.check = true, nil
 		cl.setChecked(topics)
 	})
 	return check
 }
 
-// setChecked records that topics have passed a check. c.mu is held.
+// setChecked records that topics have passed a check. mu is held.
 func (cl *claims) setChecked(topics []string) {
 	for _, t := range topics {
 		cl.checked[t] = true
@@ -101,15 +102,15 @@ func (cl *claims) checkAhead(ctx context.Context, topics []string) error {
 	if err := cl.runCheck(ctx, new(claimCheck), topics); err != nil {
 		return err
 	}
-	cl.c.mu.Lock()
-	defer cl.c.mu.Unlock()
+	cl.proto.mu.Lock()
+	defer cl.proto.mu.Unlock()
 	cl.setChecked(topics)
 	return nil
 }
 
 func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []string) error {
-	c := cl.c
-	switch version, err := c.tc.TransactionVersion(ctx, "", true); {
+	pr := cl.proto
+	switch version, err := pr.tc.TransactionVersion(ctx, "", true); {
 	case err != nil:
 		return err
 	case version < 2:
@@ -119,8 +120,8 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 		return err
 	}
 	waiting := func(why error) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
 		check.waitReason = why
 	}
 	if err := cl.log.CheckProgress(ctx, topics, waiting); err != nil {
@@ -131,5 +132,76 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 			return err
 		}
 	}
-	return c.joinSiblings(ctx)
+	return cl.txns.joinSiblings(ctx)
+}
+
+// siblings maps each consumer in this process that uses a claim log to its cluster ID. A
+// consumer of the same group with a different claim log, or none, is rejected, because some
+// records would be processed twice. Members in other processes cannot be detected.
+//
+// No consumer uses a sibling's client: its cluster may be down, or in another synctest bubble.
+var siblings = struct {
+	sync.RWMutex
+
+	clusters map[*transactions]string
+}{clusters: make(map[*transactions]string)}
+
+// joinSiblings adds a consumer with a claim log, until it or its client is closed. It runs as part
+// of protocol.work.
+func (t *transactions) joinSiblings(ctx context.Context) error {
+	cluster, err := t.proto.tc.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+	siblings.Lock()
+	defer siblings.Unlock()
+	if _, joined := siblings.clusters[t]; joined {
+		return nil
+	}
+	if err := t.siblingConflict(cluster); err != nil {
+		return err
+	}
+	siblings.clusters[t] = cluster
+	t.proto.work.Go(func() {
+		select {
+		case <-t.proto.closing.Done():
+		case <-t.proto.tc.Done():
+		}
+		siblings.Lock()
+		defer siblings.Unlock()
+		delete(siblings.clusters, t)
+	})
+	return nil
+}
+
+// checkSiblings rejects a consumer without a claim log while a member of its group uses one,
+// regardless of which started first.
+func (t *transactions) checkSiblings(ctx context.Context) error {
+	sameName := false
+	siblings.RLock()
+	for other := range siblings.clusters {
+		sameName = sameName || other.proto.group == t.proto.group
+	}
+	siblings.RUnlock()
+	if !sameName || t.proto.closing.Err() != nil {
+		return nil
+	}
+	cluster, err := t.proto.tc.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+	siblings.RLock()
+	defer siblings.RUnlock()
+	return t.siblingConflict(cluster)
+}
+
+// siblingConflict returns an error if a member of the group has another claim log. siblings
+// is locked.
+func (t *transactions) siblingConflict(cluster string) error {
+	for other, theirs := range siblings.clusters {
+		if theirs == cluster && other.proto.group == t.proto.group && other.proto.cfg.claimLog != t.proto.cfg.claimLog {
+			return fmt.Errorf("%w: this consumer uses claim log %q, but another member of group %q in this process uses %q; all members must use the same claim log", ErrClaimLogConfig, t.proto.cfg.claimLog, t.proto.group, other.proto.cfg.claimLog)
+		}
+	}
+	return nil
 }

@@ -130,10 +130,11 @@ func MarkSkipped(ctx context.Context, nc *netclient.Client, claimTopic, group, t
 	return nil
 }
 
-// claims holds a consumer's claim log state. The consumer's mu guards all fields except log and
+// claims holds a consumer's claim log state. protocol.mu guards all fields except log and
 // finder.
 type claims struct {
-	c      *Consumer
+	proto  *protocol
+	txns   *transactions
 	log    *claimlog.Log
 	finder *finder // nil unless a loop or sink looks for dropped records
 
@@ -158,39 +159,46 @@ type writtenClaim struct {
 	offset     int64
 }
 
-func newClaims(c *Consumer) *claims {
+// useClaimLog gives a claim log to a consumer that was created without one, before its first Poll.
+func (t *transactions) useClaimLog(topic string) {
+	t.proto.cfg.claimLog = topic
+	t.claims = newClaims(t)
+}
+
+func newClaims(t *transactions) *claims {
+	pr := t.proto
 	return &claims{
-		c: c, log: claimlog.New(c.tc, c.cfg.claimLog, c.group),
+		proto: pr, txns: t, log: claimlog.New(pr.tc, pr.cfg.claimLog, pr.group),
 		checked: make(map[string]bool), written: make(map[*txnsession.Session][]*writtenClaim),
 	}
 }
 
 // close records the group's progress in the log.
 func (cl *claims) close(ctx context.Context) {
-	c := cl.c
-	c.mu.Lock()
+	pr := cl.proto
+	pr.mu.Lock()
 	committed := cl.committed
-	c.mu.Unlock()
+	pr.mu.Unlock()
 	if err := cl.log.Close(ctx, committed); err != nil {
-		c.log.Log(kgo.LogLevelInfo, "unable to record the group's progress in the claim log; an offset reset now may go undetected", "group", c.group, "topic", cl.log.Topic(), "err", err)
+		pr.log.Log(kgo.LogLevelInfo, "unable to record the group's progress in the claim log; an offset reset now may go undetected", "group", pr.group, "topic", cl.log.Topic(), "err", err)
 	}
 }
 
 // participants returns the two participants in a transaction of s: the claim validator, which
 // is flushed last, and the claim writer, which is flushed first.
 func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *shareack.Claims[txnsession.Participant]) {
-	cl.c.mu.Lock()
-	lock := cl.c.lockDuration
-	cl.c.mu.Unlock()
-	st := stager{cl.c, s}
+	cl.proto.mu.Lock()
+	lock := cl.proto.lockDuration
+	cl.proto.mu.Unlock()
+	st := stager{cl.txns, s}
 	return claimValidator{st}, &shareack.Claims[txnsession.Participant]{Writer: claimWriter{st}, Lock: lock, Rejected: ErrClaimLogConfig}
 }
 
 // deliveredOnce returns an error if a transaction would contain two copies of a record: one
 // whose lock was lost, and its redelivery. The claim would list the record once, but its
-// output would be written twice. c.mu is held.
+// output would be written twice. mu is held.
 func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error {
-	now := cl.c.now()
+	now := cl.proto.now()
 	if !slices.ContainsFunc(staged, func(r *lockedRecord) bool { return r.isGone(now) }) &&
 		!slices.ContainsFunc(acks, func(a lockedAck) bool { return a.rec.isGone(now) }) {
 		return nil
@@ -216,16 +224,16 @@ type claimWriter struct{ stager }
 // Flush writes one claim. It is called again when an interrupted Commit is retried, and the
 // application may have acknowledged more records by then.
 func (w claimWriter) Flush(ctx context.Context) error {
-	c, cl := w.c, w.c.claims
-	c.mu.Lock()
-	records := claimNew(c.staged[w.s])
+	pr, cl := w.txns.proto, w.txns.claims
+	pr.mu.Lock()
+	records := claimNew(w.txns.staged[w.s])
 	if len(records) == 0 {
-		c.mu.Unlock()
+		pr.mu.Unlock()
 		return nil
 	}
 	written := &writtenClaim{claim: cl.log.Claim(records), offset: -1}
 	cl.written[w.s] = append(cl.written[w.s], written)
-	c.mu.Unlock()
+	pr.mu.Unlock()
 
 	out, err := writer.For(w.s, nil)
 	if err != nil {
@@ -238,14 +246,14 @@ func (w claimWriter) Flush(ctx context.Context) error {
 			cl.failPollIfLost(err)
 			return
 		}
-		c.mu.Lock()
-		defer c.mu.Unlock()
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
 		written.producerID, written.offset = r.ProducerID, r.Offset
 	}, true)
 	return nil
 }
 
-// claimNew marks records as claimed and returns the offsets of the newly claimed ones. c.mu
+// claimNew marks records as claimed and returns the offsets of the newly claimed ones. mu
 // is held.
 func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 	offsets := make(map[claimlog.Partition]claimlog.Ranges)
@@ -269,9 +277,9 @@ func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 // processing loop would otherwise retry the same records forever.
 func (cl *claims) failPollIfLost(err error) {
 	if errors.Is(err, ErrClaimLogLost) {
-		cl.c.mu.Lock()
-		defer cl.c.mu.Unlock()
-		cl.c.pollErr = err
+		cl.proto.mu.Lock()
+		defer cl.proto.mu.Unlock()
+		cl.proto.pollErr = err
 	}
 }
 
@@ -283,10 +291,10 @@ type claimValidator struct{ stager }
 
 // Flush validates the claims, which are written by now, and waits until it is safe to commit.
 func (cv claimValidator) Flush(ctx context.Context) error {
-	c, cl := cv.c, cv.c.claims
-	c.mu.Lock()
+	pr, cl := cv.txns.proto, cv.txns.claims
+	pr.mu.Lock()
 	written := cl.written[cv.s]
-	c.mu.Unlock()
+	pr.mu.Unlock()
 	began := time.Now()
 	for _, w := range written {
 		verdict, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
@@ -301,8 +309,8 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 			return fmt.Errorf("%w: offset %d of partition %d, and possibly others", ErrDuplicate, done[0].First, p.Index)
 		}
 	}
-	if c.log.Level() >= kgo.LogLevelDebug {
-		c.log.Log(kgo.LogLevelDebug, "claim validated", "group", c.group, "wait", time.Since(began))
+	if pr.log.Level() >= kgo.LogLevelDebug {
+		pr.log.Log(kgo.LogLevelDebug, "claim validated", "group", pr.group, "wait", time.Since(began))
 	}
 	return nil
 }
@@ -310,11 +318,11 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 // Settle acknowledges committed records. For any other verdict, it determines which records
 // Poll must return again.
 func (cv claimValidator) Settle(v txnsession.Verdict) {
-	c, cl := cv.c, cv.c.claims
+	pr, cl := cv.txns.proto, cv.txns.claims
 	copies := cv.copiesToReturn(v != txnsession.Committed)
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	recs := c.takeStaged(cv.s)
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	recs := cv.txns.takeStaged(cv.s)
 	defer delete(cl.written, cv.s)
 	if v == txnsession.Committed {
 		for _, w := range cl.written[cv.s] {
@@ -331,5 +339,5 @@ func (cv claimValidator) Settle(v txnsession.Verdict) {
 		}
 		cl.startResolving()
 	}
-	c.resume()
+	cv.txns.resume()
 }

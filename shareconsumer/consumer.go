@@ -2,119 +2,63 @@ package shareconsumer
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/base64"
 	"errors"
-	"maps"
-	"slices"
-	"sync"
-	"time"
+	"iter"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// This package implements the share group protocol itself. kgo's share consumer hides the member ID and
-// epoch, accepts the previous poll's records automatically, and keeps its acknowledgements private. A
-// transaction needs control of all three.
+// Consumer is the public face of two parts, the protocol and the transactions. A loop or sink drives
+// the same two through a third, the source:
 //
-//   - Each leader has one request in flight, because the epochs of a share session must be consecutive.
-//     On a second connection, an acknowledgement could overtake the fetch with the epoch before it.
-//   - One mutex guards the state, and any code that changes the state calls sendPending. A goroutine
-//     and queue per leader would duplicate that state and allocate more.
-//   - Each record is in exactly one stage (record.go). A staged record belongs to its transaction, so
-//     MarkAcks fails for it and Poll never accepts it.
-//   - The application may modify a record, and then abort. To return the record a second time, the
-//     consumer therefore decodes the fetched bytes again.
-//   - When a connection closes or the broker forgets a share session, all locks of that session are
-//     lost together. Its outstanding acknowledgements then fail, since a retry could not succeed.
+//	Consumer or source
+//	   |          |
+//	   v          v
+//	protocol <-> transactions -> claims -> finder
+//
+// A call into another part goes through a field named proto or txns. The transactions build on the
+// protocol, and use its buffer, marks and share sessions. The protocol calls back only the methods in
+// transactions.go, and neither part calls the source. A record passes between the parts in one step, so
+// they share one mutex, protocol.mu. A comment that says "mu is held" refers to it.
+//
+// The protocol is a share group member:
+//
+//	protocol.go, close.go               its state, timer and shutdown
+//	membership.go, leaders.go           heartbeats, the assignment and its leaders
+//	node.go, partition.go, quota.go     what to send to each leader, and when
+//	request.go, response.go, decode.go  one ShareFetch or ShareAcknowledge
+//	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
+//	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
+//	hooks.go                            calls to the application
+//
+// The transactions tie records to the open transaction of a session:
+//
+//	transactions.go                     their state, and what the protocol calls
+//	staging.go                          adding records to a transaction, and settling them
+//	precommit.go                        the pre-commit check without a claim log (KIP-1289)
+//	claims.go, claimcheck.go            writing and validating claims; the checks before Poll
+//	indoubt.go, lastdelivery.go         records that may be committed, or will not be redelivered
+//	dropped.go, gapreader.go            finding the records that the group has dropped
+//
+// The source adapts both to internal/member:
+//
+//	source.go, sourcelocks.go           polls and commits; locks and the delivery limit
+//	sourceopen.go, sourcewatch.go       checks at startup; watching topics, members and health
 
 // Consumer is a member of a share group. Create one with New. It is safe for
 // concurrent use.
 type Consumer struct {
 	backDoor
 
-	tc              *transport.Client
-	log             kgo.Logger
-	group           string
-	memberID        string
-	cfg             config
-	hooks           hooks
-	shareLane       *transport.Lane // for fetches and acknowledgements; the share sessions belong to its connections
-	closeLane       func()          // closes shareLane
-	coordinatorLane *transport.Lane // for heartbeats
-	beforeStaging   func()          // lets tests interleave a call with AcknowledgeTransactionally
-
-	closing         context.Context // canceled when Close begins
-	beginClosing    context.CancelFunc
-	life            context.Context // canceled when Close stops waiting for responses
-	endLife         context.CancelFunc
-	closed          chan struct{} // closed when Close has finished
-	heartbeatNow    chan struct{} // wakes the heartbeat loop
-	heartbeatsEnded chan struct{} // closed when the heartbeat loop exits
-	work            sync.WaitGroup
-
-	mu      sync.Mutex // guards the fields below; never held across I/O or callbacks
-	phase   phase
-	changed chan struct{} // closed by wakeWaiters
-	timer   *time.Timer   // fires at the next deadline; see setTimer
-
-	// Membership.
-	heartbeating   bool // the heartbeat loop was started
-	topics         []string
-	subscribed     map[string]bool // topics, as a set
-	topicsVersion  int             // incremented when topics changes
-	topicsKnown    int             // the version that the coordinator knows; -1: unknown
-	epoch          int32           // member epoch
-	heartbeatSent  bool            // the coordinator may know the member
-	heartbeatsDone int
-	heartbeatErr   error // error of the last heartbeat or heartbeat attempt
-
-	// Partitions and their leaders.
-	assignment     map[partitionKey]bool
-	partitions     map[partitionKey]*sharePartition // assigned partitions at their current leaders
-	leaderUnknown  map[partitionKey]error           // why the known leader must not be used
-	findingLeaders bool                             // findLeaders is running
-	nodes          map[int32]*node
-	lockDuration   time.Duration // from the last fetch response; 0 if unknown
-
-	// Records waiting for Poll.
-	buffer        recordBuffer
-	pace          pace
-	paused        map[string]bool // topics
-	lastDelivery  int64           // the delivery count from which records are kept without a lock; 0 if none is
-	drained       bool            // no more fetches: see drain
-	fetchingAhead bool            // sendPending also fetches from nodes that have no records in the buffer
-	pollsWaiting  int
-	polled        []*lockedRecord // with ImplicitAcks, the records that the next Poll accepts
-	pollErr       error           // group or node error for the next Poll to return
-	partitionErrs []PartitionError
-	longWait      *transport.WaitLog // non-nil while waiting for usable partitions
-
-	// Acknowledgements. Each FlushAcks ends a round of marks, and waits until no mark of
-	// this round or an earlier one is unresolved.
-	round            int
-	unresolved       map[int]int // how many marks of each round have no result
-	flushing         []*flush
-	flushedSincePoll bool       // disables fetching ahead; see takeBuffered
-	failedAcks       AckResults // for the next FlushAcks
-	staged           map[*txnsession.Session][]*lockedRecord
-	claims           *claims   // with ClaimLog, else nil
-	checks           uint32    // number of stageable calls, used to detect a record listed twice
-	commitsKnownAt   time.Time // when brokers have the markers of all commits
-
-	// Pending notifications for the application.
-	notifying          bool // notify is running
-	results            AckResults
-	unbuffered         []*kgo.Record // left the buffer without a Poll
-	lostLocks          int
-	noRenewalsErr      error
-	noRenewalsReported bool
+	proto protocol
+	txns  transactions
 }
+
+// Consumer is a member of a share group. Create one with New. It is safe for
 
 var (
 	errNoClient = errors.New("the netclient is nil or was not created with netclient.New")
@@ -137,61 +81,194 @@ func New(nc *netclient.Client, group string, opts ...Opt) (*Consumer, error) {
 	if err != nil {
 		return bad(err)
 	}
-	tc := door.Of(nc)
-	c := &Consumer{
-		tc: tc, log: tc.Logger(), group: group, memberID: newMemberID(), cfg: cfg, coordinatorLane: tc.Lane(),
-		closed: make(chan struct{}), heartbeatNow: make(chan struct{}, 1), heartbeatsEnded: make(chan struct{}), changed: make(chan struct{}),
-		pace: pace{most: cfg.maxRecords, limit: cfg.maxRecords}, topics: cfg.topics, subscribed: set(cfg.topics), topicsKnown: -1,
-		leaderUnknown: make(map[partitionKey]error), nodes: make(map[int32]*node), paused: make(map[string]bool),
-		unresolved: make(map[int]int), staged: make(map[*txnsession.Session][]*lockedRecord),
-	}
-	if cfg.claimLog != "" {
-		c.claims = newClaims(c)
-	}
-	tc.EachHook(c.hooks.add)
-	lane, closeLane := tc.ShareLane()
-	c.shareLane, c.closeLane = lane, sync.OnceFunc(closeLane)
-	c.closing, c.beginClosing = context.WithCancel(context.Background())
-	c.life, c.endLife = context.WithCancel(context.Background())
+	c := new(Consumer)
+	c.proto.init(door.Of(nc), group, cfg, &c.txns)
+	c.txns.init(&c.proto)
 	return c, nil
 }
 
-// newMemberID returns a random UUID in Kafka's encoding. Share group members generate their
-// own member IDs.
-func newMemberID() string {
-	var id [16]byte
-	_, _ = rand.Read(id[:]) // never fails
-	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80
-	return base64.RawURLEncoding.EncodeToString(id[:])
+// Group returns the name of the consumer's group.
+func (c *Consumer) Group() string { return c.proto.group }
+
+// GroupMetadata returns the metadata that identifies the consumer in its group.
+// The epoch is 0 before the first Poll and while the consumer is joining.
+func (c *Consumer) GroupMetadata() txnsession.ShareGroupMetadata {
+	return c.proto.groupMetadata()
 }
 
-// Group returns the name of the consumer's group.
-func (c *Consumer) Group() string { return c.group }
+// Subscribe replaces the subscribed topics. Other topics are no longer fetched,
+// and their records that no Poll has returned are released, as by
+// [Consumer.PauseFetchTopics]. It does not block. The group assigns partitions
+// with its next heartbeats.
+func (c *Consumer) Subscribe(topics ...string) {
+	c.proto.subscribe(topics...)
+}
 
 // PauseFetchTopics stops fetching topics and returns all paused topics.
 // Buffered records of these topics are released, as are any that arrive later
 // from an in-flight fetch or an aborted transaction. It does not block.
 func (c *Consumer) PauseFetchTopics(topics ...string) []string {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	for _, t := range topics {
-		c.paused[t] = true
-	}
-	c.releaseUnwanted()
-	c.sendPending()
-	return slices.AppendSeq(make([]string, 0, len(c.paused)), maps.Keys(c.paused))
+	return c.proto.pauseFetchTopics(topics...)
 }
 
 // ResumeFetchTopics resumes fetching paused topics. It does not block.
 func (c *Consumer) ResumeFetchTopics(topics ...string) {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	for _, t := range topics {
-		delete(c.paused, t)
-	}
-	c.sendPending()
+	c.proto.resumeFetchTopics(topics...)
 }
 
-// now returns the current time for lock expiry. It differs from time.Now only in tests that
-// advance the clock of a txntest cluster.
-func (c *Consumer) now() time.Time { return time.Now().Add(c.tc.Ahead()) }
+// Poll returns at most maxRecords records, or MaxRecords if maxRecords is 0 or
+// less. It blocks until there are records, a partition has an error, or ctx is
+// done. Buffered records are returned even if ctx is already done. The first
+// Poll joins the group.
+//
+// Poll can return both a Batch and an error. After a group or broker error (a
+// missing ACL, a broker that is too old, a consumer group with the same name),
+// the consumer keeps retrying and you can call Poll again. If ctx is done
+// before anything arrives, the error wraps the context's error and any known
+// reason for the wait: no coordinator, no assigned partitions, or an
+// unresponsive leader. Once the consumer is closed, Poll always returns
+// [ErrClosed]. If a topic does not exist, the consumer logs a warning and waits
+// for it.
+func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
+	return c.proto.poll(ctx, maxRecords)
+}
+
+// Records returns an iterator over single records:
+//
+//	for r, err := range c.Records(ctx) {
+//		if err != nil { ... continue or break }
+//		r.Ack(handle(r))
+//	}
+//
+// Iteration stops when ctx is done or the consumer is closed. Errors are
+// yielded with a nil record and do not stop the iteration. With [ImplicitAcks],
+// a record is accepted when the loop advances to the next one.
+func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
+	return func(yield func(*Record, error) bool) {
+		for ctx.Err() == nil { // Poll returns buffered records even then
+			b, err := c.Poll(ctx, 1)
+			for _, r := range b.Records {
+				if !yield(r, nil) {
+					return
+				}
+			}
+			for _, e := range b.Errs {
+				if !yield(nil, e) {
+					return
+				}
+			}
+			switch {
+			case err == nil:
+			case ctx.Err() != nil, errors.Is(err, ErrClosed):
+				return
+			case !yield(nil, err):
+				return
+			}
+		}
+		c.proto.endIteration()
+	}
+}
+
+// MarkAcks marks records with kgo.AckAccept (done), kgo.AckRelease (redeliver),
+// kgo.AckReject (never redeliver) or kgo.AckRenew (extend the lock; another
+// mark must follow). It does not block. Marks are sent with the next fetch, by
+// FlushAcks, or once half of the lock duration has elapsed. A Poll that returns
+// buffered records might not fetch.
+//
+// Only the first mark of a record counts, as in kgo. Later marks are ignored,
+// and so are other statuses, nil, and records of another consumer. If a record
+// is known to be no longer held, or belongs to a transaction, its result is
+// [ErrNotHeld].
+func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
+	c.proto.markAcks(status, rs...)
+}
+
+// FlushAcks sends all marks and waits for the results, including those of
+// acknowledgements already in flight. It returns after OnAcks has been called
+// with them. If OnAcks is not set, it also returns the failures since the last
+// FlushAcks. Only OnAcks sees the successes that arrived before the call. If ctx
+// is done first, FlushAcks returns the results so far, and the remaining
+// acknowledgements continue in the background. The error is always a context
+// error or [ErrClosed]; to check for failed acknowledgements, use
+// [AckResults.FirstErr].
+//
+// It may have to wait up to [MaxWait] for an in-flight fetch.
+//
+// With [ImplicitAcks] it accepts the records that the last Poll returned.
+func (c *Consumer) FlushAcks(ctx context.Context) (AckResults, error) {
+	return c.proto.flushAcks(ctx)
+}
+
+// Renew extends the locks of records (KIP-1222, Kafka 4.2 and later) to the
+// group's lock duration (share.record.lock.duration.ms) from now.
+// [Record.AcquisitionDeadline] returns the new deadline. You must still
+// acknowledge the records. Renew may have to wait up to [MaxWait] for an
+// in-flight fetch, or less if a lock is about to expire.
+//
+// Renew returns the error of the first record that could not be renewed:
+// [ErrRenewUnsupported], [ErrNotHeld], INVALID_RECORD_STATE if the lock has
+// expired or the group's settings forbid renewals, or a context error. The
+// other records are still renewed. If ctx is done first, the renewal may still
+// take effect.
+func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
+	return c.proto.renew(ctx, rs...)
+}
+
+// AcknowledgeTransactionally adds acknowledgements to the session's open
+// transaction (KIP-1289). If it commits, the records are done. If it aborts,
+// the next Poll returns them again, or [ReleaseOnAbort] releases them. Until
+// then, no other acknowledgement applies to them. If the session has failed
+// permanently, for example because it was fenced, closing the session returns
+// them to the consumer. You can also end the transaction after
+// [Consumer.Close]; Abort then releases the records to the group.
+//
+// A transaction must be open. These errors mean that nothing was sent and the
+// transaction can continue: [ErrNotHeld] if a record is not held,
+// [ErrLockExpired] if its lock has expired, and INVALID_RECORD_STATE for any
+// status other than accept and reject. These make it abortable (call Abort,
+// then Begin): [ErrTransactionalAcksUnsupported], an unknown member, a member
+// epoch that remains stale, and records that the broker does not consider held
+// by this consumer.
+//
+// Records that were not added to the transaction because of an error are still
+// held: Poll does not return them again, and [AutoRenew] renews them until you
+// acknowledge or release them. To release them, call MarkAcks with
+// kgo.AckRelease after Abort. This also releases records that were part of the
+// transaction, which the next Poll would otherwise return. Before Abort,
+// marking those fails with [ErrNotHeld].
+//
+// If ctx is done first, Commit fails until you retry the call with the same
+// acknowledgements, or abort. If a lock expires, the broker may deliver the
+// record to another member. A later Commit is then not sent: it fails with
+// [ErrLockExpired], which is abortable.
+//
+// No released broker supports KIP-1289, so use a [ClaimLog] with those. This
+// call then sends nothing, and an expired lock is not an error. Instead, Commit
+// fails with [ErrDuplicate] if another member has committed the record.
+func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
+	_, err := c.txns.acknowledge(ctx, s, acks)
+	return err
+}
+
+// Close leaves the group. It sends the remaining marks and immediately releases
+// all other records, so that other members need not wait for the locks to
+// expire. It never accepts an unmarked record. Calls in progress fail with
+// [ErrClosed]. Close is idempotent, and every call waits for the first to
+// finish.
+//
+// Records that are acknowledged in a transaction stay with it, and you can still
+// commit or abort it. Until then, and for a few seconds after a commit, the
+// consumer's connections stay open, unless the netclient is closed.
+//
+// ctx limits the wait, which is at most 10 s. If ctx is already done, Close
+// still allows 2 s for its requests, so that a deferred Close(ctx) works after
+// SIGTERM has canceled ctx. The error describes what was interrupted or could
+// not be sent to a broker. If OnAcks is not set, it includes the first mark
+// that failed. The consumer is closed regardless of the error.
+//
+// Close waits for running OnAcks callbacks and hooks, so calling it from one of
+// them blocks until ctx is done. The goroutine that runs them exits once they
+// have returned and the last results have been reported.
+func (c *Consumer) Close(ctx context.Context) error {
+	return c.proto.close(ctx)
+}

@@ -20,22 +20,23 @@ func TestRecordsEndsWithClose(t *testing.T) {
 	defer nc.Close()
 	c, err := New(nc, "group", Topics("topic"))
 	require.NoError(t, err)
-	c.mu.Lock()
-	c.phase = phaseClosing
-	c.mu.Unlock()
+	pr := &c.proto
+	pr.mu.Lock()
+	pr.phase = phaseClosing
+	pr.mu.Unlock()
 	for r, err := range c.Records(t.Context()) {
 		require.Fail(t, "the iteration continues", "with %v, %v", r, err)
 	}
-	c.phase = phaseRunning
+	pr.phase = phaseRunning
 	require.NoError(t, c.Close(t.Context()))
 }
 
 // renewAt returns when the first of the locks needs a renewal, although it does not look
 // at all records each time.
 func TestRenewAt(t *testing.T) {
-	c, held := holding(t, 2)
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	pr, held := holding(t, 2)
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
 	now := time.Now()
 	acq := held[0].from
 	at := func(now time.Time) time.Time {
@@ -47,7 +48,7 @@ func TestRenewAt(t *testing.T) {
 	require.Equal(t, now.Add(10*time.Minute), at(now), "a third of the lock before its end")
 	held[0].stage = marked
 	require.Equal(t, now.Add(40*time.Minute), at(now.Add(10*time.Minute)), "the other one's")
-	c.finishRenewal(held[1].from.partition, ackRange{recs: held[1:], renewal: &renewal{}}, now.Add(2*time.Hour), nil)
+	pr.finishRenewal(held[1].from.partition, ackRange{recs: held[1:], renewal: &renewal{}}, now.Add(2*time.Hour), nil)
 	require.Equal(t, now.Add(100*time.Minute), at(now), "it is renewed")
 	held[1].stage = staged
 	_, ok := acq.renewAt(now.Add(100 * time.Minute))
@@ -112,42 +113,42 @@ func TestEachCodeOfAResponse(t *testing.T) {
 		if row.Rest {
 			code = unknownCode
 		}
-		respond := func(handle func(c *Consumer, f *flight, p *sharePartition)) (c *Consumer, resent, lost bool) {
-			c, held := holding(t, 2)
-			c.mu.Lock()
-			defer c.mu.Unlock()
+		respond := func(handle func(pr *protocol, f *flight, p *sharePartition)) (pr *protocol, resent, lost bool) {
+			pr, held := holding(t, 2)
+			pr.mu.Lock()
+			defer pr.mu.Unlock()
 			p := held[0].from.partition
 			p.node.session.epoch, p.node.flight = 1, nil
-			c.markOne(kgo.AckAccept, held[0])
+			pr.markOne(kgo.AckAccept, held[0])
 			f := p.node.newFlight().acknowledge()
 			p.node.flight = f
 			require.Len(t, f.acks[p], 1)
-			handle(c, f, p)
+			handle(pr, f, p)
 			resent = len(p.resend) > 0
 			require.Equal(t, resent, held[0].stage == sending, "code %d: the mark has its result, or is sent again", code)
-			return c, resent, held[1].from.lost()
+			return pr, resent, held[1].from.lost()
 		}
 
-		c, resent, lost := respond(func(c *Consumer, f *flight, _ *sharePartition) {
-			require.False(t, c.acceptResponse(f, row.Key, code, nil))
+		pr, resent, lost := respond(func(pr *protocol, f *flight, _ *sharePartition) {
+			require.False(t, pr.acceptResponse(f, row.Key, code, nil))
 		})
 		keepsLocks := code == kerr.InvalidShareSessionEpoch.Code
 		require.Equal(t, retries || keepsLocks, resent, "code %d of a response", code)
 		require.Equal(t, row.Class == transport.ClassLost && !keepsLocks, lost, "code %d of a response", code)
 		reported := !retries && row.Class != transport.ClassLost || code == kerr.ShareSessionLimitReached.Code
-		require.Equal(t, reported, c.pollErr != nil, "code %d of a response", code)
+		require.Equal(t, reported, pr.pollErr != nil, "code %d of a response", code)
 
 		if row.Key == keyShareAcknowledge {
-			_, resent, lost = respond(func(c *Consumer, f *flight, p *sharePartition) { c.handleAckResponse(f, p, code, nil, 0) })
+			_, resent, lost = respond(func(pr *protocol, f *flight, p *sharePartition) { pr.handleAckResponse(f, p, code, nil, 0) })
 			require.Equal(t, row.Class == transport.ClassRetriable, resent, "code %d of acknowledgements", code)
 			require.False(t, lost, "code %d of acknowledgements", code)
 			continue
 		}
-		c, _, lost = respond(func(c *Consumer, f *flight, p *sharePartition) {
+		pr, _, lost = respond(func(pr *protocol, f *flight, p *sharePartition) {
 			f.failAcks(errOmitted)
-			c.fetchFailed(p, &kmsg.ShareFetchResponseTopicPartition{ErrorCode: code})
+			pr.fetchFailed(p, &kmsg.ShareFetchResponseTopicPartition{ErrorCode: code})
 		})
 		require.Equal(t, row.Class == transport.ClassRefresh, lost, "code %d of a partition", code)
-		require.Equal(t, !retries, len(c.partitionErrs) == 1, "code %d of a partition", code)
+		require.Equal(t, !retries, len(pr.partitionErrs) == 1, "code %d of a partition", code)
 	}
 }

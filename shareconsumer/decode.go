@@ -1,9 +1,11 @@
 package shareconsumer
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -20,9 +22,9 @@ type decodedPartition struct {
 	markers []int64 // their offsets, only for a finder
 }
 
-// decodeFetch decodes the records of a response and calls the hooks for them. c.mu is not
+// decodeFetch decodes the records of a response and calls the hooks for them. mu is not
 // held.
-func (c *Consumer) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
+func (pr *protocol) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 	if resp.ErrorCode != 0 {
 		return
 	}
@@ -33,16 +35,16 @@ func (c *Consumer) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 			rp := &rt.Partitions[i]
 			key := partitionKey{rt.TopicID, rp.Partition}
 			if p := f.before[key].partition; p != nil && rp.ErrorCode == 0 && len(rp.AcquiredRecords) > 0 {
-				f.decoded[key] = c.decodePartition(p, rp, f.locksFrom.Add(lock))
+				f.decoded[key] = pr.decodePartition(p, rp, f.locksFrom.Add(lock))
 			}
 		}
 	}
-	if len(c.hooks.onBuffered) == 0 {
+	if len(pr.hooks.onBuffered) == 0 {
 		return
 	}
 	for _, got := range f.decoded {
 		for i := range got.recs {
-			c.hooks.buffered(got.recs[i].record)
+			pr.hooks.buffered(got.recs[i].record)
 			got.raw.keepContext(got.recs[i].record)
 		}
 	}
@@ -50,16 +52,16 @@ func (c *Consumer) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 
 // decodePartition decodes the records that the fetch acquired. Brokers send whole batches,
 // which may contain other records and may lack some of the acquired offsets.
-func (c *Consumer) decodePartition(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition, deadline time.Time) *decodedPartition {
+func (pr *protocol) decodePartition(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition, deadline time.Time) *decodedPartition {
 	raw := rawRecords{bytes: rp.Records, first: rp.AcquiredRecords[0].FirstOffset}
-	recs, damaged := decoder{c: c, partition: p, checkCRC: true, callHooks: true}.decode(raw)
+	recs, damaged := decoder{proto: pr, partition: p, checkCRC: true, callHooks: true}.decode(raw)
 	got := &decodedPartition{recs: make([]lockedRecord, 0, len(recs)), raw: raw}
 	i := 0
 	for _, a := range rp.AcquiredRecords {
 		next := a.FirstOffset
 		for ; i < len(recs) && recs[i].Offset <= a.LastOffset; i++ {
 			r := recs[i]
-			if r.Attrs.IsControl() && c.finder() != nil {
+			if r.Attrs.IsControl() && pr.txns.wantMarkers() {
 				got.markers = append(got.markers, r.Offset)
 			}
 			if r.Offset < next || r.Attrs.IsControl() {
@@ -105,10 +107,10 @@ type damagedRange struct {
 
 var errIncomplete = errors.New("the record batches are incomplete")
 
-// decoder decodes the record batches of a partition. It is used without c.mu, and reads only
+// decoder decodes the record batches of a partition. It is used without mu, and reads only
 // immutable fields of the consumer and the partition.
 type decoder struct {
-	c         *Consumer
+	proto     *protocol
 	partition *sharePartition
 	checkCRC  bool
 	callHooks bool
@@ -177,19 +179,87 @@ func endOffset(batch []byte) int64 {
 
 // process decodes batches with kgo.
 func (d decoder) process(from int64, raw []byte) kgo.FetchPartition {
-	c, topic, part := d.c, d.partition.topic, d.partition.key.partition
+	pr, topic, part := d.proto, d.partition.topic, d.partition.key.partition
 	rp := kmsg.NewFetchResponseTopicPartition()
 	rp.Partition, rp.RecordBatches = part, raw
 	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 		KeepControlRecords: true, DisableCRCValidation: !d.checkCRC, Offset: from,
 		IsolationLevel: kgo.ReadUncommitted(), Topic: topic, Partition: part,
-	}, &rp, c.cfg.decompressor, func(m kgo.FetchBatchMetrics) {
+	}, &rp, pr.cfg.decompressor, func(m kgo.FetchBatchMetrics) {
 		if !d.callHooks {
 			return
 		}
-		for _, h := range c.hooks.onBatchRead {
-			h.OnFetchBatchRead(c.tc.BrokerMetadata(d.partition.node.id), topic, part, m)
+		for _, h := range pr.hooks.onBatchRead {
+			h.OnFetchBatchRead(pr.tc.BrokerMetadata(d.partition.node.id), topic, part, m)
 		}
 	})
 	return fp
+}
+
+// rawRecords holds a partition's record batches as fetched. They are decoded again when a
+// record must be returned a second time, since the application may have modified its copy.
+// That is rare, whereas copying every record up front would cost a fifth of a core at a
+// million records per second.
+type rawRecords struct {
+	bytes []byte
+	first int64 // first acquired offset
+	// contexts has what the fetch hooks have set, by offset, so that a copy stays in its record's trace.
+	// It is complete before another goroutine gets the records.
+	contexts map[int64]context.Context
+}
+
+// keepContext follows the hooks for a fetched record.
+func (raw *rawRecords) keepContext(r *kgo.Record) {
+	if r.Context == nil {
+		return
+	}
+	if raw.contexts == nil {
+		raw.contexts = make(map[int64]context.Context)
+	}
+	// A hook may cancel the context when the record is polled.
+	raw.contexts[r.Offset] = context.WithoutCancel(r.Context) //nolint:fatcontext // each record has its own
+}
+
+// reread returns fresh copies of records as they were fetched.
+//
+// If a batch is not compressed, Key and Value point into the bytes that are decoded here,
+// and an application may have written into them. With checkCRC, the records of such a batch
+// are left out. mu is not held.
+func (pr *protocol) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecord]*kgo.Record {
+	copies := make(map[*lockedRecord]*kgo.Record, len(recs))
+	byAcquisition := make(map[*acquisition]map[int64]*lockedRecord)
+	for _, r := range recs {
+		if byAcquisition[r.from] == nil {
+			byAcquisition[r.from] = make(map[int64]*lockedRecord)
+		}
+		byAcquisition[r.from][r.offset] = r
+	}
+	for acq, byOffset := range byAcquisition {
+		decoded, _ := decoder{proto: pr, partition: acq.partition, checkCRC: checkCRC}.decode(acq.raw)
+		for _, rec := range decoded {
+			if r := byOffset[rec.Offset]; r != nil {
+				rec.Context = acq.raw.contexts[rec.Offset] //nolint:fatcontext // each record has its own
+				copies[r] = rec
+			}
+		}
+	}
+	return copies
+}
+
+// asRead returns recs with each of pr's records as it was fetched, with the same lock.
+func (pr *protocol) asRead(recs []*Record) []*Record {
+	var locked []*lockedRecord
+	for _, r := range recs {
+		if r.fetchedBy() == pr {
+			locked = append(locked, r.lock)
+		}
+	}
+	result, copies := slices.Clone(recs), pr.reread(locked, false)
+	for i, r := range recs {
+		if r != nil && copies[r.lock] != nil {
+			rec := r.lock.forApplication(copies[r.lock])
+			result[i] = &rec
+		}
+	}
+	return result
 }

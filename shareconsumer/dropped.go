@@ -52,10 +52,11 @@ var errDropped = errors.New("the share group dropped the record before any trans
 // claims commits. A wrong guess can therefore send a good record to the dead-letter topic, but never
 // duplicate it.
 type finder struct {
-	c      *Consumer
+	proto  *protocol
+	claims *claims
 	report func(scheduler.Failure)
 
-	// c.mu guards these.
+	// mu guards these.
 	found   []*Record                              // for the source's next Poll
 	markers map[claimlog.Partition]claimlog.Ranges // that share fetches have returned, and that may be in a gap
 
@@ -68,7 +69,7 @@ type finder struct {
 // prepare stores the baselines of topics before their first record is fetched. It fails if the group
 // was moved far ahead, since everything that it skipped would be dead-lettered.
 func (f *finder) prepare(ctx context.Context, topics []string) error {
-	survey, err := f.c.claims.log.Survey(ctx, topics, f.startsAtEarliest, nil)
+	survey, err := f.claims.log.Survey(ctx, topics, f.startsAtEarliest, nil)
 	if err != nil {
 		return err
 	}
@@ -81,7 +82,7 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 			continue
 		}
 		records := 0
-		read := gapReader{c: f.c, topic: at.Topic, partition: p, unread: claimlog.Ranges{last}, report: func(claimlog.Ranges, error) {}}
+		read := gapReader{proto: f.proto, topic: at.Topic, partition: p, unread: claimlog.Ranges{last}, report: func(claimlog.Ranges, error) {}}
 		for len(read.unread) > 0 && records <= maxSkipped {
 			recs, err := read.next(ctx)
 			if err != nil {
@@ -100,15 +101,15 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 // startsAtEarliest is false without the DESCRIBE_CONFIGS ACL.
 func (f *finder) startsAtEarliest(ctx context.Context) bool {
 	const key = "share.auto.offset.reset"
-	settings, _ := query.Describe(ctx, f.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.c.group, key)
+	settings, _ := query.Describe(ctx, f.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.proto.group, key)
 	return settings[key].Value != nil && *settings[key].Value == "earliest"
 }
 
 func (f *finder) run(ctx context.Context) {
 	for delay := quickInterval; wait.Sleep(ctx, delay); {
-		f.c.mu.Lock()
-		topics := slices.DeleteFunc(slices.Clone(f.c.topics), func(t string) bool { return !f.c.claims.checked[t] })
-		f.c.mu.Unlock()
+		f.proto.mu.Lock()
+		topics := slices.DeleteFunc(slices.Clone(f.proto.topics), func(t string) bool { return !f.claims.checked[t] })
+		f.proto.mu.Unlock()
 		if len(topics) == 0 {
 			continue
 		}
@@ -122,7 +123,7 @@ func (f *finder) run(ctx context.Context) {
 }
 
 func (f *finder) search(ctx context.Context, topics []string) error {
-	log := f.c.claims.log
+	log := f.claims.log
 	surveying, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	survey, err := log.Survey(surveying, topics, f.startsAtEarliest, f.survey)
@@ -148,11 +149,11 @@ func (f *finder) search(ctx context.Context, topics []string) error {
 // them again meanwhile would fill its buffer with copies.
 func (f *finder) isWaiting() bool {
 	maps.DeleteFunc(f.offered, func(p claimlog.Partition, offsets claimlog.Ranges) bool {
-		done, _ := f.c.claims.log.Known(p, offsets)
+		done, _ := f.claims.log.Known(p, offsets)
 		return len(offsets.Without(done)) == 0
 	})
-	f.c.mu.Lock()
-	defer f.c.mu.Unlock()
+	f.proto.mu.Lock()
+	defer f.proto.mu.Unlock()
 	return len(f.found) > 0 || len(f.offered) > 0 && time.Since(f.offeredAt) < offerAgainAfter
 }
 
@@ -169,7 +170,7 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 	fetches := 0
 	for p, at := range f.survey.Partitions {
 		markers, isAssigned := f.markersIn(p, at)
-		read := gapReader{c: f.c, topic: at.Topic, partition: p, empty: markers}
+		read := gapReader{proto: f.proto, topic: at.Topic, partition: p, empty: markers}
 		if isAssigned { // otherwise another member has seen the markers
 			read.unread = at.Gaps.Without(markers)
 		}
@@ -196,11 +197,11 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 	}
 	if len(found) > 0 {
 		f.offeredAt = time.Now()
-		f.c.hooks.readDirectly(found)
-		f.c.mu.Lock()
-		defer f.c.mu.Unlock()
+		f.proto.hooks.readDirectly(found)
+		f.proto.mu.Lock()
+		defer f.proto.mu.Unlock()
 		f.found = found
-		f.c.wakeWaiters()
+		f.proto.wakeWaiters()
 	}
 	return empty, firstErr
 }
@@ -208,7 +209,7 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 // maxMarkers limits the markers remembered per partition while searches fail.
 const maxMarkers = 100_000
 
-// sawMarkers saves a search from fetching markers again. c.mu is held.
+// sawMarkers saves a search from fetching markers again. mu is held.
 func (f *finder) sawMarkers(p claimlog.Partition, offsets []int64) {
 	markers := f.markers[p]
 	for _, offset := range offsets {
@@ -223,8 +224,8 @@ func (f *finder) sawMarkers(p claimlog.Partition, offsets []int64) {
 
 // markersIn returns the known markers in a partition's gaps, and forgets those that are verified.
 func (f *finder) markersIn(p claimlog.Partition, at claimlog.Surveyed) (markers claimlog.Ranges, isAssigned bool) {
-	f.c.mu.Lock()
-	defer f.c.mu.Unlock()
+	f.proto.mu.Lock()
+	defer f.proto.mu.Unlock()
 	markers = at.Gaps.Common(f.markers[p])
 	from := at.End
 	if len(at.Gaps) > 0 {
@@ -234,7 +235,7 @@ func (f *finder) markersIn(p claimlog.Partition, at claimlog.Surveyed) (markers 
 	if len(f.markers[p]) == 0 {
 		delete(f.markers, p)
 	}
-	return markers, f.c.assignment[partitionKey{p.TopicID, p.Index}]
+	return markers, f.proto.assignment[partitionKey{p.TopicID, p.Index}]
 }
 
 // reportUnverified reports offsets that are given up although they may have had a dropped record.
@@ -243,25 +244,33 @@ func (f *finder) reportUnverified(topic string, p claimlog.Partition, offsets cl
 		"records between offsets %d and %d may have been dropped, and get no dead letter: %w", offsets[0].First, offsets[len(offsets)-1].Last, why))})
 }
 
-// finder returns nil unless a loop or sink looks for dropped records.
-func (c *Consumer) finder() *finder {
-	if c.claims == nil {
-		return nil
+// findDropped creates the finder, before the first Poll. The source runs it.
+func (t *transactions) findDropped(report func(scheduler.Failure)) error {
+	cl := t.claims
+	if cl == nil {
+		return fmt.Errorf("%w: DeadLetterDropped needs one: call shareconsumer.CreateClaimLog for the topic %s, or name another topic", ErrClaimLogConfig, defaultClaimLog)
 	}
-	return c.claims.finder
+	cl.log.KeepGaps()
+	cl.finder = &finder{proto: t.proto, claims: cl, report: report, markers: make(map[claimlog.Partition]claimlog.Ranges)}
+	return nil
 }
 
-// hasFound reports whether a Poll must return, so that the source takes dropped records. c.mu is held.
-func (c *Consumer) hasFound() bool { return c.finder() != nil && len(c.finder().found) > 0 }
+// finder returns nil unless a loop or sink looks for dropped records.
+func (t *transactions) finder() *finder {
+	if t.claims == nil {
+		return nil
+	}
+	return t.claims.finder
+}
 
 // takeFound returns the dropped records that were found, as batches that no call gets.
-func (c *Consumer) takeFound() []scheduler.Batch[*Record] {
-	f := c.finder()
+func (t *transactions) takeFound() []scheduler.Batch[*Record] {
+	f := t.finder()
 	if f == nil {
 		return nil
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	t.proto.mu.Lock()
+	defer t.proto.mu.Unlock()
 	batches := batchesOf(f.found)
 	f.found = nil
 	for i := range batches {

@@ -80,6 +80,6 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-func (c *Consumer) fail(op string, err error) error {
-	return &Error{Op: op, Group: c.group, Err: transport.DeniedGroup(err, kmsg.ACLOperationRead, c.group)}
+func (pr *protocol) fail(op string, err error) error {
+	return &Error{Op: op, Group: pr.group, Err: transport.DeniedGroup(err, kmsg.ACLOperationRead, pr.group)}
 }

@@ -17,7 +17,7 @@ import (
 // gapReader fetches the offsets of a partition that have no claim, outside of the share group. Most
 // have no record either: they are markers, were aborted, or were removed by compaction.
 type gapReader struct {
-	c         *Consumer
+	proto     *protocol
 	topic     string
 	partition claimlog.Partition
 	// report is called for offsets that can never be read. They count as empty afterward.
@@ -41,7 +41,7 @@ var errRetention = errors.New("retention or DeleteRecords has removed them")
 func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, gapTimeout)
 	defer cancel()
-	t, err := g.c.tc.Topic(ctx, g.topic)
+	t, err := g.proto.tc.Topic(ctx, g.topic)
 	if err != nil {
 		return nil, err
 	}
@@ -50,17 +50,17 @@ func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	}
 	leader, first := t.Partitions[g.partition.Index].Leader, g.unread[0]
 	if leader < 0 {
-		g.c.tc.RefreshTopics(g.topic)
+		g.proto.tc.RefreshTopics(g.topic)
 		return nil, kerr.LeaderNotAvailable
 	}
 	oneBatch := first.First == first.Last && (len(g.unread) == 1 || g.unread[1].First-first.Last > farApart)
 	from := transport.Position{Topic: g.topic, TopicID: t.ID, Partition: g.partition.Index, Offset: first.First}
-	rp, err := g.c.tc.FetchCommitted(ctx, leader, from, oneBatch)
+	rp, err := g.proto.tc.FetchCommitted(ctx, leader, from, oneBatch)
 	switch {
 	case errors.Is(err, kerr.OffsetOutOfRange):
 		return nil, g.skipDeleted(ctx, leader)
 	case err != nil:
-		g.c.tc.RefreshTopics(g.topic)
+		g.proto.tc.RefreshTopics(g.topic)
 		return nil, err
 	}
 	return g.decode(rp), nil
@@ -70,7 +70,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	from := g.unread[0].First
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 		Offset: from, IsolationLevel: kgo.ReadCommitted(), Topic: g.topic, Partition: g.partition.Index,
-	}, rp, g.c.cfg.decompressor, nil)
+	}, rp, g.proto.cfg.decompressor, nil)
 	if next <= from {
 		batches, _ := splitBatches(rp.RecordBatches)
 		if fp.Err == nil || len(batches) == 0 { // an open transaction hides the rest for now
@@ -86,7 +86,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	}
 	read := g.takeBelow(next)
 	acq := &acquisition{
-		c: g.c, session: &session{lost: true}, raw: rawRecords{bytes: rp.RecordBatches, first: from}, wasDropped: true,
+		proto: g.proto, session: &session{lost: true}, raw: rawRecords{bytes: rp.RecordBatches, first: from}, wasDropped: true,
 		partition: &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
 	}
 	var recs []*Record
@@ -106,7 +106,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 // skipDeleted gives up the offsets below the start of the partition.
 func (g *gapReader) skipDeleted(ctx context.Context, leader int32) error {
 	const earliest = -2
-	res := g.c.tc.Lookup().Do(ctx, transport.ListOffsets(leader, g.topic, earliest, g.partition.Index))
+	res := g.proto.tc.Lookup().Do(ctx, transport.ListOffsets(leader, g.topic, earliest, g.partition.Index))
 	if res.Err != nil {
 		return res.Err
 	}

@@ -18,23 +18,23 @@ func (p *sharePartition) logKey() claimlog.Partition {
 	return claimlog.Partition{TopicID: p.key.topicID, Index: p.key.partition}
 }
 
-// hasInDoubt reports whether any records are waiting for the claim log. c.mu is held.
-func (c *Consumer) hasInDoubt() bool { return c.claims != nil && len(c.claims.inDoubt) > 0 }
-
-// inDoubtFunc returns a function that reports whether a fetched record is in doubt. A
-// delivery count of 1 proves nothing, because a broker crash resets the count, so the view of
-// the log is checked too. If another member has committed a record since the log was read,
-// Poll returns the record and its Commit fails.
-func (cl *claims) inDoubtFunc(p *sharePartition, recs []lockedRecord) func(*lockedRecord) bool {
+// withholdInDoubt calls addInDoubt for the fetched records that may be committed. A delivery count of 1
+// proves nothing, because a broker crash resets the count, so the view of the log is checked too. If
+// another member has committed a record since the log was read, Poll returns the record and its Commit
+// fails. mu is held.
+func (cl *claims) withholdInDoubt(acq *acquisition) {
+	p, recs := acq.partition, acq.recs
 	all := claimlog.Ranges{{First: recs[0].offset, Last: recs[len(recs)-1].offset}}
 	done, claimed := cl.log.Known(p.logKey(), all)
 	unchecked := !cl.checked[p.topic] // Subscribe has added it during a Poll
-	return func(r *lockedRecord) bool {
-		return unchecked || r.deliveryCount > 1 || done.Has(r.offset) || claimed.Has(r.offset)
+	for i := range recs {
+		if r := &recs[i]; unchecked || r.deliveryCount > 1 || done.Has(r.offset) || claimed.Has(r.offset) {
+			cl.addInDoubt(r)
+		}
 	}
 }
 
-// addInDoubt withholds a record until the log shows whether it is committed. c.mu is held.
+// addInDoubt withholds a record until the log shows whether it is committed. mu is held.
 func (cl *claims) addInDoubt(r *lockedRecord) {
 	r.inDoubt = true
 	cl.inDoubt = append(cl.inDoubt, r)
@@ -44,15 +44,15 @@ func (cl *claims) addInDoubt(r *lockedRecord) {
 }
 
 // requeue puts in doubt the records of a transaction that is not known to have committed.
-// Poll returns fresh copies of them; records without a copy are released. c.mu is held.
+// Poll returns fresh copies of them; records without a copy are released. mu is held.
 func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
-	now := cl.c.now()
+	now := cl.proto.now()
 	for _, r := range recs {
 		fresh := copies[r]
 		if r.isGone(now) {
 			r.finishLost()
 			if fresh != nil {
-				cl.c.unbuffered = append(cl.c.unbuffered, fresh)
+				cl.proto.unbuffered = append(cl.proto.unbuffered, fresh)
 			}
 			continue
 		}
@@ -63,9 +63,9 @@ func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Re
 }
 
 // resolve uses the current view of the log to skip the in-doubt records that are committed
-// and to buffer those that are unclaimed. c.mu is held.
+// and to buffer those that are unclaimed. mu is held.
 func (cl *claims) resolve() {
-	c, now := cl.c, cl.c.now()
+	pr, now := cl.proto, cl.proto.now()
 	var open, committed, free, release []*lockedRecord
 	for _, r := range cl.inDoubt {
 		r.inDoubt = false
@@ -83,10 +83,10 @@ func (cl *claims) resolve() {
 			committed = append(committed, r)
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
-		case len(claimed) > 0, c.subscribed[topic] && !cl.checked[topic]:
+		case len(claimed) > 0, pr.subscribed[topic] && !cl.checked[topic]:
 			r.inDoubt = true
 			open = append(open, r)
-		case r.record == nil || !c.isWanted(topic):
+		case r.record == nil || !pr.isWanted(topic):
 			r.stage = delivered
 			release = append(release, r)
 			cl.drop(r)
@@ -96,40 +96,40 @@ func (cl *claims) resolve() {
 	}
 	cl.inDoubt = open
 	for _, r := range free {
-		c.buffer.push(r)
+		pr.buffer.push(r)
 	}
 	if len(free) > 0 {
-		c.buffer.returnedFirst()
-		c.buffer.sortPartitions() // later records may already be buffered
+		pr.buffer.returnedFirst()
+		pr.buffer.sortPartitions() // later records may already be buffered
 	}
 	for _, a := range ackRanges(committed) {
 		cl.skipped = append(cl.skipped, a.recs[0].from.partition.rangeOf(a))
 	}
 	cl.acknowledge(committed)
-	c.mark(kgo.AckRelease, release)
+	pr.mark(kgo.AckRelease, release)
 }
 
 // warnOfFirstDelivery warns, at most once a minute, if a record is skipped on its first
 // delivery. That is the only sign of an offset reset if no member has recorded the start
-// offsets since the record was committed. c.mu is held.
+// offsets since the record was committed. mu is held.
 func (cl *claims) warnOfFirstDelivery(r *lockedRecord, now time.Time) {
 	if r.deliveryCount > 1 || !r.returnedAt.IsZero() || now.Sub(cl.warnedAt) < time.Minute {
 		return
 	}
 	cl.warnedAt = now
 	p := r.from.partition
-	cl.c.log.Log(kgo.LogLevelWarn, "skipping records on their first delivery because the claim log lists them as committed; this is expected after a leader change, but if the group's offsets were reset, call BumpGeneration",
-		"group", cl.c.group, "topic", p.topic, "partition", p.key.partition, "offset", r.offset)
+	cl.proto.log.Log(kgo.LogLevelWarn, "skipping records on their first delivery because the claim log lists them as committed; this is expected after a leader change, but if the group's offsets were reset, call BumpGeneration",
+		"group", cl.proto.group, "topic", p.topic, "partition", p.key.partition, "offset", r.offset)
 }
 
 // drop notifies the hooks that a record is discarded without being polled.
 func (cl *claims) drop(r *lockedRecord) {
 	if r.record != nil {
-		cl.c.unbuffered = append(cl.c.unbuffered, r.record)
+		cl.proto.unbuffered = append(cl.proto.unbuffered, r.record)
 	}
 }
 
-// dropAll discards the in-doubt records, which Close releases. c.mu is held.
+// dropAll discards the in-doubt records, which Close releases. mu is held.
 func (cl *claims) dropAll() {
 	for _, r := range cl.inDoubt {
 		cl.drop(r)
@@ -138,9 +138,9 @@ func (cl *claims) dropAll() {
 }
 
 // acknowledge marks committed records for a non-transactional acknowledgement. If that fails,
-// they are redelivered and skipped. c.mu is held.
+// they are redelivered and skipped. mu is held.
 func (cl *claims) acknowledge(recs []*lockedRecord) {
-	c, now := cl.c, cl.c.now()
+	pr, now := cl.proto, cl.proto.now()
 	earlier := false
 	for _, r := range recs {
 		r.committed = true
@@ -154,57 +154,57 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 			status = r.status
 		}
 		r.stage = delivered
-		earlier = c.markOne(status, r) || earlier
+		earlier = pr.markOne(status, r) || earlier
 	}
 	if earlier {
-		c.sendPending() // sets the timer
+		pr.sendPending() // sets the timer
 	}
 }
 
-// startResolving starts resolveLoop if any records are in doubt. c.mu is held.
+// startResolving starts resolveLoop if any records are in doubt. mu is held.
 func (cl *claims) startResolving() {
-	if len(cl.inDoubt) > 0 && !cl.resolving && !cl.c.isClosing() {
+	if len(cl.inDoubt) > 0 && !cl.resolving && !cl.proto.isClosing() {
 		cl.resolving = true
-		cl.c.work.Go(cl.resolveLoop)
+		cl.proto.work.Go(cl.resolveLoop)
 	}
 }
 
 // resolveLoop reads the log until no record is in doubt.
 func (cl *claims) resolveLoop() {
-	c := cl.c
+	pr := cl.proto
 	for failures := 0; ; {
-		c.mu.Lock()
+		pr.mu.Lock()
 		read := cl.log.ReadMore
 		if cl.arrived {
 			read, cl.arrived = cl.log.ReadToEnd, false
 		}
-		c.mu.Unlock()
+		pr.mu.Unlock()
 
-		err := cl.prepare(c.closing)
+		err := cl.prepare(pr.closing)
 		if err == nil {
-			err = read(c.closing)
+			err = read(pr.closing)
 		}
-		c.mu.Lock()
+		pr.mu.Lock()
 		if err == nil {
 			failures = 0
 			if !cl.arrived { // otherwise the unread part of the log may claim some records
 				cl.resolve()
 			}
-			c.resume()
-		} else if !c.isClosing() {
+			cl.txns.resume()
+		} else if !pr.isClosing() {
 			failures++
 			cl.arrived = true
-			c.pollErr = err
-			c.wakeWaiters()
+			pr.pollErr = err
+			pr.wakeWaiters()
 		}
-		done := len(cl.inDoubt) == 0 || c.isClosing()
+		done := len(cl.inDoubt) == 0 || pr.isClosing()
 		cl.resolving = !done
-		c.unlockAndNotify()
+		pr.unlockAndNotify()
 		if done {
 			return
 		}
 		if err != nil {
-			wait.Sleep(c.closing, backoff(failures))
+			wait.Sleep(pr.closing, backoff(failures))
 		}
 	}
 }

@@ -11,18 +11,18 @@ import (
 type (
 	backDoor = door.To[opener]
 	opener   struct{}
-	inside   Consumer
+	inside   protocol
 )
 
 // Linters do not see that other packages use a door.
 var _, _ = new(Consumer).backDoor, new(Record).recordDoor
 
-func (opener) Open(c *Consumer) *inside { return (*inside)(c) }
+func (opener) Open(c *Consumer) *inside { return (*inside)(&c.proto) }
 
 // OpenSource makes a new consumer the source of a loop or sink, which then owns it. It checks that the group
 // can be read, and does not join it. After an error, the consumer is closed.
-func (c *inside) OpenSource(contexts *member.Contexts, cfg sources.ShareConfig) (*source, error) {
-	s := &source{c: (*Consumer)(c), cfg: cfg, contexts: contexts}
+func (pr *inside) OpenSource(contexts *member.Contexts, cfg sources.ShareConfig) (*source, error) {
+	s := &source{proto: (*protocol)(pr), txns: pr.txns, cfg: cfg, contexts: contexts}
 	if err := s.open(contexts.Run); err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func (c *inside) OpenSource(contexts *member.Contexts, cfg sources.ShareConfig) 
 // AsRead returns recs with each of the consumer's records as it was fetched, even if the application has since
 // changed its topic, partition or offset. Such a copy may be modified in turn. It shares the given record's
 // lock: acknowledging either acknowledges both.
-func (c *inside) AsRead(recs []*Record) []*Record { return (*Consumer)(c).asRead(recs) }
+func (pr *inside) AsRead(recs []*Record) []*Record { return (*protocol)(pr).asRead(recs) }
 
 type (
 	recordDoor   = door.To[recordOpener]
@@ -40,4 +40,4 @@ type (
 )
 
 // Open leads to the consumer that has fetched r, or returns nil if there is none.
-func (recordOpener) Open(r *Record) *inside { return (*inside)(r.consumer()) }
+func (recordOpener) Open(r *Record) *inside { return (*inside)(r.fetchedBy()) }

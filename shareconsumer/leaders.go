@@ -10,59 +10,59 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// assign replaces the partitions that the coordinator has assigned to the member. c.mu is
+// assign replaces the partitions that the coordinator has assigned to the member. mu is
 // held.
-func (c *Consumer) assign(assignment map[partitionKey]bool) {
-	c.assignment = assignment
-	c.log.Log(kgo.LogLevelInfo, "share group assignment", "group", c.group, "member_id", c.memberID, "partitions", len(c.assignment))
-	c.followLeaders()
+func (pr *protocol) assign(assignment map[partitionKey]bool) {
+	pr.assignment = assignment
+	pr.log.Log(kgo.LogLevelInfo, "share group assignment", "group", pr.group, "member_id", pr.memberID, "partitions", len(pr.assignment))
+	pr.followLeaders()
 }
 
 // followLeaders maps each assigned partition to its leader, and starts findLeaders if any
-// leader is unknown. c.mu is held.
-func (c *Consumer) followLeaders() {
+// leader is unknown. mu is held.
+func (pr *protocol) followLeaders() {
 	names := make(map[[16]byte]string)
-	for _, topic := range c.topics {
-		if t := c.tc.CachedTopic(topic); t != nil && t.Err == nil {
+	for _, topic := range pr.topics {
+		if t := pr.tc.CachedTopic(topic); t != nil && t.Err == nil {
 			names[t.ID] = topic
 		}
 	}
 	complete := true
-	partitions := make(map[partitionKey]*sharePartition, len(c.assignment))
-	for key := range c.assignment {
-		old, leader := c.partitions[key], int32(-1)
+	partitions := make(map[partitionKey]*sharePartition, len(pr.assignment))
+	for key := range pr.assignment {
+		old, leader := pr.partitions[key], int32(-1)
 		topic, ok := names[key.topicID]
 		if ok {
-			leader = c.cachedLeader(topic, key.partition)
+			leader = pr.cachedLeader(topic, key.partition)
 		}
-		complete = complete && leader >= 0 && c.leaderUnknown[key] == nil
+		complete = complete && leader >= 0 && pr.leaderUnknown[key] == nil
 		switch {
-		case c.leaderUnknown[key] != nil:
+		case pr.leaderUnknown[key] != nil:
 		case leader >= 0 && (old == nil || old.node.id != leader):
-			partitions[key] = c.node(leader).partition(key, topic)
+			partitions[key] = pr.node(leader).partition(key, topic)
 		case old != nil:
 			partitions[key] = old
 		}
 	}
-	c.partitions = partitions
-	for _, n := range c.nodes {
+	pr.partitions = partitions
+	for _, n := range pr.nodes {
 		for _, p := range n.partitions { // including those no longer assigned
 			p.assigned = partitions[p.key] == p
-			if c.ledElsewhere(p) {
+			if pr.ledElsewhere(p) {
 				p.loseLocks()
 			}
 		}
 	}
-	if !complete && !c.findingLeaders && !c.isClosing() {
-		c.findingLeaders = true
-		c.work.Go(c.findLeaders)
+	if !complete && !pr.findingLeaders && !pr.isClosing() {
+		pr.findingLeaders = true
+		pr.work.Go(pr.findLeaders)
 	}
-	c.sendPending()
+	pr.sendPending()
 }
 
 // cachedLeader returns the leader from cached metadata, or a negative number if unknown.
-func (c *Consumer) cachedLeader(topic string, part int32) int32 {
-	t := c.tc.CachedTopic(topic)
+func (pr *protocol) cachedLeader(topic string, part int32) int32 {
+	t := pr.tc.CachedTopic(topic)
 	if t == nil || int(part) >= len(t.Partitions) {
 		return -1
 	}
@@ -71,17 +71,17 @@ func (c *Consumer) cachedLeader(topic string, part int32) int32 {
 
 // ledElsewhere reports whether the partition's node is known to have lost leadership. Its
 // locks are then void: the new leader delivers the records to other members. A partition that
-// was merely unassigned from this member may still have the same leader. c.mu is held.
-func (c *Consumer) ledElsewhere(p *sharePartition) bool {
-	current := c.partitions[p.key]
-	return current != p && (current != nil || c.leaderUnknown[p.key] != nil)
+// was merely unassigned from this member may still have the same leader. mu is held.
+func (pr *protocol) ledElsewhere(p *sharePartition) bool {
+	current := pr.partitions[p.key]
+	return current != p && (current != nil || pr.leaderUnknown[p.key] != nil)
 }
 
-func (c *Consumer) node(id int32) *node {
-	n := c.nodes[id]
+func (pr *protocol) node(id int32) *node {
+	n := pr.nodes[id]
 	if n == nil {
-		n = &node{c: c, id: id, partitions: make(map[partitionKey]*sharePartition), session: newSession()}
-		c.nodes[id] = n
+		n = &node{proto: pr, id: id, partitions: make(map[partitionKey]*sharePartition), session: newSession()}
+		pr.nodes[id] = n
 	}
 	return n
 }
@@ -96,17 +96,17 @@ func (n *node) partition(key partitionKey, topic string) *sharePartition {
 }
 
 // leaderMoved handles err, a node's response that it no longer leads a partition. leader and
-// epoch are the response's leader hint; leader is negative if there is none. c.mu is held.
-func (c *Consumer) leaderMoved(p *sharePartition, leader, epoch int32, err error) {
+// epoch are the response's leader hint; leader is negative if there is none. mu is held.
+func (pr *protocol) leaderMoved(p *sharePartition, leader, epoch int32, err error) {
 	p.loseLocks()
-	if c.partitions[p.key] != p {
+	if pr.partitions[p.key] != p {
 		return
 	}
-	c.tc.LeaderHint(p.topic, p.key.partition, leader, epoch)
-	if leader < 0 || leader == p.node.id || c.cachedLeader(p.topic, p.key.partition) != leader {
-		c.leaderUnknown[p.key] = &notLeaderError{p.node.id, err}
+	pr.tc.LeaderHint(p.topic, p.key.partition, leader, epoch)
+	if leader < 0 || leader == p.node.id || pr.cachedLeader(p.topic, p.key.partition) != leader {
+		pr.leaderUnknown[p.key] = &notLeaderError{p.node.id, err}
 	}
-	c.followLeaders()
+	pr.followLeaders()
 }
 
 // notLeaderError is a node's response that it does not lead a partition.
@@ -120,53 +120,53 @@ func (e *notLeaderError) Unwrap() error { return e.err }
 
 // restoreLeaderErrors restores a partition's last error if the metadata still names the node
 // that returned it. Otherwise the node's state is dropped while the leader is unknown, the
-// same node is retried, and a Poll that times out before the response reports no reason. c.mu
+// same node is retried, and a Poll that times out before the response reports no reason. mu
 // is held.
-func (c *Consumer) restoreLeaderErrors(wereUnknown map[partitionKey]error) {
+func (pr *protocol) restoreLeaderErrors(wereUnknown map[partitionKey]error) {
 	for key, err := range wereUnknown {
 		rejection, ok := errors.AsType[*notLeaderError](err)
-		if p := c.partitions[key]; ok && p != nil && p.node.id == rejection.node {
+		if p := pr.partitions[key]; ok && p != nil && p.node.id == rejection.node {
 			p.err = rejection.err
 		}
 	}
 }
 
-// leadersUnknown starts leader discovery for the partitions of a node that may be down. c.mu
+// leadersUnknown starts leader discovery for the partitions of a node that may be down. mu
 // is held.
-func (c *Consumer) leadersUnknown(n *node, err error) {
+func (pr *protocol) leadersUnknown(n *node, err error) {
 	for key, p := range n.partitions {
-		if c.partitions[key] == p {
-			c.leaderUnknown[key] = err
+		if pr.partitions[key] == p {
+			pr.leaderUnknown[key] = err
 		}
 	}
-	c.followLeaders()
+	pr.followLeaders()
 }
 
 // findLeaders refreshes metadata until every assigned partition has a leader.
-func (c *Consumer) findLeaders() {
+func (pr *protocol) findLeaders() {
 	for attempt := 1; ; attempt++ {
-		c.mu.Lock()
-		unknown := maps.Clone(c.leaderUnknown)
-		topics := slices.Clone(c.topics)
-		c.mu.Unlock()
+		pr.mu.Lock()
+		unknown := maps.Clone(pr.leaderUnknown)
+		topics := slices.Clone(pr.topics)
+		pr.mu.Unlock()
 		select {
-		case <-c.tc.RefreshTopics(topics...):
-		case <-c.life.Done():
+		case <-pr.tc.RefreshTopics(topics...):
+		case <-pr.life.Done():
 			return
 		}
-		c.mu.Lock()
+		pr.mu.Lock()
 		for key := range unknown { // not those that were added meanwhile
-			delete(c.leaderUnknown, key)
+			delete(pr.leaderUnknown, key)
 		}
-		c.followLeaders()
-		c.restoreLeaderErrors(unknown)
-		again := len(c.partitions) < len(c.assignment) && !c.isClosing()
-		c.findingLeaders = again
-		c.unlockAndNotify()
+		pr.followLeaders()
+		pr.restoreLeaderErrors(unknown)
+		again := len(pr.partitions) < len(pr.assignment) && !pr.isClosing()
+		pr.findingLeaders = again
+		pr.unlockAndNotify()
 		if !again {
 			return
 		}
-		if !wait.Sleep(c.life, backoff(attempt)) {
+		if !wait.Sleep(pr.life, backoff(attempt)) {
 			return
 		}
 	}

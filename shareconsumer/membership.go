@@ -2,6 +2,8 @@ package shareconsumer
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // firstInterval is the time between heartbeats until the coordinator sets another one
@@ -21,42 +24,42 @@ const firstInterval = time.Second
 
 // heartbeats joins the group and maintains membership until Close begins. The lane retries
 // transient errors; heartbeats handles the rest.
-func (c *Consumer) heartbeats() {
-	defer close(c.heartbeatsEnded)
+func (pr *protocol) heartbeats() {
+	defer close(pr.heartbeatsEnded)
 	interval := firstInterval
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for rejoins := 0; ; {
-		c.mu.Lock()
-		c.logWaitReason()
-		c.mu.Unlock()
+		pr.mu.Lock()
+		pr.logWaitReason()
+		pr.mu.Unlock()
 		select {
 		case <-timer.C:
-		case <-c.heartbeatNow:
-		case <-c.closing.Done():
+		case <-pr.heartbeatNow:
+		case <-pr.closing.Done():
 			return
 		}
-		c.mu.Lock()
-		topics, version, epoch := slices.Clone(c.topics), c.topicsVersion, c.epoch
-		sendTopics := epoch == 0 || c.topicsKnown != version
-		c.mu.Unlock()
+		pr.mu.Lock()
+		topics, version, epoch := slices.Clone(pr.topics), pr.topicsVersion, pr.epoch
+		sendTopics := epoch == 0 || pr.topicsKnown != version
+		pr.mu.Unlock()
 		if len(topics) == 0 && epoch == 0 {
 			continue // until Subscribe
 		}
 		slices.Sort(topics)
-		resp, res := c.heartbeat(c.closing, epoch, topics, sendTopics)
-		c.mu.Lock()
-		c.heartbeatSent = c.heartbeatSent || res.Sent
-		c.mu.Unlock()
-		if c.closing.Err() != nil {
+		resp, res := pr.heartbeat(pr.closing, epoch, topics, sendTopics)
+		pr.mu.Lock()
+		pr.heartbeatSent = pr.heartbeatSent || res.Sent
+		pr.mu.Unlock()
+		if pr.closing.Err() != nil {
 			return
 		}
 		switch {
 		case res.Err == nil:
 			rejoins = 0
-			hasPartitions := c.heartbeatAccepted(resp, version)
+			hasPartitions := pr.heartbeatAccepted(resp, version)
 			if sendTopics {
-				c.work.Go(func() { c.warnOfMissingTopics(topics) })
+				pr.work.Go(func() { pr.warnOfMissingTopics(topics) })
 			}
 			if resp.HeartbeatIntervalMillis > 0 {
 				interval = time.Duration(resp.HeartbeatIntervalMillis) * time.Millisecond
@@ -68,20 +71,20 @@ func (c *Consumer) heartbeats() {
 			}
 		case epoch == 0 && errors.Is(res.Err, kerr.GroupIDNotFound):
 			// Joining creates the share group, unless a group of another type has the name.
-			c.heartbeatRejected(fmt.Errorf("the name is in use by a group of another type, such as a consumer group that still has members or offsets: %w", res.Err))
+			pr.heartbeatRejected(fmt.Errorf("the name is in use by a group of another type, such as a consumer group that still has members or offsets: %w", res.Err))
 			timer.Reset(interval)
 		case res.Class == transport.ClassLost:
-			c.log.Log(kgo.LogLevelWarn, "the group no longer knows the member; rejoining", "group", c.group, "member_id", c.memberID, "err", res.Err)
+			pr.log.Log(kgo.LogLevelWarn, "the group no longer knows the member; rejoining", "group", pr.group, "member_id", pr.memberID, "err", res.Err)
 			if epoch == 0 && errors.Is(res.Err, kerr.FencedMemberEpoch) {
 				// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
 				// left or its session has timed out.
-				_, _ = c.heartbeat(c.closing, -1, nil, false)
+				_, _ = pr.heartbeat(pr.closing, -1, nil, false)
 			}
-			c.forgetMembership()
+			pr.forgetMembership()
 			rejoins++
 			timer.Reset(min(interval, backoff(rejoins)))
 		default:
-			c.heartbeatRejected(sources.NameReadACL(c.closing, c.tc, res.Err, c.group, topics))
+			pr.heartbeatRejected(sources.NameReadACL(pr.closing, pr.tc, res.Err, pr.group, topics))
 			timer.Reset(interval)
 		}
 	}
@@ -90,25 +93,25 @@ func (c *Consumer) heartbeats() {
 // heartbeat sends a heartbeat. Every retry includes the topics: the lost response may have
 // carried a new assignment, which the coordinator resends only if the request lists the
 // topics.
-func (c *Consumer) heartbeat(ctx context.Context, epoch int32, topics []string, sendTopics bool) (*kmsg.ShareGroupHeartbeatResponse, transport.Result) {
-	res := c.coordinatorLane.Do(ctx, transport.Call{
-		Target:     transport.GroupCoordinator(c.group),
+func (pr *protocol) heartbeat(ctx context.Context, epoch int32, topics []string, sendTopics bool) (*kmsg.ShareGroupHeartbeatResponse, transport.Result) {
+	res := pr.coordinatorLane.Do(ctx, transport.Call{
+		Target:     transport.GroupCoordinator(pr.group),
 		MinVersion: 1,
 		StopIf: func(res transport.Result) bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.heartbeatErr = res.Err
+			pr.mu.Lock()
+			defer pr.mu.Unlock()
+			pr.heartbeatErr = res.Err
 			return false // retry
 		},
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrShareGroupHeartbeatRequest()
-			req.GroupID, req.MemberID, req.MemberEpoch = c.group, c.memberID, epoch
+			req.GroupID, req.MemberID, req.MemberEpoch = pr.group, pr.memberID, epoch
 			if sendTopics {
 				req.SubscribedTopicNames = topics
 			}
 			sendTopics = true
-			if epoch == 0 && c.cfg.rack != "" {
-				req.RackID = &c.cfg.rack
+			if epoch == 0 && pr.cfg.rack != "" {
+				req.RackID = &pr.cfg.rack
 			}
 			return req
 		},
@@ -126,12 +129,12 @@ func (c *Consumer) heartbeat(ctx context.Context, epoch int32, topics []string, 
 
 // heartbeatAccepted stores the epoch and any new assignment. version is the topicsVersion
 // that the coordinator now has.
-func (c *Consumer) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, version int) (hasPartitions bool) {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	c.epoch, c.topicsKnown, c.heartbeatErr = resp.MemberEpoch, version, nil
-	c.heartbeatsDone++
-	c.wakeWaiters()
+func (pr *protocol) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, version int) (hasPartitions bool) {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.epoch, pr.topicsKnown, pr.heartbeatErr = resp.MemberEpoch, version, nil
+	pr.heartbeatsDone++
+	pr.wakeWaiters()
 	if resp.Assignment != nil {
 		assignment := make(map[partitionKey]bool)
 		for _, tp := range resp.Assignment.TopicPartitions {
@@ -141,43 +144,43 @@ func (c *Consumer) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, ver
 				}
 			}
 		}
-		c.assign(assignment)
+		pr.assign(assignment)
 	}
-	return len(c.assignment) > 0
+	return len(pr.assignment) > 0
 }
 
 // heartbeatRejected saves a heartbeat error for the next Poll to return.
-func (c *Consumer) heartbeatRejected(err error) {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	c.heartbeatsDone++
-	c.topicsKnown = -1
-	c.heartbeatErr, c.pollErr = err, err
-	c.wakeWaiters()
+func (pr *protocol) heartbeatRejected(err error) {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.heartbeatsDone++
+	pr.topicsKnown = -1
+	pr.heartbeatErr, pr.pollErr = err, err
+	pr.wakeWaiters()
 }
 
 // forgetMembership makes the next heartbeat rejoin the group. The member keeps its records,
 // since locks are managed by the partition leaders.
-func (c *Consumer) forgetMembership() {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	c.epoch = 0
-	c.heartbeatsDone++
-	c.wakeWaiters()
-	c.assign(nil)
+func (pr *protocol) forgetMembership() {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.epoch = 0
+	pr.heartbeatsDone++
+	pr.wakeWaiters()
+	pr.assign(nil)
 }
 
 // warnOfMissingTopics logs subscribed topics that do not exist. Their names may be
 // misspelled, and the coordinator does not report them.
-func (c *Consumer) warnOfMissingTopics(topics []string) {
+func (pr *protocol) warnOfMissingTopics(topics []string) {
 	select {
-	case <-c.tc.RefreshTopics(topics...):
-	case <-c.closing.Done():
+	case <-pr.tc.RefreshTopics(topics...):
+	case <-pr.closing.Done():
 		return
 	}
 	for _, topic := range topics {
-		if t := c.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
-			c.log.Log(kgo.LogLevelWarn, "subscribed topic does not exist; waiting for it", "group", c.group, "topic", topic)
+		if t := pr.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
+			pr.log.Log(kgo.LogLevelWarn, "subscribed topic does not exist; waiting for it", "group", pr.group, "topic", topic)
 		}
 	}
 }
@@ -186,65 +189,69 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 // The coordinator bumps the epoch in a heartbeat whose response may still be in flight. If
 // two heartbeats bring no new epoch, or ctx is done, newerEpoch returns stale. (One heartbeat
 // is not enough: it may have been sent before the bump.)
-func (c *Consumer) newerEpoch(ctx context.Context, stale int32) int32 {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	for last := c.heartbeatsDone + 2; c.epoch == stale && c.heartbeatsDone < last && !c.isClosing(); {
-		c.sendHeartbeat()
-		if c.wait(ctx) != nil {
+func (pr *protocol) newerEpoch(ctx context.Context, stale int32) int32 {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	for last := pr.heartbeatsDone + 2; pr.epoch == stale && pr.heartbeatsDone < last && !pr.isClosing(); {
+		pr.sendHeartbeat()
+		if pr.wait(ctx) != nil {
 			break
 		}
 	}
-	return c.epoch
+	return pr.epoch
 }
 
 // sendHeartbeat triggers an immediate heartbeat.
-func (c *Consumer) sendHeartbeat() {
+func (pr *protocol) sendHeartbeat() {
 	select {
-	case c.heartbeatNow <- struct{}{}:
+	case pr.heartbeatNow <- struct{}{}:
 	default:
 	}
 }
 
 // leave leaves the group if the member may have joined it.
-func (c *Consumer) leave(ctx context.Context) error {
-	c.mu.Lock()
-	heartbeating := c.heartbeating
-	c.mu.Unlock()
+func (pr *protocol) leave(ctx context.Context) error {
+	pr.mu.Lock()
+	heartbeating := pr.heartbeating
+	pr.mu.Unlock()
 	if !heartbeating {
 		return nil
 	}
 	select {
-	case <-c.heartbeatsEnded: // only then is it known whether a join was sent
+	case <-pr.heartbeatsEnded: // only then is it known whether a join was sent
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	c.mu.Lock()
-	sent := c.heartbeatSent
-	c.mu.Unlock()
+	pr.mu.Lock()
+	sent := pr.heartbeatSent
+	pr.mu.Unlock()
 	if !sent {
 		return nil
 	}
-	_, res := c.heartbeat(ctx, -1, nil, false)
+	_, res := pr.heartbeat(ctx, -1, nil, false)
 	if errors.Is(res.Err, kerr.UnknownMemberID) || errors.Is(res.Err, kerr.GroupIDNotFound) {
 		return nil
 	}
 	return res.Err
 }
 
-// Subscribe replaces the subscribed topics. Other topics are no longer fetched,
-// and their records that no Poll has returned are released, as by
-// [Consumer.PauseFetchTopics]. It does not block. The group assigns partitions
-// with its next heartbeats.
-func (c *Consumer) Subscribe(topics ...string) {
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	c.topics = append([]string{}, topics...) // in a heartbeat, nil would mean that nothing has changed
-	c.subscribed = set(topics)
-	c.topicsVersion++
-	c.releaseUnwanted()
-	c.sendHeartbeat()
-	c.sendPending()
+// subscribe implements [Consumer.Subscribe].
+func (pr *protocol) subscribe(topics ...string) {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.topics = append([]string{}, topics...) // in a heartbeat, nil would mean that nothing has changed
+	pr.subscribed = set(topics)
+	pr.topicsVersion++
+	pr.releaseUnwanted()
+	pr.sendHeartbeat()
+	pr.sendPending()
+}
+
+// subscription returns a copy of the subscribed topics, never nil.
+func (pr *protocol) subscription() []string {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	return append([]string{}, pr.topics...)
 }
 
 func set(topics []string) map[string]bool {
@@ -253,4 +260,20 @@ func set(topics []string) map[string]bool {
 		m[t] = true
 	}
 	return m
+}
+
+// groupMetadata implements [Consumer.GroupMetadata].
+func (pr *protocol) groupMetadata() txnsession.ShareGroupMetadata {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	return txnsession.ShareGroupMetadata{Group: pr.group, MemberID: pr.memberID, MemberEpoch: pr.epoch}
+}
+
+// newMemberID returns a random UUID in Kafka's encoding. Share group members generate their
+// own member IDs.
+func newMemberID() string {
+	var id [16]byte
+	_, _ = rand.Read(id[:]) // never fails
+	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80
+	return base64.RawURLEncoding.EncodeToString(id[:])
 }

@@ -3,13 +3,15 @@ package shareconsumer
 import (
 	"context"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // node is a broker that leads, or has led, partitions of this member, with the share
 // session that the consumer has on it. There is one request in flight at a time, since each
-// needs the epoch after that of the request before. The consumer's mu guards it.
+// needs the epoch after that of the request before. protocol.mu guards it.
 type node struct {
-	c          *Consumer
+	proto      *protocol
 	id         int32
 	partitions map[partitionKey]*sharePartition
 	session    *session
@@ -23,7 +25,7 @@ type node struct {
 }
 
 // sendNext sends the node's next request, unless there is nothing to send or one is in
-// flight. c.mu is held.
+// flight. mu is held.
 func (n *node) sendNext(now time.Time) {
 	if n.flight != nil {
 		return
@@ -32,14 +34,14 @@ func (n *node) sendNext(now time.Time) {
 	if f == nil {
 		return
 	}
-	ctx, cancel := context.WithCancel(n.c.life)
+	ctx, cancel := context.WithCancel(n.proto.life)
 	if len(f.acks) == 0 && f.maxWait > maxWaitHolding {
 		f.cancel = cancel
 	}
 	n.flight, f.startedAt = f, now
-	n.c.work.Go(func() {
+	n.proto.work.Go(func() {
 		defer cancel()
-		n.c.exchange(ctx, f)
+		n.proto.exchange(ctx, f)
 	})
 }
 
@@ -54,7 +56,7 @@ func (n *node) cancelLongPoll() {
 
 // nextFlight builds the node's next request. It returns nil if there is none to send now.
 func (n *node) nextFlight(now time.Time) *flight {
-	if n.c.isLeaving() {
+	if n.proto.isLeaving() {
 		return n.lastFlight()
 	}
 	if now.Before(n.notBefore) {
@@ -69,7 +71,7 @@ func (n *node) nextFlight(now time.Time) *flight {
 		return f.fetchNothing(now) // replaces a session
 	case n.session.epoch == 0:
 		// Nothing was acquired in it, so there is nothing to acknowledge.
-	case renewals, acks && (notWithFetch || len(n.c.flushing) > 0):
+	case renewals, acks && (notWithFetch || len(n.proto.flushing) > 0):
 		f.renews = renewals
 		return f.acknowledge()
 	case !fetch && !acks && !holds && n.isIdle() && !n.neededByTransaction():
@@ -102,8 +104,8 @@ func (n *node) lastFlight() *flight {
 
 // wantsFetch reports whether to fetch from the node, for a waiting Poll or to fetch ahead.
 func (n *node) wantsFetch(now time.Time) bool {
-	c := n.c
-	if c.drained || now.Before(n.quota.notBefore) || !(c.pollsWaiting > 0 && c.buffer.len() == 0 || c.fetchingAhead && n.buffered == 0) {
+	pr := n.proto
+	if pr.drained || now.Before(n.quota.notBefore) || !(pr.pollsWaiting > 0 && pr.buffer.len() == 0 || pr.fetchingAhead && n.buffered == 0) {
 		return false
 	}
 	for _, p := range n.partitions {
@@ -130,7 +132,7 @@ func (n *node) isIdle() bool {
 // for example because it is paused: including a partition's acknowledgements in a fetch also
 // fetches from it.
 func (n *node) pending() (acks, renewals, notWithFetch bool) {
-	now := n.c.now()
+	now := n.proto.now()
 	for _, p := range n.partitions {
 		a, r := p.pending()
 		acks, renewals = acks || a, renewals || r
@@ -154,4 +156,120 @@ func (n *node) dropIdlePartitions() {
 			delete(n.partitions, key)
 		}
 	}
+}
+
+// session is a share session with one broker. If it ends before its records are
+// acknowledged, the broker releases them.
+type session struct {
+	epoch        int32 // epoch of the next request; 0 opens the session
+	lost         bool  // the session and all its locks are lost
+	acquisitions map[*acquisition]struct{}
+
+	confirmedAt    time.Time // when a response last confirmed the session
+	commitsKnownAt time.Time // when the broker has the markers of commits with its records
+	cannotRenew    bool      // the broker is too old to renew locks
+}
+
+func newSession() *session { return &session{acquisitions: make(map[*acquisition]struct{})} }
+
+// loseSession marks the share session as lost, because the broker dropped it or the
+// connection broke. No record acquired in it is held any longer.
+func (n *node) loseSession() {
+	n.session.lost = true
+	for acq := range n.session.acquisitions {
+		n.proto.countLostLocks(acq.unfinished)
+	}
+	n.failUnsent()
+	n.session = newSession()
+}
+
+// failUnsent fails every unsent acknowledgement with errSessionLost.
+func (n *node) failUnsent() {
+	for _, p := range n.partitions {
+		n.proto.failAcks(p, append(ackRanges(p.marked), p.queued...), errSessionLost)
+		for _, rejected := range p.resend {
+			n.proto.failAcks(p, rejected, errSessionLost)
+		}
+		p.marked, p.queued, p.resend, p.inSession, p.sendBy = nil, nil, nil, false, time.Time{}
+	}
+}
+
+// neededByTransaction reports whether the share session must stay open for a transaction. A
+// broker releases the records of a closed session, so they would be redelivered even though a
+// transaction has staged them. The same happens if the transaction has just committed and the
+// broker does not have the marker yet. mu is held.
+func (n *node) neededByTransaction() bool {
+	return n.proto.txns.needSession(n.session)
+}
+
+// releaseHeld queues a release of every unacknowledged record, for Close to send. When a
+// share session closes, the broker automatically releases only the records of partitions
+// still in the session. Paused partitions are removed from it (see buildFetch), so their
+// records would stay locked until the locks expire.
+func (n *node) releaseHeld() {
+	for acq := range n.session.acquisitions {
+		var held []*lockedRecord
+		for i := range acq.recs {
+			if r := &acq.recs[i]; r.isUnacked() {
+				held = append(held, r)
+			}
+		}
+		for _, a := range ackRanges(held) {
+			acq.partition.queued = append(acq.partition.queued, ackRange{first: a.first, last: a.last, status: kgo.AckRelease})
+		}
+		for _, r := range held {
+			r.finish()
+		}
+	}
+}
+
+// forgetExpired drops records that are still unacknowledged after twice their lock duration.
+// Otherwise they would stay in memory and reduce the max wait of every later fetch.
+func (n *node) forgetExpired(now time.Time) {
+	for acq := range n.session.acquisitions {
+		for i := range acq.recs {
+			if r := &acq.recs[i]; r.isUnacked() && now.After(r.deadline.Add(acq.lockDuration)) && !r.isKept() {
+				r.finishLost()
+			}
+		}
+	}
+}
+
+// keepAlive is the longest time without a request in a share session that holds records.
+// Brokers close connections that are idle for ten minutes (connections.max.idle.ms), and
+// networks earlier. The locks, which may last longer, are lost with the connection.
+const keepAlive = time.Minute
+
+// keepAliveAt returns when the session's connection needs a request. ok is false if the
+// session holds nothing.
+func (n *node) keepAliveAt() (at time.Time, ok bool) {
+	if n.session.epoch == 0 || len(n.session.acquisitions) == 0 {
+		return time.Time{}, false
+	}
+	return n.session.confirmedAt.Add(keepAlive), true
+}
+
+// mayReplaceSession reports whether the consumer keeps its locks after
+// INVALID_SHARE_SESSION_EPOCH. That error means that the broker has this member's share
+// session and locks at a different epoch, for example because an abandoned request arrived
+// late and consumed the epoch.
+//
+// Keeping the locks is unsafe if records are in a transaction. The late request may have
+// opened the broker's session on the old connection. If that connection closes before the
+// consumer opens another session, the broker releases the records without the consumer
+// noticing. A plain acknowledgement would then correctly fail, but a transaction would commit
+// records that another member holds. The session and its locks are therefore abandoned, as
+// they are when the broker rejects two sessions in a row.
+func (n *node) mayReplaceSession() bool {
+	return n.failures == 0 && !n.proto.isLeaving() && !n.neededByTransaction()
+}
+
+// replaceSession makes the next request open a new share session, in which the member keeps
+// its locks.
+func (n *node) replaceSession(err error) {
+	n.session.epoch = 0
+	for _, p := range n.partitions {
+		p.inSession = false
+	}
+	n.failures, n.err = 1, err
 }

@@ -10,9 +10,9 @@ import (
 // transactional IDs again, so their output would block readers forever.
 func (s *source) adoptOrphans(ctx context.Context) {
 	link.AdoptOrphans(ctx, s.cfg.Client, link.Orphans{
-		Replaces: s.c.GroupMetadata().MemberID,
+		Replaces: s.proto.groupMetadata().MemberID,
 		IDs: func(ctx context.Context) ([]string, error) {
-			ids, err := s.c.tc.TransactionalIDs(ctx)
+			ids, err := s.proto.tc.TransactionalIDs(ctx)
 			if err != nil {
 				return nil, err
 			}

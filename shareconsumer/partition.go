@@ -14,7 +14,7 @@ type partitionKey struct {
 
 // sharePartition is the state of a partition at one leader, including the acknowledgements
 // for that leader. A new leader gets its own sharePartition, and the old one remains until
-// the old leader has responded to its last acknowledgement. The consumer's mu guards it.
+// the old leader has responded to its last acknowledgement. protocol.mu guards it.
 type sharePartition struct {
 	key   partitionKey
 	topic string
@@ -41,7 +41,7 @@ func (p *sharePartition) rangeOf(a ackRange) Range {
 
 // isFetchable reports whether the next fetch may include the partition.
 func (p *sharePartition) isFetchable(now time.Time) bool {
-	return p.assigned && !now.Before(p.notBefore) && p.node.c.isWanted(p.topic)
+	return p.assigned && !now.Before(p.notBefore) && p.node.proto.isWanted(p.topic)
 }
 
 // holdsRecords reports whether records of the partition are not acknowledged yet.
@@ -59,7 +59,7 @@ func (p *sharePartition) loseLocks() {
 	for acq := range p.node.session.acquisitions {
 		if acq.partition == p {
 			acq.leaderMoved = true
-			acq.c.countLostLocks(acq.unfinished)
+			acq.proto.countLostLocks(acq.unfinished)
 			delete(p.node.session.acquisitions, acq)
 		}
 	}
@@ -85,7 +85,7 @@ func (p *sharePartition) pending() (acks, renewals bool) {
 // canResend reports whether rejected acknowledgements can be resent now. Close skips the
 // backoff.
 func (p *sharePartition) canResend() bool {
-	return len(p.resend) > 0 && (p.node.c.isLeaving() || !p.node.c.now().Before(p.resendAt))
+	return len(p.resend) > 0 && (p.node.proto.isLeaving() || !p.node.proto.now().Before(p.resendAt))
 }
 
 // scheduleAcks schedules marked and queued acknowledgements to be sent no later than halfway
@@ -150,15 +150,15 @@ func (p *sharePartition) deferRepeatedRenewals(taken []ackRange) []ackRange {
 // acknowledged, because the request would list their offsets twice. Once the consumer is
 // leaving, all renewals fail.
 func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
-	c := p.node.c
+	pr := p.node.proto
 	var remaining []ackRange
 	for _, a := range ranges {
 		if !a.isRenewal() {
 			remaining = append(remaining, a)
 			continue
 		}
-		if c.isLeaving() {
-			c.failAcks(p, []ackRange{a}, ErrClosed)
+		if pr.isLeaving() {
+			pr.failAcks(p, []ackRange{a}, ErrClosed)
 			continue
 		}
 		held, settled := split(a.recs, (*lockedRecord).isUnacked)
@@ -170,7 +170,7 @@ func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 		if a.renewal != nil {
 			a.renewal.left += len(renew) + len(drop) - 1
 		}
-		c.failAcks(p, drop, ErrNotHeld)
+		pr.failAcks(p, drop, ErrNotHeld)
 		remaining = append(remaining, renew...)
 	}
 	return remaining

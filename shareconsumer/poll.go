@@ -3,98 +3,86 @@ package shareconsumer
 import (
 	"context"
 	"errors"
-	"iter"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Poll returns at most maxRecords records, or MaxRecords if maxRecords is 0 or
-// less. It blocks until there are records, a partition has an error, or ctx is
-// done. Buffered records are returned even if ctx is already done. The first
-// Poll joins the group.
-//
-// Poll can return both a Batch and an error. After a group or broker error (a
-// missing ACL, a broker that is too old, a consumer group with the same name),
-// the consumer keeps retrying and you can call Poll again. If ctx is done
-// before anything arrives, the error wraps the context's error and any known
-// reason for the wait: no coordinator, no assigned partitions, or an
-// unresponsive leader. Once the consumer is closed, Poll always returns
-// [ErrClosed]. If a topic does not exist, the consumer logs a warning and waits
-// for it.
-func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
+// poll implements [Consumer.Poll].
+func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	const op = "poll"
 	if maxRecords <= 0 {
-		maxRecords = int(c.cfg.maxRecords)
+		maxRecords = int(pr.cfg.maxRecords)
 	}
-	prepare := c.checkSiblings
-	if c.claims != nil {
-		prepare = c.claims.prepare
-	}
-	err := prepare(ctx)
+	err := pr.txns.prepare(ctx)
 	if err != nil {
-		return Batch{}, c.fail(op, err)
+		return Batch{}, pr.fail(op, err)
 	}
-	c.mu.Lock()
-	if c.isClosing() {
-		defer c.unlockAndNotify()
-		return Batch{}, c.fail(op, ErrClosed)
+	pr.mu.Lock()
+	if pr.isClosing() {
+		defer pr.unlockAndNotify()
+		return Batch{}, pr.fail(op, ErrClosed)
 	}
-	if !c.heartbeating {
-		c.heartbeating = true
-		c.work.Go(c.heartbeats)
+	if !pr.heartbeating {
+		pr.heartbeating = true
+		pr.work.Go(pr.heartbeats)
 	}
-	if c.cfg.implicit {
-		c.acceptPolled()
+	if pr.cfg.implicit {
+		pr.acceptPolled()
 	}
-	c.pace.polledAgain(c.now())
-	b := c.takeBuffered(maxRecords)
-	c.flushedSincePoll = false
-	c.pollsWaiting++
+	pr.pace.polledAgain(pr.now())
+	b := pr.takeBuffered(maxRecords)
+	pr.flushedSincePoll = false
+	pr.pollsWaiting++
 	isEmpty := func() bool {
-		return len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0 && c.pollErr == nil && !c.hasFound()
+		return len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0 && pr.pollErr == nil && !pr.txns.hasFound()
 	}
 	for ended := false; isEmpty() && !ended; {
-		c.sendPending()
-		err := c.wait(ctx)
-		if c.isClosing() {
+		pr.sendPending()
+		err := pr.wait(ctx)
+		if pr.isClosing() {
 			err = ErrClosed
 		}
 		ended = err != nil
-		b = c.takeBuffered(maxRecords)
+		b = pr.takeBuffered(maxRecords)
 		if ended && isEmpty() {
-			c.pollErr = c.withWaitReason(err)
+			pr.pollErr = pr.withWaitReason(err)
 		}
 	}
-	c.pollsWaiting--
-	err = c.pollErr
-	c.pollErr = nil
-	if c.cfg.implicit {
+	pr.pollsWaiting--
+	err = pr.pollErr
+	pr.pollErr = nil
+	if pr.cfg.implicit {
 		for _, r := range b.Records {
-			c.polled = append(c.polled, r.lock)
+			pr.polled = append(pr.polled, r.lock)
 		}
 	}
-	c.unlockAndNotify()
-	c.hooks.polled(b.Records)
+	pr.unlockAndNotify()
+	pr.hooks.polled(b.Records)
 	if err != nil {
-		return b, c.fail(op, err)
+		return b, pr.fail(op, err)
 	}
 	return b, nil
 }
 
 // takeBuffered returns buffered records and partition errors. It drops records whose locks
-// have expired, since another member may have acquired them, but see keepFrom. c.mu is held.
-func (c *Consumer) takeBuffered(limit int) Batch {
-	b := Batch{Errs: c.partitionErrs}
-	c.partitionErrs = nil
-	if c.claims != nil {
-		b.Skipped, c.claims.skipped = c.claims.skipped, nil
-	}
-	recs := make([]Record, 0, min(limit, c.buffer.len())) // one allocation; it never grows, as b.Records points into it
+// have expired, since another member may have acquired them, but see keepFrom. mu is held.
+func (pr *protocol) takeBuffered(limit int) Batch {
+	b := Batch{Errs: pr.partitionErrs, Skipped: pr.txns.takeSkipped()}
+	pr.partitionErrs = nil
+	recs := make([]Record, 0, min(limit, pr.buffer.len())) // one allocation; it never grows, as b.Records points into it
 	b.Records = make([]*Record, 0, cap(recs))
-	now := c.now()
+	now := pr.now()
 	expired, fetchAhead := 0, false
-	for c.buffer.len() > 0 && len(b.Records) < limit {
-		r := c.buffer.pop()
+	for pr.buffer.len() > 0 && len(b.Records) < limit {
+		r := pr.buffer.pop()
 		if r.stage == buffered && (r.from.lost() || now.After(r.deadline)) && !r.isKept() {
 			if !r.from.lost() {
 				expired++
@@ -102,7 +90,7 @@ func (c *Consumer) takeBuffered(limit int) Batch {
 			r.finishLost()
 		}
 		if r.stage != buffered { // includes records that were requeued by an abort and then marked
-			c.unbuffered = append(c.unbuffered, r.record)
+			pr.unbuffered = append(pr.unbuffered, r.record)
 			continue
 		}
 		r.stage = delivered
@@ -110,67 +98,211 @@ func (c *Consumer) takeBuffered(limit int) Batch {
 		b.Records = append(b.Records, &recs[len(recs)-1])
 		fetchAhead = fetchAhead || r.from.partition.node.buffered == 0 && r.deadline.Sub(now) > r.from.lockDuration*3/4
 	}
-	c.pace.taken += len(b.Records)
+	pr.pace.taken += len(b.Records)
 	if expired > 0 {
-		c.pace.expired()
-		c.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; they will be redelivered, up to the group's delivery limit", "group", c.group, "records", expired)
+		pr.pace.expired()
+		pr.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; they will be redelivered, up to the group's delivery limit", "group", pr.group, "records", expired)
 	}
-	if n := len(b.Records); n > 0 && c.buffer.len() == 0 {
-		c.pace.emptied(b.Records[n-1].lock)
+	if n := len(b.Records); n > 0 && pr.buffer.len() == 0 {
+		pr.pace.emptied(b.Records[n-1].lock)
 	}
 	// The application polled a node's last record within a quarter of its lock duration, so the
 	// node's next records will not wait long behind those of other nodes. Do not fetch ahead
 	// right after a FlushAcks, because the next FlushAcks would have to wait for that fetch.
-	if fetchAhead && c.buffer.len() > 0 && !c.pace.isSlow() && !c.flushedSincePoll {
-		c.fetchingAhead = true
-		c.sendPending()
-		c.fetchingAhead = false
+	if fetchAhead && pr.buffer.len() > 0 && !pr.pace.isSlow() && !pr.flushedSincePoll {
+		pr.fetchingAhead = true
+		pr.sendPending()
+		pr.fetchingAhead = false
 	}
 	return b
 }
 
 // acceptPolled accepts the records that Polls have returned, unless they are acknowledged
-// in another way. c.mu is held.
-func (c *Consumer) acceptPolled() {
-	unacked, _ := split(c.polled, func(r *lockedRecord) bool { return r.stage == delivered })
-	c.polled = nil
-	c.mark(kgo.AckAccept, unacked)
+// in another way. mu is held.
+func (pr *protocol) acceptPolled() {
+	unacked, _ := split(pr.polled, func(r *lockedRecord) bool { return r.stage == delivered })
+	pr.polled = nil
+	pr.mark(kgo.AckAccept, unacked)
 }
 
-// Records returns an iterator over single records:
-//
-//	for r, err := range c.Records(ctx) {
-//		if err != nil { ... continue or break }
-//		r.Ack(handle(r))
-//	}
-//
-// Iteration stops when ctx is done or the consumer is closed. Errors are
-// yielded with a nil record and do not stop the iteration. With [ImplicitAcks],
-// a record is accepted when the loop advances to the next one.
-func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
-	return func(yield func(*Record, error) bool) {
-		for ctx.Err() == nil { // Poll returns buffered records even then
-			b, err := c.Poll(ctx, 1)
-			for _, r := range b.Records {
-				if !yield(r, nil) {
-					return
-				}
-			}
-			for _, e := range b.Errs {
-				if !yield(nil, e) {
-					return
-				}
-			}
-			switch {
-			case err == nil:
-			case ctx.Err() != nil, errors.Is(err, ErrClosed):
-				return
-			case !yield(nil, err):
-				return
+// endIteration is called when the application has advanced past the last record of [Consumer.Records].
+func (pr *protocol) endIteration() {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.acceptPolled()
+}
+
+// pauseFetchTopics implements [Consumer.PauseFetchTopics].
+func (pr *protocol) pauseFetchTopics(topics ...string) []string {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	for _, t := range topics {
+		pr.paused[t] = true
+	}
+	pr.releaseUnwanted()
+	pr.sendPending()
+	return slices.AppendSeq(make([]string, 0, len(pr.paused)), maps.Keys(pr.paused))
+}
+
+// resumeFetchTopics implements [Consumer.ResumeFetchTopics].
+func (pr *protocol) resumeFetchTopics(topics ...string) {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	for _, t := range topics {
+		delete(pr.paused, t)
+	}
+	pr.sendPending()
+}
+
+// keepFrom makes Poll return the records with at least this delivery count even if their locks are
+// lost before. The group will not deliver them again, so they would vanish without a report.
+func (pr *protocol) keepFrom(deliveryCount int64) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	pr.lastDelivery = deliveryCount
+}
+
+// isKept reports whether a record waits for Poll even without a lock. mu is held.
+func (r *lockedRecord) isKept() bool {
+	return r.stage == buffered && r.isLast() && r.record != nil && !r.from.proto.isClosing()
+}
+
+// isLast reports whether a loop or sink may have the record in its last delivery. mu is held.
+func (r *lockedRecord) isLast() bool {
+	pr := r.from.proto
+	return pr.lastDelivery > 0 && int64(r.deliveryCount) >= pr.lastDelivery
+}
+
+// drain stops fetching, waits for in-flight fetches and the claim log, and returns the
+// buffered records. Close would release them, and if this was their last delivery, the group
+// would archive them even though no Poll had returned them.
+func (pr *protocol) drain(ctx context.Context) []*Record {
+	pr.mu.Lock()
+	pr.drained = true
+	for _, n := range pr.nodes {
+		n.cancelLongPoll()
+	}
+	for waiting := true; waiting && (pr.isRequesting() || pr.txns.hasInDoubt()) && !pr.isClosing(); {
+		waiting = pr.wait(ctx) == nil
+	}
+	recs := pr.takeBuffered(math.MaxInt).Records
+	pr.unlockAndNotify()
+	pr.hooks.polled(recs)
+	return slices.Clip(recs)
+}
+
+// isRequesting reports whether a fetch or an acknowledgement is in flight. mu is held.
+func (pr *protocol) isRequesting() bool {
+	for _, n := range pr.nodes {
+		if n.flight != nil {
+			return true
+		}
+	}
+	return false
+}
+
+var (
+	errNotSubscribed = errors.New("no topics are subscribed to")
+	errNoResponse    = errors.New("no response from the group coordinator")
+	errNotAssigned   = errors.New("the group has assigned no partitions to this member")
+	errInDoubt       = errors.New("waiting for the claim log to show whether fetched records are already committed")
+)
+
+// waitReason returns why no records can be fetched, wrapping the broker's last error. It
+// returns nil if there are simply no new records. mu is held.
+func (pr *protocol) waitReason() error {
+	switch {
+	case len(pr.topics) == 0:
+		return errNotSubscribed
+	case pr.epoch == 0:
+		err := pr.heartbeatErr
+		if err == nil {
+			err = pr.tc.GroupCoordinatorErr(pr.group)
+		}
+		if err == nil {
+			err = errNoResponse
+		}
+		return fmt.Errorf("the consumer has not joined the group yet: %w", err)
+	case len(pr.assignment) == 0:
+		for _, topic := range pr.topics {
+			if t := pr.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
+				return fmt.Errorf("%w: topic %q: %w", errNotAssigned, topic, t.Err)
 			}
 		}
-		c.mu.Lock()
-		defer c.unlockAndNotify()
-		c.acceptPolled() // the application has advanced past the last record
+		return errNotAssigned
 	}
+	for key := range pr.assignment {
+		p := pr.partitions[key]
+		switch {
+		case p == nil:
+			return pr.noLeader(key)
+		case p.node.err != nil:
+			return fmt.Errorf("broker %d, which leads partition %d of topic %q, cannot be used: %w", p.node.id, key.partition, p.topic, p.node.err)
+		case p.err != nil:
+			return errPartition(p.topic, key.partition, p.err)
+		}
+	}
+	return nil
+}
+
+// noLeader returns the error of a partition whose leader is not known. mu is held.
+func (pr *protocol) noLeader(key partitionKey) error {
+	err := pr.leaderUnknown[key]
+	if err == nil {
+		err = kerr.LeaderNotAvailable
+	}
+	for _, topic := range pr.topics {
+		if t := pr.tc.CachedTopic(topic); t != nil && t.Err == nil && t.ID == key.topicID {
+			return errPartition(topic, key.partition, err)
+		}
+	}
+	return fmt.Errorf("the leader of an assigned partition is not known: %w", err)
+}
+
+// withWaitReason adds the reason for a wait to the error that interrupted it. mu is held.
+func (pr *protocol) withWaitReason(err error) error {
+	reason := pr.waitReason()
+	if reason == nil && pr.txns.hasInDoubt() {
+		reason = errInDoubt
+	}
+	if reason != nil && !errors.Is(err, ErrClosed) {
+		return fmt.Errorf("%w: %w", err, reason)
+	}
+	return err
+}
+
+// logWaitReason logs the reason for a prolonged wait. It is called after each heartbeat and
+// each response from a leader; the lane logs requests that get no response. mu is held.
+func (pr *protocol) logWaitReason() {
+	if pr.isClosing() {
+		return
+	}
+	reason := pr.waitReason()
+	if reason == nil || errors.Is(reason, errNotSubscribed) {
+		if pr.longWait != nil {
+			pr.longWait.Over()
+			pr.longWait = nil
+		}
+		return
+	}
+	if pr.longWait == nil {
+		w := transport.NewWaitLog(pr.log, "partitions to read from")
+		pr.longWait = &w
+	}
+	pr.longWait.Failed(reason, "group", pr.group)
+}
+
+// overdueResponse returns an error if a leader is slow to respond. The request itself fails only after
+// more than ten seconds, which is too late for two health checks. mu is held.
+func (pr *protocol) overdueResponse() error {
+	for key := range pr.assignment {
+		p := pr.partitions[key]
+		if p == nil || p.node.flight == nil {
+			continue
+		}
+		if f := p.node.flight; pr.now().Sub(f.startedAt) > f.maxWait+sources.CheckTimeout {
+			return errPartition(p.topic, key.partition, fmt.Errorf("its leader, broker %d, does not respond", p.node.id))
+		}
+	}
+	return nil
 }

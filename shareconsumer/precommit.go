@@ -67,17 +67,17 @@ const (
 // transaction's records were acquired. An idle connection may have broken long ago, and the
 // leader may have redelivered the records since. It returns the nodes that do not respond.
 func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error) {
-	c := st.c
+	pr := st.txns.proto
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	c.mu.Lock()
-	defer c.unlockAndNotify()
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
 	sessions := make(map[*session]*node)
-	for _, r := range c.staged[st.s] {
+	for _, r := range st.txns.staged[st.s] {
 		sessions[r.from.session] = r.from.partition.node
 	}
 	pinged := make(map[*node]bool)
-	for since := c.now().Add(-confirmedFor); ; {
+	for since := pr.now().Add(-confirmedFor); ; {
 		for s, n := range sessions {
 			switch {
 			case s.lost || s.confirmedAt.After(since):
@@ -85,7 +85,7 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 			case n.isLongPolling() && !pinged[n]:
 				pinged[n] = true
 				go n.ping(ctx)
-			case n.flight == nil && !c.now().Before(n.notBefore):
+			case n.flight == nil && !pr.now().Before(n.notBefore):
 				n.checkSession()
 			}
 		}
@@ -93,7 +93,7 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 			return nil, nil
 		}
 		soon, cancel := context.WithTimeout(ctx, longPollAfter) // isLongPolling may change without a wake-up
-		_ = c.waitUnless(soon, nil)                             // also after Close, which keeps these sessions
+		_ = pr.waitUnless(soon, nil)                            // also after Close, which keeps these sessions
 		cancel()
 		if ctx.Err() != nil {
 			for _, n := range sessions {
@@ -105,12 +105,12 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 }
 
 // isLongPolling reports whether the leader appears to be holding a fetch until records
-// arrive. c.mu is held.
+// arrive. mu is held.
 func (n *node) isLongPolling() bool {
 	if n.flight == nil {
 		return false
 	}
-	since := n.c.now().Sub(n.flight.startedAt)
+	since := n.proto.now().Sub(n.flight.startedAt)
 	return since > longPollAfter && since < n.flight.maxWait
 }
 
@@ -119,43 +119,43 @@ func (n *node) isLongPolling() bool {
 // fetch is still pending, the session is valid: otherwise the node would have rejected the
 // fetch immediately. A frozen or partitioned node does not respond.
 func (n *node) ping(ctx context.Context) {
-	c, began := n.c, n.c.now()
-	res := c.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request {
+	pr, began := n.proto, n.proto.now()
+	res := pr.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request {
 		req := kmsg.NewPtrMetadataRequest()
 		req.Topics = []kmsg.MetadataRequestTopic{} // none; nil would be all
 		return req
 	}})
-	c.mu.Lock()
-	defer c.unlockAndNotify()
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
 	if res.Err == nil && n.flight != nil && n.flight.startedAt.Before(began) {
 		n.session.confirmedAt = began
-		c.wakeWaiters()
+		pr.wakeWaiters()
 	}
 }
 
 // checkSession sends a ShareAcknowledge even if there is nothing to acknowledge: the response
-// shows whether the share session is still valid. c.mu is held.
+// shows whether the share session is still valid. mu is held.
 func (n *node) checkSession() {
 	f := n.newFlight().acknowledge()
-	n.flight, f.startedAt = f, n.c.now()
-	go n.c.exchange(context.Background(), f) // bounded by the lane, which Close keeps open for the transaction
+	n.flight, f.startedAt = f, n.proto.now()
+	go n.proto.exchange(context.Background(), f) // bounded by the lane, which Close keeps open for the transaction
 }
 
 // lostRecords returns an error if another member may have acquired records of the
 // transaction. nodes lists the leaders that still hold them if the cluster keeps staged
 // records. It is empty if the records are lost regardless.
 func (st stager) lostRecords() (nodes []int32, err error) {
-	c := st.c
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	pr := st.txns.proto
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
 	disconnected := false
 	select {
-	case <-c.tc.Done():
+	case <-pr.tc.Done():
 		disconnected = true
 	default:
 	}
-	now := c.now()
-	for _, r := range c.staged[st.s] {
+	now := pr.now()
+	for _, r := range st.txns.staged[st.s] {
 		lost := r.from.lost() || disconnected
 		expired := now.After(r.deadline) || r.redelivered && !lost
 		switch {
@@ -171,7 +171,7 @@ func (st stager) lostRecords() (nodes []int32, err error) {
 	return nodes, err
 }
 
-// whyLost returns why another member may have a staged record. c.mu is held.
+// whyLost returns why another member may have a staged record. mu is held.
 func (r *lockedRecord) whyLost(expired bool) error {
 	p := r.from.partition
 	switch {

@@ -19,7 +19,7 @@ import (
 //
 // A throttled fetch therefore stops fetching for a whole quota window. Small fetches then continue at
 // a rate below the one that the broker has served. That rate stays until the records are redelivered,
-// and then grows, since the quota may have been raised. The consumer's mu guards a quota.
+// and then grows, since the quota may have been raised. protocol.mu guards a quota.
 //
 // The consumer can neither release nor read the records of a throttled fetch, because the response does
 // not name them. Nor can it test the quota with an empty fetch, since throttled bytes are not counted.
@@ -99,7 +99,7 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 }
 
 // trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
-// list partitions, with the results of their acknowledgements. c.mu is held.
+// list partitions, with the results of their acknowledgements. mu is held.
 func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	var bytes int64
 	for _, rt := range resp.Topics {
@@ -107,12 +107,12 @@ func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 			bytes += int64(len(rt.Partitions[i].Records))
 		}
 	}
-	c, now := n.c, n.c.now()
+	pr, now := n.proto, n.proto.now()
 	if resp.ThrottleMillis <= 0 || bytes > 0 {
 		n.quota.fetched(now, bytes)
 		return
 	}
 	n.quota.throttled(now, time.Duration(resp.ThrottleMillis)*time.Millisecond, lock)
-	c.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota; its records will be redelivered when their locks expire, and fetching slows down",
-		"group", c.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
+	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota; its records will be redelivered when their locks expire, and fetching slows down",
+		"group", pr.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
 }

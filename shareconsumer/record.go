@@ -23,7 +23,7 @@ type Record struct {
 	TopicID [16]byte
 
 	lock *lockedRecord // nil if the record did not come from a consumer
-	// wasStaged is set by a source, under the consumer's mu. After an abort, Poll returns the
+	// wasStaged is set by a source, under protocol.mu. After an abort, Poll returns the
 	// record again as another Record with the same lock.
 	wasStaged bool
 }
@@ -35,12 +35,12 @@ type lockedRecord struct {
 	record *kgo.Record // passed to hooks and the application
 	from   *acquisition
 
-	// Guarded by the consumer's mu.
+	// Guarded by protocol.mu.
 	deadline      time.Time // when the lock expires
 	deliveryCount int16
 	stage         stage
 	status        kgo.AckStatus       // how it was acknowledged
-	round         int                 // round of its mark; see Consumer.unresolved
+	round         int                 // round of its mark; see protocol.unresolved
 	acked         bool                // already marked or committed; later marks are ignored
 	txn           *txnsession.Session // whose transaction has staged it
 	unconfirmed   bool                // the call that staged it failed and may be retried
@@ -49,7 +49,7 @@ type lockedRecord struct {
 	inDoubt       bool                // withheld until the claim log shows whether it is committed
 	claimed       bool                // included in its transaction's claim
 	committed     bool                // committed in the claim log, even if its acknowledgement fails
-	checked       uint32              // Consumer.checks when stageable last saw it
+	checked       uint32              // transactions.checks when stageable last saw it
 	returnedAt    time.Time           // when its transaction ended without a commit
 }
 
@@ -85,7 +85,7 @@ func (r *lockedRecord) notHeld() error {
 	return fmt.Errorf("%w: offset %d of partition %d of topic %q", ErrNotHeld, r.offset, r.from.partition.key.partition, r.from.partition.topic)
 }
 
-// finish moves the record to the done stage. c.mu is held.
+// finish moves the record to the done stage. mu is held.
 func (r *lockedRecord) finish() {
 	if r.stage == done {
 		return
@@ -96,10 +96,19 @@ func (r *lockedRecord) finish() {
 	}
 }
 
+// finishLost finishes a record that is no longer held. If its whole acquisition is lost, it was
+// counted then. mu is held.
+func (r *lockedRecord) finishLost() {
+	if r.stage != done && !r.from.lost() {
+		r.from.proto.countLostLocks(1)
+	}
+	r.finish()
+}
+
 // acquisition holds the records that one fetch acquired from one partition. Their locks
 // belong to that fetch's share session and are lost with it.
 type acquisition struct {
-	c           *Consumer
+	proto       *protocol
 	partition   *sharePartition
 	session     *session
 	leaderMoved bool // the new leader does not know the locks
@@ -115,13 +124,13 @@ type acquisition struct {
 	firstExpiryKnown bool          // false if firstExpiry must be recomputed
 }
 
-// lost reports whether the locks are known to be lost. c.mu is held.
+// lost reports whether the locks are known to be lost. mu is held.
 func (acq *acquisition) lost() bool { return acq.leaderMoved || acq.session.lost }
 
 // lockOf returns the consumer's state for a record, or nil if the record did not come from
 // this consumer.
-func (c *Consumer) lockOf(r *Record) *lockedRecord {
-	if r == nil || r.lock == nil || r.lock.from.c != c {
+func (pr *protocol) lockOf(r *Record) *lockedRecord {
+	if r == nil || r.lock == nil || r.lock.from.proto != pr {
 		return nil
 	}
 	return r.lock
@@ -132,7 +141,7 @@ func (c *Consumer) lockOf(r *Record) *lockedRecord {
 // come from a consumer.
 func (r *Record) Ack(status kgo.AckStatus) {
 	if r.lock != nil {
-		r.lock.from.c.MarkAcks(status, r)
+		r.lock.from.proto.markAcks(status, r)
 	}
 }
 
@@ -152,10 +161,10 @@ func (r *Record) AcquisitionDeadline() time.Time {
 	if r.lock == nil {
 		return time.Time{}
 	}
-	c := r.lock.from.c
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return r.lock.deadline.Add(-c.tc.Ahead())
+	pr := r.lock.from.proto
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	return r.lock.deadline.Add(-pr.tc.Ahead())
 }
 
 // Batch is the result of a Poll.
@@ -200,8 +209,16 @@ func (r *Record) held() bool {
 		return false
 	}
 	l := r.lock
-	c := l.from.c
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return l.stage == delivered && !l.from.lost() && !c.now().After(l.deadline)
+	pr := l.from.proto
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	return l.stage == delivered && !l.from.lost() && !pr.now().After(l.deadline)
+}
+
+// fetchedBy returns nil if r is nil or did not come from Poll.
+func (r *Record) fetchedBy() *protocol {
+	if r == nil || r.lock == nil {
+		return nil
+	}
+	return r.lock.from.proto
 }

@@ -22,44 +22,34 @@ func (r *renewal) failed(err error) {
 	}
 }
 
-// Renew extends the locks of records (KIP-1222, Kafka 4.2 and later) to the
-// group's lock duration (share.record.lock.duration.ms) from now.
-// [Record.AcquisitionDeadline] returns the new deadline. You must still
-// acknowledge the records. Renew may have to wait up to [MaxWait] for an
-// in-flight fetch, or less if a lock is about to expire.
-//
-// Renew returns the error of the first record that could not be renewed:
-// [ErrRenewUnsupported], [ErrNotHeld], INVALID_RECORD_STATE if the lock has
-// expired or the group's settings forbid renewals, or a context error. The
-// other records are still renewed. If ctx is done first, the renewal may still
-// take effect.
-func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
+// renew implements [Consumer.Renew].
+func (pr *protocol) renew(ctx context.Context, rs ...*Record) error {
 	const op = "renew"
-	c.mu.Lock()
-	defer c.unlockAndNotify()
-	if c.isClosing() {
-		return c.fail(op, ErrClosed)
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	if pr.isClosing() {
+		return pr.fail(op, ErrClosed)
 	}
 	call := &renewal{}
 	locked := make([]*lockedRecord, len(rs))
 	for i, r := range rs {
-		locked[i] = c.lockOf(r)
+		locked[i] = pr.lockOf(r)
 	}
-	c.queueRenewals(call, locked)
-	c.sendPending()
+	pr.queueRenewals(call, locked)
+	pr.sendPending()
 	for call.left > 0 {
-		if err := c.wait(ctx); err != nil {
-			return c.fail(op, err)
+		if err := pr.wait(ctx); err != nil {
+			return pr.fail(op, err)
 		}
 	}
 	if call.err != nil {
-		return c.fail(op, call.err)
+		return pr.fail(op, call.err)
 	}
 	return nil
 }
 
-// queueRenewals queues the renewals of records. c.mu is held.
-func (c *Consumer) queueRenewals(call *renewal, rs []*lockedRecord) {
+// queueRenewals queues the renewals of records. mu is held.
+func (pr *protocol) queueRenewals(call *renewal, rs []*lockedRecord) {
 	byPartition := make(map[*sharePartition][]*lockedRecord)
 	for _, r := range rs {
 		switch {
@@ -79,27 +69,27 @@ func (c *Consumer) queueRenewals(call *renewal, rs []*lockedRecord) {
 }
 
 // finishRenewal completes a renewal. If err is nil, until is the new lock deadline.
-func (c *Consumer) finishRenewal(p *sharePartition, a ackRange, until time.Time, err error) {
+func (pr *protocol) finishRenewal(p *sharePartition, a ackRange, until time.Time, err error) {
 	if err == nil {
 		for _, r := range a.recs {
 			r.deadline, r.from.firstExpiryKnown = until, false
 		}
 	}
 	if a.renewal == nil { // a mark
-		c.reportResult(p, a, err)
+		pr.reportResult(p, a, err)
 		return
 	}
 	a.renewal.left--
 	if err != nil {
 		a.renewal.failed(err)
 		acq := a.recs[0].from
-		acq.renewNotBefore = c.now().Add(acq.lockDuration / 12)
+		acq.renewNotBefore = pr.now().Add(acq.lockDuration / 12)
 	}
 }
 
-// autoRenews reports whether any of the node's locks are renewed automatically. c.mu is held.
+// autoRenews reports whether any of the node's locks are renewed automatically. mu is held.
 func (n *node) autoRenews() bool {
-	return (n.c.cfg.autoRenew || n.c.hasInDoubt()) && !n.session.cannotRenew && !n.c.isClosing()
+	return (n.proto.cfg.autoRenew || n.proto.txns.hasInDoubt()) && !n.session.cannotRenew && !n.proto.isClosing()
 }
 
 // needsRenewal reports whether the record's lock is renewed automatically. In-doubt records
@@ -109,14 +99,14 @@ func (n *node) autoRenews() bool {
 //
 // A record that the leader would not stage is not renewed. If its lock was lost unnoticed and another
 // member has finished it, the leader ignores renewals without an error. The record would then return
-// after each abort and fail the next transaction, forever. c.mu is held.
+// after each abort and fail the next transaction, forever. mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
-	return (r.from.c.cfg.autoRenew || r.inDoubt) && r.isUnacked() && !r.rejected && r.deadline.After(now)
+	return (r.from.proto.cfg.autoRenew || r.inDoubt) && r.isUnacked() && !r.rejected && r.deadline.After(now)
 }
 
-// autoRenew queues the renewals that are due. c.mu is held.
-func (c *Consumer) autoRenew(now time.Time) {
-	for _, n := range c.nodes {
+// autoRenew queues the renewals that are due. mu is held.
+func (pr *protocol) autoRenew(now time.Time) {
+	for _, n := range pr.nodes {
 		if !n.autoRenews() {
 			continue
 		}
@@ -131,7 +121,7 @@ func (c *Consumer) autoRenew(now time.Time) {
 				}
 			}
 			acq.autoRenewal = &renewal{}
-			c.queueRenewals(acq.autoRenewal, due)
+			pr.queueRenewals(acq.autoRenewal, due)
 		}
 	}
 }
@@ -169,21 +159,21 @@ func (acq *acquisition) renewAtKnown() (at time.Time, ok bool) {
 	return at, !acq.firstExpiry.IsZero()
 }
 
-// recordNoRenewals queues a one-time notification of why AutoRenew has no effect. c.mu is
+// recordNoRenewals queues a one-time notification of why AutoRenew has no effect. mu is
 // held.
-func (c *Consumer) recordNoRenewals(why error) {
-	if c.cfg.autoRenew && !c.noRenewalsReported {
-		c.noRenewalsReported, c.noRenewalsErr = true, why
+func (pr *protocol) recordNoRenewals(why error) {
+	if pr.cfg.autoRenew && !pr.noRenewalsReported {
+		pr.noRenewalsReported, pr.noRenewalsErr = true, why
 	}
 }
 
-// reportNoRenewals is called without c.mu.
-func (c *Consumer) reportNoRenewals(why error) {
-	if c.cfg.onNoRenewals != nil {
-		c.cfg.onNoRenewals(why)
+// reportNoRenewals is called without mu.
+func (pr *protocol) reportNoRenewals(why error) {
+	if pr.cfg.onNoRenewals != nil {
+		pr.cfg.onNoRenewals(why)
 		return
 	}
-	c.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; records that are held too long will be redelivered", "group", c.group, "err", why)
+	pr.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; records that are held too long will be redelivered", "group", pr.group, "err", why)
 }
 
 // forbidsRenewal reports whether a broker rejected a renewal because of the group's settings.
@@ -195,9 +185,9 @@ func forbidsRenewal(err error) bool {
 
 // failRenewals fails the renewals that caused a request to be rejected, and resends its other
 // acknowledgements.
-func (c *Consumer) failRenewals(p *sharePartition, acks []ackRange, err error) {
+func (pr *protocol) failRenewals(p *sharePartition, acks []ackRange, err error) {
 	renewals, others := split(acks, ackRange.isRenewal)
-	c.failAcks(p, renewals, err)
+	pr.failAcks(p, renewals, err)
 	if len(others) > 0 {
 		p.resendFirst(others)
 	}

@@ -38,7 +38,7 @@ type partitionBefore struct {
 }
 
 func (n *node) newFlight() *flight {
-	return &flight{n: n, lockDuration: n.c.lockDuration, acks: make(map[*sharePartition][]ackRange)}
+	return &flight{n: n, lockDuration: n.proto.lockDuration, acks: make(map[*sharePartition][]ackRange)}
 }
 
 // take moves a partition's sendable acknowledgements into the request.
@@ -52,7 +52,7 @@ func (f *flight) take(p *sharePartition) {
 func (f *flight) acknowledge() *flight {
 	n := f.n
 	req := kmsg.NewPtrShareAcknowledgeRequest()
-	req.GroupID, req.MemberID = &n.c.group, &n.c.memberID
+	req.GroupID, req.MemberID = &n.proto.group, &n.proto.memberID
 	req.ShareSessionEpoch, req.IsRenewAck = n.session.epoch, f.renews
 	if f.endsSession {
 		req.ShareSessionEpoch = -1
@@ -97,16 +97,16 @@ func (f *flight) fetchNothing(now time.Time) *flight {
 }
 
 func (f *flight) buildFetch(now time.Time) {
-	n, c := f.n, f.n.c
+	n, pr := f.n, f.n.proto
 	req := kmsg.NewPtrShareFetchRequest()
-	req.GroupID, req.MemberID, req.ShareSessionEpoch = &c.group, &c.memberID, n.session.epoch
-	req.MinBytes, req.MaxBytes = c.cfg.minBytes, n.quota.maxBytes(now, c.cfg.maxBytes)
-	if req.MaxBytes < c.cfg.maxBytes {
+	req.GroupID, req.MemberID, req.ShareSessionEpoch = &pr.group, &pr.memberID, n.session.epoch
+	req.MinBytes, req.MaxBytes = pr.cfg.minBytes, n.quota.maxBytes(now, pr.cfg.maxBytes)
+	if req.MaxBytes < pr.cfg.maxBytes {
 		req.MinBytes = min(req.MinBytes, req.MaxBytes)
 	}
-	req.MaxRecords, req.BatchSize = c.pace.limit, c.pace.limit
-	f.req, f.fetch, f.strict = req, true, c.cfg.strict
-	if f.strict || c.cfg.prefersStrict || c.pace.isSlow() { // version 1 lacks the field and returns whole batches
+	req.MaxRecords, req.BatchSize = pr.pace.limit, pr.pace.limit
+	f.req, f.fetch, f.strict = req, true, pr.cfg.strict
+	if f.strict || pr.cfg.prefersStrict || pr.pace.isSlow() { // version 1 lacks the field and returns whole batches
 		req.ShareAcquireMode = 1
 	}
 	n.forgetExpired(now)
@@ -171,15 +171,15 @@ const maxWaitHolding = 2 * time.Second
 // when the fetch was sent, so a long wait would leave little lock time.
 func (f *flight) allowedWait(now time.Time) time.Duration {
 	n := f.n
-	if n.c.fetchingAhead {
+	if n.proto.fetchingAhead {
 		return 0 // no Poll is waiting, and it could delay acknowledgements
 	}
 	const least = 10 * time.Millisecond
-	wait := n.c.cfg.maxWait
-	if n.c.lockDuration > 0 {
-		wait = min(wait, max(n.c.lockDuration/4, least))
+	wait := n.proto.cfg.maxWait
+	if n.proto.lockDuration > 0 {
+		wait = min(wait, max(n.proto.lockDuration/4, least))
 	}
-	if len(f.acks) > 0 || len(n.session.acquisitions) > 0 || n.c.lockDuration == 0 || n.neededByTransaction() {
+	if len(f.acks) > 0 || len(n.session.acquisitions) > 0 || n.proto.lockDuration == 0 || n.neededByTransaction() {
 		wait = min(wait, maxWaitHolding)
 	}
 	for acq := range n.session.acquisitions {

@@ -18,7 +18,8 @@ import (
 // source is a consumer as the source of a loop or sink. Records that wait for a retry stay locked,
 // and the consumer renews their locks.
 type source struct {
-	c        *Consumer
+	proto    *protocol
+	txns     *transactions
 	cfg      sources.ShareConfig
 	contexts *member.Contexts
 
@@ -27,7 +28,7 @@ type source struct {
 	hasPolled     atomic.Bool
 	inDoubt       *lockedRecord // the first at the last health check
 
-	mu          sync.Mutex // guards what follows
+	healthMu    sync.Mutex // guards what follows
 	problem     error
 	unreachable bool
 }
@@ -50,7 +51,7 @@ func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 		background.Go(func() { s.watchHealth(running) })
 	}
 	if s.cfg.FindsDropped {
-		background.Go(func() { s.c.claims.finder.run(running) })
+		background.Go(func() { s.txns.finder().run(running) })
 	}
 	<-ctx.Done()
 	background.Wait()
@@ -61,19 +62,19 @@ func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 func (s *source) Close() {
 	ctx, cancel := s.contexts.Cleanup()
 	defer cancel()
-	if err := s.c.Close(ctx); err != nil { // the locks will expire
-		s.c.log.Log(kgo.LogLevelWarn, "unable to close the share consumer cleanly", "group", s.c.group, "err", err)
+	if err := s.proto.close(ctx); err != nil { // the locks will expire
+		s.proto.log.Log(kgo.LogLevelWarn, "unable to close the share consumer cleanly", "group", s.proto.group, "err", err)
 	}
 }
 
 func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[*Record], error) {
 	if f.Drain {
-		return scheduler.Fetched[*Record]{Batches: batchesOf(s.c.drain(ctx))}, nil
+		return scheduler.Fetched[*Record]{Batches: batchesOf(s.proto.drain(ctx))}, nil
 	}
 	if !s.hasPolled.Swap(true) {
-		s.c.keepFrom(minDeliveryLimit) // until the limit is known
+		s.proto.keepFrom(minDeliveryLimit) // until the limit is known
 	}
-	polled, err := s.c.Poll(ctx, f.Records)
+	polled, err := s.proto.poll(ctx, f.Records)
 	if s.deliveryLimit.Load() == 0 { // if the last delivery ends in an outage, no broker responds
 		s.learnDeliveryLimit(context.WithoutCancel(ctx), polled.Records)
 	}
@@ -84,7 +85,7 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 		err = nil
 	}
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
-	return scheduler.Fetched[*Record]{Batches: append(batchesOf(polled.Records), s.c.takeFound()...), More: len(polled.Records) == f.Records}, err
+	return scheduler.Fetched[*Record]{Batches: append(batchesOf(polled.Records), s.txns.takeFound()...), More: len(polled.Records) == f.Records}, err
 }
 
 func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
@@ -102,7 +103,7 @@ func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
 
 func (s *source) AsRead(recs []*Record) []*kgo.Record {
 	read := make([]*kgo.Record, len(recs))
-	for i, r := range s.c.asRead(recs) {
+	for i, r := range s.proto.asRead(recs) {
 		read[i] = r.Record
 	}
 	return read
@@ -112,11 +113,11 @@ func (*source) IsPermanent(err error) bool {
 	return member.IsAny(err, ErrTransactionalAcksUnsupported, ErrClaimLogConfig, ErrClaimLogLost, ErrClosed, ErrOtherCluster)
 }
 
-func (s *source) HasClaimLog() bool { return s.c.claims != nil }
+func (s *source) HasClaimLog() bool { return s.txns.claims != nil }
 
 // IDs names a member's transactions after its member ID, by which others see that it is gone.
 func (s *source) IDs() *sources.IDs {
-	return sources.TwoIDs(s.cfg.IDPrefix + "/" + s.c.GroupMetadata().MemberID)
+	return sources.TwoIDs(s.cfg.IDPrefix + "/" + s.proto.groupMetadata().MemberID)
 }
 
 func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, commit scheduler.Commit[*Record]) error {
@@ -135,14 +136,14 @@ func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 			case !call.LastDelivery || r.Record.held():
 				acks = append(acks, Ack{r.Record, s.AckOfRejected()})
 			case s.HasClaimLog():
-				acks = append(acks, Ack{s.c.unlocked(l.from.partition, l.offset), s.AckOfRejected()})
+				acks = append(acks, Ack{s.txns.unlocked(l.from.partition, l.offset), s.AckOfRejected()})
 			}
 		}
 	}
-	isStaged, err := s.c.acknowledgeTransactionally(ctx, session, acks)
+	isStaged, err := s.txns.acknowledge(ctx, session, acks)
 	if isStaged {
-		s.c.mu.Lock()
-		defer s.c.mu.Unlock()
+		s.proto.mu.Lock()
+		defer s.proto.mu.Unlock()
 		for _, a := range acks {
 			a.Record.wasStaged = true
 		}
@@ -163,9 +164,9 @@ func (*source) StillLocked(recs []*Record) []*Record {
 	return slices.DeleteFunc(slices.Clone(recs), func(r *Record) bool { return !r.held() })
 }
 
-func (s *source) MarkAcks(status kgo.AckStatus, recs []*Record) { s.c.MarkAcks(status, recs...) }
+func (s *source) MarkAcks(status kgo.AckStatus, recs []*Record) { s.proto.markAcks(status, recs...) }
 
 func (s *source) FlushAcks(ctx context.Context) error {
-	_, err := s.c.FlushAcks(ctx)
+	_, err := s.proto.flushAcks(ctx)
 	return err
 }

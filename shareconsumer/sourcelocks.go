@@ -20,9 +20,9 @@ import (
 // LockOf holds a record until a tenth of its lock duration remains, which never happens while locks
 // are being renewed.
 func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
-	l, now := r.lock, s.c.now()
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	l, now := r.lock, s.proto.now()
 	left := l.deadline.Sub(now) - l.from.lockDuration/10
 	switch {
 	case l.stage == done && !l.acked && !l.redelivered:
@@ -35,6 +35,9 @@ func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
 	}
 	return scheduler.Held, left
 }
+
+// minDeliveryLimit is the lowest limit that brokers allow.
+const minDeliveryLimit = 2
 
 // defaultDeliveryLimit is Kafka's default.
 const defaultDeliveryLimit = 5
@@ -66,6 +69,10 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	return last
 }
 
+func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+	return s.txns.finished(ctx, recs)
+}
+
 func (s *source) Drop(ctx context.Context, recs []*Record) {
 	s.MarkAcks(kgo.AckRelease, s.StillLocked(recs))
 	_ = s.FlushAcks(ctx) // otherwise they are redelivered when their locks expire
@@ -82,23 +89,23 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	if limit, responded := s.groupSetting(ctx, "share.delivery.count.limit"); responded {
 		limit = cmp.Or(limit, defaultDeliveryLimit)
 		s.deliveryLimit.Store(limit)
-		s.c.keepFrom(limit)
+		s.proto.keepFrom(limit)
 	}
 }
 
 // groupSetting returns a positive setting of the group, or 0 if there is none or an ACL is missing.
 func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
-	settings, _ := query.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group, key)
+	settings, _ := query.Describe(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group, key)
 	if value, _ = settings.Int(key); value > 0 || settings == nil {
 		return value, settings != nil
 	}
 	// Before Kafka 4.3 only the brokers have it, and each describes only itself.
-	brokers, _ := s.c.tc.Brokers(ctx)
+	brokers, _ := s.proto.tc.Brokers(ctx)
 	if len(brokers) == 0 {
 		return 0, false
 	}
 	key, node := "group."+key, brokers[rand.IntN(len(brokers))]
-	settings, _ = query.Describe(ctx, s.c.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
+	settings, _ = query.Describe(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
 	value, _ = settings.Int(key)
 	return max(value, 0), settings != nil
 }
@@ -135,6 +142,6 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 		return peeked
 	}
 	r := &Record{Record: recs[rand.IntN(len(recs))]}
-	s.c.hooks.readDirectly([]*Record{r})
+	s.proto.hooks.readDirectly([]*Record{r})
 	return scheduler.Peeked[*Record]{Record: r, Offset: r.Offset}
 }

@@ -26,25 +26,24 @@ const defaultClaimLog = "ktxn-claims"
 
 // open checks that the group can be read. After an error, the consumer is closed.
 func (s *source) open(ctx context.Context) (err error) {
-	c, cfg := s.c, s.cfg
-	c.cfg.autoRenew, c.cfg.prefersStrict, c.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
+	pr, cfg := s.proto, s.cfg
+	pr.cfg.autoRenew, pr.cfg.prefersStrict, pr.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
 	var hidden error // why it is unknown whether the default claim log exists
-	if cfg.Transactional && c.claims == nil {
-		switch exists, err := topics.Exists(ctx, c.tc, defaultClaimLog); {
+	if cfg.Transactional && !s.HasClaimLog() {
+		switch exists, err := topics.Exists(ctx, pr.tc, defaultClaimLog); {
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			hidden = claimlog.Denied(transport.DeniedTopic(err, kmsg.ACLOperationRead, defaultClaimLog))
 		case err != nil:
 			s.Close()
 			return err
 		case exists:
-			c.cfg.claims, c.cfg.claimLog = true, defaultClaimLog
-			c.claims = newClaims(c)
+			s.txns.useClaimLog(defaultClaimLog)
 		}
 	}
 	if cfg.ForLoop {
-		err = errors.Join(s.checkSettings(ctx), sources.Require(ctx, c.tc, kmsg.ACLOperationRead, c.cfg.topics...))
+		err = errors.Join(s.checkSettings(ctx), sources.Require(ctx, pr.tc, kmsg.ACLOperationRead, pr.cfg.topics...))
 	}
-	if cfg.Transactional && c.claims == nil {
+	if cfg.Transactional && !s.HasClaimLog() {
 		acksErr := s.checkTransactionalAcks(ctx)
 		if hidden != nil && errors.Is(acksErr, ErrTransactionalAcksUnsupported) {
 			acksErr = hidden
@@ -52,7 +51,7 @@ func (s *source) open(ctx context.Context) (err error) {
 		err = errors.Join(err, acksErr)
 	}
 	if cfg.FindsDropped {
-		err = errors.Join(err, s.findDropped())
+		err = errors.Join(err, s.txns.findDropped(cfg.Report))
 	}
 	if err = errors.Join(err, s.checkWrites(ctx)); err != nil {
 		s.Close()
@@ -61,16 +60,6 @@ func (s *source) open(ctx context.Context) (err error) {
 		}
 	}
 	return err
-}
-
-func (s *source) findDropped() error {
-	cl := s.c.claims
-	if cl == nil {
-		return fmt.Errorf("%w: DeadLetterDropped needs one: call shareconsumer.CreateClaimLog for the topic %s, or name another topic", ErrClaimLogConfig, defaultClaimLog)
-	}
-	cl.log.KeepGaps()
-	cl.finder = &finder{c: s.c, report: s.cfg.Report, markers: make(map[claimlog.Partition]claimlog.Ranges)}
-	return nil
 }
 
 // checkWrites returns an error if the member could not write a claim or a dead letter. Found later,
@@ -83,18 +72,18 @@ func (s *source) findDropped() error {
 // transaction timeout. Consumer groups skip these checks, since a restart costs their records nothing.
 func (s *source) checkWrites(ctx context.Context) error {
 	var errs []error
-	if log := s.c.cfg.claimLog; log != "" {
-		err := sources.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, log)
+	if log := s.proto.cfg.claimLog; log != "" {
+		err := sources.Require(ctx, s.proto.tc, kmsg.ACLOperationWrite, log)
 		if errors.Is(err, kerr.TopicAuthorizationFailed) {
 			err = claimlog.Denied(err)
 		}
 		errs = append(errs, err)
 	}
 	if letters := s.cfg.DeadLetterTopic; letters != "" {
-		if err := sources.Require(ctx, s.c.tc, kmsg.ACLOperationWrite, letters); err != nil {
+		if err := sources.Require(ctx, s.proto.tc, kmsg.ACLOperationWrite, letters); err != nil {
 			errs = append(errs, &member.DeadLetterError{Err: err})
 		}
-		if letters == s.c.cfg.claimLog {
+		if letters == s.proto.cfg.claimLog {
 			errs = append(errs, fmt.Errorf("%w: topic %q must not be the dead-letter topic too", ErrClaimLogConfig, letters))
 		}
 	}
@@ -137,10 +126,10 @@ const settingsDelay = 2 * time.Second
 // the same value. It must precede the first Poll, which fixes where the group starts.
 func (s *source) checkSettings(ctx context.Context) error {
 	for began := time.Now(); ; wait.Sleep(ctx, 100*time.Millisecond) {
-		settings, err := query.Describe(ctx, s.c.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.c.group)
+		settings, err := query.Describe(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(
-				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.c.group))})
+				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.proto.group))})
 			return nil
 		}
 		if settings != nil && kerr.IsRetriable(err) {

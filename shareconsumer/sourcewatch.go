@@ -41,15 +41,15 @@ func (s *source) subscribeMatching(ctx context.Context) {
 		}
 		if !slices.Equal(topics, subscribed) {
 			subscribed = topics
-			s.c.Subscribe(topics...)
+			s.proto.subscribe(topics...)
 		}
 	}
 }
 
 func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
-	all, err := query.LookUpTopics(ctx, s.c.tc, nil)
+	all, err := query.LookUpTopics(ctx, s.proto.tc, nil)
 	maps.DeleteFunc(all, func(name string, t query.Topic) bool {
-		return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.c.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
+		return t.Err != nil || strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.proto.cfg.claimLog || !s.cfg.Pattern.MatchString(name)
 	})
 	return slices.Sorted(maps.Keys(all)), err
 }
@@ -59,10 +59,10 @@ func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
 // A Poll that is already waiting checks a new topic only when a record of it arrives. An idle topic would
 // never be searched, and a busy one would get its baseline after its first records were fetched.
 func (s *source) prepareFinder(ctx context.Context, topics []string) error {
-	if s.c.finder() == nil || len(topics) == 0 {
+	if s.txns.finder() == nil || len(topics) == 0 {
 		return nil
 	}
-	err := s.c.claims.checkAhead(ctx, topics)
+	err := s.txns.claims.checkAhead(ctx, topics)
 	if s.IsPermanent(err) || member.IsPermanent(err) {
 		return nil // Poll repeats the check, and ends the member
 	}
@@ -81,7 +81,7 @@ func (s *source) watchMembers(ctx context.Context) {
 	var epoch int32
 	var sweptAt time.Time
 	for wait.Sleep(ctx, epochInterval) {
-		if now := s.c.GroupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
+		if now := s.proto.groupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
 			if now != epoch {
 				s.adoptOrphans(ctx)
 			}
@@ -126,7 +126,7 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	self := s.c.GroupMetadata().MemberID
+	self := s.proto.groupMetadata().MemberID
 	return slices.DeleteFunc(ids, func(id string) bool {
 		// With more slashes, it is the ID of another group whose name begins like this one's.
 		rest, ours := strings.CutPrefix(id, s.cfg.IDPrefix+"/")
@@ -137,11 +137,11 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 
 // members returns the member IDs of the group.
 func (s *source) members(ctx context.Context) (map[string]bool, error) {
-	res := s.c.tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(s.c.group),
+	res := s.proto.tc.Lookup().Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(s.proto.group),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrShareGroupDescribeRequest()
-			req.GroupIDs = []string{s.c.group}
+			req.GroupIDs = []string{s.proto.group}
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
@@ -155,7 +155,7 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 		res.Err = fmt.Errorf("missing DESCRIBE ACL on a topic that another member reads: %w", res.Err)
 	}
 	if res.Err != nil {
-		return nil, fmt.Errorf("describing the members of group %q: %w", s.c.group, res.Err)
+		return nil, fmt.Errorf("describing the members of group %q: %w", s.proto.group, res.Err)
 	}
 	members := make(map[string]bool)
 	for _, m := range res.Resp.(*kmsg.ShareGroupDescribeResponse).Groups[0].Members {
@@ -178,11 +178,11 @@ func (s *source) watchHealth(ctx context.Context) {
 		op, isUnreachable, err := s.checkHealth(ctx)
 		persists := hadProblem && err != nil && ctx.Err() == nil
 		hadProblem = err != nil
-		s.mu.Lock()
+		s.healthMu.Lock()
 		if s.problem, s.unreachable = nil, persists && isUnreachable; persists {
 			s.problem = err
 		}
-		s.mu.Unlock()
+		s.healthMu.Unlock()
 		if persists {
 			s.cfg.Report(scheduler.Failure{Op: op, Err: err})
 		}
@@ -192,10 +192,8 @@ func (s *source) watchHealth(ctx context.Context) {
 func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
-	s.c.mu.Lock()
-	names := append([]string{}, s.c.topics...)
-	s.c.mu.Unlock()
-	topics, err := query.LookUpTopics(ctx, s.c.tc, names)
+	names := s.proto.subscription()
+	topics, err := query.LookUpTopics(ctx, s.proto.tc, names)
 	switch {
 	case err != nil:
 		return "poll", true, sources.Unreachable(err)
@@ -204,28 +202,28 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 	case sources.MissingTopics(topics) != nil:
 		return "find topics", false, sources.MissingTopics(topics)
 	}
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
-	if err := s.c.claims.checkReason(); err != nil {
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	if err := s.txns.claims.checkReason(); err != nil {
 		return "poll", false, err
 	}
 	if err := s.awaitedClaim(); err != nil {
 		return "poll", false, err
 	}
 	// A leader's last error is current only while the consumer keeps trying.
-	if s.c.pollsWaiting > 0 || s.c.epoch == 0 && s.hasPolled.Load() {
-		if err := s.c.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {
+	if s.proto.pollsWaiting > 0 || s.proto.epoch == 0 && s.hasPolled.Load() {
+		if err := s.proto.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {
 			return "poll", false, err
 		}
 	}
-	return "poll", false, s.c.overdueResponse()
+	return "poll", false, s.proto.overdueResponse()
 }
 
-// awaitedClaim returns an error if a record has been in doubt since the last check. c.mu is held.
+// awaitedClaim returns an error if a record has been in doubt since the last check. mu is held.
 func (s *source) awaitedClaim() error {
 	last := s.inDoubt
-	if s.inDoubt = nil; s.c.hasInDoubt() {
-		s.inDoubt = s.c.claims.inDoubt[0]
+	if s.inDoubt = nil; s.txns.hasInDoubt() {
+		s.inDoubt = s.txns.claims.inDoubt[0]
 	}
 	if last == nil || last != s.inDoubt {
 		return nil
@@ -235,30 +233,15 @@ func (s *source) awaitedClaim() error {
 		"offset %d: %w: a transaction that claims it is still open, as after a member died, or the log cannot be read", last.offset, errInDoubt))
 }
 
-// overdueResponse returns an error if a leader is slow to respond. The request itself fails only after
-// more than ten seconds, which is too late for two health checks. c.mu is held.
-func (c *Consumer) overdueResponse() error {
-	for key := range c.assignment {
-		p := c.partitions[key]
-		if p == nil || p.node.flight == nil {
-			continue
-		}
-		if f := p.node.flight; c.now().Sub(f.startedAt) > f.maxWait+sources.CheckTimeout {
-			return errPartition(p.topic, key.partition, fmt.Errorf("its leader, broker %d, does not respond", p.node.id))
-		}
-	}
-	return nil
-}
-
 func (s *source) Health() member.Health {
-	s.mu.Lock()
+	s.healthMu.Lock()
 	h := member.Health{Joined: !s.unreachable, Err: s.problem, Ends: make(map[scheduler.PartitionID]int64)}
-	s.mu.Unlock()
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
-	h.Joined = h.Joined && s.c.epoch > 0
-	for key := range s.c.assignment {
-		if p := s.c.partitions[key]; p != nil {
+	s.healthMu.Unlock()
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	h.Joined = h.Joined && s.proto.epoch > 0
+	for key := range s.proto.assignment {
+		if p := s.proto.partitions[key]; p != nil {
 			h.Ends[scheduler.PartitionID{Topic: p.topic, Index: key.partition}] = -1
 		}
 	}

@@ -1,0 +1,385 @@
+package shareconsumer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/shareack"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+var (
+	// ErrTransactionalAcksUnsupported is returned if the cluster does not
+	// support acknowledgements in transactions (KIP-1289 on every broker).
+	// No acknowledgement was sent. It wraps kerr.UnsupportedVersion.
+	ErrTransactionalAcksUnsupported = txnsession.ErrShareAcksUnsupported
+	// ErrLockExpired means that an acknowledgement was not added to a transaction,
+	// or a commit was not sent, because a record's lock has expired. Another
+	// member may have acquired the record.
+	ErrLockExpired = errors.New("the record's acquisition lock has expired")
+	// ErrImplicitAcks is returned by AcknowledgeTransactionally in implicit
+	// mode, because the next Poll accepts the same records.
+	ErrImplicitAcks = errors.New("a consumer with ImplicitAcks cannot acknowledge in a transaction")
+	// ErrOtherCluster is returned if the consumer and the session are on
+	// different clusters.
+	ErrOtherCluster = errors.New("the session is on a different cluster")
+)
+
+// Ack is a record and its status in a transaction: kgo.AckAccept or
+// kgo.AckReject.
+type Ack struct {
+	Record *Record
+	Status kgo.AckStatus
+}
+
+// Accept returns acknowledgements that accept the records.
+func Accept(rs ...*Record) []Ack { return acks(kgo.AckAccept, rs) }
+
+// Reject returns acknowledgements that reject the records.
+func Reject(rs ...*Record) []Ack { return acks(kgo.AckReject, rs) }
+
+func acks(status kgo.AckStatus, rs []*Record) []Ack {
+	as := make([]Ack, len(rs))
+	for i, r := range rs {
+		as[i] = Ack{r, status}
+	}
+	return as
+}
+
+// ReleaseOnAbort releases the records of an aborted transaction. They are
+// marked, and the release is sent like other marks ([Consumer.MarkAcks]). By
+// default the next Poll returns them while their locks last, which does not
+// count as a delivery.
+func ReleaseOnAbort() Opt { return opt{func(c *config) { c.releaseOnAbort = true }} }
+
+// acknowledge implements [Consumer.AcknowledgeTransactionally]. It also reports whether the transaction
+// has taken the records.
+func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, acks []Ack) (isStaged bool, err error) {
+	const op = "acknowledge in a transaction"
+	switch {
+	case t.proto.cfg.implicit:
+		return isStaged, t.proto.fail(op, ErrImplicitAcks)
+	case s == nil:
+		return isStaged, t.proto.fail(op, errors.New("the session is nil"))
+	}
+	if err := t.sameCluster(ctx, s); err != nil {
+		return isStaged, t.proto.fail(op, err)
+	}
+	staging := t.lockedAcks(acks)
+	t.proto.mu.Lock()
+	err = t.stageable(s, staging) // before anything that may fail the transaction
+	t.proto.mu.Unlock()
+	if err != nil {
+		return isStaged, t.proto.fail(op, err)
+	}
+	if len(acks) == 0 {
+		return false, nil
+	}
+	meta := t.proto.groupMetadata()
+	r := &shareack.Request{Group: meta.Group, MemberID: meta.MemberID, MemberEpoch: meta.MemberEpoch, NewerEpoch: t.proto.newerEpoch}
+	var taken []*lockedRecord
+	began := t.proto.now()
+	participant, claims := txnsession.Participant(stager{t, s}), (*shareack.Claims[txnsession.Participant])(nil)
+	if t.claims != nil {
+		participant, claims = t.claims.participants(s)
+	} else {
+		r.Acks, r.Topics = stagedRanges(staging)
+	}
+	if t.beforeStaging != nil {
+		t.beforeStaging()
+	}
+	err = door.Of(s).AddShareAcks(ctx, participant, &shareack.Work[txnsession.Participant]{
+		Request: r, Capability: transport.CapTxnShareAcks, Claims: claims,
+		Begin: func() (err error) {
+			taken, err = t.stage(s, staging)
+			isStaged = err == nil
+			return err
+		},
+		Undo: func() {
+			t.unstage(s, taken)
+			isStaged = false
+		},
+		Send: r.Send,
+	})
+	if isStaged {
+		t.proto.mu.Lock()
+		for _, a := range staging {
+			a.rec.unconfirmed, a.rec.rejected = err != nil, errors.Is(err, kerr.InvalidRecordState)
+			if s := a.rec.from.session; err == nil && began.After(s.confirmedAt) {
+				s.confirmedAt = began // the leader has confirmed the locks since then
+			}
+		}
+		t.proto.mu.Unlock()
+		t.reportStaged(s, taken)
+	}
+	if errors.Is(err, ErrTransactionalAcksUnsupported) {
+		err = fmt.Errorf("%w; released brokers need a claim log: see ClaimLog and CreateClaimLog", err)
+	}
+	if err != nil {
+		return isStaged, t.proto.fail(op, err)
+	}
+	return true, nil
+}
+
+func (t *transactions) sameCluster(ctx context.Context, s *txnsession.Session) error {
+	other := door.Of(s.Client())
+	if other == t.proto.tc {
+		return nil
+	}
+	ours, err := t.proto.tc.ClusterID(ctx)
+	if err != nil {
+		return err
+	}
+	theirs, err := other.ClusterID(ctx)
+	if err == nil && theirs != ours {
+		return ErrOtherCluster
+	}
+	return err
+}
+
+// stager adapts the transactions to txnsession.Participant. The records of the session's open
+// transaction are in txns.staged[s].
+type stager struct {
+	txns *transactions
+	s    *txnsession.Session
+}
+
+// lockedAck is an Ack resolved to the consumer's state for its record.
+type lockedAck struct {
+	rec    *lockedRecord // nil if the record did not come from this consumer
+	status kgo.AckStatus
+}
+
+func (t *transactions) lockedAcks(acks []Ack) []lockedAck {
+	as := make([]lockedAck, len(acks))
+	for i, a := range acks {
+		as[i] = lockedAck{t.proto.lockOf(a.Record), a.Status}
+	}
+	return as
+}
+
+// stageable checks that every record can be acknowledged in the session's transaction. mu
+// is held.
+func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error {
+	if t.proto.isClosing() {
+		return ErrClosed
+	}
+	now := t.proto.now()
+	t.checks = max(t.checks+1, 1) // 0 is reserved for new records
+	for i, a := range acks {
+		r := a.rec
+		switch {
+		case a.status != kgo.AckAccept && a.status != kgo.AckReject:
+			return fmt.Errorf("%v is not allowed in a transaction, only accept and reject: %w", a.status, kerr.InvalidRecordState)
+		case r == nil:
+			return fmt.Errorf("%w: record %d of %d did not come from this consumer", ErrNotHeld, i+1, len(acks))
+		case r.stage == staged && r.txn == s && r.unconfirmed && r.status == a.status: // a retry
+		case r.stage != delivered || r.from.lost() && t.claims == nil:
+			return r.notHeld()
+		case now.After(r.deadline) && t.claims == nil:
+			return fmt.Errorf("%w: offset %d of partition %d of topic %q", ErrLockExpired, r.offset, r.from.partition.key.partition, r.from.partition.topic)
+		case r.checked == t.checks:
+			return fmt.Errorf("%w: offset %d of partition %d of topic %q is listed twice", ErrNotHeld, r.offset, r.from.partition.key.partition, r.from.partition.topic)
+		}
+		r.checked = t.checks
+	}
+	if t.claims != nil {
+		return t.claims.deliveredOnce(t.staged[s], acks)
+	}
+	return nil
+}
+
+// stage moves records into the session's transaction and returns the newly staged ones.
+func (t *transactions) stage(s *txnsession.Session, acks []lockedAck) (taken []*lockedRecord, err error) {
+	t.proto.mu.Lock()
+	defer t.proto.mu.Unlock()
+	if err := t.stageable(s, acks); err != nil {
+		return nil, err
+	}
+	taken = make([]*lockedRecord, 0, len(acks))
+	for _, a := range acks {
+		if r := a.rec; r.stage == delivered {
+			r.stage, r.txn, r.status, r.unconfirmed = staged, s, a.status, false
+			taken = append(taken, r)
+		}
+	}
+	if len(taken) > 0 {
+		t.staged[s] = append(t.staged[s], taken...)
+	}
+	return taken, nil
+}
+
+// unstage reverts stage when the transaction accepts no more records, unless Settle already
+// has.
+func (t *transactions) unstage(s *txnsession.Session, taken []*lockedRecord) {
+	t.proto.mu.Lock()
+	defer t.proto.unlockAndNotify()
+	left := slices.DeleteFunc(t.staged[s], func(r *lockedRecord) bool { return slices.Contains(taken, r) })
+	if t.staged[s] = left; len(left) == 0 {
+		delete(t.staged, s)
+	}
+	for _, r := range taken {
+		if r.stage == staged && r.txn == s {
+			r.stage, r.txn = delivered, nil
+			if t.proto.isClosing() {
+				r.finish()
+			}
+		}
+	}
+	t.closeWhenSettled()
+}
+
+// stagedRanges gathers acknowledgements into ranges of offsets, and returns the names of their
+// topics.
+func stagedRanges(acks []lockedAck) ([]shareack.Ack, map[[16]byte]string) {
+	sorted := slices.Clone(acks)
+	slices.SortStableFunc(sorted, func(x, y lockedAck) int {
+		a, b := x.rec.from.partition.key, y.rec.from.partition.key
+		return cmp.Or(slices.Compare(a.topicID[:], b.topicID[:]), cmp.Compare(a.partition, b.partition), byOffset(x.rec, y.rec))
+	})
+	var out []shareack.Ack
+	topics := make(map[[16]byte]string)
+	for _, a := range sorted {
+		key, offset := a.rec.from.partition.key, a.rec.offset
+		topics[key.topicID] = a.rec.from.partition.topic
+		if n := len(out); n > 0 {
+			last := &out[n-1]
+			if last.TopicID == key.topicID && last.Partition == key.partition && last.Last+1 == offset && last.Status == a.status {
+				last.Last++
+				continue
+			}
+		}
+		out = append(out, shareack.Ack{TopicID: key.topicID, Partition: key.partition, First: offset, Last: offset, Status: a.status})
+	}
+	return out, topics
+}
+
+// reportStaged notifies the hooks of the records that a transaction has taken. It describes them by
+// their locks, because the application may be producing the records themselves.
+func (t *transactions) reportStaged(s *txnsession.Session, recs []*lockedRecord) {
+	transport.CallHooks(t.proto.tc, func(hook txnsession.HookTxnRecord) {
+		for _, r := range recs {
+			p := r.from.partition
+			hook.OnTxnRecord(s, txnsession.TxnRecord{
+				Group: t.proto.group, Topic: p.topic, Partition: p.key.partition, Offset: r.offset,
+				Context: cmp.Or(r.from.raw.contexts[r.offset], context.Background()),
+			})
+		}
+	})
+}
+
+// Discard has nothing to wait for, because the session owns the requests.
+func (stager) Discard(context.Context) error { return nil }
+
+// Settle requeues or finishes the staged records, depending on the verdict.
+func (st stager) Settle(v txnsession.Verdict) {
+	pr := st.txns.proto
+	back := v == txnsession.Aborted || v == txnsession.Nothing
+	copies := st.copiesToReturn(back)
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	recs := st.txns.takeStaged(st.s)
+	if back {
+		st.txns.requeue(recs, copies)
+	} else {
+		st.txns.recordCommit(recs)
+		for _, r := range recs {
+			r.acked = true
+			r.finish()
+		}
+	}
+	st.txns.resume()
+}
+
+// takeStaged takes the records out of the session's transaction. mu is held.
+func (t *transactions) takeStaged(s *txnsession.Session) []*lockedRecord {
+	recs := t.staged[s]
+	delete(t.staged, s)
+	for _, r := range recs {
+		r.txn, r.unconfirmed, r.from.firstExpiryKnown = nil, false, false
+	}
+	return recs
+}
+
+// isGone reports whether a record from a transaction can no longer be acknowledged or
+// requeued.
+func (r *lockedRecord) isGone(now time.Time) bool {
+	return r.from.lost() || now.After(r.deadline) || r.redelivered || r.from.proto.isClosing()
+}
+
+// requeue buffers fresh copies of an uncommitted transaction's records for Poll. Records
+// without a copy are released. mu is held.
+func (t *transactions) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
+	now := t.proto.now()
+	var release []*lockedRecord
+	for _, r := range recs {
+		fresh := copies[r]
+		switch {
+		case r.isGone(now):
+			r.finishLost()
+		case fresh == nil || !t.proto.isWanted(r.from.partition.topic):
+			r.stage, r.returnedAt = delivered, now
+			release = append(release, r)
+		default:
+			r.stage, r.returnedAt, r.record = buffered, now, fresh
+			t.proto.buffer.push(r)
+			continue
+		}
+		if fresh != nil { // the state changed after the record was copied
+			t.proto.unbuffered = append(t.proto.unbuffered, fresh)
+		}
+	}
+	t.proto.buffer.returnedFirst()
+	t.proto.mark(kgo.AckRelease, release)
+}
+
+// resume continues work that was waiting for a transaction to end. mu is held.
+func (t *transactions) resume() {
+	t.proto.sendPending()
+	t.closeWhenSettled()
+	t.proto.wakeWaiters()
+}
+
+// copiesToReturn returns fresh copies of the records that Poll must return again, since the
+// application may have modified the originals. It calls the buffered hooks before Poll can
+// return the copies.
+func (st stager) copiesToReturn(back bool) map[*lockedRecord]*kgo.Record {
+	pr := st.txns.proto
+	if !back || pr.cfg.releaseOnAbort {
+		return nil
+	}
+	var recs []*lockedRecord
+	pr.mu.Lock()
+	for _, r := range st.txns.staged[st.s] {
+		if pr.isWanted(r.from.partition.topic) && !pr.isClosing() {
+			recs = append(recs, r)
+		}
+	}
+	pr.mu.Unlock()
+	copies := pr.reread(recs, true) // the broker redelivers any that cannot be copied
+	for _, rec := range copies {
+		pr.hooks.buffered(rec)
+	}
+	return copies
+}
+
+// recordCommit keeps the share sessions of committed records open until their brokers have
+// the markers; see neededByTransaction. mu is held.
+func (t *transactions) recordCommit(recs []*lockedRecord) {
+	if len(recs) == 0 {
+		return
+	}
+	t.commitsKnownAt = t.proto.now().Add(markerDelay)
+	for _, r := range recs {
+		r.from.session.commitsKnownAt = t.commitsKnownAt
+	}
+}

@@ -1,0 +1,123 @@
+package shareconsumer
+
+import (
+	"context"
+	"time"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// transactions holds the records that are acknowledged in open transactions, and decides what becomes of
+// them when a transaction ends.
+type transactions struct {
+	proto         *protocol
+	claims        *claims // nil without a claim log; set before the first Poll
+	beforeStaging func()  // lets tests interleave a call with AcknowledgeTransactionally
+
+	// Guarded by protocol.mu.
+	staged         map[*txnsession.Session][]*lockedRecord
+	checks         uint32    // number of stageable calls, used to detect a record listed twice
+	commitsKnownAt time.Time // when brokers have the markers of all commits
+}
+
+func (t *transactions) init(pr *protocol) {
+	t.proto, t.staged = pr, make(map[*txnsession.Session][]*lockedRecord)
+	if pr.cfg.claimLog != "" {
+		t.claims = newClaims(t)
+	}
+}
+
+// The protocol calls the methods below and no others: first those for Poll, then those for a fetch
+// response, and last those for closing.
+
+// prepare returns nil once Poll may fetch. It checks the claim log or, without one, that no member of
+// the group in this process uses one.
+func (t *transactions) prepare(ctx context.Context) error {
+	if t.claims == nil {
+		return t.checkSiblings(ctx)
+	}
+	return t.claims.prepare(ctx)
+}
+
+// takeSkipped returns the committed records that were skipped since the last call. mu is held.
+func (t *transactions) takeSkipped() (skipped []Range) {
+	if t.claims != nil {
+		skipped, t.claims.skipped = t.claims.skipped, nil
+	}
+	return skipped
+}
+
+// hasInDoubt reports whether any records are waiting for the claim log. mu is held.
+func (t *transactions) hasInDoubt() bool { return t.claims != nil && len(t.claims.inDoubt) > 0 }
+
+// hasFound reports whether a Poll must return, so that the source takes dropped records. mu is held.
+func (t *transactions) hasFound() bool { return t.finder() != nil && len(t.finder().found) > 0 }
+
+// wantMarkers reports whether a fetch must pass its transaction markers to sawMarkers.
+func (t *transactions) wantMarkers() bool { return t.finder() != nil }
+
+// sawMarkers passes the offsets of fetched markers to the finder. mu is held.
+func (t *transactions) sawMarkers(p *sharePartition, offsets []int64) {
+	t.finder().sawMarkers(p.logKey(), offsets)
+}
+
+// markRedelivered flags the staged records of a partition that a fetch has acquired again. mu is held.
+func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*lockedRecord) bool) {
+	for _, staged := range t.staged { // also those of an earlier leader or session
+		for _, r := range staged {
+			r.redelivered = r.redelivered || r.from.partition.key == key && isRedelivered(r)
+		}
+	}
+}
+
+// withholdInDoubt takes the fetched records that a transaction may already have committed, and sets
+// their inDoubt. The caller buffers the others. mu is held.
+func (t *transactions) withholdInDoubt(acq *acquisition) {
+	if t.claims != nil && !t.proto.isLeaving() {
+		t.claims.withholdInDoubt(acq)
+	}
+}
+
+// needSession reports whether records of a share session are staged, or were committed so recently that
+// its broker may not have the marker. mu is held.
+func (t *transactions) needSession(s *session) bool {
+	if t.proto.now().Before(s.commitsKnownAt) {
+		return true
+	}
+	for _, recs := range t.staged {
+		for _, r := range recs {
+			if r.from.session == s {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// needConnections reports whether needSession holds for any share session. mu is held.
+func (t *transactions) needConnections() bool {
+	return len(t.staged) > 0 || t.proto.now().Before(t.commitsKnownAt)
+}
+
+// closeWhenSettled closes the connections of a consumer that has left the group, once no
+// transaction holds its records and the brokers have the markers of the last commit. mu is
+// held.
+func (t *transactions) closeWhenSettled() {
+	if t.proto.phase == phaseLeft && len(t.staged) == 0 {
+		time.AfterFunc(t.commitsKnownAt.Sub(t.proto.now()), t.proto.closeLane)
+	}
+}
+
+// dropInDoubt discards the in-doubt records, which Close releases. mu is held.
+func (t *transactions) dropInDoubt() {
+	if t.claims != nil {
+		t.claims.dropAll()
+	}
+}
+
+// close closes the claim log, after the consumer's goroutines have exited.
+func (t *transactions) close(ctx context.Context) {
+	if t.claims != nil {
+		t.claims.close(ctx)
+	}
+}
