@@ -81,13 +81,15 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
+          allow:
+            - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/wait/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -218,10 +220,10 @@ linters:
             - pkg: github.com/ktxn/ktxn/internal
               desc: a plugin uses only the exported API
         scheduler:
-          # It does no I/O, and knows neither kgo nor the rest of the module.
+          # It does no I/O, and knows neither kgo nor the rest of the module, except for the backoff.
           list-mode: strict
           files: ["!$test", "**/internal/scheduler/*.go"]
-          allow: [container/heap, errors, fmt, math, slices, time]
+          allow: [container/heap, errors, fmt, math, slices, time, github.com/ktxn/ktxn/internal/wait]
         programs:
           list-mode: lax
           files: ["$all", "!**/e2e/**", "!**/examples/**"]

@@ -17,7 +17,6 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // keepReceiptsFor is how old a backup may be for a relay to continue after its restore. Compaction keeps the
@@ -42,7 +41,7 @@ func (w *worker) ensureReceiptsTopic(ctx context.Context) error {
 			err = w.checkReceiptsTopic(ctx)
 		}
 		// Some brokers may not know a new topic yet.
-		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !wait.Sleep(ctx, topics.Backoff(attempt)) {
+		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !topics.Backoff.Sleep(ctx, attempt) {
 			return transport.DeniedTopic(err, kmsg.ACLOperationWrite, w.name)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -164,7 +163,7 @@ func (s *session) awaitStable(ctx context.Context, offset int64) (*topics.Snapsh
 			return nil, err
 		case len(receipts.Partitions) > 0 && receipts.Partitions[0].End > offset:
 			return receipts, nil
-		case !wait.Sleep(ctx, scheduler.Backoff(attempt, time.Second)/20):
+		case !wait.Doubling(5*time.Millisecond, 50*time.Millisecond).Sleep(ctx, attempt):
 			return nil, fmt.Errorf("%w: an open transaction hides the last receipts; run ktxn hanging %s", context.Cause(ctx), s.name)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // skippedTopics are those whose rows stay in the table for now. One record for such a topic would hold up
@@ -67,7 +67,7 @@ func (w *worker) skipTopic(topic string, cause error) {
 	}
 	t := w.skipped[topic]
 	t.failures++
-	backoff := scheduler.Backoff(t.failures+1, maxBackoff)
+	backoff := wait.UpTo(maxBackoff).After(t.failures + 1)
 	t.until, t.isDue, t.err = time.Now().Add(backoff), true, w.fail(opFindTopic, &topicError{topic, cause})
 	w.report(Failure{Err: t.err, Backoff: backoff})
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -167,7 +166,7 @@ func (w *worker) lead(ctx context.Context) (err error) {
 			continue
 		}
 		w.failures++
-		backoff := scheduler.Backoff(w.failures, maxBackoff)
+		backoff := wait.UpTo(maxBackoff).After(w.failures)
 		w.reportBlocked(Failure{Err: err, Backoff: backoff})
 		if w.failures > 1 && time.Since(w.progressAt) > w.cfg.lease {
 			return errGaveUp

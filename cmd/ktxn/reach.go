@@ -15,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -143,12 +145,7 @@ func (e *endpoint) adviceFor(err error) string {
 // watchCluster cancels the command if the whole cluster goes away. The library would retry forever.
 func (a *app) watchCluster(ctx context.Context, e *endpoint) {
 	var downSince time.Time
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(watchInterval):
-		}
+	for wait.Sleep(ctx, watchInterval) {
 		began := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, connectTimeout)
 		_, _, err := e.pingAny(attempt, e.seeds)

@@ -249,7 +249,7 @@ func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) erro
 		case !res.Class.Retries() && res.Class != transport.ClassFenced:
 			return res.Err
 		}
-		wait.Sleep(ctx, min(time.Duration(attempt)*time.Millisecond, fenceBackoff)) // the writer is not fenced meanwhile
+		wait.Linear(time.Millisecond, fenceBackoff).Sleep(ctx, attempt) // the writer is not fenced meanwhile
 	}
 }
 

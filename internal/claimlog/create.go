@@ -11,7 +11,6 @@ import (
 
 	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Plan returns the replication factor and the configs with which Create creates a topic.
@@ -54,7 +53,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			return err
 		}
 		waitLog.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
-		if !wait.Sleep(ctx, topics.Backoff(failures)) {
+		if !topics.Backoff.Sleep(ctx, failures) {
 			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", context.Cause(ctx), topic)
 		}
 	}

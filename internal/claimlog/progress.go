@@ -172,7 +172,7 @@ func (l *Log) CheckProgress(ctx context.Context, topics []string, waiting func(w
 		}
 		waiting(err)
 		waitLog.Failed(err, "group", l.group)
-		if !wait.Sleep(ctx, time.Duration(min(failures, 5))*200*time.Millisecond) {
+		if !wait.Linear(200*time.Millisecond, time.Second).Sleep(ctx, failures) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

@@ -97,7 +97,7 @@ func (t *Transactions) Initialize(ctx context.Context) error {
 		if err == nil || member.IsCanceled(ctx, err) || member.IsPermanent(err) || t.current.Load() == nil {
 			return err
 		}
-		delay := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		delay := wait.UpTo(t.cfg.MaxBackoff).After(failures)
 		t.cfg.Report(scheduler.Failure{Op: "start", Err: err, Backoff: delay})
 		_ = t.Abort(ctx) // there is no transaction: it only replaces a failed session
 		if !wait.Sleep(ctx, delay) {
@@ -255,7 +255,7 @@ func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 			t.cfg.ReplaceSessions && failures == unknownTries:
 			return scheduler.Unknown, t.classify(err)
 		}
-		delay := scheduler.Backoff(failures, t.cfg.MaxBackoff)
+		delay := wait.UpTo(t.cfg.MaxBackoff).After(failures)
 		t.cfg.Report(scheduler.Failure{Op: "commit", Err: err, Backoff: delay})
 		wait.Sleep(ctx, delay)
 	}

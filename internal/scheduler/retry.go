@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // retry is a set of records that have failed together. They run together, and with no others. Each
@@ -121,13 +123,13 @@ func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Cal
 // postpone retries records after a backoff. If a whole batch of new records has failed, the
 // destination may be down, so other new records wait too.
 func (s *Scheduler[R]) postpone(recs []*Record[R], g retry[R], all bool) time.Duration {
-	wait := Backoff(g.failures, s.cfg.MaxBackoff)
+	delay := wait.Doubling(firstBackoff, s.cfg.MaxBackoff).After(g.failures)
 	if all && g.failures == 1 {
-		wait = s.backOff(&s.backoff, firstBackoff, s.seq)
+		delay = s.backOff(&s.backoff, firstBackoff, s.seq)
 	}
-	g.due = s.now.Add(wait)
+	g.due = s.now.Add(delay)
 	s.group(recs, g)
-	return wait
+	return delay
 }
 
 // search retries a failed batch once as it is, and then bisects it until a record fails alone.
@@ -179,7 +181,7 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	need := s.weigh(&g.history, previous, s.now.Sub(c.Began), g.retriable)
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need != needNothing {
-		g.backoff = doubled(searchBackoff, g.tries, s.cfg.MaxBackoff)
+		g.backoff = wait.Doubling(searchBackoff, s.cfg.MaxBackoff).After(g.tries)
 		g.due, f.Backoff = s.now.Add(g.backoff), max(g.backoff, s.delayedBackoff.until.Sub(s.now))
 		s.group([]*Record[R]{r}, g)
 		s.report(f)

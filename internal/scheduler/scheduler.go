@@ -1,6 +1,10 @@
 package scheduler
 
-import "time"
+import (
+	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
+)
 
 // Scheduler is the state of one group member. It is not safe for concurrent use.
 type Scheduler[R comparable] struct {
@@ -167,16 +171,12 @@ type throttle struct {
 const (
 	// searchBackoff is short because bisecting a batch takes several failures in a row.
 	searchBackoff = 10 * time.Millisecond
-	firstBackoff  = 100 * time.Millisecond
+	firstBackoff  = wait.DefaultFirst
 )
 
 // Backoff returns the wait after a number of consecutive failures of a broker or a sink.
 func Backoff(failures int, limit time.Duration) time.Duration {
-	return doubled(firstBackoff, failures, limit)
-}
-
-func doubled(first time.Duration, failures int, limit time.Duration) time.Duration {
-	return min(limit, first<<min(failures-1, 20))
+	return wait.UpTo(limit).After(failures)
 }
 
 // backOff records the failure of an attempt that began at a seq, and returns the wait. Concurrent
@@ -185,7 +185,7 @@ func (s *Scheduler[R]) backOff(t *throttle, first time.Duration, began uint64) t
 	if began >= t.seq {
 		t.failures, t.seq = t.failures+1, s.nextSeq()
 	}
-	wait := doubled(first, t.failures, s.cfg.MaxBackoff)
-	t.until = s.now.Add(wait)
-	return wait
+	delay := wait.Doubling(first, s.cfg.MaxBackoff).After(t.failures)
+	t.until = s.now.Add(delay)
+	return delay
 }

@@ -231,6 +231,6 @@ func (s *sending) refreshLeaders(ctx context.Context, attempt int) error {
 			return context.Cause(ctx)
 		}
 	}
-	wait.Sleep(ctx, min(time.Second, 10*time.Millisecond<<min(attempt, 7)))
+	wait.Doubling(20*time.Millisecond, time.Second).Sleep(ctx, attempt)
 	return context.Cause(ctx)
 }

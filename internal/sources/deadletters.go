@@ -38,7 +38,7 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 		if member.IsPermanent(err) || isMissing || ctx.Err() != nil {
 			return err
 		}
-		delay := scheduler.Backoff(failures, maxBackoff)
+		delay := wait.UpTo(maxBackoff).After(failures)
 		report(scheduler.Failure{Op: "start", Err: err, Backoff: delay})
 		wait.Sleep(ctx, delay)
 	}

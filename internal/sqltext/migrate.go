@@ -24,7 +24,7 @@ func Migrate(ctx context.Context, db *sql.DB, isCurrent string, scripts []string
 		if err == nil || attempt == attempts {
 			return err
 		}
-		if !wait.Sleep(ctx, 5*time.Millisecond<<attempt) {
+		if !wait.Doubling(10*time.Millisecond, time.Second).Sleep(ctx, attempt) {
 			if errors.Is(err, ctx.Err()) {
 				return err
 			}

@@ -86,10 +86,8 @@ func PlanLog(ctx context.Context, tc *transport.Client) (replicas int, configs m
 // createTimeout is how long the brokers may take to create the topic.
 const createTimeout = 15 * time.Second
 
-// Backoff returns the pause after a number of failed attempts.
-func Backoff(failures int) time.Duration {
-	return time.Duration(min(failures, 20)) * 50 * time.Millisecond
-}
+// Backoff paces the attempts to create a log, and to find it once it has been created.
+var Backoff = wait.Linear(50*time.Millisecond, time.Second)
 
 // CreateLog creates a topic with one partition, and succeeds if it exists afterward. It reports whether this call may have created
 // it, which includes an attempt that has timed out.
@@ -123,7 +121,7 @@ func CreateLog(ctx context.Context, tc *transport.Client, topic string, replicas
 		if !res.Class.Retries() { // otherwise the node is not the controller, or does not respond
 			break
 		}
-		if !wait.Sleep(ctx, Backoff(failures)) {
+		if !Backoff.Sleep(ctx, failures) {
 			return false, fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), res.Err)
 		}
 		call.Target = controller(ctx, tc)
@@ -189,7 +187,7 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 		if !errors.Is(err, errUnreachable) {
 			return configs, err
 		}
-		if !wait.Sleep(ctx, Backoff(attempt+1)) {
+		if !Backoff.Sleep(ctx, attempt+1) {
 			return nil, fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
 		}
 	}

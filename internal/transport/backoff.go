@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // streak counts consecutive failures with the same error code. The backoff depends on the
@@ -73,8 +75,8 @@ func (c *Client) waitAfter(key, code int16, n int) time.Duration {
 		return 0
 	}
 	d := c.busyBackoff
-	if shift := n - busyImmediateRetries - 1; shift < 16 {
-		d = min(d, busyFirst<<shift)
+	if pauses := n - busyImmediateRetries; pauses <= 16 {
+		d = wait.Doubling(busyFirst, d).After(pauses)
 	}
 	return time.Duration(float64(d) * (0.8 + 0.4*rand.Float64()))
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // ErrLeaderMoved is returned by Fetch if the node is not the partition leader. Call
@@ -31,10 +33,10 @@ const maxFetchBytes = 1 << 20
 
 // Fetch reads one chunk of a partition from its leader and returns it with the next offset.
 // It includes transaction markers and the records of open and aborted transactions. If no
-// data is available, the broker blocks for up to wait. While the client is over its quota,
+// data is available, the broker blocks for up to maxWait. While the client is over its quota,
 // Fetch waits and retries until ctx is done.
-func (c *Client) Fetch(ctx context.Context, leader int32, from Position, wait time.Duration) (kgo.FetchPartition, int64, error) {
-	rp, err := c.fetch(ctx, leader, from, fetchOpts{wait: wait, maxBytes: maxFetchBytes})
+func (c *Client) Fetch(ctx context.Context, leader int32, from Position, maxWait time.Duration) (kgo.FetchPartition, int64, error) {
+	rp, err := c.fetch(ctx, leader, from, fetchOpts{wait: maxWait, maxBytes: maxFetchBytes})
 	if err != nil {
 		return kgo.FetchPartition{}, 0, err
 	}
@@ -90,12 +92,11 @@ func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fe
 			return nil, errors.New("the Fetch response does not include the partition")
 		}
 		// kgo would wait too, but in the goroutine that writes all of the lane's requests to the broker.
-		select {
-		case <-time.After(time.Duration(resp.ThrottleMillis) * time.Millisecond):
-		case <-c.Done():
-			return nil, kgo.ErrClientClosed
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: the client is over its fetch quota on broker %d", context.Cause(ctx), leader)
+		if err := wait.SleepUnlessClosed(ctx, time.Duration(resp.ThrottleMillis)*time.Millisecond, c.Done()); err != nil {
+			if ctx.Err() != nil {
+				err = fmt.Errorf("%w: the client is over its fetch quota on broker %d", context.Cause(ctx), leader)
+			}
+			return nil, err
 		}
 	}
 }

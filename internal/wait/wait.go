@@ -1,4 +1,4 @@
-// Package wait sleeps without outlasting a context.
+// Package wait sleeps without outlasting a context, and computes the pauses between retries.
 package wait
 
 import (

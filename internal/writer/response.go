@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const keyProduce = 0
@@ -302,5 +303,5 @@ func (w *Writer) retryAfter(fails int, code int16) time.Duration {
 	default:
 		first, limit = 50*time.Millisecond, w.backoff(fails)
 	}
-	return min(first<<min(fails-1, 10), limit)
+	return wait.Doubling(first, limit).After(fails)
 }

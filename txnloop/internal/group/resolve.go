@@ -134,7 +134,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		case len(timestamps) == 0:
 		case member.IsPermanent(ms.tc.RetryLogin(err)):
 			return nil, err
-		case !wait.Sleep(bounded, scheduler.Backoff(failures, time.Second)):
+		case !wait.UpTo(time.Second).Sleep(bounded, failures):
 			return all, ctx.Err()
 		}
 	}

@@ -158,7 +158,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			ms.tc.Forget(call.Target, res.Node)
 			switch {
 			case errors.Is(err, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
-			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && wait.Sleep(ctx, scheduler.Backoff(failures, time.Second)):
+			case kerr.IsRetriable(err) && !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID) && wait.UpTo(time.Second).Sleep(ctx, failures):
 			case ctx.Err() != nil:
 				return ctx.Err()
 			default:

@@ -30,10 +30,11 @@ const (
 	// perRequest limits the partitions in a request. DescribeProducers returns every
 	// producer that has written to a partition within a day.
 	perRequest = 500
+	// maxRetries limits the wait for a leader or coordinator that is moving.
+	maxRetries = 3
 )
 
-// retryPauses are the waits for a leader or coordinator that is moving.
-var retryPauses = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
+var backoff = wait.Steps(100*time.Millisecond, 300*time.Millisecond, time.Second)
 
 var (
 	errNoLeader = errors.New("no leader")
@@ -207,7 +208,7 @@ func atLeaders[T any](ctx context.Context, c *Cluster, parts []Partition, q quer
 
 // pause waits after a failed attempt, and reports whether to make another.
 func pause(ctx context.Context, attempt int) bool {
-	return attempt < len(retryPauses) && wait.Sleep(ctx, retryPauses[attempt])
+	return attempt < maxRetries && backoff.Sleep(ctx, attempt+1)
 }
 
 func topicsOf(parts []Partition) (names []string) {
