@@ -81,7 +81,7 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/topicname/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
@@ -89,7 +89,7 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -97,7 +97,9 @@ linters:
             - github.com/ktxn/ktxn/internal/closing
             - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
@@ -115,7 +117,9 @@ linters:
             - github.com/ktxn/ktxn/internal/closing
             - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
@@ -133,7 +137,9 @@ linters:
             - github.com/ktxn/ktxn/internal/closing
             - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
@@ -144,7 +150,7 @@ linters:
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/query/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/logtopic/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -152,7 +158,9 @@ linters:
             - github.com/ktxn/ktxn/internal/closing
             - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
@@ -163,8 +171,8 @@ linters:
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
             - github.com/ktxn/ktxn/internal/sources
-            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/topics
+            - github.com/ktxn/ktxn/internal/logtopic
             - github.com/ktxn/ktxn/internal/writer
             - github.com/ktxn/ktxn/internal/claimlog
         layer-6-loops:
@@ -177,7 +185,9 @@ linters:
             - github.com/ktxn/ktxn/internal/closing
             - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
@@ -189,8 +199,8 @@ linters:
             - github.com/ktxn/ktxn/txnsession
             - github.com/ktxn/ktxn/internal/committer
             - github.com/ktxn/ktxn/internal/sources
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/topics
+            - github.com/ktxn/ktxn/internal/logtopic
+            - github.com/ktxn/ktxn/internal/topicname
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
             - github.com/ktxn/ktxn/txnloop/internal
@@ -201,14 +211,16 @@ linters:
           files: ["!$test", "!**/examples/**", "**/inbox/*.go"]
           deny: *module
           allow:
+            - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
+            - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/link
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/internal/topics
+            - github.com/ktxn/ktxn/internal/topicname
             - github.com/ktxn/ktxn/internal/sqltext
             - github.com/ktxn/ktxn/txnloop
             - github.com/ktxn/ktxn/outbox

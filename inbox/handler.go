@@ -12,7 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -115,7 +115,7 @@ func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call,
 	for i, r := range records {
 		m := markOf(loopCall.AsRead(r))
 		m.topic = cmp.Or(m.topic, "-") // a test need not set it
-		if (i == 0 || m.topic != c.marks[i-1].topic) && !topics.IsName(m.topic) {
+		if (i == 0 || m.topic != c.marks[i-1].topic) && !topicname.IsValid(m.topic) {
 			return nil, invalidf("a record has the topic %.300q, which Kafka does not allow", m.topic)
 		}
 		c.marks[i] = m

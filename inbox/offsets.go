@@ -8,6 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -58,12 +60,8 @@ func committedOffsets(ctx context.Context, tc *transport.Client, group string) o
 	return readOffsets(ctx, tc, group, transport.Call{
 		Target:     transport.GroupCoordinator(group),
 		MaxVersion: 7, // later ones have another layout
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrOffsetFetchRequest()
-			req.Group = group // no topics means all topics
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.OffsetFetchResponse).ErrorCode, "" },
+		New:        func() kmsg.Request { return request.OffsetFetch(group) },
+		Code:       func(r kmsg.Response) (int16, string) { return r.(*kmsg.OffsetFetchResponse).ErrorCode, "" },
 	}, func(o *offsets, r kmsg.Response) {
 		for _, t := range r.(*kmsg.OffsetFetchResponse).Topics {
 			for _, p := range t.Partitions {
@@ -75,7 +73,7 @@ func committedOffsets(ctx context.Context, tc *transport.Client, group string) o
 
 // startOffsets returns those of a share group.
 func startOffsets(ctx context.Context, tc *transport.Client, group string) offsets {
-	return readOffsets(ctx, tc, group, transport.ShareGroupOffsets(group), func(o *offsets, r kmsg.Response) {
+	return readOffsets(ctx, tc, group, query.ShareGroupOffsetsCall(group), func(o *offsets, r kmsg.Response) {
 		for _, t := range r.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
 			for _, p := range t.Partitions {
 				o.add(t.Topic, p.Partition, p.StartOffset, p.ErrorCode)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/sqltext"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/topicname"
 )
 
 // One INSERT stays far below the databases' limits on parameters and on the size of a packet.
@@ -72,8 +72,8 @@ func (b *Box) checkAdd(tx Tx, records []*kgo.Record) error {
 			return invalidf("record %d is nil", i+1)
 		case r.Topic == "":
 			return invalidf("record %d has no topic", i+1)
-		case !topics.IsName(r.Topic):
-			return invalidf("record %d has the topic %.300q, but Kafka allows only up to %d ASCII letters, digits, dots, underscores and hyphens", i+1, r.Topic, topics.MaxName)
+		case !topicname.IsValid(r.Topic):
+			return invalidf("record %d has the topic %.300q, but Kafka allows only up to %d ASCII letters, digits, dots, underscores and hyphens", i+1, r.Topic, topicname.MaxLen)
 		}
 	}
 	return nil

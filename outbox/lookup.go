@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -106,11 +107,7 @@ func (s *session) readMinInSync(ctx context.Context, names []string) (map[string
 		return byTopic, nil
 	}
 	res := s.tc.Lookup().Do(ctx, transport.Call{New: func() kmsg.Request {
-		req := kmsg.NewPtrDescribeConfigsRequest()
-		for _, name := range names {
-			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{key}})
-		}
-		return req
+		return request.DescribeConfigs(kmsg.ConfigResourceTypeTopic, names, key)
 	}})
 	if res.Err != nil {
 		return nil, res.Err

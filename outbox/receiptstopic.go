@@ -14,8 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/logtopic"
 	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -29,7 +30,7 @@ const compactionLag = "min.compaction.lag.ms"
 // the producer would create it with the wrong configs.
 func (w *worker) ensureReceiptsTopic(ctx context.Context) error {
 	for attempt := 1; ; attempt++ {
-		exists, err := topics.Exists(ctx, w.tc, w.name)
+		exists, err := query.TopicExists(ctx, w.tc, w.name)
 		switch {
 		case err != nil:
 		case !exists:
@@ -41,7 +42,7 @@ func (w *worker) ensureReceiptsTopic(ctx context.Context) error {
 			err = w.checkReceiptsTopic(ctx)
 		}
 		// Some brokers may not know a new topic yet.
-		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !topics.Backoff.Sleep(ctx, attempt) {
+		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !logtopic.Backoff.Sleep(ctx, attempt) {
 			return transport.DeniedTopic(err, kmsg.ACLOperationWrite, w.name)
 		}
 	}
@@ -59,12 +60,12 @@ func (w *worker) checkName(ctx context.Context) error {
 }
 
 func (w *worker) createReceiptsTopic(ctx context.Context) error {
-	replicas, configs, err := topics.PlanLog(ctx, w.tc)
+	replicas, configs, err := logtopic.Plan(ctx, w.tc)
 	if err != nil {
 		return err
 	}
 	configs["cleanup.policy"], configs[compactionLag] = "compact", strconv.FormatInt(keepReceiptsFor.Milliseconds(), 10)
-	if _, err := topics.CreateLog(ctx, w.tc, w.name, replicas, configs); err != nil {
+	if _, err := logtopic.Create(ctx, w.tc, w.name, replicas, configs); err != nil {
 		var settings []string
 		for _, name := range slices.Sorted(maps.Keys(configs)) {
 			settings = append(settings, name+"="+configs[name])
@@ -75,18 +76,18 @@ func (w *worker) createReceiptsTopic(ctx context.Context) error {
 }
 
 func (w *worker) checkReceiptsTopic(ctx context.Context) error {
-	err := topics.CheckLog(ctx, w.tc, w.name, func(configs map[string]string) error {
+	err := logtopic.Check(ctx, w.tc, w.name, func(configs map[string]string) error {
 		err := checkReceiptsConfigs(configs)
 		if lag, unknown := strconv.ParseInt(configs[compactionLag], 10, 64); err == nil && unknown == nil && lag < keepReceiptsFor.Milliseconds() {
 			w.log(kgo.LogLevelWarn, "the receipts' topic has a "+compactionLag+" below seven days; after a restore of an older backup, the relay cannot continue", compactionLag, lag)
 		}
 		return err
 	})
-	if errors.Is(err, topics.ErrConfigsHidden) {
+	if errors.Is(err, logtopic.ErrConfigsHidden) {
 		w.log(kgo.LogLevelWarn, "cannot verify that the receipts' topic has cleanup.policy=compact: missing DESCRIBE_CONFIGS ACL on the topic")
 		err = nil
 	}
-	if _, ok := errors.AsType[*topics.DefectError](err); ok {
+	if _, ok := errors.AsType[*logtopic.DefectError](err); ok {
 		return fmt.Errorf("%w: the topic with the relay's name is unfit for its receipts, so correct it or choose another name: %w", ErrConfig, err)
 	}
 	w.isTopicSound = err == nil

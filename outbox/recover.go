@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -116,7 +116,7 @@ func (s *session) readOwnState(ctx context.Context) (at progress, _ error) {
 
 // replay applies the committed receipts from the stored position to the start record.
 func (s *session) replay(ctx context.Context, start int64) error {
-	var receipts *topics.Snapshot
+	var receipts *query.Snapshot
 	if err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
 		receipts, err = s.awaitStable(ctx, start)
 		return err
@@ -155,9 +155,9 @@ func (s *session) replay(ctx context.Context, start int64) error {
 }
 
 // awaitStable waits until read_committed consumers can see an offset of the receipts' topic.
-func (s *session) awaitStable(ctx context.Context, offset int64) (*topics.Snapshot, error) {
+func (s *session) awaitStable(ctx context.Context, offset int64) (*query.Snapshot, error) {
 	for attempt := 1; ; attempt++ {
-		receipts, err := topics.TakeSnapshot(ctx, s.tc, s.name)
+		receipts, err := query.TakeSnapshot(ctx, s.tc, s.name)
 		switch {
 		case err != nil:
 			return nil, err

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -94,8 +94,8 @@ func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err
 	switch {
 	case r.tc == nil:
 		return invalidf("the netclient is nil")
-	case !topics.IsName(r.name):
-		return invalidf("the name %.300q must be that of a topic: up to %d ASCII letters, digits, dots, underscores and hyphens", r.name, topics.MaxName)
+	case !topicname.IsValid(r.name):
+		return invalidf("the name %.300q must be that of a topic: up to %d ASCII letters, digits, dots, underscores and hyphens", r.name, topicname.MaxLen)
 	}
 	if r.cfg, err = readRelayOpts(opts); err != nil {
 		return err

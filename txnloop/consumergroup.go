@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
@@ -132,7 +133,7 @@ func matchesAny(patterns []string, topic string) bool {
 // checkBroker rejects a cluster that would commit the offsets of a member that has lost its partitions.
 func (g *consumerGroup) checkBroker(ctx context.Context) error {
 	const withGeneration = 3 // the first such version of TxnOffsetCommit
-	res := g.l.tc.Lookup().Do(ctx, transport.Call{New: func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() }, MaxVersion: 2})
+	res := g.l.tc.Lookup().Do(ctx, query.APIVersionsCall(transport.AnyNode()))
 	if res.Err != nil {
 		return res.Err
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -46,7 +46,7 @@ func (r *replay) takeOver(ctx context.Context) error {
 	if err := r.out.Initialize(ctx); err != nil {
 		return explainReplayFailure(err)
 	}
-	if err := topics.RetryWithFreshMetadata(ctx, door.Of(r.c.nc), name, func() (bool, error) {
+	if err := query.RetryWithFreshMetadata(ctx, door.Of(r.c.nc), name, func() (bool, error) {
 		if r.state, err = readReplayState(ctx, r.c, topic); err == nil && !r.state.hasTopic {
 			return true, fmt.Errorf("a broker does not know topic %q", name)
 		}

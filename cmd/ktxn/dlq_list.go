@@ -17,7 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/topicname"
 )
 
 // Limits on what a listing keeps in memory.
@@ -61,7 +62,7 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	hasPositions := err == nil
 	if denied := err; !flags.pending && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)) {
 		state = new(replayState)
-		if state.letters, err = topics.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
+		if state.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
 			a.notef("Cannot tell which dead letters are pending: %v", denied)
 		}
 	}
@@ -153,7 +154,7 @@ func (l *causeListing) add(d deadLetter, isPending *bool) error {
 	if at.After(row.Last) {
 		row.Last = at
 	}
-	source := clipHeader(d.sourceTopic(), topics.MaxName)
+	source := clipHeader(d.sourceTopic(), topicname.MaxLen)
 	if i, found := slices.BinarySearch(row.SourceTopics, source); !found && source != "" && len(row.SourceTopics) < maxCauseSources {
 		row.SourceTopics = slices.Insert(row.SourceTopics, i, source)
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -37,11 +38,11 @@ func withDLQStepTimeout(ctx context.Context) (context.Context, context.CancelFun
 // topic. It is a stored format: with another name, a replay would start over.
 func replayName(topic string) string {
 	name := "ktxn-replay-" + topic
-	if len(name) <= topics.MaxName {
+	if len(name) <= topicname.MaxLen {
 		return name
 	}
 	sum := sha256.Sum256([]byte(topic))
-	return fmt.Sprintf("%s-%x", name[:topics.MaxName-17], sum[:8])
+	return fmt.Sprintf("%s-%x", name[:topicname.MaxLen-17], sum[:8])
 }
 
 // storedPosition is the value of a record in the position topic. The key is the partition in decimal.
@@ -53,16 +54,16 @@ type storedPosition struct {
 
 const storedPositionVersion = 1
 
-func encodedID(s *topics.Snapshot) string { return base64.RawURLEncoding.EncodeToString(s.ID[:]) }
+func encodedID(s *query.Snapshot) string { return base64.RawURLEncoding.EncodeToString(s.ID[:]) }
 
-func positionRecord(letters *topics.Snapshot, partition int32, offset int64) (*kgo.Record, error) {
+func positionRecord(letters *query.Snapshot, partition int32, offset int64) (*kgo.Record, error) {
 	value, err := json.Marshal(storedPosition{storedPositionVersion, encodedID(letters), offset})
 	return &kgo.Record{Topic: replayName(letters.Name), Key: []byte(strconv.Itoa(int(partition))), Value: value}, err
 }
 
 // replayState is a dead-letter topic, and how far it has been replayed.
 type replayState struct {
-	letters *topics.Snapshot
+	letters *query.Snapshot
 	// positions has the next offset to replay in the partitions that were replayed before.
 	positions map[int32]int64
 	// hasTopic reports whether the position topic exists, and isOpen whether it has an open transaction.
@@ -92,7 +93,7 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 		return nil, err
 	}
 	// Taken last, or a running replay could move the positions past it.
-	if s.letters, err = topics.TakeSnapshot(ctx, door.Of(c.nc), topic); err != nil {
+	if s.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err != nil {
 		return nil, err
 	}
 	for i, p := range s.letters.Partitions {
@@ -110,8 +111,8 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 
 func (s *replayState) readStored(ctx context.Context, c *cluster, name string) (map[int32]storedPosition, error) {
 	stored := make(map[int32]storedPosition)
-	topic, err := topics.TakeSnapshot(ctx, door.Of(c.nc), name)
-	if errors.Is(err, topics.ErrMissing) {
+	topic, err := query.TakeSnapshot(ctx, door.Of(c.nc), name)
+	if errors.Is(err, query.ErrTopicMissing) {
 		return stored, nil
 	}
 	if err != nil {
@@ -168,8 +169,8 @@ func createPositionTopic(ctx context.Context, c *cluster, topic string) error {
 		return fmt.Errorf("cannot create topic %q for the replay's position; have it created with one partition and cleanup.policy=compact: %w",
 			name, transport.DeniedTopic(err, kmsg.ACLOperationCreate, name))
 	}
-	return topics.RetryWithFreshMetadata(ctx, tc, name, func() (bool, error) {
-		_, err := topics.LookUp(ctx, tc, name)
+	return query.RetryWithFreshMetadata(ctx, tc, name, func() (bool, error) {
+		_, err := query.ExistingTopic(ctx, tc, name)
 		return kerr.IsRetriable(err), err
 	})
 }

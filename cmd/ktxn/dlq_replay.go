@@ -13,7 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/producer"
 )
@@ -195,14 +196,14 @@ const maxCachedSources = 10_000
 func (r *replay) checkRoute(ctx context.Context, d deadLetter) error {
 	topic, partition := d.sourceTopic(), d.sourcePartition()
 	switch {
-	case !topics.IsName(topic) || partition < 0:
+	case !topicname.IsValid(topic) || partition < 0:
 		return unroutableError("its headers " + errorHeaderPrefix + "topic and " + errorHeaderPrefix + "partition are missing or invalid")
 	case topic == d.Topic || topic == replayName(d.Topic):
 		return unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", topic))
 	}
 	partitions, isCached := r.sources[topic]
 	if !isCached {
-		switch t, err := topics.LookUp(ctx, door.Of(r.c.nc), topic); {
+		switch t, err := query.ExistingTopic(ctx, door.Of(r.c.nc), topic); {
 		case err == nil:
 			partitions = len(t.Partitions)
 		case !errors.Is(err, kerr.UnknownTopicOrPartition):

@@ -14,7 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -239,5 +239,5 @@ func TestReplayNameIsAValidTopicName(t *testing.T) {
 	require.Equal(t, "ktxn-replay-"+long[:237], replayName(long[:237]))
 	require.Equal(t, "ktxn-replay-"+long[:220]+"-94334118f4e2c67b", replayName(long+"a"))
 	require.NotEqual(t, replayName(long+"a"), replayName(long+"b"))
-	require.True(t, topics.IsName(replayName(long)))
+	require.True(t, topicname.IsValid(replayName(long)))
 }

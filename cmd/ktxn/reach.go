@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -98,9 +99,7 @@ func (e *endpoint) ping(ctx context.Context, addr string) (kmsg.Response, error)
 	closeOnce := sync.OnceFunc(cl.Close)
 	defer closeOnce()
 	defer context.AfterFunc(ctx, closeOnce)()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // nil would mean all
-	resp, err := cl.SeedBrokers()[0].Request(ctx, req)
+	resp, err := cl.SeedBrokers()[0].Request(ctx, request.Metadata())
 	if err != nil && ctx.Err() != nil {
 		err = errSilentBroker
 	}

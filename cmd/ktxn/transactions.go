@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -86,20 +87,7 @@ func (t *txnInfo) stateText() string {
 // frozen and replaced would describe an earlier transaction. For an unknown ID the error is
 // kerr.TransactionalIDNotFound.
 func (c *cluster) describeTxn(ctx context.Context, id string) (txnInfo, error) {
-	res := door.Of(c.nc).Lookup().Do(ctx, transport.Call{
-		Target: transport.ConfirmedTxnCoordinator(id),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = []string{id}
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) {
-			for _, st := range r.(*kmsg.DescribeTransactionsResponse).TransactionStates {
-				return st.ErrorCode, ""
-			}
-			return 0, ""
-		},
-	})
+	res := door.Of(c.nc).Lookup().Do(ctx, query.DescribeTransactionCall(transport.ConfirmedTxnCoordinator(id), id))
 	if res.Err != nil {
 		return txnInfo{}, fmt.Errorf("describing %q: %w", id, res.Err)
 	}

@@ -8,14 +8,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/logtopic"
 )
 
 // check returns an ErrConfig if the topic may lose claims.
 func (l *Log) check(ctx context.Context) error {
-	err := topics.CheckLog(ctx, l.tc, l.topic, checkConfigs)
-	switch defect, ok := errors.AsType[*topics.DefectError](err); {
-	case errors.Is(err, topics.ErrConfigsHidden):
+	err := logtopic.Check(ctx, l.tc, l.topic, checkConfigs)
+	switch defect, ok := errors.AsType[*logtopic.DefectError](err); {
+	case errors.Is(err, logtopic.ErrConfigsHidden):
 		l.tc.Logger().Log(kgo.LogLevelWarn, "cannot verify the claim log's configuration: missing DESCRIBE_CONFIGS ACL on the topic", "topic", l.topic, "err", err)
 	case ok && defect.Partitions > 0:
 		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: call CreateClaimLog with another name", ErrConfig, l.topic, defect.Partitions)

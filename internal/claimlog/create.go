@@ -9,13 +9,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/logtopic"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // Plan returns the replication factor and the configs with which Create creates a topic.
 func Plan(ctx context.Context, tc *transport.Client, topic string, configs map[string]string) (replicas int, all map[string]string, err error) {
-	replicas, all, err = topics.PlanLog(ctx, tc)
+	replicas, all, err = logtopic.Plan(ctx, tc)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -43,7 +45,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	waitLog := transport.NewWaitLog(tc.Logger(), "the brokers to learn of the claim log")
 	for failures := 1; ; failures++ {
 		// Each attempt creates the topic again, or one that is deleted meanwhile would be awaited forever.
-		created, err := topics.CreateLog(ctx, tc, topic, replicas, all)
+		created, err := logtopic.Create(ctx, tc, topic, replicas, all)
 		if err != nil {
 			return fmt.Errorf("creating topic %q: %w", topic, err)
 		}
@@ -53,7 +55,7 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			return err
 		}
 		waitLog.Failed(kerr.UnknownTopicOrPartition, "topic", topic)
-		if !topics.Backoff.Sleep(ctx, failures) {
+		if !logtopic.Backoff.Sleep(ctx, failures) {
 			return fmt.Errorf("%w: topic %q was created, but some broker does not know it yet", context.Cause(ctx), topic)
 		}
 	}
@@ -62,12 +64,12 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 // initialize checks a topic that the controller has, and writes the first record if it may be new.
 // It fails with UNKNOWN_TOPIC_OR_PARTITION while some broker would tell a member that it is missing.
 func (l *Log) initialize(ctx context.Context, mayBeNew bool) error {
-	responses, err := l.tc.EveryBroker(ctx, transport.TopicMetadata(l.topic))
+	responses, err := l.tc.EveryBroker(ctx, query.MetadataCall(l.topic))
 	if err != nil {
 		return l.explain("checking", err)
 	}
 	for _, resp := range responses {
-		if err := topics.ShapesOf(resp)[l.topic].Err; isMissing(err) || mayBeNew && errors.Is(err, kerr.TopicAuthorizationFailed) {
+		if err := query.TopicsOf(resp)[l.topic].Err; isMissing(err) || mayBeNew && errors.Is(err, kerr.TopicAuthorizationFailed) {
 			return l.explain("writing", err)
 		}
 	}
@@ -78,7 +80,7 @@ func (l *Log) initialize(ctx context.Context, mayBeNew bool) error {
 	l.mu.Lock()
 	l.id = t.ID
 	l.mu.Unlock()
-	if end, err := l.offset(ctx, latest); err != nil || end > 0 {
+	if end, err := l.offset(ctx, request.Latest); err != nil || end > 0 {
 		return err
 	}
 	// The first record identifies the topic as a claim log: see BumpGeneration.

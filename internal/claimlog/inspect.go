@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/topics"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -20,7 +20,7 @@ import (
 func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*Status, error) {
 	l := New(tc, topic, group)
 	l.close() // a closed log can be read, but never trims the topic
-	exists, err := topics.Exists(ctx, tc, topic)
+	exists, err := query.TopicExists(ctx, tc, topic)
 	if err != nil {
 		return nil, l.explain("checking", err)
 	}
@@ -33,7 +33,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 	} else if err != nil {
 		return nil, err
 	}
-	_, err = topics.Configs(ctx, tc, kmsg.ConfigResourceTypeTopic, topic)
+	_, err = query.ConfigValues(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic)
 	status.ConfigsHidden = errors.Is(err, kerr.TopicAuthorizationFailed)
 
 	seen := &contents{group: group, open: make(map[int64]OpenClaim)}
@@ -106,7 +106,7 @@ func (l *Log) readAll(ctx context.Context, into *contents) error {
 }
 
 func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, error) {
-	res := l.tc.Lookup().Do(ctx, transport.TopicMetadata()) // the log has only topic IDs
+	res := l.tc.Lookup().Do(ctx, query.MetadataCall()) // the log has only topic IDs
 	if res.Err != nil {
 		return nil, res.Err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -244,11 +245,11 @@ func (l *Log) apply(r *kgo.Record) error {
 // begin creates a new view at the start of the log, initially or after unread entries were
 // deleted. The caller holds l.turn.
 func (l *Log) begin(ctx context.Context) error {
-	start, err := l.offset(ctx, earliest)
+	start, err := l.offset(ctx, request.Earliest)
 	if err != nil {
 		return err
 	}
-	end, err := l.offset(ctx, latest) // queried second: a checkpoint is written before the start offset advances
+	end, err := l.offset(ctx, request.Latest) // queried second: a checkpoint is written before the start offset advances
 	if err != nil {
 		return err
 	}

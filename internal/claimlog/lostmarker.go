@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -67,11 +68,7 @@ func (l *Log) resolveOverdue() {
 func (l *Log) resolveLost(ctx context.Context, id string) {
 	res := l.tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(id),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = []string{id}
-			return req
-		},
+		New:    func() kmsg.Request { return request.DescribeTransactions(id) },
 	})
 	resp, _ := res.Resp.(*kmsg.DescribeTransactionsResponse)
 	if res.Err != nil || len(resp.TransactionStates) != 1 || !strings.HasPrefix(resp.TransactionStates[0].State, "Complete") {

@@ -12,6 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -53,7 +55,7 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (_ 
 
 // starts queries the coordinator for the start offset and lag of the group's partitions.
 func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition, error) {
-	res := l.tc.Lookup().Do(ctx, transport.ShareGroupOffsets(l.group))
+	res := l.tc.Lookup().Do(ctx, query.ShareGroupOffsetsCall(l.group))
 	switch {
 	case errors.Is(res.Err, kerr.GroupIDNotFound):
 		return nil, nil //nolint:nilnil // an empty map
@@ -79,7 +81,7 @@ func (l *Log) starts(ctx context.Context) (map[Partition]kmsg.DescribeShareGroup
 // ends returns the end offsets of the topics' partitions, omitting those whose leader does not
 // respond.
 func (l *Log) ends(ctx context.Context, topics []string) (map[Partition]int64, error) {
-	return l.listOffsets(ctx, topics, latest, func(Partition) bool { return true })
+	return l.listOffsets(ctx, topics, request.Latest, func(Partition) bool { return true })
 }
 
 // listOffsets returns the start or end offsets of the topics' wanted partitions, omitting those that have
@@ -98,14 +100,12 @@ func (l *Log) listOffsets(ctx context.Context, topics []string, which int64, wan
 			}
 		}
 		for leader, partitions := range byLeader {
-			res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, name, which, partitions...))
+			res := l.tc.Lookup().Do(ctx, query.ListOffsetsCall(leader, name, which, request.ReadUncommitted, partitions...))
 			if res.Err != nil {
 				continue
 			}
-			for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-				for _, rp := range rt.Partitions {
-					offsets[Partition{t.ID, rp.Partition}] = rp.Offset
-				}
+			for index, offset := range query.OffsetsOf(res.Resp) {
+				offsets[Partition{t.ID, index}] = offset
 			}
 		}
 	}

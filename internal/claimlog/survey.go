@@ -4,6 +4,8 @@ import (
 	"context"
 	"maps"
 	"slices"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // KeepGaps makes this member's checkpoints keep the gaps that are still to be verified. It must
@@ -160,7 +162,7 @@ func (l *Log) storeBaselines(ctx context.Context, generation int64, positions ma
 	l.mu.Unlock()
 	if len(unread) > 0 && fromStart(ctx) {
 		topics := slices.Compact(slices.Sorted(maps.Values(unread)))
-		starts, err := l.listOffsets(ctx, topics, earliest, func(p Partition) bool { return unread[p] != "" })
+		starts, err := l.listOffsets(ctx, topics, request.Earliest, func(p Partition) bool { return unread[p] != "" })
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -162,27 +164,14 @@ func (l *Log) ExplainWrite(err error) error {
 	return l.explain("writing", err)
 }
 
-// Special ListOffsets timestamps for the start and end of a partition.
-const (
-	earliest = -2
-	latest   = -1
-)
-
 // offset returns the start or end offset of the log. Unlike the high watermark in a Fetch
 // response, it never comes from a new leader that has yet to catch up with what was written
 // before its election.
 func (l *Log) offset(ctx context.Context, which int64) (offset int64, err error) {
 	err = l.atLeader(ctx, "reading", func(leader int32) (bool, error) {
-		res := l.tc.Lookup().Do(ctx, transport.ListOffsets(leader, l.topic, which, 0))
-		if res.Err != nil {
-			return res.Class == transport.ClassRefresh, res.Err
-		}
-		for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-			for _, p := range t.Partitions {
-				offset = p.Offset
-			}
-		}
-		return false, nil
+		var res transport.Result
+		offset, res = query.Offset(ctx, l.tc, leader, l.topic, 0, which, request.ReadUncommitted)
+		return res.Class == transport.ClassRefresh, res.Err
 	})
 	return offset, err
 }

@@ -2,11 +2,14 @@ package query
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -35,13 +38,7 @@ func Describe(ctx context.Context, tc *transport.Client, of transport.Target, ki
 
 // DescribeCall returns the call that [Describe] sends.
 func DescribeCall(kind kmsg.ConfigResourceType, name string, keys ...string) transport.Call {
-	return transport.Call{New: func() kmsg.Request {
-		req := kmsg.NewPtrDescribeConfigsRequest()
-		resource := kmsg.NewDescribeConfigsRequestResource()
-		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kind, name, keys
-		req.Resources = append(req.Resources, resource)
-		return req
-	}}
+	return transport.Call{New: func() kmsg.Request { return request.DescribeConfigs(kind, []string{name}, keys...) }}
 }
 
 // SettingsOf reads the response to a [DescribeCall].
@@ -54,4 +51,37 @@ func SettingsOf(resp kmsg.Response) (_ Settings, err error) {
 		}
 	}
 	return settings, err
+}
+
+// ErrUnreachable is returned by [ConfigValues] for a broker that is down.
+var ErrUnreachable = errors.New("the broker does not respond")
+
+// ConfigValues returns all configs of a topic or a broker that have a value. Unlike [Describe], it
+// retries the resource's own error if that is transient.
+func ConfigValues(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string) (map[string]string, error) {
+	call := DescribeCall(kind, name)
+	call.Target = of
+	call.Code = func(r kmsg.Response) (int16, string) {
+		for _, r := range r.(*kmsg.DescribeConfigsResponse).Resources {
+			return r.ErrorCode, transport.Text(r.ErrorMessage)
+		}
+		return kerr.UnknownServerError.Code, ""
+	}
+	// Retrying will not make a missing topic appear.
+	call.StopIf = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownTopicOrPartition) }
+	res := tc.Lookup().Do(ctx, call)
+	switch {
+	case res.Class == transport.ClassRefresh:
+		return nil, fmt.Errorf("%w: %w", ErrUnreachable, res.Err)
+	case res.Err != nil:
+		return nil, res.Err
+	}
+	settings, _ := SettingsOf(res.Resp) // Code has seen the error
+	values := make(map[string]string)
+	for key, s := range settings {
+		if s.Value != nil {
+			values[key] = *s.Value
+		}
+	}
+	return values, nil
 }

@@ -1,3 +1,7 @@
-// Package topics describes, creates and reads the topics in which ktxn stores its own state: claim logs,
-// an outbox's receipts and the positions of replays.
+// Package topics forwards to query, until its last caller has moved there.
 package topics
+
+import "github.com/ktxn/ktxn/internal/query"
+
+// Exists is [query.TopicExists].
+var Exists = query.TopicExists

@@ -7,14 +7,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-)
 
-// brokersRequest returns a Metadata request for the brokers, without any topic.
-func brokersRequest() *kmsg.MetadataRequest {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // null would mean all
-	return req
-}
+	"github.com/ktxn/ktxn/internal/request"
+)
 
 func nodeIDs(resp *kmsg.MetadataResponse) []int32 {
 	nodes := make([]int32, 0, len(resp.Brokers))
@@ -29,15 +24,7 @@ func nodeIDs(resp *kmsg.MetadataResponse) []int32 {
 func (c *Client) metadata(ctx context.Context, ids [][16]byte) (*kmsg.MetadataResponse, error) {
 	call := Call{
 		Target: AnyNode(),
-		New: func() kmsg.Request {
-			req := brokersRequest()
-			for _, id := range ids {
-				t := kmsg.NewMetadataRequestTopic()
-				t.TopicID = id
-				req.Topics = append(req.Topics, t)
-			}
-			return req
-		},
+		New:    func() kmsg.Request { return request.MetadataByID(ids...) },
 		Code: func(resp kmsg.Response) (int16, string) {
 			return resp.(*kmsg.MetadataResponse).ErrorCode, ""
 		},
@@ -111,22 +98,4 @@ func (c *Client) Ping(ctx context.Context) error {
 		return newContextError(ctx, err)
 	}
 	return err
-}
-
-// TopicMetadata returns a call that queries any broker for the named topics, or for all
-// topics if none is named. Unlike [Client.Topic], it neither caches nor auto-creates
-// topics.
-func TopicMetadata(names ...string) Call {
-	return Call{
-		Target: AnyNode(),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrMetadataRequest()
-			for _, name := range names {
-				t := kmsg.NewMetadataRequestTopic()
-				t.Topic = kmsg.StringPtr(name)
-				req.Topics = append(req.Topics, t)
-			}
-			return req
-		},
-	}
 }

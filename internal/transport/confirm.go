@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -85,7 +86,7 @@ func (c *Client) queryAllForCoordinator(ctx context.Context, id string) (int32, 
 // liveBrokers returns the live brokers according to any one broker.
 func (c *Client) liveBrokers(ctx context.Context) ([]int32, error) {
 	resp, err := queryAnyBroker(ctx, c, func(ctx context.Context, to *kgo.Broker) (kmsg.Response, error) {
-		return wire.Send(ctx, to, wire.Track(brokersRequest()))
+		return wire.Send(ctx, to, wire.Track(request.Metadata()))
 	})
 	switch {
 	case c.ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed):

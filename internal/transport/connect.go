@@ -1,6 +1,9 @@
 package transport
 
-import "github.com/ktxn/ktxn/internal/wire"
+import (
+	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/wire"
+)
 
 // Connect opens the lane's connection to the coordinator of a transactional ID in the background,
 // if the lane was never used. The first Initialize of a netclient would otherwise dial a seed,
@@ -35,7 +38,7 @@ func (l *Lane) Connect(id string) {
 		case l.pool != nil:
 			l.pool.connect(node)
 		default:
-			_ = wire.Connect(c.ctx, lc.broker(cl, node), wire.Track(brokersRequest()))
+			_ = wire.Connect(c.ctx, lc.broker(cl, node), wire.Track(request.Metadata()))
 		}
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // describeBatches coalesces the checks that a committer makes before TV2, by broker. Like any
@@ -34,14 +36,11 @@ func (c *Client) DescribeBatched(ctx context.Context, id string) (_ *kmsg.Descri
 func (c *Client) describeTransactions(ctx context.Context, node int32, ids []item) (map[string]*txnState, error) {
 	states := make(map[string]*txnState, len(ids))
 	for chunk := range slices.Chunk(ids, maxLookups) {
-		res := c.lookup.Do(ctx, Call{Target: Node(node), New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = make([]string, len(chunk))
-			for i, id := range chunk {
-				req.TransactionalIDs[i] = id.name
-			}
-			return req
-		}})
+		names := make([]string, len(chunk))
+		for i, id := range chunk {
+			names[i] = id.name
+		}
+		res := c.lookup.Do(ctx, Call{Target: Node(node), New: func() kmsg.Request { return request.DescribeTransactions(names...) }})
 		if res.Class == ClassRefresh { // the node is unreachable: the callers must not wait for it again
 			for _, id := range ids {
 				c.coordinators.txn.forget(id.name, node)
@@ -69,14 +68,14 @@ func (c *Client) OpenTransactionStartBatched(ctx context.Context, leader int32, 
 	return openStartOf(producers, producerID), ok
 }
 
-// maxDescribedPartitions bounds a DescribeProducers response, which has about 40 bytes for each
+// MaxDescribedPartitions bounds a DescribeProducers response, which has about 40 bytes for each
 // producer that a partition knows.
-const maxDescribedPartitions = 32
+const MaxDescribedPartitions = 32
 
 func (c *Client) describeProducers(ctx context.Context, leader int32, partitions []item) (map[item][]Producer, error) {
 	producers := make(map[item][]Producer)
 	slices.SortFunc(partitions, item.compare)
-	for chunk := range slices.Chunk(slices.Compact(partitions), maxDescribedPartitions) {
+	for chunk := range slices.Chunk(slices.Compact(partitions), MaxDescribedPartitions) {
 		res := c.lookup.Do(ctx, Call{Target: Node(leader), New: func() kmsg.Request { return describeProducersRequest(chunk) }})
 		if res.Err != nil {
 			return producers, res.Err
@@ -94,15 +93,9 @@ func (c *Client) describeProducers(ctx context.Context, leader int32, partitions
 
 // describeProducersRequest returns a request for partitions that are sorted by topic.
 func describeProducersRequest(partitions []item) kmsg.Request {
-	req := kmsg.NewPtrDescribeProducersRequest()
+	topics := make([]request.Topic, 0, 1)
 	for _, p := range partitions {
-		if n := len(req.Topics); n == 0 || p.name != req.Topics[n-1].Topic {
-			rt := kmsg.NewDescribeProducersRequestTopic()
-			rt.Topic = p.name
-			req.Topics = append(req.Topics, rt)
-		}
-		rt := &req.Topics[len(req.Topics)-1]
-		rt.Partitions = append(rt.Partitions, p.partition)
+		topics = request.AppendPartition(topics, p.name, p.partition)
 	}
-	return req
+	return request.DescribeProducers(topics...)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -49,7 +50,7 @@ func (r *run) checkDrafts(ctx context.Context, to *kgo.Broker, req wire.Tracked)
 	// A new connection invalidates the cached versions. So it must be opened before they are read, and
 	// kgo must not replace it silently.
 	req.WriteOnce()
-	connect := wire.Track(brokersRequest())
+	connect := wire.Track(request.Metadata())
 	r.held.guard(connect)
 	if err := wire.Connect(ctx, to, connect); err != nil {
 		return err

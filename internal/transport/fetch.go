@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -50,7 +51,7 @@ func (c *Client) Fetch(ctx context.Context, leader int32, from Position, maxWait
 // FetchCommitted is like Fetch, but stops at the last stable offset or after one batch. It
 // neither waits for data nor decodes it.
 func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position, oneBatch bool) (*kmsg.FetchResponseTopicPartition, error) {
-	opts := fetchOpts{maxBytes: maxFetchBytes, isolationLevel: 1}
+	opts := fetchOpts{maxBytes: maxFetchBytes, isolationLevel: request.ReadCommitted}
 	if oneBatch {
 		opts.maxBytes = 1 // brokers return at least one batch
 	}
@@ -105,18 +106,12 @@ func fetchCall(leader int32, from Position, opts fetchOpts) Call {
 	call := Call{
 		Target: Node(leader),
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrFetchRequest()
-			req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(opts.wait/time.Millisecond), 1, opts.maxBytes
-			if req.IsolationLevel = opts.isolationLevel; req.IsolationLevel != 0 {
+			req := request.Fetch(from.Topic, from.TopicID, from.Partition, from.Offset, opts.maxBytes)
+			req.MaxWaitMillis, req.MinBytes, req.IsolationLevel = int32(opts.wait/time.Millisecond), 1, opts.isolationLevel
+			if opts.isolationLevel == request.ReadCommitted {
 				// The partition's limit is enough. At the response's, kfake omits the aborted transactions.
 				req.MaxBytes = math.MaxInt32
 			}
-			rt := kmsg.NewFetchRequestTopic()
-			rt.Topic, rt.TopicID = from.Topic, from.TopicID
-			rp := kmsg.NewFetchRequestTopicPartition()
-			rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = from.Partition, from.Offset, opts.maxBytes
-			rt.Partitions = append(rt.Partitions, rp)
-			req.Topics = append(req.Topics, rt)
 			return req
 		},
 		Code: fetchCode,

@@ -12,6 +12,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // lazyClient is a kgo client created on first use, since most users need only some of the
@@ -144,7 +146,7 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) error {
 		if before < len(lc.via) {
 			_ = cl.UpdateSeedBrokers(lc.via[before]) // one at a time, because kgo chooses at random
 		}
-		return cl.Request(ctx, brokersRequest())
+		return cl.Request(ctx, request.Metadata())
 	})
 	if err == nil {
 		for _, b := range resp.(*kmsg.MetadataResponse).Brokers {

@@ -3,6 +3,8 @@ package transport
 import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // ListOffsets returns a call that queries a leader for one offset per partition: the start
@@ -12,16 +14,7 @@ func ListOffsets(leader int32, topic string, timestamp int64, partitions ...int3
 		Target:     Node(leader),
 		MinVersion: 5, // the first with OFFSET_NOT_AVAILABLE, for a new leader that is still behind
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrListOffsetsRequest()
-			rt := kmsg.NewListOffsetsRequestTopic()
-			rt.Topic = topic
-			for _, p := range partitions {
-				rp := kmsg.NewListOffsetsRequestTopicPartition()
-				rp.Partition, rp.Timestamp = p, timestamp
-				rt.Partitions = append(rt.Partitions, rp)
-			}
-			req.Topics = append(req.Topics, rt)
-			return req
+			return request.ListOffsets(timestamp, request.ReadUncommitted, request.Topic{Name: topic, Partitions: partitions})
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			code, returned := int16(0), 0

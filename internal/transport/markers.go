@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -283,11 +284,11 @@ func (p *markerPoller) appendDue(due []*Markers, now time.Time) ([]*Markers, tim
 func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []string) {
 	ctx, cancel := context.WithDeadline(p.c.ctx, deadline)
 	defer cancel()
-	req := kmsg.NewPtrDescribeTransactionsRequest()
-	req.TransactionalIDs = make([]string, len(due))
+	ids := make([]string, len(due))
 	for i, m := range due {
-		req.TransactionalIDs[i] = m.id
+		ids[i] = m.id
 	}
+	req := request.DescribeTransactions(ids...)
 	res := p.c.lookup.Do(ctx, Call{
 		Target: Node(p.node),
 		New:    func() kmsg.Request { return req },
@@ -295,7 +296,7 @@ func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []strin
 	})
 	switch {
 	case res.Err != nil && ctx.Err() != nil: // the other waits continue until their own deadlines
-		missing = slices.Clone(req.TransactionalIDs)
+		missing = slices.Clone(ids)
 	case res.Err == nil:
 		states := res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
 		for i := range states {

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // This file supports the repair of lost markers: see txnsession/lostmarker.go.
@@ -114,14 +115,8 @@ func (c *Client) LeadersAt(ctx context.Context, at Target, names ...string) (map
 		Target:     at,
 		MinVersion: 7, // the first with leader epochs
 		SharedAs:   "leaders of " + strings.Join(names, " "),
-		New: func() kmsg.Request {
-			req := brokersRequest()
-			for _, name := range names {
-				req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
-			}
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.MetadataResponse).ErrorCode, "" },
+		New:        func() kmsg.Request { return request.Metadata(names...) },
+		Code:       func(r kmsg.Response) (int16, string) { return r.(*kmsg.MetadataResponse).ErrorCode, "" },
 	})
 	if res.Err != nil {
 		return nil, nil, res.Err
@@ -147,9 +142,7 @@ func (c *Client) OpenProducers(ctx context.Context, leader int32, topic string, 
 		Target:   Node(leader),
 		SharedAs: fmt.Sprint("producers of ", topic, partitions),
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeProducersRequest()
-			req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: partitions}}
-			return req
+			return request.DescribeProducers(request.Topic{Name: topic, Partitions: partitions})
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			var worst int16
@@ -181,12 +174,8 @@ func (c *Client) TransactionalIDs(ctx context.Context, producers ...int64) (ids 
 	for _, node := range nodes {
 		res := c.lookup.Do(ctx, Call{
 			Target: Node(node),
-			New: func() kmsg.Request {
-				req := kmsg.NewPtrListTransactionsRequest()
-				req.ProducerIDFilters = producers
-				return req
-			},
-			Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.ListTransactionsResponse).ErrorCode, "" },
+			New:    func() kmsg.Request { return request.ListTransactions(producers...) },
+			Code:   func(r kmsg.Response) (int16, string) { return r.(*kmsg.ListTransactionsResponse).ErrorCode, "" },
 		})
 		if res.Err != nil {
 			return nil, res.Err

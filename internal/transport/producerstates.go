@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -70,7 +71,7 @@ func (c *Client) partitionsByLeader(ctx context.Context, skip map[item]bool) (ma
 	res := c.lookup.Do(ctx, Call{
 		Target:   AnyNode(),
 		SharedAs: "all topics",
-		New:      func() kmsg.Request { return kmsg.NewPtrMetadataRequest() },
+		New:      func() kmsg.Request { return request.MetadataOfAll() },
 		Code:     func(r kmsg.Response) (int16, string) { return r.(*kmsg.MetadataResponse).ErrorCode, "" },
 	})
 	if res.Err != nil {

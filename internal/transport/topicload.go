@@ -2,12 +2,15 @@ package transport
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -105,13 +108,8 @@ func (tc *topicCache) load(names map[string]struct{}) ([]*Topic, error) {
 	if err != nil {
 		return nil, err
 	}
-	req := kmsg.NewPtrMetadataRequest()
+	req := request.Metadata(slices.Collect(maps.Keys(names))...)
 	req.AllowAutoTopicCreation = tc.auto
-	for name := range names {
-		rt := kmsg.NewMetadataRequestTopic()
-		rt.Topic = kmsg.StringPtr(name)
-		req.Topics = append(req.Topics, rt)
-	}
 	ctx, cancel := context.WithTimeout(tc.c.ctx, topicBound)
 	defer cancel()
 	// This uses kgo's Client.Request, which tries several brokers and learns broker

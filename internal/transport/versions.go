@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -215,7 +216,7 @@ func (vc *versionCache) query(ctx context.Context, node int32) (*NodeVersions, e
 
 // queryBroker sends ApiVersions to a broker and caches the response under node.
 func (vc *versionCache) queryBroker(ctx context.Context, to *kgo.Broker, node int32) (*NodeVersions, error) {
-	req := kmsg.NewPtrApiVersionsRequest()
+	req := request.APIVersions()
 	if sv := vc.c.lookupClient.OptValues(kgo.SoftwareNameAndVersion); len(sv) == 2 {
 		req.ClientSoftwareName, _ = sv[0].(string)
 		req.ClientSoftwareVersion, _ = sv[1].(string)

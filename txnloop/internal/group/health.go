@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -122,8 +123,8 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	all := func(*assignment) bool { return true }
 	var highs map[partitionKey]listed
 	var listing sync.WaitGroup // one leader that does not respond takes all of ctx
-	listing.Go(func() { highs, _ = ms.listOwned(ctx, readUncommitted, latest, all) })
-	ends, err := ms.listOwned(ctx, ms.isolationLevel(), latest, all)
+	listing.Go(func() { highs, _ = ms.listOwned(ctx, request.ReadUncommitted, request.Latest, all) })
+	ends, err := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, all)
 	listing.Wait()
 	var heldErr error
 	ms.mu.Lock()
@@ -143,7 +144,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	}
 	ms.mu.Unlock()
 
-	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), earliest, func(a *assignment) bool { return isStuck[a] })
+	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Earliest, func(a *assignment) bool { return isStuck[a] })
 	var resets []scheduler.Failure
 	ms.mu.Lock()
 	for key, a := range ms.owned.partitions {

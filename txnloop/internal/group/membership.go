@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/wait"
@@ -182,8 +183,7 @@ func (s *Source) idsOf(topic string, index int32) *sources.IDs {
 func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
-	req := kmsg.NewPtrDescribeTransactionsRequest()
-	req.TransactionalIDs = ids
+	req := request.DescribeTransactions(ids...)
 	ended, open := make(map[string]bool, len(ids)), []string{}
 	for _, shard := range s.cfg.Client.KgoClient().RequestSharded(ctx, req) {
 		if resp, ok := shard.Resp.(*kmsg.DescribeTransactionsResponse); ok && resp != nil {

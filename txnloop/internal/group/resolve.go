@@ -12,16 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/internal/wait"
-)
-
-// The timestamps that ListOffsets gives a meaning of their own.
-const (
-	latest       = -1
-	earliest     = -2
-	maxTimestamp = -3
 )
 
 var (
@@ -91,9 +85,11 @@ func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partiti
 		err = errors.Join(err, listErr)
 		return result
 	}
-	starts := list(func(partitionKey, wanted) (int64, bool) { return earliest, true })
-	ends := list(func(_ partitionKey, w wanted) (int64, bool) { return latest, w.at != earliest || w.relative != 0 })
-	newest := list(func(_ partitionKey, w wanted) (int64, bool) { return maxTimestamp, w.at == atLookback })
+	starts := list(func(partitionKey, wanted) (int64, bool) { return request.Earliest, true })
+	ends := list(func(_ partitionKey, w wanted) (int64, bool) {
+		return request.Latest, w.at != request.Earliest || w.relative != 0
+	})
+	newest := list(func(_ partitionKey, w wanted) (int64, bool) { return request.MaxTimestamp, w.at == atLookback })
 	byTime := list(func(key partitionKey, w wanted) (int64, bool) {
 		if w.at != atLookback {
 			return w.at, w.isTime && w.at >= 0
@@ -108,7 +104,7 @@ func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partiti
 		at, end := starts[key].offset, max(starts[key].offset, ends[key].offset)
 		if found, ok := byTime[key]; ok && found.offset >= 0 {
 			at = found.offset
-		} else if ok || w.at == latest {
+		} else if ok || w.at == request.Latest {
 			at = end
 		}
 		positions[key] = scheduler.Position{Offset: max(starts[key].offset, min(end, at+w.relative)), LeaderEpoch: -1}
@@ -128,7 +124,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		maps.Copy(all, found)
 		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
 			_, ok := found[key]
-			return ok || t == maxTimestamp // brokers before Kafka 3.0 reject it
+			return ok || t == request.MaxTimestamp // brokers before Kafka 3.0 reject it
 		})
 		switch {
 		case len(timestamps) == 0:
@@ -141,8 +137,6 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 	return all, nil
 }
 
-const readUncommitted = 0
-
 func (ms *membership) isolationLevel() int8 {
 	level, _ := ms.cl.OptValue(kgo.FetchIsolationLevel).(int8)
 	return level
@@ -150,17 +144,12 @@ func (ms *membership) isolationLevel() int8 {
 
 // list sends ListOffsets to the leaders. It returns what it has found, and one of the errors.
 func (ms *membership) list(ctx context.Context, isolationLevel int8, timestamps map[partitionKey]int64) (found map[partitionKey]listed, err error) {
-	req := kmsg.NewPtrListOffsetsRequest()
-	req.IsolationLevel = isolationLevel
-	byTopic := make(map[string][]kmsg.ListOffsetsRequestTopicPartition)
-	for key, timestamp := range timestamps {
-		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.Timestamp = key.index, timestamp
-		byTopic[key.topic] = append(byTopic[key.topic], p)
+	byTopic := make(map[string][]int32)
+	for key := range timestamps {
+		byTopic[key.topic] = append(byTopic[key.topic], key.index)
 	}
-	for name, partitions := range byTopic {
-		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: name, Partitions: partitions})
-	}
+	timestamp := func(topic string, index int32) int64 { return timestamps[partitionKey{topic, index}] }
+	req := request.ListOffsetsFunc(timestamp, isolationLevel, request.Topics(byTopic)...)
 	found = make(map[partitionKey]listed)
 	for _, shard := range ms.cl.RequestSharded(ctx, req) {
 		if shard.Err != nil {

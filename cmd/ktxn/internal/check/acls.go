@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -81,8 +82,8 @@ func (c *checker) permitsGroup(ctx context.Context) error {
 	responses, err := c.sendToEach(ctx, transport.Call{
 		MaxVersion: 5, // later versions report no operations for a group that is new, or not a classic one
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeGroupsRequest()
-			req.Groups, req.IncludeAuthorizedOperations = []string{c.Group}, true
+			req := request.DescribeGroups(c.Group)
+			req.IncludeAuthorizedOperations = true
 			return req
 		},
 	})

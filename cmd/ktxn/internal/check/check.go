@@ -107,11 +107,7 @@ type topicInfo struct {
 }
 
 func (c *checker) describeTopic(ctx context.Context, name string) topicInfo {
-	resp, err := c.send(ctx, transport.Call{New: func() kmsg.Request {
-		req := kmsg.NewPtrMetadataRequest()
-		req.Topics, req.IncludeTopicAuthorizedOperations = []kmsg.MetadataRequestTopic{{Topic: &name}}, true
-		return req
-	}})
+	resp, err := c.send(ctx, query.TopicOperationsCall(name))
 	if err != nil {
 		return topicInfo{err: err}
 	}

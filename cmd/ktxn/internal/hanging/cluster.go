@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -80,9 +81,9 @@ func New(nc *netclient.Client, cl *kgo.Client) *Cluster {
 
 // load refreshes the metadata of the named topics, or of all if there are none, and returns their names.
 func (c *Cluster) load(ctx context.Context, names ...string) (loaded []string, _ error) {
-	req := kmsg.NewPtrMetadataRequest()
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	req := request.MetadataOfAll()
+	if len(names) > 0 {
+		req = request.Metadata(slices.Compact(slices.Sorted(slices.Values(names)))...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*requestTimeout) // kgo may have to try another broker
 	defer cancel()
@@ -218,26 +219,17 @@ func topicsOf(parts []Partition) (names []string) {
 	return slices.Compact(names)
 }
 
-// The isolation levels, and the timestamp for the end of a partition.
-const (
-	readUncommitted, readCommitted int8 = 0, 1
-
-	latest = -1
-)
+// byTopic groups sorted partitions for a request.
+func byTopic(parts []Partition) (topics []request.Topic) {
+	for _, p := range parts {
+		topics = request.AppendPartition(topics, p.Topic, p.Index)
+	}
+	return topics
+}
 
 func (c *Cluster) listOffsets(ctx context.Context, parts []Partition, timestamp int64, isolation int8) results[int64] {
 	return atLeaders(ctx, c, parts, func(ctx context.Context, b broker, parts []Partition, set func(Partition, int64, int16)) error {
-		req := kmsg.NewPtrListOffsetsRequest()
-		req.ReplicaID, req.IsolationLevel = -1, isolation
-		for i, p := range parts {
-			if i == 0 || p.Topic != parts[i-1].Topic {
-				req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.Topic})
-			}
-			rt, rp := &req.Topics[len(req.Topics)-1], kmsg.NewListOffsetsRequestTopicPartition()
-			rp.Partition, rp.Timestamp = p.Index, timestamp
-			rt.Partitions = append(rt.Partitions, rp)
-		}
-		resp, err := req.RequestWith(ctx, b)
+		resp, err := request.ListOffsets(timestamp, isolation, byTopic(parts)...).RequestWith(ctx, b)
 		if err != nil {
 			return err
 		}
@@ -258,15 +250,7 @@ func hasOpenTxn(p producer) bool { return p.CurrentTxnStartOffset >= 0 }
 // describeProducers returns the producers that are wanted. It needs READ on the topics.
 func (c *Cluster) describeProducers(ctx context.Context, parts []Partition, wanted func(producer) bool) results[[]producer] {
 	return atLeaders(ctx, c, parts, func(ctx context.Context, b broker, parts []Partition, set func(Partition, []producer, int16)) error {
-		req := kmsg.NewPtrDescribeProducersRequest()
-		for i, p := range parts {
-			if i == 0 || p.Topic != parts[i-1].Topic {
-				req.Topics = append(req.Topics, kmsg.DescribeProducersRequestTopic{Topic: p.Topic})
-			}
-			rt := &req.Topics[len(req.Topics)-1]
-			rt.Partitions = append(rt.Partitions, p.Index)
-		}
-		resp, err := req.RequestWith(ctx, b)
+		resp, err := request.DescribeProducers(byTopic(parts)...).RequestWith(ctx, b)
 		if err != nil {
 			return err
 		}

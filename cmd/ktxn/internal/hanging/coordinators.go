@@ -15,6 +15,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 const (
@@ -152,9 +154,7 @@ func (b broker) listOwners(ctx context.Context, producerIDs []int64, probes []st
 	if err != nil {
 		return nil, nil, err
 	}
-	req := kmsg.NewPtrListTransactionsRequest()
-	req.ProducerIDFilters = producerIDs
-	listed, err := req.RequestWith(ctx, b)
+	listed, err := request.ListTransactions(producerIDs...).RequestWith(ctx, b)
 	if err == nil {
 		err = kerr.ErrorForCode(listed.ErrorCode)
 	}
@@ -191,9 +191,7 @@ func (b broker) listOwners(ctx context.Context, producerIDs []int64, probes []st
 func (b broker) describe(ctx context.Context, ids []string) (map[string]description, error) {
 	states := make(map[string]description)
 	for chunk := range slices.Chunk(ids, idsPerRequest) {
-		req := kmsg.NewPtrDescribeTransactionsRequest()
-		req.TransactionalIDs = chunk
-		resp, err := req.RequestWith(ctx, b)
+		resp, err := request.DescribeTransactions(chunk...).RequestWith(ctx, b)
 		if err != nil {
 			return nil, err
 		}

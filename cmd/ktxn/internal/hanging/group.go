@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -56,9 +57,7 @@ func (s *scan) groupTopics(ctx context.Context) ([]string, error) {
 
 // shareGroupTopics includes the default claim log, since members wait for open claims.
 func (s *scan) shareGroupTopics(ctx context.Context) (names []string) {
-	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
-	req.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: s.Group}}
-	resp, err := req.RequestWith(ctx, s.cl)
+	resp, err := request.DescribeShareGroupOffsets(s.Group).RequestWith(ctx, s.cl)
 	if err != nil {
 		return nil
 	}
@@ -104,18 +103,9 @@ func (s *scan) addGroupOffsets(ctx context.Context, read []Partition) ([]Partiti
 
 // hasPendingOffsets names the partitions, because a coordinator lists only those with a committed offset.
 func (s *scan) hasPendingOffsets(ctx context.Context, parts []Partition) (pending bool, _ error) {
-	req := kmsg.NewPtrOffsetFetchRequest()
-	req.Group, req.RequireStable = s.Group, true
-	for i, p := range parts {
-		if i == 0 || p.Topic != parts[i-1].Topic {
-			req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: p.Topic})
-		}
-		rt := &req.Topics[len(req.Topics)-1]
-		rt.Partitions = append(rt.Partitions, p.Index)
-	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	resp, err := req.RequestWith(ctx, s.cl)
+	resp, err := request.StableOffsetFetch(s.Group, byTopic(parts)...).RequestWith(ctx, s.cl)
 	if err != nil {
 		return false, err
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 const fetchBytes = 1 << 20
@@ -64,11 +66,7 @@ func (c *Cluster) fetch(ctx context.Context, in Partition, offset int64, maxByte
 		return nil, err
 	}
 	for attempt := 0; ; attempt++ {
-		rp := kmsg.NewFetchRequestTopicPartition()
-		rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = in.Index, offset, maxBytes
-		req := kmsg.NewPtrFetchRequest()
-		req.MaxBytes = maxBytes
-		req.Topics = []kmsg.FetchRequestTopic{{Topic: in.Topic, TopicID: c.topics[in.Topic].id, Partitions: []kmsg.FetchRequestTopicPartition{rp}}}
+		req := request.Fetch(in.Topic, c.topics[in.Topic].id, in.Index, offset, maxBytes)
 		resp, err := req.RequestWith(ctx, broker{c, node})
 		switch {
 		case err != nil:

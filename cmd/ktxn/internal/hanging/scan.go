@@ -12,6 +12,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // Scope selects the transactions of a scan.
@@ -141,8 +143,8 @@ func (s *scan) noteHiddenTopics(ctx context.Context) {
 // findOpen returns the open transactions. Comparing the ends first needs only DESCRIBE, and spares
 // most leaders a list of all their producers.
 func (s *scan) findOpen(ctx context.Context, parts []Partition) map[Partition][]producer {
-	ends := s.listOffsets(ctx, parts, latest, readUncommitted)
-	stable := s.listOffsets(ctx, sortedKeys(ends.values), latest, readCommitted)
+	ends := s.listOffsets(ctx, parts, request.Latest, request.ReadUncommitted)
+	stable := s.listOffsets(ctx, sortedKeys(ends.values), request.Latest, request.ReadCommitted)
 	blocked := slices.DeleteFunc(sortedKeys(stable.values), func(p Partition) bool { return stable.values[p] >= ends.values[p] })
 	open := s.describeProducers(ctx, blocked, func(p producer) bool {
 		return hasOpenTxn(p) && (s.Offset == nil || *s.Offset == p.CurrentTxnStartOffset)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -102,7 +103,7 @@ func (s *search) tracesOf(ctx context.Context, f *Finding) *traces {
 	guessed := slices.DeleteFunc(s.partitionsOf(f.Topic), func(in Partition) bool { _, has := remembered[in]; return has })
 	parts, guessBudget := slices.Concat(likely, guessed), guessLimit
 	for _, back := range lookBack {
-		starts := s.listOffsets(ctx, slices.SortedFunc(slices.Values(parts), Partition.compare), max(0, f.first.MaxTimestamp-back.Milliseconds()), readUncommitted)
+		starts := s.listOffsets(ctx, slices.SortedFunc(slices.Values(parts), Partition.compare), max(0, f.first.MaxTimestamp-back.Milliseconds()), request.ReadUncommitted)
 		t.incomplete = cmp.Or(t.incomplete, firstError(starts.errs))
 		var again []Partition
 		for _, in := range parts {

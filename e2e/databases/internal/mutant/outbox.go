@@ -36,7 +36,7 @@ func init() {
 				offset, err := s.commit(ctx, &kgo.Record{Key: []byte(at.box), Value: value}, nil)`}),
 
 		relayMutant("relay-03-read-before-fencing", "^TestCommitJustBeforeTheFenceIsRecovered$",
-			Edit{recovery, "start, err := s.start(ctx)", `early, earlyErr := topics.TakeSnapshot(ctx, s.tc, s.name)
+			Edit{recovery, "start, err := s.start(ctx)", `early, earlyErr := query.TakeSnapshot(ctx, s.tc, s.name)
 				start, err := s.start(ctx)
 				if earlyErr == nil { start = early.Partitions[0].End }`}),
 

@@ -1,4 +1,10 @@
-package topics
+// Package logtopic creates and checks the topics in which ktxn stores its own state: claim logs and an
+// outbox's receipts.
+//
+// A log is a topic with one partition, whose records are written in transactions to tell later how they
+// ended. It must be as durable as the transaction coordinators' state: if a record is lost and its
+// transaction is not, the work is done again.
+package logtopic
 
 import (
 	"cmp"
@@ -13,13 +19,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
-
-// A log is a topic with one partition, whose records are written in transactions to tell later how they
-// ended. It must be as durable as the transaction coordinators' state: if a record is lost and its
-// transaction is not, the work is done again.
 
 const (
 	transactionLog = "__transaction_state"
@@ -35,14 +39,14 @@ type DefectError struct {
 
 func (d *DefectError) Error() string { return d.err.Error() }
 
-// ErrConfigsHidden is returned by CheckLog if it has found no defect, but may not read the topic's configs.
+// ErrConfigsHidden is returned by Check if it has found no defect, but may not read the topic's configs.
 var ErrConfigsHidden = errors.New("cannot verify the topic's configs")
 
-// CheckLog returns a *DefectError if a topic may lose records, or if checkConfigs fails.
-func CheckLog(ctx context.Context, tc *transport.Client, topic string, checkConfigs func(map[string]string) error) error {
-	shapes, err := Describe(ctx, tc, topic, transactionLog)
-	ours := shapes[topic]
-	switch want := shapes[transactionLog].Replicas; {
+// Check returns a *DefectError if a topic may lose records, or if checkConfigs fails.
+func Check(ctx context.Context, tc *transport.Client, topic string, checkConfigs func(map[string]string) error) error {
+	found, err := query.DescribeTopics(ctx, tc, topic, transactionLog)
+	ours := found[topic]
+	switch want := found[transactionLog].Replicas; {
 	case err != nil, ours.Err != nil:
 		return cmp.Or(err, ours.Err)
 	case ours.Partitions != 1:
@@ -50,7 +54,7 @@ func CheckLog(ctx context.Context, tc *transport.Client, topic string, checkConf
 	case ours.Replicas < want:
 		return &DefectError{err: fmt.Errorf("topic %q has a replication factor of %d, but the transaction log has %d: add replicas to match, or committed records can be lost", topic, ours.Replicas, want)}
 	}
-	configs, err := Configs(ctx, tc, kmsg.ConfigResourceTypeTopic, topic)
+	configs, err := query.ConfigValues(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return fmt.Errorf("%w: %w", ErrConfigsHidden, err)
 	}
@@ -60,7 +64,7 @@ func CheckLog(ctx context.Context, tc *transport.Client, topic string, checkConf
 	if err := checkConfigs(configs); err != nil {
 		return &DefectError{err: fmt.Errorf("topic %q: %w", topic, err)}
 	}
-	theirs, err := Configs(ctx, tc, kmsg.ConfigResourceTypeTopic, transactionLog)
+	theirs, err := query.ConfigValues(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, transactionLog)
 	if err != nil { // it is internal, and hidden from many users
 		return nil //nolint:nilerr // this last check is best effort
 	}
@@ -70,8 +74,8 @@ func CheckLog(ctx context.Context, tc *transport.Client, topic string, checkConf
 	return nil
 }
 
-// PlanLog returns the replication factor and the configs that make a new log durable enough.
-func PlanLog(ctx context.Context, tc *transport.Client) (replicas int, configs map[string]string, _ error) {
+// Plan returns the replication factor and the configs that make a new log durable enough.
+func Plan(ctx context.Context, tc *transport.Client) (replicas int, configs map[string]string, _ error) {
 	replicas, isr, err := transactionLogSafety(ctx, tc)
 	if err != nil {
 		return 0, nil, fmt.Errorf("describing the replication settings of the transaction log: %w", err)
@@ -89,9 +93,9 @@ const createTimeout = 15 * time.Second
 // Backoff paces the attempts to create a log, and to find it once it has been created.
 var Backoff = wait.Linear(50*time.Millisecond, time.Second)
 
-// CreateLog creates a topic with one partition, and succeeds if it exists afterward. It reports whether this call may have created
+// Create creates a topic with one partition, and succeeds if it exists afterward. It reports whether this call may have created
 // it, which includes an attempt that has timed out.
-func CreateLog(ctx context.Context, tc *transport.Client, topic string, replicas int, configs map[string]string) (created bool, _ error) {
+func Create(ctx context.Context, tc *transport.Client, topic string, replicas int, configs map[string]string) (created bool, _ error) {
 	call := transport.Call{
 		StopIf: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },
 		New: func() kmsg.Request {
@@ -134,7 +138,7 @@ func CreateLog(ctx context.Context, tc *transport.Client, topic string, replicas
 	case !errors.Is(res.Err, kerr.TopicAuthorizationFailed):
 		return false, res.Err
 	}
-	switch exists, err := Exists(ctx, tc, topic); { // the code is also returned for an existing topic
+	switch exists, err := query.TopicExists(ctx, tc, topic); { // the code is also returned for an existing topic
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return false, fmt.Errorf("%w; if the topic exists, DESCRIBE on it is enough", transport.DeniedTopic(err, kmsg.ACLOperationCreate, topic))
 	case err != nil || exists:
@@ -146,9 +150,7 @@ func CreateLog(ctx context.Context, tc *transport.Client, topic string, replicas
 // controller returns the node that metadata reports as the controller. Any Kafka broker would
 // forward requests to the controller, but kfake's brokers do not.
 func controller(ctx context.Context, tc *transport.Client) transport.Target {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // none
-	if resp, err := req.RequestWith(ctx, tc.LookupClient()); err == nil && resp.ControllerID >= 0 {
+	if resp, err := request.Metadata().RequestWith(ctx, tc.LookupClient()); err == nil && resp.ControllerID >= 0 {
 		return transport.Node(resp.ControllerID)
 	}
 	return transport.AnyNode()
@@ -158,7 +160,7 @@ func controller(ctx context.Context, tc *transport.Client) transport.Target {
 // log may not exist yet, since brokers create it on first use. For a user without permission to
 // see these values it returns -1 and 0, which select the cluster's defaults.
 func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, isr int, err error) {
-	shapes, err := Describe(ctx, tc, transactionLog)
+	found, err := query.DescribeTopics(ctx, tc, transactionLog)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -166,7 +168,7 @@ func transactionLogSafety(ctx context.Context, tc *transport.Client) (replicas, 
 	if err != nil && !errors.Is(err, kerr.ClusterAuthorizationFailed) {
 		return 0, 0, err
 	}
-	replicas = shapes[transactionLog].Replicas
+	replicas = found[transactionLog].Replicas
 	if replicas == 0 {
 		replicas = number(configs["transaction.state.log.replication.factor"])
 	}
@@ -183,12 +185,18 @@ func brokerConfigs(ctx context.Context, tc *transport.Client) (map[string]string
 		if err != nil || len(nodes) == 0 {
 			return nil, err
 		}
-		configs, err := Configs(ctx, tc, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(nodes[attempt%len(nodes)])))
-		if !errors.Is(err, errUnreachable) {
+		node := nodes[attempt%len(nodes)] // only the broker itself knows all of its configs
+		configs, err := query.ConfigValues(ctx, tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)))
+		if !errors.Is(err, query.ErrUnreachable) {
 			return configs, err
 		}
 		if !Backoff.Sleep(ctx, attempt+1) {
 			return nil, fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
 		}
 	}
+}
+
+func number(s string) int {
+	n, _ := strconv.Atoi(s) // a missing value counts as 0
+	return n
 }

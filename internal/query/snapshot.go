@@ -1,4 +1,4 @@
-package topics
+package query
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -42,8 +43,9 @@ type Bounds struct {
 // IsHeld reports whether an open transaction hides records from the snapshot.
 func (p Bounds) IsHeld() bool { return p.End < p.HighWatermark }
 
-// LookUp fails with UNKNOWN_TOPIC_OR_PARTITION if a topic does not exist.
-func LookUp(ctx context.Context, tc *transport.Client, name string) (*transport.Topic, error) {
+// ExistingTopic returns a topic through the client's cache. It fails with UNKNOWN_TOPIC_OR_PARTITION if
+// the topic does not exist.
+func ExistingTopic(ctx context.Context, tc *transport.Client, name string) (*transport.Topic, error) {
 	ctx, cancel := withStepTimeout(ctx)
 	defer cancel()
 	t, err := tc.Topic(ctx, name)
@@ -53,14 +55,14 @@ func LookUp(ctx context.Context, tc *transport.Client, name string) (*transport.
 	return t, t.Err
 }
 
-// ErrMissing is returned by TakeSnapshot for a topic that does not exist.
-var ErrMissing = errors.New("does not exist")
+// ErrTopicMissing is returned by TakeSnapshot for a topic that does not exist.
+var ErrTopicMissing = errors.New("does not exist")
 
 // TakeSnapshot returns the current bounds of a topic's partitions.
 func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snapshot, error) {
-	t, err := LookUp(ctx, tc, name)
+	t, err := ExistingTopic(ctx, tc, name)
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
-		return nil, fmt.Errorf("topic %q %w", name, ErrMissing)
+		return nil, fmt.Errorf("topic %q %w", name, ErrTopicMissing)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("looking up topic %q: %w", name, transport.DeniedTopic(err, kmsg.ACLOperationRead, name))
@@ -70,16 +72,15 @@ func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snap
 	group.SetLimit(16)
 	for i := range s.Partitions {
 		group.Go(func() (err error) {
-			const earliest, latest, uncommitted, committed = -2, -1, 0, 1
 			p := &s.Partitions[i]
-			if p.Start, err = s.listOffset(ctx, int32(i), earliest, uncommitted); err != nil {
+			if p.Start, err = s.listOffset(ctx, int32(i), request.Earliest, request.ReadUncommitted); err != nil {
 				return err
 			}
 			// In this order, a transaction that ends in between does not count as open.
-			if p.HighWatermark, err = s.listOffset(ctx, int32(i), latest, uncommitted); err != nil {
+			if p.HighWatermark, err = s.listOffset(ctx, int32(i), request.Latest, request.ReadUncommitted); err != nil {
 				return err
 			}
-			p.End, err = s.listOffset(ctx, int32(i), latest, committed)
+			p.End, err = s.listOffset(ctx, int32(i), request.Latest, request.ReadCommitted)
 			p.HighWatermark = max(p.HighWatermark, p.End)
 			return err
 		})
@@ -89,23 +90,9 @@ func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snap
 
 func (s *Snapshot) listOffset(ctx context.Context, partition int32, timestamp int64, isolation int8) (offset int64, err error) {
 	err = s.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
-		call := transport.ListOffsets(leader, s.Name, timestamp, partition)
-		request := call.New
-		call.New = func() kmsg.Request {
-			req := request().(*kmsg.ListOffsetsRequest)
-			req.IsolationLevel = isolation
-			return req
-		}
-		res := s.tc.Lookup().Do(ctx, call)
-		if res.Err != nil {
-			return res.Class == transport.ClassRefresh, res.Err
-		}
-		for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-			for _, p := range t.Partitions {
-				offset = p.Offset
-			}
-		}
-		return false, nil
+		var res transport.Result
+		offset, res = Offset(ctx, s.tc, leader, s.Name, partition, timestamp, isolation)
+		return res.Class == transport.ClassRefresh, res.Err
 	})
 	return offset, err
 }
@@ -158,7 +145,7 @@ func (s *Snapshot) atLeader(ctx context.Context, partition int32, send func(ctx 
 	ctx, cancel := withStepTimeout(ctx)
 	defer cancel()
 	err := RetryWithFreshMetadata(ctx, s.tc, s.Name, func() (bool, error) {
-		t, err := LookUp(ctx, s.tc, s.Name)
+		t, err := ExistingTopic(ctx, s.tc, s.Name)
 		switch {
 		case err != nil:
 			return kerr.IsRetriable(err), err
