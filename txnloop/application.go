@@ -56,7 +56,7 @@ const stallAfter = 10 * time.Second
 func (a *application[R]) openTransactions(ids func() (*sources.IDs, error)) (closeTransactions func()) {
 	cfg := &a.l.cfg
 	a.txns = committer.New(committer.Config{
-		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ForLoop: true, ReplaceSessions: true, MaxBackoff: maxBackoff, Report: a.Failed,
+		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ForLoop: true, MaxBackoff: maxBackoff, Report: a.Failed,
 		SessionOpts: []txnsession.Opt{cfg.transactionTimeout()},
 		// Without a linger, the first record of a transaction would leave in a request of its own.
 		ProducerOpts: append([]kgo.ProducerOpt{kgo.ProducerLinger(10 * time.Millisecond)}, cfg.producerOpts...),

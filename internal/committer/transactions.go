@@ -31,13 +31,11 @@ type Config struct {
 	ProducerOpts []kgo.ProducerOpt
 	// LargeTopic, if set, is a topic for whose batches only the broker's size limit counts.
 	LargeTopic string
-	// ForLoop is set for the sessions of txnloop.
-	ForLoop bool
-	// ReplaceSessions is set if the group, not the transactional ID, decides who does the work. A
+	// ForLoop is set by txnloop, where the group, not the transactional ID, decides who does the work. A
 	// session that is fenced or has failed is then replaced. Otherwise its error is permanent, unless
 	// its ID has expired.
-	ReplaceSessions bool
-	MaxBackoff      time.Duration
+	ForLoop    bool
+	MaxBackoff time.Duration
 	// Report is called for failures that are retried.
 	Report func(scheduler.Failure)
 }
@@ -171,8 +169,8 @@ func (t *Transactions) Begin(ctx context.Context) error {
 // mayReplace reports whether a new session would fence no successor. That is so in any case if the
 // coordinator has forgotten the ID, as it does after a week without input.
 func (t *Transactions) mayReplace() bool {
-	if t.cfg.ReplaceSessions || t.state() != txnsession.StateFatalError {
-		return t.cfg.ReplaceSessions
+	if t.cfg.ForLoop || t.state() != txnsession.StateFatalError {
+		return t.cfg.ForLoop
 	}
 	err := t.Session().Err()
 	return errors.Is(err, kerr.InvalidProducerIDMapping) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err)
@@ -252,7 +250,7 @@ func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 		case !txnsession.IsOutcomeUnknown(err) && (txnsession.IsNotCommitted(err) || txnsession.NeverSent(err)):
 			return scheduler.Aborted, t.classify(err)
 		case !txnsession.IsOutcomeUnknown(err), txnsession.IsFatal(err), ctx.Err() != nil, errors.Is(err, kgo.ErrClientClosed),
-			t.cfg.ReplaceSessions && failures == unknownTries:
+			t.cfg.ForLoop && failures == unknownTries:
 			return scheduler.Unknown, t.classify(err)
 		}
 		delay := wait.UpTo(t.cfg.MaxBackoff).After(failures)
