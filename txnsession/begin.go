@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -55,7 +56,7 @@ func (s *Session) Begin(ctx context.Context) error {
 	ctx = s.bound(ctx)
 
 	s.mu.Lock()
-	preTV2, ledger := s.txnVersion < 2, s.ledger
+	preTV2 := s.txnVersion < 2
 	s.mu.Unlock()
 	age := transport.VersionsAge
 	if preTV2 {
@@ -63,13 +64,13 @@ func (s *Session) Begin(ctx context.Context) error {
 	}
 	version, err := s.tc.RecentTransactionVersion(ctx, s.id, age)
 	if err == nil && (version < 2) == preTV2 {
-		err = s.repairBeforeBegin(ctx, ledger)
+		err = s.ledger.BeforeBegin(ctx)
 	}
 	if err != nil {
 		return s.fail(op, isNeverSent, false, err)
 	}
 	s.mu.Lock()
-	mustInit := s.mustInit || (version < 2) != preTV2 || s.ident.epoch > lastEpoch
+	mustInit := s.mustInit || (version < 2) != preTV2 || s.ident.Epoch > coordinator.LastEpoch
 	s.mu.Unlock()
 	if mustInit {
 		if err := s.initialize(ctx, op, false, nil); err != nil {
@@ -83,7 +84,8 @@ func (s *Session) Begin(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	t := s.newTransaction(s.ident, s.txnVersion)
-	s.txn, t.ledger = t, ledger
+	t.trackWrites()
+	s.txn = t
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked()
 	s.startHeartbeatsLocked(t)

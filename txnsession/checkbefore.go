@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -149,11 +149,11 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 		to = transport.ConfirmedTxnCoordinator(s.id)
 	} else if s.ofCommitter {
 		if st, node := s.tc.DescribeBatched(ctx, s.id); st != nil {
-			return *st, transport.Result{Node: node}, nil
+			return txnState(*st), transport.Result{Node: node}, nil
 		}
 	}
-	res := s.lane.Do(ctx, describeCall(to, s.id))
-	st, err := readDescribed(res, s.id)
+	res := s.lane.Do(ctx, coordinator.DescribeCall(to, s.id))
+	st, err := coordinator.ReadDescribed(res, s.id)
 	return st, res, err
 }
 
@@ -165,7 +165,7 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
 	w := s.viewOf(t).witness
 	switch {
-	case st.State != "Ongoing" || (identity{st.ProducerID, st.ProducerEpoch}) != t.ident || st.StartTimestamp != t.stored.StartMillis:
+	case st.State != "Ongoing" || st.Identity() != t.ident || st.StartTimestamp != t.stored.StartMillis:
 		return false, nil
 	case w.Topic == "", s.surveyed:
 		return true, nil
@@ -178,10 +178,10 @@ func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool
 	if !visible {
 		return true, nil // the topic was deleted, or the coordinator's response omits it
 	}
-	if !hasPartition(st, w) {
+	if !st.Lists(w.Topic, w.Partition) {
 		return false, nil
 	}
-	start, res := s.openTransactionStart(ctx, info.Partitions[w.Partition].Leader, w, t.ident.id)
+	start, res := s.openTransactionStart(ctx, info.Partitions[w.Partition].Leader, w, t.ident.ID)
 	switch res.Class {
 	case transport.ClassNone:
 	case transport.ClassDenied, transport.ClassUnsupported:
@@ -202,13 +202,4 @@ func (s *Session) openTransactionStart(ctx context.Context, leader int32, w Witn
 		}
 	}
 	return s.tc.OpenTransactionStart(ctx, leader, w.Topic, w.Partition, producerID)
-}
-
-func hasPartition(st txnState, w Witness) bool {
-	for _, topic := range st.Topics {
-		if topic.Topic == w.Topic && slices.Contains(topic.Partitions, w.Partition) {
-			return true
-		}
-	}
-	return false
 }

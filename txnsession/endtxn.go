@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -28,7 +29,7 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		New: func() kmsg.Request {
 			req := &writtenEnd{kmsg.NewEndTxnRequest(), t}
 			req.TransactionalID, req.Commit = s.id, commit
-			req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
+			req.ProducerID, req.ProducerEpoch = t.ident.ID, t.ident.Epoch
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
@@ -149,8 +150,8 @@ type reply struct {
 // a successful one get the same code, and a coordinator that was frozen and replaced
 // rejects requests based on stale state.
 func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Result) reply {
-	r := reply{result: classifyEnd(res, ctx.Err() != nil), err: res.Err}
-	if t.ident.epoch > lastEpoch && errors.Is(res.Err, kerr.UnknownServerError) {
+	r := reply{result: resultOfClass[coordinator.ClassifyEnd(res, ctx.Err() != nil)], err: res.Err}
+	if t.ident.Epoch > coordinator.LastEpoch && errors.Is(res.Err, kerr.UnknownServerError) {
 		r.err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 	}
 	if r.result == resultDone {
@@ -182,27 +183,13 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 	return r
 }
 
-// classifyEnd classifies the result of an EndTxn. ctxDone is true if the caller's
-// context stopped the retries.
-func classifyEnd(res transport.Result, ctxDone bool) endResult {
-	if res.Err == nil {
-		return resultDone
-	}
-	ke, ok := errors.AsType[*kerr.Error](res.Err)
-	if !ok || res.Class.Retries() || ctxDone {
-		return resultInconclusive
-	}
-	switch ke.Code {
-	case kerr.TransactionAbortable.Code:
-		return resultAbortable
-	case kerr.InvalidTxnState.Code, kerr.ProducerFenced.Code, kerr.InvalidProducerEpoch.Code,
-		kerr.InvalidProducerIDMapping.Code, kerr.TransactionalIDNotFound.Code:
-		return resultRejected
-	}
-	if res.Class == transport.ClassDenied && res.Sent {
-		return resultDenied
-	}
-	return resultInconclusive
+// resultOfClass has the result for each class of response.
+var resultOfClass = [...]endResult{
+	coordinator.EndInconclusive: resultInconclusive,
+	coordinator.EndDone:         resultDone,
+	coordinator.EndAbortable:    resultAbortable,
+	coordinator.EndRejected:     resultRejected,
+	coordinator.EndDenied:       resultDenied,
 }
 
 var errStaleCoordinator = errors.New("the broker that responded may no longer be the coordinator and may not know the transaction")
@@ -329,7 +316,7 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 
 // evidence says what the verdict on t is based on.
 func (c conclusion) evidence(t *transaction, r reply) Evidence {
-	ev := Evidence{Source: "answer", ProducerEpoch: t.ident.epoch}
+	ev := Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch}
 	switch {
 	case c.applied:
 		ev.Text = "EndTxn succeeded"
@@ -353,7 +340,7 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 	}
 	s.markers = s.tc.NewMarkers(node, s.id, t.began, s.markers)
 	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
-		s.adoptLocked(identity{resp.ProducerID, resp.ProducerEpoch})
+		s.adoptLocked(identity{ID: resp.ProducerID, Epoch: resp.ProducerEpoch})
 	} else if t.tv2() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}
@@ -374,8 +361,8 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 	s.stopHeartbeatsLocked()
 	parts := t.parts
 	t.parts, t.adding = nil, nil
-	ownerMaps.free(&t.owners)
-	s.expectMarkersLocked(t)
+	ownerMaps.Free(&t.owners)
+	t.expectMarkersLocked()
 	return func(err error) {
 		for _, p := range parts {
 			p.p.Settle(out.Verdict)
@@ -398,7 +385,7 @@ func (s *Session) recordOutcome(t *transaction, out Outcome, err error) {
 func (s *Session) endWithoutWork(op string, t *transaction, commit bool) error {
 	s.mu.Lock()
 	s.moveToEndLocked(t, commit)
-	settle := s.recordOutcomeLocked(t, Outcome{Nothing, Evidence{Source: "answer", ProducerEpoch: t.ident.epoch, Text: "nothing was ever written"}})
+	settle := s.recordOutcomeLocked(t, Outcome{Nothing, Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch, Text: "nothing was ever written"}})
 	s.unlockAndNotify()
 	settle(nil)
 	return s.readyOrClose(op, 0, nil)

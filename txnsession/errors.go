@@ -58,6 +58,17 @@ const (
 	isClassified // classified by this package: an unset flag means false
 )
 
+// ErrLostMarker means that Kafka may have dropped the marker of an earlier transaction of the
+// transactional ID, as Kafka 4.3 and 4.4 do for a partition without a leader. Writing there would
+// give both transactions the same outcome, so the open one has failed ([IsAbortable]). Abort it;
+// the next Begin writes the marker. If nobody knows the earlier outcome, the error says so and
+// recurs until an operator writes the marker: the command "ktxn hanging" shows how. It does not occur
+// on earlier releases: see [netclient.RepairLostMarkers].
+//
+// Each marker that is written again is logged, and reported to
+// [netclient.HookRetry] as a retry of WriteTxnMarkers with this error.
+var ErrLostMarker = errors.New("the marker of an earlier transaction is missing")
+
 // Error is the error type of this package and of producers: each of their errors
 // is an *Error or wraps one. heartbeat, shareconsumer and sharesink have their
 // own error types, and netclient returns plain errors.

@@ -34,7 +34,7 @@ func timedOutOrFenced(rejection error) error {
 func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, now identity, err error) {
 	c := s.claimTo(held)
 	st, err := c.query(ctx, s)
-	return c.owner(st, err), identity{st.ProducerID, st.ProducerEpoch}, err
+	return c.owner(st, err), st.Identity(), err
 }
 
 // ownerAfter looks up the owner if err may indicate fencing. If that is inconclusive it

@@ -12,6 +12,7 @@ import (
 	"github.com/ktxn/ktxn/heartbeat"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -44,7 +45,7 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	s.mu.Unlock()
-	ctx, done := joinContext(ctx, s.closing)
+	ctx, done := wait.JoinContext(ctx, s.closing)
 	defer done()
 	// Use the cached capability. Querying every broker each time would let an unrelated
 	// broker fail the transaction.
@@ -95,7 +96,7 @@ func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.R
 			req := wire.NewTxnHeartbeatRequest()
 			req.ApiKey = s.tc.DraftKey("TxnHeartbeat")
 			req.TransactionalID = s.id
-			req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
+			req.ProducerID, req.ProducerEpoch = t.ident.ID, t.ident.Epoch
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {

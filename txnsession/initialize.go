@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
@@ -134,7 +135,7 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 	case ended:
 		return
 	case !open:
-		out = Outcome{Aborted, Evidence{Source: "answer", ProducerEpoch: t.ident.epoch, Text: "Initialize aborted it"}}
+		out = Outcome{Aborted, Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch, Text: "Initialize aborted it"}}
 	default:
 		// Either InitProducerId has aborted it, or a late copy of the EndTxn arrived
 		// first. Only a marker shows which.
@@ -175,9 +176,9 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 		return s.initFailedLocked(op, keep, res)
 	}
 	next, ongoing := readInit(res.Resp)
-	if next.id < 0 || next.epoch < 0 {
+	if next.ID < 0 || next.Epoch < 0 {
 		s.setState(statemachine.InitFailed, nil)
-		return s.errorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.id, next.epoch))
+		return s.errorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.ID, next.Epoch))
 	}
 	if settle != nil {
 		s.unlockAndNotify()
@@ -189,12 +190,12 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 	}
 	s.adoptLocked(next)
 	s.txnVersion, s.mustInit, s.markers = version, false, nil
-	if keep && ongoing != noIdentity {
+	if keep && ongoing != coordinator.NoIdentity {
 		t := s.newTransaction(next, version)
 		t.closeGateLocked()
 		t.registrar = res.Node
 		t.stage, t.worked, t.prepared, t.stored = stageSealed, true, true, PreparedTxn{
-			TransactionalID: s.id, ProducerID: ongoing.id, ProducerEpoch: ongoing.epoch, TransactionVersion: version,
+			TransactionalID: s.id, ProducerID: ongoing.ID, ProducerEpoch: ongoing.Epoch, TransactionVersion: version,
 		}
 		s.txn = t
 		s.setState(statemachine.KeptPrepared, nil)
@@ -254,10 +255,10 @@ func (s *Session) setSendsHeartbeats(ok bool) error {
 // adoptLocked switches the session to a new identity and resets the sequence numbers.
 func (s *Session) adoptLocked(id identity) {
 	if id != s.ident {
-		sequenceMaps.free(&s.seqs)
+		sequenceMaps.Free(&s.seqs)
 	}
 	s.ident = id
-	s.ledger.hold(id)
+	s.ledger.Hold(id)
 }
 
 func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) error {

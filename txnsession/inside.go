@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
@@ -71,13 +72,12 @@ func (s *inside) WatchMarkers() {
 // PredecessorWrote tells an initialized session in which topics the previous owner of its ID may have
 // written last, so that the next Begin repairs the markers that Kafka has lost there. Topics whose metadata
 // is not cached are ignored.
-func (s *inside) PredecessorWrote(topics []string) {
-	s.mu.Lock()
-	l := s.ledger
-	s.mu.Unlock()
-	if l != nil {
-		l.predecessorWrote(topics)
-	}
+func (s *inside) PredecessorWrote(topics []string) { s.ledger.PredecessorWrote(topics) }
+
+// StandIn makes a new session the result of a [ledger.StandIn].
+func (s *inside) StandIn(held identity, version int16) (_ *ledger.Handle, done func()) {
+	s.ident, s.txnVersion = held, version
+	return &s.ledger, func() { s.cancelClosing(ErrClosed) }
 }
 
 type (
@@ -91,8 +91,4 @@ func (txnOpener) Open(t *Txn) *txnInside { return (*txnInside)(t) }
 // AnnounceWrite reports a write that is queued behind another call of Own, so that all the transaction's
 // topics are checked for lost markers together. Otherwise a transaction that fails in its first topic would
 // hide the others from the next Begin, and fail once for each. It does not block.
-func (t *txnInside) AnnounceWrite(topic string) {
-	if l := t.t.ledger; l != nil {
-		l.visit(topic)
-	}
-}
+func (t *txnInside) AnnounceWrite(topic string) { t.t.ledger.Announce(topic) }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -225,12 +226,13 @@ func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) (
 	}
 	c.lookUp(ctx, ids)
 	var left []Leftover
-	for _, st := range res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+	for _, described := range res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+		st := txnState(described)
 		if transport.Classify(int16(kmsg.DescribeTransactions), st.ErrorCode).Retries() { // the coordinator is moving
 			var err error
-			st, err = describe(ctx, c.tc.Lookup(), st.TransactionalID)
+			st, err = coordinator.Describe(ctx, c.tc.Lookup(), st.TransactionalID)
 			switch {
-			case err != nil && (ctx.Err() != nil || !isKafkaErr(err)):
+			case err != nil && (ctx.Err() != nil || !coordinator.IsKafkaErr(err)):
 				return nil, err
 			case err != nil:
 				continue // the ID is gone, or access is denied

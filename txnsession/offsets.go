@@ -12,13 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
-
-// topicBound limits the wait for a topic that is being created or recreated. The topic
-// may have been deleted, so the wait must not last until the caller's deadline.
-const topicBound = 5 * time.Second
 
 // errOffsetsOpen rejects a commit after an interrupted SendOffsets, which may or may not have been
 // applied. If the output were committed without the offsets, their records would be processed twice.
@@ -143,7 +141,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		},
 		forget: func(t *transaction) {
 			t.groups = append(t.groups, group.Group)
-			t.ledger.wrote(partition{group.Group, groupPart})
+			t.ledger.Accepted(coordinator.OffsetsOf(group.Group))
 			t.offsetsTakenLocked(call)
 		},
 	}
@@ -156,8 +154,8 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		if err := s.verifyRuns(ctx, t, call, group); err != nil {
 			return failedCheck(ctx, transport.Result{}, err)
 		}
-		set := call.set()
-		if err := t.admit(ctx, partition{group.Group, groupPart}, set, false); err != nil {
+		set := call.ledgerOffsets()
+		if err := t.ledger.Admit(ctx, t.ctx, ledger.FirstAttempt, set, coordinator.OffsetsOf(group.Group)); err != nil {
 			return failedCheck(ctx, transport.Result{}, err)
 		}
 		defer s.holdNewPartitions(ctx, t, group.Group)()
@@ -183,21 +181,12 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 }
 
 // addGroup sends AddOffsetsToTxn, which is required before TV2.
-func (s *Session) addGroup(ctx context.Context, t *transaction, group string, offsets offsetSet) transport.Result {
+func (s *Session) addGroup(ctx context.Context, t *transaction, group string, offsets ledger.Offsets) transport.Result {
 	if err := t.takeTurn(ctx); err != nil {
 		return transport.Result{Err: err}
 	}
 	defer func() { <-t.turn }()
-	res := t.add(ctx, transport.Call{
-		Target: transport.TxnCoordinator(s.id),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrAddOffsetsToTxnRequest()
-			req.TransactionalID, req.Group = s.id, group
-			req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode, "" },
-	}, offsets, partition{group, groupPart})
+	res := t.admitAndAdd(ctx, coordinator.AddOffsets(s.id, t.ident, group), offsets, coordinator.OffsetsOf(group))
 	s.recordWorkInDoubt(t, res)
 	if res.Err == nil {
 		s.recordRegistered(t, res)
@@ -249,7 +238,7 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 				s.tc.RefreshTopics(topic)
 			}
 		}
-		return missing && time.Since(began) > topicBound
+		return missing && time.Since(began) > coordinator.TopicBound
 	}
 	var stopped error
 	c.BeforeRetry = func(ctx context.Context, r transport.Result) bool {
@@ -258,14 +247,14 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 				stopped = err
 			}
 		} else if transport.IsDisruption(r.Err) {
-			stopped = t.admit(ctx, partition{group.Group, groupPart}, call.set(), true)
+			stopped = t.ledger.Admit(ctx, t.ctx, ledger.Retry, call.ledgerOffsets(), coordinator.OffsetsOf(group.Group))
 		}
 		return stopped == nil
 	}
 	c.New = func() kmsg.Request {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
 		req.TransactionalID, req.Group = s.id, group.Group
-		req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
+		req.ProducerID, req.ProducerEpoch = t.ident.ID, t.ident.Epoch
 		req.MemberID, req.Generation, req.InstanceID = group.MemberID, group.Generation, group.InstanceID
 		for topic, parts := range call.offsets {
 			rt := kmsg.NewTxnOffsetCommitRequestTopic()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
@@ -55,8 +56,6 @@ type Evidence struct {
 	Text string
 }
 
-var errNoState = errors.New("the coordinator's response does not include the transactional ID")
-
 // Outcome reports how the current or last transaction ended. It is read-only, so
 // a fenced session may call it too. First it queries the coordinator
 // (DescribeTransactions). If the coordinator no longer knows, Outcome looks for
@@ -86,10 +85,10 @@ func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 		return known, nil
 	case t.stage != stageEnded && !t.worked && s.kind.Resumed:
 		s.mu.Unlock()
-		return Outcome{Nothing, Evidence{Source: "none", ProducerEpoch: t.ident.epoch, Text: "nothing was written before it was prepared"}}, nil
+		return Outcome{Nothing, Evidence{Source: "none", ProducerEpoch: t.ident.Epoch, Text: "nothing was written before it was prepared"}}, nil
 	case t.stage != stageEnded && !t.worked:
 		s.mu.Unlock()
-		return Outcome{Open, Evidence{Source: "none", ProducerEpoch: t.ident.epoch, Text: "nothing was written yet"}}, nil
+		return Outcome{Open, Evidence{Source: "none", ProducerEpoch: t.ident.Epoch, Text: "nothing was written yet"}}, nil
 	}
 	s.mu.Unlock()
 	found, err := s.inquire(ctx, t)
@@ -128,10 +127,10 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 		st, err = claim.query(ctx, s)
 	}
 	found := finding{
-		owner: claim.owner(st, err), now: identity{st.ProducerID, st.ProducerEpoch},
+		owner: claim.owner(st, err), now: st.Identity(),
 		blind: errors.Is(err, kerr.UnsupportedVersion),
 	}
-	found.superseded = err == nil && strings.HasSuffix(st.State, "Abort") && t.ident.leadsTo(found.now)
+	found.superseded = err == nil && strings.HasSuffix(st.State, "Abort") && t.ident.LeadsTo(found.now)
 	view := s.viewOf(t) // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	switch {
@@ -148,14 +147,14 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 			claim.notCommitted = true
 			found.owner = claim.owner(st, err)
 		}
-	case ctx.Err() != nil || !isKafkaErr(err):
+	case ctx.Err() != nil || !coordinator.IsKafkaErr(err):
 		return found, err
 	default:
 		found.Outcome = Outcome{Unknown, Evidence{Source: "none", Text: err.Error()}}
 	}
 	// A prepared transaction's epoch is also the epoch at which the previous transaction
 	// completed. Only a marker distinguishes the two.
-	vague := found.Verdict != Open && view.prepared && view.tv2 && found.Evidence.ProducerEpoch == t.ident.epoch
+	vague := found.Verdict != Open && view.prepared && view.tv2 && found.Evidence.ProducerEpoch == t.ident.Epoch
 	if found.Verdict != Unknown && !vague {
 		return found, nil
 	}
@@ -164,7 +163,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	case merr == nil:
 		found.Outcome = marked
 		switch {
-		case view.tv2 && t.ident.leadsTo(found.now):
+		case view.tv2 && t.ident.LeadsTo(found.now):
 			found.owner = ownerUs // ending the transaction accounts for the bump
 		case !view.tv2 && found.Verdict == Committed:
 			claim.mayBeOpen, claim.notCommitted = false, false // a pre-TV2 commit does not bump the epoch
@@ -214,11 +213,6 @@ func (t *transaction) ranUnder(cluster int16) int16 {
 	return t.version
 }
 
-func isKafkaErr(err error) bool {
-	var ke *kerr.Error
-	return errors.As(err, &ke) || errors.Is(err, errNoState)
-}
-
 // view is a snapshot of a transaction, used to interpret a coordinator's response.
 type view struct {
 	ident         identity
@@ -249,8 +243,8 @@ func (v view) outcome(st txnState) Outcome {
 		Source: "describe", ProducerEpoch: st.ProducerEpoch,
 		Text: fmt.Sprintf("the coordinator reports %s for producer ID %d, epoch %d", st.State, st.ProducerID, st.ProducerEpoch),
 	}
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	next, sameEpoch := v.ident.leadsTo(now), now == v.ident
+	now := st.Identity()
+	next, sameEpoch := v.ident.LeadsTo(now), now == v.ident
 	sameStart := v.startMillis != 0 && st.StartTimestamp == v.startMillis
 	// Before TV2, a response for this epoch describes this transaction if it is the
 	// latest one registered with the coordinator.

@@ -3,12 +3,12 @@ package txnsession
 import (
 	"context"
 	"errors"
-	"math"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -60,15 +60,15 @@ func (t *transaction) neverOpenedLocked() bool {
 	return !t.tv2() && t.stage >= stageSealed && !t.registered && !t.workInDoubt && !t.staged && !t.prepared
 }
 
-// owner determines the owner of the transactional ID from the result of describeConfirmed.
+// owner determines the owner of the transactional ID from the result of coordinator.DescribeConfirmed.
 //
 // It accounts for epoch bumps. Under TV2, ending a transaction bumps the epoch by one;
 // before TV2, only the coordinator's timeout abort does. A takeover bumps it by one if no
 // transaction is open, otherwise by two, or by one on some brokers. A single bump can
 // therefore be ours or another session's, and ownerOther is returned only if it cannot be ours.
 func (c claim) owner(st txnState, err error) owner {
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	oneAhead := c.held.leadsTo(now)
+	now := st.Identity()
+	oneAhead := c.held.LeadsTo(now)
 	switch {
 	case errors.Is(err, kerr.TransactionalIDNotFound):
 		return ownerNobody
@@ -80,7 +80,7 @@ func (c claim) owner(st txnState, err error) owner {
 		return ownerOther
 	case c.nextAbort == abortOfEither:
 		return ownerUnknowable
-	case now.id == c.held.id && now.epoch < c.held.epoch:
+	case now.ID == c.held.ID && now.Epoch < c.held.Epoch:
 		return ownerUnclear // a stale response
 	case strings.HasSuffix(st.State, "Abort") && oneAhead && (c.tv2 || c.notCommitted),
 		strings.HasSuffix(st.State, "Commit") && oneAhead && c.tv2,
@@ -98,8 +98,8 @@ func (c claim) owner(st txnState, err error) owner {
 // have produced the identity now, either alone or after an EndTxn that also got no
 // response.
 func (c claim) perhapsOurInit(now identity) bool {
-	first := identity{c.lostInit.id, c.lostInit.epoch + 1}
-	return c.lostInit != noIdentity && (c.lostInit.leadsTo(now) || c.mayBeOpen && first.leadsTo(now))
+	first := identity{ID: c.lostInit.ID, Epoch: c.lostInit.Epoch + 1}
+	return c.lostInit != coordinator.NoIdentity && (c.lostInit.LeadsTo(now) || c.mayBeOpen && first.LeadsTo(now))
 }
 
 // isOurRenewal reports whether st results from an InitProducerId of this session that got no
@@ -113,7 +113,7 @@ func (c claim) isOurRenewal(st txnState) bool {
 // Another session that has found no transaction open, and has begun one, looks the same
 // until that one ends.
 func (c claim) aboutToBeAborted(st txnState) bool {
-	return st.State == "Ongoing" && c.mayBeOpen && c.held.leadsTo(identity{st.ProducerID, st.ProducerEpoch})
+	return st.State == "Ongoing" && c.mayBeOpen && c.held.LeadsTo(st.Identity())
 }
 
 // abortLimit bounds how long query waits for such an abort.
@@ -123,9 +123,9 @@ const abortLimit = 2 * time.Second
 // abort the transaction. It also determines whose abort the coordinator reports.
 func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
-		st, err := describeConfirmed(ctx, s.tc, s.id)
-		s.observe(st)
-		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.leadsTo(identity{st.ProducerID, st.ProducerEpoch}) {
+		st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id)
+		s.ledger.Observe(st)
+		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.LeadsTo(st.Identity()) {
 			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
 		}
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
@@ -137,15 +137,17 @@ func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 	}
 }
 
-// lastEpoch is the highest epoch that a transaction may have (KIP-890).
-const lastEpoch = math.MaxInt16 - 1
-
-// leadsTo reports whether ending a transaction with this identity may have left the
-// coordinator with the identity now: the next epoch, or a new producer ID after the last
-// one.
-func (id identity) leadsTo(now identity) bool {
-	if now.id != id.id {
-		return now.epoch == 0 && id.epoch == lastEpoch
+// describe queries the coordinator for the state of the transactional ID. It is
+// read-only, so a fenced session may call it too.
+//
+// The response may be stale. Use coordinator.DescribeConfirmed for any conclusion about the
+// outcome or the owner.
+func (s *Session) describe(ctx context.Context) (txnState, error) {
+	lane := s.lane
+	select {
+	case <-s.closed:
+		lane = s.tc.LaneOf(s.id) // a dedicated lane is closed by now, but Outcome is still legal
+	default:
 	}
-	return now.epoch == id.epoch+1
+	return coordinator.Describe(ctx, lane, s.id)
 }

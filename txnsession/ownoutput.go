@@ -11,7 +11,7 @@ func (t *transaction) warnOfOwnOutputLocked(topic string) {
 		return
 	}
 	for p := range t.owners {
-		if p.topic == topic {
+		if p.Topic == topic {
 			t.s.warnedOwnOutput = true
 			t.s.tc.Logger().Log(kgo.LogLevelWarn, "a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward",
 				"transactional_id", t.s.id, "topic", topic)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/coordinator"
 )
 
 // Participant takes part in a session's transactions: a producer, a share consumer
@@ -115,10 +117,10 @@ type Txn struct {
 }
 
 // ProducerID returns the producer ID of this transaction.
-func (t *Txn) ProducerID() int64 { return t.t.ident.id }
+func (t *Txn) ProducerID() int64 { return t.t.ident.ID }
 
 // ProducerEpoch returns the producer epoch of this transaction.
-func (t *Txn) ProducerEpoch() int16 { return t.t.ident.epoch }
+func (t *Txn) ProducerEpoch() int16 { return t.t.ident.Epoch }
 
 // TransactionVersion returns the transaction.version that this transaction runs under.
 // From 2 on, Produce v12 and later adds its partitions itself (KIP-890). Below 2, Own
@@ -146,7 +148,7 @@ func (t *Txn) Ending() <-chan struct{} { return t.t.gateClosed }
 // retry it. Own then waits for a leader, and may fail with [ErrLostMarker].
 func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int32) (nextSequence int32, err error) {
 	tx, s := t.t, t.t.s
-	key := partition{topic, part}
+	key := partition{Topic: topic, Index: part}
 	s.mu.Lock()
 	if tx.stage >= stageSealed || s.txn != tx || tx.ctx.Err() != nil || s.state != StateInTransaction {
 		defer s.mu.Unlock()
@@ -159,7 +161,7 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 		return 0, s.errorLocked("own", isNeverSent, false, fmt.Errorf("partition %d of topic %q: %w", part, topic, ErrPartitionOwned))
 	case !owned || o.id != topicID: // the topic was deleted and recreated
 		o = ownership{by: t, id: topicID}
-		ownerMaps.set(&tx.owners, key, o)
+		ownerMaps.Set(&tx.owners, key, o)
 		tx.worked = true
 		tx.warnOfOwnOutputLocked(topic)
 	}
@@ -169,7 +171,7 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	if err := markers.Wait(ctx, tx.ctx); err != nil {
 		return 0, s.fail("own", isNeverSent, false, err)
 	}
-	if err := tx.admitOrFail(ctx, "own", key, o.registered); err != nil {
+	if err := tx.admitPartition(ctx, "own", key, o.registered); err != nil {
 		return 0, err
 	}
 	if !tx.tv2() && !o.registered {
@@ -184,7 +186,7 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	}
 	if tx.owners[key] == o { // the topic was not recreated meanwhile
 		o.registered = true
-		ownerMaps.set(&tx.owners, key, o)
+		ownerMaps.Set(&tx.owners, key, o)
 	}
 	return s.seqs[key], nil
 }
@@ -194,16 +196,16 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 // transaction and, before transaction version 2, in the next.
 func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	tx, s := t.t, t.t.s
-	key := partition{topic, part}
+	key := partition{Topic: topic, Index: part}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if tx.stage == stageEnded || s.txn != tx || records < 0 {
 		return
 	}
 	tx.setRegisteredLocked()
-	tx.ledger.wrote(key)
+	tx.ledger.Accepted(key)
 	// Sequence numbers wrap from MaxInt32 to 0.
-	sequenceMaps.set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
+	sequenceMaps.Set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
 }
 
 // Wrote reports an acknowledged record of this transaction. The first one becomes the
@@ -216,8 +218,8 @@ func (t *Txn) Wrote(topic string, part int32, offset int64) {
 	if tx.stage == stageEnded || offset < 0 {
 		return
 	}
-	key := partition{topic, part}
-	tx.wroteAt(key, offset)
+	key := partition{Topic: topic, Index: part}
+	tx.ledger.WroteAt(key, offset)
 	if tx.witness.Topic == "" {
 		tx.witness = Witness{Topic: topic, TopicID: tx.owners[key].id, Partition: part, Offset: offset}
 	}
@@ -272,3 +274,8 @@ func (t *Txn) Fail(err error) {
 	}
 	_ = s.failLocked("produce", int16(kmsg.Produce), err, who) // the next call returns it
 }
+
+var (
+	ownerMaps    coordinator.PartitionMaps[ownership]
+	sequenceMaps coordinator.PartitionMaps[int32]
+)

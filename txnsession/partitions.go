@@ -11,16 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
 const opPartitions = "add partitions"
-
-type partition struct {
-	topic string
-	part  int32
-}
 
 // adding batches the partitions of a pre-TV2 transaction, so that concurrent callers
 // share one AddPartitionsToTxn. The session's mu guards it.
@@ -65,15 +61,15 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	all := make([]partition, 0, n)
 	for topic, parts := range partitions {
 		for _, p := range parts {
-			all = append(all, partition{topic, p})
+			all = append(all, partition{Topic: topic, Index: p})
 		}
 	}
 	for _, key := range all {
-		if err := t.admitOrFail(ctx, opPartitions, key, false); err != nil {
+		if err := t.admitPartition(ctx, opPartitions, key, false); err != nil {
 			return err
 		}
 		if t.tv2() {
-			t.ledger.wrote(key) // the session does not see the writes
+			t.ledger.Accepted(key) // the session does not see the writes
 		}
 	}
 	if t.tv2() {
@@ -85,7 +81,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 			if err != nil {
 				return err
 			}
-			t.ledger.wrote(all[i])
+			t.ledger.Accepted(all[i])
 		case <-ctx.Done():
 			return s.fail(opPartitions, 0, true, context.Cause(ctx))
 		}
@@ -97,7 +93,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 // transaction ends.
 func (s *Session) register(ctx context.Context, t *transaction, topic string, part int32) error {
 	select {
-	case err := <-s.enqueue(t, partition{topic, part})[0]:
+	case err := <-s.enqueue(t, partition{Topic: topic, Index: part})[0]:
 		return err
 	case <-ctx.Done():
 		return s.fail("own", 0, true, context.Cause(ctx))
@@ -173,7 +169,8 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 				return transport.Result{Err: err}
 			}
 			defer func() { <-t.turn }()
-			res := t.add(ctx, s.addPartitionsCall(t, batch, began), nil, slices.Collect(maps.Keys(batch))...)
+			keys := slices.AppendSeq(make([]partition, 0, len(batch)), maps.Keys(batch))
+			res := t.admitAndAdd(ctx, coordinator.AddPartitions(s.id, t.ident, keys, began), nil, keys...)
 			if res.Err == nil {
 				s.recordRegistered(t, res)
 			}
@@ -200,34 +197,6 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 	return errs
 }
 
-func (s *Session) addPartitionsCall(t *transaction, batch map[partition][]chan error, began time.Time) transport.Call {
-	return transport.Call{
-		Target:     transport.TxnCoordinator(s.id),
-		MaxVersion: 3, // 4 is for brokers
-		StopIf: func(r transport.Result) bool {
-			return r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
-		},
-		New:  func() kmsg.Request { return s.addPartitionsRequest(t, batch) },
-		Code: func(r kmsg.Response) (int16, string) { return addPartitionsCode(r, len(batch)) },
-	}
-}
-
-func (s *Session) addPartitionsRequest(t *transaction, batch map[partition][]chan error) kmsg.Request {
-	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.TransactionalID = s.id
-	req.ProducerID, req.ProducerEpoch = t.ident.id, t.ident.epoch
-	topics := make(map[string][]int32)
-	for p := range batch {
-		topics[p.topic] = append(topics[p.topic], p.part)
-	}
-	for topic, parts := range topics {
-		rt := kmsg.NewAddPartitionsToTxnRequestTopic()
-		rt.Topic, rt.Partitions = topic, parts
-		req.Topics = append(req.Topics, rt)
-	}
-	return req
-}
-
 // rejectedPartitions returns the error of each rejected partition, and the error to report
 // for the other partitions in the request.
 func rejectedPartitions(res transport.Result) (rejected map[partition]error, why error) {
@@ -243,25 +212,11 @@ func rejectedPartitions(res transport.Result) (rejected map[partition]error, why
 			}
 			err := transport.DeniedID(kerr.ErrorForCode(rp.ErrorCode), kmsg.ACLOperationWrite, "")
 			err = fmt.Errorf("partition %d of topic %q: %w", rp.Partition, rt.Topic, transport.DeniedTopic(err, kmsg.ACLOperationWrite, rt.Topic))
-			rejected[partition{rt.Topic, rp.Partition}] = err
+			rejected[partition{Topic: rt.Topic, Index: rp.Partition}] = err
 			if rp.ErrorCode == res.Code {
 				why = err
 			}
 		}
 	}
 	return rejected, why
-}
-
-// addPartitionsCode returns the most severe error code: the broker adds all partitions or
-// none, and marks the valid ones with OPERATION_NOT_ATTEMPTED.
-func addPartitionsCode(r kmsg.Response, requested int) (int16, string) {
-	var worst int16
-	returned := 0
-	for _, rt := range r.(*kmsg.AddPartitionsToTxnResponse).Topics {
-		returned += len(rt.Partitions)
-		for _, rp := range rt.Partitions {
-			worst = transport.WorseCode(int16(kmsg.AddPartitionsToTxn), worst, rp.ErrorCode)
-		}
-	}
-	return transport.CheckComplete(worst, "", returned, requested)
 }

@@ -133,7 +133,7 @@ func (p Polled) Rewind() {
 					back[topic] = make(map[int32]kgo.EpochOffset)
 				}
 				if p.Group.runs != nil {
-					first = p.Group.runs.rewind(partition{topic, part}, first, at)
+					first = p.Group.runs.rewind(partition{Topic: topic, Index: part}, first, at)
 				}
 				back[topic][part] = first
 			}

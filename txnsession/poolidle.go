@@ -63,13 +63,13 @@ func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 	if unused <= checkAfter {
 		return false
 	}
-	ctx, cancel := joinContext(ctx, p.lending)
+	ctx, cancel := wait.JoinContext(ctx, p.lending)
 	defer cancel()
 	st, err := s.describe(ctx)
 	if err != nil {
 		return errors.Is(err, kerr.TransactionalIDNotFound)
 	}
-	return overdue || identity{st.ProducerID, st.ProducerEpoch} != identity{s.ProducerID(), s.ProducerEpoch()}
+	return overdue || st.Identity() != identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
 }
 
 // renew reinitializes the lent session s, which fences s instead if its ID has another owner.
@@ -141,18 +141,15 @@ func (s *Session) hasSuccessor(ctx context.Context) bool {
 	default:
 		return false
 	}
-	s.mu.Lock()
-	l := s.ledger
-	s.mu.Unlock()
-	if !s.isIdle() || l != nil && l.repairing.Load() { // an unfinished repair may have bumped it too
+	if !s.isIdle() || s.ledger.Repairing() { // an unfinished repair may have bumped it too
 		return false
 	}
-	ctx, stop := joinContext(ctx, s.closing)
+	ctx, stop := wait.JoinContext(ctx, s.closing)
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, watchLimit)
 	defer cancel()
-	held := identity{s.ProducerID(), s.ProducerEpoch()}
-	if st, err := s.describe(ctx); err != nil || held == (identity{st.ProducerID, st.ProducerEpoch}) {
+	held := identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
+	if st, err := s.describe(ctx); err != nil || held == st.Identity() {
 		return false
 	}
 	who, _, _ := s.whoOwns(ctx, held)

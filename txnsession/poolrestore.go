@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -163,16 +164,16 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	}
 	switch {
 	case found.owner == ownerOther:
-		return noIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
+		return coordinator.NoIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == ownerUnknowable,
 		errors.Is(err, kerr.UnsupportedVersion) && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
-		return noIdentity, s.fail("release", isFatal, false, timedOutOrFenced(kerr.ProducerFenced))
+		return coordinator.NoIdentity, s.fail("release", isFatal, false, timedOutOrFenced(kerr.ProducerFenced))
 	case found.owner == ownerNobody:
 		// A coordinator accepts any identity for an ID that it does not know. Without
 		// one, a retry would take the ID from a successor that took over meanwhile.
 		return held, nil
 	case err != nil && !errors.Is(err, kerr.UnsupportedVersion):
-		return noIdentity, err
+		return coordinator.NoIdentity, err
 	case found.owner == ownerUs:
 		return found.now, nil
 	}
@@ -232,7 +233,7 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		return found, errStillPrepared
 	}
 	// AllowResumeOldRules is safe here: s begins no later transaction with this epoch.
-	open := PreparedTxn{TransactionalID: s.id, ProducerID: t.ident.id, ProducerEpoch: t.ident.epoch, TransactionVersion: t.version}
+	open := PreparedTxn{TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch, TransactionVersion: t.version}
 	r, err := ResumePrepared(s.nc, open, AllowResumeOldRules())
 	if err != nil {
 		return found, err

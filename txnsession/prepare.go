@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
@@ -53,17 +54,17 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 		return PreparedTxn{}, s.errorLocked(op, isNeverSent, false, errPrepareShareAcks)
 	}
 	p := PreparedTxn{
-		TransactionalID: s.id, ProducerID: t.ident.id, ProducerEpoch: t.ident.epoch,
+		TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch,
 		TransactionVersion: t.version, Empty: !t.worked, Witness: t.witness,
 	}
 	s.mu.Unlock()
 	if !t.tv2() && !p.Empty {
 		open := func(st txnState) bool {
-			return st.State == "Ongoing" && (identity{st.ProducerID, st.ProducerEpoch}) == t.ident
+			return st.State == "Ongoing" && st.Identity() == t.ident
 		}
 		st, err := s.describe(ctx)
 		if err == nil && !open(st) { // the node may be a stale coordinator
-			st, err = describeConfirmed(ctx, s.tc, s.id)
+			st, err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
 		}
 		switch {
 		case errors.Is(err, kerr.UnsupportedVersion): // the start time is unavailable before Kafka 3.0

@@ -43,7 +43,7 @@ func ResumePrepared(nc *netclient.Client, p PreparedTxn, opts ...Opt) (*Session,
 	}
 	s.kind.Resumed = true
 	s.state = StatePrepared
-	s.ident = identity{p.ProducerID, p.ProducerEpoch}
+	s.ident = identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}
 	s.txn = s.storedTransaction(p)
 	return s, nil
 }
@@ -54,7 +54,7 @@ func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	if p.TransactionVersion == 0 && p.StartMillis == 0 {
 		p.TransactionVersion = -1 // Prepare would have recorded the start time if it were available
 	}
-	t := s.newTransaction(identity{p.ProducerID, p.ProducerEpoch}, p.TransactionVersion)
+	t := s.newTransaction(identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}, p.TransactionVersion)
 	t.closeGateLocked()
 	t.stage, t.prepared, t.stored, t.witness = stageSealed, true, p, p.Witness
 	t.worked, t.resumed = !p.Empty, true

@@ -93,7 +93,7 @@ func (tr *runTracker) add(p Polled, at positions) *pollRuns {
 	poll := &pollRuns{tr, make(map[partition]*run)}
 	for topic, parts := range p.first {
 		for part, first := range parts {
-			key := partition{topic, part}
+			key := partition{Topic: topic, Index: part}
 			r := tr.runs[key]
 			if r != nil && tr.mayRestart && first.Offset < r.next {
 				r.restarted, r = true, nil
@@ -122,7 +122,7 @@ func (p *pollRuns) unverified(call *offsetsCall) (map[partition]*run, error) {
 	defer p.mu.Unlock()
 	runs := make(map[partition]*run)
 	for key, r := range p.of {
-		switch _, sent := call.offsets[key.topic][key.part]; {
+		switch _, sent := call.offsets[key.Topic][key.Index]; {
 		case sent && r.restarted:
 			return nil, errRestarted
 		case sent && !r.verified:
@@ -165,7 +165,7 @@ func (p *pollRuns) rewind(key partition, first kgo.EpochOffset, at positions) kg
 	}
 	// kgo may have fetched the offset again since the poll. The next run would take going
 	// behind it as deliberate.
-	if now := at.committedOffset(key.topic, key.part); now.Offset != r.expected && now.Offset > to.Offset {
+	if now := at.committedOffset(key.Topic, key.Index); now.Offset != r.expected && now.Offset > to.Offset {
 		to = now
 	}
 	if r.next = to.Offset; !r.verified && p.runs[key] == r {

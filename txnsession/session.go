@@ -10,19 +10,20 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// identity is a session's producer ID and epoch, which are read and written together.
-type identity struct {
-	id    int64
-	epoch int16
-}
-
-var noIdentity = identity{-1, -1}
+// Short names for the types that most files use.
+type (
+	identity  = coordinator.Identity
+	partition = coordinator.Partition
+	txnState  = coordinator.Description
+)
 
 // Session is a transactional ID and its open transaction. Create one with New,
 // Resume or ResumePrepared. It is safe for concurrent use.
@@ -51,6 +52,7 @@ type Session struct {
 
 	work sync.WaitGroup // every goroutine of the session
 
+	ledger            ledger.Handle // for the markers that Kafka may lose
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
 
@@ -72,7 +74,6 @@ type Session struct {
 
 	txn     *transaction       // the open one, or the last
 	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for
-	ledger  *ledger            // of markers that Kafka may lose; nil before Initialize
 
 	sendsHeartbeats    bool // automatically, while a transaction is open
 	stopHeartbeats     context.CancelFunc
@@ -120,8 +121,9 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
 		op:     make(chan struct{}, 1),
 		closed: make(chan struct{}),
-		ident:  noIdentity, lostInit: noIdentity,
+		ident:  coordinator.NoIdentity, lostInit: coordinator.NoIdentity,
 	}
+	s.ledger.Session = repairer{s}
 	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())
 	s.tc.EachHook(func(h kgo.Hook) {
 		switch h.(type) {
@@ -179,7 +181,7 @@ func (s *Session) Reusable() bool {
 func (s *Session) ProducerID() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ident.id
+	return s.ident.ID
 }
 
 // ProducerEpoch returns the producer epoch, or -1 before Initialize. It changes
@@ -188,7 +190,7 @@ func (s *Session) ProducerID() int64 {
 func (s *Session) ProducerEpoch() int16 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ident.epoch
+	return s.ident.Epoch
 }
 
 // take acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
@@ -295,17 +297,6 @@ func (s *Session) beginClosing(cause error) {
 		s.txn.cancel(cause)
 	}
 	s.markers.Drop()
-}
-
-// joinContext returns a child of ctx that is also canceled when other is, with other's
-// cause.
-func joinContext(ctx, other context.Context) (context.Context, func()) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(other, func() { cancel(context.Cause(other)) })
-	return ctx, func() {
-		stop()
-		cancel(nil)
-	}
 }
 
 func (s *Session) notify(c StateChange) {

@@ -110,7 +110,7 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWo
 		op: opShareAcks, key: wire.TxnShareAcknowledgeKey,
 		send: func(ctx context.Context) transport.Result {
 			return acks.Send(ctx, shareack.Txn{
-				TransactionalID: s.id, ProducerID: t.ident.id, ProducerEpoch: t.ident.epoch, Client: s.tc, Lane: s.lane,
+				TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch, Client: s.tc, Lane: s.lane,
 			})
 		},
 		interrupted: func(ctx context.Context, res transport.Result) bool {

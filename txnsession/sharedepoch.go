@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -34,11 +35,11 @@ const searchLead = 10 * time.Second
 // checkUnshared is checkBeforeEnd for a transaction of any client on a TV2 cluster.
 func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool) *reply {
 	st, _, err := s.describeBeforeEnd(ctx, false) // a stale coordinator cannot end the transaction
-	if err != nil && !isKafkaErr(err) {
+	if err != nil && !coordinator.IsKafkaErr(err) {
 		return &reply{err: err}
 	}
 	start := s.viewOf(t).startMillis
-	if err == nil && st.State == "Ongoing" && t.ident == (identity{st.ProducerID, st.ProducerEpoch}) && (start == 0 || start == st.StartTimestamp) {
+	if err == nil && st.State == "Ongoing" && t.ident == st.Identity() && (start == 0 || start == st.StartTimestamp) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		t.seenStart = st.StartTimestamp
@@ -50,7 +51,7 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return &reply{err: err}
 	case found.Verdict == Committed && (!commit || found.mayBeLater):
 		return &reply{result: resultNotNeeded, found: found}
-	case found.mayBeLater, found.Verdict == Unknown && t.ident.leadsTo(found.now): // a later one may end at any moment
+	case found.mayBeLater, found.Verdict == Unknown && t.ident.LeadsTo(found.now): // a later one may end at any moment
 		return &reply{result: resultNotNeeded, found: found, err: errors.New(found.Evidence.Text)}
 	}
 	return nil
@@ -92,8 +93,8 @@ var (
 func (s *Session) proveOutcome(ctx context.Context, writer identity, st txnState, verdict Verdict) error {
 	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
 	defer cancel()
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	states, err := s.tc.ProducerStates(ctx, writer.id, now.id)
+	now := st.Identity()
+	states, err := s.tc.ProducerStates(ctx, writer.ID, now.ID)
 	doubt := s.endedByBump(ctx, states, writer, now, verdict)
 	switch {
 	case ctx.Err() != nil, err != nil && errors.Is(doubt, errNoBump):
@@ -115,7 +116,7 @@ func (s *Session) proveOutcome(ctx context.Context, writer identity, st txnState
 // given start time and verdict. Sequence numbers count an epoch's records, so that is the case if
 // all of them come between that time and the producer's next marker.
 func (s *Session) hasOneTransaction(ctx context.Context, p transport.ProducerState, startMillis int64, verdict Verdict) bool {
-	if p.Topic == offsetsTopic { // it has no sequence numbers
+	if p.Topic == coordinator.OffsetsTopic { // it has no sequence numbers
 		return false
 	}
 	at := s.positionAt(ctx, p, max(startMillis-searchLead.Milliseconds(), 0))
@@ -126,7 +127,7 @@ func (s *Session) hasOneTransaction(ctx context.Context, p transport.ProducerSta
 		}
 		for _, r := range fetched.Records {
 			switch committed, isMarker := transport.TxnMarker(r); {
-			case !isStateOf(p, identity{r.ProducerID, r.ProducerEpoch}):
+			case !isStateOf(p, identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}):
 			case !isMarker:
 				records++
 			case records > 0:
@@ -144,7 +145,7 @@ func (s *Session) hasOneTransaction(ctx context.Context, p transport.ProducerSta
 // transaction, and that nothing was written with it since. A marker that bumps the epoch resets the
 // producer's sequence number, whereas the marker of an older client leaves it.
 func (s *Session) endedByBump(ctx context.Context, states []transport.ProducerState, writer, now identity, verdict Verdict) error {
-	markerEpoch := int32(writer.epoch)
+	markerEpoch := int32(writer.Epoch)
 	if now != writer {
 		markerEpoch++ // even if now has a new producer ID
 	}
@@ -154,11 +155,11 @@ func (s *Session) endedByBump(ctx context.Context, states []transport.ProducerSt
 		switch {
 		case isStateOf(p, now) && (hasRecords || isOpen):
 			return errKeepsEpoch
-		case p.ProducerID == writer.id && p.ProducerEpoch == markerEpoch-1 && isOpen:
+		case p.ProducerID == writer.ID && p.ProducerEpoch == markerEpoch-1 && isOpen:
 			bumped = append(bumped, p) // the marker is not written yet
 		case isStateOf(p, writer) && hasRecords:
 			return errKeepsEpoch
-		case p.ProducerID == writer.id && p.ProducerEpoch == markerEpoch:
+		case p.ProducerID == writer.ID && p.ProducerEpoch == markerEpoch:
 			bumped = append(bumped, p)
 		}
 	}
@@ -189,7 +190,7 @@ func (s *Session) abortedFirstOfEpoch(ctx context.Context, partitions []transpor
 		switch batch, err := s.tc.BatchAt(ctx, p.Leader, at); {
 		case err != nil:
 			return fmt.Errorf("%w: %w", errNoBump, err)
-		case writer != identity{batch.ProducerID, batch.ProducerEpoch}:
+		case writer != identity{ID: batch.ProducerID, Epoch: batch.ProducerEpoch}:
 		case batch.FirstSequence > 0:
 			return errKeepsEpoch
 		default:
@@ -236,5 +237,5 @@ func (s *Session) positionAt(ctx context.Context, p transport.ProducerState, mil
 }
 
 func isStateOf(p transport.ProducerState, id identity) bool {
-	return p.ProducerID == id.id && p.ProducerEpoch == int32(id.epoch)
+	return p.ProducerID == id.ID && p.ProducerEpoch == int32(id.Epoch)
 }

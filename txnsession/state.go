@@ -94,7 +94,7 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 	if listened := s.hasStateHook || s.tc.Logger().Level() >= kgo.LogLevelDebug; listened && from != s.state {
 		s.changes = append(s.changes, StateChange{
 			TransactionalID: s.id, From: from, To: s.state,
-			ProducerID: s.ident.id, ProducerEpoch: s.ident.epoch, Err: s.err,
+			ProducerID: s.ident.ID, ProducerEpoch: s.ident.Epoch, Err: s.err,
 		})
 	}
 	return true

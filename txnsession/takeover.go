@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wire"
 )
@@ -30,7 +31,7 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 		return notSent(transport.ClassRetriable, err)
 	}
 	defer release()
-	if held == noIdentity {
+	if held == coordinator.NoIdentity {
 		return s.takeOver(ctx, lane, keep)
 	}
 	return s.renewIdentity(ctx, lane, held, keep)
@@ -39,13 +40,13 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 // takeOver sends the first InitProducerId of a session. It names no identity, so that the
 // coordinator fences whoever has the transactional ID.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
-	call, _ := s.initCall(noIdentity, keep, false)
+	call, _ := s.initCall(coordinator.NoIdentity, keep, false)
 	res := lane.Do(ctx, call)
 	if res.Class == transport.ClassFenced {
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
 	}
 	if errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil {
-		if st, err := describeConfirmed(ctx, s.tc, s.id); err == nil && st.State == "Ongoing" && st.ProducerEpoch > lastEpoch {
+		if st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id); err == nil && st.State == "Ongoing" && st.ProducerEpoch > coordinator.LastEpoch {
 			res.Err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 		}
 	}
@@ -75,7 +76,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		call, timeout := s.initCall(send, keep, expired)
 		// If this request aborts our transaction and bumps the epoch to the last one, the
 		// broker fails every retry with UNKNOWN_SERVER_ERROR.
-		nearEnd := !repeated && send.epoch >= lastEpoch-1
+		nearEnd := !repeated && send.Epoch >= coordinator.LastEpoch-1
 		if nearEnd {
 			call.StopIf = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
 		}
@@ -115,7 +116,7 @@ func (s *Session) recordInit(sent identity, expired bool, timeoutMillis int32, r
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if res.Err == nil {
-		s.lostInit, s.lostTimeout = noIdentity, 0
+		s.lostInit, s.lostTimeout = coordinator.NoIdentity, 0
 	} else if res.NoResponse {
 		s.lostInit = sent
 		if expired {
@@ -151,7 +152,7 @@ func (s *Session) adoptRenewal(held, now identity) identity {
 		return held
 	}
 	s.adoptLocked(now)
-	s.lostInit, s.lostTimeout = noIdentity, 0
+	s.lostInit, s.lostTimeout = coordinator.NoIdentity, 0
 	return now
 }
 
@@ -170,11 +171,11 @@ func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call,
 		timeoutMillis = s.renewalTimeoutLocked()
 	}
 	s.mu.Unlock()
-	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.observeBeforeInitRetry}
+	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.ledger.BeforeInitRetry}
 	plain := kmsg.NewInitProducerIDRequest()
 	plain.TransactionalID = kmsg.StringPtr(s.id)
 	plain.TransactionTimeoutMillis = timeoutMillis
-	plain.ProducerID, plain.ProducerEpoch = held.id, held.epoch
+	plain.ProducerID, plain.ProducerEpoch = held.ID, held.Epoch
 	if !keep && !s.cfg.twoPhase && !heartbeats {
 		c.MaxVersion = 5
 		c.New = func() kmsg.Request { req := plain; return &req }
@@ -206,9 +207,9 @@ func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call,
 func readInit(r kmsg.Response) (next, ongoing identity) {
 	switch r := r.(type) {
 	case *kmsg.InitProducerIDResponse:
-		return identity{r.ProducerID, r.ProducerEpoch}, noIdentity
+		return identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, coordinator.NoIdentity
 	case *wire.InitProducerIDResponse:
-		return identity{r.ProducerID, r.ProducerEpoch}, identity{r.OngoingTxnProducerID, r.OngoingTxnProducerEpoch}
+		return identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, identity{ID: r.OngoingTxnProducerID, Epoch: r.OngoingTxnProducerEpoch}
 	}
-	return noIdentity, noIdentity
+	return coordinator.NoIdentity, coordinator.NoIdentity
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/shareack"
 )
 
@@ -19,10 +20,7 @@ type transaction struct {
 
 	turn chan struct{} // held by takeTurn's caller; nil under TV2
 
-	ledger       *ledger // nil unless Begin has opened it; its mu guards the next three fields
-	touches      map[partition]touch
-	touchesEnded bool
-	heals        bool // its marker also decides a committed transaction
+	ledger ledger.Txn // zero unless Begin has opened the transaction
 
 	// The session's mu guards the fields below.
 

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -43,7 +44,7 @@ func (s *Session) verifyRuns(ctx context.Context, t *transaction, call *offsetsC
 		}
 	}
 	for key, r := range runs { // all of them, so that one Rewind is enough
-		if classic && !slices.Contains(assigned[key.topic], key.part) {
+		if classic && !slices.Contains(assigned[key.Topic], key.Index) {
 			err = errNotAssigned
 		} else if !group.runs.verify(key, r, committed[key]) {
 			err = errProcessed
@@ -101,7 +102,7 @@ func (s *Session) stableOffsets(ctx context.Context, t *transaction, group strin
 	s.mu.Unlock()
 	byTopic := make(map[string][]int32)
 	for key := range runs {
-		byTopic[key.topic] = append(byTopic[key.topic], key.part)
+		byTopic[key.Topic] = append(byTopic[key.Topic], key.Index)
 	}
 	began := time.Now()
 	res := s.lane.Do(ctx, transport.Call{
@@ -121,7 +122,7 @@ func (s *Session) stableOffsets(ctx context.Context, t *transaction, group strin
 		},
 		StopIf: func(r transport.Result) bool {
 			unstable := r.Code == kerr.UnstableOffsetCommit.Code && (mayBeOurs || time.Since(began) > unstableBound)
-			return unstable || r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > topicBound
+			return unstable || r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > coordinator.TopicBound
 		},
 	})
 	if res.Err != nil {
@@ -130,7 +131,7 @@ func (s *Session) stableOffsets(ctx context.Context, t *transaction, group strin
 	committed := make(map[partition]kgo.EpochOffset, len(runs))
 	for _, rt := range res.Resp.(*kmsg.OffsetFetchResponse).Topics {
 		for _, rp := range rt.Partitions {
-			committed[partition{rt.Topic, rp.Partition}] = kgo.EpochOffset{Epoch: rp.LeaderEpoch, Offset: rp.Offset}
+			committed[partition{Topic: rt.Topic, Index: rp.Partition}] = kgo.EpochOffset{Epoch: rp.LeaderEpoch, Offset: rp.Offset}
 		}
 	}
 	return committed, nil

@@ -70,7 +70,7 @@ func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (n
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return abortMayBeOurs, context.Cause(ctx)
-	case err == nil && marker.Evidence.ProducerEpoch != held.epoch:
+	case err == nil && marker.Evidence.ProducerEpoch != held.Epoch:
 		return abortMayBeOurs, nil
 	case err == nil && marker.Verdict == Committed:
 		return abortOfSuccessor, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -33,12 +34,12 @@ const (
 func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()
-	id, epoch := t.ident.id, t.ident.epoch
+	id, epoch := t.ident.ID, t.ident.Epoch
 	if t.stored.TransactionalID != "" {
 		id, epoch = t.stored.ProducerID, t.stored.ProducerEpoch
 	}
-	highest := int(max(epoch, t.ident.epoch)) + 1 // they differ if a new owner has kept it prepared
-	commitBumps := t.version < 0 || t.tv2() || epoch != t.ident.epoch
+	highest := int(max(epoch, t.ident.Epoch)) + 1 // they differ if a new owner has kept it prepared
+	commitBumps := t.version < 0 || t.tv2() || epoch != t.ident.Epoch
 	s.mu.Unlock()
 	if w.Topic == "" {
 		return Outcome{}, errNoWitness
@@ -62,7 +63,9 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 			if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
 				seen, written = true, r.LeaderEpoch
 			}
-			mayFollowLoss := func() bool { return mayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "") }
+			mayFollowLoss := func() bool {
+				return coordinator.MayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
+			}
 			committed, isMarker := transport.TxnMarker(r)
 			switch {
 			case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // work is what a call adds to the open transaction: offsets or acknowledgements.
@@ -38,7 +39,7 @@ func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, 
 // do sends work, once the markers of the last transaction are written. The caller is
 // counted in t.calls.
 func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
-	ctx, done := joinContext(ctx, t.ctx)
+	ctx, done := wait.JoinContext(ctx, t.ctx)
 	defer done()
 	s.mu.Lock()
 	t.worked = true

@@ -14,7 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// This file can be deleted with txnsession/lostmarker.go.
+// This file can be deleted with internal/ledger.
 
 // overdueAfter is how long a claim may stay open before its marker is suspected to be lost, and the
 // time between two lookups.

@@ -38,7 +38,7 @@
 //     transaction takes 4r + 4w.
 //   - Registering the next transaction's likely partitions ahead would be faster still. But it adds
 //     partitions whose leaders have not been heard from. If one of them has lost a commit marker, an
-//     abort would erase the committed records: see txnsession/lostmarker.go.
+//     abort would erase the committed records: see internal/ledger.
 //   - With more than two IDs, a member that runs a released version would not know all IDs of a dead
 //     member, and could not abort its transactions.
 package committer

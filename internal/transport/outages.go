@@ -17,7 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/request"
 )
 
-// This file supports the repair of lost markers: see txnsession/lostmarker.go.
+// This file supports the repair of lost markers: see internal/ledger.
 
 // outages is what a client has noticed of brokers that went away.
 type outages struct {

@@ -3,13 +3,14 @@ package group
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/link"
+	"github.com/ktxn/ktxn/internal/ledger"
+	"github.com/ktxn/ktxn/internal/sources"
 )
 
 // adoptOrphans has the markers repaired that Kafka lost for the last owner of new partitions. Its
 // offsets would stay pending forever, and its output would block readers.
 func (ms *membership) adoptOrphans(added map[string][]int32) {
-	link.AdoptOrphans(ms.ctx, ms.cfg.Client, link.Orphans{
+	sources.AdoptOrphans(ms.ctx, ms.cfg.Client, ledger.Orphans{
 		Group: ms.cfg.Group, Offsets: added,
 		IDs: func(context.Context) (ids []string, _ error) {
 			ms.mu.Lock()

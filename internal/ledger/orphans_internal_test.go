@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"fmt"

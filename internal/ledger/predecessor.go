@@ -1,9 +1,11 @@
-package txnsession
+package ledger
 
 import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/coordinator"
 )
 
 // maxVisited limits the topics and groups in which a ledger looks for its predecessor's markers, for an ID that
@@ -20,49 +22,37 @@ type predecessor struct {
 
 // inherit records what the coordinator says about the ID before a takeover erases it.
 func (l *ledger) inherit(st txnState, tv2 bool) {
-	now := identity{st.ProducerID, st.ProducerEpoch}
+	now := st.Identity()
 	l.observe(st)
-	if known, held := l.known(); now == known && st.State != "Ongoing" || held && tv2 && verdictOf(st) != Unknown && known.leadsTo(now) {
+	if known, held := l.known(); now == known && st.State != "Ongoing" || held && tv2 && verdictOf(st) != Unknown && known.LeadsTo(now) {
 		return // nobody else has written since; at most a committer or the timeout has ended the transaction
 	}
 	p := &predecessor{ended: ended{now, verdictOf(st), tv2, max(st.StartTimestamp, 0)}, now: now, at: time.Now()}
 	if tv2 && p.verdict != Unknown {
-		p.ident.epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
+		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.previous, l.visited, l.held = p, nil, noIdentity
+	l.previous, l.visited, l.held = p, nil, coordinator.NoIdentity
 	p.listed = make(map[partition]bool)
 	for _, topic := range st.Topics {
 		for _, part := range topic.Partitions {
-			p.listed[partition{topic.Topic, part}] = true
+			p.listed[partition{Topic: topic.Topic, Index: part}] = true
 		}
 	}
 	for key := range p.listed {
-		if key.topic != offsetsTopic {
+		if key.Topic != coordinator.OffsetsTopic {
 			l.expectInheritedLocked(key, nil)
 		}
 	}
 	l.watchLocked()
 }
 
-// hold records an identity that a session has got.
-func (l *ledger) hold(id identity) {
-	if l == nil {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if id.id != l.held.id || id.epoch > l.held.epoch {
-		l.held = id
-	}
-}
-
 // known returns the last identity that this netclient has held or seen.
 func (l *ledger) known() (_ identity, held bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.held == noIdentity && l.previous != nil {
+	if l.held == coordinator.NoIdentity && l.previous != nil {
 		return l.previous.now, false
 	}
 	return l.held, true
@@ -70,9 +60,9 @@ func (l *ledger) known() (_ identity, held bool) {
 
 // visitLocked expects the predecessor's markers in a topic or group when the ID first writes to it.
 // The coordinator does not say where a completed transaction wrote.
-func (l *ledger) visitLocked(key partition, offsets offsetSet) {
-	if l.orphan && !key.isGroup() {
-		l.w.outputs.add(key.topic)
+func (l *ledger) visitLocked(key partition, offsets Offsets) {
+	if l.orphan && !key.IsGroup() {
+		l.w.outputs.add(key.Topic)
 	}
 	i, again := l.findVisitedLocked(key)
 	if again {
@@ -82,39 +72,24 @@ func (l *ledger) visitLocked(key partition, offsets offsetSet) {
 		l.previous = nil
 		return
 	}
-	l.visited = slices.Insert(l.visited, i, key.whole()) // a map would add a tenth to an idle session
+	l.visited = slices.Insert(l.visited, i, whole(key)) // a map would add a tenth to an idle session
 	l.expectInheritedLocked(key, offsets)
-	if key.isGroup() {
+	if key.IsGroup() {
 		return
 	}
-	if topic := l.w.tc.CachedTopic(key.topic); topic != nil {
+	if topic := l.w.tc.CachedTopic(key.Topic); topic != nil {
 		for part := range topic.Partitions {
-			l.expectInheritedLocked(partition{key.topic, int32(part)}, nil)
+			l.expectInheritedLocked(partition{Topic: key.Topic, Index: int32(part)}, nil)
 		}
 	}
 }
 
-// visit is visitLocked for a topic.
-func (l *ledger) visit(topic string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.visitLocked(partition{topic, 0}, nil)
-}
-
-// predecessorWrote visits the topics of a relay, whose ID no other client uses.
-func (l *ledger) predecessorWrote(topics []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.exclusive = true
-	l.visitCachedLocked(topics)
-}
-
 // whole returns the key that stands for all partitions of p's topic, or for p's group.
-func (p partition) whole() partition { return partition{p.topic, min(p.part, 0)} }
+func whole(p partition) partition { return partition{Topic: p.Topic, Index: min(p.Index, 0)} }
 
 func (l *ledger) findVisitedLocked(key partition) (int, bool) {
-	return slices.BinarySearchFunc(l.visited, key.whole(), func(a, b partition) int {
-		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.part, b.part))
+	return slices.BinarySearchFunc(l.visited, whole(key), func(a, b partition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 	})
 }
 
@@ -131,12 +106,12 @@ func (l *ledger) visitOutputs() {
 func (l *ledger) visitCachedLocked(topics []string) {
 	for _, name := range topics {
 		if _, cached := partitionOf(l.w.tc.CachedTopic(name), 0); cached {
-			l.visitLocked(partition{name, 0}, nil)
+			l.visitLocked(partition{Topic: name}, nil)
 		}
 	}
 }
 
-func (l *ledger) expectInheritedLocked(key partition, offsets offsetSet) {
+func (l *ledger) expectInheritedLocked(key partition, offsets Offsets) {
 	if _, has := l.markers[key]; has || l.previous == nil {
 		return
 	}

@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -42,7 +43,7 @@ func (s survey) rulesOut(e expected) bool {
 // openOf returns e's producer if it has an old transaction open.
 func (s survey) openOf(e expected) (transport.Producer, bool) {
 	for _, p := range s.open {
-		if p.ProducerID == e.ident.id && p.CurrentTxnStartOffset < s.oldBelow {
+		if p.ProducerID == e.ident.ID && p.CurrentTxnStartOffset < s.oldBelow {
 			return p, true
 		}
 	}
@@ -59,7 +60,7 @@ func (ss *surveys) rulesOut(key partition, topic *transport.Topic, e expected) b
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s, has := ss.last[key]
-	return has && s.topicID == topic.ID && s.leaderEpoch == topic.Partitions[key.part].LeaderEpoch && s.rulesOut(e)
+	return has && s.topicID == topic.ID && s.leaderEpoch == topic.Partitions[key.Index].LeaderEpoch && s.rulesOut(e)
 }
 
 func (ss *surveys) put(key partition, s survey) {
@@ -89,14 +90,14 @@ type topicAt struct {
 func (c *markerCheck) checkPartitions(ctx context.Context, topics map[string]*transport.Topic, disruptions uint64) {
 	// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
 	// leader's other topics are included for a successor, so that one Begin repairs them all.
-	own, _ := partitionOf(topics[c.key.topic], c.key.part)
+	own, _ := partitionOf(topics[c.key.Topic], c.key.Index)
 	leaders := make(map[topicAt]*leaderCheck)
 	for key, e := range c.entries {
-		if key.isGroup() {
+		if key.IsGroup() {
 			continue
 		}
-		topic := topics[key.topic]
-		switch p, exists := partitionOf(topic, key.part); {
+		topic := topics[key.Topic]
+		switch p, exists := partitionOf(topic, key.Index); {
 		case !exists && (topic == nil || !errors.Is(topic.Err, kerr.LeaderNotAvailable)):
 			c.confirm(key)
 		case p.Leader < 0:
@@ -104,17 +105,17 @@ func (c *markerCheck) checkPartitions(ctx context.Context, topics map[string]*tr
 				c.w.tc.NoteOutage()
 			}
 			c.record(key, lossUndecided)
-		case !mayHaveLostLeader(0, p.LeaderEpoch), !mayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch), c.w.surveys.rulesOut(key, topic, e):
+		case !coordinator.MayHaveLostLeader(0, p.LeaderEpoch), !coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch), c.w.surveys.rulesOut(key, topic, e):
 			c.confirm(key)
 		case c.key == everywhere,
-			key.topic == c.key.topic && !c.key.isGroup() && (p.Leader == own.Leader || e.touched),
+			key.Topic == c.key.Topic && !c.key.IsGroup() && (p.Leader == own.Leader || e.touched),
 			p.Leader == own.Leader && e.inherited && !e.touched:
-			at := topicAt{key.topic, p.Leader}
+			at := topicAt{key.Topic, p.Leader}
 			if leaders[at] == nil {
 				leaders[at] = &leaderCheck{leader: p.Leader, topic: topic, suspects: make(map[int32]expected)}
 			}
 			e.found = lossDetail{leaderEpoch: p.LeaderEpoch, disruptions: disruptions, isShort: !p.InSync}
-			leaders[at].suspects[key.part], c.entries[key] = e, e
+			leaders[at].suspects[key.Index], c.entries[key] = e, e
 		}
 	}
 	var queries sync.WaitGroup
@@ -137,7 +138,7 @@ type leaderCheck struct {
 	err     error // of the offsets if there are no surveys, and otherwise of the producers
 }
 
-func (q *leaderCheck) query(ctx context.Context, w *markerWatcher) {
+func (q *leaderCheck) query(ctx context.Context, w *watcher) {
 	parts := slices.Sorted(maps.Keys(q.suspects))
 	stable, err := listEnds(ctx, w.tc, q.leader, q.topic, parts, true)
 	var oldBelow map[int32]int64
@@ -149,7 +150,7 @@ func (q *leaderCheck) query(ctx context.Context, w *markerWatcher) {
 	}
 	q.surveys = make(map[int32]survey, len(parts))
 	parts = slices.DeleteFunc(slices.Clone(parts), func(part int32) bool {
-		key := partition{q.topic.Name, part}
+		key := partition{Topic: q.topic.Name, Index: part}
 		q.surveys[part] = survey{topicID: q.topic.ID, leaderEpoch: q.topic.Partitions[part].LeaderEpoch, oldBelow: oldBelow[part], stable: stable[part]}
 		w.surveys.put(key, q.surveys[part])
 		if w.surveys.rulesOut(key, q.topic, q.suspects[part]) { // another ID may have listed the producers meanwhile
@@ -172,14 +173,14 @@ func (q *leaderCheck) query(ctx context.Context, w *markerWatcher) {
 	for part, s := range q.surveys {
 		s.isListed, s.open = true, open[part]
 		q.surveys[part] = s
-		w.surveys.put(partition{q.topic.Name, part}, s)
+		w.surveys.put(partition{Topic: q.topic.Name, Index: part}, s)
 	}
 }
 
 func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) {
 	var unchecked []partition
 	for part, e := range q.suspects {
-		key := partition{q.topic.Name, part}
+		key := partition{Topic: q.topic.Name, Index: part}
 		s, isSuspect := q.surveys[part]
 		p, isOpen := s.openOf(e)
 		switch {
@@ -201,10 +202,6 @@ func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) {
 		c.fail(q.leader, q.err, unchecked...)
 	}
 }
-
-// mayHaveLostLeader reports whether a partition may have been without a leader between two leader epochs, which
-// are -1 if unknown. A direct failover bumps the epoch once; losing and regaining a leader, twice.
-func mayHaveLostLeader(then, now int32) bool { return then < 0 || now < then || now > then+1 }
 
 // partitionOf returns a partition of a topic, which may be nil.
 func partitionOf(topic *transport.Topic, part int32) (transport.Partition, bool) {

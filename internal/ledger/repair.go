@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -26,7 +27,7 @@ func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p 
 			m := kmsg.NewWriteTxnMarkersRequestMarker()
 			m.ProducerID, m.ProducerEpoch, m.Committed = p.ProducerID, int16(p.ProducerEpoch), txn.verdict == Committed
 			m.CoordinatorEpoch = max(p.CoordinatorEpoch, 0) // -1 before the producer's first marker
-			m.Topics = []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: in.topic, Partitions: []int32{in.part}}}
+			m.Topics = []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: in.Topic, Partitions: []int32{in.Index}}}
 			req := kmsg.NewPtrWriteTxnMarkersRequest()
 			req.Markers = append(req.Markers, m)
 			return req
@@ -52,19 +53,19 @@ func (l *ledger) report(key partition, node int32, txn ended, how loss, inherite
 	if how != lossCertain && inherited {
 		level = kgo.LogLevelInfo // more likely another producer has a long transaction
 	}
-	text, err := "repaired a transaction marker that Kafka lost; no action is needed", fmt.Errorf("%w in %s", ErrLostMarker, key.place())
+	text, err := "repaired a transaction marker that Kafka lost; no action is needed", fmt.Errorf("%w in %s", l.w.errLostMarker, key)
 	if how != lossCertain {
 		text, err = `repeated a transaction marker that Kafka may have lost; no action is needed unless consumers stay blocked: then run "ktxn hanging"`, fmt.Errorf("%w, or may be", err)
 	}
 	l.w.tc.Logger().Log(level, text,
-		"transactional_id", l.id, "producer_id", txn.ident.id, "producer_epoch", txn.ident.epoch, "verdict", txn.verdict.String(), "in", key.place())
+		"transactional_id", l.id, "producer_id", txn.ident.ID, "producer_epoch", txn.ident.Epoch, "verdict", txn.verdict.name(), "in", key.String())
 	l.w.tc.Retried(transport.Retry{Key: int16(kmsg.WriteTxnMarkers), Node: node, Attempt: 1, Err: err})
 }
 
 // emptyTxn is a transaction without records that makes the coordinator write markers again. It bypasses
 // the state machine, so that hooks and Outcome continue to describe the application's transactions.
 type emptyTxn struct {
-	s       *Session
+	s       Session
 	ident   identity
 	tv2     bool
 	verdict Verdict
@@ -91,33 +92,31 @@ func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected 
 	defer l.mu.Unlock()
 	lost := make(map[partition]expected)
 	for key, e := range l.markers {
-		if e.canRepeat() && e.verdict == v && e.ident.id == producerID {
+		if e.canRepeat() && e.verdict == v && e.ident.ID == producerID {
 			lost[key] = e
 		}
 	}
 	return lost
 }
 
-// repairByEmpty repairs what the last check found lost. The caller holds the turn and the slot of s,
-// which has no open transaction. After a failure the markers stay in the ledger.
-func (l *ledger) repairByEmpty(ctx context.Context, s *Session) {
+// repairByEmpty repairs what the last check found lost. The caller holds the turn and the slot of h's
+// session, which has no open transaction. After a failure the markers stay in the ledger.
+func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
+	s := h.Session
 	l.repairing.Store(true)
 	defer func() { l.repairing.Store(l.unfinished != nil) }()
 	for _, v := range []Verdict{Committed, Aborted} {
-		s.mu.Lock()
-		held, mustInit, tv2 := s.ident, s.mustInit, s.txnVersion >= 2
-		s.mu.Unlock()
-		lost := l.repairable(held.id, v)
-		if len(lost) == 0 || !l.belongsTo(s) {
+		status := s.Status()
+		held := status.Identity
+		lost := l.repairable(held.ID, v)
+		if len(lost) == 0 || !l.belongsTo(h) {
 			continue
 		}
-		if (mustInit || l.mustBump || held.epoch > lastEpoch) && !l.bump(ctx, s, held) {
+		if (status.MustInit || l.mustBump || held.Epoch > coordinator.LastEpoch) && !l.bump(ctx, s, held) {
 			return
 		}
-		s.mu.Lock()
-		e := &emptyTxn{s: s, ident: s.ident, tv2: tv2, verdict: v, added: make(map[partition]expected)}
-		s.mu.Unlock()
-		if e.ident.id != held.id || !e.add(ctx, lost) {
+		e := &emptyTxn{s: s, ident: s.Status().Identity, tv2: status.TV2, verdict: v, added: make(map[partition]expected)}
+		if e.ident.ID != held.ID || !e.add(ctx, status.Lane, l.id, lost) {
 			return
 		}
 		l.unfinished = e
@@ -132,38 +131,30 @@ func (l *ledger) repairByEmpty(ctx context.Context, s *Session) {
 	}
 }
 
-func (l *ledger) belongsTo(s *Session) bool {
+func (l *ledger) belongsTo(h *Handle) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.session.Value() == s
+	return l.owner.Value() == h
 }
 
-// bump bumps the epoch without changing the session's state, so that no delayed request becomes part
-// of the empty transaction.
-func (l *ledger) bump(ctx context.Context, s *Session, held identity) bool {
-	res := s.sendInit(ctx, held, false)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	next, _ := readInit(res.Resp)
-	if res.Err != nil || next.id < 0 {
-		s.mustInit = true
+// bump bumps the epoch, so that no delayed request becomes part of the empty transaction.
+func (l *ledger) bump(ctx context.Context, s Session, held identity) bool {
+	if !s.Bump(ctx, held) {
 		return false
 	}
-	s.adoptLocked(next)
 	l.mustBump = false
 	return true
 }
 
 // add adds the partitions and groups, and reports whether the coordinator may have opened the transaction.
 // Kafka accepts both requests under TV2 as well.
-func (e *emptyTxn) add(ctx context.Context, lost map[partition]expected) (opened bool) {
-	s, began := e.s, time.Now()
-	t := s.newTransaction(e.ident, 0) // only to build the requests
-	defer t.cancel(ErrState)
-	send := func(res transport.Result, keys ...partition) {
+func (e *emptyTxn) add(ctx context.Context, lane *transport.Lane, id string, lost map[partition]expected) (opened bool) {
+	began := time.Now()
+	send := func(call transport.Call, keys ...partition) {
+		res := lane.Do(ctx, call)
 		opened = opened || res.Err == nil || res.NoResponse
 		if res.NoResponse && !e.tv2 {
-			s.requireInit()
+			e.s.RequireInit()
 		}
 		for _, key := range keys {
 			if res.Err == nil {
@@ -172,24 +163,19 @@ func (e *emptyTxn) add(ctx context.Context, lost map[partition]expected) (opened
 		}
 	}
 	var keys []partition
-	batch := make(map[partition][]chan error)
 	for key := range lost {
-		if key.isGroup() {
-			send(s.addGroup(ctx, t, key.topic, nil), key)
+		if key.IsGroup() {
+			call := coordinator.AddOffsets(id, e.ident, key.Topic)
+			call.WriteOnce = true
+			send(call, key)
 		} else {
-			keys, batch[key] = append(keys, key), nil
+			keys = append(keys, key)
 		}
 	}
 	if len(keys) > 0 {
-		send(s.lane.Do(ctx, s.addPartitionsCall(t, batch, began)), keys...)
+		send(coordinator.AddPartitions(id, e.ident, keys, began), keys...)
 	}
 	return opened
-}
-
-func (s *Session) requireInit() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mustInit = true
 }
 
 // finishEmpty ends the empty transaction, if one is open. The caller holds the turn.
@@ -207,7 +193,7 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrEndTxnRequest()
 			req.TransactionalID, req.Commit = l.id, e.verdict == Committed
-			req.ProducerID, req.ProducerEpoch = e.ident.id, e.ident.epoch
+			req.ProducerID, req.ProducerEpoch = e.ident.ID, e.ident.Epoch
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
@@ -217,24 +203,24 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 	}
 	res := l.w.tc.LaneOf(l.id).Do(ctx, call)
 	if res.Err != nil || res.NoResponse && !e.tv2 {
-		e.s.requireInit()
+		e.s.RequireInit()
 	}
 	next := e.ident
-	switch classifyEnd(res, ctx.Err() != nil) {
-	case resultInconclusive:
+	switch coordinator.ClassifyEnd(res, ctx.Err() != nil) {
+	case coordinator.EndInconclusive:
 		return fmt.Errorf("ending the empty transaction that repairs a lost marker: %w", res.Err)
-	case resultDone:
+	case coordinator.EndDone:
 		if resp := res.Resp.(*kmsg.EndTxnResponse); resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
-			next = identity{resp.ProducerID, resp.ProducerEpoch}
+			next = identity{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
 		}
 		l.repaired(e)
 	default:
-		st, err := describeConfirmed(ctx, l.w.tc, l.id)
-		if err != nil && !isKafkaErr(err) {
+		st, err := coordinator.DescribeConfirmed(ctx, l.w.tc, l.id)
+		if err != nil && !coordinator.IsKafkaErr(err) {
 			return err
 		}
-		now := identity{st.ProducerID, st.ProducerEpoch}
-		if e.tv2 && verdictOf(st) != Unknown && e.ident.leadsTo(now) {
+		now := st.Identity()
+		if e.tv2 && verdictOf(st) != Unknown && e.ident.LeadsTo(now) {
 			next = now
 		}
 		if next != e.ident && verdictOf(st) == e.verdict {
@@ -242,15 +228,11 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 		} else if e.verdict == Committed && len(e.added) > 0 {
 			l.w.tc.Logger().Log(kgo.LogLevelError, "the empty transaction that repairs a lost commit marker was not committed; committed records or offsets may have been aborted: "+
 				`verify the output, and run "ktxn hanging" to see whether it is still blocked`,
-				"transactional_id", l.id, "producer_id", e.ident.id, "err", res.Err)
+				"transactional_id", l.id, "producer_id", e.ident.ID, "err", res.Err)
 		}
 	}
 	l.unfinished = nil
-	e.s.mu.Lock()
-	defer e.s.mu.Unlock()
-	if e.s.ident == e.ident {
-		e.s.adoptLocked(next)
-	}
+	e.s.Advance(e.ident, next)
 	return nil
 }
 

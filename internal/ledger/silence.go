@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -91,13 +92,13 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 			break
 		}
 		bounded, cancel := context.WithTimeout(ctx, checkLimit)
-		st, err := describe(bounded, l.w.tc.Lookup(), l.id)
+		st, err := coordinator.Describe(bounded, l.w.tc.Lookup(), l.id)
 		cancel()
 		if ctx.Err() != nil || isFinal(err) {
 			silent.lasts(false)
 			return st, err == nil
 		}
-		if silent.lasts(!isKafkaErr(err) && l.responds(ctx, node)) {
+		if silent.lasts(!coordinator.IsKafkaErr(err) && l.responds(ctx, node)) {
 			l.warnUnchecked(err)
 		}
 	}

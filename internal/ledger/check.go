@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -20,7 +21,7 @@ var everywhere partition
 // markerCheck is one pass over the expected markers of a ledger.
 type markerCheck struct {
 	*ledger
-	txn      *transaction // that waits to write to key; nil if key is everywhere
+	txn      *Txn // that waits to write to key; nil if key is everywhere
 	key      partition
 	st       txnState
 	entries  map[partition]expected // not concluded yet, as they were before st was requested
@@ -37,7 +38,7 @@ type failedQuery struct {
 // check forgets the markers that were written, writes the missing ones if the ACLs allow, and records the
 // loss of the rest. Its requests may take as long as limit; isComplete is false if one has failed. It returns
 // the coordinator's state. The caller holds the turn.
-func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction, key partition) (_ txnState, isComplete bool, _ error) {
+func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, key partition) (_ txnState, isComplete bool, _ error) {
 	c := markerCheck{ledger: l, txn: t, key: key}
 	l.mu.Lock()
 	l.checking, c.entries = true, maps.Clone(l.markers)
@@ -69,9 +70,9 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *transaction,
 }
 
 func (c *markerCheck) run(ctx context.Context) {
-	coordinator := transport.TxnCoordinator(c.id)
+	target := transport.TxnCoordinator(c.id)
 	// The coordinator comes first: until it has completed a transaction, it may yet drop a marker.
-	node, err := c.w.tc.Coordinator(ctx, coordinator)
+	node, err := c.w.tc.Coordinator(ctx, target)
 	if err == nil {
 		c.st, err = c.describe(ctx)
 	}
@@ -85,14 +86,14 @@ func (c *markerCheck) run(ctx context.Context) {
 		e.learn(c.st)
 		e.later.learn(c.st)
 		c.entries[key] = e
-		if c.applyCoordinator(key, e) && !key.isGroup() {
-			topics = append(topics, key.topic)
+		if c.applyCoordinator(key, e) && !key.IsGroup() {
+			topics = append(topics, key.Topic)
 		}
 	}
 	if len(topics) > 0 {
 		disruptions := c.w.tc.Disruptions()
 		// If the coordinator has dropped a marker, its own metadata shows the outage.
-		metadata, _, err := c.w.tc.LeadersAt(ctx, coordinator, topics...)
+		metadata, _, err := c.w.tc.LeadersAt(ctx, target, topics...)
 		if err != nil {
 			c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 			return
@@ -101,7 +102,7 @@ func (c *markerCheck) run(ctx context.Context) {
 	}
 	for key, e := range c.entries {
 		// In the background, the open transaction's own offsets would look like those of a lost marker.
-		if key.isGroup() && (c.key.isGroup() || c.key == everywhere && !e.touched) && ctx.Err() == nil {
+		if key.IsGroup() && (c.key.IsGroup() || c.key == everywhere && !e.touched) && ctx.Err() == nil {
 			c.checkGroup(ctx, key, e)
 		}
 	}
@@ -109,7 +110,7 @@ func (c *markerCheck) run(ctx context.Context) {
 
 // describe returns the zero state for an ID that the coordinator has forgotten.
 func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
-	st, err := describe(ctx, c.w.tc.Lookup(), c.id)
+	st, err := coordinator.Describe(ctx, c.w.tc.Lookup(), c.id)
 	if errors.Is(err, kerr.TransactionalIDNotFound) {
 		err = nil
 	}
@@ -119,14 +120,14 @@ func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 // applyCoordinator applies what the coordinator's state shows, and reports whether the entry needs
 // a further check.
 func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
-	now, ongoing := identity{c.st.ProducerID, c.st.ProducerEpoch}, c.st.State == "Ongoing"
-	if t := c.txn; t != nil && e.touched && now == t.ident {
-		listed := hasPartition(c.st, Witness{Topic: key.topic, Partition: key.part})
+	now, ongoing := c.st.Identity(), c.st.State == "Ongoing"
+	if t := c.txn; t != nil && e.touched && now == t.Identity {
+		listed := c.st.Lists(key.Topic, key.Index)
 		switch {
-		case ongoing && t.tv2() && listed: // a leader has added it, after the earlier markers
+		case ongoing && t.TV2 && listed: // a leader has added it, after the earlier markers
 			c.confirm(key)
 			return false
-		case key.sharesMarker(c.key) && (!ongoing || t.tv2() && !key.isGroup()): // the failed attempt had no effect
+		case sharesMarker(key, c.key) && (!ongoing || t.TV2 && !key.IsGroup()): // the failed attempt had no effect
 			e.touched = false
 			c.entries[key] = e
 			c.update(key, func(e *expected) {
@@ -199,7 +200,7 @@ func (c *markerCheck) applyFailures(ctx context.Context) error {
 			return f.err
 		case isFinal(f.err):
 			c.giveUp(f.err, f.keys)
-		case silent == nil && !isKafkaErr(f.err) && c.responds(ctx, f.node):
+		case silent == nil && !coordinator.IsKafkaErr(f.err) && c.responds(ctx, f.node):
 			silent = &c.failures[i]
 		}
 	}
@@ -216,7 +217,7 @@ func (c *markerCheck) giveUp(err error, keys []partition) {
 		c.confirm(key)
 	}
 	if len(keys) > 0 {
-		c.warnUnchecked(err, "in", keys[0].place(), "others", len(keys)-1)
+		c.warnUnchecked(err, "in", keys[0].String(), "others", len(keys)-1)
 	}
 }
 

@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -9,32 +9,43 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/link"
-	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/wait"
 )
+
+// Orphans are the transactional IDs of a loop that no live member uses.
+type Orphans struct {
+	// IDs returns them. It is called only if some transaction stays open.
+	IDs func(context.Context) ([]string, error)
+	// Group and Offsets are the consumer group and the partitions whose offsets they have committed.
+	Group   string
+	Offsets map[string][]int32
+	// Replaces, if set, ends the earlier adoption with the same value.
+	Replaces string
+}
 
 // adoption is a loop's request to look for the lost markers of dead members, whose IDs may never be
 // used again. The topics that they wrote to are unknown, so it covers those that loops on this netclient
 // write to, as they become known.
 type adoption struct {
-	link.Orphans
+	Orphans
 	done    <-chan struct{}
 	began   time.Time
 	visited map[partition]bool // used only by the watcher's round
 }
 
-func init() {
-	link.AdoptOrphans = func(ctx context.Context, nc any, o link.Orphans) {
-		w := watcherOf(nc.(*netclient.Client))
-		if w.tc.NeverRepairs() {
-			return
-		}
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.adoptions = slices.DeleteFunc(w.adoptions, func(a *adoption) bool { return o.Replaces != "" && a.Replaces == o.Replaces })
-		w.adoptions = append(w.adoptions, &adoption{o, ctx.Done(), time.Now(), make(map[partition]bool)})
-		w.scheduleLocked()
+// Adopt looks for markers that Kafka has lost for a loop's dead members, and repairs them, in the background
+// until ctx is done.
+func Adopt(ctx context.Context, env Env, o Orphans) {
+	w := watcherOf(env)
+	if w.tc.NeverRepairs() {
+		return
 	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.adoptions = slices.DeleteFunc(w.adoptions, func(a *adoption) bool { return o.Replaces != "" && a.Replaces == o.Replaces })
+	w.adoptions = append(w.adoptions, &adoption{o, ctx.Done(), time.Now(), make(map[partition]bool)})
+	w.scheduleLocked()
 }
 
 // These limit the topics that a netclient's adoptions cover, for loops that write to ever new ones.
@@ -81,7 +92,7 @@ func (a *adoption) isOver() bool {
 }
 
 // adopt visits each topic and group of each adoption once. After an error it tries again in the next round.
-func (w *markerWatcher) adopt(ctx context.Context) {
+func (w *watcher) adopt(ctx context.Context) {
 	w.mu.Lock()
 	w.adoptions = slices.DeleteFunc(w.adoptions, (*adoption).isOver)
 	adoptions := slices.Clone(w.adoptions)
@@ -102,9 +113,9 @@ func (w *markerWatcher) adopt(ctx context.Context) {
 }
 
 // findBlocked returns where some transaction stays open, and the topics and groups that it has covered.
-func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []string) (blocked, visited []partition) {
-	if group := (partition{a.Group, groupPart}); len(a.Offsets) > 0 && !a.visited[group] {
-		pending, err := offsetsPending(ctx, w.tc, a.Group, offsetSetOf(a.Offsets), blockedAfter)
+func (w *watcher) findBlocked(ctx context.Context, a *adoption, outputs []string) (blocked, visited []partition) {
+	if group := coordinator.OffsetsOf(a.Group); len(a.Offsets) > 0 && !a.visited[group] {
+		pending, err := offsetsPending(ctx, w.tc, a.Group, unknownOffsets(a.Offsets), blockedAfter)
 		if err == nil {
 			visited = append(visited, group)
 		}
@@ -112,7 +123,7 @@ func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []
 			blocked = append(blocked, group)
 		}
 	}
-	outputs = slices.DeleteFunc(slices.Clone(outputs), func(name string) bool { return a.visited[partition{name, 0}] })
+	outputs = slices.DeleteFunc(slices.Clone(outputs), func(name string) bool { return a.visited[partition{Topic: name}] })
 	if len(outputs) == 0 {
 		return blocked, visited
 	}
@@ -129,18 +140,18 @@ func (w *markerWatcher) findBlocked(ctx context.Context, a *adoption, outputs []
 			}
 			complete = complete && err == nil
 			for _, part := range parts {
-				blocked = append(blocked, partition{name, part})
+				blocked = append(blocked, partition{Topic: name, Index: part})
 			}
 		}
 		if complete {
-			visited = append(visited, partition{name, 0})
+			visited = append(visited, partition{Topic: name})
 		}
 	}
 	return blocked, visited
 }
 
 // expectOrphans enters the blocked partitions and groups in the ledger of each dead member's ID.
-func (w *markerWatcher) expectOrphans(ctx context.Context, a *adoption, blocked []partition) error {
+func (w *watcher) expectOrphans(ctx context.Context, a *adoption, blocked []partition) error {
 	ids, err := a.IDs(ctx)
 	if err != nil {
 		return err
@@ -158,28 +169,70 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 		return err
 	}
 	defer l.release()
-	if l.liveSession() == nil {
+	if l.liveOwner() == nil {
 		version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
 		if err != nil {
 			return err
 		}
-		switch st, err := describe(ctx, l.w.tc.Lookup(), l.id); {
+		switch st, err := coordinator.Describe(ctx, l.w.tc.Lookup(), l.id); {
 		case err == nil:
 			l.inherit(st, version >= 2)
-		case ctx.Err() != nil || !isKafkaErr(err):
+		case ctx.Err() != nil || !coordinator.IsKafkaErr(err):
 			return err
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.orphan, l.exclusive = true, true
-	offsets := offsetSetOf(a.Offsets)
+	offsets := unknownOffsets(a.Offsets)
 	for _, key := range blocked {
 		if _, visited := l.findVisitedLocked(key); !visited { // otherwise its session has checked, and may be writing
 			l.expectInheritedLocked(key, offsets)
 		}
 	}
 	return nil
+}
+
+// rivalPause lets another process that is about to repair the same ID fence this one before the empty
+// commit is open. Afterward its InitProducerId would abort that commit.
+const rivalPause = 500 * time.Millisecond
+
+// repairOrphan takes over a loop's ID for the empty transaction, unless another process has done so.
+func (l *ledger) repairOrphan(ctx context.Context) {
+	l.mu.Lock()
+	orphan := l.orphan
+	l.mu.Unlock()
+	if !orphan {
+		return
+	}
+	version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
+	if err != nil {
+		return
+	}
+	st, err := coordinator.Describe(ctx, l.w.tc.Lookup(), l.id)
+	now := st.Identity()
+	known, _ := l.known()
+	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
+	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
+	if err != nil || st.State == "Ongoing" || now != known && (!endBumps || !known.LeadsTo(now)) {
+		return
+	}
+	commits := l.repairable(now.ID, Committed)
+	timeout := repairTimeout(commits)
+	if st.State == "CompleteCommit" && int64(st.TimeoutMillis) == timeout.Milliseconds() && l.forgetRepeated(commits) {
+		return
+	}
+	h, done := l.w.standIn(l.id, timeout, now, version)
+	if h == nil {
+		return
+	}
+	defer done()
+	l.mu.Lock()
+	l.attachLocked(h)
+	l.mu.Unlock()
+	if l.bump(ctx, h.Session, now) && wait.Sleep(ctx, rivalPause) {
+		l.repairByEmpty(ctx, h)
+	}
 }
 
 // repairTimeout returns the transaction timeout, 10 to 20 s, for the repair of a dead member's ID. It
@@ -189,7 +242,7 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 func repairTimeout(lost map[partition]expected) time.Duration {
 	places := make([]string, 0, len(lost))
 	for key, e := range lost {
-		places = append(places, fmt.Sprintln(key.topic, key.part, e.found.leaderEpoch))
+		places = append(places, fmt.Sprintln(key.Topic, key.Index, e.found.leaderEpoch))
 	}
 	slices.Sort(places)
 	sum := crc32.ChecksumIEEE(fmt.Append(nil, places))
@@ -201,7 +254,7 @@ func repairTimeout(lost map[partition]expected) time.Duration {
 // lost, or is in a group, which has no leader epoch to show that the repeated marker was written.
 func (l *ledger) forgetRepeated(lost map[partition]expected) bool {
 	for key, e := range lost {
-		if key.isGroup() || e.loss != lossPossible {
+		if key.IsGroup() || e.loss != lossPossible {
 			return false
 		}
 	}

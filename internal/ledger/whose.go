@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -16,15 +17,15 @@ const recordLead = 500 * time.Millisecond
 
 // applyProducer concludes the check of key, in whose partition p, the ID's producer, has an open transaction.
 func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, leader int32, p transport.Producer) error {
-	e, now := c.entries[key], identity{c.st.ProducerID, c.st.ProducerEpoch}
-	isCurrent := now == identity{p.ProducerID, int16(p.ProducerEpoch)}
+	e, now := c.entries[key], c.st.Identity()
+	isCurrent := now == identity{ID: p.ProducerID, Epoch: int16(p.ProducerEpoch)}
 	if isCurrent {
 		// The owner may have begun a transaction since the coordinator was queried, and p would be that one.
 		st, err := c.describe(ctx)
 		if err != nil {
 			return err
 		}
-		if st.State != c.st.State || st.StartTimestamp != c.st.StartTimestamp || st.ProducerEpoch != now.epoch {
+		if st.State != c.st.State || st.StartTimestamp != c.st.StartTimestamp || st.ProducerEpoch != now.Epoch {
 			c.record(key, lossUndecided)
 			return nil
 		}
@@ -32,26 +33,26 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	}
 	// Before TV2, the open transaction has the epoch of earlier ones. It can be in a group's partition
 	// without having touched the group, because groups share partitions.
-	isLive := isCurrent && c.st.State == "Ongoing" && (e.touched || hasPartition(c.st, Witness{Topic: in.topic, Partition: in.part}))
-	txn, ours := c.transactionOf(e, p, key.isGroup(), isLive)
+	isLive := isCurrent && c.st.State == "Ongoing" && (e.touched || c.st.Lists(in.Topic, in.Index))
+	txn, ours := c.transactionOf(e, p, key.IsGroup(), isLive)
 	if !ours {
 		c.confirm(key)
 		return nil
 	}
-	if e.inherited && txn.tv2 && txn.verdict != Unknown && !key.isGroup() {
-		at := transport.Position{Topic: key.topic, Partition: key.part, Offset: p.CurrentTxnStartOffset}
+	if e.inherited && txn.tv2 && txn.verdict != Unknown && !key.IsGroup() {
+		at := transport.Position{Topic: key.Topic, Partition: key.Index, Offset: p.CurrentTxnStartOffset}
 		first, err := c.w.tc.BatchAt(ctx, leader, at)
 		if !isFinal(err) {
 			return err
 		}
 		// Under TV2, each transaction has an epoch of its own, and so begins at sequence number 0.
-		if err == nil && first.ProducerID == p.ProducerID && (first.FirstSequence != 0 || first.ProducerEpoch != txn.ident.epoch) {
+		if err == nil && first.ProducerID == p.ProducerID && (first.FirstSequence != 0 || first.ProducerEpoch != txn.ident.Epoch) {
 			txn.verdict = Unknown
 		}
 	}
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
-	shared := !txn.tv2 && (e.touched || isLive) && (key != c.key || key.isGroup() || txn.verdict != Committed || p.LastSequence != e.lastSeq)
+	shared := !txn.tv2 && (e.touched || isLive) && (key != c.key || key.IsGroup() || txn.verdict != Committed || p.LastSequence != e.lastSeq)
 	// A predecessor that is not fenced may begin another transaction with that epoch at any time.
 	shared = shared || e.inherited && isCurrent
 	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
@@ -74,19 +75,19 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 	// bumps the epoch, so the open transaction would have another.
 	grown := !e.tv2 && !isGroup && (e.verdict == Committed || isLive) && p.LastSequence != e.lastSeq
 	switch {
-	case epoch == e.ident.epoch && e.records.begins(p.CurrentTxnStartOffset):
+	case epoch == e.ident.Epoch && e.records.begins(p.CurrentTxnStartOffset):
 	case isLive && (grown || isGroup && p.LastTimestamp >= c.st.StartTimestamp):
 		return ended{}, false
-	case e.later.verdict != Nothing && epoch == e.later.ident.epoch && (epoch != e.ident.epoch || grown):
+	case e.later.verdict != Nothing && epoch == e.later.ident.Epoch && (epoch != e.ident.Epoch || grown):
 		return e.later, true
-	case epoch > e.ident.epoch, grown:
+	case epoch > e.ident.Epoch, grown:
 		return ended{}, false
-	case epoch < e.ident.epoch && (e.tv2 || !e.listed):
+	case epoch < e.ident.Epoch && (e.tv2 || !e.listed):
 		e.verdict = Unknown // an even earlier transaction
-	case !e.tv2 && epoch == e.later.ident.epoch && (isGroup || e.verdict != Committed):
+	case !e.tv2 && epoch == e.later.ident.Epoch && (isGroup || e.verdict != Committed):
 		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
 	}
-	e.ident.epoch = epoch
+	e.ident.Epoch = epoch
 	return e.ended, true
 }
 
@@ -98,28 +99,28 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 // time tells them apart: in that case the open transaction's records are older than the committed one.
 func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isLive bool) (ended, bool) {
 	c.mu.Lock()
-	previous, tookOver, exclusive := c.previous, c.held != noIdentity, c.exclusive
+	previous, tookOver, exclusive := c.previous, c.held != coordinator.NoIdentity, c.exclusive
 	c.mu.Unlock()
 	epoch := int16(p.ProducerEpoch)
 	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
 	switch {
 	case isLive:
 		return ended{}, false
-	case e.later.verdict != Nothing && epoch == e.later.ident.epoch && epoch != e.ident.epoch:
+	case e.later.verdict != Nothing && epoch == e.later.ident.Epoch && epoch != e.ident.Epoch:
 		return e.later, true
-	case e.tv2 && previous != nil && epoch == previous.now.epoch && epoch > e.ident.epoch && (tookOver || epoch == c.st.ProducerEpoch):
+	case e.tv2 && previous != nil && epoch == previous.now.Epoch && epoch > e.ident.Epoch && (tookOver || epoch == c.st.ProducerEpoch):
 		e.tv2 = false // its end has not bumped the epoch
 		e.verdict = e.unverifiedVerdict()
-	case epoch > e.ident.epoch:
+	case epoch > e.ident.Epoch:
 		return ended{}, false
-	case epoch < e.ident.epoch && (e.tv2 || !e.listed || e.verdict != Aborted || epoch+1 < e.ident.epoch):
+	case epoch < e.ident.Epoch && (e.tv2 || !e.listed || e.verdict != Aborted || epoch+1 < e.ident.Epoch):
 		e.verdict = Unknown // an even earlier transaction; before TV2, only a coordinator's abort bumps the epoch
 	case !e.tv2:
 		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
 	case !exclusive && !e.listed && !isRecent:
 		e.verdict = Unknown
 	}
-	e.ident.epoch = epoch
+	e.ident.Epoch = epoch
 	return e.ended, true
 }
 
@@ -146,11 +147,11 @@ func (c *markerCheck) applyBlocked(key partition) {
 		return
 	}
 	level := kgo.LogLevelWarn
-	if key.isGroup() && (e.inherited || e.touched) {
+	if key.IsGroup() && (e.inherited || e.touched) {
 		level = kgo.LogLevelInfo // a group has no leader epoch that would point to an outage
 	}
 	c.w.tc.Logger().Log(level, `a transaction stays open, and the ACLs do not show whose; run "ktxn hanging" to see whether Kafka has lost its marker`,
-		"transactional_id", c.id, "producer_id", e.ident.id, "in", key.place())
+		"transactional_id", c.id, "producer_id", e.ident.ID, "in", key.String())
 	c.confirm(key)
 }
 
@@ -167,7 +168,7 @@ func verdictOf(st txnState) Verdict {
 
 // observe learns outcomes from a description of the ID.
 func (l *ledger) observe(st txnState) {
-	if l == nil || verdictOf(st) == Unknown {
+	if verdictOf(st) == Unknown {
 		return
 	}
 	l.mu.Lock()
@@ -186,8 +187,8 @@ func (l *ledger) observe(st txnState) {
 // learn takes the verdict from st if that describes the transaction, and reports whether it did. Only the
 // start time tells apart the transactions of a client that keeps its epoch.
 func (e *ended) learn(st txnState) bool {
-	now, sameStart := identity{st.ProducerID, st.ProducerEpoch}, e.start != 0 && e.start == st.StartTimestamp
-	same := sameStart && (now == e.ident || e.ident.leadsTo(now)) || e.tv2 && e.start == 0 && e.ident.leadsTo(now)
+	now, sameStart := st.Identity(), e.start != 0 && e.start == st.StartTimestamp
+	same := sameStart && (now == e.ident || e.ident.LeadsTo(now)) || e.tv2 && e.start == 0 && e.ident.LeadsTo(now)
 	if e.verdict != Unknown || !same {
 		return false
 	}

@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"context"
@@ -6,15 +6,13 @@ import (
 	"slices"
 	"sync"
 	"time"
-	"weak"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wait"
-	"github.com/ktxn/ktxn/netclient"
 )
 
 const (
@@ -25,18 +23,28 @@ const (
 	settledAfter = 20 * time.Second
 	// keepFor limits how long a ledger outlasts its session.
 	keepFor = time.Hour
-	// rivalPause lets another process that is about to repair the same ID fence this one before the empty
-	// commit is open. Afterward its InitProducerId would abort that commit.
-	rivalPause = 500 * time.Millisecond
 
 	concurrentChecks = 16
 )
 
-// markerWatcher checks the ledgers of a netclient in the background, so that readers do not wait for
+// Env is a netclient, and what its ledgers need from txnsession, which this package cannot import.
+type Env struct {
+	Client *transport.Client
+	// ErrLostMarker is wrapped by every error about a missing marker.
+	ErrLostMarker error
+	StandIn       StandIn
+}
+
+// StandIn creates a session that continues from held, the identity of a dead member, with a transaction
+// timeout and version. It does no I/O. h is nil if it fails; otherwise done ends the session.
+type StandIn func(id string, timeout time.Duration, held coordinator.Identity, version int16) (h *Handle, done func())
+
+// watcher checks the ledgers of a netclient in the background, so that readers do not wait for
 // the next transaction of an idle session. Its timer runs only while there are ledgers.
-type markerWatcher struct {
-	nc *netclient.Client
-	tc *transport.Client
+type watcher struct {
+	tc            *transport.Client
+	errLostMarker error
+	standIn       StandIn
 
 	outputs outputs
 	surveys surveys
@@ -48,25 +56,28 @@ type markerWatcher struct {
 	scheduled bool
 }
 
-func watcherOf(nc *netclient.Client) *markerWatcher {
-	tc := door.Of(nc)
-	return door.Get(tc.MarkerWatcher(), func() *markerWatcher {
-		return &markerWatcher{nc: nc, tc: tc, ledgers: make(map[*ledger]bool), byID: make(map[string]*ledger)}
+// watcherOf returns the netclient's one watcher.
+func watcherOf(env Env) *watcher {
+	return door.Get(env.Client.MarkerWatcher(), func() *watcher {
+		return &watcher{
+			tc: env.Client, errLostMarker: env.ErrLostMarker, standIn: env.StandIn,
+			ledgers: make(map[*ledger]bool), byID: make(map[string]*ledger),
+		}
 	})
 }
 
-func (w *markerWatcher) ledgerOf(id string) *ledger {
+func (w *watcher) ledgerOf(id string) *ledger {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byID[id] == nil {
-		l := &ledger{id: id, w: w, held: noIdentity, turn: make(chan struct{}, 1), watched: true}
+		l := &ledger{id: id, w: w, held: coordinator.NoIdentity, turn: make(chan struct{}, 1), watched: true}
 		w.byID[id], w.ledgers[l] = l, true
 		w.scheduleLocked()
 	}
 	return w.byID[id]
 }
 
-func (w *markerWatcher) add(l *ledger) {
+func (w *watcher) add(l *ledger) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ledgers[l] = true
@@ -76,14 +87,14 @@ func (w *markerWatcher) add(l *ledger) {
 	w.scheduleLocked()
 }
 
-func (w *markerWatcher) scheduleLocked() {
+func (w *watcher) scheduleLocked() {
 	if !w.scheduled && len(w.ledgers)+len(w.adoptions) > 0 {
 		w.scheduled = true
 		time.AfterFunc(watchInterval, func() { w.tc.Go(w.round) })
 	}
 }
 
-func (w *markerWatcher) round(ctx context.Context) {
+func (w *watcher) round(ctx context.Context) {
 	defer w.surveys.clear()
 	w.adopt(ctx)
 	w.mu.Lock()
@@ -120,7 +131,7 @@ func (l *ledger) waiting() map[partition]expected {
 
 // probe forgets the markers that have settled, and returns the ledgers that need a check. It sends one
 // Metadata request for all of them, and none if every session is busy.
-func (w *markerWatcher) probe(ctx context.Context, ledgers []*ledger) (suspects []*ledger) {
+func (w *watcher) probe(ctx context.Context, ledgers []*ledger) (suspects []*ledger) {
 	waiting := make(map[*ledger]map[partition]expected)
 	for _, l := range ledgers {
 		if old := l.waiting(); len(old) > 0 || l.repairing.Load() {
@@ -142,12 +153,12 @@ func (w *markerWatcher) probe(ctx context.Context, ledgers []*ledger) (suspects 
 }
 
 // noteOutages looks for the disruptions that idle sessions do not notice, because they send nothing.
-func (w *markerWatcher) noteOutages(ctx context.Context, waiting map[*ledger]map[partition]expected) error {
+func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[partition]expected) error {
 	var names []string
 	for _, old := range waiting {
 		for key := range old {
-			if !key.isGroup() {
-				names = append(names, key.topic)
+			if !key.IsGroup() {
+				names = append(names, key.Topic)
 			}
 		}
 	}
@@ -157,17 +168,17 @@ func (w *markerWatcher) noteOutages(ctx context.Context, waiting map[*ledger]map
 	if err != nil {
 		return err
 	}
-	isDown := func(coordinator transport.Target) bool {
-		node, err := w.tc.Coordinator(ctx, coordinator)
+	isDown := func(target transport.Target) bool {
+		node, err := w.tc.Coordinator(ctx, target)
 		return err != nil || !slices.Contains(brokers, node)
 	}
 	down, moved := false, false
 	for l, old := range waiting {
 		down = down || isDown(transport.TxnCoordinator(l.id))
 		for key, e := range old {
-			p, _ := partitionOf(topics[key.topic], key.part)
+			p, _ := partitionOf(topics[key.Topic], key.Index)
 			unchecked := e.loss == lossUnchecked && e.leaderEpoch >= 0
-			down = down || key.isGroup() && isDown(transport.GroupCoordinator(key.topic)) || unchecked && p.Leader < 0
+			down = down || key.IsGroup() && isDown(transport.GroupCoordinator(key.Topic)) || unchecked && p.Leader < 0
 			moved = moved || unchecked && p.LeaderEpoch != e.leaderEpoch
 		}
 	}
@@ -196,17 +207,6 @@ func (l *ledger) settle(old map[partition]expected) (calm bool) {
 	return calm
 }
 
-// liveSession returns the session that can still use the ID, or nil.
-func (l *ledger) liveSession() *Session {
-	l.mu.Lock()
-	s := l.session.Value()
-	l.mu.Unlock()
-	if s == nil || s.closing.Err() != nil || s.State() == StateFatalError {
-		return nil
-	}
-	return s
-}
-
 // repairIdle checks the ledger, and repairs by an empty transaction if no other is open.
 func (l *ledger) repairIdle(round context.Context) {
 	ctx, cancel := context.WithTimeout(round, watchInterval)
@@ -227,66 +227,13 @@ func (l *ledger) repairIdle(round context.Context) {
 		// The check may have spent its time waiting for a broker, and an interrupted empty commit is dangerous.
 		ctx, cancel := context.WithTimeout(round, watchInterval)
 		defer cancel()
-		if s := l.liveSession(); s == nil {
+		if h := l.liveOwner(); h == nil {
 			l.repairOrphan(ctx)
 		} else {
-			l.repairIfReady(ctx, s)
+			h.Session.IfIdle(ctx, func(ctx context.Context) { l.repairByEmpty(ctx, h) })
 		}
 	}
 	l.warnOfLosses()
-}
-
-func (l *ledger) repairIfReady(ctx context.Context, s *Session) {
-	select {
-	case s.op <- struct{}{}: // never wait for the slot while holding the turn
-		defer func() { <-s.op }()
-	default:
-		return
-	}
-	ctx, done := joinContext(ctx, s.closing)
-	defer done()
-	if s.State() == StateReady && s.closing.Err() == nil {
-		l.repairByEmpty(ctx, s)
-	}
-}
-
-// repairOrphan takes over a loop's ID for the empty transaction, unless another process has done so.
-func (l *ledger) repairOrphan(ctx context.Context) {
-	l.mu.Lock()
-	orphan := l.orphan
-	l.mu.Unlock()
-	if !orphan {
-		return
-	}
-	version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
-	if err != nil {
-		return
-	}
-	st, err := describe(ctx, l.w.tc.Lookup(), l.id)
-	now := identity{st.ProducerID, st.ProducerEpoch}
-	known, _ := l.known()
-	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
-	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
-	if err != nil || st.State == "Ongoing" || now != known && (!endBumps || !known.leadsTo(now)) {
-		return
-	}
-	commits := l.repairable(now.id, Committed)
-	timeout := repairTimeout(commits)
-	if st.State == "CompleteCommit" && int64(st.TimeoutMillis) == timeout.Milliseconds() && l.forgetRepeated(commits) {
-		return
-	}
-	s, err := New(l.w.nc, l.id, TransactionTimeout(timeout))
-	if err != nil {
-		return
-	}
-	defer s.cancelClosing(ErrClosed)
-	s.ident, s.txnVersion, s.ledger = now, version, l
-	l.mu.Lock()
-	l.session = weak.Make(s)
-	l.mu.Unlock()
-	if l.bump(ctx, s, now) && wait.Sleep(ctx, rivalPause) {
-		l.repairByEmpty(ctx, s)
-	}
 }
 
 // warnOfLosses warns once of each marker that is certainly lost and still missing.
@@ -298,14 +245,14 @@ func (l *ledger) warnOfLosses() {
 			e.warned = true
 			l.markers[key] = e
 			l.w.tc.Logger().Log(kgo.LogLevelWarn, `Kafka has lost a transaction marker that cannot be repaired now; read_committed consumers wait for it: run "ktxn hanging"`,
-				"transactional_id", l.id, "producer_id", e.ident.id, "producer_epoch", e.ident.epoch, "verdict", e.verdict.String(), "in", key.place())
+				"transactional_id", l.id, "producer_id", e.ident.ID, "producer_epoch", e.ident.Epoch, "verdict", e.verdict.name(), "in", key.String())
 		}
 	}
 }
 
 // unwatchIfDone removes the ledger from the watcher if it holds nothing that a later session could use.
 func (l *ledger) unwatchIfDone() {
-	live := l.liveSession() != nil
+	live := l.liveOwner() != nil
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !live {
@@ -314,7 +261,7 @@ func (l *ledger) unwatchIfDone() {
 	if len(l.markers) > 0 {
 		return
 	}
-	expectedMaps.free(&l.markers)
+	expectedMaps.Free(&l.markers)
 	p := l.previous
 	if live && l.orphan || l.repairing.Load() || p != nil && (l.orphan || len(p.listed) > 0) && time.Since(p.at) < keepFor {
 		return

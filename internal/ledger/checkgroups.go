@@ -1,41 +1,29 @@
-package txnsession
+package ledger
 
 import (
 	"context"
-	"iter"
 	"maps"
 	"slices"
 
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// offsetSet holds a group's offsets by the partitions that it consumes. An offset is -1 if only the partition is
+// Offsets holds a group's offsets by the partitions that it consumes. An offset is -1 if only the partition is
 // known. The set is immutable.
-type offsetSet map[partition]int64
+type Offsets map[partition]int64
 
-// set returns the offsets of the call.
-func (c *offsetsCall) set() offsetSet {
-	all := make(offsetSet, c.size())
-	for topic, parts := range c.offsets {
-		for part, o := range parts {
-			all[partition{topic, part}] = o.Offset
-		}
-	}
-	return all
-}
-
-func offsetSetOf(partitions map[string][]int32) offsetSet {
-	all := make(offsetSet)
+func unknownOffsets(partitions map[string][]int32) Offsets {
+	all := make(Offsets)
 	for topic, parts := range partitions {
 		for _, part := range parts {
-			all[partition{topic, part}] = -1
+			all[partition{Topic: topic, Index: part}] = -1
 		}
 	}
 	return all
 }
 
 // with returns the union of both sets, in which later offsets replace earlier ones.
-func (s offsetSet) with(later offsetSet) offsetSet {
+func (s Offsets) with(later Offsets) Offsets {
 	if len(s) == 0 || maps.Equal(s, later) {
 		return later
 	}
@@ -45,55 +33,23 @@ func (s offsetSet) with(later offsetSet) offsetSet {
 }
 
 // without returns the offsets of the partitions that other lacks.
-func (s offsetSet) without(other offsetSet) offsetSet {
+func (s Offsets) without(other Offsets) Offsets {
 	s = maps.Clone(s)
 	maps.DeleteFunc(s, func(p partition, _ int64) bool { _, has := other[p]; return has })
 	return s
 }
 
-func (s offsetSet) byTopic() map[string][]int32 {
+func (s Offsets) byTopic() map[string][]int32 {
 	all := make(map[string][]int32)
 	for p := range s {
-		all[p.topic] = append(all[p.topic], p.part)
+		all[p.Topic] = append(all[p.Topic], p.Index)
 	}
 	return all
 }
 
-// sharesMarker reports whether one marker may decide both keys. A marker in __consumer_offsets decides
-// the producer's offsets in all groups of that partition, and the documented ACLs do not show which
-// those are. A write to one group therefore waits for the checks of all groups.
-func (p partition) sharesMarker(other partition) bool {
-	return p == other || p.isGroup() && other.isGroup()
-}
-
-// decidedWithLocked yields the entries that a write to key may decide.
-func (l *ledger) decidedWithLocked(key partition) iter.Seq2[partition, expected] {
-	return func(yield func(partition, expected) bool) {
-		if !key.isGroup() {
-			if e, has := l.markers[key]; has {
-				yield(key, e)
-			}
-			return
-		}
-		for _, group := range l.groups {
-			if e, has := l.markers[group]; has && !yield(group, e) {
-				return
-			}
-		}
-	}
-}
-
-// indexGroupLocked adds key to l.groups, and drops the groups that have no entry.
-func (l *ledger) indexGroupLocked(key partition) {
-	l.groups = append(slices.DeleteFunc(l.groups, func(group partition) bool {
-		_, has := l.markers[group]
-		return !has || group == key
-	}), key)
-}
-
 // checkGroup checks a group by its pending offsets.
 func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected) {
-	node, err := c.w.tc.Coordinator(ctx, transport.GroupCoordinator(key.topic))
+	node, err := c.w.tc.Coordinator(ctx, transport.GroupCoordinator(key.Topic))
 	if err == nil {
 		err = c.checkOffsets(ctx, key, e)
 	}
@@ -103,7 +59,7 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 }
 
 func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expected) error {
-	tc, group := c.w.tc, key.topic
+	tc, group := c.w.tc, key.Topic
 	e.found = lossDetail{leaderEpoch: -1, disruptions: tc.Disruptions()}
 	// If a TxnOffsetCommit is retried, its first attempt may have made its partitions pending. One marker decides
 	// all of them, so any other partition of the earlier transaction will do.
@@ -125,8 +81,8 @@ func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expecte
 	// Only __consumer_offsets shows whose they are, and the documented ACLs do not include it.
 	if in, p, ok := offsetsPartition(ctx, tc, group); ok && p.Leader >= 0 {
 		e.found.isShort = !p.InSync
-		open, res := tc.OpenProducers(ctx, p.Leader, in.topic, in.part)
-		i := slices.IndexFunc(open[in.part], func(p transport.Producer) bool { return p.ProducerID == e.ident.id })
+		open, res := tc.OpenProducers(ctx, p.Leader, in.Topic, in.Index)
+		i := slices.IndexFunc(open[in.Index], func(p transport.Producer) bool { return p.ProducerID == e.ident.ID })
 		switch {
 		case res.Class == transport.ClassDenied:
 		case res.Err != nil || i < 0:
@@ -134,7 +90,7 @@ func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expecte
 		default:
 			e.listed = e.inherited && c.wasListed(in)
 			c.entries[key] = e
-			return c.applyProducer(ctx, key, in, p.Leader, open[in.part][i])
+			return c.applyProducer(ctx, key, in, p.Leader, open[in.Index][i])
 		}
 	} else if ok {
 		c.record(key, lossUndecided) // it has just gone offline

@@ -1,4 +1,4 @@
-package txnsession
+package ledger
 
 import (
 	"cmp"
@@ -13,11 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
-
-const offsetsTopic = "__consumer_offsets"
 
 // blockedAfter is how long a transaction must stay open before it may be one with a lost marker.
 const (
@@ -122,7 +121,7 @@ func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, to
 
 // offsetsPending reports whether one of a group's offsets belongs to an open transaction for as long as
 // patience.
-func offsetsPending(ctx context.Context, tc *transport.Client, group string, offsets offsetSet, patience time.Duration) (bool, error) {
+func offsetsPending(ctx context.Context, tc *transport.Client, group string, offsets Offsets, patience time.Duration) (bool, error) {
 	for began := time.Now(); ; {
 		_, pending, err := fetchOffsets(ctx, tc, group, offsets, true)
 		if err != nil || !pending || time.Since(began) >= patience {
@@ -136,22 +135,25 @@ func offsetsPending(ctx context.Context, tc *transport.Client, group string, off
 
 // fetchOffsets returns a group's committed offsets for the partitions of a set. With stable, it also reports whether
 // an open transaction has sent one.
-func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of offsetSet, stable bool) (committed offsetSet, pending bool, _ error) {
+func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of Offsets, stable bool) (committed Offsets, pending bool, _ error) {
 	res := tc.Lookup().Do(ctx, transport.Call{
 		Target:     transport.GroupCoordinator(group),
 		MinVersion: 7, // the first with RequireStable
 		MaxVersion: 7, // later versions batch groups
 		New: func() kmsg.Request {
-			req := stableOffsetsRequest(group, of.byTopic()).(*kmsg.OffsetFetchRequest)
-			req.RequireStable = stable
+			req := kmsg.NewPtrOffsetFetchRequest()
+			req.Group, req.RequireStable = group, stable
+			for topic, parts := range of.byTopic() {
+				req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
+			}
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
-			committed, pending = make(offsetSet), resp.ErrorCode == kerr.UnstableOffsetCommit.Code
+			committed, pending = make(Offsets), resp.ErrorCode == kerr.UnstableOffsetCommit.Code
 			for _, rt := range resp.Topics {
 				for _, rp := range rt.Partitions {
-					committed[partition{rt.Topic, rp.Partition}] = rp.Offset
+					committed[partition{Topic: rt.Topic, Index: rp.Partition}] = rp.Offset
 					pending = pending || rp.ErrorCode == kerr.UnstableOffsetCommit.Code
 				}
 			}
@@ -168,8 +170,8 @@ func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of of
 // allow. Kafka chooses it by Java's hash code of the name. Another broker than the coordinator might name a former
 // leader, which responds to DescribeProducers from its own, older state.
 func offsetsPartition(ctx context.Context, tc *transport.Client, group string) (partition, transport.Partition, bool) {
-	topics, _, _ := tc.LeadersAt(ctx, transport.GroupCoordinator(group), offsetsTopic)
-	topic := topics[offsetsTopic]
+	topics, _, _ := tc.LeadersAt(ctx, transport.GroupCoordinator(group), coordinator.OffsetsTopic)
+	topic := topics[coordinator.OffsetsTopic]
 	if topic == nil || len(topic.Partitions) == 0 {
 		return partition{}, transport.Partition{}, false
 	}
@@ -181,5 +183,5 @@ func offsetsPartition(ctx context.Context, tc *transport.Client, group string) (
 		hash = 0
 	}
 	part := max(hash, -hash) % int32(len(topic.Partitions))
-	return partition{offsetsTopic, part}, topic.Partitions[part], true
+	return partition{Topic: coordinator.OffsetsTopic, Index: part}, topic.Partitions[part], true
 }

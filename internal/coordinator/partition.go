@@ -1,0 +1,61 @@
+package coordinator
+
+import (
+	"fmt"
+	"sync"
+)
+
+// OffsetsTopic stores the offsets of all groups.
+const OffsetsTopic = "__consumer_offsets"
+
+// Partition is where a transaction writes, and the coordinator then writes a marker: a partition of a topic,
+// or the offsets of a group.
+type Partition struct {
+	Topic string // or the group
+	Index int32
+}
+
+const groupIndex = -1
+
+// OffsetsOf returns the Partition that stands for a group's offsets.
+func OffsetsOf(group string) Partition { return Partition{group, groupIndex} }
+
+// IsGroup reports whether p is a result of [OffsetsOf].
+func (p Partition) IsGroup() bool { return p.Index == groupIndex }
+
+// String names the partition or group in a message.
+func (p Partition) String() string {
+	if p.IsGroup() {
+		return fmt.Sprintf("the offsets of group %q", p.Topic)
+	}
+	return fmt.Sprintf("partition %d of topic %q", p.Index, p.Topic)
+}
+
+// MayHaveLostLeader reports whether a partition may have been without a leader between two leader epochs, which
+// are -1 if unknown. A direct failover bumps the epoch once; losing and regaining a leader, twice.
+func MayHaveLostLeader(then, now int32) bool { return then < 0 || now < then || now > then+1 }
+
+// PartitionMaps pools empty maps across all sessions, so an idle session has none, and a
+// small transaction does not allocate them.
+type PartitionMaps[V any] struct{ pool sync.Pool }
+
+// Set is (*m)[p] = v for a map that may be nil.
+func (ms *PartitionMaps[V]) Set(m *map[Partition]V, p Partition, v V) {
+	if *m == nil {
+		*m, _ = ms.pool.Get().(map[Partition]V)
+	}
+	if *m == nil {
+		*m = make(map[Partition]V)
+	}
+	(*m)[p] = v
+}
+
+// Free sets *m to nil. A large map is not pooled, since clearing it would stay slow.
+func (ms *PartitionMaps[V]) Free(m *map[Partition]V) {
+	const large = 64
+	if *m != nil && len(*m) < large {
+		clear(*m)
+		ms.pool.Put(*m)
+	}
+	*m = nil
+}

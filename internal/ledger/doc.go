@@ -1,0 +1,111 @@
+// Package ledger repairs the transaction markers that Kafka 4.3 and 4.4 can lose (KAFKA-20734). It
+// prevents this sequence:
+//
+//  1. Transaction A writes to a partition, and Commit returns nil.
+//  2. The partition has no leader when the coordinator comes to write A's marker. The coordinator drops
+//     the marker and completes A anyway, so A stays open in that partition.
+//  3. Transaction B of the same producer ID writes to the partition, and is aborted.
+//  4. B's abort marker ends both transactions, and A's committed records are gone.
+//
+// With the outcomes swapped, aborted records become visible. Without a B, read_committed consumers wait
+// forever. So the session has to notice step 2, and get A's marker written before step 3.
+// docs/compatibility.md lists the cases in which it cannot.
+//
+// The session often cannot be sure that a marker is lost. One rule therefore governs the repair: repeat
+// only an outcome that is known for this ID, and do nothing that could change visible data or stall the
+// ID if the marker was not lost after all.
+//
+// # The ledger
+//
+// When a transaction ends, each of its partitions and groups gets an entry in the ID's ledger, with the
+// outcome, the leader epoch and the offsets of its batches. The entry is removed when a check finds the
+// marker written, when a later write there is accepted, or after 20 s without a disruption.
+//
+// The ledger is kept even on releases without the bug, where checks skip their queries. An upgrade to
+// an affected release restarts the brokers, so the transaction that began before the upgrade is the one
+// most likely to lose a marker.
+//
+// # When markers are checked
+//
+// Before B first writes to a partition, [Txn.Admit] compares two numbers with those in A's entry: the
+// netclient's count of disruptions, and the cached leader epoch. If neither suggests an outage, the
+// write proceeds without any additional request. Otherwise it waits for a check. Begin also checks
+// after a disruption, and a watcher checks the ledgers of idle sessions.
+//
+// Often the first sign of an outage is that B's own Produce fails. A plain retry would reach the
+// restarted leader and complete step 3. The writer therefore calls Own, and thus Admit, again
+// before it retries a partition's first batch. Before TV2, AddPartitionsToTxn and AddOffsetsToTxn come
+// first, so they check before a retry too, and keep kgo from silently repeating them on a new
+// connection.
+//
+// # How a marker is repaired
+//
+// If the ACLs allow it, the check sends WriteTxnMarkers. Otherwise B fails with ErrLostMarker
+// (admitChecked has the exceptions), and the next Begin runs an empty transaction that adds the
+// partition and ends with A's outcome.
+//
+// The coordinator does not tell a restarted process where its predecessor's completed transaction
+// wrote. If the session found the lost markers one topic at a time, a transaction would fail for each
+// topic. So the writer announces all topics that are queued behind a check, and a loop's ID starts with
+// the topics that the netclient's loops have written to. One Begin then repairs them all.
+//
+// # Rejected alternatives
+//
+//   - DescribeProducers after every transaction would cost a request per leader, and needs READ on the
+//     output.
+//   - An empty transaction after every broken connection would bump epochs and abort transactions on
+//     clusters that have lost nothing.
+//   - A successor could repeat the ID's last outcome, whatever it is. But the outage that loses A's
+//     commit marker usually aborts B too, and repeating that abort would erase A's records.
+//
+// # Locks
+//
+// A ledger's turn is held across the requests of a check or repair. A session acquires it after its own
+// slot, so the watcher, which has the turn first, never waits for a slot: see [Session.IfIdle].
+//
+// A session may hold its mutex while it calls a method that takes no context. The ledger therefore never
+// calls a [Session] while it holds its own mutex.
+//
+// # Files
+//
+//	ledger.go            which markers a transactional ID still expects
+//	session.go           what a session calls between transactions, and what the ledger calls back
+//	txn.go               where a transaction has written
+//	admit.go             whether it may write there
+//	predecessor.go       the markers of the ID's previous owner
+//	check.go             whether an expected marker is missing
+//	checkpartitions.go   the same in a topic
+//	checkgroups.go       the same in a group's offsets
+//	whose.go             which transaction is open there, and its outcome
+//	requests.go          the requests of a check
+//	silence.go           when to stop waiting for them
+//	repair.go            WriteTxnMarkers and the empty transaction
+//	watcher.go           checks and repairs for idle sessions
+//	orphans.go           the same for the dead members of a loop
+//
+// # Removing the repair
+//
+// The repair is needed only as long as the affected releases are supported. To remove it, delete this
+// directory, txnsession/lostmarker.go, and orphans.go in internal/sources, shareconsumer and
+// txnloop/internal/group. Then delete what the compiler reports:
+//
+//	txnsession/session.go       the field ledger
+//	txnsession/transaction.go   the field ledger
+//	txnsession/initialize.go    openLedger, Hold
+//	txnsession/takeover.go      BeforeInitRetry
+//	txnsession/owner.go         Observe
+//	txnsession/begin.go         BeforeBegin, trackWrites
+//	txnsession/participant.go   admitPartition, Accepted, WroteAt
+//	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
+//	txnsession/offsets.go       ledgerOffsets, Admit, Accepted; admitAndAdd becomes Lane.Do
+//	txnsession/endtxn.go        expectMarkersLocked
+//	txnsession/poolidle.go      Repairing
+//	txnsession/inside.go        StandIn, PredecessorWrote, AnnounceWrite
+//	outbox                      PredecessorWrote
+//	internal/writer             AnnounceWrite
+//	shareconsumer               adoptOrphans
+//	txnloop/internal/group      adoptOrphans
+//
+// The same bug is the reason for outages.go and affected.go in internal/transport, and for lostmarker.go in
+// internal/claimlog. They do not depend on this package.
+package ledger
