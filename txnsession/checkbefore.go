@@ -91,7 +91,7 @@ func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 // checkStart compares the transaction that is open under the ID with the one that was
 // prepared, by their start times.
 func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
-	before := s.viewOf(t)
+	before := t.view()
 	var st txnState
 	// Trust any node that reports it open: a stale coordinator cannot end it.
 	for _, confirmed := range []bool{false, true} {
@@ -112,7 +112,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 			return &reply{err: err}
 		}
 		if same {
-			s.recordRegistered(t, res)
+			t.recordRegistered(res)
 			return nil
 		}
 	}
@@ -163,7 +163,7 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 // (no witness, no DESCRIBE or READ ACL on the topic, an old broker), it relies on the
 // start time.
 func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
-	w := s.viewOf(t).witness
+	w := t.view().witness
 	switch {
 	case st.State != "Ongoing" || st.Identity() != t.ident || st.StartTimestamp != t.stored.StartMillis:
 		return false, nil

@@ -69,7 +69,7 @@ func (s *Session) closeWithin(ctx context.Context) error {
 		s.mu.Lock()
 		s.unlockAndNotify()
 		if t != nil {
-			s.recordOutcome(t, Outcome{s.verdictAtClose(t, aborted), Evidence{Source: "none", Text: "the session was closed"}}, ErrClosed)
+			s.recordOutcome(t, Outcome{t.verdictAtClose(aborted), Evidence{Source: "none", Text: "the session was closed"}}, ErrClosed)
 		}
 	})
 	joined := make(chan struct{})
@@ -105,16 +105,14 @@ func awaitClose(ctx context.Context, done <-chan struct{}) error {
 // abortOpen waits for the running state-changing call, then tries once to abort the open
 // transaction.
 func (s *Session) abortOpen(ctx context.Context) error {
-	select {
-	case s.op <- struct{}{}:
-	default:
+	if !s.op.tryTake() {
 		select {
 		case s.op <- struct{}{}:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
-	defer func() { <-s.op }()
+	defer s.op.release()
 	const op = "close"
 	s.mu.Lock()
 	t := s.txn
@@ -155,9 +153,9 @@ func (s *Session) abortAfterFailedInit(ctx context.Context, t *transaction) erro
 
 // verdictAtClose returns what is certain about t after Close's abort returned err. A
 // transaction that was never prepared and has no commit in flight can never be committed.
-func (s *Session) verdictAtClose(t *transaction, err error) Verdict {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) verdictAtClose(err error) Verdict {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	switch {
 	case t.prepared, t.ending == commitQueued, t.commitUnresolvedLocked():
 		return Unknown
@@ -165,4 +163,34 @@ func (s *Session) verdictAtClose(t *transaction, err error) Verdict {
 		return Nothing
 	}
 	return Aborted
+}
+
+// beginClosing interrupts all waits of the session. The contexts of calls and
+// transactions are not children of s.closing, which would cost each small transaction a
+// dozen allocations.
+func (s *Session) beginClosing(cause error) {
+	s.cancelClosing(cause)
+	s.cancelCall(cause)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.txn != nil {
+		s.txn.cancel(cause)
+	}
+	s.markers.Drop()
+}
+
+// closer is a resource that is closed along with its session.
+type closer interface {
+	Close(ctx context.Context) error
+}
+
+// closeProducer closes the producer that producer.For created, if there is one.
+func (s *Session) closeProducer(ctx context.Context) error {
+	s.mu.Lock()
+	p := s.attached.producer
+	s.mu.Unlock()
+	if p == nil {
+		return nil
+	}
+	return p.Close(ctx)
 }

@@ -89,7 +89,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	}
 	if !s.trySlotLocked(call) {
 		s.mu.Unlock()
-		if err := s.slot(ctx, call, op); err != nil {
+		if err := s.awaitSlot(ctx, call, op); err != nil {
 			return s.joinFailed(op, t, joins, commit, err)
 		}
 		s.mu.Lock()
@@ -300,22 +300,22 @@ func (t *transaction) flushParts(ctx context.Context, parts []*Txn, phase Phase,
 // next. It returns all participants.
 func (s *Session) flushApplications(ctx context.Context, t *transaction) (parts []*Txn, err error) {
 	ctx = context.WithValue(ctx, flushKey{}, t)
-	parts = s.moveGate(t, stageFlush, stageAppFlush)
+	parts = t.moveGate(stageFlush, stageAppFlush)
 	for i := 0; i < len(parts) && err == nil; i++ {
 		if parts[i].phase == PhaseWork {
 			err = parts[i].p.Flush(ctx)
-			parts = s.moveGate(t, stageAppFlush, stageAppFlush)
+			parts = t.moveGate(stageAppFlush, stageAppFlush)
 		}
 	}
 	err = t.flushParts(ctx, parts, phaseClaim, err)
-	return s.moveGate(t, stageAppFlush, stageFlush), err
+	return t.moveGate(stageAppFlush, stageFlush), err
 }
 
 // moveGate moves t from one stage to another, unless Close has ended it, and returns its
 // participants.
-func (s *Session) moveGate(t *transaction, from, to stage) []*Txn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) moveGate(from, to stage) []*Txn {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	if t.stage == from {
 		t.stage = to
 	}
@@ -382,7 +382,7 @@ func (s *Session) discard(ctx context.Context, t *transaction, d drain) error {
 			return err
 		}
 	}
-	s.moveGate(t, stageFlush, stageSealed)
+	t.moveGate(stageFlush, stageSealed)
 	return nil
 }
 

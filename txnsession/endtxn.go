@@ -49,7 +49,7 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
 		call.BeforeRetry = func(ctx context.Context, res transport.Result) bool {
-			s.recordEndInDoubt(t, res) // the check below depends on it
+			t.recordEndInDoubt(res) // the check below depends on it
 			if s.kind.Resumed {
 				stopped.found = s.checkBeforeEnd(ctx, t, commit)
 			}
@@ -63,8 +63,8 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	}
 	res := s.lane.Do(ctx, call)
 	if res.NoResponse || !res.Sent {
-		s.recordEndInDoubt(t, res)
-		s.unqueueCommit(t)
+		t.recordEndInDoubt(res)
+		t.unqueueCommit()
 	}
 	if stopped.rejected != nil {
 		return res, nil, s.flushFailed(ctx, op, stopped.rejected)
@@ -120,18 +120,18 @@ func (s *Session) moveToEndLocked(t *transaction, commit bool) {
 }
 
 // unqueueCommit records that the lane will no longer write a commit for t.
-func (s *Session) unqueueCommit(t *transaction) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) unqueueCommit() {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	if t.ending == commitQueued {
 		t.ending = notEnding
 	}
 }
 
 // recordEndInDoubt records whether an EndTxn of t may have been applied without a response.
-func (s *Session) recordEndInDoubt(t *transaction, res transport.Result) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) recordEndInDoubt(res transport.Result) {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	t.endInDoubt = t.endInDoubt || res.NoResponse
 }
 
@@ -156,7 +156,7 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 	}
 	if r.result == resultDone {
 		r.resp, r.node = res.Resp.(*kmsg.EndTxnResponse), res.Node
-		if t.tv2() || !s.mayBeStale(t, res.Node) {
+		if t.tv2() || !t.mayBeStale(res.Node) {
 			return r
 		}
 		r.result, r.err = resultInDoubt, errStaleCoordinator
@@ -200,10 +200,10 @@ var errStaleCoordinator = errors.New("the broker that responded may no longer be
 // commit as a retry of the previous one and reports success.
 //
 // A success is therefore verified, unless it comes from the node that registered the transaction.
-func (s *Session) mayBeStale(t *transaction, node int32) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	nobodyKnows := s.kind.Resumed && t.stored.StartMillis == 0 // AllowResumeOldRules
+func (t *transaction) mayBeStale(node int32) bool {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	nobodyKnows := t.s.kind.Resumed && t.stored.StartMillis == 0 // AllowResumeOldRules
 	perhaps := !nobodyKnows && t.registrar != node
 	t.endInDoubt = t.endInDoubt || perhaps
 	return perhaps
@@ -358,7 +358,7 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 	t.closeGateLocked()
 	t.stage, t.verdict, t.evidence = stageEnded, out.Verdict, out.Evidence
 	t.cancel(ErrState)
-	s.stopHeartbeatsLocked()
+	s.heartbeats.stop()
 	parts := t.parts
 	t.parts, t.adding = nil, nil
 	ownerMaps.Free(&t.owners)

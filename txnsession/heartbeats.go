@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/heartbeat"
@@ -71,7 +72,7 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 		// The error is inconclusive, or Commit or Abort will handle it.
 		return s.errorLocked(op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
-	s.stopHeartbeatsLocked()
+	s.heartbeats.stop()
 	return s.failLocked(op, wire.TxnHeartbeatKey, res.Err, who)
 }
 
@@ -113,14 +114,47 @@ func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.R
 	return res
 }
 
+// heartbeats is the state of a session's automatic heartbeats. The session's mu guards it.
+type heartbeats struct {
+	cancel  context.CancelFunc // nil unless they are running
+	enabled bool               // they are sent while a transaction is open
+	warned  bool               // that the cluster does not support them
+}
+
+// stop stops the heartbeats without waiting; Close waits for them.
+func (h *heartbeats) stop() {
+	if h.cancel != nil {
+		h.cancel()
+		h.cancel = nil
+	}
+}
+
+// setSendsHeartbeats records whether the session sends heartbeats automatically, and
+// warns once if the cluster does not support them.
+func (s *Session) setSendsHeartbeats(ok bool) error {
+	if !ok && s.cfg.requireHeartbeat {
+		return ErrHeartbeatUnsupported
+	}
+	s.mu.Lock()
+	warned := s.heartbeats.warned
+	s.heartbeats.enabled = ok && s.cfg.sessionTimeout > 0
+	s.heartbeats.warned = warned || !ok
+	s.mu.Unlock()
+	if !ok && !warned {
+		s.tc.Logger().Log(kgo.LogLevelWarn, "the cluster does not support transaction heartbeats (KIP-1309); continuing without them",
+			"transactional_id", s.id, "transaction_session_timeout", s.cfg.sessionTimeout)
+	}
+	return nil
+}
+
 // startHeartbeatsLocked sends heartbeats in the background until t ends, if they are
 // enabled and the cluster supports them. s.mu is held.
 func (s *Session) startHeartbeatsLocked(t *transaction) {
-	if !s.sendsHeartbeats {
+	if !s.heartbeats.enabled {
 		return
 	}
 	ctx, cancel := context.WithCancel(s.closing)
-	s.stopHeartbeats = cancel
+	s.heartbeats.cancel = cancel
 	timeout := s.cfg.sessionTimeout
 	loop := heartbeat.Start(ctx, timeout/3, timeout, func(ctx context.Context) (time.Duration, error) {
 		// Each heartbeat has its own timeout, so one that hangs is reported as missed.
@@ -152,7 +186,7 @@ func (s *Session) heartbeatsEnded(t *transaction, reason error, who owner) {
 		return
 	}
 	if t.stage >= stageSealed { // Commit or Abort detects the failure
-		if errors.Is(reason, heartbeat.ErrDeadline) && s.stopHeartbeats != nil {
+		if errors.Is(reason, heartbeat.ErrDeadline) && s.heartbeats.cancel != nil {
 			s.startHeartbeatsLocked(t) // it may still be open: only the coordinator knows
 		}
 		return
@@ -164,14 +198,5 @@ func (s *Session) heartbeatsEnded(t *transaction, reason error, who owner) {
 	case errors.Is(reason, heartbeat.ErrDeadline):
 		// The coordinator may have aborted it by now. Only an Abort certainly works.
 		_ = s.moveLocked(statemachine.Fail, "heartbeat", isAbortable, true, reason)
-	}
-}
-
-// stopHeartbeatsLocked stops the heartbeats without waiting; Close waits for them. s.mu
-// is held.
-func (s *Session) stopHeartbeatsLocked() {
-	if s.stopHeartbeats != nil {
-		s.stopHeartbeats()
-		s.stopHeartbeats = nil
 	}
 }

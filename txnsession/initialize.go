@@ -70,7 +70,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 			defer s.mu.Unlock()
 			return s.stateErrorLocked(op) // a participant's late response fenced the session
 		}
-		s.stopHeartbeatsLocked()
+		s.heartbeats.stop()
 	}
 	s.mu.Unlock()
 	return s.initialize(ctx, op, false, func() { s.recordAfterInitialize(ctx, t) })
@@ -232,24 +232,6 @@ func (s *Session) beforeInit(ctx context.Context, keep bool) (version int16, err
 		}
 	}
 	return s.tc.TransactionVersion(ctx, s.id, true)
-}
-
-// setSendsHeartbeats records whether the session sends heartbeats automatically, and
-// warns once if the cluster does not support them.
-func (s *Session) setSendsHeartbeats(ok bool) error {
-	if !ok && s.cfg.requireHeartbeat {
-		return ErrHeartbeatUnsupported
-	}
-	s.mu.Lock()
-	warned := s.warnedNoHeartbeats
-	s.sendsHeartbeats = ok && s.cfg.sessionTimeout > 0
-	s.warnedNoHeartbeats = warned || !ok
-	s.mu.Unlock()
-	if !ok && !warned {
-		s.tc.Logger().Log(kgo.LogLevelWarn, "the cluster does not support transaction heartbeats (KIP-1309); continuing without them",
-			"transactional_id", s.id, "transaction_session_timeout", s.cfg.sessionTimeout)
-	}
-	return nil
 }
 
 // adoptLocked switches the session to a new identity and resets the sequence numbers.

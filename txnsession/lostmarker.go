@@ -147,12 +147,10 @@ func (r repairer) Status() ledger.Status {
 
 func (r repairer) IfIdle(ctx context.Context, repair func(context.Context)) {
 	s := r.s
-	select {
-	case s.op <- struct{}{}:
-		defer func() { <-s.op }()
-	default:
+	if !s.op.tryTake() {
 		return
 	}
+	defer s.op.release()
 	ctx, done := wait.JoinContext(ctx, s.closing)
 	defer done()
 	if s.State() == StateReady && s.closing.Err() == nil {

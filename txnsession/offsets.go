@@ -26,7 +26,7 @@ import (
 // member that keeps its partitions in a rebalance need not abort.
 var errOffsetsOpen error = &messageError{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
 
-// offsetsCall holds the arguments of an interrupted SendOffsets.
+// offsetsCall holds the arguments of a SendOffsets. The transaction keeps those of an interrupted one.
 type offsetsCall struct {
 	offsets map[string]map[int32]kgo.EpochOffset
 	group   string
@@ -99,7 +99,8 @@ const opOffsets = "send offsets"
 
 // sendOffsets adds offsets to t; the caller is counted in t.calls.
 func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
-	call := &offsetsCall{offsets, group.Group}
+	sender := &offsetsSender{s: s, t: t, call: offsetsCall{offsets, group.Group}, group: group}
+	call := &sender.call
 	s.mu.Lock()
 	switch err := group.valid(); {
 	case t.stage >= stageSealed || s.txn != t || s.state != StateInTransaction:
@@ -145,62 +146,73 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 			t.offsetsTakenLocked(call)
 		},
 	}
-	w.send = func(ctx context.Context) transport.Result {
-		if err := s.checkConsumer(ctx, group.consumer); err != nil {
-			// NeverSent and IsAbortable stay false for a misconfigured consumer, or a
-			// retry loop would run forever.
-			return transport.Result{Err: err, Sent: ctx.Err() == nil}
-		}
-		if err := s.verifyRuns(ctx, t, call, group); err != nil {
-			return failedCheck(ctx, transport.Result{}, err)
-		}
-		set := call.ledgerOffsets()
-		if err := t.ledger.Admit(ctx, t.ctx, ledger.FirstAttempt, set, coordinator.OffsetsOf(group.Group)); err != nil {
-			return failedCheck(ctx, transport.Result{}, err)
-		}
-		defer s.holdNewPartitions(ctx, t, group.Group)()
-		sent := false
-		if !t.tv2() {
-			res := s.addGroup(ctx, t, group.Group, set)
-			if res.Err != nil {
-				w.key = int16(kmsg.AddOffsetsToTxn)
-				return res
-			}
-			sent = res.Sent
-		}
-		res := s.commitOffsets(ctx, t, call, group)
-		res.Sent = res.Sent || sent
-		// If a run restarted meanwhile, another session may have verified its successor
-		// before these offsets were pending.
-		if _, err := group.runs.unverified(call); err != nil && res.Err == nil {
-			return failedCheck(ctx, res, err)
-		}
-		return res
-	}
+	w.send = func(ctx context.Context) transport.Result { return sender.send(ctx, w) }
 	return s.do(ctx, t, w)
 }
 
-// addGroup sends AddOffsetsToTxn, which is required before TV2.
-func (s *Session) addGroup(ctx context.Context, t *transaction, group string, offsets ledger.Offsets) transport.Result {
-	if err := t.takeTurn(ctx); err != nil {
-		return transport.Result{Err: err}
+// offsetsSender sends the requests of one SendOffsets. Its checks are in verifyruns.go and topicids.go.
+type offsetsSender struct {
+	s     *Session
+	t     *transaction
+	call  offsetsCall
+	group GroupMetadata
+}
+
+// send checks the offsets and adds them to the transaction. If AddOffsetsToTxn fails, it sets w.key to that.
+func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
+	if err := o.s.checkConsumer(ctx, o.group.consumer); err != nil {
+		// NeverSent and IsAbortable stay false for a misconfigured consumer, or a
+		// retry loop would run forever.
+		return transport.Result{Err: err, Sent: ctx.Err() == nil}
 	}
-	defer func() { <-t.turn }()
-	res := t.admitAndAdd(ctx, coordinator.AddOffsets(s.id, t.ident, group), offsets, coordinator.OffsetsOf(group))
-	s.recordWorkInDoubt(t, res)
-	if res.Err == nil {
-		s.recordRegistered(t, res)
+	if err := o.verifyRuns(ctx); err != nil {
+		return failedCheck(ctx, transport.Result{}, err)
+	}
+	set := o.call.ledgerOffsets()
+	if err := o.t.ledger.Admit(ctx, o.t.ctx, ledger.FirstAttempt, set, coordinator.OffsetsOf(o.group.Group)); err != nil {
+		return failedCheck(ctx, transport.Result{}, err)
+	}
+	defer o.holdNewPartitions(ctx)()
+	sent := false
+	if !o.t.tv2() {
+		res := o.addGroup(ctx, set)
+		if res.Err != nil {
+			w.key = int16(kmsg.AddOffsetsToTxn)
+			return res
+		}
+		sent = res.Sent
+	}
+	res := o.commitOffsets(ctx)
+	res.Sent = res.Sent || sent
+	// If a run restarted meanwhile, another session may have verified its successor
+	// before these offsets were pending.
+	if _, err := o.group.runs.unverified(&o.call); err != nil && res.Err == nil {
+		return failedCheck(ctx, res, err)
 	}
 	return res
 }
 
-// holdNewPartitions stops participants from producing to partitions that are new to t
-// until release is called, if group is new to t as well: see transport.NewPartitionsHolder.
-func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group string) (release func()) {
-	s.mu.Lock()
-	known := !t.tv2() || slices.Contains(t.groups, group)
-	parts := slices.Clone(t.parts)
-	s.mu.Unlock()
+// addGroup sends AddOffsetsToTxn, which is required before TV2.
+func (o *offsetsSender) addGroup(ctx context.Context, offsets ledger.Offsets) transport.Result {
+	if err := o.t.takeTurn(ctx); err != nil {
+		return transport.Result{Err: err}
+	}
+	defer func() { <-o.t.turn }()
+	res := o.t.admitAndAdd(ctx, coordinator.AddOffsets(o.s.id, o.t.ident, o.group.Group), offsets, coordinator.OffsetsOf(o.group.Group))
+	o.t.recordWorkInDoubt(res)
+	if res.Err == nil {
+		o.t.recordRegistered(res)
+	}
+	return res
+}
+
+// holdNewPartitions stops participants from producing to partitions that are new to the transaction
+// until release is called, if the group is new as well: see transport.NewPartitionsHolder.
+func (o *offsetsSender) holdNewPartitions(ctx context.Context) (release func()) {
+	o.s.mu.Lock()
+	known := !o.t.tv2() || slices.Contains(o.t.groups, o.group.Group)
+	parts := slices.Clone(o.t.parts)
+	o.s.mu.Unlock()
 	var held []func()
 	for _, p := range parts {
 		if h, ok := p.p.(transport.NewPartitionsHolder); ok && !known {
@@ -216,15 +228,15 @@ func (s *Session) holdNewPartitions(ctx context.Context, t *transaction, group s
 
 // commitOffsets sends TxnOffsetCommit: v5 and later register the group with
 // the coordinator themselves, v6 (KIP-1319) names topics by their IDs.
-func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offsetsCall, group GroupMetadata) transport.Result {
+func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 	c := transport.Call{
-		Target: transport.GroupCoordinator(group.Group),
-		Code:   func(r kmsg.Response) (int16, string) { return offsetsCode(r, call.size()) },
+		Target: transport.GroupCoordinator(o.group.Group),
+		Code:   func(r kmsg.Response) (int16, string) { return offsetsCode(r, o.call.size()) },
 	}
 	var ids topicIDs
-	if t.tv2() {
+	if o.t.tv2() {
 		c.MinVersion = 5
-		if ids = s.requestIDs(ctx, call, group); ids == nil {
+		if ids = o.requestIDs(ctx); ids == nil {
 			c.MaxVersion = 5
 		}
 	} else {
@@ -234,8 +246,8 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 	c.StopIf = func(r transport.Result) bool {
 		missing := r.Code == kerr.UnknownTopicID.Code || r.Code == kerr.UnknownTopicOrPartition.Code
 		if missing {
-			for topic := range call.offsets {
-				s.tc.RefreshTopics(topic)
+			for topic := range o.call.offsets {
+				o.s.tc.RefreshTopics(topic)
 			}
 		}
 		return missing && time.Since(began) > coordinator.TopicBound
@@ -243,30 +255,30 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 	var stopped error
 	c.BeforeRetry = func(ctx context.Context, r transport.Result) bool {
 		if r.Code == kerr.UnknownTopicID.Code {
-			if err := s.checkTopicIDs(ctx, call, group); errors.Is(err, ErrTopicRecreated) {
+			if err := o.checkTopicIDs(ctx); errors.Is(err, ErrTopicRecreated) {
 				stopped = err
 			}
 		} else if transport.IsDisruption(r.Err) {
-			stopped = t.ledger.Admit(ctx, t.ctx, ledger.Retry, call.ledgerOffsets(), coordinator.OffsetsOf(group.Group))
+			stopped = o.t.ledger.Admit(ctx, o.t.ctx, ledger.Retry, o.call.ledgerOffsets(), coordinator.OffsetsOf(o.group.Group))
 		}
 		return stopped == nil
 	}
 	c.New = func() kmsg.Request {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
-		req.TransactionalID, req.Group = s.id, group.Group
-		req.ProducerID, req.ProducerEpoch = t.ident.ID, t.ident.Epoch
-		req.MemberID, req.Generation, req.InstanceID = group.MemberID, group.Generation, group.InstanceID
-		for topic, parts := range call.offsets {
+		req.TransactionalID, req.Group = o.s.id, o.group.Group
+		req.ProducerID, req.ProducerEpoch = o.t.ident.ID, o.t.ident.Epoch
+		req.MemberID, req.Generation, req.InstanceID = o.group.MemberID, o.group.Generation, o.group.InstanceID
+		for topic, parts := range o.call.offsets {
 			rt := kmsg.NewTxnOffsetCommitRequestTopic()
 			rt.Topic, rt.TopicID = topic, ids[topic]
-			if ids != nil && group.pinnedID(topic) == noTopicID {
-				if now := s.tc.CachedTopic(topic); now != nil && now.ID != noTopicID {
+			if ids != nil && o.group.pinnedID(topic) == noTopicID {
+				if now := o.s.tc.CachedTopic(topic); now != nil && now.ID != noTopicID {
 					rt.TopicID = now.ID
 				}
 			}
-			for p, o := range parts {
+			for p, at := range parts {
 				rp := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-				rp.Partition, rp.Offset, rp.LeaderEpoch = p, o.Offset, o.Epoch
+				rp.Partition, rp.Offset, rp.LeaderEpoch = p, at.Offset, at.Epoch
 				rp.Metadata = kmsg.StringPtr("")
 				rt.Partitions = append(rt.Partitions, rp)
 			}
@@ -274,14 +286,14 @@ func (s *Session) commitOffsets(ctx context.Context, t *transaction, call *offse
 		}
 		return req
 	}
-	res := s.lane.Do(ctx, c)
+	res := o.s.lane.Do(ctx, c)
 	if stopped != nil {
 		return failedCheck(ctx, res, stopped)
 	}
 	if res.Err == nil && res.Version < 6 {
 		// A check before the request would miss a topic that is recreated in between. If
 		// it is deleted after this one, the coordinator drops the pending offsets.
-		if err := s.checkTopicIDs(ctx, call, group); err != nil {
+		if err := o.checkTopicIDs(ctx); err != nil {
 			return failedCheck(ctx, res, err)
 		}
 	}

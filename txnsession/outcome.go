@@ -121,7 +121,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	err := s.learnVersion(ctx, t)
 	// Read this before the request. A response built before t's first work describes the
 	// previous transaction, even if t is registered by the time it arrives.
-	registered := s.viewOf(t).registered
+	registered := t.view().registered
 	claim := s.claimTo(t.ident)
 	if err == nil {
 		st, err = claim.query(ctx, s)
@@ -131,7 +131,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 		blind: errors.Is(err, kerr.UnsupportedVersion),
 	}
 	found.superseded = err == nil && strings.HasSuffix(st.State, "Abort") && t.ident.LeadsTo(found.now)
-	view := s.viewOf(t) // Outcome may run concurrently with a call that updates t
+	view := t.view() // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	switch {
 	case err == nil:
@@ -225,9 +225,9 @@ type view struct {
 	witness       Witness
 }
 
-func (s *Session) viewOf(t *transaction) view {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) view() view {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	return view{
 		ident: t.ident, tv2: t.tv2(), prepared: t.prepared, anyClient: t.anyClient, registered: t.registered,
 		commitInDoubt: t.endInDoubt && t.ending == committing,

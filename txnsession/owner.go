@@ -3,12 +3,15 @@ package txnsession
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/statemachine"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -28,11 +31,10 @@ const (
 type claim struct {
 	held         identity
 	tv2          bool
-	registered   bool      // the coordinator has had a transaction of held
-	mayBeOpen    bool      // a transaction of held may be open, or the coordinator has aborted it
-	notCommitted bool      // that transaction certainly was not committed
-	lostInit     identity  // the identity sent in an InitProducerId that got no response
-	lostTimeout  int32     // its timeout in milliseconds, if the ID had expired: see renewalTimeoutLocked
+	registered   bool // the coordinator has had a transaction of held
+	mayBeOpen    bool // a transaction of held may be open, or the coordinator has aborted it
+	notCommitted bool // that transaction certainly was not committed
+	lostInit     lostInit
 	nextAbort    nextAbort // set by query
 }
 
@@ -40,7 +42,7 @@ type claim struct {
 func (s *Session) claimTo(held identity) claim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := claim{held: held, lostInit: s.lostInit, lostTimeout: s.lostTimeout}
+	c := claim{held: held, lostInit: s.lostInit}
 	if t := s.txn; t != nil && t.ident == held {
 		ended := t.stage == stageEnded
 		commitInDoubt := t.endInDoubt && t.ending == committing
@@ -74,7 +76,7 @@ func (c claim) owner(st txnState, err error) owner {
 		return ownerNobody
 	case err != nil:
 		return ownerUnclear
-	case now == c.held, c.isOurRenewal(st):
+	case now == c.held, c.lostInit.hasRenewed(st):
 		return ownerUs
 	case c.nextAbort == abortOfSuccessor:
 		return ownerOther
@@ -98,14 +100,9 @@ func (c claim) owner(st txnState, err error) owner {
 // have produced the identity now, either alone or after an EndTxn that also got no
 // response.
 func (c claim) perhapsOurInit(now identity) bool {
-	first := identity{ID: c.lostInit.ID, Epoch: c.lostInit.Epoch + 1}
-	return c.lostInit != coordinator.NoIdentity && (c.lostInit.LeadsTo(now) || c.mayBeOpen && first.LeadsTo(now))
-}
-
-// isOurRenewal reports whether st results from an InitProducerId of this session that got no
-// response, and gave the expired ID a new producer ID.
-func (c claim) isOurRenewal(st txnState) bool {
-	return c.lostTimeout != 0 && st.TimeoutMillis == c.lostTimeout && st.State == "Empty" && st.ProducerEpoch == 0
+	sent := c.lostInit.sent
+	first := identity{ID: sent.ID, Epoch: sent.Epoch + 1}
+	return sent != coordinator.NoIdentity && (sent.LeadsTo(now) || c.mayBeOpen && first.LeadsTo(now))
 }
 
 // aboutToBeAborted reports whether st may show our transaction timing out: the
@@ -150,4 +147,95 @@ func (s *Session) describe(ctx context.Context) (txnState, error) {
 	default:
 	}
 	return coordinator.Describe(ctx, lane, s.id)
+}
+
+// mayBeFence reports whether err is one of the codes with which a broker rejects the
+// producer ID or epoch. They do not prove a takeover: the coordinator bumps the epoch
+// itself when it aborts a timed-out transaction, and it may have forgotten the
+// transactional ID.
+func mayBeFence(err error) bool {
+	return errors.Is(err, kerr.ProducerFenced) || errors.Is(err, kerr.InvalidProducerEpoch) ||
+		errors.Is(err, kerr.InvalidProducerIDMapping)
+}
+
+var errTimedOutOrFenced = errors.New("the transaction has timed out or another session has taken over, " +
+	"and the broker does not say which; create a new session unless another process uses the transactional ID")
+
+// timedOutOrFenced returns the cause of a session's failure for ownerUnknowable.
+func timedOutOrFenced(rejection error) error {
+	return fmt.Errorf("%w: %w", errTimedOutOrFenced, rejection)
+}
+
+// whoOwns queries the coordinator for the owner and current identity of the transactional
+// ID. held is an identity of this session. Only ownerOther proves a takeover.
+func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, now identity, err error) {
+	c := s.claimTo(held)
+	st, err := c.query(ctx, s)
+	return c.owner(st, err), st.Identity(), err
+}
+
+// ownerAfter looks up the owner if err may indicate fencing. If that is inconclusive it
+// returns ownerUnclear: the transaction becomes abortable, and Abort checks again.
+func (s *Session) ownerAfter(ctx context.Context, t *transaction, err error) owner {
+	if !mayBeFence(err) {
+		return ownerUnclear
+	}
+	who, _, _ := s.whoOwns(ctx, t.ident)
+	return who
+}
+
+// produceLimit bounds how long the owner lookup delays reporting a failed record.
+const produceLimit = 2 * time.Second
+
+// ownerAfterProduceLocked is ownerAfter for a participant's failure. s.mu is held, but
+// released during the lookup.
+func (s *Session) ownerAfterProduceLocked(t *transaction, err error) owner {
+	if !mayBeFence(err) || s.state != StateInTransaction || t.stage >= stageSealed {
+		return ownerUnclear
+	}
+	t.calls++ // Commit and Abort wait for the lookup
+	parent := t.ctx
+	if parent.Err() != nil {
+		parent = s.closing // participants are discarding their work; the abort waits for the lookup
+	}
+	s.mu.Unlock()
+	ctx, cancel := context.WithTimeout(parent, produceLimit)
+	defer cancel()
+	who := s.ownerAfter(ctx, t, err)
+	s.mu.Lock()
+	t.leaveLocked()
+	return who
+}
+
+// failLocked moves the session to the error state that the retry table gives for err and
+// the API key. who is the result of ownerAfter for err. s.mu is held.
+func (s *Session) failLocked(op string, key int16, err error, who owner) *Error {
+	ke, hasCode := errors.AsType[*kerr.Error](err)
+	switch {
+	case who == ownerOther:
+		return s.killLocked(op, isFenced, err)
+	case who == ownerUnknowable:
+		return s.killLocked(op, 0, timedOutOrFenced(err))
+	case who == ownerNobody, hasCode && !mayBeFence(err) && transport.Classify(key, ke.Code) == transport.ClassFatal:
+		return s.killLocked(op, 0, err)
+	}
+	return s.moveLocked(statemachine.Fail, op, isAbortable|isNotCommitted, false, err)
+}
+
+// killLocked moves the session to StateFatalError. The open transaction can never be
+// committed, unless a commit of it is unresolved or another process may commit it. s.mu
+// is held.
+func (s *Session) killLocked(op string, f flags, err error) *Error {
+	f |= isFatal
+	switch t := s.txn; {
+	case t == nil, t.stage == stageEnded && t.verdict == Aborted, t.stage != stageEnded && !t.commitUnresolvedLocked() && !t.prepared:
+		f |= isNotCommitted
+	}
+	e := s.moveLocked(statemachine.Kill, op, f, false, err)
+	if s.txn != nil {
+		s.txn.closeGateLocked()
+		s.txn.cancel(ErrState)
+	}
+	s.heartbeats.stop()
+	return e
 }

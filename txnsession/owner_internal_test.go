@@ -6,8 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-
-	"github.com/ktxn/ktxn/internal/coordinator"
 )
 
 func TestOwnerOfTheTransactionalID(t *testing.T) {
@@ -15,12 +13,12 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 		return txnState{State: s, ProducerID: id, ProducerEpoch: epoch}
 	}
 	tv2 := func(id int64, epoch int16) claim {
-		return claim{held: identity{ID: id, Epoch: epoch}, tv2: true, lostInit: coordinator.NoIdentity}
+		return claim{held: identity{ID: id, Epoch: epoch}, tv2: true, lostInit: noLostInit}
 	}
 	preTV2 := func(mayBeOpen, notCommitted bool) claim {
-		return claim{held: identity{ID: 7, Epoch: 3}, mayBeOpen: mayBeOpen, notCommitted: notCommitted, lostInit: coordinator.NoIdentity}
+		return claim{held: identity{ID: 7, Epoch: 3}, mayBeOpen: mayBeOpen, notCommitted: notCommitted, lostInit: noLostInit}
 	}
-	afterLostInit := claim{held: identity{ID: 7, Epoch: 3}, tv2: true, lostInit: identity{ID: 7, Epoch: 3}}
+	afterLostInit := claim{held: identity{ID: 7, Epoch: 3}, tv2: true, lostInit: lostInit{sent: identity{ID: 7, Epoch: 3}}}
 	for _, c := range []struct {
 		name string
 		held claim
@@ -31,7 +29,7 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 		{"our transaction is open", tv2(7, 3), state("Ongoing", 7, 3), nil, ownerUs},
 		{"our transaction was committed", tv2(7, 3), state("CompleteCommit", 7, 4), nil, ownerUs},
 		{"our transaction timed out", tv2(7, 3), state("PrepareAbort", 7, 4), nil, ownerUs},
-		{"our transaction has ended, and the broker forgets how", claim{held: identity{ID: 7, Epoch: 3}, tv2: true, registered: true, lostInit: coordinator.NoIdentity}, state("Empty", 7, 4), nil, ownerUs},
+		{"our transaction has ended, and the broker forgets how", claim{held: identity{ID: 7, Epoch: 3}, tv2: true, registered: true, lostInit: noLostInit}, state("Empty", 7, 4), nil, ownerUs},
 		{"somebody has initialized", tv2(7, 3), state("Empty", 7, 4), nil, ownerOther},
 		{"and works", tv2(7, 3), state("Ongoing", 7, 4), nil, ownerOther},
 		{"and has committed", tv2(7, 3), state("CompleteCommit", 7, 5), nil, ownerOther},
@@ -40,7 +38,7 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 		{"the response is older than what we hold", tv2(7, 3), state("CompleteCommit", 7, 2), nil, ownerUnclear},
 		{"forgotten", tv2(7, 3), txnState{}, kerr.TransactionalIDNotFound, ownerNobody},
 		{"our own Initialize has got no response", afterLostInit, state("Empty", 7, 4), nil, ownerUnclear},
-		{"nor has the end before it", claim{held: identity{ID: 7, Epoch: 3}, tv2: true, mayBeOpen: true, lostInit: identity{ID: 7, Epoch: 3}}, state("Empty", 7, 5), nil, ownerUnclear},
+		{"nor has the end before it", claim{held: identity{ID: 7, Epoch: 3}, tv2: true, mayBeOpen: true, lostInit: lostInit{sent: identity{ID: 7, Epoch: 3}}}, state("Empty", 7, 5), nil, ownerUnclear},
 		{"TV0: our transaction timed out", preTV2(true, true), state("CompleteAbort", 7, 4), nil, ownerUs},
 		{"TV0: and is about to be aborted", preTV2(true, true), state("Ongoing", 7, 4), nil, ownerUnclear},
 		{"TV0: ours timed out, or somebody aborted after its commit", preTV2(true, false), state("CompleteAbort", 7, 4), nil, ownerUnclear},

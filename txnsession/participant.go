@@ -175,7 +175,7 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 		return 0, err
 	}
 	if !tx.tv2() && !o.registered {
-		if err := s.register(ctx, tx, topic, part); err != nil {
+		if err := tx.register(ctx, key); err != nil {
 			return 0, err
 		}
 	}

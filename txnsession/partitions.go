@@ -21,6 +21,7 @@ const opPartitions = "add partitions"
 // adding batches the partitions of a pre-TV2 transaction, so that concurrent callers
 // share one AddPartitionsToTxn. The session's mu guards it.
 type adding struct {
+	t       *transaction
 	known   map[partition]bool         // added successfully
 	waiting map[partition][]chan error // not sent yet
 	running bool
@@ -75,7 +76,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	if t.tv2() {
 		return nil
 	}
-	for i, w := range s.enqueue(t, all...) {
+	for i, w := range t.enqueue(all...) {
 		select {
 		case err := <-w:
 			if err != nil {
@@ -91,23 +92,24 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 
 // register adds one partition to a pre-TV2 transaction. It also returns if the
 // transaction ends.
-func (s *Session) register(ctx context.Context, t *transaction, topic string, part int32) error {
+func (t *transaction) register(ctx context.Context, key partition) error {
 	select {
-	case err := <-s.enqueue(t, partition{Topic: topic, Index: part})[0]:
+	case err := <-t.enqueue(key)[0]:
 		return err
 	case <-ctx.Done():
-		return s.fail("own", 0, true, context.Cause(ctx))
+		return t.s.fail("own", 0, true, context.Cause(ctx))
 	}
 }
 
 // enqueue adds partitions to the next AddPartitionsToTxn and returns a result channel for
 // each. The request belongs to the transaction, so canceling a caller's context only
 // stops its wait, and the result is still recorded.
-func (s *Session) enqueue(t *transaction, all ...partition) (results []chan error) {
+func (t *transaction) enqueue(all ...partition) (results []chan error) {
+	s := t.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.adding == nil {
-		t.adding = &adding{known: make(map[partition]bool), waiting: make(map[partition][]chan error)}
+		t.adding = &adding{t: t, known: make(map[partition]bool), waiting: make(map[partition][]chan error)}
 	}
 	a := t.adding
 	for _, p := range all {
@@ -124,13 +126,15 @@ func (s *Session) enqueue(t *transaction, all ...partition) (results []chan erro
 	}
 	if len(a.waiting) > 0 && !a.running {
 		a.running = true
-		t.calls++ // Commit and Abort wait for addLoop
-		s.work.Go(func() { s.addLoop(t, a) })
+		t.calls++ // Commit and Abort wait for run
+		s.work.Go(a.run)
 	}
 	return results
 }
 
-func (s *Session) addLoop(t *transaction, a *adding) {
+// run sends batches until no partition is waiting.
+func (a *adding) run() {
+	t, s := a.t, a.t.s
 	defer t.leave()
 	for {
 		s.mu.Lock()
@@ -143,7 +147,7 @@ func (s *Session) addLoop(t *transaction, a *adding) {
 		a.waiting = make(map[partition][]chan error)
 		s.mu.Unlock()
 
-		errs := s.addBatch(t, batch)
+		errs := a.send(batch)
 		s.mu.Lock()
 		for p, waits := range batch {
 			if errs[p] == nil {
@@ -157,9 +161,10 @@ func (s *Session) addLoop(t *transaction, a *adding) {
 	}
 }
 
-// addBatch sends one AddPartitionsToTxn and returns the error of each partition. A
+// send sends one AddPartitionsToTxn and returns the error of each partition. A
 // partition that was added before stays added even if this request fails.
-func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map[partition]error {
+func (a *adding) send(batch map[partition][]chan error) map[partition]error {
+	t, s := a.t, a.t.s
 	var rejected map[partition]error
 	began := time.Now()
 	err := s.do(t.ctx, t, &work{
@@ -172,7 +177,7 @@ func (s *Session) addBatch(t *transaction, batch map[partition][]chan error) map
 			keys := slices.AppendSeq(make([]partition, 0, len(batch)), maps.Keys(batch))
 			res := t.admitAndAdd(ctx, coordinator.AddPartitions(s.id, t.ident, keys, began), nil, keys...)
 			if res.Err == nil {
-				s.recordRegistered(t, res)
+				t.recordRegistered(res)
 			}
 			return res
 		},

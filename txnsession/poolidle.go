@@ -13,7 +13,7 @@ import (
 // If a pool is idle for long enough, the coordinator forgets its IDs, and the next transaction would
 // fail. Acquire therefore describes an ID that has not been used recently, and reinitializes its
 // session if the ID is gone. The request carries the old identity, which a coordinator accepts for an
-// unknown ID and rejects once a successor has the ID. renewalTimeoutLocked deals with a lost response,
+// unknown ID and rejects once a successor has the ID. renewalTimeout deals with a lost response,
 // and watchForSuccessor with a successor whose IDs have expired too.
 //
 // These alternatives were rejected:
@@ -135,12 +135,10 @@ func (p *Pool) watchForSuccessor() {
 // hasSuccessor reports whether s is in StateReady and its ID certainly has another owner. It
 // holds the slot, because a transaction of s would bump the epoch as a takeover does.
 func (s *Session) hasSuccessor(ctx context.Context) bool {
-	select {
-	case s.op <- struct{}{}:
-		defer func() { <-s.op }()
-	default:
+	if !s.op.tryTake() {
 		return false
 	}
+	defer s.op.release()
 	if !s.isIdle() || s.ledger.Repairing() { // an unfinished repair may have bumped it too
 		return false
 	}

@@ -101,7 +101,7 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 func (s *Session) stateAfterCall() State {
 	select {
 	case s.op <- struct{}{}:
-		<-s.op
+		s.op.release()
 	case <-s.closing.Done():
 	}
 	s.mu.Lock()

@@ -41,9 +41,7 @@ type Session struct {
 	cfg          config
 	kind         statemachine.Kind
 
-	// op is the slot: it holds one value for the duration of a state-changing call
-	// (Begin, Commit, Close and so on), including while that call waits for a broker.
-	op         chan struct{}
+	op         slot         // held by the running state-changing call
 	callCancel atomic.Value // the context.CancelCauseFunc of that call; see bound
 
 	closing       context.Context // canceled when Close begins, with ErrClosed
@@ -65,28 +63,31 @@ type Session struct {
 	running statemachine.Call // the call that has put its value into op, while busy
 	busy    bool
 
-	ident       identity
-	seqs        map[partition]int32 // the next sequence numbers of ident
-	txnVersion  int16               // transaction.version at the last Initialize or Begin
-	lostInit    identity            // the identity sent in an InitProducerId that got no response
-	lostTimeout int32               // its timeout in milliseconds, if it was to renew an expired ID; else 0
-	mustInit    bool                // Begin must bump the epoch first: a late request could join the next transaction
+	ident      identity
+	seqs       map[partition]int32 // the next sequence numbers of ident
+	lostInit   lostInit
+	txnVersion int16 // transaction.version at the last Initialize or Begin
+	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
 
-	txn     *transaction       // the open one, or the last
-	markers *transport.Markers // of the last transaction; nil: there is nothing to wait for
+	txn        *transaction       // the open one, or the last
+	markers    *transport.Markers // of the last transaction; nil: there is nothing to wait for
+	heartbeats heartbeats
 
-	sendsHeartbeats    bool // automatically, while a transaction is open
-	stopHeartbeats     context.CancelFunc
-	warnedNoHeartbeats bool
-	warnedOwnOutput    bool
+	claimTimeout time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
+	consumer     *kgo.Client   // the last one that checkConsumer has accepted
 
-	claimTimeout  time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
-	warnedTimeout bool
+	changes   []StateChange // not yet delivered to hooks
+	notifying bool          // a goroutine is delivering changes
 
-	changes    []StateChange // not yet delivered to hooks
-	notifying  bool          // a goroutine is delivering changes
-	closeBegun bool
-	consumer   *kgo.Client // the last one that checkConsumer has accepted
+	closeBegun      bool
+	warnedTimeout   bool
+	warnedOwnOutput bool
+}
+
+// attachments holds the per-session state of other packages in this module.
+type attachments struct {
+	writer   door.Slot // shared by the session's producers
+	producer closer    // the one that producer.For returns; guarded by Session.mu
 }
 
 // New returns a session for transactionalID in StateUninitialized. It does no
@@ -119,9 +120,9 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	s := &Session{
 		nc: nc, tc: door.Of(nc), id: transactionalID, cfg: cfg,
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
-		op:     make(chan struct{}, 1),
+		op:     make(slot, 1),
 		closed: make(chan struct{}),
-		ident:  coordinator.NoIdentity, lostInit: coordinator.NoIdentity,
+		ident:  coordinator.NoIdentity, lostInit: noLostInit,
 	}
 	s.ledger.Session = repairer{s}
 	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())
@@ -193,62 +194,6 @@ func (s *Session) ProducerEpoch() int16 {
 	return s.ident.Epoch
 }
 
-// take acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
-// is not legal, and checks again after waiting, since the state may have changed.
-func (s *Session) take(ctx context.Context, c statemachine.Call, op string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.legalLocked(c) {
-		return s.stateErrorLocked(op)
-	}
-	if s.trySlotLocked(c) {
-		return nil
-	}
-	s.mu.Unlock()
-	err := s.slot(ctx, c, op)
-	s.mu.Lock()
-	if err == nil && !s.legalLocked(c) {
-		err = s.stateErrorLocked(op)
-		s.busy = false
-		<-s.op
-	}
-	return err
-}
-
-// trySlotLocked takes the slot for c if it is free. s.mu is held.
-func (s *Session) trySlotLocked(c statemachine.Call) bool {
-	select {
-	case s.op <- struct{}{}:
-		s.running, s.busy = c, true
-		return true
-	default:
-		return false
-	}
-}
-
-// slot waits for the slot.
-func (s *Session) slot(ctx context.Context, c statemachine.Call, op string) error {
-	select {
-	case s.op <- struct{}{}:
-	case <-ctx.Done():
-		return s.fail(op, isNeverSent, false, context.Cause(ctx))
-	case <-s.closing.Done():
-		return s.fail(op, isNeverSent, false, ErrClosed)
-	}
-	s.mu.Lock()
-	s.running, s.busy = c, true
-	s.mu.Unlock()
-	return nil
-}
-
-func (s *Session) releaseSlot() {
-	s.cancelCall(nil)
-	s.mu.Lock()
-	s.busy = false
-	s.unlockAndNotify()
-	<-s.op
-}
-
 func (s *Session) legalLocked(c statemachine.Call) bool {
 	return statemachine.May(statemachine.State(s.state), s.kind, c)
 }
@@ -258,50 +203,4 @@ func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.errorLocked(op, f, maybeSent, err)
-}
-
-// bound returns a context for the call that holds the slot. It is also canceled when
-// Close begins, and by releaseSlot if an application's participant may see it.
-func (s *Session) bound(ctx context.Context) context.Context {
-	if s.ofCommitter {
-		return ctx
-	}
-	if ctx == context.Background() && !s.hasAppParticipant.Load() {
-		return s.closing
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	s.callCancel.Store(cancel)
-	if s.closing.Err() != nil { // beginClosing may have missed it
-		cancel(ErrClosed)
-	}
-	return ctx
-}
-
-// cancelCall cancels the context that bound last returned.
-func (s *Session) cancelCall(cause error) {
-	var none context.CancelCauseFunc
-	if cancel, _ := s.callCancel.Swap(none).(context.CancelCauseFunc); cancel != nil {
-		cancel(cause)
-	}
-}
-
-// beginClosing interrupts all waits of the session. The contexts of calls and
-// transactions are not children of s.closing, which would cost each small transaction a
-// dozen allocations.
-func (s *Session) beginClosing(cause error) {
-	s.cancelClosing(cause)
-	s.cancelCall(cause)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.txn != nil {
-		s.txn.cancel(cause)
-	}
-	s.markers.Drop()
-}
-
-func (s *Session) notify(c StateChange) {
-	transport.CallHooks(s.tc, func(h HookStateChange) { h.OnStateChange(c) })
-	s.tc.Logger().Log(kgo.LogLevelDebug, "transaction session changed state",
-		"transactional_id", c.TransactionalID, "from", c.From.String(), "to", c.To.String(),
-		"producer_id", c.ProducerID, "producer_epoch", c.ProducerEpoch, "err", c.Err)
 }

@@ -25,7 +25,7 @@ import (
 // only if the partitions prove it, as when DescribeProducers shows that a marker bumped the epoch.
 // Always reporting Unknown instead would keep a committer from rerunning its work.
 
-// producerSearchLimit bounds the search of proveOutcome, so that a broker that is down does not block it.
+// producerSearchLimit bounds the search of an outcomeProof, so that a broker that is down does not block it.
 const producerSearchLimit = 30 * time.Second
 
 // searchLead is how long before a transaction's start hasOneTransaction looks for its records, which get
@@ -38,7 +38,7 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 	if err != nil && !coordinator.IsKafkaErr(err) {
 		return &reply{err: err}
 	}
-	start := s.viewOf(t).startMillis
+	start := t.view().startMillis
 	if err == nil && st.State == "Ongoing" && t.ident == st.Identity() && (start == 0 || start == st.StartTimestamp) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -68,7 +68,8 @@ func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reporte
 	case v.startMillis != 0 && v.startMillis != st.StartTimestamp:
 		doubt = errors.New("that is a later transaction")
 	case v.startMillis == 0 && reported.Verdict != Open:
-		doubt = s.proveOutcome(ctx, v.ident, st, reported.Verdict)
+		proof := outcomeProof{tc: s.tc, writer: v.ident, now: st.Identity(), startMillis: st.StartTimestamp, verdict: reported.Verdict}
+		doubt = proof.prove(ctx)
 	}
 	switch {
 	case doubt == nil:
@@ -89,125 +90,156 @@ var (
 		"no partition shows otherwise, which needs the READ ACL on a topic of the transaction")
 )
 
-// proveOutcome returns nil if the partitions show that st describes the only transaction that writer has had.
-func (s *Session) proveOutcome(ctx context.Context, writer identity, st txnState, verdict Verdict) error {
+// outcomeProof looks in the partitions for proof that the transaction that the coordinator reports is the
+// only one that writer has had.
+type outcomeProof struct {
+	tc     *transport.Client
+	writer identity
+
+	// What the coordinator reports:
+	now         identity
+	startMillis int64
+	verdict     Verdict
+}
+
+// epochUse is what the partitions show about a writer's epoch.
+type epochUse uint8
+
+const (
+	epochUnclear epochUse = iota
+	epochBumped           // by the end of its only transaction
+	epochKept             // the writer may have had further transactions
+)
+
+// prove returns nil if there is such proof, and otherwise the reason for doubt.
+func (o outcomeProof) prove(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
 	defer cancel()
-	now := st.Identity()
-	states, err := s.tc.ProducerStates(ctx, writer.ID, now.ID)
-	doubt := s.endedByBump(ctx, states, writer, now, verdict)
-	switch {
-	case ctx.Err() != nil, err != nil && errors.Is(doubt, errNoBump):
-		return fmt.Errorf("%w: %w", errNoBump, cmp.Or(err, context.Cause(ctx)))
-	case err != nil, now != writer, !errors.Is(doubt, errKeepsEpoch):
-		return doubt
+	states, listErr := o.tc.ProducerStates(ctx, o.writer.ID, o.now.ID)
+	use, readErr := o.useOfEpoch(ctx, states)
+	if ctx.Err() != nil {
+		use = epochUnclear
 	}
-	// An older client has ended it. Flink, for one, has only one transaction per epoch anyway.
+	switch use {
+	case epochBumped:
+		return nil
+	case epochKept:
+		// An older client has ended it. Flink, for one, has only one transaction per epoch anyway.
+		if listErr == nil && o.now == o.writer && o.allHaveOneTransaction(ctx, states) {
+			return nil
+		}
+		return errKeepsEpoch
+	}
+	if cause := cmp.Or(listErr, context.Cause(ctx), readErr); cause != nil {
+		return fmt.Errorf("%w: %w", errNoBump, cause)
+	}
+	return errNoBump
+}
+
+func (o outcomeProof) allHaveOneTransaction(ctx context.Context, states []transport.ProducerState) bool {
 	for _, p := range states {
-		wrote := isStateOf(p, writer) && (p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0)
-		if wrote && !s.hasOneTransaction(ctx, p, st.StartTimestamp, verdict) {
-			return doubt
+		wrote := isStateOf(p, o.writer) && (p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0)
+		if wrote && !o.hasOneTransaction(ctx, p) {
+			return false
 		}
 	}
-	return nil
+	return true
 }
 
 // hasOneTransaction reports whether all the records of p's epoch belong to one transaction, which has the
-// given start time and verdict. Sequence numbers count an epoch's records, so that is the case if
+// reported start time and verdict. Sequence numbers count an epoch's records, so that is the case if
 // all of them come between that time and the producer's next marker.
-func (s *Session) hasOneTransaction(ctx context.Context, p transport.ProducerState, startMillis int64, verdict Verdict) bool {
+func (o outcomeProof) hasOneTransaction(ctx context.Context, p transport.ProducerState) bool {
 	if p.Topic == coordinator.OffsetsTopic { // it has no sequence numbers
 		return false
 	}
-	at := s.positionAt(ctx, p, max(startMillis-searchLead.Milliseconds(), 0))
-	for records, progressed := int32(0), time.Now(); at.Offset >= 0 && time.Since(progressed) < markerPatience; {
-		fetched, next, err := s.tc.Fetch(ctx, p.Leader, at, markerFetchWait)
+	at := o.positionAt(ctx, p, max(o.startMillis-searchLead.Milliseconds(), 0))
+	if at.Offset < 0 {
+		return false
+	}
+	var records int32
+	for r, err := range scan(ctx, &producerLog{tc: o.tc, state: p, progressedAt: time.Now()}, at.Offset) {
 		if err != nil {
 			return false
 		}
-		for _, r := range fetched.Records {
-			switch committed, isMarker := transport.TxnMarker(r); {
-			case !isStateOf(p, identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}):
-			case !isMarker:
-				records++
-			case records > 0:
-				return records == p.LastSequence+1 && committed == (verdict == Committed)
-			}
-		}
-		if next > at.Offset {
-			at.Offset, progressed = next, time.Now()
+		switch committed, isMarker := transport.TxnMarker(r); {
+		case !isStateOf(p, identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}):
+		case !isMarker:
+			records++
+		case records > 0:
+			return records == p.LastSequence+1 && committed == (o.verdict == Committed)
 		}
 	}
 	return false
 }
 
-// endedByBump returns nil if the partitions show that the coordinator got its identity, now, by ending a
+// useOfEpoch returns epochBumped if the partitions show that the coordinator got its identity, now, by ending a
 // transaction, and that nothing was written with it since. A marker that bumps the epoch resets the
 // producer's sequence number, whereas the marker of an older client leaves it.
-func (s *Session) endedByBump(ctx context.Context, states []transport.ProducerState, writer, now identity, verdict Verdict) error {
-	markerEpoch := int32(writer.Epoch)
-	if now != writer {
+func (o outcomeProof) useOfEpoch(ctx context.Context, states []transport.ProducerState) (epochUse, error) {
+	markerEpoch := int32(o.writer.Epoch)
+	if o.now != o.writer {
 		markerEpoch++ // even if now has a new producer ID
 	}
 	var bumped []transport.ProducerState
 	for _, p := range states {
 		hasRecords, isOpen := p.LastSequence >= 0, p.CurrentTxnStartOffset >= 0
 		switch {
-		case isStateOf(p, now) && (hasRecords || isOpen):
-			return errKeepsEpoch
-		case p.ProducerID == writer.ID && p.ProducerEpoch == markerEpoch-1 && isOpen:
+		case isStateOf(p, o.now) && (hasRecords || isOpen):
+			return epochKept, nil
+		case p.ProducerID == o.writer.ID && p.ProducerEpoch == markerEpoch-1 && isOpen:
 			bumped = append(bumped, p) // the marker is not written yet
-		case isStateOf(p, writer) && hasRecords:
-			return errKeepsEpoch
-		case p.ProducerID == writer.ID && p.ProducerEpoch == markerEpoch:
+		case isStateOf(p, o.writer) && hasRecords:
+			return epochKept, nil
+		case p.ProducerID == o.writer.ID && p.ProducerEpoch == markerEpoch:
 			bumped = append(bumped, p)
 		}
 	}
 	switch {
 	case len(bumped) == 0:
-		return errNoBump
-	case verdict == Aborted && now != writer:
-		return s.abortedFirstOfEpoch(ctx, bumped, writer)
+		return epochUnclear, nil
+	case o.verdict == Aborted && o.now != o.writer:
+		return o.abortedFirstOfEpoch(ctx, bumped)
 	}
-	return nil
+	return epochBumped, nil
 }
 
-// abortedFirstOfEpoch returns nil if the partitions show that the aborted transaction was the first of
+// abortedFirstOfEpoch returns epochBumped if the partitions show that the aborted transaction was the first of
 // writer's epoch: only the first begins with sequence number 0.
 //
 // The marker alone proves nothing. An older client that has committed at epoch 3 leaves the same marker
 // if its next transaction times out, or if it restarts, adds the partition and aborts before it writes.
-func (s *Session) abortedFirstOfEpoch(ctx context.Context, partitions []transport.ProducerState, writer identity) error {
-	doubt := errNoBump
+func (o outcomeProof) abortedFirstOfEpoch(ctx context.Context, partitions []transport.ProducerState) (epochUse, error) {
+	use := epochUnclear
 	for _, p := range partitions {
 		at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: p.CurrentTxnStartOffset}
 		if at.Offset < 0 {
-			at.Offset = s.lastAbortedStart(ctx, p)
+			at.Offset = o.lastAbortedStart(ctx, p)
 		}
 		if at.Offset < 0 {
 			continue
 		}
-		switch batch, err := s.tc.BatchAt(ctx, p.Leader, at); {
+		switch batch, err := o.tc.BatchAt(ctx, p.Leader, at); {
 		case err != nil:
-			return fmt.Errorf("%w: %w", errNoBump, err)
-		case writer != identity{ID: batch.ProducerID, Epoch: batch.ProducerEpoch}:
+			return epochUnclear, err
+		case o.writer != identity{ID: batch.ProducerID, Epoch: batch.ProducerEpoch}:
 		case batch.FirstSequence > 0:
-			return errKeepsEpoch
+			return epochKept, nil
 		default:
-			doubt = nil
+			use = epochBumped
 		}
 	}
-	return doubt
+	return use, nil
 }
 
 // lastAbortedStart returns the first offset of the transaction that the producer's last marker has
 // aborted, or -1 if the leader does not report it.
-func (s *Session) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
-	marker := s.positionAt(ctx, p, p.LastTimestamp)
+func (o outcomeProof) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
+	marker := o.positionAt(ctx, p, p.LastTimestamp)
 	if marker.Offset < 0 {
 		return -1
 	}
-	fetched, err := s.tc.FetchCommitted(ctx, p.Leader, marker, false)
+	fetched, err := o.tc.FetchCommitted(ctx, p.Leader, marker, false)
 	if err != nil {
 		return -1
 	}
@@ -222,9 +254,9 @@ func (s *Session) lastAbortedStart(ctx context.Context, p transport.ProducerStat
 
 // positionAt returns the first record of p's partition that is no older than millis. Its offset is -1 if the
 // leader reports none.
-func (s *Session) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
+func (o outcomeProof) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
 	at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: -1}
-	res := s.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, millis, p.Partition))
+	res := o.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, millis, p.Partition))
 	if res.Err != nil {
 		return at
 	}
@@ -238,4 +270,23 @@ func (s *Session) positionAt(ctx context.Context, p transport.ProducerState, mil
 
 func isStateOf(p transport.ProducerState, id identity) bool {
 	return p.ProducerID == id.ID && p.ProducerEpoch == int32(id.Epoch)
+}
+
+// producerLog is the partition of a producer's state, at the leader that has reported it.
+type producerLog struct {
+	tc           *transport.Client
+	state        transport.ProducerState
+	progressedAt time.Time
+}
+
+func (l *producerLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {
+	from := transport.Position{Topic: l.state.Topic, Partition: l.state.Partition, Offset: offset}
+	return l.tc.Fetch(ctx, l.state.Leader, from, markerFetchWait)
+}
+
+func (l *producerLog) continues(_ context.Context, progressed, _ bool) bool {
+	if progressed {
+		l.progressedAt = time.Now()
+	}
+	return time.Since(l.progressedAt) < markerPatience
 }

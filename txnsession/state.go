@@ -121,3 +121,10 @@ func (s *Session) unlockAndNotify() {
 	s.notifying = false
 	s.mu.Unlock()
 }
+
+func (s *Session) notify(c StateChange) {
+	transport.CallHooks(s.tc, func(h HookStateChange) { h.OnStateChange(c) })
+	s.tc.Logger().Log(kgo.LogLevelDebug, "transaction session changed state",
+		"transactional_id", c.TransactionalID, "from", c.From.String(), "to", c.To.String(),
+		"producer_id", c.ProducerID, "producer_epoch", c.ProducerEpoch, "err", c.Err)
+}

@@ -83,7 +83,9 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		again := lane.Do(ctx, call)
 		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse
 		res = again
-		s.recordInit(send, expired, timeout, res)
+		s.mu.Lock()
+		s.lostInit.record(send, expired, timeout, res)
+		s.mu.Unlock()
 		rejected, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
 		if !rejected && (!serverError || ctx.Err() != nil) {
 			return res
@@ -110,35 +112,46 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 	}
 }
 
-// recordInit records an InitProducerId that got no response and may still take effect. The
-// resulting identity would be ours.
-func (s *Session) recordInit(sent identity, expired bool, timeoutMillis int32, res transport.Result) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// lostInit is an InitProducerId that got no response and may still take effect. The resulting identity would
+// be ours. The session's mu guards it.
+type lostInit struct {
+	sent          identity
+	timeoutMillis int32 // if it was to renew an expired ID, else 0: see renewalTimeout
+}
+
+var noLostInit = lostInit{sent: coordinator.NoIdentity}
+
+// record updates l with the result of an InitProducerId.
+func (l *lostInit) record(sent identity, expired bool, timeoutMillis int32, res transport.Result) {
 	if res.Err == nil {
-		s.lostInit, s.lostTimeout = coordinator.NoIdentity, 0
+		*l = noLostInit
 	} else if res.NoResponse {
-		s.lostInit = sent
+		l.sent = sent
 		if expired {
-			s.lostTimeout = timeoutMillis
+			l.timeoutMillis = timeoutMillis
 		}
 	}
 }
 
-// renewalTimeoutLocked returns the transaction timeout for an InitProducerId that renews an
+// hasRenewed reports whether st results from l, which gave the expired ID a new producer ID.
+func (l *lostInit) hasRenewed(st txnState) bool {
+	return l.timeoutMillis != 0 && st.TimeoutMillis == l.timeoutMillis && st.State == "Empty" && st.ProducerEpoch == 0
+}
+
+// renewalTimeout returns the transaction timeout for an InitProducerId that renews an
 // expired ID. It is shorter than the configured one by a random 1% and 100 ms at most, but by at
-// least 1 ms. s.mu is held.
+// least 1 ms.
 //
 // The coordinator assigns a new producer ID, and rejects a retry because that names the old one.
 // If the first response is lost, the ID looks as if a successor had taken over. Only the timeout,
 // which DescribeTransactions reports, shows whose request it was.
 //
 // Adopting any identity that has no transaction yet would fence a successor that has just started.
-func (s *Session) renewalTimeoutLocked() int32 {
-	if s.lostTimeout != 0 {
-		return s.lostTimeout // the earlier request may still arrive
+func (l *lostInit) renewalTimeout(configured time.Duration) int32 {
+	if l.timeoutMillis != 0 {
+		return l.timeoutMillis // the earlier request may still arrive
 	}
-	millis := int32(s.timeoutLocked() / time.Millisecond)
+	millis := int32(configured / time.Millisecond)
 	return max(1, millis-1-rand.Int32N(min(max(millis/100, 1), 100)))
 }
 
@@ -148,11 +161,11 @@ func (s *Session) renewalTimeoutLocked() int32 {
 func (s *Session) adoptRenewal(held, now identity) identity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.lostTimeout == 0 || now == held {
+	if s.lostInit.timeoutMillis == 0 || now == held {
 		return held
 	}
 	s.adoptLocked(now)
-	s.lostInit, s.lostTimeout = coordinator.NoIdentity, 0
+	s.lostInit = noLostInit
 	return now
 }
 
@@ -166,9 +179,9 @@ func notSent(class transport.Class, err error) transport.Result {
 // rest. It also returns the timeout that the coordinator will report.
 func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call, timeoutMillis int32) {
 	s.mu.Lock()
-	heartbeats, timeoutMillis := s.sendsHeartbeats, int32(s.timeoutLocked()/time.Millisecond)
+	heartbeats, timeoutMillis := s.heartbeats.enabled, int32(s.timeoutLocked()/time.Millisecond)
 	if expired && !s.cfg.twoPhase {
-		timeoutMillis = s.renewalTimeoutLocked()
+		timeoutMillis = s.lostInit.renewalTimeout(s.timeoutLocked())
 	}
 	s.mu.Unlock()
 	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.ledger.BeforeInitRetry}

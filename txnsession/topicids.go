@@ -43,15 +43,15 @@ func (g GroupMetadata) pinnedID(topic string) [16]byte {
 	return (*g.topicIDs)[topic]
 }
 
-// requestIDs returns the ID of every topic of call, or nil if one is unknown: then the
+// requestIDs returns the ID of every topic of the call, or nil if one is unknown: then the
 // request names topics by name.
-func (s *Session) requestIDs(ctx context.Context, call *offsetsCall, group GroupMetadata) topicIDs {
-	ids := make(topicIDs, len(call.offsets))
-	for topic := range call.offsets {
-		if ids[topic] = group.pinnedID(topic); ids[topic] != noTopicID {
+func (o *offsetsSender) requestIDs(ctx context.Context) topicIDs {
+	ids := make(topicIDs, len(o.call.offsets))
+	for topic := range o.call.offsets {
+		if ids[topic] = o.group.pinnedID(topic); ids[topic] != noTopicID {
 			continue
 		}
-		info, err := s.tc.Topic(ctx, topic)
+		info, err := o.s.tc.Topic(ctx, topic)
 		if err != nil || info == nil || info.Err != nil || info.ID == noTopicID {
 			return nil
 		}
@@ -60,21 +60,21 @@ func (s *Session) requestIDs(ctx context.Context, call *offsetsCall, group Group
 	return ids
 }
 
-// checkTopicIDs returns an error if a topic of call no longer has its pinned ID. It
+// checkTopicIDs returns an error if a topic of the call no longer has its pinned ID. It
 // queries the group coordinator's broker, since the cache or another broker may be behind
 // the metadata against which the offsets were validated.
-func (s *Session) checkTopicIDs(ctx context.Context, call *offsetsCall, group GroupMetadata) error {
+func (o *offsetsSender) checkTopicIDs(ctx context.Context) error {
 	var topics []kmsg.MetadataRequestTopic
-	for topic, parts := range call.offsets {
-		if len(parts) > 0 && group.pinnedID(topic) != noTopicID {
+	for topic, parts := range o.call.offsets {
+		if len(parts) > 0 && o.group.pinnedID(topic) != noTopicID {
 			topics = append(topics, kmsg.MetadataRequestTopic{Topic: kmsg.StringPtr(topic)})
 		}
 	}
 	if len(topics) == 0 {
 		return nil
 	}
-	res := s.lane.Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(group.Group),
+	res := o.s.lane.Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(o.group.Group),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrMetadataRequest()
 			req.Topics, req.AllowAutoTopicCreation = topics, false
@@ -90,7 +90,7 @@ func (s *Session) checkTopicIDs(ctx context.Context, call *offsetsCall, group Gr
 		if rt.Topic == nil {
 			continue
 		}
-		switch pinned := group.pinnedID(*rt.Topic); {
+		switch pinned := o.group.pinnedID(*rt.Topic); {
 		case rt.ErrorCode == kerr.UnknownTopicOrPartition.Code:
 			deleted = fmt.Errorf("topic %q was deleted: %w", *rt.Topic, kerr.UnknownTopicOrPartition)
 		case rt.TopicID != pinned && rt.TopicID != noTopicID:

@@ -25,28 +25,28 @@ var (
 // belong to a dead member or to the caller.
 const unstableBound = 5 * time.Second
 
-// verifyRuns returns an error if the member may not own the records of call, or if they
+// verifyRuns returns an error if the member may not own the records of the call, or if they
 // have been processed: see run. DescribeGroups does not report the generation, but if it
 // is no longer that of the poll, TxnOffsetCommit fails.
-func (s *Session) verifyRuns(ctx context.Context, t *transaction, call *offsetsCall, group GroupMetadata) error {
-	runs, err := group.runs.unverified(call)
+func (o *offsetsSender) verifyRuns(ctx context.Context) error {
+	runs, err := o.group.runs.unverified(&o.call)
 	if len(runs) == 0 {
 		return err
 	}
-	assigned, classic, err := s.assignmentOf(ctx, group)
+	assigned, classic, err := o.assignmentOf(ctx)
 	if err != nil {
 		return err
 	}
 	var committed map[partition]kgo.EpochOffset
 	if classic {
-		if committed, err = s.stableOffsets(ctx, t, group.Group, runs); err != nil {
+		if committed, err = o.stableOffsets(ctx, runs); err != nil {
 			return fmt.Errorf("unable to check the committed offsets: %w", err)
 		}
 	}
 	for key, r := range runs { // all of them, so that one Rewind is enough
 		if classic && !slices.Contains(assigned[key.Topic], key.Index) {
 			err = errNotAssigned
-		} else if !group.runs.verify(key, r, committed[key]) {
+		} else if !o.group.runs.verify(key, r, committed[key]) {
 			err = errProcessed
 		}
 	}
@@ -56,12 +56,12 @@ func (s *Session) verifyRuns(ctx context.Context, t *transaction, call *offsetsC
 // assignmentOf returns the member's partitions. classic is false if no classic group has
 // the member. Then either it uses KIP-848, where a partition moves only after its owner has
 // revoked it, or it was removed and TxnOffsetCommit fails.
-func (s *Session) assignmentOf(ctx context.Context, group GroupMetadata) (assigned map[string][]int32, classic bool, err error) {
-	res := s.lane.Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(group.Group),
+func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][]int32, classic bool, err error) {
+	res := o.s.lane.Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(o.group.Group),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrDescribeGroupsRequest()
-			req.Groups = []string{group.Group}
+			req.Groups = []string{o.group.Group}
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
@@ -78,11 +78,11 @@ func (s *Session) assignmentOf(ctx context.Context, group GroupMetadata) (assign
 		return nil, false, fmt.Errorf("unable to check the assignment: %w", res.Err)
 	}
 	g := res.Resp.(*kmsg.DescribeGroupsResponse).Groups[0]
-	m := slices.IndexFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool { return m.MemberID == group.MemberID })
+	m := slices.IndexFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool { return m.MemberID == o.group.MemberID })
 	if m < 0 {
 		return nil, false, nil
 	}
-	balancers := balancersOf(group.consumer)
+	balancers := balancersOf(o.group.consumer)
 	b := slices.IndexFunc(balancers, func(b kgo.GroupBalancer) bool { return b.ProtocolName() == g.Protocol })
 	if g.State != "Stable" || b < 0 {
 		// Do not wait: with BlockRebalanceOnPoll, the rebalance waits for the caller.
@@ -96,19 +96,19 @@ func (s *Session) assignmentOf(ctx context.Context, group GroupMetadata) (assign
 
 // stableOffsets returns the group's offsets for the partitions of runs, once no
 // transaction has any pending.
-func (s *Session) stableOffsets(ctx context.Context, t *transaction, group string, runs map[partition]*run) (map[partition]kgo.EpochOffset, error) {
-	s.mu.Lock()
-	mayBeOurs := slices.Contains(t.groups, group) // then they would stay pending
-	s.mu.Unlock()
+func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*run) (map[partition]kgo.EpochOffset, error) {
+	o.s.mu.Lock()
+	mayBeOurs := slices.Contains(o.t.groups, o.group.Group) // then they would stay pending
+	o.s.mu.Unlock()
 	byTopic := make(map[string][]int32)
 	for key := range runs {
 		byTopic[key.Topic] = append(byTopic[key.Topic], key.Index)
 	}
 	began := time.Now()
-	res := s.lane.Do(ctx, transport.Call{
-		Target:     transport.GroupCoordinator(group),
+	res := o.s.lane.Do(ctx, transport.Call{
+		Target:     transport.GroupCoordinator(o.group.Group),
 		MaxVersion: 7, // later versions batch groups
-		New:        func() kmsg.Request { return stableOffsetsRequest(group, byTopic) },
+		New:        func() kmsg.Request { return stableOffsetsRequest(o.group.Group, byTopic) },
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
 			worst, returned := resp.ErrorCode, 0

@@ -53,7 +53,7 @@ func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (n
 		return abortMayBeOurs, nil
 	}
 	timeout, knownStart, mayHaveEnded := s.timeoutLocked(), t.stored.StartMillis, t.endInDoubt || t.prepared
-	if s.sendsHeartbeats {
+	if s.heartbeats.enabled {
 		timeout = min(timeout, s.cfg.sessionTimeout)
 	}
 	startsLater := time.Duration(st.StartTimestamp-t.registeredAt.UnixMilli()) * time.Millisecond

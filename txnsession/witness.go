@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -44,55 +45,37 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 	if w.Topic == "" {
 		return Outcome{}, errNoWitness
 	}
-	offset, began, seen := w.Offset, time.Now(), false
-	written := int32(-1) // the witness's leader epoch
-	for {
-		fp, next, err := s.fetchMarkers(ctx, w, offset)
-		if errors.Is(err, transport.ErrLeaderMoved) {
-			select {
-			case <-s.tc.RefreshTopics(w.Topic):
-				continue
-			case <-ctx.Done():
-				err = context.Cause(ctx)
-			}
-		}
+	log := &witnessLog{tc: s.tc, witness: w, began: time.Now()}
+	seen, written := false, int32(-1) // the witness, and its leader epoch
+	for r, err := range scan(ctx, log, w.Offset) {
 		if err != nil {
-			return Outcome{}, fmt.Errorf("reading the markers in partition %d of topic %q from offset %d: %w", w.Partition, w.Topic, offset, err)
+			return Outcome{}, err
 		}
-		for _, r := range fp.Records {
-			if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
-				seen, written = true, r.LeaderEpoch
-			}
-			mayFollowLoss := func() bool {
-				return coordinator.MayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
-			}
-			committed, isMarker := transport.TxnMarker(r)
-			switch {
-			case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
-				continue
-			case !seen:
-				return Outcome{}, errWitnessGone
-			case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
-				return Outcome{}, errLaterMarker
-			}
-			out := Outcome{Aborted, Evidence{
-				Source: "marker", Topic: w.Topic, Partition: w.Partition, Offset: r.Offset,
-				ProducerEpoch: r.ProducerEpoch, Text: "the partition has an abort marker after the transaction's record",
-			}}
-			if committed {
-				out.Verdict, out.Evidence.Text = Committed, "the partition has a commit marker after the transaction's record"
-			}
-			return out, nil
+		if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
+			seen, written = true, r.LeaderEpoch
 		}
-		if next <= offset || next >= fp.HighWatermark {
-			// If the transaction just ended, its markers are written shortly. The next
-			// Fetch waits for them.
-			if time.Since(began) > markerPatience || ctx.Err() != nil {
-				return Outcome{}, errNoMarker
-			}
+		mayFollowLoss := func() bool {
+			return coordinator.MayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
 		}
-		offset = max(offset, next)
+		committed, isMarker := transport.TxnMarker(r)
+		switch {
+		case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
+			continue
+		case !seen:
+			return Outcome{}, errWitnessGone
+		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
+			return Outcome{}, errLaterMarker
+		}
+		out := Outcome{Aborted, Evidence{
+			Source: "marker", Topic: w.Topic, Partition: w.Partition, Offset: r.Offset,
+			ProducerEpoch: r.ProducerEpoch, Text: "the partition has an abort marker after the transaction's record",
+		}}
+		if committed {
+			out.Verdict, out.Evidence.Text = Committed, "the partition has a commit marker after the transaction's record"
+		}
+		return out, nil
 	}
+	return Outcome{}, errNoMarker
 }
 
 // confirmByMarker checks the outcome that the coordinator reported for a resumed pre-TV2
@@ -118,10 +101,72 @@ func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported 
 	return reported, nil
 }
 
-// fetchMarkers fetches once from the witness's partition, and returns the next offset.
-func (s *Session) fetchMarkers(ctx context.Context, w Witness, offset int64) (kgo.FetchPartition, int64, error) {
+// partitionLog is a partition in which scan looks for a marker.
+type partitionLog interface {
+	// fetch returns the records from offset on, and the offset after them.
+	fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error)
+	// continues reports whether to fetch again. If the transaction just ended, its markers are written
+	// shortly, and the next fetch waits for them.
+	continues(ctx context.Context, progressed, atEnd bool) bool
+}
+
+// scan yields a partition's records and markers from offset on. It stops after an error.
+func scan(ctx context.Context, log partitionLog, offset int64) iter.Seq2[*kgo.Record, error] {
+	return func(yield func(*kgo.Record, error) bool) {
+		for {
+			fetched, next, err := log.fetch(ctx, offset)
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			for _, r := range fetched.Records {
+				if !yield(r, nil) {
+					return
+				}
+			}
+			if !log.continues(ctx, next > offset, next >= fetched.HighWatermark) {
+				return
+			}
+			offset = max(offset, next)
+		}
+	}
+}
+
+// witnessLog is a witness's partition, at whichever broker leads it.
+type witnessLog struct {
+	tc      *transport.Client
+	witness Witness
+	began   time.Time
+}
+
+func (l *witnessLog) continues(ctx context.Context, progressed, atEnd bool) bool {
+	return progressed && !atEnd || time.Since(l.began) <= markerPatience && ctx.Err() == nil
+}
+
+func (l *witnessLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {
+	w := l.witness
+	for {
+		fetched, next, err := l.fetchOnce(ctx, offset)
+		if errors.Is(err, transport.ErrLeaderMoved) {
+			select {
+			case <-l.tc.RefreshTopics(w.Topic):
+				continue
+			case <-ctx.Done():
+				err = context.Cause(ctx)
+			}
+		}
+		if err != nil {
+			err = fmt.Errorf("reading the markers in partition %d of topic %q from offset %d: %w", w.Partition, w.Topic, offset, err)
+		}
+		return fetched, next, err
+	}
+}
+
+// fetchOnce fetches from the cached leader.
+func (l *witnessLog) fetchOnce(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {
 	var none kgo.FetchPartition
-	info, err := s.witnessTopic(ctx, w.Topic)
+	w := l.witness
+	info, err := l.topic(ctx)
 	switch {
 	case err != nil:
 		return none, 0, err
@@ -131,14 +176,15 @@ func (s *Session) fetchMarkers(ctx context.Context, w Witness, offset int64) (kg
 		return none, 0, fmt.Errorf("the topic was deleted and recreated: %w", kerr.InconsistentTopicID)
 	}
 	from := transport.Position{Topic: w.Topic, Partition: w.Partition, Offset: offset}
-	return s.tc.Fetch(ctx, info.Partitions[w.Partition].Leader, from, markerFetchWait)
+	return l.tc.Fetch(ctx, info.Partitions[w.Partition].Leader, from, markerFetchWait)
 }
 
-// witnessTopic loads the topic's metadata, retrying as the retry table allows. A missing
+// topic loads the topic's metadata, retrying as the retry table allows. A missing
 // topic counts as deleted after a short wait for a lagging broker.
-func (s *Session) witnessTopic(ctx context.Context, name string) (*transport.Topic, error) {
+func (l *witnessLog) topic(ctx context.Context) (*transport.Topic, error) {
+	name := l.witness.Topic
 	for began := time.Now(); ; {
-		info, err := s.tc.Topic(ctx, name)
+		info, err := l.tc.Topic(ctx, name)
 		if err != nil || info.Err == nil {
 			return info, err
 		}

@@ -49,7 +49,7 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 		return s.workFailed(ctx, t, w, transport.Result{Err: err})
 	}
 	res := w.send(ctx)
-	s.recordWorkInDoubt(t, res)
+	t.recordWorkInDoubt(res)
 	if res.Err != nil {
 		return s.workFailed(ctx, t, w, res)
 	}
@@ -91,17 +91,17 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 }
 
 // recordRegistered records that t is registered with the coordinator, and on which node.
-func (s *Session) recordRegistered(t *transaction, res transport.Result) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) recordRegistered(res transport.Result) {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	t.setRegisteredLocked()
 	t.registrar = res.Node
 }
 
 // recordWorkInDoubt records a request that may still arrive: before TV2
 // a late copy would become part of the next transaction.
-func (s *Session) recordWorkInDoubt(t *transaction, res transport.Result) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (t *transaction) recordWorkInDoubt(res transport.Result) {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
 	t.workInDoubt = t.workInDoubt || res.NoResponse
 }
