@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -152,7 +153,7 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 			return txnState(*st), transport.Result{Node: node}, nil
 		}
 	}
-	res := s.lane.Do(ctx, coordinator.DescribeCall(to, s.id))
+	res := s.lane.Do(ctx, query.DescribeTransactionCall(to, s.id))
 	st, err := coordinator.ReadDescribed(res, s.id)
 	return st, res, err
 }

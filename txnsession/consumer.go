@@ -6,7 +6,8 @@ import (
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // GroupMetadata identifies a member of a consumer group, so that the broker rejects
@@ -89,9 +90,7 @@ func (s *Session) checkConsumer(ctx context.Context, cl *kgo.Client) error {
 	if off, ok := cl.OptValue(kgo.DisableAutoCommit).(bool); ok && !off {
 		return ErrAutoCommit
 	}
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // none
-	resp, err := req.RequestWith(ctx, cl)
+	resp, err := request.Metadata().RequestWith(ctx, cl)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -169,7 +170,7 @@ func (c *Committer) AbortLeftovers(ctx context.Context, left []Leftover) CommitR
 func (c *Committer) openIDs(ctx context.Context, node int32, prefix string) ([]string, error) {
 	res := c.query(ctx, node, transport.Call{
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrListTransactionsRequest()
+			req := request.ListTransactions()
 			req.StateFilters = []string{"Ongoing"}
 			if prefix != "" {
 				// The broker matches the whole ID, which may have line breaks.
@@ -215,11 +216,7 @@ const queryBackoff = 20 * time.Millisecond
 
 func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) ([]Leftover, error) {
 	res := c.query(ctx, node, transport.Call{
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = ids
-			return req
-		},
+		New: func() kmsg.Request { return request.DescribeTransactions(ids...) },
 	})
 	if res.Err != nil {
 		return nil, res.Err

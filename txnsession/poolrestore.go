@@ -12,11 +12,9 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// The backoff after a failed restore step doubles between these bounds.
-const (
-	firstRestorePause   = 5 * time.Millisecond
-	longestRestorePause = time.Second
-)
+const longestRestorePause = time.Second
+
+var restoreBackoff = wait.Doubling(5*time.Millisecond, longestRestorePause)
 
 var (
 	errStillPrepared = errors.New("its prepared transaction is open: commit or abort it with a Committer or ResumePrepared")
@@ -28,7 +26,7 @@ var (
 func (p *Pool) restore(id *poolID) {
 	released := time.Now()
 	warned := false
-	for pause := firstRestorePause; ; {
+	for failures := 0; ; {
 		err := p.restoreStep(id, released)
 		if p.finishRestore(id, err) {
 			return
@@ -36,13 +34,14 @@ func (p *Pool) restore(id *poolID) {
 		if err == nil {
 			continue
 		}
+		failures++
+		pause := restoreBackoff.After(failures)
 		if pause == longestRestorePause && !warned && !errors.Is(err, errStillPrepared) {
 			warned = true
 			p.tc.Logger().Log(kgo.LogLevelWarn, "a released session is not ready yet; the pool keeps trying",
 				"transactional_id", id.session.id, "err", err)
 		}
 		_ = wait.SleepUnlessClosed(p.lending, pause, p.tc.Done()) // the next attempt then fails
-		pause = min(2*pause, longestRestorePause)
 	}
 }
 

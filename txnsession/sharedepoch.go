@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -255,17 +256,8 @@ func (o outcomeProof) lastAbortedStart(ctx context.Context, p transport.Producer
 // positionAt returns the first record of p's partition that is no older than millis. Its offset is -1 if the
 // leader reports none.
 func (o outcomeProof) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
-	at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: -1}
-	res := o.tc.Lookup().Do(ctx, transport.ListOffsets(p.Leader, p.Topic, millis, p.Partition))
-	if res.Err != nil {
-		return at
-	}
-	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-		for _, rp := range rt.Partitions {
-			at.Offset = rp.Offset
-		}
-	}
-	return at
+	offset, _ := query.Offset(ctx, o.tc, p.Leader, p.Topic, p.Partition, millis, request.ReadUncommitted)
+	return transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: offset}
 }
 
 func isStateOf(p transport.ProducerState, id identity) bool {

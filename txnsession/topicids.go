@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -76,8 +77,8 @@ func (o *offsetsSender) checkTopicIDs(ctx context.Context) error {
 	res := o.s.lane.Do(ctx, transport.Call{
 		Target: transport.GroupCoordinator(o.group.Group),
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrMetadataRequest()
-			req.Topics, req.AllowAutoTopicCreation = topics, false
+			req := request.Metadata()
+			req.Topics = topics // a list of names would cost each transaction another allocation
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) { return topicIDsCode(r.(*kmsg.MetadataResponse), len(topics)) },

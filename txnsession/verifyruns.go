@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -59,11 +60,7 @@ func (o *offsetsSender) verifyRuns(ctx context.Context) error {
 func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][]int32, classic bool, err error) {
 	res := o.s.lane.Do(ctx, transport.Call{
 		Target: transport.GroupCoordinator(o.group.Group),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeGroupsRequest()
-			req.Groups = []string{o.group.Group}
-			return req
-		},
+		New:    func() kmsg.Request { return request.DescribeGroups(o.group.Group) },
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, g := range r.(*kmsg.DescribeGroupsResponse).Groups {
 				return g.ErrorCode, ""
@@ -108,7 +105,7 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 	res := o.s.lane.Do(ctx, transport.Call{
 		Target:     transport.GroupCoordinator(o.group.Group),
 		MaxVersion: 7, // later versions batch groups
-		New:        func() kmsg.Request { return stableOffsetsRequest(o.group.Group, byTopic) },
+		New:        func() kmsg.Request { return request.StableOffsetFetch(o.group.Group, request.Topics(byTopic)...) },
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
 			worst, returned := resp.ErrorCode, 0
@@ -135,14 +132,4 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 		}
 	}
 	return committed, nil
-}
-
-// stableOffsetsRequest returns an OffsetFetch, up to version 7, that fails for pending offsets.
-func stableOffsetsRequest(group string, partitions map[string][]int32) kmsg.Request {
-	req := kmsg.NewPtrOffsetFetchRequest()
-	req.Group, req.RequireStable = group, true
-	for topic, parts := range partitions {
-		req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
-	}
-	return req
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -29,35 +30,17 @@ func (d Description) Lists(topic string, partition int32) bool {
 
 // Describe queries the coordinator for the state of a transactional ID. The response may be stale.
 func Describe(ctx context.Context, lane *transport.Lane, id string) (Description, error) {
-	return ReadDescribed(lane.Do(ctx, DescribeCall(transport.TxnCoordinator(id), id)), id)
+	return ReadDescribed(lane.Do(ctx, query.DescribeTransactionCall(transport.TxnCoordinator(id), id)), id)
 }
 
 // DescribeConfirmed first confirms the coordinator with other brokers, so the response is at
 // least as recent as the call. Otherwise a coordinator that was frozen, replaced and
 // resumed could describe the previous transaction.
 func DescribeConfirmed(ctx context.Context, tc *transport.Client, id string) (Description, error) {
-	return ReadDescribed(tc.Lookup().Do(ctx, DescribeCall(transport.ConfirmedTxnCoordinator(id), id)), id)
+	return ReadDescribed(tc.Lookup().Do(ctx, query.DescribeTransactionCall(transport.ConfirmedTxnCoordinator(id), id)), id)
 }
 
-// DescribeCall returns the DescribeTransactions for one ID.
-func DescribeCall(to transport.Target, id string) transport.Call {
-	return transport.Call{
-		Target: to,
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = []string{id}
-			return req
-		},
-		Code: func(r kmsg.Response) (int16, string) {
-			for _, t := range r.(*kmsg.DescribeTransactionsResponse).TransactionStates {
-				return t.ErrorCode, ""
-			}
-			return 0, ""
-		},
-	}
-}
-
-// ReadDescribed returns the state of id from the result of a [DescribeCall].
+// ReadDescribed returns the state of id from the result of a [query.DescribeTransactionCall].
 func ReadDescribed(res transport.Result, id string) (Description, error) {
 	if res.Err != nil {
 		return Description{}, res.Err

@@ -46,11 +46,13 @@ func (t *Txn) Admit(ctx, txnCtx context.Context, attempt Attempt, offsets Offset
 	return nil
 }
 
+var checkBackoff = wait.Doubling(10*time.Millisecond, 500*time.Millisecond)
+
 // checkAndAdmit repeats the check of key until the write is admitted or has failed.
 func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partition, offsets Offsets) error {
 	ctx, done := wait.JoinContext(ctx, txnCtx)
 	defer done()
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+	for checks := 1; ; checks++ {
 		if err := l.take(ctx); err != nil {
 			return err
 		}
@@ -66,7 +68,7 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 		if admitted || err != nil && ctx.Err() == nil {
 			return err
 		}
-		if !wait.Sleep(ctx, pause) {
+		if !checkBackoff.Sleep(ctx, checks) {
 			return fmt.Errorf("waiting for the last transaction's marker in %s: %w", key, context.Cause(ctx))
 		}
 	}

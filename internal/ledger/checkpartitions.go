@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -140,7 +141,7 @@ type leaderCheck struct {
 
 func (q *leaderCheck) query(ctx context.Context, w *watcher) {
 	parts := slices.Sorted(maps.Keys(q.suspects))
-	stable, err := listEnds(ctx, w.tc, q.leader, q.topic, parts, true)
+	stable, err := listEnds(ctx, w.tc, q.leader, q.topic, parts, request.ReadCommitted)
 	var oldBelow map[int32]int64
 	if err == nil {
 		oldBelow, err = endsOfOldEpochs(ctx, w.tc, q.leader, q.topic, parts)

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -26,10 +28,10 @@ const (
 
 // blockedPartitions returns the partitions in which a transaction stays open for blockedAfter.
 func blockedPartitions(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32) ([]int32, error) {
-	ends, err := listEnds(ctx, tc, leader, topic, parts, false)
+	ends, err := listEnds(ctx, tc, leader, topic, parts, request.ReadUncommitted)
 	for began := time.Now(); err == nil; {
 		var stable map[int32]int64
-		if stable, err = listEnds(ctx, tc, leader, topic, parts, true); err != nil {
+		if stable, err = listEnds(ctx, tc, leader, topic, parts, request.ReadCommitted); err != nil {
 			break
 		}
 		parts = slices.DeleteFunc(slices.Clone(parts), func(p int32) bool { return stable[p] >= ends[p] })
@@ -51,18 +53,14 @@ func sharedAs(request string, topic *transport.Topic, parts []int32) string {
 	return string(name)
 }
 
-// listEnds returns the high watermarks, or the last stable offsets. It fails unless the broker leads the
+// listEnds returns the high watermarks, or with ReadCommitted the last stable offsets. It fails unless the broker leads the
 // partitions at topic's leader epochs.
-func listEnds(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32, stable bool) (map[int32]int64, error) {
-	const latest, readCommitted = -1, 1
-	call := transport.ListOffsets(leader, topic.Name, latest, parts...)
+func listEnds(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32, isolation int8) (map[int32]int64, error) {
+	call := query.ListOffsetsCall(leader, topic.Name, request.Latest, isolation, parts...)
 	plain := call.New
-	call.SharedAs = sharedAs(fmt.Sprint("ends, stable=", stable), topic, parts)
+	call.SharedAs = sharedAs(fmt.Sprint("ends, isolation=", isolation), topic, parts)
 	call.New = func() kmsg.Request {
 		req := plain().(*kmsg.ListOffsetsRequest)
-		if stable {
-			req.IsolationLevel = readCommitted
-		}
 		for i, part := range parts {
 			req.Topics[0].Partitions[i].CurrentLeaderEpoch = topic.Partitions[part].LeaderEpoch
 		}
@@ -72,13 +70,7 @@ func listEnds(ctx context.Context, tc *transport.Client, leader int32, topic *tr
 	if res.Err != nil {
 		return nil, leaderError(res)
 	}
-	ends := make(map[int32]int64, len(parts))
-	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-		for _, rp := range rt.Partitions {
-			ends[rp.Partition] = rp.Offset
-		}
-	}
-	return ends, nil
+	return query.OffsetsOf(res.Resp), nil
 }
 
 // endsOfOldEpochs returns the offsets below which the records were written two or more leader epochs ago.
@@ -114,7 +106,7 @@ func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, to
 		return nil, err
 	}
 	if res.Err != nil || slices.Min(slices.Collect(maps.Values(ends))) < 0 { // the leader does not say, so any record may be old
-		return listEnds(ctx, tc, leader, topic, parts, false)
+		return listEnds(ctx, tc, leader, topic, parts, request.ReadUncommitted)
 	}
 	return ends, nil
 }
@@ -141,11 +133,8 @@ func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of Of
 		MinVersion: 7, // the first with RequireStable
 		MaxVersion: 7, // later versions batch groups
 		New: func() kmsg.Request {
-			req := kmsg.NewPtrOffsetFetchRequest()
-			req.Group, req.RequireStable = group, stable
-			for topic, parts := range of.byTopic() {
-				req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: parts})
-			}
+			req := request.OffsetFetch(group, request.Topics(of.byTopic())...)
+			req.RequireStable = stable
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {

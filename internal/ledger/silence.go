@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -64,10 +64,7 @@ func (l *ledger) responds(ctx context.Context, node int32) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, respondsWithin)
 	defer cancel()
-	return l.w.tc.LaneOf(l.id).Do(ctx, transport.Call{
-		Target: transport.Node(node), MaxVersion: 2, // later versions need the client's name
-		New: func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() },
-	}).Err == nil
+	return l.w.tc.LaneOf(l.id).Do(ctx, query.APIVersionsCall(transport.Node(node))).Err == nil
 }
 
 // leaderError returns the error of a request to a partition's leader, which the next check may find elsewhere.
