@@ -27,7 +27,7 @@ linters:
     - forcetypeassert
     # A type's methods stand in the order in which they are read.
     - funcorder
-    # Tables are globals that nobody writes; internal/link is filled by init.
+    # Tables are globals that nobody writes.
     - gochecknoglobals
     - gochecknoinits
     # A word that stands three times is still clearer than a constant for it.
@@ -89,7 +89,7 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/link/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/coordinator/*.go", "**/internal/ledger/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -101,7 +101,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
@@ -121,7 +122,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
@@ -141,7 +143,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
@@ -162,7 +165,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
@@ -189,7 +193,8 @@ linters:
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
             - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
@@ -214,7 +219,8 @@ linters:
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
             - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/link
+            - github.com/ktxn/ktxn/internal/coordinator
+            - github.com/ktxn/ktxn/internal/ledger
             - github.com/ktxn/ktxn/internal/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
