@@ -76,6 +76,11 @@ func (t *transaction) admitPartition(ctx context.Context, op string, key partiti
 	return s.errorLocked(op, isNeverSent, false, err)
 }
 
+// admit waits until the transaction may send offsets to the group.
+func (o *offsetsSender) admit(ctx context.Context, attempt ledger.Attempt, offsets ledger.Offsets) error {
+	return o.t.ledger.Admit(ctx, o.t.ctx, attempt, offsets, coordinator.OffsetsOf(o.group.Group))
+}
+
 // admitAndAdd sends AddPartitionsToTxn or AddOffsetsToTxn for keys. offsets are those for a group. The
 // caller holds t's turn.
 //

@@ -169,7 +169,7 @@ func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 		return failedCheck(ctx, transport.Result{}, err)
 	}
 	set := o.call.ledgerOffsets()
-	if err := o.t.ledger.Admit(ctx, o.t.ctx, ledger.FirstAttempt, set, coordinator.OffsetsOf(o.group.Group)); err != nil {
+	if err := o.admit(ctx, ledger.FirstAttempt, set); err != nil {
 		return failedCheck(ctx, transport.Result{}, err)
 	}
 	defer o.holdNewPartitions(ctx)()
@@ -198,7 +198,8 @@ func (o *offsetsSender) addGroup(ctx context.Context, offsets ledger.Offsets) tr
 		return transport.Result{Err: err}
 	}
 	defer func() { <-o.t.turn }()
-	res := o.t.admitAndAdd(ctx, coordinator.AddOffsets(o.s.id, o.t.ident, o.group.Group), offsets, coordinator.OffsetsOf(o.group.Group))
+	add := coordinator.AddOffsets(o.s.id, o.t.ident, o.group.Group)
+	res := o.t.admitAndAdd(ctx, add, offsets, coordinator.OffsetsOf(o.group.Group))
 	o.t.recordWorkInDoubt(res)
 	if res.Err == nil {
 		o.t.recordRegistered(res)
@@ -259,7 +260,7 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 				stopped = err
 			}
 		} else if transport.IsDisruption(r.Err) {
-			stopped = o.t.ledger.Admit(ctx, o.t.ctx, ledger.Retry, o.call.ledgerOffsets(), coordinator.OffsetsOf(o.group.Group))
+			stopped = o.admit(ctx, ledger.Retry, o.call.ledgerOffsets())
 		}
 		return stopped == nil
 	}

@@ -97,7 +97,7 @@
 //	txnsession/begin.go         BeforeBegin, trackWrites
 //	txnsession/participant.go   admitPartition, Accepted, WroteAt
 //	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
-//	txnsession/offsets.go       ledgerOffsets, Admit, Accepted; admitAndAdd becomes Lane.Do
+//	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/endtxn.go        expectMarkersLocked
 //	txnsession/poolidle.go      Repairing
 //	txnsession/inside.go        StandIn, PredecessorWrote, AnnounceWrite

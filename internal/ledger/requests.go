@@ -53,8 +53,8 @@ func sharedAs(request string, topic *transport.Topic, parts []int32) string {
 	return string(name)
 }
 
-// listEnds returns the high watermarks, or with ReadCommitted the last stable offsets. It fails unless the broker leads the
-// partitions at topic's leader epochs.
+// listEnds returns the high watermarks, or with ReadCommitted the last stable offsets. It fails unless the
+// broker leads the partitions at topic's leader epochs.
 func listEnds(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32, isolation int8) (map[int32]int64, error) {
 	call := query.ListOffsetsCall(leader, topic.Name, request.Latest, isolation, parts...)
 	plain := call.New
