@@ -153,7 +153,7 @@ linters:
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/logtopic/*.go", "**/internal/topics/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/logtopic/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -175,7 +175,6 @@ linters:
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
             - github.com/ktxn/ktxn/internal/sources
-            - github.com/ktxn/ktxn/internal/topics
             - github.com/ktxn/ktxn/internal/logtopic
             - github.com/ktxn/ktxn/internal/writer
             - github.com/ktxn/ktxn/internal/claimlog

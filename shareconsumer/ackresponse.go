@@ -101,7 +101,7 @@ func (pr *protocol) resendLater(p *sharePartition, acks []ackRange, err error) {
 	if len(again) > 0 {
 		p.resendFirst(again)
 		p.resendFailures++
-		p.resendAt = now.Add(backoff(p.resendFailures))
+		p.resendAt = now.Add(backoff.After(p.resendFailures))
 	}
 }
 

@@ -101,7 +101,7 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 // startsAtEarliest is false without the DESCRIBE_CONFIGS ACL.
 func (f *finder) startsAtEarliest(ctx context.Context) bool {
 	const key = "share.auto.offset.reset"
-	settings, _ := query.Describe(ctx, f.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.proto.group, key)
+	settings, _ := query.DescribeConfigs(ctx, f.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.proto.group, key)
 	return settings[key].Value != nil && *settings[key].Value == "earliest"
 }
 

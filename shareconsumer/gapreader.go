@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -105,20 +107,15 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 
 // skipDeleted gives up the offsets below the start of the partition.
 func (g *gapReader) skipDeleted(ctx context.Context, leader int32) error {
-	const earliest = -2
-	res := g.proto.tc.Lookup().Do(ctx, transport.ListOffsets(leader, g.topic, earliest, g.partition.Index))
+	start, res := query.Offset(ctx, g.proto.tc, leader, g.topic, g.partition.Index, request.Earliest, request.ReadUncommitted)
 	if res.Err != nil {
 		return res.Err
 	}
-	for _, t := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
-		for _, p := range t.Partitions {
-			if p.Offset > g.unread[0].First {
-				g.giveUp(p.Offset, errRetention)
-				return nil
-			}
-		}
+	if start <= g.unread[0].First { // the leader is behind
+		return kerr.OffsetOutOfRange
 	}
-	return kerr.OffsetOutOfRange // the leader is behind
+	g.giveUp(start, errRetention)
+	return nil
 }
 
 func (g *gapReader) giveUp(below int64, why error) {

@@ -13,7 +13,6 @@ import (
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -47,7 +46,7 @@ func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, con
 			return nil
 		}
 		waitLog.Failed(errSettingsUnknown, "group", group)
-		if !wait.Sleep(ctx, backoff(attempt)) {
+		if !backoff.Sleep(ctx, attempt) {
 			return &Error{Op: op, Group: group, Err: fmt.Errorf("%w: %w", context.Cause(ctx), errSettingsUnknown)}
 		}
 	}
@@ -62,7 +61,7 @@ func someBrokerLags(ctx context.Context, tc *transport.Client, group string, con
 	if len(replaced) == 0 {
 		return false
 	}
-	responses, _ := tc.EveryBroker(ctx, query.DescribeCall(groupResource, group)) // the settings are stored in any case
+	responses, _ := tc.EveryBroker(ctx, query.DescribeConfigsCall(groupResource, group)) // the settings are stored in any case
 	return slices.ContainsFunc(responses, func(resp kmsg.Response) bool {
 		settings, _ := query.SettingsOf(resp)
 		return slices.ContainsFunc(replaced, func(d riskyDefault) bool { return settings[d.name].Value != nil && !d.isChosen(settings) })

@@ -6,7 +6,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // With a claim log, a record is in doubt if a transaction may already have committed it. That
@@ -204,7 +203,7 @@ func (cl *claims) resolveLoop() {
 			return
 		}
 		if err != nil {
-			wait.Sleep(pr.closing, backoff(failures))
+			backoff.Sleep(pr.closing, failures)
 		}
 	}
 }

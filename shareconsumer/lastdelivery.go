@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // The group archives a record whose lock is lost in its last delivery, so a loop or sink must
@@ -85,7 +84,7 @@ func (cl *claims) followLoop() {
 			continue
 		}
 		failures++
-		wait.Sleep(cl.proto.closing, backoff(failures))
+		backoff.Sleep(cl.proto.closing, failures)
 	}
 }
 

@@ -6,8 +6,6 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // assign replaces the partitions that the coordinator has assigned to the member. mu is
@@ -166,7 +164,7 @@ func (pr *protocol) findLeaders() {
 		if !again {
 			return
 		}
-		if !wait.Sleep(pr.life, backoff(attempt)) {
+		if !backoff.Sleep(pr.life, attempt) {
 			return
 		}
 	}

@@ -82,7 +82,7 @@ func (pr *protocol) heartbeats() {
 			}
 			pr.forgetMembership()
 			rejoins++
-			timer.Reset(min(interval, backoff(rejoins)))
+			timer.Reset(min(interval, backoff.After(rejoins)))
 		default:
 			pr.heartbeatRejected(sources.NameReadACL(pr.closing, pr.tc, res.Err, pr.group, topics))
 			timer.Reset(interval)

@@ -145,7 +145,7 @@ func (n *node) pending() (acks, renewals, notWithFetch bool) {
 func (n *node) backOff(now time.Time, err error) {
 	n.failures++
 	n.err = err
-	n.notBefore = now.Add(backoff(n.failures))
+	n.notBefore = now.Add(backoff.After(n.failures))
 }
 
 // dropIdlePartitions removes partitions that need no further requests to the node.

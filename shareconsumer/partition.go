@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 type partitionKey struct {
@@ -210,13 +212,11 @@ func (p *sharePartition) withdraw(recs []*lockedRecord) []ackRange {
 func (p *sharePartition) backOff(now time.Time, err error) {
 	p.failures++
 	p.err = err
-	p.notBefore = now.Add(backoff(p.failures))
+	p.notBefore = now.Add(backoff.After(p.failures))
 }
 
-// backoff returns how long to wait after a number of failures in a row.
-func backoff(failures int) time.Duration {
-	return min(time.Second, 25*time.Millisecond<<min(failures, 6))
-}
+// backoff paces the consumer's retries.
+var backoff = wait.Doubling(50*time.Millisecond, time.Second)
 
 func errPartition(topic string, part int32, err error) error {
 	return fmt.Errorf("partition %d of topic %q: %w", part, topic, err)

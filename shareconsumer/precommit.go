@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -120,11 +121,7 @@ func (n *node) isLongPolling() bool {
 // fetch immediately. A frozen or partitioned node does not respond.
 func (n *node) ping(ctx context.Context) {
 	pr, began := n.proto, n.proto.now()
-	res := pr.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request {
-		req := kmsg.NewPtrMetadataRequest()
-		req.Topics = []kmsg.MetadataRequestTopic{} // none; nil would be all
-		return req
-	}})
+	res := pr.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request { return request.Metadata() }})
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
 	if res.Err == nil && n.flight != nil && n.flight.startedAt.Before(began) {

@@ -159,7 +159,7 @@ func (pr *protocol) acceptResponse(f *flight, key, code int16, message *string) 
 		n.loseSession()
 		n.err = err
 		if n.failures++; n.failures > 1 { // no backoff after the first lost session
-			n.notBefore = now.Add(backoff(n.failures - 1))
+			n.notBefore = now.Add(backoff.After(n.failures - 1))
 		}
 		return false
 	case class == transport.ClassRetriable, class == transport.ClassRefresh:

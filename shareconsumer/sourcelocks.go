@@ -95,7 +95,7 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 
 // groupSetting returns a positive setting of the group, or 0 if there is none or an ACL is missing.
 func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
-	settings, _ := query.Describe(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group, key)
+	settings, _ := query.DescribeConfigs(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group, key)
 	if value, _ = settings.Int(key); value > 0 || settings == nil {
 		return value, settings != nil
 	}
@@ -105,7 +105,7 @@ func (s *source) groupSetting(ctx context.Context, key string) (value int64, res
 		return 0, false
 	}
 	key, node := "group."+key, brokers[rand.IntN(len(brokers))]
-	settings, _ = query.Describe(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
+	settings, _ = query.DescribeConfigs(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
 	value, _ = settings.Int(key)
 	return max(value, 0), settings != nil
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
-	"github.com/ktxn/ktxn/internal/topics"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
@@ -30,7 +29,7 @@ func (s *source) open(ctx context.Context) (err error) {
 	pr.cfg.autoRenew, pr.cfg.prefersStrict, pr.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
 	var hidden error // why it is unknown whether the default claim log exists
 	if cfg.Transactional && !s.HasClaimLog() {
-		switch exists, err := topics.Exists(ctx, pr.tc, defaultClaimLog); {
+		switch exists, err := query.TopicExists(ctx, pr.tc, defaultClaimLog); {
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			hidden = claimlog.Denied(transport.DeniedTopic(err, kmsg.ACLOperationRead, defaultClaimLog))
 		case err != nil:
@@ -100,7 +99,7 @@ func (s *source) checkTransactionalAcks(ctx context.Context) error {
 		case err == nil, member.IsPermanent(err), ctx.Err() != nil:
 			return err
 		}
-		delay := scheduler.Backoff(failures, s.cfg.MaxBackoff)
+		delay := wait.UpTo(s.cfg.MaxBackoff).After(failures)
 		s.cfg.Report(scheduler.Failure{Op: "look for capabilities", Err: err, Backoff: delay})
 		wait.Sleep(ctx, delay)
 	}
@@ -126,7 +125,7 @@ const settingsDelay = 2 * time.Second
 // the same value. It must precede the first Poll, which fixes where the group starts.
 func (s *source) checkSettings(ctx context.Context) error {
 	for began := time.Now(); ; wait.Sleep(ctx, 100*time.Millisecond) {
-		settings, err := query.Describe(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group)
+		settings, err := query.DescribeConfigs(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(
 				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.proto.group))})

@@ -34,7 +34,7 @@ func (s *source) subscribeMatching(ctx context.Context) {
 			err = s.prepareFinder(ctx, slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return slices.Contains(subscribed, t) }))
 		}
 		if delay = matchInterval; err != nil {
-			if delay = scheduler.Backoff(4, s.cfg.MaxBackoff); ctx.Err() == nil {
+			if delay = wait.UpTo(s.cfg.MaxBackoff).After(4); ctx.Err() == nil {
 				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: delay})
 			}
 			continue

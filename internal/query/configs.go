@@ -25,9 +25,9 @@ func (s Settings) Int(key string) (n int64, ok bool) {
 	return n, err == nil
 }
 
-// Describe returns the named settings of a resource, or all. They are nil only if no broker has responded.
-func Describe(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string, keys ...string) (Settings, error) {
-	call := DescribeCall(kind, name, keys...)
+// DescribeConfigs returns the named settings of a resource, or all. They are nil only if no broker has responded.
+func DescribeConfigs(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string, keys ...string) (Settings, error) {
+	call := DescribeConfigsCall(kind, name, keys...)
 	call.Target = of
 	res := tc.Lookup().Do(ctx, call)
 	if res.Err != nil {
@@ -36,12 +36,12 @@ func Describe(ctx context.Context, tc *transport.Client, of transport.Target, ki
 	return SettingsOf(res.Resp)
 }
 
-// DescribeCall returns the call that [Describe] sends.
-func DescribeCall(kind kmsg.ConfigResourceType, name string, keys ...string) transport.Call {
+// DescribeConfigsCall returns the call that [DescribeConfigs] sends.
+func DescribeConfigsCall(kind kmsg.ConfigResourceType, name string, keys ...string) transport.Call {
 	return transport.Call{New: func() kmsg.Request { return request.DescribeConfigs(kind, []string{name}, keys...) }}
 }
 
-// SettingsOf reads the response to a [DescribeCall].
+// SettingsOf reads the response to a [DescribeConfigsCall].
 func SettingsOf(resp kmsg.Response) (_ Settings, err error) {
 	settings := make(Settings)
 	for _, resource := range resp.(*kmsg.DescribeConfigsResponse).Resources {
@@ -56,10 +56,10 @@ func SettingsOf(resp kmsg.Response) (_ Settings, err error) {
 // ErrUnreachable is returned by [ConfigValues] for a broker that is down.
 var ErrUnreachable = errors.New("the broker does not respond")
 
-// ConfigValues returns all configs of a topic or a broker that have a value. Unlike [Describe], it
+// ConfigValues returns all configs of a topic or a broker that have a value. Unlike [DescribeConfigs], it
 // retries the resource's own error if that is transient.
 func ConfigValues(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string) (map[string]string, error) {
-	call := DescribeCall(kind, name)
+	call := DescribeConfigsCall(kind, name)
 	call.Target = of
 	call.Code = func(r kmsg.Response) (int16, string) {
 		for _, r := range r.(*kmsg.DescribeConfigsResponse).Resources {

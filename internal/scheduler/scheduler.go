@@ -174,11 +174,6 @@ const (
 	firstBackoff  = wait.DefaultFirst
 )
 
-// Backoff returns the wait after a number of consecutive failures of a broker or a sink.
-func Backoff(failures int, limit time.Duration) time.Duration {
-	return wait.UpTo(limit).After(failures)
-}
-
 // backOff records the failure of an attempt that began at a seq, and returns the wait. Concurrent
 // attempts that fail together count once.
 func (s *Scheduler[R]) backOff(t *throttle, first time.Duration, began uint64) time.Duration {

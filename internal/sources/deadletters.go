@@ -50,7 +50,7 @@ func maxTimestampAge(ctx context.Context, tc *transport.Client, topic string) ti
 	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
 	defer cancel()
 	keys := []string{"retention.ms", "message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"}
-	settings, _ := query.Describe(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, keys...)
+	settings, _ := query.DescribeConfigs(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, keys...)
 	if _, ok := settings.Int(keys[0]); !ok {
 		return time.Minute
 	}

@@ -202,7 +202,7 @@ func (ms *membership) checkSessionTimeout() {
 	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
 	const key, kafkaDefault = "consumer.session.timeout.ms", 45_000
-	settings, _ := query.Describe(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
+	settings, _ := query.DescribeConfigs(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
 	millis, _ := settings.Int(key)
 	if session := time.Duration(cmp.Or(millis, kafkaDefault)) * time.Millisecond; ms.cfg.HandlerTimeout > session && ms.ctx.Err() == nil {
 		ms.cfg.Warn("HandlerTimeout exceeds the session timeout of the KIP-848 group; a call that spans two reassignments may be repeated: raise "+key,

@@ -97,7 +97,7 @@ func (c *checker) sendToEach(ctx context.Context, call transport.Call) ([]kmsg.R
 func (c *checker) settings(ctx context.Context, kind kmsg.ConfigResourceType, name string) (query.Settings, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return query.Describe(ctx, c.tc, transport.AnyNode(), kind, name)
+	return query.DescribeConfigs(ctx, c.tc, transport.AnyNode(), kind, name)
 }
 
 // topicInfo is a topic as the principal sees it.

@@ -55,7 +55,7 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	}
 	c.hasShareAcks = supports[netclient.TxnShareAcks]
 	// Only the broker itself knows its static settings.
-	settings, settingsErr := query.Describe(ctx, c.tc, transport.Node(c.brokers[0]), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(c.brokers[0])))
+	settings, settingsErr := query.DescribeConfigs(ctx, c.tc, transport.Node(c.brokers[0]), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(c.brokers[0])))
 	if errors.Is(settingsErr, kerr.ClusterAuthorizationFailed) {
 		settingsErr = errors.New("missing DESCRIBE_CONFIGS ACL on the cluster")
 	}
