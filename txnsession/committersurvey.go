@@ -6,6 +6,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -15,8 +18,6 @@ const (
 	surveyDelay = 2 * time.Millisecond
 	// surveyBound limits the wait for a leader that is down. Its transactions are then checked singly.
 	surveyBound = time.Second
-	// surveyChunk bounds a response, which lists every producer of each partition.
-	surveyChunk = 32
 )
 
 // survey reports which transactions from before TV2 are open in the partitions of their witnesses,
@@ -48,16 +49,14 @@ func (c *Committer) survey(ctx context.Context, txns []PreparedTxn, received tim
 	if count < minSurvey {
 		return nil
 	}
-	if wait := surveyDelay - time.Since(received); wait > 0 {
-		<-time.After(wait) // too short for ctx to matter
-	}
+	wait.Sleep(context.Background(), surveyDelay-time.Since(received)) // too short for ctx to matter
 	ctx, cancel := context.WithTimeout(ctx, surveyBound)
 	defer cancel()
 	open = make([]bool, len(txns))
 	var sources sync.WaitGroup
 	for at, indexes := range witnessed {
 		sources.Go(func() {
-			for chunk := range slices.Chunk(slices.Collect(maps.Keys(indexes)), surveyChunk) {
+			for chunk := range slices.Chunk(slices.Collect(maps.Keys(indexes)), transport.MaxDescribedPartitions) {
 				found, res := c.tc.OpenProducers(ctx, at.leader, at.topic, chunk...)
 				if res.Err != nil {
 					return
