@@ -65,10 +65,10 @@ func (o *offsetsSender) requestIDs(ctx context.Context) topicIDs {
 // queries the group coordinator's broker, since the cache or another broker may be behind
 // the metadata against which the offsets were validated.
 func (o *offsetsSender) checkTopicIDs(ctx context.Context) error {
-	var topics []string
+	var topics []kmsg.MetadataRequestTopic
 	for topic, parts := range o.call.offsets {
 		if len(parts) > 0 && o.group.pinnedID(topic) != noTopicID {
-			topics = append(topics, topic)
+			topics = append(topics, kmsg.MetadataRequestTopic{Topic: kmsg.StringPtr(topic)})
 		}
 	}
 	if len(topics) == 0 {
@@ -76,8 +76,12 @@ func (o *offsetsSender) checkTopicIDs(ctx context.Context) error {
 	}
 	res := o.s.lane.Do(ctx, transport.Call{
 		Target: transport.GroupCoordinator(o.group.Group),
-		New:    func() kmsg.Request { return request.Metadata(topics...) },
-		Code:   func(r kmsg.Response) (int16, string) { return topicIDsCode(r.(*kmsg.MetadataResponse), len(topics)) },
+		New: func() kmsg.Request {
+			req := request.Metadata()
+			req.Topics = topics // a list of names would cost each transaction another allocation
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) { return topicIDsCode(r.(*kmsg.MetadataResponse), len(topics)) },
 	})
 	if res.Err != nil {
 		return fmt.Errorf("unable to check the topic IDs: %w", res.Err)
