@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
@@ -89,6 +90,21 @@ func (s *source) watchMembers(ctx context.Context) {
 			s.sweep(ctx)
 		}
 	}
+}
+
+// adoptOrphans has the markers repaired that Kafka lost for former members. Nobody uses their
+// transactional IDs again, so their output would block readers forever.
+func (s *source) adoptOrphans(ctx context.Context) {
+	sources.AdoptOrphans(ctx, s.cfg.Client, ledger.Orphans{
+		Replaces: s.proto.groupMetadata().MemberID,
+		IDs: func(ctx context.Context) ([]string, error) {
+			ids, err := s.proto.tc.TransactionalIDs(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return s.ofFormerMembers(ctx, ids)
+		},
+	})
 }
 
 // sweep aborts the open transactions of former members, as far as their coordinators respond.
