@@ -74,7 +74,8 @@ func (s *inside) WatchMarkers() {
 // is not cached are ignored.
 func (s *inside) PredecessorWrote(topics []string) { s.ledger.PredecessorWrote(topics) }
 
-// StandIn makes a new session the result of a [ledger.StandIn].
+// StandIn gives a new session the identity of a loop's dead member, so that the ledger can repair that
+// member's markers: see [ledger.StandIn]. It takes no lock, so no other goroutine may have the session yet.
 func (s *inside) StandIn(held identity, version int16) (_ *ledger.Handle, done func()) {
 	s.ident, s.txnVersion = held, version
 	return &s.ledger, func() { s.cancelClosing(ErrClosed) }

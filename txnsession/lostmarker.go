@@ -35,6 +35,7 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	return nil
 }
 
+// ledgerEnv must match the Env in sources.AdoptOrphans: the netclient's watcher keeps whichever it gets first.
 func ledgerEnv(nc *netclient.Client) ledger.Env {
 	return ledger.Env{
 		Client:        door.Of(nc),

@@ -158,7 +158,8 @@ type offsetsSender struct {
 	group GroupMetadata
 }
 
-// send checks the offsets and adds them to the transaction. If AddOffsetsToTxn fails, it sets w.key to that.
+// send checks the offsets and adds them to the transaction. If AddOffsetsToTxn fails, send sets w.key to
+// that request's API key, by which the error is then classified.
 func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 	if err := o.s.checkConsumer(ctx, o.group.consumer); err != nil {
 		// NeverSent and IsAbortable stay false for a misconfigured consumer, or a

@@ -46,7 +46,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		return Outcome{}, errNoWitness
 	}
 	log := &witnessLog{tc: s.tc, witness: w, began: time.Now()}
-	seen, written := false, int32(-1) // the witness, and its leader epoch
+	seen, written := false, int32(-1) // whether the witness was read, and its leader epoch
 	for r, err := range scan(ctx, log, w.Offset) {
 		if err != nil {
 			return Outcome{}, err

@@ -162,7 +162,7 @@ func (l *ledger) dependsOnCommitLocked(t *Txn) bool {
 
 // withdrawIfNotOpen undoes the admission of all partitions and groups if the coordinator has no
 // open transaction. A check would otherwise assume that t includes them, and that only t's commit
-// can supply a lost marker.
+// can supply a lost marker. Nothing is added to t meanwhile: see [RetryOfOpening].
 func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 	if !l.expectsAny() || !l.w.tc.Repairs(ctx, l.id) {
 		return

@@ -33,9 +33,9 @@
 // after a disruption, and a watcher checks the ledgers of idle sessions.
 //
 // Often the first sign of an outage is that B's own Produce fails. A plain retry would reach the
-// restarted leader and complete step 3. The writer therefore calls Own, and thus Admit, again
-// before it retries a partition's first batch. Before TV2, AddPartitionsToTxn and AddOffsetsToTxn come
-// first, so they check before a retry too, and keep kgo from silently repeating them on a new
+// restarted leader and complete step 3. The writer therefore calls txnsession.Txn.Own, and thus Admit,
+// again before it retries a partition's first batch. Before TV2, AddPartitionsToTxn and AddOffsetsToTxn
+// come first, so they check before a retry too, and keep kgo from silently repeating them on a new
 // connection.
 //
 // # How a marker is repaired

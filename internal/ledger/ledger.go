@@ -115,7 +115,7 @@ type ledger struct {
 	mustBump   bool        // guarded by turn: a delayed WriteTxnMarkers could decide the next transaction
 	silence    silence     // guarded by turn
 
-	mu        sync.Mutex           // guards what follows, and Txn.touches; acquired after the session's mutex
+	mu        sync.Mutex           // guards what follows, and Txn's unexported fields; acquired after the session's mutex
 	owner     weak.Pointer[Handle] // of the last session to initialize
 	held      identity             // the latest that a session of this netclient has had
 	markers   map[partition]expected

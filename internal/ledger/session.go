@@ -13,15 +13,15 @@ import (
 
 // Session is what a ledger needs from a session to run an empty transaction under its identity.
 type Session interface {
-	// Status returns the session's current status. It does not block.
+	// Status returns the session's current status. It acquires the session's mutex, but not its slot.
 	Status() Status
-	// IfIdle calls repair if the session is ready and no call of it is running, and makes new calls wait
-	// meanwhile. Closing the session cancels the context of repair.
+	// IfIdle calls repair if the session is ready and its slot is free. It holds the slot meanwhile, so
+	// Begin waits. Closing the session cancels the context of repair.
 	IfIdle(ctx context.Context, repair func(context.Context))
 	// Bump sends InitProducerId for held without changing the session's state, and reports whether the
-	// session has a new identity. If not, it implies RequireInit.
+	// session has a new identity. A failure has the effect of RequireInit.
 	Bump(ctx context.Context, held coordinator.Identity) bool
-	// Advance replaces the session's identity with next, if it still is held.
+	// Advance replaces the session's identity with next, unless the identity no longer equals held.
 	Advance(held, next coordinator.Identity)
 	// RequireInit makes the session bump its epoch before its next transaction.
 	RequireInit()
@@ -33,7 +33,7 @@ type Status struct {
 	Lane     *transport.Lane // to its coordinator
 	TV2      bool
 	MustInit bool // a delayed request could join its next transaction
-	Live     bool // it is neither closing nor has failed for good
+	Live     bool // it is neither closing nor in StateFatalError
 }
 
 // Handle is a session's access to the ledger of its transactional ID. Until [Handle.Open] has attached it,
@@ -224,7 +224,8 @@ func (l *ledger) hasSuspects() bool {
 	return false
 }
 
-// untouchAll clears what the abandoned transaction of an earlier session has touched. That of h has none open.
+// untouchAll clears what the abandoned transaction of an earlier session has touched. h's session has
+// no open transaction.
 func (l *ledger) untouchAll(h *Handle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
