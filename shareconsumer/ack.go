@@ -40,9 +40,11 @@ func (rs AckResults) FirstErr() error {
 	return nil
 }
 
+func isMark(status kgo.AckStatus) bool { return status >= kgo.AckAccept && status <= kgo.AckRenew }
+
 // markAcks implements [Consumer.MarkAcks].
 func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
-	if status < kgo.AckAccept || status > kgo.AckRenew {
+	if !isMark(status) {
 		return
 	}
 	pr.mu.Lock()

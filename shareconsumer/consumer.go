@@ -58,11 +58,10 @@ type Consumer struct {
 	txns  transactions
 }
 
-// Consumer is a member of a share group. Create one with New. It is safe for
-
 var (
-	errNoClient = errors.New("the netclient is nil or was not created with netclient.New")
-	errNoGroup  = errors.New("the share group's name is empty")
+	errNoClient  = errors.New("the netclient is nil or was not created with netclient.New")
+	errNoGroup   = errors.New("the share group's name is empty")
+	errNoSession = errors.New("the session is nil")
 )
 
 // New returns a consumer for a share group. It does no I/O: the first Poll
@@ -180,7 +179,9 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 // is known to be no longer held, or belongs to a transaction, its result is
 // [ErrNotHeld].
 func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
-	c.proto.markAcks(status, rs...)
+	if isMark(status) { // even a nil Consumer ignores other statuses
+		c.proto.markAcks(status, rs...)
+	}
 }
 
 // FlushAcks sends all marks and waits for the results, including those of
@@ -246,6 +247,9 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 // call then sends nothing, and an expired lock is not an error. Instead, Commit
 // fails with [ErrDuplicate] if another member has committed the record.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
+	if s == nil && c.txns.proto == nil { // the parts of a zero Consumer are not linked
+		return c.proto.fail(opAcknowledge, errNoSession)
+	}
 	_, err := c.txns.acknowledge(ctx, s, acks)
 	return err
 }

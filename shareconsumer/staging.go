@@ -61,25 +61,26 @@ func acks(status kgo.AckStatus, rs []*Record) []Ack {
 // count as a delivery.
 func ReleaseOnAbort() Opt { return opt{func(c *config) { c.releaseOnAbort = true }} }
 
+const opAcknowledge = "acknowledge in a transaction"
+
 // acknowledge implements [Consumer.AcknowledgeTransactionally]. It also reports whether the transaction
 // has taken the records.
 func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, acks []Ack) (isStaged bool, err error) {
-	const op = "acknowledge in a transaction"
 	switch {
 	case t.proto.cfg.implicit:
-		return isStaged, t.proto.fail(op, ErrImplicitAcks)
+		return isStaged, t.proto.fail(opAcknowledge, ErrImplicitAcks)
 	case s == nil:
-		return isStaged, t.proto.fail(op, errors.New("the session is nil"))
+		return isStaged, t.proto.fail(opAcknowledge, errNoSession)
 	}
 	if err := t.sameCluster(ctx, s); err != nil {
-		return isStaged, t.proto.fail(op, err)
+		return isStaged, t.proto.fail(opAcknowledge, err)
 	}
 	staging := t.lockedAcks(acks)
 	t.proto.mu.Lock()
 	err = t.stageable(s, staging) // before anything that may fail the transaction
 	t.proto.mu.Unlock()
 	if err != nil {
-		return isStaged, t.proto.fail(op, err)
+		return isStaged, t.proto.fail(opAcknowledge, err)
 	}
 	if len(acks) == 0 {
 		return false, nil
@@ -125,7 +126,7 @@ func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, a
 		err = fmt.Errorf("%w; released brokers need a claim log: see ClaimLog and CreateClaimLog", err)
 	}
 	if err != nil {
-		return isStaged, t.proto.fail(op, err)
+		return isStaged, t.proto.fail(opAcknowledge, err)
 	}
 	return true, nil
 }
