@@ -303,5 +303,6 @@ func (w *Writer) retryAfter(fails int, code int16) time.Duration {
 	default:
 		first, limit = 50*time.Millisecond, w.backoff(fails)
 	}
-	return wait.Doubling(first, limit).After(fails)
+	const maxDoublings = 10 // even if kgo.RetryBackoffFn allows a longer pause
+	return wait.Doubling(first, limit).After(min(fails, maxDoublings+1))
 }
