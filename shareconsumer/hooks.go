@@ -2,6 +2,8 @@ package shareconsumer
 
 import (
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // LostLocks describes records whose locks a consumer lost before they were acknowledged: a
@@ -28,7 +30,7 @@ type hooks struct {
 	onBuffered   []kgo.HookFetchRecordBuffered
 	onUnbuffered []kgo.HookFetchRecordUnbuffered
 	onBatchRead  []kgo.HookFetchBatchRead
-	onLocksLost  []HookLocksLost
+	hasLocksLost bool // some hook implements HookLocksLost
 }
 
 func (h *hooks) add(hook kgo.Hook) {
@@ -41,8 +43,8 @@ func (h *hooks) add(hook kgo.Hook) {
 	if hook, ok := hook.(kgo.HookFetchBatchRead); ok {
 		h.onBatchRead = append(h.onBatchRead, hook)
 	}
-	if hook, ok := hook.(HookLocksLost); ok {
-		h.onLocksLost = append(h.onLocksLost, hook)
+	if _, ok := hook.(HookLocksLost); ok {
+		h.hasLocksLost = true
 	}
 }
 
@@ -100,9 +102,7 @@ func (pr *protocol) notify() {
 			pr.reportNoRenewals(noRenewals)
 		}
 		if lostLocks > 0 {
-			for _, h := range pr.hooks.onLocksLost {
-				h.OnLocksLost(LostLocks{Group: pr.group, Records: lostLocks})
-			}
+			transport.CallHooks(pr.tc, func(h HookLocksLost) { h.OnLocksLost(LostLocks{Group: pr.group, Records: lostLocks}) })
 		}
 		if len(results) > 0 {
 			pr.cfg.onAcks(results)
@@ -122,7 +122,7 @@ func (pr *protocol) notify() {
 
 // countLostLocks queues a notification. mu is held.
 func (pr *protocol) countLostLocks(n int) {
-	if len(pr.hooks.onLocksLost) > 0 && !pr.isClosing() {
+	if pr.hooks.hasLocksLost && !pr.isClosing() {
 		pr.lostLocks += n
 	}
 }

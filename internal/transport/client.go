@@ -246,6 +246,9 @@ func (c *Client) EachHook(fn func(kgo.Hook)) {
 }
 
 // CallHooks calls fn for each hook that implements H, in the order of EachHook.
+//
+// It costs a type assertion per hook, so code that runs once per record collects its hooks beforehand
+// with EachHook. This package cannot name netclient's hook interfaces, and calls them through [Options].
 func CallHooks[H kgo.Hook](c *Client, fn func(H)) {
 	for _, h := range c.hooks {
 		if h, ok := h.(H); ok {

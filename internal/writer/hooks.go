@@ -56,7 +56,8 @@ func isSameHeader(a, b kgo.RecordHeader) bool {
 	return a.Key == b.Key && bytes.Equal(a.Value, b.Value) && (a.Value == nil) == (b.Value == nil)
 }
 
-// txnRecord reports a record of a transaction, once its result is set.
+// txnRecord reports a record of a transaction, once its result is set. The consumers report whole
+// batches through transport.CallHooks, which here would cost type assertions for every record.
 func (h *hooks) txnRecord(r *kgo.Record) {
 	for _, hook := range h.onTxnRecord {
 		hook.OnTxnRecord(h.session, txnsession.TxnRecord{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Context: r.Context})
