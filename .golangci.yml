@@ -241,6 +241,11 @@ linters:
           list-mode: strict
           files: ["!$test", "**/internal/scheduler/*.go"]
           allow: [container/heap, errors, fmt, math, slices, time, github.com/ktxn/ktxn/internal/wait]
+        wait:
+          # The scheduler imports it.
+          list-mode: strict
+          files: ["!$test", "**/internal/wait/*.go"]
+          allow: [$gostd]
         programs:
           list-mode: lax
           files: ["$all", "!**/e2e/**", "!**/examples/**"]

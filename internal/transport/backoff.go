@@ -1,12 +1,14 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -79,4 +81,13 @@ func (c *Client) waitAfter(key, code int16, n int) time.Duration {
 		d = wait.Doubling(busyFirst, d).After(pauses)
 	}
 	return time.Duration(float64(d) * (0.8 + 0.4*rand.Float64()))
+}
+
+// sleepBeforeRetry is [wait.SleepUnlessClosed] with the error that users expect of a closed client.
+func sleepBeforeRetry(ctx context.Context, d time.Duration, closed <-chan struct{}) error {
+	err := wait.SleepUnlessClosed(ctx, d, closed)
+	if errors.Is(err, wait.ErrClosed) {
+		return kgo.ErrClientClosed
+	}
+	return err
 }

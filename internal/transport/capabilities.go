@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -107,7 +106,7 @@ func (c *Client) querySupport(ctx context.Context, node int32, has func(*NodeVer
 			return false, err
 		}
 		c.lookup.lazy.refreshBrokers()
-		if serr := wait.SleepUnlessClosed(ctx, c.backoff(try), c.Done()); serr != nil {
+		if serr := sleepBeforeRetry(ctx, c.backoff(try), c.Done()); serr != nil {
 			return false, err
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // ErrLeaderMoved is returned by Fetch if the node is not the partition leader. Call
@@ -93,7 +92,7 @@ func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fe
 			return nil, errors.New("the Fetch response does not include the partition")
 		}
 		// kgo would wait too, but in the goroutine that writes all of the lane's requests to the broker.
-		if err := wait.SleepUnlessClosed(ctx, time.Duration(resp.ThrottleMillis)*time.Millisecond, c.Done()); err != nil {
+		if err := sleepBeforeRetry(ctx, time.Duration(resp.ThrottleMillis)*time.Millisecond, c.Done()); err != nil {
 			if ctx.Err() != nil {
 				err = fmt.Errorf("%w: the client is over its fetch quota on broker %d", context.Cause(ctx), leader)
 			}

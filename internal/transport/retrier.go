@@ -2,8 +2,6 @@ package transport
 
 import (
 	"context"
-
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // retrier holds the retry state of a lookup, such as for a coordinator or topic metadata.
@@ -37,7 +35,7 @@ func (rt *retrier) backOff(ctx context.Context, node int32, maybeSent bool, err 
 	rt.wait.Failed(err, keyvals...)
 	delay := rt.c.backoff(rt.attempt)
 	rt.c.Retried(Retry{Key: rt.key, Node: node, Attempt: rt.attempt, Backoff: delay, MaybeSent: maybeSent, Err: err})
-	if err := wait.SleepUnlessClosed(ctx, delay, rt.c.Done()); err != nil {
+	if err := sleepBeforeRetry(ctx, delay, rt.c.Done()); err != nil {
 		if ctx.Err() != nil {
 			err = newContextError(ctx, rt.last)
 		}

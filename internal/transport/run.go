@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -72,7 +71,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		Key: r.key, Node: r.res.Node, Attempt: r.res.Attempts,
 		Backoff: delay, MaybeSent: f.sent, Err: f.err,
 	})
-	if err := wait.SleepUnlessClosed(ctx, delay, r.l.done()); err != nil {
+	if err := sleepBeforeRetry(ctx, delay, r.l.done()); err != nil {
 		if ctx.Err() != nil {
 			return r.canceled(ctx, f.err)
 		}

@@ -1,18 +1,23 @@
 // Package wait sleeps without outlasting a context, and computes the pauses between retries.
+//
+// It imports only the standard library, because internal/scheduler must not depend on kgo.
 package wait
 
 import (
 	"context"
+	"errors"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 )
+
+// ErrClosed is returned by [SleepUnlessClosed]. A caller that passes it on to users must replace it
+// with kgo.ErrClientClosed.
+var ErrClosed = errors.New("closed during a wait")
 
 // Sleep waits for d or until ctx is done. It returns false if ctx is done.
 func Sleep(ctx context.Context, d time.Duration) bool { return SleepUnlessClosed(ctx, d, nil) == nil }
 
 // SleepUnlessClosed is Sleep for a caller whose client may be closed meanwhile. It returns the cause of
-// ctx, or kgo.ErrClientClosed if closed has ended the wait.
+// ctx, or [ErrClosed] if closed has ended the wait.
 func SleepUnlessClosed(ctx context.Context, d time.Duration, closed <-chan struct{}) error {
 	if ctx.Err() != nil || d <= 0 {
 		return context.Cause(ctx)
@@ -23,7 +28,7 @@ func SleepUnlessClosed(ctx context.Context, d time.Duration, closed <-chan struc
 	case <-t.C:
 	case <-ctx.Done():
 	case <-closed:
-		return kgo.ErrClientClosed
+		return ErrClosed
 	}
 	return context.Cause(ctx)
 }
