@@ -94,7 +94,8 @@ func (l *Log) leader(ctx context.Context) (int32, error) {
 }
 
 // atLeader calls send with the leader of the log, and retries as long as send reports that the
-// node is not the leader or does not respond.
+// node is not the leader or does not respond. Unlike a [query.Snapshot], it has no timeout of its own and
+// logs a long wait, because a member must outlast an outage.
 func (l *Log) atLeader(ctx context.Context, doing string, send func(leader int32) (moved bool, err error)) error {
 	wait := transport.NewWaitLog(l.tc.Logger(), "the leader of the claim log")
 	for {

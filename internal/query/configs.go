@@ -26,6 +26,8 @@ func (s Settings) Int(key string) (n int64, ok bool) {
 }
 
 // DescribeConfigs returns the named settings of a resource, or all. They are nil only if no broker has responded.
+// The resource's own error is returned without a retry. Use it for a best-effort lookup, or to learn a
+// setting's source; otherwise see [ConfigValues].
 func DescribeConfigs(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string, keys ...string) (Settings, error) {
 	call := DescribeConfigsCall(kind, name, keys...)
 	call.Target = of
@@ -57,7 +59,7 @@ func SettingsOf(resp kmsg.Response) (_ Settings, err error) {
 var ErrUnreachable = errors.New("the broker does not respond")
 
 // ConfigValues returns all configs of a topic or a broker that have a value. Unlike [DescribeConfigs], it
-// retries the resource's own error if that is transient.
+// retries the resource's own error if that is transient. Use it if the caller cannot continue without the values.
 func ConfigValues(ctx context.Context, tc *transport.Client, of transport.Target, kind kmsg.ConfigResourceType, name string) (map[string]string, error) {
 	call := DescribeConfigsCall(kind, name)
 	call.Target = of

@@ -140,7 +140,8 @@ func (s *Snapshot) Fetch(ctx context.Context, partition int32, offset int64) (re
 	return records, next, err
 }
 
-// atLeader calls send with a partition's leader, and again for as long as it asks for a retry.
+// atLeader calls send with a partition's leader, and again for as long as it asks for a retry. Unlike a claim
+// log, which waits out an outage, a snapshot fails after the step timeout.
 func (s *Snapshot) atLeader(ctx context.Context, partition int32, send func(ctx context.Context, leader int32) (retry bool, err error)) error {
 	ctx, cancel := withStepTimeout(ctx)
 	defer cancel()

@@ -40,16 +40,17 @@ func MetadataCall(names ...string) transport.Call {
 func LookUpTopics(ctx context.Context, tc *transport.Client, names []string) (map[string]Topic, error) {
 	call := MetadataCall(names...)
 	call.Code = func(resp kmsg.Response) (int16, string) { return resp.(*kmsg.MetadataResponse).ErrorCode, "" }
-	res := tc.Lookup().Do(ctx, call)
-	if res.Err != nil {
-		return nil, res.Err
-	}
-	return TopicsOf(res.Resp), nil
+	return sendMetadata(ctx, tc, call)
 }
 
-// DescribeTopics is like [LookUpTopics], but ignores the response's top-level error code.
+// DescribeTopics is like [LookUpTopics], but ignores the response's top-level error code, such as
+// REBOOTSTRAP_REQUIRED. The topics then appear to be missing, so prefer LookUpTopics.
 func DescribeTopics(ctx context.Context, tc *transport.Client, names ...string) (map[string]Topic, error) {
-	res := tc.Lookup().Do(ctx, MetadataCall(names...))
+	return sendMetadata(ctx, tc, MetadataCall(names...))
+}
+
+func sendMetadata(ctx context.Context, tc *transport.Client, call transport.Call) (map[string]Topic, error) {
+	res := tc.Lookup().Do(ctx, call)
 	if res.Err != nil {
 		return nil, res.Err
 	}

@@ -156,7 +156,9 @@ type results[T any] struct {
 // query sends one request for partitions, which are sorted, and calls set for each in the response.
 type query[T any] func(ctx context.Context, b broker, parts []Partition, set func(p Partition, value T, code int16)) error
 
-// atLeaders queries all leaders concurrently, and follows the partitions that move.
+// atLeaders queries all leaders concurrently, and follows the partitions that move. Unlike the library's
+// readers, it stops after maxRetries and returns an error per partition, because a scan must report on the
+// rest of a cluster that is partly down.
 func atLeaders[T any](ctx context.Context, c *Cluster, parts []Partition, q query[T]) results[T] {
 	res := results[T]{make(map[Partition]T), make(map[Partition]error)}
 	var mu sync.Mutex
