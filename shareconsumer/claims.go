@@ -78,7 +78,7 @@ func ClaimLog(topic string) Opt {
 // on the topic.
 func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, configs map[string]string) error {
 	const op = "create claim log"
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return &Error{Op: op, Err: errNoClient}
 	}
 	if err := claimlog.Create(ctx, door.Of(nc), topic, configs); err != nil {
@@ -97,7 +97,7 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 // another catch up and stop cleanly before the reset.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return 0, &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	if group == "" {
@@ -118,7 +118,7 @@ func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group
 // of other partitions are still found. It may be repeated.
 func MarkSkipped(ctx context.Context, nc *netclient.Client, claimTopic, group, topic string, partitions ...int32) error {
 	const op = "mark skipped"
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	if group == "" {

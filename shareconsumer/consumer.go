@@ -70,7 +70,7 @@ var (
 func New(nc *netclient.Client, group string, opts ...Opt) (*Consumer, error) {
 	const op = "new"
 	bad := func(err error) (*Consumer, error) { return nil, &Error{Op: op, Group: group, Err: err} }
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return bad(errNoClient)
 	}
 	if group == "" {

@@ -31,7 +31,7 @@ const groupResource kmsg.ConfigResourceType = 32
 // still be changed; the call is safe to retry.
 func SetGroupConfig(ctx context.Context, nc *netclient.Client, group string, configs map[string]string) error {
 	const op = "set group config"
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return &Error{Op: op, Group: group, Err: errNoClient}
 	}
 	tc := door.Of(nc)

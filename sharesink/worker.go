@@ -35,7 +35,7 @@ type Worker struct {
 // [*ConfigError] for each invalid field.
 func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error) {
 	switch {
-	case nc == nil || door.Of(nc) == nil:
+	case door.Of(nc) == nil:
 		return nil, errors.New("sharesink: the netclient is nil or was not created with netclient.New")
 	case newTask == nil:
 		return nil, errors.New("sharesink: newTask is nil")

@@ -72,7 +72,7 @@ func NewCommitter(nc *netclient.Client, opts ...CommitterOpt) (*Committer, error
 	}
 	var err error
 	switch {
-	case nc == nil || door.Of(nc) == nil:
+	case door.Of(nc) == nil:
 		err = errNoClient
 	case c.cfg.inFlight < 1:
 		err = fmt.Errorf("MaxInFlight is %d; it must be at least 1", c.cfg.inFlight)

@@ -103,7 +103,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	bad := func(err error) (*Session, error) {
 		return nil, &Error{Op: op, Err: err, flags: isNeverSent}
 	}
-	if nc == nil || door.Of(nc) == nil {
+	if door.Of(nc) == nil {
 		return bad(errNoClient)
 	}
 	if transactionalID == "" {
