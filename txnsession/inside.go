@@ -93,3 +93,6 @@ func (txnOpener) Open(t *Txn) *txnInside { return (*txnInside)(t) }
 // topics are checked for lost markers together. Otherwise a transaction that fails in its first topic would
 // hide the others from the next Begin, and fail once for each. It does not block.
 func (t *txnInside) AnnounceWrite(topic string) { t.t.ledger.Announce(topic) }
+
+// DroppedWrite is like AnnounceWrite, for a record that was dropped before its call of Own.
+func (t *txnInside) DroppedWrite(topic string) { t.t.ledger.Dropped(topic) }

@@ -141,3 +141,37 @@ func TestMarkerCheckDoesNotWaitForAnotherPartitionsLeader(t *testing.T) {
 		require.Less(o, time.Since(began), time.Second) // the bubble's clock
 	})
 }
+
+func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		topics := o.topics(6)
+		failures := 0
+		run := func(value string) {
+			s, err := txnsession.New(o.process(), "fan-out", txnsession.ForLoop())
+			require.NoError(o, err)
+			require.NoError(o, s.Initialize(o.ctx()))
+			p, err := producer.New(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(o, err)
+			for ; failures <= len(topics); failures++ {
+				require.NoError(o, s.Begin(o.ctx()))
+				for _, topic := range topics {
+					p.ProduceSync(o.ctx(), &kgo.Record{Topic: topic, Value: []byte(value)}) // Commit has the error
+				}
+				if err = s.Commit(o.ctx()); err == nil {
+					break
+				}
+				require.ErrorIs(o, err, txnsession.ErrLostMarker)
+				require.NoError(o, s.Abort(o.ctx()))
+			}
+			require.NoError(o, s.Close(o.ctx()))
+		}
+		run("first")
+		o.pass(10 * time.Second)
+		o.longTransaction(topics...)
+		for _, topic := range topics {
+			o.topicOffline(topic)()
+		}
+		run("second")
+		require.Equal(o, 1, failures)
+	}, documented)
+}

@@ -130,7 +130,7 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets) (bool,
 			// The epochs were exhausted, and no marker of the new producer ID affects the old one.
 		default:
 			e.wanted, e.deferredAt = true, 0
-			l.markers[key], l.hasLosses = e, true
+			l.markers[key], l.hasLosses, t.rejected = e, true, true
 			return false, fmt.Errorf("%w in %s, or may be: abort, and the next Begin writes it", l.w.errLostMarker, key)
 		}
 	}

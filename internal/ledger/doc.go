@@ -100,9 +100,9 @@
 //	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/endtxn.go        expectMarkersLocked
 //	txnsession/poolidle.go      Repairing
-//	txnsession/inside.go        StandIn, PredecessorWrote, AnnounceWrite
+//	txnsession/inside.go        StandIn, PredecessorWrote, AnnounceWrite, DroppedWrite
 //	outbox                      PredecessorWrote
-//	internal/writer             AnnounceWrite
+//	internal/writer             AnnounceWrite, DroppedWrite
 //	shareconsumer               adoptOrphans
 //	txnloop/internal/group      adoptOrphans
 //

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"time"
 
@@ -18,6 +19,8 @@ type predecessor struct {
 	now    identity           // the coordinator's, when it was described
 	listed map[partition]bool // empty unless it was still in progress
 	at     time.Time
+
+	dropped []string // topics for visitDropped; guarded by the ledger's mu
 }
 
 // inherit records what the coordinator says about the ID before a takeover erases it.
@@ -101,6 +104,28 @@ func (l *ledger) visitOutputs() {
 	if l.orphan && len(l.visited) == 0 && l.previous != nil && l.previous.verdict == Committed {
 		l.visitCachedLocked(l.w.outputs.list())
 	}
+}
+
+// visitDropped expects the predecessor's markers in the topics that a rejected transaction did not reach.
+//
+// Suppose a restarted loop writes to six topics, each of which may lack a marker. The check of the first
+// fails the transaction before the writer has the metadata of the others. If Begin repaired only the first
+// topic, the transaction would fail up to six times.
+func (l *ledger) visitDropped(ctx context.Context) {
+	l.mu.Lock()
+	var topics []string
+	if p := l.previous; p != nil {
+		topics, p.dropped = p.dropped, nil
+	}
+	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, beginCheckLimit)
+	defer cancel()
+	for _, name := range topics {
+		_, _ = l.w.tc.Topic(ctx, name) // a topic that stays uncached is visited by its first write
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.visitCachedLocked(topics)
 }
 
 func (l *ledger) visitCachedLocked(topics []string) {

@@ -197,6 +197,7 @@ func (h *Handle) BeforeBegin(ctx context.Context) error {
 		return err
 	}
 	l.untouchAll(h)
+	l.visitDropped(ctx)
 	// If a check that runs out of time repaired nothing, every transaction would fail with ErrLostMarker.
 	if _, isComplete, err := l.check(ctx, beginCheckLimit, nil, everywhere); err == nil {
 		l.repairByEmpty(ctx, h)

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
@@ -16,6 +17,7 @@ type Txn struct {
 	// The ledger's mu guards the fields below.
 
 	hasEnded bool
+	rejected bool // Admit has failed it, so that the next Begin can write a marker
 	heals    bool // its marker also decides a committed transaction
 	touches  map[partition]touch
 }
@@ -38,6 +40,20 @@ func (t *Txn) Announce(topic string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.visitLocked(partition{Topic: topic}, nil)
+}
+
+// Dropped reports the topic of a record that has not reached Admit, because the transaction had failed.
+// See visitDropped.
+func (t *Txn) Dropped(topic string) {
+	l := t.ledger()
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.previous; t.rejected && p != nil && len(p.dropped) < maxVisited && !slices.Contains(p.dropped, topic) {
+		p.dropped = append(p.dropped, topic)
+	}
 }
 
 // Accepted records that the leader or group coordinator has accepted a write. The earlier marker

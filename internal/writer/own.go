@@ -29,6 +29,13 @@ func (p *partition) queueOwn(topicID [16]byte) {
 	}
 }
 
+// reportDropped tells the session that a record for the topic will not get as far as Txn.Own.
+func (tx *transaction) reportDropped(topic string) {
+	if txn, ok := tx.txn.(*txnsession.Txn); ok {
+		door.Of(txn).DroppedWrite(topic)
+	}
+}
+
 // ownCall is a call of Txn.Own, and its result.
 type ownCall struct {
 	p       *partition

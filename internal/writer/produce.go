@@ -100,6 +100,9 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 		if unwatched && tx == nil {
 			s.warnOfLoss(r, err)
 		}
+		if w.tx != nil {
+			w.tx.reportDropped(r.Topic)
+		}
 		w.queueFailure(tx, rec, err)
 		w.unlockAndSlowDown(ctx, block)
 		return nil

@@ -161,6 +161,7 @@ func (tx *transaction) close(state uint32, err, dropped error) {
 		case t == tx.missingTopic: // its records caused the failure, so they get err itself
 			w.dropWaiting(t, err)
 		default:
+			tx.reportDropped(t.name)
 			w.dropWaiting(t, dropped)
 		}
 	}
