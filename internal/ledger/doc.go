@@ -86,7 +86,7 @@
 // # Removing the repair
 //
 // The repair is needed only as long as the affected releases are supported. To remove it, delete this
-// directory, txnsession/lostmarker.go, and orphans.go in internal/sources, shareconsumer and
+// directory, txnsession/lostmarker.go, and orphans.go in internal/sources and
 // txnloop/internal/group. Then delete what the compiler reports:
 //
 //	txnsession/session.go       the field ledger
