@@ -147,7 +147,7 @@ func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
 		topics := o.topics(6)
 		failures := 0
 		run := func(value string) {
-			s, err := txnsession.New(o.process(), "fan-out", txnsession.ForLoop())
+			s, err := txnsession.New(o.process(), "g/fan-out", txnsession.ForLoop())
 			require.NoError(o, err)
 			require.NoError(o, s.Initialize(o.ctx()))
 			p, err := producer.New(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
