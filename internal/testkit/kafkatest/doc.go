@@ -10,6 +10,7 @@
 // transactional IDs of its own ([Topic], [UniqueID]), and Kill, Stop, Continue and
 // Restart return [ErrShared]. A test that kills nodes starts a cluster by [Own], which
 // ends with the test. So does one that delays or cuts the network ([Spec.Proxied]).
+// Such tests take turns, across all packages, so that they do not starve each other.
 //
 // A package whose tests use Shared ends the clusters in TestMain:
 //

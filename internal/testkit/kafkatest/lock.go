@@ -4,21 +4,23 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 )
 
-// lock locks a file and waits while another process holds the lock.
-func lock(ctx context.Context, path string) (*os.File, error) {
+// lock locks one of the files, and waits while all of them are locked.
+func lock(ctx context.Context, paths ...string) (*os.File, error) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		f, err := tryLock(path)
-		if f != nil || err != nil {
-			return f, err
+		for _, path := range paths {
+			if f, err := tryLock(path); f != nil || err != nil {
+				return f, err
+			}
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("kafkatest: waiting for %s: %w", path, context.Cause(ctx))
+			return nil, fmt.Errorf("kafkatest: waiting for %s: %w", strings.Join(paths, " or "), context.Cause(ctx))
 		case <-tick.C:
 		}
 	}

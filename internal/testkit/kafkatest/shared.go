@@ -1,6 +1,7 @@
 package kafkatest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -12,7 +13,7 @@ import (
 // serverEnv is the environment variable with the address of a Server.
 const serverEnv = "KTXN_KAFKATEST"
 
-// provideTime bounds Shared and Own, downloads included.
+// provideTime bounds the start of a cluster, downloads included.
 const provideTime = 8 * time.Minute
 
 // Shared returns the cluster of a Spec that all tests use: that of the server whose
@@ -21,24 +22,30 @@ const provideTime = 8 * time.Minute
 // See [Require] for when the test is skipped.
 func Shared(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
-	c, err := shared.get(requireSpec(tb, spec))
-	if err != nil {
-		tb.Fatal(err)
-	}
+	spec = requireSpec(tb, spec)
+	ctx, cancel := untilTooLate(tb)
+	defer cancel()
+	c, err := shared.get(ctx, spec)
+	stopOnError(ctx, tb, err)
 	return c
 }
 
-// Own starts a cluster for this test alone, which ends with the test. If the test fails,
-// it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
+// Own starts a cluster for this test alone, which ends with the test. It first waits in a queue with the
+// other tests that own one, so call it after t.Parallel, before setting deadlines, and only once. If the test
+// fails, it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
 	spec = requireSpec(tb, spec)
-	ctx, cancel := context.WithTimeout(context.Background(), provideTime)
+	ctx, cancel := untilTooLate(tb)
 	defer cancel()
-	c, err := Start(ctx, spec)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	leave, err := awaitTurn(ctx, spec.Nodes)
+	stopOnError(ctx, tb, err)
+	tb.Cleanup(leave)
+
+	starting, stop := context.WithTimeout(ctx, provideTime)
+	defer stop()
+	c, err := Start(starting, spec)
+	stopOnError(ctx, tb, err)
 	tb.Cleanup(func() {
 		if tb.Failed() {
 			for _, n := range c.nodes {
@@ -50,8 +57,8 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 	return c
 }
 
-// Require skips the test with -short, or if Java or Maven is missing. If the environment
-// variable CI is set, a missing tool fails the test instead, so that a misconfigured runner
+// Require skips the test with -short, if Java or Maven is missing, or if go test's default timeout is near.
+// If the environment variable CI is set, the last two fail the test instead, so that a misconfigured runner
 // cannot pass without a broker. Shared and Own call Require. If KTXN_KAFKA_VERSION is set, they also
 // skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
@@ -59,13 +66,22 @@ func Require(tb testing.TB) {
 	if testing.Short() {
 		tb.Skip("needs a real broker: run without -short")
 	}
-	switch err := toolsAvailable(); {
-	case err == nil:
-	case errors.As(err, new(*MissingError)) && os.Getenv("CI") == "":
-		tb.Skipf("%v; install it, then: go test -run '^%s$'", err, tb.Name())
-	default:
-		tb.Fatal(err)
+	ctx, cancel := untilTooLate(tb)
+	defer cancel()
+	stopOnError(ctx, tb, cmp.Or(toolsAvailable(), ctx.Err()))
+}
+
+// stopOnError skips or fails the test unless err is nil. ctx is from untilTooLate.
+func stopOnError(ctx context.Context, tb testing.TB, err error) {
+	tb.Helper()
+	if err == nil {
+		return
 	}
+	err = cmp.Or(context.Cause(ctx), err)
+	if os.Getenv("CI") == "" && (errors.Is(err, errOutOfTime) || errors.As(err, new(*MissingError))) {
+		tb.Skip(err)
+	}
+	tb.Fatal(err)
 }
 
 var toolsAvailable = sync.OnceValue(func() error { return Available(context.Background()) })
@@ -100,7 +116,7 @@ type sharedCluster struct {
 
 var shared = &sharedClusters{bySpec: map[Spec]*sharedCluster{}}
 
-func (s *sharedClusters) get(spec Spec) (*Cluster, error) {
+func (s *sharedClusters) get(ctx context.Context, spec Spec) (*Cluster, error) {
 	s.mu.Lock()
 	sc := s.bySpec[spec]
 	if sc == nil {
@@ -109,7 +125,7 @@ func (s *sharedClusters) get(spec Spec) (*Cluster, error) {
 	}
 	s.mu.Unlock()
 	sc.once.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), provideTime)
+		ctx, cancel := context.WithTimeout(ctx, provideTime)
 		defer cancel()
 		if addr := os.Getenv(serverEnv); addr != "" {
 			sc.cluster, sc.release, sc.err = lease(ctx, addr, spec)

@@ -1,4 +1,4 @@
-package main_test
+package main
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -19,34 +18,28 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
-// binary is the command.
-var binary string
+// asCommand makes the test binary run the command, which saves compiling it.
+const asCommand = "KTXN_KAFKATEST_COMMAND"
 
 func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "")
-	if err != nil {
-		panic(err)
+	if os.Getenv(asCommand) != "" {
+		main()
 	}
-	binary = filepath.Join(dir, "kafkatest.exe")
-	build := exec.Command("go", "build", "-o", binary)
-	build.Stderr = os.Stderr
-	if err := build.Run(); err != nil {
-		panic(err)
-	}
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		_ = os.RemoveAll(dir)
-		os.Exit(code)
-	}))
+	goleak.VerifyTestMain(m)
 }
 
-func command(t *testing.T, args ...string) *exec.Cmd {
+func newCommand(t *testing.T, args ...string) *exec.Cmd {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
-	return exec.CommandContext(ctx, binary, args...)
+	self, err := os.Executable()
+	require.NoError(t, err)
+	cmd := exec.CommandContext(ctx, self, args...)
+	cmd.Env = append(os.Environ(), asCommand+"=1")
+	return cmd
 }
 
 func TestExecGivesTheServerAndTheCode(t *testing.T) {
-	cmd := command(t, "exec", "--", "sh", "-c", "echo addr=$KTXN_KAFKATEST; cat; exit 7")
+	cmd := newCommand(t, "exec", "--", "sh", "-c", "echo addr=$KTXN_KAFKATEST; cat; exit 7")
 	cmd.Stdin = strings.NewReader("input\n")
 	out, err := cmd.Output()
 	var exit *exec.ExitError
@@ -54,14 +47,14 @@ func TestExecGivesTheServerAndTheCode(t *testing.T) {
 	require.Equal(t, 7, exit.ExitCode())
 	require.Regexp(t, `^addr=127\.0\.0\.1:\d+\ninput\n$`, string(out))
 
-	require.NoError(t, command(t, "exec", "true").Run())
-	require.ErrorAs(t, command(t, "exec", "--", "no-such-command").Run(), &exit)
+	require.NoError(t, newCommand(t, "exec", "true").Run())
+	require.ErrorAs(t, newCommand(t, "exec", "--", "no-such-command").Run(), &exit)
 	require.Equal(t, 125, exit.ExitCode())
 }
 
 func TestRunEndsWithASignal(t *testing.T) {
 	kafkatest.Require(t)
-	cmd := command(t, "run", "-transaction-version", "0")
+	cmd := newCommand(t, "run", "-transaction-version", "0")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	var said bytes.Buffer
@@ -92,7 +85,7 @@ func TestMisuse(t *testing.T) {
 		"bad version":  {[]string{"run", "-version", "nonsense"}, 125},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cmd := command(t, c.args...)
+			cmd := newCommand(t, c.args...)
 			_ = cmd.Run()
 			require.Equal(t, c.code, cmd.ProcessState.ExitCode())
 		})
@@ -101,7 +94,7 @@ func TestMisuse(t *testing.T) {
 
 func TestHelp(t *testing.T) {
 	for _, args := range [][]string{{"-h"}, {"--help"}, {"help"}, {"exec", "-h"}} {
-		out, err := command(t, args...).Output()
+		out, err := newCommand(t, args...).Output()
 		require.NoError(t, err, args)
 		for _, name := range []string{"run [flags]", "exec -- CMD ARGS"} {
 			require.Regexp(t, `(?m)^  kafkatest `+regexp.QuoteMeta(name)+`  +\w+`, string(out), args)
