@@ -10,13 +10,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 // These tests install the last commit, not the working tree.
 func TestInstallFromGit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds the command and the plugins from scratch: run without -short")
-	}
+	testkit.Recompiles(t)
 	if _, err := os.Stat(".git"); err != nil {
 		t.Skip("needs a git checkout: clone the repository")
 	}

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 const (
@@ -34,6 +36,7 @@ var copied = map[string][]string{
 // The README's install line must be all that a new module needs to build the getting-started
 // service, the copied examples, which may import nothing internal, and any public package.
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
+	testkit.Recompiles(t)
 	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "README.md"))
 	require.NotNil(t, line, "the README has no install line")
 

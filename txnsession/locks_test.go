@@ -11,12 +11,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 // A session's producers contend with every lock that its Commit takes. A sync.Mutex cannot
 // count them, so the test reruns itself in a build with a counting mutex.
 func TestCommitTakesFewLocks(t *testing.T) {
+	testkit.Recompiles(t)
 	const child = "KTXN_COUNTING_MUTEX"
 	if os.Getenv(child) == "" {
 		cmd := exec.CommandContext(t.Context(), "go", "test", "-v", "-vet=off", "-count=1",

@@ -3,6 +3,7 @@ package testkit_test
 import (
 	"os"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -36,5 +37,34 @@ func TestScriptShowsItsUsage(t *testing.T) {
 		require.Zero(t, code)
 		require.Regexp(t, `^All tests, .*\n\n  \./test  +everything`, out)
 		require.NotContains(t, out, "set -euo")
+	}
+}
+
+func TestScriptSumsUpTheRun(t *testing.T) {
+	const events = `{"Action":"start","Package":"github.com/ktxn/ktxn/a"}
+{"Action":"start","Package":"github.com/ktxn/ktxn/b"}
+{"Action":"output","Package":"github.com/ktxn/ktxn/a","Test":"TestX","Output":"    a_test.go:1: KTXN_SEED=1\n"}
+{"Action":"output","Package":"github.com/ktxn/ktxn/a","Test":"TestX","Output":"    a_test.go:2: install \"mariadb\"\n"}
+{"Action":"output","Package":"github.com/ktxn/ktxn/b","Test":"TestX","Output":"    b_test.go:3: needs a broker\n"}
+{"Action":"output","Package":"github.com/ktxn/ktxn/a","Test":"TestX","Output":"--- SKIP: TestX (0.00s)\n"}
+{"Action":"skip","Package":"github.com/ktxn/ktxn/a","Test":"TestX"}
+{"Action":"skip","Package":"github.com/ktxn/ktxn/b","Test":"TestX"}
+{"Action":"output","Package":"github.com/ktxn/ktxn/b","Test":"TestY","Output":"    b_test.go:9: install \"mariadb\"\n"}
+{"Action":"skip","Package":"github.com/ktxn/ktxn/b","Test":"TestY"}
+{"Action":"pass","Package":"github.com/ktxn/ktxn/a","Test":"TestZ"}
+{"Action":"fail","Package":"github.com/ktxn/ktxn/b","Test":"TestZ"}
+{"Action":"pass","Package":"github.com/ktxn/ktxn/a"}
+`
+	program, err := os.ReadFile("../../.ci/tally.awk")
+	require.NoError(t, err)
+	for show, want := range map[string]string{
+		"progress": "1 passed, 1 failed; running b\n",
+		"skips":    "    2 skipped: install \"mariadb\"\n    1 skipped: needs a broker\n",
+	} {
+		awk := exec.CommandContext(t.Context(), "awk", "-v", "show="+show, string(program))
+		awk.Stdin = strings.NewReader(events)
+		out, err := awk.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Equal(t, want, string(out))
 	}
 }
