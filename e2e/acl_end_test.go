@@ -16,6 +16,7 @@ import (
 // Abort fail, and no record is visible. Once the ACL is restored, the session can abort and
 // continue.
 func TestACLRevokedDuringATransaction(t *testing.T) {
+	t.Parallel()
 	l := newLoop(t)
 	l.allow(l.txn, l.write)
 	s := l.Session(l.securedClient(l.user), l.txn.name)
@@ -44,6 +45,7 @@ func TestACLRevokedDuringATransaction(t *testing.T) {
 // A committer needs WRITE on the transactional ID and no other ACL. Without it, Commit
 // fails with the broker's error and can be called again.
 func TestACommitterNeedsOneACL(t *testing.T) {
+	t.Parallel()
 	tv0 := kafkatest.Secured()
 	tv0.TransactionVersion = 0
 	for name, spec := range map[string]kafkatest.Spec{"TV2": kafkatest.Secured(), "TV0": tv0} {
@@ -77,6 +79,7 @@ func TestACommitterNeedsOneACL(t *testing.T) {
 // Outcome needs DESCRIBE on the transactional ID, and READ on the witness's topic when the
 // coordinator has forgotten the transaction. Without them it returns Unknown and the reason.
 func TestOutcomeReportsTheMissingACL(t *testing.T) {
+	t.Parallel()
 	l := newLoop(t)
 	writer := l.Session(l.securedClient(kafkatest.SuperUser), l.txn.name)
 	require.NoError(t, writer.Initialize(l.Ctx()))

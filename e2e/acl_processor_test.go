@@ -235,6 +235,7 @@ func (p *processor) results() []string {
 // Each required ACL is removed in turn, with and without DESCRIBE in its place. Then the required
 // ones alone suffice to take over from a killed process, and the failed runs have lost nothing.
 func TestLoopsAndSinksNeedTheDocumentedACLs(t *testing.T) {
+	t.Parallel()
 	for name, kind := range map[string]processorKind{
 		"loop on a classic group": {},
 		"loop on a KIP-848 group": {opts: []kgo.Opt{kgo.ServerSideBalancer()}},
@@ -281,6 +282,7 @@ func TestLoopsAndSinksNeedTheDocumentedACLs(t *testing.T) {
 }
 
 func TestSetupCallsNeedTheDocumentedACLs(t *testing.T) {
+	t.Parallel()
 	kafkatest.Needs(t, kafkatest.ShareGroups)
 	l := newLoop(t)
 	nc := l.securedClient(l.user)

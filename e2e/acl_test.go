@@ -134,6 +134,7 @@ func (l *loop) offsets(read int64) map[string]map[int32]kgo.EpochOffset {
 // These four ACLs are enough to run the loop, both with a client created from options and
 // with one that takes its credentials from the consuming kgo client.
 func TestAUserWithTheRequiredACLs(t *testing.T) {
+	t.Parallel()
 	l := newLoop(t)
 	l.allow(l.txn, l.write, l.group, l.read)
 	cl := l.consumer()
@@ -177,6 +178,7 @@ func (l *loop) committedOffset() int64 {
 // One ACL is missing, with or without DESCRIBE in its place. The call returns the broker's
 // error, and nothing is committed. Once the ACL is granted, the session continues.
 func TestAUserMissingOneACL(t *testing.T) {
+	t.Parallel()
 	l := newLoop(t)
 	nc := l.securedClient(l.user)
 	l.allow(l.txn, l.write, l.group, l.read)

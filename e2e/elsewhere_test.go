@@ -23,6 +23,7 @@ import (
 // Commit or Abort too. The same call as the other client's succeeds, the opposite one reports
 // what happened, and the writer continues.
 func TestEndedElsewhere(t *testing.T) {
+	t.Parallel()
 	both(t, 1, func(k *kit) {
 		k.Needs(kafkatest.TV2)
 		t := k.T

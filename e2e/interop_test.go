@@ -14,6 +14,7 @@ import (
 // A transaction that Java's producer began and left open is committed by a
 // session that knows its ID, producer ID and epoch, and nothing else.
 func TestJavaBeginsAndASessionCommits(t *testing.T) {
+	t.Parallel()
 	kafkatest.Needs(t, kafkatest.TV2)
 	k := onKafka(t, kafkatest.Latest(), 1)
 	nc := k.Client()
@@ -48,6 +49,7 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 // Commit too, which succeeds, and continues. Flink sends a pre-TV2 EndTxn, which does not
 // bump the epoch, so the writer sends InitProducerId before its next transaction.
 func TestASessionPreparesAndFlinkCommits(t *testing.T) {
+	t.Parallel()
 	k := onKafka(t, kafkatest.Latest(), 1)
 	s := k.ready(k.Client())
 	p := k.producer(s)
@@ -76,6 +78,7 @@ func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 // Before TV2, the transactional ID, producer ID and epoch do not identify one transaction.
 // Commit rejects them without sending a request, unless AllowResumeOldRules is set.
 func TestJavaBeginsBeforeTV2(t *testing.T) {
+	t.Parallel()
 	k := onKafka(t, kafkatest.TV0(), 1)
 	nc := k.Client()
 	open, err := kafkatest.JavaOpenTxn(k.Ctx(), k.Kafka, kafkatest.UniqueID(t), k.Topic, 3)

@@ -46,6 +46,7 @@ func TestEndTxnDoesNotWaitBehindProduce(t *testing.T) {
 
 // Here the broker itself holds back the producer: it is over its quota.
 func TestEndTxnDoesNotWaitBehindAThrottledProducer(t *testing.T) {
+	t.Parallel()
 	k := onKafka(t, kafkatest.Latest(), 1)
 	k.NewNet(faultnet.WithDataBodies())
 	id := kafkatest.UniqueID(t)
@@ -88,6 +89,7 @@ func (k *kit) commitOffsets(s *txnsession.Session) {
 
 // The producer has no connection yet, and its dial hangs.
 func TestEndTxnDoesNotWaitBehindTheDialOfAProducer(t *testing.T) {
+	t.Parallel()
 	both(t, 1, func(k *kit) {
 		t := k.T
 		dialing, proceed := make(chan struct{}, 1), make(chan struct{}) // dials wait for proceed
@@ -193,6 +195,7 @@ func (k *kit) leader() int32 {
 // another lane does not wait, nor does one that has a connection of its own, nor
 // do its heartbeats; one on the same connection would.
 func TestEndTxnDoesNotWaitBehindAStalledSocket(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		lanes int
 		opts  []txnsession.Opt

@@ -23,6 +23,7 @@ import (
 // Two producers of a session write to one partition in one transaction: all
 // records are there once, those of each producer in their order.
 func TestTwoProducersOnePartition(t *testing.T) {
+	t.Parallel()
 	both(t, 1, func(k *kit) {
 		t := k.T
 		const each = 50_000

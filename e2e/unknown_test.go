@@ -17,6 +17,7 @@ import (
 // flight. The EndTxn arrives, then the InitProducerId. The next Initialize must find the
 // transaction committed, although its epoch has been taken over.
 func TestInterruptedInitializeAfterAnInterruptedCommit(t *testing.T) {
+	t.Parallel()
 	both(t, 1, func(k *kit) {
 		t := k.T
 		s := k.ready(k.Client())

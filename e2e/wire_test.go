@@ -80,6 +80,7 @@ func transactions(k *kit, nc *netclient.Client) {
 }
 
 func TestConnectionsForProduceHaveNoOtherRequests(t *testing.T) {
+	t.Parallel()
 	both(t, 2, func(k *kit) {
 		transactions(k, k.Client())
 		requireApart(k.T, k.Net.Log())
@@ -99,6 +100,7 @@ func TestConnectionsForProduceHaveNoOtherRequests(t *testing.T) {
 // A committer that commits what others have prepared sends no Produce, Fetch or
 // InitProducerId.
 func TestACommitterSendsNoData(t *testing.T) {
+	t.Parallel()
 	both(t, 1, func(k *kit) {
 		k.Needs(kafkatest.DescribeTransactions)
 		t := k.T

@@ -23,6 +23,7 @@ import (
 
 // Capabilities are detected correctly on real brokers.
 func TestCapabilitiesOfKafka(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		spec kafkatest.Spec
 		v    int16
@@ -86,6 +87,7 @@ func TestManySessionsOnKafka(t *testing.T) {
 
 // Authentication and authorization failures are not retried forever.
 func TestAuthFailuresOnKafka(t *testing.T) {
+	t.Parallel()
 	cluster := kafkatest.Shared(t, kafkatest.Secured())
 	user := kafkatest.UniqueID(t)
 	require.NoError(t, cluster.AddUser(within(t), user))

@@ -16,6 +16,7 @@ import (
 )
 
 func TestSeedsAsInBootstrapServers(t *testing.T) {
+	t.Parallel()
 	addrs := newCluster(t).ListenAddrs()
 	a, b := addrs[0], addrs[1]
 	for name, seeds := range map[string][]string{
@@ -63,6 +64,7 @@ func TestNewRejectsSeeds(t *testing.T) {
 }
 
 func TestSeedsThatNeedTLS(t *testing.T) {
+	t.Parallel()
 	web := httptest.NewTLSServer(nil) // for its certificate
 	web.Close()
 	config := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}

@@ -175,6 +175,7 @@ var connectionLimits = map[string]func(*fullBroker){
 }
 
 func TestTransactionsUseTheConnectionsThatWork(t *testing.T) {
+	t.Parallel()
 	for name, limit := range connectionLimits {
 		t.Run("a new connection "+name, func(t *testing.T) {
 			onFullBroker(t, 12, func(b *fullBroker) {
@@ -191,6 +192,7 @@ func TestTransactionsUseTheConnectionsThatWork(t *testing.T) {
 }
 
 func TestLanesDoNotConnectInOrderToRefreshMetadata(t *testing.T) {
+	t.Parallel()
 	onFullBroker(t, 1, func(b *fullBroker) {
 		connectionLimits["hangs in the accept queue"](b)
 		b.limit()
@@ -208,6 +210,7 @@ func (b *fullBroker) firstUsedFor(key kmsg.Key) net.Conn {
 }
 
 func TestAClosedConnectionIsReplacedInTheBackground(t *testing.T) {
+	t.Parallel()
 	closings := map[string]func(*fullBroker, kmsg.Key){
 		"while idle": func(b *fullBroker, key kmsg.Key) { require.NoError(b, b.firstUsedFor(key).Close()) },
 		"before a response": func(b *fullBroker, key kmsg.Key) {
@@ -238,6 +241,7 @@ func TestAClosedConnectionIsReplacedInTheBackground(t *testing.T) {
 
 // kgo closes the connections that a quiet period leaves idle, while their lanes stay open.
 func TestReapedConnectionsAreReopenedInTheBackground(t *testing.T) {
+	t.Parallel()
 	onFullBroker(t, 4, func(b *fullBroker) {
 		b.load(2)
 		all := b.producers

@@ -22,6 +22,7 @@ import (
 // Whatever happens to a Produce request, a committed transaction has each record once and
 // in order.
 func TestProduceFaults(t *testing.T) {
+	t.Parallel()
 	for name, f := range map[string]faultnet.Fault{
 		"connection refused":          {Action: faultnet.Refuse},
 		"cut before the broker":       {Action: faultnet.CutBefore},
@@ -69,6 +70,7 @@ func TestProduceFaults(t *testing.T) {
 // A response that permanently rejects a record fails the transaction: Commit fails without an
 // EndTxn. Abort works, and so does the next transaction.
 func TestRejectedRecordFailsTheTransaction(t *testing.T) {
+	t.Parallel()
 	for _, code := range []*kerr.Error{
 		kerr.OutOfOrderSequenceNumber, kerr.InvalidProducerEpoch, kerr.InvalidTxnState, kerr.UnknownProducerID,
 		kerr.TransactionAbortable, kerr.TopicAuthorizationFailed, kerr.InvalidRecord, kerr.CorruptMessage, kerr.UnknownServerError,
@@ -112,6 +114,7 @@ func TestRejectedRecordFailsTheTransaction(t *testing.T) {
 // A fence is fatal for the record and for the session, although the partition's leader
 // only says that the epoch is old.
 func TestFenced(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.Needs(kafkatest.DescribeTransactions)
 		s, p := k.start()
@@ -141,6 +144,7 @@ func TestFenced(t *testing.T) {
 // A leader says that the epoch is old, and the coordinator does not say whose it is. Then
 // the transaction becomes abortable after a short while. An Abort does not wait for that.
 func TestOldEpochWithoutACoordinator(t *testing.T) {
+	t.Parallel()
 	for _, immediately := range []bool{false, true} {
 		k := newKit(t, testkit.Embedded)
 		s, p := k.start()
@@ -271,6 +275,7 @@ func (h *retryHook) OnRetry(r netclient.Retry) {
 
 // HookRetry is called for each Produce that is sent again, whatever the reason.
 func TestHookRetry(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]faultnet.Fault{
 		"not enough replicas":     {Action: faultnet.Answer, Code: kerr.NotEnoughReplicasAfterAppend.Code},
 		"concurrent transactions": {Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code},

@@ -127,6 +127,7 @@ func TestConnectionsFollowTheDemand(t *testing.T) {
 }
 
 func TestFixedLanesLimitConnections(t *testing.T) {
+	t.Parallel()
 	onSlowBroker(t, 0, func(b *slowBroker) {
 		b.sessions("id", 20, netclient.ProduceLanes(3), netclient.CoordinatorLanes(2))(6)
 		require.LessOrEqual(b, b.net.Conns(), 2*(3+2+1), "each lane also connects to the seed")
@@ -134,6 +135,7 @@ func TestFixedLanesLimitConnections(t *testing.T) {
 }
 
 func TestNewLanesNeedNoSeed(t *testing.T) {
+	t.Parallel()
 	onSlowBroker(t, 0, func(b *slowBroker) {
 		run := b.sessions("id", 16)
 		run(1)

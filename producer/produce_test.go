@@ -26,6 +26,7 @@ import (
 // Records of committed transactions are seen once and in order, those of aborted ones not
 // at all. The session is initialized only once.
 func TestCommitAndAbort(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.start(kgo.ProducerBatchCompression(kgo.Lz4Compression()))
 		inits := k.Requests(kmsg.InitProducerID)
@@ -61,6 +62,7 @@ func TestCommitAndAbort(t *testing.T) {
 // A transaction begins while the markers of the last one are being written. What brokers
 // response then fails no record.
 func TestBackToBackTransactions(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.start()
 		want := make([][]string, parts)
@@ -79,6 +81,7 @@ func TestBackToBackTransactions(t *testing.T) {
 
 // If the user's MaxVersions rule out the versions that TV2 needs, the pre-TV2 protocol is used.
 func TestMaxVersionsRuleOutTV2(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		versions := kversion.V4_0_0()
 		versions.SetMaxKeyVersion(int16(kmsg.Produce), 11)
@@ -100,6 +103,7 @@ func TestMaxVersionsRuleOutTV2(t *testing.T) {
 // If the coordinator rejects a new partition, the transaction fails. Nothing of the
 // partitions that were added before is committed.
 func TestPartitionCannotBeAdded(t *testing.T) {
+	t.Parallel()
 	eachTV0(t, func(t *testing.T, k *kit) {
 		s, p := k.start()
 		require.NoError(t, s.Begin(k.Ctx()))
@@ -119,6 +123,7 @@ func TestPartitionCannotBeAdded(t *testing.T) {
 // A coordinator adds one thing to a transaction at a time and rejects another that comes
 // meanwhile. SendOffsets right after Produce does not make it do so.
 func TestProduceAndSendOffsetsDoNotCollide(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		testkit.Backend
 		keys [2]kmsg.Key
@@ -174,6 +179,7 @@ func (*application) Discard(context.Context) error { return nil }
 func (*application) Settle(txnsession.Verdict)     {}
 
 func TestProduceInAPhaseWorkFlush(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.start()
 		require.NoError(t, s.Begin(k.Ctx()))
@@ -249,6 +255,7 @@ func TestAbortDuringAConnect(t *testing.T) {
 // Batches that exceed the topic's max.message.bytes are split. A single record that does
 // fails.
 func TestBrokerLimit(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.Topic += "-limit"
 		k.create(map[string]*string{"max.message.bytes": kadm.StringPtr("2000")})
@@ -275,6 +282,7 @@ func TestBrokerLimit(t *testing.T) {
 
 // With LogAppendTime, the record gets the time at which the broker has appended it.
 func TestLogAppendTime(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.Topic += "-time"
 		k.create(map[string]*string{"message.timestamp.type": kadm.StringPtr("LogAppendTime")})
@@ -292,6 +300,7 @@ func TestLogAppendTime(t *testing.T) {
 // A reader gets records as they were, with headers and timestamps, and with nil and empty
 // values distinguished.
 func TestReaderGetsRecordsAsTheyWere(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		_, p := k.start()
 		want := []*kgo.Record{

@@ -77,6 +77,7 @@ func (k *kit) reportsUnknownTopic(r faultnet.Request) bool {
 
 // A topic that is created while records wait for it gets them.
 func TestTopicCreatedLate(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.Topic += "-late"
 		s, p := k.start(kgo.UnknownTopicRetries(-1))
@@ -152,6 +153,7 @@ func TestTopicDeletedDuringATransaction(t *testing.T) {
 // right although the ID of a topic has changed: else the first record for the new topic is
 // rejected, or taken for a duplicate.
 func TestSequencesAfterAChangeOfTheTopicID(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func(k *kit, p *producer.Producer){
 		// Brokers without topic IDs are replaced by brokers with them.
 		"IDs appear": func(k *kit, p *producer.Producer) {

@@ -31,6 +31,7 @@ func (k *kit) transactional(opts ...kgo.ProducerOpt) *producer.Producer {
 }
 
 func TestProducerWithItsOwnSession(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.transactional()
 		require.NoError(t, p.Initialize(k.Ctx()))
@@ -59,6 +60,7 @@ func TestProducerWithItsOwnSession(t *testing.T) {
 
 // Close during a transaction aborts it, and runs every promise.
 func TestCloseDuringATransaction(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.transactional(kgo.ManualFlushing())
 		require.NoError(t, p.Initialize(k.Ctx()))
@@ -95,6 +97,7 @@ func TestProducerOfAnotherSession(t *testing.T) {
 // Several producers of a session write to the same partitions, and each can be closed
 // without the others.
 func TestSeveralProducersOfASession(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, a := k.start()
 		b := k.producer(s, kgo.DefaultProduceTopic(k.Topic))

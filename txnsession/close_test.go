@@ -121,6 +121,7 @@ func underWay(t *testing.T, k *kit, key kmsg.Key, call func(context.Context) err
 
 // Where there is nothing to wait for, a context that has ended is no error.
 func TestCloseWithNothingToWaitFor(t *testing.T) {
+	t.Parallel()
 	k := newKit(t)
 	for range 20 { // chance must not decide
 		for name, s := range map[string]*txnsession.Session{
@@ -233,6 +234,7 @@ func TestNotReusableOnceCloseHasBegun(t *testing.T) {
 // A failed Initialize has not aborted the transaction. Close does, or readers would wait
 // until it times out.
 func TestCloseAfterAFailedInitialize(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for name, fault := range map[string]faultnet.Action{"lost": faultnet.CutBefore, "arrived": faultnet.CutAfter} {
 			s, w := k.open(name, "r")

@@ -92,6 +92,7 @@ func forID(id string) func(faultnet.Request) bool {
 }
 
 func TestCommitterResults(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.Needs(kafkatest.DescribeTransactions)
 		txns := k.manyPrepared(4)
@@ -118,6 +119,7 @@ func TestCommitterResults(t *testing.T) {
 }
 
 func TestCommitterStopsWhenCanceled(t *testing.T) {
+	t.Parallel()
 	embedded(t, func(t *testing.T, k *kit) {
 		txns := k.manyPrepared(20)
 		held := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Delay, Times: forever, Skip: 5})

@@ -64,6 +64,7 @@ func TestCallsFromManyGoroutines(t *testing.T) {
 // A concurrent Commit joins the running one. If the first one's context is canceled, the second
 // continues.
 func TestCommitJoinsARunningOne(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r")
 		held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)

@@ -97,6 +97,7 @@ func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
 // Other clients continue at epoch 32767. Kafka before 4.3 cannot end their transaction, and
 // returns UNKNOWN_SERVER_ERROR each time: to a committer, and to a new session of the ID.
 func TestTransactionAtEpoch32767(t *testing.T) {
+	t.Parallel()
 	k := newKit(t)
 	k.state("id", "Ongoing", 7, 32767)
 	k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.UnknownServerError.Code)
@@ -119,6 +120,7 @@ func TestTransactionAtEpoch32767(t *testing.T) {
 // A coordinator that restarts forgets the epoch before the current one. That makes no other
 // owner: a session continues after a timeout, and after a commit without a response.
 func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
+	t.Parallel()
 	kafkatest.Needs(t, kafkatest.DescribeTransactions) // or a timeout cannot be told from a takeover
 	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.TV0()} {
 		onOwnKafka(t, spec, func(t *testing.T, k *kit) {

@@ -18,6 +18,7 @@ var errBoom = errors.New("boom")
 // A participant's failure is not overwritten by Commit or Prepare, whenever and however it is
 // reported.
 func TestFailureOfAParticipant(t *testing.T) {
+	t.Parallel()
 	for call, end := range map[string]func(*txnsession.Session, context.Context) error{
 		"commit": (*txnsession.Session).Commit,
 		"prepare": func(s *txnsession.Session, ctx context.Context) error {

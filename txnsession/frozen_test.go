@@ -55,6 +55,7 @@ func (k *kit) turnTo(node int32) {
 // takes the second transaction for the first one, and reports it as ended, or rejects its
 // epoch. The session must not trust it.
 func TestCoordinatorThatWasFrozen(t *testing.T) {
+	t.Parallel()
 	for name, version := range map[string]int16{"TV2": 2, "TV0": 0} {
 		for how, end := range map[string]func(*kit, *txnsession.Session, func()) error{
 			"commit": func(k *kit, s *txnsession.Session, wake func()) error { wake(); return s.Commit(k.Ctx()) },

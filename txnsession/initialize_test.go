@@ -21,6 +21,7 @@ import (
 // Initialize tries for as long as its context allows, while the cluster is not ready. kgo's own
 // lookups stop after 20 tries.
 func TestInitializeIsLimitedByItsContextAlone(t *testing.T) {
+	t.Parallel()
 	for _, key := range []kmsg.Key{kmsg.FindCoordinator, kmsg.InitProducerID} {
 		k := newKit(t)
 		busy := k.inject(key, faultnet.Answer, 25, kerr.CoordinatorNotAvailable.Code)
@@ -32,6 +33,7 @@ func TestInitializeIsLimitedByItsContextAlone(t *testing.T) {
 // Initialize first finds out what became of an unresolved commit or abort. Nothing of that
 // transaction can be committed by the next one.
 func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for name, c := range map[string]struct {
 			leave func(*kit, *txnsession.Session)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestLeftovers(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.manyPrepared(3)
 		k.open("else", "x")
@@ -45,6 +46,7 @@ func TestLeftovers(t *testing.T) {
 
 // A leftover that was committed after it was listed is not reported as aborted.
 func TestAbortLeftoversFindsACommitted(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		prepared := k.manyPrepared(2)
 		var done, failed int
@@ -81,6 +83,7 @@ func TestLeftoverWhoseCoordinatorMoves(t *testing.T) {
 
 // Kafka allows any characters in a transactional ID.
 func TestLeftoverWithLineBreaks(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("lines\nof an id\n", "r")
 		for _, prefix := range []string{"lines", "lines\nof"} {

@@ -40,6 +40,7 @@ func (f beforeInitRetry) OnRetry(r netclient.Retry) {
 
 // The first InitProducerId aborts the predecessor's transaction, and its retry erases that outcome.
 func TestTakeoverLearnsItsAbortDespiteAnOutage(t *testing.T) {
+	t.Parallel()
 	eachDowntime(t, 2, func(o *outage, down func()) {
 		old := o.producer()
 		o.begin(old, "first", 10)
@@ -54,6 +55,7 @@ func TestTakeoverLearnsItsAbortDespiteAnOutage(t *testing.T) {
 
 // Both partitions are admitted before the outage is noticed, and neither is added.
 func TestFailedAdditionKeepsLostCommitsDespiteAnOutage(t *testing.T) {
+	t.Parallel()
 	eachDowntime(t, 0, func(o *outage, down func()) {
 		p := o.connected()
 		o.begin(p, "first", 10)

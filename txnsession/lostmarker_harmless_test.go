@@ -85,6 +85,7 @@ func TestOffsetsOfOneGroupDoNotDecideTheLostMarkerOfAnother(t *testing.T) {
 }
 
 func TestRetriedOffsetsAreNotTakenForALostMarker(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		require.NoError(o, p.Begin(o.ctx()))

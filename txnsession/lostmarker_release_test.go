@@ -44,6 +44,7 @@ func (o *outage) processWith(opts ...kgo.Opt) *netclient.Client {
 }
 
 func TestRepairRunsWhereTheReleaseOrTheOptionSaysSo(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		release *kversion.Versions
 		opts    []kgo.Opt

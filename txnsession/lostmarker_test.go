@@ -35,6 +35,7 @@ func (o *outage) requireOwnOutcomes(p *producer.Producer, firstCommitted bool) {
 }
 
 func TestIdleSessionRepairsLostMarkers(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		restore := o.lose(p, commit)
@@ -58,6 +59,7 @@ func TestIdleSessionRepairsLostMarkers(t *testing.T) {
 }
 
 func TestBeginRepairsLostMarkersAfterADisruption(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		o.lose(p, commit)()
@@ -72,6 +74,7 @@ func TestBeginRepairsLostMarkersAfterADisruption(t *testing.T) {
 
 // The session suspects nothing until its next write fails.
 func TestRetriedWriteWaitsForTheRepair(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		time.AfterFunc(3*time.Second, o.lose(p, commit))
@@ -118,6 +121,7 @@ func TestLostMarkerOfATimeoutIsRepaired(t *testing.T) {
 }
 
 func TestTransactionsElsewhereDoNotHideALostMarker(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		restore := o.lose(p, commit)
@@ -171,6 +175,7 @@ func TestInterruptedRepairIsFinishedFirst(t *testing.T) {
 }
 
 func TestSuccessorRepairsWithThePredecessorsOutcome(t *testing.T) {
+	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		old := o.producer()
 		o.begin(old, "first", 10)

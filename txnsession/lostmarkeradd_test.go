@@ -23,6 +23,7 @@ func (o *outage) connected() *producer.Producer {
 // Before TV2, a partition that is added to the next transaction shares that one's outcome. The
 // restart is noticed by Begin after a pause, and otherwise by AddPartitionsToTxn.
 func TestRestartBetweenTransactionsDoesNotHideALostMarker(t *testing.T) {
+	t.Parallel()
 	for _, pause := range []time.Duration{0, 2 * time.Second} {
 		t.Run(pause.String(), func(t *testing.T) {
 			eachOutcome(t, func(o *outage, commit bool) {

@@ -190,6 +190,7 @@ func TestSendOffsetsAgainAfterAnInterruptedFlush(t *testing.T) {
 // accepted, or the offsets are rejected and the transaction can be aborted. A member that
 // has left is rejected.
 func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
+	t.Parallel()
 	onKafka(t, kafkatest.Latest(), func(t *testing.T, k *kit) {
 		k.Needs(kafkatest.KIP848)
 		member := func() *kgo.Client {

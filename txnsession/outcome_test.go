@@ -18,6 +18,7 @@ import (
 // retried. The marker after the witness shows the outcome. Without a witness it is
 // unknown.
 func TestOutcomeAfterAnotherOwnerCame(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for id, committed := range map[string]bool{"committed": true, "aborted": false} {
 			_, p := k.prepared(id, id)
@@ -141,6 +142,7 @@ func TestInterruptedSearchForTheMarker(t *testing.T) {
 // The marker may be far behind the witness, in another piece of the log, and after the markers
 // of others.
 func TestMarkerFarBehindTheWitness(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		_, p := k.prepared("id", "r")
 		k.commitNext(k.ready("other"), "x")

@@ -16,6 +16,7 @@ import (
 // Participants are flushed phase by phase. The application may still produce and send offsets
 // in its phase, with the context that it is given, and nobody else may.
 func TestPhases(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
 		var order []string

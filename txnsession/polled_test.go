@@ -36,6 +36,7 @@ func (k *kit) fill(value string) {
 // Each record takes effect once, whatever balances the group, and also if PolledBy was called
 // only after the first rebalance.
 func TestPolledAcrossRebalances(t *testing.T) {
+	t.Parallel()
 	for name, balancer := range map[string]kgo.GroupBalancer{"eager": kgo.StickyBalancer(), "cooperative": kgo.CooperativeStickyBalancer()} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, late %v", name, late), func(t *testing.T) {
@@ -179,6 +180,7 @@ func TestOffsetsOfAStaticMember(t *testing.T) {
 
 // A log line warns once of records that go back to the topic that they came from.
 func TestForwardingToTheInputIsLogged(t *testing.T) {
+	t.Parallel()
 	for name, to := range map[string]string{"back to the input": "", "elsewhere": "other"} {
 		for _, offsetsFirst := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, offsets first: %v", name, offsetsFirst), func(t *testing.T) {

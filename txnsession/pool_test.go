@@ -81,6 +81,7 @@ func TestPoolRejectsBadArguments(t *testing.T) {
 }
 
 func TestPoolFencesAllIDsAndUsesThemInTurn(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		before, _ := k.open("p-2", "of the predecessor")
 		p := k.pool(3)
@@ -110,6 +111,7 @@ func TestPoolInitializeContinuesWhereItFailed(t *testing.T) {
 }
 
 func TestPoolServesMoreCallersThanIDs(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p, ctx := k.pool(3), k.Ctx()
 		var g errgroup.Group
@@ -205,6 +207,7 @@ func TestPoolLendsWithoutAllocating(t *testing.T) {
 }
 
 func TestPoolCloseAbortsAcquiredAndReleased(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)
 		acquired, released := k.acquireOpen(p, "a"), k.acquireOpen(p, "b")

@@ -33,6 +33,7 @@ func (k *kit) delayResponse(key kmsg.Key, d time.Duration) *faultnet.Injection {
 }
 
 func TestPoolDoCommitsOrAborts(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		var lent *txnsession.Session

@@ -38,6 +38,7 @@ func (k *kit) requireExpired(id string) {
 }
 
 func TestPoolRenewsExpiredIDs(t *testing.T) {
+	t.Parallel()
 	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
 		p := k.pool(3)
 		var want []string
@@ -92,6 +93,7 @@ func TestAcquireDoesNotBlameTheCallerForASlowRenewal(t *testing.T) {
 }
 
 func TestPoolKeepsIDsThatOnlyHaveEmptyTransactions(t *testing.T) {
+	t.Parallel()
 	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		for range 600 {
@@ -104,6 +106,7 @@ func TestPoolKeepsIDsThatOnlyHaveEmptyTransactions(t *testing.T) {
 }
 
 func TestPoolRenewsAnIDThatIsAboutToExpire(t *testing.T) {
+	t.Parallel()
 	expiring(t, 15*time.Minute, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		idleFor(15*time.Minute - time.Second)
@@ -115,6 +118,7 @@ func TestPoolRenewsAnIDThatIsAboutToExpire(t *testing.T) {
 }
 
 func TestPoolChecksOnlyUnusedIDs(t *testing.T) {
+	t.Parallel()
 	expiring(t, time.Hour, func(t *testing.T, k *kit) {
 		p := k.pool(4)
 		const transactions = 40

@@ -16,6 +16,7 @@ import (
 )
 
 func TestPoolRestoresEveryState(t *testing.T) {
+	t.Parallel()
 	// cutShort ends the context of a call whose requests never arrive.
 	cutShort := func(k *kit, key kmsg.Key, call func(context.Context) error) {
 		cut := k.inject(key, faultnet.CutBefore, forever, 0)
@@ -84,6 +85,7 @@ func TestPoolReplacesSessionClosedAfterRelease(t *testing.T) {
 }
 
 func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		for _, how := range []string{"released", "closed and released", "pool closed"} {
@@ -127,6 +129,7 @@ func TestPoolWaitsForRunningPrepareAndItsTimeout(t *testing.T) {
 }
 
 func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for _, how := range []string{"fenced", "open", "prepared", "closed"} {
 			t.Log(how)
@@ -204,6 +207,7 @@ func TestPoolDoesNotAdoptAnEpochThatMayBeASuccessors(t *testing.T) {
 }
 
 func TestPoolDoesNotAbortWhatFollowsItsPreparedTransaction(t *testing.T) {
+	t.Parallel()
 	embedded(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquireOpen(p, "a")
@@ -221,6 +225,7 @@ func TestPoolDoesNotAbortWhatFollowsItsPreparedTransaction(t *testing.T) {
 }
 
 func TestPoolContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(1, txnsession.TransactionTimeout(2*time.Second))
 		s := k.acquireOpen(p, "a")

@@ -167,6 +167,7 @@ func TestParseErrorsPointAtWhitespace(t *testing.T) {
 }
 
 func TestCommitPointsAtATrailingNewline(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		_, stored := k.prepared("orders", "a")
 		read, err := txnsession.ParsePreparedTxn(stored.String() + "\n")

@@ -14,6 +14,7 @@ import (
 )
 
 func TestPoolSurvivesALostResponseToARenewal(t *testing.T) {
+	t.Parallel()
 	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		for _, losses := range []int{1, 2, 3} {

@@ -19,6 +19,7 @@ import (
 // Before TV2 all transactions have the same epoch. A commit of an earlier transaction
 // that is repeated must not commit a later one.
 func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.prepared("id", "first")
 		require.Equal(t, k.old, p.StartMillis != 0)
@@ -75,6 +76,7 @@ func (k *kit) stored(s *txnsession.Session) txnsession.PreparedTxn {
 // Between two tries of a resumed Commit, or two calls, the writer may have committed the
 // transaction itself and begun the next one, with the same epoch before TV2.
 func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		if !k.old {
 			return // the epoch names the transaction

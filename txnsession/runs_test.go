@@ -116,6 +116,7 @@ func fallBackToEager(k *kit) (mixed, eager *processor, sync *faultnet.Injection)
 }
 
 func TestPolledAfterAFallbackToEager(t *testing.T) {
+	t.Parallel()
 	// awaitReset waits until kgo has dropped its positions and fetched the committed offsets.
 	awaitReset := func(p *processor) {
 		require.Eventually(p.k, func() bool { return len(p.cl.CommittedOffsets()[p.k.Topic]) == 2 },
@@ -187,6 +188,7 @@ func TestPolledAfterAFallbackToEager(t *testing.T) {
 // The group continues without a static member, and later returns its partitions. kgo never
 // revokes them, and reads on from where it was.
 func TestPolledByAStaticMemberThatMissedARebalance(t *testing.T) {
+	t.Parallel()
 	for _, spec := range []kafkatest.Spec{kafkatest.Latest(), kafkatest.Kafka39()} {
 		onKafka(t, spec, func(_ *testing.T, k *kit) {
 			done, timeout := make(map[string]int), kgo.RebalanceTimeout(5*time.Second)
@@ -212,6 +214,7 @@ func TestPolledByAStaticMemberThatMissedARebalance(t *testing.T) {
 
 // Only consumers that need the check pay for it, once per partition and generation.
 func TestOwnershipIsVerifiedOnce(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		opts   []kgo.Opt
 		checks int
@@ -242,6 +245,7 @@ func TestOwnershipIsVerifiedOnce(t *testing.T) {
 
 // DescribeGroups does not know KIP-848 groups, which need no check.
 func TestPolledByAStaticMemberOfAKIP848Group(t *testing.T) {
+	t.Parallel()
 	test := func(_ *testing.T, k *kit) {
 		k.fill("order")
 		k.processor("id", make(map[string]int), kgo.InstanceID("static"), kgo.ServerSideBalancer()).finish("order")

@@ -11,6 +11,7 @@ import (
 // Before TV2, the coordinator describes two transactions that started in the same millisecond
 // alike. The second one's outcome must not be reported for the first.
 func TestResumeIgnoresTheOutcomeOfALaterTransactionWithTheSameStart(t *testing.T) {
+	t.Parallel()
 	for _, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Aborted} {
 		t.Run(want.String(), func(t *testing.T) {
 			each(t, func(t *testing.T, k *kit) {
@@ -40,6 +41,7 @@ func TestResumeIgnoresTheOutcomeOfALaterTransactionWithTheSameStart(t *testing.T
 // Consecutive transactions share an epoch before TV2, and after an empty one. The decision
 // that was stored for the first must not commit the second.
 func TestCompleteAbortsALaterTransactionWithTheSameEpoch(t *testing.T) {
+	t.Parallel()
 	for name, records := range map[string][]string{"after a record": {"first"}, "after an empty transaction": nil} {
 		t.Run(name, func(t *testing.T) {
 			each(t, func(t *testing.T, k *kit) {

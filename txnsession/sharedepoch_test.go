@@ -69,6 +69,7 @@ func (k *kit) requireUnknown(p txnsession.PreparedTxn) {
 }
 
 func TestLaterOutcomeOfAnOlderClientIsNotReported(t *testing.T) {
+	t.Parallel()
 	eachTV2(t, func(t *testing.T, k *kit) {
 		for id, c := range map[string]struct {
 			commit, restart bool
@@ -100,6 +101,7 @@ func TestLaterOutcomeOfAnOlderClientIsNotReported(t *testing.T) {
 }
 
 func TestLaterTimeoutOfAnOlderClientIsNotReported(t *testing.T) {
+	t.Parallel()
 	eachTV2(t, func(t *testing.T, k *kit) {
 		for id, next := range map[string]int32{"same partition": 0, "another": 1} {
 			w := k.olderClient(id)
@@ -120,6 +122,7 @@ func TestLaterTimeoutOfAnOlderClientIsNotReported(t *testing.T) {
 // Java aborts without records if it has added a partition and then drops the batch. That marker resets
 // the sequence number, as one that bumps the epoch does.
 func TestLaterAbortWithoutRecordsIsNotReported(t *testing.T) {
+	t.Parallel()
 	eachTV2(t, func(t *testing.T, k *kit) {
 		w := k.olderClient("id")
 		committed := w.open(0)
@@ -143,6 +146,7 @@ func TestLaterAbortWithoutRecordsIsNotReported(t *testing.T) {
 }
 
 func TestBareIdentityKeepsItsProvableOutcome(t *testing.T) {
+	t.Parallel()
 	eachTV2(t, func(t *testing.T, k *kit) {
 		bareOf := func(s *txnsession.Session) txnsession.PreparedTxn {
 			return txnsession.PreparedTxn{TransactionalID: s.TransactionalID(), ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}

@@ -26,6 +26,7 @@ func (k *kit) takeOverAndAbort(id string) *txnsession.Session {
 // The coordinator has rejected all work of the transaction, so the abort that it reports
 // cannot be that transaction's timeout.
 func TestAbortFindsAnOwnerThatHasAborted(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for id, work := range map[string]func(*txnsession.Session) error{
 			"produce": func(s *txnsession.Session) error { return k.writer(s).write(0, "fenced") },
@@ -45,6 +46,7 @@ func TestAbortFindsAnOwnerThatHasAborted(t *testing.T) {
 // A request without a response may have opened the transaction, so the reported abort may
 // be its timeout. That proves no fence, but the epoch is unusable either way.
 func TestAbortFailsTheSessionIfTheOwnerStaysUnclear(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		if !k.old {
 			return // with TV2, the other owner's abort bumps the epoch again

@@ -19,6 +19,7 @@ import (
 // Invariant 5: once another session has taken over, every call gives the same error and sends
 // nothing.
 func TestFencedSessionSendsOnlyQueries(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "lost")
 		owner := k.takeOver("id")
@@ -74,6 +75,7 @@ func TestFencedAfterTheTransactionHadFailed(t *testing.T) {
 // A second Initialize of an old owner must not reach the coordinator: it would abort the
 // successor's open transaction before it looks at the epoch.
 func TestInitializeOfAnOldOwnerLeavesTheTransactionOpen(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for _, id := range []string{"idle", "open"} {
 			old, _ := k.open(id, "old")
@@ -97,6 +99,7 @@ func TestInitializeOfAnOldOwnerLeavesTheTransactionOpen(t *testing.T) {
 // The coordinator shows an abort at the next epoch. After a commit without a response, that is
 // another owner's abort: it does not prove that ours was not committed.
 func TestAbortOfAnotherOwnerIsNotOurTimeout(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "ours")
 		k.leaveUnresolved(s, faultnet.CutAfter)
@@ -116,6 +119,7 @@ func TestAbortOfAnotherOwnerIsNotOurTimeout(t *testing.T) {
 // process replaces the old one. The old request must not arrive last: it would fence the
 // new session.
 func TestLateInitializeDoesNotFenceTheNextSession(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		for id, opts := range map[string][]txnsession.Opt{"shared": nil, "own": {txnsession.OwnConnection()}} {
 			held := k.inject(kmsg.InitProducerID, faultnet.DelayRequest, 1, 0)
@@ -187,6 +191,7 @@ func TestRejectedEpochIsNoFenceAfterALostResponse(t *testing.T) {
 // The coordinator has forgotten an ID that was idle for long. A session that has a successor by
 // now is fenced, and one without is only of no more use.
 func TestForgottenOrTakenOver(t *testing.T) {
+	t.Parallel()
 	kafkatest.Needs(t, kafkatest.DescribeTransactions)
 	spec := kafkatest.Latest()
 	spec.Overrides = "transactional.id.expiration.ms=1000\ntransaction.remove.expired.transaction.cleanup.interval.ms=500"

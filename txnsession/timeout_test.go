@@ -31,6 +31,7 @@ func (k *kit) timeOut(s *txnsession.Session) {
 // A transaction that the coordinator has timed out is not committed, whichever call finds out.
 // The session continues after an Abort or Initialize.
 func TestSessionContinuesAfterATimeout(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		cases := map[string]struct {
 			find    func(*kit, *txnsession.Session, *rawWriter) error
@@ -111,6 +112,7 @@ func TestTimeoutIsNoFenceBeforeTV2(t *testing.T) {
 
 // The error says which option to lower if the broker rejects the timeout.
 func TestTimeoutAboveTheBrokers(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		if k.cluster != nil { // it takes any timeout
 			k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.InvalidTransactionTimeout.Code)
@@ -153,6 +155,7 @@ func TestPrepareOfAnEndedTransaction(t *testing.T) {
 // The same for a prepared one. Before TV2 the coordinator bumps the epoch by its
 // abort, and the session must not take that for another owner.
 func TestSessionContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("prepared", "lost", txnsession.TransactionTimeout(time.Second))
 		_, err := s.Prepare(k.Ctx())
@@ -170,6 +173,7 @@ func TestSessionContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 // Before TV2 only the marker shows that the timeout has bumped the epoch, and not a
 // successor that came after the commit.
 func TestTimeoutAfterACommitInDoubtIsNoFence(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("no response", "lost", txnsession.TransactionTimeout(2*time.Second))
 		k.leaveUnresolved(s, faultnet.CutBefore)

@@ -68,6 +68,7 @@ func (k *kit) awaitGroupOffset(want int64) {
 
 // The offsets of a deleted topic would make the group skip records of its successor.
 func TestOffsetsOfARecreatedTopic(t *testing.T) {
+	t.Parallel()
 	test := func(t *testing.T, k *kit) {
 		k.produceOutside(k.Topic, 0, "old")
 		cl := k.member(kgo.ConsumerGroup(k.mark + "g"))
@@ -116,6 +117,7 @@ func TestOffsetsOfARecreatedTopic(t *testing.T) {
 
 // TxnOffsetCommit v6 carries the IDs. Earlier versions need one Metadata request.
 func TestRequestsForPinnedTopicIDs(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, group := k.begun("id"), k.pinned()
 		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), group))

@@ -14,6 +14,7 @@ import (
 )
 
 func TestCommitIsVisibleAndAbortIsNot(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "a")
 		id, epoch := s.ProducerID(), s.ProducerEpoch()
@@ -37,6 +38,7 @@ func TestCommitIsVisibleAndAbortIsNot(t *testing.T) {
 
 // The coordinator would reject EndTxn for a transaction that was never registered.
 func TestTransactionsWithoutWorkSendNothing(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s := k.ready("id")
 		w := k.writer(s)
@@ -78,6 +80,7 @@ func prepareEmpty(k *kit, s *txnsession.Session) error {
 // A leader adds its partition to the transaction before it looks at the records. So EndTxn is
 // sent although no Produce has succeeded.
 func TestAbortAfterARejectedRecord(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s := k.ready("id")
 		w := k.writer(s)
@@ -163,6 +166,7 @@ func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
 // After the last epoch EndTxn returns a new producer ID, even if the first response is
 // lost. Its sequence numbers begin at 0.
 func TestCommitAtTheLastEpoch(t *testing.T) {
+	t.Parallel()
 	for _, lost := range []bool{false, true} {
 		k := newKit(t)
 		require.NoError(t, k.cluster.SetEpoch("id", 32765))

@@ -18,6 +18,7 @@ import (
 // A cluster without two-phase commit is not sent anything that could abort what another holder
 // has prepared.
 func TestTwoPhaseCommitUnsupported(t *testing.T) {
+	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		k.open("id", "r")
 		inits := k.Requests(kmsg.InitProducerID)
@@ -36,6 +37,7 @@ func TestTwoPhaseCommitUnsupported(t *testing.T) {
 }
 
 func TestTwoPhaseCommitOnKafka(t *testing.T) {
+	t.Parallel()
 	onKafka(t, kafkatest.Prepared(), func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
 		require.Equal(t, int32(math.MaxInt32), k.describe("id").TimeoutMillis, "no time limit")
@@ -66,6 +68,7 @@ func TestTwoPhaseCommitOnKafka(t *testing.T) {
 // KIP-939: a new session keeps the prepared transaction. Complete commits it if it is the one
 // that the application has stored, and aborts any other. Calling it twice changes nothing.
 func TestRecoveryOfAPreparedTransaction(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		stored func(txnsession.PreparedTxn) txnsession.PreparedTxn
 		want   txnsession.Verdict

@@ -38,6 +38,7 @@ func (results checkResults) with(status check.Status) (names []string) {
 }
 
 func TestCheckListsTheFeatures(t *testing.T) {
+	t.Parallel()
 	drafts := []string{"keeping prepared transactions", "transaction heartbeats", "transactional acknowledgements"}
 	old := embeddedHangKit(t, txntest.TransactionVersion(0))
 	require.ElementsMatch(t, append(drafts, "transaction version 2", "two-phase commit", "share groups with a claim log"), old.check(t, exitOK).with(check.Unsupported))
@@ -51,6 +52,7 @@ func TestCheckListsTheFeatures(t *testing.T) {
 }
 
 func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t, txntest.SeedTopics(1, "in", "letters"))
 	loop := []string{"--group", "g", "--topic", "in", "--output-topic", "out", "--share"}
 	before := k.fake.Requests(int16(kmsg.FindCoordinator))
@@ -72,6 +74,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 }
 
 func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
+	t.Parallel()
 	kafkatest.Needs(t, kafkatest.ShareGroups)
 	c := kafkatest.Shared(t, kafkatest.Secured())
 	u, group, shared := newSecuredUser(t, c), kafkatest.UniqueID(t), kafkatest.UniqueID(t)

@@ -32,6 +32,7 @@ func emptyClaim(group string) *kgo.Record {
 }
 
 func TestClaimsCommandsFollowAGroupThroughAReset(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		k.Needs(kafkatest.ShareGroups)
 		topic, group := kafkatest.UniqueID(t), kafkatest.UniqueID(t)
@@ -136,6 +137,7 @@ func TestInspectingAClaimLogNeverTrimsIt(t *testing.T) {
 }
 
 func TestClaimsCommandsReportAnUnusableLog(t *testing.T) {
+	t.Parallel()
 	for want, spoil := range map[string]func(k *loopKit){
 		"set retention.ms to -1": func(k *loopKit) {
 			_, err := k.adm.AlterTopicConfigs(k.Ctx(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("86400000")}}, "ktxn-claims")

@@ -25,6 +25,7 @@ const (
 )
 
 func TestSASLFromAPropertiesFile(t *testing.T) {
+	t.Parallel()
 	const password = `p"a\s;s ${x}=/ü`
 	for mechanism, module := range map[string]string{"PLAIN": plainModule, "SCRAM-SHA-256": scramModule, "SCRAM-SHA-512": scramModule} {
 		c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.Superuser(mechanism, "ann", password))
@@ -111,6 +112,7 @@ func TestPropertyWithoutANameIsNotShown(t *testing.T) {
 }
 
 func TestCommandsOnASecuredKafka(t *testing.T) {
+	t.Parallel()
 	c := kafkatest.Shared(t, kafkatest.Secured())
 	k := kafkaTxnKit(t, c)
 	kept, dropped := k.writer("kept").prepare("kept"), k.writer("dropped").open("dropped").id

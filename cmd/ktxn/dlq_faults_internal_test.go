@@ -118,6 +118,7 @@ func TestConcurrentReplaysSendEachLetterOnce(t *testing.T) {
 }
 
 func TestReplaySurvivesLostResponses(t *testing.T) {
+	t.Parallel()
 	for _, key := range []kmsg.Key{kmsg.Fetch, kmsg.Produce, kmsg.TxnOffsetCommit, kmsg.EndTxn} {
 		t.Run(key.Name(), func(t *testing.T) {
 			k := newEmbeddedLoopKit(t)
@@ -141,6 +142,7 @@ func init() {
 }
 
 func TestKilledReplayContinuesWhereItHasCommitted(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		values := k.produceNumberedLetters(5 * replayTxnRecords)
 		kill := func(point replayPoint) (visible, written int) {
@@ -175,6 +177,7 @@ func TestKilledReplayContinuesWhereItHasCommitted(t *testing.T) {
 }
 
 func TestReplayNamesEachMissingACL(t *testing.T) {
+	t.Parallel()
 	k := newKafkaLoopKit(t, kafkatest.Secured())
 	user, name := kafkatest.UniqueID(t), replayName(k.letters)
 	require.NoError(t, k.Kafka.AddUser(k.Ctx(), user))

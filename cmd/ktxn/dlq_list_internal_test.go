@@ -19,6 +19,7 @@ func (k *loopKit) causes(flags ...string) ([]causeRow, string) {
 }
 
 func TestDLQListGroupsALoopsDeadLettersByCause(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		orders := []*kgo.Record{
 			k.order(0, "ann", "bad no customer 17"), k.order(0, "ann", "good"),
@@ -54,6 +55,7 @@ func TestDLQListGroupsALoopsDeadLettersByCause(t *testing.T) {
 }
 
 func TestDLQEndsBeforeAbortedAndOpenTransactions(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		k.begin(kafkatest.UniqueID(t), k.letter("committed"))(kgo.TryCommit)
 		endAborted := k.begin(kafkatest.UniqueID(t), k.letter("aborted"))
@@ -89,6 +91,7 @@ func TestDLQListEscapesHeaders(t *testing.T) {
 }
 
 func TestDLQListBoundsItsRows(t *testing.T) {
+	t.Parallel()
 	k := newEmbeddedLoopKit(t)
 	var letters []*kgo.Record
 	for i := range maxCauses + 30 {

@@ -19,6 +19,7 @@ import (
 )
 
 func TestReplayRestoresALoopsRecords(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		traced := k.order(1, "ann", "bad first")
 		traced.Headers = []kgo.RecordHeader{{Key: "traceparent", Value: []byte("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")}, {Key: "tag"}, {Key: "tag", Value: []byte("b")}}
@@ -55,6 +56,7 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 }
 
 func TestReplayRemovesTheKeyThatACompactedTopicNeeded(t *testing.T) {
+	t.Parallel()
 	k := newEmbeddedLoopKit(t)
 	k.letters = "compacted"
 	k.createTopic(k.letters, map[string]*string{"cleanup.policy": new("compact")})
@@ -66,6 +68,7 @@ func TestReplayRemovesTheKeyThatACompactedTopicNeeded(t *testing.T) {
 }
 
 func TestReplayStopsAtUnroutableLetters(t *testing.T) {
+	t.Parallel()
 	k := newEmbeddedLoopKit(t)
 	k.produce(
 		k.letter("a"), &kgo.Record{Topic: k.letters, Value: []byte("no headers")},
@@ -93,6 +96,7 @@ func TestReplayStopsAtUnroutableLetters(t *testing.T) {
 }
 
 func TestReplayNamesTheRecordThatABrokerRejects(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		k.input += "-small"
 		k.createTopic(k.input, map[string]*string{"max.message.bytes": new("2000")})
@@ -128,6 +132,7 @@ func TestReplayLimitLeavesTheRestPending(t *testing.T) {
 }
 
 func TestReplayPositionOutlivesTheGroupsOffsets(t *testing.T) {
+	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		const format = `{"version":1,"topic_id":"[\w-]{22}","offset":2}`
 		name := "ktxn-replay-" + k.letters
@@ -184,6 +189,7 @@ func TestReplayReportsLettersThatRetentionHasDeleted(t *testing.T) {
 }
 
 func TestReplayRejectsAPositionThatItCannotTrust(t *testing.T) {
+	t.Parallel()
 	compact := map[string]*string{"cleanup.policy": new("compact")}
 	for want, spoil := range map[string]func(k *loopKit, name string){
 		"set cleanup.policy": func(k *loopKit, name string) {

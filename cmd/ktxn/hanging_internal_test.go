@@ -20,6 +20,7 @@ import (
 )
 
 func TestHangingReportsAnOldOpenTransaction(t *testing.T) {
+	t.Parallel()
 	for _, version := range []int16{2, 0} {
 		k := embeddedHangKit(t, txntest.TransactionVersion(version))
 		w := k.writer("billing")
@@ -120,6 +121,7 @@ func TestHangingIgnoresATransactionThatEndsDuringTheScan(t *testing.T) {
 }
 
 func TestHangingNamesWhatItCannotExamine(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t, txntest.SeedTopics(5, "wide"))
 	for _, partition := range []int32{0, 1, 2, 4} {
 		_, err := k.fake.TakeOffline("wide", partition)
@@ -200,6 +202,7 @@ func TestHangingDoesNotTakeADeniedIDForAnOrphan(t *testing.T) {
 }
 
 func TestHangingDoesNotTakeAnUnavailableCoordinatorsIDForAnOrphan(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t)
 	k.begin(k.writer("billing"), "open", 0)
 	require.NoError(t, k.fake.MoveCoordinator("billing", 1))

@@ -156,6 +156,7 @@ func TestRepairOfMarkersThatKafkaReallyLoses(t *testing.T) {
 }
 
 func TestHangingWithMissingACLsOnKafka(t *testing.T) {
+	t.Parallel()
 	c := kafkatest.Shared(t, kafkatest.Secured())
 	u, id := newSecuredUser(t, c), kafkatest.UniqueID(t)
 	k := newHangKit(t, nil, c.Opts(), kafkatest.Topic(t, c, 2))

@@ -13,6 +13,7 @@ import (
 )
 
 func TestErrorsOnAnOldBrokerNameTheRelease(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t, txntest.KfakeOpts(kfake.MaxVersions(kversion.V2_8_0())))
 	k.begin(k.writer("id"), "open", 0)
 	for _, command := range []string{"list", "describe id", "outcome id", "abort id", "abort --prefix i --yes", "hanging --older-than 0s"} {

@@ -20,6 +20,7 @@ func repairFirst(flags ...string) []string {
 }
 
 func TestRepairWritesTheOutcomeThatTheEvidenceShows(t *testing.T) {
+	t.Parallel()
 	const byCoordinator, bySibling = "the coordinator has", "marker in out partition 1 at offset 1"
 	for name, c := range map[string]struct {
 		evidence string
@@ -85,6 +86,7 @@ func TestRepairWritesTheOutcomeThatTheEvidenceShows(t *testing.T) {
 
 // Where the coordinator has an outcome, it is another transaction's.
 func TestRepairDoesNotGuess(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		version  int16
 		evidence string
@@ -194,6 +196,7 @@ func TestRepairKeepsAnOlderClientsCommitWhoseSuccessorTimedOut(t *testing.T) {
 }
 
 func TestRepairProvesNoCommitByAnIncompleteSearch(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t)
 	k.lose(k.writer("id", beforeTV2()), kgo.TryAbort)
 	w := k.writer("id", beforeTV2())
@@ -239,6 +242,7 @@ func TestRepairChangesNothingWithoutConsent(t *testing.T) {
 }
 
 func TestRepairRechecksAfterThePrompt(t *testing.T) {
+	t.Parallel()
 	t.Run("the next transaction is open in the partition", func(t *testing.T) {
 		k := embeddedHangKit(t)
 		w := k.writer("id")

@@ -72,6 +72,7 @@ func storeProperties(kind, path, password string) string {
 }
 
 func TestMutualTLSWithEachKindOfStore(t *testing.T) {
+	t.Parallel()
 	ca := issueCert(t, "ca", nil)
 	client, stranger := issueCert(t, "client", ca), issueCert(t, "stranger", nil)
 	list := mutualTLSCluster(t, ca, net.IPv4(127, 0, 0, 1))
@@ -113,6 +114,7 @@ func TestEmptyIdentificationAlgorithmSkipsOnlyTheHostName(t *testing.T) {
 }
 
 func TestStoresOfKeytool(t *testing.T) {
+	t.Parallel()
 	kafkatest.Require(t) // for Java
 	ca := issueCert(t, "ca", nil)
 	client := issueCert(t, "client", ca)

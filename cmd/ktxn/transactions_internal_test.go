@@ -88,6 +88,7 @@ func TestOutcomeOfIDsAndTexts(t *testing.T) {
 }
 
 func TestControlCharactersInIDsAreEscaped(t *testing.T) {
+	t.Parallel()
 	k := embeddedTxnKit(t)
 	id := k.writer("a\x1b[2J\nb").open("one").id
 	listed := k.ktxn(exitOK, "", "list", "-o", "json").stdout

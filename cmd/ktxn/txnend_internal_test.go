@@ -146,6 +146,7 @@ func TestAbortedWriterCannotCommitTheRest(t *testing.T) {
 }
 
 func TestAbortBumpsTheEpochWhereTheAbortDoesNot(t *testing.T) {
+	t.Parallel()
 	k := embeddedTxnKit(t, txntest.AbortWithoutEpochBump())
 	for name, fault := range map[string]txntest.Fault{
 		"no fault": {}, "first response lost": {Action: txntest.CutAfter}, "second request lost": {Action: txntest.CutBefore, Skip: 1},
@@ -233,6 +234,7 @@ func TestAbortSparesATransactionThatBeganDuringThePrompt(t *testing.T) {
 }
 
 func TestFencingAbortHandlesErrors(t *testing.T) {
+	t.Parallel()
 	k := embeddedTxnKit(t, txntest.TransactionVersion(0))
 	id := k.writer("a").open("one").id
 	fail := func(err *kerr.Error) *txntest.Injection {

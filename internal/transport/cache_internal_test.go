@@ -94,6 +94,7 @@ func TestASeedMayBeAnyNode(t *testing.T) {
 }
 
 func TestKnownCoordinatorsAreBounded(t *testing.T) {
+	t.Parallel()
 	c := offline(t)
 	d := c.coordinators.txn
 	for i := range maxKnown + 10 {

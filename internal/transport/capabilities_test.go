@@ -17,6 +17,7 @@ import (
 )
 
 func TestSupports(t *testing.T) {
+	t.Parallel()
 	supports := func(t *testing.T, e *env, capability string) bool {
 		t.Helper()
 		ok, err := e.c.Supports(within(t), capability)

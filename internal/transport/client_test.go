@@ -96,6 +96,7 @@ func TestCloseWithDeadBrokers(t *testing.T) {
 }
 
 func TestCloseIsBoundedWhateverTheDialerDoes(t *testing.T) {
+	t.Parallel()
 	var log logRecorder
 	stuck := make(chan struct{})
 	dialing := make(chan struct{}, 10)

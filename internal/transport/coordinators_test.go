@@ -26,6 +26,7 @@ func names(n int) []string {
 }
 
 func TestCoordinatorsAreLookedUpInBatches(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	ids := names(2000)
 	found, err := e.c.Coordinators(within(t), ids)
@@ -43,6 +44,7 @@ func TestCoordinatorsAreLookedUpInBatches(t *testing.T) {
 }
 
 func TestCallsShareTheirLookups(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	// All others wait in the queue while the first lookup is in flight.
 	held := e.fault(findCoord, faultnet.DelayRequest)
@@ -67,6 +69,7 @@ func TestCallsShareTheirLookups(t *testing.T) {
 }
 
 func TestCoordinatorsOfOldBrokers(t *testing.T) {
+	t.Parallel()
 	for name, v := range map[string]*kversion.Versions{
 		"Kafka 0.11": kversion.V0_11_0(), // FindCoordinator v1
 		"Kafka 2.8":  kversion.V2_8_0(),  // v3, the last with one ID per request
@@ -138,6 +141,7 @@ func TestDoFollowsACoordinatorThatMoved(t *testing.T) {
 }
 
 func TestDoLooksUpAgainWhenTheCoordinatorIsDead(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	lane := e.c.Lane()
 	require.NoError(t, lane.Do(within(t), initCall("id")).Err)
@@ -152,6 +156,7 @@ func TestDoLooksUpAgainWhenTheCoordinatorIsDead(t *testing.T) {
 
 // A node that restarts at another address keeps its ID.
 func TestDoFindsANodeAtItsNewAddress(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	lane := e.c.Lane()
 	require.NoError(t, lane.Do(within(t), initCall("id")).Err)
@@ -171,6 +176,7 @@ func TestDoFindsANodeAtItsNewAddress(t *testing.T) {
 }
 
 func TestLookupsWaitForACoordinator(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	none := e.fault(findCoord, faultnet.Answer, code(kerr.CoordinatorNotAvailable.Code), times(3))
 	r := e.c.Lane().Do(within(t), initCall("id"))
@@ -235,6 +241,7 @@ func TestLookupsEnd(t *testing.T) {
 }
 
 func TestLookupsSurviveOddResponses(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func(*kmsg.FindCoordinatorResponse){
 		"nothing":    func(r *kmsg.FindCoordinatorResponse) { r.Coordinators = nil },
 		"no node":    func(r *kmsg.FindCoordinatorResponse) { r.Coordinators[0].NodeID = -1 },
@@ -333,6 +340,7 @@ func describeTxn(to transport.Target, id string) transport.Call {
 // The old coordinator of an ID may not know its successor yet, and still name itself. Other
 // brokers name the successor.
 func TestConfirmedCoordinatorIsNamedByAnotherBroker(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	const id = "orders"
 	coordinator := e.cluster.CoordinatorFor(id)

@@ -29,6 +29,7 @@ var draftNumbers = []func(*faultnet.Fault){
 }
 
 func TestADraftGoesOnlyToABrokerWithItsProof(t *testing.T) {
+	t.Parallel()
 	for name, draft := range map[string]struct {
 		feature string
 		request func() kmsg.Request

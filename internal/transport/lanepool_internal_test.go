@@ -142,6 +142,7 @@ func (k *poolKit) openLanes() (n int) {
 }
 
 func TestLanesGrowUpToTheCap(t *testing.T) {
+	t.Parallel()
 	inPool(t, func(t *testing.T, k *poolKit) {
 		k.growTo(4)
 		for _, atLeast := range []int{8, 16, 32, 48, 64, 64} {

@@ -82,6 +82,7 @@ func long(t *testing.T) context.Context {
 // Long-running retries are logged. They stop if the broker keeps returning
 // UNKNOWN_SERVER_ERROR.
 func TestLongRetries(t *testing.T) {
+	t.Parallel()
 	t.Run("unknown server error", func(t *testing.T) {
 		t.Parallel()
 		log := &lineLog{level: kgo.LogLevelWarn}

@@ -68,6 +68,7 @@ func TestDoRetriesALostResponse(t *testing.T) {
 }
 
 func TestDoRetriesARejectedWrite(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	rejected := e.fault(initProducerID, faultnet.Refuse)
 	r := e.c.Lane().Do(within(t), initCall("id"))
@@ -91,6 +92,7 @@ func TestDoKeepsNoResponseAfterLaterResponses(t *testing.T) {
 }
 
 func TestDoRecordsErrorsAfterWhichTheRequestMayHaveBeenApplied(t *testing.T) {
+	t.Parallel()
 	for _, ambiguous := range []*kerr.Error{
 		kerr.UnknownServerError, kerr.RequestTimedOut, kerr.NetworkException,
 		kerr.CoordinatorNotAvailable, kerr.NotCoordinator, kerr.CoordinatorLoadInProgress,
@@ -194,6 +196,7 @@ func TestDoSendsToAnyNode(t *testing.T) {
 }
 
 func TestDoReturnsToTheCallerWhenALeaderMoved(t *testing.T) {
+	t.Parallel()
 	e := start(t)
 	listOffsets := func(node int32) transport.Call {
 		return transport.Call{

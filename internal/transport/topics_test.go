@@ -124,6 +124,7 @@ func TestRefreshTopics(t *testing.T) {
 }
 
 func TestTopicSurvivesFaults(t *testing.T) {
+	t.Parallel()
 	t.Run("a response without the topic", func(t *testing.T) {
 		e := start(t)
 		changed := e.fault(metadata, faultnet.Rewrite, edit(func(_ kmsg.Request, resp kmsg.Response) {
