@@ -6,6 +6,7 @@ import (
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/shareack"
+	"github.com/ktxn/ktxn/netclient"
 )
 
 // This file is what the rest of the module may use of the package: see package door.
@@ -74,12 +75,8 @@ func (s *inside) WatchMarkers() {
 // is not cached are ignored.
 func (s *inside) PredecessorWrote(topics []string) { s.ledger.PredecessorWrote(topics) }
 
-// StandIn gives a new session the identity of a loop's dead member, so that the ledger can repair that
-// member's markers: see [ledger.StandIn]. It takes no lock, so no other goroutine may have the session yet.
-func (s *inside) StandIn(held identity, version int16) (_ *ledger.Handle, done func()) {
-	s.ident, s.txnVersion = held, version
-	return &s.ledger, func() { s.cancelClosing(ErrClosed) }
-}
+// LedgerEnv returns what the ledgers of nc need from this package. It uses nothing of the session.
+func (*inside) LedgerEnv(nc *netclient.Client) ledger.Env { return ledgerEnv(nc) }
 
 type (
 	txnDoor   = door.To[txnOpener]

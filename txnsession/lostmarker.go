@@ -35,7 +35,6 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	return nil
 }
 
-// ledgerEnv must match the Env in sources.AdoptOrphans: the netclient's watcher keeps whichever it gets first.
 func ledgerEnv(nc *netclient.Client) ledger.Env {
 	return ledger.Env{
 		Client:        door.Of(nc),
@@ -45,7 +44,8 @@ func ledgerEnv(nc *netclient.Client) ledger.Env {
 			if err != nil {
 				return nil, nil
 			}
-			return door.Of(s).StandIn(held, version)
+			s.ident, s.txnVersion = held, version
+			return &s.ledger, func() { s.cancelClosing(ErrClosed) }
 		},
 	}
 }

@@ -46,8 +46,9 @@
 //
 // The coordinator does not tell a restarted process where its predecessor's completed transaction
 // wrote. If the session found the lost markers one topic at a time, a transaction would fail for each
-// topic. So the writer announces all topics that are queued behind a check, and a loop's ID starts with
-// the topics that the netclient's loops have written to. One Begin then repairs them all.
+// topic. So the writer announces all topics that are queued behind a check, and reports those that a
+// rejected transaction did not reach. A loop's ID also starts with the topics that the netclient's loops
+// have written to. One Begin then repairs them all.
 //
 // # Rejected alternatives
 //
@@ -100,7 +101,7 @@
 //	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/endtxn.go        expectMarkersLocked
 //	txnsession/poolidle.go      Repairing
-//	txnsession/inside.go        StandIn, PredecessorWrote, AnnounceWrite, DroppedWrite
+//	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite
 //	outbox                      PredecessorWrote
 //	internal/writer             AnnounceWrite, DroppedWrite
 //	shareconsumer               adoptOrphans

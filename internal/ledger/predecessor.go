@@ -118,6 +118,9 @@ func (l *ledger) visitDropped(ctx context.Context) {
 		topics, p.dropped = p.dropped, nil
 	}
 	l.mu.Unlock()
+	if len(topics) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, beginCheckLimit)
 	defer cancel()
 	for _, name := range topics {
