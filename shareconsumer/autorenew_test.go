@@ -58,36 +58,38 @@ func TestAutoRenew(t *testing.T) {
 // The application renews one record of a fetch. AutoRenew still renews the others in
 // time.
 func TestAutoRenewAfterARenewalByHand(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "3000")
-	k.write("a", "b")
-	c := k.consumer(shareconsumer.AutoRenew())
-	recs := k.poll(c, 2)
-	half := recs[0].AcquisitionDeadline().Add(-1500 * time.Millisecond)
-	k.until(half, "before the automatic renewal")
-	require.NoError(k, c.Renew(k.Ctx(), recs[0]))
-	require.True(k, recs[0].AcquisitionDeadline().After(recs[1].AcquisitionDeadline()))
-	k.lives(recs[1], "the other one is renewed")
+	simulated(t, func(_ *testing.T, k *kit) {
+		k.config("share.record.lock.duration.ms", "3000")
+		k.write("a", "b")
+		c := k.consumer(shareconsumer.AutoRenew())
+		recs := k.poll(c, 2)
+		half := recs[0].AcquisitionDeadline().Add(-1500 * time.Millisecond)
+		k.until(half, "before the automatic renewal")
+		require.NoError(k, c.Renew(k.Ctx(), recs[0]))
+		require.True(k, recs[0].AcquisitionDeadline().After(recs[1].AcquisitionDeadline()))
+		k.lives(recs[1], "the other one is renewed")
+	})
 }
 
 // A transaction stages one of the records that a renewal is for, before the renewal
 // arrives. The others are renewed without it.
 func TestAutoRenewBesideATransaction(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "3000")
-	k.write("a", "b", "c")
-	c := k.consumer(shareconsumer.AutoRenew())
-	recs := k.poll(c, 3)
-	s := k.session("id-" + k.group)
-	require.NoError(k, s.Begin(k.Ctx()))
-	held := k.inject(kmsg.ShareAcknowledge, faultnet.DelayRequest, 1, 0)
-	require.NoError(k, held.WaitHits(k.Ctx(), 1))
-	k.stage(c, s, recs[0])
-	held.Release()
-	require.NoError(k, s.Commit(k.Ctx()))
-	k.lives(recs[1], "the others are renewed")
-	c.MarkAcks(kgo.AckAccept, recs[1:]...)
-	k.flush(c)
+	simulated(t, func(_ *testing.T, k *kit) {
+		k.config("share.record.lock.duration.ms", "3000")
+		k.write("a", "b", "c")
+		c := k.consumer(shareconsumer.AutoRenew())
+		recs := k.poll(c, 3)
+		s := k.session("id-" + k.group)
+		require.NoError(k, s.Begin(k.Ctx()))
+		held := k.inject(kmsg.ShareAcknowledge, faultnet.DelayRequest, 1, 0)
+		require.NoError(k, held.WaitHits(k.Ctx(), 1))
+		k.stage(c, s, recs[0])
+		held.Release()
+		require.NoError(k, s.Commit(k.Ctx()))
+		k.lives(recs[1], "the others are renewed")
+		c.MarkAcks(kgo.AckAccept, recs[1:]...)
+		k.flush(c)
+	})
 }
 
 // An abort returns a record when its renewal is overdue. It is renewed immediately.
@@ -108,48 +110,50 @@ func TestAutoRenewAfterALateAbort(t *testing.T) {
 
 // The group's lock duration becomes shorter. Later renewals keep to the new one.
 func TestAutoRenewWithAShorterLock(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "3000")
-	k.write("a")
-	c := k.consumer(shareconsumer.AutoRenew())
-	r := k.poll(c, 1)[0]
-	k.config("share.record.lock.duration.ms", "1500")
-	renewals := k.Requests(kmsg.ShareAcknowledge)
-	for range 2 {
-		k.lives(r, "it is renewed")
-	}
-	require.Less(k, k.Requests(kmsg.ShareAcknowledge)-renewals, 15, "and not all the time")
+	simulated(t, func(_ *testing.T, k *kit) {
+		k.config("share.record.lock.duration.ms", "3000")
+		k.write("a")
+		c := k.consumer(shareconsumer.AutoRenew())
+		r := k.poll(c, 1)[0]
+		k.config("share.record.lock.duration.ms", "1500")
+		renewals := k.Requests(kmsg.ShareAcknowledge)
+		for range 2 {
+			k.lives(r, "it is renewed")
+		}
+		require.Less(k, k.Requests(kmsg.ShareAcknowledge)-renewals, 15, "and not all the time")
+	})
 }
 
 // A broker without renewals is reported once. After its upgrade, locks are renewed from
 // the next share session on.
 func TestRenewsAfterUpgrade(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "3000")
-	old := k.edit(kmsg.ApiVersions, func(_ kmsg.Request, resp kmsg.Response) {
-		keys := resp.(*kmsg.ApiVersionsResponse).ApiKeys
-		for i := range keys {
-			if keys[i].ApiKey == int16(kmsg.ShareFetch) || keys[i].ApiKey == int16(kmsg.ShareAcknowledge) {
-				keys[i].MaxVersion = 1
+	simulated(t, func(t *testing.T, k *kit) {
+		k.config("share.record.lock.duration.ms", "3000")
+		old := k.edit(kmsg.ApiVersions, func(_ kmsg.Request, resp kmsg.Response) {
+			keys := resp.(*kmsg.ApiVersionsResponse).ApiKeys
+			for i := range keys {
+				if keys[i].ApiKey == int16(kmsg.ShareFetch) || keys[i].ApiKey == int16(kmsg.ShareAcknowledge) {
+					keys[i].MaxVersion = 1
+				}
 			}
+		})
+		k.nc = k.Client() // one that has heard nothing yet
+		told := make(chan struct{}, 10)
+		c := k.consumer(shareconsumer.AutoRenew(), shareconsumer.OnNoRenewals(func(error) { told <- struct{}{} }))
+		k.write("a")
+		k.poll(c, 1)
+		select {
+		case <-told:
+		case <-k.Ctx().Done():
+			require.Fail(t, "nothing is told")
 		}
+		old.Remove()
+		require.NoError(t, k.emb.KillNode(0))
+		require.NoError(t, k.emb.RestartNode(0))
+		k.write("b")
+		r := k.poll(c, 1)[0]
+		first := r.AcquisitionDeadline()
+		require.Eventually(t, func() bool { return r.AcquisitionDeadline().After(first) }, 30*time.Second, 5*time.Millisecond, "renewed")
+		require.Empty(t, told)
 	})
-	k.nc = k.Client() // one that has heard nothing yet
-	told := make(chan struct{}, 10)
-	c := k.consumer(shareconsumer.AutoRenew(), shareconsumer.OnNoRenewals(func(error) { told <- struct{}{} }))
-	k.write("a")
-	k.poll(c, 1)
-	select {
-	case <-told:
-	case <-k.Ctx().Done():
-		require.Fail(t, "nothing is told")
-	}
-	old.Remove()
-	require.NoError(t, k.emb.KillNode(0))
-	require.NoError(t, k.emb.RestartNode(0))
-	k.write("b")
-	r := k.poll(c, 1)[0]
-	first := r.AcquisitionDeadline()
-	require.Eventually(t, func() bool { return r.AcquisitionDeadline().After(first) }, 30*time.Second, 5*time.Millisecond, "renewed")
-	require.Empty(t, told)
 }

@@ -30,17 +30,19 @@ func (k *claimKit) claimOnly(c *shareconsumer.Consumer, s *txnsession.Session, r
 
 // A claim stays open for longer than all deliveries of its record would last.
 func TestOpenClaimDoesNotIncrementDeliveryCount(t *testing.T) {
-	k := embeddedClaims(t)
-	k.config("share.record.lock.duration.ms", "3000")
-	k.config("share.delivery.count.limit", "2")
-	k.write("0")
-	stuck, s := k.member("a")
-	k.claimOnly(stuck, s, k.poll(stuck, 1)...)
-	c, _ := k.member("b")
-	_, waited := c.Poll(k.Within(10*time.Second), 1)
-	require.NoError(t, s.Abort(k.Ctx()))
-	require.Equal(t, int32(2), k.poll(c, 1)[0].DeliveryCount())
-	require.ErrorContains(t, waited, "claim")
+	simulated(t, func(t *testing.T, plain *kit) {
+		k := withClaimLog(plain)
+		k.config("share.record.lock.duration.ms", "3000")
+		k.config("share.delivery.count.limit", "2")
+		k.write("0")
+		stuck, s := k.member("a")
+		k.claimOnly(stuck, s, k.poll(stuck, 1)...)
+		c, _ := k.member("b")
+		_, waited := c.Poll(k.Within(10*time.Second), 1)
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.Equal(t, int32(2), k.poll(c, 1)[0].DeliveryCount())
+		require.ErrorContains(t, waited, "claim")
+	})
 }
 
 // Close would release the record, perhaps in its last delivery.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -45,6 +46,22 @@ func embedded(t *testing.T, opts ...txntest.Opt) *kit {
 	t.Helper()
 	t.Parallel()
 	return newKit(t, backends[0], append([]txntest.Opt{txntest.KIP1289(txntest.LocksExpire)}, opts...)...)
+}
+
+// simulated is embedded with a simulated clock, for a test that waits for timers.
+func simulated(t *testing.T, test func(*testing.T, *kit), opts ...txntest.Opt) {
+	t.Helper()
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const topic = "t"
+		emb := txntest.NewCluster(t, append([]txntest.Opt{
+			txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(partitions, topic), txntest.KIP1289(txntest.LocksExpire),
+		}, opts...)...)
+		k := &kit{emb: emb, Kit: &testkit.Kit{T: t, Backend: backends[0], Seeds: emb.ListenAddrs(), Topic: topic, Dial: testkit.DialerOf(t, emb.Opts())}}
+		k.NewNet()
+		k.start()
+		test(t, k)
+	})
 }
 
 // follower is embedded with clients that follow the cluster's clock when it is advanced.

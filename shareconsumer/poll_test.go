@@ -283,31 +283,32 @@ func TestCanceledPollReportsErrorWhileRetryingSameLeader(t *testing.T) {
 // The log says how long there have been no partitions to read from. The time counts from
 // the first failure, not from the last heartbeat before it.
 func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
-	k := embedded(t)
-	log := &lines{level: kgo.LogLevelInfo}
-	k.nc = k.Client(kgo.WithLogger(log))
-	c := k.consumer(shareconsumer.MaxWait(100 * time.Millisecond))
-	k.produce(1)
-	k.poll(c, 1)
-	k.nothing(c, 3*time.Second) // most of the time between two heartbeats
+	simulated(t, func(t *testing.T, k *kit) {
+		log := &lines{level: kgo.LogLevelInfo}
+		k.nc = k.Client(kgo.WithLogger(log))
+		c := k.consumer(shareconsumer.MaxWait(100 * time.Millisecond))
+		k.produce(1)
+		k.poll(c, 1)
+		k.nothing(c, 3*time.Second) // most of the time between two heartbeats
 
-	broken := time.Now()
-	fault := k.inject(kmsg.ShareFetch, faultnet.CutBefore, faultnet.Forever, 0)
-	k.nothing(c, 200*time.Millisecond)
-	var told []string
-	for ctx := k.Within(time.Minute); len(told) == 0; told = log.with("WARN", "still waiting for partitions") {
-		require.NoError(t, ctx.Err(), "the wait is not logged")
-		c.Subscribe(k.Topic) // has a heartbeat sent
-		k.nothing(c, 100*time.Millisecond)
-	}
-	require.Positive(t, fault.Hits())
-	require.Contains(t, told[0], k.group)
-	lasted, err := time.ParseDuration(regexp.MustCompile(`for (\w+) err`).FindStringSubmatch(told[0])[1])
-	require.NoError(t, err)
-	require.LessOrEqual(t, lasted, time.Since(broken).Round(time.Second), told[0])
+		broken := time.Now()
+		fault := k.inject(kmsg.ShareFetch, faultnet.CutBefore, faultnet.Forever, 0)
+		k.nothing(c, 200*time.Millisecond)
+		var told []string
+		for ctx := k.Within(time.Minute); len(told) == 0; told = log.with("WARN", "still waiting for partitions") {
+			require.NoError(t, ctx.Err(), "the wait is not logged")
+			c.Subscribe(k.Topic) // has a heartbeat sent
+			k.nothing(c, 100*time.Millisecond)
+		}
+		require.Positive(t, fault.Hits())
+		require.Contains(t, told[0], k.group)
+		lasted, err := time.ParseDuration(regexp.MustCompile(`for (\w+) err`).FindStringSubmatch(told[0])[1])
+		require.NoError(t, err)
+		require.LessOrEqual(t, lasted, time.Since(broken).Round(time.Second), told[0])
 
-	fault.Remove()
-	k.produce(1)
-	k.poll(c, 1)
-	require.Len(t, log.with("INFO", "no longer waiting for partitions"), 1)
+		fault.Remove()
+		k.produce(1)
+		k.poll(c, 1)
+		require.Len(t, log.with("INFO", "no longer waiting for partitions"), 1)
+	})
 }

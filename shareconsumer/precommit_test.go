@@ -47,31 +47,32 @@ func TestPreCommitCheckOfTheSecondCommit(t *testing.T) {
 // The coordinator cannot be reached until the lock has expired. The waiting Commit must
 // not send its EndTxn then.
 func TestPreCommitCheckWhenTheCoordinatorIsBack(t *testing.T) {
-	k := embedded(t, txntest.NumBrokers(3))
-	k.nc = k.Client(netclient.CoordinatorLanes(1))
-	leader, third := k.apart("id-" + k.group)
-	other := "other"
-	for k.coordinator(other) != 3-leader-third {
-		other += "-"
-	}
-	k.config("share.record.lock.duration.ms", "4000")
-	beside := k.session(other) // on the same connection
-	p, err := producer.New(beside, kgo.DefaultProduceTopic(k.newTopic()))
-	require.NoError(k, err)
-	require.NoError(k, beside.Begin(k.Ctx()))
-	require.NoError(k, p.ProduceSync(k.Ctx(), kgo.StringRecord("beside")).FirstErr())
-	c, s, recs := k.staged(1)
-	addr, ok := k.Net.Addr(3 - leader - third)
-	require.True(k, ok)
-	k.Net.Down(addr)
-	require.Error(k, beside.Commit(k.Within(300*time.Millisecond)), "the connection is known to be gone")
-	done := make(chan error, 1)
-	go func() { done <- s.Commit(k.Ctx()) }()
-	require.Equal(k, recs[0].Value, k.poll(c, 1)[0].Value, "it is redelivered")
-	require.Equal(k, txnsession.StateInTransaction, s.State(), "no EndTxn was written")
-	k.Net.Up(addr)
-	require.ErrorIs(k, <-done, shareconsumer.ErrLockExpired)
-	require.Zero(k, k.Requests(kmsg.EndTxn))
+	simulated(t, func(_ *testing.T, k *kit) {
+		k.nc = k.Client(netclient.CoordinatorLanes(1))
+		leader, third := k.apart("id-" + k.group)
+		other := "other"
+		for k.coordinator(other) != 3-leader-third {
+			other += "-"
+		}
+		k.config("share.record.lock.duration.ms", "4000")
+		beside := k.session(other) // on the same connection
+		p, err := producer.New(beside, kgo.DefaultProduceTopic(k.newTopic()))
+		require.NoError(k, err)
+		require.NoError(k, beside.Begin(k.Ctx()))
+		require.NoError(k, p.ProduceSync(k.Ctx(), kgo.StringRecord("beside")).FirstErr())
+		c, s, recs := k.staged(1)
+		addr, ok := k.Net.Addr(3 - leader - third)
+		require.True(k, ok)
+		k.Net.Down(addr)
+		require.Error(k, beside.Commit(k.Within(300*time.Millisecond)), "the connection is known to be gone")
+		done := make(chan error, 1)
+		go func() { done <- s.Commit(k.Ctx()) }()
+		require.Equal(k, recs[0].Value, k.poll(c, 1)[0].Value, "it is redelivered")
+		require.Equal(k, txnsession.StateInTransaction, s.State(), "no EndTxn was written")
+		k.Net.Up(addr)
+		require.ErrorIs(k, <-done, shareconsumer.ErrLockExpired)
+		require.Zero(k, k.Requests(kmsg.EndTxn))
+	}, txntest.NumBrokers(3))
 }
 
 // The consumer's netclient is closed, and the share sessions are lost with it. The commit

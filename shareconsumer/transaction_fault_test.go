@@ -289,24 +289,25 @@ func TestInterruptedAcknowledgementWithoutRequest(t *testing.T) {
 // The topic of many acknowledgements was deleted. The session looks it up once in each
 // attempt, not once for each range of offsets.
 func TestAcknowledgeDeletedTopic(t *testing.T) {
-	k := embedded(t)
-	c, s, recs := k.begun(200)
-	acks := shareconsumer.Accept(recs...)
-	for i := range acks {
-		if i%2 == 0 {
-			acks[i].Status = kgo.AckReject // a range for each record
+	simulated(t, func(_ *testing.T, k *kit) {
+		c, s, recs := k.begun(200)
+		acks := shareconsumer.Accept(recs...)
+		for i := range acks {
+			if i%2 == 0 {
+				acks[i].Status = kgo.AckReject // a range for each record
+			}
 		}
-	}
-	k.Net.Inject(faultnet.Fault{Key: wire.TxnShareAcknowledgeKey, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.UnknownTopicID.Code})
-	k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite, Edit: func(_ kmsg.Request, r kmsg.Response) {
-		for i := range r.(*kmsg.MetadataResponse).Topics {
-			r.(*kmsg.MetadataResponse).Topics[i].ErrorCode = kerr.UnknownTopicOrPartition.Code
-		}
-	}})
-	before := k.Requests(kmsg.Metadata)
-	err := c.AcknowledgeTransactionally(k.Ctx(), s, acks...)
-	require.True(k, txnsession.IsAbortable(err), err)
-	require.Less(k, k.Requests(kmsg.Metadata)-before, 100)
-	k.Net.Reset()
-	require.NoError(k, s.Abort(k.Ctx()))
+		k.Net.Inject(faultnet.Fault{Key: wire.TxnShareAcknowledgeKey, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.UnknownTopicID.Code})
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite, Edit: func(_ kmsg.Request, r kmsg.Response) {
+			for i := range r.(*kmsg.MetadataResponse).Topics {
+				r.(*kmsg.MetadataResponse).Topics[i].ErrorCode = kerr.UnknownTopicOrPartition.Code
+			}
+		}})
+		before := k.Requests(kmsg.Metadata)
+		err := c.AcknowledgeTransactionally(k.Ctx(), s, acks...)
+		require.True(k, txnsession.IsAbortable(err), err)
+		require.Less(k, k.Requests(kmsg.Metadata)-before, 100)
+		k.Net.Reset()
+		require.NoError(k, s.Abort(k.Ctx()))
+	})
 }

@@ -18,8 +18,8 @@ func TestZeroConsumerDoesNotPanicWhereItNeedsNoClient(t *testing.T) {
 	require.Zero(t, c.GroupMetadata())
 	require.ErrorContains(t, c.AcknowledgeTransactionally(ctx, nil), "the session is nil")
 	c.MarkAcks(0)
-	for range c.Records(ctx) {
-		t.Error("Records yielded after the context was canceled")
+	for r, err := range c.Records(ctx) {
+		t.Errorf("Records yielded %v, %v after the context was canceled", r, err)
 	}
 }
 
