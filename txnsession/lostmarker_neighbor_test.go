@@ -142,36 +142,53 @@ func TestMarkerCheckDoesNotWaitForAnotherPartitionsLeader(t *testing.T) {
 	})
 }
 
-func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
-	eachOutage(t, func(o *outage) {
-		topics := o.topics(6)
-		failures := 0
-		run := func(value string) {
-			s, err := txnsession.New(o.process(), "g/fan-out", txnsession.ForLoop())
-			require.NoError(o, err)
-			require.NoError(o, s.Initialize(o.ctx()))
-			p, err := producer.New(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
-			require.NoError(o, err)
-			for ; failures <= len(topics); failures++ {
-				require.NoError(o, s.Begin(o.ctx()))
-				for _, topic := range topics {
-					p.ProduceSync(o.ctx(), &kgo.Record{Topic: topic, Value: []byte(value)}) // Commit has the error
-				}
-				if err = s.Commit(o.ctx()); err == nil {
-					break
-				}
+// failuresOfFanOut commits a record to each topic with each ID, in a new process. After a failure, the next
+// ID takes its turn, as in a loop.
+func (o *outage) failuresOfFanOut(ids, topics []string) (failures int) {
+	o.Helper()
+	nc := o.process()
+	var turns []func() bool
+	for _, id := range ids {
+		s, err := txnsession.New(nc, id, txnsession.ForLoop())
+		require.NoError(o, err)
+		require.NoError(o, s.Initialize(o.ctx()))
+		p, err := producer.New(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		require.NoError(o, err)
+		turns = append(turns, func() (committed bool) {
+			require.NoError(o, s.Begin(o.ctx()))
+			for _, topic := range topics {
+				p.ProduceSync(o.ctx(), &kgo.Record{Topic: topic}) // Commit has the error
+			}
+			if err := s.Commit(o.ctx()); err != nil {
 				require.ErrorIs(o, err, txnsession.ErrLostMarker)
 				require.NoError(o, s.Abort(o.ctx()))
+				return false
 			}
 			require.NoError(o, s.Close(o.ctx()))
+			return true
+		})
+	}
+	for ; len(turns) > 0 && failures <= len(topics); turns = turns[1:] {
+		if !turns[0]() {
+			failures, turns = failures+1, append(turns, turns[0])
 		}
-		run("first")
-		o.pass(10 * time.Second)
-		o.longTransaction(topics...)
-		for _, topic := range topics {
-			o.topicOffline(topic)()
-		}
-		run("second")
-		require.Equal(o, 1, failures)
-	}, documented)
+	}
+	return failures
+}
+
+func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
+	for name, ids := range map[string][]string{"one ID": {"g/a"}, "two IDs in turn": {"g/a", "g/b"}} {
+		t.Run(name, func(t *testing.T) {
+			eachOutage(t, func(o *outage) {
+				topics := o.topics(6)
+				require.Zero(o, o.failuresOfFanOut(ids, topics))
+				o.pass(10 * time.Second)
+				o.longTransaction(topics...)
+				for _, topic := range topics {
+					o.topicOffline(topic)()
+				}
+				require.Equal(o, 1, o.failuresOfFanOut(ids, topics))
+			}, documented)
+		})
+	}
 }

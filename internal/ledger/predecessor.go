@@ -98,11 +98,12 @@ func (l *ledger) findVisitedLocked(key partition) (int, bool) {
 
 // visitOutputs expects a predecessor's commit markers, before a loop's ID first writes, in the topics
 // that loops are known to write to. Begin can then repair them, and no transaction has to fail.
-func (l *ledger) visitOutputs() {
+func (l *ledger) visitOutputs(ctx context.Context) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.orphan && len(l.visited) == 0 && l.previous != nil && l.previous.verdict == Committed {
-		l.visitCachedLocked(l.w.outputs.list())
+	isFirst := l.orphan && len(l.visited) == 0 && l.previous != nil && l.previous.verdict == Committed
+	l.mu.Unlock()
+	if isFirst {
+		l.visitTopics(ctx, l.w.outputs.list())
 	}
 }
 
@@ -110,7 +111,8 @@ func (l *ledger) visitOutputs() {
 //
 // Suppose a restarted loop writes to six topics, each of which may lack a marker. The check of the first
 // fails the transaction before the writer has the metadata of the others. If Begin repaired only the first
-// topic, the transaction would fail up to six times.
+// topic, the transaction would fail up to six times. A loop may retry with its other ID, which finds the
+// topics through visitOutputs.
 func (l *ledger) visitDropped(ctx context.Context) {
 	l.mu.Lock()
 	var topics []string
@@ -118,13 +120,19 @@ func (l *ledger) visitDropped(ctx context.Context) {
 		topics, p.dropped = p.dropped, nil
 	}
 	l.mu.Unlock()
+	l.visitTopics(ctx, topics)
+}
+
+func (l *ledger) visitTopics(ctx context.Context, topics []string) {
 	if len(topics) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, beginCheckLimit)
 	defer cancel()
 	for _, name := range topics {
-		_, _ = l.w.tc.Topic(ctx, name) // a topic that stays uncached is visited by its first write
+		if l.w.tc.CachedTopic(name) == nil {
+			_, _ = l.w.tc.Topic(ctx, name) // a topic that stays uncached is visited by its first write
+		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -184,7 +184,7 @@ func (h *Handle) BeforeBegin(ctx context.Context) error {
 	if l == nil {
 		return nil
 	}
-	l.visitOutputs()
+	l.visitOutputs(ctx)
 	suspect := l.hasSuspects()
 	if !suspect && !l.repairing.Load() {
 		return nil

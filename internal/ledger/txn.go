@@ -53,6 +53,9 @@ func (t *Txn) Dropped(topic string) {
 	defer l.mu.Unlock()
 	if p := l.previous; t.rejected && p != nil && len(p.dropped) < maxVisited && !slices.Contains(p.dropped, topic) {
 		p.dropped = append(p.dropped, topic)
+		if l.orphan {
+			l.w.outputs.add(topic)
+		}
 	}
 }
 
