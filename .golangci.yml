@@ -240,7 +240,7 @@ linters:
           # It does no I/O, and knows neither kgo nor the rest of the module, except for the backoff.
           list-mode: strict
           files: ["!$test", "**/internal/scheduler/*.go"]
-          allow: [container/heap, errors, fmt, math, slices, time, github.com/ktxn/ktxn/internal/wait]
+          allow: [cmp, container/heap, errors, fmt, math, slices, time, github.com/ktxn/ktxn/internal/wait]
         wait:
           # The scheduler imports it.
           list-mode: strict

@@ -19,14 +19,15 @@ import (
 
 // application is the handler as the member.Application of one member, whose records are of type R.
 type application[R comparable] struct {
-	l           *Loop
-	number      int
-	contexts    *member.Contexts
-	record      func(R) *kgo.Record
-	deadLetters member.DeadLetters
-	txns        *committer.Transactions
-	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
-	handlerTime atomic.Int64  // nanoseconds since the last commit
+	l             *Loop
+	number        int
+	contexts      *member.Contexts
+	record        func(R) *kgo.Record
+	deadLetters   member.DeadLetters
+	txns          *committer.Transactions
+	turn          chan struct{} // if set, each call holds it: see group.Config.Turn
+	handlerTime   atomic.Int64  // nanoseconds since the last commit
+	deniedCommits atomic.Int64
 }
 
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
@@ -95,17 +96,29 @@ func (*application[R]) BeforeCommit(context.Context, []*scheduler.Call[R]) *sche
 	return nil
 }
 
+// maxDeniedCommits in a row end a consumer group's Run. Only brokers whose metadata does not show the
+// missing ACL get that far.
+const maxDeniedCommits = 16
+
 // OutputFailed treats output that is rejected for what it is as an error of the handler.
-func (*application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
-	if !member.IsUnwritable(err) && !member.IsMissingTopic(err) && !errors.Is(err, kerr.InvalidTopicException) {
+func (a *application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
+	switch {
+	case errors.Is(err, kerr.TopicAuthorizationFailed) && !a.l.isShareGroup && a.deniedCommits.Add(1) >= maxDeniedCommits:
+		return nil
+	case isTopicFault(err):
+		a.l.outputs.forget()
+	case !member.IsUnwritable(err):
 		return nil
 	}
 	return &scheduler.Result[R]{
-		Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err}, OutputRejected: true, Failure: &scheduler.Failure{Op: "produce", Err: err},
+		Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err}, OutputRejected: true, Failure: &scheduler.Failure{Op: opProduce, Err: err},
 	}
 }
 
 func (a *application[R]) Committed(c member.Commit) {
+	if c.Accepted > 0 {
+		a.deniedCommits.Store(0)
+	}
 	a.l.reportCommit(Commit{
 		Group: a.l.group, Member: a.number, Records: c.Accepted + c.Rejected, DeadLetters: c.Rejected,
 		HandlerTime: time.Duration(a.handlerTime.Swap(0)), CommitTime: c.Took,

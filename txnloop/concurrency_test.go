@@ -211,27 +211,15 @@ func TestConcurrentCallsDeadLetterOnlyPoisonRecords(t *testing.T) {
 	})
 }
 
-func TestConcurrentCallThatMustWriteEarlyEndsRun(t *testing.T) {
+func TestConcurrentCallThatEnlistsEndsRun(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(1)
-		for _, write := range []func(context.Context, *txnloop.Tx){
-			func(_ context.Context, tx *txnloop.Tx) {
-				_, err := tx.Enlist(participant{}, txnsession.PhaseWork)
-				assert.Error(k, err)
-			},
-			func(ctx context.Context, tx *txnloop.Tx) {
-				value := make([]byte, 1<<19)
-				for range 130 {
-					tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: value}, nil)
-				}
-			},
-		} {
-			err := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
-				write(ctx, tx)
-				return k.mirror(ctx, tx, recs)
-			}, txnloop.Concurrency(2)).wait()
-			require.ErrorContains(k, err, "requires Concurrency(1)")
-		}
+		err := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			_, err := tx.Enlist(participant{}, txnsession.PhaseWork)
+			assert.Error(k, err)
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.Concurrency(2)).wait()
+		require.ErrorContains(k, err, "requires Concurrency(1)")
 		k.run(k.mirror)
 		k.finished()
 	})

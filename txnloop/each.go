@@ -12,8 +12,7 @@ import (
 )
 
 // Each returns a handler that calls handle for each record in turn. It stops at the
-// first error, and returns a [*RecordError], by which the loop knows which record fails. The
-// records before it in the same call are retried too.
+// first error, and returns a [*RecordError], by which the loop knows which record fails.
 //
 // handle's context has the call's deadline and cancellation, and also the values of r.Context, where a
 // hook such as kotel's puts the record's trace.
@@ -21,6 +20,9 @@ import (
 // If you give the result to New as it is, a call takes no further record after a second, or a
 // quarter of [HandlerTimeout]. What is done is committed, and the rest goes to the next call.
 // So slow records need no lower [MaxRecords], and delay neither a rebalance nor a stop.
+// If a record fails, those before it are committed too, and only its own output is dropped. They are
+// retried with it if you wrap the result in another handler, which may have rolled back their effects,
+// or if the call has used [Tx.Enlist].
 func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
 	if handle == nil {
 		return nil
@@ -43,7 +45,7 @@ func (c *config) timeLimit() time.Duration { return min(scheduler.SlowCall, c.ha
 func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) error {
 	began, limit := time.Now(), tx.takeTimeLimit()
 	for i, r := range records {
-		if i > 0 && limit > 0 && time.Since(began) > limit {
+		if i > 0 && limit > 0 && (time.Since(began) > limit || ctx.Err() != nil) {
 			tx.leave(len(records) - i)
 			return nil
 		}
@@ -51,10 +53,31 @@ func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) erro
 			return context.Cause(ctx)
 		}
 		topic, partition, offset := r.Topic, r.Partition, r.Offset // handle may change them
-		if err := handle(contextOf(ctx, r), tx, r); err != nil {
+		err := handle(contextOf(ctx, r), tx, r)
+		if err == nil && limit > 0 {
+			err = tx.keep(i + 1)
+		}
+		if err != nil {
 			return &RecordError{Topic: topic, Partition: partition, Offset: offset, Err: err}
 		}
 	}
+	return nil
+}
+
+// progress is the part of a call that is committed even if a later record fails.
+type progress struct {
+	records, output int
+	bytes           int64
+}
+
+// keep notes that the first records have succeeded, unless their output cannot be written.
+func (t *Tx) keep(records int) error {
+	if err := t.checkOutput(); err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.kept = progress{records, len(t.held), t.heldBytes}
 	return nil
 }
 

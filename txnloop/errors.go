@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -109,14 +110,34 @@ func stackOf(err error) []byte {
 // Retriable marks an error of the handler as not the fault of its records, such as a database that
 // is down. They are retried forever, with no probe and no dead letter, except at a share group's
 // delivery limit. It may be wrapped. Retriable(nil) is nil.
-func Retriable(err error) error {
+func Retriable(err error) error { return RetryAfter(err, 0) }
+
+// RetryAfter is [Retriable], and the record is not retried sooner than d. Use it to pass on the delay
+// of a response such as HTTP 429. Other keys and partitions continue meanwhile.
+//
+// A handler that takes batches delays all records of the call, unless it names one with a [*RecordError].
+// The delay is in the member's memory: after a rebalance or restart, the record is retried immediately.
+func RetryAfter(err error, d time.Duration) error {
 	if err == nil {
 		return nil
 	}
-	return &retriableError{err}
+	return &retriableError{err, d}
 }
 
-type retriableError struct{ error }
+type retriableError struct {
+	error
+
+	delay time.Duration
+}
+
+// delayOf returns the longest delay in err, since middleware may have made it Retriable again.
+func delayOf(err error) (delay time.Duration) {
+	for IsRetriable(err) {
+		e, _ := errors.AsType[*retriableError](err)
+		delay, err = max(delay, e.delay), e.error
+	}
+	return delay
+}
 
 func (e *retriableError) Unwrap() error { return e.error }
 

@@ -40,7 +40,7 @@ var errNoTransaction = errors.New("Enlist needs a transaction: test this handler
 func (t *inside) RunAlone(ctx context.Context, handle Handler, input []*kgo.Record) (loopcall.Result, error) {
 	tx := (*Tx)(t)
 	tx.begin(ctx, input)
-	tx.maxHeld, tx.cannotJoin = math.MaxInt64, errNoTransaction
+	tx.maxHeld, tx.cannotEnlist = math.MaxInt64, errNoTransaction
 	done := make(chan error, 1)
 	member.Go(func() error { return handle(ctx, tx, tx.copyInput()) }, panicked, func(err error) { done <- err })
 	var err error

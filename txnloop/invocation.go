@@ -8,13 +8,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
-const opHandle = "handle"
+const (
+	opHandle  = "handle"
+	opProduce = "produce"
+)
 
 // invocation is one call of the handler.
 type invocation[R comparable] struct {
@@ -23,8 +27,7 @@ type invocation[R comparable] struct {
 	tx   *Tx
 }
 
-var errConcurrentJoin = errors.New("a call that uses Enlist, or produces more than 64 MiB and more than MaxBufferedBytes, " +
-	"must write to the transaction while it runs, which requires Concurrency(1)")
+var errConcurrentEnlist = errors.New("a call that uses Enlist must write to the transaction while it runs, which requires Concurrency(1)")
 
 func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R] {
 	cfg := &a.l.cfg
@@ -35,12 +38,15 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	tx := new(Tx)
 	tx.begin(call.Ctx, read)
 	tx.isProbe, tx.oneTopic, tx.maxHeld, tx.late = call.Probe, cfg.oneTopic, max(defaultMaxBufferedBytes, cfg.maxBufferedBytes), a.reportLate
-	if cfg.concurrency == 1 {
+	if cfg.concurrency == 1 || call.Alone {
 		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, turn: make(chan struct{}, 1)}
 	} else {
-		tx.cannotJoin = errConcurrentJoin
+		tx.room = cfg.newRoom(call.RequestRoom)
 	}
-	tx.loop = a.l.linked.Load()
+	if cfg.concurrency > 1 {
+		tx.cannotEnlist = errConcurrentEnlist
+	}
+	tx.loop, tx.outputs = a.l.linked.Load(), &a.l.outputs
 	if a.l.mayLeave {
 		tx.timeLimit = cfg.timeLimit()
 	}
@@ -61,7 +67,10 @@ func (inv *invocation[R]) Run() error {
 	if inv.app.l.cfg.concurrency > 1 {
 		ctx = contextOf(ctx, records[0])
 	}
-	return inv.app.l.handle(ctx, inv.tx, records)
+	if err := inv.app.l.handle(ctx, inv.tx, records); err != nil {
+		return err
+	}
+	return inv.tx.checkOutput()
 }
 
 func (inv *invocation[R]) Finish(err error) (scheduler.Result[R], []member.Output) {
@@ -70,14 +79,40 @@ func (inv *invocation[R]) Finish(err error) (scheduler.Result[R], []member.Outpu
 	a.l.metrics.update(func(s *Stats) { s.HandlerTime += took })
 	output, bytes := inv.tx.end()
 	if a.l.readsTopic != nil {
-		a.checkOutputTopics(output)
+		a.reportOwnInput(output)
 	}
-	if err != nil || inv.tx.misuse != nil || inv.tx.txn.err() != nil {
+	var res scheduler.Result[R]
+	switch tx := inv.tx; {
+	case tx.misuse != nil || tx.txn.err() != nil || tx.isTooLarge && !inv.call.Probe:
 		return inv.failed(err), output
+	case err == nil:
+		res = inv.succeeded()
+	case tx.kept.records == 0 || tx.txn == nil || tx.txn.joined:
+		return inv.failed(err), output
+	default:
+		res, bytes = inv.failedAfter(tx.kept.records, err), tx.kept.bytes
+		output = member.DropFrom(output, tx.kept.output)
 	}
-	res := inv.succeeded()
 	res.OutputBytes, res.CommitBy = bytes, inv.call.Began.Add(a.l.cfg.commitEvery)
 	return res, output
+}
+
+// failedAfter returns the result of a call in which Each has finished n records, and failed at the next.
+func (inv *invocation[R]) failedAfter(n int, err error) scheduler.Result[R] {
+	tx, records := inv.tx, inv.call.Records
+	if n == len(records) { // a goroutine has produced more since
+		return inv.failed(err)
+	}
+	maps.DeleteFunc(tx.rejected, func(i int, _ error) bool { return i >= n })
+	tx.left = len(records) - n
+	res := inv.succeeded()
+	if res.Undo {
+		return res
+	}
+	failed := inv.failed(err)
+	res.Marks[records[n]] = failed.Mark
+	res.Failure, res.Retriable, res.RetryAfter = failed.Failure, failed.Retriable, failed.RetryAfter
+	return res
 }
 
 func undone[R comparable](verdict scheduler.Verdict, err error, f *scheduler.Failure) scheduler.Result[R] {
@@ -91,17 +126,29 @@ func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 		return undone[R](scheduler.Requeue, tx.misuse, scheduler.Ending(opHandle, records, tx.misuse))
 	case tx.misuse != nil:
 		err = tx.misuse // it ends Run when the record's turn comes
+	case tx.isTooLarge && !inv.call.Probe:
+		res := undone[R](scheduler.Requeue, errTooLarge, nil)
+		res.TooLarge = true
+		return res
 	case tx.txn.err() != nil: // the member has reported it
 		return undone[R](scheduler.Requeue, tx.txn.err(), nil)
 	case errors.Is(inv.call.Ctx.Err(), context.DeadlineExceeded):
 		err = fmt.Errorf("HandlerTimeout of %v has passed (raise it, or lower MaxRecords): %w", inv.app.l.cfg.handlerTimeout, err)
 	}
 	f := &scheduler.Failure{Op: opHandle, Records: records, Err: err}
-	if inv.app.contexts.Work.Err() != nil { // the records are not at fault
+	if _, isOutput := errors.AsType[*member.OutputError](err); isOutput {
+		f.Op = opProduce
+		// A share group waits, because each restart would cost its records a delivery.
+		f.Ends = !inv.app.l.isShareGroup && errors.Is(err, kerr.TopicAuthorizationFailed) && tx.outputs.areAllDenied(tx.ctx)
+		if f.Fatal = f.Ends; records == 1 {
+			f.Err = errorOf(tx.read[0], err)
+		}
+	}
+	if f.Ends || inv.app.contexts.Work.Err() != nil { // the records are not at fault
 		return undone[R](scheduler.Requeue, err, f)
 	}
 	res := undone[R](scheduler.Retry, err, f)
-	res.Retriable = IsRetriable(err)
+	res.Retriable, res.RetryAfter = IsRetriable(err), delayOf(err)
 	named, _ := errors.AsType[*RecordError](err)
 	if i := slices.IndexFunc(tx.read, named.names); i >= 0 {
 		res.Culprit = inv.call.Records[i]
@@ -138,15 +185,12 @@ func (inv *invocation[R]) succeeded() (res scheduler.Result[R]) {
 	return res
 }
 
-// checkOutputTopics reports each output topic that the source's pattern matches, once. It is not an
+// reportOwnInput reports each output topic that the source's pattern matches, once. It is not an
 // error, because a loop may deliberately read a retry topic of its own.
-func (a *application[R]) checkOutputTopics(output []member.Output) {
+func (a *application[R]) reportOwnInput(output []member.Output) {
 	var last string
 	for _, o := range output {
-		topic := o.Record.Topic
-		if topic == "" || a.l.cfg.oneTopic {
-			topic = a.l.cfg.defaultTopic
-		}
+		topic := a.l.cfg.topicOf(o.Record)
 		if topic == last || topic == a.deadLetters.Topic {
 			continue
 		}

@@ -38,6 +38,7 @@ type Loop struct {
 	cfg          config
 	runMember    runFunc
 
+	outputs       outputTopics
 	readsTopic    func(string) bool // nil unless a pattern selects the topics
 	checkedTopics sync.Map          // the output topics that were passed to readsTopic
 
@@ -73,6 +74,7 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 	if err != nil {
 		return nil, l.fail("new", err)
 	}
+	l.outputs.tc, l.outputs.cfg = l.tc, &l.cfg
 	return l, nil
 }
 
@@ -90,6 +92,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		return l.fail("run", ErrRunning)
 	}
 	defer l.running.Store(false)
+	l.outputs.forget()
 	l.members.begin(l.cfg.members)
 	transport.CallHooks(l.tc, func(h HookRun) { h.OnLoopStart(l) })
 	all, ctx := errgroup.WithContext(ctx)

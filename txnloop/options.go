@@ -36,6 +36,8 @@ type config struct {
 	deadLetters      string
 	hasDeadLetters   bool
 	findsDropped     bool
+	commitsPastGaps  bool
+	waitsForTopics   bool // kgo.UnknownTopicRetries is unlimited
 	producerOpts     []kgo.ProducerOpt
 	defaultTopic     string
 	oneTopic         bool // the producer ignores the Topic of records
@@ -55,20 +57,29 @@ func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 // Records with the same key in a partition are processed in order. Records without a key, and those of
 // a share group, are unordered. A record that fails is retried alone while other keys continue.
 //
-// A consumer group commits plain offsets, so a slow or failing record delays the commit of everything
-// after it in its partition. Those results wait within [MaxBufferedBytes]. At a rebalance or shutdown,
-// results behind a failing record are dropped, and their calls are repeated.
+// Without [CommitPastGaps], a slow or failing record delays the commit of everything after it in its
+// partition. Other keys run only a few seconds ahead of a slow one, so that a rebalance or shutdown can
+// commit their results. Behind a failing record they continue up to [MaxBufferedBytes], and the
+// partition's next owner repeats those calls.
 //
-// A concurrent call cannot use [Tx.Enlist], and must not produce more than 64 MiB or MaxBufferedBytes,
-// whichever is larger. Run fails if it does.
+// A concurrent call cannot use [Tx.Enlist]; Run fails if it does. If it produces more than 64 MiB and
+// more than MaxBufferedBytes, the call is repeated in a transaction of its own.
 func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) }
+
+// CommitPastGaps commits the results behind a slow or failing key, and stores their offsets in the
+// commit's metadata. Output is still committed exactly once, and in order per key. The option has no
+// effect without [Concurrency], or in a share group.
+//
+// Other clients, and versions of ktxn that lack this option, ignore the metadata and would process
+// those records again. Upgrade all members of the group first, and then add the option.
+func CommitPastGaps() Opt { return opt(func(c *config) { c.commitsPastGaps = true }) }
 
 // MaxBufferedBytes limits the uncommitted input and output of each member. The default is 64 MiB. A
 // record counts as its key, value and headers plus 300 bytes.
 //
-// Fetching stops at the limit, but running calls may exceed it, and a partition with a failing record
-// always keeps two records. Such partitions together get at most three quarters, so that the others
-// continue. kgo's fetch buffers come on top: see kgo.FetchMaxBytes.
+// Fetching stops at the limit, but the output of one running call may exceed it. Partitions that are
+// failing or have a backlog get at most three quarters together, so that the others continue, and each
+// keeps at least two records. kgo's fetch buffers come on top: see kgo.FetchMaxBytes.
 func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedBytes = n }) }
 
 // MaxRecords limits the records of a call, and in a share group also those of a fetch. The default
@@ -107,7 +118,8 @@ func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = tru
 
 // RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The
 // default is one minute. If no other record succeeds, or its error is [Retriable], it is retried
-// forever, so an outage makes no dead letters.
+// forever, so an outage makes no dead letters. In a consumer group, further records with the key of a
+// dead letter inherit its clock, until that key succeeds or has had no dead letter for RetryFor.
 func RetryFor(d time.Duration) Opt { return opt(func(c *config) { c.retryFor = d }) }
 
 // StopTimeout sets how long the handler may continue after the context of Run is done. The default
@@ -179,11 +191,10 @@ func (c *config) readProducerOpts(nc *netclient.Client) error {
 		switch optname.Of(o) {
 		case "kgo.DefaultProduceTopicAlways":
 			c.oneTopic = true
+		case "kgo.UnknownTopicRetries":
+			c.waitsForTopics = valueOf[int64](o, "UnknownTopicRetries") < 0
 		case "kgo.DefaultProduceTopic":
-			if cl, err := kgo.NewClient(o, kgo.DisableClientMetrics()); err == nil { // only a client can read an option
-				c.defaultTopic, _ = cl.OptValue(kgo.DefaultProduceTopic).(string)
-				cl.Close()
-			}
+			c.defaultTopic = valueOf[string](o, "DefaultProduceTopic")
 		}
 	}
 	p, err := producer.NewTransactional(nc, "unused", c.producerOpts...)
@@ -191,6 +202,15 @@ func (c *config) readProducerOpts(nc *netclient.Client) error {
 		return err
 	}
 	return p.Close(member.Canceled)
+}
+
+// valueOf returns what an option sets, which only a client can read.
+func valueOf[T string | int64](o kgo.Opt, name string) (value T) {
+	if cl, err := kgo.NewClient(o, kgo.DisableClientMetrics()); err == nil {
+		value, _ = cl.OptValue(name).(T)
+		cl.Close()
+	}
+	return value
 }
 
 const (

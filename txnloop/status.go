@@ -24,6 +24,8 @@ type Status struct {
 	Ready bool `json:"ready"`
 	// Paused is true between Pause and Resume.
 	Paused bool `json:"paused"`
+	// Running is the number of calls in progress. With Paused and 0, nothing more runs until Resume.
+	Running int `json:"running,omitzero"`
 	// Err is why some work is not progressing, or nil if the loop is healthy or idle. It shows a failing
 	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. An open
 	// transaction in a consumer group's input shows once it has held back a partition for about 40 s.
@@ -64,12 +66,19 @@ type PartitionStatus struct {
 	Lag    int64 `json:"lag"`
 	// BlockedSince is zero unless the record at Offset is failing.
 	BlockedSince time.Time `json:"blocked_since,omitzero"`
+	// Backlogged is true while the partition is not fetched, because its waiting records take up its share
+	// of [MaxBufferedBytes]. A hot key, a failing record or a plain backlog can cause that.
+	Backlogged bool `json:"backlogged,omitzero"`
 }
 
 // Pause stops the loop from starting calls, until Resume. Running calls finish and are committed, and
 // heartbeats and lock renewal continue, so the members keep their partitions and records. The pause
 // does not count toward [RetryFor]. Pause does not block, and may be called before Run or from the
 // handler.
+//
+// With [Concurrency], a finished call may wait for earlier records of its partition. Those still run,
+// for up to [HandlerTimeout], so that it can be committed. Wait until [Status.Running] is 0 before you
+// take away what the handler needs.
 func (l *Loop) Pause() { l.setPaused(true) }
 
 // Resume undoes Pause.
@@ -92,6 +101,7 @@ func (l *Loop) Status() Status {
 		sched, health := m.Status()
 		st.Ready, st.Err = st.Ready && health.Joined, cmp.Or(st.Err, health.Err, sched.Err)
 		st.Stuck, st.LastCommit = st.Stuck || sched.Stuck, later(st.LastCommit, sched.LastCommit)
+		st.Running += sched.Running
 		addPartitions(partitions, sched.Partitions, health.Ends)
 	}
 	st.Partitions = slices.SortedFunc(maps.Values(partitions), func(a, b PartitionStatus) int {
@@ -112,7 +122,7 @@ func addPartitions(all map[scheduler.PartitionID]PartitionStatus, of []scheduler
 		if known, ok := all[id]; ok && known.Offset >= 0 && known.Offset <= p.Offset {
 			continue
 		}
-		st := PartitionStatus{Topic: id.Topic, Partition: id.Index, Offset: p.Offset, Lag: -1, BlockedSince: p.BlockedSince}
+		st := PartitionStatus{Topic: id.Topic, Partition: id.Index, Offset: p.Offset, Lag: -1, BlockedSince: p.BlockedSince, Backlogged: p.FetchPaused}
 		if end, ok := ends[id]; ok && end >= 0 {
 			st.Lag = max(0, end-p.Offset)
 		}

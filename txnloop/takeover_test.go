@@ -168,7 +168,13 @@ func TestMissingACLEndsRun(t *testing.T) {
 		for key, denied := range map[kmsg.Key]*kerr.Error{kmsg.InitProducerID: kerr.TransactionalIDAuthorizationFailed, kmsg.Produce: kerr.TopicAuthorizationFailed} {
 			p := k.process()
 			p.inject(key, faultnet.Answer, faultnet.Forever, denied.Code)
-			require.ErrorIs(k, p.run(k.source(), k.mirror).wait(), denied)
+			if p.run(k.source(), k.mirror); k.share && key == kmsg.Produce { // a restart would cost the record a delivery
+				k.pass(time.Minute)
+				require.ErrorIs(k, p.Status().Err, denied)
+				require.NoError(k, p.stop())
+				continue
+			}
+			require.ErrorIs(k, p.wait(), denied)
 			require.True(k, slices.ContainsFunc(p.failures, func(f txnloop.Failure) bool { return f.Fatal }))
 		}
 	})

@@ -32,20 +32,27 @@ type Tx struct {
 	maxHeld  int64
 	late     func(error)    // reports a use after the end that has no other way to
 	loop     *loopcall.Loop // nil in txnlooptest
+	outputs  *outputTopics  // likewise
 
-	txn        *earlyTxn // nil if the call cannot write before it returns
-	cannotJoin error     // why
+	txn          *earlyTxn // nil if the call cannot write before it returns
+	cannotEnlist error     // nil if it can
 
-	mu        sync.Mutex // guards what follows
-	running   bool
-	held      []member.Output
-	heldBytes int64
-	index     map[*kgo.Record]int // of copies; created when it is needed
-	rejected  map[int]error
-	skipped   []int         // by a linked handler
-	misuse    error         // ends Run
-	timeLimit time.Duration // see Each
-	left      int           // records at the end of the input that Each has not begun
+	mu           sync.Mutex // guards what follows
+	running      bool
+	held         []member.Output
+	heldBytes    int64
+	snapshots    snapshots
+	room         room
+	isTooLarge   bool                // the output exceeds maxHeld, and the call cannot write it
+	checked      int                 // how many of held checkOutput has seen
+	checkedTopic string              // the last of them
+	kept         progress            // see Each
+	index        map[*kgo.Record]int // of copies; created when it is needed
+	rejected     map[int]error
+	skipped      []int         // by a linked handler
+	misuse       error         // ends Run
+	timeLimit    time.Duration // see Each
+	left         int           // records at the end of the input that Each has not begun
 }
 
 // earlyTxn is the transaction of a call that writes before it returns.
@@ -83,13 +90,14 @@ func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
 func (t *Tx) IsProbe() bool { return t.isProbe }
 
 // Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so
-// promise may be nil. The loop uses r and the bytes of its key, value and headers after the handler
-// has returned: do not change them until promise is called, or ever if it is nil.
+// promise may be nil. Produce copies r, so you may reuse its bytes immediately. If there is a promise, it
+// gets r itself with its partition and offset set, so leave the fields of r alone until then.
 //
 // Records are held until their call is committed, so that no transaction is open while the handler
 // works. The handler must therefore not wait for a promise. Only beyond 64 MiB, or [MaxBufferedBytes]
-// if that is larger, are they written during the call; ctx limits the wait for that, and never drops
-// the record. A promise without an error means that r is written, not that it is committed.
+// if that is larger, are they written during the call. With [Concurrency], Produce also waits while the
+// buffer is full. ctx limits both waits, and never drops the record. A promise without an error means
+// that r is written, not that it is committed.
 //
 // r may be one of the handler's records. Give it another Topic, or "" for the kgo.DefaultProduceTopic:
 // with its own it would be processed forever, and Run fails.
@@ -97,12 +105,14 @@ func (t *Tx) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Recor
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	isFull, err := t.hold(ctx, member.Output{Record: r, Promise: promise})
+	isFull, err := t.hold(ctx, r, promise)
 	switch {
 	case err != nil && promise != nil:
 		promise(r, err)
 	case errors.Is(err, ErrTxDone):
 		t.reportLate("Produce")
+	case isFull && t.txn == nil:
+		t.awaitRoom(ctx)
 	case isFull:
 		select {
 		case t.txn.turn <- struct{}{}:
@@ -115,8 +125,9 @@ func (t *Tx) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Recor
 	}
 }
 
-func (t *Tx) hold(ctx context.Context, o member.Output) (isFull bool, err error) {
-	r := o.Record
+var errTooLarge = fmt.Errorf("the output is too large to hold, so the record is processed again in a transaction of its own: %w", kgo.ErrAborting)
+
+func (t *Tx) hold(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) (isFull bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -124,8 +135,11 @@ func (t *Tx) hold(ctx context.Context, o member.Output) (isFull bool, err error)
 		return false, ErrTxDone
 	case r == nil:
 		return false, t.misused(errors.New("the record given to Produce is nil"))
-	case t.txn == nil && t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld:
-		return false, t.misused(t.cannotJoin)
+	case t.txn == nil && (t.isTooLarge || t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld):
+		t.isTooLarge = true
+		return false, errTooLarge
+	case t.room.pending != nil && errors.Is(context.Cause(t.ctx), member.ErrUndone):
+		return false, kgo.ErrAborting
 	case slices.Contains(t.topics, r.Topic):
 		if i, ok := t.indexOf(r); ok && t.read[i].Topic == r.Topic {
 			return false, t.misused(errorOf(t.read[i], errors.New("the handler has produced the record to the topic that it was read from: set its Topic")))
@@ -134,13 +148,14 @@ func (t *Tx) hold(ctx context.Context, o member.Output) (isFull bool, err error)
 	if r.Context != nil {
 		ctx = r.Context
 	}
-	r.Context = t.withoutCancel(ctx)
+	snapshot := t.snapshots.take(r, max(len(t.read)-len(t.held), len(t.held)-len(t.read)))
+	snapshot.Context = t.withoutCancel(ctx)
 	if t.held == nil {
 		t.held = make([]member.Output, 0, len(t.read))
 	}
-	t.held = append(t.held, o)
+	t.held = append(t.held, member.Output{Record: snapshot, Promise: promiseFor(r, promise)})
 	t.heldBytes += int64(member.SizeOf(r))
-	return t.txn != nil && t.heldBytes > t.maxHeld, nil
+	return t.txn != nil && t.heldBytes > t.maxHeld || t.room.isShort(t.heldBytes), nil
 }
 
 // withoutCancel returns the values of ctx. A record whose context is canceled fails its transaction,
@@ -218,13 +233,13 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 // is written before the participant's Flush is called. An error of Flush counts against no record: the
 // transaction is repeated until it succeeds.
 func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (*txnsession.Txn, error) {
-	if t.txn == nil {
+	if t.txn == nil || t.cannotEnlist != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if !t.running {
 			return nil, ErrTxDone
 		}
-		return nil, t.misused(t.cannotJoin)
+		return nil, t.misused(t.cannotEnlist)
 	}
 	t.txn.turn <- struct{}{}
 	defer func() { <-t.txn.turn }()
@@ -273,6 +288,6 @@ func (t *Tx) end() (held []member.Output, bytes int64) {
 func (t *Tx) takeHeld() (held []member.Output, bytes int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	held, bytes, t.held, t.heldBytes = t.held, t.heldBytes, nil, 0
+	held, bytes, t.held, t.heldBytes, t.checked = t.held, t.heldBytes, nil, 0, 0
 	return held, bytes
 }

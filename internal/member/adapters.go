@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -103,6 +104,9 @@ type Call[R comparable] struct {
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
 	// not use the Committer. It may be called only once.
 	Join func() error
+	// RequestRoom returns a channel that is closed once a concurrent call may hold that many more bytes of
+	// output. It must not be called again before that. If there will be no room, Ctx is canceled.
+	RequestRoom func(bytes int64) <-chan struct{}
 }
 
 // Invocation is the application's side of a [Call].
@@ -118,6 +122,17 @@ type Invocation[R comparable] interface {
 type Output struct {
 	Record  *kgo.Record
 	Promise func(*kgo.Record, error)
+
+	isDropped bool
+}
+
+// DropFrom takes back the output from index i on. Records with a promise stay in the result, because
+// only the committing goroutine may call it.
+func DropFrom(output []Output, i int) []Output {
+	for ; i < len(output); i++ {
+		output[i].isDropped = true
+	}
+	return slices.DeleteFunc(output, func(o Output) bool { return o.isDropped && o.Promise == nil })
 }
 
 // Discard tells the promises that their records will not be written.

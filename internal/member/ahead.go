@@ -55,14 +55,14 @@ func (m *Member[R]) startWriteAhead(w scheduler.WriteAhead[R]) {
 		}
 		for _, c := range calls {
 			for _, o := range c.takeOutput() {
-				a.txn.Produce(ctx, o.Record, m.exclusive(o.Promise))
+				m.produce(ctx, a.txn.Produce, o)
 			}
 		}
 		a.txn.Flush(ctx)
 	})
 }
 
-// exclusive keeps a promise from running concurrently with those of discarded calls.
+// exclusive keeps a promise from running concurrently with those of discarded output.
 func (m *Member[R]) exclusive(promise func(*kgo.Record, error)) func(*kgo.Record, error) {
 	if promise == nil {
 		return nil

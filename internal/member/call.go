@@ -12,15 +12,17 @@ import (
 
 // call is the driver's state for a call, from its start until it is committed or discarded.
 type call struct {
-	cancel context.CancelCauseFunc
-	joined chan error               // gets the result of a Write
-	output atomic.Pointer[[]Output] // set when the call returns, which an abandoned one does late
+	cancel  context.CancelCauseFunc
+	joined  chan error                    // gets the result of a Write
+	granted atomic.Pointer[chan struct{}] // closed by a GrantRoom
+	output  atomic.Pointer[[]Output]      // set when the call returns, which an abandoned one does late
 	// discarded is set when the scheduler has dropped the call. If that was still running, no one else
 	// will take its output.
 	discarded atomic.Bool
 }
 
-var errUndone = fmt.Errorf("the call cannot be committed, and its records will be processed again: %w", context.Canceled)
+// ErrUndone is the cause with which the scheduler cancels a call.
+var ErrUndone = fmt.Errorf("the call cannot be committed, and its records will be processed again: %w", context.Canceled)
 
 func (c *call) takeOutput() []Output {
 	if output := c.output.Swap(nil); output != nil {
@@ -32,7 +34,7 @@ func (c *call) takeOutput() []Output {
 func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 	live, cancel := context.WithCancelCause(m.cfg.Contexts.Work)
 	c := &call{cancel: cancel}
-	if m.cfg.Scheduler.Concurrency == 1 {
+	if m.cfg.Scheduler.Concurrency == 1 || sc.Alone {
 		c.joined = make(chan error, 1)
 	}
 	m.calls[sc] = c
@@ -43,7 +45,11 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 			ctx, stop = context.WithTimeout(live, timeout)
 			defer stop()
 		}
-		inv := m.cfg.Application.NewInvocation(Call[R]{Call: sc, Ctx: ctx, Join: func() error { return m.join(live, sc, c) }})
+		inv := m.cfg.Application.NewInvocation(Call[R]{
+			Call: sc, Ctx: ctx,
+			Join:        func() error { return m.join(live, sc, c) },
+			RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
+		})
 		protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
 			result, output := inv.Finish(err)
 			cancel(nil)
@@ -66,6 +72,13 @@ func (m *Member[R]) join(live context.Context, sc *scheduler.Call[R], c *call) e
 	case <-live.Done():
 		return fmt.Errorf("%w: %w", kgo.ErrAborting, context.Cause(live))
 	}
+}
+
+func (m *Member[R]) requestRoom(sc *scheduler.Call[R], c *call, bytes int64) <-chan struct{} {
+	granted := make(chan struct{})
+	c.granted.Store(&granted)
+	m.post(scheduler.RoomRequested[R]{Call: sc, Bytes: bytes})
+	return granted
 }
 
 func (m *Member[R]) discard(sc *scheduler.Call[R]) {

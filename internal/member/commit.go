@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
@@ -35,10 +37,18 @@ func (m *Member[R]) write(ctx context.Context, calls []*call) error {
 	}
 	for _, c := range calls {
 		for _, o := range c.takeOutput() {
-			m.cfg.Committer.Produce(ctx, o.Record, o.Promise)
+			m.produce(ctx, m.cfg.Committer.Produce, o)
 		}
 	}
 	return nil
+}
+
+func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *kgo.Record, func(*kgo.Record, error)), o Output) {
+	if promise := m.exclusive(o.Promise); o.isDropped {
+		promise(o.Record, kgo.ErrAborting)
+	} else {
+		produce(ctx, o.Record, promise)
+	}
 }
 
 func (m *Member[R]) startWrite(w scheduler.Write[R]) {

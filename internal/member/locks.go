@@ -111,7 +111,7 @@ func (m *Member[R]) surrender(recs []R) {
 	defer cancel()
 	released := make([]scheduler.Rejection[R], len(recs))
 	for i, r := range recs {
-		released[i] = scheduler.Rejection[R]{Record: r, Err: errUndone}
+		released[i] = scheduler.Rejection[R]{Record: r, Err: ErrUndone}
 	}
 	m.locks.Release(ctx, released)
 }

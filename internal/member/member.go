@@ -193,7 +193,9 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.StartCall[R]:
 		m.startCall(a.Call)
 	case scheduler.CancelCall[R]:
-		m.calls[a.Call].cancel(errUndone)
+		m.calls[a.Call].cancel(ErrUndone)
+	case scheduler.GrantRoom[R]:
+		close(*m.calls[a.Call].granted.Load())
 	case scheduler.Discard[R]:
 		m.discard(a.Call)
 	case scheduler.Write[R]:
@@ -222,9 +224,12 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	}
 }
 
+// maxErrors limits what Run returns. Hundreds of concurrent calls may end it for the same reason.
+const maxErrors = 8
+
 func (m *Member[R]) report(f scheduler.Failure) {
 	m.cfg.Application.Failed(f)
-	if f.Ends {
+	if f.Ends && (len(m.errs) < maxErrors || f.Op == opLastDelivery) {
 		m.errs = append(m.errs, m.cfg.Application.Error(f.Op, f.Err))
 	}
 }

@@ -13,6 +13,8 @@ type Fetch struct {
 
 	Records int
 	Bytes   int64
+	// Share, if set, is about how many bytes the buffer will take of one partition.
+	Share int64
 	// Drain returns the records that a share group has already locked, and fetches no more.
 	Drain bool
 }
@@ -59,6 +61,13 @@ type StartCall[R comparable] struct {
 
 // CancelCall cancels the context of a running call.
 type CancelCall[R comparable] struct {
+	isAction
+
+	Call *Call[R]
+}
+
+// GrantRoom follows a [RoomRequested], unless the call is canceled.
+type GrantRoom[R comparable] struct {
 	isAction
 
 	Call *Call[R]

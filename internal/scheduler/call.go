@@ -15,6 +15,8 @@ type Call[R comparable] struct {
 	Probe bool
 	// Repeat means that some of the records were in an earlier call.
 	Repeat bool
+	// Alone means that a concurrent call may join a transaction, which then has no other call.
+	Alone bool
 
 	// These are set before the call appears in a Write, WriteAhead or Commit and never change.
 	Accepted []R
@@ -25,14 +27,18 @@ type Call[R comparable] struct {
 	// LastDelivery means that a share group will not deliver the records again, locked or not.
 	LastDelivery bool
 
-	seq     uint64
-	state   callState
-	records []*Record[R]
-	bytes   int64     // of the input
-	output  int64     // bytes held
-	tag     *retry[R] // only calls with the same tag share a transaction
-	written bool      // the open transaction has some of its output
-	counted bool      // as evidence of success
+	seq        uint64
+	state      callState
+	records    []*Record[R]
+	bytes      int64         // of the input
+	output     int64         // bytes held
+	wanted     int64         // bytes of its last request for room
+	leader     *partition[R] // of its first record
+	isRotation bool          // see rotate
+	isShort    bool          // see leavesOutBacklog
+	tag        *retry[R]     // only calls with the same tag share a transaction
+	written    bool          // the open transaction has some of its output
+	counted    bool          // as evidence of success
 
 	skipped      map[R]bool // of Accepted
 	peekedOffset int64
@@ -84,7 +90,7 @@ func (s *Scheduler[R]) startCalls() {
 const maxOverlap = 500 * time.Millisecond
 
 func (s *Scheduler[R]) canStartCall() bool {
-	if s.paused || s.frozen || s.stalled || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) {
+	if s.paused && s.pauseUntil.IsZero() || s.frozen || s.stalled || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) {
 		return false
 	}
 	if !s.cfg.isSerial() {
@@ -100,6 +106,8 @@ func (s *Scheduler[R]) canStartCall() bool {
 func (s *Scheduler[R]) mayRun(r *Record[R]) bool {
 	p := r.partition
 	switch {
+	case r.bulk != 0 && !s.mayRunBulky(r):
+		return false
 	case s.isDraining(p):
 		return s.closesGap(r) && !s.isExcluded(p)
 	case s.cfg.isSerial():
@@ -130,9 +138,18 @@ func (s *Scheduler[R]) startCall() bool {
 		s.commitAt = s.now
 		return false
 	}
-	s.lastQueue = id
-	c := s.newCall(s.take(first, limit))
-	c.tag = tag
+	if id != fresh || !s.failedSlowly || s.hasBacklog(first.partition) {
+		s.lastQueue = id
+	}
+	var c *Call[R]
+	if id == fresh {
+		c = s.takeFresh(first, limit)
+	} else {
+		c = s.newCall(s.takeRetry(first, limit))
+	}
+	if c.tag = tag; c.records[0].bulk == needsTransaction {
+		c.Alone, s.alone = true, c
+	}
 	s.run(c)
 	return true
 }
@@ -140,18 +157,17 @@ func (s *Scheduler[R]) startCall() bool {
 // nextRecord returns the first record of the next call. The queues take turns, and delayed records
 // leave half of the calls to the others, because each failure may last until CallTimeout.
 func (s *Scheduler[R]) nextRecord() *Record[R] {
+	if s.failedSlowly { // a partition that keeps up must not wait for two such calls in a row
+		if r := s.firstInLine(fresh); r != nil && !s.hasBacklog(r.partition) {
+			return r
+		}
+	}
 	var fallback *Record[R]
 	for i := range delayed {
 		id := (s.lastQueue+i)%delayed + 1
-		r := s.firstRunnable(id)
-		switch {
+		switch r := s.firstInLine(id); {
 		case r == nil:
-		case id != delayed:
-			if s.hasCome(s.backoff.until) {
-				return r
-			}
-		case !s.hasCome(r.retry.due) || !s.hasCome(s.delayedBackoff.until):
-		case s.cfg.isSerial() || 2*s.runningRetries() < s.cfg.Concurrency:
+		case id != delayed || s.cfg.isSerial() || 2*s.runningRetries() < s.cfg.Concurrency:
 			return r
 		default:
 			fallback = r
@@ -186,29 +202,45 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 	return nil
 }
 
-// take returns first and the other records that can run with it: those that have failed with it, or
-// fresh ones if it is fresh.
-func (s *Scheduler[R]) take(first *Record[R], limit int) []*Record[R] {
-	g := first.retry
-	var members []*Record[R]
-	size := min(limit, s.queued)
-	if g != nil {
-		members, size = g.records, min(size, len(g.records))
+// takeFresh returns a call of first, and of the fresh records whose turns follow.
+func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
+	recs := make([]*Record[R], 0, min(limit, s.queued))
+	first, isRotation := s.rotate(first)
+	isShort := false
+	for r := first; r != nil && !isShort; {
+		if recs = s.appendRun(recs, r, limit); len(recs) == limit {
+			break
+		}
+		if r = s.firstRunnable(r.partition, fresh); r == nil {
+			r = s.firstInLine(fresh)
+			isShort = r != nil && s.leavesOutBacklog(first.partition, r.partition)
+		}
 	}
-	recs := make([]*Record[R], 0, size)
-	for next := first; next != nil; {
-		for r := next; r != nil && r.retry == g && r.state == queued && len(recs) < limit; r = r.successor {
-			s.setState(r, running)
-			recs = append(recs, r)
+	c := s.newCall(recs)
+	c.isShort, c.isRotation = isShort, isRotation
+	return c
+}
+
+// takeRetry returns first and the records that have failed with it.
+func (s *Scheduler[R]) takeRetry(first *Record[R], limit int) []*Record[R] {
+	g := first.retry
+	recs := s.appendRun(make([]*Record[R], 0, min(limit, len(g.records))), first, limit)
+	for _, r := range g.records {
+		if len(recs) == limit {
+			break
 		}
-		if next = nil; g == nil && len(recs) < limit {
-			next = s.firstRunnable(fresh)
+		if r.retry == g && r.isListed() && (r.queue == condemned || s.mayRun(r)) {
+			recs = s.appendRun(recs, r, limit)
 		}
-		for ; next == nil && len(members) > 0 && len(recs) < limit; members = members[1:] {
-			if r := members[0]; r.retry == g && r.isListed() && (r.queue == condemned || s.mayRun(r)) {
-				next = r
-			}
-		}
+	}
+	return recs
+}
+
+// appendRun takes first and its successors with the same retry, until recs has limit records.
+func (s *Scheduler[R]) appendRun(recs []*Record[R], first *Record[R], limit int) []*Record[R] {
+	for r := first; r != nil && r.retry == first.retry && r.state == queued && len(recs) < limit; r = r.successor {
+		s.setState(r, running)
+		recs = append(recs, r)
 	}
 	return recs
 }
@@ -225,6 +257,14 @@ func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
 
 func (s *Scheduler[R]) run(c *Call[R]) {
 	s.running = append(s.running, c)
+	if len(c.records) > 0 {
+		c.leader = c.records[0].partition
+		if k := c.records[0].chain; k != nil {
+			k.runningSince = s.now
+		}
+		c.leader.running++
+		s.updateTickets(c.leader)
+	}
 	c.sawRebalance = len(s.revocations) > 0
 	s.emit(StartCall[R]{Call: c})
 	if s.cfg.CallTimeout > 0 {
@@ -234,7 +274,7 @@ func (s *Scheduler[R]) run(c *Call[R]) {
 
 // startDeadLetters turns condemned records into processed calls.
 func (s *Scheduler[R]) startDeadLetters() {
-	for len(s.queues[condemned]) > 0 && !s.frozen {
+	for len(s.lines[condemned]) > 0 && !s.frozen {
 		if s.cfg.isSerial() && (len(s.running) > 0 || s.operation != opNone || s.mustAbort) {
 			return
 		}
@@ -242,9 +282,9 @@ func (s *Scheduler[R]) startDeadLetters() {
 			s.commitAt = s.now
 			return
 		}
-		first := s.queues[condemned][0]
+		first := s.lines[condemned][0].partition.queues[condemned][0]
 		g := first.retry
-		c := s.newCall(s.take(first, len(g.records)))
+		c := s.newCall(s.takeRetry(first, len(g.records)))
 		c.tag, c.Notice, c.DeadLetterOnly, c.LastDelivery = g, g.notice, true, g.lastDelivery
 		for _, r := range c.records {
 			c.Rejected = append(c.Rejected, Rejection[R]{r.Value, *r.cause})

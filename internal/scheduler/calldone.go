@@ -1,6 +1,9 @@
 package scheduler
 
-import "errors"
+import (
+	"errors"
+	"time"
+)
 
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 	if c.state == callFinished {
@@ -13,15 +16,23 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 		return
 	}
 	c.state = callReturned
+	defer s.chargeTurns(c)
 	switch {
 	case c.Probe:
 		s.probeDone(c, res)
 		return
 	case res.Undo:
+		if res.TooLarge {
+			c.records[0].bulk = needsTransaction
+		}
 		s.fail([]*Call[R]{c}, res)
 		return
 	}
-	s.applyMarks(s.keepProcessed(c, res), res, c)
+	others := s.keepProcessed(c, res)
+	if res.Failure != nil && s.isSuccessCertain() {
+		s.succeeded(c) // first, because successes before a failure are no evidence against it
+	}
+	s.applyMarks(others, res, c)
 	c.Notice, c.output = res.Notice, res.OutputBytes
 	s.holdOutput(c, c.output)
 	if s.needsTrialForReserve(c) {
@@ -39,6 +50,18 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 
 func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	s.running = without(s.running, c)
+	if c.leader != nil {
+		if k := c.records[0].chain; k != nil {
+			k.callTime, k.runningSince = average(k.callTime, s.now.Sub(c.Began)), time.Time{}
+		}
+		c.leader.running--
+		s.updateTickets(c.leader)
+	}
+	if c.wanted > 0 { // it gives back the room that it was granted
+		s.holdOutput(c, -c.output)
+		c.output = 0
+		s.unpark()
+	}
 	if s.joining == c {
 		s.joining = nil
 	}
@@ -94,7 +117,10 @@ func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Reco
 func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	c.state = callProcessed
 	for _, r := range c.records {
-		r.state = processed
+		r.state, r.partition.hasResults = processed, true
+		if r.chain != nil {
+			r.chain.next = r.place + 1
+		}
 		if next := r.successor; next != nil {
 			next.waits = false
 			s.list(next)
@@ -170,6 +196,9 @@ func (s *Scheduler[R]) requeue(r *Record[R], c *Call[R]) {
 	if r.cause == nil {
 		r.cause = &errUndone
 	}
+	if r.chain != nil && !r.waits {
+		r.chain.next = r.place
+	}
 	s.setState(r, queued)
 	s.list(r)
 	if next := r.successor; next != nil {
@@ -233,6 +262,11 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 		s.retry(failed, res.Undo && len(failed) == len(recs), res, c)
 	case f != nil:
 		s.operationFailed(*f)
+	}
+	if res.Failure != nil && res.Failure.Ends {
+		for _, r := range recs { // the drain would call it again and again, to close its gap
+			r.partition.drainUpTo = min(r.partition.drainUpTo, r.seq)
+		}
 	}
 	s.limitDrains(recs)
 	s.detachQueued(recs)

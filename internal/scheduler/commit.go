@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 )
@@ -91,9 +92,9 @@ func (s *Scheduler[R]) isCommitDue() bool {
 
 // fullBytes is the size at which a transaction is committed early. Larger ones spread the round trips
 // over more records. Serial calls of a consumer group stop one transaction ahead, so the buffer needs
-// room for only two.
+// room for only two, unless it also holds backlogs.
 func (s *Scheduler[R]) fullBytes() int64 {
-	if s.cfg.Ordering == ByPartition {
+	if s.cfg.Ordering == ByPartition && !s.isRationing() {
 		return s.cfg.MaxBytes / 16 * 7
 	}
 	return s.cfg.MaxBytes / 4
@@ -107,13 +108,16 @@ func (s *Scheduler[R]) startOperation(afterCalls bool) {
 		return
 	}
 	s.scheduleRefresh()
-	isJoined := s.cfg.isSerial() && len(s.running) > 0 && s.running[0].written
+	hasAlone := s.alone != nil && s.alone.written
+	isJoined := s.cfg.isSerial() && len(s.running) > 0 && s.running[0].written || hasAlone && s.alone.state < callReturned
 	switch {
 	case s.isAhead:
 		s.endAhead()
 	case len(s.expiring) > 0:
 		s.startRelease()
 	case isJoined: // rule 7
+	case hasAlone && s.alone.state == callProcessed:
+		s.commitAlone()
 	case s.mustAbort || s.open && len(s.done) == 0 && len(s.trials) == 0 && s.joining == nil:
 		s.begin(opAbort, Abort{})
 	case len(s.trials) > 0:
@@ -132,7 +136,7 @@ func (s *Scheduler[R]) isIdle() bool {
 }
 
 func (s *Scheduler[R]) canShareTransaction(c *Call[R]) bool {
-	return len(s.done) == 0 || !c.Probe && c.tag == nil && !slices.ContainsFunc(s.done, func(c *Call[R]) bool { return c.tag != nil })
+	return len(s.done) == 0 || c.Alone || !c.Probe && c.tag == nil && !slices.ContainsFunc(s.done, func(c *Call[R]) bool { return c.tag != nil })
 }
 
 func (s *Scheduler[R]) begin(op operation, a Action) {
@@ -146,11 +150,11 @@ func (s *Scheduler[R]) startWrite() {
 	for _, c := range s.done {
 		// A call that has joined holds what it produced afterward. If that waited for the commit, the
 		// output of this call would overtake it.
-		if !c.written || c.output > 0 {
+		if !w.Call.Alone && (!c.written || c.output > 0) {
 			c.written, w.Earlier = true, append(w.Earlier, c)
 		}
 	}
-	w.Call.written, s.joining, s.open, s.hasJoined = true, nil, true, true
+	w.Call.written, s.joining, s.open, s.hasJoined = true, nil, true, s.cfg.isSerial()
 	s.begin(opWrite, w)
 }
 
@@ -166,9 +170,12 @@ func (s *Scheduler[R]) startCommit(c Commit[R]) {
 func (s *Scheduler[R]) commitProcessed() {
 	var calls []*Call[R]
 	s.commitAt = time.Time{}
-	if s.cfg.Ordering == ByKey {
+	switch {
+	case s.cfg.FitsGaps != nil:
+		calls = s.takePastGaps()
+	case s.cfg.Ordering == ByKey:
 		calls = s.takePrefixes()
-	} else {
+	default:
 		calls = s.takeDone()
 	}
 	s.countPending()
@@ -241,15 +248,11 @@ func (s *Scheduler[R]) offsets() (offsets []Offset, unchanged bool) {
 	unchanged = true
 	refreshed := 0
 	for _, p := range s.partitions {
-		at, last := p.committed, p.lastInTxn
-		p.lastInTxn, p.lastCommitting = nil, last
-		switch {
-		case last == p.tail:
-			at = p.next // past any markers, or the group's lag would never be 0
-		case last != nil:
-			at = last.after()
-		case at.Offset < 0:
-			offsets = append(offsets, Offset{p.id, Position{p.head.Offset, -1}})
+		o, last := s.progress(p), p.lastInTxn
+		at := o.Position
+		p.lastInTxn, p.lastCommitting, p.cutAt = nil, last, math.MaxInt64
+		if at.Offset < 0 && p.head != nil {
+			offsets = append(offsets, Offset{Partition: p.id, Position: Position{p.head.Offset, -1}})
 			continue
 		}
 		switch {
@@ -262,10 +265,23 @@ func (s *Scheduler[R]) offsets() (offsets []Offset, unchanged bool) {
 		default:
 			continue
 		}
-		offsets = append(offsets, Offset{p.id, at})
+		offsets = append(offsets, o)
 	}
 	s.refreshing = refreshed == maxRefreshed
 	return offsets, unchanged
+}
+
+// progress returns where a partition will be after the commit that is being assembled.
+func (s *Scheduler[R]) progress(p *partition[R]) Offset {
+	switch last := p.lastInTxn; {
+	case last != nil && (s.cfg.FitsGaps != nil || len(p.finished.Ranges) > 0):
+		return p.progressPastGaps()
+	case last == p.tail: // past any markers, or the group's lag would never be 0
+		return Offset{p.id, p.next, p.finished.Within(p.next.Offset, math.MaxInt64)}
+	case last != nil:
+		return Offset{Partition: p.id, Position: last.after()}
+	}
+	return Offset{p.id, p.committed, p.finished}
 }
 
 func (s *Scheduler[R]) scheduleRefresh() {

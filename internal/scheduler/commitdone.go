@@ -24,7 +24,7 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 	default:
 		s.commitFailed(commit, outcome, res)
 	}
-	s.open, s.mustAbort = false, false
+	s.open, s.mustAbort, s.isRegulated = false, false, false
 	s.tidy()
 	for _, p := range s.partitions {
 		p.lastCommitting = nil
@@ -40,7 +40,7 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 	}
 	for _, o := range commit.Offsets {
 		if p := s.byID[o.Partition]; p != nil {
-			p.committed, p.committedAt = o.Position, s.now
+			p.committed, p.committedAt, p.finished = o.Position, s.now, o.Finished.Within(0, p.cutAt)
 		}
 	}
 	for _, c := range commit.Calls {
@@ -48,6 +48,7 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 		s.finish(c)
 		for _, r := range c.records {
 			if r.call == c {
+				s.committedBytes += int64(r.Size)
 				s.remove(r)
 			}
 		}

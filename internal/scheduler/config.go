@@ -33,6 +33,9 @@ type Config[R comparable] struct {
 	// Detach returns copies of records that share no memory with their fetch responses. Unordered
 	// does not need it.
 	Detach func([]R) []R
+	// FitsGaps, if set, lets ByKey commit records that follow an unfinished one. It reports whether the
+	// source can store an offset with its ranges.
+	FitsGaps func(Offset) bool
 	// Describe, if set, adds a record's position to its error.
 	Describe func(R, error) error
 

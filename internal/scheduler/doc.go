@@ -12,18 +12,23 @@
 //  1. At most one call runs per partition, or per key with [ByKey]. A canceled call counts until
 //     it returns.
 //  2. A commit contains whole calls. In a consumer group they cover a gapless prefix of each
-//     partition.
+//     partition, or with [Config.FitsGaps] of each key.
 //  3. A concurrent call has one record. Interleaved batches would leave no place to commit.
 //  4. Transactions commit in order, one at a time. Calls continue meanwhile.
 //  5. When a call is undone, so is every call that had to wait for it. Their results are dropped,
 //     as are those for a partition that is no longer assigned.
 //  6. After an unknown outcome, a consumer group restarts from its committed offsets.
 //  7. A call that joins the transaction early holds up the commit until it returns, so it requires
-//     a concurrency of 1.
+//     a concurrency of 1, or [Call.Alone].
 //  8. Offsets name the assignment under which their records were fetched, and a partition is not
 //     released while a transaction is open.
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
+//  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call:
+//     see turns.go, shares.go and backoff.go.
+//  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
+//     Keys run only as far ahead as a drain can close the gaps: see runahead.go.
+//  12. Output counts toward the buffer while its call runs: see output.go.
 //
 // TestSimulation checks the rules by feeding a scheduler failures, late results, rebalances and unknown
 // outcomes from 10,000 seeds, and testdata has scripts of events. The simulation only models the
@@ -47,15 +52,15 @@
 //
 // Suppose that offset 7 is still running and 8 to 20 have finished. Only offsets up to 6 can be
 // committed (rule 2), so the partition's next owner repeats 8 to 20. Committing their output and
-// listing them in the commit's metadata was rejected: other clients and released versions of ktxn would
-// ignore the list, and duplicate that output.
+// listing them in the commit's metadata is optional, because other clients and older versions of ktxn
+// ignore the list, and would duplicate that output. See [Finished].
 //
 // The offsets of idle partitions are refreshed in transactions too. A plain OffsetCommit could be
 // delayed, arrive after a later commit and undo it. A delayed transactional request is fenced.
 //
 // # Failing records
 //
-// The file evidence.go explains when a record is dead-lettered, buffer.go how memory stays bounded
+// The file evidence.go explains when a record is dead-lettered, shares.go how memory stays bounded
 // until then, locks.go why a share group's records stay locked, and unwritable.go what happens if the
 // broker rejects a dead letter.
 package scheduler

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// draining is the state of rebalances and of the shutdown. Both finish the running calls, run those
+// draining is the state of rebalances, pauses and the shutdown. All finish the running calls, run those
 // that close gaps before finished ones, and commit.
 type draining[R comparable] struct {
 	revocations []revocation[R]
 	drainUntil  time.Time // after this no call starts to close a gap
+	pauseUntil  time.Time // the same for a pause; zero once no call has been running
 	suspended   bool
 	frozen      bool // suspended and drained: nothing may be committed
 	hasLeft     bool // until a call returns
@@ -43,8 +44,25 @@ var (
 	errLockLost = errors.New("its lock was lost while it waited for its turn")
 )
 
-func (s *Scheduler[R]) isDraining(p *partition[R]) bool {
+func (s *Scheduler[R]) isDraining(p *partition[R]) bool { return s.paused || s.isGivingUp(p) }
+
+func (s *Scheduler[R]) isGivingUp(p *partition[R]) bool {
 	return p.revoking || s.suspended || s.stopping
+}
+
+func (s *Scheduler[R]) pause() {
+	if s.settlePause(); !s.paused && s.cfg.Ordering == ByKey && len(s.running) > 0 {
+		s.findGaps(s.partitions)
+		s.pauseUntil = s.now.Add(s.cfg.CallTimeout)
+	}
+	s.paused = true
+}
+
+// settlePause makes a pause final as soon as no call is running, so that the application can rely on it.
+func (s *Scheduler[R]) settlePause() {
+	if len(s.running) == 0 {
+		s.pauseUntil = time.Time{}
+	}
 }
 
 func (s *Scheduler[R]) revoke(e Revoking) {
@@ -78,6 +96,10 @@ func (s *Scheduler[R]) startDrain(partitions []*partition[R], limit time.Duratio
 	if !s.stopping {
 		s.drainUntil = s.now.Add(limit)
 	}
+	s.findGaps(partitions)
+}
+
+func (s *Scheduler[R]) findGaps(partitions []*partition[R]) {
 	for _, p := range partitions {
 		if !s.isDraining(p) {
 			p.drainUpTo = s.seq + 1
@@ -90,14 +112,22 @@ func (s *Scheduler[R]) startDrain(partitions []*partition[R], limit time.Duratio
 func (s *Scheduler[R]) limitDrain(p *partition[R]) {
 	limit := p.drainUpTo
 	p.drainUpTo = 0
-	if s.cfg.Ordering != ByKey {
+	if s.cfg.Ordering != ByKey || s.commitsPastGaps(p) {
 		return
 	}
-	for r := p.head; r != nil && r.seq <= limit && (r.state != queued || r.retry == nil); r = r.next {
+	for r := p.head; r != nil && r.seq <= limit && (r.state != queued || s.maySucceedSoon(r)); r = r.next {
 		if r.state != queued {
 			p.drainUpTo = r.seq
 		}
 	}
+}
+
+// chanceFailures are retried during a drain, or one of them would cost all results behind it.
+const chanceFailures = 3
+
+func (s *Scheduler[R]) maySucceedSoon(r *Record[R]) bool {
+	g := r.retry
+	return g == nil || g.isAlone() && g.failures <= chanceFailures && !g.outputRejected && !g.notBefore.After(s.now)
 }
 
 // limitDrains follows the failure of records.
@@ -112,7 +142,8 @@ func (s *Scheduler[R]) limitDrains(recs []*Record[R]) {
 }
 
 func (s *Scheduler[R]) closesGap(r *Record[R]) bool {
-	return r.seq < r.partition.drainUpTo && r.retry == nil && !s.paused && !s.hasCome(s.drainUntil)
+	return r.seq < r.partition.drainUpTo && s.maySucceedSoon(r) &&
+		!(s.paused && s.hasCome(s.pauseUntil)) && !(s.isGivingUp(r.partition) && s.hasCome(s.drainUntil))
 }
 
 // isDrained reports whether nothing more will be committed for the partitions.
@@ -123,6 +154,9 @@ func (s *Scheduler[R]) isDrained(partitions []*partition[R]) bool {
 	}
 	for _, p := range partitions {
 		if r := p.head; r != nil && (r.state == processed || r.state == queued && s.closesGap(r)) {
+			return false
+		}
+		if s.cfg.FitsGaps != nil && p.hasResults && s.byID[p.id] == p {
 			return false
 		}
 		if slices.ContainsFunc(s.running, func(c *Call[R]) bool { return !c.expelled && c.hasPartition(p) }) {
@@ -151,6 +185,7 @@ func (s *Scheduler[R]) dropAll(partitions []*partition[R]) {
 	}
 	s.tidy()
 	s.unpark()
+	s.isRegulated = false
 }
 
 func (s *Scheduler[R]) overdueAt(c *Call[R]) time.Time {
@@ -181,8 +216,9 @@ func (s *Scheduler[R]) watchCalls() {
 			expelled++
 		}
 	}
-	// A member that can run nothing must not keep partitions that another member could take.
-	if expelled == s.cfg.Concurrency && s.cfg.isOrdered() && !s.hasLeft {
+	// A member that can run or commit nothing must not keep partitions that another member could take.
+	holdsTransaction := s.alone != nil && s.alone.expelled && s.alone.written && s.alone.state < callReturned
+	if (expelled == s.cfg.Concurrency || holdsTransaction) && s.cfg.isOrdered() && !s.hasLeft {
 		s.hasLeft = true
 		s.dropAll(slices.Clone(s.partitions))
 		s.emit(LeaveGroup{})

@@ -26,6 +26,7 @@ type Position struct {
 type Offset struct {
 	Partition PartitionID
 	Position  Position
+	Finished  Finished
 }
 
 // Assigned adds partitions of a consumer group at their committed positions. If an Offset is
@@ -78,8 +79,11 @@ type Fetched[R comparable] struct {
 
 	Batches []Batch[R]
 	// More is true if the next fetch will probably return records immediately.
-	More    bool
-	Failure *Failure
+	More bool
+	// Turnover means that the source has now returned all records that it held at the last Turnover.
+	// Until then it cannot see new records of other partitions. It is implied unless More is set.
+	Turnover bool
+	Failure  *Failure
 }
 
 // CallDone is the result of a [StartCall].
@@ -95,6 +99,14 @@ type JoinRequested[R comparable] struct {
 	isEvent
 
 	Call *Call[R]
+}
+
+// RoomRequested asks for a [GrantRoom], so that a concurrent call can hold more output.
+type RoomRequested[R comparable] struct {
+	isEvent
+
+	Call  *Call[R]
+	Bytes int64
 }
 
 // Outcome is how a transaction ended.
@@ -157,7 +169,7 @@ type Failed struct {
 	Failure Failure
 }
 
-// Pause stops new calls and fetches until [Resume].
+// Pause stops fetches until [Resume], and all calls except those that close gaps.
 type Pause struct{ isEvent }
 
 // Resume undoes [Pause].

@@ -27,6 +27,14 @@ import (
 // and after a success, as a poison record does. So each success issues one token, and each dead letter
 // spends one: the tombstone causes at most one dead letter.
 //
+// The next record with the key of a dead letter inherits its clock, until that key succeeds. Otherwise
+// ten records for a customer's dead endpoint would hold up their partition for ten times RetryFor. The
+// second and third conditions still apply. Without the clock, an outage that has just begun would not
+// show, so another record must also succeed between its last two failures. The dead letter says little
+// about records that arrive after it: it may just have been malformed, and a partial outage of a second
+// would then dead-letter them all. They inherit three quarters of the clock, and nothing once the dead
+// letter is older than RetryFor.
+//
 // If no other record runs that could succeed, probe.go tries one. docs/txnloop.md lists the limits that
 // remain.
 type evidence struct {
@@ -53,6 +61,7 @@ type history struct {
 	backoff   time.Duration // after the last of them
 	failedFor time.Duration
 
+	inherited    time.Duration // of its key's clock
 	clockStarted bool
 	clock        time.Duration
 
@@ -124,8 +133,7 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 		h.clockStarted, h.clock = false, 0
 	}
 	if isHealthy && !h.clockStarted {
-		// An outage's backoff would leave it only a few tries.
-		h.clockStarted, h.tries, s.delayedBackoff = true, 0, throttle{}
+		h.clockStarted, h.tries = true, 0
 	}
 	h.tries++
 	h.wasRetriable = retriable
@@ -133,14 +141,16 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 
 	_, hasToken := s.tokens.firstAfter(h.tokensBefore)
 	switch {
-	case retriable || h.failedFor < s.cfg.RetryFor:
+	case retriable || h.failedFor+h.inherited < s.cfg.RetryFor:
 		return needTime
 	case !hasToken:
 		return needToken
 	case !isHealthy:
 		return needSuccess
-	case h.clock < s.cfg.RetryFor || h.tries < minTries:
+	case h.tries < minTries || h.clock+h.inherited < s.cfg.RetryFor || h.clock < s.cfg.RetryFor && h.tries < minInheritedTries:
 		return needTime
+	case h.clock < s.cfg.RetryFor && s.lastSuccess < previous:
+		return needSuccess
 	case !s.cfg.isOrdered() && s.lastSuccess < previous:
 		// A share group has finished its other records, so an outage since then would not show.
 		return needSuccess
@@ -148,8 +158,47 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 	return needNothing
 }
 
-// minTries is how often a record must fail once its clock has started, however short RetryFor is.
-const minTries = 2
+const (
+	// minTries is how often a record must fail once its clock has started, however short RetryFor is.
+	minTries          = 2
+	minInheritedTries = 4
+	// maxDeadKeys limits the keys that a partition remembers.
+	maxDeadKeys = 1024
+)
+
+// deadKey is when a key's last record was condemned.
+type deadKey struct {
+	at  time.Time
+	seq uint64
+}
+
+func (s *Scheduler[R]) inheritedClock(r *Record[R]) time.Duration {
+	if len(r.partition.deadKeys) == 0 {
+		return 0
+	}
+	key, hasKey := s.cfg.Key(r.Value)
+	switch dead, ok := r.partition.deadKeys[key]; {
+	case !hasKey || !ok || s.now.Sub(dead.at) > s.cfg.RetryFor:
+		return 0
+	case r.seq > dead.seq:
+		return s.cfg.RetryFor / 4 * 3
+	}
+	return s.cfg.RetryFor
+}
+
+// noteDeadKey does nothing in a share group, where the clocks of a key's records run side by side.
+func (s *Scheduler[R]) noteDeadKey(r *Record[R]) {
+	if !s.cfg.isOrdered() {
+		return
+	}
+	p := r.partition
+	if p.deadKeys == nil || len(p.deadKeys) == maxDeadKeys {
+		p.deadKeys = make(map[uint64]deadKey)
+	}
+	if key, ok := s.cfg.Key(r.Value); ok {
+		p.deadKeys[key] = deadKey{s.now, s.seq}
+	}
+}
 
 // tokens numbers the successes of distinct records. Each dead letter spends one.
 type tokens struct {

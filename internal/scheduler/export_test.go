@@ -11,7 +11,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		s.countPending() // it counts what has been processed since the last commit, undone or not
 	}
 	listed := 0
-	for _, q := range s.queues {
+	for _, q := range s.lines {
 		listed += len(q)
 	}
 	for _, c := range []struct {

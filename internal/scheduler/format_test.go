@@ -30,7 +30,8 @@ func when(ok bool, text string) string {
 func formatRecords(recs []*record) string { return join(recs, (*record).String) }
 
 func formatOffset(o scheduler.Offset) string {
-	return fmt.Sprintf("%s@%d", o.Partition.Topic, o.Position.Offset)
+	ranges := join(o.Finished.Ranges, func(r scheduler.Range) string { return fmt.Sprintf("+%d..%d", r.From, r.To-1) })
+	return words(fmt.Sprintf("%s@%d", o.Partition.Topic, o.Position.Offset), ranges)
 }
 
 func formatPartition(id scheduler.PartitionID) string { return id.Topic }
@@ -66,7 +67,9 @@ func formatAction(a scheduler.Action) string {
 	case scheduler.Peek[*record]:
 		return "peek behind " + a.Behind.String()
 	case scheduler.StartCall[*record]:
-		return words("call", formatRecords(a.Call.Records), when(a.Call.Probe, "(probe)"))
+		return words("call", formatRecords(a.Call.Records), when(a.Call.Probe, "(probe)"), when(a.Call.Alone, "(alone)"))
+	case scheduler.GrantRoom[*record]:
+		return "room for " + formatRecords(a.Call.Records)
 	case scheduler.CancelCall[*record]:
 		return "cancel " + formatRecords(a.Call.Records)
 	case scheduler.Discard[*record]:

@@ -7,10 +7,18 @@ import (
 
 // partition holds the uncommitted records of one assignment, in the order of fetching.
 type partition[R comparable] struct {
+	standing
+	brakes
+	runAhead[R]
+	gaps
+
 	id         PartitionID
 	head, tail *Record[R]
 	lastOfKey  map[uint64]*Record[R] // with ByKey
 	parked     []*Record[R]          // may include records that have moved on
+	queues     [numQueues]queue[R]
+	inLine     [numQueues]int     // its index in each of Scheduler.lines
+	deadKeys   map[uint64]deadKey // see evidence
 
 	records, queued int
 	failing         int   // records with a retry
@@ -22,10 +30,10 @@ type partition[R comparable] struct {
 	lastInTxn      *Record[R] // set while a commit is assembled
 	lastCommitting *Record[R] // of the commit in progress
 
-	revoking   bool
-	drainUpTo  uint64 // while draining, only records before this seq may start
-	overtaken  uint64 // seq of the furthest record that has succeeded as a probe
-	hasRemoved bool   // tidy has work to do
+	revoking  bool
+	drainUpTo uint64 // while draining, only records before this seq may start
+	overtaken uint64 // seq of the furthest record that has succeeded as a probe
+	removed   int    // records since the last tidy
 
 	watched     bool // it is in Scheduler.watched
 	fetchPaused bool
@@ -48,6 +56,9 @@ func (s *Scheduler[R]) addPartition(id PartitionID, at Position) *partition[R] {
 func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
 	r.seq, r.partition = s.nextSeq(), p
 	s.follow(r, p.tail)
+	if p.queued == 0 {
+		p.turn, p.batches = s.turn, 0
+	}
 	if p.tail == nil {
 		p.head = r
 	} else {
@@ -72,7 +83,9 @@ func (s *Scheduler[R]) follow(r, previous *Record[R]) {
 		if !ok {
 			return
 		}
-		previous, r.partition.lastOfKey[key] = r.partition.lastOfKey[key], r
+		if previous, r.partition.lastOfKey[key] = r.partition.lastOfKey[key], r; previous != nil {
+			r.joinChain(previous)
+		}
 	}
 	if previous != nil {
 		previous.successor, r.waits = r, !previous.isProcessed()
@@ -97,35 +110,38 @@ func (s *Scheduler[R]) remove(r *Record[R]) {
 	if r == p.detached {
 		p.detached = nil
 	}
+	if r == p.admitted {
+		p.admitted = nil
+	}
+	p.removed++
 	p.records--
 	p.bytes -= int64(r.Size)
 	s.bytes -= int64(r.Size)
 	// Records are allocated together, so one that stays must not keep the others' memory alive.
 	r.Value, r.successor, r.call, r.cause = *new(R), nil, nil, nil
-	if !p.hasRemoved {
-		p.hasRemoved = true
+	if p.removed == 1 {
 		s.untidy = append(s.untidy, p)
 	}
 }
 
-// tidy unlinks removed records. In a consumer group they are at the head of the queue.
+// tidy unlinks removed records.
 func (s *Scheduler[R]) tidy() {
 	for _, p := range s.untidy {
-		p.hasRemoved = false
 		var last *Record[R]
 		link := &p.head
 		for *link != nil {
 			if r := *link; r.state == removed {
 				*link, r.next = r.next, nil
+				p.removed--
 				continue
 			}
-			if s.cfg.isOrdered() {
+			if p.removed == 0 {
 				last = p.tail
 				break
 			}
 			last, link = *link, &(*link).next
 		}
-		if p.tail = last; last == nil && !s.cfg.isOrdered() {
+		if p.tail, p.removed = last, 0; last == nil && !s.cfg.isOrdered() {
 			s.forget(p)
 		}
 	}

@@ -31,7 +31,7 @@ const maxProbeDistance = 1000
 
 // seekEvidence follows the failure of a single record.
 func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
-	isQuiet := s.active-s.activeAtSuccess >= max(s.cfg.RetryFor, s.cfg.MaxBackoff)
+	isQuiet := s.active-s.activeAtSuccess >= max(s.cfg.RetryFor-r.retry.inherited, s.cfg.MaxBackoff)
 	if n != needTime && isQuiet && !s.probeBackoff.until.After(s.now) {
 		s.probeFor, s.probeNeed = r, n
 	}
@@ -83,7 +83,8 @@ func (s *Scheduler[R]) startProbe() bool {
 
 func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 	usable := func(r *Record[R]) bool {
-		return (r.state == queued || r.state == processed) && !(s.probeNeed == needToken && s.tokens.isSpent(r.token))
+		mustWait := r.call != nil && r.call.Alone || r.retry != nil && r.retry.notBefore.After(s.now)
+		return (r.state == queued || r.state == processed) && !mustWait && !(s.probeNeed == needToken && s.tokens.isSpent(r.token))
 	}
 	if !s.cfg.isOrdered() {
 		if s.reserve != nil && usable(s.reserve) {
@@ -105,12 +106,23 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		key, hasKey := s.cfg.Key(r.Value)
 		rank := probeRank(r, hasKey && keys[key])
 		keys[key] = keys[key] || hasKey
-		hasOwnTurn := r.isListed() || r.retry != nil && (r.retry.notice != nil || r.retry.isAlone() && !r.waits && r.state == queued)
-		if rank < bestRank && r != failing && !hasOwnTurn && usable(r) {
+		if rank < bestRank && r != failing && !s.hasOwnTurn(r) && usable(r) {
 			best, bestRank = r, rank
 		}
 	}
 	return best
+}
+
+// hasOwnTurn reports whether a record behind a failing one will be dealt with even without a probe.
+func (s *Scheduler[R]) hasOwnTurn(r *Record[R]) bool {
+	switch g := r.retry; {
+	case g != nil && g.notice != nil:
+		return true
+	case r.bulk != 0 && !s.mayRunBulky(r):
+		return false
+	default:
+		return r.isListed() || g != nil && g.isAlone() && !r.waits && r.state == queued
+	}
 }
 
 // probeRank orders the candidates for a probe; the nearest of the lowest rank is chosen. A record
@@ -215,7 +227,7 @@ func (s *Scheduler[R]) needsReserve() bool {
 }
 
 func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
-	if len(c.records) != 1 || len(c.Accepted) != 1 || !s.wantsReserve() || s.tokens.isSpent(c.records[0].token) {
+	if len(c.records) != 1 || len(c.Accepted) != 1 || c.Alone || !s.wantsReserve() || s.tokens.isSpent(c.records[0].token) {
 		return false
 	}
 	g := c.records[0].retry

@@ -16,12 +16,16 @@ type Record[R comparable] struct {
 	call      *Call[R]   // nil while queued
 	retry     *retry[R]  // nil unless it has failed
 	cause     *error     // why it was last requeued
+	chain     *chain     // with ByKey
 	token     uint64     // issued for its success; see tokens
 
-	index        int32 // in its queue
+	place        uint32 // in its chain
+	index        int32  // in its queue
 	state        state
 	queue        queueID
-	waits        bool // its predecessor is not processed
+	waits        bool  // its predecessor is not processed
+	streak       uint8 // how many records directly before it have its key, up to minChain
+	bulk         bulk
 	isDetached   bool
 	failedProbes uint8 // since it last succeeded
 }
@@ -64,6 +68,8 @@ const (
 	delayed           // has a backoff of its own
 	condemned         // is to be dead-lettered without a call
 	parked            // may not run until something else changes
+
+	numQueues = parked
 )
 
 // queue is a heap of records: by the end of their backoff, and then the oldest first.
@@ -114,28 +120,46 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 	default:
 		r.queue = delayed
 	}
-	heap.Push(&s.queues[r.queue], r)
+	p := r.partition
+	if heap.Push(&p.queues[r.queue], r); len(p.queues[r.queue]) == 1 {
+		p.inLine[r.queue], s.lines[r.queue] = len(s.lines[r.queue]), append(s.lines[r.queue], ticket[R]{partition: p})
+	}
+	s.updateTickets(p)
 }
 
 func (s *Scheduler[R]) unlist(r *Record[R]) {
-	if r.isListed() {
-		heap.Remove(&s.queues[r.queue], int(r.index))
+	if p, id := r.partition, r.queue; r.isListed() {
+		if heap.Remove(&p.queues[id], int(r.index)); len(p.queues[id]) == 0 {
+			line, last := s.lines[id], len(s.lines[id])-1
+			line[p.inLine[id]], line[last].partition.inLine[id] = line[last], p.inLine[id]
+			line[last], s.lines[id] = ticket[R]{}, line[:last]
+		}
+		s.updateTickets(p)
 	}
 	r.queue = unlisted
 }
 
 func (r *Record[R]) isListed() bool { return r.queue != unlisted && r.queue != parked }
 
-// firstRunnable returns the first record of a queue that may run, and parks those before it.
-func (s *Scheduler[R]) firstRunnable(id queueID) *Record[R] {
-	for len(s.queues[id]) > 0 {
-		r := s.queues[id][0]
-		if s.mayRun(r) {
+// firstRunnable returns the first record in one of p's queues if it may run now. It parks those that
+// would hold up the records behind them.
+func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
+	mayWait := !s.paused || len(s.running) > 0 // see settlePause
+	if mayWait && s.isBraked(p, id) || id == fresh && s.waitsForBisection(p) {
+		return nil
+	}
+	for len(p.queues[id]) > 0 {
+		r := p.queues[id][0]
+		switch {
+		case !s.mayRun(r):
+		case id == delayed && mayWait && !s.hasCome(r.retry.due), id == fresh && (s.followsWaitForRoom(r) || !s.isDraining(p) && s.isTooFarAhead(r)):
+			return nil
+		default:
 			return r
 		}
 		s.unlist(r)
 		r.queue = parked
-		r.partition.parked = append(r.partition.parked, r)
+		p.parked = append(p.parked, r)
 	}
 	return nil
 }

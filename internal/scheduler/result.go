@@ -40,6 +40,10 @@ type Result[R comparable] struct {
 	Culprit R
 	// Retriable means that no record is at fault for a Retry.
 	Retriable bool
+	// RetryAfter is the least time until the Culprit is retried, or all records if there is none.
+	RetryAfter time.Duration
+	// TooLarge means that a concurrent call could not hold its output, and needs [Call.Alone].
+	TooLarge bool
 	// OutputRejected means that the call succeeded, but no broker accepts its output.
 	OutputRejected bool
 	// LetterRejected means that no broker accepts one of the transaction's dead letters. It requires a

@@ -19,6 +19,7 @@ type retry[R comparable] struct {
 	failures       int
 	since          time.Time // of the first failure
 	due            time.Time // when its own backoff ends; zero if it has none
+	notBefore      time.Time // set by Result.RetryAfter
 	retriable      bool
 	outputRejected bool
 	isolated       bool // one of the records may have a dead letter that the broker rejects
@@ -35,14 +36,14 @@ func (g *retry[R]) isSearched() bool {
 
 type retries[R comparable] struct {
 	evidence
+	brakes
 
 	groups []*retry[R] // may include some without live records
 
 	// These count records.
 	failing, searched, outputRejected int
 
-	// Delayed records back off separately, or one poison record would slow down all others.
-	backoff, delayedBackoff throttle
+	newlyFailing int // partitions that have begun to fail since the last success
 }
 
 func (s *Scheduler[R]) setRetry(r *Record[R], g *retry[R]) {
@@ -61,6 +62,9 @@ func (s *Scheduler[R]) countRetry(r *Record[R], n int) {
 	g.live += n
 	s.failing += n
 	r.partition.failing += n
+	if r.chain != nil {
+		r.chain.failing += n
+	}
 	if g.isSearched() {
 		s.searched += n
 	}
@@ -112,6 +116,9 @@ func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Cal
 		return
 	}
 	g.retriable, g.outputRejected = res.Retriable, res.OutputRejected
+	if g.due, g.notBefore = (time.Time{}), (time.Time{}); res.RetryAfter > 0 {
+		g.notBefore = s.now.Add(res.RetryAfter)
+	}
 	if res.OutputRejected && g.failures == 1 {
 		for _, r := range recs {
 			r.token = s.tokens.revoke(r.token) // their calls only seemed to succeed
@@ -134,35 +141,53 @@ func (s *Scheduler[R]) postpone(recs []*Record[R], g retry[R], all bool) time.Du
 
 // search retries a failed batch once as it is, and then bisects it until a record fails alone.
 func (s *Scheduler[R]) search(recs []*Record[R], g retry[R], culprit R, c *Call[R], f Failure) {
-	wasAlone := g.isAlone()
-	previous := g.lastFailure
-	s.noteFailure(&g.history)
-	if wasAlone {
-		f.Backoff = s.backOff(&s.delayedBackoff, searchBackoff, c.seq)
-	} else {
-		f.Backoff = s.backOff(&s.backoff, searchBackoff, c.seq)
+	from, previous := split, g.lastFailure
+	if g.isAlone() {
+		from = delayed
 	}
-	switch i := slices.IndexFunc(recs, func(r *Record[R]) bool { return len(recs) == 1 || r.Value == culprit }); {
-	case i >= 0:
+	s.noteFailure(&g.history)
+	if i := slices.IndexFunc(recs, func(r *Record[R]) bool { return len(recs) == 1 || r.Value == culprit }); i >= 0 {
+		f.Backoff = s.brake(recs[i:i+1], from, c.seq)
 		if len(recs) > 1 {
 			s.clearBystanders(recs, i, g)
 		}
 		s.failedAlone(recs[i], g, previous, c, f)
 		return
-	case g.failures == 1:
-		s.group(recs, g)
-	default:
-		s.group(recs[:len(recs)/2], g)
-		s.group(recs[len(recs)/2:], g)
+	}
+	g.due, f.Backoff = g.notBefore, max(s.brake(recs, from, c.seq), g.notBefore.Sub(s.now))
+	start := 0
+	for _, end := range append(g.cuts(recs), len(recs)) {
+		s.group(recs[start:end], g)
+		start = end
 	}
 	s.report(f)
+}
+
+// cuts returns where to divide a failed batch: between its partitions if it has several, so that healthy
+// ones get out of the search first.
+func (g *retry[R]) cuts(recs []*Record[R]) []int {
+	var starts []int
+	for i := 1; i < len(recs); i++ {
+		if recs[i].partition != recs[i-1].partition {
+			starts = append(starts, i)
+		}
+	}
+	switch {
+	case !g.notBefore.IsZero(): // each step of a bisection would take that long
+		return starts
+	case g.failures == 1:
+		return nil
+	case len(starts) == 0:
+		return []int{len(recs) / 2}
+	}
+	return []int{starts[len(starts)/2]}
 }
 
 // clearBystanders regroups a batch around its known culprit. The records before it stay together,
 // because they are likely to succeed. Nothing is known about those after it.
 func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R]) {
 	cause := fmt.Errorf("another record of the same call has failed: %w", *recs[culprit].cause)
-	if culprit > 0 {
+	if g.notBefore = (time.Time{}); culprit > 0 {
 		s.group(recs[:culprit], g)
 	}
 	for i, r := range recs {
@@ -178,22 +203,32 @@ func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R
 // failedAlone retries a record after its own backoff, or condemns it. previous is the seq of its
 // failure before this one.
 func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c *Call[R], f Failure) {
+	hadClock := g.clockStarted
+	g.inherited = s.inheritedClock(r)
 	need := s.weigh(&g.history, previous, s.now.Sub(c.Began), g.retriable)
+	if g.clockStarted && !hadClock { // an outage's backoff would leave it only a few tries
+		s.delayedBackoff, r.partition.delayedBackoff = throttle{}, throttle{}
+	}
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need != needNothing {
-		g.backoff = wait.Doubling(searchBackoff, s.cfg.MaxBackoff).After(g.tries)
-		g.due, f.Backoff = s.now.Add(g.backoff), max(g.backoff, s.delayedBackoff.until.Sub(s.now))
+		g.backoff = max(wait.Doubling(searchBackoff, s.cfg.MaxBackoff).After(g.tries), g.notBefore.Sub(s.now))
+		g.due, f.Backoff = s.now.Add(g.backoff), max(g.backoff, s.delayedBackoff.until.Sub(s.now), r.partition.delayedBackoff.until.Sub(s.now))
 		s.group([]*Record[R]{r}, g)
 		s.report(f)
 		s.seekEvidence(r, need)
 		return
 	}
-	err := fmt.Errorf("it has failed for %v while others succeeded: %w", s.cfg.RetryFor, f.Err)
+	subject := "it"
+	if g.inherited > 0 {
+		subject = "its key"
+	}
+	err := fmt.Errorf("%s has failed for %v while others succeeded: %w", subject, s.cfg.RetryFor, f.Err)
 	if !s.cfg.DeadLetters {
 		s.report(*Ending(f.Op, 1, NoDeadLetters(err)))
 		return
 	}
 	s.tokens.spendAfter(g.tokensBefore)
+	s.noteDeadKey(r)
 	s.probeBackoff = throttle{}
 	s.condemn([]*Record[R]{r}, &Failure{Op: OpDeadLettered, Records: 1, Fatal: true, Err: err})
 }
@@ -235,8 +270,8 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 			recovered = recovered || isAccepted && r.retry.isAlone()
 			s.setRetry(r, nil)
 		}
-		if isAccepted && s.failing > 0 && r.token == 0 && !c.skipped[r.Value] {
-			r.token = s.tokens.issue()
+		if isAccepted && !c.skipped[r.Value] {
+			s.recordSucceeded(r)
 		}
 		if isAccepted && r.seq < r.partition.overtaken {
 			s.reportOvertaken(r)
@@ -247,9 +282,24 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	}
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
-	s.backoff, s.delayedBackoff = throttle{}, throttle{}
+	s.brakes, s.newlyFailing = brakes{}, 0
 	if recovered && s.cfg.isSerial() && s.failing > fewRecords {
 		s.endSearches()
+	}
+}
+
+func (s *Scheduler[R]) recordSucceeded(r *Record[R]) {
+	p := r.partition
+	if s.failing > 0 && r.token == 0 {
+		r.token = s.tokens.issue()
+	}
+	if !p.backoff.until.IsZero() || !p.delayedBackoff.until.IsZero() {
+		p.brakes = brakes{}
+	}
+	if len(p.deadKeys) > 0 {
+		if key, ok := s.cfg.Key(r.Value); ok {
+			delete(p.deadKeys, key)
+		}
 	}
 }
 
@@ -259,7 +309,7 @@ const fewRecords = 8
 // endSearches lets the records that have failed only during an outage run in full batches again.
 func (s *Scheduler[R]) endSearches() {
 	for _, g := range s.groups {
-		if g.notice != nil || g.clockStarted || g.unwritable {
+		if g.notice != nil || g.clockStarted || g.unwritable || g.notBefore.After(s.now) {
 			continue
 		}
 		for _, r := range g.records {

@@ -2,14 +2,15 @@ package scheduler
 
 import (
 	"time"
-
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Scheduler is the state of one group member. It is not safe for concurrent use.
 type Scheduler[R comparable] struct {
-	buffer[R]
+	buffer
+	shares[R]
 	calls[R]
+	turns[R]
+	growing[R]
 	commits[R]
 	writeAhead[R]
 	retries[R]
@@ -27,7 +28,6 @@ type Scheduler[R comparable] struct {
 	partitions []*partition[R]
 	byID       map[PartitionID]*partition[R]
 	untidy     []*partition[R]
-	queues     [parked]queue[R]
 	queued     int
 	paused     bool
 }
@@ -68,7 +68,7 @@ func (s *Scheduler[R]) apply(e Event) {
 	switch e := e.(type) {
 	case Assigned:
 		for _, o := range e.Partitions {
-			s.addPartition(o.Partition, o.Position)
+			s.addPartition(o.Partition, o.Position).finished = o.Finished
 		}
 	case Revoking:
 		s.revoke(e)
@@ -82,9 +82,11 @@ func (s *Scheduler[R]) apply(e Event) {
 	case CallDone[R]:
 		s.callDone(e.Call, &e.Result)
 	case JoinRequested[R]:
-		if e.Call.state == callRunning && s.cfg.isSerial() {
+		if e.Call.state == callRunning && (s.cfg.isSerial() || e.Call.Alone) {
 			s.joining = e.Call
 		}
+	case RoomRequested[R]:
+		s.roomRequested(e)
 	case Flushed:
 		s.isFlushed = s.operation == opCommit && !s.commit.Trial
 	case Done[R]:
@@ -96,9 +98,10 @@ func (s *Scheduler[R]) apply(e Event) {
 	case Failed:
 		s.report(e.Failure)
 	case Pause:
-		s.paused = true
+		s.pause()
 	case Resume:
 		s.paused = false
+		s.unpark()
 	case Stop:
 		s.stop()
 	}
@@ -112,9 +115,14 @@ func (s *Scheduler[R]) decide() {
 	s.endIfDue()
 	s.releaseReserveIfUnneeded()
 	s.allowRebalances()
+	s.checkCongestion()
 	s.regulatePartitions()
+	s.endAlone()
 	s.startOperation(false)
+	s.grantRoom(false)
 	s.startCalls()
+	s.settlePause()
+	s.grantRoom(true)
 	s.startOperation(true)
 	s.allowRebalances()
 	s.regulateFetch()
@@ -159,28 +167,4 @@ func (s *Scheduler[R]) known(ids []PartitionID) (partitions []*partition[R]) {
 		}
 	}
 	return partitions
-}
-
-// throttle is a backoff that doubles with each consecutive failure.
-type throttle struct {
-	failures int
-	until    time.Time
-	seq      uint64 // of the last failure that counted
-}
-
-const (
-	// searchBackoff is short because bisecting a batch takes several failures in a row.
-	searchBackoff = 10 * time.Millisecond
-	firstBackoff  = wait.DefaultFirst
-)
-
-// backOff records the failure of an attempt that began at a seq, and returns the wait. Concurrent
-// attempts that fail together count once.
-func (s *Scheduler[R]) backOff(t *throttle, first time.Duration, began uint64) time.Duration {
-	if began >= t.seq {
-		t.failures, t.seq = t.failures+1, s.nextSeq()
-	}
-	delay := wait.Doubling(first, s.cfg.MaxBackoff).After(t.failures)
-	t.until = s.now.Add(delay)
-	return delay
 }

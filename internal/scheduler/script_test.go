@@ -58,6 +58,7 @@ type script struct {
 	now, wakeAt time.Time
 	ids         map[string]scheduler.PartitionID
 	rewinds     map[string]int
+	finished    map[string]scheduler.Finished // as last committed
 	running     []*call
 	operation   scheduler.Action
 	fetching    bool
@@ -157,6 +158,11 @@ func (s *script) finishCall(c *call, opts options) {
 func (s *script) finishOperation(opts options) {
 	s.require(s.operation != nil, "no operation is in progress")
 	e := opts.outcomeOf(s.operation)
+	if c, ok := s.operation.(commit); ok && e.Outcome == scheduler.Succeeded {
+		for _, o := range c.Offsets {
+			s.finished[o.Partition.Topic] = o.Finished
+		}
+	}
 	s.operation = nil
 	s.step(e)
 }

@@ -12,10 +12,10 @@ import (
 
 // execute runs one command:
 //
-//	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [no-dead-letters]
+//	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [max-ranges=N] [no-dead-letters]
 //	assign|revoke|suspend|lose TOPIC...
 //	rejoin|pause|resume|stop|status
-//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind]
+//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind] [leader-epoch=N]
 //	return RECORD [OPTION]...     finishes the call that starts with RECORD; see options.resultOf
 //	join RECORD
 //	flushed                       allows writing ahead of the commit
@@ -81,9 +81,12 @@ func (s *script) reset(w wiring, opts options) {
 	cfg.MaxRecords = opts.number("max-records", cfg.MaxRecords)
 	cfg.MaxBytes = int64(opts.number("max-bytes", int(cfg.MaxBytes)))
 	cfg.DeadLetters = !opts.has("no-dead-letters")
+	if n := opts.number("max-ranges", 0); n > 0 {
+		cfg.FitsGaps = func(o scheduler.Offset) bool { return len(o.Finished.Ranges) <= n }
+	}
 	*s = script{
 		t: s.t, line: s.line, out: s.out, sched: scheduler.New(cfg), now: start,
-		ids: make(map[string]scheduler.PartitionID), rewinds: make(map[string]int),
+		ids: make(map[string]scheduler.PartitionID), rewinds: make(map[string]int), finished: make(map[string]scheduler.Finished),
 	}
 	s.step(scheduler.Tick{})
 }
@@ -92,7 +95,7 @@ func (s *script) assign(topics []string) {
 	var e scheduler.Assigned
 	for _, topic := range topics {
 		s.ids[topic] = scheduler.PartitionID{Topic: topic, Epoch: s.ids[topic].Epoch + 1}
-		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: s.ids[topic]})
+		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: s.ids[topic], Finished: s.finished[topic]})
 	}
 	s.step(e)
 }
@@ -128,7 +131,7 @@ func (s *script) fetched(args []string, opts options) {
 		e.Failure = &scheduler.Failure{Op: "poll", Err: errBroker}
 	}
 	for _, arg := range args {
-		if !strings.ContainsAny(arg, "0123456789") {
+		if !strings.ContainsAny(arg, "0123456789") || strings.Contains(arg, "=") {
 			continue
 		}
 		topic := arg[:1]
@@ -147,7 +150,10 @@ func (s *script) fetched(args []string, opts options) {
 			b.Next.Offset, _ = strconv.ParseInt(next, 10, 64)
 			continue
 		}
-		b.Records = append(b.Records, s.parseRecords(arg)...)
+		for _, r := range s.parseRecords(arg) {
+			r.LeaderEpoch = int32(opts.number("leader-epoch", 0))
+			b.Records = append(b.Records, r)
+		}
 		b.Next.Offset = b.Records[len(b.Records)-1].Offset + 1
 	}
 	s.fetching = false

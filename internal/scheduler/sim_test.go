@@ -61,6 +61,8 @@ type world struct {
 	timers []timer       // the next one last
 
 	paused, stopping, exited bool
+	isSettled                bool          // paused, and seen with no call running
+	busyAt                   time.Duration // of the last timer
 	injected                 [numFaults]int
 
 	tracing bool
@@ -127,16 +129,25 @@ func (w *world) run() (text string) {
 
 // advance runs the next timer or tick.
 func (w *world) advance() {
-	last := len(w.timers) - 1
-	if last >= 0 && (w.wakeAt == 0 || w.timers[last].at <= w.wakeAt) {
-		t := w.timers[last]
-		w.now, w.timers = t.at, w.timers[:last]
-		t.do()
+	if w.runTimer() {
+		w.busyAt = w.now
 		return
 	}
-	check(last >= 0 || w.wakeAt != 0 && w.wakeAt-w.now <= maxSilence, "the scheduler sleeps with work to do")
+	check(len(w.timers) > 0 || w.wakeAt != 0 && w.wakeAt-w.busyAt <= maxSilence, "the scheduler sleeps with work to do")
 	w.now = w.wakeAt
 	w.post(scheduler.Tick{})
+}
+
+// runTimer returns false if a tick comes first.
+func (w *world) runTimer() bool {
+	last := len(w.timers) - 1
+	if last < 0 || w.wakeAt != 0 && w.timers[last].at > w.wakeAt {
+		return false
+	}
+	t := w.timers[last]
+	w.now, w.timers = t.at, w.timers[:last]
+	t.do()
+	return true
 }
 
 func (w *world) after(d time.Duration, do func()) {
@@ -170,6 +181,7 @@ func (w *world) post(e scheduler.Event) {
 		check(!w.exited, "an action follows Exit")
 		w.dispatch(a)
 	}
+	w.isSettled = w.paused && (w.isSettled || len(w.running) == 0)
 	if bytes := w.sched.Bytes(); bytes < 0 || bytes > w.maxBuffered() {
 		failf("%d bytes are buffered", bytes)
 	}
@@ -197,6 +209,8 @@ func (w *world) dispatch(a scheduler.Action) {
 		w.startCall(a.Call)
 	case scheduler.CancelCall[*record]:
 		w.cancelCall(a.Call)
+	case scheduler.GrantRoom[*record]:
+		w.grantRoom(a.Call)
 	case scheduler.Discard[*record]:
 		w.discard(a.Call)
 	case scheduler.Write[*record]:

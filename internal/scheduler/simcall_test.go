@@ -28,6 +28,10 @@ type invocation struct {
 	stuck, canceled, waitsForWrite bool
 	holdsOutput                    bool // even after a join, which writes only what was produced before it
 	writtenTo                      int  // the number of a transaction, or 0
+
+	waitsForRoom bool
+	room         int64
+	afterRoom    time.Duration // how long it continues
 }
 
 // application models the handler or the sink.
@@ -53,7 +57,16 @@ func (w *world) startCall(c *call) {
 	case w.inject(stuckCalls, 10):
 		latency, inv.stuck = pick(w, 31*time.Second, 55*time.Second), true
 	}
-	if !w.isSink() && !(w.isSerial() && w.inject(joins, 2)) {
+	switch {
+	case c.Alone:
+		check(w.isTooLarge(c), "a call runs alone without need")
+	case w.isTooLarge(c):
+		inv.result = result{Undo: true, TooLarge: true, Mark: scheduler.Mark{Verdict: scheduler.Requeue}}
+	case !w.isSerial() && inv.result.OutputBytes > 0 && w.inject(growingOutput, 1):
+		w.requestRoom(inv, latency)
+		return
+	}
+	if !w.isSink() && !c.Alone && !(w.isSerial() && w.inject(joins, 2)) {
 		w.returnAfter(latency, inv)
 		return
 	}
@@ -68,7 +81,7 @@ func (w *world) startCall(c *call) {
 }
 
 func (w *world) checkStart(inv *invocation) {
-	check(!w.paused, "a call starts while paused")
+	check(!w.paused || w.wiring == byKey && !w.isSettled, "a call starts while paused")
 	check(!w.frozen, "a call starts while suspended")
 	check(len(w.running) < w.cfg.Concurrency, "too many calls are running")
 	check(len(inv.Records) > 0 && len(inv.Records) <= w.cfg.MaxRecords, "a call has no records or too many")
@@ -81,6 +94,7 @@ func (w *world) checkStart(inv *invocation) {
 				failf("rule 1: %v starts while %v is running", r, o)
 			}
 		}
+		check(w.now >= r.notBefore, "a record is retried before its delay has passed")
 		if inv.Probe {
 			w.checkProbe(r)
 			continue
@@ -102,7 +116,21 @@ func (e *entry) isProcessed() bool {
 
 // hasFailedForLong reports whether e may be probed for or dead-lettered.
 func (w *world) hasFailedForLong(e *entry) bool {
-	return e.failingSince != 0 && w.now-e.failingSince >= w.cfg.RetryFor
+	return e.failingSince != 0 && (w.now-e.failingSince >= w.cfg.RetryFor || w.followsFailedKey(e))
+}
+
+// followsFailedKey reports whether e may inherit the clock of an earlier record with its key.
+func (w *world) followsFailedKey(e *entry) (follows bool) {
+	for _, before := range e.log.entries {
+		switch {
+		case !w.isOrdered() || e.key == 0 || before.key != e.key || before.offset >= e.offset:
+		case before.committedBy != nil:
+			follows = false
+		case before.failingSince != 0 && w.now-before.failingSince >= w.cfg.RetryFor:
+			follows = true
+		}
+	}
+	return follows
 }
 
 func (w *world) checkProbe(r *record) {
@@ -128,7 +156,7 @@ func (w *world) resultOf(recs []*record) (res result) {
 		recs = recs[:n]
 	}
 	isOutage := w.outageKind != outputOutage && w.isOutage()
-	for _, r := range recs {
+	for i, r := range recs {
 		atFault := r.kind == poisonEntry && w.isPoison(r.entry) || w.inject(flakyCalls, 6)
 		switch blocked := w.isBlocked(r.entry); {
 		case r.kind == rejectedEntry && w.isSink() && w.oneIn(3):
@@ -139,9 +167,12 @@ func (w *world) resultOf(recs []*record) (res result) {
 			mark(&res, r, scheduler.Retry)
 			res.Failure = &scheduler.Failure{Op: "put", Err: errHandler}
 		case atFault || blocked || isOutage && r.kind != tombstoneEntry:
-			res = failed("handle", scheduler.Retry, errHandler)
+			res = w.failAt(res, recs[i:], i > 0)
 			noteFault(recs, atFault || blocked)
 			res.Retriable = blocked || isOutage && w.outageKind == retriableOutage
+			if res.Retriable && !w.isSink() && w.inject(retryDelays, 2) {
+				res.RetryAfter = w.upTo(2 * time.Second)
+			}
 			if w.namesCulprit {
 				res.Culprit = r
 			}
@@ -153,6 +184,21 @@ func (w *world) resultOf(recs []*record) (res result) {
 		}
 	}
 	return res
+}
+
+// failAt returns the result of a call that fails at the first of rest. Like txnloop.Each, it may keep the
+// records before.
+func (w *world) failAt(sofar result, rest []*record, hasEarlier bool) result {
+	res := failed("handle", scheduler.Retry, errHandler)
+	if !hasEarlier || !w.namesCulprit || w.isSink() || w.faults[joins] || w.oneIn(3) {
+		return res
+	}
+	for _, r := range rest {
+		mark(&sofar, r, scheduler.Requeue)
+	}
+	mark(&sofar, rest[0], scheduler.Retry)
+	sofar.Failure = res.Failure
+	return sofar
 }
 
 func (w *world) returnAfter(d time.Duration, inv *invocation) {
@@ -173,6 +219,9 @@ func (w *world) returnNow(inv *invocation) {
 	inv.holdsOutput = res.OutputBytes > 0
 	w.noteFailures(inv.Records, res)
 	for _, r := range inv.Records {
+		if !inv.canceled && !inv.Probe && (res.Culprit == nil || res.Culprit == r) {
+			r.notBefore = w.now + res.RetryAfter
+		}
 		switch v := verdictOf(res, r); {
 		case res.Undo:
 		case v == scheduler.Remove && r.lock == scheduler.Returned:
@@ -224,7 +273,7 @@ func (w *world) noteFailures(recs []*record, res result) {
 func (w *world) cancelCall(c *call) {
 	inv := w.calls[c]
 	check(inv != nil && inv.state == running && !inv.canceled, "a call is canceled that is not running")
-	if inv.canceled = true; inv.waitsForWrite || w.oneIn(2) {
+	if inv.canceled = true; inv.waitsForWrite || inv.waitsForRoom || w.oneIn(2) {
 		w.interrupt(inv)
 	}
 }
@@ -236,7 +285,7 @@ func (w *world) interruptCalls() {
 }
 
 func (w *world) interrupt(inv *invocation) {
-	if !inv.stuck || inv.waitsForWrite {
+	if !inv.stuck || inv.waitsForWrite || inv.waitsForRoom {
 		inv.result = result{Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Requeue}}
 		w.returnAfter(w.upTo(time.Millisecond), inv)
 	}

@@ -109,7 +109,7 @@ func (w *world) write(a scheduler.Write[*record]) {
 			failf("the output of %v is written before that of %v", r, p)
 		}
 	}
-	w.hasJoined = true
+	w.hasJoined = w.isSerial()
 	latency := w.afterWrite
 	w.operate(func() done {
 		if w.inject(aborts, 8) {
@@ -313,7 +313,8 @@ func (w *world) apply(c commit, recs []*record) {
 		w.finishEntry(r.entry)
 	}
 	for _, o := range c.Offsets {
-		w.logOf(o.Partition).committed = o.Position.Offset
+		l := w.logOf(o.Partition)
+		l.committed, l.stored = o.Position.Offset, o.Finished
 	}
 	for _, sc := range c.Calls {
 		for _, r := range sc.Accepted {

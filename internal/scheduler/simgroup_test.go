@@ -1,6 +1,8 @@
 package scheduler_test
 
 import (
+	"math"
+	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
@@ -41,9 +43,12 @@ func (w *world) assign() {
 		if l.id.Epoch > 0 && w.oneIn(3) {
 			w.commitElsewhere(l)
 		}
+		if len(l.stored.Ranges) == 0 && w.inject(foreignGaps, 1) {
+			w.commitPastGapElsewhere(l)
+		}
 		id := scheduler.PartitionID{Topic: l.topic, Epoch: l.id.Epoch + 1}
 		l.assignment = assignment{id: id, owned: true, position: l.committed, committed: l.committed}
-		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: scheduler.Position{Offset: l.committed}})
+		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: scheduler.Position{Offset: l.committed}, Finished: l.stored})
 	}
 	w.post(e)
 	w.pollSoon()
@@ -52,9 +57,25 @@ func (w *world) assign() {
 // commitElsewhere lets another member process one record.
 func (w *world) commitElsewhere(l *log) {
 	if l.unfinished > 0 {
-		e := l.entries[len(l.entries)-l.unfinished]
+		e := l.entries[slices.IndexFunc(l.entries, func(e *entry) bool { return !e.finished })]
 		w.finishEntry(e)
-		l.committed = e.offset + 1
+		l.committed, l.stored = e.offset+1, l.stored.Within(e.offset+1, math.MaxInt64)
+	}
+}
+
+// commitPastGapElsewhere lets another member process one record of a later key.
+func (w *world) commitPastGapElsewhere(l *log) {
+	waiting := make(map[rune]bool)
+	for _, e := range l.entries {
+		if e.finished {
+			continue
+		}
+		if len(waiting) > 0 && !waiting[e.key] {
+			w.finishEntry(e)
+			l.stored.Ranges = []scheduler.Range{{From: e.offset, To: e.offset + 1}}
+			return
+		}
+		waiting[e.key] = true
 	}
 }
 
@@ -161,9 +182,15 @@ func (w *world) checkOffsets(c commit, recs []*record) {
 		l := w.logOf(o.Partition)
 		check(w.owns(o.Partition), "rule 8: an offset names an assignment that has ended")
 		check(o.Position.Offset >= l.committed && o.Position.Offset <= l.end, "an offset is out of range")
-		moved = moved || o.Position.Offset > l.committed
+		check(len(o.Finished.Ranges) <= max(w.maxRanges, len(l.stored.Ranges)), "a commit has more ranges than fit")
+		moved = moved || o.Position.Offset > l.committed || len(recs) > 0
 		for _, e := range l.entries {
-			if e.finished || e.offset >= o.Position.Offset {
+			isCovered := e.offset < o.Position.Offset ||
+				slices.ContainsFunc(o.Finished.Ranges, func(r scheduler.Range) bool { return r.From <= e.offset && e.offset < r.To })
+			if e.finished && !isCovered {
+				failf("a commit forgets that %v is finished", e)
+			}
+			if e.finished || !isCovered {
 				continue
 			}
 			if covered++; !containsEntry(recs, e) {

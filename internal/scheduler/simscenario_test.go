@@ -36,6 +36,10 @@ const (
 	brokenCommitter
 	lostLocks
 	badLetters
+	largeOutput
+	growingOutput
+	retryDelays
+	foreignGaps
 	numFaults
 )
 
@@ -43,6 +47,7 @@ var faultNames = [numFaults]string{
 	"revocations", "suspensions", "pauses", "earlyStop", "slowCalls", "joins", "rejects", "partialCalls", "writesAhead",
 	"losses", "fetchErrors", "flakyCalls", "poison", "badOutput", "outage", "blockedPartition", "stuckCalls",
 	"aborts", "unknownOutcomes", "stalls", "brokenCommitter", "lostLocks", "badLetters",
+	"largeOutput", "growingOutput", "retryDelays", "foreignGaps",
 }
 
 type outageKind string
@@ -68,7 +73,7 @@ type scenario struct {
 	poisonLeft             int
 	poisonHeals            bool
 	namesCulprit           bool
-	keys                   int
+	keys, maxRanges        int
 	outputSize             int64
 	commitInterval         time.Duration
 	deliveryLimit, inReach int // inReach records of a share partition can be delivered at a time
@@ -79,8 +84,8 @@ func (s *scenario) String() string {
 	for f, on := range s.faults {
 		faults = append(faults, when(on, faultNames[f]))
 	}
-	return fmt.Sprintf("%s: concurrency=%d records=%d bytes=%d output=%d retry-for=%v calm=%v reach=%d; %s %s",
-		s.wiring, s.cfg.Concurrency, s.cfg.MaxRecords, s.cfg.MaxBytes, s.outputSize, s.cfg.RetryFor, s.calmAt, s.inReach, words(faults...),
+	return fmt.Sprintf("%s: concurrency=%d records=%d bytes=%d output=%d retry-for=%v calm=%v reach=%d ranges=%d; %s %s",
+		s.wiring, s.cfg.Concurrency, s.cfg.MaxRecords, s.cfg.MaxBytes, s.outputSize, s.cfg.RetryFor, s.calmAt, s.inReach, s.maxRanges, words(faults...),
 		when(s.faults[outage], fmt.Sprintf("(%s from %v to %v)", s.outageKind, s.outageFrom, s.outageTo)))
 }
 
@@ -109,6 +114,10 @@ func (w *world) chooseScenario() {
 	}
 	if w.cfg.AtLeastOnce && w.oneIn(2) {
 		w.cfg.MaxPending, w.cfg.IsolateRetries = 0, false
+	}
+	if w.wiring == byKey && w.oneIn(2) {
+		w.maxRanges = pick(w, 1, 2, 100)
+		w.cfg.FitsGaps = func(o scheduler.Offset) bool { return len(o.Finished.Ranges) <= w.maxRanges }
 	}
 	w.cfg.MaxRecords = pick(w, 1, 3, 5, 20)
 	w.cfg.MaxBytes = pick[int64](w, 1, 4, 10, 10_000, 10_000) * recordSize
@@ -168,10 +177,10 @@ func (w *world) scheduleScenario() {
 	w.after(w.calmAt, w.supplyEvidence)
 	w.sometimes(earlyStop, 1, func() { w.post(scheduler.Stop{}) })
 	w.sometimes(pauses, 2, func() {
-		w.paused = true
+		w.paused, w.isSettled = true, w.isSettled || len(w.running) == 0
 		w.post(scheduler.Pause{})
 		w.after(w.upTo(2*w.calmAt), func() {
-			w.paused = false
+			w.paused, w.isSettled = false, false
 			w.post(scheduler.Resume{})
 		})
 	})

@@ -47,6 +47,7 @@ type delivery struct {
 	lock      scheduler.Lock
 	isLast    bool // the share group will not deliver it again
 	succeeded bool
+	notBefore time.Duration
 }
 
 // log is the only partition of a topic. Gaps between its offsets are transaction markers.
@@ -57,6 +58,7 @@ type log struct {
 	entries    []*entry
 	end        int64
 	unfinished int
+	stored     scheduler.Finished // with the committed offset
 }
 
 // source models the logs and the fetch in progress.

@@ -8,6 +8,7 @@ type Status struct {
 	Err        error
 	LastCommit time.Time
 	Partitions []PartitionStatus
+	Running    int
 	// Bytes is the size of the buffered input and output.
 	Bytes int64
 	// Stuck is true if a call has outlasted CallTimeout by [ExpelAfter]. One that joins its transaction
@@ -22,6 +23,8 @@ type PartitionStatus struct {
 	Offset int64
 	// BlockedSince is when that record first failed, or zero.
 	BlockedSince time.Time
+	// FetchPaused means that the partition has its share of the buffer.
+	FetchPaused bool
 }
 
 // errorLinger is how long after its backoff an error is still current if no attempt has finished.
@@ -29,14 +32,14 @@ const errorLinger = 5 * time.Second
 
 // Status returns the state at the given time.
 func (s *Scheduler[R]) Status(now time.Time) Status {
-	st := Status{Err: s.stopErr(now), LastCommit: s.lastCommit, Bytes: s.bytes}
+	st := Status{Err: s.stopErr(now), LastCommit: s.lastCommit, Running: len(s.running), Bytes: s.bytes}
 	if len(s.running) > 0 && s.cfg.CallTimeout > 0 {
 		c := s.running[0]
 		st.Stuck = now.Sub(c.Began) >= s.cfg.CallTimeout+ExpelAfter && c != s.joining && !c.written
 	}
 	var blocked *Record[R]
 	for _, p := range s.partitions {
-		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset}
+		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.fetchPaused}
 		oldest, failing := s.oldestOf(p)
 		if oldest != nil {
 			ps.Offset = oldest.Offset
@@ -80,7 +83,7 @@ func (s *Scheduler[R]) oldestOf(p *partition[R]) (oldest, failing *Record[R]) {
 		if r.retry != nil && (failing == nil || r.retry.isAlone() && !failing.retry.isAlone()) {
 			failing = r
 		}
-		if s.cfg.isOrdered() {
+		if s.cfg.isOrdered() && (s.cfg.FitsGaps == nil || p.failing == 0 || failing != nil) {
 			break
 		}
 	}

@@ -20,8 +20,12 @@ type polling struct {
 	interruptPoll context.CancelFunc // nil between polls
 	mustRewind    bool               // a partition with a pending rewind has been resumed
 	pollSince     time.Time
-	inCallback    bool  // kgo blocks polls meanwhile
-	recordSize    int64 // the average of the last poll; used only by Poll
+	inCallback    bool // kgo blocks polls meanwhile
+
+	// Only Poll uses these.
+	recordSize                  int64 // the average of the last poll
+	untilTurnover               int64 // records that kgo has held since the last turnover
+	maxBytes, maxPartitionBytes int32 // as configured
 }
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
@@ -42,9 +46,14 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	if mustRewind {
 		ms.rewind()
 	}
+	ms.limitResponses(f.Share)
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
-	result.More = ms.cl.BufferedFetchRecords() > 0
+	buffered := ms.cl.BufferedFetchRecords()
+	ms.untilTurnover = min(ms.untilTurnover-int64(fetches.NumRecords()), buffered)
+	if result.More, result.Turnover = buffered > 0, ms.untilTurnover <= 0; result.Turnover {
+		ms.untilTurnover = buffered
+	}
 	var err error
 	for _, f := range failures {
 		if errors.Is(f.Err, kerr.UnknownTopicID) {
@@ -59,6 +68,23 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 		}
 	}
 	return result, err
+}
+
+// minPartitionBytes holds a few batches of the Java producer's default size.
+const minPartitionBytes = 64 << 10
+
+// limitResponses fetches less of each partition while it has only a share of the buffer. kgo drops the
+// rest when the partition is paused, and would fetch the same megabyte again for every few records.
+func (ms *membership) limitResponses(share int64) {
+	if ms.maxBytes == 0 {
+		ms.maxBytes, _ = ms.cl.OptValue(kgo.FetchMaxBytes).(int32)
+		ms.maxPartitionBytes, _ = ms.cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
+	}
+	limit := int64(ms.maxPartitionBytes)
+	if share > 0 {
+		limit = min(limit, max(minPartitionBytes, share/8))
+	}
+	ms.cl.UpdateFetchMaxBytes(ms.maxBytes, int32(limit))
 }
 
 func (ms *membership) setInCallback(inCallback bool) {

@@ -1,0 +1,251 @@
+package scheduler
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+)
+
+// turns decides which partition the next call serves (rule 10).
+//
+// While the application keeps up, the oldest record goes first. That keeps a partition's records
+// together, so a transaction writes to few brokers. Once records have to wait, the member is congested,
+// and partitions go in this order:
+//
+//  1. Those that keep up, with the least work first. In a plain rotation, one new record would wait for
+//     a call of each of twelve backlogged partitions.
+//  2. Those whose speed is not known yet, beginning with those whose records trickle in.
+//  3. Those with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
+//     keep all of Concurrency.
+//
+// After a second without a call for a backlog, the partition that has waited longest gets one, so none
+// starves.
+type turns[R comparable] struct {
+	lines     [numQueues][]ticket[R] // the partitions that have records in each queue
+	turn      int64                  // counts the turns that have ended
+	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
+
+	isCongested    bool
+	checkAt        time.Time // zero while there is nothing to check
+	checkedSeq     uint64    // at the last check
+	staleChecks    int       // since the source's last turnover
+	committedBytes int64     // of input, since the last check
+	pace           int64     // the same per second, before the last check
+
+	failedSlowly bool      // the last call
+	sawSlowCall  bool      // during this congestion
+	mixUntil     time.Time // see leavesOutBacklog
+	bisectUntil  time.Time // see waitsForBisection
+}
+
+// ticket is a partition in a line. It has a copy of all that orders it, because each call scans the line:
+// looking at a thousand partitions would take ten times as long as the rest of the call.
+type ticket[R comparable] struct {
+	partition *partition[R]
+	rank      int64 // 0 unless the member is congested
+	order     int64 // of its first record in the queue
+}
+
+func (t ticket[R]) isBefore(other ticket[R]) bool {
+	return t.rank < other.rank || t.rank == other.rank && t.order < other.order
+}
+
+// standing is a partition's place among the turns.
+type standing struct {
+	running    int
+	turn       int64         // when it began to wait
+	used       time.Duration // of its turn
+	recordTime time.Duration // how long a record takes; 0 if unknown
+	batches    int           // fetched since it had no queued record
+	hasFailed  bool          // in its last call without other partitions
+}
+
+const (
+	// congestedAfter is how long records may wait, here or in the source, before partitions take turns.
+	congestedAfter = 500 * time.Millisecond
+	// turnTime is how long a partition keeps its place. With one call per turn, a partition whose calls
+	// take a millisecond would get no more calls than one whose calls take a second.
+	turnTime = 250 * time.Millisecond
+)
+
+// checkCongestion looks for records that have been waiting since the last check.
+func (s *Scheduler[R]) checkCongestion() {
+	isIdle := s.queued == 0 && len(s.running) == 0 && !s.more
+	switch {
+	case s.paused || s.suspended || s.stopping || s.checkAt.IsZero() && isIdle:
+		s.checkAt = time.Time{}
+		return
+	case s.checkAt.IsZero():
+	case !s.hasCome(s.checkAt):
+		return
+	default:
+		s.pace = s.committedBytes * int64(time.Second/congestedAfter)
+		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
+		s.sawSlowCall = s.sawSlowCall && s.isCongested
+		for _, p := range s.partitions {
+			s.updateTickets(p)
+			p.runAhead = runAhead[R]{} // a key may have become slower
+		}
+		s.reviewShares()
+	}
+	s.checkAt, s.checkedSeq, s.staleChecks, s.committedBytes = time.Time{}, s.seq, s.staleChecks+1, 0
+	if !isIdle {
+		s.checkAt = s.now.Add(congestedAfter)
+		s.hasCome(s.checkAt)
+	}
+}
+
+// isSourceStale reports whether records have been waiting in the source. A member that empties its buffer
+// within seconds waits longer, because it would run out of work while a paused partition is resumed.
+func (s *Scheduler[R]) isSourceStale() bool {
+	return s.more && (s.staleChecks >= 3 || s.staleChecks >= 1 && s.pace < s.cfg.MaxBytes/4)
+}
+
+func (s *Scheduler[R]) hasWaitedSince(seq uint64) bool {
+	for id, line := range s.lines {
+		if slices.ContainsFunc(line, func(t ticket[R]) bool { return t.partition.queues[id][0].seq <= seq }) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(s.running, func(c *Call[R]) bool { return len(c.records) > 0 && c.records[0].seq <= seq })
+}
+
+// firstInLine returns the record of a queue whose turn it is, or nil if none may run now.
+func (s *Scheduler[R]) firstInLine(id queueID) (first *Record[R]) {
+	if len(s.lines[id]) == 0 {
+		return nil
+	}
+	best := s.lines[id][0]
+	for _, t := range s.lines[id] {
+		if t.isBefore(best) {
+			best = t
+		}
+	}
+	if first = s.firstRunnable(best.partition, id); first != nil {
+		return first
+	}
+	for i := len(s.lines[id]) - 1; i >= 0; i-- { // backward, because a partition may leave the line
+		if t := s.lines[id][i]; first == nil || t.isBefore(best) {
+			if r := s.firstRunnable(t.partition, id); r != nil {
+				first, best = r, t
+			}
+		}
+	}
+	return first
+}
+
+// updateTickets follows a change of p's standing, or of the first record in one of its queues.
+func (s *Scheduler[R]) updateTickets(p *partition[R]) {
+	for id := range p.queues {
+		if len(p.queues[id]) == 0 {
+			continue
+		}
+		r, t := p.queues[id][0], &s.lines[id][p.inLine[id]]
+		if t.rank, t.order = s.rankOf(p), int64(r.seq); r.queue == delayed {
+			t.order = r.retry.due.UnixMicro()
+		}
+	}
+}
+
+func (s *Scheduler[R]) rankOf(p *partition[R]) int64 {
+	const class, perCall = 1 << 60, 1 << 44
+	switch {
+	case !s.isCongested:
+		return 0
+	case p.recordTime == 0 && p.running == 0 && !p.hasFailed:
+		return class + int64(p.queued/max(1, p.batches))
+	case p.recordTime > 0 && !s.hasBacklog(p) && 4*p.running < 3*s.cfg.Concurrency:
+		return int64(s.workOf(p))
+	}
+	return 2*class + min(int64(p.running), math.MaxInt16)*perCall + p.turn
+}
+
+// workOf returns how long p's queued records would take if they had the member to themselves.
+func (s *Scheduler[R]) workOf(p *partition[R]) time.Duration {
+	return p.recordTime * time.Duration(p.queued) / time.Duration(s.cfg.Concurrency)
+}
+
+// rotate returns the fresh record that starts in place of first.
+func (s *Scheduler[R]) rotate(first *Record[R]) (_ *Record[R], isRotation bool) {
+	switch {
+	case !s.isCongested, s.hasBacklog(first.partition):
+	case s.now.Sub(s.rotatedAt) <= SlowCall:
+		return first, false
+	default:
+		for _, t := range slices.Clone(s.lines[fresh]) {
+			if t.partition.turn < first.partition.turn {
+				first = cmp.Or(s.firstRunnable(t.partition, fresh), first)
+			}
+		}
+	}
+	s.rotatedAt = s.now
+	return first, true
+}
+
+// leavesOutBacklog reports whether a serial call that begins with p's records ends before those of next.
+//
+// Suppose that a full call takes five seconds. A new record waits for the running call, and would wait
+// five more seconds if its own call were filled up from the backlog. But some handlers take as long
+// for one record as for 500, so such short calls get at most a tenth of the time.
+func (s *Scheduler[R]) leavesOutBacklog(p, next *partition[R]) bool {
+	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0
+	return s.isCongested && s.sawSlowCall && !s.hasBacklog(p) && mayBeSlow && !s.now.Before(s.mixUntil)
+}
+
+func (s *Scheduler[R]) hasBacklog(p *partition[R]) bool {
+	return p.hasFailed || p.fetchPaused || s.workOf(p) >= SlowCall || p.recordTime == 0 && p.queued > s.cfg.MaxRecords
+}
+
+// waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just
+// failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
+func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {
+	return s.sawSlowCall && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
+		slices.ContainsFunc(s.lines[split], func(t ticket[R]) bool { return !s.hasBacklog(t.partition) })
+}
+
+// chargeTurns follows a call whose result has been applied.
+func (s *Scheduler[R]) chargeTurns(c *Call[R]) {
+	took := s.now.Sub(c.Began)
+	if s.sawSlowCall = s.sawSlowCall || took >= congestedAfter; c.isShort {
+		s.mixUntil = c.Began.Add(10*took - min(c.Began.Sub(s.mixUntil), 10*turnTime))
+	}
+	if s.failedSlowly = c.state == callFinished && took >= SlowCall; s.failedSlowly || c.isRotation {
+		s.rotatedAt = s.now
+	}
+	n := len(c.records)
+	isMixed := n > 1 && c.records[0].partition != c.records[n-1].partition
+	if isMixed && c.state == callFinished {
+		if g := c.records[0].retry; g != nil && g.failures == 1 {
+			s.bisectUntil = s.now.Add(SlowCall)
+		}
+		return // it is not known yet whose failure this is
+	}
+	var last *partition[R]
+	for _, r := range c.records {
+		if r.partition != last {
+			last = r.partition
+			s.charge(last, c, isMixed)
+		}
+	}
+}
+
+func (s *Scheduler[R]) charge(p *partition[R], c *Call[R], isMixed bool) {
+	took := s.now.Sub(c.Began)
+	hasMore := p.fetchPaused || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
+	if p.recordTime == 0 && c.state != callFinished || isMixed && hasMore {
+		s.rotatedAt = s.now
+	}
+	// A slow call of several partitions is blamed only on those that it has not finished.
+	if p.hasFailed = c.state == callFinished && p.failing > 0; c.state != callFinished && (!isMixed || hasMore || took < turnTime) {
+		p.recordTime = average(p.recordTime, took/time.Duration(len(c.records)))
+	}
+	if p.used += took; !hasMore || p.used >= turnTime || p.hasFailed {
+		s.turn++
+		p.turn, p.used = s.turn, 0
+	}
+	s.updateTickets(p)
+}
+
+// average is never 0, which means unknown.
+func average(old, latest time.Duration) time.Duration { return max(1, (cmp.Or(old, latest)+latest)/2) }
