@@ -89,7 +89,7 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/coordinator/*.go", "**/internal/ledger/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/coordinator/*.go", "**/internal/ledger/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go", "**/internal/offsetmeta/*.go"]
           deny: *module
           allow:
             - github.com/ktxn/ktxn/internal/wire
@@ -208,6 +208,7 @@ linters:
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
             - github.com/ktxn/ktxn/txnloop/internal
+            - github.com/ktxn/ktxn/internal/offsetmeta
             - github.com/ktxn/ktxn/internal/sqltext
             - github.com/ktxn/ktxn/internal/writer
         layer-7-inbox:
