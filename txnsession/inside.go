@@ -3,6 +3,8 @@ package txnsession
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/shareack"
@@ -44,6 +46,12 @@ func (s *inside) SwapProducer(old, next closer) (closer, error) {
 // pass the closed gate. Its errors report "produce" as the failed operation.
 func (s *inside) Enlist(ctx context.Context, p Participant) (*Txn, error) {
 	return (*Session)(s).enlist(ctx, "produce", p, PhaseSend)
+}
+
+// SendOffsets is [Session.SendOffsets] with metadata for some of the offsets. The caller must not modify
+// the metadata afterward, and repeats an interrupted call with the same.
+func (s *inside) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
+	return (*Session)(s).enterAndSendOffsets(ctx, offsets, metadata, group)
 }
 
 // shareWork is the acknowledgements of one call.

@@ -123,7 +123,8 @@ func (c *offsetsCall) ledgerOffsets() ledger.Offsets {
 	all := make(ledger.Offsets, c.size())
 	for topic, parts := range c.offsets {
 		for part, o := range parts {
-			all[partition{Topic: topic, Index: part}] = o.Offset
+			key := partition{Topic: topic, Index: part}
+			all[key] = ledger.Offset{At: o.Offset, Metadata: c.metadata[key]}
 		}
 	}
 	return all

@@ -28,8 +28,9 @@ var errOffsetsOpen error = &messageError{"SendOffsets was interrupted: repeat it
 
 // offsetsCall holds the arguments of a SendOffsets. The transaction keeps those of an interrupted one.
 type offsetsCall struct {
-	offsets map[string]map[int32]kgo.EpochOffset
-	group   string
+	offsets  map[string]map[int32]kgo.EpochOffset
+	group    string
+	metadata map[partition]string // only a loop has any
 }
 
 // covers reports whether c has the offset of o, or a later one, for every partition of o.
@@ -85,21 +86,25 @@ func (c *offsetsCall) size() (n int) {
 // errors: ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID,
 // STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND, and for [ErrTopicRecreated].
 func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
+	return s.enterAndSendOffsets(ctx, offsets, nil, group)
+}
+
+func (s *Session) enterAndSendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
 	t, err := s.enter(ctx, opOffsets, statemachine.CallSendOffsets, func(t *transaction) bool {
-		return slices.ContainsFunc(t.offsets, (&offsetsCall{offsets, group.Group}).covers)
+		return slices.ContainsFunc(t.offsets, (&offsetsCall{offsets, group.Group, metadata}).covers)
 	})
 	if err != nil {
 		return err
 	}
 	defer t.leave()
-	return s.sendOffsets(ctx, t, offsets, group)
+	return s.sendOffsets(ctx, t, offsets, metadata, group)
 }
 
 const opOffsets = "send offsets"
 
 // sendOffsets adds offsets to t; the caller is counted in t.calls.
-func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[string]map[int32]kgo.EpochOffset, group GroupMetadata) error {
-	sender := &offsetsSender{s: s, t: t, call: offsetsCall{offsets, group.Group}, group: group}
+func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
+	sender := &offsetsSender{s: s, t: t, call: offsetsCall{offsets, group.Group, metadata}, group: group}
 	call := &sender.call
 	s.mu.Lock()
 	switch err := group.valid(); {
@@ -281,7 +286,7 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 			for p, at := range parts {
 				rp := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 				rp.Partition, rp.Offset, rp.LeaderEpoch = p, at.Offset, at.Epoch
-				rp.Metadata = kmsg.StringPtr("")
+				rp.Metadata = kmsg.StringPtr(o.call.metadata[partition{Topic: topic, Index: p}])
 				rt.Partitions = append(rt.Partitions, rp)
 			}
 			req.Topics = append(req.Topics, rt)

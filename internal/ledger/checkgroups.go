@@ -10,13 +10,20 @@ import (
 
 // Offsets holds a group's offsets by the partitions that it consumes. An offset is -1 if only the partition is
 // known. The set is immutable.
-type Offsets map[partition]int64
+type Offsets map[partition]Offset
+
+// Offset includes the metadata, because a loop that commits past a gap changes nothing else. If such a
+// commit lost its marker and counted as applied, the next abort would discard it but leave its output.
+type Offset struct {
+	At       int64
+	Metadata string
+}
 
 func unknownOffsets(partitions map[string][]int32) Offsets {
 	all := make(Offsets)
 	for topic, parts := range partitions {
 		for _, part := range parts {
-			all[partition{Topic: topic, Index: part}] = -1
+			all[partition{Topic: topic, Index: part}] = Offset{At: -1}
 		}
 	}
 	return all
@@ -35,7 +42,7 @@ func (s Offsets) with(later Offsets) Offsets {
 // without returns the offsets of the partitions that other lacks.
 func (s Offsets) without(other Offsets) Offsets {
 	s = maps.Clone(s)
-	maps.DeleteFunc(s, func(p partition, _ int64) bool { _, has := other[p]; return has })
+	maps.DeleteFunc(s, func(p partition, _ Offset) bool { _, has := other[p]; return has })
 	return s
 }
 

@@ -142,7 +142,7 @@ func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of Of
 			committed, pending = make(Offsets), resp.ErrorCode == kerr.UnstableOffsetCommit.Code
 			for _, rt := range resp.Topics {
 				for _, rp := range rt.Partitions {
-					committed[partition{Topic: rt.Topic, Index: rp.Partition}] = rp.Offset
+					committed[partition{Topic: rt.Topic, Index: rp.Partition}] = Offset{rp.Offset, transport.Text(rp.Metadata)}
 					pending = pending || rp.ErrorCode == kerr.UnstableOffsetCommit.Code
 				}
 			}
