@@ -114,6 +114,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 		}
 	}
 	g.cfg.OnBlocked, _ = cl.OptValue(kgo.OnPartitionsCallbackBlocked).(func(context.Context, *kgo.Client))
+	g.cfg.OnOffsetsFetched, _ = cl.OptValue(kgo.OnOffsetsFetched).(func(context.Context, *kgo.Client, *kmsg.OffsetFetchResponse) error)
 	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
 	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
@@ -163,6 +164,7 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 		cfg.Turn = make(chan struct{}, 1)
 		app.turn = cfg.Turn
 	}
+	cfg.WritesGaps = g.l.cfg.commitsPastGaps && g.l.cfg.concurrency > 1
 	src := group.New(cfg)
 	seed := maphash.MakeSeed()
 	sched := scheduler.Config[*kgo.Record]{
@@ -171,6 +173,9 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	}
 	if g.l.cfg.concurrency > 1 {
 		sched.Ordering = scheduler.ByKey
+	}
+	if cfg.WritesGaps {
+		sched.FitsGaps = src.FitsGaps
 	}
 	defer app.openTransactions(src.IDs)()
 	return app.run(sched, src, src.Acknowledge)

@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -26,21 +28,67 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 		return errRevoked
 	}
 	s.reportInput(session, commit.Calls)
-	offsets := make(map[string]map[int32]kgo.EpochOffset)
-	for _, o := range commit.Offsets {
-		if offsets[o.Partition.Topic] == nil {
-			offsets[o.Partition.Topic] = make(map[int32]kgo.EpochOffset)
+	for rest := commit.Offsets; len(rest) > 0; {
+		req, err := ms.nextRequest(rest)
+		if err == nil {
+			err = ms.send(ctx, session, req, rest[:req.count])
 		}
-		offsets[o.Partition.Topic][o.Partition.Index] = kgo.EpochOffset{Epoch: o.Position.LeaderEpoch, Offset: o.Position.Offset}
-	}
-	for {
-		group := txnsession.GroupOf(ms.cl)
-		g := generation{group.MemberID, group.Generation}
-		topicIDs, err := ms.topicIDsIfOwned(g, commit.Offsets)
 		if err != nil {
 			return err
 		}
-		err = session.SendOffsets(ctx, offsets, group.WithTopicIDs(topicIDs))
+		rest = rest[req.count:]
+	}
+	return nil
+}
+
+// offsetsRequest is the content of one TxnOffsetCommit.
+type offsetsRequest struct {
+	offsets                       map[string]map[int32]kgo.EpochOffset
+	metadata                      map[coordinator.Partition]string
+	count, bytes, longestMetadata int
+}
+
+// nextRequest takes as many of the offsets as the coordinator can write in one batch, and at least one.
+func (ms *membership) nextRequest(offsets []scheduler.Offset) (offsetsRequest, error) {
+	const recordOverhead = 64
+	req := offsetsRequest{offsets: make(map[string]map[int32]kgo.EpochOffset)}
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	for _, o := range offsets {
+		a := ms.owned.of(o.Partition)
+		if a == nil {
+			return req, errRevoked
+		}
+		topic, text := o.Partition.Topic, a.metadataFor(o)
+		bytes := req.bytes + recordOverhead + len(ms.cfg.Group) + len(topic) + len(text)
+		if req.count > 0 && bytes > ms.limits.requestBytes {
+			break
+		}
+		req.count, req.bytes, req.longestMetadata = req.count+1, bytes, max(req.longestMetadata, len(text))
+		if req.offsets[topic] == nil {
+			req.offsets[topic] = make(map[int32]kgo.EpochOffset)
+		}
+		req.offsets[topic][o.Partition.Index] = kgo.EpochOffset{Epoch: o.Position.LeaderEpoch, Offset: o.Position.Offset}
+		if text == "" {
+			continue
+		}
+		if req.metadata == nil {
+			req.metadata = make(map[coordinator.Partition]string)
+		}
+		req.metadata[coordinator.Partition{Topic: topic, Index: o.Partition.Index}] = text
+	}
+	return req, nil
+}
+
+func (ms *membership) send(ctx context.Context, session *txnsession.Session, req offsetsRequest, offsets []scheduler.Offset) error {
+	for {
+		group := txnsession.GroupOf(ms.cl)
+		g := generation{group.MemberID, group.Generation}
+		topicIDs, err := ms.topicIDsIfOwned(g, offsets)
+		if err != nil {
+			return err
+		}
+		err = door.Of(session).SendOffsets(ctx, req.offsets, req.metadata, group.WithTopicIDs(topicIDs))
 		switch {
 		case member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
 			continue // an abort would repeat the work, although the partitions may have stayed
@@ -50,6 +98,10 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 		case member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID):
 			// kgo keeps the partitions of a deleted topic, whose records would fail each transaction.
 			ms.abandon()
+		case errors.Is(err, kerr.OffsetMetadataTooLarge):
+			return ms.metadataRejected(req.longestMetadata, err)
+		case member.IsAny(err, kerr.InvalidCommitOffsetSize, kerr.UnknownServerError): // Kafka 4 has no better code
+			ms.requestRejected(req.bytes)
 		}
 		return err
 	}

@@ -34,7 +34,7 @@ type health struct {
 func (ms *membership) watch() {
 	ticker := time.NewTicker(sources.CheckInterval)
 	defer ticker.Stop()
-	hadProblem, hasCheckedTimeout := false, false
+	hadProblem, hasCheckedTimeout, needsLimit := false, false, ms.cfg.WritesGaps
 	for isFirst := true; ; isFirst = false {
 		f, isUnreachable := ms.check()
 		if ms.ctx.Err() != nil {
@@ -50,6 +50,10 @@ func (ms *membership) watch() {
 		ms.mu.Unlock()
 		if persists {
 			ms.report(f)
+		}
+		if needsLimit && !isUnreachable {
+			needsLimit = false
+			ms.describeMetadataLimit()
 		}
 		if isKIP848 && !hasCheckedTimeout {
 			hasCheckedTimeout = true
@@ -152,6 +156,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 		case !isStuck[a] || a.next != a.checked:
 		case starts[key].offset > a.next: // kgo has skipped to the end, where no record shows the gap
 			resets = append(resets, jumped(a, a.end))
+			ms.noteSkip(a, starts[key].offset)
 		case err == nil:
 			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))
 		}

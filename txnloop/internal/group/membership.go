@@ -35,6 +35,8 @@ type membership struct {
 
 	owned    ownership
 	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
+	// stored is from the last OffsetFetch. Only the goroutine in which kgo fetches offsets uses it.
+	stored map[partitionKey]storedOffset
 
 	postponedMu sync.Mutex // guards postponed, and is held while they run
 	postponed   []func()   // callbacks of the user
@@ -52,7 +54,7 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 		kgo.OnPartitionsAssigned(ms.callback(ms.assigned, s.cfg.OnAssigned, false)),
 		kgo.OnPartitionsRevoked(ms.callback(ms.revoked, s.cfg.OnRevoked, true)),
 		kgo.OnPartitionsLost(ms.callback(ms.lost, s.cfg.OnLost, false)),
-		kgo.AdjustFetchOffsetsFn(ms.start),
+		kgo.OnOffsetsFetched(ms.offsetsFetched), kgo.AdjustFetchOffsetsFn(ms.start),
 	)...)
 	if err != nil {
 		ms.abandon()

@@ -25,6 +25,9 @@ type assignment struct {
 	ids      *sources.IDs
 	revoking bool
 
+	inherited scheduler.Finished // what earlier owners have committed past gaps
+	sections  map[string]string  // of the metadata, which each commit repeats
+
 	next    int64 // after everything polled; -1 if unknown
 	end     int64 // the last stable offset; -1 if unknown
 	checked int64 // next at the last health check

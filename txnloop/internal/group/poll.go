@@ -21,6 +21,7 @@ type polling struct {
 	mustRewind    bool               // a partition with a pending rewind has been resumed
 	pollSince     time.Time
 	inCallback    bool // kgo blocks polls meanwhile
+	skips         []skip
 
 	// Only Poll uses these.
 	recordSize                  int64 // the average of the last poll
@@ -42,6 +43,9 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	ms.mu.Lock()
 	mustRewind := ms.mustRewind
 	ms.interruptPoll, ms.pollSince, ms.mustRewind = interrupt, time.Now(), false
+	if len(ms.skips) > 0 {
+		interrupt()
+	}
 	ms.mu.Unlock()
 	if mustRewind {
 		ms.rewind()
@@ -149,6 +153,7 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 			}
 		}
 	}
+	result.Batches = append(result.Batches, ms.takeSkips()...)
 	if count > 0 {
 		ms.recordSize = bytes / count
 	}
@@ -173,17 +178,6 @@ func batchOf(a *assignment, polled []*kgo.Record) (_ scheduler.Batch[*kgo.Record
 	last := polled[len(polled)-1]
 	a.next = last.Offset + 1
 	return scheduler.Batch[*kgo.Record]{Partition: a.id, Records: recs[:n], Next: scheduler.Position{Offset: a.next, LeaderEpoch: last.LeaderEpoch}, Rewinds: a.rewinds}, size
-}
-
-// jumped describes how kgo has reset a partition's position, and records the new one.
-func jumped(a *assignment, to int64) scheduler.Failure {
-	from := a.next
-	a.next = to
-	err := fmt.Errorf("offsets %d to %d were deleted, by retention for example, before they were processed", from, to-1)
-	if to < from {
-		err = fmt.Errorf("the log does not have offset %d any more, so records are read again from offset %d", from, to)
-	}
-	return scheduler.Failure{Op: OpReset, Err: partitionErr(a.id.Topic, a.id.Index, err)}
 }
 
 func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {

@@ -112,7 +112,10 @@ func (ms *membership) resolve(ctx context.Context, offsets Offsets) (map[partiti
 	return positions, err
 }
 
-type listed struct{ offset, timestamp int64 }
+type listed struct {
+	offset, timestamp int64
+	leaderEpoch       int32
+}
 
 // listUntilKnown retries for a few seconds, and deletes from timestamps what it has found.
 func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
@@ -164,7 +167,7 @@ func (ms *membership) list(ctx context.Context, isolationLevel int8, timestamps 
 				if p.ErrorCode != 0 {
 					err = partitionErr(t.Topic, p.Partition, kerr.ErrorForCode(p.ErrorCode))
 				} else {
-					found[partitionKey{t.Topic, p.Partition}] = listed{p.Offset, p.Timestamp}
+					found[partitionKey{t.Topic, p.Partition}] = listed{p.Offset, p.Timestamp, p.LeaderEpoch}
 				}
 			}
 		}

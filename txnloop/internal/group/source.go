@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
@@ -46,9 +47,13 @@ type Config struct {
 	// IDPrefix is what the transactional IDs begin with.
 	IDPrefix       string
 	HandlerTimeout time.Duration
+	// WritesGaps is set if the scheduler uses [Source.FitsGaps].
+	WritesGaps bool
 	// Warn logs a warning that is not a failure.
 	Warn func(msg string, keyvals ...any)
 
+	// OnOffsetsFetched is the user's kgo.OnOffsetsFetched, if any.
+	OnOffsetsFetched func(context.Context, *kgo.Client, *kmsg.OffsetFetchResponse) error
 	// AdjustOffsets is the user's kgo.AdjustFetchOffsetsFn, if any.
 	AdjustOffsets func(context.Context, Offsets) (Offsets, error)
 	// Turn, if set, is a one-slot channel that the handler holds during a call. Callbacks then take
@@ -74,11 +79,15 @@ type Source struct {
 	epochs    int64
 	topicIDs  map[string][16]byte // as last seen
 	recreated map[string]bool
+	limits    limits
 }
 
 // New does no I/O.
 func New(cfg Config) *Source {
-	return &Source{cfg: cfg, tc: door.Of(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool)}
+	return &Source{
+		cfg: cfg, tc: door.Of(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool),
+		limits: limits{metadataBytes: defaultMetadataBytes, requestBytes: maxRequestBytes},
+	}
 }
 
 // rejoinInterval keeps a persistent problem from making the group rebalance continuously.

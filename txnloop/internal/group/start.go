@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/offsetmeta"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -27,9 +28,11 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ms.ctx, cancel)()
-	initial, _ := ms.cl.OptValue(kgo.ConsumeStartOffset).(kgo.Offset)
 	isNew := make(map[partitionKey]bool)
-	eachOffset(offsets, func(key partitionKey, o kgo.Offset) { isNew[key] = o == initial })
+	eachOffset(offsets, func(key partitionKey, _ kgo.Offset) {
+		_, isStored := ms.stored[key]
+		isNew[key] = !isStored
+	})
 	topics, err := query.LookUpTopics(ctx, ms.tc, slices.AppendSeq([]string{}, maps.Keys(offsets)))
 	if err != nil {
 		return nil, err
@@ -50,6 +53,11 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 	if err != nil {
 		return nil, err
 	}
+	metadata, err := ms.readMetadata(positions, topics)
+	if err != nil {
+		return nil, err
+	}
+	ms.cutAtLogEnd(ctx, metadata)
 	uncommitted := maps.Clone(positions)
 	maps.DeleteFunc(uncommitted, func(key partitionKey, at scheduler.Position) bool { return !isNew[key] || at == unresolved })
 	if err := ms.commitStart(ctx, uncommitted, topics); err != nil {
@@ -60,7 +68,7 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 			offsets[key.topic][key.index] = kgo.NewOffset().At(at.Offset).WithEpoch(at.LeaderEpoch)
 		}
 	}
-	ms.own(positions, topics)
+	ms.own(positions, metadata, topics)
 	return offsets, nil
 }
 
@@ -85,7 +93,7 @@ func eachOffset(offsets Offsets, fn func(partitionKey, kgo.Offset)) {
 }
 
 // own begins the assignments.
-func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) {
+func (ms *membership) own(positions map[partitionKey]scheduler.Position, metadata map[partitionKey]offsetmeta.Metadata, topics map[string]query.Topic) {
 	var e scheduler.Assigned
 	ms.mu.Lock()
 	clear(ms.starting)
@@ -97,8 +105,11 @@ func (ms *membership) own(positions map[partitionKey]scheduler.Position, topics 
 		}
 		ms.epochs++
 		id := scheduler.PartitionID{Topic: key.topic, Index: key.index, Epoch: ms.epochs}
-		ms.owned.partitions[key] = &assignment{id: id, topicID: topics[key.topic].ID, ids: ms.idsOf(key.topic, key.index), next: at.Offset, end: -1, checked: -1, high: -1}
-		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: at})
+		ms.owned.partitions[key] = &assignment{
+			id: id, topicID: topics[key.topic].ID, ids: ms.idsOf(key.topic, key.index), next: at.Offset, end: -1, checked: -1, high: -1,
+			inherited: metadata[key].Finished, sections: metadata[key].Sections,
+		}
+		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: at, Finished: metadata[key].Finished})
 	}
 	ms.mu.Unlock()
 	ms.post(e)

@@ -1,0 +1,74 @@
+package group
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+const (
+	metadataSetting      = "offset.metadata.max.bytes"
+	defaultMetadataBytes = 4096
+	maxMetadataBytes     = 32767 // of a string in Kafka's records
+
+	// The coordinator writes the offsets of a request as one batch, which may have 1 MiB by default.
+	maxRequestBytes = 512 << 10
+	minRequestBytes = 16 << 10
+)
+
+// limits is how much the group's coordinator is believed to accept.
+type limits struct {
+	metadataBytes int  // for one offset
+	wasRejected   bool // metadataBytes has been lowered
+	requestBytes  int
+}
+
+// FitsGaps reports whether the metadata of an offset can be stored. It does not block.
+func (s *Source) FitsGaps(o scheduler.Offset) (fits bool) {
+	s.withAssignment(o.Partition, func(_ *membership, a *assignment) { fits = len(a.metadataFor(o)) <= s.limits.metadataBytes })
+	return fits
+}
+
+// describeMetadataLimit needs DESCRIBE_CONFIGS on the cluster. Without it, metadataRejected finds a limit.
+func (ms *membership) describeMetadataLimit() {
+	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
+	defer cancel()
+	node, err := ms.tc.Coordinator(ctx, transport.GroupCoordinator(ms.cfg.Group))
+	if err != nil {
+		return
+	}
+	settings, _ := query.DescribeConfigs(ctx, ms.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), metadataSetting)
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if n, ok := settings.Int(metadataSetting); ok && !ms.limits.wasRejected {
+		ms.limits.metadataBytes = int(min(n, maxMetadataBytes))
+	}
+}
+
+// metadataRejected halves the limit, so that only a few transactions abort until the gaps fit.
+//
+// Gaps that are stored already are sent regardless. If the broker's limit was lowered below their size,
+// commits fail until it is raised, because dropping them would duplicate output.
+func (s *Source) metadataRejected(size int, err error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.limits.metadataBytes, s.limits.wasRejected = min(s.limits.metadataBytes, size/2), true
+	return fmt.Errorf("new gaps are now limited to %d bytes of metadata; if this error persists, raise the brokers' %s to at least %d: %w",
+		s.limits.metadataBytes, metadataSetting, size, err)
+}
+
+// requestRejected adapts to a cluster whose limit for a batch is below the default.
+func (s *Source) requestRejected(size int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if size > minRequestBytes {
+		s.limits.requestBytes = max(minRequestBytes, size/2)
+	}
+}
