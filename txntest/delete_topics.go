@@ -90,18 +90,7 @@ func (co *coordinator) endWithoutStaleOffsets(t *transaction, commit, bump bool)
 // revertOffset replaces a pending offset, which kfake cannot remove, with the
 // committed one, or with -1 if there is none.
 func (co *coordinator) revertOffset(t *transaction, o groupOffset) {
-	p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset = o.partition, -1
-	if info := co.c.fake.GroupInfo(o.group); info != nil {
-		if committed, ok := info.Commits[o.topic][o.partition]; ok {
-			p.Offset, p.LeaderEpoch, p.Metadata = committed.Offset, committed.LeaderEpoch, &committed.Metadata
-		}
-	}
-	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.Version = min(co.c.kfakeKeys[req.Key()].MaxVersion, 2)
-	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = t.id, o.group, t.inKfake.id, t.inKfake.epoch
-	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: o.topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{p}}}
-	_, _ = co.c.callCoordinator(o.group, req)
+	co.sendOffset(t, o, co.c.committedOffset(o))
 }
 
 // unknownTopicDelay limits a client to ten failed Fetch requests per second, so

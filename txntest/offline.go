@@ -188,7 +188,14 @@ type lostMarker struct {
 }
 
 // pendingOffset is an offset of a transaction, and the committed one that it was to replace.
-type pendingOffset struct{ offset, replaces int64 }
+type pendingOffset struct{ offset, replaces offsetValue }
+
+// offsetValue is what a group stores for a partition.
+type offsetValue struct {
+	at          int64
+	leaderEpoch int32
+	metadata    string
+}
 
 // openLost returns the producer's lost markers in a partition that are not decided yet. o.mu is held.
 func (o *offline) openLost(key tp, producerID int64) (open []*lostMarker) {
@@ -316,18 +323,18 @@ func (co *coordinator) loseGroupMarker(t *transaction, group string) {
 	c.offline.lost = append(c.offline.lost, m)
 }
 
-func (c *Cluster) committedOffset(o groupOffset) int64 {
+func (c *Cluster) committedOffset(o groupOffset) offsetValue {
 	if info := c.fake.GroupInfo(o.group); info != nil {
 		if committed, ok := info.Commits[o.topic][o.partition]; ok {
-			return committed.Offset
+			return offsetValue{committed.Offset, committed.LeaderEpoch, committed.Metadata}
 		}
 	}
-	return -1
+	return offsetValue{at: -1, leaderEpoch: -1}
 }
 
-func (co *coordinator) sendOffset(t *transaction, o groupOffset, offset int64) {
+func (co *coordinator) sendOffset(t *transaction, o groupOffset, offset offsetValue) {
 	p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset = o.partition, offset
+	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = o.partition, offset.at, offset.leaderEpoch, &offset.metadata
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
 	req.Version = min(co.c.kfakeKeys[req.Key()].MaxVersion, 2)
 	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = t.id, o.group, t.inKfake.id, t.inKfake.epoch
@@ -338,7 +345,7 @@ func (co *coordinator) sendOffset(t *transaction, o groupOffset, offset int64) {
 // addGroup records that a group is part of t. t is held.
 func (t *transaction) addGroup(group string) {
 	if t.groups == nil {
-		t.groups, t.sentOffsets = make(map[string]bool), make(map[groupOffset]int64)
+		t.groups, t.sentOffsets = make(map[string]bool), make(map[groupOffset]offsetValue)
 	}
 	t.groups[group] = true
 }
@@ -349,7 +356,11 @@ func (co *coordinator) recordSentOffsets(t *transaction, req *kmsg.TxnOffsetComm
 	co.c.offsets.appendOffsets(t, req.Group)
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
-			t.sentOffsets[groupOffset{req.Group, co.c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = rp.Offset
+			value := offsetValue{at: rp.Offset, leaderEpoch: rp.LeaderEpoch}
+			if rp.Metadata != nil {
+				value.metadata = *rp.Metadata
+			}
+			t.sentOffsets[groupOffset{req.Group, co.c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = value
 		}
 	}
 }

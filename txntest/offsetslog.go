@@ -163,7 +163,7 @@ const ownTransactionalID = "txntest.layer"
 
 // commitOffset sets a group's offset. It uses a transaction, because kfake accepts OffsetCommit only
 // from a group's members. Its requests fail only if the cluster is closing.
-func (c *Cluster) commitOffset(o groupOffset, offset int64) {
+func (c *Cluster) commitOffset(o groupOffset, offset offsetValue) {
 	co := c.txns
 	t := co.take(ownTransactionalID, c.closing)
 	if t == nil {

@@ -77,10 +77,10 @@ type transaction struct {
 	stale       map[int32]bool            // nodes that still have the old coordinator cached
 	timedOut    identity                  // the owner of a transaction that the coordinator has aborted
 	wrote       map[written]bool
-	sequences   map[tp]int32             // the last ones in the ongoing transaction
-	offsets     map[groupOffset][16]byte // the topic IDs of the pending offsets
-	sentOffsets map[groupOffset]int64    // their values
-	groups      map[string]bool          // added to the transaction
+	sequences   map[tp]int32                // the last ones in the ongoing transaction
+	offsets     map[groupOffset][16]byte    // the topic IDs of the pending offsets
+	sentOffsets map[groupOffset]offsetValue // their values
+	groups      map[string]bool             // added to the transaction
 
 	// outdated is true in a frozen node's snapshot, which can serve responses but
 	// cannot write to the log.
