@@ -1,0 +1,108 @@
+package txnloop_test
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/offsetmeta"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+)
+
+// rejectOffsets fails each TxnOffsetCommit whose metadata exceeds a limit in total.
+func (p *process) rejectOffsets(limit int, err *kerr.Error) *faultnet.Injection {
+	return p.net.Inject(faultnet.Fault{
+		Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Action: faultnet.Answer, Times: faultnet.Forever, Code: err.Code,
+		Match: func(r faultnet.Request) bool {
+			req, _ := r.Decode()
+			size := 0
+			for _, sent := range req.(*kmsg.TxnOffsetCommitRequest).Topics[0].Partitions {
+				size += len(*sent.Metadata)
+			}
+			return size > limit
+		},
+	})
+}
+
+func TestGapsStayWithinTheBrokersLimit(t *testing.T) {
+	small := kafkatest.Latest()
+	small.Overrides = "offset.metadata.max.bytes=200"
+	for _, mayDescribe := range []bool{true, false} {
+		t.Run(fmt.Sprint("may describe: ", mayDescribe), func(t *testing.T) {
+			on(t, []setup{cooperative, eagerTV0, {name: "kafka", kafka: &small}}, 1, func(k *kit) {
+				p := k.process()
+				if k.kafka == nil {
+					p.rejectOffsets(200, kerr.OffsetMetadataTooLarge)
+				}
+				described := p.rewriteResponses(kmsg.DescribeConfigs, func(_ kmsg.Request, resp kmsg.Response) {
+					if r := &resp.(*kmsg.DescribeConfigsResponse).Resources[0]; !mayDescribe {
+						r.ErrorCode, r.Configs = kerr.ClusterAuthorizationFailed.Code, nil
+					} else if k.kafka == nil {
+						r.Configs = []kmsg.DescribeConfigsResponseResourceConfig{{Name: "offset.metadata.max.bytes", Value: new("200")}}
+					}
+				})
+				var isFixed atomic.Bool
+				p.runPastGaps(func(n int) bool { return n == 0 && !isFixed.Load() }).awaitPartitions(1)
+				k.eventually("the limit is requested", func() bool { return described.Hits() > 0 })
+				k.keys = 2
+				k.produce(600)
+				p.awaitRecords(10)
+				k.eventually("the limit is known", func() bool { return mayDescribe || len(p.failed("commit")) > 0 })
+				if k.kafka == nil {
+					k.pass(time.Minute)
+				}
+				require.Less(k, p.Stats().Records, int64(60))
+				isFixed.Store(true)
+				k.closedGaps()
+				require.Equal(k, mayDescribe, len(p.failed("commit")) == 0)
+				require.LessOrEqual(k, len(p.failed("commit")), 3)
+			})
+		})
+	}
+}
+
+func TestStoredGapsOutlastALoweredLimit(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.leaveGaps()
+		p := k.process()
+		lowered := p.rejectOffsets(10, kerr.OffsetMetadataTooLarge)
+		require.ErrorContains(k, p.runPastGaps(oneOf(7)).awaitFailure("commit").Err, "raise the brokers' offset.metadata.max.bytes")
+		k.pass(time.Minute)
+		require.Less(k, lowered.Hits(), 100, "commits back off")
+		require.NoError(k, p.stop())
+		k.run(k.mirror)
+		k.closedGaps()
+	})
+}
+
+func TestMetadataOfManyPartitionsIsSentInSeveralRequests(t *testing.T) {
+	for _, limit := range []int{1 << 20, 200 << 10} {
+		t.Run(fmt.Sprint(limit), func(t *testing.T) {
+			on(t, []setup{cooperative, eagerTV0}, 300, func(k *kit) {
+				var offsets kadm.Offsets
+				text := offsetmeta.Metadata{Sections: map[string]string{"later": strings.Repeat("x", 4000)}}.Encode()
+				for i := range int32(k.partitions) {
+					offsets.Add(kadm.Offset{Topic: k.in, Partition: i, LeaderEpoch: -1, Metadata: text})
+				}
+				require.NoError(k, k.admin.CommitAllOffsets(k.Context(), k.group, offsets))
+				k.produce(k.partitions)
+				p := k.process()
+				tooLarge := p.rejectOffsets(limit, kerr.UnknownServerError)
+				p.run(k.source(), k.mirror)
+				k.finished()
+				require.Equal(k, limit < 1<<20, tooLarge.Hits() > 0)
+				stored, err := k.admin.FetchOffsets(k.Context(), k.group)
+				require.NoError(k, err)
+				stored.Each(func(o kadm.OffsetResponse) { require.EqualValues(k, 1, o.At) })
+			})
+		})
+	}
+}
