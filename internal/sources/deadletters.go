@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
@@ -25,10 +26,7 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 		return nil
 	}
 	for failures := 1; ; failures++ {
-		found, err := query.LookUpTopics(ctx, tc, []string{d.Topic})
-		if err == nil {
-			err = found[d.Topic].Err
-		}
+		err := findOrCreate(ctx, tc, d.Topic)
 		if err == nil {
 			d.MaxAge = maxTimestampAge(ctx, tc, d.Topic)
 			return nil
@@ -41,6 +39,27 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 		delay := wait.UpTo(maxBackoff).After(failures)
 		report(scheduler.Failure{Op: "start", Err: err, Backoff: delay})
 		wait.Sleep(ctx, delay)
+	}
+}
+
+// creationTime is how long a topic that is being created may be missing before that is reported.
+const creationTime = 1500 * time.Millisecond
+
+// findOrCreate creates a missing topic only with kgo.AllowAutoTopicCreation, and if the brokers allow it.
+func findOrCreate(ctx context.Context, tc *transport.Client, topic string) error {
+	creates, _ := tc.OptValue(kgo.AllowAutoTopicCreation).(bool)
+	for began := time.Now(); ; {
+		found, err := query.LookUpTopics(ctx, tc, []string{topic})
+		if err == nil {
+			err = found[topic].Err
+		}
+		if !creates || !errors.Is(err, kerr.UnknownTopicOrPartition) || time.Since(began) >= creationTime {
+			return err
+		}
+		tc.RefreshTopics(topic) // creates it
+		if !wait.Sleep(ctx, creationTime/10) {
+			return ctx.Err()
+		}
 	}
 }
 
