@@ -96,6 +96,9 @@ func (h hooks) OnGroupManageError(err error) {
 	}
 	ms.mu.Unlock()
 	err = sources.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
+	if errors.Is(err, kerr.InconsistentGroupProtocol) {
+		err = fmt.Errorf("the group's members have no balancer in common: pass kgo.Balancers to ConsumerGroup with one that the others use, such as kgo.RangeBalancer(): %w", err)
+	}
 	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"slices"
 	"time"
 
@@ -192,11 +194,26 @@ func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Fai
 		err = member.Permanent(fmt.Errorf("offset %d is not in the log, and kgo.NoResetOffset is set: reset the group's offset: %w", a.next, err))
 	case errors.Is(err, kgo.ErrMaxDecompress):
 		err = member.Permanent(fmt.Errorf("raise kgo.MaxDecompressBatchBytes, or move the group's offset past the batch: %w", err))
+	case a == nil || !isDamage(err):
+	case len(f.Records) > 0: // kgo may hold more records that precede the batch
+		err = fmt.Errorf("cannot read a batch after offset %d: %w", f.Records[len(f.Records)-1].Offset, err)
+	case a.next >= 0:
+		err = fmt.Errorf("cannot read the batch at offset %d; if it stays damaged, move the group's offset past it: %w", a.next, err)
 	}
 	if topic != "" {
 		err = partitionErr(topic, f.Partition, err)
 	}
 	return scheduler.Failure{Op: "poll", Err: err}
+}
+
+// isDamage rules out a partition's other errors, because those of kgo's decoder have no type.
+func isDamage(err error) bool {
+	if code, ok := errors.AsType[*kerr.Error](err); ok {
+		return code.Code == kerr.CorruptMessage.Code
+	}
+	_, isLoss := errors.AsType[*kgo.ErrDataLoss](err)
+	_, isNetwork := errors.AsType[net.Error](err)
+	return !isLoss && !isNetwork && !member.IsAny(err, io.EOF, context.Canceled, kgo.ErrClientClosed)
 }
 
 func partitionErr(topic string, index int32, err error) error {

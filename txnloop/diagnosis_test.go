@@ -1,0 +1,59 @@
+package txnloop_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func TestDamagedBatchIsReportedWithItsOffset(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(3)
+		k.produce(1)
+		p := k.process()
+		damage := p.rewriteResponses(kmsg.Fetch, func(_ kmsg.Request, resp kmsg.Response) {
+			for _, topic := range resp.(*kmsg.FetchResponse).Topics {
+				if raw := topic.Partitions[0].RecordBatches; len(raw) > 0 {
+					raw[len(raw)-1]++
+				}
+			}
+		})
+		p.run(k.source(), k.mirror).awaitRecords(3)
+		k.eventually("the offset is logged", func() bool { return len(p.said(`partition 0 of topic "in": cannot read the batch at offset 3`)) > 0 })
+		damage.Remove()
+		k.finished()
+	})
+}
+
+func TestDeadLetterTopicIsAutoCreated(t *testing.T) {
+	creating := setup{name: "brokers create topics", cluster: []txntest.Opt{txntest.KfakeOpts(kfake.AllowAutoTopicCreation())}}
+	on(t, []setup{creating, cooperative}, 1, func(k *kit) {
+		k.letters = "missing"
+		require.ErrorIs(k, k.run(k.mirror, txnloop.DeadLetters(k.letters)).wait(), kerr.UnknownTopicOrPartition)
+		k.opts = append(k.opts, kgo.AllowAutoTopicCreation())
+		k.produce(3)
+		p := k.run(k.mirror, txnloop.DeadLetters(k.letters))
+		if k.name != creating.name {
+			require.ErrorIs(k, p.wait(), kerr.UnknownTopicOrPartition)
+			return
+		}
+		p.awaitRecords(3)
+		require.Empty(k, p.failed("start"))
+	})
+}
+
+func TestInconsistentProtocolNamesTheBalancerOption(t *testing.T) {
+	on(t, []setup{cooperative, kafkaGroup}, 1, func(k *kit) {
+		k.process().run(k.consumerGroup(eagerOpts...), k.mirror).awaitPartitions(1)
+		err := k.run(k.mirror).wait()
+		require.ErrorIs(k, err, kerr.InconsistentGroupProtocol)
+		require.ErrorContains(k, err, "kgo.Balancers")
+	})
+}
