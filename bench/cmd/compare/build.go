@@ -96,7 +96,7 @@ func (c *comparison) buildEarlier(ctx context.Context) error {
 		return exec.CommandContext(ctx, "go", "build", "-C", filepath.Join(source, "bench"),
 			"-buildvcs=false", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
-	if _, err := build(""); err != nil {
+	if _, err := build("nogaps"); err != nil {
 		if out, err := build("basic"); err != nil {
 			return fmt.Errorf("build against %s: %w\n%s", c.cfg.against, err, out)
 		}

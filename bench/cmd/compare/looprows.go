@@ -40,6 +40,13 @@ func keys(peers ...side) row {
 	return newLoopRow("keys", "Concurrency(256), 20 ms handler", job, peers...)
 }
 
+func tenants() row {
+	job := worker.Job{Kind: worker.Follow, Concurrency: 256, Call: 20 * time.Millisecond, Tenants: true}
+	r := newLoopRow("tenants", count(tenantCount, "tenant")+", one failing, one hot, one with a backlog", job, pastGaps, parallel)
+	r.metric, r.partitions = result.Isolation, tenantPartitions
+	return r.lasting(2 * time.Second)
+}
+
 func claims(members, transactions int) row {
 	r := newRow(fmt.Sprintf("claims/%d", members), "share group with a claim log, "+count(members, "member"),
 		worker.Job{Kind: worker.Share, IDs: members, Records: 500, Transactions: transactions}, noClaims)

@@ -125,7 +125,7 @@ func show(cfg config, chosen []row, results []result.Row) error {
 	} else {
 		fmt.Print(result.ShortTable(headline))
 	}
-	fmt.Print(result.ConnectionTable(all))
+	fmt.Print(result.ConnectionTable(all), result.IsolationTable(all))
 	if !slices.ContainsFunc(headline, result.Row.HasRatios) {
 		return nil
 	}

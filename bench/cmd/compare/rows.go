@@ -31,6 +31,7 @@ type side struct {
 	ids      int
 	inFlight int
 	backoff  time.Duration
+	pastGaps bool
 	noClaims bool
 
 	warmUpRecords int // that a JVM copies before its loop is measured
@@ -44,6 +45,7 @@ var (
 	streams      = side{name: "Kafka Streams", program: javaWorker, warmUpRecords: 2_000_000}
 	parallel     = side{name: "Parallel Consumer", program: parallelWorker, warmUpRecords: 50_000}
 	noClaims     = side{name: "ktxn without claims", program: ktxnWorker, noClaims: true}
+	pastGaps     = side{name: "ktxn, CommitPastGaps", program: ktxnWorker, pastGaps: true}
 	raw          = side{name: "raw EndTxn", program: kgoWorker, inFlight: 1}
 	rawPipelined = side{name: "raw EndTxn, pipelined", program: kgoWorker, inFlight: 32}
 	// Before TV2 it is the client that waits for markers, and kgo's backoff can be tuned.
@@ -102,6 +104,7 @@ func oneNodeRows() []row {
 		largeValues(),
 		loop(10).lasting(brief), loop(500).lasting(brief), loop(10_000).lasting(brief),
 		keys(kgoClients), keys(kgoClients).failing(),
+		tenants(),
 		claims(1, 150), claims(4, 200),
 		commits(raw, rawPipelined, flink).headline(),
 		commitMemory().slow(),

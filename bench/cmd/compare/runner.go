@@ -18,11 +18,12 @@ import (
 const (
 	// stepTimeout fails a row whose worker or broker hangs.
 	stepTimeout = 3 * time.Minute
-	// jvmWarmUp is how long Java runs a row before it is measured.
-	jvmWarmUp = 8 * time.Second
 	// maxLoopWarmUp ends the warm-up of a JVM's loop on a machine that is too slow to finish it.
 	maxLoopWarmUp = time.Minute
 )
+
+// jvmWarmUp is how long a JVM runs a row before it is measured. Parallel Consumer's is new for each row.
+var jvmWarmUp = map[program]time.Duration{javaWorker: 8 * time.Second, parallelWorker: 20 * time.Second}
 
 // runner measures rows on one Kafka.
 type runner struct {
@@ -98,7 +99,7 @@ func (r *runner) warmUp(ctx context.Context, t *trial, side int) error {
 	}
 	for began := time.Now(); ; {
 		_, err := r.runJob(ctx, t, side, "")
-		if err != nil || s.program != javaWorker || time.Since(began) > jvmWarmUp {
+		if err != nil || time.Since(began) > jvmWarmUp[s.program] {
 			return err
 		}
 	}
@@ -150,7 +151,7 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 		return worker.Sample{}, err
 	}
 	if job.Kind == worker.Follow {
-		if sample, err = measureLatency(ctx, job, t.topic); err != nil {
+		if sample, err = t.follow(ctx, job, side); err != nil {
 			_, cause := p.do(ctx, job) // fails if the loop has ended
 			return worker.Sample{}, errors.Join(err, cause)
 		}
@@ -169,7 +170,7 @@ func (r *runner) jobOf(t *trial, side int) worker.Job {
 	s, job := t.sides[side], t.job
 	job.Brokers, job.Topic, job.Payload = r.brokers, t.topic.Name, r.payloadFile()
 	job.Prefix = fmt.Sprintf("%s-%d", t.topic.Name, side)
-	job.IDs, job.Backoff, job.InFlight = cmp.Or(s.ids, job.IDs), s.backoff, s.inFlight
+	job.IDs, job.Backoff, job.InFlight, job.PastGaps = cmp.Or(s.ids, job.IDs), s.backoff, s.inFlight, s.pastGaps
 	if job.Kind == worker.Follow {
 		job.Input = t.inputs[side]
 	}

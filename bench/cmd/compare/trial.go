@@ -22,13 +22,16 @@ type trial struct {
 	inputs    []string       // of each side, for Follow
 	claimLogs []string       // of each side, for Share
 	workers   []*process     // for each side; nil if none runs, and for Java
+	pairs     []int          // of each side so far, for Tenants
 	jobs      int            // done so far
 	records   int            // that the workers say they have committed
 
 	stopBackground func() error // nil without background traffic
 }
 
-func newTrial(r row) *trial { return &trial{row: r, workers: make([]*process, len(r.sides))} }
+func newTrial(r row) *trial {
+	return &trial{row: r, workers: make([]*process, len(r.sides)), pairs: make([]int, len(r.sides))}
+}
 
 // setUp creates the topics of a trial and writes its input. The caller closes t, even after an error.
 func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
@@ -108,6 +111,15 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 	t.job.Input = input.Name
 	// There is a turn to warm up, and each member has a first transaction and may fetch ahead.
 	return loadBatches(ctx, t.job, (rounds+1)*t.job.Transactions+3*t.job.IDs)
+}
+
+// follow measures the running loop of a side.
+func (t *trial) follow(ctx context.Context, job worker.Job, side int) (worker.Sample, error) {
+	if !job.Tenants {
+		return measureLatency(ctx, job, t.topic)
+	}
+	t.pairs[side]++
+	return measureIsolation(ctx, job, t.topic, t.pairs[side]%2 == 0)
 }
 
 // check fails unless the topic has exactly the records that the workers have reported.

@@ -23,6 +23,8 @@ const (
 	Latency    Metric = "latency" // the median of the records
 	// Connections is the largest number of connections to one broker. It has no rounds and no ratio.
 	Connections Metric = "connections"
+	// Isolation is how much troubled tenants raise the p99 of healthy ones. Each side is compared with itself.
+	Isolation Metric = "isolation"
 )
 
 // Row is one workload, measured with several clients. It is one line of a results file.
@@ -50,7 +52,7 @@ type ConnectionCount struct {
 }
 
 // HasRatios reports whether the row is in the tables of ratios and in the plot.
-func (r Row) HasRatios() bool { return r.Metric != Connections }
+func (r Row) HasRatios() bool { return r.Metric != Connections && r.Metric != Isolation }
 
 // WithoutEarlier returns the row without the sides that are earlier commits.
 func (r Row) WithoutEarlier() Row {
@@ -106,7 +108,7 @@ func readFile(path string) ([]Row, error) {
 
 // Validate returns an error if a measurement is missing. Table and Plot take only valid rows.
 func (r Row) Validate() error {
-	if !r.HasRatios() {
+	if r.Metric == Connections {
 		if slices.ContainsFunc(r.Sides, func(s Side) bool { return s.Connections.Busy == 0 }) {
 			return errors.New("no connection was found under load")
 		}
@@ -119,9 +121,16 @@ func (r Row) Validate() error {
 		if got, want := len(side.Samples), len(r.Sides[0].Samples); got != want {
 			return fmt.Errorf("%s has %d rounds, want %d", side.Name, got, want)
 		}
-		if slices.ContainsFunc(side.Samples, func(s worker.Sample) bool { return r.units(s) <= 0 || r.cost(s) <= 0 }) {
+		if slices.ContainsFunc(side.Samples, r.isEmpty) {
 			return fmt.Errorf("%s has a round in which nothing was measured", side.Name)
 		}
 	}
 	return nil
+}
+
+func (r Row) isEmpty(s worker.Sample) bool {
+	if r.Metric == Isolation {
+		return min(s.Calm.All, s.Calm.OtherPartitions, s.Troubled.All, s.Troubled.OtherPartitions) <= 0
+	}
+	return r.units(s) <= 0 || r.cost(s) <= 0
 }

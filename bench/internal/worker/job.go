@@ -69,6 +69,8 @@ type Job struct {
 	Concurrency int           `json:"concurrency"` // if not 0, this many records are processed concurrently
 	Call        time.Duration `json:"call"`        // with Concurrency, how long a record takes
 	Failing     float64       `json:"failing"`     // with Concurrency, the fraction of calls that fail
+	Tenants     bool          `json:"tenants"`     // with Concurrency, each value says what its call does
+	PastGaps    bool          `json:"past_gaps"`   // with Concurrency, use txnloop.CommitPastGaps
 
 	Transactions int    `json:"transactions"`
 	ClaimLog     string `json:"claim_log"` // if empty, a share group acknowledges after the commit
@@ -87,4 +89,13 @@ type Sample struct {
 	// Memory is in bytes: the peak resident size of the process for Commit, and otherwise
 	// the live heap and stacks for each producer.
 	Memory int `json:"memory,omitempty"`
+	// Troubled and Calm are for a job with Tenants: with the troubled tenants, and without.
+	Troubled TenantP99 `json:"troubled,omitzero"`
+	Calm     TenantP99 `json:"calm,omitzero"`
+}
+
+// TenantP99 is the latency of healthy tenants.
+type TenantP99 struct {
+	All             time.Duration `json:"all"`
+	OtherPartitions time.Duration `json:"other_partitions"` // than those of the troubled tenants
 }

@@ -10,3 +10,5 @@ func concurrency(n int) []txnloop.Opt {
 	}
 	return []txnloop.Opt{txnloop.Concurrency(n)}
 }
+
+func retriable(err error) error { return txnloop.Retriable(err) }

@@ -20,7 +20,7 @@ func (h commitHook) OnLoopCommit(c txnloop.Commit) { h.meter.Committed(c.Records
 func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error {
 	job := &c.job
 	netOpts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...), netclient.WithHooks(commitHook{m})}
-	if job.Failing > 0 {
+	if job.Failing > 0 || job.Tenants {
 		// Without a logger, the loop would print the injected failures.
 		netOpts = append(netOpts, kgo.WithLogger(kgo.BasicLogger(io.Discard, kgo.LogLevelError, nil)))
 	}
@@ -34,7 +34,7 @@ func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error 
 		m.Admit(len(records))
 		for _, r := range records {
 			if job.Concurrency > 0 {
-				if err := handler.Call(job); err != nil {
+				if err := call(job, r); err != nil {
 					return err
 				}
 			}
@@ -43,6 +43,9 @@ func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error 
 		return nil
 	}
 	opts := append(concurrency(job.Concurrency), txnloop.ProducerOpts(c.opts...))
+	if job.PastGaps {
+		opts = append(opts, commitPastGaps())
+	}
 	if job.Records > 0 {
 		opts = append(opts, txnloop.MaxRecords(job.Records), txnloop.CommitEvery(0))
 	}
@@ -51,4 +54,11 @@ func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error 
 		return err
 	}
 	return loop.Run(ctx)
+}
+
+func call(job *worker.Job, r *kgo.Record) error {
+	if job.Tenants {
+		return retriable(handler.CallTenant(job, r.Value))
+	}
+	return handler.Call(job)
 }

@@ -1,8 +1,8 @@
 // Command ktxn is the worker that measures ktxn: one netclient, and a
 // session with a producer for each transactional ID.
 //
-// bench/run -against also builds it against earlier commits. The build tag basic leaves out what
-// the earliest of them lack.
+// bench/run -against also builds it against earlier commits. The build tag nogaps leaves out
+// CommitPastGaps, and basic all that the earliest of them lack.
 package main
 
 import (

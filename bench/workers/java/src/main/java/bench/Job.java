@@ -22,7 +22,8 @@ record Job(
     int backlog,
     @SerializedName("ramp_up") long rampUp,
     int concurrency,
-    long call) {
+    long call,
+    boolean tenants) {
 
   Properties producerConfig() {
     var config = new Properties();

@@ -1,9 +1,11 @@
 package bench;
 
+import io.confluent.parallelconsumer.PCRetriableException;
 import io.confluent.parallelconsumer.ParallelConsumerOptions;
 import io.confluent.parallelconsumer.ParallelConsumerOptions.CommitMode;
 import io.confluent.parallelconsumer.ParallelConsumerOptions.ProcessingOrder;
 import io.confluent.parallelconsumer.ParallelStreamProcessor;
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
@@ -15,6 +17,10 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** Copies a topic with Confluent's Parallel Consumer in transactional mode, in order per key. */
 final class ParallelCopy {
+  // Positions in a tenant's value: see Go's handler.SetCall.
+  private static final int FAILS_AT = 4;
+  private static final int UNTIL_AT = 5;
+
   static AutoCloseable start(Job job, String group, Meter meter) {
     Map<String, Object> consumerConfig =
         Map.of(
@@ -35,7 +41,8 @@ final class ParallelCopy {
             .ordering(ProcessingOrder.KEY)
             .maxConcurrency(job.concurrency())
             // No output is sent during a commit, so it gets as long a transaction as kgo.
-            .commitInterval(Duration.ofNanos(20 * job.call()))
+            // For latency it gets 100 ms, as ktxn does.
+            .commitInterval(job.tenants() ? Duration.ofMillis(100) : Duration.ofNanos(20 * job.call()))
             .allowEagerProcessingDuringTransactionCommit(true)
             // By default the buffer starts small, and takes longer than a turn to grow.
             .messageBufferSize(20 * job.concurrency())
@@ -44,12 +51,22 @@ final class ParallelCopy {
     processor.subscribe(List.of(job.input()));
     processor.pollAndProduce(
         input -> {
-          long end = System.nanoTime() + job.call();
-          for (long left = job.call(); left > 0; left = end - System.nanoTime()) {
-            LockSupport.parkNanos(left);
-          }
+          call(job, input.value());
           return new ProducerRecord<>(job.topic(), input.key(), input.value());
         });
     return processor;
+  }
+
+  private static void call(Job job, byte[] value) {
+    if (job.tenants() && System.currentTimeMillis() > ByteBuffer.wrap(value).getLong(UNTIL_AT)) {
+      return;
+    }
+    long end = System.nanoTime() + job.call();
+    for (long left = job.call(); left > 0; left = end - System.nanoTime()) {
+      LockSupport.parkNanos(left);
+    }
+    if (job.tenants() && value[FAILS_AT] != 0) {
+      throw new PCRetriableException("injected handler failure");
+    }
   }
 }
