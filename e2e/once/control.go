@@ -25,6 +25,7 @@ type job struct {
 	Loop        Group
 	Records     int
 	Concurrency int
+	Gaps        bool
 	Bursts      bool
 }
 

@@ -12,7 +12,8 @@
 // dead-lettered, and the handler fails too. Worker faults do not overlap, so that the run can
 // measure how long a killed member's work is stalled. [Config.Concurrency] makes calls overlap, and
 // [Config.Released] mixes two versions of txnloop in the group. [Config.CutNodeEvery] has a proxy
-// hold a node's traffic and deliver it late, and [Config.Bursts] adds phases with a backlog.
+// hold a node's traffic and deliver it late, and [Config.Bursts] adds phases with a backlog. With
+// [Config.Gaps], results are committed past keys that fail for long stretches.
 //
 // The workers are copies of the running program, so main or TestMain must begin with:
 //

@@ -44,6 +44,7 @@ func (r *run) writeInput(ctx context.Context) error {
 		if tail := tailStart(r.cfg.Records); due > tail && r.needsInput() {
 			due = min(due, max(tail, n+1))
 		}
+		r.inputsDue.Store(int64(max(n, due)))
 		for ; n < due; n++ {
 			r.cl.Produce(ctx, &kgo.Record{Topic: inputTopic, Partition: int32(n % r.cfg.partitions()), Key: []byte(strconv.Itoa(n % keys)), Value: []byte(strconv.Itoa(n))}, written)
 		}
@@ -73,5 +74,6 @@ func (r *run) needsInput() bool {
 		}
 	}
 	lacksCut := r.cfg.CutNodeEvery > 0 && (r.report.Counters[shortCuts] == 0 || r.report.Counters[longCuts] == 0)
-	return lacksCut || !r.hadEachFault.Load()
+	lacksKill := r.cfg.Gaps && r.cfg.NodeKills == 0 && r.report.Counters[killsPastGaps] == 0
+	return lacksKill || lacksCut || !r.hadEachFault.Load()
 }

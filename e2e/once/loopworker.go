@@ -152,6 +152,11 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 			return context.Cause(ctx)
 		}
 	}
+	if w.job.Gaps && hasFailingKey(n) && areKeysFailing(time.Now()) {
+		tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, nil)
+		w.control.report(event{Counter: failedAtKey, N: 1})
+		return retriable(errFailingKey)
+	}
 	if isRejected(n, w.job.Records) {
 		tx.Reject(r, errInjected)
 		return nil
@@ -193,7 +198,7 @@ func (w *loopWorker) OnLoopCommit(c txnloop.Commit) {
 func (w *loopWorker) OnLoopFailure(f txnloop.Failure) {
 	e := event{Counter: Counter("failures of the loop: " + f.Op), N: 1, Log: fmt.Sprintf("%s of %d records: %v", f.Op, f.Records, f.Err)}
 	switch {
-	case errors.Is(f.Err, errInjected):
+	case errors.Is(f.Err, errInjected), errors.Is(f.Err, errFailingKey):
 		return
 	case errors.Is(f.Err, shareconsumer.ErrDuplicate):
 		e.Counter = duplicates

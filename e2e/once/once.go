@@ -24,6 +24,9 @@ type Config struct {
 	Loop Group
 	// Concurrency, if above 1, is the loops' txnloop.Concurrency. Released workers ignore it.
 	Concurrency int
+	// Gaps adds txnloop.CommitPastGaps, and makes a key of each partition fail most of the time. The input
+	// keeps flowing until a worker was killed with results past gaps. It requires Concurrency and a consumer group.
+	Gaps bool
 	// Released, if set, is a commit against which half of the loops are built. The working directory
 	// must then be in a clone that has it.
 	Released string
@@ -68,6 +71,10 @@ func (c Config) Validate() error {
 		return errors.New("the concurrency must not be negative")
 	case c.Loop == "" && (c.Concurrency > 1 || c.Released != ""):
 		return errors.New("concurrent calls and released workers require txnloop")
+	case c.Gaps && (c.Concurrency < 2 || !c.Loop.isConsumerGroup()):
+		return errors.New("gaps require concurrent calls in a consumer group")
+	case c.Gaps && c.Released != "":
+		return errors.New("released workers would repeat the records that are committed past gaps")
 	}
 	return nil
 }
@@ -82,6 +89,7 @@ type run struct {
 	releasedWorker string     // the executable, with Config.Released
 
 	commits      chan struct{} // gets a value, if somebody waits for one, when a worker reports a commit
+	inputsDue    atomic.Int64  // no input from this number on has been written
 	hadEachFault atomic.Bool   // of the first round of loopFaults, or of Config.NodeKills
 	nodesCalmAt  atomic.Int64  // when the last fault of a node ended, in Unix nanoseconds; the maximum during one
 	nodeFault    sync.Mutex    // held during the fault of a node
@@ -149,6 +157,9 @@ func (r *run) process(ctx context.Context) error {
 	watchers.Go(func() { r.followOutput(ctx) })
 	if r.cfg.hasClaimLog() {
 		watchers.Go(func() { r.countTrims(ctx) })
+	}
+	if r.cfg.Gaps {
+		watchers.Go(func() { r.watchGaps(ctx) })
 	}
 	defer r.killWorkers()
 	for n := range r.workers {

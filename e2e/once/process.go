@@ -19,7 +19,7 @@ type process struct {
 // startWorker starts a new process for worker n. The run fails if the process does.
 func (r *run) startWorker(n int) error {
 	p := &process{halted: make(chan string, 1)}
-	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency, Bursts: r.cfg.Bursts > 0}
+	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency, Gaps: r.cfg.Gaps, Bursts: r.cfg.Bursts > 0}
 	if r.cfg.isReleased(n) {
 		p.Program, j.Concurrency = r.releasedWorker, 1
 	}

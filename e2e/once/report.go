@@ -38,6 +38,10 @@ const (
 	shortCuts      Counter = "nodes cut off for less than the request timeout"
 	longCuts       Counter = "nodes cut off beyond the request timeout"
 	committedFull  Counter = "full transactions committed from a backlog"
+	// These need Config.Gaps.
+	failedAtKey       Counter = "calls that failed at a failing key"
+	committedPastGaps Counter = "results visible past a failing key"
+	killsPastGaps     Counter = "kills with results past a gap in each partition"
 	// A worker chooses between these by how it was built.
 	committedByCurrent  Counter = "records committed by the current version"
 	committedByReleased Counter = "records committed by the released version"
@@ -99,6 +103,12 @@ func (r Report) required() []Counter {
 	}
 	if r.Config.CutNodeEvery > 0 {
 		counters = append(counters, shortCuts, longCuts)
+	}
+	if r.Config.Gaps {
+		counters = append(counters, failedAtKey, committedPastGaps)
+		if r.Config.NodeKills == 0 {
+			counters = append(counters, killsPastGaps)
+		}
 	}
 	if r.Config.Bursts > 0 {
 		counters = append(counters, committedFull)

@@ -140,3 +140,14 @@ func TestInputIsWithheldBeforeEachBurst(t *testing.T) {
 		require.Equal(t, elapsed, Config{}.inputTime(elapsed))
 	}
 }
+
+func TestRunWithGapsFailsUnlessResultsPassThem(t *testing.T) {
+	for _, f := range []Counter{failedAtKey, committedPastGaps, killsPastGaps} {
+		r := loopReport(Eager, func(map[string][]int) {})
+		r.Config.Gaps = true
+		r.Counters[failedAtKey], r.Counters[committedPastGaps], r.Counters[killsPastGaps] = 1, 1, 1
+		require.NoError(t, r.check())
+		r.Counters[f] = 0
+		require.ErrorContains(t, r.check(), "it had no "+string(f))
+	}
+}

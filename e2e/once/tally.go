@@ -59,6 +59,14 @@ func (t *tally) add(topic, value string) {
 	t.latest[key] = max(t.latest[key], n)
 }
 
+// perPartitionFrom counts the inputs from first on that were found, by their partition in a consumer group.
+func (t *tally) perPartitionFrom(first int) (found [groupPartitions]int) {
+	for n := first; n < len(t.times); n++ {
+		found[n%groupPartitions] += min(t.times[n], 1)
+	}
+	return found
+}
+
 func (t *tally) count(reader string) Count {
 	c := t.found
 	c.Reader = reader

@@ -5,6 +5,7 @@
 //	go run ./e2e/cmd/once -nodes 3 -kill-nodes 20s
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -kill-nodes 1m
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released c6012ed3
+//	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -gaps
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -duration 10m -kill-nodes 20s -node-kills 30
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -nodes 3 -round-trip 2ms -cut-nodes 20s -bursts 5s
 //
@@ -41,6 +42,7 @@ func command(ctx context.Context, args []string) int {
 	version := fs.String("version", kafkatest.Latest().Version, "Kafka version, 4.2.0 or later; with -loop eager or cooperative also 3.9.1")
 	fs.StringVar((*string)(&cfg.Loop), "loop", "", "run txnloop on this kind of group: eager, cooperative, kip848 or share")
 	fs.IntVar(&cfg.Concurrency, "concurrency", 1, "with -loop, concurrent handler calls per worker")
+	fs.BoolVar(&cfg.Gaps, "gaps", false, "with -concurrency in a consumer group, use CommitPastGaps while a key of each partition fails for 20 s of every 30")
 	fs.StringVar(&cfg.Released, "released", "", "with -loop, build two of four workers against this commit")
 	nodes := fs.Int("nodes", 1, "number of nodes, 1 or 3")
 	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "time over which the input is produced")
