@@ -28,8 +28,12 @@ func (w *world) check() {
 	w.cluster.Advance(time.Hour) // a transaction that a dead process has left open would hide what follows it
 	output, letters := w.read(outputTopic), w.read(letterTopic)
 	outcomes, committed := make([]outcome, len(w.inputs)), make(map[int]bool)
+	written := make(map[result]*kgo.Record)
 	for _, r := range output {
 		res := w.resultOf(r)
+		if written[res] = r; !bytes.Equal(r.Key, w.inputs[res.input].record.Key) {
+			w.errorf("%v has the key %q", res, r.Key)
+		}
 		outcomes[res.input].results, committed[res.call] = append(outcomes[res.input].results, res), true
 	}
 	for _, r := range letters {
@@ -41,7 +45,7 @@ func (w *world) check() {
 	}
 	for _, c := range w.calls {
 		c.checkAtomic(committed[c.number], outcomes)
-		c.checkPromises(committed[c.number])
+		c.checkPromises(committed[c.number], written)
 		for _, p := range c.participants {
 			p.checkVerdict(committed[c.number])
 		}
@@ -126,24 +130,37 @@ func (w *world) checkLetter(in *input, letter *kgo.Record) (isRejected bool) {
 	return false
 }
 
-// checkAtomic checks that a call is committed as a whole, and only if it has succeeded.
+// checkAtomic checks that a call is committed as a whole, and only if it has succeeded. If Each has
+// failed outside of a transaction, the whole is the records before the failing one.
 func (c *call) checkAtomic(isCommitted bool, outcomes []outcome) {
 	if !isCommitted {
 		return
 	}
-	if c.isDoomed {
+	hasJoined := len(c.participants) > 0 || c.hasOverflowed
+	if c.isDoomed || c.failed != nil && (hasJoined || c.failed != c.handled[len(c.handled)-1]) {
 		c.errorf("call %d is committed, although it has failed or was a probe", c.number)
 	}
 	for _, in := range c.handled {
-		if results := outcomes[in.id].results; len(results) == 0 || results[0].call != c.number {
+		results := outcomes[in.id].results
+		switch isIncluded := len(results) > 0 && results[0].call == c.number; {
+		case in == c.failed && isIncluded:
+			c.errorf("call %d is committed with %v, which has failed", c.number, in)
+		case in == c.failed:
+			c.seen.add(partCommitted)
+		case !isIncluded:
 			c.errorf("call %d is committed without %v", c.number, in)
 		}
 	}
 }
 
-func (c *call) checkPromises(isCommitted bool) {
+func (c *call) checkPromises(isCommitted bool, written map[result]*kgo.Record) {
 	for _, p := range c.promises {
-		if len(p.errs) != 1 || isCommitted && p.errs[0] != nil {
+		r := written[p.of]
+		if r != nil && (r.Partition != p.partition || r.Offset != p.offset) {
+			c.errorf("%v is at %d@%d, but its promise got %d@%d", p.of, r.Partition, r.Offset, p.partition, p.offset)
+		}
+		isDropped := c.failed != nil && c.failed.id == p.of.input
+		if len(p.errs) != 1 || isCommitted && (p.errs[0] != nil) != isDropped {
 			c.errorf("the promise of %v (committed: %v) was called with %v", p.of, isCommitted, p.errs)
 		}
 	}
@@ -170,20 +187,29 @@ func (p *participant) checkVerdict(isCommitted bool) {
 }
 
 // checkOutputOrder checks each partition of the output. The results of a record are in the order in
-// which they were produced. In a consumer group, those of an input partition follow its offsets.
+// which they were produced. In a consumer group, those of an input partition follow its offsets,
+// or with CommitPastGaps those of a key.
 func (w *world) checkOutputOrder(output []*kgo.Record) {
 	type stream struct {
 		topic     string
 		from, to  int32
-		shareOnly int // the record's ID, since a share group has no order between records
+		key       string
+		unordered int // the record's ID, if it has no order with other records
 	}
-	last := make(map[stream]result)
+	last, highest := make(map[stream]result), make(map[stream]int)
 	for _, r := range output {
 		res := w.resultOf(r)
 		in := w.inputs[res.input].record
 		s := stream{topic: in.Topic, from: in.Partition, to: r.Partition}
-		if w.kind.share {
-			s.shareOnly = res.input
+		if w.commitsPastGaps() {
+			if res.input < highest[s] {
+				w.seen.add(gapPassed)
+			}
+			highest[s] = max(highest[s], res.input)
+			s.key = string(in.Key)
+		}
+		if w.kind.share || w.commitsPastGaps() && in.Key == nil {
+			s.unordered = res.input
 		}
 		// Within a partition, IDs ascend with offsets.
 		if before, ok := last[s]; ok && (res.input < before.input || res.input == before.input && res.index < before.index) {

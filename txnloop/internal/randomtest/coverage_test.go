@@ -34,6 +34,8 @@ const (
 	outputOverflowed = "a call produces too much to hold"
 	letterRejected   = "a rejected record is dead-lettered"
 	letterFailed     = "a failing record is dead-lettered"
+	partCommitted    = "the records before a failing one are committed"
+	gapPassed        = "a result is committed past a gap"
 	runEnded         = "Run ends with an error"
 	runRepeated      = "a loop runs again"
 )
@@ -66,7 +68,7 @@ func nameOf(f any) string {
 
 func (c *coverage) check(t *testing.T) {
 	want := append(exportedAPI(t), probed, responseDropped, outputOverflowed, letterRejected, letterFailed, runEnded, runRepeated,
-		"verdict committed", "verdict aborted")
+		partCommitted, gapPassed, "verdict committed", "verdict aborted")
 	for _, g := range groupKinds {
 		want = append(want, g.name)
 	}

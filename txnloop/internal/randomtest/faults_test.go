@@ -1,6 +1,7 @@
 package randomtest_test
 
 import (
+	"context"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -77,10 +78,15 @@ func pauseLoop(w *world) {
 			p.errorf("Status does not show the pause")
 		}
 	})
-	w.after(w.upTo(3*time.Second), func() {
+	end := time.Now().Add(w.upTo(3 * time.Second))
+	w.undoing.Go(func() {
+		for time.Now().Before(end) {
+			w.update(p.noteIdle)
+			sleep(context.Background(), min(5*time.Millisecond, time.Until(end)))
+		}
 		p.logf("resumes")
 		w.update(func() {
-			p.pausedAt = time.Time{}
+			p.pausedAt, p.idleAt = time.Time{}, time.Time{}
 			use(w.seen, p.loop.Resume)()
 		})
 	})

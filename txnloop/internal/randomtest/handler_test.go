@@ -1,6 +1,7 @@
 package randomtest_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync"
@@ -30,6 +31,7 @@ const (
 	fromGoroutine
 	withOwnContext // which it cancels immediately
 	byForwarding   // the last result is the record itself
+	reusingMemory  // it overwrites the record and its bytes after Produce
 )
 
 // call is one call of the handler. Every result names its call, so the output shows which were committed.
@@ -40,10 +42,12 @@ type call struct {
 	tx     *txnloop.Tx
 
 	// These are guarded by world.mu.
-	handled      []*input
-	isDoomed     bool // it has failed or is a probe
-	promises     []*promise
-	participants []*participant
+	handled       []*input
+	isDoomed      bool   // it has failed or is a probe
+	failed        *input // the record at which Each has failed; those before it may be committed
+	hasOverflowed bool
+	promises      []*promise
+	participants  []*participant
 }
 
 // result is the value of an output record.
@@ -55,8 +59,10 @@ func (r result) String() string { return fmt.Sprintf(resultFormat, r.input, r.in
 
 // promise has the errors with which the promise of a result was called.
 type promise struct {
-	of   result
-	errs []error
+	of        result
+	errs      []error
+	partition int32
+	offset    int64
 }
 
 func (p *process) handler() txnloop.Handler {
@@ -66,7 +72,7 @@ func (p *process) handler() txnloop.Handler {
 	}
 	return func(ctx context.Context, tx *txnloop.Tx, records []*kgo.Record) error {
 		c := p.callOf(tx)
-		if len(records) == 0 || len(records) > p.maxRecords || p.concurrency > 1 && len(records) > 1 {
+		if len(records) == 0 || len(records) > p.maxRecords || p.isConcurrent && len(records) > 1 {
 			p.errorf("call %d has %d records", c.number, len(records))
 		}
 		if p.wrap == wrappedEach {
@@ -95,9 +101,7 @@ func (p *process) callOf(tx *txnloop.Tx) *call {
 	if c.isDoomed {
 		p.seen.add(probed)
 	}
-	if !p.pausedAt.IsZero() && time.Now().After(p.pausedAt) {
-		p.errorf("call %d begins while the loop is paused", c.number)
-	}
+	p.checkStart(c)
 	return c
 }
 
@@ -112,7 +116,11 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	c.logf("call %d: record %d (%s/%d@%d), try %d, probe %v", c.number, in.id, r.Topic, r.Partition, r.Offset, try, c.tx.IsProbe())
 
 	succeeded := false // also after a panic
-	defer func() { c.update(func() { c.isDoomed = c.isDoomed || !succeeded }) }()
+	defer func() {
+		if !succeeded {
+			c.failRecord()
+		}
+	}()
 	if err := c.writeResults(ctx, in, r, try); err != nil {
 		c.logf("call %d: %v", c.number, err)
 		return txnloop.Retriable(err) // the record is not at fault
@@ -131,8 +139,8 @@ func (c *call) writeResults(ctx context.Context, in *input, r *kgo.Record, try i
 	if !sleep(ctx, in.work) {
 		return context.Cause(ctx)
 	}
-	if in.overflows && try == 1 {
-		c.overflow(ctx)
+	if in.overflows && (try == 1 || try == 2 && c.isConcurrent) {
+		c.overflow(ctx, try)
 	}
 	for i := range in.results + 1 {
 		if i == in.enlistAt {
@@ -161,7 +169,12 @@ func (c *call) produce(ctx context.Context, in *input, r *kgo.Record, res result
 	case withPromise:
 		p := &promise{of: res}
 		c.update(func() { c.promises = append(c.promises, p) })
-		produce(ctx, out, func(_ *kgo.Record, err error) { c.update(func() { p.errs = append(p.errs, err) }) })
+		produce(ctx, out, func(got *kgo.Record, err error) {
+			if got != out {
+				c.errorf("the promise of %v gets another record than Produce did", res)
+			}
+			c.update(func() { p.errs, p.partition, p.offset = append(p.errs, err), got.Partition, got.Offset })
+		})
 	case fromGoroutine:
 		var wg sync.WaitGroup
 		wg.Go(func() { produce(ctx, out, nil) })
@@ -170,6 +183,12 @@ func (c *call) produce(ctx context.Context, in *input, r *kgo.Record, res result
 		ctx, cancel := context.WithCancel(ctx)
 		produce(ctx, out, nil)
 		cancel()
+	case reusingMemory:
+		out.Key = bytes.Clone(out.Key)
+		produce(ctx, out, nil)
+		clear(out.Key)
+		clear(out.Value)
+		*out = kgo.Record{}
 	default:
 		produce(ctx, out, nil)
 	}
@@ -178,11 +197,12 @@ func (c *call) produce(ctx context.Context, in *input, r *kgo.Record, res result
 var bulk = make([]byte, 900<<10)
 
 // overflow produces more than a call can hold. The call then joins its transaction or, under
-// Concurrency, ends Run.
-func (c *call) overflow(ctx context.Context) {
+// Concurrency, is repeated in one of its own.
+func (c *call) overflow(ctx context.Context, try int) {
 	c.seen.add(outputOverflowed)
-	if c.concurrency > 1 {
-		c.misuse()
+	c.update(func() { c.hasOverflowed = true })
+	if c.isConcurrent && try == 1 {
+		c.doom()
 	}
 	for range 64<<20/len(bulk) + 1 {
 		c.tx.Produce(ctx, &kgo.Record{Topic: bulkTopic, Value: bulk}, nil)

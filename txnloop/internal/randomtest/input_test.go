@@ -43,7 +43,7 @@ func (s *scenario) drawInput() *input {
 	in := s.plainInput(pick(s, s.topics...), s.rand.Int32N(s.partitions))
 	in.work = pick(s, 0, 0, time.Millisecond, 5*time.Millisecond, s.upTo(300*time.Millisecond))
 	in.results = pick(s, 1, 1, 2, 3)
-	in.style = pick(s, plainly, plainly, withPromise, fromGoroutine, withOwnContext, byForwarding)
+	in.style = pick(s, plainly, plainly, withPromise, fromGoroutine, withOwnContext, byForwarding, reusingMemory)
 	if s.enlists && s.oneIn(3) {
 		in.enlistAt = s.rand.IntN(in.results + 1)
 	}

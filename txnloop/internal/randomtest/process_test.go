@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing/synctest"
 	"time"
 
@@ -28,15 +29,26 @@ type process struct {
 	cancel context.CancelFunc
 	exited chan struct{}
 
+	isConcurrent bool
+
 	// These are guarded by world.mu.
 	stoppedAt, pausedAt time.Time
+	idleAt              time.Time // when Status first showed no running call in this pause
 	hangsUntil          time.Time
 	wasMisused          bool // in the current Run
 	isRunning           bool // according to HookRun
 	reported            txnloop.Stats
 }
 
-func (w *world) start(slot int) {
+func (w *world) start(slot int) { w.launch(slot, (*process).handler) }
+
+// startWith starts the only process of a test that has its own handler.
+func (w *world) startWith(h txnloop.Handler) *process {
+	w.launch(0, func(*process) txnloop.Handler { return h })
+	return w.slots[0]
+}
+
+func (w *world) launch(slot int, handler func(*process) txnloop.Handler) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
 		world: w, name: fmt.Sprint("process ", len(w.processes)), cancel: cancel, exited: make(chan struct{}),
@@ -47,7 +59,7 @@ func (w *world) start(slot int) {
 	}
 	nc, err := w.cluster.NewClient(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p))
 	require.NoError(w.t, err)
-	p.loop, err = use(w.seen, txnloop.New)(nc, w.source(slot), p.handler(), w.opts...)
+	p.loop, err = use(w.seen, txnloop.New)(nc, w.source(slot), handler(p), p.drawOwnOptions()...)
 	require.NoError(w.t, err)
 	w.processes, w.slots[slot] = append(w.processes, p), p
 	p.logf("starts in slot %d", slot)
@@ -58,6 +70,22 @@ func (w *world) start(slot int) {
 			w.seen.add(runRepeated)
 		}
 	}()
+}
+
+// drawOwnOptions mixes processes that commit past gaps with those that only have to respect them.
+func (p *process) drawOwnOptions() []txnloop.Opt {
+	opts := slices.Clip(p.opts)
+	p.isConcurrent = p.concurrency > 1
+	switch {
+	case p.gaps == inAllProcesses, p.gaps == inSomeProcesses && len(p.processes)%2 == 0:
+		p.logf("has CommitPastGaps")
+		return append(opts, use(p.seen, txnloop.CommitPastGaps)())
+	case p.gaps == inSomeProcesses && p.oneIn(2):
+		p.logf("has no Concurrency")
+		p.isConcurrent = false
+		return append(opts, txnloop.Concurrency(1))
+	}
+	return opts
 }
 
 // run runs the loop, and checks when and why it ends.
@@ -88,6 +116,27 @@ func (p *process) run(ctx context.Context) error {
 	}
 	p.wasMisused = p.wasMisused && isStuck // a call that was left behind belongs to no Run
 	return err
+}
+
+// noteIdle polls Status during a pause. The caller holds world.mu.
+func (p *process) noteIdle() {
+	if !p.pausedAt.IsZero() && p.idleAt.IsZero() && p.loop.Status().Running == 0 {
+		p.idleAt = time.Now()
+	}
+}
+
+// checkStart checks a call that begins against Pause and Status. The caller holds world.mu.
+func (p *process) checkStart(c *call) {
+	if n := p.loop.Status().Running; n < 1 || n > p.members*p.concurrency {
+		p.errorf("call %d begins, and Status.Running is %d", c.number, n)
+	}
+	switch {
+	case p.pausedAt.IsZero() || !time.Now().After(p.pausedAt):
+	case !p.isConcurrent || p.kind.share || time.Since(p.pausedAt) > p.handlerTimeout:
+		p.errorf("call %d begins while the loop is paused, and not to close a gap", c.number)
+	case !p.idleAt.IsZero() && time.Now().After(p.idleAt):
+		p.errorf("call %d begins in a pause, after Status.Running was 0", c.number)
+	}
 }
 
 // stop cancels Run, and does not wait for it.

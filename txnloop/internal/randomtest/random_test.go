@@ -20,14 +20,26 @@ import (
 const defaultSeeds = 200
 
 func TestRandomScenarios(t *testing.T) {
-	first, count := seeds(t)
 	seen := new(coverage)
 	t.Cleanup(func() { // after the parallel subtests
 		if !t.Failed() && seen.count(seedFinished) >= defaultSeeds {
 			seen.check(t)
 		}
 	})
-	for i := range count {
+	runSeeds(t, defaultSeeds, func(t *testing.T, seed uint64) {
+		w := newWorld(t, drawScenario(seed, seen))
+		w.disturb()
+		w.finish()
+		w.shutDown()
+		w.check()
+		seen.add(seedFinished)
+	})
+}
+
+// runSeeds runs each seed in a bubble. KTXN_SEEDS scales the count as it does defaultSeeds.
+func runSeeds(t *testing.T, count uint64, run func(*testing.T, uint64)) {
+	first, scale := seeds(t)
+	for i := range max(1, count*scale/defaultSeeds) {
 		seed := first + i
 		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
 			t.Parallel()
@@ -35,13 +47,8 @@ func TestRandomScenarios(t *testing.T) {
 			defer reportLeaks(t, &bubble)
 			synctest.Test(t, func(t *testing.T) {
 				bubble = bubbleName.FindString(string(debug.Stack()))
-				w := newWorld(t, drawScenario(seed, seen))
-				w.disturb()
-				w.finish()
-				w.shutDown()
-				w.check()
+				run(t, seed)
 			})
-			seen.add(seedFinished)
 		})
 	}
 }

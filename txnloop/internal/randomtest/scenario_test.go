@@ -30,13 +30,27 @@ type groupKind struct {
 	opts          []kgo.Opt
 }
 
-var groupKinds = []groupKind{
+var groupKinds = slices.Concat(consumerGroups, shareGroups)
+
+var consumerGroups = []groupKind{
 	{name: "cooperative", classic: true},
 	{name: "eager", classic: true, opts: []kgo.Opt{kgo.Balancers(kgo.RangeBalancer())}},
 	{name: "KIP-848", opts: []kgo.Opt{kgo.ServerSideBalancer()}},
+}
+
+var shareGroups = []groupKind{
 	{name: "share group with claims", share: true, claims: true},
 	{name: "share group with KIP-1289", share: true},
 }
+
+// gapUse says which processes have CommitPastGaps.
+type gapUse string
+
+const (
+	inNoProcess     gapUse = ""
+	inAllProcesses  gapUse = "all"
+	inSomeProcesses gapUse = "some"
+)
 
 // scenario is what a seed has drawn. Only the test's own goroutine draws from rand.
 type scenario struct {
@@ -51,13 +65,16 @@ type scenario struct {
 	partitions         int32
 	matchesTopics      bool
 	staticMembers      bool
+	deliveryLimit      int // 0 for the highest
 	// With a low delivery limit, a share group drops records that are not bad.
 	lowDeliveryLimit bool
 
 	opts           []txnloop.Opt
 	description    []string
 	idPrefix       string
+	members        int
 	concurrency    int
+	gaps           gapUse
 	maxRecords     int
 	handlerTimeout time.Duration
 	stopTimeout    time.Duration
@@ -135,8 +152,11 @@ func drawScenario(seed uint64, seen *coverage) *scenario {
 func (s *scenario) drawOptions() {
 	const ms = time.Millisecond
 	s.idPrefix = option(s, txnloop.TransactionalIDs, "", "shop.")
-	option(s, txnloop.Members, 1, 1, 1, 2)
+	s.members = option(s, txnloop.Members, 1, 1, 1, 2)
 	s.concurrency = option(s, txnloop.Concurrency, 1, 1, 1, 1, 2, 16)
+	if s.concurrency > 1 || s.oneIn(4) {
+		s.gaps = setting(s, "CommitPastGaps", inNoProcess, inAllProcesses, inSomeProcesses)
+	}
 	s.maxRecords = option(s, txnloop.MaxRecords, 1, 2, 5, 500)
 	s.hasSmallBuffer = option[int64](s, txnloop.MaxBufferedBytes, 1, 4<<10, 1<<20, 64<<20) < 1<<20
 	s.handlerTimeout = option(s, txnloop.HandlerTimeout, time.Second, 2*time.Second, 30*time.Second)
@@ -156,6 +176,10 @@ func (s *scenario) drawOptions() {
 		kgo.ProducerLinger(setting(s, "linger", 0, 10*ms, time.Second)),
 		kgo.MaxBufferedRecords(setting(s, "buffered records", 2, 10000, 10000)),
 	))
+}
+
+func (s *scenario) commitsPastGaps() bool {
+	return s.gaps != inNoProcess && s.concurrency > 1 && !s.kind.share
 }
 
 // source returns the input of a process. The successor of a process has the same slot.

@@ -1,6 +1,7 @@
 package randomtest_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,6 +50,9 @@ var troubles = []*trouble{
 		}
 		return err
 	}},
+	{name: "returns RetryAfter", tries: 3, cause: func(_ context.Context, c *call, r *kgo.Record) error {
+		return use(c.seen, txnloop.RetryAfter)(errTrouble, time.Duration(r.Offset%4)*700*time.Millisecond)
+	}},
 	{name: "panics", mayLast: true, cause: func(context.Context, *call, *kgo.Record) error {
 		panic(errTrouble)
 	}},
@@ -69,13 +73,19 @@ var troubles = []*trouble{
 		return nil
 	}},
 	rejection,
+	{name: "rejects the record and fails", cause: func(_ context.Context, c *call, r *kgo.Record) error {
+		c.tx.Reject(r, errReject)
+		return errTrouble
+	}},
 	{name: "rejects the record without DeadLetters", fits: func(s *scenario) bool { return !s.hasDeadLetters }, cause: reject},
 	{name: "produces too large a record", mayLast: true, cause: func(ctx context.Context, c *call, _ *kgo.Record) error {
-		c.produceUnwritable(ctx, &kgo.Record{Topic: outputTopic, Value: tooLarge})
+		c.doom()
+		c.tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Value: tooLarge}, nil)
 		return nil
 	}},
 	{name: "produces to a missing topic", mayLast: true, cause: func(ctx context.Context, c *call, _ *kgo.Record) error {
-		c.produceUnwritable(ctx, &kgo.Record{Topic: "missing"})
+		c.failRecord()
+		c.tx.Produce(ctx, &kgo.Record{Topic: "missing"}, nil)
 		return nil
 	}},
 	{name: "enlists a participant that fails", fits: func(s *scenario) bool { return s.enlists }, cause: func(_ context.Context, c *call, _ *kgo.Record) error {
@@ -83,6 +93,9 @@ var troubles = []*trouble{
 		return txnloop.Retriable(c.enlist(txnsession.PhaseWork, errTrouble))
 	}},
 	{name: "enlists under Concurrency", fits: func(s *scenario) bool { return s.concurrency > 1 }, cause: func(_ context.Context, c *call, _ *kgo.Record) error {
+		if !c.isConcurrent {
+			return nil
+		}
 		c.misuse()
 		if c.enlist(txnsession.PhaseWork, nil) == nil {
 			c.errorf("call %d: Enlist succeeds under Concurrency", c.number)
@@ -120,9 +133,13 @@ func reject(_ context.Context, c *call, r *kgo.Record) error {
 	return nil
 }
 
-func (c *call) produceUnwritable(ctx context.Context, r *kgo.Record) {
-	c.doom()
-	c.tx.Produce(ctx, r, nil)
+// failRecord notes that the current record must not be committed. Only an unwrapped Each keeps those
+// before it.
+func (c *call) failRecord() {
+	c.update(func() {
+		c.failed = cmp.Or(c.failed, c.handled[len(c.handled)-1])
+		c.isDoomed = c.isDoomed || c.wrap != each
+	})
 }
 
 // doom notes that the call must not be committed, even if it returns nil.

@@ -1,6 +1,7 @@
 package randomtest_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -84,7 +85,7 @@ func (w *world) setUpShareGroup() {
 	nc, err := w.cluster.NewClient()
 	require.NoError(w.t, err)
 	defer nc.Close()
-	limit := "25"
+	limit := fmt.Sprint(cmp.Or(w.deliveryLimit, 25))
 	if w.lowDeliveryLimit {
 		limit = "2"
 	}
