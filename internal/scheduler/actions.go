@@ -15,6 +15,11 @@ type Fetch struct {
 	Bytes   int64
 	// Share, if set, is about how many bytes the buffer will take of one partition.
 	Share int64
+	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
+	// batch. The source then does not fetch ahead.
+	Locks int
+	// OneFirst locks one record, and further ones only if its [Delivery] is Early.
+	OneFirst bool
 	// Drain returns the records that a share group has already locked, and fetches no more.
 	Drain bool
 }

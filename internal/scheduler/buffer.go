@@ -45,6 +45,7 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 		}
 		s.takeBatch(p, b)
 	}
+	s.noteDeliveries(e.Batches)
 	if e.Failure == nil || s.now.Sub(s.fetchSince) > s.cfg.MaxBackoff {
 		s.fetchBackoff, s.fetchErr = throttle{}, nil
 	}
@@ -99,7 +100,7 @@ func (s *Scheduler[R]) regulateFetch() {
 		if s.isRationing() {
 			f.Bytes, f.Share = min(f.Bytes, max(1, s.portion/2)), s.portion
 		}
-		s.startFetch(f)
+		s.startFetch(s.limitLocks(f))
 	case !s.fetching || s.canceling || limit > 0:
 	case s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():
 		// A share group's records would be locked while they cannot be processed.
@@ -142,7 +143,7 @@ func (s *Scheduler[R]) fetchLimit() int {
 		}
 		return s.cfg.MaxRecords
 	}
-	if s.hasFresh(s.cfg.Concurrency) || s.queued >= max(maxQueuedLocks, s.cfg.Concurrency) || !s.hasCome(s.backoff.until) {
+	if s.hasSolo() || s.hasFresh(s.cfg.Concurrency) || s.queued >= max(maxQueuedLocks, s.cfg.Concurrency) || !s.hasCome(s.backoff.until) {
 		return 0
 	}
 	if !s.cfg.isSerial() {

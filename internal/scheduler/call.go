@@ -76,7 +76,7 @@ func (c *Call[R]) hasPartition(p *partition[R]) bool {
 
 func (s *Scheduler[R]) startCalls() {
 	s.startDeadLetters()
-	for s.canStartCall() && (s.startProbe() || s.startCall()) {
+	for s.canStartCall() && !s.waitsForSolo() && (s.startSolo() || s.startProbe() || s.startCall()) {
 		if s.cfg.isSerial() {
 			s.idleAt = s.now.Add(SlowCall)
 		} else {

@@ -16,6 +16,7 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 		return
 	}
 	c.state = callReturned
+	s.measureCall(c, res)
 	defer s.chargeTurns(c)
 	switch {
 	case c.Probe:

@@ -71,6 +71,8 @@ type Batch[R comparable] struct {
 	// Dropped means that a share group has given up on the records. No call gets them, since one of
 	// them may be what killed the last process. They are released like records whose locks are lost.
 	Dropped bool
+	// Delivery applies to all of the records. Only Unordered may set it.
+	Delivery Delivery
 }
 
 // Fetched is the result of a [Fetch].

@@ -18,6 +18,8 @@ type Scheduler[R comparable] struct {
 	draining[R]
 	unwritables[R]
 
+	deliveries deliveries[R]
+
 	cfg Config[R]
 
 	now     time.Time
@@ -118,6 +120,7 @@ func (s *Scheduler[R]) decide() {
 	s.checkCongestion()
 	s.regulatePartitions()
 	s.endAlone()
+	s.regulateSolo()
 	s.startOperation(false)
 	s.grantRoom(false)
 	s.startCalls()

@@ -15,7 +15,7 @@ import (
 //	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [max-ranges=N] [no-dead-letters]
 //	assign|revoke|suspend|lose TOPIC...
 //	rejoin|pause|resume|stop|status
-//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind] [leader-epoch=N]
+//	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind] [leader-epoch=N] [next-to-last|last]
 //	return RECORD [OPTION]...     finishes the call that starts with RECORD; see options.resultOf
 //	join RECORD
 //	flushed                       allows writing ahead of the commit
@@ -140,6 +140,7 @@ func (s *script) fetched(args []string, opts options) {
 			e.Batches = append(e.Batches, batch{Partition: id, Rewinds: s.rewinds[topic], Dropped: opts.has("dropped")})
 		}
 		b := &e.Batches[len(e.Batches)-1]
+		b.Delivery = opts.delivery()
 		if opts.has("old-epoch") {
 			b.Partition.Epoch = s.ids[topic].Epoch - 1
 		}
@@ -260,6 +261,16 @@ func (o options) outcomeOf(operation scheduler.Action) (e done) {
 		e.Outcome = scheduler.Unknown
 	}
 	return e
+}
+
+func (o options) delivery() scheduler.Delivery {
+	switch {
+	case o.has("next-to-last"):
+		return scheduler.NextToLast
+	case o.has("last"):
+		return scheduler.Last
+	}
+	return scheduler.Early
 }
 
 func (o options) lockOf(r *record) scheduler.Lock {

@@ -47,6 +47,7 @@ func (w *world) startCall(c *call) {
 	check(w.calls[c] == nil, "a call is started twice")
 	inv := &invocation{call: c, number: len(w.invocations)}
 	w.checkStart(inv)
+	w.checkSolo(inv)
 	w.calls[c], w.invocations, w.running = inv, append(w.invocations, inv), append(w.running, inv)
 	inv.result = w.resultOf(c.Records)
 

@@ -142,7 +142,7 @@ func (w *world) chooseScenario() {
 	w.keys = pick(w, 1, 3, 10)
 	w.outputSize = pick[int64](w, 0, recordSize/2, 2*recordSize)
 	w.commitInterval = pick(w, 0, 10*time.Millisecond, 100*time.Millisecond, time.Second)
-	w.deliveryLimit, w.inReach = pick(w, 2, 5), pick(w, 3, 100, 100)
+	w.deliveryLimit, w.inReach = pick(w, 2, 3, 5), pick(w, 3, 100, 100)
 }
 
 // inject reports whether to inject a fault now, which it does once in n times.

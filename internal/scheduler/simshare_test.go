@@ -12,6 +12,7 @@ type share struct {
 	deliveries []*delivery
 	peeks      map[*entry]*delivery
 	peeking    bool
+	solo       *invocation // the last one
 }
 
 func lockOf(r *record) scheduler.Lock { return r.lock }
@@ -31,13 +32,37 @@ func (w *world) acquire(l *log, limit int) (b batch, ok bool) {
 	near, _ := w.reach(l)
 	for _, e := range near {
 		if !e.finished && e.held == nil && len(b.Records) < limit {
-			e.held = &delivery{entry: e, id: b.Partition}
+			next := w.nextDelivery(e)
+			if len(b.Records) > 0 && next != b.Delivery {
+				break
+			}
+			b.Delivery, e.held = next, &delivery{entry: e, id: b.Partition, needsSolo: next != scheduler.Early}
 			e.deliveries++
 			w.deliveries = append(w.deliveries, e.held)
 			b.Records = append(b.Records, fetchedRecord(e.held, recordSize))
 		}
 	}
 	return b, b.Records != nil
+}
+
+func (w *world) nextDelivery(e *entry) scheduler.Delivery {
+	switch {
+	case e.deliveries == 0 || e.deliveries < w.deliveryLimit-2:
+		return scheduler.Early
+	case e.deliveries == w.deliveryLimit-2:
+		return scheduler.NextToLast
+	}
+	return scheduler.Last
+}
+
+func (w *world) checkSolo(inv *invocation) {
+	isActive := func(other *invocation) bool { return other.state == running && !other.stuck }
+	check(w.solo == nil || !isActive(w.solo), "rule 13: a call starts beside a record near the delivery limit")
+	if inv.Probe || !slices.ContainsFunc(inv.Records, func(r *record) bool { return r.needsSolo }) {
+		return
+	}
+	check(len(inv.Records) == 1 && !w.busy && !slices.ContainsFunc(w.running, isActive), "rule 13: a record near the delivery limit does not run alone")
+	w.solo, inv.Records[0].needsSolo = inv, false
 }
 
 func (w *world) unlock(d *delivery) {

@@ -46,6 +46,7 @@ type delivery struct {
 	id        scheduler.PartitionID
 	lock      scheduler.Lock
 	isLast    bool // the share group will not deliver it again
+	needsSolo bool // it is near the delivery limit, and has not run
 	succeeded bool
 	notBefore time.Duration
 }
