@@ -109,6 +109,7 @@ func (pr *protocol) unbuffer(which func(*lockedRecord) bool) {
 type pace struct {
 	most   int32         // MaxRecords
 	limit  int32         // record limit of the next fetch
+	locks  int32         // a further limit, if set; see limitLocks
 	taken  int           // records polled since the buffer was last refilled from empty
 	slowed bool          // the limit has dropped since then
 	last   *lockedRecord // last record polled, if the last Poll emptied the buffer after a full fetch
@@ -143,4 +144,4 @@ func (p *pace) polledAgain(now time.Time) {
 }
 
 // isSlow reports whether fetches request fewer than MaxRecords.
-func (p *pace) isSlow() bool { return p.limit < p.most }
+func (p *pace) isSlow() bool { return p.limit < p.most || p.locks > 0 }

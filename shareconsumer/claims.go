@@ -144,12 +144,13 @@ type claims struct {
 	written   map[*txnsession.Session][]*writtenClaim
 	committed bool // the consumer has committed a transaction
 
-	inDoubt   []*lockedRecord // may already be committed; see addInDoubt
-	resolving bool            // resolveLoop is running
-	arrived   bool            // some of inDoubt arrived after the log was last read
-	followed  []*lockedRecord // see follow; followLoop runs while there are any
-	skipped   []Range         // for the next Poll
-	warnedAt  time.Time       // see warnOfFirstDelivery
+	inDoubt    []*lockedRecord // may already be committed; see addInDoubt
+	resolving  bool            // resolveLoop is running
+	arrived    bool            // some of inDoubt arrived after the log was last read
+	unresolved bool            // records have arrived since the last resolve
+	followed   []*lockedRecord // see follow; followLoop runs while there are any
+	skipped    []Range         // for the next Poll
+	warnedAt   time.Time       // see warnOfFirstDelivery
 }
 
 // writtenClaim is a claim that was produced.

@@ -37,7 +37,7 @@ func (cl *claims) withholdInDoubt(acq *acquisition) {
 func (cl *claims) addInDoubt(r *lockedRecord) {
 	r.inDoubt = true
 	cl.inDoubt = append(cl.inDoubt, r)
-	cl.arrived = true
+	cl.arrived, cl.unresolved = true, true
 	cl.startResolving()
 	cl.follow(r)
 }
@@ -93,7 +93,7 @@ func (cl *claims) resolve() {
 			free = append(free, r)
 		}
 	}
-	cl.inDoubt = open
+	cl.inDoubt, cl.unresolved = open, false
 	for _, r := range free {
 		pr.buffer.push(r)
 	}

@@ -17,6 +17,9 @@ type node struct {
 	session    *session
 	flight     *flight // the request in flight, or nil
 
+	fetchedAt time.Time // see nextFetchSize
+	refetches int
+
 	quota     quota
 	buffered  int // its records in the consumer's buffer
 	notBefore time.Time
@@ -106,6 +109,9 @@ func (n *node) lastFlight() *flight {
 func (n *node) wantsFetch(now time.Time) bool {
 	pr := n.proto
 	if pr.drained || now.Before(n.quota.notBefore) || !(pr.pollsWaiting > 0 && pr.buffer.len() == 0 || pr.fetchingAhead && n.buffered == 0) {
+		return false
+	}
+	if pr.awaitsClaimLog() {
 		return false
 	}
 	for _, p := range n.partitions {

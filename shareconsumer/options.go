@@ -31,6 +31,7 @@ type config struct {
 	onAcks       func(AckResults)
 	onNoRenewals func(why error)
 
+	isSource       bool // of a loop or sink
 	prefersStrict  bool
 	releaseOnAbort bool
 	claims         bool

@@ -104,7 +104,8 @@ func (f *flight) buildFetch(now time.Time) {
 	if req.MaxBytes < pr.cfg.maxBytes {
 		req.MinBytes = min(req.MinBytes, req.MaxBytes)
 	}
-	req.MaxRecords, req.BatchSize = pr.pace.limit, pr.pace.limit
+	req.MaxRecords = n.nextFetchSize(now)
+	req.BatchSize = req.MaxRecords
 	f.req, f.fetch, f.strict = req, true, pr.cfg.strict
 	if f.strict || pr.cfg.prefersStrict || pr.pace.isSlow() { // version 1 lacks the field and returns whole batches
 		req.ShareAcquireMode = 1

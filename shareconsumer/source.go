@@ -74,10 +74,7 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	if !s.hasPolled.Swap(true) {
 		s.proto.keepFrom(minDeliveryLimit) // until the limit is known
 	}
-	polled, err := s.proto.poll(ctx, f.Records)
-	if s.deliveryLimit.Load() == 0 { // if the last delivery ends in an outage, no broker responds
-		s.learnDeliveryLimit(context.WithoutCancel(ctx), polled.Records)
-	}
+	polled, err := s.fetch(ctx, f)
 	for _, e := range polled.Errs {
 		s.cfg.Report(scheduler.Failure{Op: "poll", Err: e})
 	}
@@ -85,7 +82,23 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 		err = nil
 	}
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
-	return scheduler.Fetched[*Record]{Batches: append(batchesOf(polled.Records), s.txns.takeFound()...), More: len(polled.Records) == f.Records}, err
+	return scheduler.Fetched[*Record]{Batches: append(s.byDelivery(polled.Records), s.txns.takeFound()...), More: len(polled.Records) >= f.Records}, err
+}
+
+// byDelivery is batchesOf for records that are going to run.
+func (s *source) byDelivery(recs []*Record) (batches []scheduler.Batch[*Record]) {
+	for len(recs) > 0 {
+		delivery, n := s.deliveryOf(recs[0]), 1
+		for n < len(recs) && s.deliveryOf(recs[n]) == delivery {
+			n++
+		}
+		some := batchesOf(recs[:n])
+		for i := range some {
+			some[i].Delivery = delivery
+		}
+		batches, recs = append(batches, some...), recs[n:]
+	}
+	return batches
 }
 
 func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {

@@ -27,6 +27,7 @@ const defaultClaimLog = "ktxn-claims"
 func (s *source) open(ctx context.Context) (err error) {
 	pr, cfg := s.proto, s.cfg
 	pr.cfg.autoRenew, pr.cfg.prefersStrict, pr.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
+	pr.cfg.isSource = true
 	var hidden error // why it is unknown whether the default claim log exists
 	if cfg.Transactional && !s.HasClaimLog() {
 		switch exists, err := query.TopicExists(ctx, pr.tc, defaultClaimLog); {

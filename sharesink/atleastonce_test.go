@@ -31,7 +31,7 @@ func TestAtLeastOnce(t *testing.T) {
 		require.Equal(k, once("out ", 0, 500), k.read(k.out))
 		require.Empty(k, h.failures)
 		require.Equal(k, k.name, h.commits[0].Worker)
-		require.Positive(k, h.commits[0].Age)
+		require.Positive(k, h.commits[len(h.commits)-1].Age)
 		k.nothingLeft()
 	})
 }
@@ -82,20 +82,20 @@ func TestWorkersShareANetclient(t *testing.T) {
 // asserts that a second one is given them again.
 func (k *kit) crash(die func(nw *faultnet.Net, w *running), put func(nw *faultnet.Net) error) {
 	k.Helper()
-	k.produce(30)
+	k.produce(10)
 	nw := k.network()
 	cfg := k.atLeastOnce()
 	cfg.CommitInterval, cfg.StopTimeout = time.Hour, 100*time.Millisecond
 	first := &task{put: func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error { return put(nw) }}
 	w := k.run(k.client(kgo.Dialer(nw.Dial)), cfg, only(first))
-	k.eventually(func() bool { return first.count() == 30 }, "the first worker has taken all")
+	k.eventually(func() bool { return first.count() == 10 }, "the first worker has taken all")
 	die(nw, w)
 
 	second := new(task)
 	w2 := k.run(k.nc, k.atLeastOnce(), only(second))
-	k.eventually(func() bool { return second.count() == 30 }, "nothing is lost")
+	k.eventually(func() bool { return second.count() == 10 }, "nothing is lost")
 	require.NoError(k, w2.stop())
-	require.Equal(k, once("", 0, 30), second.taken)
+	require.Equal(k, once("", 0, 10), second.taken)
 	k.nothingLeft()
 }
 

@@ -301,9 +301,9 @@ func (k *kit) redelivered(n int) {
 }
 
 // nothingDelivered asserts that the first record was not delivered before.
-func (k *kit) nothingDelivered() {
+func (k *kit) nothingDelivered(opts ...shareconsumer.Opt) {
 	k.Helper()
-	c, err := shareconsumer.New(k.nc, k.name, shareconsumer.Topics(k.in))
+	c, err := shareconsumer.New(k.nc, k.name, append(opts, shareconsumer.Topics(k.in))...)
 	require.NoError(k, err)
 	defer c.Close(context.Background())
 	b, err := c.Poll(k.ctx(), 1)

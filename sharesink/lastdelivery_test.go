@@ -139,24 +139,51 @@ func TestStopInTheLastDeliveryIsReported(t *testing.T) {
 	})
 }
 
-// The worker has fetched more records than its task was given.
-func TestStopReportsLastDeliveriesOfUnputRecords(t *testing.T) {
+func TestStopSpendsNoLastDeliveryOnUnputRecords(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		k.config("share.delivery.count.limit", "2")
 		cfg.DeadLetterTopic, cfg.StopTimeout = k.letters, 50*time.Millisecond
-		cfg.TransactionRecords = 1 // for each Put; a fetch brings more
 		k.produce(3)
-		for range 2 {
+		for _, want := range []int{3, 1} {
 			entered := make(chan int, 1)
 			w := k.run(k.nc, cfg, only(&bufferingTask{task: &task{put: func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 				entered <- len(rs)
 				<-ctx.Done()
 				return ctx.Err()
 			}}}))
-			require.Equal(k, 1, <-entered)
+			require.Equal(k, want, <-entered)
 			require.NoError(k, w.stop())
 		}
-		require.Equal(k, once("", 0, 3), k.read(k.letters))
+		require.Equal(k, once("", 0, 1), k.read(k.letters))
+		k.redelivered(2)
+	})
+}
+
+// A worker that is already running learns of the last deliveries only after it has locked them all.
+func TestStopReportsLastDeliveriesOfUnputRecords(t *testing.T) {
+	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
+		k.config("share.delivery.count.limit", "2")
+		cfg.DeadLetterTopic, cfg.StopTimeout = k.letters, 50*time.Millisecond
+		var opts []shareconsumer.Opt
+		if cfg.ClaimLog != "" {
+			opts = append(opts, shareconsumer.ClaimLog(cfg.ClaimLog))
+		}
+		k.produce(1)
+		entered := make(chan int, 1)
+		w := k.run(k.client(), cfg, only(&task{put: func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			if rs[0].Offset == 0 {
+				k.produce(3)
+				k.nothingDelivered(opts...) // delivers them
+				return nil
+			}
+			entered <- len(rs)
+			<-ctx.Done()
+			return ctx.Err()
+		}}))
+		k.eventually(func() bool { return len(entered) > 0 }, "the second Put begins")
+		require.Equal(k, 1, <-entered)
+		require.NoError(k, w.stop())
+		require.Equal(k, once("", 1, 4), k.read(k.letters))
 		k.nothingLeft()
 	})
 }
@@ -197,12 +224,12 @@ func TestLockLostBeforeTheCommitInTheLastDelivery(t *testing.T) {
 		nw.Inject(faultnet.Fault{Key: keyTxnShareAcknowledge, Node: faultnet.Any, Times: 2, Action: faultnet.Delay, Delay: 2500 * time.Millisecond})
 		cfg := k.exactlyOnce()
 		cfg.DeadLetterTopic = k.letters
-		k.produce(3)
+		k.produce(1)
 		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: k.mirror}))
 		k.eventually(func() bool { return len(h.of("last delivery")) > 0 }, "the last delivery is reported")
 		require.NoError(k, w.stop())
 		require.Empty(k, k.read(k.out))
-		require.Equal(k, once("", 0, 3), k.read(k.letters))
+		require.Equal(k, once("", 0, 1), k.read(k.letters))
 		k.nothingLeft()
 	}, txntest.KIP1289(txntest.LocksExpire))
 }

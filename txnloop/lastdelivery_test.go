@@ -55,10 +55,11 @@ func (m *stalledMember) commit(n int) error {
 	return s.Commit(ctx)
 }
 
-// inLastDelivery runs a loop whose handler always fails, until it has been given records.
+// inLastDelivery runs a loop whose handler always fails, until it has been given all records.
 func (k *kit) inLastDelivery() *process {
-	p := k.run(retriable(k.failing(func(int) bool { return true })), txnloop.DeadLetters(k.letters))
-	p.awaitFailure("handle")
+	var log callLog
+	p := k.run(log.wrap(retriable(k.failing(func(int) bool { return true }))), txnloop.DeadLetters(k.letters))
+	k.eventually("the last record has failed", func() bool { return slices.Contains(log.all(), k.sent-1) })
 	return p
 }
 
@@ -121,9 +122,11 @@ func TestCheckpointDoesNotPreventTheDeadLettersOfLastDeliveries(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
 		stalled := k.stalledMember()
 		called, proceed := make(chan struct{}, 1), make(chan struct{})
-		p := k.run(func(context.Context, *txnloop.Tx, []*kgo.Record) error {
-			called <- struct{}{}
-			<-proceed
+		p := k.run(func(_ context.Context, _ *txnloop.Tx, recs []*kgo.Record) error {
+			if number(recs[0]) == 2 {
+				called <- struct{}{}
+				<-proceed
+			}
 			return txnloop.Retriable(errBad)
 		}, txnloop.DeadLetters(k.letters))
 		<-called

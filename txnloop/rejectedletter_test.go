@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -88,6 +89,7 @@ func TestRejectedDeadLetterTakesNoLastDeliveriesWithIt(t *testing.T) {
 		for range 2 {
 			p := k.run(retriable(k.failing(func(int) bool { return true })), txnloop.DeadLetters(k.letters), uncompressed)
 			p.awaitFailure("handle")
+			k.pass(5 * time.Second) // last deliveries are fetched one by one
 			errs = append(errs, p.stop())
 		}
 		require.NoError(k, errs[0])

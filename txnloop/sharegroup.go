@@ -27,6 +27,9 @@ import (
 // Before its first fetch, a member checks its transactional IDs, the claim log and the dead-letter
 // topic, including their ACLs, so restarts that fail for those reasons cost no deliveries.
 //
+// A member starts with a small fetch, and then locks about two seconds of work at a time. A redelivered
+// record in one of its last two deliveries is handled and committed alone, even with [Concurrency].
+//
 // Retries do not increment a record's delivery count. A member that stops, dies or loses its
 // connection does. A record that is not done in its last delivery goes to the [DeadLetters] topic, or
 // Run ends with its offset. A process that dies during that delivery cannot report it; use

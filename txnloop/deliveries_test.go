@@ -1,0 +1,133 @@
+package txnloop_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// deliver delivers n records to a member that then leaves. It returns how many were redeliveries.
+func (k *kit) deliver(n int) (redelivered int) {
+	k.Helper()
+	c, err := shareconsumer.New(k.nc, k.group, shareconsumer.Topics(k.in))
+	require.NoError(k, err)
+	ctx, cancel := context.WithTimeout(k.Context(), time.Minute)
+	defer cancel()
+	defer c.Close(ctx)
+	for n > 0 {
+		b, err := c.Poll(ctx, n)
+		require.NoError(k, err)
+		for _, r := range b.Records {
+			if n--; r.DeliveryCount() > 1 {
+				redelivered++
+			}
+		}
+	}
+	return redelivered
+}
+
+func TestSlowHandlerLocksFewRecords(t *testing.T) {
+	serialAndConcurrent(t, []setup{withClaims}, 1, func(k *kit, concurrency txnloop.Opt) {
+		k.produce(400)
+		p := k.run(oneByOne(k.taking(time.Second)), concurrency)
+		k.pass(25 * time.Second)
+		require.NoError(k, p.stop())
+		require.LessOrEqual(k, k.deliver(100), 24)
+	})
+}
+
+func TestRestartsSpareRecordsNearTheDeliveryLimit(t *testing.T) {
+	serialAndConcurrent(t, []setup{withClaims}, 1, func(k *kit, concurrency txnloop.Opt) {
+		k.produce(30)
+		for range 4 {
+			k.deliver(30)
+		}
+		for range 3 {
+			p := k.run(oneByOne(k.taking(time.Second)), concurrency, txnloop.DeadLetters(k.letters))
+			p.awaitRecords(2)
+			k.pass(300 * time.Millisecond)
+			require.NoError(k, p.stop())
+		}
+		k.run(k.mirror)
+		k.finished()
+	})
+}
+
+func TestRecordThatKillsTheProcessIsTheOnlyDeadLetter(t *testing.T) {
+	const fatal = 40
+	s := withClaims
+	s.cluster = []txntest.Opt{txntest.NumBrokers(3)}
+	serialAndConcurrent(t, []setup{s}, 4, func(k *kit, concurrency txnloop.Opt) {
+		k.produce(120)
+		opts := []txnloop.Opt{concurrency, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped()}
+		for range 5 {
+			var isDead atomic.Bool
+			p := k.process()
+			p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+				if slices.ContainsFunc(recs, func(r *kgo.Record) bool { return number(r) == fatal }) && !isDead.Swap(true) {
+					p.net.Close()
+				}
+				return k.mirror(ctx, tx, recs)
+			}, opts...)
+			k.eventually("the process dies", isDead.Load)
+			_ = p.stop()
+			k.pass(time.Minute)
+		}
+		k.run(k.mirror, opts...)
+		k.finished(fatal)
+	})
+}
+
+func TestShareGroupReachesFullBatches(t *testing.T) {
+	for cost, smallCalls := range map[time.Duration]int{time.Millisecond: 1, time.Second: 3, 3 * time.Second: 4} {
+		t.Run(fmt.Sprint("calls of ", cost), func(t *testing.T) {
+			on(t, []setup{withClaims}, 1, func(k *kit) {
+				k.produce(1800)
+				var log callLog
+				p := k.run(log.wrap(k.taking(cost)))
+				p.awaitRecords(k.sent)
+				require.NoError(k, p.stop())
+				for _, c := range log.calls[smallCalls : smallCalls+3] {
+					require.Len(k, c.numbers, 500)
+				}
+			})
+		})
+	}
+}
+
+func TestShareGroupWaitsForItsOutputACL(t *testing.T) {
+	on(t, []setup{withClaims.denying("out", kmsg.ACLOperationWrite)}, 1, func(k *kit) {
+		k.produce(40)
+		p := k.userProcess().run(k.source(), k.mirror, txnloop.DeadLetters(k.letters))
+		require.ErrorIs(k, p.awaitFailure("produce").Err, kerr.TopicAuthorizationFailed)
+		k.pass(4 * time.Minute)
+		_, err := k.admin.DeleteACLs(k.Context(), kadm.NewACLs().Topics(k.out).ResourcePatternType(kadm.ACLPatternLiteral).Deny().DenyHosts().Operations(kadm.OpWrite))
+		require.NoError(k, err)
+		k.finished()
+	})
+}
+
+func TestShareGroupWaitsForItsOutputTopic(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		k.produce(40)
+		k.out = "later"
+		require.ErrorIs(k, k.run(k.mirror).awaitFailure("produce").Err, kerr.UnknownTopicOrPartition)
+		k.pass(4 * time.Minute)
+		_, err := k.admin.CreateTopic(k.Context(), 1, 1, nil, k.out)
+		require.NoError(k, err)
+		k.finished()
+	})
+}
