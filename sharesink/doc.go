@@ -58,9 +58,11 @@
 //
 // Output that no broker accepts, because it is too large, is a fatal error of
 // the batch too. If the output topic does not exist or may not be written to,
-// the worker ends and releases the records. It also ends if a dead letter
-// cannot be written for one of these reasons. A missing dead letter topic is
-// found before the first Put.
+// the worker ends and releases the records. A task that has been given a
+// redelivered record, as after a restart, reports the error and retries
+// instead, so that restarts do not exhaust the delivery limit. The worker
+// always ends if a dead letter cannot be written for one of these reasons. A
+// missing dead letter topic is found before the first Put.
 //
 // # Deliveries
 //

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
@@ -35,6 +36,9 @@ var errNotJoined = errors.New("the transaction could not begin")
 // Run joins the transaction first, because a task produces directly.
 func (p *put) Run() error {
 	r := p.r
+	if slices.ContainsFunc(p.call.Records, func(rec *shareconsumer.Record) bool { return rec.DeliveryCount() > 1 }) {
+		r.sawRedelivery.Store(true)
+	}
 	if p.call.Join() != nil {
 		return errNotJoined
 	}
@@ -81,10 +85,18 @@ func (r *runner) isOfTransaction(err error) bool {
 
 // failure ends the task if it is permanent.
 func (r *runner) failure(op string, records int, err error) *scheduler.Failure {
-	if member.IsPermanent(err) || r.source.IsPermanent(err) || txnsession.IsFatal(err) || txnsession.IsFenced(err) {
+	if member.IsPermanent(err) && !r.waitsFor(err) || r.source.IsPermanent(err) || txnsession.IsFatal(err) || txnsession.IsFenced(err) {
 		return scheduler.Ending(op, records, err)
 	}
 	return &scheduler.Failure{Op: op, Records: records, Err: err}
+}
+
+// waitsFor reports whether the task retries output whose topic is missing or may not be written to.
+//
+// Callers rely on Run to return that error. But if it always did, a supervisor would restart the worker
+// until the group had dropped every record. A restarted worker gets redelivered records, so it waits.
+func (r *runner) waitsFor(err error) bool {
+	return r.sawRedelivery.Load() && (member.IsMissingTopic(err) || member.IsAny(err, kerr.TopicAuthorizationFailed, kerr.InvalidTopicException))
 }
 
 // resultOf marks the records that the task has not accepted. Rejected ones end the worker as OnFatal
@@ -263,6 +275,9 @@ func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shar
 
 // OutputFailed rejects the records of a transaction if no broker accepts their output.
 func (r *runner) OutputFailed(records int, err error) *result {
+	if r.waitsFor(err) {
+		return new(requeued(err, &scheduler.Failure{Op: "produce", Records: records, Err: err}))
+	}
 	if !member.IsUnwritable(err) {
 		return nil
 	}

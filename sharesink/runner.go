@@ -29,7 +29,7 @@ import (
 //     4.4) would receive it too.
 //   - Of Kafka's errors, only permanent ones stop a task, such as a missing ACL or topic, an
 //     unsupported broker, or fencing. A fenced session is not replaced, since the new session would
-//     fence the worker that has taken over.
+//     fence the worker that has taken over. For output topics, see waitsFor.
 //   - Without a dead-letter topic, a task's fatal error rejects the batch and so loses it, as KIP-1302
 //     specifies. If the batch were released, the next worker would fail on the same record.
 
@@ -48,6 +48,8 @@ type runner struct {
 	task    Task
 	flusher Flusher     // the task, if it is one
 	stuck   atomic.Bool // a method of the task has not returned
+
+	sawRedelivery atomic.Bool // see waitsFor
 
 	retries retryLog
 }
