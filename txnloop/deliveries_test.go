@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
@@ -66,28 +67,52 @@ func TestRestartsSpareRecordsNearTheDeliveryLimit(t *testing.T) {
 	})
 }
 
+// crashAt runs a process until it dies at a number.
+func (k *kit) crashAt(p *process, fatal int, opts ...txnloop.Opt) {
+	k.Helper()
+	var isDead atomic.Bool
+	p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		if slices.ContainsFunc(recs, func(r *kgo.Record) bool { return number(r) == fatal }) && !isDead.Swap(true) {
+			k.pass(50 * time.Millisecond)
+			p.net.Close()
+		}
+		return k.mirror(ctx, tx, recs)
+	}, opts...)
+	k.eventually("the process dies", isDead.Load)
+	_ = p.stop()
+	k.pass(time.Minute)
+}
+
+func (s setup) onThreeBrokers() setup {
+	s.cluster = append(slices.Clip(s.cluster), txntest.NumBrokers(3))
+	return s
+}
+
 func TestRecordThatKillsTheProcessIsTheOnlyDeadLetter(t *testing.T) {
-	const fatal = 40
-	s := withClaims
-	s.cluster = []txntest.Opt{txntest.NumBrokers(3)}
-	serialAndConcurrent(t, []setup{s}, 4, func(k *kit, concurrency txnloop.Opt) {
+	serialAndConcurrent(t, []setup{withClaims.onThreeBrokers()}, 4, func(k *kit, concurrency txnloop.Opt) {
 		k.produce(120)
 		opts := []txnloop.Opt{concurrency, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped()}
 		for range 5 {
-			var isDead atomic.Bool
-			p := k.process()
-			p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
-				if slices.ContainsFunc(recs, func(r *kgo.Record) bool { return number(r) == fatal }) && !isDead.Swap(true) {
-					p.net.Close()
-				}
-				return k.mirror(ctx, tx, recs)
-			}, opts...)
-			k.eventually("the process dies", isDead.Load)
-			_ = p.stop()
-			k.pass(time.Minute)
+			k.crashAt(k.process(), 40, opts...)
 		}
 		k.run(k.mirror, opts...)
-		k.finished(fatal)
+		k.finished(40)
+	})
+}
+
+func TestRecordThatKillsTheProcessSparesThoseOfSlowerBrokers(t *testing.T) {
+	on(t, []setup{withKIP1289.onThreeBrokers()}, 2, func(k *kit) {
+		for i := range int32(2) {
+			require.NoError(k, k.embedded.MoveLeader(k.in, i, i))
+		}
+		k.produce(2)
+		for range 5 {
+			p := k.process()
+			slow := p.net.Inject(faultnet.Fault{Key: int16(kmsg.ShareFetch), Node: 1, Action: faultnet.Delay, Delay: 20 * time.Millisecond, Times: faultnet.Forever})
+			k.crashAt(p, 0)
+			require.Positive(k, slow.Hits())
+		}
+		require.Equal(k, []int{1}, k.read(k.out))
 	})
 }
 
