@@ -47,7 +47,7 @@ func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) erro
 	for i, r := range records {
 		if i > 0 && limit > 0 && (time.Since(began) > limit || ctx.Err() != nil) {
 			tx.leave(len(records) - i)
-			return nil
+			break
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)

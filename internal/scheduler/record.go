@@ -68,9 +68,9 @@ const (
 	delayed           // has a backoff of its own
 	condemned         // is to be dead-lettered without a call
 	parked            // may not run until something else changes
-
-	numQueues = parked
 )
+
+const numQueues = parked
 
 // queue is a heap of records: by the end of their backoff, and then the oldest first.
 type queue[R comparable] []*Record[R]

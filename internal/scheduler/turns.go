@@ -125,8 +125,8 @@ func (s *Scheduler[R]) firstInLine(id queueID) (first *Record[R]) {
 	if first = s.firstRunnable(best.partition, id); first != nil {
 		return first
 	}
-	for i := len(s.lines[id]) - 1; i >= 0; i-- { // backward, because a partition may leave the line
-		if t := s.lines[id][i]; first == nil || t.isBefore(best) {
+	for _, t := range slices.Backward(s.lines[id]) { // a partition may leave the line
+		if first == nil || t.isBefore(best) {
 			if r := s.firstRunnable(t.partition, id); r != nil {
 				first, best = r, t
 			}
