@@ -138,7 +138,7 @@ func (s *Scheduler[R]) fetchLimit() int {
 		return 0
 	}
 	if s.cfg.isOrdered() {
-		if !s.isRationing() && s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency)) {
+		if n := max(s.cfg.MaxRecords, s.cfg.Concurrency); s.hasFresh(n) && (!s.isRationing() || s.isCatchingUp(n)) {
 			return 0
 		}
 		return s.cfg.MaxRecords

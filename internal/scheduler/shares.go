@@ -36,6 +36,14 @@ func (s *Scheduler[R]) isRationing() bool {
 	return s.isCongested && s.cfg.isOrdered() && len(s.partitions) > 1
 }
 
+// isCatchingUp reports whether a fast member has n records that will be done soon. If it kept its buffer
+// full after one slow call, those records would wait, and the congestion would never end.
+func (s *Scheduler[R]) isCatchingUp(n int) bool {
+	return s.isFast() && !s.isSourceStale() && slices.ContainsFunc(s.lines[fresh], func(t ticket[R]) bool {
+		return s.freshIn(t.partition) >= n && s.workOf(t.partition) < congestedAfter
+	})
+}
+
 func (s *Scheduler[R]) isBlocked(p *partition[R]) bool {
 	return p.failing > 0 || (p.queued > 0 || p.running > 0) && s.isRationing() // a call may hand records back
 }
@@ -103,7 +111,7 @@ func (s *Scheduler[R]) regulatePartitions() {
 // hasEnough reports whether a partition holds n halves of its portion, the member has work for n seconds,
 // and more records would not let it run more calls. A resumed partition may wait half a second for a fetch.
 func (s *Scheduler[R]) hasEnough(p *partition[R], n int64) bool {
-	return s.isRationing() && p.bytes >= s.portion/2*n && s.blockedBytes >= s.pace*n &&
+	return s.isRationing() && p.bytes >= s.portion/2*n && s.blockedBytes >= s.pace()*n &&
 		s.freshIn(p) >= max(minBuffered, s.cfg.MaxRecords, s.cfg.Concurrency)
 }
 

@@ -26,12 +26,12 @@ type turns[R comparable] struct {
 	turn      int64                  // counts the turns that have ended
 	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
 
-	isCongested    bool
-	checkAt        time.Time // zero while there is nothing to check
-	checkedSeq     uint64    // at the last check
-	staleChecks    int       // since the source's last turnover
-	committedBytes int64     // of input, since the last check
-	pace           int64     // the same per second, before the last check
+	isCongested     bool
+	checkAt         time.Time // zero while there is nothing to check
+	checkedSeq      uint64    // at the last check
+	staleChecks     int       // since the source's last turnover
+	committedBytes  int64     // of input, since the last check
+	committedBefore int64     // between the two checks before that
 
 	failedSlowly bool      // the last call
 	sawSlowCall  bool      // during this congestion
@@ -80,7 +80,7 @@ func (s *Scheduler[R]) checkCongestion() {
 	case !s.hasCome(s.checkAt):
 		return
 	default:
-		s.pace = s.committedBytes * int64(time.Second/congestedAfter)
+		s.committedBefore = s.committedBytes
 		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
 		s.sawSlowCall = s.sawSlowCall && s.isCongested
 		for _, p := range s.partitions {
@@ -99,8 +99,15 @@ func (s *Scheduler[R]) checkCongestion() {
 // isSourceStale reports whether records have been waiting in the source. A member that empties its buffer
 // within seconds waits longer, because it would run out of work while a paused partition is resumed.
 func (s *Scheduler[R]) isSourceStale() bool {
-	return s.more && (s.staleChecks >= 3 || s.staleChecks >= 1 && s.pace < s.cfg.MaxBytes/4)
+	return s.more && (s.staleChecks >= 3 || s.staleChecks >= 1 && !s.isFast())
 }
+
+// pace returns the bytes of input that are committed per second.
+func (s *Scheduler[R]) pace() int64 {
+	return max(s.committedBytes, s.committedBefore) * int64(time.Second/congestedAfter)
+}
+
+func (s *Scheduler[R]) isFast() bool { return s.pace() >= s.cfg.MaxBytes/4 }
 
 func (s *Scheduler[R]) hasWaitedSince(seq uint64) bool {
 	for id, line := range s.lines {
