@@ -206,14 +206,19 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 	recs := make([]*Record[R], 0, min(limit, s.queued))
 	first, isRotation := s.rotate(first)
-	isShort := false
+	isShort, work := false, time.Duration(0)
 	for r := first; r != nil && !isShort; {
+		before := len(recs)
 		if recs = s.appendRun(recs, r, limit); len(recs) == limit {
 			break
 		}
+		work += r.partition.recordTime * time.Duration(len(recs)-before)
 		if r = s.firstRunnable(r.partition, fresh); r == nil {
 			r = s.firstInLine(fresh)
-			isShort = r != nil && s.leavesOutBacklog(first.partition, r.partition)
+			isShort = r != nil && !s.hasBacklog(first.partition) && s.leavesOutBacklog(work, r.partition)
+			if r != nil && s.needsOwnCall(r.partition) {
+				break
+			}
 		}
 	}
 	c := s.newCall(recs)

@@ -45,7 +45,8 @@ func (s *Scheduler[R]) isCatchingUp(n int) bool {
 }
 
 func (s *Scheduler[R]) isBlocked(p *partition[R]) bool {
-	return p.failing > 0 || (p.queued > 0 || p.running > 0) && s.isRationing() // a call may hand records back
+	isInCall := p.running > 0 || p.tail != nil && p.tail.state == running // which may hand its records back
+	return p.failing > 0 || (p.queued > 0 || isInCall) && s.isRationing()
 }
 
 // reviewShares follows a check for congestion.

@@ -33,10 +33,10 @@ type turns[R comparable] struct {
 	committedBytes  int64     // of input, since the last check
 	committedBefore int64     // between the two checks before that
 
-	failedSlowly bool      // the last call
-	sawSlowCall  bool      // during this congestion
-	mixUntil     time.Time // see leavesOutBacklog
-	bisectUntil  time.Time // see waitsForBisection
+	failedSlowly bool          // the last call
+	slowCall     time.Duration // how long the slow calls of this congestion take, or 0
+	wasShort     bool          // the last call; see leavesOutBacklog
+	bisectUntil  time.Time     // see waitsForBisection
 }
 
 // ticket is a partition in a line. It has a copy of all that orders it, because each call scans the line:
@@ -82,7 +82,9 @@ func (s *Scheduler[R]) checkCongestion() {
 	default:
 		s.committedBefore = s.committedBytes
 		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
-		s.sawSlowCall = s.sawSlowCall && s.isCongested
+		if !s.isCongested {
+			s.slowCall = 0
+		}
 		for _, p := range s.partitions {
 			s.updateTickets(p)
 			p.runAhead = runAhead[R]{} // a key may have become slower
@@ -190,14 +192,20 @@ func (s *Scheduler[R]) rotate(first *Record[R]) (_ *Record[R], isRotation bool) 
 	return first, true
 }
 
-// leavesOutBacklog reports whether a serial call that begins with p's records ends before those of next.
+// leavesOutBacklog reports whether a serial call that has some work so far ends before the records of next.
 //
 // Suppose that a full call takes five seconds. A new record waits for the running call, and would wait
 // five more seconds if its own call were filled up from the backlog. But some handlers take as long
-// for one record as for 500, so such short calls get at most a tenth of the time.
-func (s *Scheduler[R]) leavesOutBacklog(p, next *partition[R]) bool {
-	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0
-	return s.isCongested && s.sawSlowCall && !s.hasBacklog(p) && mayBeSlow && !s.now.Before(s.mixUntil)
+// for one record as for 500. So a short call must be much quicker than a full one, and cannot follow another.
+func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) bool {
+	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || s.workOf(next) >= turnTime
+	return s.isCongested && work < s.slowCall/3 && mayBeSlow && !s.wasShort
+}
+
+// needsOwnCall reports whether p has a backlog that has not had a successful call. In a shared call it
+// could fail the others' records, and would not show its own speed.
+func (s *Scheduler[R]) needsOwnCall(p *partition[R]) bool {
+	return s.isCongested && s.slowCall > 0 && p.recordTime == 0 && s.hasBacklog(p)
 }
 
 func (s *Scheduler[R]) hasBacklog(p *partition[R]) bool {
@@ -207,15 +215,15 @@ func (s *Scheduler[R]) hasBacklog(p *partition[R]) bool {
 // waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just
 // failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
 func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {
-	return s.sawSlowCall && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
+	return s.slowCall > 0 && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
 		slices.ContainsFunc(s.lines[split], func(t ticket[R]) bool { return !s.hasBacklog(t.partition) })
 }
 
 // chargeTurns follows a call whose result has been applied.
 func (s *Scheduler[R]) chargeTurns(c *Call[R]) {
 	took := s.now.Sub(c.Began)
-	if s.sawSlowCall = s.sawSlowCall || took >= congestedAfter; c.isShort {
-		s.mixUntil = c.Began.Add(10*took - min(c.Began.Sub(s.mixUntil), 10*turnTime))
+	if s.wasShort = c.isShort && took < congestedAfter; took >= congestedAfter {
+		s.slowCall = max(took, average(s.slowCall, took))
 	}
 	if s.failedSlowly = c.state == callFinished && took >= SlowCall; s.failedSlowly || c.isRotation {
 		s.rotatedAt = s.now
