@@ -132,10 +132,15 @@ type processRun struct {
 }
 
 // OnSinkFailure implements sharesink.HookFailure.
-func (r *processRun) OnSinkFailure(f sharesink.Failure) {
+func (r *processRun) OnSinkFailure(f sharesink.Failure) { r.note(f.Err) }
+
+// OnLoopFailure implements txnloop.HookFailure.
+func (r *processRun) OnLoopFailure(f txnloop.Failure) { r.note(f.Err) }
+
+func (r *processRun) note(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.failures = append(r.failures, f.Err)
+	r.failures = append(r.failures, err)
 }
 
 func (r *processRun) reported() error {
@@ -201,7 +206,9 @@ func (p *processor) newSink(nc *netclient.Client) func(context.Context) error {
 func (p *processor) failsWithout(missing acl, hasDescribe bool) {
 	p.Helper()
 	r, _ := p.start()
-	if p.isSink && missing == p.read && hasDescribe { // a sink waits for a partition that it cannot read
+	// A sink waits for a partition that it cannot read. A loop waits for its output, and so does a sink
+	// in its second run, whose records are redelivered.
+	if p.isSink && missing == p.read && hasDescribe || missing == p.write && (!p.isSink || hasDescribe) {
 		require.Eventually(p, func() bool { return strings.Contains(fmt.Sprint(r.reported()), missing.missing()) }, 2*time.Minute, 20*time.Millisecond)
 		require.NoError(p, r.stop())
 		return
