@@ -102,6 +102,18 @@ func TestBurstGoesBeforeBacklogs(t *testing.T) {
 	})
 }
 
+func TestSlowCallsOfAFixedCostKeepTheirBatches(t *testing.T) {
+	on(t, []setup{cooperative, withClaims}, 20, func(k *kit) {
+		p := k.run(k.taking(time.Second))
+		p.awaitPartitions(20)
+		for i := range 40 {
+			k.produce(20)
+			k.pass(time.Second / 2)
+			require.GreaterOrEqual(k, p.Stats().Records, int64(20*(i-12)), "more than 6 s behind")
+		}
+	})
+}
+
 type fetchCounter struct{ records atomic.Int64 }
 
 func (c *fetchCounter) OnFetchRecordBuffered(*kgo.Record) { c.records.Add(1) }

@@ -9,7 +9,9 @@ type Scheduler[R comparable] struct {
 	buffer
 	shares[R]
 	calls[R]
+	congestion
 	turns[R]
+	slowCalls
 	growing[R]
 	commits[R]
 	writeAhead[R]

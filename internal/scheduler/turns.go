@@ -25,18 +25,6 @@ type turns[R comparable] struct {
 	lines     [numQueues][]ticket[R] // the partitions that have records in each queue
 	turn      int64                  // counts the turns that have ended
 	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
-
-	isCongested     bool
-	checkAt         time.Time // zero while there is nothing to check
-	checkedSeq      uint64    // at the last check
-	staleChecks     int       // since the source's last turnover
-	committedBytes  int64     // of input, since the last check
-	committedBefore int64     // between the two checks before that
-
-	failedSlowly bool          // the last call
-	slowCall     time.Duration // how long the slow calls of this congestion take, or 0
-	wasShort     bool          // the last call; see leavesOutBacklog
-	bisectUntil  time.Time     // see waitsForBisection
 }
 
 // ticket is a partition in a line. It has a copy of all that orders it, because each call scans the line:
@@ -61,64 +49,9 @@ type standing struct {
 	hasFailed  bool          // in its last call without other partitions
 }
 
-const (
-	// congestedAfter is how long records may wait, here or in the source, before partitions take turns.
-	congestedAfter = 500 * time.Millisecond
-	// turnTime is how long a partition keeps its place. With one call per turn, a partition whose calls
-	// take a millisecond would get no more calls than one whose calls take a second.
-	turnTime = 250 * time.Millisecond
-)
-
-// checkCongestion looks for records that have been waiting since the last check.
-func (s *Scheduler[R]) checkCongestion() {
-	isIdle := s.queued == 0 && len(s.running) == 0 && !s.more
-	switch {
-	case s.paused || s.suspended || s.stopping || s.checkAt.IsZero() && isIdle:
-		s.checkAt = time.Time{}
-		return
-	case s.checkAt.IsZero():
-	case !s.hasCome(s.checkAt):
-		return
-	default:
-		s.committedBefore = s.committedBytes
-		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
-		if !s.isCongested {
-			s.slowCall = 0
-		}
-		for _, p := range s.partitions {
-			s.updateTickets(p)
-			p.runAhead = runAhead[R]{} // a key may have become slower
-		}
-		s.reviewShares()
-	}
-	s.checkAt, s.checkedSeq, s.staleChecks, s.committedBytes = time.Time{}, s.seq, s.staleChecks+1, 0
-	if !isIdle {
-		s.checkAt = s.now.Add(congestedAfter)
-		s.hasCome(s.checkAt)
-	}
-}
-
-// isSourceStale reports whether records have been waiting in the source. A member that empties its buffer
-// within seconds waits longer, because it would run out of work while a paused partition is resumed.
-func (s *Scheduler[R]) isSourceStale() bool {
-	return s.more && (s.staleChecks >= 3 || s.staleChecks >= 1 && !s.isFast())
-}
-
-// pace returns the bytes of input that are committed per second.
-func (s *Scheduler[R]) pace() int64 {
-	return max(s.committedBytes, s.committedBefore) * int64(time.Second/congestedAfter)
-}
-
-func (s *Scheduler[R]) isFast() bool { return s.pace() >= s.cfg.MaxBytes/4 }
-
-func (s *Scheduler[R]) hasWaitedSince(seq uint64) bool {
-	for id, line := range s.lines {
-		if slices.ContainsFunc(line, func(t ticket[R]) bool { return t.partition.queues[id][0].seq <= seq }) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(s.running, func(c *Call[R]) bool { return len(c.records) > 0 && c.records[0].seq <= seq })
-}
+// turnTime is how long a partition keeps its place. With one call per turn, a partition whose calls take a
+// millisecond would get no more calls than one whose calls take a second.
+const turnTime = 250 * time.Millisecond
 
 // firstInLine returns the record of a queue whose turn it is, or nil if none may run now.
 func (s *Scheduler[R]) firstInLine(id queueID) (first *Record[R]) {
@@ -192,40 +125,13 @@ func (s *Scheduler[R]) rotate(first *Record[R]) (_ *Record[R], isRotation bool) 
 	return first, true
 }
 
-// leavesOutBacklog reports whether a serial call that has some work so far ends before the records of next.
-//
-// Suppose that a full call takes five seconds. A new record waits for the running call, and would wait
-// five more seconds if its own call were filled up from the backlog. But some handlers take as long
-// for one record as for 500. So a short call must be much quicker than a full one, and cannot follow another.
-func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) bool {
-	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || s.workOf(next) >= turnTime
-	return s.isCongested && work < s.slowCall/3 && mayBeSlow && !s.wasShort
-}
-
-// needsOwnCall reports whether p has a backlog that has not had a successful call. In a shared call it
-// could fail the others' records, and would not show its own speed.
-func (s *Scheduler[R]) needsOwnCall(p *partition[R]) bool {
-	return s.isCongested && s.slowCall > 0 && p.recordTime == 0 && s.hasBacklog(p)
-}
-
 func (s *Scheduler[R]) hasBacklog(p *partition[R]) bool {
 	return p.hasFailed || p.fetchPaused || s.workOf(p) >= SlowCall || p.recordTime == 0 && p.queued > s.cfg.MaxRecords
 }
 
-// waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just
-// failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
-func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {
-	return s.slowCall > 0 && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
-		slices.ContainsFunc(s.lines[split], func(t ticket[R]) bool { return !s.hasBacklog(t.partition) })
-}
-
 // chargeTurns follows a call whose result has been applied.
 func (s *Scheduler[R]) chargeTurns(c *Call[R]) {
-	took := s.now.Sub(c.Began)
-	if s.wasShort = c.isShort && took < congestedAfter; took >= congestedAfter {
-		s.slowCall = max(took, average(s.slowCall, took))
-	}
-	if s.failedSlowly = c.state == callFinished && took >= SlowCall; s.failedSlowly || c.isRotation {
+	if s.noteCallTime(c); s.failedSlowly || c.isRotation {
 		s.rotatedAt = s.now
 	}
 	n := len(c.records)

@@ -1,0 +1,56 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+)
+
+// slowCalls keeps a partition from waiting for two slow calls in a row (rule 10). Its state lasts for one
+// congestion.
+type slowCalls struct {
+	slowCall     time.Duration // how long they take; 0 if there was none
+	failedSlowly bool          // the last call
+	wasShort     bool          // the last call; see leavesOutBacklog
+	misjudged    int           // calls that were meant to be short, and were slow
+	bisectUntil  time.Time     // see waitsForBisection
+}
+
+// maxMisjudged is how often a partition of unknown speed is assumed to be quick. If every call takes a
+// second, trying each of a hundred partitions would take a hundred seconds.
+const maxMisjudged = 2
+
+func (s *Scheduler[R]) noteCallTime(c *Call[R]) {
+	took := s.now.Sub(c.Began)
+	s.wasShort, s.failedSlowly = c.isShort && took < congestedAfter, c.state == callFinished && took >= SlowCall
+	if took < congestedAfter {
+		return
+	}
+	if s.slowCall = max(took, average(s.slowCall, took)); c.isShort {
+		s.misjudged++
+	}
+}
+
+// leavesOutBacklog reports whether a serial call that has some work so far ends before the records of next.
+//
+// Suppose that a full call takes five seconds. A new record waits for the running call, and would wait
+// five more seconds if its own call were filled up from the backlog. But some handlers take as long
+// for one record as for 500. So a short call must be much quicker than a full one, and cannot follow another.
+// A share group locks only a few seconds of work, and so has no backlog to leave out.
+func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) bool {
+	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || s.workOf(next) >= turnTime
+	isQuick := work < s.slowCall/3 && (work > 0 || s.misjudged < maxMisjudged)
+	return s.isCongested && s.cfg.isOrdered() && isQuick && mayBeSlow && !s.wasShort
+}
+
+// needsOwnCall reports whether p has a backlog that has not had a successful call. In a shared call it
+// could fail the others' records, and would not show its own speed.
+func (s *Scheduler[R]) needsOwnCall(p *partition[R]) bool {
+	return s.isCongested && s.slowCall > 0 && p.recordTime == 0 && s.hasBacklog(p)
+}
+
+// waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just
+// failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
+func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {
+	return s.slowCall > 0 && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
+		slices.ContainsFunc(s.lines[split], func(t ticket[R]) bool { return !s.hasBacklog(t.partition) })
+}
