@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/offsetmeta"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -239,13 +240,18 @@ func (w *world) checkCallOrder(outcomes []outcome) {
 	}
 }
 
-// checkOffsets checks that the next process would repeat nothing.
+// checkOffsets checks that the next process would repeat nothing. The offset passes records that were
+// committed past a gap only once their new owner has fetched them, so the metadata counts too.
 func (w *world) checkOffsets() {
 	offsets, err := kadm.NewClient(w.client).FetchOffsets(w.t.Context(), group)
 	require.NoError(w.t, err)
 	for _, in := range w.inputs {
-		if o, _ := offsets.Lookup(in.record.Topic, in.record.Partition); o.At <= in.record.Offset {
-			w.errorf("%v is finished, but the group's offset is %d", in, o.At)
+		o, _ := offsets.Lookup(in.record.Topic, in.record.Partition)
+		m, err := offsetmeta.Decode(o.Metadata)
+		require.NoError(w.t, err)
+		isListed := m.Offset == o.At && len(m.Finished.Within(in.record.Offset, in.record.Offset+1).Ranges) > 0
+		if o.At <= in.record.Offset && !isListed {
+			w.errorf("%v is finished, but the group's offset is %d with the metadata %q", in, o.At, o.Metadata)
 		}
 	}
 }
