@@ -36,6 +36,7 @@ func (s *Scheduler[R]) checkCongestion() {
 			s.slowCalls = slowCalls{}
 		}
 		for _, p := range s.partitions {
+			p.isDoubted = p.isDoubted && s.isCongested
 			s.updateTickets(p)
 			p.runAhead = runAhead[R]{} // a key may have become slower
 		}

@@ -37,7 +37,7 @@ func (s *Scheduler[R]) noteCallTime(c *Call[R]) {
 // for one record as for 500. So a short call must be much quicker than a full one, and cannot follow another.
 // A share group locks only a few seconds of work, and so has no backlog to leave out.
 func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) bool {
-	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || s.workOf(next) >= turnTime
+	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || next.isDoubted || s.workOf(next) >= turnTime
 	isQuick := work < s.slowCall/3 && (work > 0 || s.misjudged < maxMisjudged)
 	return s.isCongested && s.cfg.isOrdered() && isQuick && mayBeSlow && !s.wasShort
 }
@@ -53,4 +53,30 @@ func (s *Scheduler[R]) needsOwnCall(p *partition[R]) bool {
 func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {
 	return s.slowCall > 0 && s.hasBacklog(p) && !s.hasCome(s.bisectUntil) &&
 		slices.ContainsFunc(s.lines[split], func(t ticket[R]) bool { return !s.hasBacklog(t.partition) })
+}
+
+func (s *Scheduler[R]) isUnexpectedlySlow(c *Call[R], p *partition[R]) bool {
+	return s.isCongested && !p.hasFailed && s.now.Sub(c.Began) >= max(turnTime, 4*p.recordTime*time.Duration(len(c.records)))
+}
+
+func (c *Call[R]) hasOnlyTopic(topic string) bool {
+	return !slices.ContainsFunc(c.records, func(r *Record[R]) bool { return r.partition.id.Topic != topic })
+}
+
+// doubtTopic follows a call that has shown p to be slower than expected.
+//
+// Suppose that the service behind one topic slows down. Its twelve partitions all still look quick, so
+// another topic would wait for a slow call of each. So the first such call puts the other eleven in doubt.
+// Their slow calls raise no new doubt, or a partition that has proved quick would lose its place again.
+// If this was p's first call, nothing has slowed down, so only partitions of unknown speed are in doubt.
+func (s *Scheduler[R]) doubtTopic(p *partition[R]) {
+	if s.rotatedAt = s.now; p.isDoubted {
+		return
+	}
+	for _, other := range s.partitions {
+		if other.id.Topic == p.id.Topic && !other.isDoubted && (p.recordTime > 0 || other.recordTime == 0) {
+			other.isDoubted = true
+			s.updateTickets(other)
+		}
+	}
 }

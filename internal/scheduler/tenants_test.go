@@ -55,6 +55,45 @@ func TestOutputBehindASlowKeyLeavesRoomForOthers(t *testing.T) {
 	assert.Less(t, s.longestDelay, 2*time.Second)
 }
 
+func TestTopicThatTurnsSlowDelaysNoOtherTopic(t *testing.T) {
+	for name, c := range map[string]struct {
+		concurrency, partitions int
+		records                 int64 // of each partition
+		recordTime              time.Duration
+		isEach                  bool
+	}{
+		"each":                   {1, 12, 20, time.Second, true},
+		"each, one record":       {1, 24, 1, time.Second, true},
+		"batches":                {1, 12, 500, 6 * time.Millisecond, false},
+		"concurrent":             {4, 24, 20, time.Second, false},
+		"concurrent, one record": {4, 48, 1, time.Second, false},
+	} {
+		for history, quick := range map[string]int64{"new": 0, "was quick": 5} {
+			for _, every := range []time.Duration{5 * time.Millisecond, 5100 * time.Millisecond} {
+				t.Run(fmt.Sprint(name, ", ", history, ", beside a record every ", every), func(t *testing.T) {
+					s := newConcurrentService()
+					s.setConcurrency(c.concurrency)
+					s.isEach, s.topic = c.isEach, "slow"
+					for range c.partitions {
+						p := s.addTenant(slowTenant)
+						p.end, p.timeOf = quick, func(offset int64) time.Duration {
+							if offset < quick {
+								return time.Microsecond
+							}
+							return c.recordTime
+						}
+						s.clock.after(5*time.Second, func() { p.end += c.records })
+					}
+					s.topic = "healthy"
+					s.addHealthy(every).timeOf = func(int64) time.Duration { return 100 * time.Microsecond }
+					s.run()
+					assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
+				})
+			}
+		}
+	}
+}
+
 type trouble string
 
 const (
@@ -109,6 +148,7 @@ type service struct {
 	cfg     scheduler.Config[job]
 	sched   *scheduler.Scheduler[job]
 	tenants []*tenant
+	topic   string // of the next tenant
 	isEach  bool
 	fetch   *scheduler.Fetch
 
@@ -135,21 +175,30 @@ func newConcurrentService() *service {
 	return s
 }
 
+// setConcurrency replaces the scheduler, so it must precede the tenants.
+func (s *service) setConcurrency(n int) {
+	if s.cfg.Concurrency = n; n == 1 {
+		s.cfg.Ordering, s.cfg.IsolateRetries = scheduler.ByPartition, true
+	}
+	s.sched = scheduler.New(s.cfg)
+}
+
 func newRandomService(seed uint64) *service {
 	s := newConcurrentService()
 	w := &s.clock
 	w.rand = rand.New(rand.NewPCG(seed, 0))
-	s.cfg.Concurrency, s.cfg.MaxRecords, s.cfg.MaxBytes = pick(w, 1, 1, 4, 32), pick(w, 10, 100), pick[int64](w, 2000, 8000)*jobSize
-	if s.isEach = w.oneIn(2); s.cfg.Concurrency == 1 {
-		s.cfg.Ordering, s.cfg.IsolateRetries = scheduler.ByPartition, true
-	} else if w.oneIn(3) {
+	concurrency := pick(w, 1, 1, 4, 32)
+	s.cfg.MaxRecords, s.cfg.MaxBytes, s.isEach = pick(w, 10, 100), pick[int64](w, 2000, 8000)*jobSize, w.oneIn(2)
+	if concurrency > 1 && w.oneIn(3) {
 		s.cfg.FitsGaps = func(scheduler.Offset) bool { return true }
 	}
-	s.sched = scheduler.New(s.cfg)
+	s.setConcurrency(concurrency)
 	for range pick(w, 1, 3, 8) {
+		s.topic = pick(w, "a", "a", "b")
 		t := s.addTenant(pick(w, slowTenant, failingTenant, flakyTenant, hotTenant, skewedTenant, backloggedTenant))
 		w.after(w.upTo(pick(w, 0, 5*time.Second)), func() { t.end = 100_000 })
 	}
+	s.topic = pick(w, "a", "b")
 	s.addHealthy(pick(w, 200*time.Millisecond, 3*time.Second))
 	return s
 }
@@ -168,7 +217,7 @@ func (s *service) addHealthy(every time.Duration) *tenant {
 }
 
 func (s *service) addTenant(kind trouble) *tenant {
-	t := &tenant{id: scheduler.PartitionID{Index: int32(len(s.tenants))}, trouble: kind}
+	t := &tenant{id: scheduler.PartitionID{Topic: s.topic, Index: int32(len(s.tenants))}, trouble: kind}
 	s.tenants = append(s.tenants, t)
 	s.post(scheduler.Assigned{Partitions: []scheduler.Offset{{Partition: t.id}}})
 	return t

@@ -16,7 +16,8 @@ import (
 //  1. Those that keep up, with the least work first. In a plain rotation, one new record would wait for
 //     a call of each of twelve backlogged partitions.
 //  2. Those whose speed is not known yet, beginning with those whose records trickle in.
-//  3. Those with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
+//  3. Those whose speed is in doubt, in the order of 1 and 2. See doubtTopic.
+//  4. Those with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
 //     keep all of Concurrency.
 //
 // After a second without a call for a backlog, the partition that has waited longest gets one, so none
@@ -46,6 +47,7 @@ type standing struct {
 	used       time.Duration // of its turn
 	recordTime time.Duration // how long a record takes; 0 if unknown
 	batches    int           // fetched since it had no queued record
+	isDoubted  bool          // until its next call
 	hasFailed  bool          // in its last call without other partitions
 }
 
@@ -92,15 +94,19 @@ func (s *Scheduler[R]) updateTickets(p *partition[R]) {
 
 func (s *Scheduler[R]) rankOf(p *partition[R]) int64 {
 	const class, perCall = 1 << 60, 1 << 44
+	var doubt int64
+	if p.isDoubted {
+		doubt = 2 * class
+	}
 	switch {
 	case !s.isCongested:
 		return 0
 	case p.recordTime == 0 && p.running == 0 && !p.hasFailed:
-		return class + int64(p.queued/max(1, p.batches))
+		return doubt + class + int64(p.queued/max(1, p.batches))
 	case p.recordTime > 0 && !s.hasBacklog(p) && 4*p.running < 3*s.cfg.Concurrency:
-		return int64(s.workOf(p))
+		return doubt + int64(s.workOf(p))
 	}
-	return 2*class + min(int64(p.running), math.MaxInt16)*perCall + p.turn
+	return 4*class + min(int64(p.running), math.MaxInt16)*perCall + p.turn
 }
 
 // workOf returns how long p's queued records would take if they had the member to themselves.
@@ -157,6 +163,10 @@ func (s *Scheduler[R]) charge(p *partition[R], c *Call[R], isMixed bool) {
 	if p.recordTime == 0 && c.state != callFinished || isMixed && hasMore {
 		s.rotatedAt = s.now
 	}
+	if s.isUnexpectedlySlow(c, p) && (hasMore || c.hasOnlyTopic(p.id.Topic)) {
+		s.doubtTopic(p)
+	}
+	p.isDoubted = false
 	// A slow call of several partitions is blamed only on those that it has not finished.
 	if p.hasFailed = c.state == callFinished && p.failing > 0; c.state != callFinished && (!isMixed || hasMore || took < turnTime) {
 		p.recordTime = average(p.recordTime, took/time.Duration(len(c.records)))
