@@ -131,6 +131,34 @@ func TestLoopThatKeepsUpFetchesEachRecordOnce(t *testing.T) {
 	})
 }
 
+func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
+	on(t, []setup{cooperative}, 2, func(k *kit) {
+		var client atomic.Pointer[kgo.Client]
+		var total, perPartition atomic.Int32
+		p := k.process()
+		p.rewriteResponses(kmsg.Fetch, func(req kmsg.Request, _ kmsg.Response) {
+			total.Store(req.(*kmsg.FetchRequest).MaxBytes)
+			for _, topic := range req.(*kmsg.FetchRequest).Topics {
+				perPartition.Store(topic.Partitions[0].PartitionMaxBytes)
+			}
+		})
+		keepClient := kgo.OnPartitionsAssigned(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) { client.Store(cl) })
+		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)), txnloop.MaxBufferedBytes(1<<20))
+		limitsAfter := func(records int, d time.Duration) []int32 {
+			k.produce(records)
+			k.pass(d)
+			return []int32{total.Load(), perPartition.Load()}
+		}
+		limitsAfter(1, 20*time.Second)
+		client.Load().UpdateFetchMaxBytes(3<<20, 2<<20)
+		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
+		limitsAfter(400, 5*time.Second)
+		require.Equal(k, []int32{3 << 20, 64 << 10}, limitsAfter(1, 20*time.Second))
+		k.pass(time.Minute)
+		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
+	})
+}
+
 // routing is mirror, except that the output of some numbers goes to the topic "tenant".
 func (k *kit) routing(isTenant func(int) bool) txnloop.Handler {
 	return func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {

@@ -26,9 +26,9 @@ type polling struct {
 	skips         []skip
 
 	// Only Poll uses these.
-	recordSize                  int64 // the average of the last poll
-	untilTurnover               int64 // records that kgo has held since the last turnover
-	maxBytes, maxPartitionBytes int32 // as configured
+	recordSize    int64 // the average of the last poll
+	untilTurnover int64 // records that kgo has held since the last turnover
+	responses     responseLimit
 }
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
@@ -52,7 +52,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	if mustRewind {
 		ms.rewind()
 	}
-	ms.limitResponses(f.Share)
+	ms.responses.follow(ms.cl, f.Share)
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
 	buffered := ms.cl.BufferedFetchRecords()
@@ -79,18 +79,26 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 // minPartitionBytes holds a few batches of the Java producer's default size.
 const minPartitionBytes = 64 << 10
 
-// limitResponses fetches less of each partition while it has only a share of the buffer. kgo drops the
+// responseLimit fetches less of each partition while it has only a share of the buffer. kgo drops the
 // rest when the partition is paused, and would fetch the same megabyte again for every few records.
-func (ms *membership) limitResponses(share int64) {
-	if ms.maxBytes == 0 {
-		ms.maxBytes, _ = ms.cl.OptValue(kgo.FetchMaxBytes).(int32)
-		ms.maxPartitionBytes, _ = ms.cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
+type responseLimit struct {
+	share   int64 // 0 if there is none
+	applied int32
+	chosen  int32 // by the application, which may call UpdateFetchMaxBytes at any time
+}
+
+func (l *responseLimit) follow(cl *kgo.Client, share int64) {
+	if share == l.share {
+		return
 	}
-	limit := int64(ms.maxPartitionBytes)
-	if share > 0 {
-		limit = min(limit, max(minPartitionBytes, share/8))
+	if current, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32); current != l.applied {
+		l.chosen = current
 	}
-	ms.cl.UpdateFetchMaxBytes(ms.maxBytes, int32(limit))
+	if l.share, l.applied = share, l.chosen; share > 0 {
+		l.applied = int32(min(int64(l.chosen), max(minPartitionBytes, share/8)))
+	}
+	total, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
+	cl.UpdateFetchMaxBytes(total, l.applied)
 }
 
 func (ms *membership) setInCallback(inCallback bool) {
