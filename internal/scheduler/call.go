@@ -30,15 +30,14 @@ type Call[R comparable] struct {
 	seq        uint64
 	state      callState
 	records    []*Record[R]
-	bytes      int64         // of the input
-	output     int64         // bytes held
-	wanted     int64         // bytes of its last request for room
-	leader     *partition[R] // of its first record
-	isRotation bool          // see rotate
-	isShort    bool          // see leavesOutBacklog
-	tag        *retry[R]     // only calls with the same tag share a transaction
-	written    bool          // the open transaction has some of its output
-	counted    bool          // as evidence of success
+	bytes      int64     // of the input
+	output     int64     // bytes held
+	wanted     int64     // bytes of its last request for room
+	isRotation bool      // see rotate
+	isShort    bool      // see leavesOutBacklog
+	tag        *retry[R] // only calls with the same tag share a transaction
+	written    bool      // the open transaction has some of its output
+	counted    bool      // as evidence of success
 
 	skipped      map[R]bool // of Accepted
 	peekedOffset int64
@@ -263,12 +262,12 @@ func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
 func (s *Scheduler[R]) run(c *Call[R]) {
 	s.running = append(s.running, c)
 	if len(c.records) > 0 {
-		c.leader = c.records[0].partition
-		if k := c.records[0].chain; k != nil {
+		first := c.records[0]
+		if k := first.chain; k != nil {
 			k.runningSince = s.now
 		}
-		c.leader.running++
-		s.updateTickets(c.leader)
+		first.partition.running++
+		s.updateTickets(first.partition)
 	}
 	c.sawRebalance = len(s.revocations) > 0
 	s.emit(StartCall[R]{Call: c})

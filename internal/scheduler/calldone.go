@@ -51,12 +51,13 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 
 func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	s.running = without(s.running, c)
-	if c.leader != nil {
-		if k := c.records[0].chain; k != nil {
+	if len(c.records) > 0 {
+		first := c.records[0]
+		if k := first.chain; k != nil {
 			k.callTime, k.runningSince = average(k.callTime, s.now.Sub(c.Began)), time.Time{}
 		}
-		c.leader.running--
-		s.updateTickets(c.leader)
+		first.partition.running--
+		s.updateTickets(first.partition)
 	}
 	if c.wanted > 0 { // it gives back the room that it was granted
 		s.holdOutput(c, -c.output)

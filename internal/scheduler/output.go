@@ -70,7 +70,9 @@ func (s *Scheduler[R]) mayWaitForRoom(c *Call[R]) bool {
 
 // followsWaitForRoom keeps the calls of one partition from taking up all of Concurrency while they wait.
 func (s *Scheduler[R]) followsWaitForRoom(r *Record[R]) bool {
-	return slices.ContainsFunc(s.needRoom, func(c *Call[R]) bool { return c.leader == r.partition && c.records[0].seq < r.seq })
+	return slices.ContainsFunc(s.needRoom, func(c *Call[R]) bool {
+		return len(c.records) > 0 && c.records[0].partition == r.partition && c.records[0].seq < r.seq
+	})
 }
 
 // bulk is what an earlier call has shown about the size of a record's output.

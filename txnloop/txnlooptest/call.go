@@ -1,7 +1,6 @@
 package txnlooptest
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -64,7 +63,6 @@ func Replay(ctx context.Context, handle txnloop.Handler, input ...*kgo.Record) (
 	if err != nil {
 		return Result{}, err
 	}
-	first.Output = snapshot(first.Output) // the promises may reuse their records
 	member.Discard(output)
 	second, err := Call(ctx, handle, input...)
 	if err != nil {
@@ -97,17 +95,6 @@ func call(ctx context.Context, handle txnloop.Handler, input []*kgo.Record) (res
 		}
 	}
 	return result, done.Output, nil
-}
-
-func snapshot(recs []*kgo.Record) []*kgo.Record {
-	copies := make([]*kgo.Record, len(recs))
-	for i, r := range recs {
-		copies[i] = &kgo.Record{Topic: r.Topic, Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value)}
-		for _, h := range r.Headers {
-			copies[i].Headers = append(copies[i].Headers, kgo.RecordHeader{Key: h.Key, Value: bytes.Clone(h.Value)})
-		}
-	}
-	return copies
 }
 
 // difference describes the first difference, or returns "".
