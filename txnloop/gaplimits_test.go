@@ -60,6 +60,10 @@ func TestGapsStayWithinTheBrokersLimit(t *testing.T) {
 					k.pass(time.Minute)
 				}
 				require.Less(k, p.Stats().Records, int64(60))
+				require.ErrorContains(k, p.awaitFailure("close gaps").Err, "offset 0 of partition 0")
+				k.eventually("the status names the setting", func() bool {
+					return strings.Contains(fmt.Sprint(p.Status().Err), "gaps fill the brokers' offset.metadata.max.bytes")
+				})
 				isFixed.Store(true)
 				k.closedGaps()
 				require.Equal(k, mayDescribe, len(p.failed("commit")) == 0)

@@ -64,6 +64,23 @@ func TestStopBehindAHotKeyRepeatsNoCall(t *testing.T) {
 		p.awaitRecords(200)
 		require.NoError(k, p.stop())
 		require.EqualValues(k, log.count(), p.Stats().Records)
+		require.Empty(k, p.failed("close gaps"))
+	})
+}
+
+func TestStopRunsNoGapInVainAndReportsWhatIsRepeated(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.upload(0, 400, func(n int) string { return string(rune('a' + n/100)) })
+		var log callLog
+		p := k.run(log.wrap(k.taking(200*time.Millisecond)), txnloop.Concurrency(16))
+		p.awaitRecords(10)
+		k.pass(100 * time.Millisecond)
+		calls := log.count()
+		require.NoError(k, p.stop())
+		require.LessOrEqual(k, log.count(), calls+4, "only the running calls finish, since the first key needs 18 s more")
+		f := p.awaitFailure("close gaps")
+		require.Equal(k, log.count()-int(p.Stats().Records), f.Records)
+		require.ErrorContains(k, f.Err, "CommitPastGaps")
 	})
 }
 

@@ -52,8 +52,8 @@ func (s *Scheduler[R]) isGivingUp(p *partition[R]) bool {
 
 func (s *Scheduler[R]) pause() {
 	if s.settlePause(); !s.paused && s.cfg.Ordering == ByKey && len(s.running) > 0 {
-		s.findGaps(s.partitions)
 		s.pauseUntil = s.now.Add(s.cfg.CallTimeout)
+		s.findGaps(s.partitions)
 	}
 	s.paused = true
 }
@@ -108,14 +108,15 @@ func (s *Scheduler[R]) findGaps(partitions []*partition[R]) {
 	}
 }
 
-// limitDrain finds the last call that a drain can commit. Results behind a failing record cannot be.
+// limitDrain finds the last call that a drain can commit. Results behind a failing record cannot be, nor
+// those behind a key that needs more time than is left. Running their gaps would only add to the waste.
 func (s *Scheduler[R]) limitDrain(p *partition[R]) {
 	limit := p.drainUpTo
 	p.drainUpTo = 0
 	if s.cfg.Ordering != ByKey || s.commitsPastGaps(p) {
 		return
 	}
-	for r := p.head; r != nil && r.seq <= limit && (r.state != queued || s.maySucceedSoon(r)); r = r.next {
+	for r := p.head; r != nil && r.seq <= limit && (r.state != queued || s.maySucceedSoon(r) && s.mayStartInTime(r)); r = r.next {
 		if r.state != queued {
 			p.drainUpTo = r.seq
 		}
@@ -128,6 +129,15 @@ const chanceFailures = 3
 func (s *Scheduler[R]) maySucceedSoon(r *Record[R]) bool {
 	g := r.retry
 	return g == nil || g.isAlone() && g.failures <= chanceFailures && !g.outputRejected && !g.notBefore.After(s.now)
+}
+
+// mayStartInTime takes the more hopeful estimate of a call, because giving up too early repeats calls too.
+func (s *Scheduler[R]) mayStartInTime(r *Record[R]) bool {
+	if !r.waits {
+		return true
+	}
+	at := s.now.Add(min(r.chain.callTime, r.partition.recordTime) * time.Duration(r.place-r.chain.next-1))
+	return at.Before(s.drainUntil) || at.Before(s.pauseUntil)
 }
 
 // limitDrains follows the failure of records.
@@ -171,6 +181,7 @@ func (s *Scheduler[R]) allowRebalances() {
 		rev := s.revocations[0]
 		s.revocations = s.revocations[1:]
 		s.frozen = s.frozen || rev.suspend && s.suspended
+		s.reportStranded(rev.partitions)
 		s.dropAll(rev.partitions)
 		s.emit(AllowRebalance{Allow: rev.allow})
 	}
@@ -276,7 +287,8 @@ func (s *Scheduler[R]) finishStop() {
 	if !s.cfg.isOrdered() && !s.releaseAll() {
 		return
 	}
-	s.dropAll(slices.Clone(s.partitions)) // discards the results behind a gap
+	s.reportStranded(s.partitions)
+	s.dropAll(slices.Clone(s.partitions))
 	for _, rev := range s.revocations {
 		s.emit(AllowRebalance{Allow: rev.allow})
 	}

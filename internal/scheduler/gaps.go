@@ -2,6 +2,8 @@ package scheduler
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"math"
 	"slices"
 )
@@ -69,7 +71,8 @@ type gaps struct {
 	cutAt       int64  // where the ranges of the commit in progress end, because of a truncation since it began
 	truncatedAt uint64 // the seq of the last fetch that went backward
 	hasResults  bool   // some that no commit has considered
-	isFull      bool   // results are held because their ranges would not fit
+	isFull      bool   // results are held until the gaps before them close
+	overflows   bool   // the reason is that their ranges would not fit
 }
 
 // commitsPastGaps is false while the partition has records from before and after a truncation, whose
@@ -155,6 +158,7 @@ func (s *Scheduler[R]) appendCommittable(calls []*Call[R], p *partition[R], tag 
 		n = (prefix + n) / 2
 	}
 	if tag == nil {
+		s.setOverflows(p, n < len(recs) && !p.isOutOfOrder())
 		p.isFull, p.hasResults = n < len(recs) || n == 0 && all > 0, n > 0 && n < all
 	}
 	if p.hasResults && n > 0 {
@@ -209,4 +213,43 @@ func (p *partition[R]) progressPastGaps() Offset {
 	}
 	o.Finished = p.finished.with(added).Within(o.Position.Offset, math.MaxInt64)
 	return o
+}
+
+const opGaps = "close gaps"
+
+var (
+	errOverflow = errors.New("later results wait for this record, because the partition's gaps fill the brokers' offset.metadata.max.bytes: " +
+		"fix or reject the records in the gaps, or raise that setting")
+	errStranded = errors.New("the partition is released before this record has finished, so its next owner will repeat later calls that have succeeded")
+)
+
+func (s *Scheduler[R]) setOverflows(p *partition[R], overflows bool) {
+	if overflows && !p.overflows {
+		gap := p.head
+		for gap.next != nil && gap.isProcessed() {
+			gap = gap.next
+		}
+		s.report(Failure{Op: opGaps, Err: s.cfg.describe(gap.Value, errOverflow)})
+	}
+	p.overflows = overflows
+}
+
+// reportStranded reports the results that a drain has left behind a gap.
+func (s *Scheduler[R]) reportStranded(partitions []*partition[R]) {
+	err := errStranded
+	if s.cfg.FitsGaps == nil {
+		err = fmt.Errorf("%w; CommitPastGaps avoids that", err)
+	}
+	s.tidy()
+	for _, p := range partitions {
+		stranded := 0
+		for r := p.head; r != nil; r = r.next {
+			if r.state == processed {
+				stranded++
+			}
+		}
+		if stranded > 0 {
+			s.report(Failure{Op: opGaps, Records: stranded, Err: s.cfg.describe(p.head.Value, err)})
+		}
+	}
 }

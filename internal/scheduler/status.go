@@ -1,6 +1,9 @@
 package scheduler
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // Status is a snapshot of a scheduler.
 type Status struct {
@@ -53,7 +56,9 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 		st.Partitions = append(st.Partitions, ps)
 	}
 	if st.Err == nil && blocked != nil {
-		st.Err = s.cfg.describe(blocked.Value, *blocked.cause)
+		if st.Err = s.cfg.describe(blocked.Value, *blocked.cause); blocked.partition.overflows {
+			st.Err = fmt.Errorf("%w; %w", st.Err, errOverflow)
+		}
 	}
 	return st
 }
