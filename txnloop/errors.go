@@ -113,7 +113,8 @@ func stackOf(err error) []byte {
 func Retriable(err error) error { return RetryAfter(err, 0) }
 
 // RetryAfter is [Retriable], and the record is not retried sooner than d. Use it to pass on the delay
-// of a response such as HTTP 429. Other keys and partitions continue meanwhile.
+// of a response such as HTTP 429. Other partitions continue meanwhile. Other keys of the same partition run
+// with [Concurrency], and are committed with [CommitPastGaps].
 //
 // A handler that takes batches delays all records of the call, unless it names one with a [*RecordError].
 // The delay is in the member's memory: after a rebalance or restart, the record is retried immediately.

@@ -185,7 +185,7 @@ func TestMissingOutputTopicFailsOnlyItsCalls(t *testing.T) {
 		p := k.run(k.routing(oneOf(0, 1, 2)), concurrency)
 		require.ErrorIs(k, p.awaitFailure("produce").Err, kerr.UnknownTopicOrPartition)
 		k.requireIsolated(3)
-		require.ErrorContains(k, p.Status().Err, `topic "tenant"`)
+		require.ErrorContains(k, p.Status().Err, `create the missing output topic "tenant"`)
 		k.createTenantTopic()
 		p.awaitRecords(k.sent)
 		require.ElementsMatch(k, []int{0, 1, 2}, k.read("tenant"))

@@ -3,6 +3,7 @@ package txnloop
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -86,6 +87,9 @@ func (o *outputTopics) check(ctx context.Context, topic string) error {
 	}
 	if isTopicFault(err) {
 		c.err = &member.OutputError{Topic: topic, Err: transport.DeniedTopic(err, kmsg.ACLOperationWrite, topic)}
+	}
+	if member.IsMissingTopic(c.err) {
+		c.err = fmt.Errorf("create the missing output %w", c.err)
 	}
 	if o.cfg.waitsForTopics && member.IsMissingTopic(c.err) {
 		c.err = Retriable(c.err)

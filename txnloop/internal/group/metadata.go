@@ -49,7 +49,8 @@ func (ms *membership) readMetadata(positions map[partitionKey]scheduler.Position
 	for key, at := range positions {
 		stored, topic := ms.stored[key], topics[key.topic]
 		discard := func(reason string) {
-			ms.cfg.Warn("discarding the metadata of a committed offset, because "+reason, "topic", key.topic, "partition", key.index, "offset", stored.offset)
+			ms.cfg.Warn("discarding the metadata of a committed offset, because "+reason+"; any records committed beyond it are processed again",
+				"topic", key.topic, "partition", key.index, "offset", stored.offset)
 		}
 		switch m, err := offsetmeta.Decode(stored.metadata); {
 		case err != nil:
