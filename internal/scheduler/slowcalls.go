@@ -11,22 +11,28 @@ type slowCalls struct {
 	slowCall     time.Duration // how long they take; 0 if there was none
 	failedSlowly bool          // the last call
 	wasShort     bool          // the last call; see leavesOutBacklog
-	misjudged    int           // calls that were meant to be short, and were slow
+	misjudged    int           // short calls in a row that were slow
+	fullUntil    time.Time     // no call is short before that
 	bisectUntil  time.Time     // see waitsForBisection
 }
 
-// maxMisjudged is how often a partition of unknown speed is assumed to be quick. If every call takes a
-// second, trying each of a hundred partitions would take a hundred seconds.
-const maxMisjudged = 2
+// After maxMisjudged, only one call in about fullCalls is short, until one is quick again. If every call
+// takes a second, trying each of a hundred partitions alone would take a hundred seconds.
+const maxMisjudged, fullCalls = 2, 20
 
 func (s *Scheduler[R]) noteCallTime(c *Call[R]) {
 	took := s.now.Sub(c.Began)
 	s.wasShort, s.failedSlowly = c.isShort && took < congestedAfter, c.state == callFinished && took >= SlowCall
+	if s.wasShort {
+		s.misjudged = 0
+	}
 	if took < congestedAfter {
 		return
 	}
 	if s.slowCall = max(took, average(s.slowCall, took)); c.isShort {
-		s.misjudged++
+		if s.misjudged++; s.misjudged >= maxMisjudged {
+			s.fullUntil = s.now.Add(fullCalls * took)
+		}
 	}
 }
 
@@ -38,7 +44,7 @@ func (s *Scheduler[R]) noteCallTime(c *Call[R]) {
 // A share group locks only a few seconds of work, and so has no backlog to leave out.
 func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) bool {
 	mayBeSlow := s.hasBacklog(next) || next.recordTime == 0 || next.isDoubted || s.workOf(next) >= turnTime
-	isQuick := work < s.slowCall/3 && (work > 0 || s.misjudged < maxMisjudged)
+	isQuick := work < s.slowCall/3 && !s.now.Before(s.fullUntil)
 	return s.isCongested && s.cfg.isOrdered() && isQuick && mayBeSlow && !s.wasShort
 }
 

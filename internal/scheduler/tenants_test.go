@@ -94,6 +94,22 @@ func TestTopicThatTurnsSlowDelaysNoOtherTopic(t *testing.T) {
 	}
 }
 
+// A bulk insert takes as long for one record as for 500. Calls of one partition each would fall behind.
+func TestCallsOfAFixedCostStayFull(t *testing.T) {
+	for _, from := range []time.Duration{0, 5 * time.Second} {
+		for _, every := range []time.Duration{300 * time.Millisecond, 3 * time.Second} {
+			s := newConcurrentService()
+			s.setConcurrency(1)
+			s.clock.after(from, func() { s.callCost = time.Second })
+			for i := range time.Duration(100) {
+				s.addHealthy(every + every*i/100).timeOf = func(int64) time.Duration { return 0 }
+			}
+			s.run()
+			assert.Less(t, s.longestDelay, 6*time.Second, "from %v on, with a record every %v", from, every)
+		}
+	}
+}
+
 type trouble string
 
 const (
@@ -144,13 +160,14 @@ func (j job) key() (uint64, bool) {
 // service runs a scheduler on a source that works like kgo: it fetches again only when its last
 // response has been taken, and drops the records of paused partitions.
 type service struct {
-	clock   world // for its timers
-	cfg     scheduler.Config[job]
-	sched   *scheduler.Scheduler[job]
-	tenants []*tenant
-	topic   string // of the next tenant
-	isEach  bool
-	fetch   *scheduler.Fetch
+	clock    world // for its timers
+	cfg      scheduler.Config[job]
+	sched    *scheduler.Scheduler[job]
+	tenants  []*tenant
+	topic    string        // of the next tenant
+	callCost time.Duration // besides that of its records
+	isEach   bool
+	fetch    *scheduler.Fetch
 
 	uncommitted               map[job]bool // their calls have succeeded
 	delivered, wasted         int
@@ -292,7 +309,7 @@ func (s *service) poll() {
 }
 
 func (s *service) call(c *scheduler.Call[job]) {
-	var took time.Duration
+	took := s.callCost
 	res, finished := scheduler.Result[job]{Marks: make(map[job]scheduler.Mark)}, 0
 	for _, j := range c.Records {
 		if res.Failure != nil || s.isEach && took > scheduler.SlowCall {

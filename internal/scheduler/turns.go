@@ -17,7 +17,8 @@ import (
 //     a call of each of twelve backlogged partitions.
 //  2. Those whose speed is not known yet, beginning with those whose records trickle in.
 //  3. Those whose speed is in doubt, in the order of 1 and 2. See doubtTopic.
-//  4. Those with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
+//  4. Those with a backlog of unknown speed.
+//  5. The others with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
 //     keep all of Concurrency.
 //
 // After a second without a call for a backlog, the partition that has waited longest gets one, so none
@@ -92,21 +93,38 @@ func (s *Scheduler[R]) updateTickets(p *partition[R]) {
 	}
 }
 
+// The classes of a rank, in the order that turns lists.
+const (
+	keepsUp int64 = iota << 60
+	unknown
+	doubtedKeepsUp
+	doubtedUnknown
+	unknownBacklog
+	doubtedBacklog
+	backlog
+)
+
 func (s *Scheduler[R]) rankOf(p *partition[R]) int64 {
-	const class, perCall = 1 << 60, 1 << 44
-	var doubt int64
-	if p.isDoubted {
-		doubt = 2 * class
-	}
-	switch {
-	case !s.isCongested:
+	if !s.isCongested {
 		return 0
-	case p.recordTime == 0 && p.running == 0 && !p.hasFailed:
-		return doubt + class + int64(p.queued/max(1, p.batches))
-	case p.recordTime > 0 && !s.hasBacklog(p) && 4*p.running < 3*s.cfg.Concurrency:
-		return doubt + int64(s.workOf(p))
 	}
-	return 4*class + min(int64(p.running), math.MaxInt16)*perCall + p.turn
+	class := func(trusted, doubted int64) int64 {
+		if p.isDoubted {
+			return doubted
+		}
+		return trusted
+	}
+	isUnknown, perBatch := p.recordTime == 0 && p.running == 0 && !p.hasFailed, int64(p.queued/max(1, p.batches))
+	switch {
+	case isUnknown && s.hasBacklog(p):
+		return class(unknownBacklog, doubtedBacklog) + perBatch
+	case isUnknown:
+		return class(unknown, doubtedUnknown) + perBatch
+	case p.recordTime > 0 && !s.hasBacklog(p) && 4*p.running < 3*s.cfg.Concurrency:
+		return class(keepsUp, doubtedKeepsUp) + int64(s.workOf(p))
+	}
+	const perCall = 1 << 44
+	return backlog + min(int64(p.running), math.MaxInt16)*perCall + p.turn
 }
 
 // workOf returns how long p's queued records would take if they had the member to themselves.
