@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
@@ -96,7 +95,7 @@ func (r *runner) failure(op string, records int, err error) *scheduler.Failure {
 // Callers rely on Run to return that error. But if it always did, a supervisor would restart the worker
 // until the group had dropped every record. A restarted worker gets redelivered records, so it waits.
 func (r *runner) waitsFor(err error) bool {
-	return r.sawRedelivery.Load() && (member.IsMissingTopic(err) || member.IsAny(err, kerr.TopicAuthorizationFailed, kerr.InvalidTopicException))
+	return r.sawRedelivery.Load() && member.IsTopicFault(err)
 }
 
 // resultOf marks the records that the task has not accepted. Rejected ones end the worker as OnFatal

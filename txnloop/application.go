@@ -105,7 +105,7 @@ func (a *application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed) && !a.l.isShareGroup && a.deniedCommits.Add(1) >= maxDeniedCommits:
 		return nil
-	case isTopicFault(err):
+	case member.IsTopicFault(err):
 		a.l.outputs.forget()
 	case !member.IsUnwritable(err):
 		return nil

@@ -85,7 +85,7 @@ func (o *outputTopics) check(ctx context.Context, topic string) error {
 	if c.isWritable = err == nil; !c.isWritable {
 		c.expires = time.Now().Add(recheckAfter)
 	}
-	if isTopicFault(err) {
+	if member.IsTopicFault(err) {
 		c.err = &member.OutputError{Topic: topic, Err: transport.DeniedTopic(err, kmsg.ACLOperationWrite, topic)}
 	}
 	if member.IsMissingTopic(c.err) {
@@ -96,10 +96,6 @@ func (o *outputTopics) check(ctx context.Context, topic string) error {
 	}
 	close(c.done)
 	return c.err
-}
-
-func isTopicFault(err error) bool {
-	return member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.InvalidTopicException, kerr.TopicAuthorizationFailed)
 }
 
 func (o *outputTopics) lookUp(ctx context.Context, name string, isNew bool) error {

@@ -58,6 +58,12 @@ func IsMissingTopic(err error) bool {
 	return ok && errors.Is(err, kerr.UnknownTopicOrPartition)
 }
 
+// IsTopicFault reports whether a write has failed because its topic is missing, has an invalid name or
+// lacks an ACL.
+func IsTopicFault(err error) bool {
+	return IsAny(err, kerr.UnknownTopicOrPartition, kerr.InvalidTopicException, kerr.TopicAuthorizationFailed)
+}
+
 // IsUnwritable reports whether no broker accepts the record, for example because it is too large.
 func IsUnwritable(err error) bool {
 	return IsAny(err, kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp)
