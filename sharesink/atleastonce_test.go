@@ -82,20 +82,29 @@ func TestWorkersShareANetclient(t *testing.T) {
 // asserts that a second one is given them again.
 func (k *kit) crash(die func(nw *faultnet.Net, w *running), put func(nw *faultnet.Net) error) {
 	k.Helper()
-	k.produce(10)
+	const warmUp = 100 // records, after which one fetch has room for all 30
+	k.produce(warmUp)
 	nw := k.network()
 	cfg := k.atLeastOnce()
 	cfg.CommitInterval, cfg.StopTimeout = time.Hour, 100*time.Millisecond
-	first := &task{put: func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error { return put(nw) }}
+	first := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		switch last := rs[len(rs)-1].Offset; {
+		case last >= warmUp:
+			return put(nw)
+		case last == warmUp-1:
+			k.produce(30)
+		}
+		return nil
+	}}
 	w := k.run(k.client(kgo.Dialer(nw.Dial)), cfg, only(first))
-	k.eventually(func() bool { return first.count() == 10 }, "the first worker has taken all")
+	k.eventually(func() bool { return first.count() == warmUp+30 }, "the first worker has taken all")
 	die(nw, w)
 
 	second := new(task)
 	w2 := k.run(k.nc, k.atLeastOnce(), only(second))
-	k.eventually(func() bool { return second.count() == 10 }, "nothing is lost")
+	k.eventually(func() bool { return second.count() == 30 }, "nothing is lost")
 	require.NoError(k, w2.stop())
-	require.Equal(k, once("", 0, 10), second.taken)
+	require.Equal(k, once("", warmUp, warmUp+30), second.taken)
 	k.nothingLeft()
 }
 

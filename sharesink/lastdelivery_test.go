@@ -221,15 +221,17 @@ func TestLockLostBeforeTheCommitInTheLastDelivery(t *testing.T) {
 		k.config("share.delivery.count.limit", "2")
 		k.config("share.record.lock.duration.ms", "2000")
 		nw, h := k.network(), new(hooks)
-		nw.Inject(faultnet.Fault{Key: keyTxnShareAcknowledge, Node: faultnet.Any, Times: 2, Action: faultnet.Delay, Delay: 2500 * time.Millisecond})
+		// The records share their first commit. In the last delivery, each has its own.
+		late := nw.Inject(faultnet.Fault{Key: keyTxnShareAcknowledge, Node: faultnet.Any, Times: 4, Action: faultnet.Delay, Delay: 2500 * time.Millisecond})
 		cfg := k.exactlyOnce()
 		cfg.DeadLetterTopic = k.letters
-		k.produce(1)
+		k.produce(3)
 		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: k.mirror}))
-		k.eventually(func() bool { return len(h.of("last delivery")) > 0 }, "the last delivery is reported")
+		k.eventually(func() bool { return len(h.of("last delivery")) == 3 }, "the last deliveries are reported")
 		require.NoError(k, w.stop())
+		require.EqualValues(k, 4, late.Hits())
 		require.Empty(k, k.read(k.out))
-		require.Equal(k, once("", 0, 1), k.read(k.letters))
+		require.Equal(k, once("", 0, 3), k.read(k.letters))
 		k.nothingLeft()
 	}, txntest.KIP1289(txntest.LocksExpire))
 }
