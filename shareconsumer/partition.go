@@ -43,7 +43,7 @@ func (p *sharePartition) rangeOf(a ackRange) Range {
 
 // isFetchable reports whether the next fetch may include the partition.
 func (p *sharePartition) isFetchable(now time.Time) bool {
-	return p.assigned && !now.Before(p.notBefore) && p.node.proto.isWanted(p.topic)
+	return p.assigned && !now.Before(p.notBefore) && p.node.proto.isWanted(p.topic) && !p.isSkipped()
 }
 
 // holdsRecords reports whether records of the partition are not acknowledged yet.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -76,10 +77,11 @@ type protocol struct {
 	// Records waiting for Poll.
 	buffer        recordBuffer
 	pace          pace
-	paused        map[string]bool // topics
-	lastDelivery  int64           // the delivery count from which records are kept without a lock; 0 if none is
-	drained       bool            // no more fetches: see drain
-	fetchingAhead bool            // sendPending also fetches from nodes that have no records in the buffer
+	paused        map[string]bool                // topics
+	skipped       map[scheduler.PartitionID]bool // see skip
+	lastDelivery  int64                          // the delivery count from which records are kept without a lock; 0 if none is
+	drained       bool                           // no more fetches: see drain
+	fetchingAhead bool                           // sendPending also fetches from nodes that have no records in the buffer
 	pollsWaiting  int
 	polled        []*lockedRecord // with ImplicitAcks, the records that the next Poll accepts
 	pollErr       error           // group or node error for the next Poll to return
@@ -109,6 +111,7 @@ func (pr *protocol) init(tc *transport.Client, group string, cfg config, txns *t
 		closed: make(chan struct{}), heartbeatNow: make(chan struct{}, 1), heartbeatsEnded: make(chan struct{}), changed: make(chan struct{}),
 		pace: pace{most: cfg.maxRecords, limit: cfg.maxRecords}, topics: cfg.topics, subscribed: set(cfg.topics), topicsKnown: -1,
 		leaderUnknown: make(map[partitionKey]error), nodes: make(map[int32]*node), paused: make(map[string]bool),
+		skipped:    make(map[scheduler.PartitionID]bool),
 		unresolved: make(map[int]int),
 	}
 	tc.EachHook(pr.hooks.add)

@@ -17,6 +17,7 @@ func (s *source) fetch(ctx context.Context, f scheduler.Fetch) (Batch, error) {
 		locks = 1
 	}
 	pr.limitLocks(locks)
+	pr.skip(f.Skip)
 	b, err := pr.poll(ctx, f.Records)
 	add := func(more Batch) {
 		b.Records, b.Errs = append(b.Records, more.Records...), append(b.Errs, more.Errs...)
@@ -63,6 +64,23 @@ func (pr *protocol) limitLocks(n int) {
 	for _, node := range pr.nodes {
 		node.refetches = 0
 	}
+}
+
+// skip leaves partitions out of the next fetches. Unlike pausing a topic, it releases nothing.
+//
+// The next fetch removes them from the share session. The broker keeps their locks, and still accepts
+// renewals and acknowledgements. But if the connection breaks, it holds those locks until they expire.
+func (pr *protocol) skip(partitions []scheduler.PartitionID) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	clear(pr.skipped)
+	for _, id := range partitions {
+		pr.skipped[id] = true
+	}
+}
+
+func (p *sharePartition) isSkipped() bool {
+	return p.node.proto.skipped[scheduler.PartitionID{Topic: p.topic, Index: p.key.partition}]
 }
 
 // awaitsClaimLog reports whether fetches wait for a read of the claim log. Redelivered records stay out

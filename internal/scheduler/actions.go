@@ -20,6 +20,8 @@ type Fetch struct {
 	Locks int
 	// OneFirst locks one record, and further ones only if its [Delivery] is Early.
 	OneFirst bool
+	// Skip lists the partitions in which a share group must lock no more records.
+	Skip []PartitionID
 	// Drain returns the records that a share group has already locked, and fetches no more.
 	Drain bool
 }

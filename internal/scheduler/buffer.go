@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"slices"
 	"time"
 )
 
@@ -8,6 +9,8 @@ import (
 // failing record a quarter, only each partition's oldest record may start. Partitions with little output
 // share another quarter. A share group waits for the next commit instead.
 type buffer struct {
+	skips
+
 	bytes, output int64 // bytes includes output
 
 	fetching, canceling bool
@@ -20,9 +23,6 @@ type buffer struct {
 const (
 	// minBuffered records stay in a blocked partition: the failing one, and one for a probe.
 	minBuffered = 2
-	// maxQueuedLocks is how many records of a share group may wait. Another member may be able to
-	// process further ones.
-	maxQueuedLocks = 500
 	// fetchTime is how long a commit waits for records that the source has announced.
 	fetchTime = 10 * time.Millisecond
 )
@@ -93,16 +93,17 @@ func (s *Scheduler[R]) idleUntilNow() time.Time {
 }
 
 func (s *Scheduler[R]) regulateFetch() {
-	limit := s.fetchLimit()
+	s.chooseSkips()
+	limit, isOutdated := s.fetchLimit(), !slices.Equal(s.skipped, s.fetchSkips)
 	switch {
 	case !s.fetching && limit > 0:
-		f := Fetch{Records: limit, Bytes: s.room()}
+		f := Fetch{Records: limit, Bytes: s.room(), Skip: slices.Clone(s.skipped)}
 		if s.isRationing() {
 			f.Bytes, f.Share = min(f.Bytes, max(1, s.portion/2)), s.portion
 		}
 		s.startFetch(s.limitLocks(f))
-	case !s.fetching || s.canceling || limit > 0:
-	case s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():
+	case !s.fetching || s.canceling || limit > 0 && !isOutdated:
+	case isOutdated || s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():
 		// A share group's records would be locked while they cannot be processed.
 		s.canceling = true
 		s.emit(CancelFetch{})
@@ -110,7 +111,7 @@ func (s *Scheduler[R]) regulateFetch() {
 }
 
 func (s *Scheduler[R]) startFetch(f Fetch) {
-	s.fetching, s.fetchSince = true, s.now
+	s.fetching, s.fetchSince, s.fetchSkips = true, s.now, f.Skip
 	s.emit(f)
 }
 
@@ -143,13 +144,13 @@ func (s *Scheduler[R]) fetchLimit() int {
 		}
 		return s.cfg.MaxRecords
 	}
-	if s.hasSolo() || s.hasFresh(s.cfg.Concurrency) || s.queued >= max(maxQueuedLocks, s.cfg.Concurrency) || !s.hasCome(s.backoff.until) {
+	if s.hasSolo() || s.hasFresh(s.cfg.Concurrency) || !s.mayLockMore() {
 		return 0
 	}
 	if !s.cfg.isSerial() {
 		return s.cfg.MaxRecords
 	}
-	if !s.canStartCall() {
+	if !s.canStartCall() && !s.runsSkipped() {
 		return 0
 	}
 	return s.callLimit()
@@ -165,6 +166,9 @@ func (s *Scheduler[R]) hasFresh(n int) bool {
 		}
 	}
 	for _, t := range s.lines[fresh] {
+		if s.isSkipped(t.partition) {
+			continue
+		}
 		if n -= s.freshIn(t.partition); n <= 0 {
 			break
 		}

@@ -116,7 +116,11 @@ func (s *Scheduler[R]) limitLocks(f Fetch) Fetch {
 	if s.cfg.isOrdered() {
 		return f
 	}
-	if n := max(cmp.Or(s.deliveries.size.records, firstFetch), s.cfg.Concurrency); n < s.cfg.MaxRecords {
+	n := max(cmp.Or(s.deliveries.size.records, firstFetch), s.cfg.Concurrency)
+	if s.isIsolating && s.newlyFailing > 0 {
+		n = min(n, firstFetch) // it may be an outage, which would lock a full fetch in every partition
+	}
+	if n < s.cfg.MaxRecords {
 		f.Records, f.Locks = min(f.Records, n), n
 	}
 	f.OneFirst = !s.deliveries.sawEarly
@@ -132,6 +136,10 @@ func countRequeued[R comparable](res *Result[R]) (n int) {
 	return n
 }
 
+func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
+	return !res.Undo && slices.ContainsFunc(c.Records, func(r R) bool { return res.markOf(r).Verdict == Accept })
+}
+
 // measureCall sizes the next fetches by a call that has returned.
 func (s *Scheduler[R]) measureCall(c *Call[R], res *Result[R]) {
 	if s.cfg.isOrdered() || c.Probe {
@@ -140,12 +148,17 @@ func (s *Scheduler[R]) measureCall(c *Call[R], res *Result[R]) {
 	size, t := &s.deliveries.size, timing{len(c.Records), max(time.Microsecond, s.now.Sub(c.Began))}
 	size.records = cmp.Or(size.records, firstFetch)
 	switch {
+	case res.Failure != nil && !hasAccepted(c, res):
+		// An outage's quick failures must not look like a fast handler.
+		if !s.cfg.isSerial() && (timing{s.cfg.Concurrency, t.took}).fitting() < size.records {
+			size.afterConcurrent(t.took, s.cfg.Concurrency)
+		}
 	case !s.cfg.isSerial():
 		size.afterConcurrent(t.took, s.cfg.Concurrency)
 	case res.Failure == nil && !res.Undo:
 		size.afterBatch(t, countRequeued(res))
 	case t.took < fetchedWork:
-		// It may have failed at its first record, which says nothing about the rate. But without any
+		// It may have failed at its second record, which says nothing about the rate. But without any
 		// growth, each few failing records would delay those behind them by another backoff.
 		size.records = max(size.records, 2*t.records)
 	}

@@ -25,7 +25,7 @@
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
 //  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call:
-//     see turns.go, slowcalls.go, shares.go and backoff.go.
+//     see turns.go, slowcalls.go, shares.go, skips.go and backoff.go.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
 //     Keys run only as far ahead as a drain can close the gaps: see runahead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.

@@ -57,7 +57,11 @@ func formatFailure(f *scheduler.Failure) string {
 func formatAction(a scheduler.Action) string {
 	switch a := a.(type) {
 	case scheduler.Fetch:
-		return words("fetch", when(a.Drain, "drain"))
+		parts := []string{"fetch", when(a.Drain, "drain"), when(len(a.Skip) > 0, "skipping")}
+		for _, p := range a.Skip {
+			parts = append(parts, p.Topic)
+		}
+		return words(parts...)
 	case scheduler.PauseFetch:
 		return "pause-fetch " + a.Partition.Topic
 	case scheduler.ResumeFetch:

@@ -29,6 +29,9 @@ func (w *world) reach(l *log) (near, far []*entry) {
 
 func (w *world) acquire(l *log, limit int) (b batch, ok bool) {
 	b.Partition.Topic = l.topic
+	if slices.Contains(w.fetch.Skip, b.Partition) {
+		return b, false
+	}
 	near, _ := w.reach(l)
 	for _, e := range near {
 		if !e.finished && e.held == nil && len(b.Records) < limit {

@@ -1,0 +1,95 @@
+package scheduler
+
+import "slices"
+
+// skips keeps a share group's failing partitions from stopping the fetches of the others (rule 10).
+//
+// A member fetches only what it can run soon. Suppose that all records of one partition fail. They wait
+// for its backoff, so the member would never fetch again. Once a record has failed for congestedAfter,
+// fetches therefore skip its partition while that cannot use more records, and its records no longer
+// count as work. A shorter failure skips nothing, because a fetch that finds the other partitions empty
+// keeps the share session busy for half a second.
+//
+// The broker's own limit on locks is no substitute. It allows 2,000 in each partition, and a restart
+// during an outage would cost them all a delivery.
+//
+// With [Postpone] nothing is skipped, because a failure there means that the destination is down.
+type skips struct {
+	isIsolating bool          // some partition keeps failing
+	skipped     []PartitionID // by the next fetch
+	fetchSkips  []PartitionID // of the fetch in progress
+}
+
+const (
+	// maxQueuedLocks is how many records of a share group may wait. Another member may be able to
+	// process further ones. Beyond it, only partitions with fewer than manyFailing are fetched.
+	maxQueuedLocks = 500
+	manyFailing    = firstFetch
+	// maxLocks waiting records stop those fetches too.
+	maxLocks = 10_000
+)
+
+func (s *Scheduler[R]) chooseSkips() {
+	s.skipped = s.skipped[:0]
+	s.isIsolating = s.failing > 0 && !s.cfg.isOrdered() && slices.ContainsFunc(s.partitions, s.keepsFailing)
+	if !s.isIsolating {
+		return
+	}
+	for _, p := range s.partitions {
+		if s.isSkipped(p) {
+			s.skipped = append(s.skipped, p.id)
+		}
+	}
+}
+
+func (s *Scheduler[R]) isSkipped(p *partition[R]) bool {
+	switch {
+	case !s.isIsolating:
+		return false
+	case p.failing >= manyFailing && s.hasManyLocks():
+		return true
+	case !s.keepsFailing(p):
+		return false
+	case p.failing < manyFailing && p.backoff.failures == 0: // its new records succeed
+		return s.freshIn(p) > 0 && s.isBraked(p, fresh)
+	}
+	return s.freshIn(p) > 0 || s.holds(&p.backoff) || s.cfg.isSerial() && p.running > 0
+}
+
+// keepsFailing reports whether a share partition's oldest failing record has failed for congestedAfter.
+func (s *Scheduler[R]) keepsFailing(p *partition[R]) bool {
+	if p.failing == 0 || s.cfg.isOrdered() || s.cfg.Retry != Search {
+		return false
+	}
+	for r := p.head; r != nil; r = r.next {
+		if r.retry != nil {
+			return s.hasCome(r.retry.since.Add(congestedAfter))
+		}
+	}
+	return false
+}
+
+func (s *Scheduler[R]) hasManyLocks() bool {
+	return max(s.queued, s.failing) >= max(maxQueuedLocks, s.cfg.Concurrency)
+}
+
+// mayLockMore reports whether a share group's waiting records and backoff allow a fetch.
+func (s *Scheduler[R]) mayLockMore() bool {
+	if s.isIsolating {
+		return s.queued < max(maxLocks, s.cfg.Concurrency)
+	}
+	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency) && !s.holds(&s.backoff)
+}
+
+// mayShareCall reports false if p's records would probably fail those of q, or the reverse.
+func (s *Scheduler[R]) mayShareCall(p, q *partition[R]) bool {
+	return s.keepsFailing(p) == s.keepsFailing(q)
+}
+
+// runsSkipped reports whether the serial call is for a skipped partition. Slow failing calls may follow
+// each other without a break, so a fetch cannot wait for one.
+func (s *Scheduler[R]) runsSkipped() bool {
+	return slices.ContainsFunc(s.running, func(c *Call[R]) bool {
+		return len(c.records) > 0 && !c.overdue && s.isSkipped(c.records[0].partition)
+	})
+}
