@@ -19,13 +19,13 @@ import (
 )
 
 // runCopy copies a record from "in" to "out" for a minute, and returns the output and the error of Run.
-func runCopy(t *testing.T, cluster *txntest.Cluster, in txnloop.Source, beforeRun func()) ([]*kgo.Record, error) {
+func runCopy(t *testing.T, cluster *txntest.Cluster, in txnloop.Source, beforeRun func(), opts ...kgo.Opt) ([]*kgo.Record, error) {
 	t.Helper()
 	writer, err := kgo.NewClient(cluster.Opts()...)
 	require.NoError(t, err)
 	require.NoError(t, writer.ProduceSync(t.Context(), &kgo.Record{Topic: "in"}).FirstErr())
 	writer.Close()
-	nc, err := cluster.NewClient()
+	nc, err := cluster.NewClient(opts...)
 	require.NoError(t, err)
 	defer nc.Close()
 	loop, err := txnloop.New(nc, in, txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, _ *kgo.Record) error {
@@ -59,6 +59,31 @@ func TestStartSurvivesOneRejectedLogin(t *testing.T) {
 				require.Equal(t, 1, rejected.Hits())
 			})
 		})
+	}
+}
+
+func TestLoginOfTheGroupsClientShowsThatCredentialsWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "in", "out"), txntest.Superuser("PLAIN", "user", "secret"))
+		// The netclient cannot connect until the group's client has had logins accepted and rejected.
+		var rejected *txntest.Injection
+		out, err := runCopy(t, cluster, txnloop.ConsumerGroup("g", []string{"in"}, kgo.WithHooks(slowConnect(0))), func() {
+			rejected = cluster.Inject(txntest.Fault{
+				Key: int16(kmsg.SASLAuthenticate), Node: txntest.AnyNode, Skip: 2, Times: 3, Action: txntest.Answer, Code: kerr.SaslAuthenticationFailed.Code,
+			})
+		}, kgo.WithHooks(slowConnect(time.Second)))
+		require.NoError(t, err)
+		require.Len(t, out, 1)
+		require.Equal(t, 3, rejected.Hits())
+	})
+}
+
+// slowConnect delays the handshake of each connection, on the bubble's clock.
+type slowConnect time.Duration
+
+func (d slowConnect) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if key == int16(kmsg.SASLHandshake) {
+		time.Sleep(time.Duration(d))
 	}
 }
 

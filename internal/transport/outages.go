@@ -69,7 +69,7 @@ func isHandover(err error) bool {
 // OnBrokerWrite counts a broken connection that kgo may replace without reporting an error.
 func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
 	if err == nil {
-		w.c.logins.noteWrite(kmsg.Key(key))
+		w.c.NoteWrite(kmsg.Key(key))
 	} else if !errors.Is(err, context.Canceled) {
 		w.c.NoteOutage()
 	}

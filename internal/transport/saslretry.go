@@ -28,9 +28,10 @@ type logins struct {
 	first, last time.Time  // of the current series of rejections
 }
 
-// noteWrite records that a request was written. Only those of the handshake precede the authentication.
-func (l *logins) noteWrite(key kmsg.Key) {
-	if !l.worked.Load() && key != kmsg.ApiVersions && key != kmsg.SASLHandshake && key != kmsg.SASLAuthenticate {
+// NoteWrite records that a request was written with the client's credentials, perhaps by a group's kgo
+// client. Only those of the handshake precede the authentication.
+func (c *Client) NoteWrite(key kmsg.Key) {
+	if l := &c.logins; !l.worked.Load() && key != kmsg.ApiVersions && key != kmsg.SASLHandshake && key != kmsg.SASLAuthenticate {
 		l.worked.Store(true)
 	}
 }

@@ -74,8 +74,9 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 // hooks are a membership's kgo hooks.
 type hooks struct{ ms *membership }
 
-// OnBrokerWrite notices the classic protocol, to which kgo may fall back from KIP-848.
+// OnBrokerWrite notices a successful login, and the classic protocol, to which kgo may fall back from KIP-848.
 func (h hooks) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	h.ms.tc.NoteWrite(kmsg.Key(key))
 	if key == int16(kmsg.JoinGroup) {
 		h.ms.mu.Lock()
 		defer h.ms.mu.Unlock()
