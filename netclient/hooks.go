@@ -27,7 +27,9 @@ type Retry struct {
 	Err error
 }
 
-// HookRetry is called for each failed attempt that will be retried.
+// HookRetry is called for each failed attempt that will be retried. The
+// attempts of a request are reported in order. A Produce request is retried
+// without waiting for the hook, so Flush may return before the hook is called.
 //
 // Register hooks with [WithHooks], or with kgo.WithHooks if they also implement
 // a kgo hook interface. They must be fast and safe for concurrent use, and must

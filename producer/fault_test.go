@@ -3,6 +3,7 @@ package producer_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -273,6 +274,12 @@ func (h *retryHook) OnRetry(r netclient.Retry) {
 	}
 }
 
+func (h *retryHook) reported() []netclient.Retry {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.retries)
+}
+
 // HookRetry is called for each Produce that is sent again, whatever the reason.
 func TestHookRetry(t *testing.T) {
 	t.Parallel()
@@ -289,10 +296,10 @@ func TestHookRetry(t *testing.T) {
 			fault.Key, fault.Node, fault.Times = int16(kmsg.Produce), faultnet.Any, 3
 			k.Net.Inject(fault)
 			k.write(p, k.rec(0, "v"))
-			hook.mu.Lock()
-			defer hook.mu.Unlock()
-			require.Len(t, hook.retries, 3)
-			for i, r := range hook.retries {
+			// The producer does not wait for the hook.
+			require.Eventually(t, func() bool { return len(hook.reported()) >= 3 }, time.Minute, time.Millisecond)
+			require.Len(t, hook.reported(), 3)
+			for i, r := range hook.reported() {
 				require.Equal(t, i+1, r.Attempt)
 				require.GreaterOrEqual(t, r.Node, int32(0))
 				require.True(t, r.MaybeSent)

@@ -156,9 +156,14 @@ func (c *Client) forget(lc *lazyClient, t Target, node int32) {
 // node.
 func (c *Client) Forget(t Target, node int32) { c.forget(c.lookup.lazy, t, node) }
 
-// Retried logs a failed attempt that will be retried and calls the user's hooks.
+// Retried calls NoteRetry and ReportRetry.
 func (c *Client) Retried(r Retry) {
-	c.noteRetry(r)
+	c.NoteRetry(r)
+	c.ReportRetry(r)
+}
+
+// ReportRetry logs a failed attempt that will be retried and calls the user's hooks.
+func (c *Client) ReportRetry(r Retry) {
 	c.log.Log(kgo.LogLevelDebug, "retrying request",
 		"request", c.keyName(r.Key), "broker", r.Node, "attempt", r.Attempt,
 		"backoff", r.Backoff, "maybe_sent", r.MaybeSent, "err", r.Err)

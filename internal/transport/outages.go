@@ -49,9 +49,9 @@ func (c *Client) NoteOutage() {
 // that hands over to another broker causes none.
 func (c *Client) OutageSince(count uint64) bool { return c.topics.outages.lastOutage.Load() > count }
 
-// noteRetry counts a retry if it is a disruption. A repaired marker is reported as a retry of
+// NoteRetry counts a retry if it is a disruption. A repaired marker is reported as a retry of
 // WriteTxnMarkers, and must not cause the next check.
-func (c *Client) noteRetry(r Retry) {
+func (c *Client) NoteRetry(r Retry) {
 	switch {
 	case r.Key == int16(kmsg.WriteTxnMarkers), !IsDisruption(r.Err):
 	case isHandover(r.Err):

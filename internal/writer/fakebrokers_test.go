@@ -19,6 +19,8 @@ type fakeBrokers struct {
 	connected chan struct{} // if set, requests are encoded when it is closed
 	leader    func() int32  // of every partition; nil if any node accepts it
 
+	concurrentDone bool // a response does not wait for the callback of the previous one, as on a real lane
+
 	mu       sync.Mutex
 	handle   func(node int32, n int, req *kmsg.ProduceRequest) *reply // n counts from 0; nil for the usual response
 	serving  map[int32]chan struct{}                                  // by node, closed when its last request completes
@@ -100,8 +102,13 @@ func (f *fakeBrokers) Produce(node int32, req kmsg.Request, written func(), done
 	before, served := f.serving[node], make(chan struct{})
 	f.serving[node] = served
 	go func() {
-		defer close(served)
-		done(f.serve(node, req, before, written))
+		resp, maybeSent, err := f.serve(node, req, before, written)
+		if f.concurrentDone {
+			close(served)
+		} else {
+			defer close(served)
+		}
+		done(resp, maybeSent, err)
 	}()
 }
 

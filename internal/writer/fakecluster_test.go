@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -26,6 +27,9 @@ type fakeCluster struct {
 	hooks    []kgo.Hook
 	maxWrite int32
 	log      logLines
+
+	onRetry      func(transport.Retry)
+	notedRetries atomic.Int32
 }
 
 func newFakeCluster() *fakeCluster {
@@ -116,9 +120,16 @@ func (*fakeCluster) BrokerMetadata(node int32) kgo.BrokerMetadata {
 	return kgo.BrokerMetadata{NodeID: node, Host: fmt.Sprintf("host%d", node)}
 }
 
-func (*fakeCluster) Retried(transport.Retry) {}
-func (*fakeCluster) Done() <-chan struct{}   { return nil }
-func (c *fakeCluster) Logger() kgo.Logger    { return kgo.BasicLogger(&c.log, kgo.LogLevelDebug, nil) }
+func (c *fakeCluster) NoteRetry(transport.Retry) { c.notedRetries.Add(1) }
+
+func (c *fakeCluster) ReportRetry(r transport.Retry) {
+	if c.onRetry != nil {
+		c.onRetry(r)
+	}
+}
+
+func (*fakeCluster) Done() <-chan struct{} { return nil }
+func (c *fakeCluster) Logger() kgo.Logger  { return kgo.BasicLogger(&c.log, kgo.LogLevelDebug, nil) }
 
 func (c *fakeCluster) OptValue(opt any) any {
 	if _, ok := opt.(func(int32) kgo.Opt); ok && c.maxWrite > 0 {

@@ -22,7 +22,6 @@ const keyProduce = 0
 func (s *sink) requestDone(q *request, resp kmsg.Response, maybeSent bool, err error) {
 	w := s.w
 	w.mu.Lock()
-	defer w.unlockAndSend()
 	q.done, q.maybeSent, q.err = true, maybeSent && q.maybeWritten(), err
 	if err == nil {
 		var ok bool
@@ -39,6 +38,27 @@ func (s *sink) requestDone(q *request, resp kmsg.Response, maybeSent bool, err e
 		s.handle(q)
 	}
 	s.send()
+	w.reportRetries()
+	w.unlockAndSend()
+}
+
+// reportRetries passes the queued retries to the user's hooks, and releases mu meanwhile.
+//
+// One goroutine reports at a time. Each response has its own goroutine, and a backoff can be
+// under a millisecond, so the report of attempt 3 could otherwise overtake that of attempt 2.
+// The batch is resent without waiting for the report, because a hook that calls Flush would
+// wait for that batch forever.
+func (w *Writer) reportRetries() {
+	for len(w.retries) > 0 && !w.reportingRetries {
+		retries := w.retries
+		w.retries, w.reportingRetries = nil, true
+		w.unlockAndSend()
+		for _, r := range retries {
+			w.cluster.ReportRetry(r)
+		}
+		w.mu.Lock()
+		w.reportingRetries = false
+	}
 }
 
 // handle processes a completed request.
@@ -71,6 +91,7 @@ func (s *sink) handle(q *request) {
 	q.batches, q.resp = nil, nil // the runtime may keep the stopped addTimer, and with it q
 	if q.retry.Attempt > 0 {
 		q.retry.Key, q.retry.Node, q.retry.MaybeSent = keyProduce, s.node, q.err == nil || q.maybeSent
+		w.cluster.NoteRetry(q.retry) // under mu, or the Txn.Own queued above could miss the disruption
 		w.retries = append(w.retries, q.retry)
 	}
 	if newPartitionsWaited {

@@ -24,7 +24,8 @@ type cluster interface {
 	EachHook(fn func(kgo.Hook))
 	Logger() kgo.Logger
 	BrokerMetadata(node int32) kgo.BrokerMetadata
-	Retried(r transport.Retry)
+	NoteRetry(r transport.Retry)
+	ReportRetry(r transport.Retry)
 	OptValue(opt any) any
 	Done() <-chan struct{} // closed when the client is closed
 }
@@ -92,8 +93,10 @@ type Writer struct {
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
-	outbox     []*request        // handed to the lane by unlockAndSend
-	retries    []transport.Retry // reported to hooks by unlockAndSend
+	outbox     []*request // handed to the lane by unlockAndSend
+
+	retries          []transport.Retry // queued for reportRetries
+	reportingRetries bool              // a goroutine is running reportRetries
 
 	space      bufferSpace
 	unfinished int64 // records handed to Produce whose promise has not returned
@@ -166,21 +169,18 @@ func (w *Writer) configure(o *Options) error {
 	return nil
 }
 
-// unlockAndSend releases mu, reports retries to the user's hooks, and hands the requests
-// in the outbox to the lane. Requests to one broker stay in order, because a sink builds
-// a request only after the previous one has been encoded.
+// unlockAndSend releases mu and hands the requests in the outbox to the lane. Requests to
+// one broker stay in order, because a sink builds a request only after the previous one
+// has been encoded.
 func (w *Writer) unlockAndSend() {
-	if len(w.outbox) == 0 && len(w.retries) == 0 {
+	if len(w.outbox) == 0 {
 		w.mu.Unlock()
 		return
 	}
-	requests, retries := append(make([]*request, 0, 4), w.outbox...), w.retries // on the stack
+	requests := append(make([]*request, 0, 4), w.outbox...) // on the stack
 	clear(w.outbox)
-	w.outbox, w.retries = w.outbox[:0], nil
+	w.outbox = w.outbox[:0]
 	w.mu.Unlock()
-	for _, r := range retries {
-		w.cluster.Retried(r)
-	}
 	for _, q := range requests {
 		s := q.sink
 		w.lane.Produce(s.node, q, func() { s.encoded(q) }, func(resp kmsg.Response, maybeSent bool, err error) {
