@@ -28,10 +28,11 @@ var heartbeats = []txnsession.Opt{
 	txnsession.TransactionTimeout(transactionTimeout), txnsession.TransactionSessionTimeout(sessionTimeout),
 }
 
-// heartbeatsWithin returns how many heartbeats the cluster gets in a time.
+// heartbeatsWithin returns how many heartbeats the cluster gets in a time. It includes one that is
+// sent at the last instant, which the next call would otherwise count.
 func (k *kit) heartbeatsWithin(d time.Duration) int {
 	n := k.cluster.Requests(wire.TxnHeartbeatKey)
-	time.Sleep(d) // the bubble's clock
+	pass(d)
 	return k.cluster.Requests(wire.TxnHeartbeatKey) - n
 }
 
@@ -78,7 +79,7 @@ func TestHeartbeatsEndWithTheTransaction(t *testing.T) {
 // heartbeatCalls are the ways in which a session learns the response to a heartbeat.
 var heartbeatCalls = map[string]func(*kit, *txnsession.Session) error{
 	"automatic": func(k *kit, s *txnsession.Session) error {
-		time.Sleep(sessionTimeout) // the bubble's clock
+		pass(sessionTimeout)
 		return s.Commit(k.Ctx())
 	},
 	"by hand": func(k *kit, s *txnsession.Session) error { return s.Heartbeat(k.Ctx()) },
@@ -142,14 +143,14 @@ func TestHeartbeatsBeforeTheFirstRecordArrives(t *testing.T) {
 		s := k.begun("id", heartbeats...)
 		p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
 		require.NoError(t, err)
-		time.Sleep(10 * sessionTimeout) // the bubble's clock
+		pass(10 * sessionTimeout)
 		require.NoError(t, s.Heartbeat(k.Ctx()))
 		require.Greater(t, none.Hits(), 20)
 
 		held := k.inject(kmsg.Produce, faultnet.DelayRequest, 1, 0)
 		written := make(chan error, 1)
 		p.Produce(t.Context(), kgo.StringRecord("r"), func(_ *kgo.Record, err error) { written <- err })
-		time.Sleep(2 * sessionTimeout) // the bubble's clock
+		pass(2 * sessionTimeout)
 		require.Equal(t, 1, held.Hits())
 		none.Remove()
 		held.Release()
@@ -166,7 +167,7 @@ func TestHeartbeatFindsANewOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", heartbeats...)
 		owner := k.takeOver("id")
-		time.Sleep(sessionTimeout / 2) // the bubble's clock
+		pass(sessionTimeout / 2)
 		require.Equal(t, txnsession.StateFatalError, s.State())
 		require.True(t, txnsession.IsFenced(s.Err()), "%v", s.Err())
 		k.commitNext(owner, "owner's")
@@ -178,12 +179,12 @@ func TestHookHeartbeatMiss(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		rec := k.record()
 		s, _ := k.open("id", "r", heartbeats...)
-		time.Sleep(sessionTimeout / 2) // the bubble's clock; after the first heartbeat
+		pass(sessionTimeout / 2) // after the first heartbeat
 		for range 3 {
 			k.Net.BlackholeAll()
-			time.Sleep(sessionTimeout * 3 / 4) // the bubble's clock
+			pass(sessionTimeout * 3 / 4)
 			k.Net.HealAll()
-			time.Sleep(sessionTimeout) // the bubble's clock
+			pass(sessionTimeout)
 		}
 		require.NoError(t, s.Commit(k.Ctx()))
 		rounds := 0
@@ -213,7 +214,7 @@ func TestHeartbeatsOfAPreparedTransactionContinue(t *testing.T) {
 		require.NoError(t, err)
 		k.respondToHeartbeats(forever, kerr.UnknownServerError)
 		before := k.Requests(wire.TxnHeartbeatKey)
-		time.Sleep(5 * sessionTimeout) // the bubble's clock
+		pass(5 * sessionTimeout)
 		require.Greater(t, k.Requests(wire.TxnHeartbeatKey), before+10)
 		require.Equal(t, txnsession.StatePrepared, s.State())
 	})
