@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -64,6 +65,7 @@ func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
 		defer cancel()
 		require.Error(o, rival.Initialize(ctx))
 		require.NoError(o, rival.Close(o.ctx()))
+		synctest.Wait() // an attempt sent at the deadline must hit the fault, or it fences the owner
 		require.Positive(o, denied.Hits())
 		denied.Remove()
 		resume()
