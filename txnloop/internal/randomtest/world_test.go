@@ -70,7 +70,8 @@ func newWorld(t *testing.T, s *scenario) *world {
 	var err error
 	w.client, err = kgo.NewClient(append(w.cluster.Opts(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.MetadataMinAge(100*time.Millisecond), kgo.DisableClientMetrics(),
-		kgo.AlwaysRetryEOF())...) // a fault may cut its handshake, which kgo takes for missing TLS
+		kgo.FetchMaxWait(500*time.Millisecond), // its first fetch may lack some partitions, and must end before they get output
+		kgo.AlwaysRetryEOF())...)               // a fault may cut its handshake, which kgo takes for missing TLS
 	require.NoError(t, err)
 	t.Cleanup(w.client.Close)
 	w.dial = w.client.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
