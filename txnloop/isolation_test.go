@@ -202,6 +202,26 @@ func TestRecordForAMissingTopicCostsNoOtherCall(t *testing.T) {
 	})
 }
 
+func TestRejectedOutputDoesNotTakeEveryRetry(t *testing.T) {
+	on(t, []setup{cooperative}, 2, func(k *kit) {
+		var isUp atomic.Bool
+		p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if recs[0].Partition == 0 {
+				tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: make([]byte, 2000)}, nil)
+			} else if !isUp.Load() {
+				return txnloop.Retriable(errBad)
+			}
+			return nil
+		}), txnloop.ProducerOpts(kgo.ProducerBatchMaxBytes(1000)))
+		k.produce(2)
+		p.awaitFailure("produce")
+		k.pass(10 * time.Second)
+		isUp.Store(true)
+		k.pass(3 * time.Second)
+		require.EqualValues(k, 1, k.committed(1))
+	})
+}
+
 func TestUnlimitedTopicRetriesMakeNoDeadLetter(t *testing.T) {
 	on(t, []setup{cooperative}, 2, func(k *kit) {
 		k.produce(1)

@@ -190,10 +190,23 @@ func (s *Scheduler[R]) charge(p *partition[R], c *Call[R], isMixed bool) {
 		p.recordTime = average(p.recordTime, took/time.Duration(len(c.records)))
 	}
 	if p.used += took; !hasMore || p.used >= turnTime || p.hasFailed {
-		s.turn++
-		p.turn, p.used = s.turn, 0
+		s.endTurn(p)
 	}
 	s.updateTickets(p)
+}
+
+// chargeRejection follows a commit that has failed for the output of a record of p. Its call has seemed
+// to succeed, so p would count as keeping up. While nothing succeeds, the member retries only one record
+// at a time, and that would always be p's.
+func (s *Scheduler[R]) chargeRejection(p *partition[R]) {
+	p.hasFailed = true
+	s.endTurn(p)
+	s.updateTickets(p)
+}
+
+func (s *Scheduler[R]) endTurn(p *partition[R]) {
+	s.turn++
+	p.turn, p.used = s.turn, 0
 }
 
 // average is never 0, which means unknown.
