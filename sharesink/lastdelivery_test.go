@@ -229,7 +229,7 @@ func TestLockLostBeforeTheCommitInTheLastDelivery(t *testing.T) {
 		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: k.mirror}))
 		k.eventually(func() bool { return len(h.of("last delivery")) == 3 }, "the last deliveries are reported")
 		require.NoError(k, w.stop())
-		require.EqualValues(k, 4, late.Hits())
+		require.Equal(k, 4, late.Hits())
 		require.Empty(k, k.read(k.out))
 		require.Equal(k, once("", 0, 3), k.read(k.letters))
 		k.nothingLeft()

@@ -78,12 +78,12 @@ func TestLoginOfTheGroupsClientShowsThatCredentialsWork(t *testing.T) {
 	})
 }
 
-// slowConnect delays the handshake of each connection, on the bubble's clock.
+// slowConnect delays the handshake of each connection.
 type slowConnect time.Duration
 
 func (d slowConnect) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	if key == int16(kmsg.SASLHandshake) {
-		time.Sleep(time.Duration(d))
+		time.Sleep(time.Duration(d)) // the bubble's clock
 	}
 }
 

@@ -101,8 +101,8 @@ func TestCallsOfAFixedCostStayFull(t *testing.T) {
 			s := newConcurrentService()
 			s.setConcurrency(1)
 			s.clock.after(from, func() { s.callCost = time.Second })
-			for i := range time.Duration(100) {
-				s.addHealthy(every + every*i/100).timeOf = func(int64) time.Duration { return 0 }
+			for i := range 100 {
+				s.addHealthy(every + every*time.Duration(i)/100).timeOf = func(int64) time.Duration { return 0 }
 			}
 			s.run()
 			assert.Less(t, s.longestDelay, 6*time.Second, "from %v on, with a record every %v", from, every)

@@ -17,10 +17,7 @@ import (
 
 // cluster is the subset of *transport.Client that the writer uses.
 type cluster interface {
-	CachedTopic(name string) *transport.Topic
-	Topic(ctx context.Context, name string) (*transport.Topic, error)
-	RefreshTopics(names ...string) <-chan struct{}
-	LeaderHint(topic string, partition, leader, epoch int32)
+	topicCache
 	EachHook(fn func(kgo.Hook))
 	Logger() kgo.Logger
 	BrokerMetadata(node int32) kgo.BrokerMetadata
@@ -28,6 +25,13 @@ type cluster interface {
 	ReportRetry(r transport.Retry)
 	OptValue(opt any) any
 	Done() <-chan struct{} // closed when the client is closed
+}
+
+type topicCache interface {
+	CachedTopic(name string) *transport.Topic
+	Topic(ctx context.Context, name string) (*transport.Topic, error)
+	RefreshTopics(names ...string) <-chan struct{}
+	LeaderHint(topic string, partition, leader, epoch int32)
 }
 
 // lane is the subset of *transport.ProduceLane that the writer uses.
