@@ -273,3 +273,26 @@ func TestSlowFormerOwnerDoesNotStopItsSuccessor(t *testing.T) {
 		}
 	})
 }
+
+func TestStaticMemberSurvivesBeingFencedByItsOwnRejoin(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		p, lost := k.process(), make(chan struct{})
+		markLost := sync.OnceFunc(func() { close(lost) })
+		onLost := kgo.OnPartitionsLost(func(context.Context, *kgo.Client, map[string][]int32) { markLost() })
+		p.run(k.consumerGroup(kgo.InstanceID("pod"), onLost), k.mirror)
+		k.produce(1)
+		p.awaitRecords(1)
+		fenced := p.net.Inject(faultnet.Fault{
+			Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Action: faultnet.Rewrite,
+			Edit: func(_ kmsg.Request, resp kmsg.Response) {
+				p.net.Inject(faultnet.Fault{Key: int16(kmsg.Heartbeat), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.UnknownMemberID.Code})
+				<-lost
+				resp.(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode = kerr.FencedInstanceID.Code
+			},
+		})
+		k.produce(1)
+		k.finished()
+		require.Equal(k, 1, fenced.Hits())
+		require.NoError(k, p.stop())
+	})
+}

@@ -92,6 +92,12 @@ func (ms *membership) send(ctx context.Context, session *txnsession.Session, req
 		switch {
 		case member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
 			continue // an abort would repeat the work, although the partitions may have stayed
+		case errors.Is(err, kerr.FencedInstanceID):
+			// A static member that was expelled rejoins under a new member ID, and so fences its own late
+			// request. If another process has the instance ID, the heartbeat's error ends Run.
+			if _, lost := ms.topicIDsIfOwned(g, offsets); lost != nil {
+				return lost
+			}
 		case errors.Is(err, txnsession.ErrTopicRecreated):
 			ms.abandon()
 			return txnsession.ErrTopicRecreated // without the advice to do what the loop has just done
