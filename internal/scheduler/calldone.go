@@ -54,7 +54,8 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	if len(c.records) > 0 {
 		first := c.records[0]
 		if k := first.chain; k != nil {
-			k.callTime, k.runningSince = average(k.callTime, s.now.Sub(c.Began)), time.Time{}
+			took := s.now.Sub(c.Began)
+			k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
 		}
 		first.partition.running--
 		s.updateTickets(first.partition)

@@ -131,12 +131,12 @@ func (s *Scheduler[R]) maySucceedSoon(r *Record[R]) bool {
 	return g == nil || g.isAlone() && g.failures <= chanceFailures && !g.outputRejected && !g.notBefore.After(s.now)
 }
 
-// mayStartInTime takes the more hopeful estimate of a call, because giving up too early repeats calls too.
+// mayStartInTime takes a hopeful estimate of a call, because giving up too early repeats calls too.
 func (s *Scheduler[R]) mayStartInTime(r *Record[R]) bool {
 	if !r.waits {
 		return true
 	}
-	at := s.now.Add(min(r.chain.callTime, r.partition.recordTime) * time.Duration(r.place-r.chain.next-1))
+	at := s.now.Add(r.chain.hopefulTime * time.Duration(r.place-r.chain.next-1))
 	return at.Before(s.drainUntil) || at.Before(s.pauseUntil)
 }
 

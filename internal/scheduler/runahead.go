@@ -23,6 +23,7 @@ type chain struct {
 	next         uint32 // the place of its first record that is not processed
 	failing      int
 	callTime     time.Duration // 0 if unknown
+	hopefulTime  time.Duration // like callTime, but one slow call does not raise it
 	runningSince time.Time     // zero unless it has a running call
 }
 

@@ -40,6 +40,20 @@ func TestKeysThatComeInStreaksRunConcurrently(t *testing.T) {
 	assert.Less(t, s.wasted, 5*perSecond)
 }
 
+func TestOneSlowCallDoesNotEndADrain(t *testing.T) {
+	s := newConcurrentService()
+	skewed := s.addTenant(skewedTenant)
+	skewed.end, skewed.timeOf = 10_000, func(offset int64) time.Duration {
+		if offset != 1000 {
+			return 100 * time.Millisecond
+		}
+		s.clock.after(time.Second+time.Millisecond, func() { s.post(scheduler.Stop{}) })
+		return time.Second
+	}
+	s.run()
+	assert.Zero(t, s.wasted)
+}
+
 func TestOutputBehindASlowKeyLeavesRoomForOthers(t *testing.T) {
 	s := newConcurrentService()
 	slow := s.addTenant(backloggedTenant)
