@@ -84,7 +84,7 @@ const minPartitionBytes = 64 << 10
 type responseLimit struct {
 	share   int64 // 0 if there is none
 	applied int32
-	chosen  int32 // by the application, which may call UpdateFetchMaxBytes at any time
+	chosen  int32 // by the application, with an option or UpdateFetchMaxBytes
 }
 
 func (l *responseLimit) follow(cl *kgo.Client, share int64) {
