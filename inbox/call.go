@@ -39,6 +39,9 @@ import (
 //     KeepFor. By age alone, a long outage would remove the marks of records that are yet to be
 //     redelivered. By offset alone, a frozen member could wake up and apply its records again. A
 //     redelivery resets the age. On MySQL, delete under READ COMMITTED: see trimStatements.
+//  8. Check the effect of each statement that follows the application's function. If that has set a
+//     tenant's search_path, the marks of unfinished records would be deleted from the tenant's table and
+//     stay in ours, and those records would be skipped. Roll back instead, and try fewer records.
 //
 // These alternatives were rejected:
 //
@@ -113,7 +116,9 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 	}
 	// Aim at half the limit, because removing the marks of unfinished records is slow.
 	pace := int64(done) * int64(c.timeLimit/2) / int64(max(time.Since(began), 1))
-	if err := c.commit(ctx, tx, c.marks[done:n]); err != nil {
+	if err := c.commit(ctx, tx, c.marks[done:n]); errors.Is(err, errMarksHidden) { // rule 8
+		return 0, int(max(pace, 1)), nil
+	} else if err != nil {
 		return 0, 0, err
 	}
 	c.handler.fits.Store(min(max(pace, 1), maxMarks))

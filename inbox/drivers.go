@@ -32,6 +32,9 @@ func isCausedByWrites(err error) bool {
 	)
 }
 
+// isMissingOrDenied reports whether a statement cannot find or may not use its table or columns on PostgreSQL.
+func isMissingOrDenied(err error) bool { return hasState(err, "42") }
+
 func isDuplicateKey(err error) bool {
 	return hasState(err, "23505") || mentions(err, "Error 1062", "UNIQUE constraint failed")
 }

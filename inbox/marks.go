@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -117,12 +118,17 @@ func asJSON(marks []mark) string {
 
 func appendItem(list []byte, n int64) []byte { return strconv.AppendInt(append(list, ','), n, 10) }
 
+var errMarksHidden = errors.New("the handler has changed the schema or role, so the transaction cannot reach its marks")
+
 // remove deletes marks that tx has inserted. It takes one at a time, because for a list MySQL may scan the
 // table and wait for other members' marks.
 func (b *Box) remove(ctx context.Context, tx outbox.Tx, marks []mark) error {
 	const remove = `DELETE FROM {} WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" = ? AND hash_v1 = ?`
 	for _, m := range marks {
-		if _, err := b.exec(ctx, tx, remove, b.group, m.topic, m.partition, m.offset, m.hash); err != nil {
+		switch n, err := b.exec(ctx, tx, remove, b.group, m.topic, m.partition, m.offset, m.hash); {
+		case err == nil && n == 0, isMissingOrDenied(err):
+			return errMarksHidden
+		case err != nil:
 			return err
 		}
 	}

@@ -45,5 +45,7 @@ func init() {
 		inboxMutant("7-redelivery-keeps-the-age", "^TestRedeliveryRenewsMarks$/sqlite", Edit{call, "renew(ctx, tx, c.marks[:n])", "renew(ctx, tx, nil)"}),
 		inboxMutant("7-trim-locks-gaps", "^TestFrozenTrimBlocksNoInsertAndLeavesNoSetting$/mariadb",
 			Edit{trim, "{`COMMIT`, nil},", ""}, Edit{trim, "{`SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, nil},", ""}),
+		inboxMutant("8-removal-is-trusted", "^TestFunctionThatSwitchesToATenantLosesNoRecord$/schema_with_an",
+			Edit{marks, "err == nil && n == 0,", "n < 0,"}),
 	)
 }
