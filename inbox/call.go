@@ -23,7 +23,8 @@ import (
 //  2. Never commit a probe, since it has overtaken a record and its effect would be out of order. The
 //     loop takes any success as proof that there is no outage, and may then dead-letter a failing
 //     record. So run a probe even if its record has a mark, and tell the loop which records were only
-//     skipped. The inbox's own database errors are Retriable, because no record is at fault.
+//     skipped. The inbox's own database errors are Retriable, because no record is at fault. So are
+//     the function's lock timeouts and deadlocks, or a long migration would dead-letter good records.
 //  3. Hash the timestamp, key and value into the mark. A recreated topic reuses offsets, and the old
 //     marks would make the inbox skip its records.
 //  4. Produce only through the outbox. Suppose that the SQL transaction commits and the loop's Kafka
@@ -216,6 +217,9 @@ func (c *call) ended(ctx context.Context, op string, err error) error {
 }
 
 func (c *call) errorOf(i int, err error) error {
+	if sqltext.IsTransient(err) && !txnloop.IsRetriable(err) { // rule 2
+		err = txnloop.Retriable(err)
+	}
 	r := c.AsRead(c.records[i])
 	return &txnloop.RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err}
 }

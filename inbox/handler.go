@@ -48,7 +48,9 @@ func SQL(db *sql.DB) Begin[*sql.Tx] {
 // Several records share a transaction, which handle must neither commit nor roll back. It must return the
 // error of any statement, since the database may have rolled the transaction back. Then, and after a
 // panic, the loop retries the records as with [txnloop.Each]. The inbox's own database errors and lost
-// connections are [txnloop.Retriable]. To dead-letter a record immediately, return [Reject].
+// connections are [txnloop.Retriable]. So are deadlocks, lock timeouts, serialization failures, and a busy
+// or read-only database, if handle returns or wraps the driver's error. To dead-letter a record
+// immediately, return [Reject].
 //
 // handle gets a copy of the record, and a context with its trace. After a second, or a quarter of the
 // loop's HandlerTimeout, what is done is committed and the rest goes to the next call. If you wrap the

@@ -24,6 +24,7 @@ func init() {
 		inboxMutant("2-own-errors-are-plain", "^TestLostConnectionIsRetriableAtEveryStatement$/sqlite",
 			Edit{call, "return txnloop.Retriable(fail(op, err))", "return fail(op, err)"}),
 		inboxMutant("2-skipped-records-are-evidence", "^TestSkippedRecordsDoNotHideAnOutage$", Edit{call, "c.Skipped(c.records[:n])", ""}),
+		inboxMutant("2-lock-timeout-is-plain", "^TestLockedRowIsNotTheRecordsFault$/postgres", Edit{call, "sqltext.IsTransient(err)", "false"}),
 		inboxMutant("3-no-hash", "^TestRecordsAtAReusedOffsetTakeEffect$/sqlite",
 			Edit{marks, "r.Offset, hashOf(r)}", "r.Offset, 0}"}),
 		// The API gives the function no txnloop.Tx, so this mutant is an application that smuggles one in.

@@ -1,0 +1,59 @@
+package inboxtest_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnloop/txnlooptest"
+)
+
+// errorOf returns the error of a call whose function runs a statement, and wraps its error.
+func (k *kit) errorOf(statement string) error {
+	k.Helper()
+	_, err := txnlooptest.Call(k.Context(), k.handler(func(ctx context.Context, tx *sql.Tx, _ *kgo.Record) error {
+		_, err := tx.ExecContext(ctx, statement)
+		return errors.Join(errBad, fmt.Errorf("billing: %w", err))
+	}), records(1)...)
+	require.ErrorIs(k, err, errBad)
+	return err
+}
+
+func TestLockedRowIsNotTheRecordsFault(t *testing.T) {
+	on(t, except(dbtest.SQLite), func(k *kit) {
+		k.exec("INSERT INTO effects (n) VALUES (0)")
+		migration, err := k.plain.BeginTx(k.Context(), nil)
+		require.NoError(k, err)
+		_, err = migration.Exec("UPDATE effects SET n = 1")
+		require.NoError(k, err)
+		err = k.errorOf("SELECT n FROM effects FOR UPDATE NOWAIT")
+		require.True(k, txnloop.IsRetriable(err), "%v", err)
+		require.NoError(k, migration.Rollback())
+	})
+}
+
+func TestOnlyConflictsAndReadOnlyErrorsAreRetriable(t *testing.T) {
+	onEach(t, func(k *kit) {
+		raise, transient := "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %s", []string{"1020", "1213", "1290, MESSAGE_TEXT = '--read-only'", "1792"}
+		switch k.d.Kind {
+		case dbtest.Postgres:
+			raise, transient = "DO $$ BEGIN RAISE %s; END $$", []string{"deadlock_detected", "serialization_failure", "read_only_sql_transaction"}
+		case dbtest.SQLite:
+			raise, transient = "PRAGMA %s = true; DELETE FROM effects", []string{"query_only"}
+		}
+		err := k.errorOf("SELECT n FROM 'Error 1213: database is locked'")
+		require.ErrorContains(k, err, "database is locked")
+		require.False(k, txnloop.IsRetriable(err), "the message only quotes a conflict")
+		for _, code := range transient {
+			err := k.errorOf(fmt.Sprintf(raise, code))
+			require.True(k, txnloop.IsRetriable(err), "%v", err)
+		}
+	})
+}
