@@ -2,6 +2,8 @@ package outbox
 
 import (
 	"context"
+	"database/sql"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,22 +22,20 @@ const advance = `UPDATE {_state} SET batch = ?, "position" = ? WHERE box = ? AND
 func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, to progress) error {
 	advanceArgs := []any{to.batch, to.position, from.box, from.batch}
 	return s.inTurn(ctx, func() error {
-		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
-			del := deleteOnPostgres(rows)
-			_, err := s.exec(ctx, `WITH sent AS (`+del.template+`) `+advance, append(del.args, advanceArgs...)...)
-			return err
-		}
-		conn, err := s.db.Conn(ctx)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		for _, st := range append(s.deletions(rows, limit), statement{advance, advanceArgs}) {
-			if _, err := conn.ExecContext(ctx, s.table.Expand(st.template), st.args...); err != nil {
+		return s.onConn(ctx, func(conn *sql.Conn) error {
+			if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
+				del := deleteOnPostgres(rows)
+				both := `WITH sent AS (` + del.template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
+				if n, err := s.execOn(ctx, conn, both, slices.Concat(del.args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
+					return err
+				}
+			}
+			if err := s.deleteRows(ctx, conn, rows, limit); err != nil {
 				return err
 			}
-		}
-		return nil
+			_, err := s.execOn(ctx, conn, advance, advanceArgs...)
+			return err
+		})
 	})
 }
 
@@ -44,18 +44,55 @@ type statement struct {
 	args     []any
 }
 
-func (s *store) deletions(rows []rowID, size int) (all []statement) {
+// maxListed is the most rows that a statement names by parameters of their own.
+const maxListed = 500
+
+func (s *store) deleteRows(ctx context.Context, conn *sql.Conn, rows []rowID, size int) error {
 	deletion := deleteOnPostgres
 	switch s.table.Dialect {
 	case sqltext.MySQL:
-		size, deletion = min(size, 500), deleteOnMySQL
+		size, deletion = min(size, maxListed), deleteOnMySQL
 	case sqltext.SQLite:
 		deletion = deleteOnSQLite
 	}
 	for chunk := range slices.Chunk(rows, size) {
-		all = append(all, deletion(chunk))
+		del := deletion(chunk)
+		switch n, err := s.execOn(ctx, conn, del.template, del.args...); {
+		case err != nil:
+			return err
+		case n == int64(len(chunk)):
+			continue
+		}
+		for some := range slices.Chunk(chunk, maxListed) { // a predecessor may have deleted them
+			if err := s.checkDeleted(ctx, conn, some); err != nil {
+				return err
+			}
+		}
 	}
-	return all
+	return nil
+}
+
+// checkDeleted fails if one of the rows exists (rule 14).
+func (s *store) checkDeleted(ctx context.Context, conn *sql.Conn, sent []rowID) error {
+	ids := make([]any, len(sent))
+	for i, r := range sent {
+		ids[i] = r.id
+	}
+	rows, err := conn.QueryContext(ctx, s.table.Expand(`SELECT id, nonce FROM {} WHERE id IN (`+sqltext.Repeat("?", len(ids))+`)`), ids...)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var r rowID
+		if err := rows.Scan(&r.id, &r.nonce); err != nil {
+			return err
+		}
+		if slices.Contains(sent, r) {
+			return fmt.Errorf("row %d was sent, but %w", r.id, s.noEffect(`DELETE FROM {}`))
+		}
+	}
+	return rows.Err()
 }
 
 // deleteOnPostgres scans a range of ids and looks each row up in a hash table. IS TRUE keeps the planner

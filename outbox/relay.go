@@ -49,6 +49,10 @@ import (
 //     partly offline or short of replicas. One record for such a topic would stall all others.
 //  13. Divide a rejected batch until a row fails alone, and set that row aside, or it would stop the
 //     relay. Hold back the later rows with its key, or they would overtake it before PutBack.
+//  14. Check that a write has had its effect. Under row-level security, a DELETE can succeed and delete
+//     nothing. If the state advanced then, each poll would send those rows again.
+//  15. Discard a connection that is read-only. After a failover it may lead to the former primary, and
+//     the pool would hand it out forever.
 //
 // These alternatives were rejected:
 //

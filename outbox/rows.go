@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -125,6 +126,12 @@ const maxFailureLength = 1000
 func (s *store) setFailure(ctx context.Context, id rowID, cause error) error {
 	text := strings.ReplaceAll(cause.Error(), "\x00", "")
 	text = strings.ToValidUTF8(text[:min(len(text), maxFailureLength)], "")
-	_, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce)
+	if isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce); isSet || err != nil {
+		return err
+	}
+	waiting, err := column[int64](ctx, s, `SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce)
+	if len(waiting) > 0 {
+		return fmt.Errorf("row %d cannot be sent, but %w", id.id, s.noEffect(`UPDATE {}`))
+	}
 	return err
 }

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 
@@ -66,12 +67,44 @@ func (s *store) missingState() error {
 
 // exec reports whether the statement has changed a row.
 func (s *store) exec(ctx context.Context, template string, args ...any) (bool, error) {
-	res, err := s.db.ExecContext(ctx, s.table.Expand(template), args...)
-	if err != nil {
-		return false, err
-	}
-	n, err := res.RowsAffected()
+	var n int64
+	err := s.onConn(ctx, func(conn *sql.Conn) (err error) {
+		n, err = s.execOn(ctx, conn, template, args...)
+		return err
+	})
 	return n > 0, err
+}
+
+func (s *store) execOn(ctx context.Context, conn *sql.Conn, template string, args ...any) (changed int64, _ error) {
+	res, err := conn.ExecContext(ctx, s.table.Expand(template), args...)
+	if err != nil {
+		return 0, err
+	}
+	return res.RowsAffected()
+}
+
+// onConn calls write with a connection of the pool, and discards that if it is read-only (rule 15).
+//
+// As sql.DB does, it takes another if the driver finds the connection dead before it has sent a statement.
+// After a restart of the database, that can be so for every idle one.
+func (s *store) onConn(ctx context.Context, write func(*sql.Conn) error) error {
+	for retries := s.db.Stats().Idle + 1; ; retries-- {
+		conn, err := s.db.Conn(ctx)
+		if err != nil {
+			return err
+		}
+		if err = write(conn); sqltext.IsReadOnly(err) {
+			_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+		}
+		if _ = conn.Close(); retries == 0 || !errors.Is(err, driver.ErrBadConn) {
+			return err
+		}
+	}
+}
+
+// noEffect returns the error for a statement that has succeeded without changing its row (rule 14).
+func (s *store) noEffect(template string) error {
+	return fmt.Errorf("%s has no effect: check that the table's row-level security policies and triggers allow it", s.table.Expand(template))
 }
 
 // column returns the results of a query for one column.
@@ -103,8 +136,16 @@ func (s *store) inTurn(ctx context.Context, write func() error) error {
 
 // takeLease succeeds if the lease is still as it was seen. The first relay also stores its name.
 func (s *store) takeLease(ctx context.Context, seen lease, owner, name string) (bool, error) {
-	return s.exec(ctx, `UPDATE {_state} SET owner = ?, name = ?, heartbeat = heartbeat + 1 WHERE owner = ? AND heartbeat = ? AND name IN ('', ?) AND id = 1`,
+	isHeld, err := s.exec(ctx, `UPDATE {_state} SET owner = ?, name = ?, heartbeat = heartbeat + 1 WHERE owner = ? AND heartbeat = ? AND name IN ('', ?) AND id = 1`,
 		owner, name, seen.owner, seen.heartbeat, name)
+	if isHeld || err != nil {
+		return isHeld, err
+	}
+	unchanged, err := column[int64](ctx, s, `SELECT id FROM {_state} WHERE owner = ? AND heartbeat = ?`, seen.owner, seen.heartbeat)
+	if len(unchanged) > 0 { // no other relay was quicker
+		return false, s.noEffect(`UPDATE {_state}`)
+	}
+	return false, err
 }
 
 func (s *store) renewLease(ctx context.Context, owner string) (isHeld bool, err error) {

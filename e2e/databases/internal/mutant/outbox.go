@@ -11,9 +11,10 @@ func relayMutant(name, test string, edits ...Edit) Mutant {
 // The numbers are those of the relay's rules in outbox/relay.go.
 func init() {
 	const (
-		crash   = "^TestCrashAtAnyStep/sqlite/TV2/"
-		freeze  = "^TestFreezeAtAnyStep/sqlite/TV2/"
-		restore = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
+		crash    = "^TestCrashAtAnyStep/sqlite/TV2/"
+		freeze   = "^TestFreezeAtAnyStep/sqlite/TV2/"
+		noEffect = "^TestWriteWithoutEffectStopsTheRelayUntilItWorks$/"
+		restore  = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
 		sender, state, worker           = "outbox/sender.go", "outbox/state.go", "outbox/worker.go"
@@ -58,7 +59,7 @@ func init() {
 		relayMutant("relay-06-advance-from-any-batch", "^TestFailoverBetweenTwoDeletionsIsNoticed$/sqlite",
 			Edit{deletion, "WHERE box = ? AND batch = ?", "WHERE box = ? AND batch <= ?"}),
 		relayMutant("relay-06-advance-before-delete", crash+"after_advance",
-			Edit{deletion, "append(s.deletions(rows, limit), statement{advance, advanceArgs})", "append([]statement{{advance, advanceArgs}}, s.deletions(rows, limit)...)"}),
+			Edit{deletion, "if err := s.deleteRows(", "if len(rows) > 0 { _, _ = s.execOn(ctx, conn, advance, advanceArgs...) }\nif err := s.deleteRows("}),
 
 		relayMutant("relay-07-ignore-batch", "^TestRowsThatAFailoverBringsBackAreNotSentAgain$/sqlite",
 			Edit{rows, "case batch != q.at.batch:", "case batch < -1:"}),
@@ -77,9 +78,9 @@ func init() {
 			Edit{state, "AND name IN ('', ?)", "AND ? <> ''"}),
 
 		relayMutant("relay-10-sql-transaction", freeze+"after_advance",
-			Edit{deletion, "defer conn.Close()", `defer conn.Close()
-				_, _ = conn.ExecContext(ctx, "BEGIN")
-				defer conn.ExecContext(context.Background(), "COMMIT")`}),
+			Edit{deletion, "if err := s.deleteRows(", `_, _ = conn.ExecContext(ctx, "BEGIN")
+				defer conn.ExecContext(context.Background(), "COMMIT")
+				if err := s.deleteRows(`}),
 
 		relayMutant("relay-11-never-take-over", crash+"after_select",
 			Edit{worker, " || time.Since(seenAt) >= w.cfg.lease", ""}),
@@ -97,6 +98,13 @@ func init() {
 			Edit{batch, "case len(rows) > 1:", "case false:"}),
 		relayMutant("relay-13-key-does-not-wait", "^TestKeyWaitsForItsFailedRow$/sqlite",
 			Edit{rows, "`key_hash NOT IN (SELECT key_hash FROM {} WHERE `", "`id NOT IN (SELECT id FROM {} WHERE `"}),
+
+		relayMutant("relay-14-trust-delete", noEffect+"delete/sqlite", Edit{deletion, "slices.Contains(sent, r)", "false"}),
+		relayMutant("relay-14-advance-regardless", noEffect+"delete/postgres", Edit{deletion, "FROM sent) = ?", "FROM sent) <= ?"}),
+		relayMutant("relay-14-trust-set-aside", noEffect+"set_aside/sqlite", Edit{rows, "len(waiting) > 0", "len(waiting) < 0"}),
+		relayMutant("relay-14-trust-lease", noEffect+"lease/sqlite", Edit{state, "len(unchanged) > 0", "len(unchanged) < 0"}),
+
+		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{state, "sqltext.IsReadOnly(err)", "false"}),
 
 		relayMutant("relay-lost-markers-unchecked", "^TestLostAbortMarkerIsRepairedBeforeTheStartRecord$",
 			Edit{sender, "door.Of(s.session).PredecessorWrote(pending)", "door.Of(s.session).PredecessorWrote(nil)"}),
