@@ -1,4 +1,5 @@
-// Package sqltext holds what the outbox and the inbox share to write SQL for several databases.
+// Package sqltext holds what the outbox and the inbox share to write SQL for several databases, and to
+// recognize their errors.
 package sqltext
 
 import (
