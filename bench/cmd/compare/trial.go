@@ -96,13 +96,11 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 	}
 	defer nc.Close()
 	for range t.sides {
-		claimLog, err := topic.CreateWith(t.job.Brokers, 1, func(created *topic.Topic) error {
-			return shareconsumer.CreateClaimLog(ctx, nc, created.Name, nil)
-		})
+		claimLog, err := t.createClaimLog(ctx, nc)
 		if err != nil {
 			return err
 		}
-		t.topics, t.claimLogs = append(t.topics, claimLog), append(t.claimLogs, claimLog.Name)
+		t.claimLogs = append(t.claimLogs, claimLog)
 	}
 	input, err := t.createTopic(ctx)
 	if err != nil {
@@ -111,6 +109,23 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 	t.job.Input = input.Name
 	// There is a turn to warm up, and each member has a first transaction and may fetch ahead.
 	return loadBatches(ctx, t.job, (rounds+1)*t.job.Transactions+3*t.job.IDs)
+}
+
+// createClaimLog tries again until the log has another leader than the output. A side whose log happened
+// to share that broker would save two round trips in every transaction.
+func (t *trial) createClaimLog(ctx context.Context, nc *netclient.Client) (string, error) {
+	for {
+		claimLog, err := topic.CreateWith(t.job.Brokers, 1, func(created *topic.Topic) error {
+			return shareconsumer.CreateClaimLog(ctx, nc, created.Name, nil)
+		})
+		if err != nil {
+			return "", err
+		}
+		t.topics = append(t.topics, claimLog)
+		if shares, err := claimLog.SharesLeaderByChance(ctx, t.topic); !shares {
+			return claimLog.Name, err
+		}
+	}
 }
 
 // follow measures the running loop of a side.

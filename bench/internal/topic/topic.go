@@ -79,6 +79,19 @@ func (t *Topic) Reader(ctx context.Context) (*kgo.Client, error) {
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{t.Name: offsets}))
 }
 
+// SharesLeaderByChance reports whether the first partitions of two topics have the same leader, although
+// the cluster has other brokers.
+func (t *Topic) SharesLeaderByChance(ctx context.Context, other *Topic) (bool, error) {
+	if err := t.AwaitMarkers(ctx); err != nil { // until it has a leader
+		return false, err
+	}
+	m, err := t.admin.Metadata(ctx, t.Name, other.Name)
+	if err != nil {
+		return false, err
+	}
+	return len(m.Brokers) > 1 && m.Topics[t.Name].Partitions[0].Leader == m.Topics[other.Name].Partitions[0].Leader, nil
+}
+
 // Delete deletes the topic, even if ctx is done.
 func (t *Topic) Delete(ctx context.Context) error {
 	defer t.admin.Close()
