@@ -90,15 +90,15 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 	}
 	defer func() { _ = tx.Rollback() }() // also after a panic or runtime.Goexit
 
-	fits := int(c.handler.fits.Load())
+	fits := int(c.handler.pace.fits.Load())
 	if fits > 0 && !c.isSkipping {
 		n = min(n, fits)
 	}
-	inserted, err := c.handler.box.insert(ctx, tx, c.marks[:n], c.idleTimeout)
+	inserted, err := c.insertMarks(ctx, tx, n)
 	c.isSkipping = inserted == 0
 	switch {
 	case err != nil:
-		return 0, 0, retriable("mark", err)
+		return 0, 0, err
 	case c.IsProbe():
 		return 1, 1, c.probe(ctx, tx, inserted == 0)
 	case inserted == 0:
@@ -122,7 +122,7 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 	} else if err != nil {
 		return 0, 0, err
 	}
-	c.handler.fits.Store(min(max(pace, 1), maxMarks))
+	c.handler.pace.fits.Store(min(max(pace, 1), maxMarks))
 	if fits == 0 {
 		return done, maxMarks, nil
 	}

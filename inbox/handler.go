@@ -5,7 +5,6 @@ import (
 	"context"
 	"database/sql"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -84,8 +83,7 @@ type handler struct {
 	begin   func(context.Context) (transaction, error)
 	err     error
 	trimmer *trimmer
-	// fits is how many records a transaction can be expected to finish in time, or 0 before the first commit.
-	fits atomic.Int64
+	pace    pace
 }
 
 // transaction is a SQL transaction, with the application's function bound to it.

@@ -164,3 +164,9 @@ func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...a
 	}
 	return result.RowsAffected()
 }
+
+// insertMarks inserts the marks of the first n records, and returns how many are new.
+func (c *call) insertMarks(ctx context.Context, tx transaction, n int) (int64, error) {
+	inserted, err := c.handler.box.insert(ctx, tx, c.marks[:n], c.idleTimeout)
+	return inserted, retriable("mark", err)
+}

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -118,20 +117,4 @@ const planEachTime = `(? OR (SELECT count(*) FROM generate_series(1, 1000000000)
 // firstTopics returns the topics of the rows with the lowest ids.
 func (s *store) firstTopics(ctx context.Context, limit int) ([]string, error) {
 	return column[string](ctx, s, `SELECT DISTINCT topic FROM (SELECT topic FROM {} ORDER BY id LIMIT ?) AS lowest`, limit)
-}
-
-// maxFailureLength is that of MySQL's column.
-const maxFailureLength = 1000
-
-func (s *store) setFailure(ctx context.Context, id rowID, cause error) error {
-	text := strings.ReplaceAll(cause.Error(), "\x00", "")
-	text = strings.ToValidUTF8(text[:min(len(text), maxFailureLength)], "")
-	if isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce); isSet || err != nil {
-		return err
-	}
-	waiting, err := column[int64](ctx, s, `SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce)
-	if len(waiting) > 0 {
-		return fmt.Errorf("row %d cannot be sent, but %w", id.id, s.noEffect(`UPDATE {}`))
-	}
-	return err
 }

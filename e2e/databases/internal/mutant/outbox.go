@@ -95,13 +95,13 @@ func init() {
 			Edit{"outbox/lookup.go", "t.FewestInSync < minInSync[name]", "false"}),
 
 		relayMutant("relay-13-no-halving", "^TestPoisonRowIsSetAsideAlone$/too_large_for_the_broker",
-			Edit{batch, "case len(rows) > 1:", "case false:"}),
+			Edit{"outbox/rejected.go", "case len(rows) > 1:", "case false:"}),
 		relayMutant("relay-13-key-does-not-wait", "^TestKeyWaitsForItsFailedRow$/sqlite",
 			Edit{rows, "`key_hash NOT IN (SELECT key_hash FROM {} WHERE `", "`id NOT IN (SELECT id FROM {} WHERE `"}),
 
 		relayMutant("relay-14-trust-delete", noEffect+"delete/sqlite", Edit{deletion, "slices.Contains(sent, r)", "false"}),
 		relayMutant("relay-14-advance-regardless", noEffect+"delete/postgres", Edit{deletion, "FROM sent) = ?", "FROM sent) <= ?"}),
-		relayMutant("relay-14-trust-set-aside", noEffect+"set_aside/sqlite", Edit{rows, "len(waiting) > 0", "len(waiting) < 0"}),
+		relayMutant("relay-14-trust-set-aside", noEffect+"set_aside/sqlite", Edit{"outbox/rejected.go", "len(waiting) > 0", "len(waiting) < 0"}),
 		relayMutant("relay-14-trust-lease", noEffect+"lease/sqlite", Edit{state, "len(unchanged) > 0", "len(unchanged) < 0"}),
 
 		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{state, "sqltext.IsReadOnly(err)", "false"}),
