@@ -6,44 +6,10 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"time"
+	"slices"
 
-	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/internal/topicname"
 )
-
-// Backlog describes the rows of an outbox.
-type Backlog struct {
-	// Rows is how many are waiting to be sent, including those behind a failed row.
-	Rows int64 `json:"rows"`
-	// Failed is how many have been set aside.
-	Failed int64 `json:"failed"`
-	// OldestAge is the time since the oldest waiting row was added, by the database's clock, or 0.
-	OldestAge time.Duration `json:"oldest_age"`
-}
-
-// Backlog counts the committed rows, which reads the whole table. [Relay.Status] has a recent result.
-func (b *Box) Backlog(ctx context.Context, db *sql.DB) (backlog Backlog, err error) {
-	err = b.withDB("count rows", db, func(s *store) error {
-		backlog, err = s.backlog(ctx)
-		return err
-	})
-	return backlog, err
-}
-
-// secondsSince has the expression for the age of a time.
-var secondsSince = map[sqltext.Dialect]string{
-	sqltext.Postgres: `extract(epoch FROM statement_timestamp() - %s)::float8`,
-	sqltext.MySQL:    `timestampdiff(MICROSECOND, %s, utc_timestamp(6)) / 1e6`,
-	sqltext.SQLite:   `(julianday('now') - julianday(%s)) * 86400`,
-}
-
-func (s *store) backlog(ctx context.Context) (b Backlog, _ error) {
-	var seconds sql.NullFloat64
-	age := fmt.Sprintf(secondsSince[s.table.Dialect], `min(CASE WHEN failure IS NULL THEN created END)`)
-	err := s.db.QueryRowContext(ctx, s.table.Expand(`SELECT count(failure), count(*) - count(failure), `+age+` FROM {}`)).Scan(&b.Failed, &b.Rows, &seconds)
-	b.OldestAge = time.Duration(max(0, seconds.Float64) * float64(time.Second))
-	return b, err
-}
 
 // FailedRow is a row that a relay has set aside, because Kafka rejects its record.
 type FailedRow struct {
@@ -57,25 +23,68 @@ type FailedRow struct {
 // Failed returns up to limit failed rows, the oldest first. Later rows with the topic and key of one wait
 // until you call [Box.PutBack] or [Box.Discard].
 func (b *Box) Failed(ctx context.Context, db *sql.DB, limit int) (failed []FailedRow, err error) {
-	err = b.withDB("list failed rows", db, func(*store) error {
-		if limit < 1 {
-			return invalidf("the limit must be at least 1, not %d", limit)
-		}
-		rows, err := db.QueryContext(ctx, b.table.Expand(`SELECT id, topic, "key", failure FROM {} WHERE failure IS NOT NULL ORDER BY id LIMIT ?`), limit)
-		if err != nil {
-			return err
-		}
-		defer rows.Close()
-		for rows.Next() {
-			var r FailedRow
-			if err := rows.Scan(&r.ID, &r.Topic, (*blob)(&r.Key), &r.Failure); err != nil {
-				return err
-			}
-			failed = append(failed, r)
-		}
-		return rows.Err()
+	err = b.withDB("list failed rows", db, func(s *store) error {
+		failed, err = list(ctx, s, `id, topic, "key", failure`, sqlOf(`failure IS NOT NULL`), limit, func(r *FailedRow) []any {
+			return []any{&r.ID, &r.Topic, (*blob)(&r.Key), &r.Failure}
+		})
+		return err
 	})
 	return failed, err
+}
+
+// WaitingRow is a row that has not been sent.
+type WaitingRow struct {
+	ID         int64
+	Key, Value []byte
+}
+
+// Waiting returns up to limit rows for a topic, the oldest first, including failed ones. Use it to see what
+// waits for a topic that [Relay.Status] names.
+func (b *Box) Waiting(ctx context.Context, db *sql.DB, topic string, limit int) (waiting []WaitingRow, err error) {
+	err = b.withDB("list waiting rows", db, func(s *store) error {
+		waiting, err = list(ctx, s, `id, "key", "value"`, sqlOf(`topic = ?`, topic), limit, func(r *WaitingRow) []any {
+			return []any{&r.ID, (*blob)(&r.Key), (*blob)(&r.Value)}
+		})
+		return err
+	})
+	return waiting, err
+}
+
+// DiscardTopic deletes all rows for a topic, such as a misspelled one, and returns their number. Their
+// records are never sent, unless a relay is sending them already. It deletes a few hundred at a time, so
+// call it again after an error.
+func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (discarded int64, err error) {
+	err = b.withDB("discard topic", db, func(s *store) error {
+		if !topicname.IsValid(topic) { // MySQL would ignore trailing spaces
+			return invalidf("%.300q is not the name of a topic", topic)
+		}
+		return s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
+			rows, err := collect(ctx, s, s.where(`id, nonce`, page.and(` AND `, sqlOf(`topic = ? ORDER BY id`, topic))), func(r *rowID) []any {
+				return []any{&r.id, &r.nonce}
+			})
+			for some := range slices.Chunk(rows, maxListed) {
+				if err := s.onConn(ctx, func(conn *sql.Conn) error { return s.deleteRows(ctx, conn, some, maxListed) }); err != nil {
+					return false, err
+				}
+				discarded += int64(len(some))
+			}
+			return true, err
+		})
+	})
+	return discarded, err
+}
+
+// list returns the first rows that meet a condition. See collect for fields.
+func list[T FailedRow | WaitingRow](ctx context.Context, s *store, columns string, condition statement, limit int, fields func(*T) []any) (all []T, _ error) {
+	if limit < 1 {
+		return nil, invalidf("the limit must be at least 1, not %d", limit)
+	}
+	err := s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
+		found, err := collect(ctx, s, s.lowest(columns, page.and(` AND `, condition), limit-len(all)), fields)
+		all = append(all, found...)
+		return len(all) < limit, err
+	})
+	return all, err
 }
 
 // PutBack makes the relay send failed rows again, each before the rows that wait for it. Fix the cause
@@ -97,17 +106,16 @@ const putBack = `UPDATE {} SET failure = NULL WHERE failure IS NOT NULL`
 // putBackAll changes each row by its id. For a single UPDATE, MySQL may scan the table, and then waits for
 // every writer that has added a row, while it locks out the relay.
 func (s *store) putBackAll(ctx context.Context) error {
-	for after := int64(0); ; {
-		ids, err := column[int64](ctx, s, `SELECT id FROM {} WHERE failure IS NOT NULL AND id > ? ORDER BY id LIMIT 1000`, after)
-		if err != nil || len(ids) == 0 {
-			return err
+	return s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
+		ids, err := column[int64](ctx, s, s.where(`id`, page.and(` AND `, sqlOf(`failure IS NOT NULL ORDER BY id`))))
+		if err != nil {
+			return false, err
 		}
-		// Another caller may have been faster.
-		if err := s.changeFailed(ctx, putBack, ids); err != nil && !errors.Is(err, ErrNotFailed) {
-			return err
+		if err := s.changeFailed(ctx, putBack, ids); !errors.Is(err, ErrNotFailed) { // another caller may have been faster
+			return true, err
 		}
-		after = ids[len(ids)-1]
-	}
+		return true, nil
+	})
 }
 
 // Discard deletes failed rows, whose records are then never sent, and so releases the rows that wait for

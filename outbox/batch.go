@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -20,8 +20,10 @@ func (s *session) relay(ctx context.Context) error {
 		delay := s.cfg.pollEvery
 		switch {
 		case err != nil:
+		case len(rows) == 0 && hasMore: // passing rows that wait is no sign that the last failure is over
+			continue
 		case len(rows) == 0:
-			// Skipped rows, or deleted ones that an old snapshot keeps alive, can make each poll a long scan.
+			// Gaps that cannot be closed can make each poll a long scan.
 			// One slow poll is no sign of that, and must not delay the next rows.
 			took := time.Since(began)
 			delay, lastPoll = max(delay, min(10*took, 10*lastPoll, time.Second)), took
@@ -41,25 +43,6 @@ func (s *session) relay(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// nextBatch returns rows for writable topics. A row that cannot be decoded is returned alone.
-func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
-	q := rowQuery{at: s.at, maxRows: s.sizer.next(), maxBytes: s.cfg.batchBytes, skippedTopics: s.skipped.current(), skipsFailed: s.skipsFailed}
-	var sel selection
-	if err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
-		sel, err = s.store.selectRows(ctx, q)
-		return err
-	}); err != nil {
-		return nil, false, err
-	}
-	s.sizer.selected(len(sel.rows), sel.size)
-	s.skipsFailed = sel.hasFailed || s.skipsFailed && s.mayHaveFailedRows()
-	rows, err := s.dropUnwritable(ctx, q.skippedTopics, sel)
-	if i := slices.IndexFunc(rows, func(r row) bool { return r.err != nil }); i >= 0 {
-		return rows[:max(i, 1)], true, err
-	}
-	return rows, sel.isFull || len(rows) < len(sel.rows), err
 }
 
 // stopTimeout is how long a batch may continue after ctx is done. If it were interrupted during its
@@ -99,7 +82,7 @@ func (s *session) delete(ctx context.Context, rows []rowID, next progress) error
 	switch {
 	case err == nil:
 		s.at, s.progressAt = next, time.Now()
-	case errors.Is(err, errTimeout): // recovery must delete the same rows, and would roll back in the same way
+	case errors.Is(err, errTimeout), sqltext.IsTimeout(err): // recovery must delete the same rows, and would roll back in the same way
 		s.deleteLimit = max(1, min(s.deleteLimit, len(rows))/4)
 	}
 	return err

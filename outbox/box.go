@@ -109,5 +109,5 @@ func (b *Box) withDB(op string, db *sql.DB, call func(*store) error) error {
 	if db == nil {
 		return fail(op, invalidf("the database is nil"))
 	}
-	return fail(op, call(&store{db: db, table: b.table, turn: make(chan struct{}, 1)}))
+	return fail(op, call(&store{db: db, table: b.table}))
 }

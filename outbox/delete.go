@@ -21,27 +21,20 @@ const advance = `UPDATE {_state} SET batch = ?, "position" = ? WHERE box = ? AND
 // selectRows notices. No statement deletes more than limit rows.
 func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, to progress) error {
 	advanceArgs := []any{to.batch, to.position, from.box, from.batch}
-	return s.inTurn(ctx, func() error {
-		return s.onConn(ctx, func(conn *sql.Conn) error {
-			if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
-				del := deleteOnPostgres(rows)
-				both := `WITH sent AS (` + del.template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
-				if n, err := s.execOn(ctx, conn, both, slices.Concat(del.args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
-					return err
-				}
-			}
-			if err := s.deleteRows(ctx, conn, rows, limit); err != nil {
+	return s.onConn(ctx, func(conn *sql.Conn) error {
+		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
+			del := deleteOnPostgres(rows)
+			both := `WITH sent AS (` + del.template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
+			if n, err := s.execOn(ctx, conn, both, slices.Concat(del.args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
 				return err
 			}
-			_, err := s.execOn(ctx, conn, advance, advanceArgs...)
+		}
+		if err := s.deleteRows(ctx, conn, rows, limit); err != nil {
 			return err
-		})
+		}
+		_, err := s.execOn(ctx, conn, advance, advanceArgs...)
+		return err
 	})
-}
-
-type statement struct {
-	template string
-	args     []any
 }
 
 // maxListed is the most rows that a statement names by parameters of their own.
@@ -74,25 +67,20 @@ func (s *store) deleteRows(ctx context.Context, conn *sql.Conn, rows []rowID, si
 
 // checkDeleted fails if one of the rows exists (rule 14).
 func (s *store) checkDeleted(ctx context.Context, conn *sql.Conn, sent []rowID) error {
-	ids := make([]any, len(sent))
+	ids := make([]int64, len(sent))
 	for i, r := range sent {
 		ids[i] = r.id
 	}
-	rows, err := conn.QueryContext(ctx, s.table.Expand(`SELECT id, nonce FROM {} WHERE id IN (`+sqltext.Repeat("?", len(ids))+`)`), ids...)
-	if err != nil {
-		return err
-	}
-	defer rows.Close()
-	for rows.Next() {
+	return s.queryOn(ctx, conn, s.where(`id, nonce`, s.among(ids)), func(rows *sql.Rows) error {
 		var r rowID
 		if err := rows.Scan(&r.id, &r.nonce); err != nil {
 			return err
 		}
 		if slices.Contains(sent, r) {
-			return fmt.Errorf("row %d was sent, but %w", r.id, s.noEffect(`DELETE FROM {}`))
+			return fmt.Errorf("row %d must be deleted, but %w", r.id, s.noEffect(`DELETE FROM {}`))
 		}
-	}
-	return rows.Err()
+		return nil
+	})
 }
 
 // deleteOnPostgres scans a range of ids and looks each row up in a hash table. IS TRUE keeps the planner

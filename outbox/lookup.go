@@ -23,25 +23,18 @@ import (
 // are back (seen on Kafka 4.4.0), and can begin no other transaction.
 const recheckAfter = time.Second
 
-// dropUnwritable returns the selected rows without those whose topics must be skipped. leftOut are the
-// topics that the query has left out.
-func (s *session) dropUnwritable(ctx context.Context, leftOut []string, sel selection) ([]row, error) {
+// lookUpTopicsOf makes sure that the topic of each row that may be sent has just been found writable, or is skipped.
+func (s *session) lookUpTopicsOf(ctx context.Context, rows []head) error {
 	due, oldest := make(map[string]bool), time.Now().Add(-recheckAfter)
-	for i := range sel.rows {
-		if at, ok := s.writable[sel.rows[i].topic]; !ok || at.Before(oldest) {
-			due[sel.rows[i].topic] = true
+	for _, r := range rows {
+		if at, ok := s.writable[r.topic]; (!ok || at.Before(oldest)) && !s.mustWait(r) {
+			due[r.topic] = true
 		}
 	}
-	maps.DeleteFunc(s.skipped, func(name string, t *skippedTopic) bool { // it is repaired, or has no rows left
-		return !slices.Contains(leftOut, name) && (s.isWritable(name) || !due[name] && (!sel.isFull || t.err == nil))
-	})
 	if len(due) == 0 {
-		return sel.rows, nil
+		return nil
 	}
-	if err := s.step(ctx, opFindTopic, func(ctx context.Context) error { return s.lookUpSoon(ctx, slices.Sorted(maps.Keys(due))) }); err != nil {
-		return nil, err
-	}
-	return slices.DeleteFunc(sel.rows, func(r row) bool { return !s.isWritable(r.topic) }), nil
+	return s.lookUpSoon(ctx, slices.Sorted(maps.Keys(due)))
 }
 
 func (s *session) isWritable(topic string) bool { return !s.writable[topic].IsZero() }
@@ -49,15 +42,17 @@ func (s *session) isWritable(topic string) bool { return !s.writable[topic].IsZe
 // lookUpSoon does not wait for a silent broker, which the batch may not even need. After a deadline, the
 // transport asks another.
 func (s *session) lookUpSoon(ctx context.Context, names []string) error {
-	for limit := time.Second; ; limit *= 2 {
-		bounded, cancel := context.WithTimeout(ctx, limit)
-		err := s.lookUp(bounded, names)
-		isLate := bounded.Err() != nil
-		cancel()
-		if err == nil || !isLate || ctx.Err() != nil {
-			return err
+	return s.step(ctx, opFindTopic, func(ctx context.Context) error {
+		for limit := time.Second; ; limit *= 2 {
+			bounded, cancel := context.WithTimeout(ctx, limit)
+			err := s.lookUp(bounded, names)
+			isLate := bounded.Err() != nil
+			cancel()
+			if err == nil || !isLate || ctx.Err() != nil {
+				return err
+			}
 		}
-	}
+	})
 }
 
 var errOwnTopic = errors.New("it is the topic of the relay's receipts")

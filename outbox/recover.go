@@ -77,7 +77,7 @@ func (s *session) start(ctx context.Context) (offset int64, _ error) {
 		depth = 1_000_000
 	}
 	if err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
-		pending, err = s.store.firstTopics(ctx, depth)
+		pending, err = s.store.firstTopics(ctx, s.floor.start(), depth)
 		return err
 	}); err != nil {
 		return 0, err

@@ -80,7 +80,7 @@ func (s *store) setFailure(ctx context.Context, id rowID, cause error) error {
 	if isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce); isSet || err != nil {
 		return err
 	}
-	waiting, err := column[int64](ctx, s, `SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce)
+	waiting, err := column[int64](ctx, s, sqlOf(`SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce))
 	if len(waiting) > 0 {
 		return fmt.Errorf("row %d cannot be sent, but %w", id.id, s.noEffect(`UPDATE {}`))
 	}

@@ -20,8 +20,8 @@ import (
 //
 // Comments and tests cite these rules by number:
 //
-//  1. Select the lowest IDs, with no cursor. Row 7 may commit after row 8 was sent, and a cursor would
-//     have passed it.
+//  1. Select the lowest IDs, and never give up on an ID without proof. Row 7 may commit after row 8 was
+//     sent, and a plain cursor would have passed it. See floor.go.
 //  2. Commit the rows and their receipt together, and only then delete. A crash after an early deletion
 //     would lose the rows, and a crash before a separate receipt would duplicate them.
 //  3. To recover: read the state, Initialize, commit a start record, read the receipts up to that
@@ -42,17 +42,22 @@ import (
 //     advanced, and need not stop.
 //  9. Reject a name other than the stored one. Two names are two transactional IDs, which do not fence
 //     each other, so both relays could send the same rows.
-//  10. Hold no SQL transaction or advisory lock. A relay that froze with one would block its successor.
+//  10. Hold no row lock or advisory lock between statements. A relay that froze with one would block its
+//     successor.
 //  11. Take over only when the heartbeat has stood still for a lease. Otherwise relays would stay
 //     correct, but keep fencing each other.
 //  12. Look topics up at most a second before a batch, and skip those that are missing, forbidden,
-//     partly offline or short of replicas. One record for such a topic would stall all others.
+//     partly offline or short of replicas. One record for such a topic would stall all others. Keep
+//     it skipped until a lookup shows it writable, or many such topics would take turns filling each batch.
 //  13. Divide a rejected batch until a row fails alone, and set that row aside, or it would stop the
 //     relay. Hold back the later rows with its key, or they would overtake it before PutBack.
 //  14. Check that a write has had its effect. Under row-level security, a DELETE can succeed and delete
 //     nothing. If the state advanced then, each poll would send those rows again.
 //  15. Discard a connection that is read-only. After a failover it may lead to the former primary, and
 //     the pool would hand it out forever.
+//  16. Read the table in pages. Under a statement_timeout, a relay with a backlog would otherwise never start.
+//  17. Use READ COMMITTED. A SERIALIZABLE poll conflicts with every transaction that adds a row, and
+//     PostgreSQL may fail that transaction.
 //
 // These alternatives were rejected:
 //

@@ -2,9 +2,9 @@ package outbox
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -20,14 +20,13 @@ type row struct {
 	err    error // why the row cannot be decoded
 }
 
-// rowQuery says which rows to select.
-type rowQuery struct {
-	at                progress
-	maxRows, maxBytes int
-	skippedTopics     []string
-	// skipsFailed leaves out failed rows and those that wait for them. That costs a lookup for each
-	// row, so it is set only once a query without it has met a failed row.
-	skipsFailed bool
+// head is a row without its record.
+type head struct {
+	id       int64
+	keyHash  int64 // may be 0 while no row has failed
+	topic    string
+	isFailed bool
+	waits    bool // set by sortOut
 }
 
 // selection is the result of a query.
@@ -42,79 +41,94 @@ const fewRows = 256
 
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")
 
-// selectRows returns the rows with the lowest ids. A cursor would skip those that commit late (rule 1).
-func (s *store) selectRows(ctx context.Context, q rowQuery) (sel selection, _ error) {
+// withBatch returns a query for the lowest IDs, whose first column is the state's batch (rule 7).
+func (s *store) withBatch(at progress, columns string, condition statement, limit int) statement {
+	st := s.lowest(`coalesce((SELECT batch FROM {_state} WHERE id = 1 AND box = ?), -1), `+columns, condition, limit)
+	st.args = slices.Insert(st.args, 0, any(at.box))
+	return st
+}
+
+// selectRows returns the rows with the lowest IDs, up to the first that has failed.
+func (s *store) selectRows(ctx context.Context, at progress, condition statement, maxRows, maxBytes int) (sel selection, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	template, args := s.selectStatement(q)
-	rows, err := s.db.QueryContext(ctx, s.table.Expand(template), args...)
-	if err != nil {
-		return sel, err
-	}
-	defer rows.Close()
 	var scanner rowScanner
-	for rows.Next() {
+	st := s.withBatch(at, `failure, id, nonce, topic, "key", "value", headers, "partition", "timestamp"`, condition, maxRows)
+	err := s.query(ctx, st, func(rows *sql.Rows) error {
 		r, batch, isFailed, err := scanner.scan(rows)
 		switch {
 		case err != nil:
-			return sel, err
-		case batch != q.at.batch: // after a failover, these rows may have been sent (rule 7)
-			return sel, errStateChanged
-		case isFailed || len(sel.rows) > 0 && sel.size+r.size > q.maxBytes:
+			return err
+		case batch != at.batch: // after a failover, these rows may have been sent
+			return errStateChanged
+		case isFailed || len(sel.rows) > 0 && sel.size+r.size > maxBytes:
 			sel.isFull, sel.hasFailed = true, isFailed
 			if !isFailed && s.table.Dialect != sqltext.SQLite {
 				cancel() // Close would read the rest, which may be gigabytes
 			}
-			return sel, nil
+			return errEnough
 		}
 		if len(sel.rows) == fewRows { // there is a backlog
-			sel.rows = slices.Grow(sel.rows, q.maxRows-fewRows)
+			sel.rows = slices.Grow(sel.rows, maxRows-fewRows)
 		}
 		sel.rows, sel.size = append(sel.rows, r), sel.size+r.size
-	}
-	sel.isFull = len(sel.rows) == q.maxRows
-	return sel, rows.Err()
+		sel.isFull = len(sel.rows) == maxRows
+		return nil
+	})
+	return sel, err
 }
 
-func (s *store) selectStatement(q rowQuery) (template string, args []any) {
-	template = `SELECT coalesce((SELECT batch FROM {_state} WHERE id = 1 AND box = ?), -1), failure,
-		id, nonce, topic, "key", "value", headers, "partition", "timestamp" FROM {}`
-	args = append(args, q.at.box)
-	var conditions []string
-	failed, topic, limit := `failure IS NOT NULL`, `topic`, `?`
-	switch s.table.Dialect {
-	case sqltext.MySQL:
-		template += ` FORCE INDEX (PRIMARY)`
-	case sqltext.Postgres:
-		// The statistics describe the table before the backlog: nearly empty, or with only failed or skipped rows.
-		// The planner would conclude that it needs all rows anyway, and scan and sort them for each batch. For
-		// values that it cannot see, it assumes that few rows have failed, few are skipped, and a tenth is needed.
-		failed += ` AND key_hash BETWEEN (SELECT -9223372036854775808) AND (SELECT 9223372036854775807)`
-		topic, limit = `topic || ''`, `(SELECT ?::bigint)`
-		conditions, args = append(conditions, planEachTime), append(args, true)
+// selectHeads returns those with the lowest IDs.
+func (s *store) selectHeads(ctx context.Context, at progress, condition statement, limit int) (heads []head, _ error) {
+	var batch, failureLength, id, keyHash integer
+	var topic string
+	columns := []any{&batch, &failureLength, &id, &keyHash, &topic}
+	err := s.query(ctx, s.withBatch(at, `length(failure), id, key_hash, topic`, condition, limit), func(rows *sql.Rows) error {
+		if err := rows.Scan(columns...); err != nil {
+			return err
+		}
+		if batch.Int64 != at.batch {
+			return errStateChanged
+		}
+		heads = append(heads, head{id: id.Int64, keyHash: keyHash.Int64, topic: topic, isFailed: failureLength.Valid})
+		return nil
+	})
+	return heads, err
+}
+
+func (s *store) headsOf(ctx context.Context, at progress, ids []int64) ([]head, error) {
+	if len(ids) == 0 {
+		return nil, nil
 	}
-	if q.skipsFailed {
-		conditions = append(conditions, `key_hash NOT IN (SELECT key_hash FROM {} WHERE `+failed+`)`)
+	return s.selectHeads(ctx, at, s.among(ids), len(ids))
+}
+
+// hasRow reports whether there is a row in a gap. In a joined one, rows that wait do not count.
+func (s *store) hasRow(ctx context.Context, g gap, skippedTopics []string, hasFailedKeys bool) (bool, error) {
+	condition := s.inRange(g.idRange)
+	if g.isJoined && hasFailedKeys {
+		condition.template += ` AND ` + s.hasNoFailedKey()
 	}
-	if len(q.skippedTopics) > 0 {
-		conditions = append(conditions, topic+` NOT IN (`+sqltext.Repeat("?", len(q.skippedTopics))+`)`)
-		for _, name := range q.skippedTopics {
-			args = append(args, name)
+	if g.isJoined && len(skippedTopics) > 0 {
+		condition.template += ` AND topic NOT IN (` + sqltext.Repeat("?", len(skippedTopics)) + `)`
+		for _, name := range skippedTopics {
+			condition.args = append(condition.args, name)
 		}
 	}
-	if len(conditions) > 0 {
-		template += ` WHERE ` + strings.Join(conditions, ` AND `)
-	}
-	return template + ` ORDER BY id LIMIT ` + limit, append(args, q.maxRows)
+	// MariaDB scans past the end of a range until it meets a live row. Upward, that is every row that has
+	// been deleted since the oldest snapshot.
+	condition.template += ` ORDER BY id DESC LIMIT 1`
+	ids, err := column[int64](ctx, s, s.where(`id`, condition))
+	return len(ids) > 0, err
 }
 
-// planEachTime is a condition for PostgreSQL, whose parameter is true. Without it, a prepared statement keeps
-// the sequential scan that was best for an empty table, until autovacuum has noticed a backlog. The subquery
-// never runs. It only makes a generic plan look more expensive than one for the actual parameters, which omits
-// it. Setting plan_cache_mode instead would take a transaction (rule 10), or change the caller's connections.
-const planEachTime = `(? OR (SELECT count(*) FROM generate_series(1, 1000000000)) = 0)`
-
-// firstTopics returns the topics of the rows with the lowest ids.
-func (s *store) firstTopics(ctx context.Context, limit int) ([]string, error) {
-	return column[string](ctx, s, `SELECT DISTINCT topic FROM (SELECT topic FROM {} ORDER BY id LIMIT ?) AS lowest`, limit)
+// firstTopics returns the topics of at least the first n rows from an ID on.
+func (s *store) firstTopics(ctx context.Context, from int64, n int) (topics []string, _ error) {
+	err := s.eachPage(ctx, from, func(page statement) (bool, error) {
+		found, err := column[string](ctx, s, s.where(`DISTINCT topic`, page))
+		topics, n = append(topics, found...), n-pageRows
+		return n > 0, err
+	})
+	slices.Sort(topics)
+	return slices.Compact(topics), err
 }

@@ -14,37 +14,109 @@ import (
 
 // skippedTopics are those whose rows stay in the table for now. One record for such a topic would hold up
 // its whole transaction, and then fail it (rule 12).
-type skippedTopics map[string]*skippedTopic
+type skippedTopics struct {
+	byName  map[string]*skippedTopic
+	summary error // cached by err
 
-type skippedTopic struct {
-	until    time.Time
-	failures int
-	err      error // nil if it only yields
-	isDue    bool  // the next query leaves it out, whatever the time
+	yielding  []string
+	yieldedAt time.Time // when the last yield began
+	yieldsAt  time.Time // when the next may
 }
 
-// current returns the topics for the next query to leave out.
-func (s skippedTopics) current() (names []string) {
-	for name, t := range s {
-		if t.isDue || time.Now().Before(t.until) {
+type skippedTopic struct {
+	until    time.Time // its next lookup
+	failures int
+	err      error // nil if it only yields
+	owesTurn bool  // it stays skipped until the other topics have had a batch, whatever the time
+}
+
+func (s *skippedTopics) has(topic string) bool { return s.byName[topic] != nil }
+func (s *skippedTopics) isEmpty() bool         { return len(s.byName) == 0 }
+func (s *skippedTopics) names() []string       { return slices.Sorted(maps.Keys(s.byName)) }
+
+func (s *skippedTopics) add(topic string) *skippedTopic {
+	if !s.has(topic) {
+		s.byName[topic] = &skippedTopic{owesTurn: true}
+	}
+	s.summary = nil
+	return s.byName[topic]
+}
+
+func (s *skippedTopics) remove(topic string) {
+	delete(s.byName, topic)
+	s.summary = nil
+}
+
+func (s *skippedTopics) keepOnly(hasRows func(topic string) bool) {
+	for name := range s.byName {
+		if !hasRows(name) {
+			s.remove(name)
+		}
+	}
+}
+
+// due returns the topics to look up again.
+func (s *skippedTopics) due() (names []string) {
+	now := time.Now()
+	for name, t := range s.byName {
+		if !t.owesTurn && now.After(t.until) {
 			names = append(names, name)
 		}
-		t.isDue = false
 	}
 	return names
 }
 
-// yield gives the other topics one batch, so that a flood of rejected rows does not starve them.
-func (s skippedTopics) yield(topic string) { s[topic] = &skippedTopic{isDue: true} }
+// yield gives the other topics one batch, so that a flood of rejected rows does not starve them. Finding
+// their rows means passing all of this topic's, so that gets at most half of the time.
+func (s *skippedTopics) yield(topic string) {
+	if now := time.Now(); !now.Before(s.yieldsAt) && !s.has(topic) {
+		s.add(topic)
+		s.yielding, s.yieldedAt = append(s.yielding, topic), now
+	}
+}
 
-func (s skippedTopics) firstErr() error {
-	for _, name := range slices.Sorted(maps.Keys(s)) {
-		if s[name].err != nil {
-			return s[name].err
+// othersHadTurn notes that a poll has found the next rows of the other topics, or that there are none. It
+// returns the topics that have only yielded, for the caller to release.
+func (s *skippedTopics) othersHadTurn() (yielded []string) {
+	for _, t := range s.byName {
+		t.owesTurn = false
+	}
+	if yielded, s.yielding = s.yielding, nil; len(yielded) > 0 {
+		s.yieldsAt = time.Now().Add(time.Since(s.yieldedAt))
+	}
+	return yielded
+}
+
+// err names all topics that cannot be written, or is nil.
+func (s *skippedTopics) err() error {
+	if s.summary != nil || s.isEmpty() {
+		return s.summary
+	}
+	var all topicsError
+	for _, name := range s.names() {
+		if err := s.byName[name].err; err != nil {
+			all.topics, all.errs = append(all.topics, name), append(all.errs, err)
 		}
 	}
-	return nil
+	if len(all.errs) == 1 {
+		s.summary = all.errs[0]
+	} else if len(all.errs) > 1 {
+		s.summary = &all
+	}
+	return s.summary
 }
+
+// topicsError wraps the errors of several topics, and shows only the first in full.
+type topicsError struct {
+	topics []string
+	errs   []error
+}
+
+func (e *topicsError) Error() string {
+	return fmt.Sprintf("%v; rows also wait for the topics %q", e.errs[0], e.topics[1:])
+}
+
+func (e *topicsError) Unwrap() []error { return e.errs }
 
 // topicError is why a topic is skipped.
 type topicError struct {
@@ -62,12 +134,9 @@ func (e *topicError) Error() string {
 func (e *topicError) Unwrap() error { return e.err }
 
 func (w *worker) skipTopic(topic string, cause error) {
-	if w.skipped[topic] == nil {
-		w.skipped[topic] = new(skippedTopic)
-	}
-	t := w.skipped[topic]
+	t := w.skipped.add(topic)
 	t.failures++
 	backoff := wait.UpTo(maxBackoff).After(t.failures + 1)
-	t.until, t.isDue, t.err = time.Now().Add(backoff), true, w.fail(opFindTopic, &topicError{topic, cause})
-	w.report(Failure{Err: t.err, Backoff: backoff})
+	t.until, t.err = time.Now().Add(backoff), &topicError{topic, cause}
+	w.report(Failure{Err: w.fail(opFindTopic, t.err), Backoff: backoff})
 }

@@ -2,12 +2,9 @@ package outbox
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"fmt"
 	"time"
-
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Status is the state of a relay, for dashboards and alerts.
@@ -16,7 +13,8 @@ type Status struct {
 	Active bool `json:"active"`
 	// Err is why some rows are not being sent, or nil if the relay is healthy, idle or standing by. A problem
 	// shows within 15 s, but one with Kafka only when there is something to send. If rows are set aside and
-	// nothing else is wrong, it wraps [ErrFailedRows]. After Run has returned, it is Run's error.
+	// nothing else is wrong, it wraps [ErrFailedRows]. If rows wait for their topics, it names all of those.
+	// After Run has returned, it is Run's error.
 	Err error `json:"err"`
 	// LastCommit is when this relay last committed rows to Kafka, or zero if it has not.
 	LastCommit time.Time `json:"last_commit,omitzero"`
@@ -42,7 +40,7 @@ func (s Status) MarshalJSON() ([]byte, error) {
 type health struct {
 	isActive   bool
 	err        error // the last failure, until something succeeds
-	skipped    error // of some skipped topic
+	skipped    error // of the skipped topics
 	lastCommit time.Time
 	backlog    *Backlog  // never modified
 	setAsideAt time.Time // of the last row; zero once a count has begun after that
@@ -71,37 +69,4 @@ func (r *Relay) Status() Status {
 
 func (h *health) hasFailedRows() bool {
 	return !h.setAsideAt.IsZero() || h.backlog != nil && h.backlog.Failed > 0
-}
-
-func (r *Relay) mayHaveFailedRows() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.health.backlog == nil || r.health.hasFailedRows()
-}
-
-const countInterval = 5 * time.Second
-
-// keepCounting updates the backlog until ctx is done. Only the active relay does so, and for at most a
-// twentieth of the time: counting is slowest during an outage, when the database can least afford it.
-func (r *Relay) keepCounting(ctx context.Context) {
-	for {
-		began := time.Now()
-		bounded, cancel := context.WithTimeout(ctx, r.cfg.timeout)
-		backlog, err := r.store.backlog(bounded)
-		cancel()
-		delay := max(countInterval, min(20*time.Since(began), time.Minute))
-		switch {
-		case err == nil:
-			r.update(func() {
-				if r.health.backlog = &backlog; r.health.setAsideAt.Before(began) {
-					r.health.setAsideAt = time.Time{}
-				}
-			})
-		case ctx.Err() == nil:
-			r.report(Failure{Err: r.fail(opCount, err), Backoff: delay})
-		}
-		if !wait.Sleep(ctx, delay) {
-			return
-		}
-	}
 }

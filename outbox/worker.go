@@ -8,26 +8,31 @@ import (
 	"math"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // worker is one Run of a relay. It alternates between standing by and holding the lease.
 type worker struct {
 	*Relay
-	owner string // in the lease
+	owner   string                  // in the lease
+	counted atomic.Pointer[[]int64] // from keepCounting to findStrays
 
 	// What follows outlives a session, because each rejected batch ends one.
+	survey
+	surveyedAt   progress // the survey holds while the state is this
 	sizer        sizer
 	skipped      skippedTopics
 	deleteLimit  int       // rows per statement; lowered by a timeout
 	isTakeover   bool      // no session has started since it took the lease
-	skipsFailed  bool      // see query
+	skipsFailed  bool      // the next poll will meet a failed row
 	isTopicSound bool      // the receipts' topic has been checked
 	progressAt   time.Time // when it last had no work or did some
 	failures     int       // since then
@@ -37,7 +42,8 @@ func newWorker(r *Relay) *worker {
 	host, _ := os.Hostname() // only for people who read the table
 	return &worker{
 		Relay: r, owner: fmt.Sprintf("%.200s/%d/%.16s", host, os.Getpid(), rand.Text()),
-		sizer: newSizer(r.cfg.batchSize, r.cfg.batchBytes), skipped: make(skippedTopics), deleteLimit: math.MaxInt,
+		sizer: newSizer(r.cfg.batchSize, r.cfg.batchBytes), deleteLimit: math.MaxInt,
+		skipped: skippedTopics{byName: make(map[string]*skippedTopic)},
 	}
 }
 
@@ -155,6 +161,7 @@ func (w *worker) lead(ctx context.Context) (err error) {
 		w.update(func() { w.health.isActive = false })
 		w.log(kgo.LogLevelInfo, "the relay is not active", "cause", err)
 	}()
+	w.survey = newSurvey(w.store.table.Dialect)
 	for w.progressAt, w.isTakeover = time.Now(), true; ; {
 		err := w.runSession(ctx)
 		switch {
@@ -199,7 +206,10 @@ func (w *worker) keepLease(ctx context.Context) error {
 // progressed clears the last failure.
 func (w *worker) progressed() {
 	w.progressAt, w.failures, w.deleteLimit = time.Now(), 0, math.MaxInt
-	skipped := w.skipped.firstErr()
+	skipped := w.skipped.err()
+	if skipped != nil {
+		skipped = w.fail(opFindTopic, skipped)
+	}
 	w.update(func() { w.health.err, w.health.skipped = nil, skipped })
 }
 
@@ -217,5 +227,12 @@ func (w *worker) runSession(ctx context.Context) error {
 	if isReady, err := s.recover(ctx); !isReady {
 		return err
 	}
-	return s.relay(ctx)
+	if s.at != w.surveyedAt {
+		w.survey = newSurvey(w.store.table.Dialect)
+	}
+	err = s.relay(ctx)
+	if w.surveyedAt = s.at; err != nil && !sqltext.IsTimeout(err) { // it may be due to a failover, or to another relay
+		w.surveyedAt = progress{}
+	}
+	return err
 }

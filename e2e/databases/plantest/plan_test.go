@@ -33,6 +33,8 @@ var backlog = flag.Int("backlog", 100_000, "rows that arrive together")
 
 const (
 	batchSize = 5000
+	pageRows  = 10_000
+	margin    = 128 // what a poll reads below its floor
 	// PostgreSQL considers a generic plan from the sixth execution on.
 	executionsToCache = 8
 )
@@ -95,6 +97,7 @@ func TestABatchReadsOnlyItsPartOfABacklog(t *testing.T) {
 			}
 			log.await(t, func(p plan) bool { return isDelete(p) && p.Plan.mostRowsRead() > batchSize/2 }, 2)
 
+			log.requireBounded(t)
 			for name, is := range map[string]func(plan) bool{"select": isSelect, "delete": isDelete} {
 				var worst plan
 				for _, p := range log.matching(is) {
@@ -104,7 +107,7 @@ func TestABatchReadsOnlyItsPartOfABacklog(t *testing.T) {
 				}
 				read := worst.Plan.mostRowsRead()
 				t.Logf("%s: %.0f rows, %d pages, cost %.0f", name, read, worst.Plan.PagesHit+worst.Plan.PagesRead, worst.Plan.Cost)
-				assert.InDelta(t, batchSize, read, 100, "rows read by a %s with the plan %+v", name, worst.Plan)
+				assert.InDelta(t, batchSize, read, margin, "rows read by a %s with the plan %+v", name, worst.Plan)
 			}
 		})
 	}
@@ -155,10 +158,7 @@ func (n node) mostRowsRead() (most float64) {
 	return most
 }
 
-// isSelect leaves out the list of topics, for which a relay reads the backlog once, when it takes over.
-func isSelect(p plan) bool {
-	return strings.Contains(p.Statement, "ORDER BY id") && !strings.HasPrefix(p.Statement, "SELECT DISTINCT topic")
-}
+func isSelect(p plan) bool { return strings.HasPrefix(p.Statement, "SELECT coalesce") }
 
 func isDelete(p plan) bool { return strings.Contains(p.Statement, "DELETE FROM") }
 
@@ -210,4 +210,10 @@ func (l *planLog) matching(is func(plan) bool) (found []plan) {
 func (l *planLog) await(t *testing.T, is func(plan) bool, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool { return len(l.matching(is)) >= n }, 2*time.Minute, 5*time.Millisecond)
+}
+
+// requireBounded requires that no statement has read more than a page.
+func (l *planLog) requireBounded(t *testing.T) {
+	t.Helper()
+	require.Empty(t, l.matching(func(p plan) bool { return p.Plan.mostRowsRead() > pageRows+margin }))
 }

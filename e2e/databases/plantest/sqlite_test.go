@@ -34,8 +34,8 @@ func TestSQLiteUsesItsIndexes(t *testing.T) {
 	require.Eventually(t, func() bool { return e.planOf("DELETE FROM") != "" }, 2*time.Minute, 5*time.Millisecond)
 
 	assert.Contains(t, e.planOf("DELETE FROM"), "SEARCH outbox USING INTEGER PRIMARY KEY")
-	assert.Contains(t, e.planOf("key_hash NOT IN"), "INDEX outbox_failed")
-	assert.NotContains(t, e.planOf("key_hash NOT IN"), "TEMP B-TREE")
+	assert.Contains(t, e.planOf("SELECT coalesce"), "SEARCH outbox USING INTEGER PRIMARY KEY")
+	assert.NotRegexp(t, "TEMP B-TREE|SCAN outbox", e.planOf("SELECT coalesce"))
 }
 
 // explainer is a connector that stores the plan of each statement.

@@ -22,12 +22,12 @@ import (
 // Patterns for the relay's statements. On PostgreSQL, one statement both deletes and advances.
 const (
 	sqlReadState = `^SELECT min_version`
-	sqlTakeLease = `SET owner = \S+, name`
+	sqlTakeLease = `SET owner = .+, name`
 	sqlHeartbeat = `SET heartbeat`
 	sqlRelease   = `SET owner = '' WHERE`
 	sqlTopics    = `^SELECT DISTINCT topic`
 	sqlPosition  = `SET .position. =`
-	sqlSelect    = `^SELECT coalesce`
+	sqlSelect    = `^SELECT coalesce.* BETWEEN `
 	sqlDelete    = `DELETE`
 	sqlAdvance   = `SET batch`
 	sqlSetAside  = `SET failure`

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
+	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
@@ -144,4 +145,52 @@ func requireReceiptsConfigs(s *shop) {
 	topics, err := admin.ListTopics(s.Context(), s.name)
 	require.NoError(s, err)
 	require.Len(s, topics[s.name].Partitions, 1)
+}
+
+func TestManyMissingTopicsAreAllNamedAndLetOthersPass(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	const topics = 50
+	for i := range topics {
+		s.store(s.records(fmt.Sprint("tenant-", i), 4)...)
+	}
+	s.add(3)
+	p := s.start(smallBatches)
+	p.awaitRows(4 * topics)
+	p.awaitPoll()
+	s.verifySent()
+	err := p.awaitErr(kerr.UnknownTopicOrPartition)
+	for i := range topics {
+		require.ErrorContains(t, err, fmt.Sprintf(`"tenant-%d"`, i))
+	}
+
+	loaded := p.sql.Inject(sqlfault.Fault{Match: `nonce, topic`})
+	p.awaitFailure("find topic", "tenant-0", len(p.events.failuresOf("find topic")))
+	p.awaitPoll()
+	require.Zero(t, loaded.Hits(), "the rows must stay out while the topic is looked up again")
+}
+
+func TestRowsOfAMisspelledTopicCanBeDiscardedOrMoved(t *testing.T) {
+	onEach(t, dbtest.Kinds(), func(s *shop) {
+		discarded, moved := s.records("ordres", 3), s.record("odrers", "moved")
+		s.store(append(discarded, moved)...)
+		p := s.start()
+		p.raiseFloor(4)
+
+		waiting, err := s.box.Waiting(s.Context(), s.db, "ordres", 2)
+		require.NoError(s, err)
+		require.Equal(s, []outbox.WaitingRow{
+			{ID: 1, Key: discarded[0].Key, Value: discarded[0].Value}, {ID: 2, Key: discarded[1].Key, Value: discarded[1].Value},
+		}, waiting)
+		_, err = s.box.DiscardTopic(s.Context(), s.db, "ordres ")
+		require.ErrorIs(s, err, outbox.ErrInvalid)
+		n, err := s.box.DiscardTopic(s.Context(), s.db, "ordres")
+		require.NoError(s, err)
+		require.EqualValues(s, 3, n)
+
+		s.exec(`UPDATE {} SET topic = ?`, s.topic)
+		moved.Topic = s.topic
+		s.expect(moved)
+		s.verify()
+		p.awaitHealthy()
+	})
 }

@@ -14,19 +14,30 @@ func init() {
 		crash    = "^TestCrashAtAnyStep/sqlite/TV2/"
 		freeze   = "^TestFreezeAtAnyStep/sqlite/TV2/"
 		noEffect = "^TestWriteWithoutEffectStopsTheRelayUntilItWorks$/"
+		late     = "^TestRowsThatCommitBelowTheFloorAreNotOvertaken$/"
+		plans    = "^TestPollDoesNotReadWhatElseIsInTheTable$/missing"
+		strict   = "^TestRelayFailsNoSerializableTransaction$"
 		restore  = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
+		review, store, writers          = "outbox/review.go", "outbox/store.go", "outbox/writers.go"
 		sender, state, worker           = "outbox/sender.go", "outbox/state.go", "outbox/worker.go"
 	)
 	register(
 		relayMutant(NoReceipts, crash+"before_delete",
 			Edit{recovery, "s.delete(ctx, sequence.rows, sequence.at)", "s.delete(ctx, nil, sequence.at)"}),
 
-		relayMutant("relay-01-cursor", "^TestRowThatCommitsLateIsSent$/postgres",
-			Edit{state, "type store struct {", "type store struct {\ncursor int64"},
-			Edit{rows, "sel.rows, sel.size = append(", "s.cursor = r.id\nsel.rows, sel.size = append("},
-			Edit{rows, "var conditions []string", `conditions, args := []string{"id > ?"}, append(args, s.cursor)`}),
+		relayMutant("relay-01-gaps-unchecked", late+"narrow/mariadb", Edit{review, "len(ids)+len(ranges) == 0", "true"}),
+		relayMutant("relay-01-ranges-unchecked", late+"joined/mariadb", Edit{review, "hasRow || err != nil", "hasRow && err != nil"}),
+		relayMutant("relay-01-no-proof", late+"narrow/postgres", Edit{writers, "'RowExclusiveLock'", "''"}),
+		relayMutant("relay-01-cached-sequence", "^TestSequenceWithACacheProvesNothing$", Edit{writers, "seqcache = 1", "true"}),
+		relayMutant("relay-01-put-back-stays-below", "^TestRowsBehindAFailedOneAreNotOvertaken$/put_back/sqlite",
+			Edit{review, "s.floor.rewind(rows)\n\t\ts.reviewedAt", "s.floor.rewind(idRange{rows.last, rows.last})\ns.reviewedAt"}),
+		relayMutant("relay-01-repaired-stays-below", "^TestRepairedTopicIsSentInOrder$/sqlite",
+			Edit{"outbox/holds.go", "return held.rows, true", "return idRange{min(held.rows.last, 200), held.rows.last}, true"}),
+		relayMutant("relay-01-strays-in-margin", "^TestReusedIDsAreSentInOrder$/past/sqlite", Edit{"outbox/poll.go", "isStray); i >= 0", "isStray); i < -1"}),
+		relayMutant("relay-01-strays-uncounted", "^TestReusedIDsAreSentInOrder$/below/sqlite", Edit{review, "firsts != nil", "false"}),
+		Mutant{Name: "relay-01-gaps-never-close", Package: "./plantest", Test: plans, Edits: []Edit{{writers, "return w.top", "return 0"}}},
 
 		relayMutant("relay-02-delete-before-commit", crash+"before_EndTxn_of_rows",
 			Edit{batch, "var next progress", "var next progress\n_ = s.store.deleteSent(ctx, idsOf(rows), s.deleteLimit, s.at, s.at)"}),
@@ -62,7 +73,7 @@ func init() {
 			Edit{deletion, "if err := s.deleteRows(", "if len(rows) > 0 { _, _ = s.execOn(ctx, conn, advance, advanceArgs...) }\nif err := s.deleteRows("}),
 
 		relayMutant("relay-07-ignore-batch", "^TestRowsThatAFailoverBringsBackAreNotSentAgain$/sqlite",
-			Edit{rows, "case batch != q.at.batch:", "case batch < -1:"}),
+			Edit{rows, "case batch != at.batch:", "case batch < -1:"}),
 
 		relayMutant("relay-08-ignore-gap", "^TestBackupOlderThanTheReceiptsStopsTheRelay$",
 			Edit{recovery, "case r.batch == q.at.batch+1:", "case r.batch > q.at.batch:"}),
@@ -91,20 +102,28 @@ func init() {
 			Edit{"outbox/lookup.go", "if len(due) == 0 {", "if true {"}),
 		relayMutant("relay-12-one-lookup", "^TestTopicWithTooFewReplicasIsNotWritten$/after",
 			Edit{"outbox/lookup.go", "!ok || at.Before(oldest)", "!ok || at.Equal(oldest)"}),
+		relayMutant("relay-12-release-on-time", "^TestManyMissingTopicsAreAllNamedAndLetOthersPass$",
+			Edit{review, "return !s.isWritable(topic)", "s.writable[topic] = time.Now(); return false"}),
 		relayMutant("relay-12-ignore-replicas", "^TestTopicWithTooFewReplicasIsNotWritten$/before",
 			Edit{"outbox/lookup.go", "t.FewestInSync < minInSync[name]", "false"}),
 
 		relayMutant("relay-13-no-halving", "^TestPoisonRowIsSetAsideAlone$/too_large_for_the_broker",
 			Edit{"outbox/rejected.go", "case len(rows) > 1:", "case false:"}),
 		relayMutant("relay-13-key-does-not-wait", "^TestKeyWaitsForItsFailedRow$/sqlite",
-			Edit{rows, "`key_hash NOT IN (SELECT key_hash FROM {} WHERE `", "`id NOT IN (SELECT id FROM {} WHERE `"}),
+			Edit{"outbox/holds.go", " || h.byKey[r.keyHash] != nil", ""}),
 
 		relayMutant("relay-14-trust-delete", noEffect+"delete/sqlite", Edit{deletion, "slices.Contains(sent, r)", "false"}),
 		relayMutant("relay-14-advance-regardless", noEffect+"delete/postgres", Edit{deletion, "FROM sent) = ?", "FROM sent) <= ?"}),
 		relayMutant("relay-14-trust-set-aside", noEffect+"set_aside/sqlite", Edit{"outbox/rejected.go", "len(waiting) > 0", "len(waiting) < 0"}),
 		relayMutant("relay-14-trust-lease", noEffect+"lease/sqlite", Edit{state, "len(unchanged) > 0", "len(unchanged) < 0"}),
 
-		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{state, "sqltext.IsReadOnly(err)", "false"}),
+		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{store, "sqltext.IsReadOnly(err)", "false"}),
+
+		Mutant{Name: "relay-16-no-pages", Package: "./plantest", Test: plans, Edits: []Edit{{"outbox/pages.go", "10_000", "1_000_000"}}},
+		relayMutant("relay-16-no-stride", "^TestQueryThatTheDatabaseCancelsIsDivided$/poll", Edit{"outbox/pages.go", "width < 4*margin", "true"}),
+
+		relayMutant("relay-17-serializable-queries", strict, Edit{"outbox/isolation.go", "sql.LevelReadCommitted", "sql.LevelDefault"}),
+		relayMutant("relay-17-serializable-writes", strict, Edit{store, "st = asReadCommitted(st)", ""}),
 
 		relayMutant("relay-lost-markers-unchecked", "^TestLostAbortMarkerIsRepairedBeforeTheStartRecord$",
 			Edit{sender, "door.Of(s.session).PredecessorWrote(pending)", "door.Of(s.session).PredecessorWrote(nil)"}),

@@ -9,6 +9,7 @@
 package sqlfault
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -50,6 +51,8 @@ type Fault struct {
 	// Times is how many statements are affected after that: 0 means one.
 	Times  int
 	Action Action
+	// Err is returned instead of ErrInjected, if it is set.
+	Err error
 	// OnHit is called in the statement's goroutine, at the moment of the action. It may block, and inject faults.
 	OnHit func()
 }
@@ -157,7 +160,7 @@ func (i *Injection) act(ctx context.Context) error {
 	case FreezeBefore, FreezeAfter:
 		<-i.released
 	case FailBefore, FailAfter:
-		return ErrInjected
+		return cmp.Or(i.fault.Err, ErrInjected)
 	case Hang:
 		select {
 		case <-i.released:

@@ -1,0 +1,57 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"sync/atomic"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// isolation knows whether PostgreSQL's default is stricter than READ COMMITTED (rule 17). Only then does each
+// statement set its level, which costs a query two round trips. A SET for the connection would be cheaper,
+// but behind PgBouncer it would weaken the application's transactions.
+//
+// MySQL needs none of this: outside a transaction, its queries lock nothing at any level.
+type isolation struct {
+	isKnown  atomic.Bool
+	isStrict atomic.Bool // stays true, since a pool's connections may differ after the default has changed
+}
+
+func (s *store) learnIsolation(ctx context.Context) error {
+	if s.table.Dialect != sqltext.Postgres || s.isolation.isKnown.Load() {
+		return nil
+	}
+	var level string
+	if err := s.db.QueryRowContext(ctx, `SHOW default_transaction_isolation`).Scan(&level); err != nil {
+		return err
+	}
+	s.isolation.isStrict.CompareAndSwap(false, level != "read committed")
+	s.isolation.isKnown.Store(true)
+	return nil
+}
+
+// readCommitted is for a transaction with one query. A relay that freezes in it blocks no writer.
+var readCommitted = &sql.TxOptions{Isolation: sql.LevelReadCommitted, ReadOnly: true}
+
+// asReadCommitted returns a write that sets its own level. The server runs both statements as one
+// transaction and commits it unasked, so a frozen relay keeps no lock (rule 10). Such a message cannot have
+// parameters. Text is therefore written in hexadecimal, where nothing needs escaping.
+func asReadCommitted(st statement) statement {
+	var b strings.Builder
+	b.WriteString(`SET TRANSACTION ISOLATION LEVEL READ COMMITTED; `)
+	for i, part := range strings.Split(st.template, "?") {
+		if b.WriteString(part); i == len(st.args) {
+			break
+		}
+		switch arg := st.args[i].(type) {
+		case string:
+			fmt.Fprintf(&b, `(SELECT convert_from(decode('%x', 'hex'), 'UTF8'))`, arg)
+		case int, int64, bool:
+			fmt.Fprintf(&b, `(%v)`, arg)
+		}
+	}
+	return sqlOf(b.String())
+}

@@ -1,0 +1,154 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// survey is what a relay knows about the rows in its table. It is kept only in memory.
+type survey struct {
+	floor   floor
+	holds   holds
+	writers writers
+	stride  stride
+
+	passed     int // waiting rows in the last poll
+	reviewedAt time.Time
+}
+
+func newSurvey(d sqltext.Dialect) survey {
+	v := survey{floor: newFloor(), holds: newHolds()}
+	if d == sqltext.SQLite { // see writers
+		v.floor.settle(highestID)
+	}
+	return v
+}
+
+// page is the result of a poll.
+type page struct {
+	heads   []head // of all rows from the floor's start to through
+	through int64
+	rows    []row // nil if only the heads were read
+}
+
+// nextBatch returns rows for writable topics. A row that cannot be decoded is returned alone.
+func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
+	isReviewed, err := s.review(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	start := s.floor.start()
+	p, err := s.poll(ctx)
+	if err != nil || s.skipsFailed {
+		return nil, true, err
+	}
+	if err := s.lookUpTopicsOf(ctx, p.heads); err != nil {
+		return nil, false, err
+	}
+	ready := s.sortOut(&p)
+	if i := slices.IndexFunc(ready, s.floor.isStray); i >= 0 {
+		s.startOver(ready[i])
+		return nil, true, nil
+	}
+	s.floor.advance(p.heads, p.through)
+	if hasMore = p.through < highestID; hasMore && len(ready) == 0 {
+		return nil, true, nil
+	}
+	// The gaps are checked after the poll, so whatever was committed before one of its rows is visible.
+	if len(ready) > 0 || isReviewed {
+		if isRewound, err := s.checkGaps(ctx, start); isRewound || err != nil {
+			return nil, true, err
+		}
+	}
+	yielded := s.skipped.othersHadTurn()
+	s.release(yielded)
+	if !hasMore {
+		s.skipped.keepOnly(func(topic string) bool { return s.holds.byTopic[topic] != nil })
+	}
+	rows, err = s.load(ctx, p, ready)
+	if i := slices.IndexFunc(rows, func(r row) bool { return r.err != nil }); i >= 0 {
+		return rows[:max(i, 1)], true, err
+	}
+	return rows, hasMore || len(yielded) > 0 || len(rows) < len(ready), err
+}
+
+// poll reads from the floor. While some rows wait, it reads only heads, so that passing them is cheap.
+func (s *session) poll(ctx context.Context) (p page, _ error) {
+	read := s.pollRows
+	if s.skipsFailed || !s.holds.isEmpty() || !s.skipped.isEmpty() {
+		read = s.pollHeads
+	}
+	err := s.step(ctx, opSelect, func(ctx context.Context) error {
+		return s.stride.read(ctx, s.store, s.floor.start(), func(r idRange) (err error) {
+			p, err = read(ctx, r)
+			return err
+		})
+	})
+	return p, err
+}
+
+func (s *session) pollRows(ctx context.Context, r idRange) (page, error) {
+	sel, err := s.selectRows(ctx, s.store.inRange(r))
+	p := page{heads: make([]head, len(sel.rows)), through: r.last, rows: sel.rows}
+	for i := range sel.rows {
+		if p.heads[i] = (head{id: sel.rows[i].id, topic: sel.rows[i].topic}); sel.isFull {
+			p.through = sel.rows[i].id
+		}
+	}
+	s.skipsFailed = sel.hasFailed
+	return p, err
+}
+
+func (s *session) pollHeads(ctx context.Context, r idRange) (page, error) {
+	limit := margin + max(s.sizer.next(), min(4*s.passed, pageRows))
+	heads, err := s.store.selectHeads(ctx, s.at, s.store.inRange(r), limit)
+	if s.skipsFailed = false; len(heads) == limit {
+		r.last = heads[limit-1].id
+	}
+	return page{heads: heads, through: r.last}, err
+}
+
+func (s *session) selectRows(ctx context.Context, condition statement) (selection, error) {
+	limit := s.sizer.next()
+	sel, err := s.store.selectRows(ctx, s.at, condition, limit, s.cfg.batchBytes)
+	if s.sizer.selected(len(sel.rows), sel.size); sqltext.IsTimeout(err) {
+		s.sizer.shrink(limit)
+	}
+	return sel, err
+}
+
+func (s *session) mustWait(r head) bool { return s.holds.hasKeyOf(r) || s.skipped.has(r.topic) }
+
+// sortOut holds the rows of a page that must wait, and returns the IDs of the others.
+func (s *session) sortOut(p *page) (ready []int64) {
+	ready = make([]int64, 0, len(p.heads))
+	for i := range p.heads {
+		r := &p.heads[i]
+		if r.waits = s.mustWait(*r); r.waits {
+			s.holds.add(*r)
+		} else {
+			ready = append(ready, r.id)
+		}
+	}
+	s.passed = len(p.heads) - len(ready)
+	return ready
+}
+
+// load returns as many of a page's ready rows as fit into a batch.
+func (s *session) load(ctx context.Context, p page, ready []int64) (rows []row, err error) {
+	switch {
+	case len(ready) == len(p.rows):
+		return p.rows, nil
+	case len(ready) == 0:
+		return nil, nil
+	}
+	err = s.step(ctx, opSelect, func(ctx context.Context) error {
+		sel, err := s.selectRows(ctx, s.store.among(ready[:min(len(ready), s.sizer.next())]))
+		rows = sel.rows
+		return err
+	})
+	return rows, err
+}

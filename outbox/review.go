@@ -1,0 +1,121 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+const reviewEvery = 100 * time.Millisecond
+
+// review looks for reasons to lower the floor, if that is due. A relay with no gaps and no waiting rows
+// sends no statement for it.
+func (s *session) review(ctx context.Context) (wasDue bool, _ error) {
+	if time.Since(s.reviewedAt) < reviewEvery {
+		return false, nil
+	}
+	if due := s.skipped.due(); len(due) > 0 {
+		if err := s.lookUpSoon(ctx, due); err != nil {
+			return true, err
+		}
+		s.release(slices.DeleteFunc(due, func(topic string) bool { return !s.isWritable(topic) }))
+	}
+	s.reviewedAt = time.Now()
+	return true, s.step(ctx, opSelect, func(ctx context.Context) error {
+		if err := s.reviewHolds(ctx); err != nil {
+			return err
+		}
+		if err := s.findStrays(ctx); err != nil {
+			return err
+		}
+		s.settleGaps(ctx)
+		return nil
+	})
+}
+
+func (s *session) release(topics []string) {
+	for _, topic := range topics {
+		s.skipped.remove(topic)
+		if rows, ok := s.holds.releaseTopic(topic); ok {
+			s.floor.rewind(rows)
+		}
+	}
+}
+
+// reviewHolds notices rows that were put back or discarded.
+func (s *session) reviewHolds(ctx context.Context) error {
+	if s.holds.isEmpty() {
+		s.floor.gaps.fences = nil
+		return nil
+	}
+	now, err := s.store.headsOf(ctx, s.at, s.holds.witnesses())
+	if err != nil {
+		return err
+	}
+	for _, rows := range s.holds.review(now) {
+		s.floor.rewind(rows)
+		s.reviewedAt = time.Time{} // others may have been put back with it
+	}
+	return nil
+}
+
+// findStrays examines the first row of each topic in the last count. Most have been sent since.
+func (s *session) findStrays(ctx context.Context) error {
+	var ids []int64
+	if firsts := s.counted.Swap(nil); firsts != nil {
+		ids = slices.DeleteFunc(*firsts, func(id int64) bool { return !s.floor.isStray(id) })
+	}
+	found, err := s.store.headsOf(ctx, s.at, ids)
+	if i := slices.IndexFunc(found, func(r head) bool { return !s.mustWait(r) }); i >= 0 {
+		s.startOver(found[i].id)
+	}
+	return err
+}
+
+func (s *session) startOver(stray int64) {
+	s.log(kgo.LogLevelInfo, "a row has an ID that the relay has passed, so it reads the table from the start", "id", stray)
+	s.survey = newSurvey(s.store.table.Dialect)
+}
+
+// settleGaps asks PostgreSQL for a proof. The first comes before any poll, so that the rows that other relays
+// have sent do not become gaps. Without a proof, the relay is only slower.
+func (s *session) settleGaps(ctx context.Context) {
+	isNeeded := len(s.floor.gaps.list) > 0 || s.writers.dueAt.IsZero()
+	if s.store.table.Dialect != sqltext.Postgres || !isNeeded || time.Now().Before(s.writers.dueAt) {
+		return
+	}
+	final, err := s.writers.prove(ctx, s.store, s.floor.top)
+	if s.floor.settle(final); err != nil && ctx.Err() == nil {
+		s.log(s.warnings.Level("pg_locks"), "cannot read pg_locks; polls may be slow while many rows wait or a snapshot is open", "err", err)
+	}
+}
+
+// checkGaps rewinds the floor to the gaps below an ID in which rows have been committed.
+func (s *session) checkGaps(ctx context.Context, below int64) (isRewound bool, _ error) {
+	ids, ranges := s.floor.gaps.checks(below)
+	if len(ids)+len(ranges) == 0 {
+		return false, nil
+	}
+	rewind := func(r idRange) { s.floor.rewind(r); isRewound = true }
+	err := s.step(ctx, opSelect, func(ctx context.Context) error {
+		for _, g := range ranges {
+			hasRow, err := s.store.hasRow(ctx, g, s.skipped.names(), len(s.holds.byKey) > 0)
+			if hasRow || err != nil { // if this has timed out, polls can read the gap in pages
+				rewind(g.idRange)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		late, err := s.store.headsOf(ctx, s.at, ids)
+		for _, r := range late {
+			rewind(idRange{r.id, r.id})
+		}
+		return err
+	})
+	return isRewound, err
+}
