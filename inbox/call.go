@@ -43,11 +43,22 @@ import (
 //  8. Check the effect of each statement that follows the application's function. If that has set a
 //     tenant's search_path, the marks of unfinished records would be deleted from the tenant's table and
 //     stay in ours, and those records would be skipped. Roll back instead, and try fewer records.
+//  9. Do not trust a rollback on MySQL. DDL in the function commits all marks implicitly, so after a failure
+//     the unfinished records would be skipped. A canary row shows that this has happened: delete their
+//     marks, and stop. If the process dies first, the canary stays, and no member skips a record.
+//  10. On SQLite, run one transaction at a time, and pause during a backlog. Writers poll for the one lock
+//     instead of queuing, so the application and the relay would never find it free.
+//  11. Give way in a conflict. A batch locks rows in the order of its records, so it can deadlock with
+//     transactions that no single record would. From the second record on, wait only briefly for a lock;
+//     then roll back, and use smaller transactions for a while. The first record waits as usual. If its
+//     call times out, retry with a lock timeout, which tells a locked row from a record that hangs.
 //
 // These alternatives were rejected:
 //
 //   - A savepoint per record would spare the rollbacks. But each costs a round trip, and PostgreSQL
 //     slows down beyond 64 subtransactions.
+//   - A savepoint could replace the canary. But a deadlock removes it too, after which the marks may be
+//     another member's, and it tells nothing once the connection is lost.
 //   - RETURNING would tell which marks are new, but MySQL lacks it.
 //   - A topic ID could replace the hash, but a record does not carry one.
 
@@ -81,22 +92,30 @@ func (c *call) run(ctx context.Context) error {
 
 // transact tries the first n records in one transaction. It returns how many are done, and how many to
 // try next.
-func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
-	tx, err := c.handler.begin(ctx)
+func (c *call) transact(ctx context.Context, n int) (done, next int, err error) {
+	tx, err := c.handler.newAttempt(ctx)
 	if errors.Is(err, ErrInvalid) {
 		return 0, 0, c.Misused(fail("begin", err))
 	} else if err != nil {
 		return 0, 0, retriable("begin", err)
 	}
-	defer func() { _ = tx.Rollback() }() // also after a panic or runtime.Goexit
+	defer func() { // also after a panic or runtime.Goexit
+		tx.close()
+		if failure := c.checkRollback(ctx, tx); failure != nil {
+			err = errors.Join(failure, err)
+		}
+	}()
 
-	fits := int(c.handler.pace.fits.Load())
+	fits := c.handler.pace.size()
 	if fits > 0 && !c.isSkipping {
 		n = min(n, fits)
 	}
-	inserted, err := c.insertMarks(ctx, tx, n)
+	inserted, err := c.insertMarks(ctx, tx.transaction, n)
 	c.isSkipping = inserted == 0
 	switch {
+	case sqltext.IsReadOnly(err):
+		tx.disconnect(ctx)
+		return 0, 0, err
 	case err != nil:
 		return 0, 0, err
 	case c.IsProbe():
@@ -111,6 +130,9 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 		return 0, max(fits, 1), nil
 	}
 
+	if err := c.prepare(ctx, tx, c.marks[:n]); err != nil {
+		return 0, 0, err
+	}
 	began := time.Now()
 	if done, err = c.apply(ctx, tx, n); err != nil {
 		return c.failed(ctx, tx, done, n, err)
@@ -119,6 +141,8 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 	pace := int64(done) * int64(c.timeLimit/2) / int64(max(time.Since(began), 1))
 	if err := c.commit(ctx, tx, c.marks[done:n]); errors.Is(err, errMarksHidden) { // rule 8
 		return 0, int(max(pace, 1)), nil
+	} else if done > 1 && sqltext.IsConflict(err) { // rule 11, at a deferred constraint
+		return 0, c.handler.pace.shrink(done), nil
 	} else if err != nil {
 		return 0, 0, err
 	}
@@ -132,7 +156,10 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, _ error) {
 // skip passes over the first n records, which have marks. It renews those, because a member that was frozen
 // for a moment may hold the records too. After an outage longer than KeepFor, their marks would otherwise be
 // trimmed as soon as this call is committed.
-func (c *call) skip(ctx context.Context, tx transaction, n int) error {
+func (c *call) skip(ctx context.Context, tx *attempt, n int) error {
+	if err := c.checkNoCanary(ctx, tx.transaction); err != nil {
+		return err
+	}
 	if err := c.handler.box.renew(ctx, tx, c.marks[:n]); err != nil {
 		return retriable("mark", err)
 	}
@@ -147,15 +174,30 @@ func (c *call) checkCount(inserted int64, marks int) error {
 	return nil
 }
 
+// prepare runs the statements between the marks and the application's function.
+func (c *call) prepare(ctx context.Context, tx *attempt, inserted []mark) error {
+	err := c.insertCanary(ctx, tx, inserted)
+	if deadline, ok := ctx.Deadline(); ok && err == nil && c.handler.pace.hasTimedOut() { // rule 11
+		err = tx.limitLockWaits(ctx, time.Until(deadline)/2)
+	}
+	return retriable("mark", err)
+}
+
 // apply calls the application's function for up to n records, and returns how many have succeeded.
-func (c *call) apply(ctx context.Context, tx transaction, n int) (done int, _ error) {
+func (c *call) apply(ctx context.Context, tx *attempt, n int) (done int, _ error) {
 	for began := time.Now(); done < n && (done == 0 || time.Since(began) <= c.timeLimit); done++ {
 		if ctx.Err() != nil {
 			return done, context.Cause(ctx)
 		}
+		if done == 1 { // rule 11
+			if err := tx.limitLockWaits(ctx, batchLockWait); err != nil {
+				return done, c.ended(ctx, "handle", err)
+			}
+		}
 		if err := tx.handle(c.ForHandler(ctx, c.records[done])); err != nil {
 			return done, err
 		}
+		tx.applied++
 	}
 	return done, nil
 }
@@ -165,7 +207,14 @@ func (c *call) apply(ctx context.Context, tx transaction, n int) (done int, _ er
 // The loop takes its success as proof that there is no outage, so the function is called even if the
 // record has a mark. That is the usual case in a share group, which probes with a record that has succeeded.
 // If the function then runs into the row that it has inserted before, that is proof too.
-func (c *call) probe(ctx context.Context, tx transaction, isMarked bool) error {
+func (c *call) probe(ctx context.Context, tx *attempt, isMarked bool) error {
+	inserted := c.marks[:1]
+	if isMarked {
+		inserted = nil
+	}
+	if err := c.prepare(ctx, tx, inserted); err != nil {
+		return err
+	}
 	_, err := c.apply(ctx, tx, 1)
 	if err == nil || isMarked && isDuplicateKey(err) {
 		return c.ended(ctx, "roll back", tx.Rollback())
@@ -175,13 +224,21 @@ func (c *call) probe(ctx context.Context, tx transaction, isMarked bool) error {
 }
 
 // failed rolls back a transaction of n records whose i-th has failed. Its results are those of transact.
-func (c *call) failed(ctx context.Context, tx transaction, i, n int, cause error) (done, next int, _ error) {
+func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (done, next int, _ error) {
 	lost := tx.Rollback()
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		c.handler.pace.noteTimeout()
+		if !tx.hasShortWaits { // rule 11
+			cause = txnloop.Retriable(cause)
+		}
+	}
 	switch {
 	case ctx.Err() != nil: // a rollback may then fail on a healthy connection, and a record that hangs is at fault
 		return 0, 0, c.errorOf(i, cause)
 	case lost != nil: // the cause is likely the lost connection, so not even a rejection counts
 		return 0, 0, fmt.Errorf("%w, after: %w", c.ended(ctx, "roll back", lost), c.errorOf(i, cause))
+	case i > 0 && mayBeConflict(cause): // rule 11
+		return 0, c.handler.pace.shrink(i), nil
 	case !isRejection(cause):
 		return 0, 0, c.errorOf(i, cause)
 	case i > 0: // the rejection may depend on the records before it, so commit those first
@@ -193,9 +250,12 @@ func (c *call) failed(ctx context.Context, tx transaction, i, n int, cause error
 
 // commit commits tx without the marks of the unfinished records. If the response is lost, the retry finds
 // out by the marks.
-func (c *call) commit(ctx context.Context, tx transaction, unfinished []mark) error {
+func (c *call) commit(ctx context.Context, tx *attempt, unfinished []mark) error {
 	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil {
 		return c.ended(ctx, "mark", err)
+	}
+	if err := c.deleteCanary(ctx, tx); err != nil {
+		return err
 	}
 	return c.ended(ctx, "commit", tx.Commit())
 }

@@ -31,3 +31,9 @@ func isDuplicateKey(err error) bool {
 
 // isTxDone reports whether Commit or Rollback had been called before. The message is that of pgx.
 func isTxDone(err error) bool { return errors.Is(err, sql.ErrTxDone) || err.Error() == "tx is closed" }
+
+// mayBeConflict also recognizes a lock timeout that the function has formatted with %v. A false match costs
+// only a smaller transaction.
+func mayBeConflict(err error) bool {
+	return sqltext.IsConflict(err) || sqltext.Mentions(err, "lock timeout", "Lock wait timeout")
+}

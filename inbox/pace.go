@@ -1,9 +1,47 @@
 package inbox
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+	"time"
+)
 
-// pace chooses how many records share a transaction. Its zero value is ready for use.
+// pace chooses how many records share a transaction, when it begins, and whether its lock waits need a
+// limit. Its zero value is ready for use.
 type pace struct {
 	// fits is how many records a transaction can be expected to finish in time, or 0 before the first commit.
-	fits atomic.Int64
+	fits         atomic.Int64
+	lastConflict atomic.Pointer[conflict]
+	lastTimeout  atomic.Pointer[time.Time]
+	turns        turns
+}
+
+type conflict struct {
+	at   time.Time
+	size int // of the transactions right after it
+}
+
+// size returns the most records for a transaction, or 0 before the first commit. After a conflict, it
+// doubles each second. So under steady contention, about one small transaction a second is rolled back.
+func (p *pace) size() int {
+	size := int(p.fits.Load())
+	if c := p.lastConflict.Load(); c != nil {
+		const enough = 10 // doublings from 1 to maxMarks
+		size = min(size, c.size<<min(time.Since(c.at)/time.Second, enough))
+	}
+	return size
+}
+
+// shrink notes that a transaction has had a conflict after done records, and returns the size of the next.
+func (p *pace) shrink(done int) int {
+	c := &conflict{time.Now(), max(done/2, 1)}
+	p.lastConflict.Store(c)
+	return c.size
+}
+
+func (p *pace) noteTimeout() { p.lastTimeout.Store(new(time.Now())) }
+
+// hasTimedOut reports whether a call has timed out so recently that its retry may be yet to come.
+func (p *pace) hasTimedOut() bool {
+	at := p.lastTimeout.Load()
+	return at != nil && time.Since(*at) < 10*time.Minute
 }

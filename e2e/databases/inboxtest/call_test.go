@@ -76,7 +76,7 @@ func TestMySQLConnectionSettingsDoNotChangeTheResult(t *testing.T) {
 }
 
 // removal matches the statement for the mark of a record that a slow transaction has not reached.
-const removal = "^DELETE.*hash_v1"
+const removal = "^DELETE.*hash_v1 = [?$]"
 
 func TestLargeCallTakesFewStatements(t *testing.T) {
 	onEach(t, func(k *kit) {

@@ -57,3 +57,20 @@ func TestOnlyConflictsAndReadOnlyErrorsAreRetriable(t *testing.T) {
 		}
 	})
 }
+
+func TestReadOnlyConnectionIsReplaced(t *testing.T) {
+	on(t, except(dbtest.SQLite), func(k *kit) {
+		k.db = k.d.Open(k.T)
+		k.db.SetMaxOpenConns(1)
+		demote := "SET SESSION TRANSACTION READ ONLY"
+		if k.d.Kind == dbtest.Postgres {
+			demote = "SET default_transaction_read_only = on"
+		}
+		_, err := k.db.Exec(demote)
+		require.NoError(k, err)
+		err = k.callUntilReturn(k.Context(), k.handler(apply), 1)
+		require.True(k, txnloop.IsRetriable(err), "%v", err)
+		k.call(apply, records(1)...)
+		require.Equal(k, []int{1}, k.effects())
+	})
+}

@@ -151,6 +151,14 @@ func (k *kit) call(handle handleFunc, input ...*kgo.Record) txnlooptest.Result {
 	return res
 }
 
+// callUntilReturn calls h without a loop. Unlike txnlooptest.Call, it waits for h even if ctx is done.
+func (k *kit) callUntilReturn(ctx context.Context, h txnloop.Handler, numbers ...int) error {
+	_, err := txnlooptest.Call(k.Context(), func(_ context.Context, tx *txnloop.Tx, all []*kgo.Record) error {
+		return h(ctx, tx, all)
+	}, records(numbers...)...)
+	return err
+}
+
 // warm returns a handler that is past its first transaction, which has only one record, and expects its
 // function to be fast. If it had timed only one record, a short stall would make its next transaction small.
 func (k *kit) warm(handle handleFunc) txnloop.Handler {

@@ -36,7 +36,7 @@ func init() {
 			}),
 		inboxMutant("5-rejected-record-is-marked", abortTest,
 			Edit{call, "c.Reject(c.records[0], cause)", `c.Reject(c.records[0], cause)
-				tx, _ = c.handler.begin(ctx)
+				tx.transaction, _ = c.handler.begin(ctx)
 				_, _ = c.handler.box.insert(ctx, tx, c.marks[:1], 0)
 				_ = tx.Commit()`}),
 		inboxMutant("6-no-idle-timeout", "^TestFrozenMemberLosesItsLocksBeforeOthersAreDeadLettered$/postgres",

@@ -1,0 +1,93 @@
+package inbox
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// batchLockWait is how long a transaction waits for a lock while it holds those of other records (rule 11).
+// It is far below the second after which PostgreSQL looks for a deadlock. InnoDB looks immediately, so it
+// matters that this is rounded down to 0 s on MariaDB.
+const batchLockWait = 25 * time.Millisecond
+
+// attempt is one SQL transaction of a call, with what has to be undone when it ends.
+type attempt struct {
+	transaction
+	dialect sqltext.Dialect
+	release func()
+	session *session // only on MySQL
+	canary  *canary  // only on MySQL, from before the function's first call until the commit
+
+	applied       int  // records for which the function has succeeded
+	hasShortWaits bool // a lock wait fails before the call times out
+}
+
+// newAttempt begins a transaction. The caller must close it.
+func (h *handler) newAttempt(ctx context.Context) (_ *attempt, err error) {
+	a := &attempt{dialect: h.box.table.Dialect, release: func() {}}
+	switch a.dialect {
+	case sqltext.SQLite:
+		if a.release, err = h.pace.turns.take(ctx); err != nil {
+			return nil, err
+		}
+		a.hasShortWaits = true // the function has the only lock
+	case sqltext.MySQL:
+		ctx, a.session = newSession(ctx)
+		a.release = a.session.close
+	case sqltext.Postgres:
+	}
+	if a.transaction, err = h.begin(ctx); err != nil {
+		a.release()
+		return nil, err
+	}
+	return a, nil
+}
+
+func (a *attempt) Commit() error {
+	a.session.restore()
+	return a.Tx.Commit()
+}
+
+func (a *attempt) Rollback() error {
+	a.session.restore()
+	return a.Tx.Rollback()
+}
+
+func (a *attempt) close() {
+	_ = a.Rollback()
+	a.release()
+}
+
+// limitLockWaits lowers the lock timeout to d until the transaction ends. A shorter one stays.
+func (a *attempt) limitLockWaits(ctx context.Context, d time.Duration) (err error) {
+	switch a.dialect {
+	case sqltext.Postgres:
+		const lower = `SELECT set_config('lock_timeout', $1::text, true) WHERE current_setting('lock_timeout')::interval NOT BETWEEN '1ms' AND $1::text::interval`
+		_, err = a.ExecContext(ctx, lower, strconv.FormatInt(max(d.Milliseconds(), 1), 10)+"ms")
+	case sqltext.MySQL:
+		err = a.session.limitLockWaits(ctx, a.Tx, d)
+	case sqltext.SQLite:
+	}
+	if err != nil {
+		return fmt.Errorf("setting the lock timeout: %w", err)
+	}
+	a.hasShortWaits = true
+	return nil
+}
+
+// disconnect makes the server close the transaction's connection. A pool would otherwise keep its
+// connections to a demoted primary forever, and a Begin function offers no other way to discard one.
+func (a *attempt) disconnect(ctx context.Context) {
+	switch a.dialect {
+	case sqltext.Postgres:
+		_, _ = a.ExecContext(ctx, `ROLLBACK AND CHAIN`) // a failed transaction accepts no query
+		_, _ = a.ExecContext(ctx, `SELECT pg_terminate_backend(pg_backend_pid())`)
+	case sqltext.MySQL:
+		_, _ = a.ExecContext(ctx, killConnection)
+	case sqltext.SQLite:
+	}
+}

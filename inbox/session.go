@@ -1,0 +1,73 @@
+package inbox
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/ktxn/ktxn/outbox"
+)
+
+// The timeouts are those for row locks and for table locks. One that the function has changed is not restored.
+const (
+	lowerTimeouts = `SET @ktxn_row_wait = @@innodb_lock_wait_timeout, @ktxn_table_wait = @@lock_wait_timeout, ` +
+		`innodb_lock_wait_timeout = CAST(least(@@innodb_lock_wait_timeout, %[1]s) AS SIGNED), ` +
+		`lock_wait_timeout = CAST(least(@@lock_wait_timeout, %[1]s) AS SIGNED)`
+	restoreTimeouts = `SET innodb_lock_wait_timeout = CAST(if(@@innodb_lock_wait_timeout = %[1]s, @ktxn_row_wait, @@innodb_lock_wait_timeout) AS SIGNED), ` +
+		`lock_wait_timeout = CAST(if(@@lock_wait_timeout = %[1]s, @ktxn_table_wait, @@lock_wait_timeout) AS SIGNED)`
+	killConnection = `KILL CONNECTION connection_id()`
+)
+
+// session lowers the lock timeouts of a MySQL connection for one transaction, since MySQL has no SET LOCAL.
+//
+// When a transaction's context is done, database/sql rolls back and returns the connection to the pool,
+// where the application would inherit the timeouts. So the transaction has its own context, which is
+// canceled only after they are restored.
+type session struct {
+	cancel  func()      // cancels the transaction's context
+	unwatch func() bool // stops waiting for the call's context, and returns false if that is done
+	undo    func()      // idempotent; nil if nothing was set
+}
+
+// newSession also returns the context with which to begin the transaction.
+func newSession(ctx context.Context) (context.Context, *session) {
+	txCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	return txCtx, &session{cancel: cancel, unwatch: context.AfterFunc(ctx, cancel)}
+}
+
+func (s *session) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Duration) error {
+	if !s.unwatch() {
+		return context.Cause(ctx)
+	}
+	s.restore()
+	seconds := fmt.Sprintf("greatest(%d, 1 /*M! - 1 */)", d/time.Second) // only MariaDB allows 0, and runs the comment
+	if _, err := tx.ExecContext(ctx, fmt.Sprintf(lowerTimeouts, seconds)); err != nil {
+		return err
+	}
+	undo := sync.OnceFunc(func() {
+		ctx := context.WithoutCancel(ctx) // it is part of Commit or Rollback, which take no context either
+		if _, err := tx.ExecContext(ctx, fmt.Sprintf(restoreTimeouts, seconds)); err != nil {
+			_, _ = tx.ExecContext(ctx, killConnection)
+		}
+	})
+	s.undo, s.unwatch = undo, context.AfterFunc(ctx, func() {
+		// undo waits for a running statement, which with GORM ends only with the transaction's context.
+		defer time.AfterFunc(time.Second, s.cancel).Stop()
+		undo()
+		s.cancel()
+	})
+	return nil
+}
+
+// restore gives the connection its timeouts back, or else closes it. s may be nil.
+func (s *session) restore() {
+	if s != nil && s.undo != nil {
+		s.undo()
+	}
+}
+
+func (s *session) close() {
+	s.unwatch()
+	s.cancel()
+}

@@ -1,0 +1,55 @@
+package inbox
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+const (
+	pauseAfter = 400 * time.Millisecond
+	pauseFor   = 125 * time.Millisecond // a writer that waits for SQLite's lock tries it every 100 ms
+)
+
+// turns runs a handler's transactions on SQLite one at a time, with pauses for other writers (rule 10).
+// Its zero value is ready for use.
+type turns struct {
+	init  sync.Once
+	taken chan struct{} // its one slot guards the fields below
+	busy  time.Duration // time in transactions minus time between them, since the last pause
+	ended time.Time     // of the last turn
+}
+
+// take waits for a turn. The turn ends with ctx at the latest, as its transaction does, so a function that
+// hangs does not block other calls.
+func (t *turns) take(ctx context.Context) (end func(), _ error) {
+	t.init.Do(func() { t.taken = make(chan struct{}, 1) })
+	select {
+	case t.taken <- struct{}{}:
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	if t.busy >= pauseAfter && !wait.Sleep(ctx, time.Until(t.ended.Add(pauseFor))) {
+		<-t.taken
+		return nil, context.Cause(ctx)
+	}
+	began := time.Now()
+	if idle := began.Sub(t.ended); idle < pauseFor {
+		t.busy = max(t.busy-idle, 0)
+	} else {
+		t.busy = 0
+	}
+	release := func() {
+		t.ended = time.Now()
+		t.busy += t.ended.Sub(began)
+		<-t.taken
+	}
+	stop := context.AfterFunc(ctx, release)
+	return func() {
+		if stop() {
+			release()
+		}
+	}, nil
+}
