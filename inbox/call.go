@@ -76,6 +76,11 @@ type call struct {
 // run works through the records in order. A transaction that has to be rolled back is followed by a
 // smaller one, and one that succeeds by a larger one, so the work stays linear in the number of records.
 func (c *call) run(ctx context.Context) error {
+	if !c.IsProbe() {
+		if err := c.handler.probeMisuse.Swap(nil); err != nil {
+			return c.Misused(*err)
+		}
+	}
 	began, total := time.Now(), len(c.records)
 	for size := total; len(c.records) > 0; {
 		if len(c.records) < total && time.Since(began) > c.timeLimit && c.Leave(len(c.records)) {
@@ -102,6 +107,9 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 	defer func() { // also after a panic or runtime.Goexit
 		tx.close()
 		if failure := c.checkRollback(ctx, tx); failure != nil {
+			if c.IsProbe() && errors.Is(failure, ErrInvalid) {
+				c.handler.probeMisuse.Store(new(failure))
+			}
 			err = errors.Join(failure, err)
 		}
 	}()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -84,6 +85,8 @@ type handler struct {
 	err     error
 	trimmer *trimmer
 	pace    pace
+
+	probeMisuse atomic.Pointer[error] // for the next call, since a probe cannot end Run
 }
 
 // transaction is a SQL transaction, with the application's function bound to it.

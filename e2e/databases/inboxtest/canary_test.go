@@ -11,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 )
 
@@ -114,5 +115,20 @@ func TestCanaryOfARunningTransactionStopsNoMember(t *testing.T) {
 		k.faults.Inject(sqlfault.Fault{Match: "IN SHARE MODE", OnHit: frozen.Release})
 		k.call(apply, records(0)...)
 		require.NoError(k, <-done)
+	})
+}
+
+func TestDDLInAProbeEndsRun(t *testing.T) {
+	onLoop(t, except(dbtest.Postgres, dbtest.SQLite), func(k *loopKit) {
+		k.produce(2)
+		err := k.start(k.handler(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			if number(r) == 0 {
+				return errBad
+			}
+			return withDDL(apply)(ctx, tx, r)
+		}), txnloop.RetryFor(0)).wait()
+		require.ErrorIs(k, err, inbox.ErrInvalid)
+		require.Equal(k, []int{1}, k.effects())
+		require.Equal(k, 1, k.marks())
 	})
 }
