@@ -50,3 +50,7 @@ func Matches(err error, prefixes ...string) bool {
 func Mentions(err error, texts ...string) bool {
 	return err != nil && slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
 }
+
+// IsTimeout reports whether the database has canceled a statement, as it does after PostgreSQL's
+// statement_timeout, MariaDB's max_statement_time or MySQL's max_execution_time.
+func IsTimeout(err error) bool { return Matches(err, "SQLSTATE 57014", "Error 1969", "Error 3024") }
