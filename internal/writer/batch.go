@@ -166,15 +166,25 @@ func (b *batch) writeHeader(producerID int64, epoch int16, seq int32) {
 	be.PutUint32(h[atCRC:], sum)
 }
 
-// split halves a batch that is too large for the broker, preserving its sequence numbers.
-// The records are re-encoded, since buf may be compressed.
-func (b *batch) split() (*batch, *batch) {
-	half := len(b.recs) / 2
-	first, second := b.part(b.recs[:half], b.seq), b.part(b.recs[half:], addSequence(b.seq, half))
+// divide replaces a rejected batch with its parts, preserving its sequence numbers. cuts are the ascending
+// indexes at which a new part begins. The records are re-encoded, since buf may be compressed.
+func (b *batch) divide(cuts ...int) {
+	p, from := b.p, 0
+	parts := make([]*batch, 0, len(cuts)+1)
+	for _, to := range append(cuts, len(b.recs)) {
+		parts, from = append(parts, b.part(b.recs[from:to], addSequence(b.seq, from))), to
+	}
 	b.freeBuf()
 	records.put(b.recs)
 	b.recs = nil
-	return first, second
+	i := slices.Index(p.batches, b)
+	p.batches = slices.Replace(p.batches, i, i+1, parts...)
+	for _, part := range parts {
+		p.tx.w.finish(part)
+	}
+	if p.sink != nil {
+		p.sink.add(p)
+	}
 }
 
 func (b *batch) part(recs []promisedRecord, seq int32) *batch {

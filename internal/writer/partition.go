@@ -127,7 +127,7 @@ func (p *partition) sendableBy(s *sink) bool {
 	if p.paused || p.own != owned || p.sink != s || !p.accepted && p.tx.newPartitionsWait() {
 		return false
 	}
-	return p.inflight == 0 || p.accepted && p.inflightAt == s
+	return p.inflight == 0 || p.accepted && p.inflightAt == s && p.tx.w.sieve == nil
 }
 
 // sendIfDue triggers the leader's sink if p is due.

@@ -91,17 +91,20 @@ func (i *backupIter) Next() (int, int64) {
 // partitionRecord chooses a partition for a record that has buffer space, and encodes the
 // record into the partition's open batch.
 func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic, rec promisedRecord) {
+	if w.sieve != nil && w.sieve.rejected.has(rec.r) {
+		w.dropRecord(tx, rec, errHeldBack)
+		return
+	}
 	tp := rec.src.partitioner(t)
 	millis := rec.r.Timestamp.UnixMilli()
 	for first := true; ; first = false {
 		i, missing := tp.choose(tx, rec.r)
-		if missing != nil && missing.index >= len(t.metadata.Partitions) { // it may have been added recently
+		if missing != nil && missing.index >= len(t.metadata.Partitions) && !t.rejectsMissing { // it may have been added recently
 			w.awaitTopic(t, tx, waitingRecord{rec, ctx, time.Now()}, missing)
 			return
 		}
 		if missing != nil {
-			tx.fail(t.errorf(missing), false)
-			w.dropRecord(tx, rec, t.errorf(missing))
+			w.rejectRecord(tx, rec, t.errorf(missing))
 			return
 		}
 		p := t.partitionIn(tx, i)
@@ -118,9 +121,7 @@ func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic,
 		}
 		if !fits {
 			if size, fits = new(batch).fits(rec.r, millis, t.maxBytes); !fits {
-				err := w.tooLarge(t, headerLen+size.total)
-				tx.fail(err, false)
-				w.dropRecord(tx, rec, err)
+				w.rejectRecord(tx, rec, w.tooLarge(t, headerLen+size.total))
 				return
 			}
 			if b != nil {

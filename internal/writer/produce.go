@@ -154,8 +154,14 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 	case err != nil: // reject, as kgo does: otherwise timing would decide whether r is written
 	case rec.r.Topic == "":
 		err = ErrNoTopic
+	case w.sieve != nil && w.sieve.unbuffered.has(rec.r):
+		return tx, errHeldBack
 	case w.opts.MaxBufferedBytes > 0 && rec.size > w.opts.MaxBufferedBytes:
 		err = &TooLargeError{Topic: rec.r.Topic, Size: toInt32(int(rec.size)), Limit: toInt32(int(w.opts.MaxBufferedBytes)), Option: optMaxBufferedBytes}
+		if w.sieve != nil {
+			w.sieve.unbuffered.add(rec.r)
+			return tx, err
+		}
 	default:
 		err = w.takeSpace(ctx, tx, rec, block)
 		if err == kgo.ErrMaxBuffered { //nolint:errorlint // identity comparison

@@ -197,7 +197,9 @@ func (b *batch) handleRejection(q *request, code int16) {
 		// order.
 		b.uncounted++
 		b.retry(err)
-	case code == kerr.MessageTooLarge.Code, code == kerr.RecordListTooLarge.Code:
+	case b.canSift(code):
+		b.sift(err)
+	case isTooLarge(code):
 		b.tooLarge()
 	case class == transport.ClassRetriable:
 		if code == kerr.ConcurrentTransactions.Code {
@@ -271,23 +273,18 @@ func (b *batch) failTransaction(err error) {
 // tooLarge handles a batch that is too large for the broker. It is split in half and
 // retried, unless it has only one record.
 func (b *batch) tooLarge() {
-	p, tx := b.p, b.p.tx
-	if b.numRecords == 1 {
-		b.failTransaction(&TooLargeError{Topic: p.topic.name, Size: toInt32(headerLen + b.sentLen)})
-		return
-	}
-	if tx.err != nil {
+	switch tx := b.p.tx; {
+	case b.numRecords == 1:
+		b.failTransaction(b.tooLargeError())
+	case tx.err != nil:
 		b.fail(withLastAttempt(tx.err, kerr.MessageTooLarge))
-		return
+	default:
+		b.divide(b.numRecords / 2)
 	}
-	i := slices.Index(p.batches, b)
-	first, second := b.split()
-	p.batches = slices.Replace(p.batches, i, i+1, first, second)
-	tx.w.finish(first)
-	tx.w.finish(second)
-	if p.sink != nil {
-		p.sink.add(p)
-	}
+}
+
+func (b *batch) tooLargeError() error {
+	return &TooLargeError{Topic: b.p.topic.name, Size: toInt32(headerLen + b.sentLen)}
 }
 
 // responseError returns the error in a partition's response, with the broker's messages.

@@ -30,6 +30,10 @@ type topic struct {
 	waitingTx *transaction // their transaction; nil if none are waiting
 	waitErr   error        // of the last lookup
 
+	// See siftWaiting.
+	hasLackedPartition bool // even after all retries
+	rejectsMissing     bool // a record does not wait for its partition
+
 	// Partitions that wait for newer metadata: see partition.awaitMetadata.
 	leaderless []*partition
 	refreshing bool
@@ -144,6 +148,10 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 		case err != nil:
 			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
 		}
+		if IsNoPartition(err) && w.siftWaiting(t, tx, fatal) {
+			w.unlockAndSend()
+			return
+		}
 		if fatal {
 			tx.missingTopic = t
 			tx.fail(t.rejectionError(t.errorf(err)), false)
@@ -188,11 +196,14 @@ var errNoMetadata = errors.New("no broker responded to the Metadata request for 
 // placeWaiting chooses partitions for the records that have waited for the topic.
 func (w *Writer) placeWaiting(t *topic, tx *transaction) {
 	for _, rec := range t.takeWaiting() {
-		if tx.err != nil { // an earlier record has failed
+		switch {
+		case tx.err != nil: // an earlier record has failed
 			w.dropRecord(tx, rec.promisedRecord, tx.dropped)
-			continue
+		case w.sieve != nil && t.waitingTx != nil: // an earlier record waits again, and may be rejected
+			t.waiting = append(t.waiting, rec)
+		default:
+			w.partitionRecord(rec.ctx, tx, t, rec.promisedRecord)
 		}
-		w.partitionRecord(rec.ctx, tx, t, rec.promisedRecord)
 	}
 }
 

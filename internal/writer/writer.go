@@ -94,6 +94,7 @@ type Writer struct {
 	opts       Options
 	configured bool
 	tx         *transaction // the current transaction, or nil
+	sieve      *sieve       // nil unless it sifts
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
