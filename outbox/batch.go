@@ -27,12 +27,11 @@ func (s *session) relay(ctx context.Context) error {
 			// One slow poll is no sign of that, and must not delay the next rows.
 			took := time.Since(began)
 			delay, lastPoll = max(delay, min(10*took, 10*lastPoll, time.Second)), took
-		case rows[0].err != nil:
-			err = s.setAside(ctx, &rows[0], rows[0].err)
 		default:
 			if err := s.sendAndDelete(ctx, rows); err != nil {
 				return s.handleFailure(ctx, rows, err)
 			}
+			err = s.setAsideRejected(ctx, rows)
 		}
 		if err != nil {
 			return err
@@ -58,19 +57,24 @@ func (s *session) sendAndDelete(stop context.Context, rows []row) error {
 	})()
 
 	began := time.Now()
+	send := s.sender.send
+	if len(rows) > 0 && s.sizer.shouldSift() || slices.ContainsFunc(rows, hasErr) {
+		send = s.sender.sift
+	}
 	var next progress
 	if err := s.step(ctx, opSend, func(ctx context.Context) (err error) {
-		if next, err = s.sender.send(ctx, s.at, rows); txnsession.IsFenced(err) {
+		if next, err = send(ctx, s.at, rows); txnsession.IsFenced(err) {
 			return fmt.Errorf("%w; this is normal after a takeover, but if it recurs, something else uses the relay's name", err)
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	if len(rows) > 0 {
-		s.reportCommit(Commit{Relay: s.name, Rows: len(rows), CommitTime: time.Since(began)})
+	sent := idsOf(rows)
+	if len(sent) > 0 {
+		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: time.Since(began)})
 	}
-	if err := s.delete(ctx, idsOf(rows), next); err != nil {
+	if err := s.delete(ctx, sent, next); err != nil {
 		return err
 	}
 	s.sizer.sent(len(rows), time.Since(began) < s.cfg.timeout/4)

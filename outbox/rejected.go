@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,18 +46,54 @@ func (s *session) handleFailure(ctx context.Context, rows []row, err error) erro
 	case !ok || failed.isReceipt:
 		return err
 	case isTopicFailure(err):
-		s.skipTopic(rows[failed.first].topic, failed.err)
-	case len(rows) > 1: // rule 13
-		s.sizer.rejected(failed.first, failed.last)
-		s.log(kgo.LogLevelDebug, "a batch was rejected, and is divided", "rows", len(rows), "err", err)
-	default:
-		return s.setAside(ctx, &rows[0], failed.err)
+		s.skipTopic(failed.topic, failed.err)
+	default: // rule 13
+		s.sizer.aborted()
+		s.log(kgo.LogLevelDebug, "a batch was rejected, and the next ones are sifted", "rows", len(rows), "err", err)
 	}
 	return nil
 }
 
-// setAside marks a row as failed. It must be the first that is waiting, so that no earlier one with its key
-// is held back.
+// errHeldBack is the error of a row that is not sent because an earlier one with its key was not.
+var errHeldBack = errors.New("an earlier row with its key cannot be sent")
+
+func hasErr(r row) bool { return r.err != nil }
+
+// holdBack gives errHeldBack to each row that follows one with its key and an error. That includes a row with an
+// error of its own: if it were set aside too, it would keep the earlier one from being sent after PutBack.
+func holdBack(rows []row) {
+	failed := make(map[int64]bool)
+	for i := range rows {
+		r := &rows[i]
+		hash := keyHash(&kgo.Record{Topic: r.topic, Key: r.record.Key})
+		if failed[hash] {
+			r.err = errHeldBack
+		}
+		failed[hash] = r.err != nil
+	}
+}
+
+// setAsideRejected is called once the other rows of the batch are deleted. A failed row holds back all rows with
+// its key, so after a crash, earlier ones would otherwise wait too.
+func (s *session) setAsideRejected(ctx context.Context, rows []row) error {
+	if !slices.ContainsFunc(rows, hasErr) {
+		return nil
+	}
+	holdBack(rows)
+	n := 0
+	for i := range rows {
+		if r := &rows[i]; r.err != nil && !errors.Is(r.err, errHeldBack) {
+			if err := s.setAside(ctx, r, r.err); err != nil {
+				return err
+			}
+			n++
+		}
+	}
+	s.sizer.rejected(max(n, 1), len(rows))
+	return nil
+}
+
+// setAside marks a row as failed.
 func (s *session) setAside(ctx context.Context, r *row, cause error) error {
 	if e, ok := errors.AsType[*txnsession.Error](cause); ok && e.Err != nil {
 		cause = e.Err // the session's state would not help whoever reads the table
@@ -64,7 +101,6 @@ func (s *session) setAside(ctx context.Context, r *row, cause error) error {
 	if err := s.step(ctx, opSetAside, func(ctx context.Context) error { return s.store.setFailure(ctx, r.rowID, cause) }); err != nil {
 		return err
 	}
-	s.sizer.found()
 	s.skipped.yield(r.topic)
 	s.skipsFailed, s.progressAt = true, time.Now()
 	s.reportSetAside(&RowError{ID: r.id, Topic: r.topic, Err: cause})

@@ -1,12 +1,11 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -85,56 +84,101 @@ func (s *sender) start(ctx context.Context, pending []string) (offset int64, _ e
 
 var errReinitialized = errors.New("the session was initialized again, so another relay may have worked in between")
 
-// send commits rows together with their receipt (rule 2), and returns the progress once they are deleted.
-func (s *sender) send(ctx context.Context, at progress, rows []row) (progress, error) {
+func (s *sender) begin(ctx context.Context) error {
 	if err := s.session.Begin(ctx); err != nil {
-		return at, err
+		return err
 	}
 	// If the coordinator has forgotten the ID, Begin can take it back from a successor without an error.
 	if s.identity() != s.last {
-		return at, errReinitialized
+		return errReinitialized
+	}
+	return nil
+}
+
+// send commits rows together with their receipt (rule 2), and returns the progress once they are deleted.
+func (s *sender) send(ctx context.Context, at progress, rows []row) (progress, error) {
+	if err := s.begin(ctx); err != nil {
+		return at, err
 	}
 	value := receipt{at.batch + 1, idsOf(rows)}.encode()
 	offset, err := s.commit(ctx, &kgo.Record{Key: []byte(at.box), Value: value}, rows)
 	return progress{at.box, at.batch + 1, offset}, err
 }
 
-func idsOf(rows []row) []rowID {
-	ids := make([]rowID, len(rows))
+// sift is like send, but commits without the rows that cannot be sent, and sets their err (rule 13). It takes
+// longer, because the receipt must wait for the result of every row.
+func (s *sender) sift(ctx context.Context, at progress, rows []row) (progress, error) {
+	w, err := writer.For(s.session, nil)
+	if err == nil {
+		err = s.begin(ctx)
+	}
+	if err != nil {
+		return at, err
+	}
+	holdBack(rows)
+	res := newResults(len(rows))
+	stop := w.Sift()
+	s.produce(ctx, rows, res)
+	err = s.rows.Flush(ctx)
+	stop() // a rejected receipt must fail the transaction
+	written, failed := res.snapshot()
+	if err != nil || ctx.Err() != nil {
+		return at, &stalledError{unwrittenTopics(rows, written), cmp.Or(err, ctx.Err())}
+	}
+	if err := s.session.Err(); err != nil {
+		maps.DeleteFunc(failed, func(_ *kgo.Record, cause error) bool { return isRejection(cause) })
+		return at, blame(err, failed, nil, rows)
+	}
 	for i := range rows {
-		ids[i] = rows[i].rowID
+		switch r := &rows[i]; {
+		case r.err != nil, written[&r.record]:
+		case isRejection(failed[&r.record]):
+			r.err = failed[&r.record]
+		default:
+			r.err = errHeldBack
+		}
+	}
+	own := &kgo.Record{Key: []byte(at.box), Value: receipt{at.batch + 1, idsOf(rows)}.encode()}
+	offset, err := s.commit(ctx, own, nil)
+	return progress{at.box, at.batch + 1, offset}, err
+}
+
+// idsOf leaves out the rows with an error.
+func idsOf(rows []row) []rowID {
+	ids := make([]rowID, 0, len(rows))
+	for i := range rows {
+		if rows[i].err == nil {
+			ids = append(ids, rows[i].rowID)
+		}
 	}
 	return ids
 }
 
-// commit produces a record in the receipts' topic along with rows, and returns its offset. If some record
-// was at fault, the error is a *recordError.
-func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offset int64, _ error) {
-	var mu sync.Mutex // promises may outlast a Commit that times out
-	failed := make(map[*kgo.Record]error)
-	written := make([]*kgo.Record, 0, len(rows)+1)
-	promise := func(r *kgo.Record, err error) {
-		mu.Lock()
-		defer mu.Unlock()
-		if err == nil {
-			written = append(written, r)
-		} else if !writer.Dropped(err) {
-			failed[r] = err
-		}
-	}
-	s.receipts.Produce(ctx, own, promise)
+// produce leaves out the rows with an error.
+func (s *sender) produce(ctx context.Context, rows []row, res *results) {
+	promise := res.add
 	for i := range rows {
+		if rows[i].err != nil {
+			continue
+		}
 		r := &rows[i].record
 		if s.propagator != nil {
 			r.Context = s.propagator.ExtractTrace(ctx, r) //nolint:fatcontext // each record has its own
 		}
 		s.rows.Produce(ctx, r, promise)
 	}
+}
+
+// commit produces a record in the receipts' topic along with rows, and returns its offset. If some record
+// was at fault, the error is a *recordError.
+func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offset int64, _ error) {
+	res := newResults(len(rows) + 1)
+	s.receipts.Produce(ctx, own, res.add)
+	s.produce(ctx, rows, res)
 	if err := s.session.Commit(ctx); err != nil {
 		_ = s.rows.Flush(ctx) // Commit does not wait for the promises of a transaction that has failed
-		mu.Lock()
-		defer mu.Unlock()
-		if ctx.Err() != nil && slices.Contains(written, own) {
+		written, failed := res.snapshot()
+		if ctx.Err() != nil && written[own] {
 			return 0, &stalledError{unwrittenTopics(rows, written), err}
 		}
 		return 0, blame(err, failed, own, rows)
@@ -143,59 +187,4 @@ func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offse
 		return 0, errors.New("the broker has not reported the offset of the receipt")
 	}
 	return own.Offset, nil
-}
-
-// stalledError is a transaction that ran out of time although its receipt was written.
-type stalledError struct {
-	topics []string // those with rows that were not
-	err    error
-}
-
-func (e *stalledError) Error() string { return e.err.Error() }
-func (e *stalledError) Unwrap() error { return e.err }
-
-func unwrittenTopics(rows []row, written []*kgo.Record) []string {
-	isWritten, topics := make(map[*kgo.Record]bool), make(map[string]bool)
-	for _, r := range written {
-		isWritten[r] = true
-	}
-	for i := range rows {
-		if !isWritten[&rows[i].record] {
-			topics[rows[i].topic] = true
-		}
-	}
-	return slices.Collect(maps.Keys(topics))
-}
-
-// recordError is a transaction that failed in some of its rows, from first to last, or else in the receipt.
-type recordError struct {
-	isReceipt   bool
-	first, last int
-	err         error
-}
-
-func (e *recordError) Error() string { return e.err.Error() }
-func (e *recordError) Unwrap() error { return e.err }
-
-func blame(err error, failed map[*kgo.Record]error, own *kgo.Record, rows []row) error {
-	if !txnsession.IsNotCommitted(err) && !txnsession.IsAbortable(err) {
-		return err
-	}
-	if cause := failed[own]; isRejection(cause) || isTopicFailure(cause) {
-		return &recordError{isReceipt: true, err: fmt.Errorf("writing to the receipts' topic: %w", cause)}
-	}
-	var found *recordError
-	for i := range rows {
-		switch cause := failed[&rows[i].record]; {
-		case !isRejection(cause) && !isTopicFailure(cause):
-		case found == nil:
-			found = &recordError{first: i, last: i, err: cause}
-		default:
-			found.last = i
-		}
-	}
-	if found == nil {
-		return err
-	}
-	return found
 }

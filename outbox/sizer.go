@@ -1,31 +1,34 @@
 package outbox
 
-// sizer chooses how many rows to select.
+import "time"
+
+// sizer chooses how many rows to select, and whether to sift them.
 type sizer struct {
 	maxRows, maxBytes int
 
-	fitting int // how many rows of the recent size fit into maxBytes
-	timely  int // lowered by a timeout, as under a quota
+	fitting  int // how many rows of the recent size fit into maxBytes
+	timely   int // lowered by a timeout, as under a quota
+	siftable int // lowered by rejected rows
 
-	// While it searches for a rejected row, that is among the first suspects rows, and probably not among the
-	// first cleared.
-	suspects, cleared int
+	rejectedAt time.Time // of the last row
 }
+
+const (
+	// rejectsPerBatch is how many rejected rows a batch should have at most. Each takes a few round trips, for
+	// which all topics wait.
+	rejectsPerBatch = 50
+	// siftFor is how long batches are sifted after a rejection. That costs a round trip, while a batch that fails
+	// costs an abort and a recovery.
+	siftFor = time.Minute
+)
 
 func newSizer(maxRows, maxBytes int) sizer {
-	return sizer{maxRows: maxRows, maxBytes: maxBytes, fitting: maxRows, timely: maxRows}
+	return sizer{maxRows: maxRows, maxBytes: maxBytes, fitting: maxRows, timely: maxRows, siftable: maxRows}
 }
 
-func (s *sizer) next() int {
-	n := min(s.fitting, s.timely)
-	switch {
-	case s.cleared > 0:
-		return min(n, s.cleared)
-	case s.suspects > 0:
-		return min(n, max(1, s.suspects/2))
-	}
-	return n
-}
+func (s *sizer) next() int { return min(s.fitting, s.timely, s.siftable) }
+
+func (s *sizer) shouldSift() bool { return time.Since(s.rejectedAt) < siftFor }
 
 // selected leaves a margin, because a query that returns too much costs its connection.
 func (s *sizer) selected(rows, bytes int) {
@@ -35,7 +38,7 @@ func (s *sizer) selected(rows, bytes int) {
 }
 
 func (s *sizer) sent(rows int, wasFast bool) {
-	s.suspects, s.cleared = max(0, s.suspects-rows), max(0, s.cleared-rows)
+	s.siftable = max(s.siftable, 2*rows)
 	if wasFast {
 		s.timely = min(s.maxRows, max(s.timely, 2*rows))
 	}
@@ -43,7 +46,10 @@ func (s *sizer) sent(rows int, wasFast bool) {
 
 func (s *sizer) shrink(rows int) { s.timely = max(1, rows/2) }
 
-// rejected is passed the indexes of the first and last row that may be at fault.
-func (s *sizer) rejected(first, last int) { s.suspects, s.cleared = last+1, first }
+// rejected notes that n rows of a batch were rejected.
+func (s *sizer) rejected(n, rows int) {
+	s.siftable, s.rejectedAt = min(s.siftable, rejectsPerBatch*rows/n), time.Now()
+}
 
-func (s *sizer) found() { s.suspects, s.cleared = 0, 0 }
+// aborted notes that a batch has failed for an unknown number of rejected rows. It guesses one in ten.
+func (s *sizer) aborted() { s.rejected(1, 10) }

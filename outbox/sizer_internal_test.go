@@ -2,76 +2,38 @@ package outbox
 
 import (
 	"math"
-	"math/bits"
-	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/ktxn/ktxn/internal/testkit"
 )
 
-// drain uses a sizer as a relay does. blame returns the rows of a batch that fail along with a poison
-// row. It returns the rows that were set aside, and how many batches it took.
-func drain(t *testing.T, s *sizer, rows int, poison []int, blame func(batch, bad int) (first, last int)) (setAside []int, batches int) {
-	for head := 0; head < rows; batches++ {
-		require.Less(t, batches, rows*rows+10, "the search does not end")
-		require.Positive(t, s.next())
-		n := min(s.next(), rows-head)
-		s.selected(n, 10*n)
-		switch i, _ := slices.BinarySearch(poison, head); {
-		case i == len(poison) || poison[i] >= head+n:
-			s.sent(n, true)
-			head += n
-		case n > 1:
-			s.rejected(blame(n, poison[i]-head))
-		default:
-			s.found()
-			setAside = append(setAside, head)
-			head++
-		}
-	}
-	return setAside, batches
-}
-
-func TestSearchTakesLogarithmicallyManyBatches(t *testing.T) {
-	for rows := 1; rows <= 70; rows++ {
-		for bad := range rows {
-			s := newSizer(rows, math.MaxInt)
-			setAside, batches := drain(t, &s, rows, []int{bad}, func(batch, _ int) (int, int) { return 0, batch - 1 })
-			require.Equal(t, []int{bad}, setAside)
-			require.LessOrEqual(t, batches, bits.Len(uint(rows))+3, "row %d of %d", bad, rows)
-			require.Equal(t, rows, s.next(), "batches are full again")
-		}
-	}
-}
-
-func TestExactBlameNeedsNoSearch(t *testing.T) {
+func TestBatchFollowsTheShareOfRejectedRows(t *testing.T) {
 	s := newSizer(5000, math.MaxInt)
-	_, batches := drain(t, &s, 5000, []int{3210}, func(_, bad int) (int, int) { return bad, bad })
-	require.Equal(t, 4, batches, "all rows, those before it, the row, and those after it")
-}
-
-// The rows that fail first need not include the first poison row, which may be for another partition.
-func TestSearchFindsEveryPoisonRowWhateverIsBlamed(t *testing.T) {
-	rng := testkit.Rand(t)
-	for range 500 {
-		rows := 1 + rng.IntN(200)
-		poison := slices.Sorted(slices.Values(rng.Perm(rows)[:1+rng.IntN(min(rows, 8))]))
-		s := newSizer(1+rng.IntN(300), 1+rng.IntN(3000))
-		setAside, _ := drain(t, &s, rows, poison, func(batch, _ int) (int, int) {
-			a, b := rng.IntN(batch), rng.IntN(batch)
-			return min(a, b), max(a, b)
-		})
-		require.Equal(t, poison, setAside)
+	s.aborted()
+	var sizes []int
+	for _, rejected := range []int{50, 500, 1, 0, 0, 0, 0, 0, 0, 0} {
+		rows := s.next()
+		sizes = append(sizes, rows)
+		if s.sent(rows, true); rejected > 0 {
+			s.rejected(rejected, rows)
+		}
 	}
+	require.Equal(t, []int{500, 500, 50, 100, 200, 400, 800, 1600, 3200, 5000}, sizes)
 }
 
-func TestSearchEndsIfTheRowIsAcceptedAfterAll(t *testing.T) {
-	s := newSizer(100, math.MaxInt)
-	s.rejected(10, 59)
-	drain(t, &s, 60, nil, nil)
-	require.Equal(t, 100, s.next())
+func TestBatchesAreSiftedOnlyAfterARejection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSizer(100, math.MaxInt)
+		s.sent(100, true)
+		require.False(t, s.shouldSift())
+		s.aborted()
+		s.sent(100, true)
+		require.True(t, s.shouldSift())
+		time.Sleep(siftFor)
+		require.False(t, s.shouldSift())
+	})
 }
 
 func TestTimeoutHalvesTheBatchUntilOneIsFast(t *testing.T) {

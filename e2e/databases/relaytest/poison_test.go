@@ -152,8 +152,8 @@ func TestFloodOfPoisonRowsDoesNotStarveOtherTopics(t *testing.T) {
 		s.store(&kgo.Record{Topic: "strict"})
 	}
 	s.add(3)
-	p := s.process()
-	resume := p.freezeAt(step{statement: sqlSetAside, skip: 2}, false)
+	p := s.process(outbox.BatchSize(1))
+	resume := p.freezeAt(step{statement: sqlSetAside, skip: flood - 1}, false)
 	s.verifySent()
 	resume()
 	s.awaitFailed(flood)
