@@ -34,7 +34,7 @@ type page struct {
 	rows    []row // nil if only the heads were read
 }
 
-// nextBatch returns rows for writable topics. A row that cannot be decoded is returned alone.
+// nextBatch returns rows for writable topics. Those that cannot be decoded have an error.
 func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
 	isReviewed, err := s.review(ctx)
 	if err != nil {
@@ -42,7 +42,7 @@ func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ er
 	}
 	start := s.floor.start()
 	p, err := s.poll(ctx)
-	if err != nil || s.skipsFailed {
+	if err != nil || s.hasNewFailure {
 		return nil, true, err
 	}
 	if err := s.lookUpTopicsOf(ctx, p.heads); err != nil {
@@ -69,16 +69,13 @@ func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ er
 		s.skipped.keepOnly(func(topic string) bool { return s.holds.byTopic[topic] != nil })
 	}
 	rows, err = s.load(ctx, p, ready)
-	if i := slices.IndexFunc(rows, func(r row) bool { return r.err != nil }); i >= 0 {
-		return rows[:max(i, 1)], true, err
-	}
 	return rows, hasMore || len(yielded) > 0 || len(rows) < len(ready), err
 }
 
 // poll reads from the floor. While some rows wait, it reads only heads, so that passing them is cheap.
 func (s *session) poll(ctx context.Context) (p page, _ error) {
 	read := s.pollRows
-	if s.skipsFailed || !s.holds.isEmpty() || !s.skipped.isEmpty() {
+	if s.hasNewFailure || !s.holds.isEmpty() || !s.skipped.isEmpty() {
 		read = s.pollHeads
 	}
 	err := s.step(ctx, opSelect, func(ctx context.Context) error {
@@ -98,14 +95,14 @@ func (s *session) pollRows(ctx context.Context, r idRange) (page, error) {
 			p.through = sel.rows[i].id
 		}
 	}
-	s.skipsFailed = sel.hasFailed
+	s.hasNewFailure = sel.hasFailed
 	return p, err
 }
 
 func (s *session) pollHeads(ctx context.Context, r idRange) (page, error) {
 	limit := margin + max(s.sizer.next(), min(4*s.passed, pageRows))
 	heads, err := s.store.selectHeads(ctx, s.at, s.store.inRange(r), limit)
-	if s.skipsFailed = false; len(heads) == limit {
+	if s.hasNewFailure = false; len(heads) == limit {
 		r.last = heads[limit-1].id
 	}
 	return page{heads: heads, through: r.last}, err

@@ -102,7 +102,7 @@ func (s *session) setAside(ctx context.Context, r *row, cause error) error {
 		return err
 	}
 	s.skipped.yield(r.topic)
-	s.skipsFailed, s.progressAt = true, time.Now()
+	s.hasNewFailure, s.progressAt = true, time.Now()
 	s.reportSetAside(&RowError{ID: r.id, Topic: r.topic, Err: cause})
 	return nil
 }

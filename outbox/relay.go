@@ -49,8 +49,10 @@ import (
 //  12. Look topics up at most a second before a batch, and skip those that are missing, forbidden,
 //     partly offline or short of replicas. One record for such a topic would stall all others. Keep
 //     it skipped until a lookup shows it writable, or many such topics would take turns filling each batch.
-//  13. Divide a rejected batch until a row fails alone, and set that row aside, or it would stop the
-//     relay. Hold back the later rows with its key, or they would overtake it before PutBack.
+//  13. After a rejection, sift the batches: divide them within the transaction until a row fails alone, and
+//     commit without it. An abort for each such row would write the others again and again. Hold back the
+//     later rows with its key, or they would overtake it before PutBack. Set it aside only after the
+//     commit, or it could hold back the earlier ones too.
 //  14. Check that a write has had its effect. Under row-level security, a DELETE can succeed and delete
 //     nothing. If the state advanced then, each poll would send those rows again.
 //  15. Discard a connection that is read-only. After a failover it may lead to the former primary, and

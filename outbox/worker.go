@@ -27,15 +27,15 @@ type worker struct {
 
 	// What follows outlives a session, because each rejected batch ends one.
 	survey
-	surveyedAt   progress // the survey holds while the state is this
-	sizer        sizer
-	skipped      skippedTopics
-	deleteLimit  int       // rows per statement; lowered by a timeout
-	isTakeover   bool      // no session has started since it took the lease
-	skipsFailed  bool      // the next poll will meet a failed row
-	isTopicSound bool      // the receipts' topic has been checked
-	progressAt   time.Time // when it last had no work or did some
-	failures     int       // since then
+	surveyedAt    progress // the survey holds while the state is this
+	sizer         sizer
+	skipped       skippedTopics
+	deleteLimit   int       // rows per statement; lowered by a timeout
+	isTakeover    bool      // no session has started since it took the lease
+	hasNewFailure bool      // the next poll will meet a failed row
+	isTopicSound  bool      // the receipts' topic has been checked
+	progressAt    time.Time // when it last had no work or did some
+	failures      int       // since then
 }
 
 func newWorker(r *Relay) *worker {
