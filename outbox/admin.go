@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/topicname"
 )
 
@@ -24,12 +25,32 @@ type FailedRow struct {
 // until you call [Box.PutBack] or [Box.Discard].
 func (b *Box) Failed(ctx context.Context, db *sql.DB, limit int) (failed []FailedRow, err error) {
 	err = b.withDB("list failed rows", db, func(s *store) error {
-		failed, err = list(ctx, s, `id, topic, "key", failure`, sqlOf(`failure IS NOT NULL`), limit, func(r *FailedRow) []any {
-			return []any{&r.ID, &r.Topic, (*blob)(&r.Key), &r.Failure}
-		})
+		failed, err = s.failed(ctx, lowestID, limit)
 		return err
 	})
 	return failed, err
+}
+
+// failed returns the first failed rows from an ID on. Their index finds a few at once, but not in order, so
+// very many may have to be read in pages.
+func (s *store) failed(ctx context.Context, from int64, limit int) ([]FailedRow, error) {
+	if err := checkLimit(limit); err != nil {
+		return nil, err
+	}
+	const columns = `id, topic, "key", failure`
+	fields := func(r *FailedRow) []any { return []any{&r.ID, &r.Topic, (*blob)(&r.Key), &r.Failure} }
+	rows, err := collect(ctx, s, sqlOf(`SELECT `+columns+` FROM {} WHERE failure IS NOT NULL AND id >= ? ORDER BY id LIMIT ?`, from, limit), fields)
+	if sqltext.IsTimeout(err) {
+		return list(ctx, s, from, limit, columns, sqlOf(`failure IS NOT NULL`), fields)
+	}
+	return rows, err
+}
+
+func checkLimit(limit int) error {
+	if limit < 1 {
+		return invalidf("the limit must be at least 1, not %d", limit)
+	}
+	return nil
 }
 
 // WaitingRow is a row that has not been sent.
@@ -42,7 +63,10 @@ type WaitingRow struct {
 // waits for a topic that [Relay.Status] names.
 func (b *Box) Waiting(ctx context.Context, db *sql.DB, topic string, limit int) (waiting []WaitingRow, err error) {
 	err = b.withDB("list waiting rows", db, func(s *store) error {
-		waiting, err = list(ctx, s, `id, "key", "value"`, sqlOf(`topic = ?`, topic), limit, func(r *WaitingRow) []any {
+		if err := checkLimit(limit); err != nil {
+			return err
+		}
+		waiting, err = list(ctx, s, lowestID, limit, `id, "key", "value"`, sqlOf(`topic = ?`, topic), func(r *WaitingRow) []any {
 			return []any{&r.ID, (*blob)(&r.Key), (*blob)(&r.Value)}
 		})
 		return err
@@ -74,19 +98,6 @@ func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (disca
 	return discarded, err
 }
 
-// list returns the first rows that meet a condition. See collect for fields.
-func list[T FailedRow | WaitingRow](ctx context.Context, s *store, columns string, condition statement, limit int, fields func(*T) []any) (all []T, _ error) {
-	if limit < 1 {
-		return nil, invalidf("the limit must be at least 1, not %d", limit)
-	}
-	err := s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
-		found, err := collect(ctx, s, s.lowest(columns, page.and(` AND `, condition), limit-len(all)), fields)
-		all = append(all, found...)
-		return len(all) < limit, err
-	})
-	return all, err
-}
-
 // PutBack makes the relay send failed rows again, each before the rows that wait for it. Fix the cause
 // first, or they fail again. Without IDs, it puts back all that have failed.
 //
@@ -106,16 +117,19 @@ const putBack = `UPDATE {} SET failure = NULL WHERE failure IS NOT NULL`
 // putBackAll changes each row by its id. For a single UPDATE, MySQL may scan the table, and then waits for
 // every writer that has added a row, while it locks out the relay.
 func (s *store) putBackAll(ctx context.Context) error {
-	return s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
-		ids, err := column[int64](ctx, s, s.where(`id`, page.and(` AND `, sqlOf(`failure IS NOT NULL ORDER BY id`))))
-		if err != nil {
-			return false, err
+	for from := int64(lowestID); ; {
+		rows, err := s.failed(ctx, from, 1000)
+		if err != nil || len(rows) == 0 {
+			return err
 		}
-		if err := s.changeFailed(ctx, putBack, ids); !errors.Is(err, ErrNotFailed) { // another caller may have been faster
-			return true, err
+		for _, r := range rows {
+			// Another caller may have been faster.
+			if err := s.changeFailed(ctx, putBack, []int64{r.ID}); err != nil && !errors.Is(err, ErrNotFailed) {
+				return err
+			}
+			from = r.ID + 1
 		}
-		return true, nil
-	})
+	}
 }
 
 // Discard deletes failed rows, whose records are then never sent, and so releases the rows that wait for

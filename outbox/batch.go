@@ -71,6 +71,7 @@ func (s *session) sendAndDelete(stop context.Context, rows []row) error {
 	}); err != nil {
 		return err
 	}
+	s.skipped.sent(rows)
 	sent := idsOf(rows)
 	if len(sent) > 0 {
 		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: time.Since(began)})

@@ -61,3 +61,13 @@ func (st *stride) read(ctx context.Context, s *store, from int64, try func(idRan
 		*st = stride{width, top}
 	}
 }
+
+// list returns the first rows from an ID on that meet a condition. See collect for fields.
+func list[T FailedRow | WaitingRow](ctx context.Context, s *store, from int64, limit int, columns string, condition statement, fields func(*T) []any) (all []T, _ error) {
+	err := s.eachPage(ctx, from, func(page statement) (bool, error) {
+		found, err := collect(ctx, s, s.lowest(columns, page.and(` AND `, condition), limit-len(all)), fields)
+		all = append(all, found...)
+		return len(all) < limit, err
+	})
+	return all, err
+}

@@ -26,7 +26,7 @@ func (s *session) review(ctx context.Context) (wasDue bool, _ error) {
 	}
 	s.reviewedAt = time.Now()
 	return true, s.step(ctx, opSelect, func(ctx context.Context) error {
-		if err := s.reviewHolds(ctx); err != nil {
+		if err := s.reviewHolds(ctx, maxListed); err != nil {
 			return err
 		}
 		if err := s.findStrays(ctx); err != nil {
@@ -46,19 +46,20 @@ func (s *session) release(topics []string) {
 	}
 }
 
-// reviewHolds notices rows that were put back or discarded.
-func (s *session) reviewHolds(ctx context.Context) error {
+// reviewHolds notices rows that were put back or discarded, among the next n holds.
+func (s *session) reviewHolds(ctx context.Context, n int) error {
+	for ; n > 0; n -= maxListed {
+		now, err := s.store.headsOf(ctx, s.at, s.holds.witnesses())
+		if err != nil {
+			return err
+		}
+		for _, rows := range s.holds.review(now) {
+			s.floor.rewind(rows)
+			s.reviewedAt = time.Time{} // others may have been put back with it
+		}
+	}
 	if s.holds.isEmpty() {
 		s.floor.gaps.fences = nil
-		return nil
-	}
-	now, err := s.store.headsOf(ctx, s.at, s.holds.witnesses())
-	if err != nil {
-		return err
-	}
-	for _, rows := range s.holds.review(now) {
-		s.floor.rewind(rows)
-		s.reviewedAt = time.Time{} // others may have been put back with it
 	}
 	return nil
 }
@@ -94,6 +95,19 @@ func (s *session) settleGaps(ctx context.Context) {
 	}
 }
 
+// hasRowIn divides a gap for as long as the database cancels its query.
+func (s *session) hasRowIn(ctx context.Context, g gap) (bool, error) {
+	hasRow, err := s.store.hasRow(ctx, g, s.skipped.names(), len(s.holds.byKey) > 0)
+	if !sqltext.IsTimeout(err) || g.last-g.first < 4*margin {
+		return hasRow, err
+	}
+	middle := g.first + (g.last-g.first)/2
+	if hasRow, err = s.hasRowIn(ctx, gap{idRange{g.first, middle}, g.isJoined}); hasRow || err != nil {
+		return hasRow, err
+	}
+	return s.hasRowIn(ctx, gap{idRange{middle + 1, g.last}, g.isJoined})
+}
+
 // checkGaps rewinds the floor to the gaps below an ID in which rows have been committed.
 func (s *session) checkGaps(ctx context.Context, below int64) (isRewound bool, _ error) {
 	ids, ranges := s.floor.gaps.checks(below)
@@ -103,12 +117,18 @@ func (s *session) checkGaps(ctx context.Context, below int64) (isRewound bool, _
 	rewind := func(r idRange) { s.floor.rewind(r); isRewound = true }
 	err := s.step(ctx, opSelect, func(ctx context.Context) error {
 		for _, g := range ranges {
-			hasRow, err := s.store.hasRow(ctx, g, s.skipped.names(), len(s.holds.byKey) > 0)
-			if hasRow || err != nil { // if this has timed out, polls can read the gap in pages
-				rewind(g.idRange)
-			}
+			hasRow, err := s.hasRowIn(ctx, g)
 			if err != nil {
 				return err
+			}
+			if hasRow {
+				rewind(g.idRange)
+			}
+			// The row may have been put back. It would be found again and again until its hold is released.
+			if hasRow && g.isJoined {
+				if err := s.reviewHolds(ctx, len(s.holds.queue)); err != nil {
+					return err
+				}
 			}
 		}
 		late, err := s.store.headsOf(ctx, s.at, ids)

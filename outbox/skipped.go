@@ -15,8 +15,9 @@ import (
 // skippedTopics are those whose rows stay in the table for now. One record for such a topic would hold up
 // its whole transaction, and then fail it (rule 12).
 type skippedTopics struct {
-	byName  map[string]*skippedTopic
-	summary error // cached by err
+	byName   map[string]*skippedTopic
+	failures map[string]int // since a row of the topic was last sent
+	summary  error          // cached by err
 
 	yielding  []string
 	yieldedAt time.Time // when the last yield began
@@ -25,9 +26,8 @@ type skippedTopics struct {
 
 type skippedTopic struct {
 	until    time.Time // its next lookup
-	failures int
-	err      error // nil if it only yields
-	owesTurn bool  // it stays skipped until the other topics have had a batch, whatever the time
+	err      error     // nil if it only yields
+	owesTurn bool      // it stays skipped until the other topics have had a batch, whatever the time
 }
 
 func (s *skippedTopics) has(topic string) bool { return s.byName[topic] != nil }
@@ -51,7 +51,15 @@ func (s *skippedTopics) keepOnly(hasRows func(topic string) bool) {
 	for name := range s.byName {
 		if !hasRows(name) {
 			s.remove(name)
+			delete(s.failures, name)
 		}
+	}
+}
+
+// sent ends the backoff of the rows' topics. A lookup does not, since writes can fail although it succeeds.
+func (s *skippedTopics) sent(rows []row) {
+	for i := 0; i < len(rows) && len(s.failures) > 0; i++ {
+		delete(s.failures, rows[i].topic)
 	}
 }
 
@@ -135,8 +143,8 @@ func (e *topicError) Unwrap() error { return e.err }
 
 func (w *worker) skipTopic(topic string, cause error) {
 	t := w.skipped.add(topic)
-	t.failures++
-	backoff := wait.UpTo(maxBackoff).After(t.failures + 1)
+	w.skipped.failures[topic]++
+	backoff := wait.UpTo(maxBackoff).After(w.skipped.failures[topic] + 1)
 	t.until, t.err = time.Now().Add(backoff), &topicError{topic, cause}
 	w.report(Failure{Err: w.fail(opFindTopic, t.err), Backoff: backoff})
 }

@@ -172,24 +172,59 @@ func TestHealthyRelayNeedsOneQueryForABatch(t *testing.T) {
 	})
 }
 
+var errCanceled = errors.New("Error 1969 (70100): Query execution was interrupted") //nolint:staticcheck // as MariaDB's driver has it
+
 func TestQueryThatTheDatabaseCancelsIsDivided(t *testing.T) {
 	t.Parallel()
-	for name, statement := range map[string]string{"poll": sqlSelect, "takeover": sqlTopics, "count": sqlCount} {
+	for name, statement := range map[string]string{"poll": sqlSelect, "takeover": sqlTopics, "count": sqlCount, "gap": `DESC LIMIT 1$`} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t, dbtest.MariaDB)
 			s.add(3)
 			s.exec(`ALTER TABLE {} AUTO_INCREMENT = 1000000`)
 			s.add(3)
 			p := s.process()
-			timeout := errors.New("Error 1969 (70100): Query execution was interrupted")
-			canceled := p.sql.Inject(sqlfault.Fault{Match: statement, Times: 2, Action: sqlfault.FailBefore, Err: timeout})
+			canceled := p.sql.Inject(sqlfault.Fault{Match: statement, Times: 2, Action: sqlfault.FailBefore, Err: errCanceled})
 			resume := p.freezeAt(step{statement: sqlDelete}, false)
 			p.await("a count", func() bool { return p.Status().Backlog != nil })
 			require.EqualValues(t, 6, p.Status().Backlog.Rows)
 			resume()
 			s.verify()
-			require.Equal(t, 2, canceled.Hits())
+			p.await("both timeouts", func() bool { return canceled.Hits() == 2 })
+			p.awaitPoll()
 			require.Empty(t, p.events.failuresOf(""))
 		})
+	}
+}
+
+func TestFailedRowsAreListedInPagesAfterATimeout(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.add(3)
+	s.exec(`UPDATE {} SET failure = 'too large' WHERE id > 1`)
+	p := s.process()
+	canceled := p.sql.Inject(sqlfault.Fault{Action: sqlfault.FailBefore, Err: errCanceled})
+	failed, err := s.box.Failed(t.Context(), p.db, 10)
+	require.NoError(t, err)
+	require.Equal(t, s.awaitFailed(2), failed)
+	require.Equal(t, 1, canceled.Hits())
+}
+
+// There are more failed rows than one review takes, and the gaps between them are joined.
+func TestPutBackAmongGapsTakesFewPolls(t *testing.T) {
+	s := newShop(t, dbtest.MariaDB)
+	const failed = 5000
+	s.exec(`INSERT INTO {} (id, nonce, key_hash, topic, "partition", failure) SELECT 2 * seq, 0, seq, 'other', 0, 'too large' FROM seq_1_to_5000`)
+	s.createTopic("other", 1)
+	p := s.start()
+	p.raiseFloor(failed)
+	for i, id := range []int64{3000, 2} {
+		var checks, deletion *sqlfault.Injection
+		p.beforePoll(func() {
+			require.NoError(t, s.box.PutBack(t.Context(), s.db, id))
+			checks = p.sql.Inject(sqlfault.Fault{Match: `DESC LIMIT 1$`, Times: sqlfault.Forever})
+			deletion = p.sql.Inject(sqlfault.Fault{Match: sqlDelete, OnHit: checks.Release})
+		})
+		s.awaitHit(deletion)
+		require.LessOrEqual(t, checks.Hits(), 3, "no topic is sent until the row is released")
+		p.awaitRows(failed - 1 - i)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -67,6 +69,12 @@ func TestTopicWhoseWritesTimeOutLetsOthersPass(t *testing.T) {
 	s.add(10)
 	p.awaitRows(1)
 	require.ErrorIs(t, p.awaitFailure("find topic", kerr.KafkaStorageError.Message, 0).Err, kerr.KafkaStorageError)
+	var failures []outbox.Failure
+	p.await("a second try", func() bool {
+		failures = slices.DeleteFunc(p.events.failuresOf("find topic"), func(f outbox.Failure) bool { return !strings.Contains(f.Err.Error(), `topic "degraded" wait`) })
+		return len(failures) > 1
+	})
+	require.Greater(t, failures[1].Backoff, failures[0].Backoff, "each try holds up the other topics")
 	degraded.Remove()
 	s.expect(waiting)
 	s.verify()

@@ -28,11 +28,12 @@ func init() {
 			Edit{recovery, "s.delete(ctx, sequence.rows, sequence.at)", "s.delete(ctx, nil, sequence.at)"}),
 
 		relayMutant("relay-01-gaps-unchecked", late+"narrow/mariadb", Edit{review, "len(ids)+len(ranges) == 0", "true"}),
-		relayMutant("relay-01-ranges-unchecked", late+"joined/mariadb", Edit{review, "hasRow || err != nil", "hasRow && err != nil"}),
+		relayMutant("relay-01-ranges-unchecked", late+"joined/mariadb", Edit{review, "if hasRow {", "if false {"}),
+		relayMutant("relay-01-gap-finds-held-row", "^TestPutBackAmongGapsTakesFewPolls$", Edit{review, "hasRow && g.isJoined", "false"}),
 		relayMutant("relay-01-no-proof", late+"narrow/postgres", Edit{writers, "'RowExclusiveLock'", "''"}),
 		relayMutant("relay-01-cached-sequence", "^TestSequenceWithACacheProvesNothing$", Edit{writers, "seqcache = 1", "true"}),
 		relayMutant("relay-01-put-back-stays-below", "^TestRowsBehindAFailedOneAreNotOvertaken$/put_back/sqlite",
-			Edit{review, "s.floor.rewind(rows)\n\t\ts.reviewedAt", "s.floor.rewind(idRange{rows.last, rows.last})\ns.reviewedAt"}),
+			Edit{review, "s.floor.rewind(rows)\n\t\t\ts.reviewedAt", "s.floor.rewind(idRange{rows.last, rows.last})\ns.reviewedAt"}),
 		relayMutant("relay-01-repaired-stays-below", "^TestRepairedTopicIsSentInOrder$/sqlite",
 			Edit{"outbox/holds.go", "return held.rows, true", "return idRange{min(held.rows.last, 200), held.rows.last}, true"}),
 		relayMutant("relay-01-strays-in-margin", "^TestReusedIDsAreSentInOrder$/past/sqlite", Edit{"outbox/poll.go", "isStray); i >= 0", "isStray); i < -1"}),
@@ -104,6 +105,7 @@ func init() {
 			Edit{"outbox/lookup.go", "!ok || at.Before(oldest)", "!ok || at.Equal(oldest)"}),
 		relayMutant("relay-12-release-on-time", "^TestManyMissingTopicsAreAllNamedAndLetOthersPass$",
 			Edit{review, "return !s.isWritable(topic)", "s.writable[topic] = time.Now(); return false"}),
+		relayMutant("relay-12-no-backoff", "^TestTopicWhoseWritesTimeOutLetsOthersPass$", Edit{"outbox/skipped.go", "failures[topic]++", "failures[topic] = 1"}),
 		relayMutant("relay-12-ignore-replicas", "^TestTopicWithTooFewReplicasIsNotWritten$/before",
 			Edit{"outbox/lookup.go", "t.FewestInSync < minInSync[name]", "false"}),
 
@@ -120,6 +122,7 @@ func init() {
 		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{store, "sqltext.IsReadOnly(err)", "false"}),
 
 		Mutant{Name: "relay-16-no-pages", Package: "./plantest", Test: plans, Edits: []Edit{{"outbox/pages.go", "10_000", "1_000_000"}}},
+		relayMutant("relay-16-whole-gap", "^TestQueryThatTheDatabaseCancelsIsDivided$/gap", Edit{review, "g.last-g.first < 4*margin", "true"}),
 		relayMutant("relay-16-no-stride", "^TestQueryThatTheDatabaseCancelsIsDivided$/poll", Edit{"outbox/pages.go", "width < 4*margin", "true"}),
 
 		relayMutant("relay-17-serializable-queries", strict, Edit{"outbox/isolation.go", "sql.LevelReadCommitted", "sql.LevelDefault"}),
