@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -24,6 +25,7 @@ type application[R comparable] struct {
 	contexts      *member.Contexts
 	record        func(R) *kgo.Record
 	deadLetters   member.DeadLetters
+	group         *group.Source // nil in a share group
 	txns          *committer.Transactions
 	turn          chan struct{} // if set, each call holds it: see group.Config.Turn
 	handlerTime   atomic.Int64  // nanoseconds since the last commit

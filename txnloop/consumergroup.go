@@ -166,6 +166,7 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	}
 	cfg.WritesGaps = g.l.cfg.commitsPastGaps && g.l.cfg.concurrency > 1
 	src := group.New(cfg)
+	app.group = src
 	seed := maphash.MakeSeed()
 	sched := scheduler.Config[*kgo.Record]{
 		Ordering: scheduler.ByPartition, Detach: detach,

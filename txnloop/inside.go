@@ -88,6 +88,15 @@ func (c linkedCall) Leave(n int) bool {
 	return c.mayLeave
 }
 
+func (c linkedCall) IsWrapped() bool { return !c.mayLeave }
+
+func (c linkedCall) Assignment(topic string, partition int32) *loopcall.Assignment {
+	if c.group == nil {
+		return nil
+	}
+	return c.group.Assignment(topic, partition)
+}
+
 func (c linkedCall) Skipped(records []*kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,8 +113,8 @@ func (c linkedCall) Misused(err error) error {
 	return c.misused(err)
 }
 
-// link describes a Run to linked handlers. stop ends the tasks that they have started.
-func (l *Loop) link(ctx context.Context) (_ *loopcall.Loop, stop func()) {
+// link describes a Run to linked handlers. stop ends the tasks that they have started, whose errors go to failed.
+func (l *Loop) link(ctx context.Context, failed chan<- error) (_ *loopcall.Loop, stop func()) {
 	if ctx.Value(loopcall.MadeUpGroup{}) != nil {
 		return nil, func() {}
 	}
@@ -116,14 +125,21 @@ func (l *Loop) link(ctx context.Context) (_ *loopcall.Loop, stop func()) {
 		tasks   sync.WaitGroup
 	)
 	loop := &loopcall.Loop{
-		Transport: l.tc, Group: l.group, IsShareGroup: l.isShareGroup,
+		Transport: l.tc, Group: l.group, IsShareGroup: l.isShareGroup, IsInOrder: !l.isShareGroup && l.cfg.concurrency == 1,
 		RetryFor: l.cfg.retryFor, HandlerTimeout: l.cfg.handlerTimeout, TimeLimit: l.cfg.timeLimit(),
-		Go: func(key any, task func(context.Context)) {
+		Go: func(key any, task func(context.Context) error) {
 			mu.Lock()
 			defer mu.Unlock()
 			if !started[key] && ctx.Err() == nil {
 				started[key] = true
-				tasks.Go(func() { task(ctx) })
+				tasks.Go(func() {
+					if err := task(ctx); err != nil {
+						select {
+						case failed <- err:
+						case <-ctx.Done():
+						}
+					}
+				})
 			}
 		},
 	}

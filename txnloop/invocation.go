@@ -46,7 +46,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	if cfg.concurrency > 1 {
 		tx.cannotEnlist = errConcurrentEnlist
 	}
-	tx.loop, tx.outputs = a.l.linked.Load(), &a.l.outputs
+	tx.loop, tx.group, tx.outputs = a.l.linked.Load(), a.group, &a.l.outputs
 	if a.l.mayLeave {
 		tx.timeLimit = cfg.timeLimit()
 	}

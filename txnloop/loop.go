@@ -96,7 +96,8 @@ func (l *Loop) Run(ctx context.Context) error {
 	l.members.begin(l.cfg.members)
 	transport.CallHooks(l.tc, func(h HookRun) { h.OnLoopStart(l) })
 	all, ctx := errgroup.WithContext(ctx)
-	linked, stopTasks := l.link(ctx)
+	taskFailed := make(chan error)
+	linked, stopTasks := l.link(ctx, taskFailed)
 	l.linked.Store(linked)
 	all.Go(func() error {
 		l.watchStart(ctx)
@@ -106,6 +107,8 @@ func (l *Loop) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-l.tc.Done():
+		case err := <-taskFailed:
+			return l.fail("run", err)
 		}
 		if ctx.Err() == nil {
 			return l.fail("run", kgo.ErrClientClosed)

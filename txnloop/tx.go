@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/committer"
 	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -32,6 +33,7 @@ type Tx struct {
 	maxHeld  int64
 	late     func(error)    // reports a use after the end that has no other way to
 	loop     *loopcall.Loop // nil in txnlooptest
+	group    *group.Source  // nil in a share group
 	outputs  *outputTopics  // likewise
 
 	txn          *earlyTxn // nil if the call cannot write before it returns

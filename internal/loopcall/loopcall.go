@@ -34,6 +34,10 @@ type Call interface {
 	// Leave leaves the last n records for the next call. It does nothing and returns false if the
 	// handler is wrapped in another, which may have produced output for them.
 	Leave(n int) bool
+	// IsWrapped reports whether the handler is wrapped in another.
+	IsWrapped() bool
+	// Assignment returns that of a partition. It is nil in a share group, or if the member has lost the partition.
+	Assignment(topic string, partition int32) *Assignment
 	// Skipped says that records needed no work. Their success then does not count as proof that there is
 	// no outage, which would get a failing record dead-lettered.
 	Skipped(records []*kgo.Record)
@@ -47,11 +51,13 @@ type Loop struct {
 	Group                    string
 	IsShareGroup             bool
 	RetryFor, HandlerTimeout time.Duration
+	// IsInOrder is set if a partition's records are handled in the order of their offsets.
+	IsInOrder bool
 	// TimeLimit is how long a call should take new records.
 	TimeLimit time.Duration
 	// Go starts task, unless this Run has already started one with the same key. Run cancels its context
-	// and waits for it before it returns.
-	Go func(key any, task func(context.Context))
+	// and waits for it before it returns. If task fails, Run ends with its error.
+	Go func(key any, task func(context.Context) error)
 }
 
 // Result is what a call without a loop has done with its Tx.

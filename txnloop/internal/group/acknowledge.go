@@ -59,7 +59,7 @@ func (ms *membership) nextRequest(offsets []scheduler.Offset) (offsetsRequest, e
 		if a == nil {
 			return req, errRevoked
 		}
-		topic, text := o.Partition.Topic, a.metadataFor(o)
+		topic, text := o.Partition.Topic, a.metadataFor(o, ms.limits.metadataBytes)
 		bytes := req.bytes + recordOverhead + len(ms.cfg.Group) + len(topic) + len(text)
 		if req.count > 0 && bytes > ms.limits.requestBytes {
 			break

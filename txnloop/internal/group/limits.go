@@ -32,7 +32,9 @@ type limits struct {
 
 // FitsGaps reports whether the metadata of an offset can be stored. It does not block.
 func (s *Source) FitsGaps(o scheduler.Offset) (fits bool) {
-	s.withAssignment(o.Partition, func(_ *membership, a *assignment) { fits = len(a.metadataFor(o)) <= s.limits.metadataBytes })
+	s.withAssignment(o.Partition, func(_ *membership, a *assignment) {
+		fits = len(a.encode(o, a.linked.Latest())) <= s.limits.metadataBytes
+	})
 	return fits
 }
 

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/internal/offsetmeta"
 	"github.com/ktxn/ktxn/internal/query"
@@ -114,7 +116,35 @@ func (ms *membership) cutAtLogEnd(ctx context.Context, metadata map[partitionKey
 	}
 }
 
-// metadataFor returns the text to commit with an offset.
-func (a *assignment) metadataFor(o scheduler.Offset) string {
-	return offsetmeta.Metadata{TopicID: a.topicID, Offset: o.Position.Offset, Finished: o.Finished, Sections: a.sections}.Encode()
+// metadataFor returns the text to commit with an offset. It leaves out a note that would exceed the limit,
+// since that only serves a check.
+func (a *assignment) metadataFor(o scheduler.Offset, limit int) string {
+	note := a.linked.TakeCovered(func(offset int64) bool {
+		return offset < o.Position.Offset || len(o.Finished.Within(offset, offset+1).Ranges) > 0
+	})
+	if text := a.encode(o, note); len(text) <= limit {
+		return text
+	}
+	return a.encode(o, "")
+}
+
+func (a *assignment) encode(o scheduler.Offset, note string) string {
+	sections := a.sections
+	if note != "" {
+		sections = map[string]string{loopcall.NoteSection: note}
+		maps.Copy(sections, a.sections)
+	}
+	return offsetmeta.Metadata{TopicID: a.topicID, Offset: o.Position.Offset, Finished: o.Finished, Sections: sections}.Encode()
+}
+
+// Assignment returns that of a partition, or nil if the member does not own it.
+func (s *Source) Assignment(topic string, index int32) *loopcall.Assignment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ms := s.current; ms != nil {
+		if a := ms.owned.partitions[partitionKey{topic, index}]; a != nil {
+			return a.linked
+		}
+	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/loopcall"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 )
@@ -27,6 +28,7 @@ type assignment struct {
 
 	inherited scheduler.Finished // what earlier owners have committed past gaps
 	sections  map[string]string  // of the metadata, which each commit repeats
+	linked    *loopcall.Assignment
 
 	next    int64 // after everything polled; -1 if unknown
 	end     int64 // the last stable offset; -1 if unknown
