@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"math"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -18,6 +19,8 @@ type Box struct {
 	table sqltext.Table
 	group string
 	err   error
+
+	inserts *sync.Map // PostgreSQL's statements, by their postgresInsert
 }
 
 // Opt is an option for New. If one is given twice, the last one wins.
@@ -42,8 +45,8 @@ func Table(name string) Opt { return opt(func(c *config) { c.tableName = name })
 // KeepFor sets how long a mark is kept after its record was last delivered. The default is 24 hours. The
 // mark of a record that the group has not committed is kept whatever its age.
 //
-// Effects are repeated if the group returns to records that were processed longer ago than this, because you
-// rewind it or its offsets expire, or if a process wakes up after being frozen for longer.
+// Run ends with [ErrTrimmed] if the group returns to records that were processed longer ago than this, because
+// you rewind it or its offsets expire. Effects can be repeated if a process wakes up after being frozen for longer.
 func KeepFor(d time.Duration) Opt { return opt(func(c *config) { c.keepFor = d }) }
 
 // TrimEvery sets the average pause between two of the passes in which a [Handler] trims marks. The default
@@ -93,7 +96,7 @@ func New(d outbox.Dialect, group string, opts ...Opt) *Box {
 	case cfg.idleTimeout > 0 && d != outbox.Postgres:
 		err = invalidf("IdleTimeout needs PostgreSQL: give the connections an idle_transaction_timeout on MariaDB, or a wait_timeout on MySQL")
 	}
-	return &Box{config: cfg, table: table, group: group, err: err}
+	return &Box{config: cfg, table: table, group: group, err: err, inserts: new(sync.Map)}
 }
 
 func isText(s string) bool { return utf8.ValidString(s) && !strings.Contains(s, "\x00") }

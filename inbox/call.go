@@ -39,7 +39,7 @@ import (
 //  7. Trim in small batches, and only marks that are both below the group's offset and older than
 //     KeepFor. By age alone, a long outage would remove the marks of records that are yet to be
 //     redelivered. By offset alone, a frozen member could wake up and apply its records again. A
-//     redelivery resets the age. On MySQL, delete under READ COMMITTED: see trimStatements.
+//     redelivery resets the age.
 //  8. Check the effect of each statement that follows the application's function. If that has set a
 //     tenant's search_path, the marks of unfinished records would be deleted from the tenant's table and
 //     stay in ours, and those records would be skipped. Roll back instead, and try fewer records.
@@ -52,6 +52,8 @@ import (
 //     transactions that no single record would. From the second record on, wait only briefly for a lock;
 //     then roll back, and use smaller transactions for a while. The first record waits as usual. If its
 //     call times out, retry with a lock timeout, which tells a locked row from a record that hangs.
+//
+// Rules 12 to 15 are in lastmark.go, floor.go, trim.go and owntx.go.
 //
 // These alternatives were rejected:
 //
@@ -71,6 +73,7 @@ type call struct {
 	records    []*kgo.Record // those that are not done yet
 	marks      []mark        // of records
 	isSkipping bool          // all records of the last transaction had marks, so the function's pace may not matter
+	checks     checks
 }
 
 // run works through the records in order. A transaction that has to be rolled back is followed by a
@@ -154,6 +157,7 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 	} else if err != nil {
 		return 0, 0, err
 	}
+	c.checks.committed(c.marks[:done])
 	c.handler.pace.fits.Store(min(max(pace, 1), maxMarks))
 	if fits == 0 {
 		return done, maxMarks, nil
@@ -172,7 +176,11 @@ func (c *call) skip(ctx context.Context, tx *attempt, n int) error {
 		return retriable("mark", err)
 	}
 	c.Skipped(c.records[:n])
-	return retriable("commit", tx.Commit())
+	if err := tx.Commit(); err != nil {
+		return retriable("commit", err)
+	}
+	c.checks.committed(c.marks[:n])
+	return nil
 }
 
 func (c *call) checkCount(inserted int64, marks int) error {

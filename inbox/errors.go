@@ -11,6 +11,17 @@ import (
 // ErrInvalid means that an option or argument is invalid. It is the same error as [outbox.ErrInvalid].
 var ErrInvalid = outbox.ErrInvalid
 
+// These errors end a loop's Run, because the database and the group disagree. Their messages name the offsets
+// at which to continue. Deleting the group's marks clears both.
+var (
+	// ErrDatabaseBehind means that the database has lost the effects of records that the group has
+	// processed, as after a restore or a failover to a lagging replica. Rewind the group.
+	ErrDatabaseBehind = errors.New("the database is behind the group")
+	// ErrTrimmed means that the group has returned to records whose marks were trimmed, so they could take
+	// effect twice. Move the group forward.
+	ErrTrimmed = errors.New("the group has returned to records whose marks were trimmed")
+)
+
 // Error is the error type of this package.
 type Error struct {
 	// Op is what failed, such as "begin", "mark", "commit" or "trim".

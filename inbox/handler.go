@@ -12,13 +12,14 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
 // Begin begins a SQL transaction. It returns it twice: as your function uses it, and as the inbox does.
-// It is called concurrently, also for trimming, and must not give the transaction a shorter context.
+// It is called concurrently, also for trimming and checks, and must not give the transaction a shorter context.
 // [SQL] returns one for database/sql. For pgx:
 //
 //	func(ctx context.Context) (pgx.Tx, outbox.Tx, error) {
@@ -59,6 +60,9 @@ func SQL(db *sql.DB) Begin[*sql.Tx] {
 //
 // From its first call until Run returns, the handler trims old marks in the background, as [Box.Trim]
 // does. If an argument is invalid or the loop has another group, the first call ends Run with [ErrInvalid].
+//
+// Run ends with [ErrDatabaseBehind] or [ErrTrimmed] if the database and the group disagree. In a share group,
+// or wrapped in another handler, the handler notices only the loss of what it has committed during this Run.
 func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, tx T, r *kgo.Record) error) txnloop.Handler {
 	h := &handler{box: box, err: box.check()}
 	switch {
@@ -75,7 +79,7 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 		}
 		return transaction{tx, func(ctx context.Context, r *kgo.Record) error { return handle(ctx, own, r) }}, err
 	}
-	h.trimmer = &trimmer{box: box, begin: func(ctx context.Context) (outbox.Tx, error) { return h.begin(ctx) }}
+	h.trimmer = &trimmer{box: box, begin: h.beginOwn}
 	return loopcall.MayLeave(h.call)
 }
 
@@ -87,6 +91,18 @@ type handler struct {
 	pace    pace
 
 	probeMisuse atomic.Pointer[error] // for the next call, since a probe cannot end Run
+	progresses  progresses
+}
+
+// beginOwn begins a transaction without the application's function.
+func (h *handler) beginOwn(ctx context.Context) (outbox.Tx, error) {
+	if h.box.table.Dialect == sqltext.SQLite {
+		if _, err := h.pace.turns.take(ctx); err != nil { // inOwnTx ends the turn by canceling ctx
+			return nil, err
+		}
+	}
+	tx, err := h.begin(ctx)
+	return tx.Tx, err
 }
 
 // transaction is a SQL transaction, with the application's function bound to it.
@@ -102,9 +118,9 @@ func (h *handler) call(ctx context.Context, tx *txnloop.Tx, records []*kgo.Recor
 		return loopCall.Misused(fail("handle", err))
 	}
 	if loop := loopCall.Loop(); loop != nil {
-		h.trimmer.note(loop, c.marks)
+		h.trimmer.note(loop, c.marks, usesMetadata(loopCall))
 	}
-	return c.run(ctx)
+	return c.runChecked(ctx)
 }
 
 func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call, error) {

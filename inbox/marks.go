@@ -48,6 +48,8 @@ func hashOf(r *kgo.Record) int64 {
 	return int64(binary.BigEndian.Uint64(h.Sum(buf[:0])))
 }
 
+func (m mark) place() partition { return partition{m.topic, m.partition} }
+
 func (m mark) compare(o mark) int {
 	return cmp.Or(strings.Compare(m.topic, o.topic), cmp.Compare(m.partition, o.partition), cmp.Compare(m.offset, o.offset), cmp.Compare(m.hash, o.hash))
 }
@@ -59,15 +61,8 @@ const maxMarks = 1000
 const markColumns = ` INTO {} ("group", topic, "partition", "offset", hash_v1) `
 
 // The statements of PostgreSQL and SQLite take lists as text. So any driver can pass them, and one
-// prepared statement serves every number of marks. PostgreSQL's also sets the idle timeout until the
-// transaction ends, unless that is empty, which saves a round trip.
+// prepared statement serves every number of marks.
 const (
-	insertPostgres = `INSERT` + markColumns + `SELECT ?::text, m.* FROM unnest(string_to_array(?, ','), ` +
-		`string_to_array(?, ',')::integer[], string_to_array(?, ',')::bigint[], string_to_array(?, ',')::bigint[]) m` + setIdleTimeout
-	// With Concurrency, each call has one mark. PostgreSQL would plan the statement for lists each time.
-	insertOnePostgres = `INSERT` + markColumns + `SELECT ?::text, ?::text, ?::integer, ?::bigint, ?::bigint` + setIdleTimeout
-	setIdleTimeout    = ` WHERE (SELECT set_config(name, coalesce(nullif(?, ''), current_setting(name)), true) ` +
-		`FROM (VALUES ('idle_in_transaction_session_timeout')) setting (name)) IS NOT NULL ON CONFLICT DO NOTHING`
 	insertSQLite = `INSERT` + markColumns + `SELECT ?, value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?) WHERE true ON CONFLICT DO NOTHING`
 	// ON DUPLICATE KEY UPDATE would count existing rows too, on a connection with clientFoundRows.
 	insertMySQL = `INSERT IGNORE` + markColumns + `VALUES `
@@ -76,18 +71,10 @@ const (
 // insert adds the marks that do not exist yet, and returns their number. It waits for any transaction
 // that has inserted one of them. Topics must be valid names, which need no escaping.
 func (b *Box) insert(ctx context.Context, tx outbox.Tx, marks []mark, idleTimeout time.Duration) (int64, error) {
-	marks = slices.Clone(marks)
-	slices.SortFunc(marks, mark.compare) // or two members with the same records could deadlock
+	marks = sorted(marks)
 	switch b.table.Dialect {
 	case sqltext.Postgres:
-		timeout := ""
-		if idleTimeout > 0 {
-			timeout = strconv.FormatInt(max(idleTimeout.Milliseconds(), 1), 10)
-		}
-		if m := marks[0]; len(marks) == 1 {
-			return b.exec(ctx, tx, insertOnePostgres, b.group, m.topic, m.partition, m.offset, m.hash, timeout)
-		}
-		return b.exec(ctx, tx, insertPostgres, b.postgresArgs(marks, timeout)...)
+		return b.insertOnPostgres(ctx, tx, nil, marks, idleTimeout)
 	case sqltext.SQLite:
 		return b.exec(ctx, tx, insertSQLite, b.group, asJSON(marks))
 	}
@@ -98,13 +85,32 @@ func (b *Box) insert(ctx context.Context, tx outbox.Tx, marks []mark, idleTimeou
 	return b.exec(ctx, tx, insertMySQL+sqltext.Repeat(`(?, ?, ?, ?, ?)`, len(marks)), args...)
 }
 
-func (b *Box) postgresArgs(marks []mark, timeout string) []any {
-	var topics, partitions, offsets, hashes []byte
-	for _, m := range marks {
-		topics = append(append(topics, ','), m.topic...)
-		partitions, offsets, hashes = appendItem(partitions, int64(m.partition)), appendItem(offsets, m.offset), appendItem(hashes, m.hash)
+// sorted returns a copy in the order in which to lock marks, or two members with the same records could deadlock.
+func sorted(marks []mark) []mark {
+	marks = slices.Clone(marks)
+	slices.SortFunc(marks, mark.compare)
+	return marks
+}
+
+var errLastMarkMissing = errors.New("the last mark of a partition is missing")
+
+// insertAfter is insert, but returns errLastMarkMissing unless the expected marks exist. tx must then be rolled
+// back, because insertAfter finds out by inserting them: see rule 15.
+func (b *Box) insertAfter(ctx context.Context, tx outbox.Tx, expected, marks []mark, idleTimeout time.Duration) (int64, error) {
+	switch {
+	case len(expected) == 0:
+		return b.insert(ctx, tx, marks, idleTimeout)
+	case b.table.Dialect == sqltext.Postgres:
+		return b.insertOnPostgres(ctx, tx, expected, sorted(marks), idleTimeout)
 	}
-	return []any{b.group, string(topics[1:]), string(partitions[1:]), string(offsets[1:]), string(hashes[1:]), timeout}
+	// Concurrent calls that insert the same missing mark can deadlock on MySQL.
+	switch missing, err := b.insert(ctx, tx, expected, 0); {
+	case missing > 0, sqltext.Matches(err, "Error 1213"):
+		return 0, errLastMarkMissing
+	case err != nil:
+		return 0, err
+	}
+	return b.insert(ctx, tx, marks, idleTimeout)
 }
 
 func asJSON(marks []mark) string {
@@ -141,7 +147,7 @@ func (b *Box) renew(ctx context.Context, tx outbox.Tx, marks []mark) error {
 	if b.table.Dialect == sqltext.SQLite {
 		now = `strftime('%Y-%m-%d %H:%M:%f', 'now')`
 	}
-	marks = slices.SortedFunc(slices.Values(marks), mark.compare)
+	marks = sorted(marks)
 	for len(marks) > 0 {
 		first, n := marks[0], 1
 		for n < len(marks) && marks[n].topic == first.topic && marks[n].partition == first.partition {
@@ -167,6 +173,6 @@ func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...a
 
 // insertMarks inserts the marks of the first n records, and returns how many are new.
 func (c *call) insertMarks(ctx context.Context, tx transaction, n int) (int64, error) {
-	inserted, err := c.handler.box.insert(ctx, tx, c.marks[:n], c.idleTimeout)
+	inserted, err := c.handler.box.insertAfter(ctx, tx, c.checks.beforeInsert(c.marks[:n]), c.marks[:n], c.idleTimeout)
 	return inserted, retriable("mark", err)
 }

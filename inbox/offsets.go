@@ -1,13 +1,18 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/offsetmeta"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -18,27 +23,92 @@ type partition struct {
 	index int32
 }
 
-// offsets holds, for each partition, the offset below which a group is never delivered a record again.
-type offsets struct {
-	below map[partition]int64
-	err   error // why some or all partitions are missing
+func (p partition) String() string { return fmt.Sprintf("partition %d of topic %q", p.index, p.topic) }
+
+func (p partition) compare(o partition) int {
+	return cmp.Or(cmp.Compare(p.topic, o.topic), cmp.Compare(p.index, o.index))
 }
 
-func (o *offsets) add(topic string, index int32, offset int64, code int16) {
+// wrap adds the partition to err, unless that is nil.
+func (p partition) wrap(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%v: %w", p, err)
+}
+
+// position is where a group is in a partition.
+type position struct {
+	offset    int64 // below which the group is never delivered a record again
+	floorHash floorHash
+	last      *lastMark // nil if unknown
+}
+
+// offsets holds the positions of a group.
+type offsets struct {
+	positions map[partition]position
+	err       error // why some or all partitions are missing
+}
+
+func (o *offsets) add(p partition, offset int64, metadata string, code int16) {
 	switch {
 	case code != 0:
-		o.err = fmt.Errorf("partition %d of topic %q: %w", index, topic, kerr.ErrorForCode(code))
-	case offset > 0:
-		if o.below == nil {
-			o.below = make(map[partition]int64)
+		o.err = p.wrap(kerr.ErrorForCode(code))
+	case offset >= 0:
+		if o.positions == nil {
+			o.positions = make(map[partition]position)
 		}
-		o.below[partition{topic, index}] = offset
+		at := position{offset: offset}
+		if m, err := offsetmeta.Decode(metadata); err == nil && m.Offset == offset {
+			at.floorHash, at.last = floorHashOf(m.TopicID), decodeLastMark(p, m.Sections[loopcall.NoteSection])
+		}
+		o.positions[p] = at
 	}
+}
+
+// identifiedOffsets returns the result of read, with the topic IDs that the commit metadata lacks. After looking
+// those up, it reads again, or a topic that was just recreated could get a floor from its predecessor's offset.
+func identifiedOffsets(ctx context.Context, tc *transport.Client, group string, read func(context.Context, *transport.Client, string) offsets) offsets {
+	o, names := read(ctx, tc, group), make(map[string]bool)
+	for p, at := range o.positions {
+		if at.floorHash == unknownTopic {
+			names[p.topic] = true
+		}
+	}
+	if len(names) == 0 {
+		return o
+	}
+	ctx, cancel := context.WithTimeout(ctx, ownTimeout)
+	defer cancel()
+	topics, err := query.LookUpTopics(ctx, tc, slices.Collect(maps.Keys(names)))
+	if err != nil {
+		return offsets{err: fmt.Errorf("looking up the topics of group %q: %w", group, err)}
+	}
+	o = read(ctx, tc, group)
+	for p, at := range o.positions {
+		switch topic, ok := topics[p.topic]; {
+		case at.floorHash != unknownTopic:
+		case ok && topic.Err == nil:
+			at.floorHash = floorHashOf(topic.ID)
+			o.positions[p] = at
+		default:
+			delete(o.positions, p)
+		}
+	}
+	return o
+}
+
+// loopOffsets returns those of a loop's group.
+func loopOffsets(ctx context.Context, loop *loopcall.Loop) offsets {
+	if loop.IsShareGroup {
+		return identifiedOffsets(ctx, loop.Transport, loop.Group, startOffsets)
+	}
+	return identifiedOffsets(ctx, loop.Transport, loop.Group, committedOffsets)
 }
 
 // readOffsets sends call, and has read add the offsets of its response.
 func readOffsets(ctx context.Context, tc *transport.Client, group string, call transport.Call, read func(*offsets, kmsg.Response)) (o offsets) {
-	ctx, cancel := context.WithTimeout(ctx, trimTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ownTimeout)
 	defer cancel()
 	switch res := tc.Lookup().Do(ctx, call); {
 	case errors.Is(res.Err, kerr.GroupIDNotFound): // it is new, or of the other kind
@@ -65,7 +135,7 @@ func committedOffsets(ctx context.Context, tc *transport.Client, group string) o
 	}, func(o *offsets, r kmsg.Response) {
 		for _, t := range r.(*kmsg.OffsetFetchResponse).Topics {
 			for _, p := range t.Partitions {
-				o.add(t.Topic, p.Partition, p.Offset, p.ErrorCode)
+				o.add(partition{t.Topic, p.Partition}, p.Offset, transport.Text(p.Metadata), p.ErrorCode)
 			}
 		}
 	})
@@ -76,7 +146,7 @@ func startOffsets(ctx context.Context, tc *transport.Client, group string) offse
 	return readOffsets(ctx, tc, group, query.ShareGroupOffsetsCall(group), func(o *offsets, r kmsg.Response) {
 		for _, t := range r.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
 			for _, p := range t.Partitions {
-				o.add(t.Topic, p.Partition, p.StartOffset, p.ErrorCode)
+				o.add(partition{t.Topic, p.Partition}, p.StartOffset, "", p.ErrorCode)
 			}
 		}
 	})
@@ -84,7 +154,7 @@ func startOffsets(ctx context.Context, tc *transport.Client, group string) offse
 
 // anyOffsets returns those of a group whose kind is unknown. A name belongs to only one kind.
 func anyOffsets(ctx context.Context, tc *transport.Client, group string) offsets {
-	if o := committedOffsets(ctx, tc, group); len(o.below) > 0 || o.err != nil {
+	if o := committedOffsets(ctx, tc, group); len(o.positions) > 0 || o.err != nil {
 		return o
 	}
 	if o := startOffsets(ctx, tc, group); !errors.Is(o.err, kerr.UnsupportedVersion) {

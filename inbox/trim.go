@@ -3,7 +3,7 @@ package inbox
 import (
 	"context"
 	"database/sql"
-	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/door"
@@ -13,14 +13,13 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
-const (
-	trimBatch   = 1000             // the LIMIT in fromLowest
-	trimTimeout = 30 * time.Second // for a request or a batch
-)
+const trimBatch = 1000
 
 // Trim deletes the group's marks that are older than [KeepFor] and below its committed offsets, or a share
 // group's start offsets. It returns their number, also with an error. A [Handler] trims automatically, so
 // you need Trim only with TrimEvery(0) or for a group that has stopped. It may run at any time.
+//
+// In each partition, Trim stops at the first mark that it must keep, and leaves one row that says how far it got.
 //
 // nc must be a client of the group's cluster, with DESCRIBE on the group and its topics. Marks are kept
 // for a partition without an offset, such as that of a deleted topic. Brokers store a start offset only with
@@ -33,38 +32,35 @@ func (b *Box) Trim(ctx context.Context, db *sql.DB, nc *netclient.Client) (int64
 	if tc == nil {
 		return 0, fail("trim", invalidf("the netclient is nil or was not created with netclient.New"))
 	}
-	return b.trim(ctx, anyOffsets(ctx, tc, b.group), func(ctx context.Context) (outbox.Tx, error) { return db.BeginTx(ctx, nil) })
+	begin := func(ctx context.Context) (outbox.Tx, error) { return db.BeginTx(ctx, nil) }
+	return b.trim(ctx, identifiedOffsets(ctx, tc, b.group, anyOffsets), begin, make(map[partition]int64))
 }
-
-type beginFunc func(context.Context) (outbox.Tx, error)
 
 // trim takes the partitions in the map's random order. So processes rarely meet, and a partition that
 // keeps failing starves no other. If two do meet, one finds its batch deleted and moves on.
-func (b *Box) trim(ctx context.Context, o offsets, begin beginFunc) (total int64, _ error) {
-	for p, below := range o.below {
-		for {
+//
+// Rule 14: trim a partition from its lowest mark upward, leave no holes, and begin each batch at the floor.
+// With holes, a group that is rewound to its lowest mark would meet trimmed records. And a batch that began
+// at offset 0 would step over all rows that were deleted before, as long as any snapshot can see them. floors
+// holds where each partition's floor was last seen.
+func (b *Box) trim(ctx context.Context, o offsets, begin beginFunc, floors map[partition]int64) (total int64, _ error) {
+	for p, at := range o.positions {
+		for deleted := int64(trimBatch); deleted >= trimBatch/2; total += deleted {
 			began := time.Now()
-			deleted, err := b.trimOldest(ctx, begin, p, below)
+			err := b.inOwnTx(ctx, begin, p, func(ctx context.Context, tx ownTx) (err error) {
+				deleted, floors[p], err = tx.trimLowest(ctx, floors[p], at)
+				return err
+			})
 			if err != nil {
-				return total, fail("trim", fmt.Errorf("partition %d of topic %q: %w", p.index, p.topic, err))
+				return total, fail("trim", err)
 			}
 			if b.table.Dialect == sqltext.SQLite { // its writers poll for the lock, and would starve
 				wait.Sleep(ctx, time.Since(began))
-			}
-			if total += deleted; deleted < trimBatch/2 {
-				break
 			}
 		}
 	}
 	return total, fail("trim", o.err)
 }
-
-// A batch looks only at a partition's lowest offsets. Searching all of it for old marks would read a day's
-// marks in each pass, and an index on their age would slow every insert.
-const (
-	inPartition = ` FROM {} WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" `
-	fromLowest  = ` FROM (SELECT "offset", created` + inPartition + `< ? ORDER BY "offset" LIMIT 1000) lowest WHERE `
-)
 
 // isOld compares a mark's age with a number of microseconds, by the database's clock.
 var isOld = map[sqltext.Dialect]string{
@@ -73,48 +69,52 @@ var isOld = map[sqltext.Dialect]string{
 	sqltext.SQLite:   `created <= strftime('%Y-%m-%d %H:%M:%f', 'now', printf('%f seconds', ? / -1e6))`,
 }
 
-type statement struct {
-	template string
-	args     []any
-}
+func (b *Box) isOld() clause { return sqlOf(isOld[b.table.Dialect], b.keepFor.Microseconds()) }
 
-// trimStatements returns those of one batch. The last one deletes.
-func (b *Box) trimStatements(p partition, below int64) []statement {
-	old, age := isOld[b.table.Dialect], b.keepFor.Microseconds()
-	if b.table.Dialect == sqltext.MySQL {
-		// Under REPEATABLE READ, the DELETE would lock the gap before the partition's first mark, into which
-		// the previous partition's marks are inserted. The level can be set only between transactions, and
-		// applies to one. With a subquery instead of the variable, MariaDB would scan the whole partition.
-		return []statement{
-			{`SELECT max("offset") INTO @ktxn_inbox_trim` + fromLowest + old, []any{b.group, p.topic, p.index, below, age}},
-			{`COMMIT`, nil},
-			{`SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, nil},
-			{`DELETE` + inPartition + `<= @ktxn_inbox_trim AND "offset" < ? AND ` + old, []any{b.group, p.topic, p.index, below, age}},
+// trimLowest commits one batch. It returns the number of its marks, and the floor or else 0.
+func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (deleted, floor int64, err error) {
+	if lastFloor > 0 { // a restore may have lowered it, and a recreated topic has none
+		if floor, err = t.floorFrom(ctx, lastFloor, at.floorHash); err != nil {
+			return 0, lastFloor, err
 		}
+		floor = max(floor, 0)
 	}
-	remove := statement{
-		`DELETE` + inPartition + `<= (SELECT max("offset")` + fromLowest + old + `) AND ` + old,
-		[]any{b.group, p.topic, p.index, b.group, p.topic, p.index, below, age, age},
+	last, err := t.endOfBatch(ctx, floor, at)
+	if err != nil || last == none {
+		return 0, floor, err
 	}
-	if b.table.Dialect == sqltext.Postgres { // or a frozen process would stop all trimming
-		return []statement{{`SET LOCAL idle_in_transaction_session_timeout = '10s'`, nil}, remove}
+	if deleted, err = t.raiseFloor(ctx, floor, last, at.floorHash); err != nil || deleted == 0 {
+		return 0, floor, err
 	}
-	return []statement{remove}
+	return deleted, last + 1, t.Commit()
 }
 
-// trimOldest deletes one batch.
-func (b *Box) trimOldest(ctx context.Context, begin beginFunc, p partition, below int64) (deleted int64, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, trimTimeout)
-	defer cancel()
-	tx, err := begin(ctx)
+// endOfBatch returns the offset of the last mark to trim, or none. It looks only at the lowest marks. Searching
+// for all old ones would read a day's marks in each pass, and an index on their age would slow every insert.
+func (t ownTx) endOfBatch(ctx context.Context, from int64, at position) (int64, error) {
+	return t.queryOffset(ctx, from, sqlOf(`WITH lowest_marks AS (SELECT "offset", created FROM {}`).join(t.between(from, at.offset-1)).
+		add(` AND hash_v1 <> ? ORDER BY "offset" LIMIT `+strconv.Itoa(trimBatch)+`) `, int64(at.floorHash)).
+		add(`SELECT max("offset") FROM lowest_marks WHERE ("offset" >= (SELECT min("offset") FROM lowest_marks WHERE NOT (`).join(t.box.isOld()).add(`))) IS NOT TRUE`))
+}
+
+// raiseFloor replaces the marks up to last with a floor, and returns their number. If that is 0, another
+// process has trimmed or renewed them, and the transaction must be rolled back.
+//
+// The last mark becomes the floor by an UPDATE. The concurrent DELETE of an earlier release would miss an
+// inserted row, and a floor that outlives the marks above it would look like a loss to rule 12.
+func (t ownTx) raiseFloor(ctx context.Context, from, last int64, hash floorHash) (int64, error) {
+	if _, err := t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(from, last+1)).add(` AND hash_v1 = ?`, int64(hash))); err != nil {
+		return 0, err
+	}
+	// An offset has several marks if its topic was recreated.
+	deleted, err := t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(from, last)).add(` AND `).join(t.box.isOld()).
+		add(` AND ("offset" < ? OR hash_v1 > (SELECT min(hash_v1) FROM `, last).join(t.lowest(last, last)).add(`))`))
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _ = tx.Rollback() }()
-	for _, s := range b.trimStatements(p, below) {
-		if deleted, err = b.exec(ctx, tx, s.template, s.args...); err != nil {
-			return 0, err
-		}
+	raised, err := t.exec(ctx, sqlOf(`UPDATE {} SET "offset" = ?, hash_v1 = ?`, last+1, int64(hash)).join(t.between(last, last)).add(` AND `).join(t.box.isOld()))
+	if err != nil || raised == 0 {
+		return 0, err
 	}
-	return deleted, tx.Commit()
+	return deleted + raised, nil
 }

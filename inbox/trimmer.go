@@ -2,6 +2,7 @@ package inbox
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -25,7 +26,8 @@ const (
 	trimStopTimeout = 10 * time.Second
 )
 
-// trimmer trims marks in the background of a loop.
+// trimmer trims marks in the background of a loop. It also checks the last marks in the commit metadata, since
+// no call does that for a partition that has become idle.
 type trimmer struct {
 	box      *Box
 	begin    beginFunc
@@ -36,28 +38,45 @@ type trimmer struct {
 }
 
 // note adds the partitions of marks to the next pass, and starts the passes if necessary.
-func (t *trimmer) note(loop *loopcall.Loop, marks []mark) {
+func (t *trimmer) note(loop *loopcall.Loop, marks []mark, usesMetadata bool) {
 	if t.box.trimEvery == 0 {
 		return
 	}
-	loop.Go(t, func(ctx context.Context) { t.run(ctx, loop) })
+	loop.Go(t, func(ctx context.Context) error { return t.run(ctx, loop, usesMetadata) })
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.handled == nil {
 		t.handled = make(map[partition]bool)
 	}
 	for _, m := range marks {
-		t.handled[partition{m.topic, m.partition}] = true
+		t.handled[m.place()] = true
 	}
 }
 
-func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop) {
+func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata bool) error {
+	floors := make(map[partition]int64)
 	for pass := 0; wait.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
-		err := guard(ctx, func() error { return t.pass(ctx, loop, pass%fullPassEvery == 0) })
-		if err != nil && ctx.Err() == nil {
+		err := guard(ctx, func() error {
+			o := t.due(ctx, loop, pass%fullPassEvery == 0)
+			deleted, err := t.box.trim(ctx, o, t.begin, floors)
+			if deleted > 0 {
+				loop.Transport.LogOrSlog(kgo.LogLevelDebug, "inbox", "trimmed marks", "group", loop.Group, "marks", deleted)
+			}
+			if err != nil || !usesMetadata {
+				return err
+			}
+			return fail("check", audit{t.box, t.begin, loop}.check(ctx, o.positions))
+		})
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, ErrDatabaseBehind):
+			return err
+		case err != nil:
 			loop.Transport.LogOrSlog(t.warnings.Level("trim"), "inbox", "cannot trim marks", "group", loop.Group, "err", err)
 		}
 	}
+	return nil
 }
 
 // guard keeps the application's Begin from ending the process with a panic, and from blocking Run if it
@@ -78,23 +97,16 @@ func guard(ctx context.Context, pass func() error) error {
 	}
 }
 
-func (t *trimmer) pass(ctx context.Context, loop *loopcall.Loop, isFull bool) error {
+// due returns the positions for the next pass.
+func (t *trimmer) due(ctx context.Context, loop *loopcall.Loop, isFull bool) offsets {
 	t.mu.Lock()
 	handled := t.handled
 	t.handled = nil
 	t.mu.Unlock()
 	if !isFull && len(handled) == 0 {
-		return nil
+		return offsets{}
 	}
-	read := committedOffsets
-	if loop.IsShareGroup {
-		read = startOffsets
-	}
-	o := read(ctx, loop.Transport, loop.Group)
-	maps.DeleteFunc(o.below, func(p partition, _ int64) bool { return !isFull && !handled[p] })
-	deleted, err := t.box.trim(ctx, o, t.begin)
-	if deleted > 0 {
-		loop.Transport.LogOrSlog(kgo.LogLevelDebug, "inbox", "trimmed marks", "group", loop.Group, "marks", deleted)
-	}
-	return err
+	o := loopOffsets(ctx, loop)
+	maps.DeleteFunc(o.positions, func(p partition, _ position) bool { return !isFull && !handled[p] })
+	return o
 }

@@ -26,6 +26,9 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
+// floorRow is the row that trimming leaves in a partition.
+const floorRow = 1
+
 func ignore(context.Context, *sql.Tx, *kgo.Record) error { return nil }
 
 // age makes the marks below an offset that many hours old.
@@ -61,18 +64,18 @@ func TestTrimDeletesOnlyOldMarksBelowTheGroupsOffset(t *testing.T) {
 		require.Zero(k, k.trim(), "the group has no offsets")
 
 		k.commitOffset(0, 2100)
-		batches := k.faults.Inject(sqlfault.Fault{Match: "^DELETE", Times: sqlfault.Forever})
+		batches := k.faults.Inject(sqlfault.Fault{Match: "^DELETE.*created", Times: sqlfault.Forever})
 		require.Equal(k, 2100, k.trim())
 		require.Equal(k, 3, batches.Hits())
 
 		k.commitOffset(0, 2500)
 		require.Equal(k, 200, k.trim())
-		require.Equal(k, 303, k.marks())
+		require.Equal(k, 303+floorRow, k.marks())
 		k.configure(inbox.KeepFor(22 * time.Hour))
 		require.Equal(k, 200, k.trim())
 
 		k.call(apply, records(2499, 2500)...)
-		require.Equal(k, []int{2499}, k.effects(), "only a rewind beyond KeepFor repeats an effect")
+		require.Equal(k, []int{2499}, k.effects(), "without a loop, nothing checks the floor")
 	})
 }
 
@@ -88,7 +91,7 @@ func TestFrozenTrimBlocksNoInsertAndLeavesNoSetting(t *testing.T) {
 		}
 		k.call(ignore, at(0, 0), at(1, 0), at(1, 1))
 		k.commitOffset(1, 2)
-		frozen := k.faults.Inject(sqlfault.Fault{Match: "^DELETE", Action: sqlfault.FreezeAfter})
+		frozen := k.faults.Inject(sqlfault.Fault{Match: "^UPDATE", Action: sqlfault.FreezeAfter})
 		done := make(chan error, 1)
 		go func() {
 			_, err := k.box.Trim(k.Context(), k.db, k.nc)
@@ -98,7 +101,7 @@ func TestFrozenTrimBlocksNoInsertAndLeavesNoSetting(t *testing.T) {
 		k.call(ignore, at(0, 1), at(1, 2))
 		frozen.Release()
 		require.NoError(k, <-done)
-		require.Equal(k, 3, k.marks())
+		require.Equal(k, 3+floorRow, k.marks())
 
 		if k.d.Kind != dbtest.Postgres { // the connection's next transaction must be REPEATABLE READ again
 			k.db.SetMaxOpenConns(1)
@@ -142,7 +145,7 @@ func TestTrimmingUnderLoadRepeatsNoEffectAfterAborts(t *testing.T) {
 		const rounds, perRound = 4, 40
 		k.configure(inbox.KeepFor(time.Millisecond), inbox.TrimEvery(2*time.Millisecond))
 		k.exec("CREATE TABLE balance (total bigint)", "INSERT INTO balance VALUES (0)")
-		trims := k.faults.Inject(sqlfault.Fault{Match: "^DELETE.*created", Times: sqlfault.Forever})
+		trims := k.faults.Inject(sqlfault.Fault{Match: "lowest_marks", Times: sqlfault.Forever})
 		var handled atomic.Int64
 		h := counting(k.handler(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
 			if _, err := tx.ExecContext(ctx, fmt.Sprint("UPDATE balance SET total = total + ", number(r))); err != nil {
@@ -167,7 +170,7 @@ func TestTrimmingUnderLoadRepeatsNoEffectAfterAborts(t *testing.T) {
 			require.Equal(k, 1, abort.Hits())
 		}
 		loop.awaitRecords(k.produced)
-		k.await("the marks to be trimmed", func() bool { return k.marks() == 0 })
+		k.await("the marks to be trimmed", func() bool { return k.marks() == floorRow })
 		loop.stop()
 		require.GreaterOrEqual(k, handled.Load(), int64(k.produced+rounds), "an abort has redelivered nothing")
 		require.Equal(k, []int{k.produced * (k.produced - 1) / 2}, k.ints("SELECT total FROM balance"))
@@ -201,7 +204,7 @@ func TestTrimKeepsMarksAfterAnError(t *testing.T) {
 		require.Equal(k, 1, denied.Hits())
 		require.ErrorContains(k, err, `missing DESCRIBE ACL on group "billing"`)
 
-		for _, statement := range []string{"^BEGIN$", "^DELETE", "^COMMIT$"} {
+		for _, statement := range []string{"^BEGIN$", "^SELECT", "^DELETE", "^DELETE.*created", "^UPDATE", "^COMMIT$"} {
 			k.faults.Inject(sqlfault.Fault{Match: statement, Action: sqlfault.FailBefore})
 			n, err := k.box.Trim(k.Context(), k.db, k.nc)
 			require.ErrorIs(k, err, sqlfault.ErrInjected)
@@ -227,7 +230,7 @@ func TestBackgroundTrimLogsAPanicAndContinues(t *testing.T) {
 		k.awaitLine("cannot trim marks[group billing err the handler panicked: bug in Begin")
 		k.produce(1)
 		loop.awaitRecords(2)
-		k.await("the marks to be trimmed", func() bool { return k.marks() == 0 })
+		k.await("the marks to be trimmed", func() bool { return k.marks() == floorRow })
 	})
 }
 
@@ -305,7 +308,7 @@ func TestRedeliveryRenewsMarks(t *testing.T) {
 		k.age(48, 6)
 		k.call(apply, records(2, 3, 4)...)
 		k.commitOffset(0, 6)
-		require.Equal(k, 3, k.trim())
+		require.Equal(k, 2, k.trim(), "trimming stops at the first renewed mark")
 		k.call(apply, records(2, 3, 4)...)
 		require.Equal(k, upTo(6), k.effects())
 	})

@@ -40,12 +40,12 @@ func init() {
 				_, _ = c.handler.box.insert(ctx, tx, c.marks[:1], 0)
 				_ = tx.Commit()`}),
 		inboxMutant("6-no-idle-timeout", "^TestFrozenMemberLosesItsLocksBeforeOthersAreDeadLettered$/postgres",
-			Edit{marks, "if idleTimeout > 0 {", "if false {"}),
-		inboxMutant("7-trim-by-age-alone", trimTest, Edit{trim, "b.trimOldest(ctx, begin, p, below)", "b.trimOldest(ctx, begin, p, below<<32)"}),
+			Edit{"inbox/postgres.go", "if s.idleTimeout > 0 {", "if false {"}),
+		inboxMutant("7-trim-by-age-alone", trimTest, Edit{trim, "at.offset-1", "at.offset<<32"}),
 		inboxMutant("7-trim-by-offset-alone", trimTest, Edit{trim, "b.keepFor.Microseconds()", "0"}),
 		inboxMutant("7-redelivery-keeps-the-age", "^TestRedeliveryRenewsMarks$/sqlite", Edit{call, "renew(ctx, tx, c.marks[:n])", "renew(ctx, tx, nil)"}),
 		inboxMutant("7-trim-locks-gaps", "^TestFrozenTrimBlocksNoInsertAndLeavesNoSetting$/mariadb",
-			Edit{trim, "{`COMMIT`, nil},", ""}, Edit{trim, "{`SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, nil},", ""}),
+			Edit{"inbox/owntx.go", "{`COMMIT`, readCommitted, `START TRANSACTION`}", "{}"}),
 		inboxMutant("8-removal-is-trusted", "^TestFunctionThatSwitchesToATenantLosesNoRecord$/schema_with_an",
 			Edit{marks, "err == nil && n == 0,", "n < 0,"}),
 	)

@@ -1,0 +1,27 @@
+package mutant
+
+// Rules 12 to 15 of the inbox are in inbox/lastmark.go, floor.go, trim.go and owntx.go.
+func init() {
+	const (
+		checks, floor, lastMark, marks, trim = "inbox/checks.go", "inbox/floor.go", "inbox/lastmark.go", "inbox/marks.go", "inbox/trim.go"
+		metadata                             = "txnloop/internal/group/metadata.go"
+
+		runningTest = "^TestRunningLoopStopsWhenTheDatabaseFallsBehind$/consumer/"
+		healthyTest = "^TestChecksDoNotStopAHealthyService$/"
+	)
+	register(
+		inboxMutant("12-last-mark-is-trusted", runningTest+"sqlite", Edit{marks, "missing > 0", "missing < 0"}),
+		inboxMutant("12-last-mark-is-trusted-on-postgres", runningTest+"postgres", Edit{"inbox/postgres.go", " AND NOT EXISTS (TABLE missing)", ""}),
+		inboxMutant("12-last-mark-is-not-passed-on", "^TestNextOwnerNamesEveryPartitionThatIsBehind$/sqlite",
+			Edit{checks, "a.Note(m.offset, p.expected.encode())", ""}),
+		inboxMutant("12-uncommitted-mark-is-passed-on", "^TestOnlyTheLossOfCommittedRecordsStopsTheNextOwner$/uncommitted",
+			Edit{metadata, "offset < o.Position.Offset", "true"}),
+		inboxMutant("12-younger-row-is-proof", healthyTest+"earlier_release_trims/sqlite", Edit{lastMark, "`created < ?`", "`created <> ?`"}),
+		inboxMutant("12-wrapped-handler-uses-metadata", "^TestInboxesOfTwoDatabasesShareAPartition$", Edit{"inbox/progress.go", "!c.IsWrapped()", "true"}),
+		inboxMutant("13-floor-is-ignored", "^TestRecordBelowTheFloorEndsRun$/sqlite", Edit{floor, "hash == unknownTopic", "true"}),
+		inboxMutant("13-floor-outlives-its-topic", healthyTest+"recreate/sqlite", Edit{floor, "return floorHash(", "return 1 + 0*floorHash("}),
+		inboxMutant("14-trim-leaves-holes", "^TestRedeliveryRenewsMarks$/sqlite", Edit{trim, "IS NOT TRUE", "OR true"}),
+		inboxMutant("14-batch-begins-at-zero", "^TestEachBatchBeginsAtTheFloor$", Edit{trim, "lastFloor > 0", "false"}),
+		inboxMutant("15-default-isolation", "^TestChecksAndTrimmingTakeNoPredicateLocks$", Edit{"inbox/owntx.go", "{readCommitted, ownSettings}", "{ownSettings}"}),
+	)
+}

@@ -1,0 +1,134 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/query"
+)
+
+// checks applies rules 12 and 13 to one call. Its zero value checks nothing.
+type checks struct {
+	audit
+	partitions   map[partition]*checkedPartition
+	usesMetadata bool
+	markedAt     time.Time // just before the current transaction has inserted its marks
+}
+
+type checkedPartition struct {
+	span
+	progress *progress
+	// expected is chosen before a transaction begins. Under REPEATABLE READ, PostgreSQL would fail one that
+	// meets a mark from after its snapshot.
+	expected *lastMark
+}
+
+// runChecked runs the call, unless the database and the group disagree.
+func (c *call) runChecked(ctx context.Context) error {
+	if c.Loop() == nil || c.IsProbe() { // there is no group, or no effect
+		return c.run(ctx)
+	}
+	c.checks = newChecks(c)
+	err := c.checks.checkFloors(ctx)
+	for err == nil {
+		if err := c.run(ctx); !errors.Is(err, errLastMarkMissing) {
+			return err
+		}
+		err = c.checks.explainMissing(ctx)
+	}
+	if errors.Is(err, ErrTrimmed) || errors.Is(err, ErrDatabaseBehind) || errors.Is(err, ErrInvalid) {
+		return c.Misused(fail("check", err))
+	}
+	return retriable("check", err)
+}
+
+func newChecks(c *call) checks {
+	partitions := make(map[partition]*checkedPartition)
+	for _, m := range c.marks {
+		p := partitions[m.place()]
+		if p == nil {
+			progress := c.handler.progresses.of(c.Call, m.place())
+			p = &checkedPartition{span{m.offset, m.offset}, progress, progress.last.Load()}
+			partitions[m.place()] = p
+		}
+		p.from, p.to = min(p.from, m.offset), max(p.to, m.offset)
+	}
+	return checks{audit: audit{c.handler.box, c.handler.beginOwn, c.Loop()}, partitions: partitions, usesMetadata: usesMetadata(c.Call)}
+}
+
+func (c *checks) checkFloors(ctx context.Context) error {
+	for key, p := range c.partitions {
+		if p.progress.admit(p.span, min(c.box.keepFor, time.Second)) {
+			continue
+		}
+		hash, err := c.floorHash(ctx, key)
+		if err != nil {
+			return err
+		}
+		if err := c.box.checkFloor(ctx, c.begin, key, p.from, hash); err != nil {
+			return err
+		}
+		p.progress.floorChecked(p.span)
+	}
+	return nil
+}
+
+func (c *checks) floorHash(ctx context.Context, p partition) (floorHash, error) {
+	if a := c.partitions[p].progress.assignment; a != nil {
+		return floorHashOf(a.TopicID), nil
+	}
+	topics, err := query.LookUpTopics(ctx, c.loop.Transport, []string{p.topic})
+	return floorHashOf(topics[p.topic].ID), err
+}
+
+// beforeInsert returns the marks that must exist in a transaction that is about to insert the given ones.
+func (c *checks) beforeInsert(marks []mark) (expected []mark) {
+	c.markedAt = time.Now()
+	for key := range lastOfEach(marks) {
+		if p := c.partitions[key]; p != nil && p.expected != nil {
+			expected = append(expected, p.expected.mark)
+		}
+	}
+	slices.SortFunc(expected, mark.compare)
+	return expected
+}
+
+// committed records that the current transaction has committed marks.
+func (c *checks) committed(marks []mark) {
+	for key, m := range lastOfEach(marks) {
+		p := c.partitions[key]
+		if p == nil {
+			continue
+		}
+		p.expected = &lastMark{m, c.markedAt, c.loop.IsInOrder}
+		p.progress.last.Store(p.expected)
+		if a := p.progress.assignment; a != nil && c.usesMetadata {
+			a.Note(m.offset, p.expected.encode())
+		}
+	}
+}
+
+func lastOfEach(marks []mark) map[partition]mark {
+	last := make(map[partition]mark)
+	for _, m := range marks {
+		last[m.place()] = m
+	}
+	return last
+}
+
+// explainMissing returns ErrDatabaseBehind if an expected mark is lost. Otherwise those that are missing were
+// trimmed or deleted, and the call continues without expecting any.
+func (c *checks) explainMissing(ctx context.Context) error {
+	positions := make(map[partition]position)
+	for key, p := range c.partitions {
+		hash, err := c.floorHash(ctx, key)
+		if err != nil {
+			return err
+		}
+		positions[key] = position{offset: p.from, floorHash: hash, last: p.expected}
+		p.expected = nil
+	}
+	return c.check(ctx, positions)
+}

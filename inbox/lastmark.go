@@ -1,0 +1,165 @@
+package inbox
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// Rule 12: stop if the database has lost a mark that it had committed. After a restore, or a failover to a
+// lagging replica, the group would otherwise continue beyond effects that no longer exist.
+//
+// A database loses its latest commits first, so it is enough to watch each partition's last mark. Every
+// transaction checks that it is still there, and the commit metadata passes it on to the partition's next
+// owner. The group's offset would not do: rejected records and forward resets advance it without marks.
+//
+// The last mark may also be missing because it was trimmed, or the group's marks were deleted. But both
+// remove every row that is lower and older too, in any release. So only such a row proves a loss.
+//
+// A counter per partition was rejected, because concurrent calls would queue for its row.
+
+// lastMark is the mark that was committed last in a partition.
+type lastMark struct {
+	mark
+	at        time.Time // just before it was written
+	isInOrder bool      // the loop commits a partition's marks in the order of their offsets
+}
+
+// lastMarkV1 is a stored format, big-endian and in base64. Another format needs another loopcall.NoteSection.
+type lastMarkV1 struct {
+	Offset, Hash, UnixMicro int64
+	IsInOrder               bool
+}
+
+func (m lastMark) encode() string {
+	raw, _ := binary.Append(nil, binary.BigEndian, lastMarkV1{m.offset, m.hash, m.at.UnixMicro(), m.isInOrder})
+	return base64.RawURLEncoding.EncodeToString(raw)
+}
+
+// decodeLastMark returns nil if text is empty or invalid, which proves nothing.
+func decodeLastMark(p partition, text string) *lastMark {
+	var v lastMarkV1
+	raw, _ := base64.RawURLEncoding.DecodeString(text)
+	if _, err := binary.Decode(raw, binary.BigEndian, &v); err != nil {
+		return nil
+	}
+	return &lastMark{mark{p.topic, p.index, v.Offset, v.Hash}, time.UnixMicro(v.UnixMicro), v.IsInOrder}
+}
+
+// isLost reports whether m is missing, although it was neither trimmed nor deleted.
+func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, error) {
+	if floor, err := t.floorFrom(ctx, m.offset+1, hash); err != nil || floor != none {
+		return false, err
+	}
+	isOlder := sqlOf(`created < ?`, m.at.UTC().Format(time.DateTime+".000"))
+	if t.box.table.Dialect == sqltext.Postgres {
+		isOlder = sqlOf(`created < ?::text::timestamptz`, m.at.UTC().Format(time.RFC3339Nano))
+	}
+	proof, err := t.queryOffset(ctx, 0, sqlOf(`SELECT min("offset") FROM `).join(t.lowest(0, m.offset)).add(` WHERE `).join(isOlder).
+		add(` AND NOT EXISTS (SELECT 1 FROM {}`).join(t.between(m.offset, m.offset)).add(` AND hash_v1 = ?)`, m.hash))
+	if err != nil || proof == none {
+		return false, err
+	}
+	// This fails on a replica or a demoted primary, which may be behind without any loss.
+	_, err = t.exec(ctx, sqlOf(`DELETE FROM {} WHERE 1 = 0`))
+	return err == nil, err
+}
+
+// rewindTo returns an offset below which no effect was lost with m, or none if there are no marks to tell.
+func (t ownTx) rewindTo(ctx context.Context, m lastMark, hash floorHash) (int64, error) {
+	if m.isInOrder {
+		// If the highest row is older than the lowest ones, it may be left from a deleted topic.
+		next, err := t.queryOffset(ctx, 0, sqlOf(`SELECT "offset" + 1 FROM (SELECT "offset", hash_v1, created FROM {}`).join(t.between(0, m.offset-1)).
+			add(` ORDER BY "offset" DESC LIMIT 1) highest WHERE hash_v1 <> ? AND created >= (SELECT max(created) FROM `, int64(hash)).
+			join(t.lowest(0, m.offset)).add(`)`))
+		if err != nil || next != none {
+			return next, err
+		}
+	}
+	return t.queryOffset(ctx, 0, sqlOf(`SELECT min("offset") FROM `).join(t.lowest(0, m.offset)))
+}
+
+// audit compares the database with the positions of a loop's group.
+type audit struct {
+	box   *Box
+	begin beginFunc
+	loop  *loopcall.Loop
+}
+
+// check returns ErrDatabaseBehind if the last mark of one of the positions is lost.
+func (a audit) check(ctx context.Context, positions map[partition]position) error {
+	for p, at := range positions {
+		if at.last == nil {
+			continue
+		}
+		var isLost bool
+		err := a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) (err error) {
+			isLost, err = tx.isLost(ctx, *at.last, at.floorHash)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if isLost {
+			return a.report(ctx, positions)
+		}
+	}
+	return nil
+}
+
+// report also covers the partitions that are idle or belong to other members, so that one rewind is enough.
+func (a audit) report(ctx context.Context, known map[partition]position) error {
+	group := loopOffsets(ctx, a.loop)
+	all := maps.Clone(known)
+	for p, stored := range group.positions {
+		if last := known[p].last; last != nil {
+			stored.last = last
+		}
+		all[p] = stored
+	}
+	var remedies []string
+	for _, p := range slices.SortedFunc(maps.Keys(all), partition.compare) {
+		if all[p].last == nil {
+			continue
+		}
+		group.err = errors.Join(group.err, a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) error {
+			remedy, err := tx.remedy(ctx, all[p])
+			if remedy != "" {
+				remedies = append(remedies, remedy)
+			}
+			return err
+		}))
+	}
+	if a.loop.IsShareGroup || group.err != nil {
+		remedies = append(remedies, "any other partition to its lowest mark")
+	}
+	return errors.Join(fmt.Errorf("%w: it has lost committed effects, as after a restore or a failover to a lagging replica. "+
+		"Stop the loops of group %q, and rewind %s", ErrDatabaseBehind, a.box.group, strings.Join(remedies, ", ")), group.err)
+}
+
+// remedy says where to rewind the partition to. It returns "" if nothing suggests a loss.
+func (t ownTx) remedy(ctx context.Context, at position) (string, error) {
+	to, err := t.rewindTo(ctx, *at.last, at.floorHash)
+	if err != nil {
+		return "", err
+	}
+	if to == none {
+		if floor, err := t.floorFrom(ctx, 0, at.floorHash); err != nil || floor != none {
+			return "", err
+		}
+		return fmt.Sprintf("%v to where the group began (unless its marks up to offset %d were trimmed or deleted)", t.partition, at.last.offset), nil
+	}
+	if isLost, err := t.isLost(ctx, *at.last, at.floorHash); !isLost {
+		return "", err
+	}
+	return fmt.Sprintf("%v to offset %d (the mark at offset %d is lost)", t.partition, min(to, at.offset), at.last.offset), nil
+}

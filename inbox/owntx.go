@@ -1,0 +1,141 @@
+package inbox
+
+import (
+	"context"
+	"database/sql"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/outbox"
+)
+
+// ownTimeout limits each of the inbox's own transactions and requests.
+const ownTimeout = 30 * time.Second
+
+type beginFunc func(context.Context) (outbox.Tx, error)
+
+// ownTx is a transaction without the application's function, for the rows of one partition.
+//
+// Rule 15: read marks only in such a transaction, under READ COMMITTED. Under SERIALIZABLE, a read of marks
+// conflicts with every insert next to them, and PostgreSQL may fail the application's transaction for it.
+// Under REPEATABLE READ, MySQL's DELETE would lock the gap before a partition's first mark, into which the
+// previous partition's marks are inserted.
+type ownTx struct {
+	outbox.Tx
+	box       *Box
+	partition partition
+}
+
+const (
+	readCommitted = `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`
+	// Without the timeout, a frozen process would stop all trimming. Without the rest, stale statistics
+	// would make PostgreSQL read and sort a whole partition to find its lowest marks.
+	ownSettings = `SELECT set_config('idle_in_transaction_session_timeout', '10s', true), ` +
+		`set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
+)
+
+var ownSetup = map[sqltext.Dialect][]string{
+	sqltext.Postgres: {readCommitted, ownSettings},
+	sqltext.MySQL:    {`COMMIT`, readCommitted, `START TRANSACTION`}, // the level can be set only between transactions
+}
+
+// inOwnTx calls work in a transaction, and rolls that back unless work has committed it.
+func (b *Box) inOwnTx(ctx context.Context, begin beginFunc, p partition, work func(context.Context, ownTx) error) error {
+	ctx, cancel := context.WithTimeout(ctx, ownTimeout)
+	defer cancel()
+	try := func(setup ...string) error {
+		tx, err := begin(ctx)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = tx.Rollback() }()
+		for _, statement := range setup {
+			if _, err := tx.ExecContext(ctx, statement); err != nil {
+				return err
+			}
+		}
+		return work(ctx, ownTx{tx, b, p})
+	}
+	err := try(ownSetup[b.table.Dialect]...)
+	if sqltext.Matches(err, "SQLSTATE 25001") { // the application's Begin has run a query, which fixes the level
+		err = try(ownSettings)
+	}
+	return p.wrap(err)
+}
+
+// clause is a part of a statement, with its arguments.
+type clause struct {
+	template string
+	args     []any
+}
+
+func sqlOf(template string, args ...any) clause { return clause{template, args} }
+
+func (c clause) add(template string, args ...any) clause {
+	return clause{c.template + template, slices.Concat(c.args, args)}
+}
+
+func (c clause) join(next clause) clause { return c.add(next.template, next.args...) }
+
+// between is the WHERE clause for the partition's rows from one offset to another, inclusive.
+func (t ownTx) between(from, to int64) clause {
+	return sqlOf(` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`, t.box.group, t.partition.topic, t.partition.index, from, to)
+}
+
+// lowest is a derived table with the first few of those rows.
+func (t ownTx) lowest(from, to int64) clause {
+	return sqlOf(`(SELECT "offset", hash_v1, created FROM {}`).join(t.between(from, to)).add(` ORDER BY "offset" LIMIT 16) lowest`)
+}
+
+func (t ownTx) exec(ctx context.Context, c clause) (int64, error) {
+	return t.box.exec(ctx, t.Tx, c.template, c.args...)
+}
+
+// none is the result of a query that finds no offset.
+const none = -1
+
+// queryOffset runs a query for a single offset, which is at least from.
+//
+// An outbox.Tx need not be able to return rows, and that of pgx is not. The offset is then found by
+// bisection. If it changes meanwhile, the result is at most the highest value that it had.
+func (t ownTx) queryOffset(ctx context.Context, from int64, query clause) (int64, error) {
+	if tx, ok := t.Tx.(interface {
+		QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+	}); ok {
+		var offset int64
+		err := tx.QueryRowContext(ctx, t.box.table.Expand(`SELECT coalesce((`+query.template+`), -1)`), query.args...).Scan(&offset)
+		return offset, err
+	}
+	low, high := from-1, int64(math.MaxInt64-1)
+	for step := int64(1); low < high; step = min(step, 1<<52) << 10 {
+		guess := low + min(step, (high-low-1)/2+1)
+		switch isReached, err := t.holds(ctx, sqlOf(`(`).join(query).add(`) >= ?`, guess)); {
+		case err != nil:
+			return none, err
+		case isReached:
+			low = guess
+		default:
+			high = guess - 1
+		}
+	}
+	if low < from {
+		return none, nil
+	}
+	return low, nil
+}
+
+// holds evaluates a condition by the row count of a statement.
+func (t ownTx) holds(ctx context.Context, condition clause) (bool, error) {
+	statement := sqlOf(`SELECT WHERE `)
+	switch t.box.table.Dialect {
+	case sqltext.MySQL:
+		statement = sqlOf(`SELECT 1 INTO @ktxn_inbox FROM DUAL WHERE `)
+	case sqltext.SQLite: // it counts only writes; no condition here holds in an empty table
+		const key = `"group", topic, "partition", "offset", hash_v1`
+		statement = sqlOf(`UPDATE {} SET created = created WHERE (` + key + `) = (SELECT ` + key + ` FROM {} LIMIT 1) AND `)
+	}
+	n, err := t.exec(ctx, statement.join(condition))
+	return n > 0, err
+}

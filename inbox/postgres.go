@@ -1,0 +1,77 @@
+package inbox
+
+import (
+	"cmp"
+	"context"
+	"strconv"
+	"time"
+
+	"github.com/ktxn/ktxn/outbox"
+)
+
+// postgresInsert is the shape of PostgreSQL's INSERT of marks. To save round trips, that statement also checks
+// the expected marks, and sets the idle timeout until the transaction ends.
+type postgresInsert struct {
+	expected, marks int // 0, 1, or 2 for a list
+	idleTimeout     time.Duration
+}
+
+// A count of 0 means either that all marks exist, or that an expected one was missing. A setting tells which.
+const (
+	noteMissing = `set_config('ktxn.last_mark', 'missing', true)`
+	wasMissing  = `SELECT WHERE current_setting('ktxn.last_mark', true) = 'missing'`
+)
+
+func (s postgresInsert) template() string {
+	insert := [...]string{
+		// With Concurrency, each call has one mark. PostgreSQL would plan the statement for lists each time.
+		1: `INSERT` + markColumns + `SELECT ?::text, ?::text, ?::integer, ?::bigint, ?::bigint`,
+		2: `INSERT` + markColumns + `SELECT ?::text, m.* FROM unnest(string_to_array(?, ','), ` +
+			`string_to_array(?, ',')::integer[], string_to_array(?, ',')::bigint[], string_to_array(?, ',')::bigint[]) m`,
+	}
+	text := insert[s.marks] + ` WHERE true`
+	if s.idleTimeout > 0 {
+		millis := strconv.FormatInt(max(s.idleTimeout.Milliseconds(), 1), 10)
+		text += ` AND (SELECT set_config('idle_in_transaction_session_timeout', '` + millis + `', true)) IS NOT NULL`
+	}
+	if s.expected > 0 {
+		text = `WITH missing AS (` + insert[s.expected] + ` ON CONFLICT DO NOTHING RETURNING ` + noteMissing + `) ` + text + ` AND NOT EXISTS (TABLE missing)`
+	}
+	return text + ` ON CONFLICT DO NOTHING`
+}
+
+// insertOnPostgres is insertAfter for sorted marks.
+func (b *Box) insertOnPostgres(ctx context.Context, tx outbox.Tx, expected, marks []mark, idleTimeout time.Duration) (int64, error) {
+	shape := postgresInsert{min(len(expected), 2), min(len(marks), 2), idleTimeout}
+	statement, ok := b.inserts.Load(shape)
+	if !ok {
+		statement, _ = b.inserts.LoadOrStore(shape, b.table.Expand(shape.template()))
+	}
+	args := b.appendPostgresArgs(make([]any, 0, 10), expected)
+	result, err := tx.ExecContext(ctx, statement.(string), b.appendPostgresArgs(args, marks)...)
+	if err != nil {
+		return 0, err
+	}
+	if n, err := result.RowsAffected(); err != nil || n != 0 || len(expected) == 0 {
+		return n, err
+	}
+	if missing, err := b.exec(ctx, tx, wasMissing); err != nil || missing > 0 {
+		return 0, cmp.Or(err, errLastMarkMissing)
+	}
+	return 0, nil
+}
+
+func (b *Box) appendPostgresArgs(args []any, marks []mark) []any {
+	switch len(marks) {
+	case 0:
+		return args
+	case 1:
+		return append(args, b.group, marks[0].topic, marks[0].partition, marks[0].offset, marks[0].hash)
+	}
+	var topics, partitions, offsets, hashes []byte
+	for _, m := range marks {
+		topics = append(append(topics, ','), m.topic...)
+		partitions, offsets, hashes = appendItem(partitions, int64(m.partition)), appendItem(offsets, m.offset), appendItem(hashes, m.hash)
+	}
+	return append(args, b.group, string(topics[1:]), string(partitions[1:]), string(offsets[1:]), string(hashes[1:]))
+}
