@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/released"
 )
 
 // Config configures a run.
@@ -122,7 +123,7 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 		}
 		defer os.RemoveAll(dir)
 		cfg.Log("building the worker against %s", cfg.Released)
-		if r.releasedWorker, err = buildReleased(ctx, cfg.Released, dir); err != nil {
+		if r.releasedWorker, err = released.Build(ctx, cfg.Released, "e2e/cmd/once", dir); err != nil {
 			return r.report, err
 		}
 	}
