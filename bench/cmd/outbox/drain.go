@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/bench/internal/worker"
-	"github.com/ktxn/ktxn/outbox"
 )
 
 // table is where a relay finds its rows.
@@ -27,7 +26,7 @@ type table interface {
 type outboxTable struct{ *stage }
 
 func (t outboxTable) create(ctx context.Context) error {
-	return outbox.New(outbox.Postgres).Migrate(ctx, t.db)
+	return t.box().Migrate(ctx, t.db)
 }
 
 // fill writes what Add would, several times faster.
@@ -39,7 +38,7 @@ func (t outboxTable) fill(ctx context.Context, rows int) error {
 }
 
 func (t outboxTable) awaitSent(ctx context.Context, last int) error {
-	return t.await(ctx, fmt.Sprintf(`SELECT NOT EXISTS (SELECT FROM outbox WHERE id = %d)`, last))
+	return t.await(ctx, fmt.Sprintf(`SELECT NOT EXISTS (SELECT 1 FROM outbox WHERE id = %d)`, last))
 }
 
 func (st *stage) table(kind relayKind) table {
@@ -50,7 +49,7 @@ func (st *stage) table(kind relayKind) table {
 }
 
 func (st *stage) spec(kind relayKind, batch int) relaySpec {
-	return relaySpec{Kind: kind, Batch: batch, Name: st.name, DSN: st.dsn, Brokers: st.brokers}
+	return relaySpec{Kind: kind, Batch: batch, Name: st.name, Database: st.database, Brokers: st.brokers}
 }
 
 // firstRows reach every partition.

@@ -18,14 +18,16 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/bench/internal/result"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 )
 
 type config struct {
 	rows, brokers, profile string
+	against                string
 	rounds                 int
 	scale                  float64
 	warmUp                 time.Duration
-	list                   bool
+	list, crowded          bool
 }
 
 func main() {
@@ -38,11 +40,15 @@ func main() {
 	flag.DurationVar(&cfg.warmUp, "warm-up", 30*time.Second, "how long to warm up the broker")
 	flag.StringVar(&cfg.brokers, "brokers", "", "use the Kafka at `host:port,...` instead of starting one")
 	flag.StringVar(&cfg.profile, "profile", "", "write a CPU profile of ktxn for each round into `directory`; this slows ktxn down")
+	flag.StringVar(&cfg.against, "against", "", "compare each row with ktxn as of `commit`, instead of its usual peer")
+	flag.BoolVar(&cfg.crowded, "crowded", false, "instead of the usual rows, measure latency beside waiting and dead rows, once each on PostgreSQL and MariaDB")
 	flag.Parse()
 
 	var err error
 	if spec := os.Getenv(relayVariable); spec != "" {
 		err = serveRelay(spec)
+	} else if spec := os.Getenv(trialVariable); spec != "" {
+		err = serveTrial(spec)
 	} else {
 		err = run(cfg)
 	}
@@ -71,7 +77,17 @@ func run(cfg config) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait for the cleanup
-	s, err := startServers(ctx, cfg.brokers)
+	if cfg.against != "" {
+		dir, err := os.MkdirTemp("", "ktxn-bench-")
+		if err != nil {
+			return err
+		}
+		defer os.RemoveAll(dir)
+		if err := replacePeers(ctx, rows, cfg, dir); err != nil {
+			return err
+		}
+	}
+	s, err := startServers(ctx, dbtest.Postgres, cfg.brokers)
 	if err != nil {
 		return err
 	}
@@ -79,7 +95,13 @@ func run(cfg config) error {
 	if err := warmUp(ctx, s, cfg.warmUp); err != nil {
 		return fmt.Errorf("warm-up: %w", err)
 	}
+	if cfg.crowded {
+		return measureCrowds(ctx, s.brokers, rows)
+	}
+	return measureRows(ctx, s, rows, cfg.profile)
+}
 
+func measureRows(ctx context.Context, s *servers, rows []row, profiles string) (err error) {
 	var results []result.Row
 	var idleTable string
 	defer func() { fmt.Print(result.Table(results), idleTable) }() // an error does not cost the earlier rows
@@ -87,7 +109,7 @@ func run(cfg config) error {
 		log.Println(r.title)
 		if r.idleFor > 0 {
 			idleTable, err = measureIdle(ctx, s, r.idleFor)
-		} else if measured, rowErr := r.measure(ctx, s, cfg.profile); rowErr == nil {
+		} else if measured, rowErr := r.measure(ctx, s, profiles); rowErr == nil {
 			results = append(results, measured)
 		} else {
 			err = rowErr
@@ -106,12 +128,18 @@ func chooseRows(cfg config) ([]row, error) {
 		return nil, fmt.Errorf("-rows: %w", err)
 	case flag.NArg() > 0:
 		return nil, fmt.Errorf("unexpected argument %q: choose rows with -rows", flag.Arg(0))
+	case cfg.crowded && (cfg.against != "" || cfg.profile != ""):
+		return nil, errors.New("-crowded cannot be combined with -against or -profile")
 	case cfg.rounds < 1:
 		return nil, errors.New("-rounds must be at least 1")
 	case !(cfg.scale >= 0.01 && cfg.scale <= 2): // beyond that, the longest trial could time out
 		return nil, errors.New("-scale must be from 0.01 to 2")
 	}
-	rows := slices.DeleteFunc(allRows(cfg.scale), func(r row) bool { return !pattern.MatchString(r.name) })
+	rows := allRows(cfg.scale)
+	if cfg.crowded {
+		rows = crowdedRows(cfg.scale)
+	}
+	rows = slices.DeleteFunc(rows, func(r row) bool { return !pattern.MatchString(r.name) })
 	if len(rows) == 0 {
 		return nil, fmt.Errorf("no row matches %q: -list prints their names", cfg.rows)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/bench/report"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 )
 
 // relayVariable makes this program a relay, so that its CPU time and memory are its own. The value is a
@@ -23,11 +24,11 @@ import (
 const relayVariable = "KTXN_BENCH_RELAY"
 
 type relaySpec struct {
-	Kind    relayKind
-	Batch   int
-	Name    string
-	DSN     string
-	Brokers []string
+	Kind     relayKind
+	Batch    int
+	Name     string
+	Database dbtest.Database
+	Brokers  []string
 }
 
 // command makes a relay's process respond with its usage, and begin the next measurement.

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 )
@@ -26,18 +27,29 @@ const (
 // applicationName identifies the connections of a process in pg_stat_activity.
 func applicationName(pid int) string { return fmt.Sprint("relay ", pid) }
 
-// run relays until something fails.
-func (s relaySpec) run(ctx context.Context, c *counters) error {
-	cfg, err := pgx.ParseConfig(s.DSN)
+// open counts statements only on PostgreSQL.
+func (s relaySpec) open(c *counters) (*sql.DB, error) {
+	if s.Database.Kind != dbtest.Postgres {
+		return sql.Open(s.Database.Driver(), s.Database.DSN)
+	}
+	cfg, err := pgx.ParseConfig(s.Database.DSN)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	cfg.Tracer, cfg.RuntimeParams["application_name"] = c, applicationName(os.Getpid())
 	if s.Kind == plainRelay {
 		// A plan that was cached while the table was empty would make ktxn look better than it is.
 		cfg.RuntimeParams["enable_seqscan"] = "off"
 	}
-	db := stdlib.OpenDB(*cfg)
+	return stdlib.OpenDB(*cfg), nil
+}
+
+// run relays until something fails.
+func (s relaySpec) run(ctx context.Context, c *counters) error {
+	db, err := s.open(c)
+	if err != nil {
+		return err
+	}
 	defer db.Close()
 	opts := []kgo.Opt{kgo.SeedBrokers(s.Brokers...), kgo.WithHooks(c)}
 	switch s.Kind {
@@ -61,7 +73,7 @@ func (s relaySpec) runKtxn(ctx context.Context, db *sql.DB, clientOpts []kgo.Opt
 	if s.Batch != defaultBatch {
 		opts = append(opts, outbox.BatchSize(s.Batch))
 	}
-	relay, err := outbox.New(outbox.Postgres).Relay(db, nc, s.Name, opts...)
+	relay, err := outbox.New(s.Database.Dialect()).Relay(db, nc, s.Name, opts...)
 	if err != nil {
 		return err
 	}

@@ -18,19 +18,20 @@ const (
 	valueSize  = 200
 )
 
-// row is a line of the table, or else the table of idle costs.
+// row is a line of the table, the table of idle costs, or some lines of the table of -crowded.
 type row struct {
 	name, title, peer string
 	metric            result.Metric
 	rounds            int
-	trials            [2]trial // of ktxn and of the peer
+	trials            [2]side // of ktxn and of the peer
 	idleFor           time.Duration
+	crowd             *crowd
 }
 
 func allRows(scale float64) []row {
 	scaled := func(n int) int { return int(float64(n) * scale) }
 	rate := func(name, title, peer string, ours, theirs trial) row {
-		return row{name: name, title: title, peer: peer, metric: result.Rate, trials: [2]trial{ours, theirs}}
+		return row{name: name, title: title, peer: peer, metric: result.Rate, trials: [2]side{ours, theirs}}
 	}
 	count, usual, large := result.Thousands, scaled(100_000), scaled(1_000_000)
 	batches := func(batch, rows int) row {
@@ -43,6 +44,7 @@ func allRows(scale float64) []row {
 		return rate("inbox/"+name, "inbox, "+title, "no inbox", marked.trial, c.trial)
 	}
 	backlog := rate("backlog", "drain "+count(large)+" rows", "ktxn, "+count(usual)+" rows", drain(ktxnRelay, defaultBatch, large), drain(ktxnRelay, defaultBatch, usual))
+	idleFor := time.Duration(scaled(10_000)) * time.Millisecond
 	return []row{
 		batches(defaultBatch, usual),
 		batches(1000, scaled(30_000)),
@@ -52,11 +54,11 @@ func allRows(scale float64) []row {
 		backlog,
 		{
 			name: "latency", title: "latency from SQL commit to consumer", peer: "plain relay", metric: result.Latency,
-			trials: [2]trial{trickle(ktxnRelay, scaled(300)), trickle(plainRelay, scaled(300))},
+			trials: [2]side{trickle(ktxnRelay, scaled(300)), trickle(plainRelay, scaled(300))},
 		},
 		handler("1", "one statement per record", consumer{records: scaled(15_000)}),
 		handler("2", "two statements per record", consumer{records: scaled(8000), updatesBalance: true}),
 		handler("concurrency", "one statement, Concurrency(16)", consumer{records: scaled(5000), concurrency: 16}),
-		{name: "idle", title: "idle cost", idleFor: time.Duration(scaled(10_000)) * time.Millisecond},
+		{name: "idle", title: "idle cost, CPU time per second", metric: result.Time, trials: [2]side{idleCPU(idleFor)}, idleFor: idleFor},
 	}
 }

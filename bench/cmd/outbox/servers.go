@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	_ "github.com/go-sql-driver/mysql" // for dbtest and sql.Open
 	_ "github.com/jackc/pgx/v5/stdlib" // for dbtest and sql.Open
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -18,22 +19,23 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/outbox"
 )
 
 // servers are the database and the broker that all trials share.
 type servers struct {
-	brokers []string
-	dsn     string
-	db      *sql.DB
-	payload []byte
+	brokers  []string
+	database dbtest.Database
+	db       *sql.DB
+	payload  []byte
 
-	postgres *dbtest.Server
-	kafka    *kafkatest.Cluster // nil with -brokers
+	server *dbtest.Server
+	kafka  *kafkatest.Cluster // nil with -brokers
 }
 
-func startServers(ctx context.Context, brokers string) (_ *servers, err error) {
+func startServers(ctx context.Context, kind dbtest.Kind, brokers string) (_ *servers, err error) {
 	s := &servers{brokers: strings.Split(brokers, ","), payload: setup.Payload()}
-	if s.postgres, err = dbtest.Start(ctx, dbtest.Postgres); err != nil {
+	if s.server, err = dbtest.Start(ctx, kind); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -41,15 +43,12 @@ func startServers(ctx context.Context, brokers string) (_ *servers, err error) {
 			s.close()
 		}
 	}()
-	database, err := s.postgres.Create(ctx)
-	if err != nil {
+	if s.database, err = s.server.Create(ctx); err != nil {
 		return nil, err
 	}
-	s.dsn = database.DSN
-	if s.db, err = sql.Open(database.Driver(), s.dsn); err != nil {
+	if err := s.connect(); err != nil {
 		return nil, err
 	}
-	s.db.SetMaxIdleConns(32) // concurrent handlers would reconnect all the time
 	if brokers == "" {
 		spec := kafkatest.Latest()
 		spec.JVM, spec.Overrides = setup.ServerJVM, setup.ServerProperties
@@ -62,6 +61,15 @@ func startServers(ctx context.Context, brokers string) (_ *servers, err error) {
 	return s, nil
 }
 
+func (s *servers) connect() (err error) {
+	if s.db, err = sql.Open(s.database.Driver(), s.database.DSN); err == nil {
+		s.db.SetMaxIdleConns(32) // concurrent handlers would reconnect all the time
+	}
+	return err
+}
+
+func (s *servers) box() *outbox.Box { return outbox.New(s.database.Dialect()) }
+
 func (s *servers) close() {
 	if s.db != nil {
 		_ = s.db.Close()
@@ -69,7 +77,7 @@ func (s *servers) close() {
 	if s.kafka != nil {
 		s.kafka.Close()
 	}
-	s.postgres.Close()
+	s.server.Close()
 }
 
 // value returns that of the nth record.
@@ -87,17 +95,27 @@ func (st *stage) record(n int) *kgo.Record {
 	return &kgo.Record{Topic: st.topic.Name, Key: []byte(strconv.Itoa(n)), Value: st.value(n)}
 }
 
+// side takes a sample, in this process or in another.
+type side interface {
+	run(ctx context.Context, s *servers, profile string) (worker.Sample, error)
+}
+
 // trial is one measurement of one side. It fails unless all records have arrived.
 type trial func(context.Context, *stage) (worker.Sample, error)
 
 const trialTimeout = 5 * time.Minute
 
-func (t trial) run(ctx context.Context, s *servers, profile string) (_ worker.Sample, err error) {
-	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
-	defer cancel()
+func (t trial) run(ctx context.Context, s *servers, profile string) (worker.Sample, error) {
 	if _, err := s.db.ExecContext(ctx, `DROP SCHEMA public CASCADE; CREATE SCHEMA public`); err != nil {
 		return worker.Sample{}, err
 	}
+	return t.runFor(ctx, s, profile, trialTimeout)
+}
+
+// runFor needs an empty database.
+func (t trial) runFor(ctx context.Context, s *servers, profile string, timeout time.Duration) (_ worker.Sample, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	st := &stage{servers: s, name: "bench-" + rand.Text()[:8], profile: profile}
 	if st.topic, err = topic.Create(ctx, s.brokers, partitions); err != nil {
 		return worker.Sample{}, err
