@@ -48,20 +48,11 @@ func Start(ctx context.Context, k Kind) (_ *Server, err error) {
 		return s, nil
 	}
 	if err = s.initialize(ctx); err == nil {
-		for range 3 { // another process may take the port first
-			s.port = freePort()
-			if err = s.Restart(ctx); !errors.Is(err, errExited) {
-				break
-			}
-		}
+		err = s.startOnFreePort(ctx)
 	}
 	if err == nil && k == MariaDB {
 		// It cannot recover from a kill until it has flushed the files that its first start has created.
-		_ = s.process.Signal(syscall.SIGTERM)
-		select {
-		case <-s.exited:
-		case <-ctx.Done():
-		}
+		s.shutDown(ctx)
 		err = s.Restart(ctx)
 	}
 	if err != nil {
@@ -69,6 +60,25 @@ func Start(ctx context.Context, k Kind) (_ *Server, err error) {
 		return nil, fmt.Errorf("dbtest: starting %s: %w", k, err)
 	}
 	return s, nil
+}
+
+func (s *Server) startOnFreePort(ctx context.Context) (err error) {
+	for range 3 { // another process may take the port first
+		s.port = freePort()
+		if err = s.Restart(ctx); !errors.Is(err, errExited) {
+			break
+		}
+	}
+	return err
+}
+
+// shutDown ends the server cleanly. PostgreSQL first waits for its clients to disconnect.
+func (s *Server) shutDown(ctx context.Context) {
+	_ = s.process.Signal(syscall.SIGTERM)
+	select {
+	case <-s.exited:
+	case <-ctx.Done():
+	}
 }
 
 // freePort avoids the range of outgoing connections, which could take the port of a killed server, and
@@ -214,6 +224,15 @@ func (s *Server) exec(ctx context.Context, statement string) error {
 	defer db.Close()
 	_, err = db.ExecContext(ctx, statement)
 	return err
+}
+
+func (s *Server) query(ctx context.Context, query string, result any) error {
+	db, err := sql.Open(s.Kind.Driver(), s.dsn(""))
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	return db.QueryRowContext(ctx, query).Scan(result)
 }
 
 // Database is an empty database of a server.
