@@ -39,6 +39,14 @@ type Config struct {
 	// WithoutReceipts is a program to run as the workers, whose relays ignore their receipts. The run is
 	// then a control: it fails unless there are duplicates.
 	WithoutReceipts string
+	// Released is this program as built against an earlier commit. It creates the tables, and runs as every
+	// other worker.
+	Released string
+	// Late adds writers that wait between Add and Commit, one of them for this long. Their orders are in
+	// addition to Rows.
+	Late time.Duration
+	// Failover promotes a lagging replica of PostgreSQL once, and rewinds the group as the members' errors say.
+	Failover bool
 	// Seed repeats the faults and their order, but not their timing.
 	Seed uint64
 	// Log gets the faults and the workers' warnings. It may be nil, and must be safe for concurrent use.
@@ -48,8 +56,14 @@ type Config struct {
 // Validate returns an error if no run can be like that.
 func (c Config) Validate() error {
 	switch {
-	case min(c.Faults, c.BrokerRestarts, c.DatabaseRestarts, c.Concurrency) < 0:
-		return errors.New("faults, restarts and concurrency must not be negative")
+	case min(c.Faults, c.BrokerRestarts, c.DatabaseRestarts, c.Concurrency) < 0 || c.Late < 0:
+		return errors.New("faults, restarts, concurrency and lateness must not be negative")
+	case c.Failover && (c.Share || c.Released != "" || c.WithoutReceipts != ""):
+		return errors.New("a failover needs a consumer group, and unchanged workers of the current version")
+	case c.Released != "" && c.WithoutReceipts != "":
+		return errors.New("a run without receipts cannot have released workers")
+	case c.Failover && c.Rows < 1000:
+		return errors.New("a failover needs 1,000 rows")
 	case c.Rows/minRowsPerFault <= c.Faults+c.BrokerRestarts+c.DatabaseRestarts:
 		return errors.New("a run needs 50 rows for each fault and restart, and 50 more")
 	}

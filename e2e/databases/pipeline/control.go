@@ -31,6 +31,7 @@ type event struct {
 	Counter   Counter
 	N         int
 	Log       string
+	Alert     string // the message of inbox.ErrDatabaseBehind
 }
 
 // control is a worker's connection to the run, and its kgo.Logger.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
@@ -19,12 +20,14 @@ const (
 	freeze          action = "SIGSTOP"
 	restartBroker   action = "broker restart"
 	restartDatabase action = "database restart"
+	promoteReplica  action = "replica disconnected and later promoted"
 	// killWithBroker leaves a relay's last transaction to its successor, which ends it while the broker starts.
 	killWithBroker action = "broker restart and SIGKILL"
 )
 
 var counterOf = map[action]Counter{
 	kill: Kills, freeze: Freezes, restartBroker: BrokerRestarts, killWithBroker: BrokerRestarts, restartDatabase: DatabaseRestarts,
+	promoteReplica: failovers,
 }
 
 // fault is an action that is taken when a worker of a role has reached a point.
@@ -42,6 +45,8 @@ func (f fault) String() string {
 	}
 	return fmt.Sprintf("%s, %s %s", f.action, f.role, f.at)
 }
+
+func (f fault) killsDatabase() bool { return f.action == restartDatabase || f.action == promoteReplica }
 
 // maxDelay covers a batch or two.
 const maxDelay = 60 * time.Millisecond
@@ -85,12 +90,32 @@ var (
 	}
 )
 
-// plan returns the faults of a run in random order.
+// plan returns the faults of a run in random order. No transaction survives its server, so with late writers,
+// the faults that kill the database are in the first quarter.
 func plan(cfg Config, rng *rand.Rand) []fault {
 	take := func(list []fault, n int) []fault { return slices.Repeat(list, n/len(list)+1)[:n] }
-	faults := slices.Concat(take(workerFaults, cfg.Faults), take(brokerFaults, cfg.BrokerRestarts), take(databaseFaults, cfg.DatabaseRestarts))
-	rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+	shuffle := func(f []fault) { rng.Shuffle(len(f), func(i, j int) { f[i], f[j] = f[j], f[i] }) }
+	ofDatabase, others := take(databaseFaults, cfg.DatabaseRestarts), slices.Concat(take(workerFaults, cfg.Faults), take(brokerFaults, cfg.BrokerRestarts))
+	if cfg.Failover { // at this point, the replica keeps rows that were sent
+		ofDatabase = append(ofDatabase, fault{promoteReplica, orderRelay, afterKafkaCommit, false})
+	}
+	shuffle(others)
+	faults := slices.Concat(ofDatabase, others)
+	if cfg.Late > 0 {
+		shuffle(faults[:len(faults)/4])
+	} else {
+		shuffle(faults)
+	}
 	return faults
+}
+
+// faultsBeforeLate returns how many faults are over when the late writers begin.
+func faultsBeforeLate(faults []fault) int {
+	n := len(faults) / 4
+	for slices.ContainsFunc(faults[n:], fault.killsDatabase) {
+		n++
+	}
+	return n
 }
 
 // maxSharesBehind limits how far the writers get ahead of the bills. Otherwise most rows could pass the
@@ -103,8 +128,12 @@ func (r *run) injectFaults(ctx context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	faults := plan(r.cfg, rng)
 	share := r.cfg.Rows / (len(faults) + 1)
+	lateFrom, beginLate := faultsBeforeLate(faults), sync.OnceFunc(func() { close(r.late.begin) })
 	for i, f := range faults {
-		if err := await(ctx, 10*time.Millisecond, func() bool { return r.reader.distinct(r.names.bills()) >= (i-maxSharesBehind)*share }); err != nil {
+		if i == lateFrom {
+			beginLate()
+		}
+		if err := await(ctx, 10*time.Millisecond, func() bool { return r.accountedFor(r.names.bills()) >= (i-maxSharesBehind)*share }); err != nil {
 			return err
 		}
 		r.allow((i + 1) * share)
@@ -116,6 +145,7 @@ func (r *run) injectFaults(ctx context.Context) error {
 			return fmt.Errorf("fault %d (%v): %w", i+1, f, err)
 		}
 	}
+	beginLate()
 	r.allow(r.cfg.Rows)
 	r.frozen.Wait()
 	return context.Cause(ctx)
@@ -123,10 +153,14 @@ func (r *run) injectFaults(ctx context.Context) error {
 
 func (r *run) inject(ctx context.Context, number int, f fault, delay time.Duration) (err error) {
 	var node int
-	if counterOf[f.action] == BrokerRestarts {
-		if node, err = r.nextNode(ctx, f.role); err != nil {
-			return err
-		}
+	switch counterOf[f.action] {
+	case BrokerRestarts:
+		node, err = r.nextNode(ctx, f.role)
+	case failovers:
+		err = r.prepareFailover(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	p, err := r.haltWorker(ctx, number, f)
 	if err != nil {
@@ -161,12 +195,16 @@ func (r *run) haltWorker(ctx context.Context, number int, f fault) (*process, er
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		case <-time.After(500 * time.Millisecond):
-			// All rows may have passed the point already. Adding more while some are still on their way would,
-			// on a slow machine, leave none for the later faults.
-			if r.reader.distinct(r.names.output(f.role)) >= r.allowed {
-				r.allow(r.allowed + 1)
-			}
+			r.allowOneIfIdle(r.names.output(f.role)) // all rows may have passed the point already
 		}
+	}
+}
+
+// allowOneIfIdle allows another order if all have reached a topic. Adding more while some are still on their
+// way would, on a slow machine, leave none for the later faults.
+func (r *run) allowOneIfIdle(topic string) {
+	if r.accountedFor(topic) >= r.allowed+int(r.late.written.Load()) {
+		r.allow(r.allowed + 1)
 	}
 }
 
@@ -187,6 +225,8 @@ func (r *run) hit(ctx context.Context, a action, p *process, node int) (restore 
 		err := r.kafka.Cluster.Kill(node)
 		p.Kill()
 		return func() error { return errors.Join(r.startWorker(p.slot), r.kafka.Cluster.Restart(ctx, node)) }, err
+	case promoteReplica:
+		return func() error { return r.failOver(ctx) }, r.replica.Disconnect(ctx)
 	default:
 		r.server.Kill()
 		return func() error { return r.server.Restart(ctx) }, nil

@@ -20,10 +20,10 @@ func TestEachRowArrivesOnceWhileWorkersAndServersFail(t *testing.T) {
 	cluster := kafkatest.Own(t, kafkatest.Latest())
 	for _, kind := range dbtest.Kinds() {
 		t.Run(string(kind), func(t *testing.T) {
-			cfg := pipeline.Config{Rows: 3000, Faults: 10, DatabaseRestarts: 1}
+			cfg := pipeline.Config{Rows: 3000, Faults: 10, DatabaseRestarts: 1, Late: 2 * time.Second}
 			switch kind {
 			case dbtest.Postgres:
-				cfg.BrokerRestarts = 1
+				cfg.BrokerRestarts, cfg.Failover = 1, true
 			case dbtest.SQLite:
 				cfg.DatabaseRestarts = 0
 			}
@@ -55,8 +55,9 @@ func prove(t *testing.T, kafka pipeline.Kafka, kind dbtest.Kind, cfg pipeline.Co
 	report, err := pipeline.Run(t.Context(), kafka, dbtest.Own(t, kind), cfg)
 	t.Log(report)
 	require.NoError(t, err)
-	require.Equal(t, pipeline.Tally{Once: cfg.Rows}, report.Orders)
-	require.Equal(t, pipeline.Tally{Once: cfg.Rows}, report.Bills)
+	published := cfg.Rows + report.LateRows - report.Failover.LostOrders + report.Failover.PublishedOrders
+	require.Equal(t, pipeline.Tally{Once: published}, report.Orders)
+	require.Equal(t, pipeline.Tally{Once: published}, report.Bills)
 
 	require.Equal(t, cfg.Faults, report.Counts[pipeline.Kills]+report.Counts[pipeline.Freezes])
 	require.Equal(t, cfg.BrokerRestarts, report.Counts[pipeline.BrokerRestarts])

@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
+	"os/exec"
+	"slices"
 
 	"github.com/ktxn/ktxn/internal/testkit/child"
 )
@@ -14,19 +17,42 @@ var roles = []role{orderRelay, orderRelay, orderRelay, member, member, member, b
 // process is a worker's process, as the run sees it.
 type process struct {
 	child.Worker[event]
-	slot int // in roles
+	slot       int // in roles
+	isReleased bool
 }
 
-func (p *process) String() string { return fmt.Sprintf("%s %d", roles[p.slot], p.PID()) }
+func (p *process) String() string {
+	if p.isReleased {
+		return fmt.Sprintf("released %s %d", roles[p.slot], p.PID())
+	}
+	return fmt.Sprintf("%s %d", roles[p.slot], p.PID())
+}
+
+func (r *run) jobEnv(of role) string {
+	encoded, _ := json.Marshal(job{of, r.names, r.kafka.Seeds, r.database, r.cfg.Share, r.cfg.Concurrency}) // it has only plain values
+	return jobEnv + "=" + string(encoded)
+}
+
+// createTables leaves that to the released program, if there is one. No worker migrates them later.
+func (r *run) createTables(ctx context.Context) error {
+	if r.cfg.Released == "" {
+		return r.db.create(ctx, r.names)
+	}
+	cmd := exec.CommandContext(ctx, r.cfg.Released)
+	cmd.Env = append(os.Environ(), r.jobEnv(migrator))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("creating the released tables: %w: %s", err, out)
+	}
+	return nil
+}
 
 // startWorker starts a process in a slot. The run fails if the process does.
 func (r *run) startWorker(slot int) error {
-	env, err := json.Marshal(job{roles[slot], r.names, r.kafka.Seeds, r.database, r.cfg.Share, r.cfg.Concurrency})
-	if err != nil {
-		return err
+	p := &process{slot: slot, isReleased: r.cfg.Released != "" && slot%2 == 1}
+	p.Program, p.Env = r.cfg.WithoutReceipts, r.jobEnv(roles[slot])
+	if p.isReleased {
+		p.Program = r.cfg.Released
 	}
-	p := &process{slot: slot}
-	p.Program, p.Env = r.cfg.WithoutReceipts, jobEnv+"="+string(env)
 	p.OnEvent = func(e event) { r.handleEvent(p, e) }
 	p.OnFailure = func(err error) { r.fail(fmt.Errorf("%v has failed: %w", p, err)) }
 	if err := p.Start(); err != nil {
@@ -44,6 +70,9 @@ func (r *run) handleEvent(p *process, e event) {
 	if e.Counter != "" {
 		r.count(e.Counter, e.N)
 	}
+	if e.Alert != "" && !r.alerts.add(e.Alert) {
+		r.fail(fmt.Errorf("%v has stopped although nothing is lost: %s", p, e.Alert))
+	}
 	if e.Log != "" {
 		r.cfg.Log("%v: %s", p, e.Log)
 	}
@@ -52,11 +81,13 @@ func (r *run) handleEvent(p *process, e event) {
 // tell sends a command to all workers of a role. A frozen one reads it when it is continued.
 func (r *run) tell(to role, c command) {
 	line, _ := json.Marshal(c) // it has only a number and a string
-	for _, p := range r.workers {
-		if roles[p.slot] == to {
-			p.Tell(string(line))
-		}
+	for _, p := range r.workersOf(to) {
+		p.Tell(string(line))
 	}
+}
+
+func (r *run) workersOf(of role) []*process {
+	return slices.DeleteFunc(slices.Clone(r.workers), func(p *process) bool { return roles[p.slot] != of })
 }
 
 func (r *run) killWorkers() {
@@ -67,11 +98,11 @@ func (r *run) killWorkers() {
 	}
 }
 
-func (r *run) shutDownWorkers(ctx context.Context) error {
-	for _, p := range r.workers {
+func shutDown(ctx context.Context, workers []*process) error {
+	for _, p := range workers {
 		p.CloseStdin()
 	}
-	for _, p := range r.workers {
+	for _, p := range workers {
 		if err := p.Wait(ctx); err != nil {
 			return fmt.Errorf("waiting for %v to exit: %w", p, err)
 		}

@@ -71,6 +71,24 @@ func (r *reader) distinct(topic string) int {
 	return len(r.ids[topic])
 }
 
+func (r *reader) has(topic string, id int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.ids[topic][id]
+}
+
+// countAbove returns how many orders with a higher ID have been seen in a topic.
+func (r *reader) countAbove(topic string, id int64) (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for seen := range r.ids[topic] {
+		if seen > id {
+			n++
+		}
+	}
+	return n
+}
+
 func (r *reader) nextOffsets(topic string) [partitions]int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -28,6 +28,14 @@ const (
 	markerRepairs  Counter = "repairs of markers that may have been lost"
 	writerFailures Counter = "writer failures"
 	commitsInDoubt Counter = "writer commits in doubt"
+	lateCommits    Counter = "transactions that committed late"
+	failovers      Counter = "failovers"
+	rewinds        Counter = "times that the members were stopped for a rewind"
+
+	currentRelayCommits   Counter = "commits by current relays"
+	currentMemberCommits  Counter = "commits by current members"
+	releasedRelayCommits  Counter = "commits by released relays"
+	releasedMemberCommits Counter = "commits by released members"
 )
 
 // Report is the result of a run.
@@ -45,6 +53,11 @@ type Report struct {
 	DeadLetters   int
 	// UnsentRows and FailedRows are those left in both outboxes.
 	UnsentRows, FailedRows int
+
+	// LateRows is how many orders the late writers have committed.
+	LateRows int
+	Late     LateCommit
+	Failover Failover
 }
 
 // verdict returns what is wrong with a run that has reached its end.
@@ -55,7 +68,18 @@ func (r *Report) verdict() error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	require(r.Committed == r.Config.Rows, "the writers committed %d orders, but the ledger has %d", r.Config.Rows, r.Committed)
+	want := r.Config.Rows + r.LateRows - r.Failover.LostOrders
+	require(r.Committed == want, "the ledger has %d orders instead of %d", r.Committed, want)
+	if r.Config.Late > 0 {
+		require(r.Late.Open >= r.Config.Late, "the late transaction was open for only %v", r.Late.Open)
+		require(r.Late.Arrival > 0, "the late transaction's record has not arrived")
+	}
+	if r.Config.Released != "" {
+		for _, c := range []Counter{currentRelayCommits, currentMemberCommits, releasedRelayCommits, releasedMemberCommits} {
+			require(r.Counts[c] > 0, "there are no %s, so the run needs more faults", c)
+		}
+	}
+	require(!r.Config.Failover || len(r.Failover.Rewinds) > 0, "the members have reported no loss after the failover")
 	require(r.DeadLetters == 0, "there are %d dead letters", r.DeadLetters)
 	require(r.FailedRows == 0, "%d rows have failed", r.FailedRows)
 	if r.Config.WithoutReceipts != "" {
@@ -90,6 +114,16 @@ func (r *Report) String() string {
 	}
 	_ = w.Flush() // to a strings.Builder
 	fmt.Fprintf(&b, "\n%d wrong balances, %d dead letters, %d failed rows, %d unsent rows\n", r.WrongBalances, r.DeadLetters, r.FailedRows, r.UnsentRows)
+	if l := r.Late; r.Config.Late > 0 {
+		fmt.Fprintf(&b, "\nthe latest commit came %v after its Add, behind %d faults and %d later orders; its record arrived within %v\n",
+			l.Open.Round(time.Millisecond), l.Faults, l.Overtaken, l.Arrival.Round(time.Millisecond))
+	}
+	if f := r.Failover; r.Config.Failover {
+		fmt.Fprintf(&b, "\nthe failover lost %d orders, of which %d stay published, and the transactions of %d published bills\n", f.LostOrders, f.PublishedOrders, f.UndoneBills)
+		for _, w := range f.Rewinds {
+			fmt.Fprintf(&b, "partition %d had lost %d effects, and was rewound from offset %d to %d as reported\n", w.Partition, w.LostEffects, w.From, w.To)
+		}
+	}
 	for _, e := range r.Orders.Examples {
 		fmt.Fprintln(&b, "orders:", e)
 	}

@@ -23,6 +23,7 @@ type run struct {
 	names    names
 	kafka    Kafka
 	server   *dbtest.Server
+	replica  *dbtest.Replica // nil without Config.Failover
 	database dbtest.Database
 	db       tables
 	orders   *outbox.Box
@@ -35,6 +36,7 @@ type run struct {
 	allowed   int
 	nodeKills int
 	frozen    sync.WaitGroup
+	loss      loss
 
 	permits         chan struct{} // one for each order that the writers may commit
 	lastID, written atomic.Int64
@@ -42,6 +44,10 @@ type run struct {
 	awaitedFault    atomic.Int64 // the number of the fault for which no worker has halted yet, or 0
 	halted          chan *process
 	faultSteps      atomic.Int64 // incremented when a fault hits, and when what it has killed is back
+
+	late    lateWriters
+	alerts  alerts
+	writing sync.RWMutex // each writer's transaction has a read lock
 
 	mu     sync.Mutex // guards report
 	report *Report
@@ -67,8 +73,15 @@ func Run(ctx context.Context, kafka Kafka, server *dbtest.Server, cfg Config) (*
 	r := &run{
 		cfg: cfg, names: names(fmt.Sprintf("pipeline-%08x", rand.Uint32())), kafka: kafka, server: server, report: report,
 		workers: make([]*process, len(roles)), permits: make(chan struct{}, cfg.Rows), halted: make(chan *process, 1),
+		late: lateWriters{begin: make(chan struct{})},
 	}
 	var err error
+	if cfg.Failover {
+		if r.replica, err = server.StartReplica(ctx); err != nil {
+			return report, err
+		}
+		defer r.replica.Close()
+	}
 	if r.database, err = server.Create(ctx); err != nil {
 		return report, err
 	}
@@ -96,7 +109,7 @@ func Run(ctx context.Context, kafka Kafka, server *dbtest.Server, cfg Config) (*
 func (r *run) setUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	if err := r.db.create(ctx, r.names); err != nil {
+	if err := r.createTables(ctx); err != nil {
 		return err
 	}
 	if err := r.createTopics(ctx); err != nil {
@@ -146,6 +159,7 @@ func (r *run) flow(ctx context.Context) error {
 	}()
 	background.Go(func() { r.reader.read(ctx, r.cfg.Log) })
 	background.Go(func() { r.watch(ctx) })
+	background.Go(func() { r.writeLate(ctx) })
 	for i := range uint64(writers) {
 		background.Go(func() { r.write(ctx, rand.New(rand.NewPCG(r.cfg.Seed, i+1))) })
 	}
@@ -166,7 +180,7 @@ func (r *run) flow(ctx context.Context) error {
 		}
 	}
 	r.cfg.Log("no work is left; %s", r.progress())
-	if err := r.shutDownWorkers(ctx); err != nil {
+	if err := shutDown(ctx, r.workers); err != nil {
 		return err
 	}
 	r.cfg.Log("the workers have exited")
@@ -180,7 +194,10 @@ func (r *run) isDrained(ctx context.Context) bool {
 		backlog, err := r.db.outbox(relay).Backlog(ctx, r.db.DB)
 		return err == nil && backlog.Rows == 0
 	}
-	if r.written.Load() < int64(r.cfg.Rows) || min(r.reader.distinct(r.names.orders()), r.reader.distinct(r.names.bills())) < r.cfg.Rows || !isEmpty(orderRelay) {
+	if r.written.Load() < int64(r.cfg.Rows) || !r.late.areDone.Load() {
+		return false
+	}
+	if min(r.accountedFor(r.names.orders()), r.accountedFor(r.names.bills())) < r.cfg.Rows+int(r.late.written.Load()) || !isEmpty(orderRelay) {
 		return false
 	}
 	return r.groupLag(ctx) == [partitions]int64{} && isEmpty(billRelay)
@@ -201,13 +218,24 @@ func (r *run) groupLag(ctx context.Context) (lag [partitions]int64) {
 		return lag
 	}
 	next := r.reader.nextOffsets(r.names.orders())
-	fetched, _ := r.admin.FetchOffsets(ctx, r.names.group())
-	for p, o := range fetched[r.names.orders()] {
-		if o.Err == nil {
-			lag[p] = max(0, next[p]-o.At)
+	for p, at := range r.groupOffsets(ctx) {
+		if at >= 0 {
+			lag[p] = max(0, next[p]-at)
 		}
 	}
 	return lag
+}
+
+// groupOffsets returns the committed offsets of a consumer group, or -1 where they are unknown.
+func (r *run) groupOffsets(ctx context.Context) (offsets [partitions]int64) {
+	fetched, _ := r.admin.FetchOffsets(ctx, r.names.group())
+	for p := range offsets {
+		offsets[p] = -1
+		if o, ok := fetched.Lookup(r.names.orders(), int32(p)); ok && o.Err == nil {
+			offsets[p] = o.At
+		}
+	}
+	return offsets
 }
 
 // verify fills in the report's results. No other goroutine is running.
@@ -226,9 +254,18 @@ func (r *run) verify(ctx context.Context) error {
 	if r.cfg.Share {
 		bills = billsAsApplied
 	}
-	rep.Committed, rep.WrongBalances = len(ledger), wrongBalances(ledger, balances)
+	rep.Committed, rep.LateRows = len(ledger), int(r.late.written.Load())
+	for id, o := range r.loss.orders {
+		if r.reader.has(r.names.orders(), id) {
+			ledger[id] = o
+			rep.Failover.PublishedOrders++
+		}
+	}
+	validBills, undone := r.loss.withoutUndone(r.reader.recordsOf(r.names.bills()))
+	rep.Failover.LostOrders, rep.Failover.UndoneBills = len(r.loss.orders), undone
+	rep.WrongBalances = wrongBalances(ledger, balances)
 	rep.Orders = tally(ledger, r.reader.recordsOf(r.names.orders()), ordersInOrder)
-	rep.Bills = tally(ledger, r.reader.recordsOf(r.names.bills()), bills)
+	rep.Bills = tally(ledger, validBills, bills)
 	rep.DeadLetters = len(r.reader.recordsOf(r.names.deadLetters()))
 	for _, relay := range []role{orderRelay, billRelay} {
 		backlog, err := r.db.outbox(relay).Backlog(ctx, r.db.DB)

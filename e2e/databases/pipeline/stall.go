@@ -15,7 +15,7 @@ func (r *run) watch(ctx context.Context) {
 	last, applied, since := 0, 0, time.Now()
 	for pause(ctx, time.Second) {
 		applied = max(applied, r.applied(ctx))
-		if now := r.reader.distinct(r.names.orders()) + applied + r.reader.distinct(r.names.bills()) + int(r.faultSteps.Load()); now != last {
+		if now := r.reader.distinct(r.names.orders()) + applied + r.reader.distinct(r.names.bills()) + int(r.faultSteps.Load()); now != last || r.late.blocksAll.Load() {
 			if stall := time.Since(since); stall > 5*time.Second {
 				r.cfg.Log("there was no progress for %v", stall.Round(time.Second))
 			}
@@ -35,7 +35,7 @@ func (r *run) applied(ctx context.Context) (n int) {
 	for _, b := range balances {
 		n += int(b.Applied)
 	}
-	return min(n, r.cfg.Rows) // endless duplicates are no progress
+	return min(n, r.cfg.Rows+int(r.late.written.Load())) // endless duplicates are no progress
 }
 
 func (r *run) progress() string {

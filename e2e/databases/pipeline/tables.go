@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -167,4 +168,12 @@ func (t tables) hasOtherOwner(ctx context.Context, r role, pid int) bool {
 	var owner string
 	err := t.QueryRowContext(ctx, `SELECT owner FROM `+r.table()+`_state`).Scan(&owner)
 	return err == nil && owner != "" && !strings.Contains(owner, fmt.Sprintf("/%d/", pid))
+}
+
+// unmarked returns the orders that have no mark in the inbox. No run lasts long enough for marks to be trimmed.
+func (t tables) unmarked(ctx context.Context, orders []*kgo.Record) ([]*kgo.Record, error) {
+	marks := make(map[[2]int64]bool)
+	var m [2]int64
+	err := t.eachRow(ctx, `SELECT inbox.partition, inbox.offset FROM inbox`, func() { marks[m] = true }, &m[0], &m[1])
+	return slices.DeleteFunc(slices.Clone(orders), func(r *kgo.Record) bool { return marks[[2]int64{int64(r.Partition), r.Offset}] }), err
 }

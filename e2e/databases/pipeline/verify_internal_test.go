@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -103,4 +104,35 @@ func TestASeedRepeatsThePlan(t *testing.T) {
 	require.Equal(t, map[action]int{kill: 50, freeze: 50, restartBroker: 1, killWithBroker: 1, restartDatabase: 3}, actions)
 	require.Equal(t, of(1), of(1))
 	require.NotEqual(t, of(1), of(2))
+}
+
+func TestNoFaultEndsALateTransaction(t *testing.T) {
+	for seed := range uint64(20) {
+		faults := plan(Config{Faults: 100, DatabaseRestarts: 2, Failover: true, Late: time.Minute}, rand.New(rand.NewPCG(seed, 0)))
+		require.Len(t, faults, 103)
+		meanwhile := faults[faultsBeforeLate(faults):]
+		require.GreaterOrEqual(t, len(meanwhile), 75)
+		require.False(t, slices.ContainsFunc(meanwhile, fault.killsDatabase))
+	}
+}
+
+func TestARunMustShowWhatItWasAskedTo(t *testing.T) {
+	late := Config{Late: time.Minute}
+	for want, r := range map[string]Report{
+		"open for only":       {Config: late, Late: LateCommit{Open: time.Second, Arrival: 1}},
+		"has not arrived":     {Config: late, Late: LateCommit{Open: time.Minute}},
+		"no loss":             {Config: Config{Failover: true}},
+		"by released members": {Config: Config{Released: "worker"}, Counts: map[Counter]int{currentRelayCommits: 1, currentMemberCommits: 1, releasedRelayCommits: 1}},
+	} {
+		require.ErrorContains(t, r.verdict(), want)
+	}
+}
+
+func TestAFailoverExcusesOnlyOneBillOfALostTransaction(t *testing.T) {
+	l := loss{at: time.Unix(2, 0), balances: map[int]balance{7: {1, 2}}}
+	survived, undone, repeated := billOf(testLedger[1], 1, 2), billOf(testLedger[2], 2, 5), billOf(testLedger[5], 3, 11)
+	repeated.Timestamp = time.Unix(3, 0)
+	kept, removed := l.withoutUndone([]*kgo.Record{survived, survived, undone, undone, repeated, repeated})
+	require.Equal(t, []*kgo.Record{survived, survived, undone, repeated, repeated}, kept)
+	require.Equal(t, 1, removed)
 }

@@ -29,6 +29,7 @@ const (
 	orderRelay role = "order relay"
 	member     role = "inbox member"
 	billRelay  role = "bill relay"
+	migrator   role = "migrator" // creates the tables and exits
 )
 
 // table returns the outbox of a relay.
@@ -69,16 +70,19 @@ func work() error {
 	if err != nil {
 		return err
 	}
+	if w.db, err = openTables(w.Database); err != nil {
+		return err
+	}
+	defer w.db.Close()
+	if w.Role == migrator {
+		return w.db.create(context.Background(), w.Names)
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {
 		w.control.obey(os.Stdin)
 		stop()
 	}()
-	if w.db, err = openTables(w.Database); err != nil {
-		return err
-	}
-	defer w.db.Close()
 	nc, err := netclient.New(kgo.SeedBrokers(w.Seeds...), kgo.WithLogger(w.control), netclient.WithHooks(w))
 	if err != nil {
 		return err
@@ -138,7 +142,10 @@ func (w *worker) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 	}
 }
 
-func (w *worker) OnRelayCommit(outbox.Commit) { w.control.reach(afterKafkaCommit) }
+func (w *worker) OnRelayCommit(outbox.Commit) {
+	w.count(relayCommits, 1)
+	w.control.reach(afterKafkaCommit)
+}
 
 // OnRelayFailure and OnLoopFailure report every failure; the log has only one of a kind in a minute.
 func (w *worker) OnRelayFailure(f outbox.Failure) {
@@ -167,7 +174,12 @@ func (w *worker) runMember(ctx context.Context, nc *netclient.Client) error {
 	if err != nil {
 		return err
 	}
-	return loop.Run(ctx)
+	if err = loop.Run(ctx); !isDatabaseBehind(err) {
+		return err
+	}
+	w.control.report(event{Alert: err.Error(), Log: err.Error()})
+	<-ctx.Done() // the run stops all members before it rewinds the group
+	return nil
 }
 
 // memberTx is a SQL transaction that the worker observes. Wrapping the handler instead would change how
@@ -187,20 +199,18 @@ func (w *worker) begin(ctx context.Context) (*memberTx, outbox.Tx, error) {
 	return tx, tx, nil
 }
 
-// ExecContext gets only the inbox's own statements. If it inserts no mark, it skips the records.
+// ExecContext gets only the inbox's own statements. When the inbox skips records, it resets the age of their marks.
 func (tx *memberTx) ExecContext(ctx context.Context, statement string, args ...any) (sql.Result, error) {
-	result, err := tx.Tx.ExecContext(ctx, statement, args...)
-	if err == nil && strings.HasPrefix(statement, "INSERT") {
-		if n, err := result.RowsAffected(); err == nil && n == 0 {
-			tx.worker.count(SkippedBatches, 1)
-		}
+	if _, to, ok := strings.Cut(statement, " SET created = "); ok && !strings.HasPrefix(to, "created") {
+		tx.worker.count(SkippedBatches, 1)
 	}
-	return result, err
+	return tx.Tx.ExecContext(ctx, statement, args...)
 }
 
 func (tx *memberTx) Commit() error {
 	err := tx.Tx.Commit()
 	if err == nil && tx.hasBilled {
+		tx.worker.count(memberCommits, 1)
 		tx.worker.control.reach(afterSQLCommit)
 	}
 	return err
@@ -215,7 +225,9 @@ func (w *worker) bill(ctx context.Context, tx *memberTx, r *kgo.Record) error {
 	if m.Balance, err = w.db.apply(ctx, tx.Tx, m.Order); err != nil {
 		return err
 	}
-	if err := w.bills.Add(ctx, tx.Tx, m.record(w.Names.bills(), r.Headers)); err != nil {
+	bill := m.record(w.Names.bills(), r.Headers)
+	bill.Timestamp = time.Now() // shows on which side of a failover it was added
+	if err := w.bills.Add(ctx, tx.Tx, bill); err != nil {
 		return err
 	}
 	tx.hasBilled = true

@@ -46,32 +46,51 @@ func (r *run) takePermits(ctx context.Context, limit int) int {
 func (r *run) write(ctx context.Context, rng *rand.Rand) {
 	for ctx.Err() == nil {
 		n := r.takePermits(ctx, 1+rng.IntN(maxOrdersPerTx))
-		for ctx.Err() == nil {
-			err := r.addOrders(ctx, rng, n)
-			if err == nil {
-				r.written.Add(int64(n))
-				break
+		lingerOrRollBack := func(order) error {
+			if rng.IntN(lingerOneIn) == 0 {
+				pause(ctx, linger)
 			}
-			if errors.Is(err, errRolledBack) {
+			if rng.IntN(rollBackOneIn) == 0 {
 				r.count(RolledBack, n)
-			} else if pause(ctx, 200*time.Millisecond) {
-				r.count(writerFailures, 1)
-				r.lastWriterErr.Store(&err)
+				return errRolledBack
 			}
+			return nil
+		}
+		if r.retry(ctx, func() error {
+			return r.addOrders(ctx, lateAccounts+rng.IntN(accounts-lateAccounts), n, lingerOrRollBack)
+		}) {
+			r.written.Add(int64(n))
 		}
 	}
+}
+
+// retry reports whether a writer's transaction has committed before ctx was done.
+func (r *run) retry(ctx context.Context, transact func() error) bool {
+	for ctx.Err() == nil {
+		err := transact()
+		if err == nil {
+			return true
+		}
+		if !errors.Is(err, errRolledBack) && pause(ctx, 200*time.Millisecond) {
+			r.count(writerFailures, 1)
+			r.lastWriterErr.Store(&err)
+		}
+	}
+	return false
 }
 
 var errRolledBack = errors.New("rolled back on purpose")
 
 // addOrders returns nil if and only if the orders are committed, unless ctx is done.
-func (r *run) addOrders(ctx context.Context, rng *rand.Rand, n int) error {
+func (r *run) addOrders(ctx context.Context, account, n int, beforeCommit func(first order) error) error {
+	r.writing.RLock()
+	defer r.writing.RUnlock()
 	tx, err := r.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback() //nolint:errcheck // it fails after a commit
-	first := order{ID: r.lastID.Add(int64(n)) - int64(n) + 1, Account: rng.IntN(accounts)}
+	first := order{ID: r.lastID.Add(int64(n)) - int64(n) + 1, Account: account}
 	last, err := r.db.number(ctx, tx, first.Account, n)
 	if err != nil {
 		return err
@@ -88,11 +107,8 @@ func (r *run) addOrders(ctx context.Context, rng *rand.Rand, n int) error {
 	if err := r.orders.Add(ctx, tx, records...); err != nil {
 		return err
 	}
-	if rng.IntN(lingerOneIn) == 0 {
-		pause(ctx, linger)
-	}
-	if rng.IntN(rollBackOneIn) == 0 {
-		return errRolledBack
+	if err := beforeCommit(first); err != nil {
+		return err
 	}
 	if err = tx.Commit(); err == nil {
 		return nil
