@@ -55,6 +55,9 @@ func (s *store) onConn(ctx context.Context, write func(*sql.Conn) error) error {
 			return err
 		}
 		if err = write(conn); sqltext.IsReadOnly(err) {
+			if s.table.Dialect == sqltext.Postgres { // PgBouncer would keep its own connection to the server
+				_, _ = conn.ExecContext(ctx, `SELECT pg_terminate_backend(pg_backend_pid()) WHERE current_setting('transaction_read_only')::boolean`)
+			}
 			_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 		}
 		if _ = conn.Close(); retries == 0 || !errors.Is(err, driver.ErrBadConn) {

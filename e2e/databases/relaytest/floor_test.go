@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -172,7 +173,7 @@ func TestHealthyRelayNeedsOneQueryForABatch(t *testing.T) {
 	})
 }
 
-var errCanceled = errors.New("Error 1969 (70100): Query execution was interrupted") //nolint:staticcheck // as MariaDB's driver has it
+var errCanceled = &mysql.MySQLError{Number: 1969, Message: "max_statement_time exceeded"}
 
 func TestQueryThatTheDatabaseCancelsIsDivided(t *testing.T) {
 	t.Parallel()

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 )
@@ -53,8 +54,10 @@ func TestReadOnlyConnectionIsDiscarded(t *testing.T) {
 			outbox.SQLite:   "PRAGMA query_only = true",
 		}[s.database.Dialect()])
 		require.NoError(s, err)
+		terminated := p.sql.Inject(sqlfault.Fault{Match: "pg_terminate_backend"})
 		p.start().awaitRows(0)
 		s.verifySent()
+		require.Equal(s, pick(s.database.Kind == dbtest.Postgres, 1, 0), terminated.Hits(), "PgBouncer must lose its connection too")
 		require.NotEmpty(s, p.events.failuresOf("lease"))
 	})
 }
