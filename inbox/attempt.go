@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/outbox"
 )
 
 // batchLockWait is how long a transaction waits for a lock while it holds those of other records (rule 11).
@@ -62,11 +63,13 @@ func (a *attempt) close() {
 	a.release()
 }
 
-// limitLockWaits lowers the lock timeout to d until the transaction ends. A shorter one stays.
+// limitLockWaits lowers the lock timeout to d until the transaction ends. A shorter one stays. It is at most
+// half of the statement timeout, whose error would not say that a lock was the cause.
 func (a *attempt) limitLockWaits(ctx context.Context, d time.Duration) (err error) {
 	switch a.dialect {
 	case sqltext.Postgres:
-		const lower = `SELECT set_config('lock_timeout', $1::text, true) WHERE current_setting('lock_timeout')::interval NOT BETWEEN '1ms' AND $1::text::interval`
+		const lower = `SELECT set_config('lock_timeout', ceil(1000 * extract(epoch FROM least($1::text::interval, ` +
+			`nullif(current_setting('lock_timeout')::interval, '0'), nullif(current_setting('statement_timeout')::interval, '0') / 2)))::text, true)`
 		_, err = a.ExecContext(ctx, lower, strconv.FormatInt(max(d.Milliseconds(), 1), 10)+"ms")
 	case sqltext.MySQL:
 		err = a.session.limitLockWaits(ctx, a.Tx, d)
@@ -81,13 +84,13 @@ func (a *attempt) limitLockWaits(ctx context.Context, d time.Duration) (err erro
 
 // disconnect makes the server close the transaction's connection. A pool would otherwise keep its
 // connections to a demoted primary forever, and a Begin function offers no other way to discard one.
-func (a *attempt) disconnect(ctx context.Context) {
-	switch a.dialect {
+func disconnect(ctx context.Context, tx outbox.Tx, d sqltext.Dialect) {
+	switch d {
 	case sqltext.Postgres:
-		_, _ = a.ExecContext(ctx, `ROLLBACK AND CHAIN`) // a failed transaction accepts no query
-		_, _ = a.ExecContext(ctx, `SELECT pg_terminate_backend(pg_backend_pid())`)
+		_, _ = tx.ExecContext(ctx, `ROLLBACK AND CHAIN`) // a failed transaction accepts no query
+		_, _ = tx.ExecContext(ctx, `SELECT pg_terminate_backend(pg_backend_pid())`)
 	case sqltext.MySQL:
-		_, _ = a.ExecContext(ctx, killConnection)
+		_, _ = tx.ExecContext(ctx, killConnection)
 	case sqltext.SQLite:
 	}
 }

@@ -125,7 +125,7 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 	c.isSkipping = inserted == 0
 	switch {
 	case sqltext.IsReadOnly(err):
-		tx.disconnect(ctx)
+		disconnect(ctx, tx, tx.dialect)
 		return 0, 0, err
 	case err != nil:
 		return 0, 0, err
@@ -242,7 +242,7 @@ func (c *call) probe(ctx context.Context, tx *attempt, isMarked bool) error {
 // failed rolls back a transaction of n records whose i-th has failed. Its results are those of transact.
 func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (done, next int, _ error) {
 	lost := tx.Rollback()
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) || ctx.Err() == nil && sqltext.IsTimeout(cause) {
 		c.handler.pace.noteTimeout()
 		if !tx.hasShortWaits { // rule 11
 			cause = txnloop.Retriable(cause)

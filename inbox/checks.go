@@ -60,6 +60,12 @@ func newChecks(c *call) checks {
 
 func (c *checks) checkFloors(ctx context.Context) error {
 	for key, p := range c.partitions {
+		if !p.progress.isTableChecked.Load() {
+			if err := c.box.checkTable(ctx, c.begin, key, p.from); err != nil {
+				return err
+			}
+			p.progress.isTableChecked.Store(true)
+		}
 		if p.progress.admit(p.span, min(c.box.keepFor, time.Second)) {
 			continue
 		}

@@ -61,6 +61,8 @@ func (b *Box) inOwnTx(ctx context.Context, begin beginFunc, p partition, work fu
 	err := try(ownSetup[b.table.Dialect]...)
 	if sqltext.Matches(err, "SQLSTATE 25001") { // the application's Begin has run a query, which fixes the level
 		err = try(ownSettings)
+	} else if sqltext.Matches(err, "Error 1665") { // binlog_format=STATEMENT allows no write under READ COMMITTED
+		err = try()
 	}
 	return p.wrap(err)
 }

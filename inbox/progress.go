@@ -11,6 +11,8 @@ import (
 // progress is what a handler knows of a partition. It lasts for one assignment, or one Run in a share
 // group, because the group may have been rewound before the next.
 type progress struct {
+	isTableChecked atomic.Bool
+
 	loop       *loopcall.Loop
 	assignment *loopcall.Assignment // nil in a share group
 	last       atomic.Pointer[lastMark]

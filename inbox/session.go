@@ -41,7 +41,8 @@ func (s *session) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Durat
 		return context.Cause(ctx)
 	}
 	s.restore()
-	seconds := fmt.Sprintf("greatest(%d, 1 /*M! - 1 */)", d/time.Second) // only MariaDB allows 0, and runs the comment
+	// Only MariaDB runs the comments. It has max_statement_time, and allows 0.
+	seconds := fmt.Sprintf("greatest(least(%[1]d, %[1]d /*M! , if(@@max_statement_time > 0, floor(@@max_statement_time / 2), %[1]d) */), 1 /*M! - 1 */)", d/time.Second)
 	if _, err := tx.ExecContext(ctx, fmt.Sprintf(lowerTimeouts, seconds)); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -72,5 +73,28 @@ func TestReadOnlyConnectionIsReplaced(t *testing.T) {
 		require.True(k, txnloop.IsRetriable(err), "%v", err)
 		k.call(apply, records(1)...)
 		require.Equal(k, []int{1}, k.effects())
+	})
+}
+
+func TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause(t *testing.T) {
+	on(t, []dbtest.Kind{dbtest.Postgres, dbtest.MariaDB}, func(k *kit) {
+		limit, timeOut := "max_statement_time=60", "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1969"
+		if k.d.Kind == dbtest.Postgres {
+			limit, timeOut = "statement_timeout=60s", "DO $$ BEGIN RAISE query_canceled; END $$"
+		}
+		k.reopen(limit)
+		var lockTimeout int
+		h := k.handler(func(ctx context.Context, tx *sql.Tx, _ *kgo.Record) error {
+			lockTimeout = k.lockTimeout(tx.QueryRow)
+			_, err := tx.ExecContext(ctx, timeOut)
+			return err
+		})
+		ctx, cancel := context.WithTimeout(k.Context(), time.Hour)
+		defer cancel()
+		require.True(k, txnloop.IsRetriable(k.callUntilReturn(ctx, h, 1)))
+		err := k.callUntilReturn(ctx, h, 1)
+		require.Equal(k, 30_000, lockTimeout, "a lock wait would have failed first")
+		require.Error(k, err)
+		require.False(k, txnloop.IsRetriable(err))
 	})
 }

@@ -19,7 +19,9 @@ func init() {
 		inboxMutant("11-batch-waits", timeoutTest+"commit/postgres", Edit{call, "if done == 1 {", "if false {"}),
 		inboxMutant("11-timeout-leaks-after-cancel", timeoutTest+"cancel/mariadb",
 			Edit{attempt, "ctx, a.session = newSession(ctx)", "_, a.session = newSession(ctx)"}),
-		inboxMutant("11-timeout-is-raised", "^TestShorterLockTimeoutOfTheApplicationStays$", Edit{attempt, "BETWEEN '1ms'", "BETWEEN '1h'"}),
+		inboxMutant("11-timeout-is-raised", "^TestShorterLockTimeoutOfTheApplicationStays$", Edit{attempt, "current_setting('lock_timeout')", "'0'"}),
+inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "sqltext.IsTimeout(cause)", "false"}),
+inboxMutant("1-table-unchecked", "^TestTableThatCannotTellMarksApartEndsRun$/postgres", Edit{"inbox/table.go", "n != want", "n < want"}),
 		inboxMutant("11-conflict-is-forgotten", "^TestTransactionsAreSmallForAWhileAfterAConflict$", Edit{"inbox/pace.go", "p.lastConflict.Store(c)", ""}),
 		inboxMutant("11-lock-wait-is-a-hang", lockTest, Edit{call, "!tx.hasShortWaits", "false"}),
 	)

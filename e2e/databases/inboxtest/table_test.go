@@ -1,0 +1,41 @@
+package inboxtest_test
+
+import (
+	"testing"
+
+	"github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
+	"github.com/ktxn/ktxn/inbox"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+)
+
+func TestTableThatCannotTellMarksApartEndsRun(t *testing.T) {
+	onLoop(t, except(dbtest.SQLite), func(k *loopKit) {
+		if k.d.Kind == dbtest.Postgres { // every mark is new
+			k.exec(`ALTER TABLE inbox DROP CONSTRAINT inbox_pkey`)
+		} else { // none is, since INSERT IGNORE hides the missing partition
+			k.exec("ALTER TABLE inbox PARTITION BY LIST (`partition`) (PARTITION other VALUES IN (7))")
+		}
+		k.produce(1)
+		loop := k.start(k.handler(apply))
+		k.await("the call", func() bool { return len(k.failed(""))+len(k.effects()) > 0 })
+		require.Empty(k, k.effects())
+		require.ErrorIs(k, loop.wait(), inbox.ErrInvalid)
+		require.ErrorContains(k, loop.wait(), "cannot tell new marks from existing ones")
+	})
+}
+
+func TestServerThatAllowsNoWriteUnderReadCommittedGetsItsDefault(t *testing.T) {
+	onLoop(t, []dbtest.Kind{dbtest.MariaDB}, func(k *loopKit) {
+		refused := k.faults.Inject(sqlfault.Fault{
+			Match: "READ COMMITTED", Times: sqlfault.Forever, Action: sqlfault.FailBefore,
+			Err: &mysql.MySQLError{Number: 1665, Message: "BINLOG_FORMAT = STATEMENT"},
+		})
+		k.produce(3)
+		k.start(k.handler(apply)).finish()
+		require.Equal(k, upTo(3), k.effects())
+		require.Positive(k, refused.Hits())
+	})
+}

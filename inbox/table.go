@@ -1,0 +1,32 @@
+package inbox
+
+import (
+	"context"
+	"math/rand/v2"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// checkTable inserts a made-up mark twice, and rolls back. Rule 1 needs the row counts to be 1 and 0, which
+// partitioning the table can change.
+func (b *Box) checkTable(ctx context.Context, begin beginFunc, p partition, offset int64) error {
+	if b.table.Dialect == sqltext.SQLite {
+		return nil
+	}
+	m := []mark{{p.topic, p.index, offset, rand.Int64()}}
+	return b.inOwnTx(ctx, begin, p, func(ctx context.Context, tx ownTx) error {
+		for _, want := range []int64{1, 0} {
+			switch n, err := b.insert(ctx, tx.Tx, m, 0); {
+			case sqltext.IsReadOnly(err):
+				disconnect(ctx, tx.Tx, b.table.Dialect)
+				return err
+			case err != nil:
+				return err
+			case n != want:
+				return invalidf("table %q cannot tell new marks from existing ones: it needs the primary key of Schema, "+
+					"a table partition for every mark, and no trigger that redirects inserts", b.tableName)
+			}
+		}
+		return nil
+	})
+}
