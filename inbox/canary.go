@@ -2,8 +2,11 @@ package inbox
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/sqltext"
@@ -13,7 +16,7 @@ import (
 // another transaction sees it only if the function has committed the marks (rule 9).
 //
 // It is a stored format: a row of the marks' table with the group, canaryTopic, partition and offset 0,
-// and a random hash. Its statements have no parameters, for which the driver would take another round trip.
+// and a random hash.
 type canary struct {
 	id    int64
 	marks []mark // that the transaction has inserted
@@ -31,8 +34,15 @@ func (b *Box) fromCanaries() string {
 	return fmt.Sprintf(` FROM {} WHERE "group" = x'%x' AND topic = %s AND "partition" = 0 AND "offset" = 0`, b.group, canaryTopic)
 }
 
-func (b *Box) fromCanary(id int64) string {
-	return fmt.Sprintf(`%s AND hash_v1 = %d`, b.fromCanaries(), id)
+func (b *Box) fromCanary() string { return b.fromCanaries() + ` AND hash_v1 = ?` }
+
+// execCanary runs a statement whose only parameter is a canary's ID. With database/sql, the ID goes into the
+// text, which saves a round trip. Other libraries may cache each distinct text, as GORM does with PrepareStmt.
+func (b *Box) execCanary(ctx context.Context, tx transaction, template string, id int64) (int64, error) {
+	if _, ok := tx.Tx.(*sql.Tx); ok {
+		return b.exec(ctx, tx, strings.Replace(template, "?", strconv.FormatInt(id, 10), 1))
+	}
+	return b.exec(ctx, tx, template, id)
 }
 
 // selectCanary affects as many rows as it finds, so it needs only Exec.
@@ -43,7 +53,7 @@ func (c *call) insertCanary(ctx context.Context, tx *attempt, inserted []mark) e
 		return nil
 	}
 	box, id := c.handler.box, rand.Int64()
-	_, err := box.exec(ctx, tx, fmt.Sprintf(`INSERT%sVALUES (x'%x', %s, 0, 0, %d)`, markColumns, box.group, canaryTopic, id))
+	_, err := box.execCanary(ctx, tx.transaction, fmt.Sprintf(`INSERT%sVALUES (x'%x', %s, 0, 0, ?)`, markColumns, box.group, canaryTopic), id)
 	if err == nil {
 		tx.canary = &canary{id, inserted}
 	}
@@ -56,7 +66,7 @@ func (c *call) deleteCanary(ctx context.Context, tx *attempt) error {
 		return nil
 	}
 	box := c.handler.box
-	switch n, err := box.exec(ctx, tx, `DELETE`+box.fromCanary(tx.canary.id)); {
+	switch n, err := box.execCanary(ctx, tx.transaction, `DELETE`+box.fromCanary(), tx.canary.id); {
 	case err == nil && n == 0, sqltext.Matches(err, "Error 1146", "Error 1142"): // the table is missing or denied
 		return c.Misused(fail("commit", invalidf("the transaction has lost its marks: the handler must not roll back, "+
 			"must return the error of every statement, and may run USE only if inbox.Table names the database")))
@@ -82,13 +92,13 @@ func (c *call) checkRollback(ctx context.Context, closed *attempt) error {
 	}
 	defer func() { _ = tx.Rollback() }()
 	box, marks := c.handler.box, closed.canary.marks
-	from, unfinished := box.fromCanary(closed.canary.id), marks[min(closed.applied, len(marks)):]
+	from, unfinished := box.fromCanary(), marks[min(closed.applied, len(marks)):]
 	// DELETE alone would wait for the transaction of a lost connection.
-	if n, err := box.exec(ctx, tx, selectCanary+from); err != nil || n == 0 {
+	if n, err := box.execCanary(ctx, tx, selectCanary+from, closed.canary.id); err != nil || n == 0 {
 		return retriable("roll back", err)
 	}
 	// Without autocommit, the rollback has also undone an unknown number of finished records.
-	if n, err := box.exec(ctx, tx, `DELETE`+from+` AND @@autocommit`); err != nil {
+	if n, err := box.execCanary(ctx, tx, `DELETE`+from+` AND @@autocommit`, closed.canary.id); err != nil {
 		return retriable("roll back", err)
 	} else if n == 0 {
 		return c.checkNoCanary(ctx, tx)

@@ -38,7 +38,8 @@ const (
 
 var ownSetup = map[sqltext.Dialect][]string{
 	sqltext.Postgres: {readCommitted, ownSettings},
-	sqltext.MySQL:    {`COMMIT`, readCommitted, `START TRANSACTION`}, // the level can be set only between transactions
+	// The level can be set only between transactions. MySQL cannot prepare START TRANSACTION, and GORM may prepare everything.
+	sqltext.MySQL: {`COMMIT`, readCommitted, `COMMIT AND CHAIN`},
 }
 
 // inOwnTx calls work in a transaction, and rolls that back unless work has committed it.

@@ -45,7 +45,7 @@ func init() {
 		inboxMutant("7-trim-by-offset-alone", trimTest, Edit{trim, "b.keepFor.Microseconds()", "0"}),
 		inboxMutant("7-redelivery-keeps-the-age", "^TestRedeliveryRenewsMarks$/sqlite", Edit{call, "renew(ctx, tx, c.marks[:n])", "renew(ctx, tx, nil)"}),
 		inboxMutant("7-trim-locks-gaps", "^TestFrozenTrimBlocksNoInsertAndLeavesNoSetting$/mariadb",
-			Edit{"inbox/owntx.go", "{`COMMIT`, readCommitted, `START TRANSACTION`}", "{}"}),
+			Edit{"inbox/owntx.go", "{`COMMIT`, readCommitted, `COMMIT AND CHAIN`}", "{}"}),
 		inboxMutant("8-removal-is-trusted", "^TestFunctionThatSwitchesToATenantLosesNoRecord$/schema_with_an",
 			Edit{marks, "err == nil && n == 0,", "n < 0,"}),
 	)
