@@ -35,8 +35,12 @@ type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
 // mayLeave reports whether Each or loopcall.MayLeave has created the handler. One that only calls such a
 // handler may have done something for all its records, and must not get some of them again.
 func mayLeave(h Handler) bool {
-	code := reflect.ValueOf(h).Pointer()
-	return code == reflect.ValueOf(each(nil).call).Pointer() || code == reflect.ValueOf(loopcall.MayLeave[Tx](nil)).Pointer()
+	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer() || isLinked(h)
+}
+
+// isLinked reports whether loopcall.MayLeave has created the handler.
+func isLinked(h Handler) bool {
+	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(loopcall.MayLeave[Tx](nil, nil)).Pointer()
 }
 
 // timeLimit returns how long a handler that may leave records takes new ones.

@@ -99,6 +99,9 @@ func (l *Loop) Run(ctx context.Context) error {
 	taskFailed := make(chan error)
 	linked, stopTasks := l.link(ctx, taskFailed)
 	l.linked.Store(linked)
+	if linked != nil && isLinked(l.handle) {
+		_ = l.handle(loopcall.Starting{Context: ctx, Loop: linked}, nil, nil)
+	}
 	all.Go(func() error {
 		l.watchStart(ctx)
 		return nil

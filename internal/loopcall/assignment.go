@@ -13,6 +13,8 @@ const NoteSection = "inbox1"
 type Assignment struct {
 	// TopicID is zero if the cluster has none.
 	TopicID [16]byte
+	// Start is the group's offset when the assignment began, or 0.
+	Start int64
 	// Inherited is the note that was stored when the assignment began, or empty.
 	Inherited string
 

@@ -13,10 +13,24 @@ import (
 
 // MayLeave wraps a handler so that a loop recognizes it, and lets it leave records for the next call as
 // txnloop.Each does. Tx is txnloop.Tx. The loop goes by the wrapper's code, of which inlining would make copies.
+// The loop also calls start when a Run begins, which must not block.
 //
 //go:noinline
-func MayLeave[Tx any](handle func(context.Context, *Tx, []*kgo.Record) error) func(context.Context, *Tx, []*kgo.Record) error {
-	return func(ctx context.Context, tx *Tx, records []*kgo.Record) error { return handle(ctx, tx, records) }
+func MayLeave[Tx any](handle func(context.Context, *Tx, []*kgo.Record) error, start func(*Loop)) func(context.Context, *Tx, []*kgo.Record) error {
+	return func(ctx context.Context, tx *Tx, records []*kgo.Record) error {
+		if s, ok := ctx.(Starting); ok {
+			start(s.Loop)
+			return nil
+		}
+		return handle(ctx, tx, records)
+	}
+}
+
+// Starting is the context that makes the result of [MayLeave] call start. A handler is only a function, so
+// a loop has no other way to reach it.
+type Starting struct {
+	context.Context //nolint:containedctx // it is a context
+	Loop            *Loop
 }
 
 // Call is one call of a loop's handler.

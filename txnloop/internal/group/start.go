@@ -109,7 +109,9 @@ func (ms *membership) own(positions map[partitionKey]scheduler.Position, metadat
 		ms.owned.partitions[key] = &assignment{
 			id: id, topicID: topics[key.topic].ID, ids: ms.idsOf(key.topic, key.index), next: at.Offset, end: -1, checked: -1, high: -1,
 			inherited: metadata[key].Finished, sections: metadata[key].Sections,
-			linked: &loopcall.Assignment{TopicID: topics[key.topic].ID, Inherited: metadata[key].Sections[loopcall.NoteSection]},
+			linked: &loopcall.Assignment{
+				TopicID: topics[key.topic].ID, Start: ms.stored[key].offset, Inherited: metadata[key].Sections[loopcall.NoteSection],
+			},
 		}
 		delete(metadata[key].Sections, loopcall.NoteSection)
 		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: at, Finished: metadata[key].Finished})
