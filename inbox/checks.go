@@ -3,6 +3,7 @@ package inbox
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -73,12 +74,34 @@ func (c *checks) checkFloors(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := c.box.checkFloor(ctx, c.begin, key, p.from, hash); err != nil {
+		if err := c.checkFloor(ctx, key, hash); err != nil {
 			return err
 		}
 		p.progress.floorChecked(p.span)
 	}
 	return nil
+}
+
+var errOvertaken = errors.New("another member has processed the records, and their marks are trimmed")
+
+// checkFloor tells a group that has returned below the floor from a member that the group has left behind,
+// as after a freeze. That member's call only fails, until its loop finds out that it has lost the records.
+func (c *checks) checkFloor(ctx context.Context, key partition, hash floorHash) error {
+	p := c.partitions[key]
+	err := c.box.checkFloor(ctx, c.begin, key, p.from, hash)
+	if !errors.Is(err, ErrTrimmed) {
+		return err
+	}
+	if a := p.progress.assignment; a != nil && p.from < a.Start { // the member itself has gone back
+		return err
+	}
+	switch group := loopOffsets(ctx, c.loop); {
+	case group.positions[key].offset > p.from:
+		return key.wrap(errOvertaken)
+	case group.err != nil:
+		return key.wrap(fmt.Errorf("the mark at offset %d is trimmed: %w", p.from, group.err))
+	}
+	return err
 }
 
 func (c *checks) floorHash(ctx context.Context, p partition) (floorHash, error) {
@@ -125,12 +148,15 @@ func lastOfEach(marks []mark) map[partition]mark {
 }
 
 // explainMissing returns ErrDatabaseBehind if an expected mark is lost. Otherwise those that are missing were
-// trimmed or deleted, and the call continues without expecting any.
+// trimmed or deleted, and the call continues without expecting any, unless its own marks were trimmed too.
 func (c *checks) explainMissing(ctx context.Context) error {
 	positions := make(map[partition]position)
 	for key, p := range c.partitions {
 		hash, err := c.floorHash(ctx, key)
 		if err != nil {
+			return err
+		}
+		if err := c.checkFloor(ctx, key, hash); err != nil {
 			return err
 		}
 		positions[key] = position{offset: p.from, floorHash: hash, last: p.expected}

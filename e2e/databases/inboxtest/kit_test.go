@@ -221,7 +221,7 @@ func records(numbers ...int) (all []*kgo.Record) {
 type loopKit struct {
 	*kit
 	cluster              *txntest.Cluster // nil on Kafka
-	opts                 []kgo.Opt
+	opts, groupOpts      []kgo.Opt
 	nc                   *netclient.Client
 	raw                  *kgo.Client
 	in, letters          string
@@ -324,7 +324,8 @@ type running struct {
 }
 
 func (k *loopKit) start(h txnloop.Handler, opts ...txnloop.Opt) running {
-	source := txnloop.ConsumerGroup(k.group, []string{k.in}, kgo.HeartbeatInterval(200*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond))
+	fast := []kgo.Opt{kgo.HeartbeatInterval(200 * time.Millisecond), kgo.FetchMaxWait(200 * time.Millisecond)}
+	source := txnloop.ConsumerGroup(k.group, []string{k.in}, append(fast, k.groupOpts...)...)
 	if k.isShare {
 		source = txnloop.ShareGroup(k.group, []string{k.in})
 	}

@@ -7,6 +7,7 @@ func init() {
 		metadata                             = "txnloop/internal/group/metadata.go"
 
 		runningTest = "^TestRunningLoopStopsWhenTheDatabaseFallsBehind$/consumer/"
+		frozenTest  = "^TestFrozenMemberNeitherStopsNorRepeatsTrimmedRecords$/"
 		healthyTest = "^TestChecksDoNotStopAHealthyService$/"
 	)
 	register(
@@ -20,6 +21,8 @@ func init() {
 		inboxMutant("12-wrapped-handler-uses-metadata", "^TestInboxesOfTwoDatabasesShareAPartition$", Edit{"inbox/progress.go", "!c.IsWrapped()", "true"}),
 		inboxMutant("13-floor-is-ignored", "^TestRecordBelowTheFloorEndsRun$/sqlite", Edit{floor, "hash == unknownTopic", "true"}),
 		inboxMutant("13-floor-outlives-its-topic", healthyTest+"recreate/sqlite", Edit{floor, "return floorHash(", "return 1 + 0*floorHash("}),
+		inboxMutant("13-frozen-member-stops", frozenTest+"after_0", Edit{checks, "group.positions[key].offset > p.from", "false"}),
+		inboxMutant("13-frozen-member-repeats", frozenTest+"after_1", Edit{checks, "err != nil {\n\t\t\treturn err\n\t\t}\n\t\tpositions[key]", "false {\nreturn err\n}\npositions[key]"}),
 		inboxMutant("14-trim-leaves-holes", "^TestRedeliveryRenewsMarks$/sqlite", Edit{trim, "IS NOT TRUE", "OR true"}),
 		inboxMutant("14-batch-begins-at-zero", "^TestEachBatchBeginsAtTheFloor$", Edit{trim, "lastFloor > 0", "false"}),
 		inboxMutant("15-default-isolation", "^TestChecksAndTrimmingTakeNoPredicateLocks$", Edit{"inbox/owntx.go", "{readCommitted, ownSettings}", "{ownSettings}"}),
