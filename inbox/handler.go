@@ -80,7 +80,7 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 		return transaction{tx, func(ctx context.Context, r *kgo.Record) error { return handle(ctx, own, r) }}, err
 	}
 	h.trimmer = &trimmer{box: box, begin: h.beginOwn}
-	return loopcall.MayLeave(h.call, func(*loopcall.Loop) {})
+	return loopcall.MayLeave(h.call, h.start)
 }
 
 type handler struct {

@@ -70,7 +70,7 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 		return false, err
 	}
 	// This fails on a replica or a demoted primary, which may be behind without any loss.
-	_, err = t.exec(ctx, sqlOf(`DELETE FROM {} WHERE 1 = 0`))
+	_, err = t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(none, none)))
 	return err == nil, err
 }
 

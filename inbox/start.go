@@ -1,0 +1,38 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// start applies rule 12 when a Run begins. After a restore, no record may arrive for so long that Kafka
+// deletes those whose effects were lost.
+func (h *handler) start(loop *loopcall.Loop) {
+	if h.err == nil && loop.Group == h.box.group && !loop.IsShareGroup {
+		loop.Go(h, audit{h.box, h.beginOwn, loop}.checkCommitted)
+	}
+}
+
+// checkCommitted checks the last marks in the group's commit metadata. It retries until it has a result.
+func (a audit) checkCommitted(ctx context.Context) error {
+	var warnings transport.Warnings
+	for backoff := time.Second; ; backoff = min(2*backoff, time.Minute) {
+		err := guard(ctx, func() error {
+			o := committedOffsets(ctx, a.loop.Transport, a.loop.Group)
+			return errors.Join(a.check(ctx, o.positions), o.err)
+		})
+		switch {
+		case err == nil, ctx.Err() != nil:
+			return nil
+		case errors.Is(err, ErrDatabaseBehind):
+			return fail("check", err)
+		}
+		a.loop.Transport.LogOrSlog(warnings.Level("check"), "inbox", "cannot compare the database with the group", "group", a.loop.Group, "err", err)
+		wait.Sleep(ctx, backoff)
+	}
+}
