@@ -58,14 +58,16 @@ func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata boo
 	for pass := 0; wait.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
 		err := guard(ctx, func() error {
 			o := t.due(ctx, loop, pass%fullPassEvery == 0)
+			if usesMetadata { // first, or the floor could pass the offset to rewind to
+				if err := (audit{t.box, t.begin, loop}).check(ctx, o.positions); err != nil {
+					return fail("check", err)
+				}
+			}
 			deleted, err := t.box.trim(ctx, o, t.begin, floors)
 			if deleted > 0 {
 				loop.Transport.LogOrSlog(kgo.LogLevelDebug, "inbox", "trimmed marks", "group", loop.Group, "marks", deleted)
 			}
-			if err != nil || !usesMetadata {
-				return err
-			}
-			return fail("check", audit{t.box, t.begin, loop}.check(ctx, o.positions))
+			return err
 		})
 		switch {
 		case ctx.Err() != nil:

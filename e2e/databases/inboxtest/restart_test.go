@@ -1,7 +1,9 @@
 package inboxtest_test
 
 import (
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
+	"github.com/ktxn/ktxn/txnloop"
 )
 
 func TestRestartNoticesALossWithoutNewRecords(t *testing.T) {
@@ -26,5 +29,29 @@ func TestRestartNoticesALossWithoutNewRecords(t *testing.T) {
 		k.commitOffset(0, 5)
 		k.process(5, k.handler(apply))
 		require.Equal(k, upTo(10), k.effects())
+	})
+}
+
+// The backup is older than KeepFor, and was taken while offset 2 was still running.
+func TestRestoredMarksAreCheckedBeforeTheyAreTrimmed(t *testing.T) {
+	onLoop(t, postgres, func(k *loopKit) {
+		k.configure(inbox.TrimEvery(5 * time.Millisecond))
+		loop := k.start(k.handler(apply), txnloop.Concurrency(4))
+		require.NoError(k, loop.feed(5))
+		require.NoError(k, loop.feed(5))
+		restored := make(chan struct{})
+		var isWaiting atomic.Bool
+		k.faults.Inject(sqlfault.Fault{Match: "lowest_marks", Action: sqlfault.FailBefore, OnHit: func() {
+			isWaiting.Store(true)
+			select { // the pass waits, and then fails
+			case <-restored:
+			case <-k.Context().Done():
+			}
+		}})
+		k.await("a pass", isWaiting.Load)
+		k.exec("DELETE FROM inbox WHERE inbox.offset = 2 OR inbox.offset >= 5")
+		k.age(48, 5)
+		close(restored)
+		require.ErrorContains(k, loop.outcome(11), "to offset 0 ")
 	})
 }
