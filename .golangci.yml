@@ -228,6 +228,7 @@ linters:
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/internal/topicname
             - github.com/ktxn/ktxn/internal/sqltext
+            - github.com/ktxn/ktxn/internal/offsetmeta
             - github.com/ktxn/ktxn/txnloop
             - github.com/ktxn/ktxn/outbox
         plugins:

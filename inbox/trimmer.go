@@ -71,7 +71,7 @@ func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata boo
 		})
 		switch {
 		case ctx.Err() != nil:
-			return nil
+			return nil //nolint:nilerr // a stop is no error
 		case errors.Is(err, ErrDatabaseBehind):
 			return err
 		case err != nil:

@@ -30,7 +30,7 @@ func (s *session) relay(ctx context.Context) error {
 			delay, lastPoll = max(delay, min(10*took, 10*lastPoll, time.Second)), took
 		default:
 			if err := s.sendAndDelete(ctx, rows); err != nil {
-				return s.handleFailure(ctx, rows, err)
+				return s.handleFailure(rows, err)
 			}
 			err = s.setAsideRejected(ctx, rows)
 		}

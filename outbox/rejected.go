@@ -29,7 +29,7 @@ func isTopicFailure(err error) bool {
 
 // handleFailure makes sure that the next batch does not fail in the same way. It returns nil if the next
 // session can begin immediately.
-func (s *session) handleFailure(ctx context.Context, rows []row, err error) error {
+func (s *session) handleFailure(rows []row, err error) error {
 	if stalled, ok := errors.AsType[*stalledError](err); ok && errors.Is(err, errTimeout) {
 		for _, topic := range stalled.topics {
 			s.skipTopic(topic, stalled)

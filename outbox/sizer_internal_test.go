@@ -31,7 +31,7 @@ func TestBatchesAreSiftedOnlyAfterARejection(t *testing.T) {
 		s.aborted()
 		s.sent(100, true)
 		require.True(t, s.shouldSift())
-		time.Sleep(siftFor)
+		time.Sleep(siftFor) // the bubble's clock
 		require.False(t, s.shouldSift())
 	})
 }

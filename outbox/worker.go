@@ -22,11 +22,12 @@ import (
 // worker is one Run of a relay. It alternates between standing by and holding the lease.
 type worker struct {
 	*Relay
+	survey
+
 	owner   string                  // in the lease
 	counted atomic.Pointer[[]int64] // from keepCounting to findStrays
 
-	// What follows outlives a session, because each rejected batch ends one.
-	survey
+	// What follows outlives a session, because each failed batch ends one.
 	surveyedAt    progress // the survey holds while the state is this
 	sizer         sizer
 	skipped       skippedTopics

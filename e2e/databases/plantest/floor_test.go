@@ -29,7 +29,7 @@ func TestPollDoesNotReadWhatElseIsInTheTable(t *testing.T) {
 			require.NoError(t, box.Migrate(t.Context(), db))
 			backup, err := db.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
 			require.NoError(t, err)
-			defer backup.Rollback()
+			defer func() { _ = backup.Rollback() }()
 			require.NoError(t, backup.QueryRowContext(t.Context(), `SELECT count(*) FROM outbox`).Scan(new(int)))
 			exec := func(statement string) {
 				_, err := db.ExecContext(t.Context(), statement)

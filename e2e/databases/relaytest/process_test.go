@@ -27,7 +27,7 @@ const (
 	sqlRelease   = `SET owner = '' WHERE`
 	sqlTopics    = `^SELECT DISTINCT topic`
 	sqlPosition  = `SET .position. =`
-	sqlSelect    = `^SELECT coalesce.* BETWEEN `
+	sqlSelect    = `^SELECT coalesce.+ BETWEEN `
 	sqlDelete    = `DELETE`
 	sqlAdvance   = `SET batch`
 	sqlSetAside  = `SET failure`

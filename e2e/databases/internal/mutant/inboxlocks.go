@@ -10,7 +10,7 @@ func init() {
 		lockTest    = "^TestLockThatOutlastsHandlerTimeoutMakesNoDeadLetter$/postgres"
 	)
 	register(
-		inboxMutant("2-keep-read-only", "^TestReadOnlyConnectionIsReplaced$/postgres", Edit{call, "tx.disconnect(ctx)", ""}),
+		inboxMutant("2-keep-read-only", "^TestReadOnlyConnectionIsReplaced$/postgres", Edit{call, "disconnect(ctx, tx, tx.dialect)", ""}),
 		inboxMutant("9-unfinished-marks-stay", ddlTest+"error/mariadb", Edit{canary, "remove(ctx, tx, unfinished)", "remove(ctx, tx, nil)"}),
 		inboxMutant("9-no-repair-after-cancel", ddlTest+"cancel/mariadb", Edit{canary, "context.WithoutCancel(ctx)", "ctx"}),
 		inboxMutant("9-skip-despite-canary", "^TestMarksThatWereNotRepairedAfterDDLSkipNoRecord$/crash/mariadb",
@@ -20,8 +20,8 @@ func init() {
 		inboxMutant("11-timeout-leaks-after-cancel", timeoutTest+"cancel/mariadb",
 			Edit{attempt, "ctx, a.session = newSession(ctx)", "_, a.session = newSession(ctx)"}),
 		inboxMutant("11-timeout-is-raised", "^TestShorterLockTimeoutOfTheApplicationStays$", Edit{attempt, "current_setting('lock_timeout')", "'0'"}),
-inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "sqltext.IsTimeout(cause)", "false"}),
-inboxMutant("1-table-unchecked", "^TestTableThatCannotTellMarksApartEndsRun$/postgres", Edit{"inbox/table.go", "n != want", "n < want"}),
+		inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "sqltext.IsTimeout(cause)", "false"}),
+		inboxMutant("1-table-unchecked", "^TestTableThatCannotTellMarksApartEndsRun$/postgres", Edit{"inbox/table.go", "n != want", "n < want"}),
 		inboxMutant("11-conflict-is-forgotten", "^TestTransactionsAreSmallForAWhileAfterAConflict$", Edit{"inbox/pace.go", "p.lastConflict.Store(c)", ""}),
 		inboxMutant("11-lock-wait-is-a-hang", lockTest, Edit{call, "!tx.hasShortWaits", "false"}),
 	)

@@ -54,7 +54,7 @@ func init() {
 				if earlyErr == nil { start = early.Partitions[0].End }`}),
 
 		relayMutant("relay-04-retry-selected-rows", freeze+"after_select",
-			Edit{batch, "return s.handleFailure(ctx, rows, err)", `s.sender, _ = s.newSender()
+			Edit{batch, "return s.handleFailure(rows, err)", `s.sender, _ = s.newSender()
 				defer s.sender.close()
 				_, _ = s.sender.start(ctx, nil)
 				return s.sendAndDelete(ctx, rows)`}),
