@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
 // Rule 13: remember how far a partition was trimmed, and stop at a record below that. Such a record may or
@@ -28,7 +30,7 @@ func floorHashOf(topicID [16]byte) floorHash {
 // floorFrom returns the floor if it is at least from, or else none. No marks precede a floor, so the next
 // few rows tell.
 func (t ownTx) floorFrom(ctx context.Context, from int64, hash floorHash) (int64, error) {
-	return t.queryOffset(ctx, from, sqlOf(`SELECT max("offset") FROM `).join(t.lowest(from, math.MaxInt64)).add(` WHERE hash_v1 = ?`, int64(hash)))
+	return t.queryOffset(ctx, from, sqltext.Of(`SELECT max("offset") FROM `).Join(t.lowest(from, math.MaxInt64)).Add(` WHERE hash_v1 = ?`, int64(hash)))
 }
 
 // checkFloor returns ErrTrimmed if a partition's floor is above offset.

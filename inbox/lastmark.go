@@ -60,17 +60,17 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 	if floor, err := t.floorFrom(ctx, m.offset+1, hash); err != nil || floor != none {
 		return false, err
 	}
-	isOlder := sqlOf(`created < ?`, m.at.UTC().Format(time.DateTime+".000"))
+	isOlder := sqltext.Of(`created < ?`, m.at.UTC().Format(time.DateTime+".000"))
 	if t.box.table.Dialect == sqltext.Postgres {
-		isOlder = sqlOf(`created < ?::text::timestamptz`, m.at.UTC().Format(time.RFC3339Nano))
+		isOlder = sqltext.Of(`created < ?::text::timestamptz`, m.at.UTC().Format(time.RFC3339Nano))
 	}
-	proof, err := t.queryOffset(ctx, 0, sqlOf(`SELECT min("offset") FROM `).join(t.lowest(0, m.offset)).add(` WHERE `).join(isOlder).
-		add(` AND NOT EXISTS (SELECT 1 FROM {}`).join(t.between(m.offset, m.offset)).add(` AND hash_v1 = ?)`, m.hash))
+	proof, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(0, m.offset)).Add(` WHERE `).Join(isOlder).
+		Add(` AND NOT EXISTS (SELECT 1 FROM {}`).Join(t.between(m.offset, m.offset)).Add(` AND hash_v1 = ?)`, m.hash))
 	if err != nil || proof == none {
 		return false, err
 	}
 	// This fails on a replica or a demoted primary, which may be behind without any loss.
-	_, err = t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(none, none)))
+	_, err = t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(none, none)))
 	return err == nil, err
 }
 
@@ -78,14 +78,14 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 func (t ownTx) rewindTo(ctx context.Context, m lastMark, hash floorHash) (int64, error) {
 	if m.isInOrder {
 		// If the highest row is older than the lowest ones, it may be left from a deleted topic.
-		next, err := t.queryOffset(ctx, 0, sqlOf(`SELECT "offset" + 1 FROM (SELECT "offset", hash_v1, created FROM {}`).join(t.between(0, m.offset-1)).
-			add(` ORDER BY "offset" DESC LIMIT 1) highest WHERE hash_v1 <> ? AND created >= (SELECT max(created) FROM `, int64(hash)).
-			join(t.lowest(0, m.offset)).add(`)`))
+		next, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT "offset" + 1 FROM (SELECT "offset", hash_v1, created FROM {}`).Join(t.between(0, m.offset-1)).
+			Add(` ORDER BY "offset" DESC LIMIT 1) highest WHERE hash_v1 <> ? AND created >= (SELECT max(created) FROM `, int64(hash)).
+			Join(t.lowest(0, m.offset)).Add(`)`))
 		if err != nil || next != none {
 			return next, err
 		}
 	}
-	return t.queryOffset(ctx, 0, sqlOf(`SELECT min("offset") FROM `).join(t.lowest(0, m.offset)))
+	return t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(0, m.offset)))
 }
 
 // audit compares the database with the positions of a loop's group.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/sqltext"
@@ -68,32 +67,18 @@ func (b *Box) inOwnTx(ctx context.Context, begin beginFunc, p partition, work fu
 	return p.wrap(err)
 }
 
-// clause is a part of a statement, with its arguments.
-type clause struct {
-	template string
-	args     []any
-}
-
-func sqlOf(template string, args ...any) clause { return clause{template, args} }
-
-func (c clause) add(template string, args ...any) clause {
-	return clause{c.template + template, slices.Concat(c.args, args)}
-}
-
-func (c clause) join(next clause) clause { return c.add(next.template, next.args...) }
-
 // between is the WHERE clause for the partition's rows from one offset to another, inclusive.
-func (t ownTx) between(from, to int64) clause {
-	return sqlOf(` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`, t.box.group, t.partition.topic, t.partition.index, from, to)
+func (t ownTx) between(from, to int64) sqltext.Statement {
+	return sqltext.Of(` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`, t.box.group, t.partition.topic, t.partition.index, from, to)
 }
 
 // lowest is a derived table with the first few of those rows.
-func (t ownTx) lowest(from, to int64) clause {
-	return sqlOf(`(SELECT "offset", hash_v1, created FROM {}`).join(t.between(from, to)).add(` ORDER BY "offset" LIMIT 16) lowest`)
+func (t ownTx) lowest(from, to int64) sqltext.Statement {
+	return sqltext.Of(`(SELECT "offset", hash_v1, created FROM {}`).Join(t.between(from, to)).Add(` ORDER BY "offset" LIMIT 16) lowest`)
 }
 
-func (t ownTx) exec(ctx context.Context, c clause) (int64, error) {
-	return t.box.exec(ctx, t.Tx, c.template, c.args...)
+func (t ownTx) exec(ctx context.Context, c sqltext.Statement) (int64, error) {
+	return t.box.exec(ctx, t.Tx, c.Template, c.Args...)
 }
 
 // none is the result of a query that finds no offset.
@@ -103,18 +88,18 @@ const none = -1
 //
 // An outbox.Tx need not be able to return rows, and that of pgx is not. The offset is then found by
 // bisection. If it changes meanwhile, the result is at most the highest value that it had.
-func (t ownTx) queryOffset(ctx context.Context, from int64, query clause) (int64, error) {
+func (t ownTx) queryOffset(ctx context.Context, from int64, query sqltext.Statement) (int64, error) {
 	if tx, ok := t.Tx.(interface {
 		QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 	}); ok {
 		var offset int64
-		err := tx.QueryRowContext(ctx, t.box.table.Expand(`SELECT coalesce((`+query.template+`), -1)`), query.args...).Scan(&offset)
+		err := tx.QueryRowContext(ctx, t.box.table.Expand(`SELECT coalesce((`+query.Template+`), -1)`), query.Args...).Scan(&offset)
 		return offset, err
 	}
 	low, high := from-1, int64(math.MaxInt64-1)
 	for step := int64(1); low < high; step = min(step, 1<<52) << 10 {
 		guess := low + min(step, (high-low-1)/2+1)
-		switch isReached, err := t.holds(ctx, sqlOf(`(`).join(query).add(`) >= ?`, guess)); {
+		switch isReached, err := t.holds(ctx, sqltext.Of(`(`).Join(query).Add(`) >= ?`, guess)); {
 		case err != nil:
 			return none, err
 		case isReached:
@@ -130,15 +115,15 @@ func (t ownTx) queryOffset(ctx context.Context, from int64, query clause) (int64
 }
 
 // holds evaluates a condition by the row count of a statement.
-func (t ownTx) holds(ctx context.Context, condition clause) (bool, error) {
-	statement := sqlOf(`SELECT WHERE `)
+func (t ownTx) holds(ctx context.Context, condition sqltext.Statement) (bool, error) {
+	statement := sqltext.Of(`SELECT WHERE `)
 	switch t.box.table.Dialect {
 	case sqltext.MySQL:
-		statement = sqlOf(`SELECT 1 INTO @ktxn_inbox FROM DUAL WHERE `)
+		statement = sqltext.Of(`SELECT 1 INTO @ktxn_inbox FROM DUAL WHERE `)
 	case sqltext.SQLite: // it counts only writes; no condition here holds in an empty table
 		const key = `"group", topic, "partition", "offset", hash_v1`
-		statement = sqlOf(`UPDATE {} SET created = created WHERE (` + key + `) = (SELECT ` + key + ` FROM {} LIMIT 1) AND `)
+		statement = sqltext.Of(`UPDATE {} SET created = created WHERE (` + key + `) = (SELECT ` + key + ` FROM {} LIMIT 1) AND `)
 	}
-	n, err := t.exec(ctx, statement.join(condition))
+	n, err := t.exec(ctx, statement.Join(condition))
 	return n > 0, err
 }

@@ -69,7 +69,9 @@ var isOld = map[sqltext.Dialect]string{
 	sqltext.SQLite:   `created <= strftime('%Y-%m-%d %H:%M:%f', 'now', printf('%f seconds', ? / -1e6))`,
 }
 
-func (b *Box) isOld() clause { return sqlOf(isOld[b.table.Dialect], b.keepFor.Microseconds()) }
+func (b *Box) isOld() sqltext.Statement {
+	return sqltext.Of(isOld[b.table.Dialect], b.keepFor.Microseconds())
+}
 
 // trimLowest commits one batch. It returns the number of its marks, and the floor or else 0.
 func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (deleted, floor int64, err error) {
@@ -92,9 +94,9 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 // endOfBatch returns the offset of the last mark to trim, or none. It looks only at the lowest marks. Searching
 // for all old ones would read a day's marks in each pass, and an index on their age would slow every insert.
 func (t ownTx) endOfBatch(ctx context.Context, from int64, at position) (int64, error) {
-	return t.queryOffset(ctx, from, sqlOf(`WITH lowest_marks AS (SELECT "offset", created FROM {}`).join(t.between(from, at.offset-1)).
-		add(` AND hash_v1 <> ? ORDER BY "offset" LIMIT `+strconv.Itoa(trimBatch)+`) `, int64(at.floorHash)).
-		add(`SELECT max("offset") FROM lowest_marks WHERE ("offset" >= (SELECT min("offset") FROM lowest_marks WHERE NOT (`).join(t.box.isOld()).add(`))) IS NOT TRUE`))
+	return t.queryOffset(ctx, from, sqltext.Of(`WITH lowest_marks AS (SELECT "offset", created FROM {}`).Join(t.between(from, at.offset-1)).
+		Add(` AND hash_v1 <> ? ORDER BY "offset" LIMIT `+strconv.Itoa(trimBatch)+`) `, int64(at.floorHash)).
+		Add(`SELECT max("offset") FROM lowest_marks WHERE ("offset" >= (SELECT min("offset") FROM lowest_marks WHERE NOT (`).Join(t.box.isOld()).Add(`))) IS NOT TRUE`))
 }
 
 // raiseFloor replaces the marks up to last with a floor, and returns their number. If that is 0, another
@@ -103,16 +105,16 @@ func (t ownTx) endOfBatch(ctx context.Context, from int64, at position) (int64, 
 // The last mark becomes the floor by an UPDATE. The concurrent DELETE of an earlier release would miss an
 // inserted row, and a floor that outlives the marks above it would look like a loss to rule 12.
 func (t ownTx) raiseFloor(ctx context.Context, from, last int64, hash floorHash) (int64, error) {
-	if _, err := t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(from, last+1)).add(` AND hash_v1 = ?`, int64(hash))); err != nil {
+	if _, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(from, last+1)).Add(` AND hash_v1 = ?`, int64(hash))); err != nil {
 		return 0, err
 	}
 	// An offset has several marks if its topic was recreated.
-	deleted, err := t.exec(ctx, sqlOf(`DELETE FROM {}`).join(t.between(from, last)).add(` AND `).join(t.box.isOld()).
-		add(` AND ("offset" < ? OR hash_v1 > (SELECT min(hash_v1) FROM `, last).join(t.lowest(last, last)).add(`))`))
+	deleted, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(from, last)).Add(` AND `).Join(t.box.isOld()).
+		Add(` AND ("offset" < ? OR hash_v1 > (SELECT min(hash_v1) FROM `, last).Join(t.lowest(last, last)).Add(`))`))
 	if err != nil {
 		return 0, err
 	}
-	raised, err := t.exec(ctx, sqlOf(`UPDATE {} SET "offset" = ?, hash_v1 = ?`, last+1, int64(hash)).join(t.between(last, last)).add(` AND `).join(t.box.isOld()))
+	raised, err := t.exec(ctx, sqltext.Of(`UPDATE {} SET "offset" = ?, hash_v1 = ?`, last+1, int64(hash)).Join(t.between(last, last)).Add(` AND `).Join(t.box.isOld()))
 	if err != nil || raised == 0 {
 		return 0, err
 	}

@@ -39,9 +39,9 @@ func (s *store) failed(ctx context.Context, from int64, limit int) ([]FailedRow,
 	}
 	const columns = `id, topic, "key", failure`
 	fields := func(r *FailedRow) []any { return []any{&r.ID, &r.Topic, (*blob)(&r.Key), &r.Failure} }
-	rows, err := collect(ctx, s, sqlOf(`SELECT `+columns+` FROM {} WHERE failure IS NOT NULL AND id >= ? ORDER BY id LIMIT ?`, from, limit), fields)
+	rows, err := collect(ctx, s, sqltext.Of(`SELECT `+columns+` FROM {} WHERE failure IS NOT NULL AND id >= ? ORDER BY id LIMIT ?`, from, limit), fields)
 	if sqltext.IsTimeout(err) {
-		return list(ctx, s, from, limit, columns, sqlOf(`failure IS NOT NULL`), fields)
+		return list(ctx, s, from, limit, columns, sqltext.Of(`failure IS NOT NULL`), fields)
 	}
 	return rows, err
 }
@@ -66,7 +66,7 @@ func (b *Box) Waiting(ctx context.Context, db *sql.DB, topic string, limit int) 
 		if err := checkLimit(limit); err != nil {
 			return err
 		}
-		waiting, err = list(ctx, s, lowestID, limit, `id, "key", "value"`, sqlOf(`topic = ?`, topic), func(r *WaitingRow) []any {
+		waiting, err = list(ctx, s, lowestID, limit, `id, "key", "value"`, sqltext.Of(`topic = ?`, topic), func(r *WaitingRow) []any {
 			return []any{&r.ID, (*blob)(&r.Key), (*blob)(&r.Value)}
 		})
 		return err
@@ -82,8 +82,8 @@ func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (disca
 		if !topicname.IsValid(topic) { // MySQL would ignore trailing spaces
 			return invalidf("%.300q is not the name of a topic", topic)
 		}
-		return s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
-			rows, err := collect(ctx, s, s.where(`id, nonce`, page.and(` AND `, sqlOf(`topic = ? ORDER BY id`, topic))), func(r *rowID) []any {
+		return s.eachPage(ctx, lowestID, func(page sqltext.Statement) (bool, error) {
+			rows, err := collect(ctx, s, s.where(`id, nonce`, page.Add(` AND topic = ? ORDER BY id`, topic)), func(r *rowID) []any {
 				return []any{&r.id, &r.nonce}
 			})
 			for some := range slices.Chunk(rows, maxListed) {

@@ -55,9 +55,9 @@ func (s *store) count(ctx context.Context, skipsFailedKeys bool) (census, error)
 	age := fmt.Sprintf(secondsSince[s.table.Dialect], `min(CASE WHEN failure IS NULL THEN created END)`)
 	columns := `count(failure), count(*) - count(failure), ` + age + `, min(CASE WHEN ` + isReady + ` THEN id END), topic`
 	c := census{firstIDs: make(map[string]int64)}
-	err := s.eachPage(ctx, lowestID, func(page statement) (bool, error) {
+	err := s.eachPage(ctx, lowestID, func(page sqltext.Statement) (bool, error) {
 		before := c.Backlog
-		page.template += ` GROUP BY topic`
+		page.Template += ` GROUP BY topic`
 		err := s.query(ctx, s.where(columns, page), c.scan)
 		if err != nil { // the page may be tried again
 			c.Backlog = before

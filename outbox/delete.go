@@ -24,8 +24,8 @@ func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, t
 	return s.onConn(ctx, func(conn *sql.Conn) error {
 		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
 			del := deleteOnPostgres(rows)
-			both := `WITH sent AS (` + del.template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
-			if n, err := s.execOn(ctx, conn, both, slices.Concat(del.args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
+			both := `WITH sent AS (` + del.Template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
+			if n, err := s.execOn(ctx, conn, both, slices.Concat(del.Args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
 				return err
 			}
 		}
@@ -50,7 +50,7 @@ func (s *store) deleteRows(ctx context.Context, conn *sql.Conn, rows []rowID, si
 	}
 	for chunk := range slices.Chunk(rows, size) {
 		del := deletion(chunk)
-		switch n, err := s.execOn(ctx, conn, del.template, del.args...); {
+		switch n, err := s.execOn(ctx, conn, del.Template, del.Args...); {
 		case err != nil:
 			return err
 		case n == int64(len(chunk)):
@@ -87,39 +87,39 @@ func (s *store) checkDeleted(ctx context.Context, conn *sql.Conn, sent []rowID) 
 // from turning that into a join, which is quadratic if it underestimates the table, as it often does with
 // a queue. So is the plan for arrays that exceed work_mem, so subqueries hide their size. They are passed as
 // text, which every driver can do.
-func deleteOnPostgres(rows []rowID) statement {
+func deleteOnPostgres(rows []rowID) sqltext.Statement {
 	var ids, nonces []byte
 	lowest, highest := rows[0].id, rows[0].id
 	for _, r := range rows {
 		ids, nonces = strconv.AppendInt(append(ids, ','), r.id, 10), strconv.AppendInt(append(nonces, ','), r.nonce, 10)
 		lowest, highest = min(lowest, r.id), max(highest, r.id)
 	}
-	return statement{
-		`DELETE FROM {} WHERE id BETWEEN ? AND ? AND ((id, nonce) IN (SELECT s.id, s.nonce FROM unnest((SELECT ?::bigint[]), (SELECT ?::bigint[])) AS s (id, nonce))) IS TRUE AND ` + planEachTime,
-		[]any{lowest, highest, "{" + string(ids[1:]) + "}", "{" + string(nonces[1:]) + "}", true},
-	}
+	return sqltext.Of(
+		`DELETE FROM {} WHERE id BETWEEN ? AND ? AND ((id, nonce) IN (SELECT s.id, s.nonce FROM unnest((SELECT ?::bigint[]), (SELECT ?::bigint[])) AS s (id, nonce))) IS TRUE AND `+planEachTime,
+		lowest, highest, "{"+string(ids[1:])+"}", "{"+string(nonces[1:])+"}", true,
+	)
 }
 
 // deleteOnMySQL looks each row up by its key. With IN, MariaDB may scan the table, and then waits for
 // every writer that has added a row. Without the casts, MySQL may compare the nonces as floats.
-func deleteOnMySQL(rows []rowID) statement {
+func deleteOnMySQL(rows []rowID) sqltext.Statement {
 	args := make([]any, 0, 2*len(rows))
 	for _, r := range rows {
 		args = append(args, r.id, r.nonce)
 	}
 	sent := `SELECT CAST(? AS SIGNED) AS id, CAST(? AS SIGNED) AS nonce` + strings.Repeat(` UNION ALL SELECT CAST(? AS SIGNED), CAST(? AS SIGNED)`, len(rows)-1)
-	return statement{`DELETE {} FROM (` + sent + `) AS _sent STRAIGHT_JOIN {} FORCE INDEX (PRIMARY) ON {}.id = _sent.id AND {}.nonce = _sent.nonce`, args}
+	return sqltext.Of(`DELETE {} FROM (`+sent+`) AS _sent STRAIGHT_JOIN {} FORCE INDEX (PRIMARY) ON {}.id = _sent.id AND {}.nonce = _sent.nonce`, args...)
 }
 
 // deleteOnSQLite passes the rows as JSON, so that one statement, and one sync of the file, is enough.
-func deleteOnSQLite(rows []rowID) statement {
+func deleteOnSQLite(rows []rowID) sqltext.Statement {
 	var pairs []byte
 	for _, r := range rows {
 		pairs = strconv.AppendInt(append(pairs, ",["...), r.id, 10)
 		pairs = append(strconv.AppendInt(append(pairs, ','), r.nonce, 10), ']')
 	}
-	return statement{
+	return sqltext.Of(
 		`DELETE FROM {} WHERE (id, nonce) IN (SELECT json_extract(sent.value, '$[0]'), json_extract(sent.value, '$[1]') FROM json_each(?) AS sent)`,
-		[]any{"[" + string(pairs[1:]) + "]"},
-	}
+		"["+string(pairs[1:])+"]",
+	)
 }

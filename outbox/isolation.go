@@ -39,19 +39,19 @@ var readCommitted = &sql.TxOptions{Isolation: sql.LevelReadCommitted, ReadOnly: 
 // asReadCommitted returns a write that sets its own level. The server runs both statements as one
 // transaction and commits it unasked, so a frozen relay keeps no lock (rule 10). Such a message cannot have
 // parameters. Text is therefore written in hexadecimal, where nothing needs escaping.
-func asReadCommitted(st statement) statement {
+func asReadCommitted(st sqltext.Statement) sqltext.Statement {
 	var b strings.Builder
 	b.WriteString(`SET TRANSACTION ISOLATION LEVEL READ COMMITTED; `)
-	for i, part := range strings.Split(st.template, "?") {
-		if b.WriteString(part); i == len(st.args) {
+	for i, part := range strings.Split(st.Template, "?") {
+		if b.WriteString(part); i == len(st.Args) {
 			break
 		}
-		switch arg := st.args[i].(type) {
+		switch arg := st.Args[i].(type) {
 		case string:
 			fmt.Fprintf(&b, `(SELECT convert_from(decode('%x', 'hex'), 'UTF8'))`, arg)
 		case int, int64, bool:
 			fmt.Fprintf(&b, `(%v)`, arg)
 		}
 	}
-	return sqlOf(b.String())
+	return sqltext.Of(b.String())
 }

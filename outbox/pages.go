@@ -12,14 +12,14 @@ const pageRows = 10_000
 
 // eachPage divides the table from an ID on into ranges of up to pageRows rows, and visits them in order
 // while visit wants more.
-func (s *store) eachPage(ctx context.Context, from int64, visit func(page statement) (wantsMore bool, _ error)) error {
+func (s *store) eachPage(ctx context.Context, from int64, visit func(page sqltext.Statement) (wantsMore bool, _ error)) error {
 	var st stride
 	for wantsMore := true; wantsMore && from <= highestID; {
 		if err := st.read(ctx, s, from, func(r idRange) (err error) {
 			var n int
 			var last sql.NullInt64
 			ids := s.lowest(`id`, s.inRange(r), pageRows)
-			if err := s.queryRow(ctx, sqlOf(`SELECT max(id), count(*) FROM (`+ids.template+`) AS page`, ids.args...), &last, &n); err != nil {
+			if err := s.queryRow(ctx, sqltext.Of(`SELECT max(id), count(*) FROM (`+ids.Template+`) AS page`, ids.Args...), &last, &n); err != nil {
 				return err
 			}
 			if n == pageRows {
@@ -51,7 +51,7 @@ func (st *stride) read(ctx context.Context, s *store, from int64, try func(idRan
 			return err
 		}
 		var top int64
-		if s.queryRow(ctx, statement{template: `SELECT max(id) FROM {}`}, &top) != nil {
+		if s.queryRow(ctx, sqltext.Of(`SELECT max(id) FROM {}`), &top) != nil {
 			return err
 		}
 		width := (min(r.last, top) - base) / 4
@@ -63,9 +63,9 @@ func (st *stride) read(ctx context.Context, s *store, from int64, try func(idRan
 }
 
 // list returns the first rows from an ID on that meet a condition. See collect for fields.
-func list[T FailedRow | WaitingRow](ctx context.Context, s *store, from int64, limit int, columns string, condition statement, fields func(*T) []any) (all []T, _ error) {
-	err := s.eachPage(ctx, from, func(page statement) (bool, error) {
-		found, err := collect(ctx, s, s.lowest(columns, page.and(` AND `, condition), limit-len(all)), fields)
+func list[T FailedRow | WaitingRow](ctx context.Context, s *store, from int64, limit int, columns string, condition sqltext.Statement, fields func(*T) []any) (all []T, _ error) {
+	err := s.eachPage(ctx, from, func(page sqltext.Statement) (bool, error) {
+		found, err := collect(ctx, s, s.lowest(columns, page.Add(` AND `).Join(condition), limit-len(all)), fields)
 		all = append(all, found...)
 		return len(all) < limit, err
 	})

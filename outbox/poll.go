@@ -108,7 +108,7 @@ func (s *session) pollHeads(ctx context.Context, r idRange) (page, error) {
 	return page{heads: heads, through: r.last}, err
 }
 
-func (s *session) selectRows(ctx context.Context, condition statement) (selection, error) {
+func (s *session) selectRows(ctx context.Context, condition sqltext.Statement) (selection, error) {
 	limit := s.sizer.next()
 	sel, err := s.store.selectRows(ctx, s.at, condition, limit, s.cfg.batchBytes)
 	if s.sizer.selected(len(sel.rows), sel.size); sqltext.IsTimeout(err) {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -116,7 +117,7 @@ func (s *store) setFailure(ctx context.Context, id rowID, cause error) error {
 	if isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce); isSet || err != nil {
 		return err
 	}
-	waiting, err := column[int64](ctx, s, sqlOf(`SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce))
+	waiting, err := column[int64](ctx, s, sqltext.Of(`SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce))
 	if len(waiting) > 0 {
 		return fmt.Errorf("row %d cannot be sent, but %w", id.id, s.noEffect(`UPDATE {}`))
 	}

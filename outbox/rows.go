@@ -42,14 +42,14 @@ const fewRows = 256
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")
 
 // withBatch returns a query for the lowest IDs, whose first column is the state's batch (rule 7).
-func (s *store) withBatch(at progress, columns string, condition statement, limit int) statement {
+func (s *store) withBatch(at progress, columns string, condition sqltext.Statement, limit int) sqltext.Statement {
 	st := s.lowest(`coalesce((SELECT batch FROM {_state} WHERE id = 1 AND box = ?), -1), `+columns, condition, limit)
-	st.args = slices.Insert(st.args, 0, any(at.box))
+	st.Args = slices.Insert(st.Args, 0, any(at.box))
 	return st
 }
 
 // selectRows returns the rows with the lowest IDs, up to the first that has failed.
-func (s *store) selectRows(ctx context.Context, at progress, condition statement, maxRows, maxBytes int) (sel selection, _ error) {
+func (s *store) selectRows(ctx context.Context, at progress, condition sqltext.Statement, maxRows, maxBytes int) (sel selection, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var scanner rowScanner
@@ -79,7 +79,7 @@ func (s *store) selectRows(ctx context.Context, at progress, condition statement
 }
 
 // selectHeads returns those with the lowest IDs.
-func (s *store) selectHeads(ctx context.Context, at progress, condition statement, limit int) (heads []head, _ error) {
+func (s *store) selectHeads(ctx context.Context, at progress, condition sqltext.Statement, limit int) (heads []head, _ error) {
 	var batch, failureLength, id, keyHash integer
 	var topic string
 	columns := []any{&batch, &failureLength, &id, &keyHash, &topic}
@@ -107,24 +107,24 @@ func (s *store) headsOf(ctx context.Context, at progress, ids []int64) ([]head, 
 func (s *store) hasRow(ctx context.Context, g gap, skippedTopics []string, hasFailedKeys bool) (bool, error) {
 	condition := s.inRange(g.idRange)
 	if g.isJoined && hasFailedKeys {
-		condition.template += ` AND ` + s.hasNoFailedKey()
+		condition.Template += ` AND ` + s.hasNoFailedKey()
 	}
 	if g.isJoined && len(skippedTopics) > 0 {
-		condition.template += ` AND topic NOT IN (` + sqltext.Repeat("?", len(skippedTopics)) + `)`
+		condition.Template += ` AND topic NOT IN (` + sqltext.Repeat("?", len(skippedTopics)) + `)`
 		for _, name := range skippedTopics {
-			condition.args = append(condition.args, name)
+			condition.Args = append(condition.Args, name)
 		}
 	}
 	// MariaDB scans past the end of a range until it meets a live row. Upward, that is every row that has
 	// been deleted since the oldest snapshot.
-	condition.template += ` ORDER BY id DESC LIMIT 1`
+	condition.Template += ` ORDER BY id DESC LIMIT 1`
 	ids, err := column[int64](ctx, s, s.where(`id`, condition))
 	return len(ids) > 0, err
 }
 
 // firstTopics returns the topics of at least the first n rows from an ID on.
 func (s *store) firstTopics(ctx context.Context, from int64, n int) (topics []string, _ error) {
-	err := s.eachPage(ctx, from, func(page statement) (bool, error) {
+	err := s.eachPage(ctx, from, func(page sqltext.Statement) (bool, error) {
 		found, err := column[string](ctx, s, s.where(`DISTINCT topic`, page))
 		topics, n = append(topics, found...), n-pageRows
 		return n > 0, err

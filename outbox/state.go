@@ -35,7 +35,7 @@ type state struct {
 // readState fails if a relay of that name must not use the outbox.
 func (s *store) readState(ctx context.Context, name string) (st state, _ error) {
 	var minVersion int
-	err := s.queryRow(ctx, sqlOf(`SELECT min_version, name, box, batch, "position", owner, heartbeat FROM {_state}`),
+	err := s.queryRow(ctx, sqltext.Of(`SELECT min_version, name, box, batch, "position", owner, heartbeat FROM {_state}`),
 		&minVersion, &st.name, &st.box, &st.batch, &st.position, &st.owner, &st.heartbeat)
 	switch {
 	case errors.Is(err, sql.ErrNoRows):
@@ -61,7 +61,7 @@ func (s *store) takeLease(ctx context.Context, seen lease, owner, name string) (
 	if isHeld || err != nil {
 		return isHeld, err
 	}
-	unchanged, err := column[int64](ctx, s, sqlOf(`SELECT id FROM {_state} WHERE owner = ? AND heartbeat = ?`, seen.owner, seen.heartbeat))
+	unchanged, err := column[int64](ctx, s, sqltext.Of(`SELECT id FROM {_state} WHERE owner = ? AND heartbeat = ?`, seen.owner, seen.heartbeat))
 	if len(unchanged) > 0 { // no other relay was quicker
 		return false, s.noEffect(`UPDATE {_state}`)
 	}

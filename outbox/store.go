@@ -30,11 +30,11 @@ func (s *store) exec(ctx context.Context, template string, args ...any) (bool, e
 }
 
 func (s *store) execOn(ctx context.Context, conn *sql.Conn, template string, args ...any) (changed int64, _ error) {
-	st := statement{template, args}
+	st := sqltext.Of(template, args...)
 	if s.isolation.isStrict.Load() {
 		st = asReadCommitted(st)
 	}
-	res, err := conn.ExecContext(ctx, s.table.Expand(st.template), st.args...)
+	res, err := conn.ExecContext(ctx, s.table.Expand(st.Template), st.Args...)
 	if err != nil {
 		return 0, err
 	}
@@ -75,7 +75,7 @@ func (s *store) noEffect(template string) error {
 var errEnough = errors.New("no more rows are needed")
 
 // query calls scan for each row of the result.
-func (s *store) query(ctx context.Context, st statement, scan func(*sql.Rows) error) error {
+func (s *store) query(ctx context.Context, st sqltext.Statement, scan func(*sql.Rows) error) error {
 	if err := s.learnIsolation(ctx); err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ type querier interface {
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
 }
 
-func (s *store) queryOn(ctx context.Context, db querier, st statement, scan func(*sql.Rows) error) error {
+func (s *store) queryOn(ctx context.Context, db querier, st sqltext.Statement, scan func(*sql.Rows) error) error {
 	run := db.QueryContext
 	if s.isolation.isStrict.Load() {
 		tx, err := db.BeginTx(ctx, readCommitted)
@@ -98,7 +98,7 @@ func (s *store) queryOn(ctx context.Context, db querier, st statement, scan func
 		defer func() { _ = tx.Commit() }() // a rollback would count as a failure in the server's statistics
 		run = tx.QueryContext
 	}
-	rows, err := run(ctx, s.table.Expand(st.template), st.args...)
+	rows, err := run(ctx, s.table.Expand(st.Template), st.Args...)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (s *store) queryOn(ctx context.Context, db querier, st statement, scan func
 }
 
 // queryRow is for a query with one row at most. Without one, it returns sql.ErrNoRows.
-func (s *store) queryRow(ctx context.Context, st statement, columns ...any) error {
+func (s *store) queryRow(ctx context.Context, st sqltext.Statement, columns ...any) error {
 	missing := sql.ErrNoRows
 	err := s.query(ctx, st, func(rows *sql.Rows) error {
 		missing = nil
@@ -124,7 +124,7 @@ func (s *store) queryRow(ctx context.Context, st statement, columns ...any) erro
 }
 
 // collect returns the results of a query, or none after an error. fields says where the columns go.
-func collect[T any](ctx context.Context, s *store, st statement, fields func(*T) []any) (values []T, _ error) {
+func collect[T any](ctx context.Context, s *store, st sqltext.Statement, fields func(*T) []any) (values []T, _ error) {
 	if err := s.query(ctx, st, func(rows *sql.Rows) error {
 		var v T
 		err := rows.Scan(fields(&v)...)
@@ -137,6 +137,6 @@ func collect[T any](ctx context.Context, s *store, st statement, fields func(*T)
 }
 
 // column is collect for one column.
-func column[T int64 | string](ctx context.Context, s *store, st statement) ([]T, error) {
+func column[T int64 | string](ctx context.Context, s *store, st sqltext.Statement) ([]T, error) {
 	return collect(ctx, s, st, func(v *T) []any { return []any{v} })
 }

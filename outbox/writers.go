@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -52,12 +53,12 @@ func (w *writers) prove(ctx context.Context, s *store, top int64) (final int64, 
 	// There is no result if the proof would not hold. A server that only imitates pg_locks does not list this
 	// statement's own lock. A prepared transaction, which has no pid, may have changed its virtual ID. A
 	// replica does not see the primary's writers. And a sequence with a cache hands out IDs in any order.
-	err := s.queryRow(ctx, statement{`SELECT greatest((SELECT id FROM {} WHERE ` + above.template + ` ORDER BY id DESC LIMIT 1), ?::bigint),
+	err := s.queryRow(ctx, sqltext.Of(`SELECT greatest((SELECT id FROM {} WHERE `+above.Template+` ORDER BY id DESC LIMIT 1), ?::bigint),
 			coalesce(string_agg(virtualtransaction, ' ') FILTER (WHERE mode = 'RowExclusiveLock'), '')
 		FROM pg_locks WHERE relation = ?::text::regclass AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		HAVING bool_or(pid = pg_backend_pid()) AND bool_and(pid IS NOT NULL) AND NOT pg_is_in_recovery()
 			AND (SELECT seqcache = 1 FROM pg_sequence WHERE seqrelid = pg_get_serial_sequence(?, 'id')::regclass)`,
-		append(above.args, top, name, name)}, &top, &open)
+		append(above.Args, top, name, name)...), &top, &open)
 	if errors.Is(err, sql.ErrNoRows) {
 		return 0, nil
 	} else if err != nil {

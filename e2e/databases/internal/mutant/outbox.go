@@ -133,6 +133,6 @@ func init() {
 		relayMutant("relay-other-boxes-ignored", "^TestRestoreFromBeforeAResetSendsNothingAgain$",
 			Edit{recovery, "q.at.batch > 0 && err == nil", "false"}),
 		relayMutant("relay-mariadb-delete-in", "^TestRowThatCommitsLateIsSent$/mariadb",
-			Edit{deletion, "`DELETE {} FROM (` + sent + `) AS _sent STRAIGHT_JOIN {} FORCE INDEX (PRIMARY) ON {}.id = _sent.id AND {}.nonce = _sent.nonce`", "`DELETE FROM {} WHERE (id, nonce) IN (` + sent + `)`"}),
+			Edit{deletion, "`DELETE {} FROM (`+sent+`) AS _sent STRAIGHT_JOIN {} FORCE INDEX (PRIMARY) ON {}.id = _sent.id AND {}.nonce = _sent.nonce`", "`DELETE FROM {} WHERE (id, nonce) IN (` + sent + `)`"}),
 	)
 }
