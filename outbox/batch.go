@@ -79,6 +79,7 @@ func (s *session) sendAndDelete(stop context.Context, rows []row) error {
 	if err := s.delete(ctx, sent, next); err != nil {
 		return err
 	}
+	s.floor.pass(sent)
 	s.sizer.sent(len(rows), time.Since(began) < s.cfg.timeout/4)
 	return nil
 }

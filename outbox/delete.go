@@ -22,7 +22,8 @@ const advance = `UPDATE {_state} SET batch = ?, "position" = ? WHERE box = ? AND
 func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, to progress) error {
 	advanceArgs := []any{to.batch, to.position, from.box, from.batch}
 	return s.onConn(ctx, func(conn *sql.Conn) error {
-		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= limit {
+		// For a large batch, RETURNING costs more than a second statement.
+		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= min(limit, maxListed) {
 			del := deleteOnPostgres(rows)
 			both := `WITH sent AS (` + del.Template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
 			if n, err := s.execOn(ctx, conn, both, slices.Concat(del.Args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {

@@ -50,7 +50,7 @@ func (f *floor) start() int64 { return f.next - margin }
 func (f *floor) isStray(id int64) bool { return id < f.next && !f.gaps.contains(id) }
 
 // advance accounts for a poll that has read all rows from start to the ID through. The floor stops at the
-// first that is ready to be sent, until a later poll finds it gone.
+// first that is ready to be sent.
 func (f *floor) advance(rows []head, through int64) {
 	if through == highestID {
 		if through = f.top; len(rows) > 0 {
@@ -74,6 +74,15 @@ func (f *floor) advance(rows []head, through int64) {
 	}
 	if f.shortcut != nil && f.next > f.shortcut.last {
 		f.shortcut = nil
+	}
+}
+
+// pass spares the next poll the rows at the floor that have been deleted.
+func (f *floor) pass(deleted []rowID) {
+	for _, r := range deleted {
+		if r.id == f.next {
+			f.next++
+		}
 	}
 }
 

@@ -58,6 +58,7 @@ func (m *tableModel) poll(batch int) (hasMore bool) {
 	for _, r := range ready[:min(len(ready), batch)] {
 		require.EqualValues(m, slices.Index(m.rows, rowReady), r.id, "a row was overtaken")
 		m.rows[r.id] = rowGone
+		m.floor.pass([]rowID{{id: r.id}})
 	}
 	return hasMore || len(ready) > 0
 }

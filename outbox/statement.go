@@ -22,12 +22,11 @@ func (s *store) number(n int64) sqltext.Statement {
 // it. Setting plan_cache_mode instead would take a transaction (rule 10), or change the caller's connections.
 const planEachTime = `(? OR (SELECT count(*) FROM generate_series(1, 1000000000)) = 0)`
 
-func (s *store) planned(condition sqltext.Statement) sqltext.Statement {
-	if s.table.Dialect == sqltext.Postgres {
-		return condition.Add(` AND `+planEachTime, true)
-	}
-	return condition
-}
+// preferIndex is a condition for PostgreSQL that is always true, for queries in the order of the IDs. Its
+// subquery never runs either, but adds the same large cost to every scan. Among scans that cost nearly the
+// same, the planner keeps the one that needs no sort. So even the plan for an empty table uses the index, and
+// a poll need not be planned each time.
+const preferIndex = `(id = id OR id IN (SELECT count(*) FROM generate_series(1, 1000000)))`
 
 // looksNarrow is a condition for PostgreSQL that is always true, and is evaluated once. Each term makes the
 // planner expect a third as many rows, until a range looks like a single row, for which it takes an index
@@ -40,7 +39,7 @@ func (s *store) inRange(r idRange) sqltext.Statement {
 	if s.table.Dialect == sqltext.Postgres {
 		condition.Template += looksNarrow
 	}
-	return s.planned(condition)
+	return condition
 }
 
 // among returns the condition for at least one ID. There may be more than a statement can have parameters.
@@ -50,7 +49,7 @@ func (s *store) among(ids []int64) sqltext.Statement {
 		list = strconv.AppendInt(append(list, ','), id, 10)
 	}
 	if s.table.Dialect == sqltext.Postgres {
-		return s.planned(sqltext.Of(`id = ANY ((SELECT ?::bigint[])::bigint[])`, "{"+string(list[1:])+"}"))
+		return sqltext.Of(`id = ANY ((SELECT ?::bigint[])::bigint[])`, "{"+string(list[1:])+"}")
 	}
 	return sqltext.Of(`id IN (` + string(list[1:]) + `)`)
 }
@@ -66,14 +65,22 @@ func (s *store) hasNoFailedKey() string {
 
 // where returns a query that finds its rows by their IDs.
 func (s *store) where(columns string, condition sqltext.Statement) sqltext.Statement {
-	from := ` FROM {}`
-	if s.table.Dialect == sqltext.MySQL {
-		from += ` FORCE INDEX (PRIMARY)`
-	}
-	return sqltext.Of(`SELECT ` + columns + from).Add(` WHERE `).Join(condition)
+	return s.selectBy(columns, sqltext.Of(planEachTime, true)).Join(condition)
 }
 
 // lowest is like where, for the rows with the lowest IDs.
 func (s *store) lowest(columns string, condition sqltext.Statement, limit int) sqltext.Statement {
-	return s.where(columns, condition).Add(` ORDER BY id LIMIT ?`, limit)
+	return s.selectBy(columns, sqltext.Of(preferIndex)).Join(condition).Add(` ORDER BY id LIMIT ?`, limit)
+}
+
+// selectBy returns a query up to its condition.
+func (s *store) selectBy(columns string, postgresHint sqltext.Statement) sqltext.Statement {
+	query := sqltext.Of(`SELECT ` + columns + ` FROM {}`)
+	switch s.table.Dialect {
+	case sqltext.Postgres:
+		return query.Add(` WHERE `).Join(postgresHint).Add(` AND `)
+	case sqltext.MySQL:
+		return query.Add(` FORCE INDEX (PRIMARY) WHERE `)
+	}
+	return query.Add(` WHERE `)
 }

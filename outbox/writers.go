@@ -49,11 +49,11 @@ func (w *writers) observe(top int64, open []string) (final int64) {
 func (w *writers) prove(ctx context.Context, s *store, top int64) (final int64, _ error) {
 	w.dueAt = time.Now().Add(proveEvery)
 	var open string
-	above, name := s.inRange(idRange{top + 1, highestID}), s.table.Expand(`{}`)
+	above, name := s.where(`id`, s.inRange(idRange{top + 1, highestID})), s.table.Expand(`{}`)
 	// There is no result if the proof would not hold. A server that only imitates pg_locks does not list this
 	// statement's own lock. A prepared transaction, which has no pid, may have changed its virtual ID. A
 	// replica does not see the primary's writers. And a sequence with a cache hands out IDs in any order.
-	err := s.queryRow(ctx, sqltext.Of(`SELECT greatest((SELECT id FROM {} WHERE `+above.Template+` ORDER BY id DESC LIMIT 1), ?::bigint),
+	err := s.queryRow(ctx, sqltext.Of(`SELECT greatest((`+above.Template+` ORDER BY id DESC LIMIT 1), ?::bigint),
 			coalesce(string_agg(virtualtransaction, ' ') FILTER (WHERE mode = 'RowExclusiveLock'), '')
 		FROM pg_locks WHERE relation = ?::text::regclass AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		HAVING bool_or(pid = pg_backend_pid()) AND bool_and(pid IS NOT NULL) AND NOT pg_is_in_recovery()
