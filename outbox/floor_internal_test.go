@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -64,7 +66,7 @@ func (m *tableModel) poll(batch int) (hasMore bool) {
 }
 
 func (m *tableModel) checkGaps(below int64) (isRewound bool) {
-	ids, ranges := m.floor.gaps.checks(below)
+	ids, ranges := m.floor.gaps.checks(below, usualLookups)
 	for _, id := range ids {
 		ranges = append(ranges, gap{idRange: idRange{id, id}})
 	}
@@ -134,7 +136,7 @@ func TestGapsBetweenWaitingRowsAreCheckedInPages(t *testing.T) {
 	m := newTableModel(t)
 	m.add(3*pageRows, rowGone, rowWaiting)
 	m.drain()
-	_, ranges := m.floor.gaps.checks(m.floor.start())
+	_, ranges := m.floor.gaps.checks(m.floor.start(), usualLookups)
 	require.Len(t, ranges, 3)
 	for _, g := range ranges {
 		require.LessOrEqual(t, len(m.visible(g.idRange, len(m.rows))), pageRows)
@@ -152,4 +154,19 @@ func TestIDIsFinalOnceItsWritersHaveEnded(t *testing.T) {
 	require.EqualValues(t, 10, w.observe(30, []string{"c"}))
 	require.Zero(t, w.observe(40, []string{"c"}))
 	require.EqualValues(t, 50, w.observe(50, nil))
+}
+
+func TestOnlySlowScansRaiseTheLookups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var l lookups
+		for _, took := range []time.Duration{time.Millisecond, time.Second, time.Millisecond, time.Second} {
+			l.scanned(took)
+			require.Equal(t, usualLookups, l.limit())
+		}
+		l.scanned(time.Second)
+		l.scanned(0)
+		require.Equal(t, pageRows, l.limit())
+		time.Sleep(raiseFor) // the bubble's clock
+		require.Equal(t, usualLookups, l.limit())
+	})
 }

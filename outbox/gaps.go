@@ -20,10 +20,8 @@ type gap struct {
 	isJoined bool // it spans several gaps, and the rows that wait between them
 }
 
-const (
-	maxGaps    = 1024 // beyond that, the older half is joined
-	maxLookups = 256  // how many IDs are checked one by one
-)
+// maxGaps is how many there may be before the older half is joined.
+const maxGaps = 1024
 
 func (g *gaps) contains(id int64) bool {
 	i, _ := slices.BinarySearchFunc(g.list, id, func(p gap, id int64) int { return cmp.Compare(p.last, id) })
@@ -109,7 +107,7 @@ func (g *gaps) join(list []gap) (joined []gap) {
 
 // checks divides the gaps below an ID into single IDs to look up, and a few ranges to scan. The latest get
 // the lookups, because the deleted rows between them are the least likely to have been purged.
-func (g *gaps) checks(below int64) (ids []int64, ranges []gap) {
+func (g *gaps) checks(below int64, maxLookups int) (ids []int64, ranges []gap) {
 	for _, p := range slices.Backward(g.below(below)) {
 		if p.isJoined || p.last-p.first >= int64(maxLookups-len(ids)) {
 			ranges = append(ranges, p)

@@ -14,6 +14,7 @@ type survey struct {
 	holds   holds
 	writers writers
 	stride  stride
+	lookups lookups
 
 	passed     int // waiting rows in the last poll
 	reviewedAt time.Time

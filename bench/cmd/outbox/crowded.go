@@ -219,6 +219,7 @@ func (f *filler) failKey(ctx context.Context) error {
 }
 
 // rowsPerInsert leaves no unused IDs on MariaDB, which reserves 1, 2, 4 and so on for an INSERT ... SELECT.
+// The last INSERT of a fill leaves some hundreds, as a rollback of that many rows would.
 const rowsPerInsert = 1<<13 - 1
 
 func (f *filler) fill(ctx context.Context, from, to int) error {

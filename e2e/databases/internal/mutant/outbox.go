@@ -20,6 +20,7 @@ func init() {
 		restore  = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
+		gapCheck                        = "outbox/gapcheck.go"
 		review, store, writers          = "outbox/review.go", "outbox/store.go", "outbox/writers.go"
 		sender, state, worker           = "outbox/sender.go", "outbox/state.go", "outbox/worker.go"
 	)
@@ -27,9 +28,9 @@ func init() {
 		relayMutant(NoReceipts, crash+"before_delete",
 			Edit{recovery, "s.delete(ctx, sequence.rows, sequence.at)", "s.delete(ctx, nil, sequence.at)"}),
 
-		relayMutant("relay-01-gaps-unchecked", late+"narrow/mariadb", Edit{review, "len(ids)+len(ranges) == 0", "true"}),
-		relayMutant("relay-01-ranges-unchecked", late+"joined/mariadb", Edit{review, "if hasRow {", "if false {"}),
-		relayMutant("relay-01-gap-finds-held-row", "^TestPutBackAmongGapsTakesFewPolls$", Edit{review, "hasRow && g.isJoined", "false"}),
+		relayMutant("relay-01-gaps-unchecked", late+"narrow/mariadb", Edit{gapCheck, "len(ids)+len(ranges) == 0", "true"}),
+		relayMutant("relay-01-ranges-unchecked", late+"joined/mariadb", Edit{gapCheck, "if hasRow {", "if false {"}),
+		relayMutant("relay-01-gap-finds-held-row", "^TestPutBackAmongGapsTakesFewPolls$", Edit{gapCheck, "hasRow && g.isJoined", "false"}),
 		relayMutant("relay-01-no-proof", late+"narrow/postgres", Edit{writers, "'RowExclusiveLock'", "''"}),
 		relayMutant("relay-01-cached-sequence", "^TestSequenceWithACacheProvesNothing$", Edit{writers, "seqcache = 1", "true"}),
 		relayMutant("relay-01-put-back-stays-below", "^TestRowsBehindAFailedOneAreNotOvertaken$/put_back/sqlite",
@@ -122,7 +123,7 @@ func init() {
 		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{store, "sqltext.IsReadOnly(err)", "false"}),
 
 		Mutant{Name: "relay-16-no-pages", Package: "./plantest", Test: plans, Edits: []Edit{{"outbox/pages.go", "10_000", "1_000_000"}}},
-		relayMutant("relay-16-whole-gap", "^TestQueryThatTheDatabaseCancelsIsDivided$/gap", Edit{review, "g.last-g.first < 4*margin", "true"}),
+		relayMutant("relay-16-whole-gap", "^TestQueryThatTheDatabaseCancelsIsDivided$/gap", Edit{gapCheck, "g.last-g.first < 4*margin", "true"}),
 		relayMutant("relay-16-no-stride", "^TestQueryThatTheDatabaseCancelsIsDivided$/poll", Edit{"outbox/pages.go", "width < 4*margin", "true"}),
 
 		relayMutant("relay-17-serializable-queries", strict, Edit{"outbox/isolation.go", "sql.LevelReadCommitted", "sql.LevelDefault"}),
