@@ -28,7 +28,7 @@ func (a audit) checkCommitted(ctx context.Context) error {
 		})
 		switch {
 		case err == nil, ctx.Err() != nil:
-			return nil
+			return nil //nolint:nilerr // a stop is no error
 		case errors.Is(err, ErrDatabaseBehind):
 			return fail("check", err)
 		}
