@@ -21,7 +21,7 @@ func (h *handler) start(loop *loopcall.Loop) {
 // checkCommitted checks the last marks in the group's commit metadata. It retries until it has a result.
 func (a audit) checkCommitted(ctx context.Context) error {
 	var warnings transport.Warnings
-	for backoff := time.Second; ; backoff = min(2*backoff, time.Minute) {
+	for attempt := 1; ; attempt++ {
 		err := guard(ctx, func() error {
 			o := committedOffsets(ctx, a.loop.Transport, a.loop.Group)
 			return errors.Join(a.check(ctx, o.positions), o.err)
@@ -33,6 +33,6 @@ func (a audit) checkCommitted(ctx context.Context) error {
 			return fail("check", err)
 		}
 		a.loop.Transport.LogOrSlog(warnings.Level("check"), "inbox", "cannot compare the database with the group", "group", a.loop.Group, "err", err)
-		wait.Sleep(ctx, backoff)
+		wait.Doubling(time.Second, time.Minute).Sleep(ctx, attempt)
 	}
 }

@@ -19,7 +19,6 @@ type skippedTopics struct {
 	failures map[string]int // since a row of the topic was last sent
 	summary  error          // cached by err
 
-	yielding  []string
 	yieldedAt time.Time // when the last yield began
 	yieldsAt  time.Time // when the next may
 }
@@ -79,17 +78,19 @@ func (s *skippedTopics) due() (names []string) {
 func (s *skippedTopics) yield(topic string) {
 	if now := time.Now(); !now.Before(s.yieldsAt) && !s.has(topic) {
 		s.add(topic)
-		s.yielding, s.yieldedAt = append(s.yielding, topic), now
+		s.yieldedAt = now
 	}
 }
 
 // othersHadTurn notes that a poll has found the next rows of the other topics, or that there are none. It
 // returns the topics that have only yielded, for the caller to release.
 func (s *skippedTopics) othersHadTurn() (yielded []string) {
-	for _, t := range s.byName {
-		t.owesTurn = false
+	for name, t := range s.byName {
+		if t.owesTurn = false; t.err == nil {
+			yielded = append(yielded, name)
+		}
 	}
-	if yielded, s.yielding = s.yielding, nil; len(yielded) > 0 {
+	if len(yielded) > 0 {
 		s.yieldsAt = time.Now().Add(time.Since(s.yieldedAt))
 	}
 	return yielded

@@ -19,7 +19,7 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
-// Patterns for the relay's statements. On PostgreSQL, one statement both deletes and advances.
+// Patterns for the relay's statements. On PostgreSQL, one statement both deletes a small batch and advances.
 const (
 	sqlReadState = `^SELECT min_version`
 	sqlTakeLease = `SET owner = .+, name`
