@@ -24,3 +24,12 @@ func (e *exitError) Unwrap() error { return e.err }
 func exitf(code int, format string, args ...any) error {
 	return &exitError{code, fmt.Errorf(format, args...)}
 }
+
+// remedyError is an error whose message leads up to a command, which is printed on a line of its own.
+type remedyError struct {
+	err     error
+	command string
+}
+
+func (e *remedyError) Error() string { return e.err.Error() }
+func (e *remedyError) Unwrap() error { return e.err }

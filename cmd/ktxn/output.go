@@ -1,13 +1,13 @@
 package main
 
 import (
+	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"unicode/utf8"
 )
 
@@ -64,29 +64,30 @@ func printJSON[T any](w io.Writer, v T) error {
 	return err
 }
 
-// printTable writes rows as aligned columns, or each as a JSON object.
+// printTable writes rows as aligned columns, or each as a JSON object. It calls cells twice for each row, so
+// that it need not hold the text of a million rows.
 func printTable[T any](a *app, rows []T, header []string, cells func(T) []string) error {
+	out := bufio.NewWriter(a.stdout)
 	if a.format == formatJSON {
 		for _, row := range rows {
-			if err := printJSON(a.stdout, row); err != nil {
+			if err := printJSON(out, row); err != nil {
 				return err
 			}
 		}
-		return nil
+		return out.Flush()
 	}
-	table := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, strings.Join(header, "\t"))
+	t := newTable(a.pageOf(a.stdout), header)
 	for _, row := range rows {
-		line := cells(row)
-		for i := range line {
-			line[i] = escape(line[i])
-		}
-		fmt.Fprintln(table, strings.Join(line, "\t"))
+		t.measure(cells(row))
 	}
-	return table.Flush()
+	fmt.Fprint(out, t.formatHeader())
+	for _, row := range rows {
+		fmt.Fprint(out, t.format(cells(row)))
+	}
+	return out.Flush()
 }
 
-// notef writes a line for the operator that is not a result.
+// notef writes a message for the operator that is not a result.
 func (a *app) notef(format string, args ...any) {
-	fmt.Fprintln(a.stderr, escape(fmt.Sprintf(format, args...)))
+	fmt.Fprint(a.stderr, a.pageOf(a.stderr).paragraph("", fmt.Sprintf(format, args...)))
 }

@@ -87,7 +87,10 @@ func (a *app) run(ctx context.Context, args []string) int {
 	if !started {
 		text = strings.Join(strings.Fields(text), " ") // cobra's suggestions span lines
 	}
-	fmt.Fprintln(a.stderr, "ktxn:", escape(text))
+	a.notef("ktxn: %s", text)
+	if e, ok := errors.AsType[*remedyError](err); ok {
+		fmt.Fprint(a.stderr, pasteLine(e.command))
+	}
 	if code == exitUsage {
 		fmt.Fprintf(a.stderr, "Run '%s --help' for usage.\n", cmd.CommandPath())
 	}

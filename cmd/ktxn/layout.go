@@ -1,0 +1,114 @@
+package main
+
+import (
+	"io"
+	"os"
+	"strconv"
+	"strings"
+
+	"github.com/rivo/uniseg"
+	"golang.org/x/term"
+)
+
+// page is the number of columns that text must fit. It is 0 for a pipe or a file, where a script expects
+// each row or message on one line. No text is ever cut, and no word is broken, so an ID can be copied.
+type page int
+
+const (
+	narrowestPage = 40
+	columnGap     = 2
+)
+
+// pageOf returns the page of stdout or stderr. The variable COLUMNS overrides it.
+func (a *app) pageOf(stream io.Writer) page {
+	if columns, err := strconv.Atoi(a.getenv("COLUMNS")); err == nil && columns > 0 {
+		return page(max(columns, narrowestPage))
+	}
+	f, ok := stream.(*os.File)
+	if !ok || !isTerminal(f) {
+		return 0
+	}
+	if columns, _, err := term.GetSize(int(f.Fd())); err == nil && columns > 0 {
+		return page(max(columns, narrowestPage))
+	}
+	return 80 // a container's terminal may have no size
+}
+
+// paragraph returns the label and the escaped text, with a final newline. Further lines begin below the text.
+func (p page) paragraph(label, text string) string {
+	text = escape(text)
+	if p == 0 {
+		return label + text + "\n"
+	}
+	var b strings.Builder
+	b.WriteString(label)
+	indent := uniseg.StringWidth(label)
+	column := indent
+	for i, word := range strings.Split(text, " ") {
+		width := uniseg.StringWidth(word)
+		if column > indent && column+1+width > int(p) {
+			b.WriteString("\n" + strings.Repeat(" ", indent))
+			column = indent
+		} else if i > 0 {
+			b.WriteByte(' ')
+			column++
+		}
+		b.WriteString(word)
+		column += width
+	}
+	return b.String() + "\n"
+}
+
+// pasteLine returns a command from shell.Join on a line of its own. It is never wrapped, since a part of a
+// command can do something else than the whole.
+func pasteLine(command string) string { return "    " + escape(command) + "\n" }
+
+// table lays out rows in aligned columns. The columns that do not fit the page go below their row.
+type table struct {
+	page   page
+	header []string
+	widths []int
+}
+
+func newTable(p page, header []string) *table {
+	t := &table{p, header, make([]int, len(header))}
+	t.measure(header)
+	return t
+}
+
+// measure must be called for every row before any is formatted.
+func (t *table) measure(cells []string) {
+	for i, cell := range cells {
+		t.widths[i] = max(t.widths[i], uniseg.StringWidth(escape(cell)))
+	}
+}
+
+// fitting returns the number of columns that fit side by side.
+func (t *table) fitting() int {
+	used := 0
+	for i, width := range t.widths {
+		if t.page > 0 && i > 0 && used+width > int(t.page) {
+			return i
+		}
+		used += width + columnGap
+	}
+	return len(t.widths)
+}
+
+func (t *table) formatHeader() string { return t.format(t.header[:t.fitting()]) }
+
+func (t *table) format(cells []string) string {
+	var line, below strings.Builder
+	last := t.fitting() - 1
+	for i, cell := range cells {
+		switch cell = escape(cell); {
+		case i < last:
+			line.WriteString(cell + strings.Repeat(" ", t.widths[i]-uniseg.StringWidth(cell)+columnGap))
+		case i == last:
+			line.WriteString(cell + "\n")
+		case cell != "" && cell != "-":
+			below.WriteString(t.page.paragraph("  "+strings.ToLower(t.header[i])+": ", cell))
+		}
+	}
+	return line.String() + below.String()
+}
