@@ -170,7 +170,8 @@ func TestDatabaseRestartMakesNoDeadLetters(t *testing.T) {
 			k.awaitHit(midway)
 			server.Kill()
 			midway.Release()
-			k.await("retries", func() bool { return len(k.failed("inbox: begin")) >= 4 })
+			// A call that comes a second after the last check of the floor fails at that check, before it begins.
+			k.await("retries", func() bool { return len(k.failed("inbox: begin"))+len(k.failed("inbox: check")) >= 4 })
 			require.NoError(t, server.Restart(t.Context()))
 			loop.finish()
 			require.NotEmpty(t, k.failed("inbox: roll back"))
