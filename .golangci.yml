@@ -81,7 +81,7 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/topicname/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/topicname/*.go", "**/internal/replaytag/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
@@ -107,6 +107,7 @@ linters:
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/replaytag
             - github.com/ktxn/ktxn/internal/member
         layer-3-netclient:
           list-mode: lax
@@ -128,6 +129,7 @@ linters:
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/replaytag
             - github.com/ktxn/ktxn/internal/member
         layer-4-session:
           list-mode: lax
@@ -149,6 +151,7 @@ linters:
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/replaytag
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
@@ -171,6 +174,7 @@ linters:
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/replaytag
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
@@ -198,6 +202,7 @@ linters:
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/scheduler
+            - github.com/ktxn/ktxn/internal/replaytag
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession

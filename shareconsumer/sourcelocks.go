@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -137,9 +138,12 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 		return peeked
 	}
 	defer cl.Close()
-	recs := cl.PollRecords(ctx, peekRecords).Records()
-	if len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
-		return peeked
+	var recs []*kgo.Record
+	for len(recs) == 0 {
+		if recs = cl.PollRecords(ctx, peekRecords).Records(); len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
+			return peeked
+		}
+		recs = slices.DeleteFunc(recs, func(r *kgo.Record) bool { return replaytag.IsForOther(r, s.proto.group) })
 	}
 	r := &Record{Record: recs[rand.IntN(len(recs))]}
 	s.proto.hooks.readDirectly([]*Record{r})

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/committer"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -58,7 +59,7 @@ type runner struct {
 func (r *runner) run(stop context.Context) error {
 	r.contexts = member.NewContexts(stop, r.cfg.StopTimeout)
 	defer r.contexts.Cancel()
-	r.deadLetters = member.DeadLetters{Topic: r.cfg.DeadLetterTopic, Name: r.cfg.Name, Number: r.id, StackOf: stackOf}
+	r.deadLetters = member.DeadLetters{Topic: r.cfg.DeadLetterTopic, Group: r.cfg.Group, Name: r.cfg.Name, Number: r.id, StackOf: stackOf}
 	if err := r.open(); err != nil {
 		return r.startFailed(err)
 	}
@@ -90,6 +91,7 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 		Ordering: scheduler.Unordered, Concurrency: 1, MaxRecords: 500, AtLeastOnce: r.cfg.Mode == AtLeastOnce,
 		MaxBytes: math.MaxInt64 / 2, // the numbers of records are the limit
 		Retry:    scheduler.Postpone, MaxBackoff: r.cfg.MaxBackoff, StopTimeout: r.cfg.StopTimeout,
+		IsForOther: func(rec *shareconsumer.Record) bool { return replaytag.IsForOther(rec.Record, r.cfg.Group) },
 	}
 	if n, err := parseInt32(r.cfg.Consumer["max.poll.records"], 1); err == nil {
 		cfg.MaxRecords = int(n)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/committer"
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
@@ -35,7 +36,7 @@ type application[R comparable] struct {
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
 	return &application[R]{
 		l: l, number: number, contexts: contexts, record: record,
-		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Name: l.group, Number: number, StackOf: stackOf},
+		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Group: l.group, Name: l.group, Number: number, StackOf: stackOf},
 	}
 }
 
@@ -77,6 +78,7 @@ func (a *application[R]) run(
 ) error {
 	cfg := &a.l.cfg
 	sched.Describe = func(r R, err error) error { return errorOf(a.record(r), err) }
+	sched.IsForOther = func(r R) bool { return replaytag.IsForOther(a.record(r), a.l.group) }
 	sched.Concurrency, sched.MaxRecords, sched.MaxBytes, sched.CommitWhenIdle = cfg.concurrency, cfg.maxRecords, cfg.maxBufferedBytes, true
 	sched.Retry, sched.IsolateRetries, sched.RetryFor = scheduler.Search, cfg.concurrency == 1, cfg.retryFor
 	sched.DeadLetters, sched.MaxBackoff = cfg.deadLetters != "", maxBackoff

@@ -99,6 +99,8 @@ type Application[R comparable] interface {
 type Call[R comparable] struct {
 	*scheduler.Call[R]
 
+	// Records lacks those of the scheduler's call that were replayed for another group.
+	Records []R
 	// Ctx is done when the call is undone or has timed out, or when StopTimeout has passed.
 	Ctx context.Context
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must

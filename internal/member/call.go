@@ -45,8 +45,8 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 			ctx, stop = context.WithTimeout(live, timeout)
 			defer stop()
 		}
-		inv := m.cfg.Application.NewInvocation(Call[R]{
-			Call: sc, Ctx: ctx,
+		inv := m.newInvocation(Call[R]{
+			Call: sc, Records: sc.Records, Ctx: ctx,
 			Join:        func() error { return m.join(live, sc, c) },
 			RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
 		})

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 )
 
@@ -19,6 +20,8 @@ import (
 type DeadLetters struct {
 	// Topic is empty if there are none.
 	Topic string
+	// Group is the group that reads the records.
+	Group string
 	// Name and Number identify the member.
 	Name   string
 	Number int
@@ -61,16 +64,29 @@ func Reject[R comparable](ctx context.Context, c Committer[R], source Source[R],
 		return nil
 	}
 	recs := RecordsOf(rejected)
-	var letters []*kgo.Record
-	if d.Topic != "" {
-		for i, r := range source.AsRead(recs) {
-			letter := d.letterOf(r, rejected[i].Err)
-			letter.Context = WithValues(ctx, r.Context) //nolint:fatcontext // each letter has its own, with its record's trace
-			letters = append(letters, letter)
-		}
-		d.sawKeyless = slices.ContainsFunc(letters, func(r *kgo.Record) bool { return r.Key == nil })
+	if d.Topic == "" {
+		return c.Reject(ctx, recs, nil)
 	}
-	return c.Reject(ctx, recs, letters)
+	var own, forOthers []R
+	var letters []*kgo.Record
+	for i, r := range source.AsRead(recs) {
+		// Such a record can reach the delivery limit with its neighbors. A replay of its dead letter would
+		// make this group process it a second time.
+		if replaytag.IsForOther(r, d.Group) {
+			forOthers = append(forOthers, recs[i])
+			continue
+		}
+		letter := d.letterOf(r, rejected[i].Err)
+		letter.Context = WithValues(ctx, r.Context) //nolint:fatcontext // each letter has its own, with its record's trace
+		own, letters = append(own, recs[i]), append(letters, letter)
+	}
+	d.sawKeyless = slices.ContainsFunc(letters, func(r *kgo.Record) bool { return r.Key == nil })
+	if len(forOthers) > 0 {
+		if err := c.Reject(ctx, forOthers, nil); err != nil {
+			return err
+		}
+	}
+	return c.Reject(ctx, own, letters)
 }
 
 // RecordsOf returns the rejected records.
@@ -86,7 +102,7 @@ func RecordsOf[R comparable](rejected []scheduler.Rejection[R]) []R {
 // They replace those of an earlier failure, which a replayed dead letter has.
 func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		return strings.HasPrefix(h.Key, connectHeaders)
+		return strings.HasPrefix(h.Key, connectHeaders) || h.Key == replaytag.GroupHeader || h.Key == replaytag.Header
 	})
 	add := func(key, value string) { headers = append(headers, kgo.RecordHeader{Key: key, Value: []byte(value)}) }
 	add(connectHeaders+"topic", r.Topic)
@@ -99,6 +115,7 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	if stack := d.StackOf(cause); stack != nil {
 		add(connectHeaders+"exception.stacktrace", clip(string(stack)))
 	}
+	add(replaytag.GroupHeader, d.Group)
 	timestamp := r.Timestamp
 	if age := time.Since(timestamp); age > d.MaxAge || age < -maxClockSkew {
 		if !slices.ContainsFunc(headers, func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }) {

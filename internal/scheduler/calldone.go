@@ -88,13 +88,13 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 // keepProcessed leaves the accepted and rejected records in a call. It requeues and returns the
 // others.
 func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Record[R]) {
-	if res.Mark.Verdict == Accept && len(res.Marks) == 0 {
+	if res.Mark.Verdict == Accept && !res.Mark.Skipped && len(res.Marks) == 0 {
 		c.Accepted = c.Records
 		return nil
 	}
 	kept := c.records[:0]
 	for _, r := range c.records {
-		switch m := res.markOf(r.Value); m.Verdict {
+		switch m := res.MarkOf(r.Value); m.Verdict {
 		case Accept:
 			c.Accepted, kept = append(c.Accepted, r.Value), append(kept, r)
 			if m.Skipped {
@@ -239,7 +239,7 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 	var failed, rejected []*Record[R]
 	var cause *error
 	for _, r := range recs {
-		m := res.markOf(r.Value)
+		m := res.MarkOf(r.Value)
 		if m.Err != nil && (cause == nil || len(res.Marks) > 0) {
 			cause = new(m.Err)
 		}

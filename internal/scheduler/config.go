@@ -36,6 +36,9 @@ type Config[R comparable] struct {
 	// FitsGaps, if set, lets ByKey commit records that follow an unfinished one. It reports whether the
 	// source can store an offset with its ranges.
 	FitsGaps func(Offset) bool
+	// IsForOther, if set, reports whether a record was replayed for another group. The application never gets
+	// such a record, so it cannot serve as a probe.
+	IsForOther func(R) bool
 	// Describe, if set, adds a record's position to its error.
 	Describe func(R, error) error
 
@@ -89,6 +92,8 @@ const (
 
 func (c *Config[R]) isOrdered() bool { return c.Ordering != Unordered }
 func (c *Config[R]) isSerial() bool  { return c.Concurrency == 1 }
+
+func (c *Config[R]) isForOther(value R) bool { return c.IsForOther != nil && c.IsForOther(value) }
 
 func (c *Config[R]) describe(value R, err error) error {
 	if c.Describe == nil {

@@ -137,12 +137,12 @@ func countRequeued[R comparable](res *Result[R]) (n int) {
 }
 
 func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
-	return !res.Undo && slices.ContainsFunc(c.Records, func(r R) bool { return res.markOf(r).Verdict == Accept })
+	return !res.Undo && slices.ContainsFunc(c.Records, func(r R) bool { return res.MarkOf(r).Verdict == Accept })
 }
 
 // measureCall sizes the next fetches by a call that has returned.
 func (s *Scheduler[R]) measureCall(c *Call[R], res *Result[R]) {
-	if s.cfg.isOrdered() || c.Probe {
+	if s.cfg.isOrdered() || c.Probe || res.Mark.Skipped {
 		return
 	}
 	size, t := &s.deliveries.size, timing{len(c.Records), max(time.Microsecond, s.now.Sub(c.Began))}

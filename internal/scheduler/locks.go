@@ -50,7 +50,7 @@ func (s *Scheduler[R]) startRelease() {
 func (s *Scheduler[R]) released(res *Result[R]) {
 	var last []*Record[R]
 	for _, r := range s.releasing {
-		if m := res.markOf(r.Value); m.Verdict == Reject {
+		if m := res.MarkOf(r.Value); m.Verdict == Reject {
 			r.cause, last = &m.Err, append(last, r)
 			s.setState(r, queued)
 		} else {

@@ -102,7 +102,11 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 	var best *Record[R]
 	bestRank := math.MaxInt
 	keys := make(map[uint64]bool)
-	for r, n := failing, 0; r != nil && n <= maxProbeDistance; r, n = r.next, n+1 {
+	for r, n := failing, 0; r != nil && n <= maxProbeDistance; r = r.next {
+		if s.cfg.isForOther(r.Value) {
+			continue
+		}
+		n++
 		key, hasKey := s.cfg.Key(r.Value)
 		rank := probeRank(r, hasKey && keys[key])
 		keys[key] = keys[key] || hasKey
@@ -141,7 +145,7 @@ func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
 
 func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
 	s.backOff(&s.probeBackoff, searchBackoff, s.seq)
-	switch m := res.markOf(c.Records[0]); {
+	switch m := res.MarkOf(c.Records[0]); {
 	case res.Undo && m.Verdict != Retry:
 		s.undo(c)
 		s.applyMarks(nil, res, c)
@@ -230,8 +234,8 @@ func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
 	if len(c.records) != 1 || len(c.Accepted) != 1 || c.Alone || !s.wantsReserve() || s.tokens.isSpent(c.records[0].token) {
 		return false
 	}
-	g := c.records[0].retry
-	return s.searched > 1 || g == nil || !g.isSearched()
+	r := c.records[0]
+	return !s.cfg.isForOther(r.Value) && (s.searched > 1 || r.retry == nil || !r.retry.isSearched())
 }
 
 // needsTrialForReserve reports whether a call's record should become the reserve, but its result

@@ -64,7 +64,8 @@ type Result[R comparable] struct {
 	Notice *Failure
 }
 
-func (r *Result[R]) markOf(value R) Mark {
+// MarkOf returns the mark that applies to a record.
+func (r *Result[R]) MarkOf(value R) Mark {
 	if m, ok := r.Marks[value]; ok {
 		return m
 	}

@@ -1,0 +1,105 @@
+package txnloop_test
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/replaytag"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// replayForOther writes n records with the number -1 to partition 0, as a replay for another group does.
+func (k *kit) replayForOther(n int) {
+	k.Helper()
+	recs := make([]*kgo.Record, n)
+	for i := range recs {
+		recs[i] = &kgo.Record{Topic: k.in, Value: []byte("-1")}
+		recs[i].Headers = []kgo.RecordHeader{replaytag.For(recs[i], "other")}
+	}
+	require.NoError(k, k.raw.ProduceSync(k.Context(), recs...).FirstErr())
+}
+
+func TestReplayForAnotherGroupIsCommittedWithoutACall(t *testing.T) {
+	on(t, alsoKafka, 1, func(k *kit) {
+		for range 3 {
+			k.replayForOther(2)
+			k.produce(2)
+		}
+		var log callLog
+		p := k.run(log.wrap(k.mirror))
+		k.finished()
+		k.replayForOther(1)
+		k.eventually("all is committed", func() bool { return p.Stats().Records == 13 })
+		require.NotContains(k, log.all(), -1)
+	})
+}
+
+func TestReplayThatFailsAgainGetsADeadLetterWithItsGroup(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		r := &kgo.Record{Topic: k.in, Value: []byte("0")}
+		r.Headers = []kgo.RecordHeader{{Key: replaytag.GroupHeader, Value: []byte("earlier")}, replaytag.For(r, k.group)}
+		require.NoError(k, k.raw.ProduceSync(k.Context(), r).FirstErr())
+		k.sent++
+		k.produce(1)
+		k.run(k.failing(oneOf(0)), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		k.finished(0)
+		ours := slices.DeleteFunc(k.records(k.letters)[0].Headers, func(h kgo.RecordHeader) bool {
+			return h.Key != replaytag.GroupHeader && h.Key != replaytag.Header
+		})
+		require.Equal(k, []kgo.RecordHeader{{Key: "__ktxn.errors.group", Value: []byte(k.group)}}, ours)
+	})
+}
+
+// withEachKindOfCall runs a test with a batch handler, with Each, and with concurrent calls.
+func withEachKindOfCall(t *testing.T, test func(k *kit, run func(txnloop.Handler))) {
+	for _, kind := range []struct {
+		each        bool
+		concurrency int
+	}{{false, 1}, {true, 1}, {true, 4}} {
+		t.Run(fmt.Sprintf("%+v", kind), func(t *testing.T) {
+			on(t, []setup{cooperative, withClaims}, 1, func(k *kit) {
+				k.keys = 5
+				test(k, func(h txnloop.Handler) {
+					if kind.each {
+						h = oneByOne(h)
+					}
+					k.run(h, txnloop.Concurrency(kind.concurrency), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+				})
+			})
+		})
+	}
+}
+
+func TestReplayForAnotherGroupDoesNotHideAnOutage(t *testing.T) {
+	withEachKindOfCall(t, func(k *kit, run func(txnloop.Handler)) {
+		k.replayForOther(1)
+		k.produce(1)
+		k.replayForOther(3)
+		var recovered atomic.Bool
+		run(k.failing(func(int) bool { return !recovered.Load() }))
+		for range 10 {
+			k.pass(5 * time.Second)
+			k.replayForOther(1)
+		}
+		require.LessOrEqual(k, k.committed(0), int64(1))
+		recovered.Store(true)
+		k.finished()
+	})
+}
+
+func TestPoisonRecordIsFoundAmongReplaysForAnotherGroup(t *testing.T) {
+	withEachKindOfCall(t, func(k *kit, run func(txnloop.Handler)) {
+		k.produce(2)
+		k.replayForOther(1100) // more than a probe may overtake
+		k.produce(1)
+		k.replayForOther(3)
+		run(k.failing(oneOf(1)))
+		k.finished(1)
+	})
+}
