@@ -1,0 +1,72 @@
+// Command ktxn-aws prints the credentials that AWS's standard chain finds, in the format of a credential_process.
+// The ktxn command runs it to sign in to Amazon MSK.
+//
+// It is a module of its own, so that users of the library do not depend on AWS's SDK.
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
+	"github.com/aws/aws-sdk-go-v2/service/sts"
+)
+
+func main() { os.Exit(run(context.Background(), os.Args[1:], os.Stdout, os.Stderr)) }
+
+// identity says whose credentials are wanted. The zero value leaves that to the environment.
+type identity struct{ profile, roleARN, sessionName, stsRegion string }
+
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) (exitCode int) {
+	var id identity
+	flags := flag.NewFlagSet("ktxn-aws", flag.ContinueOnError)
+	flags.SetOutput(stderr)
+	flags.StringVar(&id.profile, "profile", "", "the profile in AWS's shared files")
+	flags.StringVar(&id.roleARN, "role-arn", "", "a role to assume")
+	flags.StringVar(&id.sessionName, "role-session-name", "", "the name of the role's session (default ktxn)")
+	flags.StringVar(&id.stsRegion, "sts-region", "", "the region in which roles are assumed")
+	if flags.Parse(args) != nil {
+		return 2
+	}
+	if flags.NArg() > 0 { // "ktxn-aws help" must not print a secret
+		flags.Usage()
+		return 2
+	}
+	if err := id.printCredentials(ctx, stdout); err != nil {
+		fmt.Fprintln(stderr, err)
+		return 1
+	}
+	return 0
+}
+
+func (id identity) printCredentials(ctx context.Context, w io.Writer) error {
+	cfg, err := config.LoadDefaultConfig(ctx,
+		config.WithSharedConfigProfile(id.profile), config.WithRegion(id.stsRegion), config.WithDefaultRegion("aws-global"))
+	if err != nil {
+		return err
+	}
+	provider := cfg.Credentials
+	if id.roleARN != "" {
+		provider = stscreds.NewAssumeRoleProvider(sts.NewFromConfig(cfg), id.roleARN, func(o *stscreds.AssumeRoleOptions) {
+			o.RoleSessionName = cmp.Or(id.sessionName, "ktxn")
+		})
+	}
+	found, err := provider.Retrieve(ctx)
+	if err != nil {
+		return err
+	}
+	response := processcreds.CredentialProcessResponse{
+		Version: 1, AccessKeyID: found.AccessKeyID, SecretAccessKey: found.SecretAccessKey, SessionToken: found.SessionToken,
+	}
+	if found.CanExpire {
+		response.Expiration = &found.Expires
+	}
+	return json.NewEncoder(w).Encode(response)
+}
