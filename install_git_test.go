@@ -32,6 +32,16 @@ func TestInstallFromGit(t *testing.T) {
 		require.Contains(t, goCommand(t, bin, "version", "-m", ktxn), run(t, ".", "git", "rev-parse", "HEAD")[:12])
 	})
 
+	t.Run("ktxn-aws", func(t *testing.T) {
+		bin := t.TempDir()
+		t.Setenv("GOBIN", bin)
+		goCommand(t, t.TempDir(), "install", module+"/cmd/ktxn-aws@latest")
+		t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+		t.Setenv("AWS_ACCESS_KEY_ID", "made-up")
+		t.Setenv("AWS_SECRET_ACCESS_KEY", "made-up")
+		require.Contains(t, run(t, bin, filepath.Join(bin, "ktxn-aws")), `"AccessKeyId":"made-up"`)
+	})
+
 	t.Run("library", func(t *testing.T) {
 		app := newModule(t, `import _ "`+module+`/txnloop"`+"\n\nfunc main() {}")
 		goCommand(t, app, "get", module)

@@ -68,6 +68,9 @@ func TestInstallLineIsEnoughToBuild(t *testing.T) {
 func requireOnlyLibraryDependencies(t *testing.T, app string) {
 	t.Helper()
 	require.NotRegexp(t, `cobra|pflag|progressbar|pkcs12|magiconair|prometheus|opentelemetry`, string(read(t, filepath.Join(app, "go.mod"))))
+	graph := goCommand(t, app, "list", "-m", "-e", "all") // the download cache lacks some .info files
+	require.Contains(t, graph, "github.com/twmb/franz-go")
+	require.NotRegexp(t, `(?i)aws|smithy|azure|cloud\.google`, graph)
 }
 
 // downloadCache returns the user's download cache as a module proxy.
