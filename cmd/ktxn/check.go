@@ -16,11 +16,13 @@ func (a *app) checkCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "Check the cluster's features, and a loop's ACLs and settings",
-		Long: `Print which features of ktxn the cluster supports. With --group, also check what a loop would lack,
-with the fix for each. Connect with the loop's credentials: the ACLs checked are those of the connection.
+		Long: `Print which features of ktxn the cluster supports. With --group, also check what
+a loop would lack, with the fix for each. Connect with the loop's credentials:
+the ACLs checked are those of the connection.
 
-It changes nothing, and does not disturb a running loop. The exit code is 4 if something required is missing.`,
-		Example: "  ktxn check\n  ktxn check --group billing --topic orders --output-topic invoices --dead-letter-topic bad-orders",
+It changes nothing, and does not disturb a running loop. The exit code is 4 if
+something required is missing.`,
+		Example: "  ktxn check\n  ktxn check --group billing --topic orders --output-topic invoices \\\n    --dead-letter-topic bad-orders",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := validateCheckFlags(cmd, loop); err != nil {
@@ -68,6 +70,21 @@ func validateCheckFlags(cmd *cobra.Command, loop check.Loop) error {
 	return nil
 }
 
+func formatCheck(p page, r check.Result) string {
+	line := r.Check
+	if r.Detail != "" {
+		line += ": " + r.Detail
+	}
+	text, fixLabel := p.paragraph(fmt.Sprintf("%-13s", r.Status), line), fmt.Sprintf("%13sfix:", "")
+	switch {
+	case r.FixIsCommand():
+		return text + fixLabel + "\n" + pasteLine(r.Fix)
+	case r.Fix != "":
+		return text + p.paragraph(fixLabel+" ", r.Fix)
+	}
+	return text
+}
+
 func (a *app) printChecks(results []check.Result) error {
 	counts := make(map[check.Status]int)
 	var text strings.Builder
@@ -75,14 +92,10 @@ func (a *app) printChecks(results []check.Result) error {
 		r := &results[i]
 		counts[r.Status]++
 		r.Detail = claimAdvice.Replace(r.Detail)
-		line := r.Check
-		if r.Detail != "" {
-			line += ": " + r.Detail
+		if rest, ok := strings.CutPrefix(r.Fix, "ktxn "); ok {
+			r.Fix = a.suggestCommand() + " " + rest // or it could go to the cluster of KTXN_BROKERS
 		}
-		fmt.Fprintf(&text, "%-13s%s\n", r.Status, escape(line))
-		if r.Fix != "" {
-			fmt.Fprintf(&text, "%13sfix: %s\n", "", escape(r.Fix))
-		}
+		text.WriteString(formatCheck(a.pageOf(a.stdout), *r))
 	}
 	if a.format == formatJSON {
 		if err := printTable(a, results, nil, nil); err != nil {

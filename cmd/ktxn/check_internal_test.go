@@ -42,7 +42,7 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	drafts := []string{"keeping prepared transactions", "transaction heartbeats", "transactional acknowledgements"}
 	old := embeddedHangKit(t, txntest.TransactionVersion(0))
 	require.ElementsMatch(t, append(drafts, "transaction version 2", "two-phase commit", "share groups with a claim log"), old.check(t, exitOK).with(check.Unsupported))
-	require.Contains(t, old.expect(t, exitOK, "check").stdout, "unsupported  transaction version 2: transaction.version is 0; needs Kafka 4.0\n             fix: kafka-features.sh")
+	require.Contains(t, old.expect(t, exitOK, "check").stdout, "unsupported  transaction version 2: transaction.version is 0; needs Kafka 4.0\n             fix:\n    kafka-features.sh")
 	require.Contains(t, old.check(t, exitFound, "--group", "g", "--share").with(check.Missing), "share groups with a claim log")
 
 	all := embeddedHangKit(t, txntest.KIP939(), txntest.KIP1309(), txntest.KIP1289(txntest.LocksHeld))
@@ -66,7 +66,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	require.NoError(t, err)
 	defer nc.Close()
 	require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), nc, "g", map[string]string{"share.auto.offset.reset": "latest", "share.isolation.level": "read_committed"}))
-	k.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Fix)[1:]...)
+	invocation{}.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Fix)[1:]...)
 	require.Contains(t, k.check(t, exitOK, append(loop, "--dead-letter-topic", "letters")...).with(check.Warning), "max.message.bytes of letters")
 
 	require.Contains(t, k.check(t, exitFound, append(loop, "--claim-log", "out")...)["claim log out"].Detail, "3 partitions")

@@ -74,7 +74,8 @@ func (a *app) claimsCreateCommand() *cobra.Command {
 		Use:   "create",
 		Short: "Create a claim log, or validate an existing one",
 		Long: `Create the topic that makes share groups exactly once: one partition, unlimited
-retention, and the replication of the transaction log. An existing topic is only validated.`,
+retention, and the replication of the transaction log. An existing topic is only
+validated.`,
 		Args: cobra.NoArgs,
 	}
 	topic := addClaimLogFlag(cmd)
@@ -158,11 +159,11 @@ func (a *app) printClaimLogCreation(c claimLogCreation) error {
 	if c.ReplicationFactor > 0 {
 		replicas = "replication factor " + strconv.Itoa(c.ReplicationFactor)
 	}
-	lines := []string{fmt.Sprintf("%s claim log %s with one partition and %s:", verb, c.ClaimLog, replicas)}
+	lines := []string{a.pageOf(a.stdout).paragraph("", fmt.Sprintf("%s claim log %s with one partition and %s:", verb, c.ClaimLog, replicas))}
 	for _, name := range slices.Sorted(maps.Keys(c.Configs)) {
-		lines = append(lines, escape("  "+name+"="+c.Configs[name]))
+		lines = append(lines, escape("  "+name+"="+c.Configs[name])+"\n")
 	}
-	_, err := fmt.Fprintln(a.stdout, strings.Join(lines, "\n"))
+	_, err := fmt.Fprint(a.stdout, strings.Join(lines, ""))
 	return err
 }
 
@@ -180,8 +181,9 @@ func (a *app) claimsBumpCommand() *cobra.Command {
 		Use:   "bump GROUP",
 		Short: "Let a share group reprocess records after an offset reset",
 		Long: `Start a new generation, which discards the group's claims for all of its topics.
-Stop the members cleanly and reset the group's offsets first: every record that the group
-delivers afterward is processed, even if its output was committed before.`,
+Stop the members cleanly and reset the group's offsets first: every record that
+the group delivers afterward is processed, even if its output was committed
+before.`,
 		Args: cobra.ExactArgs(1),
 	}
 	topic := addClaimLogFlag(cmd)

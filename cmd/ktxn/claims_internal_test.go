@@ -161,11 +161,28 @@ func TestClaimsCommandsReportAnUnusableLog(t *testing.T) {
 	}
 }
 
-func TestClaimsBumpRejectsAnUnknownLogOrGroup(t *testing.T) {
-	k := newEmbeddedLoopKit(t)
-	require.Contains(t, k.ktxn(exitFailed, "claims", "bump", "billing", "--yes").stderr, "does not exist")
-	k.ktxn(exitOK, "claims", "create")
-	require.Contains(t, k.ktxn(exitFailed, "claims", "bump", "biling", "--yes").stderr, `no claims of group "biling"`)
+func TestClaimsCommandsChangeNothingWithAWrongName(t *testing.T) {
+	t.Parallel()
+	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
+		k.Needs(kafkatest.ShareGroups)
+		log := "--claim-log=" + kafkatest.UniqueID(t)
+		require.Contains(t, k.ktxn(exitFailed, "claims", "bump", log, "billing", "--yes").stderr, "does not exist")
+		k.ktxn(exitOK, "claims", "create", log)
+		require.Contains(t, k.ktxn(exitFailed, "claims", "bump", log, "biling", "--yes").stderr, `no claims of group "biling"`)
+		require.Empty(t, k.claimStatus(exitOK, log).Groups)
+
+		ordinary := "--claim-log=" + k.input
+		k.ktxn(exitFailed, "claims", "create", ordinary, "--topic-config", "segment.ms=600000")
+		k.ktxn(exitFailed, "claims", "bump", ordinary, "billing", "--yes")
+		configs, err := k.adm.DescribeTopicConfigs(k.Ctx(), k.input)
+		require.NoError(t, err)
+		for _, c := range configs[0].Configs {
+			require.NotContains(t, []string{"segment.ms=600000", "retention.ms=-1"}, c.Key+"="+c.MaybeValue())
+		}
+		ends, err := k.adm.ListEndOffsets(k.Ctx(), k.input)
+		require.NoError(t, err)
+		require.Zero(t, ends[k.input][0].Offset)
+	})
 }
 
 func TestClaimsStatusNamesAMissingACL(t *testing.T) {

@@ -67,8 +67,9 @@ func (a *app) claimsStatusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status [GROUP]",
 		Short: "Show a claim log's health, and a share group's progress in it",
-		Long: `Show a claim log's settings, size and open claims. With GROUP, also show that group's
-generation, last checkpoint and progress. Writes nothing, and exits with 4 if it finds a problem.`,
+		Long: `Show a claim log's settings, size and open claims. With GROUP, also show that
+group's generation, last checkpoint and progress. Writes nothing, and exits with
+4 if it finds a problem.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	topic := addClaimLogFlag(cmd)
@@ -144,7 +145,7 @@ func newClaimLogStatus(topic, group string, log *claimlog.Status) claimLogStatus
 
 func (a *app) printClaimLogStatus(s claimLogStatus) error {
 	field := func(name, format string, args ...any) {
-		fmt.Fprintf(a.stdout, "%-17s%s\n", name, escape(fmt.Sprintf(format, args...)))
+		fmt.Fprint(a.stdout, a.pageOf(a.stdout).paragraph(fmt.Sprintf("%-17s", name), fmt.Sprintf(format, args...)))
 	}
 	field("Claim log", "%s", s.ClaimLog)
 	field("Settings", "%s", s.Settings)

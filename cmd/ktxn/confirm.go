@@ -35,7 +35,7 @@ func (a *app) confirm(ctx context.Context, f changeFlags, prompt string) error {
 	if f.yes {
 		return nil
 	}
-	fmt.Fprintf(a.stderr, "%s [y/N] ", escape(prompt))
+	fmt.Fprint(a.stderr, strings.TrimSuffix(a.pageOf(a.stderr).paragraph("", prompt+" [y/N] "), "\n"))
 	typed := make(chan string, 1)
 	go func() {
 		line, _ := bufio.NewReader(io.LimitReader(a.stdin, 64)).ReadString('\n')

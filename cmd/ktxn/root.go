@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
@@ -51,10 +50,12 @@ func (a *app) run(ctx context.Context, args []string) int {
 	root.AddCommand(a.transactionCommands()...)
 	root.AddCommand(a.diagnosisCommands()...)
 	root.AddCommand(a.loopCommands()...)
+	root.AddCommand(a.versionCommand())
 	root.SetArgs(args)
 	root.SetIn(a.stdin)
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
+	fitHelp(root)
 
 	// Errors before a command starts are cobra's own, about flags and arguments.
 	started := false
@@ -97,15 +98,6 @@ func (a *app) run(ctx context.Context, args []string) int {
 	return code
 }
 
-const rootHelp = `Inspect, end and repair Kafka transactions.
-
-Connection settings come from flags, then from the environment, then from the file of
---command-config. Each connection flag and each property of that file has a variable,
-such as KTXN_BROKERS or KTXN_SSL_TRUSTSTORE_PASSWORD.
-
-Exit codes: 0 success, 1 failure, 2 bad usage or input, 3 cluster unreachable,
-4 a problem was found, 5 an outcome is unknown.`
-
 // withCancelCause adds the reason why the command was canceled, if it was, to its error.
 func withCancelCause(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
@@ -137,13 +129,6 @@ func beforeEachRun(cmd *cobra.Command, before func() error) {
 
 func completeFlag(cmd *cobra.Command, flag string, values ...string) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp)) // the flag exists
-}
-
-func moduleVersion() string {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "(devel)"
 }
 
 type lockedWriter struct {

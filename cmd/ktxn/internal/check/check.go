@@ -9,6 +9,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -38,6 +39,12 @@ type Result struct {
 	Status Status `json:"status"`
 	Detail string `json:"detail,omitempty"`
 	Fix    string `json:"fix,omitempty"`
+}
+
+// FixIsCommand reports whether Fix is a command line, as opposed to advice.
+func (r Result) FixIsCommand() bool {
+	program, _, _ := strings.Cut(r.Fix, " ")
+	return program == "ktxn" || strings.HasSuffix(program, ".sh")
 }
 
 // Loop describes a loop. Without a Group, only the cluster is checked.
