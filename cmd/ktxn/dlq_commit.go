@@ -55,7 +55,8 @@ func (r *replay) takeOver(ctx context.Context) error {
 		return err
 	}
 	if r.state.isOpen {
-		return fmt.Errorf("topic %q has an open transaction: another replay has taken over, or Kafka has lost a marker; if none is running, run ktxn hanging %[1]s", name)
+		err := fmt.Errorf("topic %q has an open transaction: another replay has taken over, or Kafka has lost a marker; if none is running, run", name)
+		return &remedyError{err, r.a.suggestCommand("hanging", name)}
 	}
 	return nil
 }
@@ -78,7 +79,7 @@ func (r *replay) commitSteps(ctx context.Context, partition int32, steps []repla
 		case isRejected && len(batch) > 1:
 			size = len(batch) / 2
 		case isRejected:
-			return cannotReplay(batch[0].deadLetter, err)
+			return r.explainStop(batch[0], err)
 		case errors.Is(err, txnsession.ErrLostMarker) && lostMarkers < maxLostMarkers: // the next Begin repairs it
 			lostMarkers++
 		default:
@@ -92,7 +93,7 @@ func (r *replay) commitSteps(ctx context.Context, partition int32, steps []repla
 func firstReplaySteps(steps []replayStep, n int) []replayStep {
 	bytes := 0
 	for i, step := range steps {
-		if bytes += step.size(); i == n || i > 0 && bytes > replayTxnBytes {
+		if bytes += step.Size(); i == n || i > 0 && bytes > replayTxnBytes {
 			return steps[:i]
 		}
 	}
@@ -101,11 +102,14 @@ func firstReplaySteps(steps []replayStep, n int) []replayStep {
 
 func (r *replay) count(partition int32, committed []replayStep, position int64) {
 	for _, step := range committed {
+		if !step.IsDeadLetter() {
+			r.result.NotLetters++
+		}
 		if step.skipReason != nil {
 			r.result.Skipped++
 		} else {
 			r.result.Replayed++
-			r.result.BySource[step.sourceTopic()]++
+			r.result.BySource[step.SourceTopic]++
 		}
 	}
 	for range position - r.state.next(partition) {
@@ -142,7 +146,7 @@ func (r *replay) produce(ctx context.Context, partition int32, steps []replaySte
 	var records []*kgo.Record
 	for _, step := range steps {
 		if step.skipReason == nil {
-			records = append(records, step.original(r.opts.keepTimestamps))
+			records = append(records, step.Restore(step.to, r.opts.keepTimestamps))
 		}
 	}
 	if err := r.out.ProduceSync(ctx, records...).FirstErr(); isRecordRejection(err) {
@@ -165,10 +169,7 @@ func (r *replay) produce(ctx context.Context, partition int32, steps []replaySte
 func (r *replay) noteSkips(verb string, steps []replayStep) {
 	for _, step := range steps {
 		if step.skipReason != nil {
-			if isTerminal(r.a.stderr) {
-				fmt.Fprint(r.a.stderr, "\r\x1b[K") // erases the progress bar
-			}
-			r.a.notef("%s dead letter %s: %v.", verb, step.place(), step.skipReason)
+			r.notef("%s %s: %v.", verb, step.name(), step.skipReason)
 		}
 	}
 }

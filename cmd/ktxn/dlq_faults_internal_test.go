@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -72,7 +73,8 @@ func replayWith(ctx context.Context, topic string, trap *replayTrap, opts ...kgo
 		return err
 	}
 	defer cl.Close()
-	a := &app{stdout: io.Discard, stderr: io.Discard}
+	a := &app{stdout: io.Discard, stderr: io.Discard, getenv: func(string) string { return "" }}
+	a.conn.addFlags(new(pflag.FlagSet))
 	return a.replayDeadLetters(ctx, &cluster{nc: nc, kgo: cl, adm: kadm.NewClient(cl)}, topic, replayOptions{})
 }
 
@@ -207,6 +209,17 @@ func TestReplayNamesEachMissingACL(t *testing.T) {
 	}
 	require.NoError(t, replay())
 	require.Equal(t, values, k.replayedValues())
+
+	// Once it sees a second group, it needs to know whether it may tag.
+	billing := k.replayReader("billing", k.input)
+	for _, name := range []string{billing, k.replayReader("shipping", k.input)} {
+		require.NoError(t, k.Kafka.Allow(k.Ctx(), user, group, name, kmsg.ACLOperationDescribe))
+	}
+	k.produce(k.letterFor(billing, "new"), k.letter("old", "connector.name", billing))
+	require.ErrorContains(t, replay(), "needs the DESCRIBE_CONFIGS ACL")
+	require.NoError(t, k.Kafka.Allow(k.Ctx(), user, topic, k.input, kmsg.ACLOperationDescribeConfigs))
+	require.ErrorContains(t, replay(), "do not show which group", "a hidden sink may have written the old letter")
+	require.Equal(t, []string{"0", "1", "new for " + billing}, k.replayedTags(k.input))
 }
 
 func TestDLQListWorksWithoutAccessToThePosition(t *testing.T) {

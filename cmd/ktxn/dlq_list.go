@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/topicname"
@@ -37,19 +38,21 @@ func (a *app) dlqListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list TOPIC",
 		Short: "List dead letters by cause",
-		Long: `List the committed dead letters in TOPIC, grouped by cause. Causes that differ only in
-numbers or IDs share a row. A dead letter is pending until a replay has sent or skipped it.`,
+		Long: `List the committed dead letters in TOPIC, grouped by cause. Causes that differ
+only in numbers or IDs share a row. A dead letter is pending until a replay has
+sent or skipped it. The headers of ktxn, Kafka Connect and Spring Kafka are
+understood.`,
 		Args: cobra.MatchAll(cobra.ExactArgs(1), validTopicNames),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.listDeadLetters(cmd.Context(), args[0], flags) },
 	}
 	cmd.Flags().BoolVar(&flags.records, "records", false, "list each dead letter")
-	cmd.Flags().BoolVar(&flags.pending, "pending", false, "list only the dead letters that are not replayed yet")
+	cmd.Flags().BoolVar(&flags.pending, "pending", false, "list only the dead letters that no replay has sent or skipped")
 	return cmd
 }
 
 // letterListing prints dead letters. isPending is nil if the replay's position is unknown.
 type letterListing interface {
-	add(d deadLetter, isPending *bool) error
+	add(d dlq.Letter, isPending *bool) error
 	flush() error
 }
 
@@ -59,9 +62,8 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 		return err
 	}
 	state, err := readReplayState(ctx, c, topic)
-	hasPositions := err == nil
 	if denied := err; !flags.pending && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)) {
-		state = new(replayState)
+		state = new(replayState) // without positions
 		if state.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
 			a.notef("Cannot tell which dead letters are pending: %v", denied)
 		}
@@ -73,51 +75,68 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	if flags.records {
 		listing = &recordListing{a: a}
 	}
-	var total, pending int64
-	for i, p := range state.letters.Partitions {
-		from, position := p.Start, state.next(int32(i))
-		if flags.pending {
-			from = position
-		}
-		if err := state.letters.Read(ctx, int32(i), from, func(records []*kgo.Record, _ int64) error {
-			for _, r := range records {
-				var isPending *bool
-				if hasPositions {
-					isPending = new(r.Offset >= position)
-				}
-				if total++; r.Offset >= position {
-					pending++
-				}
-				if err := listing.add(deadLetter{r}, isPending); err != nil {
-					return err
-				}
-			}
-			return nil
-		}); err != nil {
-			return err
-		}
-	}
-	if err := listing.flush(); err != nil {
+	counts, err := feedLetterListing(ctx, listing, state, flags.pending)
+	if err != nil {
 		return err
 	}
-	if hasPositions {
-		a.notef("Dead letters: %d listed, %d not replayed yet.", total, pending)
-	} else {
-		a.notef("Dead letters: %d listed.", total)
+	switch passed := counts.listed - counts.pending; {
+	case state.positions == nil:
+		a.notef("Dead letters: %d listed.", counts.listed)
+	case passed == 0:
+		a.notef("Dead letters: %d listed, %d pending.", counts.listed, counts.pending)
+	default: // the position does not tell the two apart
+		a.notef("Dead letters: %d listed, %d pending, %d either skipped or replayed.", counts.listed, counts.pending, passed)
+	}
+	if counts.notLetters > 0 {
+		a.notef("Not listed: %s without %s.", countOf(counts.notLetters, "record"), dlqKnownHeaders)
 	}
 	a.noteUnreachableLetters(state)
 	return nil
 }
 
+type letterCounts struct{ listed, pending, notLetters int }
+
+func feedLetterListing(ctx context.Context, listing letterListing, state *replayState, onlyPending bool) (counts letterCounts, _ error) {
+	for i, p := range state.letters.Partitions {
+		from, position := p.Start, state.next(int32(i))
+		if onlyPending {
+			from = position
+		}
+		if err := state.letters.Read(ctx, int32(i), from, func(records []*kgo.Record, _ int64) error {
+			for _, r := range records {
+				letter := dlq.Parse(r)
+				if !letter.IsDeadLetter() {
+					counts.notLetters++
+					continue
+				}
+				var isPending *bool
+				if state.positions != nil {
+					isPending = new(r.Offset >= position)
+				}
+				if counts.listed++; r.Offset >= position {
+					counts.pending++
+				}
+				if err := listing.add(letter, isPending); err != nil {
+					return err
+				}
+			}
+			return nil
+		}); err != nil {
+			return counts, err
+		}
+	}
+	return counts, listing.flush()
+}
+
 // causeRow summarizes the dead letters with one cause.
 type causeRow struct {
-	Cause        string      `json:"cause"` // of the example
-	Count        int64       `json:"count"`
-	Pending      *int64      `json:"pending"`
-	SourceTopics []string    `json:"source_topics"`
-	First        time.Time   `json:"first"`
-	Last         time.Time   `json:"last"`
-	Example      letterPlace `json:"example"`
+	Cause        string    `json:"cause"` // of the example
+	Count        int64     `json:"count"`
+	Pending      *int64    `json:"pending"`
+	SourceTopics []string  `json:"source_topics"`
+	First        time.Time `json:"first"`
+	Last         time.Time `json:"last"`
+	Example      dlq.Place `json:"example"`
 }
 
 type causeListing struct {
@@ -131,15 +150,15 @@ var variableText = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:x
 // causePattern is equal for causes that differ only in numbers and IDs. It has no digit.
 func causePattern(cause string) string { return variableText.ReplaceAllLiteralString(cause, "#") }
 
-func (l *causeListing) add(d deadLetter, isPending *bool) error {
-	cause, at := clipHeader(d.cause(), maxCauseBytes), d.Timestamp.UTC()
+func (l *causeListing) add(d dlq.Letter, isPending *bool) error {
+	cause, at := clipHeader(d.Cause(), maxCauseBytes), d.Timestamp.UTC()
 	pattern := causePattern(cause)
 	if l.causes[pattern] == nil && len(l.causes) >= maxCauses {
 		cause, pattern = "(other causes)", "0"
 	}
 	row := l.causes[pattern]
 	if row == nil {
-		row = &causeRow{Cause: cause, SourceTopics: []string{}, First: at, Last: at, Example: d.place()}
+		row = &causeRow{Cause: cause, SourceTopics: []string{}, First: at, Last: at, Example: d.Place()}
 		if isPending != nil {
 			row.Pending = new(int64)
 		}
@@ -154,7 +173,7 @@ func (l *causeListing) add(d deadLetter, isPending *bool) error {
 	if at.After(row.Last) {
 		row.Last = at
 	}
-	source := clipHeader(d.sourceTopic(), topicname.MaxLen)
+	source := clipHeader(d.SourceTopic, topicname.MaxLen)
 	if i, found := slices.BinarySearch(row.SourceTopics, source); !found && source != "" && len(row.SourceTopics) < maxCauseSources {
 		row.SourceTopics = slices.Insert(row.SourceTopics, i, source)
 	}
@@ -168,23 +187,46 @@ func (l *causeListing) flush() error {
 	if len(rows) == 0 {
 		return nil
 	}
-	return printTable(l.a, rows, []string{"COUNT", "PENDING", "SOURCE", "FIRST", "LAST", "EXAMPLE", "CAUSE"}, func(r *causeRow) []string {
+	now := time.Now()
+	return printTable(l.a, rows, []string{"COUNT", "PENDING", "CAUSE", "SOURCE", "OLDEST", "NEWEST", "EXAMPLE"}, func(r *causeRow) []string {
 		pending := "?"
 		if r.Pending != nil {
 			pending = strconv.FormatInt(*r.Pending, 10)
 		}
 		return []string{
-			strconv.FormatInt(r.Count, 10), pending, letterCell(strings.Join(r.SourceTopics, ",")),
-			recordTime(r.First), recordTime(r.Last), r.Example.String(), letterCell(r.Cause),
+			strconv.FormatInt(r.Count, 10), pending, letterCell(r.Cause), letterCell(strings.Join(r.SourceTopics, ",")),
+			letterAge(now.Sub(r.First)), letterAge(now.Sub(r.Last)), r.Example.String(),
 		}
 	})
 }
 
 func letterCell(text string) string { return cmp.Or(clipHeader(text, letterCellBytes), "-") }
 
+// clipHeader shortens text from a header to about limit bytes.
+func clipHeader(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	return strings.ToValidUTF8(text[:limit], "") + "..."
+}
+
+// letterAge formats an age in one unit. Timestamps would leave a table no room for the cause.
+func letterAge(age time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case age >= 2*day:
+		return fmt.Sprintf("%dd", age/day)
+	case age >= 2*time.Hour:
+		return fmt.Sprintf("%dh", age/time.Hour)
+	case age >= 2*time.Minute:
+		return fmt.Sprintf("%dm", age/time.Minute)
+	}
+	return fmt.Sprintf("%ds", max(0, age)/time.Second)
+}
+
 // letterRow is one dead letter. A source partition or offset that it lacks is -1.
 type letterRow struct {
-	letterPlace
+	dlq.Place
 
 	Time            time.Time `json:"time"`
 	Pending         *bool     `json:"pending"`
@@ -202,8 +244,8 @@ type recordListing struct {
 	page [][]string
 }
 
-func (l *recordListing) add(d deadLetter, isPending *bool) error {
-	r := letterRow{d.place(), d.Timestamp.UTC(), isPending, d.sourceTopic(), d.sourcePartition(), d.sourceOffset(), d.errorHeader("connector.name"), string(d.Key), d.cause()}
+func (l *recordListing) add(d dlq.Letter, isPending *bool) error {
+	r := letterRow{d.Place(), d.Timestamp.UTC(), isPending, d.SourceTopic, d.SourcePartition, d.SourceOffset, cmp.Or(d.Group, d.Connector()), string(d.Key), d.Cause()}
 	if l.a.format == formatJSON {
 		return printJSON(l.a.stdout, r)
 	}
@@ -214,7 +256,7 @@ func (l *recordListing) add(d deadLetter, isPending *bool) error {
 	if r.SourceTopic != "" {
 		source = fmt.Sprintf("%s/%d/%d", letterCell(r.SourceTopic), r.SourcePartition, r.SourceOffset)
 	}
-	l.page = append(l.page, []string{d.place().String(), recordTime(r.Time), pending, source, letterCell(r.Group), letterCell(r.Key), letterCell(r.Cause)})
+	l.page = append(l.page, []string{d.Place().String(), pending, letterCell(r.Cause), letterAge(time.Since(r.Time)), letterCell(r.Key), letterCell(r.Group), source})
 	if len(l.page) < letterPageRows {
 		return nil
 	}
@@ -226,5 +268,5 @@ func (l *recordListing) flush() error {
 	if l.page = nil; len(page) == 0 {
 		return nil
 	}
-	return printTable(l.a, page, []string{"RECORD", "TIME", "PENDING", "SOURCE", "GROUP", "KEY", "CAUSE"}, slices.Clone)
+	return printTable(l.a, page, []string{"RECORD", "PENDING", "CAUSE", "AGE", "KEY", "GROUP", "SOURCE"}, slices.Clone)
 }

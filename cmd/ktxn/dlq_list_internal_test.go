@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
@@ -36,21 +37,21 @@ func TestDLQListGroupsALoopsDeadLettersByCause(t *testing.T) {
 
 		rows, notes := k.causes()
 		require.Equal(t, []causeRow{
-			{"no customer 17", 2, new(int64(2)), []string{k.input}, letters[0].Timestamp.UTC(), letters[1].Timestamp.UTC(), deadLetter{letters[0]}.place()},
-			{"not JSON", 1, new(int64(1)), []string{k.input}, letters[2].Timestamp.UTC(), letters[2].Timestamp.UTC(), deadLetter{letters[2]}.place()},
+			{"no customer 17", 2, new(int64(2)), []string{k.input}, letters[0].Timestamp.UTC(), letters[1].Timestamp.UTC(), dlq.Parse(letters[0]).Place()},
+			{"not JSON", 1, new(int64(1)), []string{k.input}, letters[2].Timestamp.UTC(), letters[2].Timestamp.UTC(), dlq.Parse(letters[2]).Place()},
 		}, rows)
-		require.Equal(t, "Dead letters: 3 listed, 3 not replayed yet.\n", notes)
+		require.Equal(t, "Dead letters: 3 listed, 3 pending.\n", notes)
 
 		k.replay(exitOK, "--limit", "1")
 		rows, notes = k.causes()
 		require.Equal(t, int64(1), *rows[0].Pending)
-		require.Equal(t, "Dead letters: 3 listed, 2 not replayed yet.\n", notes)
+		require.Equal(t, "Dead letters: 3 listed, 2 pending, 1 either skipped or replayed.\n", notes)
 
 		records := decodeLines[letterRow](t, k.ktxn(exitOK, "dlq", "list", k.letters, "--records", "--pending", "-o", "json").stdout)
 		require.Len(t, records, 2)
-		require.Equal(t, letterRow{deadLetter{letters[1]}.place(), letters[1].Timestamp.UTC(), new(true), k.input, 0, 2, "billing-" + k.input, "ann", "no customer 4711"}, records[0])
-		require.Regexp(t, `\n2 +1 +`+k.input+` .* no customer 17\n`, k.ktxn(exitOK, "dlq", "list", k.letters).stdout)
-		require.Regexp(t, `false +`+k.input+`/0/0 .* ann +no customer 17\n`, k.ktxn(exitOK, "dlq", "list", k.letters, "--records").stdout)
+		require.Equal(t, letterRow{dlq.Parse(letters[1]).Place(), letters[1].Timestamp.UTC(), new(true), k.input, 0, 2, "billing-" + k.input, "ann", "no customer 4711"}, records[0])
+		require.Regexp(t, `\n2 +1 +no customer 17 +`+k.input+` +\d+m +\d+m `, k.ktxn(exitOK, "dlq", "list", k.letters).stdout)
+		require.Regexp(t, `false +no customer 17 .* ann .* `+k.input+`/0/0\n`, k.ktxn(exitOK, "dlq", "list", k.letters, "--records").stdout)
 	})
 }
 
@@ -86,7 +87,7 @@ func TestDLQListEscapesHeaders(t *testing.T) {
 		out := k.ktxn(exitOK, append([]string{"dlq", "list", k.letters}, flags...)...).stdout
 		require.Contains(t, out, `a\x1b[2J\nb\u202e\xff`)
 		require.NotContains(t, out, "\x1b")
-		require.Equal(t, 3, strings.Count(out, "\n"))
+		require.Equal(t, 2, strings.Count(out, "\n"))
 	}
 }
 
@@ -128,6 +129,10 @@ func TestLoopCommandsRejectBadArguments(t *testing.T) {
 	for _, args := range []string{
 		"dlq lsit", "dlq list", "dlq list a/b", "dlq replay bad-orders --skip 3", "dlq replay bad-orders --skip 0:-1",
 		"dlq replay bad-orders --skip 0:1", "dlq replay bad-orders --skip 2:0", "dlq replay bad-orders --limit 0",
+		"dlq replay bad-orders --to=", "dlq replay bad-orders --to a/b", "dlq replay bad-orders --to typo --skip-unroutable",
+		"dlq replay bad-orders --to bad-orders", "dlq replay bad-orders --to ktxn-replay-bad-orders",
+		"dlq replay bad-orders --group=", "dlq replay bad-orders --group a --all-groups", "dlq replay bad-orders --reassign",
+		"dlq replay bad-orders --partition-by-key --keep-partitions",
 		"claims bump", "claims status --claim-log a/b", "claims create --topic-config x", "claims create --topic-config retention.ms=1000",
 	} {
 		k.ktxn(exitUsage, strings.Fields(args)...)

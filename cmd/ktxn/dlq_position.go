@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/topicname"
@@ -81,6 +82,27 @@ func (s *replayState) remaining() (n int64) {
 		n += max(0, p.End-s.next(int32(i)))
 	}
 	return n
+}
+
+// scan calls visit with the pending records from a place on, in the order of a replay, until it returns false.
+func (s *replayState) scan(ctx context.Context, from dlq.Place, visit func(dlq.Letter) bool) error {
+	enough := errors.New("enough")
+	for ; int(from.Partition) < len(s.letters.Partitions); from = (dlq.Place{Partition: from.Partition + 1}) {
+		err := s.letters.Read(ctx, from.Partition, max(from.Offset, s.next(from.Partition)), func(records []*kgo.Record, _ int64) error {
+			for _, r := range records {
+				if !visit(dlq.Parse(r)) {
+					return enough
+				}
+			}
+			return nil
+		})
+		if errors.Is(err, enough) {
+			break
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func readReplayState(ctx context.Context, c *cluster, topic string) (*replayState, error) {
@@ -204,7 +226,8 @@ func (a *app) noteUnreachableLetters(s *replayState) {
 			a.notef("Partition %d: offsets %d to %d were deleted before they were replayed.", i, at, p.Start-1)
 		}
 		if p.IsHeld() {
-			a.notef("Partition %d: an open transaction hides offsets %d to %d. If it stays open, run ktxn hanging %s", i, p.End, p.HighWatermark-1, s.letters.Name)
+			a.notef("Partition %d: an open transaction hides offsets %d to %d. If it stays open, run", i, p.End, p.HighWatermark-1)
+			fmt.Fprint(a.stderr, pasteLine(a.suggestCommand("hanging", s.letters.Name)))
 		}
 	}
 }

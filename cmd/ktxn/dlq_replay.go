@@ -8,14 +8,10 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/topicname"
-	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/producer"
 )
 
@@ -23,9 +19,15 @@ type replayOptions struct {
 	changeFlags
 
 	limit          uint64 // 0: none
-	skip           map[letterPlace]bool
+	skip           map[dlq.Place]bool
 	skipUnroutable bool
 	keepTimestamps bool
+
+	to                             string // empty: the source
+	group                          string
+	allGroups, reassign            bool
+	allowCompacted                 bool
+	partitionByKey, keepPartitions bool
 }
 
 func (a *app) dlqReplayCommand() *cobra.Command {
@@ -34,18 +36,23 @@ func (a *app) dlqReplayCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replay TOPIC",
 		Short: "Send dead letters back to their source, exactly once",
-		Long: `Send the pending dead letters in TOPIC back to the topic and partition that they came from.
-Every group that reads that topic receives them again. The replay ends where TOPIC ended
-when it began, and commits its position with the records, so it is safe to rerun.
-The position is stored in a topic and a group, both named ktxn-replay-TOPIC.`,
+		Long: `Send the pending dead letters in TOPIC back to where they came from.
+
+Each record is tagged with the group that failed to process it. The ktxn loops
+and sinks of other groups pass over it, but any other client gets it again.
+--dry-run lists the groups that read the topic.
+
+The replay ends where TOPIC ended when it began, and commits its position with
+the records, so it is safe to rerun. The position is stored in a topic and a
+group, both named ktxn-replay-TOPIC.`,
 		Args: cobra.MatchAll(cobra.ExactArgs(1), validTopicNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("limit") && opts.limit == 0 {
-				return exitf(exitUsage, "--limit must be at least 1")
+			if err := opts.validate(cmd, args[0]); err != nil {
+				return err
 			}
-			opts.skip = make(map[letterPlace]bool)
+			opts.skip = make(map[dlq.Place]bool)
 			for _, text := range skip {
-				place, ok := parseLetterPlace(text)
+				place, ok := dlq.ParsePlace(text)
 				if !ok {
 					return exitf(exitUsage, "--skip: %q is not of the form PARTITION:OFFSET", text)
 				}
@@ -63,7 +70,32 @@ The position is stored in a topic and a group, both named ktxn-replay-TOPIC.`,
 	cmd.Flags().StringSliceVar(&skip, "skip", nil, "never replay these dead letters, as PARTITION:OFFSET,...")
 	cmd.Flags().BoolVar(&opts.skipUnroutable, "skip-unroutable", false, "never replay the dead letters whose source is unknown or gone")
 	cmd.Flags().BoolVar(&opts.keepTimestamps, "keep-timestamps", false, "give the records their original timestamps instead of the current time")
+	cmd.Flags().StringVar(&opts.to, "to", "", "send the records to this `topic` instead of their source")
+	cmd.Flags().StringVar(&opts.group, "group", "", "tag the records for this `group`, which must read the destination")
+	cmd.Flags().BoolVar(&opts.reassign, "reassign", false, "give --group the dead letters of other groups too, which then never get them")
+	cmd.Flags().BoolVar(&opts.allGroups, "all-groups", false, "add no tag, so that every group processes the records")
+	cmd.Flags().BoolVar(&opts.allowCompacted, "allow-compacted", false, "replay into a compacted topic, skipping keys that have changed")
+	cmd.Flags().BoolVar(&opts.partitionByKey, "partition-by-key", false, "choose each partition by the key, as Java and franz-go do")
+	cmd.Flags().BoolVar(&opts.keepPartitions, "keep-partitions", false, "use each record's source partition, wherever its key belongs now")
 	return cmd
+}
+
+func (o *replayOptions) validate(cmd *cobra.Command, topic string) error {
+	switch {
+	case cmd.Flags().Changed("limit") && o.limit == 0:
+		return exitf(exitUsage, "--limit must be at least 1")
+	case o.group != "" && o.allGroups:
+		return exitf(exitUsage, "use either --group or --all-groups")
+	case o.group == "" && o.reassign:
+		return exitf(exitUsage, "--reassign needs --group")
+	case o.partitionByKey && o.keepPartitions:
+		return exitf(exitUsage, "use either --partition-by-key or --keep-partitions")
+	case o.to != "" && !topicname.IsValid(o.to):
+		return exitf(exitUsage, "--to: %q is not a valid topic name", o.to)
+	case o.to == topic || o.to == replayName(topic):
+		return exitf(exitUsage, "--to must not be %q, which the replay itself reads", o.to)
+	}
+	return rejectEmptyFlags(cmd, "to", "group")
 }
 
 // replayResult counts what a run has committed.
@@ -73,6 +105,9 @@ type replayResult struct {
 	Replayed uint64           `json:"replayed"`
 	Skipped  uint64           `json:"skipped"`
 	BySource map[string]int64 `json:"by_source_topic"`
+	To       string           `json:"to,omitzero"`
+	// NotLetters counts the skipped records that are not dead letters.
+	NotLetters uint64 `json:"not_dead_letters,omitzero"`
 }
 
 // replay is one run of dlq replay.
@@ -84,8 +119,10 @@ type replay struct {
 	out   *producer.Producer // nil in a dry run
 	step  func()             // advances the progress bar by one offset
 
-	sources map[string]int // partition counts; 0 for a missing topic
-	result  replayResult
+	groups       *dlq.Groups // nil until they are needed
+	destinations map[string]*replayDestination
+	chunk        int // counts the calls of plan
+	result       replayResult
 }
 
 func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, opts replayOptions) error {
@@ -93,13 +130,11 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 	if err != nil {
 		return err
 	}
-	for place := range opts.skip {
-		if all := state.letters.Partitions; int(place.Partition) >= len(all) || place.Offset >= all[place.Partition].End {
-			return exitf(exitUsage, "--skip: topic %q has no dead letter at %s", topic, place)
-		}
+	r := &replay{a: a, c: c, opts: opts, state: state, destinations: make(map[string]*replayDestination)}
+	r.result = replayResult{Topic: topic, DryRun: opts.dryRun, BySource: make(map[string]int64), To: opts.to}
+	if err := r.checkArguments(ctx); err != nil {
+		return err
 	}
-	r := &replay{a: a, c: c, opts: opts, state: state, sources: make(map[string]int)}
-	r.result = replayResult{Topic: topic, DryRun: opts.dryRun, BySource: make(map[string]int64)}
 	if !opts.dryRun && state.remaining() > 0 {
 		if r.out, err = newReplayProducer(c, topic); err != nil {
 			return err
@@ -124,6 +159,49 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 	return err
 }
 
+// checkArguments rejects a wrong topic or offset before anything is created.
+func (r *replay) checkArguments(ctx context.Context) error {
+	letters := r.state.letters
+	for place := range r.opts.skip {
+		if int(place.Partition) >= len(letters.Partitions) || place.Offset >= letters.Partitions[place.Partition].End {
+			return exitf(exitUsage, "--skip: topic %q has no dead letter at %s", letters.Name, place)
+		}
+	}
+	if r.opts.to != "" {
+		if d, err := r.destination(ctx, r.opts.to); err != nil {
+			return err
+		} else if d.partitions == 0 {
+			return exitf(exitUsage, "--to: topic %q does not exist", r.opts.to)
+		}
+	}
+	if len(r.state.positions) > 0 { // it has had dead letters
+		return nil
+	}
+	const many = 100_000
+	read, isFound := 0, false
+	err := r.state.scan(ctx, dlq.Place{}, func(l dlq.Letter) bool {
+		if read++; read == many {
+			r.notef("The first %d records of %s are not dead letters; reading the rest.", many, letters.Name)
+		}
+		isFound = l.IsDeadLetter()
+		return !isFound
+	})
+	if err == nil && read > 0 && !isFound {
+		return fmt.Errorf("topic %q has %s, but none with %s; check the topic's name", letters.Name, countOf(read, "record"), dlqKnownHeaders)
+	}
+	return err
+}
+
+const dlqKnownHeaders = "the dead-letter headers of ktxn, Kafka Connect or Spring Kafka"
+
+// notef erases the progress bar before it writes a note.
+func (r *replay) notef(format string, args ...any) {
+	if isTerminal(r.a.stderr) {
+		fmt.Fprint(r.a.stderr, "\r\x1b[K")
+	}
+	r.a.notef(format, args...)
+}
+
 var (
 	errReplayLimit  = errors.New("the limit is reached")
 	errListedInSkip = errors.New("it is listed in --skip")
@@ -131,9 +209,17 @@ var (
 
 // replayStep is a dead letter to send, or to skip if there is a reason.
 type replayStep struct {
-	deadLetter
+	dlq.Letter
 
+	to         dlq.Route
 	skipReason error
+}
+
+func (s replayStep) name() string {
+	if s.IsDeadLetter() {
+		return "dead letter " + s.Place().String()
+	}
+	return "record " + s.Place().String()
 }
 
 func (r *replay) run(ctx context.Context) error {
@@ -157,74 +243,46 @@ func (r *replay) run(ctx context.Context) error {
 
 // plan returns a step for each record, up to the first one at which the replay has to stop.
 func (r *replay) plan(ctx context.Context, records []*kgo.Record) (steps []replayStep, stop error) {
+	r.chunk++
 	replayed := r.result.Replayed
 	for _, record := range records {
-		step := replayStep{deadLetter: deadLetter{record}}
+		step := replayStep{Letter: dlq.Parse(record)}
 		if r.opts.limit > 0 && replayed == r.opts.limit {
 			return steps, errReplayLimit
 		}
-		isListed := r.opts.skip[step.place()]
+		isListed := r.opts.skip[step.Place()]
 		err := errListedInSkip
 		if !isListed {
-			err = r.checkRoute(ctx, step.deadLetter)
+			step.to, err = r.route(ctx, step.Letter)
 		}
-		switch _, isUnroutable := errors.AsType[unroutableError](err); {
+		switch {
 		case err == nil:
 			replayed++
-		case isListed, isUnroutable && r.opts.skipUnroutable:
+		case isListed, errors.As(err, new(dlq.OutdatedError)), r.opts.skipUnroutable && errors.As(err, new(unroutableError)):
 			step.skipReason = err
-		case isUnroutable:
-			return steps, fmt.Errorf("%w, or --skip-unroutable for all without a source", cannotReplay(step.deadLetter, err))
-		case isRecordRejection(err):
-			return steps, cannotReplay(step.deadLetter, err)
 		default:
-			return steps, explainReplayFailure(err)
+			return steps, r.explainStop(step, err)
 		}
 		steps = append(steps, step)
 	}
 	return steps, nil
 }
 
-// unroutableError says why a dead letter has no source to return to.
-type unroutableError string
-
-func (e unroutableError) Error() string { return string(e) }
-
-// maxCachedSources bounds the memory that invented topic names can take.
-const maxCachedSources = 10_000
-
-func (r *replay) checkRoute(ctx context.Context, d deadLetter) error {
-	topic, partition := d.sourceTopic(), d.sourcePartition()
+// explainStop adds what the operator can do to the reason why a step is not replayed.
+func (r *replay) explainStop(step replayStep, err error) error {
+	text := fmt.Sprintf("cannot replay %s of topic %q: %s", step.name(), step.Topic, txnErrorText(err))
+	const orSkip = "%s; fix that and run the command again, or add --skip %s"
 	switch {
-	case !topicname.IsValid(topic) || partition < 0:
-		return unroutableError("its headers " + errorHeaderPrefix + "topic and " + errorHeaderPrefix + "partition are missing or invalid")
-	case topic == d.Topic || topic == replayName(d.Topic):
-		return unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", topic))
+	case errors.As(err, new(replayChoiceError)):
+		return errors.New(text)
+	case errors.Is(err, dlq.ErrHeld):
+		return &remedyError{fmt.Errorf("%s; run the command again once it has ended, or find its writer with", text), r.a.suggestCommand("hanging", step.to.Topic)}
+	case errors.As(err, new(unroutableError)):
+		return fmt.Errorf(orSkip+", or --skip-unroutable for all without a source", text, step.Place())
+	case errors.As(err, new(recordRejectedError)), isRecordRejection(err):
+		return fmt.Errorf(orSkip, text, step.Place())
 	}
-	partitions, isCached := r.sources[topic]
-	if !isCached {
-		switch t, err := query.ExistingTopic(ctx, door.Of(r.c.nc), topic); {
-		case err == nil:
-			partitions = len(t.Partitions)
-		case !errors.Is(err, kerr.UnknownTopicOrPartition):
-			return transport.DeniedTopic(err, kmsg.ACLOperationWrite, topic)
-		}
-		if len(r.sources) >= maxCachedSources {
-			clear(r.sources)
-		}
-		r.sources[topic] = partitions
-	}
-	switch {
-	case partitions == 0:
-		return unroutableError(fmt.Sprintf("its source topic %q does not exist", topic))
-	case int(partition) >= partitions:
-		return unroutableError(fmt.Sprintf("its source topic %q has no partition %d", topic, partition))
-	}
-	return nil
-}
-
-func cannotReplay(d deadLetter, cause error) error {
-	return fmt.Errorf("cannot replay dead letter %s of topic %q: %s; fix that and run the command again, or add --skip %[1]s", d.place(), d.Topic, txnErrorText(cause))
+	return explainReplayFailure(err)
 }
 
 func (r *replay) printResult() error {
@@ -235,9 +293,16 @@ func (r *replay) printResult() error {
 	if r.opts.dryRun {
 		replayed, skipped = "Would replay", "skip"
 	}
-	text := fmt.Appendf(nil, "%s %d and %s %d dead letters.\n", replayed, r.result.Replayed, skipped, r.result.Skipped)
+	text := fmt.Appendf(nil, "%s %d and %s %d dead letters.\n", replayed, r.result.Replayed, skipped, r.result.Skipped-r.result.NotLetters)
 	for _, topic := range slices.Sorted(maps.Keys(r.result.BySource)) {
-		text = fmt.Appendf(text, "  %d to %s\n", r.result.BySource[topic], topic)
+		if n := r.result.BySource[topic]; r.opts.to == "" {
+			text = fmt.Appendf(text, "  %d to %s\n", n, topic)
+		} else {
+			text = fmt.Appendf(text, "  %d to %s, from %s\n", n, r.opts.to, topic)
+		}
+	}
+	if n := r.result.NotLetters; n > 0 {
+		text = fmt.Appendf(text, "Not counted: %s without dead-letter headers.\n", countOf(int(n), "record"))
 	}
 	_, err := r.a.stdout.Write(text)
 	return err

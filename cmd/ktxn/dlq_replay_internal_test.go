@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/internal/topicname"
@@ -26,6 +27,8 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		traced.Timestamp = time.Now().Add(-5 * 24 * time.Hour) // so old that its dead letter gets another
 		k.produce(k.order(0, "bob", "bad other"), traced, k.order(1, "ann", "good"), k.order(1, "ann", "bad second"))
 		k.runLoop(4)
+		_, err := readback.GroupOffset(k.Ctx(), k.cl, "billing-"+k.input, k.input) // waits for the group's marker
+		require.NoError(t, err)
 
 		out := k.ktxn(exitOK, "dlq", "replay", k.letters, "--dry-run").stdout
 		require.Equal(t, "Would replay 3 and skip 0 dead letters.\n  3 to "+k.input+"\n", out)
@@ -37,8 +40,9 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		records := k.committed(k.input)
 		require.Equal(t, []string{"bad other", "bad other", "bad first", "good", "bad second", "bad first", "bad second"}, testkit.Values(records))
 		again := records[5]
+		tag := fmt.Sprintf("%s=%s", replaytag.Header, replaytag.For(again, "billing-"+k.input).Value)
 		require.Equal(t, "ann", string(again.Key))
-		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli())), headerTexts(again))
+		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli()), tag), headerTexts(again))
 		require.NotEqual(t, traced.Timestamp.UnixMilli(), again.Timestamp.UnixMilli())
 
 		result, _ = k.replay(exitOK)
@@ -50,7 +54,7 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		require.Equal(t, uint64(3), result.Replayed)
 		records = k.committed(k.input)
 		require.Len(t, records, 10)
-		require.Equal(t, headerTexts(traced), headerTexts(records[8]))
+		require.Equal(t, append(headerTexts(traced), tag), headerTexts(records[8]))
 		require.Equal(t, traced.Timestamp.UnixMilli(), records[8].Timestamp.UnixMilli())
 	})
 }
@@ -78,11 +82,11 @@ func TestReplayStopsAtUnroutableLetters(t *testing.T) {
 
 	result, notes := k.replay(exitFailed)
 	require.Equal(t, uint64(1), result.Replayed)
-	require.Regexp(t, `dead letter 0:1 of topic "bad-orders": its headers .* are missing or invalid; .*--skip 0:1, or --skip-unroutable`, notes)
+	require.Regexp(t, `record 0:1 of topic "bad-orders": its headers .* are missing or invalid; .*--skip 0:1, or --skip-unroutable`, notes)
 
 	result, notes = k.replay(exitFailed, "--skip", "0:1")
 	require.Equal(t, [2]uint64{1, 1}, [2]uint64{result.Replayed, result.Skipped})
-	require.Contains(t, notes, "Skipping dead letter 0:1: it is listed in --skip.")
+	require.Contains(t, notes, "Skipping record 0:1: it is listed in --skip.")
 	require.Contains(t, notes, `dead letter 0:3 of topic "bad-orders": its source topic "deleted" does not exist`)
 
 	_, notes = k.replay(exitOK, "--skip-unroutable", "--dry-run")
@@ -237,7 +241,7 @@ func TestReplayLeavesRecordsThatFailAgainForTheNextRun(t *testing.T) {
 	stopAfter(2)
 	require.Equal(t, []string{"bad again", "good"}, k.replayedValues())
 	_, notes := k.causes()
-	require.Equal(t, "Dead letters: 3 listed, 1 not replayed yet.\n", notes)
+	require.Equal(t, "Dead letters: 3 listed, 1 pending, 2 either skipped or replayed.\n", notes)
 }
 
 func TestReplayNameIsAValidTopicName(t *testing.T) {

@@ -1,0 +1,90 @@
+package dlq
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+func letterWith(headers ...string) Letter {
+	r := new(kgo.Record)
+	for _, h := range headers {
+		key, value, _ := strings.Cut(h, "=")
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: key, Value: []byte(value)})
+	}
+	return Parse(r)
+}
+
+func TestParseReadsSpringsLatestFailure(t *testing.T) {
+	for _, p := range []string{"kafka_dlt-", "kafka_"} {
+		l := letterWith("trace=1", p+"original-topic=earlier", p+"original-partition=\x00\x00\x00\x09",
+			p+"exception-message=Listener method 'void pay(String)' threw exception; the bank is down",
+			p+"original-topic=payments", p+"original-partition=\x00\x00\x01\x02", p+"original-offset=\x00\x00\x00\x01\x00\x00\x00\x00",
+			p+"original-timestamp=\x00\x00\x00\x00\x00\x00\x00\x07", springGroupHeader+"=billing")
+		require.Equal(t, "payments 258 4294967296 billing the bank is down", fmt.Sprintf("%s %d %d %s %s", l.SourceTopic, l.SourcePartition, l.SourceOffset, l.Group, l.Cause()))
+		r := l.Restore(Route{}, true)
+		require.Equal(t, l.Headers[:1], r.Headers)
+		require.Equal(t, int64(7), r.Timestamp.UnixMilli())
+
+		for _, bad := range []string{"", "1", "\xff\xff\xff\xf0", "\x00\x00\x00\x00\x00\x00\x00\x01"} {
+			require.Equal(t, int32(-1), letterWith(p+"original-topic=payments", p+"original-partition="+bad).SourcePartition)
+		}
+	}
+}
+
+func TestParseIgnoresEarlierFailures(t *testing.T) {
+	const connect, spring = "__connect.errors.topic=a", "kafka_dlt-original-topic=b"
+	require.Equal(t, "b", letterWith(connect, spring).SourceTopic)
+	require.Equal(t, "a", letterWith(spring, connect).SourceTopic)
+	require.Empty(t, letterWith("__ktxn.errors.group=billing", connect).Group)
+	require.Empty(t, letterWith(spring, springGroupHeader+"=billing", spring).Group)
+}
+
+func TestOwnerOfALetterWithoutAGroup(t *testing.T) {
+	orders := []string{"orders"}
+	reader := func(name string, isShare bool) group { return group{name: name, isShare: isShare, committed: orders} }
+	const class = "__connect.errors.exception.class.name=DataException"
+	for name, c := range map[string]struct {
+		groups       []group
+		header, want string
+	}{
+		"a loop":                    {[]group{reader("x", false), reader("y", false)}, "", "x"},
+		"a loop on a share group":   {[]group{reader("x", true), reader("y", false)}, "", "x"},
+		"a sink's default group":    {[]group{reader("connect-x", true), reader("y", false)}, "", "connect-x"},
+		"a sink or its namesake":    {[]group{reader("x", false), reader("y", true)}, "", ""},
+		"both names":                {[]group{reader("connect-x", false), reader("x", false)}, "", ""},
+		"Connect":                   {[]group{reader("connect-x", false), reader("x", true)}, class, "connect-x"},
+		"only Connect's namesake":   {[]group{reader("x", false)}, class, ""},
+		"a group that has moved on": {[]group{{name: "x", committed: orders, subscribed: []string{"other"}}}, "", ""},
+	} {
+		l := letterWith("__connect.errors.topic=orders", "__connect.errors.connector.name=x", c.header)
+		require.Equal(t, c.want, (&Groups{all: c.groups}).ReadersOf("orders").OwnerOf(l), name)
+		require.Empty(t, (&Groups{all: c.groups, MayBeHidden: true}).ReadersOf("orders").OwnerOf(l), name)
+	}
+}
+
+func TestPlacementTellsGrowthFromOtherPartitioners(t *testing.T) {
+	growth := func(hash kgo.PartitionerHasher, keys, before, now int) Growth {
+		p := NewPlacement(now)
+		for i := range keys {
+			key := fmt.Append(nil, "customer-", i)
+			p.Add(key, int32(hash(key, before)))
+		}
+		return p.Growth()
+	}
+	custom := func(key []byte, n int) int { return int(key[len(key)-1]) % n }
+	for _, hash := range append(hashers[:], custom) {
+		for n := 1; n <= 24; n++ {
+			require.Equal(t, NotGrown, growth(hash, 100, n, n))
+			for keys := range 20 {
+				require.LessOrEqual(t, growth(hash, keys, n, n), MaybeGrown)
+			}
+		}
+	}
+	require.Equal(t, MaybeGrown, growth(murmur2, 100, 1, 4))
+	require.Equal(t, Grown, growth(murmur2, 100, 3, 6))
+	require.Equal(t, GrownWithOtherHash, growth(hashers[1], 100, 3, 6))
+}

@@ -1,0 +1,205 @@
+// Package dlq reads dead letters, and finds out what a replay must know about their destination: who
+// reads it, how its keys are partitioned, and which record of a key is the latest. It changes nothing.
+package dlq
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/replaytag"
+)
+
+const (
+	connectPrefix     = "__connect.errors."
+	timestampHeader   = "__ktxn.errors.timestamp"
+	springGroupHeader = "kafka_dlt-original-consumer-group"
+)
+
+// format is a framework's set of dead-letter headers.
+type format struct {
+	source   string   // the prefix of topic, partition and offset
+	spring   string   // the prefix of Spring's exception headers; empty for Connect's format
+	group    string   // the header that names the group
+	prefixes []string // of the headers that a replay removes
+}
+
+var formats = []format{
+	{connectPrefix, "", replaytag.GroupHeader, []string{connectPrefix}},
+	// DeadLetterPublishingRecoverer
+	{"kafka_dlt-original-", "kafka_dlt-", springGroupHeader, []string{"kafka_dlt-"}},
+	// @RetryableTopic. With its retry_topic headers, a replayed record would have no attempts left.
+	{"kafka_original-", "kafka_", springGroupHeader, []string{"kafka_original-", "kafka_exception-", "kafka_key-exception-", "kafka_dlt-", "retry_topic-"}},
+}
+
+// Letter is a record of a dead-letter topic. Anyone who may write there controls its headers.
+type Letter struct {
+	*kgo.Record
+
+	SourceTopic     string
+	SourcePartition int32 // -1 if it is missing or invalid
+	SourceOffset    int64 // likewise
+	// Group has failed to process the record. It is empty if the letter does not store it.
+	Group string
+
+	format *format
+}
+
+// Parse reads the headers of a record's latest failure. Connect and Spring append theirs to those of
+// earlier failures.
+func Parse(r *kgo.Record) Letter {
+	l := Letter{Record: r, SourcePartition: -1, SourceOffset: -1}
+	for i, h := range slices.Backward(r.Headers) {
+		prefix, isTopic := strings.CutSuffix(h.Key, "topic")
+		at := slices.IndexFunc(formats, func(f format) bool { return f.source == prefix })
+		if isTopic && at >= 0 {
+			l.format, l.SourceTopic = &formats[at], string(h.Value)
+			l.SourcePartition, l.SourceOffset = int32(l.sourceNumber("partition", 32)), l.sourceNumber("offset", 64)
+			l.Group = lastValue(r.Headers[i:], l.format.group) // one before the topic is from an earlier failure
+			break
+		}
+	}
+	return l
+}
+
+// IsDeadLetter is false for a record that names no source topic in any known format.
+func (l Letter) IsDeadLetter() bool { return l.format != nil }
+
+func (l Letter) isSpring() bool { return l.format != nil && l.format.spring != "" }
+
+// isFromConnect tells Kafka Connect's letters from those of loops and sinks, which name no Java class.
+func (l Letter) isFromConnect() bool {
+	return l.header(connectPrefix+"class.name") != "" || l.header(connectPrefix+"exception.class.name") != ""
+}
+
+func (l Letter) header(key string) string { return lastValue(l.Headers, key) }
+
+func lastValue(headers []kgo.RecordHeader, key string) string {
+	for _, h := range slices.Backward(headers) {
+		if h.Key == key {
+			return string(h.Value)
+		}
+	}
+	return ""
+}
+
+// sourceNumber returns -1 for a header that is missing or invalid.
+func (l Letter) sourceNumber(name string, bits int) int64 {
+	switch value := l.header(l.format.source + name); {
+	case !l.isSpring():
+		return decimal(value, bits)
+	case 8*len(value) != bits:
+		return -1
+	case bits == 32:
+		return max(-1, int64(int32(binary.BigEndian.Uint32([]byte(value)))))
+	default:
+		return max(-1, int64(binary.BigEndian.Uint64([]byte(value))))
+	}
+}
+
+func decimal(text string, bits int) int64 {
+	n, err := strconv.ParseInt(text, 10, bits)
+	if err != nil {
+		return -1
+	}
+	return max(-1, n)
+}
+
+// Connector returns the name of the connector or sink that has written the letter, or a loop's group.
+func (l Letter) Connector() string {
+	if l.isSpring() {
+		return ""
+	}
+	return l.header(connectPrefix + "connector.name")
+}
+
+// springWrapper matches what Spring puts before a listener's own message. It can fill a whole line.
+var springWrapper = regexp.MustCompile(`^(Listener (failed|method '[^']*' threw exception)(; |$))+`)
+
+// Cause returns the error's message, or else its class.
+func (l Letter) Cause() string {
+	if !l.isSpring() {
+		return cmp.Or(l.header(connectPrefix+"exception.message"), l.header(connectPrefix+"exception.class.name"))
+	}
+	get := func(name string) string { return l.header(l.format.spring + name) }
+	message := cmp.Or(get("exception-message"), get("key-exception-message"))
+	return cmp.Or(springWrapper.ReplaceAllLiteralString(message, ""), get("exception-cause-fqcn"), message, get("exception-fqcn"))
+}
+
+// SourceKey returns the key that the record had. A loop adds one if the dead-letter topic is compacted.
+func (l Letter) SourceKey() []byte {
+	if string(l.Key) == fmt.Sprintf("%s/%d/%d", l.SourceTopic, l.SourcePartition, l.SourceOffset) {
+		return nil
+	}
+	return l.Key
+}
+
+// Route is where a replayed record goes. Without a Group, it is for all groups.
+type Route struct {
+	Topic     string
+	Partition int32
+	Group     string
+}
+
+// Restore returns the record that became a dead letter. Unless it keeps its timestamp, the producer sets
+// the current time, and a header has the original.
+func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
+	r := &kgo.Record{Topic: to.Topic, Partition: to.Partition, Key: l.SourceKey(), Value: l.Value}
+	r.Headers = slices.DeleteFunc(slices.Clone(l.Headers), func(h kgo.RecordHeader) bool {
+		return h.Key == timestampHeader || h.Key == replaytag.Header || h.Key == replaytag.GroupHeader ||
+			slices.ContainsFunc(l.format.prefixes, func(prefix string) bool { return strings.HasPrefix(h.Key, prefix) })
+	})
+	if millis := l.sourceMillis(); keepTimestamp {
+		r.Timestamp = time.UnixMilli(millis)
+	} else {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
+	}
+	if to.Group != "" {
+		r.Headers = append(r.Headers, replaytag.For(r, to.Group))
+	}
+	return r
+}
+
+func (l Letter) sourceMillis() int64 {
+	for _, millis := range []int64{decimal(l.header(timestampHeader), 64), l.sourceNumber("timestamp", 64)} {
+		if millis >= 0 {
+			return millis
+		}
+	}
+	return l.Timestamp.UnixMilli()
+}
+
+// Size returns the bytes of the key, value and headers.
+func (l Letter) Size() int {
+	size := len(l.Key) + len(l.Value)
+	for _, h := range l.Headers {
+		size += len(h.Key) + len(h.Value)
+	}
+	return size
+}
+
+// Place is where a dead letter is in its topic.
+type Place struct {
+	Partition int32 `json:"partition"`
+	Offset    int64 `json:"offset"`
+}
+
+// Place returns where l is.
+func (l Letter) Place() Place { return Place{l.Partition, l.Offset} }
+
+func (p Place) String() string { return fmt.Sprintf("%d:%d", p.Partition, p.Offset) }
+
+// ParsePlace parses PARTITION:OFFSET.
+func ParsePlace(s string) (Place, bool) {
+	before, after, _ := strings.Cut(s, ":")
+	partition, badPartition := strconv.ParseUint(before, 10, 31)
+	offset, badOffset := strconv.ParseUint(after, 10, 63)
+	return Place{int32(partition), int64(offset)}, badPartition == nil && badOffset == nil
+}
