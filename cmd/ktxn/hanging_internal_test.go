@@ -34,15 +34,15 @@ func TestHangingReportsAnOldOpenTransaction(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, hangingRow{
 			Cause: hanging.Open, Topic: "out", Partition: 1, Offset: 2, Since: f.Since, TransactionalID: "billing", ProducerID: id, ProducerEpoch: epoch,
-			Detail:   "it is still open, and times out at " + hanging.Timestamp(f.Since.Add(10*time.Minute)) + "; do not abort it if the application has prepared it for a committer",
-			Commands: f.Commands,
+			Detail:  "it is still open, and times out at " + hanging.Timestamp(f.Since.Add(10*time.Minute)) + ", which aborts it; if its writer is running, wait",
+			Choices: f.Choices, Commands: f.Commands,
 		}, f)
 
 		r := k.expect(t, exitFailed, "repair", "out", "--partition", "1", "--offset", "2", "--abort", "--producer-stopped", "--yes")
 		require.Contains(t, r.stdout, "its coordinator still has it open")
 		require.Zero(t, k.markersSent())
 
-		require.Len(t, f.Commands, 1)
+		require.Equal(t, []string{k.choice(f, hanging.Abort), k.choice(f, hanging.Commit)}, f.Commands)
 		k.paste(exitOK, f.Commands[0])
 		k.expect(t, exitOK, "hanging", "--older-than", "0")
 		require.Equal(t, []string{"done"}, k.visible(1))
@@ -57,7 +57,13 @@ func TestHangingPrintsOneEscapedParagraphPerTransaction(t *testing.T) {
   holds    out partition 0 at offset 0 since .*
   holds    out partition 2 at offset 0 since .*
   why      it is still open.*
-  fix      ktxn --brokers=\S+ abort \$'ktxn1:.*:it\\047s\\033\[2J'
+           .*
+  abort    only if its writer is gone, and no completed checkpoint or database
+           has it as prepared:
+    ktxn --brokers=\S+ abort \$'ktxn1:.*:it\\047s\\033\[2J'
+  commit   only if its writer is gone, and a completed checkpoint or a database
+           has it as prepared:
+    ktxn --brokers=\S+ commit \$'ktxn1:.*:it\\047s\\033\[2J'
 
 $`, text)
 }
@@ -138,6 +144,13 @@ func TestHangingNamesWhatItCannotExamine(t *testing.T) {
 	require.Contains(t, gaps[0].Detail, `group "typo", which has no offsets or members`)
 }
 
+func TestHangingIsIncompleteIfAGroupCoordinatorFails(t *testing.T) {
+	k := embeddedHangKit(t)
+	failing := k.fake.Inject(txntest.Fault{Key: int16(kmsg.ListGroups), Node: 1, Times: -1, Action: txntest.Answer, Code: kerr.UnknownServerError.Code})
+	require.Contains(t, k.expect(t, exitFailed, "hanging", "out").stderr, "Not examined: the offsets of some groups")
+	require.Positive(t, failing.Hits())
+}
+
 func TestHangingBatchesThousandsOfPartitions(t *testing.T) {
 	k := embeddedHangKit(t, txntest.SeedTopics(3000, "wide"))
 	k.topic = "wide"
@@ -148,6 +161,7 @@ func TestHangingBatchesThousandsOfPartitions(t *testing.T) {
 }
 
 func TestHangingExaminesTheTopicsAndOffsetsOfAGroup(t *testing.T) {
+	t.Parallel()
 	k := embeddedHangKit(t, txntest.SeedTopics(1, "other"))
 	nc, err := k.fake.NewClient()
 	require.NoError(t, err)
@@ -168,7 +182,14 @@ func TestHangingExaminesTheTopicsAndOffsetsOfAGroup(t *testing.T) {
 
 	sendOffset() // the embedded cluster has no __consumer_offsets
 	require.Contains(t, k.expect(t, exitFailed, "hanging", "--group", "billing").stderr, `an open transaction holds offsets of group "billing"`)
-	require.NoError(t, s.Commit(t.Context()))
+	require.Contains(t, k.expect(t, exitFailed, "hanging", "out").stderr, `an open transaction holds offsets of group "billing"`)
+	commit := afterResponse{kmsg.OffsetFetch, sync.OnceFunc(func() { assert.NoError(t, s.Commit(t.Context())) })}
+	r := k.runWith(nil, []kgo.Opt{kgo.WithHooks(commit)}, "hanging", "out")
+	require.Equal(t, exitOK, r.code, "a healthy commit")
+	require.Contains(t, r.stderr, `Examined: topic "out", and the offsets of group "billing".`)
+	for _, command := range []string{"hanging", "repair"} {
+		require.Contains(t, k.expect(t, exitFailed, command, "out", "--group", "typo").stderr, `group "typo", which does not exist`)
+	}
 
 	k.topic = "out"
 	k.begin(k.writer("upstream"), "open", 2)
@@ -185,13 +206,44 @@ func (k *hangKit) requireUnidentified(why string) {
 	require.Contains(k.t, k.expect(k.t, exitFailed, "repair", k.topic, "--partition", "0", "--offset", "0", "--abort", "--yes").stdout, repairRejected)
 }
 
-func TestHangingDoesNotTakeADeniedIDForAnOrphan(t *testing.T) {
+// operatorHangKit runs the command as a user who may do anything, until an ACL denies it.
+func operatorHangKit(t *testing.T) *hangKit {
+	t.Helper()
 	all := func(kind kmsg.ACLResourceType, name string) kfake.ACL {
 		return kfake.ACL{Resource: kind, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAll, Allow: true}
 	}
-	k := embeddedHangKit(t, txntest.Superuser("PLAIN", "admin", "p"), txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", "operator", "p",
+	k := embeddedHangKit(t, txntest.SeedTopics(1, "payroll"), txntest.Superuser("PLAIN", "admin", "p"), txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", "operator", "p",
 		all(kmsg.ACLResourceTypeTopic, "*"), all(kmsg.ACLResourceTypeTransactionalId, "*"), all(kmsg.ACLResourceTypeCluster, "kafka-cluster"))))
 	k.env = map[string]string{"KTXN_SECURITY_PROTOCOL": "SASL_PLAINTEXT", "KTXN_SASL_MECHANISM": "PLAIN", "KTXN_SASL_USERNAME": "operator", "KTXN_SASL_PASSWORD": "p"}
+	return k
+}
+
+// The hidden topic has the marker which shows that the coordinator's commit is a later transaction's.
+func TestHangingProvesNothingWhileATopicIsHidden(t *testing.T) {
+	for _, pattern := range []kmsg.ACLResourcePatternType{kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLResourcePatternTypePrefixed} {
+		k := operatorHangKit(t)
+		k.expect(t, exitOK, "hanging")
+		k.createACL(kmsg.CreateACLsRequestCreation{
+			ResourceType: kmsg.ACLResourceTypeTopic, ResourceName: "payroll", ResourcePatternType: pattern,
+			Principal: "User:operator", Host: "*", Operation: kmsg.ACLOperationAll, PermissionType: kmsg.ACLPermissionTypeDeny,
+		})
+		require.Contains(t, k.expect(t, exitFailed, "hanging").stderr, `"payroll"`)
+
+		k.lose(k.writer("id", beforeTV2()), kgo.TryAbort)
+		w := k.writer("id", beforeTV2())
+		k.topic = "payroll"
+		k.begin(w, "next", 0)
+		k.end(w, kgo.TryCommit)
+		f := k.finding("out")
+		require.Empty(t, f.Fix)
+		require.Regexp(t, `incomplete: missing DESCRIBE ACL on .*"payroll"`, f.Evidence)
+		k.expect(t, exitUnknown, "repair", "out", "--yes")
+		require.Zero(t, k.markersSent())
+	}
+}
+
+func TestHangingDoesNotTakeADeniedIDForAnOrphan(t *testing.T) {
+	k := operatorHangKit(t)
 	k.begin(k.writer("payroll-1"), "open", 0)
 	k.createACL(kmsg.CreateACLsRequestCreation{
 		ResourceType: kmsg.ACLResourceTypeTransactionalId, ResourceName: "payroll", ResourcePatternType: kmsg.ACLResourcePatternTypePrefixed,

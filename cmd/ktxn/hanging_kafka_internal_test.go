@@ -27,7 +27,13 @@ func (k *hangKit) writeOrphan(partition int32) {
 	cl := k.client(beforeTV2())
 	id, epoch, err := cl.ProducerID(k.t.Context())
 	require.NoError(k.t, err)
-	record := kmsg.Record{Value: []byte("orphan")}
+	k.writeUnregistered(cl, id, epoch, partition)
+}
+
+// writeUnregistered appends a transactional record of which no coordinator knows, like a delayed write.
+func (k *hangKit) writeUnregistered(cl *kgo.Client, id int64, epoch int16, partition int32) {
+	k.t.Helper()
+	record := kmsg.Record{Value: []byte("unregistered")}
 	record.Length = int32(len(record.AppendTo(nil)) - 1)
 	batch := kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, Attributes: 0x10, FirstTimestamp: k.stamp.UnixMilli(), MaxTimestamp: k.stamp.UnixMilli(),
@@ -71,6 +77,7 @@ func TestRepairOfMarkersThatKafkaReallyLoses(t *testing.T) {
 		"transaction.partition.verification.enable=false\nbroker.session.timeout.ms=5000"
 	c, ctx := kafkatest.Own(t, spec), t.Context()
 	k := newHangKit(t, c.Seeds(), c.Opts(), "invoices")
+	k.env = map[string]string{"COLUMNS": "80"}
 	k.createOnNode("invoices", 4, victim)
 	k.createOnNode("orders", 1, 1)
 	cl := k.client()
@@ -135,8 +142,11 @@ func TestRepairOfMarkersThatKafkaReallyLoses(t *testing.T) {
 	require.Empty(t, k.visible(0))
 
 	require.Equal(t, groups[0], k.finding("--group", groups[0], "orders").Group)
+	require.Contains(t, k.expect(t, exitFailed, "hanging", "--group", groups[1], "orders").stderr, "does not exist")
+	k.commitOffset(groups[1], "orders")
 	k.expect(t, exitOK, "hanging", "--group", groups[1], "orders")
-	k.expect(t, exitOK, "repair", "--group", groups[0], "orders", "--yes")
+	require.Contains(t, k.expect(t, exitOK, "repair", "--group", groups[0], "orders", "--dry-run").stdout, repairPlanned)
+	k.expect(t, exitOK, "repair", "orders", "--yes")
 	offset, err := readback.GroupOffset(ctx, cl, groups[0], "orders")
 	require.NoError(t, err)
 	require.EqualValues(t, 7, offset)
@@ -180,5 +190,129 @@ func TestHangingWithMissingACLsOnKafka(t *testing.T) {
 	k.paste(exitOK, f.Commands[0])
 	_, err := kafkatest.AwaitTxn(t.Context(), c, id)
 	require.NoError(t, err)
-	k.expect(t, exitOK, "hanging", k.topic, "--older-than", "0")
+	require.Contains(t, k.expect(t, exitOK, "hanging", k.topic, "--older-than", "0").stderr, "excludes the offsets of any groups that")
+
+	group := kafkatest.UniqueID(t)
+	s := k.openSession(id)
+	k.sendOffset(s, group, k.topic)
+	u.allow(kmsg.ACLResourceTypeTopic, "__consumer_offsets", kmsg.ACLOperationDescribe)
+	require.Contains(t, k.expect(t, exitOK, "hanging", k.topic).stderr, "excludes the offsets of any groups that")
+	u.allow(kmsg.ACLResourceTypeTopic, "__consumer_offsets", kmsg.ACLOperationRead)
+	require.Equal(t, group, k.finding(k.topic, "--older-than", "0").Group, "from the log alone")
+
+	u = newSecuredUser(t, c)
+	u.allow(kmsg.ACLResourceTypeTopic, k.topic, kmsg.ACLOperationDescribe)
+	u.allow(kmsg.ACLResourceTypeGroup, group, kmsg.ACLOperationDescribe)
+	k.purge(k.topic)
+	r := u.expect(t, exitFailed, "hanging", k.topic)
+	require.Contains(t, r.stderr, "an open transaction holds offsets of group", "from the coordinator alone")
+	require.Contains(t, r.stderr, "partition 0: all records there were deleted")
+	require.NoError(t, s.Abort(t.Context()))
+}
+
+// openSession begins a transaction for offsets.
+func (k *hangKit) openSession(id string) *txnsession.Session {
+	k.t.Helper()
+	nc, err := netclient.New(k.opts...)
+	require.NoError(k.t, err)
+	k.t.Cleanup(nc.Close)
+	s, err := txnsession.New(nc, id, txnsession.TransactionTimeout(10*time.Minute))
+	require.NoError(k.t, err)
+	k.t.Cleanup(func() { s.Close(k.t.Context()) })
+	require.NoError(k.t, s.Initialize(k.t.Context()))
+	require.NoError(k.t, s.Begin(k.t.Context()))
+	return s
+}
+
+func (k *hangKit) sendOffset(s *txnsession.Session, group, topic string) {
+	k.t.Helper()
+	require.NoError(k.t, s.SendOffsets(k.t.Context(), map[string]map[int32]kgo.EpochOffset{topic: {0: {Epoch: -1}}}, txnsession.Unfenced(group)))
+}
+
+func (k *hangKit) commitOffset(group, topic string) {
+	k.t.Helper()
+	var offsets kadm.Offsets
+	offsets.AddOffset(topic, 0, 0, -1)
+	require.NoError(k.t, kadm.NewClient(k.client()).CommitAllOffsets(k.t.Context(), group, offsets))
+}
+
+func TestHangingExaminesTheOffsetsOfATopicsGroupsOnKafka(t *testing.T) {
+	t.Parallel()
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
+	c, id := kafkatest.Shared(t, kafkatest.Latest()), kafkatest.UniqueID(t)
+	k := newHangKit(t, c.Seeds(), c.Opts(), kafkatest.Topic(t, c, 1))
+	other, alsoRead := kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
+	group, neighbor := id+"Aa", id+"BB" // the same hash code, and so the same partition
+	k.commitOffset(group, alsoRead)
+	s := k.openSession(id)
+	k.sendOffset(s, neighbor, other)
+	require.Contains(t, k.expect(t, exitOK, "hanging", alsoRead, "--older-than", "0").stderr, group)
+	require.NotContains(t, k.expect(t, exitOK, "hanging", alsoRead, "--older-than", "1h").stderr, "Younger")
+
+	k.sendOffset(s, group, k.topic) // its first for this topic
+	require.Contains(t, k.expect(t, exitOK, "hanging", k.topic, "--older-than", "1h").stderr, "Younger")
+	for _, scope := range []string{k.topic, alsoRead, "--group=" + group} {
+		require.Equal(t, group, k.finding(scope, "--older-than", "0").Group)
+	}
+	require.NoError(t, s.Abort(t.Context()))
+}
+
+func TestRepairLeavesAnOpenTransactionToItsCommitOnKafka(t *testing.T) {
+	t.Parallel()
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
+	c := kafkatest.Shared(t, kafkatest.Latest())
+	k := newHangKit(t, c.Seeds(), c.Opts(), kafkatest.Topic(t, c, 1))
+	w := k.writer(kafkatest.UniqueID(t))
+	k.begin(w, "checkpointed", 0)
+	for _, outcome := range []string{"--commit", "--abort"} {
+		r := k.expect(t, exitFailed, "repair", k.topic, "--partition", "0", "--offset", "0", outcome, "--producer-stopped", "--yes")
+		require.Contains(t, r.stdout, "its coordinator still has it open")
+	}
+	require.Empty(t, k.visible(0))
+
+	w.Close()
+	k.paste(exitOK, k.choice(k.finding(k.topic, "--older-than", "0"), hanging.Commit))
+	require.NoError(t, readback.AwaitMarkers(t.Context(), c.Opts(), k.topic))
+	require.Equal(t, []string{"checkpointed"}, k.visible(0))
+	k.purge(k.topic)
+	require.Contains(t, k.expect(t, exitOK, "repair", k.topic, "--yes").stderr, "Nothing to repair")
+}
+
+// An older client's write arrives after its abort, and retention deletes the evidence piece by piece.
+func TestRepairOfALateWriteOnKafka(t *testing.T) {
+	t.Parallel()
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
+	spec := kafkatest.Latest()
+	spec.Overrides = "transaction.partition.verification.enable=false"
+	c, ctx := kafkatest.Own(t, spec), t.Context()
+	debits, credits := kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
+	k := newHangKit(t, c.Seeds(), c.Opts(), credits)
+	debit := func(how kgo.TransactionEndTry) *kgo.Client {
+		w := k.writer("transfers", beforeTV2())
+		k.begin(w, "")
+		require.NoError(t, w.ProduceSync(ctx, &kgo.Record{Topic: debits, Timestamp: k.stamp}).FirstErr())
+		k.end(w, how)
+		_, err := kafkatest.AwaitTxn(ctx, c, "transfers")
+		require.NoError(t, err)
+		return w
+	}
+	w := debit(kgo.TryAbort)
+	id, epoch, err := w.ProducerID(ctx)
+	require.NoError(t, err)
+	k.writeUnregistered(w, id, epoch, 0)
+	f := k.finding(credits)
+	abort := k.choice(f, hanging.Abort)
+	require.Equal(t, abort, f.Commands[0])
+	require.Contains(t, f.Choices[0].Condition, "its producer is stopped")
+	require.Contains(t, k.expect(t, exitFailed, "repair", credits, "--partition", "0", "--offset", "0", "--commit", "--yes").stdout, "add --producer-stopped")
+
+	debit(kgo.TryCommit) // with the next epoch, like the commit of a TV2 transaction
+	for _, topic := range []string{debits, credits} {
+		k.purge(topic)
+		require.Empty(t, k.finding(credits).Fix)
+		k.expect(t, exitUnknown, "repair", credits, "--yes")
+	}
+	require.Contains(t, k.paste(exitOK, abort).stdout, repairDone)
+	require.NoError(t, k.client().ProduceSync(ctx, &kgo.Record{Topic: credits, Value: []byte("next")}).FirstErr())
+	require.Equal(t, []string{"next"}, k.visible(0))
 }

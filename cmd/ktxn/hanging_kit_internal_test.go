@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/hanging"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -138,11 +139,33 @@ func (k *hangKit) finding(args ...string) hangingRow {
 	return rows[0]
 }
 
+// choice returns the command for an outcome, and requires that the finding has no fix.
+func (k *hangKit) choice(f hangingRow, outcome hanging.Outcome) string {
+	k.t.Helper()
+	require.Empty(k.t, f.Fix)
+	require.Len(k.t, f.Choices, 2)
+	c := f.Choices[slices.IndexFunc(f.Choices, func(c hangingChoice) bool { return c.Outcome == outcome })]
+	require.NotEmpty(k.t, c.Condition)
+	return c.Command
+}
+
+// purge deletes all records of a topic, as retention does.
+func (k *hangKit) purge(topic string) {
+	k.t.Helper()
+	adm := kadm.NewClient(k.client())
+	ends, err := adm.ListEndOffsets(k.t.Context(), topic)
+	require.NoError(k.t, err)
+	deleted, err := adm.DeleteRecords(k.t.Context(), ends.Offsets())
+	require.NoError(k.t, err)
+	require.NoError(k.t, deleted.Error())
+}
+
 // paste runs a suggested command that has no quotes, with nothing but what it says.
 func (k *hangKit) paste(code int, command string) result {
 	k.t.Helper()
 	words := strings.Fields(command)
 	require.Equal(k.t, "ktxn", words[0])
+	require.NotContains(k.t, words, "--yes")
 	return invocation{stdin: "y\n", env: k.env}.expect(k.t, code, words[1:]...)
 }
 

@@ -54,11 +54,15 @@ func (a *app) repairCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "repair [TOPIC...]",
 		Short: "Write the markers that Kafka has lost",
-		Long: `Write the missing marker of each hanging transaction whose outcome is proven. For any other, name
-it with --partition and --offset, and add --commit or --abort. A marker cannot be undone.
+		Long: `Write the missing marker of each hanging transaction whose outcome is proven.
+For any other, name it with --partition and --offset, and add --commit or
+--abort. A marker cannot be undone.
 
-It never ends a transaction that its coordinator has open, and is safe to rerun. It needs the ALTER
-ACL on the cluster. The exit code is 5 if an outcome is not proven, 4 if another transaction still
+It examines what ktxn hanging does, so a topic includes its groups' offsets. It
+never ends a transaction that its coordinator has open, and is safe to rerun. It
+needs the ALTER ACL on the cluster.
+
+The exit code is 5 if an outcome is not proven, 4 if another transaction still
 holds the partition, and 1 if a repair is rejected or fails.`,
 		Example:           "  ktxn repair --dry-run\n  ktxn repair --group billing\n  ktxn repair orders --partition 3 --offset 1200 --abort",
 		Args:              validTopicNames,
@@ -175,7 +179,8 @@ func (a *app) repair(ctx context.Context, scope hanging.Scope, flags repairFlags
 	case scope.Offset != nil:
 		a.notef("Nothing to repair: no open transaction begins at offset %d.", *scope.Offset)
 	default:
-		a.notef("Nothing to repair in the %s examined.", countOf(report.Examined, "partition"))
+		a.noteExamined(scope, report)
+		a.notef("Nothing to repair in the %s examined.", countOf(report.Examined.Partitions, "partition"))
 	}
 	if err == nil {
 		err = a.repairError(rows, report.Gaps)
@@ -191,19 +196,17 @@ func (a *app) confirmRepair(ctx context.Context, flags changeFlags, planned []*r
 		return nil
 	}
 	for _, row := range planned {
-		a.notef("  %s %s at offset %d (producer ID %d, epoch %d): %s", row.Outcome, row.finding.Partition, row.Offset, row.ProducerID, row.ProducerEpoch, row.Detail)
+		marker := fmt.Sprintf("%s at offset %d (producer ID %d, epoch %d): %s", row.finding.Partition, row.Offset, row.ProducerID, row.ProducerEpoch, row.Detail)
+		fmt.Fprint(a.stderr, a.pageOf(a.stderr).paragraph("  "+string(row.Outcome)+" ", marker))
 	}
 	return a.confirm(ctx, flags, fmt.Sprintf("Write %s? This cannot be undone.", countOf(len(planned), "marker")))
 }
 
 func (a *app) repairError(rows []*repairRow, gaps []hanging.Gap) error {
 	unproven := slices.DeleteFunc(slices.Clone(rows), func(r *repairRow) bool { return r.Result != repairUnproven })
-	if len(unproven) > 0 {
-		a.notef("Determine the outcome from the application's records, and then run one of each pair:")
-	}
 	for _, row := range unproven {
-		a.notef("  %s", a.repairSuggestion(row.finding, "--commit"))
-		a.notef("  %s", a.repairSuggestion(row.finding, "--abort"))
+		a.notef("For %s at offset %d, check the application's records:", row.finding.Partition, row.Offset)
+		fmt.Fprint(a.stderr, hangingChoicesText(cmp.Or(a.pageOf(a.stderr), hangingPage), a.repairChoices(row.finding)))
 	}
 	left := slices.DeleteFunc(slices.Clone(rows), func(r *repairRow) bool { return r.Result != repairRejected && r.Result != repairFailed })
 	switch {
@@ -236,6 +239,7 @@ func (a *app) verifyFree(ctx context.Context, target *hanging.Cluster, scope han
 	case len(report.Gaps) > 0:
 		return errors.New("cannot verify that consumers can continue")
 	}
-	a.notef("Verified: nothing hangs in the %s examined.", countOf(report.Examined, "partition"))
+	a.noteExamined(scope, report)
+	a.notef("Verified: nothing hangs in the %s examined.", countOf(report.Examined.Partitions, "partition"))
 	return nil
 }

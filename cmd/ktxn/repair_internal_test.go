@@ -69,7 +69,8 @@ func TestRepairWritesTheOutcomeThatTheEvidenceShows(t *testing.T) {
 				if outcome == hanging.Commit {
 					require.Equal(t, outcome, f.Outcome)
 					require.Contains(t, k.expect(t, exitFailed, repairFirst("--abort", "--yes")...).stdout, "--abort contradicts the evidence")
-					require.Len(t, f.Commands, 1)
+					require.Equal(t, []string{f.Fix}, f.Commands)
+					require.Contains(t, k.expect(t, exitFound, "hanging").stdout, "  fix      write the missing marker:\n    "+f.Fix+"\n")
 				} else {
 					require.Contains(t, k.expect(t, exitUnknown, "repair", "--yes").stdout, "probably aborted")
 				}
@@ -137,7 +138,7 @@ func TestRepairDoesNotGuess(t *testing.T) {
 			k.begin(w, "next", 1)
 			k.end(w, kgo.TryCommit)
 		}},
-		"an older client's successor commits, and loses its marker too": {2, "open transaction with the next epoch", func(k *hangKit) {
+		"an older client's successor commits, and loses its marker too": {2, "records with the next epoch", func(k *hangKit) {
 			k.lose(k.writer("id", beforeTV2()), kgo.TryAbort)
 			w := k.writer("id", beforeTV2())
 			k.begin(w, "")
@@ -171,11 +172,11 @@ func TestRepairDoesNotGuess(t *testing.T) {
 			f := k.finding("out")
 			require.Empty(t, f.Outcome)
 			require.Contains(t, f.Evidence, c.evidence)
-			require.Len(t, f.Commands, 2)
+			require.NotRegexp(t, `(?m)^  fix|^(\S|  \S| {11}).*ktxn `, k.expect(t, exitFound, "hanging", "out").stdout)
 			require.Contains(t, k.expect(t, exitUnknown, "repair", "out", "--yes").stderr, f.Commands[1])
 			require.Zero(t, k.markersSent())
 
-			k.paste(exitOK, f.Commands[0])
+			k.paste(exitOK, k.choice(f, hanging.Commit))
 			require.Contains(t, k.visible(0), "lost")
 		})
 	}
@@ -215,7 +216,9 @@ func TestHangingWarnsOfAnEarlierTransactionWithTheSameEpoch(t *testing.T) {
 	w := k.writer("id")
 	k.lose(w, kgo.TryCommit)
 	k.begin(w, "next", 0)
-	require.Contains(t, k.finding("--older-than", "0").Detail, "an abort would discard those records too")
+	f := k.finding("--older-than", "0")
+	require.Contains(t, f.Detail, "an abort would discard those records too")
+	require.Contains(t, f.Choices[0].Condition, "the earlier records")
 }
 
 func TestRepairRejectsAnOutcomeWhileTheEvidenceIsUnreadable(t *testing.T) {
@@ -291,7 +294,7 @@ func TestRepairNeedsAStoppedProducerBeforeTV2(t *testing.T) {
 	}, stopped...).stdout, "the producer is not stopped")
 	require.Zero(t, k.markersSent())
 
-	k.paste(exitOK, k.finding().Commands[0])
+	k.paste(exitOK, k.choice(k.finding(), hanging.Commit))
 	require.Equal(t, []string{"lost"}, k.visible(0))
 }
 

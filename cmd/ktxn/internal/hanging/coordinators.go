@@ -87,7 +87,7 @@ func (c *Cluster) findOwners(ctx context.Context, producerIDs []int64) owners {
 	if len(found.of) == len(producerIDs) {
 		return found
 	}
-	if hidden := c.hiddenIDs(ctx); hidden != nil {
+	if hidden := c.seesAll(ctx, idResource); hidden != nil {
 		found.doubt = hidden
 		return found
 	}
@@ -200,53 +200,4 @@ func (b broker) describe(ctx context.Context, ids []string) (map[string]descript
 		}
 	}
 	return states, nil
-}
-
-// hiddenIDs returns nil if the principal may describe every transactional ID. An ID that no ACL names
-// does not show that: a DENY hides others, as does any ACL with allow.everyone.if.no.acl.found.
-// So it also describes one ID for each name and prefix in the ACLs.
-func (c *Cluster) hiddenIDs(ctx context.Context) (err error) {
-	for _, node := range c.brokers {
-		var hidden error
-		if hidden, err = (broker{c, node}).hiddenIDs(ctx); err == nil {
-			return hidden
-		}
-	}
-	return cmp.Or(err, error(kerr.BrokerNotAvailable))
-}
-
-func (b broker) hiddenIDs(ctx context.Context) (hidden, _ error) {
-	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeTransactionalId, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
-	acls, err := req.RequestWith(ctx, b)
-	if err != nil {
-		return nil, err
-	}
-	random := rand.Text()
-	probes, names := []string{random}, []string{"all transactional IDs"}
-	for _, r := range acls.Resources {
-		if r.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
-			probes, names = append(probes, r.ResourceName+random), append(names, fmt.Sprintf("the transactional IDs with the prefix %q", r.ResourceName))
-		} else {
-			probes, names = append(probes, r.ResourceName), append(names, fmt.Sprintf("transactional ID %q", r.ResourceName))
-		}
-	}
-	states, err := b.describe(ctx, probes)
-	if err != nil {
-		return nil, err
-	}
-	for i, id := range probes {
-		if states[id].ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {
-			return fmt.Errorf("missing DESCRIBE ACL on %s", names[i]), nil
-		}
-	}
-	switch acls.ErrorCode {
-	case 0, kerr.SecurityDisabled.Code:
-	case kerr.ClusterAuthorizationFailed.Code:
-		hidden = errors.New("cannot verify that no ACL hides it: missing DESCRIBE ACL on the cluster")
-	default:
-		hidden = fmt.Errorf("cannot verify that no ACL hides it: %w", kerr.ErrorForCode(acls.ErrorCode))
-	}
-	return hidden, nil
 }

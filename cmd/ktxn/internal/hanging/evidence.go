@@ -40,6 +40,9 @@ func (s *scan) findEvidence(ctx context.Context) {
 		}
 		if o := f.Owner; f.Outcome == "" && f.Likely == "" && o != nil && o.outcome() != "" {
 			f.Evidence += fmt.Sprintf("; the ID's last transaction, which may be a later one, began at %s and was %s", Timestamp(o.Began), o.outcome().past())
+			if int(o.Epoch) <= int(f.Epoch)+1 && !o.Began.After(f.Since().Add(clockSlack)) {
+				f.Likely = o.outcome()
+			}
 		}
 	}
 }
@@ -82,8 +85,8 @@ func (f *Finding) weigh(t *traces) (outcome Outcome, evidence string) {
 			return "", fmt.Sprintf("the producer may not bump its epoch for each transaction: it has %s with the epoch of the records before it", other)
 		}
 	}
-	if outcome == Commit && t.nextIsOpen { // an older client's, whose marker is missing too
-		return "", evidence + ", but a partition has an open transaction with the next epoch"
+	if outcome == Commit && t.nextIsUsed { // an older client's, whose marker is missing too, or was deleted
+		return "", evidence + ", but the producer has written records with the next epoch"
 	}
 	if m != nil && m.outcome != outcome {
 		return "", fmt.Sprintf("%s, but there is %s", evidence, m)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // Cause is why a transaction is open in a partition. The values appear in JSON output.
@@ -56,6 +58,9 @@ type Finding struct {
 	doubt    error  // for Unidentified
 	first    *batch // nil if it is unreadable
 	firstErr error
+
+	keys       []kmsg.OffsetCommitKey // of its records in __consumer_offsets
+	hasAllKeys bool
 }
 
 func (c *Cluster) newFinding(in Partition, p producer, all owners) *Finding {
@@ -95,6 +100,15 @@ func (f *Finding) IsExhausted() bool { return f.Cause == Open && f.Owner.Epoch =
 // spansEpochs reports whether an earlier transaction's records precede those of the last.
 func (f *Finding) spansEpochs() bool { return f.first != nil && f.first.ProducerEpoch != f.Epoch }
 
+// MayDecideEarlier reports whether ending an open transaction may also decide the records of an
+// earlier one, whose marker is missing.
+func (f *Finding) MayDecideEarlier() bool { return f.followsOlderEpoch() || f.followsOlderRecords() }
+
+// followsOlderEpoch is false for a two-phase transaction that was merely kept across an epoch bump.
+func (f *Finding) followsOlderEpoch() bool {
+	return f.spansEpochs() || f.Cause == Open && f.first != nil && f.first.ProducerEpoch < f.Owner.Epoch
+}
+
 // followsOlderRecords reports whether the records may begin with an earlier transaction's of the same
 // epoch. The producer may also have set old timestamps.
 func (f *Finding) followsOlderRecords() bool {
@@ -117,12 +131,12 @@ func (f *Finding) Since() time.Time {
 func (f *Finding) Why() (text string) {
 	switch f.Cause {
 	case Open:
-		text = "it is still open, and times out at " + Timestamp(f.Owner.Began.Add(f.Owner.Timeout)) + "; do not abort it if the application has prepared it for a committer"
+		text = "it is still open, and times out at " + Timestamp(f.Owner.Began.Add(f.Owner.Timeout)) + ", which aborts it; if its writer is running, wait"
 		if f.IsExhausted() {
 			text = "it is open at epoch 32767, where brokers before Kafka 4.3 cannot end it; upgrade them, or use another transactional ID and run kafka-transactions.sh abort"
 		}
 	case TwoPhase:
-		text = "it uses two-phase commit and never times out; commit it only if the application has recorded it as prepared"
+		text = "it uses two-phase commit and never times out; if its writer is running, wait"
 	case Ending:
 		return fmt.Sprintf("it is %s, and the coordinator is still writing the marker; check the partition's leader and in-sync replicas", f.Owner.outcome().past())
 	case LostMarker:
@@ -136,8 +150,7 @@ func (f *Finding) Why() (text string) {
 	case Unidentified:
 		return fmt.Sprintf("its transactional ID was not found, so it may be healthy or hanging: %v", f.doubt)
 	}
-	// A two-phase transaction may have been kept across an epoch bump.
-	if f.spansEpochs() || f.Cause == Open && f.first != nil && f.first.ProducerEpoch < f.Owner.Epoch {
+	if f.followsOlderEpoch() {
 		text += fmt.Sprintf("; its outcome will also decide the records of an earlier transaction (epoch %d), whose marker is missing", f.first.ProducerEpoch)
 	} else if f.followsOlderRecords() {
 		text += fmt.Sprintf("; its first record is stamped %s, so an earlier transaction's marker may be missing, and an abort would discard those records too", Timestamp(time.UnixMilli(f.first.MaxTimestamp)))

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"unicode/utf16"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -19,15 +17,13 @@ import (
 )
 
 const (
-	offsetsTopic    = "__consumer_offsets"
 	defaultClaimLog = "ktxn-claims"
+	// offsetsPerRequest limits the product of groups and partitions in an OffsetFetch.
+	offsetsPerRequest = 20_000
 )
 
-// groupOffsets is what a scan knows about the offsets of its group.
-type groupOffsets struct {
-	in      Partition // zero if it is not scanned for the group's sake
-	pending bool      // the coordinator has offsets of an open transaction
-}
+// pendingOffsets holds, by group, the sorted partitions whose offsets an open transaction has sent.
+type pendingOffsets map[string][]Partition
 
 // groupTopics returns the topics that the group reads.
 func (s *scan) groupTopics(ctx context.Context) ([]string, error) {
@@ -48,9 +44,6 @@ func (s *scan) groupTopics(ctx context.Context) ([]string, error) {
 	}
 	if len(names) == 0 {
 		names = s.shareGroupTopics(bounded)
-	}
-	if len(names) == 0 && len(s.Topics) == 0 {
-		s.Gaps = append(s.Gaps, Gap{Reason: fmt.Sprintf("the topics of group %q, which has no offsets or members; check its name, or name the topics", s.Group)})
 	}
 	return names, nil
 }
@@ -75,71 +68,104 @@ func (s *scan) shareGroupTopics(ctx context.Context) (names []string) {
 	return names
 }
 
-// addGroupOffsets adds the partition that stores the group's offsets to those that it reads.
-func (s *scan) addGroupOffsets(ctx context.Context, read []Partition) ([]Partition, error) {
-	var err error
-	if s.group.pending, err = s.hasPendingOffsets(ctx, read); err != nil {
-		return nil, fmt.Errorf("reading the offsets of group %q: %w", s.Group, err)
+// findNamedGroup queries the scope's group. Coordinators respond for any name, so a group that
+// reads no topic may be misspelled.
+func (s *scan) findNamedGroup(ctx context.Context, parts []Partition, readsTopics bool) error {
+	found, err := s.fetchPending(ctx, pendingOffsets{s.Group: parts})
+	if err != nil {
+		return fmt.Errorf("reading the offsets of group %q: %w", s.Group, err)
 	}
-	if _, err := s.load(ctx, offsetsTopic); err != nil {
-		return nil, err
-	}
-	t := s.topics[offsetsTopic]
-	if len(t.leaders) == 0 {
-		if s.group.pending {
-			cause := transport.DeniedTopic(cmp.Or(t.err, errOmitted), kmsg.ACLOperationRead, offsetsTopic)
-			s.Gaps = append(s.Gaps, Gap{Topic: offsetsTopic, Reason: fmt.Sprintf("an open transaction holds offsets of group %q: %v", s.Group, cause)})
+	s.groups = pendingOffsets{s.Group: found[s.Group]}
+	switch {
+	case readsTopics || len(found) > 0:
+	case len(s.Topics) == 0:
+		s.Gaps = append(s.Gaps, Gap{Reason: fmt.Sprintf("the topics of group %q, which has no offsets or members; check its name, or name the topics", s.Group)})
+	default:
+		if listed, _ := s.listGroups(ctx); !slices.Contains(listed, s.Group) { // its own coordinator has just responded
+			s.Gaps = append(s.Gaps, Gap{Reason: fmt.Sprintf("group %q, which does not exist; check its name", s.Group)})
+			clear(s.groups)
 		}
-		return read, nil
 	}
-	in := Partition{offsetsTopic, groupPartition(s.Group, len(t.leaders))}
-	if slices.Contains(read, in) {
-		return read, nil
-	}
-	s.group.in, read = in, append(read, in)
-	slices.SortFunc(read, Partition.compare)
-	return read, nil
+	return nil
 }
 
-// hasPendingOffsets names the partitions, because a coordinator lists only those with a committed offset.
-func (s *scan) hasPendingOffsets(ctx context.Context, parts []Partition) (pending bool, _ error) {
+// findGroupsOf finds the groups that have committed or pending offsets for any of the partitions.
+func (s *scan) findGroupsOf(ctx context.Context, parts []Partition) {
+	s.groups = make(pendingOffsets)
+	listed, failed := s.listGroups(ctx)
+	for chunk := range slices.Chunk(listed, min(perRequest, 1+offsetsPerRequest/len(parts))) {
+		asked := make(pendingOffsets)
+		for _, group := range chunk {
+			asked[group] = parts
+		}
+		found, err := s.fetchPending(ctx, asked)
+		maps.Copy(s.groups, found)
+		if failed = cmp.Or(failed, err); err != nil { // a frozen broker costs one timeout
+			break
+		}
+	}
+	if failed != nil {
+		s.Gaps = append(s.Gaps, Gap{Reason: fmt.Sprintf("the offsets of some groups: %v", failed)})
+	}
+}
+
+// listGroups returns those of the other brokers if one fails.
+func (c *Cluster) listGroups(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	resp, err := request.StableOffsetFetch(s.Group, byTopic(parts)...).RequestWith(ctx, s.cl)
-	if err != nil {
-		return false, err
+	listed, err := kadm.NewClient(c.cl).ListGroups(ctx)
+	return listed.Groups(), err
+}
+
+// fetchPending omits the groups that have neither a committed nor a pending offset for their partitions, and those
+// that the principal may not describe. It names the partitions, because a coordinator lists only committed offsets.
+func (c *Cluster) fetchPending(ctx context.Context, asked pendingOffsets) (found pendingOffsets, failed error) {
+	req := kmsg.NewPtrOffsetFetchRequest()
+	req.RequireStable = true
+	for group, parts := range asked {
+		g := kmsg.NewOffsetFetchRequestGroup()
+		g.Group = group
+		for _, t := range byTopic(parts) {
+			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Name, Partitions: t.Partitions})
+		}
+		req.Groups = append(req.Groups, g)
 	}
-	for _, rt := range resp.Topics {
-		for _, rp := range rt.Partitions {
-			pending = pending || rp.ErrorCode == kerr.UnstableOffsetCommit.Code
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	fail := func(err error) {
+		if !errors.Is(err, kerr.GroupAuthorizationFailed) && !errors.Is(err, kerr.GroupIDNotFound) {
+			failed = cmp.Or(failed, err)
 		}
 	}
-	switch resp.ErrorCode {
-	case kerr.UnstableOffsetCommit.Code:
-		return true, nil
-	case kerr.GroupIDNotFound.Code:
-		return false, nil
+	found = make(pendingOffsets)
+	for _, shard := range c.cl.RequestSharded(ctx, req) {
+		if shard.Err != nil {
+			fail(shard.Err)
+			continue
+		}
+		for _, g := range shard.Resp.(*kmsg.OffsetFetchResponse).Groups {
+			switch pending, hasOffsets := pendingOf(g); {
+			case g.ErrorCode == kerr.UnstableOffsetCommit.Code:
+				found[g.Group] = asked[g.Group]
+			case g.ErrorCode != 0:
+				fail(kerr.ErrorForCode(g.ErrorCode))
+			case hasOffsets:
+				found[g.Group] = pending
+			}
+		}
 	}
-	return pending, kerr.ErrorForCode(resp.ErrorCode)
+	return found, failed
 }
 
-// groupPartition is Kafka's choice, by Java's hash code of the name.
-func groupPartition(group string, partitions int) int32 {
-	var hash int32
-	for _, unit := range utf16.Encode([]rune(group)) {
-		hash = 31*hash + int32(unit)
+func pendingOf(g kmsg.OffsetFetchResponseGroup) (pending []Partition, hasOffsets bool) {
+	for _, rt := range g.Topics {
+		for _, rp := range rt.Partitions {
+			if rp.ErrorCode == kerr.UnstableOffsetCommit.Code {
+				pending = append(pending, Partition{rt.Topic, rp.Partition})
+			}
+			hasOffsets = hasOffsets || rp.ErrorCode == 0 && rp.Offset >= 0
+		}
 	}
-	if hash == math.MinInt32 {
-		return 0
-	}
-	return max(hash, -hash) % int32(partitions)
-}
-
-// dropOtherGroups removes the transactions of groups that merely share the partition. A finding has the
-// group of its first record only, so they all stay if nothing else explains pending offsets.
-func (s *scan) dropOtherGroups() {
-	if s.group.pending && !slices.ContainsFunc(s.Findings, func(f *Finding) bool { return f.Group == s.Group }) {
-		return
-	}
-	s.Findings = slices.DeleteFunc(s.Findings, func(f *Finding) bool { return f.Partition == s.group.in && f.Group != "" && f.Group != s.Group })
+	slices.SortFunc(pending, Partition.compare)
+	return pending, hasOffsets || len(pending) > 0
 }

@@ -1,6 +1,7 @@
 package hanging
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -84,9 +85,13 @@ func (c *Cluster) fetch(ctx context.Context, in Partition, offset int64, maxByte
 	}
 }
 
-// readFirstBatch sets the finding's first batch and group.
+// readFirstBatch sets the finding's first batch and, in __consumer_offsets, its keys and group.
 func (c *Cluster) readFirstBatch(ctx context.Context, f *Finding) error {
-	rp, err := c.fetch(ctx, f.Partition, f.Offset, 1)
+	maxBytes := int32(1)
+	if f.Topic == offsetsTopic { // later batches may have other groups and topics
+		maxBytes = fetchBytes
+	}
+	rp, err := c.fetch(ctx, f.Partition, f.Offset, maxBytes)
 	if errors.Is(err, kerr.OffsetOutOfRange) {
 		return errDeleted
 	}
@@ -99,11 +104,18 @@ func (c *Cluster) readFirstBatch(ctx context.Context, f *Finding) error {
 	}
 	f.first = batches[0]
 	if f.Topic == offsetsTopic {
-		fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: f.Offset, Topic: f.Topic, Partition: f.Index}, rp, kgo.DefaultDecompressor(), nil)
-		var key kmsg.OffsetCommitKey
-		if len(fp.Records) > 0 && key.ReadFrom(fp.Records[0].Key) == nil {
-			f.Group = key.Group
-		}
+		f.readKeys(rp)
 	}
 	return nil
+}
+
+func (f *Finding) readKeys(rp *kmsg.FetchResponseTopicPartition) {
+	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: f.Offset, Topic: f.Topic, Partition: f.Index}, rp, kgo.DefaultDecompressor(), nil)
+	for _, r := range fp.Records {
+		var key kmsg.OffsetCommitKey
+		if r.ProducerID == f.ProducerID && key.ReadFrom(r.Key) == nil {
+			f.keys, f.Group = append(f.keys, key), cmp.Or(f.Group, key.Group)
+			f.hasAllKeys = r.Timestamp.UnixMilli() >= f.producer.LastTimestamp
+		}
+	}
 }

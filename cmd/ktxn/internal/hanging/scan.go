@@ -3,7 +3,6 @@ package hanging
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -19,9 +18,9 @@ import (
 // Scope selects the transactions of a scan.
 type Scope struct {
 	Topics []string // all, if there is no Group either
-	Group  string   // adds its offsets and the topics that it reads
+	Group  string   // adds its offsets and the topics that it reads; without it, Topics include their groups' offsets
 
-	Partition *int32
+	Partition *int32 // of the only topic, without its groups' offsets
 	Offset    *int64
 
 	// OlderThan omits younger transactions, unless they need a marker.
@@ -37,11 +36,21 @@ type Gap struct {
 	Reason     string
 }
 
+// Examined is what a scan has covered.
+type Examined struct {
+	Partitions int
+	Topics     []string
+	Groups     []string // whose offsets were queried
+	// Except is what ACLs may have hidden. It is no Gap, because nothing shows that it exists, and a principal
+	// with just its application's ACLs would never get a complete scan.
+	Except []string
+}
+
 // Report is the result of a scan.
 type Report struct {
 	Findings []*Finding // sorted by partition and offset
 	Gaps     []Gap
-	Examined int // partitions
+	Examined Examined
 	// OldestOmitted is the age of the oldest open transaction that OlderThan has omitted, or 0.
 	OldestOmitted time.Duration
 
@@ -50,19 +59,23 @@ type Report struct {
 
 const concurrentReads = 8
 
+var errNeedsRead = errors.New("examining it needs the READ ACL on the topic")
+
 // scan is one run of [Cluster.Scan].
 type scan struct {
 	*Cluster
 	Scope
 	Report
 	failed map[Partition]error
-	group  groupOffsets
+
+	groups     pendingOffsets     // those in the scope; nil if it is the whole cluster or one partition
+	forOffsets map[Partition]bool // the partitions that are scanned only for the sake of groups
 }
 
-// Scan changes nothing. Its requests grow with the number of brokers and findings, and by two for
-// every 500 partitions.
+// Scan changes nothing. Its requests grow with the number of brokers and findings, and by a few for
+// every 500 partitions or groups.
 func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
-	s := &scan{Cluster: c, Scope: scope, failed: make(map[Partition]error)}
+	s := &scan{Cluster: c, Scope: scope, failed: make(map[Partition]error), forOffsets: make(map[Partition]bool)}
 	parts, err := s.resolve(ctx)
 	if err != nil {
 		return Report{}, err
@@ -71,7 +84,7 @@ func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
 	s.dropEnded(ctx)
 	s.readFirstBatches(ctx)
 	s.dropOtherGroups()
-	s.Findings = slices.DeleteFunc(s.Findings, func(f *Finding) bool { return f.Cause == Unidentified && s.isYoung(f.Since()) })
+	s.Findings = slices.DeleteFunc(s.Findings, func(f *Finding) bool { return f.Cause == Unidentified && s.omitIfYoung(f, f.Since()) })
 	if len(s.Findings) > 0 {
 		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -82,32 +95,33 @@ func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
 	for _, f := range s.Findings {
 		f.preTV2 = s.TransactionVersion < 2
 	}
+	s.checkUnreadableOffsets(ctx)
 	s.findEvidence(ctx)
 	s.dropEnded(ctx)
 	if ctx.Err() != nil {
 		return Report{}, context.Cause(ctx)
 	}
-	s.Examined = len(parts) - len(s.failed)
+	s.reportExamined(parts)
 	s.reportFailed()
 	return s.Report, nil
 }
 
 // resolve returns the partitions in the scope.
 func (s *scan) resolve(ctx context.Context) (parts []Partition, _ error) {
-	names := s.Topics
+	names, readsTopics := s.Topics, false
 	if s.Group != "" {
 		read, err := s.groupTopics(ctx)
 		if err != nil {
 			return nil, err
 		}
-		names = slices.Concat(names, read)
+		names, readsTopics = slices.Concat(names, read), len(read) > 0
 	}
 	if s.Group == "" || len(names) > 0 {
 		loaded, err := s.load(ctx, names...)
 		if err != nil {
 			return nil, err
 		}
-		if len(names) == 0 {
+		if len(s.Topics) == 0 {
 			s.noteHiddenTopics(ctx)
 		}
 		names = slices.Sorted(slices.Values(loaded))
@@ -126,35 +140,54 @@ func (s *scan) resolve(ctx context.Context) (parts []Partition, _ error) {
 			parts = append(parts, s.partitionsOf(name)...)
 		}
 	}
-	if s.Group != "" {
-		return s.addGroupOffsets(ctx, parts)
+	switch {
+	case s.Group != "":
+		if err := s.findNamedGroup(ctx, parts, readsTopics); err != nil {
+			return nil, err
+		}
+	case len(s.Topics) > 0 && len(parts) > 0 && s.Partition == nil:
+		s.findGroupsOf(ctx, parts)
+	default:
+		return parts, nil
 	}
-	return parts, nil
+	return s.addOffsets(ctx, parts)
 }
 
-// noteHiddenTopics adds a gap if the principal may not describe every topic, which Metadata then omits silently.
+// noteHiddenTopics reports the topics that ACLs may have removed from the cluster's or the group's list.
 func (s *scan) noteHiddenTopics(ctx context.Context) {
-	unused := rand.Text()
-	if _, err := s.load(ctx, unused); err == nil && errors.Is(s.topics[unused].err, kerr.TopicAuthorizationFailed) {
-		s.Gaps = append(s.Gaps, Gap{Reason: "any topics that this principal may not describe; name the topics, or grant READ on all"})
+	const hidden = "any topics that this principal may not describe"
+	if err := s.seesAll(ctx, topicResource); errors.Is(err, errMayNotDescribe) && s.Group == "" {
+		s.Gaps = append(s.Gaps, Gap{Reason: fmt.Sprintf("%s (%v); name the topics, or grant READ on all", hidden, err)})
+	} else if err != nil {
+		s.Examined.Except = append(s.Examined.Except, hidden)
 	}
 }
 
-// findOpen returns the open transactions. Comparing the ends first needs only DESCRIBE, and spares
+// findOpen returns the open transactions. Comparing offsets first needs only DESCRIBE, and spares
 // most leaders a list of all their producers.
+//
+// The last stable offset is never below the start offset. Once all records are deleted, it therefore equals
+// the end although a transaction is open, which blocks the next record.
 func (s *scan) findOpen(ctx context.Context, parts []Partition) map[Partition][]producer {
 	ends := s.listOffsets(ctx, parts, request.Latest, request.ReadUncommitted)
 	stable := s.listOffsets(ctx, sortedKeys(ends.values), request.Latest, request.ReadCommitted)
-	blocked := slices.DeleteFunc(sortedKeys(stable.values), func(p Partition) bool { return stable.values[p] >= ends.values[p] })
-	open := s.describeProducers(ctx, blocked, func(p producer) bool {
+	starts := s.listOffsets(ctx, sortedKeys(stable.values), request.Earliest, request.ReadUncommitted)
+	isBlocked := func(p Partition) bool { return stable.values[p] < ends.values[p] }
+	isEmptied := func(p Partition) bool { return starts.values[p] > 0 && starts.values[p] >= stable.values[p] }
+	suspects := slices.DeleteFunc(sortedKeys(starts.values), func(p Partition) bool { return !isBlocked(p) && !isEmptied(p) })
+	open := s.describeProducers(ctx, suspects, func(p producer) bool {
 		return hasOpenTxn(p) && (s.Offset == nil || *s.Offset == p.CurrentTxnStartOffset)
 	})
 	for p, err := range open.errs {
-		if errors.Is(err, kerr.TopicAuthorizationFailed) {
-			open.errs[p] = errors.New("a transaction is open there, but examining it needs the READ ACL on the topic")
+		switch {
+		case !errors.Is(err, kerr.TopicAuthorizationFailed):
+		case isBlocked(p):
+			open.errs[p] = fmt.Errorf("a transaction is open there, but %w", errNeedsRead)
+		default:
+			open.errs[p] = fmt.Errorf("all records there were deleted, so %w", errNeedsRead)
 		}
 	}
-	s.fail(ends.errs, stable.errs, open.errs)
+	s.fail(ends.errs, stable.errs, starts.errs, open.errs)
 	return open.values
 }
 
@@ -177,18 +210,22 @@ func (s *scan) classify(ctx context.Context, open map[Partition][]producer) {
 	all := s.findOwners(ctx, ids)
 	for in, producers := range open {
 		for _, p := range producers {
-			if f := s.newFinding(in, p, all); f.Owner == nil || f.NeedsMarker() || !s.isYoung(f.Owner.Began) {
+			if f := s.newFinding(in, p, all); f.Owner == nil || f.NeedsMarker() || !s.omitIfYoung(f, f.Owner.Began) {
 				s.Findings = append(s.Findings, f)
-			} else {
-				s.OldestOmitted = max(s.OldestOmitted, time.Since(f.Owner.Began).Abs())
 			}
 		}
 	}
 	slices.SortFunc(s.Findings, func(a, b *Finding) int { return cmp.Or(a.compare(b.Partition), cmp.Compare(a.Offset, b.Offset)) })
 }
 
-// isYoung is false for a time far in the future, so that a wrong clock cannot hide a transaction.
-func (s *scan) isYoung(began time.Time) bool { return time.Since(began).Abs() < s.OlderThan }
+// omitIfYoung is false for a time far in the future, so that a wrong clock cannot hide a transaction.
+func (s *scan) omitIfYoung(f *Finding, began time.Time) bool {
+	age := time.Since(began).Abs()
+	if age < s.OlderThan && s.mayHoldScope(f.Partition) {
+		s.OldestOmitted = max(s.OldestOmitted, age)
+	}
+	return age < s.OlderThan
+}
 
 // dropEnded removes the findings that their partitions no longer have open.
 func (s *scan) dropEnded(ctx context.Context) {
@@ -215,6 +252,26 @@ func (s *scan) readFirstBatches(ctx context.Context) {
 		})
 	}
 	_ = reads.Wait() // they return no error
+}
+
+// reportExamined counts a partition of __consumer_offsets only if it has something of the scope.
+func (s *scan) reportExamined(parts []Partition) {
+	e, stores := &s.Examined, make(map[Partition]bool)
+	groups := slices.Collect(maps.Keys(s.groups))
+	for _, f := range s.Findings {
+		if s.forOffsets[f.Partition] && f.Group != "" {
+			groups = append(groups, f.Group)
+		}
+	}
+	slices.Sort(groups)
+	for _, group := range slices.Compact(groups) {
+		if in := s.storeOf(group); s.failed[in] == nil {
+			e.Groups, stores[in] = append(e.Groups, group), true
+		}
+	}
+	parts = slices.DeleteFunc(parts, func(p Partition) bool { return s.failed[p] != nil || s.forOffsets[p] && !stores[p] })
+	e.Partitions = len(parts)
+	e.Topics = topicsOf(slices.DeleteFunc(parts, func(p Partition) bool { return s.forOffsets[p] }))
 }
 
 // reportFailed adds one gap for each topic and reason.

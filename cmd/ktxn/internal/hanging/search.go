@@ -45,7 +45,7 @@ func (m *marker) String() string {
 type traces struct {
 	ending     *marker   // has the next epoch, and follows records with this one
 	unbumped   []*marker // have the epoch of their records: this one or the next
-	nextIsOpen bool      // some partition has an open transaction with the next epoch
+	nextIsUsed bool      // some leader has appended records with the next epoch
 	incomplete error
 }
 
@@ -71,7 +71,12 @@ func (s *search) loadProducers(ctx context.Context) {
 			s.remembered[p.ProducerID][in] = p
 		}
 	}
-	s.incomplete = cmp.Or(err, firstError(res.errs))
+	for _, name := range names {
+		if cause := s.topics[name].err; cause != nil && err == nil {
+			err = fmt.Errorf("%s: %w", name, cause)
+		}
+	}
+	s.incomplete = cmp.Or(err, firstError(res.errs), s.seesAll(ctx, topicResource))
 }
 
 func firstError(errs map[Partition]error) error {
@@ -94,7 +99,7 @@ func (s *search) tracesOf(ctx context.Context, f *Finding) *traces {
 	s.done[key] = t
 	remembered := s.remembered[f.ProducerID]
 	for _, p := range remembered {
-		t.nextIsOpen = t.nextIsOpen || p.ProducerEpoch == int32(f.Epoch)+1 && hasOpenTxn(p)
+		t.nextIsUsed = t.nextIsUsed || p.ProducerEpoch == int32(f.Epoch)+1 && (hasOpenTxn(p) || p.LastSequence >= 0)
 	}
 	likely := slices.DeleteFunc(sortedKeys(remembered), func(in Partition) bool {
 		p := remembered[in]
