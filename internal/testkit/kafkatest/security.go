@@ -9,8 +9,10 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/pem"
+	"fmt"
 	"math/big"
 	"net"
 	"os"
@@ -29,6 +31,7 @@ const (
 	nodesName  = "kafkatest" // the common name in the certificate that all nodes use
 	scramName  = "SCRAM-SHA-256"
 	scramLogin = "org.apache.kafka.common.security.scram.ScramLoginModule required"
+	oauthLogin = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required"
 )
 
 // security has the certificates and passwords of a secured cluster.
@@ -101,7 +104,9 @@ func (s *security) set(p *properties) {
 	p.set("ssl.truststore.location", s.trustStore())
 	p.set("listener.name.nodes.ssl.client.auth", "required")
 	p.set("listener.name.controller.ssl.client.auth", "required")
-	p.set("sasl.enabled.mechanisms", scramName)
+	p.set("sasl.enabled.mechanisms", scramName+",OAUTHBEARER")
+	p.set("listener.name.client.oauthbearer.sasl.jaas.config", oauthLogin+` unsecuredLoginStringClaim_sub="unused";`)
+	p.set("listener.name.client.oauthbearer.connections.max.reauth.ms", time.Hour.Milliseconds()) // a session ends with its token
 	p.set("listener.name.client.scram-sha-256.sasl.jaas.config", scramLogin+";")
 	p.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
 	p.set("allow.everyone.if.no.acl.found", false)
@@ -114,6 +119,12 @@ func (s *security) password(user string) string {
 	h := hmac.New(sha256.New, s.Secret)
 	h.Write([]byte(user))
 	return hex.EncodeToString(h.Sum(nil)[:16])
+}
+
+// OAuthToken returns an unsigned JWT, with which a client of a secured cluster signs in as user by OAUTHBEARER.
+func OAuthToken(user string, expires time.Time) string {
+	encode := base64.RawURLEncoding.EncodeToString
+	return encode([]byte(`{"alg":"none"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, user, expires.Unix())) + "."
 }
 
 // opts returns the options with which a client connects as user.

@@ -33,7 +33,7 @@ type Spec struct {
 	// (transaction.two.phase.commit.enable). InitProducerId v6 needs
 	// UnstableAPIs too.
 	TwoPhaseCommit bool
-	// Secure makes clients use SASL_SSL with SCRAM-SHA-256. Only the super user has
+	// Secure makes clients use SASL_SSL with SCRAM-SHA-256 or an [OAuthToken]. Only the super user has
 	// permissions, until [Cluster.Allow] grants some to a user of [Cluster.AddUser].
 	Secure bool
 	// Proxied makes each node advertise a TCP proxy in the process that starts it, so that
