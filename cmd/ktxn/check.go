@@ -112,20 +112,3 @@ func (a *app) printChecks(results []check.Result) error {
 	}
 	return nil
 }
-
-// saslUser returns the name that the brokers know the connection by, or "" if that cannot be told.
-func (a *app) saslUser() string {
-	s, err := loadSettings(a.conn.flags, a.getenv)
-	if err != nil {
-		return ""
-	}
-	user := s.get("sasl.username", "sasl.jaas.config")
-	if user.property != "sasl.jaas.config" {
-		return user.value
-	}
-	login, err := parseJAAS(user.value)
-	if err != nil || login["tokenauth"] != "" { // a token's ID is not its owner's name
-		return ""
-	}
-	return login["username"]
-}

@@ -37,12 +37,6 @@ func TestSASLFromAPropertiesFile(t *testing.T) {
 	}
 }
 
-func TestJAASStringsAreReadAsInJava(t *testing.T) {
-	options, err := parseJAAS("shaded." + scramModule + " REQUIRED\n// c\n" + `username = 'a"b' password="\101\t\q\\" empty="" tokenauth=true ; `)
-	require.NoError(t, err)
-	require.Equal(t, map[string]string{"username": `a"b`, "password": "A\tq\\", "empty": "", "tokenauth": "true"}, options)
-}
-
 func TestFlagsBeatTheEnvironmentWhichBeatsTheFile(t *testing.T) {
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.Superuser("PLAIN", "ann", "hunter2"))
 	file := savedAs(t, "client.properties", "bootstrap.servers=invalid\nsecurity.protocol=SASL_PLAINTEXT\nsasl.jaas.config="+plainModule+` required username="bob" password="hunter2";`)
@@ -63,6 +57,8 @@ func TestFlagsBeatTheEnvironmentWhichBeatsTheFile(t *testing.T) {
 func TestBadSettingsGetAdviceAndShowNoSecret(t *testing.T) {
 	c := txntest.NewCluster(t, txntest.NumBrokers(1))
 	const jaas = "sasl.jaas.config="
+	const handler = "sasl.mechanism=OAUTHBEARER\nsasl.login.callback.handler.class="
+	const tokenURL = "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url="
 	const login = jaas + plainModule + ` required username="ann" password="hunter2";`
 	for text, want := range map[string]string{
 		"security.protocol=TLS":                       `"TLS"; it must be one of`,
@@ -71,10 +67,11 @@ func TestBadSettingsGetAdviceAndShowNoSecret(t *testing.T) {
 		"bootstrap.servers=a:1\\\n" + login:           "write brokers as host:port",
 		"bootstrap.servers=ann:hunter2@a:1":           "write brokers as host:port",
 		"bootstrap.servers=":                          "no brokers are given",
-		"sasl.mechanism=GSSAPI":                       "use a listener that accepts",
-		"sasl.mechanism=OAUTHBEARER\n" + login:        "use a listener that accepts",
-		"sasl.mechanism=AWS_MSK_IAM":                  "use a listener that accepts",
-		jaas + "com.sun.Krb5LoginModule required;":    "Krb5LoginModule is not supported",
+		"sasl.mechanism=GSSAPI":                       "Kerberos",
+		"sasl.mechanism=OAUTHBEARER\n" + login:        "needs a token",
+		"sasl.mechanism=DIGEST-MD5":                   "use a listener that accepts",
+		jaas + "com.sun.Krb5LoginModule required;":    "Kerberos",
+		jaas + "my.OwnLoginModule required;":          "OwnLoginModule is not supported",
 		"security.protocol=SASL_SSL":                  "needs a user",
 		"sasl.username=ann":                           "KTXN_SASL_PASSWORD",
 		"sasl.username=ann\nsasl.password=hunter2":    "needs a mechanism",
@@ -83,13 +80,21 @@ func TestBadSettingsGetAdviceAndShowNoSecret(t *testing.T) {
 		strings.Replace(login, " pass", "\npass", 1):  "with a backslash",
 		jaas + "hunter2 required;":                    "it must read",
 		"\n" + `ssl.keystore.password=hunter2\uXYZW`:  "line 3 is not a valid property",
-		"config.providers=f\nsasl.password=${f:path}": "set their KTXN_ variables",
+		"config.providers=f\nsasl.password=${f:path}": "config.providers.f.class",
 		"a=\x00hunter2":                               "not a text file",
+
+		"security.protocol=SASL_SSL\nsasl.kerberos.service.name=kafka":                                     "selects Kerberos",
+		handler + "com.google.GcpLoginCallbackHandler":                                                     "Google's PLAIN login",
+		handler + "my.Handler":                                                                             `"my.Handler", which only Java can run`,
+		tokenURL + "ann:hunter2@127.0.0.1":                                                                 "must be an https, http or file URL",
+		tokenURL + "http://" + c.ListenAddrs()[0]:                                                          "needs a client ID and secret",
+		"sasl.oauthbearer.token.file=f\nsasl.oauthbearer.extensions=hunter2":                               "must read name=value",
+		"sasl.oauthbearer.assertion.private.key.pem=hunter2\n" + tokenURL + "http://" + c.ListenAddrs()[0]: "signing an OAuth assertion",
 
 		"ssl.keystore.location=-----BEGIN PRIVATE KEY----- hunter2":                  "not shown",
 		"ssl.truststore.certificates=-----BEGIN CERTIFICATE-----\nhunter2":           "no END line",
 		"ssl.truststore.certificates=-----BEGIN X----- hunter2 -----END X-----":      "not valid base64",
-		"ssl.truststore.certificates=hunter2":                                        "neither PEM nor PKCS#12",
+		"ssl.truststore.certificates=hunter2":                                        "not PEM, PKCS#12 or JKS",
 		"ssl.keystore.key=hunter2":                                                   "needs a certificate",
 		"security.protocol=SSL\nssl.endpoint.identification.algorithm=http":          "it must be https",
 		"security.protocol=PLAINTEXT\nbootstrap.servers=SSL://" + c.ListenAddrs()[0]: "change one of them",

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -12,10 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
 	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -31,9 +30,19 @@ const (
 
 var errSilentBroker = errors.New("no response")
 
+// endpoint is where the cluster is, and how to talk to it.
+type endpoint struct {
+	config *clientconfig.Config
+	seeds  []string
+	opts   []kgo.Opt // all but the seeds
+}
+
 // reach checks that a seed responds, and a broker at the address that it advertises. It replaces
 // the other seeds with the live brokers, because a silent seed would delay every new client.
 func (e *endpoint) reach(ctx context.Context) error {
+	if err := e.config.FetchCredentials(ctx); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	seed, advertised, err := e.pingAny(ctx, e.seeds)
@@ -45,7 +54,7 @@ func (e *endpoint) reach(ctx context.Context) error {
 		err = fmt.Errorf("%w; %s", err, e.adviceFor(err))
 	}
 	if err != nil {
-		return exitf(exitUnreachable, "cannot connect to the cluster: %w", err)
+		return err
 	}
 	e.seeds = append([]string{seed}, slices.DeleteFunc(advertised, func(addr string) bool { return addr == seed })...)
 	return nil
@@ -115,30 +124,13 @@ func isBrokerDown(err error) bool { return isDialError(err) || errors.Is(err, er
 
 // adviceFor says what to do about an error of a new connection.
 func (e *endpoint) adviceFor(err error) string {
-	op, _ := errors.AsType[*net.OpError](err)
 	switch {
 	case isDialError(err):
 		return "check the host and port, and that the broker is running"
 	case errors.Is(err, errSilentBroker):
-		return fmt.Sprintf("check the host and port, firewalls, and that the listener's security protocol is %s", e.protocol)
-	case errors.Is(err, kerr.SaslAuthenticationFailed):
-		return "check the user, the password and the SASL mechanism"
-	case errors.Is(err, kerr.UnsupportedSaslMechanism):
-		return "set --sasl-mechanism to one that the listener has enabled"
-	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return "set --tls-ca or ssl.truststore.location to the certificate of the brokers' authority"
-	case errors.As(err, new(x509.HostnameError)):
-		return "use a host name that is in the certificate, or set " + hostnameProperty + " to none"
-	case errors.As(err, new(x509.CertificateInvalidError)):
-		return "check the broker's certificate and this machine's clock"
-	case strings.Contains(err.Error(), "tls alert record"): // kgo has no type for it
-		return "the listener uses TLS: set --security-protocol to SSL or SASL_SSL"
-	case op != nil && op.Op == "remote error": // a TLS alert
-		return "the broker may require a client certificate that it trusts: check --tls-cert or ssl.keystore.location"
-	case e.protocol.hasTLS():
-		return fmt.Sprintf("check that the listener's security protocol is %s, or set --security-protocol; it may also require a client certificate", e.protocol)
+		return fmt.Sprintf("check the host and port, firewalls, and that the listener's security protocol is %s", e.config.Protocol())
 	}
-	return fmt.Sprintf("check that the listener's security protocol is %s, or set --security-protocol", e.protocol)
+	return e.config.Advice(err)
 }
 
 // watchCluster cancels the command if the whole cluster goes away. The library would retry forever.
@@ -146,9 +138,12 @@ func (a *app) watchCluster(ctx context.Context, e *endpoint) {
 	var downSince time.Time
 	for wait.Sleep(ctx, watchInterval) {
 		began := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, connectTimeout)
-		_, _, err := e.pingAny(attempt, e.seeds)
-		cancel()
+		err := e.config.FetchCredentials(ctx)
+		if err == nil {
+			attempt, cancel := context.WithTimeout(ctx, connectTimeout)
+			_, _, err = e.pingAny(attempt, e.seeds)
+			cancel()
+		}
 		switch {
 		case err == nil, ctx.Err() != nil:
 			downSince = time.Time{}

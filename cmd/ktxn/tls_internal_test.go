@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -9,12 +10,14 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pavlo-v-chernykh/keystore-go/v4"
 	"github.com/stretchr/testify/require"
 	"software.sslmate.com/src/go-pkcs12"
 
@@ -54,9 +57,11 @@ func issueCert(t *testing.T, name string, issuer *issuedCert, ips ...net.IP) *is
 func mutualTLSCluster(t *testing.T, ca *issuedCert, ips ...net.IP) func(code int, properties string, args ...string) string {
 	t.Helper()
 	broker := issueCert(t, "broker", ca, ips...)
+	authorities := x509.NewCertPool()
+	authorities.AddCert(ca.cert)
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.TLS(&tls.Config{
 		Certificates: []tls.Certificate{{Certificate: [][]byte{broker.cert.Raw}, PrivateKey: broker.key}},
-		ClientAuth:   tls.RequireAndVerifyClientCert, ClientCAs: certPoolOf([]*x509.Certificate{ca.cert}),
+		ClientAuth:   tls.RequireAndVerifyClientCert, ClientCAs: authorities,
 	}))
 	return func(code int, properties string, args ...string) string {
 		t.Helper()
@@ -85,6 +90,17 @@ func TestMutualTLSWithEachKindOfStore(t *testing.T) {
 	list(exitOK, "security.protocol=SSL\nssl.truststore.certificates="+continued(stranger.certPEM+ca.certPEM)+
 		"\nssl.keystore.key="+strings.ReplaceAll(client.keyPEM, "\n", `\n`)+"\nssl.keystore.certificate.chain="+continued(client.certPEM))
 
+	list(exitOK, "ssl.ca.pem="+continued(ca.certPEM)+"\nssl.key.pem="+continued(client.keyPEM)+"\nssl.certificate.pem="+continued(client.certPEM))
+
+	directory := filepath.Dir(savedAs(t, "README", "not a certificate"))
+	require.Contains(t, list(exitUsage, "ssl.ca.location="+directory, both), "no certificate")
+	require.NoError(t, os.Symlink(savedAs(t, "ca.pem", ca.certPEM), filepath.Join(directory, "1a2b3c4d.0")))
+	list(exitOK, "ssl.ca.location="+directory, both)
+
+	cacerts, err := pkcs12.Passwordless.EncodeTrustStore([]*x509.Certificate{stranger.cert, ca.cert}, "")
+	require.NoError(t, err)
+	list(exitOK, storeProperties("truststore", savedAs(t, "cacerts", cacerts), "changeit"), both)
+
 	trust, err := pkcs12.Modern.EncodeTrustStore([]*x509.Certificate{ca.cert}, "hunter2")
 	require.NoError(t, err)
 	keys, err := pkcs12.Modern.Encode(client.key, client.cert, []*x509.Certificate{ca.cert}, "hunter2")
@@ -100,10 +116,12 @@ func TestMutualTLSWithEachKindOfStore(t *testing.T) {
 	require.Contains(t, list(exitUsage, "", certFile, "--tls-key="+savedAs(t, "key.pem", strings.ReplaceAll(client.keyPEM, "PRIVATE", "ENCRYPTED PRIVATE"))), "openssl pkey")
 	require.Contains(t, list(exitUnreachable, "", caFile), "client certificate")
 	require.Contains(t, list(exitUnreachable, "", both, "--tls-ca="+savedAs(t, "ca.pem", stranger.certPEM)), "set --tls-ca")
+	require.Regexp(t, "unknown authority.*enable.ssl.certificate.verification in .* is ignored", list(exitUnreachable, "enable.ssl.certificate.verification=false", both))
 	require.Contains(t, list(exitUnreachable, ""), "security protocol is PLAINTEXT")
 }
 
 func TestEmptyIdentificationAlgorithmSkipsOnlyTheHostName(t *testing.T) {
+	const hostnameProperty = "ssl.endpoint.identification.algorithm"
 	ca := issueCert(t, "ca", nil)
 	client := issueCert(t, "client", ca)
 	list := mutualTLSCluster(t, ca)
@@ -136,5 +154,28 @@ func TestStoresOfKeytool(t *testing.T) {
 	list(exitOK, storeProperties("truststore", trust, "hunter2")+storeProperties("keystore", keys, "hunter2"))
 	list(exitOK, storeProperties("truststore", keys, "hunter2")+storeProperties("keystore", keys, "hunter2"))
 	old := keytool("old.jks", append(importCA, "-storetype", "JKS")...)
-	require.Contains(t, list(exitUsage, storeProperties("truststore", old, "hunter2")), "keytool -importkeystore")
+	oldKeys := keytool("oldkeys.jks", "-importkeystore", "-srckeystore", savedAs(t, "client.p12", exported), "-srcstorepass", "hunter2", "-deststoretype", "JKS")
+	list(exitOK, storeProperties("truststore", old, "")+storeProperties("keystore", oldKeys, "hunter2"))
+}
+
+func TestTLSWithAJKSStoreOfSeveralKeys(t *testing.T) {
+	t.Parallel()
+	ca := issueCert(t, "ca", nil)
+	list := mutualTLSCluster(t, ca, net.IPv4(127, 0, 0, 1))
+	jks := keystore.New()
+	require.NoError(t, jks.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{Certificate: keystore.Certificate{Type: "X.509", Content: ca.cert.Raw}}))
+	for alias, c := range map[string]*issuedCert{"a": issueCert(t, "stranger", nil), "b": issueCert(t, "client", ca)} {
+		key, _ := pem.Decode([]byte(c.keyPEM))
+		entry := keystore.PrivateKeyEntry{PrivateKey: key.Bytes, CertificateChain: []keystore.Certificate{{Type: "X.509", Content: c.cert.Raw}}}
+		require.NoError(t, jks.SetPrivateKeyEntry(alias, entry, []byte("hunter\xfc")))
+	}
+	var content bytes.Buffer
+	require.NoError(t, jks.Store(&content, []byte("hunter2")))
+	file := savedAs(t, "store.jks", content.Bytes())
+	both := storeProperties("truststore", file, "") + storeProperties("keystore", file, "hunter2")
+
+	list(exitOK, both+"ssl.key.password=hunterü")
+	require.Contains(t, list(exitUsage, both), "KTXN_SSL_KEY_PASSWORD")
+	require.Contains(t, list(exitUsage, storeProperties("truststore", file, "hunter3")), "KTXN_SSL_TRUSTSTORE_PASSWORD")
+	require.Contains(t, list(exitUsage, "", "--tls-ca="+savedAs(t, "cut.jks", content.Bytes()[:content.Len()-1])), "damaged")
 }
