@@ -24,7 +24,7 @@ var (
 
 	// These errors quote nothing, because any token may be part of a password.
 	errJAAS      = errors.New(`it must read MODULE required username="..." password="..."; with the semicolon, and with a backslash at the end of each line but the last`)
-	errLoginFile = errors.New(`it must read KafkaClient { MODULE required username="..." password="..."; }; with both semicolons`)
+	errLoginFile = errors.New(`it must read KafkaClient { MODULE required username="..." password="..."; }; with both semicolons, and with // rather than # before a comment`)
 )
 
 // parseJAAS returns the login module in sasl.jaas.config.
