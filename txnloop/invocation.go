@@ -39,7 +39,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	tx.begin(call.Ctx, read)
 	tx.isProbe, tx.oneTopic, tx.maxHeld, tx.late = call.Probe, cfg.oneTopic, max(defaultMaxBufferedBytes, cfg.maxBufferedBytes), a.reportLate
 	if cfg.concurrency == 1 || call.Alone {
-		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, turn: make(chan struct{}, 1)}
+		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, produced: call.Produced, turn: make(chan struct{}, 1)}
 	} else {
 		tx.room = cfg.newRoom(call.RequestRoom)
 	}

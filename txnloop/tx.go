@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -59,9 +60,10 @@ type Tx struct {
 
 // earlyTxn is the transaction of a call that writes before it returns.
 type earlyTxn struct {
-	join func() error
-	txns *committer.Transactions
-	work context.Context // is canceled StopTimeout after a stop
+	join     func() error
+	txns     *committer.Transactions
+	work     context.Context // is canceled StopTimeout after a stop
+	produced *atomic.Int64
 
 	turn    chan struct{} // guards what follows, and is held while writing
 	joined  bool
@@ -190,6 +192,7 @@ func (t *Tx) write() error {
 	// stuck. It must not drop the records afterward, since a call that returns in time is still committed.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(e.work))
 	defer context.AfterFunc(e.work, cancel)()
+	e.produced.Add(int64(len(held)))
 	for _, o := range held {
 		e.txns.Produce(ctx, o.Record, o.Promise)
 	}

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -13,6 +14,8 @@ import (
 // Source is a group that delivers records of type R. It is also either a [PartitionSource] or a
 // [LockSource].
 type Source[R comparable] interface {
+	ObservedSource
+
 	// Run does the source's background work, and reports what happens with post. When ctx is done,
 	// it leaves the group and returns.
 	Run(ctx context.Context, post func(scheduler.Event))
@@ -57,6 +60,9 @@ type LockSource[R comparable] interface {
 	Finished(ctx context.Context, recs []R) (committed, forgotten []R)
 	// Drop releases records in their last delivery.
 	Drop(ctx context.Context, recs []R)
+	// Heads returns each partition's first record that is locked and not acknowledged, even if Poll has
+	// yet to return it. The records are only for AsRead. It does not block.
+	Heads() map[scheduler.PartitionID]scheduler.Head[R]
 	// Peek returns an unlocked record that the group cannot deliver before behind is finished.
 	Peek(ctx context.Context, behind R) scheduler.Peeked[R]
 }
@@ -106,6 +112,8 @@ type Call[R comparable] struct {
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
 	// not use the Committer. It may be called only once.
 	Join func() error
+	// Produced counts the output. The call adds what it gives to the Committer itself.
+	Produced *atomic.Int64
 	// RequestRoom returns a channel that is closed once a concurrent call may hold that many more bytes of
 	// output. It must not be called again before that. If there will be no room, Ctx is canceled.
 	RequestRoom func(bytes int64) <-chan struct{}

@@ -19,6 +19,7 @@ type call struct {
 	// discarded is set when the scheduler has dropped the call. If that was still running, no one else
 	// will take its output.
 	discarded atomic.Bool
+	produced  atomic.Int64 // see Call.Produced
 }
 
 // ErrUndone is the cause with which the scheduler cancels a call.
@@ -46,13 +47,14 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 			defer stop()
 		}
 		inv := m.newInvocation(Call[R]{
-			Call: sc, Records: sc.Records, Ctx: ctx,
+			Call: sc, Records: sc.Records, Ctx: ctx, Produced: &c.produced,
 			Join:        func() error { return m.join(live, sc, c) },
 			RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
 		})
 		protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
 			result, output := inv.Finish(err)
 			cancel(nil)
+			m.noteCall(c, inv, sc.Began, output)
 			c.output.Store(&output)
 			if c.discarded.Load() {
 				<-m.ended // a commit may still be calling other promises

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
@@ -42,8 +43,13 @@ type Member[R comparable] struct {
 	next     NextTransaction // set by a commit before it posts Flushed
 	promises sync.Mutex      // see exclusive
 
-	mu    sync.Mutex // guards sched, for Status
-	sched *scheduler.Scheduler[R]
+	observers  []Observer
+	generation atomic.Int32 // the last that they were told of
+
+	mu       sync.Mutex // guards the next three, for Status and Ages
+	sched    *scheduler.Scheduler[R]
+	heads    map[scheduler.PartitionID]dated // as of the last call of Ages, which replaces the map
+	backlogs map[scheduler.PartitionID]*backlog
 
 	// These belong to the goroutine of Run.
 	calls        map[*scheduler.Call[R]]*call
@@ -62,7 +68,7 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 	m := &Member[R]{
 		cfg: cfg, sched: scheduler.New(cfg.Scheduler), calls: make(map[*scheduler.Call[R]]*call), cancelFetch: func() {},
 		events: make(chan scheduler.Event, 64), wake: make(chan struct{}, 1), exited: make(chan struct{}), ended: make(chan struct{}),
-		fetch: make(chan func(), 1), commit: make(chan func(), 1),
+		fetch: make(chan func(), 1), commit: make(chan func(), 1), observers: ObserversOf(cfg.Source.Transport()),
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
 	m.locks, _ = cfg.Source.(LockSource[R])
@@ -75,6 +81,9 @@ func (m *Member[R]) Run() error {
 	defer close(m.ended)
 	sourceCtx, closeSource := context.WithCancel(context.WithoutCancel(m.cfg.Contexts.Run))
 	m.work.Go(func() { m.cfg.Source.Run(sourceCtx, m.post) })
+	if len(m.observers) > 0 {
+		m.work.Go(func() { m.observe(sourceCtx) })
+	}
 	for _, jobs := range []chan func(){m.fetch, m.commit} {
 		m.work.Go(func() {
 			for job := range jobs {
@@ -132,6 +141,9 @@ func (m *Member[R]) loop() {
 }
 
 func (m *Member[R]) step(e scheduler.Event) (wakeAt time.Time, exit bool) {
+	if _, ok := e.(scheduler.Rejoined); ok {
+		m.noteGeneration()
+	}
 	committed, isCommitted := m.noteResult(e)
 	actions, wakeAt := m.decide(e)
 	if isCommitted {
@@ -162,6 +174,7 @@ func (m *Member[R]) decide(e scheduler.Event) ([]scheduler.Action, time.Time) {
 		}
 	}
 	m.sched.Note(now, e)
+	m.forgetBacklogs(e)
 	if m.locks != nil && m.sched.HasQueued() && m.mustCheckLocks(now, e, hadQueued) {
 		m.checkLocks(now)
 	}

@@ -1,0 +1,18 @@
+package scheduler
+
+// Head is the uncommitted record with the lowest offset in a partition.
+type Head[R comparable] struct {
+	Record R
+	Offset int64
+}
+
+// Heads returns the head of each partition that has one. The Epoch of a key is 0.
+func (s *Scheduler[R]) Heads() map[PartitionID]Head[R] {
+	heads := make(map[PartitionID]Head[R])
+	for _, p := range s.partitions {
+		if r, _ := s.oldestOf(p); r != nil {
+			heads[PartitionID{Topic: p.id.Topic, Index: p.id.Index}] = Head[R]{r.Value, r.Offset}
+		}
+	}
+	return heads
+}

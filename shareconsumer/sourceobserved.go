@@ -1,0 +1,120 @@
+package shareconsumer
+
+import (
+	"context"
+	"math"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+func (s *source) Group() string { return s.proto.group }
+
+func (s *source) Transport() *transport.Client { return s.proto.tc }
+
+func (s *source) Generation() int32 { return s.proto.groupMetadata().MemberEpoch }
+
+// Unfetched returns nothing while a poll waits, since the member then gets whatever is available.
+//
+// Brokers store a partition's start offset late, so it may point to a record that was finished long ago.
+// The backlog is therefore taken to be the last offsets, as many as the lag. The ends are read after the
+// lag: records that arrive in between then make the span begin too late, and never at a finished record.
+func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]member.Span, error) {
+	spans := make(map[scheduler.PartitionID]member.Span)
+	accepted, isPolling := s.acceptedBelow()
+	if isPolling {
+		return spans, nil
+	}
+	lags, err := s.lags(ctx)
+	if err != nil || len(lags) == 0 {
+		return spans, err
+	}
+	lagging := make(map[string][]int32)
+	for id := range lags {
+		lagging[id.Topic] = append(lagging[id.Topic], id.Index)
+	}
+	ends, err := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(lagging)...).RequestWith(ctx, s.proto.tc.LookupClient())
+	if err != nil {
+		return nil, err
+	}
+	startsAtEarliest := sync.OnceValue(func() bool { return (&finder{proto: s.proto}).startsAtEarliest(ctx) })
+	for _, t := range ends.Topics {
+		for _, p := range t.Partitions {
+			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
+			if p.ErrorCode == 0 && p.Offset > 0 && (lags[id] != unknownLag || accepted[id] > 0 || startsAtEarliest()) {
+				spans[id] = member.Span{From: max(accepted[id], p.Offset-lags[id]), To: p.Offset}
+			}
+		}
+	}
+	return spans, nil
+}
+
+// unknownLag is that of a partition in which the group has never acknowledged a record.
+const unknownLag = math.MaxInt64
+
+// lags returns the lag of the assigned partitions that have any. Kafka 4.1 reports none.
+func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, error) {
+	res := s.proto.tc.Lookup().Do(ctx, query.ShareGroupOffsetsCall(s.proto.group))
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	assigned, lags := s.Health().Ends, make(map[scheduler.PartitionID]int64)
+	for _, t := range res.Resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
+		for _, p := range t.Partitions {
+			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
+			switch _, ok := assigned[id]; {
+			case !ok || p.ErrorCode != 0:
+			case p.StartOffset < 0:
+				lags[id] = unknownLag
+			case p.Lag > 0:
+				lags[id] = p.Lag
+			}
+		}
+	}
+	return lags, nil
+}
+
+// acceptedBelow returns the offset after each partition's last record whose acceptance is yet to reach the
+// broker. That waits for the next fetch, so the lag of a paused member still includes its last commit.
+func (s *source) acceptedBelow() (_ map[scheduler.PartitionID]int64, isPolling bool) {
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	below := make(map[scheduler.PartitionID]int64)
+	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
+		if r.acked && r.status == kgo.AckAccept {
+			below[id] = max(below[id], r.offset+1)
+		}
+	})
+	return below, s.proto.pollsWaiting > 0
+}
+
+func (s *source) Heads() map[scheduler.PartitionID]scheduler.Head[*Record] {
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	heads, now := make(map[scheduler.PartitionID]scheduler.Head[*Record]), s.proto.now()
+	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
+		if head, ok := heads[id]; r.isUnacked() && r.deadline.After(now) && (!ok || r.offset < head.Offset) {
+			heads[id] = scheduler.Head[*Record]{Record: new(r.forApplication(new(kgo.Record))), Offset: r.offset}
+		}
+	})
+	return heads
+}
+
+// eachAcquired calls fn for the records of all unfinished acquisitions. mu is held.
+func (s *source) eachAcquired(fn func(scheduler.PartitionID, *lockedRecord)) {
+	for _, n := range s.proto.nodes {
+		for acq := range n.session.acquisitions {
+			id := scheduler.PartitionID{Topic: acq.partition.topic, Index: acq.partition.key.partition}
+			for i := range acq.recs {
+				fn(id, &acq.recs[i])
+			}
+		}
+	}
+}

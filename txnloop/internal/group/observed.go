@@ -1,0 +1,46 @@
+package group
+
+import (
+	"context"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
+)
+
+// Group returns the group's name.
+func (s *Source) Group() string { return s.cfg.Group }
+
+// Transport returns the client for lookups.
+func (s *Source) Transport() *transport.Client { return s.tc }
+
+// Generation returns that of the member's last assignment.
+func (s *Source) Generation() int32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ms := s.active(); ms != nil {
+		return ms.owned.assignedIn.number
+	}
+	return 0
+}
+
+// Unfetched uses the high watermarks of the last health check, and sends no request.
+func (s *Source) Unfetched(context.Context) (map[scheduler.PartitionID]member.Span, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ms := s.active()
+	if ms == nil {
+		return nil, errRejoining
+	}
+	spans := make(map[scheduler.PartitionID]member.Span)
+	for key, a := range ms.owned.partitions {
+		from := a.next
+		if a.rewindTo != nil {
+			from = a.rewindTo.Offset
+		}
+		if from >= 0 {
+			spans[scheduler.PartitionID{Topic: key.topic, Index: key.index}] = member.Span{From: from, To: a.high}
+		}
+	}
+	return spans, nil
+}
