@@ -3,10 +3,12 @@ package metrics
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"sync"
 
+	"github.com/ktxn/ktxn/internal/member"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
@@ -25,21 +27,28 @@ import (
 // Its methods that begin with On implement the hooks; do not call them. Later releases may add more,
 // so a hook that wraps a Collector should embed it.
 type Collector struct {
+	memberHook
+
 	observe func(Sample)
 
-	mu       sync.Mutex // guards what follows; never held while a session, pool, loop or relay is called
+	mu       sync.Mutex // guards what follows; never held while a session, pool, loop, member or relay is called
 	counts   counts
 	retries  map[int16]float64                // by API key
 	sessions map[*txnsession.Session]struct{} // those in a transaction
 	pools    map[*txnsession.Pool]struct{}
 	loops    map[*txnloop.Loop]struct{}
-	groups   map[string]*group // those with a running loop or sink
+	members  map[member.Observed]string // with their group
+	groups   map[string]*group          // those with a running loop or sink
 	relays   map[string]*relayGroup
 }
 
 // New returns a collector. observe, if not nil, is passed each observation of a histogram. It must be
-// fast and safe for concurrent use.
-func New(observe func(Sample)) *Collector { return &Collector{observe: observe} }
+// fast and safe for concurrent use, and must not modify the labels.
+func New(observe func(Sample)) *Collector {
+	c := &Collector{observe: observe}
+	c.memberHook = member.HookFor(observer{c})
+	return c
+}
 
 // put adds an entry to a map that may be nil.
 func put[K comparable, V any](m *map[K]V, key K, value V) {
@@ -64,14 +73,21 @@ func (c *Collector) Gather() []Sample {
 		relays = slices.AppendSeq(relays, maps.Keys(g.running))
 	}
 	sessions, pools, loops := slices.Collect(maps.Keys(c.sessions)), slices.Collect(maps.Keys(c.pools)), slices.Collect(maps.Keys(c.loops))
+	members := maps.Clone(c.members)
 	c.mu.Unlock()
 
+	all.add(buildInfo, 1, version())
 	gatherOpen(all, sessions)
 	for _, p := range pools {
 		gatherPool(all, p.Stats())
 	}
 	for _, l := range loops {
 		gatherLoop(all, l.Group(), l.Status())
+	}
+	for m, name := range members {
+		for topic, age := range m.Ages() {
+			all.merge(math.Max, oldestRecordAge, age.Seconds(), name, topic)
+		}
 	}
 	for _, r := range relays {
 		gatherRelay(all, r.Name(), r.Status())
@@ -87,7 +103,7 @@ type series map[string]Sample
 
 func (all series) merge(combine func(a, b float64) float64, name string, value float64, labels ...string) {
 	for i, label := range labels {
-		labels[i] = strings.ToValidUTF8(label, "\uFFFD")
+		labels[i] = validLabel(label)
 	}
 	key := name + "\xff" + strings.Join(labels, "\xff")
 	if known, ok := all[key]; ok {
@@ -99,6 +115,8 @@ func (all series) merge(combine func(a, b float64) float64, name string, value f
 func (all series) add(name string, value float64, labels ...string) {
 	all.merge(func(a, b float64) float64 { return a + b }, name, value, labels...)
 }
+
+func validLabel(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 
 func oneIf(holds bool) float64 {
 	if holds {

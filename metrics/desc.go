@@ -35,6 +35,8 @@ type Sample struct {
 }
 
 const (
+	buildInfo = "ktxn.build.info"
+
 	transactions     = "ktxn.transactions"
 	commitDuration   = "ktxn.commit.duration"
 	openTransactions = "ktxn.open_transactions"
@@ -53,6 +55,11 @@ const (
 	discardedRecords = "ktxn.discarded_records"
 	recordRetries    = "ktxn.record.retries"
 	failures         = "ktxn.failures"
+	outputRecords    = "ktxn.output_records"
+	rebalances       = "ktxn.rebalances"
+	oldestRecordAge  = "ktxn.oldest_record.age"
+	lastCommit       = "ktxn.last_commit.timestamp"
+	handlerDuration  = "ktxn.handler.duration"
 
 	loopReady   = "ktxn.loop.ready"
 	loopFailing = "ktxn.loop.failing"
@@ -83,6 +90,8 @@ func Descs() []Desc {
 		return Desc{Name: name, Help: help, Unit: unit, Kind: Gauge, Labels: labels}
 	}
 	return []Desc{
+		gauge(buildInfo, "", "Always 1. The label is the version of the ktxn module.", "version"),
+
 		counter(transactions, "{transaction}", "Transactions that have ended, by outcome: committed, aborted, empty or unknown.", "outcome"),
 		{
 			Name: commitDuration, Unit: "s", Kind: Histogram, Help: "Duration of successful calls of Session.Commit.",
@@ -104,6 +113,15 @@ func Descs() []Desc {
 		counter(discardedRecords, "{record}", "Records that a sink has rejected without a dead-letter topic.", "group"),
 		counter(recordRetries, "{retry}", "Failures after which a loop or sink processes records again.", "group"),
 		counter(failures, "{failure}", "Failures that a loop or sink has reported, by operation.", "group", "op"),
+		counter(outputRecords, "{record}", "Output records that a loop or sink has committed, without dead letters.", "group"),
+		counter(rebalances, "{rebalance}", "Rebalances that the members of a loop or sink have completed, including their first join.", "group"),
+		gauge(oldestRecordAge, "s", "Age of the oldest record that a loop or sink has not finished, or 0 if there is none.", "group", "topic"),
+		gauge(lastCommit, "s", "Unix time of the last commit of a loop or sink.", "group"),
+		{
+			Name: handlerDuration, Unit: "s", Kind: Histogram, Labels: []string{"group"},
+			Help:    "Duration of the calls of a loop's handler or a sink's Put, including failed ones.",
+			Buckets: []float64{0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 120, 300},
+		},
 
 		gauge(loopReady, "", "1 if every member of a loop has joined its group and reaches the cluster.", "group"),
 		gauge(loopFailing, "", "1 if the Status of a loop has an error.", "group"),

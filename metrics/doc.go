@@ -8,7 +8,7 @@
 //
 // No metric has a label for the transactional ID. Series with a group, a relay or a pool exist from
 // the start of Run or a successful Initialize until Run returns or the pool is closed, and those with a
-// partition while it is assigned. Only the relay that was last active has series for the outbox's backlog
-// and failed rows. Counters start at 0, so that their first increase is visible, except for uncommon
-// values of the labels request and op.
+// topic or partition while it is assigned. The time of the last commit appears with the first. Only the
+// relay that was last active has series for the outbox's backlog and failed rows. Counters start at 0, so
+// that their first increase is visible, except for uncommon values of the labels request and op.
 package metrics

@@ -21,9 +21,11 @@ var (
 // group holds the counters of all running loops and sinks of a group.
 type group struct {
 	loops, sinks int
+	labels       []string // of its histogram, shared by all observations
+	lastCommit   time.Time
 
 	records, deadLetters, discarded, retries float64
-	handlerSeconds                           float64
+	output, rebalances, handlerSeconds       float64
 	failures                                 map[string]float64 // by Op, of which there are a few dozen
 }
 
@@ -34,6 +36,11 @@ func (g *group) gather(all series, name string) {
 	all.add(records, g.records, name)
 	all.add(deadLetters, g.deadLetters, name)
 	all.add(recordRetries, g.retries, name)
+	all.add(outputRecords, g.output, name)
+	all.add(rebalances, g.rebalances, name)
+	if !g.lastCommit.IsZero() {
+		all.merge(math.Max, lastCommit, float64(g.lastCommit.UnixMilli())/1000, name)
+	}
 	for _, op := range commonOps {
 		all.add(failures, 0, name, op)
 	}
@@ -70,7 +77,7 @@ func gatherLoop(all series, name string, st txnloop.Status) {
 // c.mu is held.
 func (c *Collector) countRuns(name string, loops, sinks int) {
 	if c.groups[name] == nil {
-		put(&c.groups, name, new(group))
+		put(&c.groups, name, &group{labels: []string{validLabel(name)}})
 	}
 	g := c.groups[name]
 	if g.loops, g.sinks = g.loops+loops, g.sinks+sinks; g.loops+g.sinks <= 0 {
@@ -115,6 +122,7 @@ func (c *Collector) OnLoopStop(l *txnloop.Loop, _ error) {
 // OnLoopCommit implements [txnloop.HookCommit].
 func (c *Collector) OnLoopCommit(commit txnloop.Commit) {
 	c.update(commit.Group, func(g *group) {
+		g.lastCommit = time.Now()
 		g.records += float64(commit.Records)
 		g.deadLetters += float64(commit.DeadLetters)
 		g.handlerSeconds += commit.HandlerTime.Seconds()
@@ -143,6 +151,7 @@ func (c *Collector) OnSinkStop(_, group string, _ error) {
 // OnSinkCommit implements [sharesink.HookCommit].
 func (c *Collector) OnSinkCommit(commit sharesink.Commit) {
 	c.update(commit.Group, func(g *group) {
+		g.lastCommit = time.Now()
 		g.records += float64(commit.Accepted + commit.Rejected)
 		g.deadLetters += float64(commit.DeadLettered)
 		g.discarded += float64(commit.Rejected - commit.DeadLettered)

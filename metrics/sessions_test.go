@@ -24,6 +24,7 @@ import (
 func TestCountersStartAtZero(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		require.Equal(k, values{
+			"build.info (devel)":     1,
 			"transactions committed": 0, "transactions aborted": 0, "transactions empty": 0, "transactions unknown": 0,
 			"open_transactions": 0, "oldest_transaction.age": 0, "fences": 0, "repaired_markers": 0, "lost_locks": 0,
 			"request.retries InitProducerID": 0, "request.retries Produce": 0, "request.retries TxnOffsetCommit": 0, "request.retries EndTxn": 0,

@@ -3,6 +3,7 @@ package ktxnotel
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
@@ -32,9 +33,10 @@ func newCollector(meter metric.Meter) *metrics.Collector {
 			observables = append(observables, in.observable)
 		}
 	}
+	cache := optionCache{bySeries: make(map[string][]metric.RecordOption)}
 	c := metrics.New(func(s metrics.Sample) {
 		if in := byName[s.Name]; in.histogram != nil {
-			in.histogram.Record(context.Background(), s.Value, in.attributes(s))
+			in.histogram.Record(context.Background(), s.Value, cache.get(in, s)...)
 		}
 	})
 	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
@@ -49,6 +51,34 @@ func newCollector(meter metric.Meter) *metrics.Collector {
 		otel.Handle(fmt.Errorf("ktxnotel: registering the instruments: %w", err))
 	}
 	return c
+}
+
+// optionCache holds the attributes of the histograms' series. Building them allocates, and a concurrent
+// loop makes an observation for each record.
+type optionCache struct {
+	mu       sync.Mutex
+	bySeries map[string][]metric.RecordOption
+}
+
+// maxCachedSeries bounds the cache of a process that keeps starting new groups.
+const maxCachedSeries = 2000
+
+func (c *optionCache) get(in instrument, s metrics.Sample) []metric.RecordOption {
+	key := append(make([]byte, 0, 512), s.Name...)
+	for _, label := range s.Labels {
+		key = append(append(key, 0xff), label...) // labels are UTF-8, which has no such byte
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	opts, ok := c.bySeries[string(key)]
+	if !ok {
+		if len(c.bySeries) == maxCachedSeries {
+			clear(c.bySeries)
+		}
+		opts = []metric.RecordOption{in.attributes(s)}
+		c.bySeries[string(key)] = opts
+	}
+	return opts
 }
 
 // newInstrument sets neither field for a kind that a later release of ktxn has added.

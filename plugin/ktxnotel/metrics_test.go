@@ -48,6 +48,10 @@ func TestMetricsOfALoop(t *testing.T) {
 			require.Equal(k, map[string]float64{group: 6}, values(got["ktxn.records"]))
 			require.Equal(k, map[string]float64{group: 1}, values(got["ktxn.dead_letters"]))
 			require.Equal(k, map[string]float64{group: 1}, values(got["ktxn.loop.ready"]))
+			require.Equal(k, map[string]float64{group: 5}, values(got["ktxn.output_records"]))
+			require.Equal(k, map[string]float64{group + ",topic=" + k.in: 0}, values(got["ktxn.oldest_record.age"]))
+			calls := got["ktxn.handler.duration"].Data.(metricdata.Histogram[float64]).DataPoints[0]
+			require.Equal(k, group, calls.Attributes.Encoded(attribute.DefaultEncoder()))
 			require.Positive(k, values(got["ktxn.transactions"])["outcome=committed"])
 			require.Contains(k, got, "messaging.kafka.fetch_records.count")
 			require.Contains(k, got, "messaging.kafka.produce_records.count")

@@ -4,7 +4,7 @@
 //
 // It covers every session, pool, share consumer, loop, sink and relay of that netclient. For
 // connections and bytes, add franz-go's kprom; both can use the same registry. docs/operations.md lists the
-// metrics, and alerts.yml in this directory has alert rules for them.
+// metrics. In this directory, alerts.yml has alert rules for them, and dashboard.json a Grafana dashboard.
 package ktxnprom
 
 import (

@@ -154,11 +154,19 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		require.NoError(t, err)
 		// These need a database, so e2e/databases/boxtest checks that they are exported.
 		names := []string{"ktxn_relay_backlog_rows", "ktxn_relay_oldest_row_age_seconds", "ktxn_relay_failed_rows"}
+		var signatures []string
 		for _, f := range families {
 			names = append(names, f.GetName())
+			signature := f.GetName()
+			for _, l := range f.GetMetric()[0].GetLabel() {
+				signature += " " + l.GetName()
+			}
+			signatures = append(signatures, signature)
 		}
 		require.Len(t, names, len(metrics.Descs()))
 		require.Subset(t, names, namesIn(t, "alerts.yml"))
+		require.Subset(t, names, namesIn(t, "dashboard.json"))
+		require.Subset(t, signatures, released)
 		require.ElementsMatch(t, names, namesIn(t, "../../docs/operations.md"))
 	})
 }

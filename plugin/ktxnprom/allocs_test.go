@@ -1,0 +1,26 @@
+package ktxnprom_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/plugin/ktxnprom"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// With Concurrency, each record is a call.
+func TestObservingACallDoesNotAllocate(t *testing.T) {
+	hook := ktxnprom.New(prometheus.NewRegistry())
+	nc, err := txntest.NewCluster(t, txntest.InMemory()).NewClient(netclient.WithHooks(hook))
+	require.NoError(t, err)
+	defer nc.Close()
+	hook.OnSinkStart("worker", "g")
+	observer := member.ObserversOf(door.Of(nc))[0]
+	require.Zero(t, testing.AllocsPerRun(10_000, func() { observer.Called("g", time.Millisecond) }))
+}
