@@ -23,7 +23,7 @@ func TestEverySnippetIsRun(t *testing.T) {
 	var sources []string
 	for _, dir := range []string{
 		".", "../examples/billing", "../examples/billing/monitored", "../plugin/ktxnprom", "../plugin/ktxnotel",
-		"../e2e/databases/snippets", "../e2e/databases/snippets/shop",
+		"../e2e/databases/snippets", "../e2e/databases/snippets/shop", "../cmd/ktxn-aws",
 	} {
 		sources = append(sources, testedCode(t, readGoFiles(t, dir)...))
 	}
