@@ -67,6 +67,9 @@ func TestParseConfigNamesWhyItRejectsAKey(t *testing.T) {
 		{"errors.log.enable", "yes", "true, false"},
 		{"errors.retry.timeout", "5m", "not a whole number"},
 		{"password", "${vault:db:password}", `config provider "vault"`},
+		{"consumer.override.bootstrap.servers", "other:9092", "only the cluster of its netclient"},
+		{"producer.override.bootstrap.servers", "other:9092", "only the cluster of its netclient"},
+		{"admin.override.bootstrap.servers", "other:9092", "only the cluster of its netclient"},
 		{"url", "b", "conflicts with task.url"},
 	} {
 		t.Run(tt.key, func(t *testing.T) {
@@ -81,4 +84,50 @@ func TestParseConfigNamesWhyItRejectsAKey(t *testing.T) {
 	_, err := sharesink.ParseConfig(share, with(minimal, "transforms", "mask", "transforms.mask.type", "Mask"))
 	require.ErrorContains(t, err, "transforms")
 	require.NotContains(t, err.Error(), "\n", "there is one error")
+}
+
+func TestParseConfigAcceptsAWorkersVendorKeys(t *testing.T) {
+	want, err := sharesink.ParseConfig(share, minimal)
+	require.NoError(t, err)
+	for _, key := range []string{
+		"log4j.loggers", "confluent.license", "confluent.topic.bootstrap.servers", "replication.factor", "schemas.enable",
+		"zookeeper.connect", "max.poll.records", "errors.log.enable", "timeout.ms", "client.rack", "config.provider.class", "",
+		"consumer.interceptor.classes", "consumer.confluent.monitoring.interceptor.bootstrap.servers", "consumer.acme.token",
+		"consumer.bootstrap.servers", "consumer.enable.metrics.push", "consumer.",
+	} {
+		got, err := sharesink.ParseConfig(with(share, "config.providers", "file", key, "${file:/secrets:key}"), minimal)
+		require.NoError(t, err, key)
+		require.Equal(t, want, got, key)
+	}
+}
+
+func TestParseConfigFindsMistakesInWorkerKeys(t *testing.T) {
+	for key, reason := range map[string]string{
+		"offset.flush.intervall.ms":           "did you mean offset.flush.interval.ms?",
+		"\ufeffoffset.flush.interval.ms":      "did you mean offset.flush.interval.ms?",
+		"task.shutdown.timeout.ms":            "did you mean task.shutdown.graceful.timeout.ms?",
+		"connector.client.override.policy":    "did you mean connector.client.config.override.policy?",
+		"config.provider":                     "did you mean config.providers?",
+		"consumer.max.pol.records":            "did you mean consumer.max.poll.records?",
+		"consumers.max.poll.records":          "did you mean consumer.max.poll.records?",
+		"CONSUMER_GROUP_PROTOCOL":             "did you mean consumer.group.protocol?",
+		"consumer.isolation.levl":             "did you mean consumer.isolation.level?",
+		"consumer.share.auto.offset.reset":    "SetGroupConfig",
+		"processing.guarantee":                "connector's properties",
+		"consumer.override.bootstrap.servers": "connector's properties",
+	} {
+		_, err := sharesink.ParseConfig(with(share, key, "1"), minimal)
+		var ce *sharesink.ConfigError
+		require.ErrorAs(t, err, &ce, key)
+		require.Equal(t, key, ce.Key)
+		require.Contains(t, ce.Reason, reason)
+	}
+}
+
+func TestParseConfigAcceptsAnOverrideWithTheWorkersBrokers(t *testing.T) {
+	worker, connector := with(share, "bootstrap.servers", "a:1,b:1"), with(minimal, "consumer.override.bootstrap.servers", "b:1, a:1")
+	_, err := sharesink.ParseConfig(worker, connector)
+	require.NoError(t, err)
+	_, err = sharesink.ParseConfig(with(worker, "consumer.bootstrap.servers", "c:1"), connector)
+	require.ErrorContains(t, err, "consumer.override.bootstrap.servers")
 }

@@ -26,6 +26,7 @@ var noEffect = map[string][]string{
 		"allow.auto.create.topics", "auto.commit.interval.ms", "check.crcs", "default.api.timeout.ms", "enable.auto.commit",
 		"group.instance.id", "heartbeat.interval.ms", "max.partition.fetch.bytes", "max.poll.interval.ms",
 		"partition.assignment.strategy", "session.timeout.ms",
+		"confluent.monitoring.interceptor", "interceptor.classes",
 	}),
 }
 
@@ -37,6 +38,29 @@ var connection = []string{
 }
 
 var converters = []string{"header.converter", "key.converter", "value.converter"}
+
+// unsupported has the consumer settings that a share group does not take from its
+// consumers, with the setting that replaces each.
+var unsupported = map[string]string{
+	"group.id":                            "share.group.id names the group",
+	"consumer.override.group.id":          "share.group.id names the group",
+	"consumer.group.id":                   "share.group.id names the group",
+	"consumer.auto.offset.reset":          "it is a setting of the group: share.auto.offset.reset",
+	"consumer.override.auto.offset.reset": "it is a setting of the group: share.auto.offset.reset",
+	"consumer.isolation.level":            "it is a setting of the group: share.isolation.level",
+	"consumer.override.isolation.level":   "it is a setting of the group: share.isolation.level",
+}
+
+// brokerOverrides point a connector's input or dead letters at a cluster other than the worker's.
+var brokerOverrides = []string{
+	"admin.override.bootstrap.controllers", "admin.override.bootstrap.servers",
+	"consumer.override.bootstrap.servers", "producer.override.bootstrap.servers",
+}
+
+// brokersIn returns the sorted addresses of a bootstrap.servers value.
+func brokersIn(list string) []string {
+	return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")))
+}
 
 func hasNoEffect(whose, key string) bool {
 	return slices.ContainsFunc(noEffect[whose], func(entry string) bool { return isAtOrBelow(key, entry) })

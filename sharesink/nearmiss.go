@@ -19,14 +19,49 @@ func intendedKey(key string) string {
 	if parts := strings.SplitN(key, ".", 3); len(parts) == 3 && editDistance(parts[0]+"."+parts[1], "consumer.override") <= 2 {
 		return "consumer.override." + parts[2]
 	}
+	return nearest(key, knownConnectorKeys, func(got, want []string) bool {
+		return want[0] == "errors" && lacksOneWord(got, want) // errors.deadletterqueue.topic
+	})
+}
+
+var (
+	knownWorkerKeys = append(slices.Sorted(maps.Keys(workerKeys)), "config.providers")
+	// readConsumerSettings have an effect, and knownConsumerSettings also include the rejected ones.
+	readConsumerSettings  = append(slices.Sorted(maps.Keys(consumerSettings)), "group.protocol", "share.acknowledgement.mode")
+	knownConsumerSettings = slices.Concat(readConsumerSettings, []string{"auto.offset.reset", "group.id", "isolation.level"})
+)
+
+// workerKeyMistake says what is wrong with a worker key that ParseConfig does not read, or returns "".
+// Connect ignores unknown keys and each vendor adds its own, so no list of harmless keys is complete.
+func workerKeyMistake(key string) string {
+	if words := wordsOf(key); len(words) > 1 && editDistance(words[0], "consumer") <= 2 {
+		switch intended := nearest(strings.Join(words[1:], "."), knownConsumerSettings, isShortened); {
+		case intended != "":
+			return "unknown share consumer setting: did you mean consumer." + intended + "?"
+		case words[1] == "share":
+			return "unknown share consumer setting: set the group's settings with shareconsumer.SetGroupConfig"
+		}
+	}
+	if connectorKeys[key] != nil && !strings.HasPrefix(key, "errors.log.") || isAtOrBelow(key, "consumer.override") {
+		return "unknown worker key: it belongs in the connector's properties"
+	}
+	if intended := nearest(key, knownWorkerKeys, isShortened); intended != "" {
+		return "unknown worker key: did you mean " + intended + "?"
+	}
+	return ""
+}
+
+// nearest returns the candidate that key most likely misspells, or "". isShortFor reports whether
+// the words of key abbreviate those of a candidate.
+func nearest(key string, candidates []string, isShortFor func(got, want []string) bool) string {
 	got := wordsOf(key)
 	best, fewest := "", 3
-	for _, known := range knownConnectorKeys {
+	for _, known := range candidates {
 		want := wordsOf(known)
 		edits := editDistance(strings.Join(got, ""), strings.Join(want, ""))
 		switch {
 		case slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))), // max.tasks
-			want[0] == "errors" && lacksOneWord(got, want): // errors.deadletterqueue.topic
+			isShortFor(got, want):
 			edits = min(edits, 1)
 		case edits == 2 && len(known) <= 10: // two edits turn a short word into another one
 			continue
@@ -41,6 +76,12 @@ func intendedKey(key string) string {
 // wordsOf returns the lowercase words of a key, whatever separates them.
 func wordsOf(key string) []string {
 	return strings.FieldsFunc(strings.ToLower(key), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+}
+
+// isShortened reports whether got lacks one word of want, or is a run of at least half of its words.
+func isShortened(got, want []string) bool {
+	isRun := strings.Contains(strings.Join(want, "."), strings.Join(got, "."))
+	return lacksOneWord(got, want) || isRun && len(got) > 1 && 2*len(got) >= len(want)
 }
 
 // lacksOneWord reports whether got is want without one word other than its first. Keys of three

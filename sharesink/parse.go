@@ -1,6 +1,7 @@
 package sharesink
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -63,17 +64,25 @@ import (
 //     partition.assignment.strategy and session.timeout.ms
 //   - the worker's settings for its own group, storage topics, plugins, config
 //     providers, REST and source connectors
+//   - consumer interceptors, which are Java classes
+//   - any other key of the worker, such as a vendor's, unless it is a near miss
+//     of a key that has an effect, or belongs in the connector's properties
 //
 // # Errors
 //
-// The error joins a [*ConfigError] for each invalid value, each unknown worker
-// key or consumer setting, and whatever would change the records that tasks get
-// if it were ignored: transforms and predicates, a consumer's group.id,
+// The error joins a [*ConfigError] for each invalid value, misspelled key and
+// unknown consumer override, and for whatever would change the records that tasks
+// get if it were ignored: transforms and predicates, a consumer's group.id,
 // auto.offset.reset and isolation.level, and references to the worker's config
 // providers. Unlike Connect's consumers, a new share group starts at the latest
 // offsets, unless its share.auto.offset.reset is set.
+//
+// A worker reads and writes only the netclient's cluster, so it is also an error
+// if a connector overrides the bootstrap.servers of its consumer, producer or
+// admin client with a list other than the worker's.
 func ParseConfig(worker, connector map[string]string) (Config, error) {
 	p := parser{consumer: make(map[string]setting), providers: strings.Split(worker["config.providers"], ",")}
+	p.brokers = brokersIn(cmp.Or(worker["consumer.bootstrap.servers"], worker["bootstrap.servers"]))
 	p.each("worker", worker, workerKeys, "consumer.")
 	p.overrides = p.policy == "" || p.policy == "All"
 	p.each("connector", connector, connectorKeys, "consumer.override.")
@@ -95,6 +104,7 @@ type parser struct {
 	consumer  map[string]setting // by the name of the setting; the connector's replace the worker's
 	ackMode   *setting           // the connector's own share.acknowledgement.mode
 	providers []string           // the worker's config.providers
+	brokers   []string           // from which the worker reads
 	errs      []error
 }
 
@@ -181,18 +191,6 @@ func unusedNumber(_ *parser, v string) error {
 	return nil
 }
 
-// unsupported has the consumer settings that a share group does not take from its
-// consumers, with the setting that replaces each.
-var unsupported = map[string]string{
-	"group.id":                            "share.group.id names the group",
-	"consumer.override.group.id":          "share.group.id names the group",
-	"consumer.group.id":                   "share.group.id names the group",
-	"consumer.auto.offset.reset":          "it is a setting of the group: share.auto.offset.reset",
-	"consumer.override.auto.offset.reset": "it is a setting of the group: share.auto.offset.reset",
-	"consumer.isolation.level":            "it is a setting of the group: share.isolation.level",
-	"consumer.override.isolation.level":   "it is a setting of the group: share.isolation.level",
-}
-
 func (p *parser) badf(key, format string, args ...any) {
 	p.errs = append(p.errs, &ConfigError{key, fmt.Sprintf(format, args...)})
 }
@@ -206,12 +204,19 @@ func (p *parser) each(whose string, props map[string]string, known map[string]ke
 		read := known[key]
 		name, isConsumer := strings.CutPrefix(key, prefix)
 		switch provider := p.providerIn(value); {
+		case whose == "connector" && slices.Contains(brokerOverrides, key) && !slices.Equal(brokersIn(value), p.brokers):
+			p.badf(key, "not supported here: a worker reads and writes only the cluster of its netclient; "+
+				"remove the key, and give the brokers to netclient.New")
 		case hasNoEffect(whose, key):
 		case isUnsupported:
 			p.badf(key, "not supported here: %s", reason)
 		case isConsumer && name != "" && whose == "connector" && !p.overrides:
 			p.badf(key, "not allowed, because connector.client.config.override.policy is %s", p.policy)
 		case isConsumer && hasNoEffect("consumer", name):
+		case whose == "worker" && read == nil && !(isConsumer && slices.Contains(readConsumerSettings, name)):
+			if mistake := workerKeyMistake(key); mistake != "" {
+				p.badf(key, "%s", mistake)
+			}
 		case provider != "":
 			p.badf(key, "refers to the config provider %q, but providers are not supported: substitute the value first", provider)
 		case read != nil:
@@ -220,10 +225,8 @@ func (p *parser) each(whose string, props map[string]string, known map[string]ke
 			}
 		case isConsumer && name != "":
 			p.consumer[name] = setting{key, value}
-		case whose == "connector":
-			p.passToTask(key, props)
 		default:
-			p.badf(key, "unknown worker key")
+			p.passToTask(key, props)
 		}
 	}
 }
