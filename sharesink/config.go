@@ -33,8 +33,8 @@ func (m Mode) String() string {
 }
 
 // FatalPolicy says what happens after a fatal error. The affected records are
-// rejected in any case, as in KIP-1302: without a DeadLetterTopic they are not
-// delivered again. A task that wants them back returns [Retriable].
+// rejected under both policies, as in KIP-1302: without a DeadLetterTopic they are
+// not delivered again. To keep them, return [Retriable] or set [Config.RetryFatal].
 type FatalPolicy uint8
 
 const (
@@ -116,6 +116,12 @@ type Config struct {
 	// DeadLetterTopic, after RecordErrors and after the last delivery of a
 	// record that was not taken. The default is StopWorker.
 	OnFatal FatalPolicy
+	// RetryFatal keeps the records that StopWorker would lose. After a fatal
+	// error or RecordErrors, the worker logs the error and retries the records
+	// as if it were [Retriable], and Run does not return. It has no effect with
+	// a DeadLetterTopic or with RejectAndContinue. ParseConfig sets it for
+	// errors.tolerance=none.
+	RetryFatal bool
 	// MaxBackoff limits the time between two tries after retriable errors,
 	// which starts at 100 ms and doubles. The default is 10 s.
 	MaxBackoff time.Duration

@@ -45,6 +45,8 @@
 //	another error  fatal: the whole batch goes to the dead letter topic or is
 //	               rejected, and Config.OnFatal says whether the worker continues
 //
+// With [Config.RetryFatal], records are put again instead of being rejected.
+//
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // also return or wrap the error of a promise, or panic with it. If that error
 // means that the transaction has failed, it is not fatal: the batch is put
@@ -89,6 +91,10 @@
 // then increments the count each share.record.lock.duration.ms: by default, the
 // last one ends after 2.5 minutes. Put and the commit must be done within that
 // time too. The worker reports this once (a Failure with Op "renew").
+//
+// With Config.RetryFatal, a task fetches nothing while a redelivered record in
+// one of its last two deliveries fails, and retries that record even without a
+// lock. The outage may then last longer than the locks.
 //
 // # Stopping
 //

@@ -38,6 +38,9 @@ import (
 // [Config.Task]. An empty topics or topics.regex is not set, and an
 // errors.retry.delay.max.ms of 0 selects the default.
 //
+// As in Connect, errors.tolerance is none by default, and a failed batch is then
+// not lost: without a dead-letter topic, none also sets [Config.RetryFatal].
+//
 // # Keys of the task
 //
 // Any other connector key, such as connection.url, is copied to [Config.Task]
@@ -309,6 +312,7 @@ func (p *parser) resolve() {
 		}
 		p.cfg.Consumer[name] = s.value
 	}
+	p.cfg.RetryFatal = p.cfg.OnFatal == StopWorker && p.cfg.DeadLetterTopic == ""
 	if p.cfg.Group == "" && !p.hasError("share.group.id") {
 		if p.cfg.Name == "" && !p.hasError("name") {
 			p.badf("name", "must be set, or share.group.id")

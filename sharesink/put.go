@@ -64,7 +64,8 @@ func (p *put) Finish(err error) (result, []member.Output) {
 		return p.interrupted(v, err), nil
 	case v.fatal && r.isOfTransaction(err):
 		return requeued(err, r.failure("put", len(recs), err)), nil
-	case v.fatal || len(v.retry) == len(recs):
+	}
+	if v = r.applyRetryFatal("put", v); v.fatal || len(v.retry) == len(recs) {
 		return r.undone("put", v), nil
 	}
 	return p.settle(v), nil
@@ -264,7 +265,7 @@ func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shar
 	case r.isOfTransaction(err):
 		return new(requeued(err, r.failure("flush", len(accepted), err)))
 	default:
-		res := r.undone("flush", v)
+		res := r.undone("flush", r.applyRetryFatal("flush", v))
 		if !v.fatal {
 			r.reportRejections(&res)
 		}
@@ -272,8 +273,16 @@ func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shar
 	}
 }
 
-// OutputFailed rejects the records of a transaction if no broker accepts their output.
+// OutputFailed rejects the records of a transaction if no broker accepts their output, unless
+// RetryFatal applies.
 func (r *runner) OutputFailed(records int, err error) *result {
+	if r.cfg.retriesFatal() && (member.IsUnwritable(err) || r.waitsFor(err)) {
+		r.logFatalRetry("produce", nil, err)
+		return &result{
+			Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err},
+			Failure: &scheduler.Failure{Op: "produce", Records: records, Err: err},
+		}
+	}
 	if r.waitsFor(err) {
 		return new(requeued(err, &scheduler.Failure{Op: "produce", Records: records, Err: err}))
 	}

@@ -32,7 +32,8 @@ import (
 //     unsupported broker, or fencing. A fenced session is not replaced, since the new session would
 //     fence the worker that has taken over. For output topics, see waitsFor.
 //   - Without a dead-letter topic, a task's fatal error rejects the batch and so loses it, as KIP-1302
-//     specifies. If the batch were released, the next worker would fail on the same record.
+//     specifies. If the batch were released, the next worker would fail on the same record. For the
+//     alternative, see retriesFatal.
 
 // runner runs one task as the member.Application of a group member.
 type runner struct {
@@ -52,7 +53,8 @@ type runner struct {
 
 	sawRedelivery atomic.Bool // see waitsFor
 
-	retries retryLog
+	retries  retryLog
+	fatalLog oncePerMinute
 }
 
 // run runs the task until stop is done or it fails permanently.

@@ -1,0 +1,66 @@
+package sharesink
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/shareconsumer"
+)
+
+// retriesFatal reports whether RetryFatal applies.
+//
+// Under errors.tolerance=none, a Connect task stops and reads the same offsets after its restart. A worker
+// cannot do that. If it released the batch and stopped, its supervisor would restart it, and the group
+// would drop the batch after five deliveries. Only a running worker can keep a delivery from ending.
+func (c Config) retriesFatal() bool {
+	return c.RetryFatal && c.OnFatal == StopWorker && c.DeadLetterTopic == ""
+}
+
+// applyRetryFatal turns the rejections of a verdict into retries if RetryFatal applies.
+func (r *runner) applyRetryFatal(op string, v verdict) verdict {
+	if !r.cfg.retriesFatal() || len(v.reject) == 0 {
+		return v
+	}
+	recs := member.RecordsOf(v.reject)
+	r.logFatalRetry(op, recs, v.errOf(recs))
+	v.retry, v.reject, v.fatal = append(v.retry, recs...), nil, false
+	return v
+}
+
+// logFatalRetry logs a fatal error at most once a minute. Unlike a retriable one, it may need an operator.
+// recs is empty if it is unknown which records have caused it.
+func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err error) {
+	if !r.fatalLog.allow() {
+		return
+	}
+	keyvals := []any{"worker", r.cfg.Name, "task", r.id, "op", op, "err", err}
+	if len(recs) > 0 {
+		first := slices.MinFunc(r.source.AsRead(recs), member.CompareRecords)
+		keyvals = append(keyvals, "records", len(recs), "topic", first.Topic, "partition", first.Partition, "offset", first.Offset)
+	}
+	if stack := stackOf(err); stack != nil {
+		keyvals = append(keyvals, "stack", string(stack))
+	}
+	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; fix the cause or set a dead-letter topic; "+
+		"each restart counts toward their delivery limit", keyvals...)
+}
+
+// oncePerMinute limits a log message.
+type oncePerMinute struct {
+	mu   sync.Mutex
+	last time.Time
+}
+
+func (o *oncePerMinute) allow() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if time.Since(o.last) < time.Minute {
+		return false
+	}
+	o.last = time.Now()
+	return true
+}
