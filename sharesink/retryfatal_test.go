@@ -25,9 +25,7 @@ func releasedModes(t *testing.T, backends []backend, test func(*kit, sharesink.C
 	t.Parallel()
 	for _, b := range backends {
 		t.Run("at least once, "+b.name, func(t *testing.T) { runOn(t, b, 1, func(k *kit) { test(k, k.atLeastOnce()) }) })
-		if b != kafka41 {
-			t.Run("exactly once, "+b.name, func(t *testing.T) { runOn(t, b, 1, func(k *kit) { test(k, k.withClaimLog()) }) })
-		}
+		t.Run("exactly once, "+b.name, func(t *testing.T) { runOn(t, b, 1, func(k *kit) { test(k, k.withClaimLog()) }) })
 	}
 }
 
@@ -94,19 +92,27 @@ func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
 // outlasts asserts that all records are mirrored after an outage.
 func (k *kit) outlasts(outage time.Duration, cfg sharesink.Config, opts ...kgo.Opt) *hooks {
 	k.Helper()
-	cfg.RetryFatal = true
+	cfg.RetryFatal, cfg.TransactionTimeout = true, time.Minute // not the short lock duration
 	k.produce(10)
-	h, put := new(hooks), k.failFor(outage, refuseAll(errDown).put)
+	var recovered atomic.Bool
+	h, write := new(hooks), k.failFor(outage, refuseAll(errDown).put)
+	put := func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		err := write(ctx, tc, rs)
+		recovered.Store(err == nil)
+		return err
+	}
 	w := k.run(k.client(append(opts, netclient.WithHooks(h))...), cfg, func() sharesink.Task { return &task{put: put} })
 	if k.emb != nil {
-		time.Sleep(outage) // the bubble's clock
+		time.Sleep(outage + time.Minute) // the bubble's clock: every task's backoff ends
 	}
-	k.eventually(func() bool { a, _, _ := h.sum(); return a > 0 || len(w.done) > 0 }, "the outage ends")
+	k.eventually(func() bool { return recovered.Load() || len(w.done) > 0 }, "the outage ends")
 	require.Empty(k, h.of("last delivery"))
 	k.eventually(func() bool { return len(k.read(k.out)) == 10 }, "all are mirrored")
+	k.produce(1) // it follows the redeliveries of records that succeeded without a lock
+	k.eventually(func() bool { return len(k.read(k.out)) == 11 }, "the worker fetches again")
 	require.NoError(k, w.stop())
 	if cfg.Mode == sharesink.ExactlyOnce {
-		require.Equal(k, once("out ", 0, 10), k.read(k.out))
+		require.Equal(k, once("out ", 0, 11), k.read(k.out))
 	}
 	return h
 }

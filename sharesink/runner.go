@@ -93,7 +93,8 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 		Ordering: scheduler.Unordered, Concurrency: 1, MaxRecords: 500, AtLeastOnce: r.cfg.Mode == AtLeastOnce,
 		MaxBytes: math.MaxInt64 / 2, // the numbers of records are the limit
 		Retry:    scheduler.Postpone, MaxBackoff: r.cfg.MaxBackoff, StopTimeout: r.cfg.StopTimeout,
-		IsForOther: func(rec *shareconsumer.Record) bool { return replaytag.IsForOther(rec.Record, r.cfg.Group) },
+		KeepsNearLimit: r.cfg.retriesFatal(),
+		IsForOther:     func(rec *shareconsumer.Record) bool { return replaytag.IsForOther(rec.Record, r.cfg.Group) },
 	}
 	if n, err := parseInt32(r.cfg.Consumer["max.poll.records"], 1); err == nil {
 		cfg.MaxRecords = int(n)

@@ -144,7 +144,7 @@ func (s *Scheduler[R]) fetchLimit() int {
 		}
 		return s.cfg.MaxRecords
 	}
-	if s.hasSolo() || s.hasFresh(s.cfg.Concurrency) || !s.mayLockMore() {
+	if s.hasSolo() || len(s.deliveries.kept) > 0 || s.hasFresh(s.cfg.Concurrency) || !s.mayLockMore() {
 		return 0
 	}
 	if !s.cfg.isSerial() {

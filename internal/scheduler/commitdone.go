@@ -68,6 +68,7 @@ func (s *Scheduler[R]) commitFailed(commit Commit[R], outcome Outcome, res *Resu
 		s.lettersRejected(commit.Calls, res)
 		return
 	}
+	s.stopKeeping(commit.Calls, res)
 	s.fail(commit.Calls, res)
 	s.undoAllIfEnding(res)
 	if outcome == Unknown && s.cfg.isOrdered() { // rule 6

@@ -62,6 +62,9 @@ type Config[R comparable] struct {
 	// IsolateRetries gives each retry a transaction of its own, so that another failure does not
 	// abort the calls before it. It requires a Concurrency of 1.
 	IsolateRetries bool
+	// KeepsNearLimit retries a share group's record near the delivery limit even without its lock, and
+	// fetches nothing until it is finished.
+	KeepsNearLimit bool
 	// RetryFor is how long a record may fail while others succeed.
 	RetryFor time.Duration
 	// DeadLetters is false if a poison record must end the loop.

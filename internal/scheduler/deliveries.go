@@ -24,11 +24,18 @@ const (
 // five crashes the group drops them all. So a record near the limit gets a solo call: earlier calls are
 // committed first, and nothing else is fetched or run until the solo call is committed or has failed.
 // Its retries are ordinary calls, since it has not killed the process.
+//
+// Suppose that locks cannot be renewed, and the destination is down for an hour. Each time a lock expires,
+// the member fetches the record again, until the group drops it. With KeepsNearLimit, the member stops
+// fetching and retries the copy that it has. The other records wait on the broker, where an outage or a
+// restart costs them nothing. Earlier deliveries are not kept, because a failing record would then always
+// block the member.
 type deliveries[R comparable] struct {
 	size      fetchSize
 	nearLimit []redelivery[R] // have not run yet; in the order of their calls
 	solo      *Call[R]
-	sawEarly  bool // none of the last fetched records was near the limit
+	kept      map[*Record[R]]Delivery // with KeepsNearLimit
+	sawEarly  bool                    // none of the last fetched records was near the limit
 }
 
 type redelivery[R comparable] struct {
@@ -58,11 +65,41 @@ func (s *Scheduler[R]) noteDeliveries(batches []Batch[R]) {
 		}
 		for i := range b.Records {
 			d.nearLimit = append(d.nearLimit, redelivery[R]{&b.Records[i], b.Delivery})
+			s.keep(&b.Records[i], b.Delivery)
 		}
 	}
 	if len(d.nearLimit) > before {
 		d.sawEarly = false
 		slices.SortFunc(d.nearLimit, redelivery[R].compare)
+	}
+}
+
+func (s *Scheduler[R]) keep(r *Record[R], delivery Delivery) {
+	if !s.cfg.KeepsNearLimit {
+		return
+	}
+	if s.deliveries.kept == nil {
+		s.deliveries.kept = make(map[*Record[R]]Delivery)
+	}
+	s.deliveries.kept[r] = delivery
+}
+
+func (s *Scheduler[R]) isKept(r *Record[R]) bool {
+	_, ok := s.deliveries.kept[r]
+	return ok && !s.stopping
+}
+
+// stopKeeping follows a failed commit. Unless the application caused the failure, it may be for lack
+// of a lock, and then every retry would fail too. So would the commits of the other kept records, so those
+// that have a delivery left are fetched again.
+func (s *Scheduler[R]) stopKeeping(calls []*Call[R], res *Result[R]) {
+	if res.Mark.Verdict == Retry || len(res.Marks) > 0 {
+		return
+	}
+	for r, delivery := range s.deliveries.kept {
+		if delivery == NextToLast || slices.Contains(calls, r.call) {
+			delete(s.deliveries.kept, r)
+		}
 	}
 }
 

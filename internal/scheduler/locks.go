@@ -18,6 +18,7 @@ func (s *Scheduler[R]) checkLocks(lockOf func(R) Lock) {
 			switch lock := lockOf(r.Value); {
 			case lock == Returned:
 				s.remove(r)
+			case s.isKept(r): // it is retried without its lock
 			case lock == Expiring && (r.retry == nil || !r.retry.lastDelivery):
 				s.expire(r)
 			}

@@ -96,6 +96,7 @@ func (s *Scheduler[R]) follow(r, previous *Record[R]) {
 func (s *Scheduler[R]) remove(r *Record[R]) {
 	p := r.partition
 	s.setState(r, removed)
+	delete(s.deliveries.kept, r)
 	if r.retry != nil {
 		s.setRetry(r, nil)
 	}
