@@ -143,6 +143,11 @@ func (a *atLeastOnce) Reject(ctx context.Context, recs []*shareconsumer.Record, 
 
 // Commit sends the acknowledgements and waits for their results, which onAcks reports.
 func (a *atLeastOnce) Commit(ctx context.Context, commit scheduler.Commit[*shareconsumer.Record]) (scheduler.Outcome, error) {
+	a.mu.Lock()
+	if !a.isPending && len(commit.Calls) > 0 { // records that were replayed for another group get no Put
+		a.pendingSince = commit.Calls[0].Began
+	}
+	a.mu.Unlock()
 	for _, c := range commit.Calls {
 		a.source.MarkAcks(kgo.AckAccept, c.Accepted)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -45,11 +46,17 @@ func (p *put) Run() error {
 		r.direct.beginPut(p.call.Began)
 	}
 	recs := slices.Clone(p.call.Records)
-	if p.call.Repeat {
-		recs = asRead(recs) // the task may have changed them
+	// The task may have changed repeated records. It must not change tagged ones: if it set the topic that a
+	// tag names and then failed, the retry would pass over the record.
+	if p.call.Repeat || slices.ContainsFunc(recs, hasReplayTag) {
+		recs = asRead(recs)
 	}
 	// Not the call's context, which is canceled with the call: records that the task has produced outlive it.
 	return r.call(r.contexts.Work, func(ctx context.Context) error { return r.task.Put(ctx, recs) })
+}
+
+func hasReplayTag(rec *shareconsumer.Record) bool {
+	return slices.ContainsFunc(rec.Headers, func(h kgo.RecordHeader) bool { return h.Key == replaytag.Header })
 }
 
 // Finish settles each record by the task's verdict.
@@ -246,12 +253,15 @@ func (r *runner) interruption(op string, records int, err error) *scheduler.Fail
 // BeforeCommit calls the task's Flush. What Put has taken by the end of StopTimeout is finished work,
 // and ctx leaves time to flush it.
 func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
+	if r.flusher == nil {
+		return nil
+	}
 	var accepted []*shareconsumer.Record
 	for _, c := range calls {
-		accepted = append(accepted, c.Accepted...)
+		accepted = append(accepted, slices.DeleteFunc(slices.Clone(c.Accepted), c.IsSkipped)...)
 	}
 	switch {
-	case r.flusher == nil || len(accepted) == 0:
+	case len(accepted) == 0:
 		return nil
 	case r.stuck.Load(): // a task's methods are never called concurrently
 		return new(requeued(ErrStuck, nil))

@@ -94,7 +94,7 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 		MaxBytes: math.MaxInt64 / 2, // the numbers of records are the limit
 		Retry:    scheduler.Postpone, MaxBackoff: r.cfg.MaxBackoff, StopTimeout: r.cfg.StopTimeout,
 		KeepsNearLimit: r.cfg.retriesFatal(),
-		IsForOther:     func(rec *shareconsumer.Record) bool { return replaytag.IsForOther(rec.Record, r.cfg.Group) },
+		IsForOther:     r.isForOther,
 	}
 	if n, err := parseInt32(r.cfg.Consumer["max.poll.records"], 1); err == nil {
 		cfg.MaxRecords = int(n)
@@ -103,6 +103,11 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 		cfg.MaxPending, cfg.CommitRecords, cfg.IsolateRetries = r.cfg.TransactionRecords, r.cfg.TransactionRecords, true
 	}
 	return cfg
+}
+
+// isForOther reports whether a record was replayed for another group. A task may have cleared rec.
+func (r *runner) isForOther(rec *shareconsumer.Record) bool {
+	return rec.Record != nil && replaytag.IsForOther(rec.Record, r.cfg.Group)
 }
 
 // open creates the task and the source, and checks what they need.

@@ -66,6 +66,9 @@ type calls[R comparable] struct {
 	lastQueue queueID    // of the last call
 }
 
+// IsSkipped reports whether one of the Accepted records has [Mark.Skipped].
+func (c *Call[R]) IsSkipped(value R) bool { return c.skipped[value] }
+
 // hasPartition reports whether the call has a record of any assignment of p.
 func (c *Call[R]) hasPartition(p *partition[R]) bool {
 	return slices.ContainsFunc(c.records, func(r *Record[R]) bool {

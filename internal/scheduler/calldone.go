@@ -238,6 +238,7 @@ func (s *Scheduler[R]) fail(calls []*Call[R], res *Result[R]) {
 func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R]) {
 	var failed, rejected []*Record[R]
 	var cause *error
+	forOthers := 0
 	for _, r := range recs {
 		m := res.MarkOf(r.Value)
 		if m.Err != nil && (cause == nil || len(res.Marks) > 0) {
@@ -255,6 +256,8 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 			failed = append(failed, r)
 		case s.stopping && !res.Corrected && r.retry != nil && r.retry.notice != nil:
 			s.abandonDeadLetter(r)
+		case s.cfg.Retry == Postpone && s.cfg.isForOther(r.Value):
+			forOthers++
 		}
 	}
 	if len(rejected) > 0 {
@@ -262,7 +265,7 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 	}
 	switch f := res.Failure; {
 	case len(failed) > 0:
-		s.retry(failed, res.Undo && len(failed) == len(recs), res, c)
+		s.retry(failed, res.Undo && len(failed)+forOthers == len(recs), res, c)
 	case f != nil:
 		s.operationFailed(*f)
 	}

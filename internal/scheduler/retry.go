@@ -257,7 +257,9 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	}
 	c.counted = true
 	if s.cfg.Retry == Postpone {
-		s.backoff = throttle{}
+		if len(c.skipped) < len(c.Records) { // otherwise the destination may still be down
+			s.backoff = throttle{}
+		}
 		return
 	}
 	recovered, rejected := false, c.Rejected
