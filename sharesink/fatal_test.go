@@ -76,6 +76,7 @@ func TestFatalErrorWithRejectAndContinue(t *testing.T) {
 			headers[hd.Key] = string(hd.Value)
 		}
 		require.Equal(k, map[string]string{
+			"__ktxn.errors.group":    k.name,
 			"__connect.errors.topic": k.in, "__connect.errors.partition": "0", "__connect.errors.offset": headers["__connect.errors.offset"],
 			"__connect.errors.connector.name": k.name, "__connect.errors.task.id": "0", "__connect.errors.stage": "TASK_PUT",
 			"__connect.errors.exception.message": "no such table",
