@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -78,4 +79,39 @@ func TestSinkIsObservedLikeALoop(t *testing.T) {
 		require.Len(k, k.calls(), 2)
 		require.Len(k, k.keysWith("last_commit"), 1)
 	})
+}
+
+// producingTask writes a record for each input, even in the Put that fails.
+type producingTask struct {
+	task
+
+	tc sharesink.TaskContext
+}
+
+func (t *producingTask) Start(_ context.Context, tc sharesink.TaskContext) error {
+	t.tc = tc
+	return nil
+}
+
+func (t *producingTask) Put(ctx context.Context, recs []*shareconsumer.Record) error {
+	for range recs {
+		t.tc.Produce(ctx, &kgo.Record{Topic: "out"}, nil)
+	}
+	return t.task.Put(ctx, recs)
+}
+
+func TestSinkCountsNeitherDeadLettersNorAFailedPutAsOutput(t *testing.T) {
+	for _, cfg := range []sharesink.Config{{}, {Mode: sharesink.ExactlyOnce, TransactionalIDPrefix: "w"}} {
+		inBubble(t, func(k *kit) {
+			k.setUpShareGroup()
+			require.NoError(k, shareconsumer.CreateClaimLog(k.Context(), k.other, "ktxn-claims", nil))
+			cfg.Name, cfg.Group, cfg.Topics, cfg.DeadLetterTopic = "w", "g", []string{"in"}, "letters"
+			w, err := sharesink.New(k.nc, cfg, func() sharesink.Task { return new(producingTask) })
+			require.NoError(k, err)
+			k.input(0, "good", "bad", "good")
+			k.start(w.Run)
+			k.requireCatchesUp()
+			k.requireValues(values{"records g": 3, "output_records g": 3})
+		})
+	}
 }

@@ -174,6 +174,7 @@ func (p *put) settleDirectly(v verdict, res result) result {
 		}
 		return requeued(err, member.OutputFailure(len(p.call.Records), err))
 	}
+	r.reportWritten()
 	if r.flusher == nil {
 		r.source.MarkAcks(kgo.AckAccept, v.accept)
 		res.Mark.Verdict = scheduler.Remove

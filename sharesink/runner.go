@@ -68,6 +68,7 @@ func (r *runner) run(stop context.Context) error {
 	closeCommitter, err := r.openCommitter()
 	defer closeCommitter()
 	if err == nil {
+		r.countOutput()
 		err = r.call(stop, func(ctx context.Context) error { return r.task.Start(ctx, r) })
 	}
 	if err != nil {
