@@ -38,7 +38,7 @@ type txnInfo struct {
 	StartMillis     int64              `json:"start_millis,omitzero"`
 	AgeMillis       *int64             `json:"age_millis,omitzero"` // until it is complete
 	Partitions      map[string][]int32 `json:"partitions"`
-	// Prepared identifies the transaction if it is open.
+	// Prepared identifies the transaction if it is open, whether or not its writer has prepared it.
 	Prepared txnsession.PreparedTxn `json:"prepared,omitzero"`
 }
 
@@ -49,11 +49,18 @@ func (t *txnInfo) derive(version int16) {
 		t.AgeMillis = new(max(time.Now().UnixMilli()-t.StartMillis, 0))
 	}
 	if t.State == stateOngoing {
+		if version < 2 && t.hasOnlyOffsets() {
+			version = -1 // or the text would equal that of Prepare, and commit would not prompt
+		}
 		t.Prepared = txnsession.PreparedTxn{
 			TransactionalID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch,
 			TransactionVersion: version, StartMillis: t.StartMillis,
 		}
 	}
+}
+
+func (t *txnInfo) hasOnlyOffsets() bool {
+	return len(t.Partitions) == 1 && len(t.Partitions["__consumer_offsets"]) > 0
 }
 
 func (t *txnInfo) ageText() string {
@@ -63,20 +70,24 @@ func (t *txnInfo) ageText() string {
 	return (time.Duration(*t.AgeMillis) * time.Millisecond).Round(time.Second).String()
 }
 
-// partitionsText returns a text such as "bills:0,2 orders:1".
-func (t *txnInfo) partitionsText() string {
-	topics := make([]string, 0, len(t.Partitions))
+// partitionsText returns a text such as "bills:0,2 orders:1". A page breaks no word, so the topic is repeated
+// where its partitions would not fit after a label.
+func (t *txnInfo) partitionsText(p page) string {
+	var words []string
 	for _, topic := range slices.Sorted(maps.Keys(t.Partitions)) {
-		var numbers []string
-		for _, p := range t.Partitions[topic] {
-			numbers = append(numbers, strconv.Itoa(int(p)))
+		for i, partition := range t.Partitions[topic] {
+			number, last := strconv.Itoa(int(partition)), len(words)-1
+			if i > 0 && (p == 0 || txnLabelWidth+len(words[last])+len(number) < int(p)) {
+				words[last] += "," + number
+			} else {
+				words = append(words, topic+":"+number)
+			}
 		}
-		topics = append(topics, topic+":"+strings.Join(numbers, ","))
 	}
-	if len(topics) == 0 {
+	if len(words) == 0 {
 		return "-"
 	}
-	return strings.Join(topics, " ")
+	return strings.Join(words, " ")
 }
 
 func (t *txnInfo) stateText() string {

@@ -51,12 +51,13 @@ func TestDescribePrintsATextThatCommits(t *testing.T) {
 		id := k.writer("a").prepare("one").TransactionalID
 		text := k.ktxn(exitOK, "", "describe", id).stdout
 		require.Regexp(t, `(?s)state: +Ongoing\n.*timeout: +5m0s\npartitions: +\S+:0\n`, text)
-		_, prepared, _ := strings.Cut(text, "prepared:")
+		require.NotContains(t, text, "prepared")
+		_, open, _ := strings.Cut(text, "open transaction:")
 		for range 2 {
-			require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, "", "commit", strings.TrimSpace(prepared)))
+			require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, "", "commit", "--yes", strings.TrimSpace(open)))
 		}
 		require.Len(t, k.Committed(), 1)
-		require.NotContains(t, k.ktxn(exitOK, "", "describe", id).stdout, "prepared")
+		require.NotContains(t, k.ktxn(exitOK, "", "describe", id).stdout, preparedTextPrefix)
 		require.Contains(t, k.ktxn(exitFailed, "", "describe", id+"-typo").stderr, "does not know")
 	})
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
@@ -35,48 +34,18 @@ const (
 	resultNotFound  endResult = "not found"
 )
 
-// endJob is one transaction, however many rows name it.
-type endJob struct {
-	txn    txnsession.PreparedTxn
-	onlyID bool // until the ID's open transaction is found
-	result endResult
-	detail string
-}
-
 // endBatch commits or aborts transactions.
 type endBatch struct {
 	c      *cluster
 	wanted endResult // resultCommitted or resultAborted
-	jobs   []*endJob
-	byRow  map[txnRow]*endJob // without the line
 }
 
-func newEndBatch(c *cluster, rows []txnRow, wanted endResult) *endBatch {
-	b := &endBatch{c: c, wanted: wanted, byRow: make(map[txnRow]*endJob, len(rows))}
-	for _, row := range rows {
-		if row.line = 0; b.byRow[row] == nil {
-			b.byRow[row] = &endJob{txn: row.txn, onlyID: row.onlyID}
-			b.jobs = append(b.jobs, b.byRow[row])
-		}
-	}
-	return b
-}
-
-func (b *endBatch) jobOf(row txnRow) *endJob {
-	row.line = 0
-	return b.byRow[row]
-}
-
-func (b *endBatch) pending() []*endJob {
-	return slices.DeleteFunc(slices.Clone(b.jobs), func(j *endJob) bool { return j.result != resultPending })
-}
-
-func eachEndJob(jobs []*endJob, step func(), do func(*endJob)) {
+func eachTxnRow(rows []*txnRow, step func(), do func(*txnRow)) {
 	var workers errgroup.Group
 	workers.SetLimit(128)
-	for _, job := range jobs {
+	for _, row := range rows {
 		workers.Go(func() error {
-			do(job)
+			do(row)
 			step()
 			return nil
 		})
@@ -85,29 +54,29 @@ func eachEndJob(jobs []*endJob, step func(), do func(*endJob)) {
 }
 
 // lookUp leaves only the open transactions pending. It changes nothing in the cluster.
-func (b *endBatch) lookUp(ctx context.Context, step func()) {
-	eachEndJob(b.pending(), step, func(job *endJob) {
-		if !job.onlyID {
-			b.lookUpTxn(ctx, job, resultNotTried)
+func (b *endBatch) lookUp(ctx context.Context, rows []*txnRow, step func()) {
+	eachTxnRow(rows, step, func(row *txnRow) {
+		if !row.onlyID {
+			b.lookUpTxn(ctx, row, resultNotTried)
 			return
 		}
-		switch t, err := b.c.describeTxn(ctx, job.txn.TransactionalID); {
+		switch t, err := b.c.describeTxn(ctx, row.txn.TransactionalID); {
 		case errors.Is(err, kerr.TransactionalIDNotFound):
-			job.result, job.detail = resultNotFound, unknownIDText
+			row.result, row.detail = resultNotFound, unknownIDText
 		case err != nil:
-			job.result, job.detail = resultNotTried, txnErrorText(err)
+			row.result, row.detail = resultNotTried, txnErrorText(err)
 		case t.State == stateOngoing:
-			job.txn, job.onlyID = t.Prepared, false
+			row.txn, row.onlyID = t.Prepared, false
 		default:
-			job.result, job.detail = resultNotOpen, t.stateText()
+			row.result, row.detail = resultNotOpen, t.stateText()
 		}
 	})
 }
 
-// lookUpTxn sets the job's result unless its transaction is open. onError is the result if the lookup fails.
-func (b *endBatch) lookUpTxn(ctx context.Context, job *endJob, onError endResult) {
+// lookUpTxn sets the row's result unless its transaction is open. onError is the result if the lookup fails.
+func (b *endBatch) lookUpTxn(ctx context.Context, row *txnRow, onError endResult) {
 	// Open ones are found in batches. The coordinator is not confirmed, because a stale one cannot end them.
-	p := job.txn
+	p := row.txn
 	if st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && st.State == stateOngoing && !p.Empty &&
 		st.ProducerID == p.ProducerID && st.ProducerEpoch == p.ProducerEpoch && (p.StartMillis == 0 || p.StartMillis == st.StartTimestamp) {
 		return
@@ -115,77 +84,77 @@ func (b *endBatch) lookUpTxn(ctx context.Context, job *endJob, onError endResult
 	out, err := b.c.outcomeOf(ctx, p)
 	switch {
 	case err != nil:
-		job.result, job.detail = onError, txnErrorText(err)
+		row.result, row.detail = onError, txnErrorText(err)
 		return
 	case out.Verdict == txnsession.Open:
 		return
-	case job.txn.Empty:
-		job.result = b.wanted
+	case row.txn.Empty:
+		row.result = b.wanted
 	case out.Verdict == txnsession.Committed:
-		job.result = resultCommitted
+		row.result = resultCommitted
 	case out.Verdict == txnsession.Aborted:
-		job.result = resultAborted
+		row.result = resultAborted
 	case out.Verdict == txnsession.Nothing:
-		job.result = resultNotOpen
+		row.result = resultNotOpen
 	default:
-		job.result = resultUnknown
+		row.result = resultUnknown
 	}
-	job.detail = txnEvidenceText(out.Evidence)
+	row.detail = txnEvidenceText(out.Evidence)
 }
 
-// end gives every pending job a result, even if ctx is done.
-func (b *endBatch) end(ctx context.Context, step func()) {
-	var prepared, observed []*endJob
-	for _, job := range b.pending() {
-		if isObserved(job.txn) {
-			observed = append(observed, job)
+// end gives every row a result, even if ctx is done.
+func (b *endBatch) end(ctx context.Context, rows []*txnRow, step func()) {
+	var prepared, observed []*txnRow
+	for _, row := range rows {
+		if isObserved(row.txn) {
+			observed = append(observed, row)
 		} else {
-			prepared = append(prepared, job)
+			prepared = append(prepared, row)
 		}
 	}
 	b.endByCommitter(ctx, prepared, step)
-	eachEndJob(observed, step, func(job *endJob) {
+	eachTxnRow(observed, step, func(row *txnRow) {
 		// The check comes just before the request, since the writer may move on during a prompt.
-		switch b.lookUpTxn(ctx, job, resultNotTried); {
-		case job.result != resultPending:
-		case b.wanted == resultAborted && job.txn.TransactionVersion < 2:
-			b.abortByFencing(ctx, job)
+		switch b.lookUpTxn(ctx, row, resultNotTried); {
+		case row.result != resultPending:
+		case b.wanted == resultAborted && row.txn.TransactionVersion < 2:
+			b.abortByFencing(ctx, row)
 		default:
-			b.endByCommitter(ctx, []*endJob{job}, func() {})
+			b.endByCommitter(ctx, []*txnRow{row}, func() {})
 		}
 	})
 }
 
-func (b *endBatch) endByCommitter(ctx context.Context, jobs []*endJob, step func()) {
+func (b *endBatch) endByCommitter(ctx context.Context, rows []*txnRow, step func()) {
 	committer, err := txnsession.NewCommitter(b.c.nc, txnsession.OnProgress(func(int, int) { step() }))
 	if err != nil {
-		for _, job := range jobs {
-			job.result, job.detail = resultNotTried, txnErrorText(err)
+		for _, row := range rows {
+			row.result, row.detail = resultNotTried, txnErrorText(err)
 		}
 		return
 	}
 	var results txnsession.CommitResults
 	if b.wanted == resultCommitted {
-		txns := make([]txnsession.PreparedTxn, len(jobs))
-		for i, job := range jobs {
-			txns[i] = job.txn
+		txns := make([]txnsession.PreparedTxn, len(rows))
+		for i, row := range rows {
+			txns[i] = row.txn
 		}
 		results = committer.Commit(ctx, txns)
 	} else {
-		left := make([]txnsession.Leftover, len(jobs))
-		for i, job := range jobs {
-			left[i].PreparedTxn = job.txn
+		left := make([]txnsession.Leftover, len(rows))
+		for i, row := range rows {
+			left[i].PreparedTxn = row.txn
 		}
 		results = committer.AbortLeftovers(ctx, left)
 	}
-	for i, job := range jobs {
+	for i, row := range rows {
 		r := results[i]
-		job.result = endResults[r.Status]
+		row.result = endResults[r.Status]
 		switch ev := r.Outcome.Evidence; {
 		case ev.Source == "describe", ev.Source == "marker":
-			job.detail = txnEvidenceText(ev)
+			row.detail = txnEvidenceText(ev)
 		case r.Err != nil:
-			job.detail = txnErrorText(r.Err)
+			row.detail = txnErrorText(r.Err)
 		}
 	}
 }
@@ -201,24 +170,24 @@ var endResults = map[txnsession.CommitStatus]endResult{
 //
 // The coordinator aborts an open transaction at the first InitProducerId, and responds with CONCURRENT_TRANSACTIONS.
 // A retry is sent only while the ID has the same epoch: it would erase the outcome, or abort a successor.
-func (b *endBatch) abortByFencing(ctx context.Context, job *endJob) {
-	p, mayHaveAborted := job.txn, false
-	for job.result == resultPending {
+func (b *endBatch) abortByFencing(ctx context.Context, row *txnRow) {
+	p, mayHaveAborted := row.txn, false
+	for row.result == resultPending {
 		res := b.sendFence(ctx, p)
 		mayHaveAborted = mayHaveAborted || res.NoResponse || errors.Is(res.Err, kerr.ConcurrentTransactions)
-		if b.lookUpTxn(ctx, job, resultUnknown); job.result != resultPending {
+		if b.lookUpTxn(ctx, row, resultUnknown); row.result != resultPending {
 			break
 		}
 		if res.Err != nil && !res.Class.Retries() {
-			job.result, job.detail = resultNotTried, txnErrorText(transport.DeniedID(res.Err, kmsg.ACLOperationWrite, p.TransactionalID))
+			row.result, row.detail = resultNotTried, txnErrorText(transport.DeniedID(res.Err, kmsg.ACLOperationWrite, p.TransactionalID))
 			return
 		}
 		wait.Sleep(ctx, fenceBackoff)
-		b.lookUpTxn(ctx, job, resultUnknown)
+		b.lookUpTxn(ctx, row, resultUnknown)
 	}
-	if mayHaveAborted && job.result != resultCommitted {
+	if mayHaveAborted && row.result != resultCommitted {
 		if err := b.bumpEpoch(ctx, p); err != nil {
-			job.result, job.detail = resultUnknown, "a running writer may commit the rest of its work: "+txnErrorText(err)
+			row.result, row.detail = resultUnknown, "a running writer may commit the rest of its work: "+txnErrorText(err)
 		}
 	}
 }

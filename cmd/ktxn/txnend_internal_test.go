@@ -208,26 +208,35 @@ func (r promptReader) Read(p []byte) (int, error) {
 }
 
 func TestAbortSparesATransactionThatBeganDuringThePrompt(t *testing.T) {
+	testTxnBegunDuringPrompt(t, func(open txnInfo) []string { return []string{"abort", open.TransactionalID} })
+}
+
+func TestCommitSparesATransactionThatBeganDuringThePrompt(t *testing.T) {
+	testTxnBegunDuringPrompt(t, func(open txnInfo) []string { return []string{"commit", open.Prepared.String()} })
+}
+
+func testTxnBegunDuringPrompt(t *testing.T, args func(txnInfo) []string) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		w := k.writer("a").open("first")
-		start := k.describe(w.id).StartMillis
+		first := k.describe(w.id)
 		prompted, agreed, code := make(chan struct{}), make(chan struct{}), make(chan int, 1)
 		a := &app{stdout: io.Discard, stderr: t.Output(), stdin: promptReader(func() {
 			close(prompted)
 			<-agreed
 		})}
 		a.getenv = func(name string) string { return map[string]string{"KTXN_BROKERS": k.Seeds[0]}[name] }
-		go func() { code <- a.run(t.Context(), []string{"abort", w.id}) }()
+		go func() { code <- a.run(t.Context(), args(first)) }()
 		select {
 		case <-prompted:
 		case c := <-code:
 			t.Fatalf("exit code %d without a prompt", c)
 		}
 		w.commit()
-		awaitMillisAfter(t, start)
+		awaitMillisAfter(t, first.StartMillis)
 		w.open("later")
 		close(agreed)
 		require.Equal(t, exitUnknown, <-code)
+		require.Equal(t, stateOngoing, k.describe(w.id).State)
 		w.commit()
 		require.Len(t, k.Committed(), 2)
 	})
@@ -248,20 +257,24 @@ func TestFencingAbortHandlesErrors(t *testing.T) {
 }
 
 func TestMisuseOfCommitAndAbortSendsNothing(t *testing.T) {
-	k := embeddedTxnKit(t)
-	good := txnLines(k.writer("a").prepare("one"))
-	for _, c := range []struct{ stdin, args, want string }{
-		{good + "b 7 x\nc 7\n", "commit", `(?s)line 2: the epoch is "x".*line 3: expected`},
-		{good, "abort", "add --yes"},
-		{good, "abort -f -", "add --yes"},
-		{"", "abort --yes --prefix=", "--prefix is empty"},
-		{"", "abort --yes --prefix=a a", "give either"},
-		{"", "commit missing.txt", "missing.txt"},
-		{good, "commit --timeout=-1s", "negative"},
-	} {
-		require.Regexp(t, c.want, k.ktxn(exitUsage, c.stdin, strings.Fields(c.args)...).stderr)
-	}
-	require.Zero(t, k.embedded.Requests(int16(kmsg.EndTxn)))
+	eachTxnKit(t, []int16{2}, func(t *testing.T, k *txnKit) {
+		prepared := k.writer("a").prepare("one")
+		good := txnLines(prepared)
+		for _, c := range []struct{ stdin, args, want string }{
+			{good + "b 7 x\nc 7\n", "commit", `(?s)line 2: the epoch is "x".*line 3: expected`},
+			{good + "b 7 x\n", "abort --yes -f -", "line 2: the epoch"},
+			{good, "abort", "add --yes"},
+			{good, "abort -f -", "add --yes"},
+			{"", "abort --prefix=", "--prefix is empty"},
+			{"", "abort --prefix=a a", "give either"},
+			{"", "commit missing.txt", "missing.txt"},
+			{good, "commit --timeout=-1s", "negative"},
+		} {
+			require.Regexp(t, c.want, k.ktxn(exitUsage, c.stdin, strings.Fields(c.args)...).stderr)
+		}
+		require.Equal(t, stateOngoing, k.describe(prepared.TransactionalID).State)
+		k.ktxn(exitOK, good, "commit")
+	})
 }
 
 func TestInterruptedCommitReportsEveryRow(t *testing.T) {

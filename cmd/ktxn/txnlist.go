@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rivo/uniseg"
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -22,7 +23,7 @@ func (a *app) listTxnsCommand() *cobra.Command {
 	var states []string
 	cmd := &cobra.Command{
 		Use:               "list",
-		Short:             "List transactional IDs with the state, age and partitions of their transactions",
+		Short:             "List transactional IDs with their state, age and partitions",
 		Example:           "  ktxn list --state ongoing --prefix billing/",
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -42,16 +43,21 @@ func (a *app) listTxnsCommand() *cobra.Command {
 			if err != nil {
 				err = fmt.Errorf("the list is incomplete: %w", err)
 			}
-			header := []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "STATE", "AGE", "PARTITIONS"}
-			return errors.Join(err, printTable(a, txns, header, func(t txnInfo) []string {
-				return []string{t.TransactionalID, strconv.FormatInt(t.ProducerID, 10), strconv.Itoa(int(t.ProducerEpoch)), t.State, t.ageText(), t.partitionsText()}
-			}))
+			p := a.pageOf(a.stdout)
+			return errors.Join(err, printTable(a, txns, txnListHeader, func(t txnInfo) []string { return t.cells(p) }))
 		},
 	}
 	cmd.Flags().StringVar(&prefix, "prefix", "", "only the IDs that begin with this `text`")
 	cmd.Flags().StringSliceVar(&states, "state", nil, "only these `states`: "+strings.Join(txnStates, ", "))
 	completeFlag(cmd, "state", txnStates...)
 	return cmd
+}
+
+var txnListHeader = []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "STATE", "AGE", "PARTITIONS"}
+
+// cells returns a row of list, which txnTable reads back.
+func (t *txnInfo) cells(p page) []string {
+	return []string{txnTableID(t.TransactionalID), strconv.FormatInt(t.ProducerID, 10), strconv.Itoa(int(t.ProducerEpoch)), t.State, t.ageText(), t.partitionsText(p)}
 }
 
 // listTxns returns the transactions, sorted by ID. With the first error it returns those that it has found.
@@ -98,9 +104,13 @@ const unknownIDText = "the coordinator does not know the transactional ID: it wa
 
 func (a *app) describeTxnCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:               "describe ID",
-		Short:             "Describe the latest transaction of a transactional ID",
-		Long:              "Describe the latest transaction of a transactional ID.\n\nIf it is open, its PreparedTxn text is printed too, which commit, abort and outcome accept.",
+		Use:   "describe ID",
+		Short: "Describe the latest transaction of a transactional ID",
+		Long: `Describe the latest transaction of a transactional ID.
+
+If it is open, a text that names it is printed too, which abort, outcome and
+commit accept. The text does not show that the writer has finished its work, so
+commit prompts first.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeTxnIDs(),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -120,15 +130,24 @@ func (a *app) describeTxnCommand() *cobra.Command {
 			case a.format == formatJSON:
 				return printJSON(a.stdout, t)
 			}
-			_, err = fmt.Fprint(a.stdout, t.description())
+			_, err = fmt.Fprint(a.stdout, t.description(a.pageOf(a.stdout)))
 			return err
 		},
 	}
 }
 
-func (t *txnInfo) description() string {
+const txnLabelWidth = len("transactional ID: ")
+
+func (t *txnInfo) description(p page) string {
 	var b strings.Builder
-	line := func(name, value string) { fmt.Fprintf(&b, "%-18s%s\n", name+":", escape(value)) }
+	label := func(name string) string { return fmt.Sprintf("%-*s", txnLabelWidth, name+":") }
+	line := func(name, value string) { // values get copied, so they are not wrapped
+		if value = escape(value); p > 0 && txnLabelWidth+uniseg.StringWidth(value) > int(p) {
+			fmt.Fprintf(&b, "%s:\n  %s\n", name, value)
+		} else {
+			fmt.Fprintf(&b, "%s%s\n", label(name), value)
+		}
+	}
 	line("transactional ID", t.TransactionalID)
 	line("state", t.State)
 	line("producer ID", strconv.FormatInt(t.ProducerID, 10))
@@ -139,9 +158,9 @@ func (t *txnInfo) description() string {
 	}
 	line("age", t.ageText())
 	line("timeout", (time.Duration(t.TimeoutMillis) * time.Millisecond).String())
-	line("partitions", t.partitionsText())
+	b.WriteString(p.paragraph(label("partitions"), t.partitionsText(p)))
 	if t.State == stateOngoing {
-		line("prepared", t.Prepared.String())
+		line("open transaction", t.Prepared.String())
 	}
 	return b.String()
 }

@@ -23,12 +23,12 @@ type outcomeReport struct {
 func (a *app) outcomeCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "outcome ID|PREPARED...",
-		Short: "Report whether a transaction is committed, aborted or open, with the evidence",
+		Short: "Report whether a transaction is committed, aborted or open",
 		Long: `Report whether a transaction is committed, aborted or open, with the evidence.
 
-An ID stands for its latest transaction. A PreparedTxn text names one transaction, whose marker
-may prove the outcome after the coordinator has forgotten it. The exit code is 5 if an outcome
-is unknown.`,
+An ID stands for its latest transaction. A PreparedTxn text names one
+transaction, whose marker may prove the outcome after the coordinator has
+forgotten it. The exit code is 5 if an outcome is unknown.`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: a.completeTxnIDs(),
 		RunE: func(cmd *cobra.Command, args []string) error {

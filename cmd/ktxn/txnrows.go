@@ -25,17 +25,10 @@ const (
 	preparedTextPrefix = "ktxn1:"
 
 	maxRowBytes   = 64 << 10 // twice the longest transactional ID
-	maxInputBytes = 256 << 20
-	maxInputLines = 1_000_000
+	maxInputBytes = 1 << 30
+	maxInputRows  = 1_000_000
 	maxBadRows    = 10
 )
-
-// txnRow names a transaction.
-type txnRow struct {
-	line   int // in the input; 0 if it is not from a file
-	txn    txnsession.PreparedTxn
-	onlyID bool // it stands for the ID's latest transaction
-}
 
 // txnRowsOfArgs reads arguments that are transactional IDs or PreparedTxn texts.
 func txnRowsOfArgs(args []string) ([]txnRow, error) {
@@ -55,7 +48,7 @@ func txnRowsOfArgs(args []string) ([]txnRow, error) {
 }
 
 // readTxnRows reads a whole file, or stdin if path is "-". It fails if any row is bad.
-func (a *app) readTxnRows(ctx context.Context, path string) ([]txnRow, error) {
+func (a *app) readTxnRows(ctx context.Context, path string) (*txnStore, error) {
 	parsed := make(chan *rowParser, 1)
 	go func() { // a pipe may block forever
 		p := new(rowParser)
@@ -85,16 +78,23 @@ func (a *app) readTxnRows(ctx context.Context, path string) ([]txnRow, error) {
 	if p.skipped > 0 {
 		a.notef("line %d is taken for a header; the rows are those after it", p.skipped)
 	}
-	return p.rows, nil
+	if p.rows.count == 0 {
+		if path == "-" {
+			path = "stdin"
+		}
+		a.notef("warning: %s is empty: it names no transaction", path)
+	}
+	return &p.rows, nil
 }
 
-// rowParser reads PreparedTxn texts, rows of an ID, a producer ID and an epoch, and JSON objects.
+// rowParser reads PreparedTxn texts, rows of an ID, a producer ID and an epoch, JSON objects, and the table of list.
 type rowParser struct {
-	rows []txnRow
+	rows txnStore
 	errs []error
 
 	begun   bool        // a line was neither blank nor a comment
 	columns *rowColumns // set by a header with known names
+	table   *txnTable   // set by the header of list
 	skipped int         // the line of a header with other names, or below a title
 }
 
@@ -105,20 +105,25 @@ func (p *rowParser) read(r io.Reader) {
 	n, size := 0, 0
 	for len(p.errs) < maxBadRows && lines.Scan() {
 		n++
-		if size += len(lines.Bytes()); n > maxInputLines || size > maxInputBytes {
-			p.errs = append(p.errs, fmt.Errorf("line %d: the input exceeds %d lines or %d MiB; split it", n, maxInputLines, maxInputBytes>>20))
+		size += len(lines.Bytes()) + 1
+		switch err := p.add(n, lines.Text()); {
+		case p.rows.count > maxInputRows || size > maxInputBytes:
+			p.errs = append(p.errs, fmt.Errorf("line %d: the input exceeds %d rows or %d GiB; split it", n, maxInputRows, maxInputBytes>>30))
 			return
-		}
-		if err := p.add(n, lines.Text()); err != nil {
+		case errors.Is(err, errTxnTableTooNarrow): // it explains the errors before it
+			p.errs = []error{fmt.Errorf("line %d: %w", n, err)}
+			return
+		case err != nil:
 			p.errs = append(p.errs, fmt.Errorf("line %d: %w", n, err))
 		}
 	}
+	p.rows.seal()
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
 		p.errs = append(p.errs, fmt.Errorf("line %d: it is longer than %d KiB; write one transaction per line", n+1, maxRowBytes>>10))
 	case err != nil:
 		p.errs = append(p.errs, err)
-	case p.skipped > 0 && p.columns == nil && len(p.rows)+len(p.errs) == 0:
+	case p.skipped > 0 && p.columns == nil && p.table == nil && p.rows.count+len(p.errs) == 0:
 		p.errs = append(p.errs, fmt.Errorf("line %d: %w", p.skipped, errRowForm))
 	}
 }
@@ -137,24 +142,39 @@ func scanAnyLines(data []byte, atEOF bool) (advance int, line []byte, _ error) {
 	return i + 1, data[:i], nil
 }
 
-var errRowForm = errors.New("expected a PreparedTxn text, or a transactional ID, producer ID and epoch; quote an ID that contains the separator")
+var errRowForm = errors.New("expected a PreparedTxn text, or a transactional ID, producer ID and epoch; quote an ID that contains the separator; " +
+	"the output of list needs its header or -o json")
 
 // isRowPadding includes the byte order mark, which concatenated files have in the middle.
 func isRowPadding(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' }
 
 func (p *rowParser) add(n int, raw string) error {
 	line := strings.TrimFunc(raw, isRowPadding)
-	switch {
+	switch table := parseTxnTableHeader(raw); {
 	case !utf8.ValidString(line) || strings.ContainsRune(line, 0):
 		return errors.New("it is not UTF-8 text; save the file as UTF-8")
 	case strings.Trim(line, ",;\t \"\x1a") == "", !p.begun && len(line) == len("sep=;") && strings.HasPrefix(line, "sep="):
 		return nil
+	case table != nil:
+		if p.begun && p.columns == nil && p.table == nil && p.rows.count == 0 {
+			p.errs, p.skipped = nil, n // a title
+		}
+		p.table = table
+		return nil
+	case strings.HasPrefix(line, "state: ") && p.skipped > 0 && slices.Contains(txnStates, line[len("state: "):]):
+		return errTxnTableTooNarrow
+	case p.table != nil:
+		txn, err := p.table.parse(raw)
+		if err == nil && txn.TransactionalID != "" {
+			p.keep(n, txn)
+		}
+		return err
 	case line[0] == '#':
 		if txn, err := parseTxnRow(line); err == nil && txn.TransactionalID != "#" && !strings.HasPrefix(line, "# ") {
 			return errors.New("it may be a comment or a row; put a space after #, or quote the ID")
 		}
 		return nil
-	case p.columns == nil && len(p.rows) == 0:
+	case p.columns == nil && p.rows.count == 0:
 		isFirst := !p.begun
 		p.begun = true
 		if p.columns = parseRowHeader(raw); p.columns != nil {
@@ -176,9 +196,16 @@ func (p *rowParser) add(n int, raw string) error {
 		txn, err = parseTxnRow(line)
 	}
 	if err == nil {
-		p.rows = append(p.rows, txnRow{line: n, txn: txn})
+		p.keep(n, txn)
 	}
 	return err
+}
+
+func (p *rowParser) keep(line int, txn txnsession.PreparedTxn) {
+	p.rows.add(txnRow{line: line, txn: txn})
+	if p.table != nil || isObserved(txn) {
+		p.rows.observed++
+	}
 }
 
 var rowSeparators = []rune{'\t', ';', ',', ' '}

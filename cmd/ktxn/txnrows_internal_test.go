@@ -17,7 +17,7 @@ import (
 func parsedTxnRows(r io.Reader) (txns []txnsession.PreparedTxn, _ error) {
 	var p rowParser
 	p.read(r)
-	for _, row := range p.rows {
+	for _, row := range p.rows.all {
 		txns = append(txns, row.txn)
 	}
 	return txns, errors.Join(p.errs...)

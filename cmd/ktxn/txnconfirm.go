@@ -1,0 +1,72 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// txnPrompt returns nil if the operator agrees to end the pending rows.
+type txnPrompt func(context.Context, changeFlags, *txnStore) error
+
+// isUnpreparedTxn reports whether p lacks the signs of Prepare. Under TV2, Prepare stores no start time.
+// Before TV2 it stores one, along with a witness unless the transaction has no records.
+func (c *cluster) isUnpreparedTxn(ctx context.Context, p txnsession.PreparedTxn) bool {
+	if isObserved(p) && (p.TransactionVersion == 0 || p.TransactionVersion == 1) {
+		t, err := c.describeTxn(ctx, p.TransactionalID)
+		return err != nil || t.StartMillis != p.StartMillis || !t.hasOnlyOffsets()
+	}
+	return isObserved(p)
+}
+
+// warnOfUnpreparedTxns takes the place of confirmCommit where there is no prompt.
+func (a *app) warnOfUnpreparedTxns(unprepared, total int) {
+	a.notef("warning: nothing shows that a writer has prepared %d of %d transactions.", unprepared, total)
+	a.notef("If a writer has not finished, a commit publishes only part of its work.")
+}
+
+func (a *app) confirmCommit(ctx context.Context, flags changeFlags, rows *txnStore) error {
+	a.printPendingTxns(rows)
+	a.notef("The text names an open transaction, but nothing shows that it was prepared.")
+	a.notef("If its writer has not finished, a commit publishes only part of its work.")
+	return a.confirm(ctx, flags, "Commit what has been written so far?")
+}
+
+func (a *app) confirmAbort(ctx context.Context, flags changeFlags, rows *txnStore) error {
+	a.printPendingTxns(rows)
+	if rows.pending == 1 {
+		return a.confirm(ctx, flags, "Abort this transaction and discard its records?")
+	}
+	return a.confirm(ctx, flags, fmt.Sprintf("Abort these %d transactions and discard their records?", rows.pending))
+}
+
+// printPendingTxns shows the first transactions that a prompt is about.
+func (a *app) printPendingTxns(rows *txnStore) {
+	const maxListed = 20
+	t := newTable(a.pageOf(a.stderr), []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "OPEN SINCE"})
+	var listed [][]string
+	for i, row := range rows.all {
+		if row.result != resultPending || rows.isRepeat(i) {
+			continue
+		}
+		p, since := row.txn, "-"
+		if p.StartMillis > 0 {
+			since = time.UnixMilli(p.StartMillis).UTC().Format(time.RFC3339)
+		}
+		cells := []string{p.TransactionalID, strconv.FormatInt(p.ProducerID, 10), strconv.Itoa(int(p.ProducerEpoch)), since}
+		t.measure(cells)
+		if listed = append(listed, cells); len(listed) == maxListed {
+			break
+		}
+	}
+	fmt.Fprint(a.stderr, t.formatHeader())
+	for _, cells := range listed {
+		fmt.Fprint(a.stderr, t.format(cells))
+	}
+	if more := rows.pending - len(listed); more > 0 {
+		a.notef("and %d more, which --dry-run lists", more)
+	}
+}

@@ -1,0 +1,171 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"compress/flate"
+	"crypto/sha256"
+	"io"
+	"runtime/debug"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// txnRow names a transaction, and holds what has become of it.
+type txnRow struct {
+	line   int // in the input; 0 if it is not from a file
+	txn    txnsession.PreparedTxn
+	onlyID bool // it stands for the ID's latest transaction
+	result endResult
+	detail string
+}
+
+const (
+	// txnChunkBytes is the size of a chunk before compression. That is thousands of rows, so requests are still batched.
+	txnChunkBytes = 512 << 10
+
+	// From txnManyRows on, the garbage collector aims at txnMemoryLimit instead of twice the live heap.
+	txnManyRows    = 100_000
+	txnMemoryLimit = 150 << 20
+)
+
+// txnStore holds the rows of commit or abort in compressed chunks, and unpacks one chunk at a time.
+//
+// The rows cannot be streamed. Nothing may be sent before the last line is validated, and stdin can be read
+// only once. Nothing may be printed before the last transaction has ended, or "ktxn commit | head" would be
+// killed halfway. A temporary file would fail in a read-only container.
+//
+// Call add for each row, then seal, and only then the other methods.
+type txnStore struct {
+	count    int
+	observed int // rows of a file that come from a coordinator instead of from a writer
+	pending  int // distinct transactions without a result
+	chunks   [][]byte
+	first    []int32 // for each row, the index of the first one with the same transaction
+
+	// Until seal:
+	tail []byte // the rows after the last chunk
+	keys []txnKey
+}
+
+// txnKey finds repeated rows in less memory than a map of them would take.
+type txnKey struct {
+	hash  [12]byte
+	index int32
+}
+
+func txnStoreOf(rows []txnRow) *txnStore {
+	s := new(txnStore)
+	for _, row := range rows {
+		s.add(row)
+	}
+	s.seal()
+	return s
+}
+
+func (s *txnStore) add(row txnRow) {
+	if len(s.tail) >= txnChunkBytes {
+		s.chunks, s.tail = append(s.chunks, packTxnChunk(s.tail)), s.tail[:0]
+	}
+	s.tail = row.appendTo(s.tail)
+	row.line = 0
+	hash := sha256.Sum256(row.appendTo(nil))
+	s.keys = append(s.keys, txnKey{[12]byte(hash[:]), int32(s.count)})
+	if s.count++; s.count == txnManyRows {
+		debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), txnMemoryLimit)) // -1 only reads GOMEMLIMIT
+	}
+}
+
+func (s *txnStore) seal() {
+	slices.SortFunc(s.keys, func(a, b txnKey) int {
+		return cmp.Or(bytes.Compare(a.hash[:], b.hash[:]), cmp.Compare(a.index, b.index))
+	})
+	s.first = make([]int32, s.count)
+	var first txnKey
+	for i, key := range s.keys {
+		if i == 0 || key.hash != first.hash {
+			first = key
+			s.pending++
+		}
+		s.first[key.index] = first.index
+	}
+	s.chunks, s.tail, s.keys = append(s.chunks, packTxnChunk(s.tail)), nil, nil
+}
+
+// all yields the rows with their indexes.
+func (s *txnStore) all(yield func(int, txnRow) bool) {
+	index := 0
+	for _, chunk := range s.chunks {
+		for _, row := range unpackTxnChunk(chunk) {
+			if !yield(index, row) {
+				return
+			}
+			index++
+		}
+	}
+}
+
+// isRepeat reports whether an earlier row names the same transaction.
+func (s *txnStore) isRepeat(index int) bool { return int(s.first[index]) < index }
+
+// update lets change modify the pending rows, a chunk at a time. A repeated row is left out and gets the result
+// of the first: an older client keeps its epoch, so a second request could end its next transaction.
+func (s *txnStore) update(change func([]*txnRow)) {
+	results := make([]endResult, 0, s.count)
+	s.pending = 0
+	for c, chunk := range s.chunks {
+		rows, start := unpackTxnChunk(chunk), len(results)
+		var pending []*txnRow
+		for i := range rows {
+			if rows[i].result == resultPending && !s.isRepeat(start+i) {
+				pending = append(pending, &rows[i])
+			}
+		}
+		change(pending)
+		var encoded []byte
+		for i, row := range rows {
+			switch first := int(s.first[start+i]); {
+			case first < start:
+				row.result, row.detail = results[first], "repeats an earlier row"
+			case first < start+i:
+				row = rows[first-start]
+				row.line = rows[i].line
+			case row.result == resultPending:
+				s.pending++
+			}
+			results, encoded = append(results, row.result), row.appendTo(encoded)
+		}
+		s.chunks[c] = packTxnChunk(encoded)
+	}
+}
+
+func (r txnRow) appendTo(b []byte) []byte {
+	b = kbin.AppendVarint(b, int32(r.line))
+	b = kbin.AppendBool(b, r.onlyID)
+	b = kbin.AppendVarintString(b, string(r.result))
+	b = kbin.AppendVarintString(b, r.detail)
+	return kbin.AppendVarintString(b, r.txn.String())
+}
+
+// packTxnChunk compresses encoded rows. It cannot fail, because it writes to memory.
+func packTxnChunk(encoded []byte) []byte {
+	var packed bytes.Buffer
+	w, _ := flate.NewWriter(&packed, flate.BestSpeed)
+	_, _ = w.Write(encoded)
+	_ = w.Close()
+	return bytes.Clone(packed.Bytes()) // without the spare capacity
+}
+
+// unpackTxnChunk cannot fail, because it reads only valid rows that packTxnChunk has written.
+func unpackTxnChunk(packed []byte) (rows []txnRow) {
+	encoded, _ := io.ReadAll(flate.NewReader(bytes.NewReader(packed)))
+	for r := (kbin.Reader{Src: encoded}); len(r.Src) > 0; {
+		row := txnRow{line: int(r.Varint()), onlyID: r.Bool(), result: endResult(r.VarintString()), detail: r.VarintString()}
+		row.txn, _ = txnsession.ParsePreparedTxn(r.VarintString())
+		rows = append(rows, row)
+	}
+	return rows
+}
