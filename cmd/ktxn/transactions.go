@@ -49,18 +49,11 @@ func (t *txnInfo) derive(version int16) {
 		t.AgeMillis = new(max(time.Now().UnixMilli()-t.StartMillis, 0))
 	}
 	if t.State == stateOngoing {
-		if version < 2 && t.hasOnlyOffsets() {
-			version = -1 // or the text would equal that of Prepare, and commit would not prompt
-		}
 		t.Prepared = txnsession.PreparedTxn{
 			TransactionalID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch,
-			TransactionVersion: version, StartMillis: t.StartMillis,
+			TransactionVersion: observedTxnVersion(version, txnHasOnlyOffsets(t.Partitions)), StartMillis: t.StartMillis,
 		}
 	}
-}
-
-func (t *txnInfo) hasOnlyOffsets() bool {
-	return len(t.Partitions) == 1 && len(t.Partitions["__consumer_offsets"]) > 0
 }
 
 func (t *txnInfo) ageText() string {

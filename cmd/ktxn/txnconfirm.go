@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -17,9 +18,22 @@ type txnPrompt func(context.Context, changeFlags, *txnStore) error
 func (c *cluster) isUnpreparedTxn(ctx context.Context, p txnsession.PreparedTxn) bool {
 	if isObserved(p) && (p.TransactionVersion == 0 || p.TransactionVersion == 1) {
 		t, err := c.describeTxn(ctx, p.TransactionalID)
-		return err != nil || t.StartMillis != p.StartMillis || !t.hasOnlyOffsets()
+		return err != nil || t.StartMillis != p.StartMillis || !txnHasOnlyOffsets(t.Partitions)
 	}
 	return isObserved(p)
+}
+
+func txnHasOnlyOffsets(partitions map[string][]int32) bool {
+	return len(partitions) == 1 && len(partitions[coordinator.OffsetsTopic]) > 0
+}
+
+// observedTxnVersion returns the version for the text of a transaction that was found at its coordinator.
+// It is -1, which stands for the cluster's, where isUnpreparedTxn would take the text for that of Prepare.
+func observedTxnVersion(version int16, onlyOffsets bool) int16 {
+	if version < 2 && onlyOffsets {
+		return -1
+	}
+	return version
 }
 
 // warnOfUnpreparedTxns takes the place of confirmCommit where there is no prompt.

@@ -32,10 +32,12 @@ func TestCommitOfAPreparedTextDoesNotPrompt(t *testing.T) {
 		records, offsets, empty := k.writer("records").open("one"), k.writer("offsets"), k.writer("empty")
 		require.NoError(t, empty.Begin(k.Ctx()))
 		require.NoError(t, offsets.Begin(k.Ctx()))
+		group := txnsession.GroupMetadata{Group: k.mark + "group", Generation: -1}
 		read := map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: 1}}}
-		require.NoError(t, offsets.SendOffsets(k.Ctx(), read, txnsession.GroupMetadata{Group: k.mark + "group", Generation: -1}))
+		require.NoError(t, offsets.SendOffsets(k.Ctx(), read, group))
 		described := k.describe(offsets.id).Prepared.String()
 		require.Contains(t, k.ktxn(exitFailed, "", "commit", described).stderr, "not confirmed")
+		require.Contains(t, k.ktxn(exitOK, "", "abort", "--prefix", offsets.id, "--dry-run", "-o", "json").stdout, described)
 
 		for _, w := range []*txnWriter{records, offsets, empty} {
 			p, err := w.Prepare(k.Ctx())
@@ -43,6 +45,11 @@ func TestCommitOfAPreparedTextDoesNotPrompt(t *testing.T) {
 			require.Equal(t, "committed: 1\n", k.ktxn(exitOK, "", "commit", p.String()).stderr)
 		}
 		require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, "", "commit", described))
+
+		dropped := k.writer("dropped")
+		require.NoError(t, dropped.Begin(k.Ctx()))
+		require.NoError(t, dropped.SendOffsets(k.Ctx(), read, group))
+		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", "--yes", k.describe(dropped.id).Prepared.String()))
 	})
 }
 

@@ -145,6 +145,7 @@ func (a *app) openTxnRows(ctx context.Context, prefix string) (*txnStore, error)
 	}
 	rows := make([]txnRow, len(open))
 	for i, l := range open {
+		l.TransactionVersion = observedTxnVersion(l.TransactionVersion, txnHasOnlyOffsets(l.Partitions))
 		rows[i].txn = l.PreparedTxn
 	}
 	return txnStoreOf(rows), nil
