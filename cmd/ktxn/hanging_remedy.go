@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/hanging"
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -30,7 +31,7 @@ func (a *app) hangingRemedy(f *hanging.Finding, version int16) (fix string, _ []
 	}
 	txn := txnsession.PreparedTxn{
 		TransactionalID: f.Owner.ID, ProducerID: f.ProducerID, ProducerEpoch: f.Owner.Epoch,
-		TransactionVersion: version, StartMillis: max(0, f.Owner.Began.UnixMilli()),
+		TransactionVersion: observedTxnVersion(version, f.Topic == coordinator.OffsetsTopic), StartMillis: max(0, f.Owner.Began.UnixMilli()),
 	}.String()
 	commit := hangingChoice{hanging.Commit, "its writer is gone, and a completed checkpoint or a database has it as prepared", a.suggestCommand("commit", txn)}
 	abort := hangingChoice{hanging.Abort, "its writer is gone, and no completed checkpoint or database has it as prepared", a.suggestCommand("abort", txn)}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
 )
 
 // app is one run of the command. Results go to stdout, and everything else to stderr.
@@ -45,8 +47,8 @@ func (a *app) run(ctx context.Context, args []string) int {
 	root.PersistentFlags().DurationVar(&a.timeout, "timeout", 0, "cancel the command after this long, such as 30s (default no limit)")
 	a.conn.addFlags(root.PersistentFlags())
 	completeFlag(root, "output", string(formatText), string(formatJSON))
-	completeFlag(root, "security-protocol", securityProtocols...)
-	completeFlag(root, "sasl-mechanism", saslMechanisms...)
+	completeFlag(root, "security-protocol", clientconfig.Protocols...)
+	completeFlag(root, "sasl-mechanism", clientconfig.Mechanisms...)
 	root.AddCommand(a.transactionCommands()...)
 	root.AddCommand(a.diagnosisCommands()...)
 	root.AddCommand(a.loopCommands()...)

@@ -5,8 +5,6 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
 )
@@ -51,10 +49,3 @@ func (c *connection) loadConfig(getenv func(string) string) (*clientconfig.Confi
 	}
 	return clientconfig.Load(flags, getenv)
 }
-
-var securityProtocols, saslMechanisms = clientconfig.Protocols, clientconfig.Mechanisms
-
-func quoteSetting(value string) string { return clientconfig.Quote(value) }
-
-// bomDecoder removes a byte order mark, and converts UTF-16 that has one to UTF-8.
-func bomDecoder() transform.Transformer { return unicode.BOMOverride(transform.Nop) }

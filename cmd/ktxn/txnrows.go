@@ -16,8 +16,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	utf "golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -99,7 +101,7 @@ type rowParser struct {
 }
 
 func (p *rowParser) read(r io.Reader) {
-	lines := bufio.NewScanner(transform.NewReader(r, bomDecoder()))
+	lines := bufio.NewScanner(transform.NewReader(r, utf.BOMOverride(transform.Nop)))
 	lines.Buffer(nil, maxRowBytes)
 	lines.Split(scanAnyLines)
 	n, size := 0, 0
@@ -285,11 +287,11 @@ func parseTxnFields(id, producerID, epoch string) (txn txnsession.PreparedTxn, _
 	digits := func(field string) string { return strings.TrimSuffix(strings.TrimSpace(field), ".0") } // as data frames export integers
 	pid, err := strconv.ParseUint(digits(producerID), 10, 63)
 	if err != nil {
-		return txn, fmt.Errorf("the producer ID is %s; it must be a number of plain digits", quoteSetting(producerID))
+		return txn, fmt.Errorf("the producer ID is %s; it must be a number of plain digits", clientconfig.Quote(producerID))
 	}
 	e, err := strconv.ParseUint(digits(epoch), 10, 15)
 	if err != nil {
-		return txn, fmt.Errorf("the epoch is %s; it must be a number from 0 to 32767", quoteSetting(epoch))
+		return txn, fmt.Errorf("the epoch is %s; it must be a number from 0 to 32767", clientconfig.Quote(epoch))
 	}
 	return txnsession.PreparedTxn{TransactionalID: id, ProducerID: int64(pid), ProducerEpoch: int16(e), TransactionVersion: -1}, checkTxnID(id)
 }
