@@ -88,7 +88,7 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 		a.notef("Dead letters: %d listed, %d pending, %d either skipped or replayed.", counts.listed, counts.pending, passed)
 	}
 	if counts.notLetters > 0 {
-		a.notef("Not listed: %s without %s.", countOf(counts.notLetters, "record"), dlqKnownHeaders)
+		a.notef("Not listed: %s other than %s. Connect adds headers only with %s=true.", countOf(counts.notLetters, "record"), dlqKnownLetters, dlqConnectSetting)
 	}
 	a.noteUnreachableLetters(state)
 	return nil

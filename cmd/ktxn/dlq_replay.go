@@ -187,12 +187,16 @@ func (r *replay) checkArguments(ctx context.Context) error {
 		return !isFound
 	})
 	if err == nil && read > 0 && !isFound {
-		return fmt.Errorf("topic %q has %s, but none with %s; check the topic's name", letters.Name, countOf(read, "record"), dlqKnownHeaders)
+		return fmt.Errorf("topic %q has %s, but no %s; check the topic's name, and for Connect, %s", letters.Name, countOf(read, "record"), dlqKnownLetters, dlqConnectSetting)
 	}
 	return err
 }
 
-const dlqKnownHeaders = "the dead-letter headers of ktxn, Kafka Connect or Spring Kafka"
+const (
+	dlqKnownLetters = "dead letters with the headers of ktxn, Kafka Connect or Spring Kafka"
+	// dlqConnectSetting is false by default, and Connect's dead letters then look like any other record.
+	dlqConnectSetting = "errors.deadletterqueue.context.headers.enable"
+)
 
 // notef erases the progress bar before it writes a note.
 func (r *replay) notef(format string, args ...any) {
@@ -302,7 +306,7 @@ func (r *replay) printResult() error {
 		}
 	}
 	if n := r.result.NotLetters; n > 0 {
-		text = fmt.Appendf(text, "Not counted: %s without dead-letter headers.\n", countOf(int(n), "record"))
+		text = fmt.Appendf(text, "Not counted: %s other than dead letters.\n", countOf(int(n), "record"))
 	}
 	_, err := r.a.stdout.Write(text)
 	return err

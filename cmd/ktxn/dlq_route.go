@@ -92,8 +92,8 @@ func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error
 	switch to.Topic = cmp.Or(r.opts.to, l.SourceTopic); {
 	case !topicname.IsValid(l.SourceTopic) || l.SourcePartition < 0:
 		return to, unroutableError("its headers for the source topic and partition are missing or invalid")
-	case to.Topic == l.Topic || to.Topic == replayName(l.Topic):
-		return to, unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", to.Topic))
+	case l.SourceTopic == l.Topic || to.Topic == replayName(l.Topic):
+		return to, unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", l.SourceTopic))
 	}
 	d, err := r.destination(ctx, to.Topic)
 	if err != nil {
@@ -138,14 +138,18 @@ func (r *replay) choosePartition(ctx context.Context, d *replayDestination, l dl
 // checkGrowth stops the replay only on strong evidence, because with a custom partitioner the source
 // partition is right.
 func (r *replay) checkGrowth(ctx context.Context, d *replayDestination, first dlq.Letter) error {
-	placement := dlq.NewPlacement(d.partitions)
+	const sample = 10_000 // or the replay would read all dead letters once for each source topic
+	placement, read := dlq.NewPlacement(d.partitions), 0
 	if err := r.state.scan(ctx, first.Place(), func(l dlq.Letter) bool {
-		return l.SourceTopic != d.name || placement.Add(l.SourceKey(), l.SourcePartition)
+		if read++; l.SourceTopic == d.name {
+			placement.Add(l.SourceKey(), l.SourcePartition, l.SourceMillis())
+		}
+		return read < sample
 	}); err != nil {
 		return err
 	}
-	if placement.Growth() == dlq.MaybeGrown {
-		placement.AddRecent(ctx, door.Of(r.c.nc), d.name)
+	if placement.Growth() != dlq.NotGrown {
+		placement.AddSample(ctx, door.Of(r.c.nc), d.name)
 	}
 	const moved = "so some keys now belong in another partition than the one that they came from"
 	switch placement.Growth() {
@@ -154,7 +158,7 @@ func (r *replay) checkGrowth(ctx context.Context, d *replayDestination, first dl
 	case dlq.GrownWithOtherHash:
 		return replayChoicef("topic %q has gained partitions, %s; its writers do not use Java's hash, as --partition-by-key does; add --keep-partitions to replay anyway", d.name, moved)
 	case dlq.MaybeGrown:
-		r.notef("Warning: unless its writers have another partitioner than Java's, topic %s has gained partitions, %s. Only --partition-by-key sends them there.", d.name, moved)
+		r.notef("Warning: if all of its writers use Java's partitioner, topic %s has gained partitions, %s. Only --partition-by-key sends them there.", d.name, moved)
 	}
 	return nil
 }

@@ -15,14 +15,17 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// replayReader returns a new group with offsets in a topic.
-func (k *loopKit) replayReader(name, topic string) string {
+// replayReader returns a new group with offsets in some topics.
+func (k *loopKit) replayReader(name string, topics ...string) string {
 	k.Helper()
-	name += "-" + topic
-	require.NoError(k, k.adm.CommitAllOffsets(k.Ctx(), name, kadm.Offsets{topic: {0: {Topic: topic, LeaderEpoch: -1}}}))
+	name += "-" + topics[0]
+	for _, topic := range topics {
+		require.NoError(k, k.adm.CommitAllOffsets(k.Ctx(), name, kadm.Offsets{topic: {0: {Topic: topic, LeaderEpoch: -1}}}))
+	}
 	return name
 }
 
@@ -148,6 +151,31 @@ func TestReplayToAnotherTopic(t *testing.T) {
 	})
 }
 
+func TestReplayToAnotherTopicSparesTheSourcesOtherGroups(t *testing.T) {
+	t.Parallel()
+	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
+		retry := k.replayTopic("retry", 1, "delete")
+		billing, shipping, audit := k.replayReader("billing", k.input, retry), k.replayReader("shipping", k.input, retry), k.replayReader("audit", k.input)
+		k.produce(k.letter("a", "connector.name", billing), k.letter("b"), k.letter("c", "connector.name", audit))
+		k.replayAfterDryRun(exitFailed, "do not show which group", "--to", retry)
+		k.replayAfterDryRun(exitFailed, "which is read by "+billing+", "+shipping, "--to", retry, "--skip", "0:1")
+		require.Equal(t, []string{"a for " + billing}, k.replayedTags(retry))
+	})
+}
+
+func TestReplayWarnsOfAGroupThatMayHaveBeenRenamed(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	dryRun := func() string { return k.ktxn(exitOK, "dlq", "replay", k.letters, "--dry-run").stderr }
+	billing := k.replayReader("billing", k.input)
+	k.produce(k.letterFor(billing, "a"), k.order(0, "", "fine"))
+	require.NotContains(t, dryRun(), "Warning")
+	k.replayReader("billing-v2", k.input)
+	require.Contains(t, dryRun(), "Warning: group "+billing+" has no members")
+	loop, _ := k.startLoop(txnloop.ConsumerGroup(billing, []string{k.input}))
+	k.awaitLoop(loop, 1)
+	require.NotContains(t, dryRun(), "Warning")
+}
+
 func TestReplayIntoACompactedTopicKeepsNewerValues(t *testing.T) {
 	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
@@ -216,18 +244,45 @@ func TestReplayOffersToPartitionByKeyAfterTheSourceHasGrown(t *testing.T) {
 	})
 }
 
+func TestReplayDoesNotMistakeAChosenPartitionForGrowth(t *testing.T) {
+	t.Parallel()
+	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
+		var hashed, pinned []*kgo.Record
+		for i := range 60 {
+			r := k.order(0, fmt.Sprint("hashed", i), "")
+			r.Partition, r.Timestamp = dlq.PartitionOf(r.Key, 2), time.Now().Add(-time.Minute)
+			hashed, pinned = append(hashed, r), append(pinned, k.order(0, fmt.Sprint("pinned", i), ""))
+		}
+		k.produce(hashed...)
+		k.produceLettersOf("billing", pinned...)
+		require.Equal(t, uint64(60), k.replayAfterDryRun(exitOK, "--partition-by-key").Replayed)
+	})
+}
+
+func TestReplayIntoACompactedTopicRepeatsAKeyThatItHasMoved(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	k.input = k.replayTopic("table", 2, "compact")
+	home := dlq.PartitionOf([]byte("ann"), 2)
+	original, moved := k.order(1-home, "ann", "v"), k.order(home, "ann", "v")
+	k.produce(original)
+	moved.Timestamp = original.Timestamp // as with --keep-timestamps
+	k.produce(moved)
+	k.produceLettersOf("billing", original, moved)
+	require.Equal(t, uint64(1), k.replayAfterDryRun(exitOK, "0:0: its key has a newer record", "--allow-compacted", "--partition-by-key").Replayed)
+}
+
 func TestDLQDoesNotCountOrdinaryRecords(t *testing.T) {
 	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
-		k.produce(&kgo.Record{Topic: k.letters, Value: []byte("an order")})
+		k.produce(&kgo.Record{Topic: k.letters, Value: []byte("an order")}, k.letter("copied back with its headers", "topic", k.letters))
 		rows, notes := k.causes()
 		require.Empty(t, rows)
-		require.Contains(t, notes, "Dead letters: 0 listed, 0 pending.\nNot listed: 1 record without")
-		require.Contains(t, k.ktxn(exitFailed, "dlq", "replay", k.letters, "--skip-unroutable").stderr, "check the topic's name")
+		require.Contains(t, notes, "Dead letters: 0 listed, 0 pending.\nNot listed: 2 records")
+		require.Contains(t, k.ktxn(exitFailed, "dlq", "replay", k.letters, "--skip-unroutable").stderr, "errors.deadletterqueue.context.headers.enable")
 		require.NotContains(t, k.topicNames(), replayName(k.letters))
 
 		k.produce(k.letter("a"))
-		require.Equal(t, "Replayed 1 and skipped 0 dead letters.\n  1 to "+k.input+"\nNot counted: 1 record without dead-letter headers.\n",
+		require.Equal(t, "Replayed 1 and skipped 0 dead letters.\n  1 to "+k.input+"\nNot counted: 2 records other than dead letters.\n",
 			k.ktxn(exitOK, "dlq", "replay", k.letters, "--skip-unroutable").stdout)
 	})
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func letterWith(headers ...string) Letter {
-	r := new(kgo.Record)
+	r := &kgo.Record{Topic: "letters"}
 	for _, h := range headers {
 		key, value, _ := strings.Cut(h, "=")
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: key, Value: []byte(value)})
@@ -20,7 +20,7 @@ func letterWith(headers ...string) Letter {
 
 func TestParseReadsSpringsLatestFailure(t *testing.T) {
 	for _, p := range []string{"kafka_dlt-", "kafka_"} {
-		l := letterWith("trace=1", p+"original-topic=earlier", p+"original-partition=\x00\x00\x00\x09",
+		l := letterWith("trace=1", "springDeserializerExceptionKey=", p+"original-topic=earlier", p+"original-partition=\x00\x00\x00\x09",
 			p+"exception-message=Listener method 'void pay(String)' threw exception; the bank is down",
 			p+"original-topic=payments", p+"original-partition=\x00\x00\x01\x02", p+"original-offset=\x00\x00\x00\x01\x00\x00\x00\x00",
 			p+"original-timestamp=\x00\x00\x00\x00\x00\x00\x00\x07", springGroupHeader+"=billing")
@@ -43,6 +43,22 @@ func TestParseIgnoresEarlierFailures(t *testing.T) {
 	require.Empty(t, letterWith(spring, springGroupHeader+"=billing", spring).Group)
 }
 
+func TestParseReadsSpringsOnlyFailureInAnyOrder(t *testing.T) {
+	require.Equal(t, "billing", letterWith(springGroupHeader+"=billing", "kafka_dlt-original-topic=a").Group)
+	require.Empty(t, letterWith("kafka_original-topic=a", springGroupHeader+"=billing", "kafka_dlt-original-topic=b").Group)
+}
+
+func TestCauseOmitsSpringsWrappers(t *testing.T) {
+	const nested = "; nested exception is org.springframework.kafka.Some$Exception"
+	for message, want := range map[string]string{
+		"Listener failed" + nested + ": failed to deserialize" + nested + ": bad magic":     "failed to deserialize; bad magic",
+		"Listener failed" + nested + ": Listener method 'void pay()' threw exception; down": "down",
+		"Listener failed; nested exception is java.lang.NullPointerException":               "java.lang.NullPointerException",
+	} {
+		require.Equal(t, want, letterWith("kafka_dlt-original-topic=a", "kafka_dlt-exception-message="+message).Cause())
+	}
+}
+
 func TestOwnerOfALetterWithoutAGroup(t *testing.T) {
 	orders := []string{"orders"}
 	reader := func(name string, isShare bool) group { return group{name: name, isShare: isShare, committed: orders} }
@@ -51,19 +67,34 @@ func TestOwnerOfALetterWithoutAGroup(t *testing.T) {
 		groups       []group
 		header, want string
 	}{
-		"a loop":                    {[]group{reader("x", false), reader("y", false)}, "", "x"},
-		"a loop on a share group":   {[]group{reader("x", true), reader("y", false)}, "", "x"},
-		"a sink's default group":    {[]group{reader("connect-x", true), reader("y", false)}, "", "connect-x"},
-		"a sink or its namesake":    {[]group{reader("x", false), reader("y", true)}, "", ""},
-		"both names":                {[]group{reader("connect-x", false), reader("x", false)}, "", ""},
-		"Connect":                   {[]group{reader("connect-x", false), reader("x", true)}, class, "connect-x"},
-		"only Connect's namesake":   {[]group{reader("x", false)}, class, ""},
-		"a group that has moved on": {[]group{{name: "x", committed: orders, subscribed: []string{"other"}}}, "", ""},
+		"a loop":                  {[]group{reader("x", false), reader("y", false)}, "", "x"},
+		"a loop on a share group": {[]group{reader("x", true), reader("y", false)}, "", "x"},
+		"a sink's default group":  {[]group{reader("connect-x", true), reader("y", false)}, "", "connect-x"},
+		"a sink or its namesake":  {[]group{reader("x", false), reader("y", true)}, "", ""},
+		"both names":              {[]group{reader("connect-x", false), reader("x", false)}, "", ""},
+		"Connect":                 {[]group{reader("connect-x", false), reader("x", true)}, class, "connect-x"},
+		"only Connect's namesake": {[]group{reader("x", false)}, class, ""},
 	} {
 		l := letterWith("__connect.errors.topic=orders", "__connect.errors.connector.name=x", c.header)
-		require.Equal(t, c.want, (&Groups{all: c.groups}).ReadersOf("orders").OwnerOf(l), name)
-		require.Empty(t, (&Groups{all: c.groups, MayBeHidden: true}).ReadersOf("orders").OwnerOf(l), name)
+		require.Equal(t, c.want, (&Groups{byTopic: groupsByTopic(c.groups)}).OwnerOf(l), name)
+		require.Empty(t, (&Groups{byTopic: groupsByTopic(c.groups), MayBeHidden: true}).OwnerOf(l), name)
 	}
+}
+
+func TestGroupThatHasMovedOnIsNotKnownToRead(t *testing.T) {
+	gs := Groups{byTopic: groupsByTopic([]group{{name: "x", committed: []string{"old", "new"}, subscribed: []string{"new"}}})}
+	require.False(t, gs.ReadersOf("old").Has("x"))
+	require.Equal(t, []string{"x"}, gs.ReadersOf("new").Except(""))
+}
+
+func TestPlacementWarnsOfGrowthDespiteAStrayKey(t *testing.T) {
+	p := NewPlacement(6)
+	for i := range 100 {
+		key := fmt.Append(nil, "customer-", i)
+		p.Add(key, PartitionOf(key, 3), 0)
+	}
+	p.Add([]byte("by hand"), 5, 0)
+	require.Equal(t, MaybeGrown, p.Growth())
 }
 
 func TestPlacementTellsGrowthFromOtherPartitioners(t *testing.T) {
@@ -71,7 +102,7 @@ func TestPlacementTellsGrowthFromOtherPartitioners(t *testing.T) {
 		p := NewPlacement(now)
 		for i := range keys {
 			key := fmt.Append(nil, "customer-", i)
-			p.Add(key, int32(hash(key, before)))
+			p.Add(key, int32(hash(key, before)), 0)
 		}
 		return p.Growth()
 	}

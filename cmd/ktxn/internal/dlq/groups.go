@@ -23,12 +23,13 @@ type Groups struct {
 	// Err is any other reason why groups may be missing.
 	Err error
 
-	all []group // sorted by name
+	byTopic map[string][]group // sorted by name
 }
 
 type group struct {
 	name       string
 	isShare    bool
+	isEmpty    bool
 	committed  []string // the topics in which it has offsets
 	subscribed []string // the topics of its live members
 }
@@ -37,13 +38,13 @@ type group struct {
 func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
 	adm := kadm.NewClient(cl)
 	listed, err := adm.ListGroups(ctx)
-	gs := &Groups{all: make([]group, len(listed))}
+	all := make([]group, len(listed))
 	var running errgroup.Group
 	var isDenied atomic.Bool
 	running.SetLimit(32)
 	for i, l := range listed.Sorted() {
 		running.Go(func() (err error) {
-			switch gs.all[i], err = describeGroup(ctx, adm, l); {
+			switch all[i], err = describeGroup(ctx, adm, l); {
 			case isAuthError(err):
 				isDenied.Store(true)
 			case err != nil && !errors.Is(err, kerr.GroupIDNotFound):
@@ -52,11 +53,25 @@ func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
 			return nil
 		})
 	}
-	if gs.Err = running.Wait(); err != nil && !isAuthError(err) {
+	gs := &Groups{Err: running.Wait()}
+	gs.byTopic = groupsByTopic(all)
+	if err != nil && !isAuthError(err) {
 		gs.Err = fmt.Errorf("listing groups: %w", err)
 	}
 	gs.MayBeHidden = isDenied.Load() || isAuthError(err) || isClusterHidden(ctx, cl)
 	return gs
+}
+
+func groupsByTopic(all []group) map[string][]group {
+	byTopic := make(map[string][]group)
+	for _, g := range all {
+		topics := slices.Concat(g.committed, g.subscribed)
+		slices.Sort(topics)
+		for _, topic := range slices.Compact(topics) {
+			byTopic[topic] = append(byTopic[topic], g)
+		}
+	}
+	return byTopic
 }
 
 func isAuthError(err error) bool {
@@ -74,7 +89,7 @@ func isClusterHidden(ctx context.Context, cl *kgo.Client) bool {
 
 func describeGroup(ctx context.Context, adm *kadm.Client, l kadm.ListedGroup) (group, error) {
 	kind := strings.ToLower(l.GroupType)
-	g := group{name: l.Group, isShare: kind == "share"}
+	g := group{name: l.Group, isShare: kind == "share", isEmpty: l.State == "Empty"}
 	if g.isShare {
 		offsets, offsetsErr := adm.DescribeShareGroupOffsets(ctx, g.name)
 		for topic := range offsets[g.name].Offsets {
@@ -87,7 +102,7 @@ func describeGroup(ctx context.Context, adm *kadm.Client, l kadm.ListedGroup) (g
 	offsets, err := adm.FetchOffsets(ctx, g.name)
 	g.committed = offsets.Partitions().Topics()
 	switch {
-	case err != nil, l.State == "Empty", kind == "streams":
+	case err != nil, g.isEmpty, kind == "streams":
 		return g, err
 	case kind == "consumer":
 		described, err := adm.DescribeConsumerGroups(ctx, g.name)
@@ -101,21 +116,12 @@ func describeGroup(ctx context.Context, adm *kadm.Client, l kadm.ListedGroup) (g
 
 // Readers are the groups that have offsets in a topic or subscribe to it.
 type Readers struct {
-	topic      string
-	groups     []group
-	isComplete bool
+	topic  string
+	groups []group
 }
 
 // ReadersOf returns a topic's readers.
-func (gs *Groups) ReadersOf(topic string) Readers {
-	rs := Readers{topic: topic, isComplete: !gs.MayBeHidden && gs.Err == nil}
-	for _, g := range gs.all {
-		if slices.Contains(g.committed, topic) || slices.Contains(g.subscribed, topic) {
-			rs.groups = append(rs.groups, g)
-		}
-	}
-	return rs
-}
+func (gs *Groups) ReadersOf(topic string) Readers { return Readers{topic, gs.byTopic[topic]} }
 
 // Has reports whether a group is known to read the topic. Old offsets do not count if the group's members
 // now subscribe to other topics only.
@@ -123,6 +129,11 @@ func (rs Readers) Has(name string) bool {
 	return slices.ContainsFunc(rs.groups, func(g group) bool {
 		return g.name == name && (len(g.subscribed) == 0 || slices.Contains(g.subscribed, rs.topic))
 	})
+}
+
+// IsIdle reports whether a reader has no members.
+func (rs Readers) IsIdle(name string) bool {
+	return slices.ContainsFunc(rs.groups, func(g group) bool { return g.name == name && g.isEmpty })
 }
 
 // Except returns the names of all readers but one.
@@ -135,24 +146,17 @@ func (rs Readers) Except(name string) (others []string) {
 	return others
 }
 
-// OwnerOf returns the reader that has failed to process a letter, or "" if that is not known.
-func (rs Readers) OwnerOf(l Letter) string {
-	owner := l.Group
-	if owner == "" && rs.isComplete && l.SourceTopic == rs.topic {
-		owner = rs.inferOwner(l)
+// OwnerOf returns the group that has failed to process a letter, or "" if that is not known.
+//
+// A letter may have only a connector.name. That is a loop's group, while the group of a connector or sink is
+// connect-NAME by default. But a sink named billing may use any share group, beside an unrelated group billing.
+// So a name counts only if no other reader of the source could have written the letter.
+func (gs *Groups) OwnerOf(l Letter) (owner string) {
+	if l.Group != "" || gs.MayBeHidden || gs.Err != nil {
+		return l.Group
 	}
-	if !rs.Has(owner) {
-		return ""
-	}
-	return owner
-}
-
-// inferOwner finds the group of a letter that has only a connector.name. That is a loop's group, while the
-// group of a connector or sink is connect-NAME by default. But a sink named billing may use any share group,
-// beside an unrelated group billing. So a name counts only if no other reader could have written the letter.
-func (rs Readers) inferOwner(l Letter) (owner string) {
 	name, isOurs := l.Connector(), !l.isFromConnect()
-	for _, g := range rs.groups {
+	for _, g := range gs.byTopic[l.SourceTopic] {
 		isNamed := g.name == "connect-"+name || isOurs && g.name == name
 		switch {
 		case isNamed && owner == "":

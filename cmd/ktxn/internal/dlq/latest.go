@@ -130,14 +130,14 @@ func (t *Latest) Replace(l Letter) error {
 	for _, s := range key.last {
 		isNewer := s.Offset > l.SourceOffset
 		if s.Partition != source.Partition { // offsets cannot order these
-			isNewer = s.Partition == home || s.millis >= source.millis
+			isNewer = s.Partition == home || s.millis > source.millis || s.millis == source.millis && s.value != source.value
 		}
 		if isNewer {
 			return OutdatedError(fmt.Sprintf("its key has a newer record at %s/%d/%d", t.topic, s.Partition, s.Offset))
 		}
 	}
 	if source.value != sha256.Sum256(l.Value) {
-		return fmt.Errorf("it would overwrite a different value at %s/%d/%d; the topic may have been recreated", t.topic, source.Partition, source.Offset)
+		return fmt.Errorf("it would overwrite a different value at %s/%d/%d; either the topic was recreated, or the dead letter was serialized again, as Spring Kafka does", t.topic, source.Partition, source.Offset)
 	}
 	key.isReplaced = true
 	return nil

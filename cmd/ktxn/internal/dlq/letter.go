@@ -21,6 +21,8 @@ const (
 	connectPrefix     = "__connect.errors."
 	timestampHeader   = "__ktxn.errors.timestamp"
 	springGroupHeader = "kafka_dlt-original-consumer-group"
+	// springDeserializerPrefix begins the headers with which a listener fails again, whatever the record holds.
+	springDeserializerPrefix = "springDeserializerException"
 )
 
 // format is a framework's set of dead-letter headers.
@@ -34,9 +36,9 @@ type format struct {
 var formats = []format{
 	{connectPrefix, "", replaytag.GroupHeader, []string{connectPrefix}},
 	// DeadLetterPublishingRecoverer
-	{"kafka_dlt-original-", "kafka_dlt-", springGroupHeader, []string{"kafka_dlt-"}},
+	{"kafka_dlt-original-", "kafka_dlt-", springGroupHeader, []string{"kafka_dlt-", springDeserializerPrefix}},
 	// @RetryableTopic. With its retry_topic headers, a replayed record would have no attempts left.
-	{"kafka_original-", "kafka_", springGroupHeader, []string{"kafka_original-", "kafka_exception-", "kafka_key-exception-", "kafka_dlt-", "retry_topic-"}},
+	{"kafka_original-", "kafka_", springGroupHeader, []string{"kafka_original-", "kafka_exception-", "kafka_key-exception-", "kafka_dlt-", "retry_topic-", springDeserializerPrefix}},
 }
 
 // Letter is a record of a dead-letter topic. Anyone who may write there controls its headers.
@@ -57,20 +59,34 @@ type Letter struct {
 func Parse(r *kgo.Record) Letter {
 	l := Letter{Record: r, SourcePartition: -1, SourceOffset: -1}
 	for i, h := range slices.Backward(r.Headers) {
-		prefix, isTopic := strings.CutSuffix(h.Key, "topic")
-		at := slices.IndexFunc(formats, func(f format) bool { return f.source == prefix })
-		if isTopic && at >= 0 {
-			l.format, l.SourceTopic = &formats[at], string(h.Value)
-			l.SourcePartition, l.SourceOffset = int32(l.sourceNumber("partition", 32)), l.sourceNumber("offset", 64)
-			l.Group = lastValue(r.Headers[i:], l.format.group) // one before the topic is from an earlier failure
-			break
+		if l.format = formatOf(h); l.format == nil {
+			continue
 		}
+		l.SourceTopic = string(h.Value)
+		l.SourcePartition, l.SourceOffset = int32(l.sourceNumber("partition", 32)), l.sourceNumber("offset", 64)
+		// A group before the topic is from an earlier failure. Spring keeps that failure's topic too, so
+		// without one, a tool has reordered the headers.
+		if l.isSpring() && !slices.ContainsFunc(r.Headers[:i], func(h kgo.RecordHeader) bool { return formatOf(h) != nil }) {
+			i = 0
+		}
+		l.Group = lastValue(r.Headers[i:], l.format.group)
+		break
 	}
 	return l
 }
 
-// IsDeadLetter is false for a record that names no source topic in any known format.
-func (l Letter) IsDeadLetter() bool { return l.format != nil }
+// formatOf returns the format in which h names the source topic, or nil.
+func formatOf(h kgo.RecordHeader) *format {
+	prefix, isTopic := strings.CutSuffix(h.Key, "topic")
+	if at := slices.IndexFunc(formats, func(f format) bool { return f.source == prefix }); isTopic && at >= 0 {
+		return &formats[at]
+	}
+	return nil
+}
+
+// IsDeadLetter reports whether the record names another topic as its source. One that names its own topic
+// was sent back by a tool that keeps the headers.
+func (l Letter) IsDeadLetter() bool { return l.format != nil && l.SourceTopic != l.Topic }
 
 func (l Letter) isSpring() bool { return l.format != nil && l.format.spring != "" }
 
@@ -121,7 +137,7 @@ func (l Letter) Connector() string {
 }
 
 // springWrapper matches what Spring puts before a listener's own message. It can fill a whole line.
-var springWrapper = regexp.MustCompile(`^(Listener (failed|method '[^']*' threw exception)(; |$))+`)
+var springWrapper = regexp.MustCompile(`Listener (failed|method '[^']*' threw exception)(; |$)|nested exception is ([\w.$]+: )?`)
 
 // Cause returns the error's message, or else its class.
 func (l Letter) Cause() string {
@@ -156,7 +172,7 @@ func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 		return h.Key == timestampHeader || h.Key == replaytag.Header || h.Key == replaytag.GroupHeader ||
 			slices.ContainsFunc(l.format.prefixes, func(prefix string) bool { return strings.HasPrefix(h.Key, prefix) })
 	})
-	if millis := l.sourceMillis(); keepTimestamp {
+	if millis := l.SourceMillis(); keepTimestamp {
 		r.Timestamp = time.UnixMilli(millis)
 	} else {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
@@ -167,7 +183,8 @@ func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 	return r
 }
 
-func (l Letter) sourceMillis() int64 {
+// SourceMillis returns the timestamp that the record had.
+func (l Letter) SourceMillis() int64 {
 	for _, millis := range []int64{decimal(l.header(timestampHeader), 64), l.sourceNumber("timestamp", 64)} {
 		if millis >= 0 {
 			return millis

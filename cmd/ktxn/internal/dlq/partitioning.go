@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"hash/crc32"
 	"hash/fnv"
+	"math"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -39,7 +40,7 @@ type Growth int
 const (
 	// NotGrown includes a partitioner that is not recognized.
 	NotGrown Growth = iota
-	// MaybeGrown means that the keys are too few to rule out a custom partitioner.
+	// MaybeGrown means that a custom partitioner, or a writer that chooses partitions, is not ruled out.
 	MaybeGrown
 	// Grown means that PartitionOf now puts some of the keys elsewhere.
 	Grown
@@ -48,57 +49,77 @@ const (
 )
 
 // Placement infers Growth from where keys are, since Kafka does not record how many partitions a topic
-// had. A topic has grown if a well-known hash explains every key, but needs fewer partitions for some.
+// had. A topic has grown if a well-known hash explains every key, but needs fewer partitions for some, which
+// are older than the records of the last partition.
 type Placement struct {
 	partitions int
-	seen       map[digest]bool
-	// Whether a hasher has misplaced a key with today's partitions, and with any number up to that.
-	missesNow, missesEver [len(hashers)]bool
-	// The probabilities that an unrelated hasher would have had no such miss.
+	seen       map[placedKey]bool
+	fits       [len(hashers)]fit
+	lastSince  int64 // the oldest timestamp in the last partition
+	// The probabilities that an unrelated hasher explains every key with today's partitions, and with any
+	// number up to that.
 	luckNow, luckEver float64
+}
+
+type placedKey struct {
+	key       digest
+	partition int32
+}
+
+// fit counts the keys that are not where a hasher puts them today.
+type fit struct {
+	moved      int   // they would be there with fewer partitions
+	movedSince int64 // the oldest timestamp of those
+	strays     int   // no number of partitions explains them
 }
 
 // NewPlacement returns an empty Placement for a topic with that many partitions.
 func NewPlacement(partitions int) *Placement {
-	return &Placement{partitions: partitions, seen: make(map[digest]bool), luckNow: 1, luckEver: 1}
+	return &Placement{partitions: partitions, seen: make(map[placedKey]bool), lastSince: math.MaxInt64, luckNow: 1, luckEver: 1}
 }
 
-// Add notes that a key was written to a partition, and reports whether there is room for more keys.
-func (p *Placement) Add(key []byte, partition int32) bool {
-	const maxKeys = 1000
-	at, n := int(partition), p.partitions
-	if key == nil || at < 0 || at >= n {
-		return true
+// Add notes that a key was written to a partition at some time.
+func (p *Placement) Add(key []byte, partition int32, millis int64) {
+	at, n, placed := int(partition), p.partitions, placedKey{sha256.Sum256(key), partition}
+	if at == n-1 {
+		p.lastSince = min(p.lastSince, millis)
 	}
+	if key == nil || at < 0 || at >= n || p.seen[placed] {
+		return
+	}
+	p.seen[placed] = true
+	p.luckNow /= float64(n)
+	p.luckEver *= 1 - float64(at)/float64(n) // a random hash misses for all counts with probability at/n
 	for i, hash := range hashers {
 		count := n
 		for count > at && hash(key, count) != at {
 			count--
 		}
-		p.missesNow[i] = p.missesNow[i] || count < n
-		p.missesEver[i] = p.missesEver[i] || count == at
+		switch f := &p.fits[i]; {
+		case count == at:
+			f.strays++
+		case count < n:
+			if f.moved++; f.moved == 1 || millis < f.movedSince {
+				f.movedSince = millis
+			}
+		}
 	}
-	if sum := sha256.Sum256(key); !p.seen[sum] {
-		p.seen[sum] = true
-		p.luckNow /= float64(n)
-		p.luckEver *= 1 - float64(at)/float64(n) // a random hash misses for all counts with probability at/n
-	}
-	return len(p.seen) < maxKeys
 }
 
-// AddRecent adds the newest keys of a topic's last partitions, which say most. It is best effort, since a
+// AddSample adds the oldest records of a topic's last partitions, which say most. It is best effort, since a
 // replay does not need the READ ACL there.
-func (p *Placement) AddRecent(ctx context.Context, tc *transport.Client, topic string) {
+func (p *Placement) AddSample(ctx context.Context, tc *transport.Client, topic string) {
 	const partitions, offsets = 8, 50
 	s, err := query.TakeSnapshot(ctx, tc, topic)
 	if err != nil {
 		return
 	}
 	for i := max(0, len(s.Partitions)-partitions); err == nil && i < len(s.Partitions); i++ {
-		from := max(s.Partitions[i].Start, s.Partitions[i].End-offsets)
-		err = s.Read(ctx, int32(i), from, func(records []*kgo.Record, _ int64) error {
+		sampled := &s.Partitions[i]
+		sampled.End = min(sampled.End, sampled.Start+offsets)
+		err = s.Read(ctx, int32(i), sampled.Start, func(records []*kgo.Record, _ int64) error {
 			for _, r := range records {
-				p.Add(r.Key, r.Partition)
+				p.Add(r.Key, r.Partition, r.Timestamp.UnixMilli())
 			}
 			return nil
 		})
@@ -108,15 +129,16 @@ func (p *Placement) AddRecent(ctx context.Context, tc *transport.Client, topic s
 // Growth returns what the keys so far show.
 func (p *Placement) Growth() Growth {
 	const unlikely = 0.001
-	for i := range hashers {
-		if !p.missesNow[i] && (i == 0 || p.luckNow < unlikely) {
+	const movedPerStray = 10 // so that a record from another client does not hide the growth
+	for i, f := range p.fits {
+		if f.moved+f.strays == 0 && (i == 0 || p.luckNow < unlikely) {
 			return NotGrown
 		}
 	}
-	for i := range hashers {
+	for i, f := range p.fits {
 		switch {
-		case p.missesEver[i] || !p.missesNow[i]:
-		case p.luckEver >= unlikely:
+		case f.moved <= movedPerStray*f.strays:
+		case f.strays > 0, p.luckEver >= unlikely, p.lastSince < f.movedSince:
 			return MaybeGrown
 		case i == 0:
 			return Grown
