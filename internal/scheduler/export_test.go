@@ -23,7 +23,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		{"running", len(s.running)}, {"exclusive", len(s.exclusive)}, {"done", len(s.done)}, {"ahead", len(s.ahead)},
 		{"pendingRecords", s.pendingRecords}, {"pendingBytes", int(s.pendingBytes)}, {"trials", len(s.trials)},
 		{"failing", s.failing}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
-		{"expiring", len(s.expiring)}, {"releasing", len(s.releasing)},
+		{"expiring", len(s.expiring)}, {"releasing", len(s.releasing)}, {"kept", len(s.deliveries.kept)},
 	} {
 		if c.n != 0 {
 			names = append(names, fmt.Sprintf("%s=%d", c.name, c.n))

@@ -253,12 +253,14 @@ func (w *world) outcomeOf(c commit, recs []*record) done {
 		w.apply(c, recs)
 	}
 	// Once acknowledgements are staged, a failure returns their records to the consumer.
-	if !w.isOrdered() && (applies || outcome == scheduler.Unknown || outcome == scheduler.Aborted && w.oneIn(2)) {
+	mayStage := !w.commitNeedsLock || !slices.ContainsFunc(recs, w.lacksLock)
+	if !w.isOrdered() && mayStage && (applies || outcome == scheduler.Unknown || outcome == scheduler.Aborted && w.oneIn(2)) {
 		for _, r := range recs {
 			w.unlock(r.delivery)
 		}
 	}
 	if outcome != scheduler.Succeeded {
+		w.allowRelease(recs)
 		return done{Outcome: outcome, Result: w.brokerFailure()}
 	}
 	for _, sc := range c.Calls {
@@ -304,7 +306,7 @@ func (w *world) isLetterRejected(c commit) bool {
 
 // isFenced reports whether the member has lost some of the input. Offsets may have been sent in time.
 func (w *world) isFenced(c commit, recs []*record) bool {
-	return slices.ContainsFunc(recs, func(r *record) bool { return r.lock == scheduler.Returned }) ||
+	return slices.ContainsFunc(recs, w.lacksLock) ||
 		slices.ContainsFunc(c.Offsets, func(o scheduler.Offset) bool { return !w.owns(o.Partition) }) && w.oneIn(2)
 }
 

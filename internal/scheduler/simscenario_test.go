@@ -73,6 +73,7 @@ type scenario struct {
 	poisonLeft             int
 	poisonHeals            bool
 	namesCulprit           bool
+	commitNeedsLock        bool // as without a claim log
 	keys, maxRanges        int
 	outputSize             int64
 	commitInterval         time.Duration
@@ -80,7 +81,7 @@ type scenario struct {
 }
 
 func (s *scenario) String() string {
-	var faults []string
+	faults := []string{when(s.cfg.KeepsNearLimit, "keepsNearLimit"), when(s.commitNeedsLock, "commitNeedsLock")}
 	for f, on := range s.faults {
 		faults = append(faults, when(on, faultNames[f]))
 	}
@@ -143,6 +144,10 @@ func (w *world) chooseScenario() {
 	w.outputSize = pick[int64](w, 0, recordSize/2, 2*recordSize)
 	w.commitInterval = pick(w, 0, 10*time.Millisecond, 100*time.Millisecond, time.Second)
 	w.deliveryLimit, w.inReach = pick(w, 2, 3, 5), pick(w, 3, 100, 100)
+	if w.isSink() && w.oneIn(2) {
+		w.cfg.KeepsNearLimit, w.faults[lostLocks] = true, true
+		w.commitNeedsLock = !w.cfg.AtLeastOnce && w.oneIn(2)
+	}
 }
 
 // inject reports whether to inject a fault now, which it does once in n times.

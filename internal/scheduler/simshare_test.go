@@ -68,6 +68,29 @@ func (w *world) checkSolo(inv *invocation) {
 	w.solo, inv.Records[0].needsSolo = inv, false
 }
 
+// keep notes the records that KeepsNearLimit applies to, as the scheduler gets them.
+func (w *world) keep(batches []batch) {
+	for _, b := range batches {
+		for i := range b.Records {
+			b.Records[i].Value.mustKeep = w.cfg.KeepsNearLimit && b.Delivery != scheduler.Early
+		}
+	}
+}
+
+func (d *delivery) isKept() bool { return d.mustKeep && d.lock != scheduler.Returned }
+
+// allowRelease follows a broker's failure to commit recs. Only the last deliveries of other records must
+// still be kept.
+func (w *world) allowRelease(recs []*record) {
+	for _, d := range w.deliveries {
+		d.mustKeep = d.mustKeep && d.deliveries >= w.deliveryLimit && !containsEntry(recs, d.entry)
+	}
+}
+
+func (w *world) lacksLock(r *record) bool {
+	return r.lock == scheduler.Returned || w.commitNeedsLock && r.lock == scheduler.Expiring && !r.isLast
+}
+
 func (w *world) unlock(d *delivery) {
 	if d.lock = scheduler.Returned; d.held == d {
 		d.held = nil
@@ -88,6 +111,7 @@ func (w *world) release(recs []scheduler.Rejection[*record]) {
 	for _, r := range recs {
 		check(r.Err != nil, "a record is released without a cause")
 		check(w.stopping || r.Record.lock != scheduler.Held, "a record is released before its lock expires")
+		check(w.stopping || !r.Record.isKept(), "a kept record is released")
 	}
 	w.operate(func() done {
 		res := result{Mark: scheduler.Mark{Verdict: scheduler.Remove}}

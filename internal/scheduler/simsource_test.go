@@ -1,6 +1,7 @@
 package scheduler_test
 
 import (
+	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/scheduler"
@@ -47,6 +48,7 @@ type delivery struct {
 	lock      scheduler.Lock
 	isLast    bool // the share group will not deliver it again
 	needsSolo bool // it is near the delivery limit, and has not run
+	mustKeep  bool // see keep
 	succeeded bool
 	notBefore time.Duration
 }
@@ -125,6 +127,7 @@ func (w *world) startFetch(f scheduler.Fetch) {
 	check(!w.fetching, "two fetches are in progress")
 	check(f.Drain || f.Records > 0 && f.Bytes > 0, "a fetch has no room")
 	check(f.Drain || !w.paused && !w.stopping, "a fetch starts while paused or stopping")
+	check(f.Drain || !slices.ContainsFunc(w.deliveries, (*delivery).isKept), "a fetch starts beside a kept record")
 	w.fetch, w.fetching, w.waiting, w.isCanceled = f, true, true, f.Drain
 	w.pollSoon()
 }
@@ -167,6 +170,7 @@ func (w *world) poll() {
 	w.waiting = false
 	w.after(w.upTo(time.Duration(pick(w, 2, 2, 2, 30))*time.Millisecond), func() {
 		w.fetching = false
+		w.keep(e.Batches)
 		w.post(e)
 	})
 }
