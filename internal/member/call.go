@@ -54,7 +54,9 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 		protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
 			result, output := inv.Finish(err)
 			cancel(nil)
-			m.noteCall(c, inv, sc.Began, output)
+			if len(m.observers) > 0 && !result.Mark.Skipped { // the application got none of a skipped call's records
+				m.noteCall(c, sc.Began, output)
+			}
 			c.output.Store(&output)
 			if c.discarded.Load() {
 				<-m.ended // a commit may still be calling other promises

@@ -141,7 +141,7 @@ func (m *Member[R]) loop() {
 }
 
 func (m *Member[R]) step(e scheduler.Event) (wakeAt time.Time, exit bool) {
-	if _, ok := e.(scheduler.Rejoined); ok {
+	if _, ok := e.(scheduler.Rejoined); ok && len(m.observers) > 0 {
 		m.noteGeneration()
 	}
 	committed, isCommitted := m.noteResult(e)

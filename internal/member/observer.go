@@ -83,11 +83,8 @@ func (m *Member[R]) noteGeneration() {
 	}
 }
 
-// noteCall follows each call, and counts its output.
-func (m *Member[R]) noteCall(c *call, inv Invocation[R], began time.Time, output []Output) {
-	if p, ok := inv.(*passOver[R]); len(m.observers) == 0 || ok && p.app == nil {
-		return
-	}
+// noteCall follows each call of the application, and counts its output.
+func (m *Member[R]) noteCall(c *call, began time.Time, output []Output) {
 	var records int64
 	for _, o := range output {
 		if !o.isDropped {
