@@ -279,7 +279,7 @@ func TestAgeOfAPausedLoopOnARealBroker(t *testing.T) {
 				require.Eventually(t, func() bool {
 					got := k.gather()
 					isDone, hoursOld := got["records "+group] == records, int(got["oldest_record.age "+group+" "+topic]/3600)
-					assert.False(t, isDone && hoursOld > 1, "a finished or aborted record counts")
+					assert.False(t, isDone && hoursOld > 2, "a finished record counts") // the aborted one does until its marker is written
 					return isDone && hoursOld == hours
 				}, 2*time.Minute, 50*time.Millisecond, "%v records, %d hours", records, hours)
 			}

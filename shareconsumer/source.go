@@ -28,6 +28,8 @@ type source struct {
 	hasPolled     atomic.Bool
 	inDoubt       *lockedRecord // the first at the last health check
 
+	lookups backlogLookups
+
 	healthMu    sync.Mutex // guards what follows
 	problem     error
 	unreachable bool
@@ -74,6 +76,7 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	if !s.hasPolled.Swap(true) {
 		s.proto.keepFrom(minDeliveryLimit) // until the limit is known
 	}
+	s.lookups.sawPoll.Store(true)
 	polled, err := s.fetch(ctx, f)
 	for _, e := range polled.Errs {
 		s.cfg.Report(scheduler.Failure{Op: "poll", Err: e})

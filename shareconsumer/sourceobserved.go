@@ -3,7 +3,8 @@ package shareconsumer
 import (
 	"context"
 	"math"
-	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -21,7 +22,16 @@ func (s *source) Transport() *transport.Client { return s.proto.tc }
 
 func (s *source) Generation() int32 { return s.proto.groupMetadata().MemberEpoch }
 
-// Unfetched returns nothing while a poll waits, since the member then gets whatever is available.
+// backlogLookups is what Unfetched remembers between its calls.
+type backlogLookups struct {
+	sawPoll atomic.Bool // since the last call
+
+	startsAtEarliest bool
+	readAt           time.Time // of startsAtEarliest
+}
+
+// Unfetched returns nothing while the member keeps polling, since it then gets the oldest available records
+// itself. A healthy member thus never queries the lag, for which the coordinator contacts every leader.
 //
 // Brokers store a partition's start offset late, so it may point to a record that was finished long ago.
 // The backlog is therefore taken to be the last offsets, as many as the lag. The ends are read after the
@@ -29,7 +39,7 @@ func (s *source) Generation() int32 { return s.proto.groupMetadata().MemberEpoch
 func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]member.Span, error) {
 	spans := make(map[scheduler.PartitionID]member.Span)
 	accepted, isPolling := s.acceptedBelow()
-	if isPolling {
+	if s.lookups.sawPoll.Swap(false) || isPolling {
 		return spans, nil
 	}
 	lags, err := s.lags(ctx)
@@ -44,16 +54,27 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	if err != nil {
 		return nil, err
 	}
-	startsAtEarliest := sync.OnceValue(func() bool { return (&finder{proto: s.proto}).startsAtEarliest(ctx) })
 	for _, t := range ends.Topics {
 		for _, p := range t.Partitions {
 			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
-			if p.ErrorCode == 0 && p.Offset > 0 && (lags[id] != unknownLag || accepted[id] > 0 || startsAtEarliest()) {
+			if p.ErrorCode == 0 && p.Offset > 0 && (lags[id] != unknownLag || accepted[id] > 0 || s.startsAtEarliest(ctx)) {
 				spans[id] = member.Span{From: max(accepted[id], p.Offset-lags[id]), To: p.Offset}
 			}
 		}
 	}
 	return spans, nil
+}
+
+// startsAtEarliest reads the group's setting at most once a minute. The ACL for that is optional, and
+// brokers log each denial.
+func (s *source) startsAtEarliest(ctx context.Context) bool {
+	l := &s.lookups
+	if time.Since(l.readAt) >= time.Minute {
+		if is := (&finder{proto: s.proto}).startsAtEarliest(ctx); ctx.Err() == nil {
+			l.startsAtEarliest, l.readAt = is, time.Now()
+		}
+	}
+	return l.startsAtEarliest
 }
 
 // unknownLag is that of a partition in which the group has never acknowledged a record.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/request"
@@ -26,8 +25,22 @@ import (
 const (
 	backlogInterval = 2 * time.Second
 	backlogTimeout  = 5 * time.Second
-	maxLookups      = 4 // at a time
 )
+
+// Lookups share the member's fetch quota, and the connection on which commits read the claim log. Without
+// a limit, a member that works off a backlog in many partitions could read much of its input twice. So it
+// sends one fetch at a time, within a budget. Brokers return whole batches, and later intervals pay for the
+// excess.
+const (
+	lookupBudget = 64 << 10         // bytes per backlogInterval
+	failureCost  = 5 * lookupBudget // a denied or throttled fetch would only fail again
+)
+
+// searcher looks up unfetched records.
+type searcher struct {
+	tc     *transport.Client
+	budget int // in bytes
+}
 
 // dated is the offset of a record, and since when that has been waiting.
 type dated struct {
@@ -98,9 +111,11 @@ func (m *Member[R]) forgetBacklogs(e scheduler.Event) {
 }
 
 func (m *Member[R]) watchBacklog(ctx context.Context) {
+	s := &searcher{tc: m.cfg.Source.Transport()}
 	for wait.Sleep(ctx, backlogInterval) {
+		s.budget = min(s.budget, 0) + lookupBudget
 		if quiet := m.quietPartitions(); len(quiet) > 0 {
-			m.searchBacklogs(ctx, quiet)
+			m.searchBacklogs(ctx, s, quiet)
 		}
 	}
 }
@@ -129,40 +144,35 @@ func (m *Member[R]) quietPartitions() map[scheduler.PartitionID]*backlog {
 
 // searchBacklogs keeps the last results if the brokers do not respond, so an age grows during an outage.
 // The source reports the outage itself.
-func (m *Member[R]) searchBacklogs(ctx context.Context, quiet map[scheduler.PartitionID]*backlog) {
+func (m *Member[R]) searchBacklogs(ctx context.Context, s *searcher, quiet map[scheduler.PartitionID]*backlog) {
 	ctx, cancel := context.WithTimeout(ctx, backlogTimeout)
 	defer cancel()
 	unfetched, err := m.cfg.Source.Unfetched(ctx)
 	if err != nil {
 		return
 	}
-	var lookups errgroup.Group
-	lookups.SetLimit(maxLookups)
-	for id, b := range quiet {
-		lookups.Go(func() error {
-			next := *b
-			if err := next.search(ctx, m.cfg.Source.Transport(), id, unfetched[id]); err == nil || b.since.IsZero() {
-				m.mu.Lock()
-				defer m.mu.Unlock()
-				*b = next
-			}
-			return nil
-		})
+	for id, b := range quiet { // in random order, so that no partition always gets the budget
+		next := *b
+		if err := s.search(ctx, &next, id, unfetched[id]); err == nil || b.since.IsZero() {
+			m.mu.Lock()
+			*b = next
+			m.mu.Unlock()
+		}
 	}
-	_ = lookups.Wait()
 }
 
-// search finds the first record in span that is neither a marker nor aborted. After an error, the next
-// search continues where this one has stopped.
-func (b *backlog) search(ctx context.Context, tc *transport.Client, id scheduler.PartitionID, span Span) error {
+// search finds the first record in span that is neither a marker nor aborted. After an error, or when the
+// budget is spent, the next search continues where this one has stopped.
+func (s *searcher) search(ctx context.Context, b *backlog, id scheduler.PartitionID, span Span) error {
 	if b.from != span.From || span.From >= span.To {
 		*b = backlog{from: span.From, dated: dated{offset: span.From}}
 	}
-	for fetches := 0; !b.isFinal && b.offset < span.To; fetches++ {
+	for fetches := 0; !b.isFinal && b.offset < span.To && s.budget > 0; fetches++ {
 		before := b.offset
 		// A marker and then a record is the common case. Only aborted transactions are worth larger fetches.
-		if err := b.advance(ctx, tc, id, fetches < 2); err != nil {
-			tc.RefreshTopics(id.Topic)
+		if err := s.advance(ctx, b, id, fetches < 2); err != nil {
+			s.budget -= failureCost
+			s.tc.RefreshTopics(id.Topic)
 			return err
 		}
 		if b.offset == before {
@@ -173,8 +183,8 @@ func (b *backlog) search(ctx context.Context, tc *transport.Client, id scheduler
 }
 
 // advance fetches once.
-func (b *backlog) advance(ctx context.Context, tc *transport.Client, id scheduler.PartitionID, oneBatch bool) error {
-	topic, err := tc.Topic(ctx, id.Topic)
+func (s *searcher) advance(ctx context.Context, b *backlog, id scheduler.PartitionID, oneBatch bool) error {
+	topic, err := s.tc.Topic(ctx, id.Topic)
 	if err != nil {
 		return err
 	}
@@ -182,9 +192,9 @@ func (b *backlog) advance(ctx context.Context, tc *transport.Client, id schedule
 		return kerr.LeaderNotAvailable
 	}
 	leader, at := topic.Partitions[id.Index].Leader, transport.Position{Topic: id.Topic, Partition: id.Index, Offset: b.offset}
-	resp, err := tc.FetchCommitted(ctx, leader, at, oneBatch)
+	resp, err := s.tc.FetchCommitted(ctx, leader, at, oneBatch)
 	if errors.Is(err, kerr.OffsetOutOfRange) {
-		start, res := query.Offset(ctx, tc, leader, id.Topic, id.Index, request.Earliest, request.ReadUncommitted)
+		start, res := query.Offset(ctx, s.tc, leader, id.Topic, id.Index, request.Earliest, request.ReadUncommitted)
 		if res.Err == nil {
 			b.dated = dated{offset: max(b.offset, start)}
 		}
@@ -193,6 +203,7 @@ func (b *backlog) advance(ctx context.Context, tc *transport.Client, id schedule
 	if err != nil {
 		return err
 	}
+	s.budget -= len(resp.RecordBatches)
 	fetched, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 		Offset: b.offset, IsolationLevel: kgo.ReadCommitted(), Topic: id.Topic, Partition: id.Index,
 	}, resp, kgo.DefaultDecompressor(), nil)
@@ -202,10 +213,11 @@ func (b *backlog) advance(ctx context.Context, tc *transport.Client, id schedule
 	case next > b.offset:
 		b.dated = dated{offset: next}
 	case resp.HighWatermark > b.offset && b.since.IsZero(): // an open transaction or a damaged batch blocks the partition
-		batch, err := tc.BatchAt(ctx, leader, at)
+		batch, err := s.tc.BatchAt(ctx, leader, at)
 		if err != nil {
 			return err
 		}
+		s.budget -= len(batch.Records)
 		b.dated = date(b.offset, time.UnixMilli(batch.MaxTimestamp))
 	}
 	return nil
