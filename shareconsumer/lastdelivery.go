@@ -57,14 +57,11 @@ func (t *transactions) finished(ctx context.Context, recs []*Record) (committed,
 //
 //  1. A lock is lost. The group archives the record, and its start offset passes it.
 //  2. A member writes a checkpoint with that offset as the floor, and trims the log.
-//  3. The record's dead letter cannot be committed, since the record counts as done.
+//  3. The record's dead letter or output cannot be committed, since the record counts as done.
 //
 // While the member follows the log, its view ignores floors above those records: see claimlog.Log.Hold.
 // If the member still misses a trimmed entry, its rebuilt view cannot tell an archived record from a
 // committed one, and the member only reports the record.
-
-// followFor is how long after the end of its lock a polled record may still get a dead letter.
-const followFor = 10 * time.Minute
 
 // follow starts followLoop if a fetched record is in its last delivery. mu is held.
 func (cl *claims) follow(r *lockedRecord) {
@@ -88,18 +85,18 @@ func (cl *claims) followLoop() {
 	}
 }
 
-// holdFollowed holds the floor below the records that may still need a dead letter, and reports
+// holdFollowed holds the floor below the records that the member may still commit, and reports
 // whether there are any.
 func (cl *claims) holdFollowed() bool {
 	pr := cl.proto
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
-	now, from := pr.now(), make(map[claimlog.Partition]int64)
+	from := make(map[claimlog.Partition]int64)
 	cl.followed = slices.DeleteFunc(cl.followed, func(r *lockedRecord) bool {
 		p := r.from.partition.logKey()
 		fate := cl.log.FateOf(p, r.offset)
 		r.committed = r.committed || fate == claimlog.Committed // the floor may pass it from now on
-		isAbandoned := r.stage != buffered && now.Sub(r.deadline) > followFor
+		isAbandoned := !r.withMember && r.stage != buffered && r.stage != staged
 		if fate != claimlog.Unfinished || r.acked || !r.isLast() || isAbandoned || pr.isClosing() {
 			return true
 		}

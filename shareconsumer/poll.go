@@ -93,7 +93,7 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 			pr.unbuffered = append(pr.unbuffered, r.record)
 			continue
 		}
-		r.stage = delivered
+		r.stage, r.withMember = delivered, pr.cfg.isSource
 		recs = append(recs, r.forApplication(r.record))
 		b.Records = append(b.Records, &recs[len(recs)-1])
 		fetchAhead = fetchAhead || r.from.partition.node.buffered == 0 && r.deadline.Sub(now) > r.from.lockDuration*3/4

@@ -49,6 +49,7 @@ type lockedRecord struct {
 	inDoubt       bool                // withheld until the claim log shows whether it is committed
 	claimed       bool                // included in its transaction's claim
 	committed     bool                // committed in the claim log, even if its acknowledgement fails
+	withMember    bool                // a loop or sink has it, and may finish it even without the lock
 	checked       uint32              // transactions.checks when stageable last saw it
 	returnedAt    time.Time           // when its transaction ended without a commit
 }

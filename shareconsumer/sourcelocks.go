@@ -19,7 +19,7 @@ import (
 )
 
 // LockOf holds a record until a tenth of its lock duration remains, which never happens while locks
-// are being renewed.
+// are being renewed. The member forgets a record that is Returned.
 func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()
@@ -30,6 +30,9 @@ func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
 		// Its transaction was aborted after the lock was lost, or a fetch detected the expiry.
 		return scheduler.Expiring, 0
 	case l.stage != delivered || r.wasStaged:
+		if l.stage != delivered { // otherwise the member has polled it again, as another Record
+			l.withMember = false
+		}
 		return scheduler.Returned, 0
 	case left <= 0 || l.from.lost():
 		return scheduler.Expiring, 0
@@ -75,6 +78,11 @@ func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgo
 }
 
 func (s *source) Drop(ctx context.Context, recs []*Record) {
+	s.proto.mu.Lock()
+	for _, r := range recs {
+		r.lock.withMember = false
+	}
+	s.proto.mu.Unlock()
 	s.MarkAcks(kgo.AckRelease, s.StillLocked(recs))
 	_ = s.FlushAcks(ctx) // otherwise they are redelivered when their locks expire
 }

@@ -1,13 +1,18 @@
 package sharesink_test
 
 import (
+	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 )
 
@@ -50,7 +55,7 @@ func (k *kit) outlastsWithoutRenewals(cfg sharesink.Config) {
 	nw := k.network()
 	noRenewals(nw)
 	cfg.MaxBackoff, cfg.Consumer = 0, nil
-	require.Len(k, k.outlasts(8*time.Minute, cfg, kgo.Dialer(nw.Dial)).of("renew"), 1)
+	require.Len(k, k.outlasts(20*time.Minute, cfg, kgo.Dialer(nw.Dial)).of("renew"), 1)
 }
 
 // Nothing can keep a record whose worker stops in its last delivery, but the rest of the batch survives.
@@ -64,6 +69,36 @@ func TestRetryFatalRisksOneRecordAtTheDeliveryLimit(t *testing.T) {
 		require.ErrorContains(k, k.failAndStop(cfg), fmt.Sprintf("offset 0 of partition 0 of topic %q", k.in))
 		w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
 		k.eventually(func() bool { return len(k.read(k.out)) == 9 }, "the rest is mirrored")
+		require.NoError(k, w.stop())
+	})
+}
+
+// fetchCounter counts the reads of the claim log.
+type fetchCounter struct{ atomic.Int64 }
+
+func (c *fetchCounter) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if key == kmsg.Fetch.Int16() {
+		c.Add(1)
+	}
+}
+
+func TestClaimLogIsNotFollowedForADiscardedRecord(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.config("share.delivery.count.limit", "2")
+		cfg, nw, h, fetches := k.withClaimLog(), k.network(), new(hooks), new(fetchCounter)
+		cfg.OnFatal, cfg.Consumer = sharesink.RejectAndContinue, nil
+		noRenewals(nw)
+		k.produce(1)
+		outlastLock := func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error {
+			time.Sleep(35 * time.Second) // the bubble's clock
+			return sharesink.Retriable(errDown)
+		}
+		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h, fetches)), cfg, only(&task{put: outlastLock}))
+		time.Sleep(2 * time.Minute) // the bubble's clock
+		require.Len(k, h.of("last delivery"), 1)
+		fetches.Store(0)
+		time.Sleep(time.Minute) // the bubble's clock
+		require.Less(k, fetches.Load(), int64(10))
 		require.NoError(k, w.stop())
 	})
 }
