@@ -22,6 +22,20 @@ groups:
           summary: "Some work of group {{ $labels.group }} on {{ $labels.instance }} is not progressing."
           runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnloopfailing
 
+      # A sink that finishes other records can still be stuck on one, which then ages a second per second.
+      - alert: KtxnSinkRetrying
+        expr: |
+          increase(ktxn_record_retries_total[5m]) > 0 and ktxn_sink_workers > 0
+          and (
+            increase(ktxn_records_total[5m]) == 0
+            or max without (topic) (deriv(ktxn_oldest_record_age_seconds[5m])) > 0.95
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The sink of group {{ $labels.group }} on {{ $labels.instance }} keeps retrying records."
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnsinkretrying
+
       - alert: KtxnGroupStopped
         expr: |
           count by (job, group) (count_over_time(ktxn_records_total[1h]))

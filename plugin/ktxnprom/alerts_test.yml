@@ -61,6 +61,49 @@ tests:
       - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="KtxnLoopNotReady"}', value: 1}]}
       - {expr: *firing, eval_time: 20m, exp_samples: []}
 
+  - name: a sink whose database is down
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_sink_workers{group="archive"}', values: '1x40'}
+      - {series: 'ktxn_record_retries_total{group="archive"}', values: '0x9 0+6x20 120x9'}
+      - {series: 'ktxn_records_total{group="archive"}', values: '0+100x9 1000x20 1100+100x9'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="KtxnSinkRetrying"}', value: 1}]}
+      - {expr: *firing, eval_time: 32m, exp_samples: []}
+
+  - name: a sink that is stuck on one record
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_sink_workers{group="archive"}', values: '1x40'}
+      - {series: 'ktxn_record_retries_total{group="archive"}', values: '0x9 0+6x20 120x9'}
+      - {series: 'ktxn_records_total{group="archive"}', values: '0+100x40'}
+      - {series: 'ktxn_oldest_record_age_seconds{group="archive", topic="orders"}', values: '0x9 0+60x20 0x9'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="KtxnSinkRetrying"}', value: 1}]}
+      - {expr: *firing, eval_time: 32m, exp_samples: []}
+
+  - name: a sink whose retries succeed while it falls behind
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_sink_workers{group="archive"}', values: '1x40'}
+      - {series: 'ktxn_record_retries_total{group="archive"}', values: '0+6x40'}
+      - {series: 'ktxn_records_total{group="archive"}', values: '0+100x40'}
+      - {series: 'ktxn_oldest_record_age_seconds{group="archive", topic="orders"}', values: '3600+20x40'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+
+  - name: an idle sink
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_sink_workers{group="archive"}', values: '1x40'}
+      - {series: 'ktxn_record_retries_total{group="archive"}', values: '3x40'}
+      - {series: 'ktxn_records_total{group="archive"}', values: '100x40'}
+      - {series: 'ktxn_oldest_record_age_seconds{group="archive", topic="orders"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+
   - name: a failing handler
     interval: 1m
     input_series:
