@@ -103,3 +103,18 @@ func TestPoisonRecordIsFoundAmongReplaysForAnotherGroup(t *testing.T) {
 		k.finished(1)
 	})
 }
+
+func TestNoRecordOvertakesAFailingOneBehindAReplayForAnotherGroup(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(2)
+		k.replayForOther(1)
+		k.produce(2)
+		var recovered atomic.Bool
+		p := k.run(oneByOne(retriable(k.failing(func(n int) bool { return n == 1 && !recovered.Load() }))))
+		k.pass(20 * time.Second)
+		require.Equal(k, []int{0}, k.read(k.out))
+		require.Equal(k, [2]int64{1, 1}, [2]int64{k.committed(0), p.Stats().Records})
+		recovered.Store(true)
+		k.finished()
+	})
+}
