@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -47,18 +48,25 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) (exitCode
 }
 
 func (id identity) printCredentials(ctx context.Context, w io.Writer) error {
+	// The session is part of the principal, which a broker does not allow to change when a connection
+	// signs in again. By default, the SDK names each session after the time.
+	session := cmp.Or(id.sessionName, "ktxn")
+	nameRole := func(o *stscreds.AssumeRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, session) }
+	nameWebIdentity := func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, session) }
 	cfg, err := config.LoadDefaultConfig(ctx,
-		config.WithSharedConfigProfile(id.profile), config.WithRegion(id.stsRegion), config.WithDefaultRegion("aws-global"))
+		config.WithSharedConfigProfile(id.profile), config.WithRegion(id.stsRegion), config.WithDefaultRegion("aws-global"),
+		config.WithAssumeRoleCredentialOptions(nameRole), config.WithWebIdentityRoleCredentialOptions(nameWebIdentity))
 	if err != nil {
 		return err
 	}
 	provider := cfg.Credentials
 	if id.roleARN != "" {
-		provider = stscreds.NewAssumeRoleProvider(sts.NewFromConfig(cfg), id.roleARN, func(o *stscreds.AssumeRoleOptions) {
-			o.RoleSessionName = cmp.Or(id.sessionName, "ktxn")
-		})
+		provider = stscreds.NewAssumeRoleProvider(sts.NewFromConfig(cfg), id.roleARN, nameRole)
 	}
 	found, err := provider.Retrieve(ctx)
+	if errors.As(err, new(*processcreds.ProviderError)) { // it may quote the output, with the secret key
+		return errors.New("the profile's credential_process has failed, or has printed no valid credentials; run it in a shell to see its output")
+	}
 	if err != nil {
 		return err
 	}

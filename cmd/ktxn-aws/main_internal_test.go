@@ -31,6 +31,7 @@ func fakeAWS(t *testing.T) (url string) {
 			t.Setenv(name, "")
 		}
 	}
+	t.Setenv("HOME", t.TempDir())
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_ENDPOINT_URL_STS", server.URL) // the chain ignores AWS_ENDPOINT_URL
 	t.Setenv("HTTPS_PROXY", server.URL)          // no request leaves the machine
@@ -62,6 +63,7 @@ func TestWebIdentity(t *testing.T) {
 	fakeAWS(t)
 	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", fileWith(t, "made-up"))
 	t.Setenv("AWS_ROLE_ARN", "pod")
+	requireKey(t, "AssumeRoleWithWebIdentity pod ktxn")
 	t.Setenv("AWS_ROLE_SESSION_NAME", "night")
 	requireKey(t, "AssumeRoleWithWebIdentity pod night")
 }
@@ -70,6 +72,8 @@ func TestRoles(t *testing.T) {
 	fakeAWS(t)
 	requireKey(t, "AssumeRole admin night", "--profile=admin")
 	requireKey(t, "AssumeRole kafka ktxn", "--profile=base", "--role-arn=kafka")
+	t.Setenv("AWS_CONFIG_FILE", fileWith(t, "[default]\nrole_arn=admin\nsource_profile=base"))
+	requireKey(t, "AssumeRole admin ktxn")
 }
 
 func TestFailurePrintsNoCredentials(t *testing.T) {
@@ -79,5 +83,16 @@ func TestFailurePrintsNoCredentials(t *testing.T) {
 		require.Equal(t, code, run(t.Context(), strings.Fields(args), &stdout, &stderr), args)
 		require.Empty(t, stdout.String())
 		require.NotEmpty(t, stderr.String())
+	}
+}
+
+func TestOutputOfACredentialProcessIsNotShown(t *testing.T) {
+	fakeAWS(t)
+	t.Setenv("AWS_CONFIG_FILE", fileWith(t, "[default]\ncredential_process=echo hunter2"))
+	for _, role := range []string{"", "kafka"} {
+		var output strings.Builder
+		require.Equal(t, 1, run(t.Context(), []string{"--role-arn=" + role}, &output, &output))
+		require.NotContains(t, output.String(), "hunter2")
+		require.Contains(t, output.String(), "credential_process")
 	}
 }

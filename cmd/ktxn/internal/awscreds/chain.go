@@ -53,11 +53,11 @@ func (c *Chain) Auth(ctx context.Context) (aws.Auth, error) {
 	defer c.turn.Release(1)
 	expiresSoon := !c.cached.Expiration.IsZero() && time.Until(c.cached.Expiration) < refreshBefore
 	if !c.cached.isComplete() || expiresSoon {
-		found, err := c.find(ctx)
-		if err != nil {
+		if found, err := c.find(ctx); err == nil {
+			c.cached = found
+		} else if time.Now().After(c.cached.Expiration) { // until then, the source may recover
 			return aws.Auth{}, fmt.Errorf("cannot get AWS credentials: %w", err)
 		}
-		c.cached = found
 	}
 	return aws.Auth{AccessKey: c.cached.AccessKeyID, SecretKey: c.cached.SecretAccessKey, SessionToken: c.cached.SessionToken}, nil
 }

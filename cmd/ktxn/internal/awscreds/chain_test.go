@@ -112,3 +112,15 @@ func TestProgramThatHangsEndsWithTheContext(t *testing.T) {
 	_, err := (&awscreds.Chain{Getenv: machine(t, nil, vars{"aws": "#!/bin/sh\nexec sleep 1000"})}).Auth(ctx)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 }
+
+func TestCredentialsOutliveAFailedRefreshUntilTheyExpire(t *testing.T) {
+	for _, left := range []time.Duration{4 * time.Minute, -time.Minute} {
+		chain := &awscreds.Chain{Getenv: machine(t, nil, vars{"ktxn-aws": "#!/bin/sh\n" +
+			`echo '{"AccessKeyId":"KEY","SecretAccessKey":"secret","Expiration":"` + time.Now().Add(left).Format(time.RFC3339) + `"}'`})}
+		_, err := chain.Auth(t.Context())
+		require.NoError(t, err)
+		chain.Getenv = machine(t, nil, vars{"ktxn-aws": "#!/bin/sh\nexit 1"})
+		auth, err := chain.Auth(t.Context())
+		require.Equal(t, left > 0, err == nil && auth.AccessKey == "KEY", left)
+	}
+}
