@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/awscreds"
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -46,14 +47,14 @@ func (a *app) connect(ctx context.Context) (*cluster, error) {
 	if err != nil {
 		return nil, &exitError{exitUsage, err}
 	}
-	a.conn.user = config.User()
-	e := &endpoint{config, config.Seeds, slices.Concat(config.Opts, a.conn.extra)}
-	switch err := e.reach(ctx); {
+	e, err := a.conn.reach(ctx, config)
+	switch {
 	case errors.Is(err, awscreds.ErrNoSDK):
 		return nil, &remedyError{exitf(exitUnreachable, "%w:", err), awscreds.InstallCommand}
 	case err != nil:
 		return nil, exitf(exitUnreachable, "cannot connect to the cluster: %w", config.WithCaveats(err))
 	}
+	a.conn.user = e.config.User()
 	opts := slices.Concat(e.opts, []kgo.Opt{kgo.SeedBrokers(e.seeds...), kgo.WithLogger(&waitNotes{app: a})})
 	nc, err := netclient.New(opts...)
 	if err != nil {
@@ -67,6 +68,21 @@ func (a *app) connect(ctx context.Context) (*cluster, error) {
 	a.conn.opened = &cluster{nc, cl, kadm.NewClient(cl), slices.Clip(opts)}
 	a.conn.watchdog.Go(func() { a.watchCluster(a.conn.running, e) })
 	return a.conn.opened, nil
+}
+
+// reach tries both readings of a file with ambiguous backslashes. Its error is that of the first.
+func (c *connection) reach(ctx context.Context, config *clientconfig.Config) (*endpoint, error) {
+	e := &endpoint{config, config.Seeds, slices.Concat(config.Opts, c.extra)}
+	err := e.reach(ctx)
+	if err == nil || isBrokerDown(err) {
+		return e, err
+	}
+	if java, ok := config.WithJavaEscapes(); ok {
+		if e, err := c.reach(ctx, java); err == nil {
+			return e, nil
+		}
+	}
+	return nil, err
 }
 
 func (c *connection) close() {

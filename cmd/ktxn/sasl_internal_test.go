@@ -118,6 +118,7 @@ func TestSASLOAuthFailuresShowNoSecret(t *testing.T) {
 		"command=echo Bearer hunter2":      "expected only a token",
 		"command=yes hunter2":              "has failed",
 		"file=" + savedAs(t, "token", ""):  "the token is empty",
+		"file=hunter2":                     "cannot read",
 		"file=eyJhunter2.b.c":              "cannot read",
 	} {
 		require.Contains(t, s.list(exitUnreachable, "sasl.oauthbearer.token."+property), want)
@@ -201,4 +202,21 @@ func TestSASLIAMSignsInWithAWSCredentials(t *testing.T) {
 
 	t.Setenv("AWS_REGION", "")
 	require.Contains(t, s.list(exitUsage, login+";"), "set AWS_REGION")
+}
+
+func TestSASLKcatKeysWithNeedlessJavaEscapes(t *testing.T) {
+	s := newSettingsTrial(t, "ann$")
+	const file = "sasl.mechanism=PLAIN\nsasl.password=hunter2"
+	s.list(exitOK, file, `sasl.username=ann\$`)
+	s.list(exitUnreachable, file, `sasl.username=bob\$`)
+
+	ca := strings.Replace(savedAs(t, "ca$.pem", issueCert(t, "ca", nil).certPEM), "$", `\$`, 1)
+	properties := savedAs(t, "client.properties", "bootstrap.servers=unused:1\nssl.ca.location="+ca)
+	_, err := clientconfig.Load(map[string]clientconfig.Flag{clientconfig.FileProperty: {Value: properties}}, func(string) string { return "" })
+	require.NoError(t, err)
+}
+
+func TestSASLSignsInWithoutTheProviderOfTheClientID(t *testing.T) {
+	newSettingsTrial(t, "ann").list(exitOK, "sasl.mechanism=PLAIN", "sasl.username=ann", "sasl.password=hunter2",
+		"config.providers=env", "config.providers.env.class=EnvVarConfigProvider", "client.id=${env:POD}")
 }

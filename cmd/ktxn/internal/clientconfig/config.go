@@ -23,6 +23,7 @@ type Config struct {
 	protocol protocol
 	auth     authentication
 	caveats  []string
+	settings *settings
 }
 
 // Load reads the settings and the files that they name. It makes no request and runs no command.
@@ -33,18 +34,38 @@ func Load(flags map[string]Flag, getenv func(string) string) (*Config, error) {
 		return nil, err
 	}
 	c, err := s.config()
-	if err := cmp.Or(s.providerErr, err); err != nil {
-		return nil, err
+	if err == nil {
+		return c, nil
 	}
-	return c, nil
+	if c, ok := s.withJavaEscapes(); ok {
+		return c, nil
+	}
+	return nil, err
 }
 
-func (s *settings) config() (*Config, error) {
+// WithJavaEscapes returns the other reading of a file whose backslashes were kept as in kcat.
+// Only the broker can tell whether the password in sasl.password=a\$b has one.
+func (c *Config) WithJavaEscapes() (*Config, bool) { return c.settings.withJavaEscapes() }
+
+func (s *settings) withJavaEscapes() (*Config, bool) {
+	java := &settings{flags: s.flags, getenv: s.getenv, path: s.path, used: make(map[string]bool)}
+	if s.ambiguous == "" || java.parseFile(s.ambiguous) != nil {
+		return nil, false
+	}
+	c, err := java.config()
+	return c, err == nil
+}
+
+func (s *settings) config() (_ *Config, err error) {
+	clientID := cmp.Or(s.get("client.id").value, "ktxn")
+	s.providerErr = nil // the ID is only a label, and may name a variable of the application's pod
+	defer func() { err = cmp.Or(s.providerErr, err) }()
+
 	seeds, prefix, err := parseBrokers(s.get("bootstrap.servers", kcatBrokers))
 	if err != nil {
 		return nil, err
 	}
-	c := &Config{Seeds: seeds, Opts: []kgo.Opt{kgo.ClientID(cmp.Or(s.get("client.id").value, "ktxn"))}}
+	c := &Config{Seeds: seeds, Opts: []kgo.Opt{kgo.ClientID(clientID)}, settings: s}
 	if c.protocol, err = s.protocol(prefix); err != nil {
 		return nil, err
 	}

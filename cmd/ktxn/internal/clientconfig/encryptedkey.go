@@ -67,12 +67,45 @@ func decryptPKCS8(der []byte, password string) ([]byte, error) {
 		return nil, err
 	}
 	if info.Scheme.Algorithm.String() == schemePBES2 {
-		return decryptPBES2(der, password)
+		return decryptPBES2(info, password)
 	}
 	return decryptLegacy(info.Scheme, info.Data, password)
 }
 
-func decryptPBES2(der []byte, password string) (_ []byte, err error) {
+// withoutKeyLength removes the optional key length from the parameters of PBES2. Java writes it, and
+// package pkcs8 then misses the hash function after it, and reports a wrong password.
+func withoutKeyLength(der []byte) ([]byte, error) {
+	var params struct {
+		KDF struct {
+			ID     asn1.ObjectIdentifier
+			Params struct {
+				Salt       []byte
+				Iterations int
+				KeyLength  int                      `asn1:"optional"`
+				Hash       pkix.AlgorithmIdentifier `asn1:"optional"`
+			}
+		}
+		Cipher asn1.RawValue
+	}
+	if _, err := asn1.Unmarshal(der, &params); err != nil || params.KDF.Params.Iterations > maxIterations {
+		return nil, errKeyEncryption
+	}
+	const pbkdf2 = "1.2.840.113549.1.5.12"
+	if params.KDF.ID.String() != pbkdf2 { // scrypt, whose parameters also begin with a salt and a cost
+		return der, nil
+	}
+	params.KDF.Params.KeyLength = 0
+	return asn1.Marshal(params)
+}
+
+func decryptPBES2(info encryptedKeyInfo, password string) (_ []byte, err error) {
+	if info.Scheme.Parameters.FullBytes, err = withoutKeyLength(info.Scheme.Parameters.FullBytes); err != nil {
+		return nil, err
+	}
+	der, err := asn1.Marshal(info)
+	if err != nil {
+		return nil, err
+	}
 	defer func() {
 		if recover() != nil { // package pkcs8 does not check the lengths of the IV and the data
 			err = errKeyEncryption

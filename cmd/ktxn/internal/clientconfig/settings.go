@@ -42,6 +42,8 @@ type settings struct {
 	getenv func(string) string
 	file   map[string]string
 	path   string
+	// ambiguous is the file's text if its backslashes were read as in kcat, and differently than in Java.
+	ambiguous string
 
 	login       loginModule
 	used        map[string]bool // the properties that get was called with
@@ -60,8 +62,16 @@ func loadSettings(flags map[string]Flag, getenv func(string) string) (*settings,
 		return nil, err
 	}
 	s.path = config.value
-	if s.file, err = parseProperties(s.escapeKcatValues(text)); err != nil {
-		return nil, fmt.Errorf("%s: %w", s.path, err)
+	escaped := s.escapeKcatValues(text)
+	if strings.TrimSpace(escaped) != strings.TrimSpace(text) {
+		s.ambiguous = text
+	}
+	return s, s.parseFile(escaped)
+}
+
+func (s *settings) parseFile(text string) (err error) {
+	if s.file, err = parseProperties(text); err != nil {
+		return fmt.Errorf("%s: %w", s.path, err)
 	}
 	for name, value := range s.file {
 		s.file[name] = strings.TrimSpace(value) // as Kafka does
@@ -69,7 +79,7 @@ func loadSettings(flags map[string]Flag, getenv func(string) string) (*settings,
 	if value, ok := s.file[hostnameProperty]; ok && value == "" {
 		s.file[hostnameProperty] = "none"
 	}
-	return s, nil
+	return nil
 }
 
 // peek returns the setting with the strongest origin among properties that are alternatives.

@@ -27,7 +27,7 @@ var (
 // dialTimeout is franz-go's default.
 const dialTimeout = 10 * time.Second
 
-// tlsDialer verifies brokers as Java does. crypto/tls can neither skip the host name alone nor match
+// tlsDialer verifies servers as Java does. crypto/tls can neither skip the host name alone nor match
 // a common name, and does not tell VerifyConnection which IP address was dialed.
 type tlsDialer struct {
 	roots          *x509.CertPool // nil for the system's
@@ -62,34 +62,62 @@ func (d *tlsDialer) dial(ctx context.Context, network, addr string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: &tls.Config{
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: d.config(host)}
+	return dialer.DialContext(ctx, network, addr)
+}
+
+// config is for connections to host, and to a proxy on the way there.
+func (d *tlsDialer) config(host string) *tls.Config {
+	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		ServerName:         host,
 		Certificates:       d.certificates,
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection replaces it
 		VerifyConnection: func(state tls.ConnectionState) error {
-			if err := d.verify(host, state.PeerCertificates); err != nil {
+			// ServerName is the name that was dialed, or empty for an IP address.
+			if err := d.verify(cmp.Or(state.ServerName, host), state.PeerCertificates); err != nil {
 				return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
 			}
 			return nil
 		},
-	}}
-	return dialer.DialContext(ctx, network, addr)
+	}
 }
 
-var oidSubjectAltName = asn1.ObjectIdentifier{2, 5, 29, 17}
+var (
+	oidSubjectAltName   = asn1.ObjectIdentifier{2, 5, 29, 17}
+	oidNetscapeCertType = asn1.ObjectIdentifier{2, 16, 840, 1, 113730, 1, 1}
+)
 
 func (d *tlsDialer) verify(host string, chain []*x509.Certificate) error {
 	leaf := *chain[0]
-	if !d.acceptsAnyHost && len(leaf.DNSNames) == 0 && leaf.Subject.CommonName != "" && net.ParseIP(host) == nil {
+	usesCommonName := !d.acceptsAnyHost && len(leaf.DNSNames) == 0 && leaf.Subject.CommonName != "" && net.ParseIP(host) == nil
+	if usesCommonName {
 		leaf.DNSNames = []string{leaf.Subject.CommonName}
 		// Without this extension, Verify would not apply an authority's name constraints.
 		leaf.Extensions = append(slices.Clip(leaf.Extensions), pkix.Extension{Id: oidSubjectAltName})
 	}
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: d.roots, Intermediates: certPoolOf(chain[1:])}); err != nil || d.acceptsAnyHost {
+	verified, err := leaf.Verify(x509.VerifyOptions{Roots: d.roots, Intermediates: certPoolOf(chain[1:])})
+	if err != nil || d.acceptsAnyHost {
 		return err
 	}
+	if isPinned := len(verified[0]) == 1; usesCommonName && !isPinned && !isForServers(&leaf) {
+		return x509.CertificateInvalidError{Cert: chain[0], Reason: x509.IncompatibleUsage}
+	}
 	return leaf.VerifyHostname(host)
+}
+
+// isForServers checks the two restrictions that Java honors and Verify does not. Otherwise a certificate
+// for a client or for encryption would pass for that of the host in its common name.
+func isForServers(cert *x509.Certificate) bool {
+	const serverBit = 1
+	for _, extension := range cert.Extensions {
+		if extension.Id.Equal(oidNetscapeCertType) {
+			var types asn1.BitString
+			if _, err := asn1.Unmarshal(extension.Value, &types); err != nil || types.At(serverBit) == 0 {
+				return false
+			}
+		}
+	}
+	return cert.KeyUsage == 0 || cert.KeyUsage&x509.KeyUsageDigitalSignature != 0
 }
 
 func certPoolOf(certs []*x509.Certificate) *x509.CertPool {

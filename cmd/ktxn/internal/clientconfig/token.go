@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
@@ -102,6 +103,9 @@ func (c *tokenCache) get(ctx context.Context) (string, error) {
 // readTokenFile returns the token in the file that the setting names.
 func (s setting) readTokenFile(context.Context) (token, error) {
 	text, err := s.readText()
+	if errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(s.value) { // it may be the token itself
+		return token{}, fmt.Errorf("%s: cannot read the file, which does not exist; give the path of a file that contains the token", s.source)
+	}
 	if err != nil {
 		return token{}, err
 	}

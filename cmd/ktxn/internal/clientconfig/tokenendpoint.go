@@ -3,7 +3,6 @@ package clientconfig
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -68,7 +67,7 @@ func (s *settings) tokenEndpoint(from setting) (*tokenEndpoint, error) {
 	e.client = &http.Client{
 		Transport: &http.Transport{
 			Proxy:             http.ProxyFromEnvironment,
-			TLSClientConfig:   &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
+			TLSClientConfig:   (&tlsDialer{roots: roots}).config(u.Hostname()),
 			DisableKeepAlives: true,
 		},
 		// A redirect would take the credentials to an address that the user has not named.
