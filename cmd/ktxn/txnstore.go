@@ -27,9 +27,10 @@ const (
 	// txnChunkBytes is the size of a chunk before compression. That is thousands of rows, so requests are still batched.
 	txnChunkBytes = 512 << 10
 
-	// From txnManyRows on, the garbage collector aims at txnMemoryLimit instead of twice the live heap.
-	txnManyRows    = 100_000
-	txnMemoryLimit = 150 << 20
+	// From txnManyRows on, the heap grows by txnGCPercent between collections instead of doubling. They are cheap,
+	// since chunks have no pointers. Under a fixed memory limit, the collector would run nonstop once the rows exceed it.
+	txnManyRows  = 100_000
+	txnGCPercent = 25
 )
 
 // txnStore holds the rows of commit or abort in compressed chunks, and unpacks one chunk at a time.
@@ -75,7 +76,7 @@ func (s *txnStore) add(row txnRow) {
 	hash := sha256.Sum256(row.appendTo(nil))
 	s.keys = append(s.keys, txnKey{[12]byte(hash[:]), int32(s.count)})
 	if s.count++; s.count == txnManyRows {
-		debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), txnMemoryLimit)) // -1 only reads GOMEMLIMIT
+		debug.SetGCPercent(txnGCPercent) // the process exits after this command
 	}
 }
 

@@ -22,7 +22,7 @@ func txnLongRow(i int) txnRow {
 	}}
 }
 
-func TestTxnStoreFitsAMillionRowsInHalfOfItsMemoryLimit(t *testing.T) {
+func TestTxnStoreFitsAMillionRowsIn75MiB(t *testing.T) {
 	const sample = 10_000
 	var s txnStore
 	for i := range sample {
@@ -39,7 +39,7 @@ func TestTxnStoreFitsAMillionRowsInHalfOfItsMemoryLimit(t *testing.T) {
 	for _, chunk := range s.chunks {
 		held += cap(chunk)
 	}
-	require.Less(t, held/sample*maxInputRows, txnMemoryLimit/2)
+	require.Less(t, held/sample*maxInputRows, 75<<20)
 }
 
 func TestTxnStoreEndsARepeatedRowOnce(t *testing.T) {
@@ -69,6 +69,21 @@ func TestTxnStoreEndsARepeatedRowOnce(t *testing.T) {
 		got = append(got, row)
 	}
 	require.Equal(t, rows, got)
+}
+
+func TestTxnStoreReturnsEveryFormOfRowUnchanged(t *testing.T) {
+	for _, id := range []string{"a", " a:b:\n", "\ufeff", "\xff\x00", strings.Repeat("x", 1<<15-1)} {
+		rows, err := txnRowsOfArgs([]string{id, "ktxn1:-1:-1:0:0:e::" + id, "ktxn1:0:0:-1:1798433054097:::" + id})
+		require.NoError(t, err)
+		largest, err := parseTxnFields(id, "9223372036854775807", "32767")
+		require.NoError(t, err)
+		rows = append(rows, txnRow{line: maxInputBytes, txn: largest, result: resultUnknown, detail: id}, txnLongRow(1))
+		var got []txnRow
+		for _, row := range txnStoreOf(rows).all {
+			got = append(got, row)
+		}
+		require.Equal(t, rows, got)
+	}
 }
 
 func TestTxnRowLimitCountsOnlyRows(t *testing.T) {
