@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"time"
 
@@ -119,8 +120,10 @@ func (a *app) printHanging(scope hanging.Scope, report hanging.Report) error {
 	switch {
 	case len(rows) > 0:
 		return exitf(exitFound, "%s in the %s examined", countOf(len(rows), "finding"), examined)
+	case len(report.Gaps) > 0 && report.Examined.Partitions == 0:
+		return errors.New("the scan is incomplete: no partition was examined")
 	case len(report.Gaps) > 0:
-		return fmt.Errorf("nothing hangs in the %s examined, but the scan is incomplete", examined)
+		return fmt.Errorf("the scan is incomplete, with no findings in the %s examined", examined)
 	}
 	a.notef("Nothing hangs in the %s examined.", examined)
 	return nil

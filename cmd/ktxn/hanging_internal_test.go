@@ -136,7 +136,8 @@ func TestHangingNamesWhatItCannotExamine(t *testing.T) {
 	r := k.expect(t, exitFailed, "hanging", "wide", "typo")
 	require.Contains(t, r.stderr, "Not examined: typo: the topic does not exist")
 	require.Contains(t, r.stderr, "Not examined: wide partitions 0-2,4: no leader")
-	require.Contains(t, r.stderr, "nothing hangs in the 1 partition examined, but the scan is incomplete")
+	require.Contains(t, r.stderr, "the scan is incomplete, with no findings in the 1 partition examined")
+	require.Contains(t, k.expect(t, exitFailed, "hanging", "misspelled").stderr, "no partition was examined")
 
 	gaps := decodeLines[hangingGapRow](t, k.expect(t, exitFailed, "hanging", "--group", "typo", "-o", "json").stdout)
 	require.Len(t, gaps, 1)
@@ -283,4 +284,9 @@ func TestDiagnosisRejectsBadArgumentsBeforeConnecting(t *testing.T) {
 	} {
 		require.Contains(t, invocation{}.expect(t, exitUsage, strings.Fields(args)...).stderr, want)
 	}
+}
+
+func TestHangingKeepsAnIDWithSpacesOnOneLine(t *testing.T) {
+	const id = "Source: orders -> Map -> Sink: invoices 3f2b8c1e9d4a4e7b3f2b8c1e9d4a4e7b-12"
+	require.Contains(t, hangingText(hangingPage, []hangingRow{{TransactionalID: id}}), id)
 }

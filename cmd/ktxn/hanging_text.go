@@ -35,11 +35,7 @@ func hangingText(p page, rows []hangingRow) string {
 func hangingParagraph(p page, held []hangingRow) string {
 	var b strings.Builder
 	txn := held[0]
-	title := fmt.Sprintf("Producer ID %d, epoch %d", txn.ProducerID, txn.ProducerEpoch)
-	if txn.TransactionalID != "" {
-		title = fmt.Sprintf("Transactional ID %q, producer ID %d, epoch %d", txn.TransactionalID, txn.ProducerID, txn.ProducerEpoch)
-	}
-	b.WriteString(p.paragraph("", title))
+	b.WriteString(hangingTitle(p, txn))
 	for _, row := range held {
 		place := fmt.Sprintf("%s partition %d at offset %d", row.Topic, row.Partition, row.Offset)
 		if row.Group != "" {
@@ -62,6 +58,15 @@ func hangingParagraph(p page, held []hangingRow) string {
 		b.WriteString(hangingField(p, "outcome", "not proven: "+txn.Evidence))
 	}
 	return b.String() + hangingChoicesText(p, txn.Choices)
+}
+
+// hangingTitle keeps an ID on one line even if it has spaces.
+func hangingTitle(p page, txn hangingRow) string {
+	producer := fmt.Sprintf("ID %d, epoch %d", txn.ProducerID, txn.ProducerEpoch)
+	if txn.TransactionalID == "" {
+		return "Producer " + producer + "\n"
+	}
+	return p.fill("", []string{"Transactional ID", strconv.Quote(txn.TransactionalID) + ",", "producer " + producer})
 }
 
 func hangingField(p page, label, text string) string {

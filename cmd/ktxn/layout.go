@@ -17,6 +17,8 @@ type page int
 const (
 	narrowestPage = 40
 	columnGap     = 2
+
+	firstColumnPercent = 64 // at most, which leaves room for list's STATE in 80 columns
 )
 
 // pageOf returns the page of stdout or stderr. The variable COLUMNS overrides it.
@@ -36,15 +38,19 @@ func (a *app) pageOf(stream io.Writer) page {
 
 // paragraph returns the label and the escaped text, with a final newline. Further lines begin below the text.
 func (p page) paragraph(label, text string) string {
-	text = escape(text)
+	return p.fill(label, strings.Split(escape(text), " "))
+}
+
+// fill is paragraph for words that are already escaped, and may contain spaces.
+func (p page) fill(label string, words []string) string {
 	if p == 0 {
-		return label + text + "\n"
+		return label + strings.Join(words, " ") + "\n"
 	}
 	var b strings.Builder
 	b.WriteString(label)
 	indent := uniseg.StringWidth(label)
 	column := indent
-	for i, word := range strings.Split(text, " ") {
+	for i, word := range words {
 		width := uniseg.StringWidth(word)
 		if column > indent && column+1+width > int(p) {
 			b.WriteString("\n" + strings.Repeat(" ", indent))
@@ -64,6 +70,7 @@ func (p page) paragraph(label, text string) string {
 func pasteLine(command string) string { return "    " + escape(command) + "\n" }
 
 // table lays out rows in aligned columns. The columns that do not fit the page go below their row.
+// A long first cell gets a line of its own, as in df, so that one long ID does not push down the cells of every row.
 type table struct {
 	page   page
 	header []string
@@ -79,7 +86,10 @@ func newTable(p page, header []string) *table {
 // measure must be called for every row before any is formatted.
 func (t *table) measure(cells []string) {
 	for i, cell := range cells {
-		t.widths[i] = max(t.widths[i], uniseg.StringWidth(escape(cell)))
+		width := uniseg.StringWidth(escape(cell))
+		if standsAlone := i == 0 && t.page > 0 && width > int(t.page)*firstColumnPercent/100; !standsAlone {
+			t.widths[i] = max(t.widths[i], width)
+		}
 	}
 }
 
@@ -102,6 +112,8 @@ func (t *table) format(cells []string) string {
 	last := t.fitting() - 1
 	for i, cell := range cells {
 		switch cell = escape(cell); {
+		case i == 0 && last > 0 && uniseg.StringWidth(cell) > t.widths[0]:
+			line.WriteString(cell + "\n" + strings.Repeat(" ", t.widths[0]+columnGap))
 		case i < last:
 			line.WriteString(cell + strings.Repeat(" ", t.widths[i]-uniseg.StringWidth(cell)+columnGap))
 		case i == last:

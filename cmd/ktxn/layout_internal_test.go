@@ -29,6 +29,13 @@ orders-1  aborted
 	}
 }
 
+func TestTableGivesALongIDItsOwnLine(t *testing.T) {
+	var out strings.Builder
+	a, long := &app{stdout: &out, getenv: func(string) string { return "80" }}, strings.Repeat("x", 75)
+	require.NoError(t, printTable(a, []string{long, "short"}, []string{"ID", "STATE"}, func(id string) []string { return []string{id, "Ongoing"} }))
+	require.Equal(t, "ID     STATE\n"+long+"\n       Ongoing\nshort  Ongoing\n", out.String())
+}
+
 func TestParagraphNeverBreaksAWord(t *testing.T) {
 	id := strings.Repeat("x", 50)
 	require.Equal(t, "ID  "+id+"\n    is open\n", page(40).paragraph("ID  ", id+" is open"))

@@ -20,7 +20,7 @@ var (
 	// At a narrow terminal, the last cells are below their row.
 	txnTableOverflow = regexp.MustCompile(`^ +(age: \S+|(partitions:)?( [\w.-]+:[\d,]*)+)$`)
 
-	errTxnTableTooNarrow = errors.New("the table was printed too narrow to have the column STATE; " + txnUseJSON)
+	errTxnTableTooNarrow = errors.New("the table was printed too narrow to have each ID and its STATE on one line; " + txnUseJSON)
 )
 
 // txnTableID returns the cell of an ID. A space at either end would be taken for padding, so it is escaped.
@@ -61,6 +61,8 @@ func (t *txnTable) parse(line string) (none txnsession.PreparedTxn, _ error) {
 		return none, errors.New("it is not a row of the table above it; remove it, or " + txnUseJSON)
 	}
 	switch id, state := strings.TrimRight(m[1], " "), m[4]; {
+	case id == "": // it is on the line above, unless that was edited
+		return none, errTxnTableTooNarrow
 	case hasHash && uniseg.StringWidth(m[1]) > t.idWidth: // the inserted # has shifted the cells
 		return none, nil
 	case hasHash:

@@ -53,6 +53,7 @@ func TestTxnTableIsReadRightOrRejected(t *testing.T) {
 		lines := []string{layout.formatHeader()}
 		for _, cells := range rows {
 			lines = append(lines, layout.format(cells))
+			isPlain = isPlain && !strings.HasPrefix(layout.format(cells), cells[0]+"\n")
 		}
 		got, err := parsedTxnRows(strings.NewReader(strings.Join(lines, "")))
 		if err == nil || isPlain && strings.Contains(lines[0], "STATE") {
