@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -197,4 +198,11 @@ func TestClaimsStatusNamesAMissingACL(t *testing.T) {
 	fetch := deny(kmsg.Fetch)
 	require.Contains(t, k.ktxn(exitFailed, "claims", "status").stderr, `missing READ ACL on topic "ktxn-claims"`)
 	require.Positive(t, fetch.Hits())
+}
+
+func TestClaimsStatusPrintsTheCommandThatCreatesThatLog(t *testing.T) {
+	k := embeddedHangKit(t)
+	_, command, _ := strings.Cut(k.expect(t, exitFound, "claims", "status", "--claim-log", "other").stderr, "\n")
+	k.paste(exitOK, command)
+	require.Contains(t, k.expect(t, exitOK, "claims", "status", "--claim-log", "other").stdout, "1 record,")
 }

@@ -86,10 +86,14 @@ group's generation, last checkpoint and progress. Writes nothing, and exits with
 		} else if log.Exists && log.Unreadable == nil {
 			err = a.printClaimLogStatus(status)
 		}
-		if err == nil && len(status.Problems) > 0 {
-			return exitf(exitFound, "%s", strings.Join(status.Problems, "; also, "))
+		switch {
+		case err != nil || len(status.Problems) == 0:
+			return err
+		case !log.Exists:
+			missing := exitf(exitFound, "claim log %q does not exist; name another with --claim-log, or create it:", *topic)
+			return &remedyError{missing, a.suggestCommand("claims", "create", "--claim-log", *topic)}
 		}
-		return err
+		return exitf(exitFound, "%s", strings.Join(status.Problems, "; also, "))
 	}
 	return cmd
 }
@@ -149,7 +153,7 @@ func (a *app) printClaimLogStatus(s claimLogStatus) error {
 	}
 	field("Claim log", "%s", s.ClaimLog)
 	field("Settings", "%s", s.Settings)
-	field("Size", "%d records, %d bytes, from offset %d to %d", s.Records, s.Bytes, s.StartOffset, s.EndOffset)
+	field("Size", "%s, %d bytes, from offset %d to %d", countOf(int(s.Records), "record"), s.Bytes, s.StartOffset, s.EndOffset)
 	if len(s.OpenClaims) == 0 {
 		field("Open claims", "none")
 	}

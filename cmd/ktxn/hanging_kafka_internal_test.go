@@ -278,15 +278,16 @@ func TestRepairLeavesAnOpenTransactionToItsCommitOnKafka(t *testing.T) {
 	require.Contains(t, k.expect(t, exitOK, "repair", k.topic, "--yes").stderr, "Nothing to repair")
 }
 
-// An older client's write arrives after its abort, and retention deletes the evidence piece by piece.
+// An older client's write arrives after its abort, and then an ACL hides the evidence or retention deletes it.
 func TestRepairOfALateWriteOnKafka(t *testing.T) {
 	t.Parallel()
 	kafkatest.Needs(t, kafkatest.DescribeTransactions)
-	spec := kafkatest.Latest()
+	spec := kafkatest.Secured()
 	spec.Overrides = "transaction.partition.verification.enable=false"
 	c, ctx := kafkatest.Own(t, spec), t.Context()
 	debits, credits := kafkatest.Topic(t, c, 1), kafkatest.Topic(t, c, 1)
-	k := newHangKit(t, c.Seeds(), c.Opts(), credits)
+	k := newHangKit(t, nil, c.Opts(), credits)
+	k.invocation = newSecuredOperator(t, c).invocation
 	debit := func(how kgo.TransactionEndTry) *kgo.Client {
 		w := k.writer("transfers", beforeTV2())
 		k.begin(w, "")
@@ -307,6 +308,17 @@ func TestRepairOfALateWriteOnKafka(t *testing.T) {
 	require.Contains(t, k.expect(t, exitFailed, "repair", credits, "--partition", "0", "--offset", "0", "--commit", "--yes").stdout, "add --producer-stopped")
 
 	debit(kgo.TryCommit) // with the next epoch, like the commit of a TV2 transaction
+	t.Run("a hidden topic prevents proof", func(t *testing.T) {
+		kafkatest.Needs(t, kafkatest.TV2)
+		u, k := newSecuredOperator(t, c), newHangKit(t, nil, c.Opts(), credits)
+		k.createACL(kmsg.CreateACLsRequestCreation{
+			ResourceType: kmsg.ACLResourceTypeTopic, ResourceName: debits, ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
+			Principal: "User:" + u.name, Host: "*", Operation: kmsg.ACLOperationAll, PermissionType: kmsg.ACLPermissionTypeDeny,
+		})
+		u.allow(kmsg.ACLResourceTypeTopic, credits, kmsg.ACLOperationRead) // it waits for the broker, which applies ACLs in order
+		require.Regexp(t, "unproven .*missing DESCRIBE ACL on topic ."+debits, u.expect(t, exitUnknown, "repair", credits, "--yes").stdout)
+		require.Empty(t, k.visible(0))
+	})
 	for _, topic := range []string{debits, credits} {
 		k.purge(topic)
 		require.Empty(t, k.finding(credits).Fix)

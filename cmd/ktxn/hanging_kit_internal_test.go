@@ -247,3 +247,14 @@ func (u securedUser) allow(kind kmsg.ACLResourceType, name string, ops ...kmsg.A
 		require.NoError(u.t, u.c.Allow(u.t.Context(), u.name, kind, name, op))
 	}
 }
+
+// newSecuredOperator has the ACLs that the manual lists for hanging and repair.
+func newSecuredOperator(t *testing.T, c *kafkatest.Cluster) securedUser {
+	t.Helper()
+	u := newSecuredUser(t, c)
+	u.allow(kmsg.ACLResourceTypeTopic, "*", kmsg.ACLOperationRead)
+	u.allow(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)
+	u.allow(kmsg.ACLResourceTypeTransactionalId, "*", kmsg.ACLOperationDescribe)
+	u.allow(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAlter, kmsg.ACLOperationClusterAction) // the latter for older brokers
+	return u
+}

@@ -7,7 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/hanging"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -51,6 +53,23 @@ func TestCommitOfAPreparedTextDoesNotPrompt(t *testing.T) {
 		require.NoError(t, dropped.SendOffsets(k.Ctx(), read, group))
 		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", "--yes", k.describe(dropped.id).Prepared.String()))
 	})
+}
+
+// Before TV2, Prepare has no witness for such a transaction either.
+func TestHangingsCommitOfOnlyOffsetsNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	kafkatest.Needs(t, kafkatest.DescribeTransactions)
+	c, id := kafkatest.Shared(t, kafkatest.TV0()), kafkatest.UniqueID(t)
+	k := newHangKit(t, c.Seeds(), c.Opts(), kafkatest.Topic(t, c, 1))
+	k.sendOffset(k.openSession(id), id, k.topic)
+	commit := k.choice(k.finding("--group", id, k.topic, "--older-than", "0"), hanging.Commit)
+
+	require.Contains(t, invocation{}.expect(t, exitFailed, strings.Fields(commit)[1:]...).stderr, "not confirmed")
+	require.Regexp(t, `(?s)\[y/N\].*committed: 1`, k.paste(exitOK, commit).stderr)
+}
+
+func TestCommitOfAnIDSaysWhatItTakes(t *testing.T) {
+	require.Contains(t, invocation{}.expect(t, exitUsage, "commit", "orders-0").stderr, "not a transactional ID")
 }
 
 func TestCommitWarnsOfUnpreparedRowsAndEmptyInput(t *testing.T) {

@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"strconv"
 	"strings"
 	"time"
@@ -54,6 +56,9 @@ it needs a confirmation or --yes. In a file or on stdin, it causes a warning.
 
 func (a *app) commitFile(ctx context.Context, path string, flags changeFlags) error {
 	rows, err := a.readTxnRows(ctx, path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w; commit takes a file or a PreparedTxn text, not a transactional ID", err)
+	}
 	if err != nil {
 		return err
 	}
