@@ -76,5 +76,5 @@ func (id identity) printCredentials(ctx context.Context, w io.Writer) error {
 	if found.CanExpire {
 		response.Expiration = &found.Expires
 	}
-	return json.NewEncoder(w).Encode(response)
+	return json.NewEncoder(w).Encode(response) //nolint:gosec // printing the secret is the purpose
 }

@@ -21,13 +21,16 @@ const (
 	firstColumnPercent = 64 // at most, which leaves room for list's STATE in 80 columns
 )
 
-// pageOf returns the page of stdout or stderr. The variable COLUMNS overrides it.
+// pageOf returns the page of stdout or stderr. COLUMNS does not apply to a pipe, because a script may inherit it.
 func (a *app) pageOf(stream io.Writer) page {
+	f, isFile := stream.(*os.File)
+	if isFile && !isTerminal(f) {
+		return 0
+	}
 	if columns, err := strconv.Atoi(a.getenv("COLUMNS")); err == nil && columns > 0 {
 		return page(max(columns, narrowestPage))
 	}
-	f, ok := stream.(*os.File)
-	if !ok || !isTerminal(f) {
+	if !isFile {
 		return 0
 	}
 	if columns, _, err := term.GetSize(int(f.Fd())); err == nil && columns > 0 {

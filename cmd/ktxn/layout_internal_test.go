@@ -1,6 +1,7 @@
 package main
 
 import (
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -11,13 +12,13 @@ import (
 )
 
 func TestTableFitsThePageWithoutLosingText(t *testing.T) {
-	rows := [][]string{{"注文-0", "committed", "-"}, {"orders-1", "aborted", "the coordinator reports CompleteAbort for\tit"}}
+	rows := [][]string{{"주문-0", "committed", "-"}, {"orders-1", "aborted", "the coordinator reports CompleteAbort for\tit"}}
 	const whole = `ID        RESULT     DETAIL
-注文-0    committed  -
+주문-0    committed  -
 orders-1  aborted    the coordinator reports CompleteAbort for\tit
 `
 	for columns, want := range map[string]string{"": whole, "66": whole, "40": `ID        RESULT
-注文-0    committed
+주문-0    committed
 orders-1  aborted
   detail: the coordinator reports
           CompleteAbort for\tit
@@ -34,6 +35,14 @@ func TestTableGivesALongIDItsOwnLine(t *testing.T) {
 	a, long := &app{stdout: &out, getenv: func(string) string { return "80" }}, strings.Repeat("x", 75)
 	require.NoError(t, printTable(a, []string{long, "short"}, []string{"ID", "STATE"}, func(id string) []string { return []string{id, "Ongoing"} }))
 	require.Equal(t, "ID     STATE\n"+long+"\n       Ongoing\nshort  Ongoing\n", out.String())
+}
+
+func TestPipeIgnoresCOLUMNS(t *testing.T) {
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer r.Close()
+	defer w.Close()
+	require.Zero(t, (&app{getenv: func(string) string { return "80" }}).pageOf(w))
 }
 
 func TestParagraphNeverBreaksAWord(t *testing.T) {

@@ -128,7 +128,7 @@ func (e *endpoint) adviceFor(err error) string {
 	case isDialError(err):
 		return "check the host and port, and that the broker is running"
 	case errors.Is(err, errSilentBroker):
-		return fmt.Sprintf("check the host and port, firewalls, and that the listener's security protocol is %s", e.config.Protocol())
+		return "check the host and port, firewalls, and that the listener's security protocol is " + e.config.Protocol()
 	}
 	return e.config.Advice(err)
 }

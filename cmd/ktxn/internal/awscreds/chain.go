@@ -32,6 +32,8 @@ type Chain struct {
 }
 
 // credentials has the JSON format of a credential_process.
+//
+//nolint:tagliatelle // the names are AWS's
 type credentials struct {
 	AccessKeyID     string    `json:"AccessKeyId"`
 	SecretAccessKey string    `json:"SecretAccessKey"`

@@ -88,8 +88,9 @@ func (s *settings) systemProperties() map[string]string {
 
 // expandSystemProperties replaces ${name} in a login file's options.
 func (s *settings) expandSystemProperties(options map[string]string) {
-	var pairs []string
-	for name, value := range s.systemProperties() {
+	properties := s.systemProperties()
+	pairs := make([]string, 0, 2*len(properties))
+	for name, value := range properties {
 		pairs = append(pairs, "${"+name+"}", value)
 	}
 	replacer := strings.NewReplacer(pairs...)

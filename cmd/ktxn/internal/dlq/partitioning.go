@@ -29,7 +29,7 @@ var hashers = [...]kgo.PartitionerHasher{
 	func(key []byte, partitions int) int { return int(crc32.ChecksumIEEE(key) % uint32(partitions)) },
 	kgo.SaramaCompatHasher(func(key []byte) uint32 {
 		h := fnv.New32a()
-		h.Write(key)
+		_, _ = h.Write(key)
 		return h.Sum32()
 	}),
 }
