@@ -11,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
 // A replayed record has a new offset, so an inbox alone would apply it again.
@@ -38,6 +39,8 @@ func TestReplayForOneServiceHasEachEffectOnceInBoth(t *testing.T) {
 			ships := shipping.start(shipping.handler(apply))
 			billing.start(billing.handler(failing(inbox.Reject(errBad), 3, 8, 9))).finish()
 			require.ElementsMatch(t, []int{3, 8, 9}, billing.committed(billing.letters))
+			_, err := readback.GroupOffset(t.Context(), billing.raw, billing.group, orders) // waits for a consumer group's marker
+			require.NoError(t, err)
 
 			out, err := exec.CommandContext(t.Context(), ktxn, "--brokers", strings.Join(c.Seeds(), ","), "dlq", "replay", billing.letters).CombinedOutput()
 			require.NoError(t, err, "%s", out)
