@@ -300,6 +300,7 @@ func TestChecksCostAHealthyLoopNoStatementOnPostgres(t *testing.T) {
 	onLoop(t, postgres, func(k *loopKit) {
 		k.configure(inbox.TrimEvery(0))
 		loop := k.start(k.handler(ignore))
+		loop.awaitStart()
 		require.NoError(k, loop.feed(1))
 		all := k.faults.Inject(sqlfault.Fault{Match: "inbox", Times: sqlfault.Forever})
 		for range 5 {

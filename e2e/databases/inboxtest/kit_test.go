@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 	_ "modernc.org/sqlite"
 
@@ -347,6 +348,13 @@ func (k *loopKit) start(h txnloop.Handler, opts ...txnloop.Opt) running {
 		}
 	})
 	return r
+}
+
+// awaitStart returns once the member of a new group and the inbox's first check have both asked for its offsets.
+// A check that came after a commit would go on to query the database.
+func (r running) awaitStart() {
+	r.k.Helper()
+	r.k.await("the first check", func() bool { return r.k.cluster.Requests(int16(kmsg.OffsetFetch)) >= 2 })
 }
 
 func (r running) awaitRecords(n int) {

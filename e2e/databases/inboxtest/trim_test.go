@@ -217,7 +217,6 @@ func TestTrimKeepsMarksAfterAnError(t *testing.T) {
 func TestBackgroundTrimLogsAPanicAndContinues(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.configure(inbox.KeepFor(0), inbox.TrimEvery(10*time.Millisecond))
-		k.produce(1)
 		var mustPanic atomic.Bool
 		loop := k.start(inbox.Handler(k.box, func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
 			if mustPanic.Swap(false) {
@@ -225,6 +224,8 @@ func TestBackgroundTrimLogsAPanicAndContinues(t *testing.T) {
 			}
 			return inbox.SQL(k.db)(ctx)
 		}, apply))
+		loop.awaitStart()
+		k.produce(1)
 		loop.awaitRecords(1)
 		mustPanic.Store(true) // only the trimming begins transactions now
 		k.awaitLine("cannot trim marks[group billing err the handler panicked: bug in Begin")
