@@ -144,7 +144,10 @@ func TestTransactionsAreSmallForAWhileAfterAConflict(t *testing.T) {
 
 func TestLockThatOutlastsHandlerTimeoutMakesNoDeadLetter(t *testing.T) {
 	onLoop(t, except(dbtest.SQLite), func(k *loopKit) {
-		migration := k.lockRow()
+		migration, timeout := k.lockRow(), 6*time.Second
+		if k.d.Kind == dbtest.Postgres { // a retry waits half of it for the lock, and may stall only for the rest
+			timeout = 20 * time.Second
+		}
 		k.produce(3)
 		loop := k.start(k.handler(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
 			if number(r) == 0 {
@@ -153,7 +156,7 @@ func TestLockThatOutlastsHandlerTimeoutMakesNoDeadLetter(t *testing.T) {
 				}
 			}
 			return apply(ctx, tx, r)
-		}), txnloop.HandlerTimeout(6*time.Second), txnloop.RetryFor(0))
+		}), txnloop.HandlerTimeout(timeout), txnloop.RetryFor(0))
 		k.await("a lock timeout", func() bool {
 			return len(k.failed("55P03"))+len(k.failed("Error 1205")) > 0 || len(k.failed("HandlerTimeout")) > 2
 		})
