@@ -2,6 +2,7 @@
 package inboxtest_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -227,6 +228,7 @@ type loopKit struct {
 	raw                  *kgo.Client
 	in, letters          string
 	isShare              bool
+	claimLog             string // connect sets the default
 	partitions, produced int
 
 	mu       sync.Mutex
@@ -263,7 +265,8 @@ func (k *loopKit) connect(opts []kgo.Opt) {
 	require.NoError(k, err)
 	k.Cleanup(k.raw.Close)
 	if k.isShare {
-		require.NoError(k, shareconsumer.CreateClaimLog(k.Context(), k.nc, "ktxn-claims", nil))
+		k.claimLog = cmp.Or(k.claimLog, "ktxn-claims")
+		require.NoError(k, shareconsumer.CreateClaimLog(k.Context(), k.nc, k.claimLog, nil))
 		require.NoError(k, shareconsumer.SetGroupConfig(k.Context(), k.nc, k.group,
 			map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}))
 	}
@@ -328,7 +331,7 @@ func (k *loopKit) start(h txnloop.Handler, opts ...txnloop.Opt) running {
 	fast := []kgo.Opt{kgo.HeartbeatInterval(200 * time.Millisecond), kgo.FetchMaxWait(200 * time.Millisecond)}
 	source := txnloop.ConsumerGroup(k.group, []string{k.in}, append(fast, k.groupOpts...)...)
 	if k.isShare {
-		source = txnloop.ShareGroup(k.group, []string{k.in})
+		source = txnloop.ShareGroup(k.group, []string{k.in}, shareconsumer.ClaimLog(k.claimLog))
 	}
 	loop, err := txnloop.New(k.nc, source, h, append([]txnloop.Opt{txnloop.DeadLetters(k.letters)}, opts...)...)
 	require.NoError(k, err)

@@ -30,6 +30,7 @@ func TestReplayForOneServiceHasEachEffectOnceInBoth(t *testing.T) {
 			service := func(isShare bool) *loopKit {
 				k := &loopKit{kit: newKit(t, dbtest.New(t, dbtest.Postgres)), isShare: isShare, partitions: 2}
 				k.group, k.in, k.letters = kafkatest.UniqueID(t), orders, kafkatest.Topic(t, c, 1)
+				k.claimLog = kafkatest.UniqueID(t) // other packages expect this cluster to lack the default one
 				k.connect(c.Opts())
 				k.configure()
 				return k
