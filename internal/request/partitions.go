@@ -99,3 +99,17 @@ func StableOffsetFetch(group string, topics ...Topic) *kmsg.OffsetFetchRequest {
 	req.RequireStable = true
 	return req
 }
+
+// StableOffsetFetchOfGroups is [StableOffsetFetch] for several groups. kgo splits it for versions before 8.
+func StableOffsetFetchOfGroups(groups map[string][]Topic) *kmsg.OffsetFetchRequest {
+	req := StableOffsetFetch("")
+	for group, topics := range groups {
+		g := kmsg.NewOffsetFetchRequestGroup()
+		g.Group = group
+		for _, t := range topics {
+			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Name, Partitions: t.Partitions})
+		}
+		req.Groups = append(req.Groups, g)
+	}
+	return req
+}

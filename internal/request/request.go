@@ -32,6 +32,13 @@ func MetadataByID(ids ...[16]byte) *kmsg.MetadataRequest {
 	return req
 }
 
+// DescribeCluster requests the operations on the cluster that the principal is authorized for.
+func DescribeCluster() *kmsg.DescribeClusterRequest {
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeClusterAuthorizedOperations = true
+	return req
+}
+
 // DescribeConfigs requests the given keys of each named resource, or all keys if keys is nil.
 func DescribeConfigs(kind kmsg.ConfigResourceType, names []string, keys ...string) *kmsg.DescribeConfigsRequest {
 	req := kmsg.NewPtrDescribeConfigsRequest()

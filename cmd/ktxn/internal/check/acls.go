@@ -147,11 +147,7 @@ func (c *checker) checkRepairACLs(ctx context.Context) {
 		c.acl(kmsg.ACLOperationRead, topicResource("__consumer_offsets"), c.describeTopic(ctx, "__consumer_offsets").permits(kmsg.ACLOperationRead), inexact)
 	}
 	resp, err := c.send(ctx, transport.Call{
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrDescribeClusterRequest()
-			req.IncludeClusterAuthorizedOperations = true
-			return req
-		},
+		New:  func() kmsg.Request { return request.DescribeCluster() },
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.DescribeClusterResponse).ErrorCode, "" },
 	})
 	if err == nil {

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // Groups are the consumer groups and share groups of a cluster.
@@ -80,9 +82,7 @@ func isAuthError(err error) bool {
 
 // isClusterHidden reports that DESCRIBE on the cluster is missing. ListGroups then omits groups silently.
 func isClusterHidden(ctx context.Context, cl *kgo.Client) bool {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeClusterAuthorizedOperations = true
-	resp, err := req.RequestWith(ctx, cl)
+	resp, err := request.DescribeCluster().RequestWith(ctx, cl)
 	// The operations are negative if the broker does not report them.
 	return err == nil && resp.ClusterAuthorizedOperations >= 0 && resp.ClusterAuthorizedOperations&(1<<kmsg.ACLOperationDescribe) == 0
 }

@@ -120,16 +120,11 @@ func (c *Cluster) listGroups(ctx context.Context) ([]string, error) {
 // fetchPending omits the groups that have neither a committed nor a pending offset for their partitions, and those
 // that the principal may not describe. It names the partitions, because a coordinator lists only committed offsets.
 func (c *Cluster) fetchPending(ctx context.Context, asked pendingOffsets) (found pendingOffsets, failed error) {
-	req := kmsg.NewPtrOffsetFetchRequest()
-	req.RequireStable = true
+	groups := make(map[string][]request.Topic, len(asked))
 	for group, parts := range asked {
-		g := kmsg.NewOffsetFetchRequestGroup()
-		g.Group = group
-		for _, t := range byTopic(parts) {
-			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Name, Partitions: t.Partitions})
-		}
-		req.Groups = append(req.Groups, g)
+		groups[group] = byTopic(parts)
 	}
+	req := request.StableOffsetFetchOfGroups(groups)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	fail := func(err error) {
