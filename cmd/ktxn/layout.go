@@ -1,7 +1,9 @@
 package main
 
 import (
+	"fmt"
 	"io"
+	"iter"
 	"os"
 	"strconv"
 	"strings"
@@ -78,6 +80,18 @@ type table struct {
 	page   page
 	header []string
 	widths []int
+}
+
+// writeTable reads rows twice, so that it need not hold the text of a million.
+func writeTable[T any](w io.Writer, p page, rows iter.Seq[T], header []string, cells func(T) []string) {
+	t := newTable(p, header)
+	for row := range rows {
+		t.measure(cells(row))
+	}
+	fmt.Fprint(w, t.formatHeader())
+	for row := range rows {
+		fmt.Fprint(w, t.format(cells(row)))
+	}
 }
 
 func newTable(p page, header []string) *table {

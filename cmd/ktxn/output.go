@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -64,26 +66,23 @@ func printJSON[T any](w io.Writer, v T) error {
 	return err
 }
 
-// printTable writes rows as aligned columns, or each as a JSON object. It calls cells twice for each row, so
-// that it need not hold the text of a million rows.
+// printTable writes rows as aligned columns, or each as a JSON object.
 func printTable[T any](a *app, rows []T, header []string, cells func(T) []string) error {
+	return printTableSeq(a, slices.Values(rows), header, cells)
+}
+
+// printTableSeq is printTable for rows that are too many for a slice.
+func printTableSeq[T any](a *app, rows iter.Seq[T], header []string, cells func(T) []string) error {
 	out := bufio.NewWriter(a.stdout)
 	if a.format == formatJSON {
-		for _, row := range rows {
+		for row := range rows {
 			if err := printJSON(out, row); err != nil {
 				return err
 			}
 		}
 		return out.Flush()
 	}
-	t := newTable(a.pageOf(a.stdout), header)
-	for _, row := range rows {
-		t.measure(cells(row))
-	}
-	fmt.Fprint(out, t.formatHeader())
-	for _, row := range rows {
-		fmt.Fprint(out, t.format(cells(row)))
-	}
+	writeTable(out, a.pageOf(a.stdout), rows, header, cells)
 	return out.Flush()
 }
 

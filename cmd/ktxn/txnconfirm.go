@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -60,7 +61,6 @@ func (a *app) confirmAbort(ctx context.Context, flags changeFlags, rows *txnStor
 // printPendingTxns shows the first transactions that a prompt is about.
 func (a *app) printPendingTxns(rows *txnStore) {
 	const maxListed = 20
-	t := newTable(a.pageOf(a.stderr), []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "OPEN SINCE"})
 	var listed [][]string
 	for i, row := range rows.all {
 		if row.result != resultPending || rows.isRepeat(i) {
@@ -68,18 +68,14 @@ func (a *app) printPendingTxns(rows *txnStore) {
 		}
 		p, since := row.txn, "-"
 		if p.StartMillis > 0 {
-			since = time.UnixMilli(p.StartMillis).UTC().Format(time.RFC3339)
+			since = recordTime(time.UnixMilli(p.StartMillis))
 		}
 		cells := []string{p.TransactionalID, strconv.FormatInt(p.ProducerID, 10), strconv.Itoa(int(p.ProducerEpoch)), since}
-		t.measure(cells)
 		if listed = append(listed, cells); len(listed) == maxListed {
 			break
 		}
 	}
-	fmt.Fprint(a.stderr, t.formatHeader())
-	for _, cells := range listed {
-		fmt.Fprint(a.stderr, t.format(cells))
-	}
+	writeTable(a.stderr, a.pageOf(a.stderr), slices.Values(listed), []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "OPEN SINCE"}, slices.Clone)
 	if more := rows.pending - len(listed); more > 0 {
 		a.notef("and %d more, which --dry-run lists", more)
 	}

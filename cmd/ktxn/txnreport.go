@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -50,26 +49,11 @@ func (r endReport) cells() []string {
 	return cells
 }
 
-// printEndReports is printTable for rows that are too many for a slice.
 func (a *app) printEndReports(rows *txnStore, wanted endResult) error {
-	out := bufio.NewWriter(a.stdout)
-	if a.format == formatJSON {
-		for _, row := range rows.all {
-			if err := printJSON(out, row.report(wanted)); err != nil {
-				return err
-			}
-		}
-		return out.Flush()
+	reports := func(yield func(endReport) bool) {
+		rows.all(func(_ int, row txnRow) bool { return yield(row.report(wanted)) })
 	}
-	t := newTable(a.pageOf(a.stdout), []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "RESULT", "DETAIL"})
-	for _, row := range rows.all {
-		t.measure(row.report(wanted).cells())
-	}
-	fmt.Fprint(out, t.formatHeader())
-	for _, row := range rows.all {
-		fmt.Fprint(out, t.format(row.report(wanted).cells()))
-	}
-	return out.Flush()
+	return printTableSeq(a, reports, []string{"TRANSACTIONAL ID", "PRODUCER ID", "EPOCH", "RESULT", "DETAIL"}, endReport.cells)
 }
 
 // printEndResults prints the rows and a summary, which is returned as an error unless all have succeeded.
