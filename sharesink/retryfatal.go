@@ -2,8 +2,6 @@ package sharesink
 
 import (
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -34,7 +32,7 @@ func (r *runner) applyRetryFatal(op string, v verdict) verdict {
 // logFatalRetry logs a fatal error at most once a minute. Unlike a retriable one, it may need an operator.
 // recs is empty if it is unknown which records have caused it.
 func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err error) {
-	if !r.fatalLog.allow() {
+	if r.warnings.Level("fatal") == kgo.LogLevelDebug {
 		return
 	}
 	keyvals := []any{"worker", r.cfg.Name, "task", r.id, "op", op, "err", err}
@@ -47,20 +45,4 @@ func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err erro
 	}
 	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; fix the cause or set a dead-letter topic; "+
 		"each restart counts toward their delivery limit", keyvals...)
-}
-
-// oncePerMinute limits a log message.
-type oncePerMinute struct {
-	mu   sync.Mutex
-	last time.Time
-}
-
-func (o *oncePerMinute) allow() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if time.Since(o.last) < time.Minute {
-		return false
-	}
-	o.last = time.Now()
-	return true
 }

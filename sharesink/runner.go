@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -54,7 +55,7 @@ type runner struct {
 	sawRedelivery atomic.Bool // see waitsFor
 
 	retries  retryLog
-	fatalLog oncePerMinute
+	warnings transport.Warnings
 }
 
 // run runs the task until stop is done or it fails permanently.
