@@ -339,6 +339,7 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 		return // it belongs to the writer
 	}
 	s.markers = s.tc.NewMarkers(node, s.id, t.began, s.markers)
+	s.confirmation = confirmation{of: t.ident}
 	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
 		s.adoptLocked(identity{ID: resp.ProducerID, Epoch: resp.ProducerEpoch})
 	} else if t.tv2() {

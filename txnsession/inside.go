@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/ledger"
 	"github.com/ktxn/ktxn/internal/shareack"
@@ -94,10 +95,19 @@ type (
 
 func (txnOpener) Open(t *Txn) *txnInside { return (*txnInside)(t) }
 
+// Register adds partitions that the participant owns to a TV2 transaction, in one request. It calls queued for
+// them, and again after it has waited. The participant must send no first batch meanwhile.
+func (t *txnInside) Register(ctx context.Context, queued func() coordinator.Leaders) coordinator.Registration {
+	return t.t.registerWide(ctx, queued)
+}
+
 // AnnounceWrite reports a write that is queued behind another call of Own, so that all the transaction's
 // topics are checked for lost markers together. Otherwise a transaction that fails in its first topic would
 // hide the others from the next Begin, and fail once for each. It does not block.
 func (t *txnInside) AnnounceWrite(topic string) { t.t.ledger.Announce(topic) }
+
+// SuspectsMarker reports whether Own may wait until the partition has a leader. It does not block.
+func (t *txnInside) SuspectsMarker(key partition) bool { return t.t.suspectsMarker(key) }
 
 // DroppedWrite is like AnnounceWrite, for a record that was dropped before its call of Own.
 func (t *txnInside) DroppedWrite(topic string) { t.t.ledger.Dropped(topic) }

@@ -12,14 +12,15 @@ import (
 // background, and the first Produce or SendOffsets waits up to 1 s for the markers.
 // internal/transport/markerpace.go times the polls. There are none:
 //
-//   - if the session begins no further transaction, as in a committer;
+//   - if the session begins no further transaction, as in a committer, unless the last one was wide and its
+//     markers need a confirmation (lostmarker.go);
 //   - if the previous transaction ended much longer ago than markers take, and at least 100 ms ago;
 //   - before TV2, unless many sessions can share a poll;
 //   - in txnloop, which alternates between two IDs, unless it writes ahead (internal/committer).
 //
 // A write may guess that the markers are written, but Pool.Acquire guarantees it and so never guesses.
 // Its poll also covers the pool's idle IDs. With long round trips, a busy pool starts polling at
-// Release.
+// Release. Pool.Do promises nothing about markers, and waits like any session.
 //
 // These alternatives were rejected:
 //

@@ -3,6 +3,8 @@ package txnsession
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/coordinator"
@@ -137,6 +139,59 @@ var ledgerVerdicts = [...]ledger.Verdict{
 // expectMarkersLocked enters the markers of t, which has ended. s.mu is held.
 func (t *transaction) expectMarkersLocked() {
 	t.ledger.End(ledgerVerdicts[t.verdict], t.stored.StartMillis, t.s.seqs)
+	if t.isWide { // the next one probably is too
+		t.s.startConfirmationLocked()
+	}
+}
+
+// confirmLimit bounds a confirmation.
+const confirmLimit = 2 * time.Second
+
+// confirmation is the one call of [ledger.Handle.Confirm] for a transaction's markers.
+type confirmation struct {
+	of   identity
+	done chan struct{} // nil until it starts
+}
+
+// startConfirmationLocked returns a channel that is closed when the confirmation of the last transaction is over, or
+// nil if there is none.
+func (s *Session) startConfirmationLocked() <-chan struct{} {
+	if c := &s.confirmation; c.done == nil && s.markers != nil && !s.closeBegun {
+		c.done = make(chan struct{})
+		c, markers := *c, s.markers
+		s.work.Go(func() {
+			defer close(c.done)
+			ctx, cancel := context.WithTimeout(s.closing, confirmLimit)
+			defer cancel()
+			s.ledger.Confirm(ctx, c.of, markers)
+		})
+	}
+	return s.confirmation.done
+}
+
+// confirmMarkers starts to confirm the previous markers, if any in the partitions may be lost. The function that it
+// returns waits for that, and removes the partitions whose markers are still unconfirmed.
+func (t *transaction) confirmMarkers(ctx context.Context, in coordinator.Leaders) (confirmed func([]partition) []partition) {
+	s := t.s
+	isExpected := func(key partition) bool {
+		expected, _ := t.ledger.Expects(key)
+		return expected
+	}
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(in)), isExpected) || !s.tc.Repairs(ctx, s.id) {
+		return func(keys []partition) []partition { return keys }
+	}
+	s.mu.Lock()
+	done := s.startConfirmationLocked()
+	s.mu.Unlock()
+	return func(keys []partition) []partition {
+		_ = await(ctx, done) // the ledger has the result
+		return slices.DeleteFunc(keys, isExpected)
+	}
+}
+
+func (t *transaction) suspectsMarker(key partition) bool {
+	_, isSuspect := t.ledger.Expects(key)
+	return isSuspect
 }
 
 // repairer implements [ledger.Session], whose methods must not become part of Session's API.

@@ -173,7 +173,10 @@ func (p *Pool) Initialize(ctx context.Context) error {
 // Where the broker does not distinguish a transaction timeout from a takeover, as
 // before Kafka 3.0, either stops the pool with [IsFatal] alone: create a new pool,
 // unless another process uses the prefix.
-func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
+func (p *Pool) Acquire(ctx context.Context) (*Session, error) { return p.acquire(ctx, true) }
+
+// acquire confirms the session's markers only if asked to. Otherwise its first write waits for them, as in any session.
+func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
 	for {
 		if err := p.checkAcquire(ctx); err != nil {
 			return nil, err
@@ -186,10 +189,10 @@ func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 			continue
 		}
 		// The last user may have closed the session after releasing it.
-		if ctx.Err() == nil && s.awaitMarkers(ctx) == nil && s.isIdle() && p.lending.Err() == nil {
+		if ctx.Err() == nil && (!confirms || s.awaitMarkers(ctx) == nil) && s.isIdle() && p.lending.Err() == nil {
 			return s, nil
 		}
-		p.Release(s)
+		p.release(s, confirms)
 	}
 }
 
@@ -284,7 +287,10 @@ func (p *Pool) usageLocked() string {
 // Release ignores nil, and sessions that are not acquired from this pool at the
 // time. Still, release only once: a second call would take the session from
 // whoever has acquired it in between.
-func (p *Pool) Release(s *Session) {
+func (p *Pool) Release(s *Session) { p.release(s, true) }
+
+// release takes whether the session's next user is likely to confirm its markers.
+func (p *Pool) release(s *Session, confirms bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	id := p.lent[s]
@@ -293,7 +299,7 @@ func (p *Pool) Release(s *Session) {
 	case id == nil, p.closeBegun:
 	case s.isIdle():
 		s.lastMarkers().AddToNextDescribe() // one Acquire's DescribeTransactions then serves later ones too
-		if len(p.lent) > 0 {
+		if confirms && len(p.lent) > 0 {
 			s.lastMarkers().WatchIfDistant() // the session will be needed soon
 		}
 		p.idle <- id

@@ -27,11 +27,11 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 	if fn == nil {
 		return &Error{Op: "do", Err: errors.New("the function is nil"), flags: isNeverSent}
 	}
-	s, err := p.Acquire(ctx)
+	s, err := p.acquire(ctx, false)
 	if err != nil {
 		return err
 	}
-	defer p.Release(s)
+	defer p.release(s, false)
 	if err := s.Begin(ctx); err != nil {
 		return err
 	}

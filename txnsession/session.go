@@ -69,9 +69,11 @@ type Session struct {
 	txnVersion int16 // transaction.version at the last Initialize or Begin
 	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
 
-	txn        *transaction       // the open one, or the last
-	markers    *transport.Markers // of the last transaction; nil: there is nothing to wait for
-	heartbeats heartbeats
+	txn              *transaction       // the open one, or the last
+	markers          *transport.Markers // of the last transaction; nil: there is nothing to wait for
+	confirmation     confirmation       // of those markers
+	registerFailures registerFailures
+	heartbeats       heartbeats
 
 	claimTimeout time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
 	consumer     *kgo.Client   // the last one that checkConsumer has accepted

@@ -40,6 +40,7 @@ type transaction struct {
 	registered   bool                    // a response confirmed the registration
 	registeredAt time.Time               // when the first one did, before TV2
 	registrar    int32                   // the node that confirmed it, before TV2; -1: none
+	isWide       bool                    // it has tried to register the partitions of several leaders, under TV2
 	failed       bool                    // it has been in an abortable error state
 	prepared     bool                    // another process may commit or abort it
 	resumed      bool                    // built from a PreparedTxn, so the ID may have later transactions

@@ -83,6 +83,7 @@ type Client struct {
 	shared        rounds[sharedKey, exchange]
 	describes     describeBatches
 	markerPollers sync.Map // node ID to *markerPoller
+	produceTimes  produceTimes
 	versions      versionCache
 	topics        topicCache
 	brokerMetas   sync.Map // node ID to kgo.BrokerMetadata

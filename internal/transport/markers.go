@@ -33,6 +33,7 @@ type Markers struct {
 	slack      time.Duration // how long a poll may be delayed so that others can share it
 	ended      time.Time     // when the EndTxn response arrived
 	isOver     atomic.Bool   // the wait
+	isSeen     atomic.Bool   // a poll has shown that the transaction is complete
 
 	// The following fields are guarded by poller.mu.
 	done       chan struct{} // closed when the wait is over; nil until somebody waits
@@ -92,6 +93,17 @@ func (m *Markers) WatchIfRecent() {
 func (m *Markers) Confirm(ctx, other context.Context) error {
 	m.ifPending((*markerPoller).watch)
 	return m.wait(ctx, other, nil)
+}
+
+// SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
+// the other waits, it takes no failed poll for a yes. It does not affect them.
+func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
+	if !m.isSeen.Load() {
+		m = &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
+		defer m.Drop()
+		_ = m.Confirm(ctx, ctx) // isSeen has the result
+	}
+	return m.poller.node, m.isSeen.Load()
 }
 
 // AddToNextDescribe includes m in the next DescribeTransactions sent for other markers, if
@@ -235,7 +247,8 @@ func (p *markerPoller) run() {
 		sentAt := time.Now()
 		var deadline time.Time
 		if due, deadline = p.appendDue(due[:0], sentAt); len(due) > 0 {
-			p.applyPoll(due, sentAt, p.poll(due, deadline))
+			missing, complete := p.poll(due, deadline)
+			p.applyPoll(due, sentAt, missing, complete)
 		}
 	}
 }
@@ -279,15 +292,17 @@ func (p *markerPoller) appendDue(due []*Markers, now time.Time) ([]*Markers, tim
 }
 
 // poll returns the sorted IDs whose markers are missing: all of them if the deadline
-// expires, and none on any other error. It uses the lookup lane to avoid queuing behind an
-// EndTxn.
-func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []string) {
+// expires, and none on any other error. complete has those that the coordinator has described
+// otherwise. It uses the lookup lane to avoid queuing behind an EndTxn.
+func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing, complete []string) {
 	ctx, cancel := context.WithDeadline(p.c.ctx, deadline)
 	defer cancel()
 	ids := make([]string, len(due))
 	for i, m := range due {
 		ids[i] = m.id
 	}
+	slices.Sort(ids)
+	ids = slices.Compact(ids) // see SeeComplete
 	req := request.DescribeTransactions(ids...)
 	res := p.c.lookup.Do(ctx, Call{
 		Target: Node(p.node),
@@ -302,15 +317,18 @@ func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing []strin
 		for i := range states {
 			if strings.HasPrefix(states[i].State, "Prepare") {
 				missing = append(missing, states[i].TransactionalID)
+			} else if states[i].ErrorCode == 0 {
+				complete = append(complete, states[i].TransactionalID)
 			}
 		}
 	}
 	slices.Sort(missing)
-	return missing
+	slices.Sort(complete)
+	return missing, complete
 }
 
 // applyPoll completes the waits for markers that are no longer missing.
-func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing []string) {
+func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, complete []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pace.learnRoundTrip(time.Since(sentAt))
@@ -319,6 +337,8 @@ func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing []str
 			m.misses++
 			m.missingFor = sentAt.Sub(m.ended)
 		} else if m.Pending() {
+			_, isComplete := slices.BinarySearch(complete, m.id)
+			m.isSeen.Store(isComplete)
 			p.pace.learn(m.missingFor, sentAt.Sub(m.ended))
 			m.finish()
 		}

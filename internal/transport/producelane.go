@@ -41,6 +41,7 @@ func (l *ProduceLane) Produce(node int32, req kmsg.Request, written func(), done
 			t.OnWritten(written)
 		}
 		lc, resp, err := l.send(node, t)
+		l.c.produceTimes.note(node, err == nil)
 		if err != nil {
 			err = l.failure(lc, node, t, sendError(err))
 		}

@@ -21,10 +21,11 @@ type Topic struct {
 
 // Partition is one partition of a Topic.
 type Partition struct {
-	Leader      int32 // -1: none
-	LeaderEpoch int32 // -1: unknown
-	InSync      bool  // all of its replicas are
-	Err         error
+	Leader        int32 // -1: none
+	LeaderEpoch   int32 // -1: unknown
+	InSync        bool  // all of its replicas are
+	LacksMajority bool  // at most half of them are
+	Err           error
 }
 
 // topicCache caches metadata for the topics in use. Reads are lock-free, and an entry's

@@ -16,7 +16,8 @@
 //  2. partitioner.go: the partitioner chooses a partition, and the record is
 //     encoded into the partition's open batch (batch.go, encode.go).
 //  3. own.go, leader.go: with the first batch of a partition, the session adds the
-//     partition to the transaction, and its leader is looked up.
+//     partition to the transaction, and its leader is looked up. The partitions of
+//     several leaders are registered together (register.go).
 //  4. partition.go, finish.go: a batch that is full or due is closed, assigned its
 //     sequence number, compressed and checksummed.
 //  5. sink.go, request.go: the sink of the leader puts one batch of each of its

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -245,4 +246,13 @@ func (t *fakeTxn) failures() []error {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	return slices.Clone(t.fails)
+}
+
+// Register leaves out every partition, as a session does whose broker lacks the request.
+func (*fakeSession) Register(_ context.Context, _ writer.Txn, queued func() coordinator.Leaders) coordinator.Registration {
+	r := coordinator.Registration{Partitions: make(map[coordinator.Partition]coordinator.Standing)}
+	for key := range queued() {
+		r.Partitions[key] = coordinator.LeftOut
+	}
+	return r
 }

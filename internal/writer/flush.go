@@ -21,6 +21,7 @@ func (s *Source) Flush(ctx context.Context) error { return s.w.flush(ctx, &promi
 func (w *Writer) flush(ctx context.Context, pw *promiseWaiter) error {
 	w.mu.Lock()
 	w.flushes++
+	w.endGathering()
 	w.sendAll()
 	w.unlockAndSend()
 	defer func() {

@@ -13,20 +13,65 @@ import (
 // the previous transaction's markers, so one goroutine is enough.
 const maxOwners = 64
 
+// ownQueue holds the partitions that wait for Txn.Own. Writer.mu guards it.
+type ownQueue struct {
+	waiting []*partition
+	owners  int // goroutines running ownPartitions
+}
+
+func (q *ownQueue) isBusy() bool { return q.owners > 0 || len(q.waiting) > 0 }
+
 // queueOwn queues p to be added to the transaction. Txn.Own may wait for the previous
 // transaction's markers and for the coordinator, so it runs in another goroutine while
 // batches fill up.
+//
+// Where a marker may be lost, it also waits for a leader. Such partitions have a queue of their own, so that
+// they do not hold up the healthy ones.
 func (p *partition) queueOwn(topicID [16]byte) {
 	w := p.tx.w
 	p.own, p.topicID = owning, topicID
-	w.unowned = append(w.unowned, p)
-	if txn, ok := p.tx.txn.(*txnsession.Txn); ok && w.owners > 0 {
-		door.Of(txn).AnnounceWrite(p.topic.name)
+	q := &w.unowned
+	if txn, ok := p.tx.txn.(*txnsession.Txn); ok {
+		if p.tx.tv2 && door.Of(txn).SuspectsMarker(p.key()) {
+			q = &w.suspects
+		}
+		if w.unowned.isBusy() || w.suspects.isBusy() {
+			door.Of(txn).AnnounceWrite(p.topic.name)
+		}
 	}
-	if w.owners == 0 || !p.tx.tv2 && w.owners < maxOwners {
-		w.owners++
-		go w.ownPartitions()
+	q.waiting = append(q.waiting, p)
+	if !p.tx.tv2 {
+		w.startOwner(q, maxOwners)
+	} else if !w.isGathering {
+		w.startOwner(q, 1)
 	}
+}
+
+func (w *Writer) startOwner(q *ownQueue, limit int) {
+	if q.owners < limit && len(q.waiting) > 0 {
+		q.owners++
+		go w.ownPartitions(q)
+	}
+}
+
+// Gather is for a caller that is about to produce several records without pausing. Until it calls release, new
+// partitions are not added to the transaction, so that one registration covers them all. A full batch, a full
+// buffer, a flush and another caller's release end that wait early.
+func (w *Writer) Gather() (release func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isGathering = true
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.endGathering()
+	}
+}
+
+func (w *Writer) endGathering() {
+	w.isGathering = false
+	w.startOwner(&w.unowned, 1)
+	w.startOwner(&w.suspects, 1)
 }
 
 // reportDropped tells the session that a record for the topic will not get as far as Txn.Own.
@@ -49,36 +94,37 @@ type ownCall struct {
 // With TV2, the results for all queued partitions are applied together. Otherwise some
 // would be sent immediately, and the rest would have to wait for the response to that
 // request (TestNewPartitionsAreSentTogether).
-func (w *Writer) ownPartitions() {
+func (w *Writer) ownPartitions(q *ownQueue) {
 	calls := make([]ownCall, 0, 8)
 	w.mu.Lock()
-	for len(w.unowned) > 0 {
-		p := popFirst(&w.unowned)
+	for len(q.waiting) > 0 {
+		p := popFirst(&q.waiting)
 		call := ownCall{p: p, topicID: p.topicID}
 		w.unlockAndSend()
 		call.seq, call.err = p.tx.txn.Own(p.tx.ctx, p.topic.name, call.topicID, p.id)
 		w.mu.Lock()
 		calls = append(calls, call)
-		if len(w.unowned) == 0 || !p.tx.tv2 {
-			w.ownReturned(calls)
+		if len(q.waiting) == 0 || !p.tx.tv2 {
+			w.ownReturned(q, calls)
 			calls = calls[:0]
 		}
 	}
-	w.owners--
+	q.owners--
 	w.unlockAndSend()
 }
 
 // ownReturned applies the results of calls and sends the batches that were waiting for
 // them.
-func (w *Writer) ownReturned(calls []ownCall) {
+func (w *Writer) ownReturned(q *ownQueue, calls []ownCall) {
 	due := false
 	for _, call := range calls {
 		p := call.p
 		if call.err == nil && p.topicID != call.topicID { // see switchTopic
-			w.unowned = append(w.unowned, p)
+			q.waiting = append(q.waiting, p)
 			continue
 		}
 		p.applyOwnResult(call.seq, call.err)
+		p.tx.news.wake()
 		due = due || p.due()
 	}
 	if due {

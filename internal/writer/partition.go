@@ -23,6 +23,8 @@ type partition struct {
 	topicID [16]byte // as passed to Txn.Own
 	nextSeq int32    // for the next batch that is closed
 
+	registration registration
+
 	sink       *sink // of the leader, nil if unknown
 	listedIn   *sink // the sink whose list includes the partition
 	inflight   int   // requests with a batch of the partition
@@ -89,6 +91,7 @@ func (p *partition) close(b *batch) {
 	if p.own == owned {
 		p.number(b)
 	}
+	p.tx.w.endGathering()
 	p.tx.w.finish(b)
 }
 
@@ -124,7 +127,7 @@ func (p *partition) hasUnsent() bool {
 // After a leader change, nothing is sent until all requests to the old leader have
 // completed, because the new leader would keep rejecting it as out of order.
 func (p *partition) sendableBy(s *sink) bool {
-	if p.paused || p.own != owned || p.sink != s || !p.accepted && p.tx.newPartitionsWait() {
+	if p.paused || p.own != owned || p.sink != s || p.waitsForCoordinator() {
 		return false
 	}
 	return p.inflight == 0 || p.accepted && p.inflightAt == s && p.tx.w.sieve == nil
@@ -142,7 +145,7 @@ func (p *partition) sendIfDue() {
 // another event will trigger one in time.
 func (p *partition) due() bool {
 	s, w := p.sink, p.tx.w
-	if s == nil || p.own != owned || !p.accepted && p.tx.newPartitionsWait() { // the sink scans when that wait is over
+	if s == nil || p.own != owned || p.waitsForCoordinator() { // the sink scans when that wait is over
 		return false
 	}
 	b := p.nextBatch()

@@ -43,9 +43,14 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 		}
 	}
 	txs := make(map[*transaction]bool, 1)
+	release := func() {}
+	if len(rs) > 1 {
+		release = w.Gather()
+	}
 	for _, r := range rs {
 		txs[s.produce(ctx, r, promise, true)] = true
 	}
+	release()
 	if w.opts.Linger > 0 || w.opts.ManualFlushing {
 		w.mu.Lock()
 		w.syncProduces++

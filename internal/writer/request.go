@@ -30,10 +30,6 @@ type request struct {
 
 	contents atomic.Uint32
 
-	// Used while new partitions wait for the request: see newpartitions.go.
-	added    chan struct{} // closed when that wait is over; nil unless the session waits too
-	addTimer *time.Timer
-
 	// Set under Writer.mu when the request completes.
 	done       bool
 	resp       *kmsg.ProduceResponse
@@ -116,8 +112,8 @@ func (q *request) complete() {
 			q.maxVersion = 12
 		}
 	}
-	if q.tx.tv2 && q.addsPartitions() {
-		q.beginAdding()
+	if q.tx.tv2 {
+		q.beginStep()
 	}
 }
 

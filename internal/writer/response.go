@@ -67,7 +67,6 @@ func (s *sink) handle(q *request) {
 	if q.resp != nil {
 		q.assignResponses()
 	}
-	newPartitionsWaited := q.endAdding()
 	for _, b := range q.batches {
 		p := b.p
 		p.inflight--
@@ -88,13 +87,13 @@ func (s *sink) handle(q *request) {
 			p.sink.send()
 		}
 	}
-	q.batches, q.resp = nil, nil // the runtime may keep the stopped addTimer, and with it q
+	q.batches, q.resp = nil, nil // its partitions keep q
 	if q.retry.Attempt > 0 {
 		q.retry.Key, q.retry.Node, q.retry.MaybeSent = keyProduce, s.node, q.err == nil || q.maybeSent
 		w.cluster.NoteRetry(q.retry) // under mu, or the Txn.Own queued above could miss the disruption
 		w.retries = append(w.retries, q.retry)
 	}
-	if newPartitionsWaited {
+	if q.endStep() {
 		w.sendAll()
 	}
 }
@@ -169,6 +168,9 @@ func (b *batch) accepted() {
 		b.baseOffset = -1 // the response for a duplicate may omit it
 	}
 	b.freeBuf()
+	if !p.accepted && p.registration == registered {
+		tx.news.unverified--
+	}
 	p.accepted, p.fails, p.unknown, p.lastFailure = true, 0, 0, waitReason{}
 	tx.txn.Advance(p.topic.name, p.topicID, p.id, int32(b.numRecords))
 	tx.txn.Wrote(p.topic.name, p.id, b.baseOffset)

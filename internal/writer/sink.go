@@ -71,6 +71,7 @@ func (s *sink) send() {
 	}
 	if w.tx != nil {
 		w.tx.failIfSessionDead()
+		w.tx.registerIfWide()
 	}
 	s.closeBatches()
 	if q := s.newRequest(); q != nil {

@@ -59,6 +59,7 @@ func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec promisedRec
 	wt := &waiter{tx: tx, rec: rec, promise: w.promisesBegun.Load(), done: make(chan struct{})}
 	w.space.waiters = append(w.space.waiters, wt)
 	w.waitingProduces++
+	w.endGathering()
 	w.sendAll() // otherwise lingering batches would hold their space until the linger expires
 	w.unlockAndSend()
 	w.awaitSpace(ctx, wt)

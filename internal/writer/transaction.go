@@ -42,10 +42,7 @@ type transaction struct {
 	unfinished   int64              // records whose promise has not returned
 	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
-
-	// Why partitions that are new to the transaction have to wait: see newpartitions.go.
-	adding *request // the in-flight request with new partitions
-	holds  int      // calls of HoldNewPartitions that have not been released
+	news         newPartitions
 }
 
 // States of a transaction. The order matters: the state only increases.
@@ -152,6 +149,7 @@ func (tx *transaction) close(state uint32, err, dropped error) {
 	tx.err, tx.dropped = err, dropped
 	tx.state.Store(state)
 	tx.cancel()
+	tx.news.wake()
 	for _, p := range tx.partitions {
 		p.dropUnsent(dropped)
 	}

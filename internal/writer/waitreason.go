@@ -41,7 +41,7 @@ func (p *partition) waitReason() waitReason {
 		return p.lastFailure
 	case b.state == batchSent:
 		return waitReason{noResponseError(b.req.sink.node), b.req.since}
-	case p.own == owning:
+	case p.own == owning, !p.accepted && p.tx.news.step == stepRegistering:
 		return waitReason{errNotAdded, b.since}
 	}
 	return waitReason{}

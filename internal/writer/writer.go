@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -42,6 +43,7 @@ type lane interface {
 // session is the subset of *txnsession.Session that the writer uses.
 type session interface {
 	Enlist(ctx context.Context, p txnsession.Participant) (sessionTxn, error)
+	Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration
 	State() txnsession.State
 	Err() error
 	TransactionalID() string
@@ -70,6 +72,11 @@ func (s realSession) Enlist(ctx context.Context, p txnsession.Participant) (sess
 		return nil, err
 	}
 	return t, nil
+}
+
+// Register takes a transaction that Enlist has returned.
+func (realSession) Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration {
+	return door.Of(t.(*txnsession.Txn)).Register(ctx, queued)
 }
 
 // Writer sends the Produce requests of one session. Get it with For. It is safe for
@@ -116,10 +123,10 @@ type Writer struct {
 	promiseWaiters   []*promiseWaiter
 	finishedSyncs    []chan struct{} // calls of ProduceSync whose last promise has returned; used only by runPromises
 
-	unfinishedBatches []*batch     // waiting to be compressed or checksummed
-	finishers         int          // goroutines running finishBatches
-	unowned           []*partition // waiting to be added to the transaction
-	owners            int          // goroutines running ownPartitions
+	unfinishedBatches []*batch // waiting to be compressed or checksummed
+	finishers         int      // goroutines running finishBatches
+	unowned, suspects ownQueue // see queueOwn
+	isGathering       bool     // see Gather
 
 	deadlineTimer    *time.Timer // for checkDeadlines
 	deadlineTimerSet bool

@@ -1,0 +1,65 @@
+package transport
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/request"
+)
+
+// liveFor is how long a broker counts as alive after it has responded to a Produce.
+const liveFor = time.Second
+
+// produceTimes records when each broker last responded to a Produce.
+type produceTimes struct {
+	mu sync.Mutex
+	at map[int32]time.Time
+}
+
+func (t *produceTimes) note(node int32, responded bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !responded {
+		delete(t.at, node)
+		return
+	}
+	if t.at == nil {
+		t.at = make(map[int32]time.Time)
+	}
+	t.at[node] = time.Now()
+}
+
+// IsLive reports whether a broker has responded to this client's last Produce, and recently. Metadata
+// cannot tell: the cache may be minutes old, and the controller takes 9 s to notice a crash.
+func (c *Client) IsLive(node int32) bool {
+	t := &c.produceTimes
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.at[node]) < liveFor
+}
+
+// LedBy returns those of the partitions that a broker confirms it leads. It tries once, and returns none if that fails.
+func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]int32) map[string][]int32 {
+	res := c.lookup.Do(ctx, Call{
+		Target: Node(node),
+		StopIf: func(Result) bool { return true },
+		New: func() kmsg.Request {
+			return request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(partitions)...)
+		},
+	})
+	if res.Err != nil {
+		return nil
+	}
+	led := make(map[string][]int32)
+	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, rp := range rt.Partitions {
+			if rp.ErrorCode == 0 {
+				led[rt.Topic] = append(led[rt.Topic], rp.Partition)
+			}
+		}
+	}
+	return led
+}
