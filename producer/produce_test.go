@@ -55,7 +55,9 @@ func TestCommitAndAbort(t *testing.T) {
 		require.NoError(t, p.Close(k.Ctx()))
 		require.Equal(t, want, k.committed())
 		require.Equal(t, inits, k.Requests(kmsg.InitProducerID))
-		require.Equal(t, k.Backend.TV0, k.Requests(kmsg.AddPartitionsToTxn) > 0)
+		if k.Backend.TV0 || k.Kafka != nil { // under TV2, only several leaders cause a registration
+			require.Equal(t, k.Backend.TV0, k.Requests(kmsg.AddPartitionsToTxn) > 0)
+		}
 	})
 }
 

@@ -178,6 +178,19 @@ func TestPoolAcquireWaitsForMarkers(t *testing.T) {
 	})
 }
 
+func TestPoolDoDoesNotConfirmOldMarkers(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "a")
+		require.NoError(t, s.Commit(k.Ctx()))
+		p.Release(s)
+		time.Sleep(200 * time.Millisecond) // the bubble's clock
+		before := k.cluster.Requests(int16(kmsg.DescribeTransactions))
+		require.NoError(t, p.Do(k.Ctx(), func(context.Context, *txnsession.Session) error { return nil }))
+		require.Equal(t, before, k.cluster.Requests(int16(kmsg.DescribeTransactions)))
+	})
+}
+
 func TestPoolIgnoresWhatItHasNotLent(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)

@@ -37,6 +37,8 @@ const (
 	screenLimit = 500 * time.Millisecond
 	// registerLimit bounds the request, including its retries while the previous markers are written.
 	registerLimit = 2 * time.Second
+	// replicasMaxAge is how long the cache is trusted that a partition lacks replicas.
+	replicasMaxAge = 5 * time.Second
 )
 
 // registerBackoff keeps a broker that rejects or ignores registrations from delaying every transaction.
@@ -105,14 +107,23 @@ func (r *registration) screen(ctx context.Context, leaders coordinator.Leaders) 
 	maps.DeleteFunc(leaders, func(key partition, _ int32) bool {
 		_, isScreened := r.Partitions[key]
 		r.Partitions[key] = coordinator.LeftOut
-		return isScreened || !isReplicated(tc.CachedTopic(key.Topic), key.Index)
+		return isScreened || !isReplicated(tc, key)
 	})
 	confirmed := r.t.confirmMarkers(ctx, leaders)
 	r.safe = append(r.safe, confirmed(withLiveLeaders(ctx, tc, leaders))...)
 }
 
-func isReplicated(topic *transport.Topic, part int32) bool {
-	return topic != nil && int(part) < len(topic.Partitions) && topic.Partitions[part].Leader >= 0 && !topic.Partitions[part].LacksMajority
+// isReplicated reports whether the cache shows a leader and a majority of replicas in sync.
+func isReplicated(tc *transport.Client, key partition) bool {
+	topic := tc.CachedTopic(key.Topic)
+	if topic == nil || int(key.Index) >= len(topic.Partitions) {
+		return false
+	}
+	p := topic.Partitions[key.Index]
+	if p.LacksMajority && time.Since(topic.At) > replicasMaxAge {
+		tc.RefreshTopics(key.Topic) // no error announces a replica's return
+	}
+	return p.Leader >= 0 && !p.LacksMajority
 }
 
 // withLiveLeaders returns the partitions whose leaders are alive. It queries, concurrently, those that
@@ -123,7 +134,7 @@ func withLiveLeaders(ctx context.Context, tc *transport.Client, leaders coordina
 		switch {
 		case unheard[node] != nil:
 			unheard[node][key.Topic] = append(unheard[node][key.Topic], key.Index)
-		case tc.IsLive(node):
+		case tc.TrustsLeader(node, key.Topic, key.Index):
 			live = append(live, key)
 		default:
 			unheard[node] = map[string][]int32{key.Topic: {key.Index}}

@@ -48,20 +48,23 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 		return
 	}
 	var moved []string
+	note := l.w.tc.NoteDisruption
 	l.mu.Lock()
 	for key, e := range entries {
-		p, _ := partitionOf(topics[key.Topic], key.Index)
+		p, exists := partitionOf(topics[key.Topic], key.Index)
 		switch {
 		case l.markers[key].serial != e.serial:
 		case p.Leader >= 0 && !coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch):
 			delete(l.markers, key)
-		case !slices.Contains(moved, key.Topic):
+		case exists && p.Leader < 0:
+			moved, note = append(moved, key.Topic), l.w.tc.NoteOutage
+		default:
 			moved = append(moved, key.Topic)
 		}
 	}
 	l.mu.Unlock()
 	if len(moved) > 0 {
-		l.w.tc.NoteDisruption()
+		note()
 		l.w.tc.RefreshTopics(moved...) // or the next transaction would record the old leader epoch again
 	}
 }

@@ -96,9 +96,10 @@ func (m *Markers) Confirm(ctx, other context.Context) error {
 }
 
 // SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
-// the other waits, it takes no failed poll for a yes. It does not affect them.
+// the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none.
 func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
 	if !m.isSeen.Load() {
+		m.AddToNextDescribe()
 		m = &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
 		defer m.Drop()
 		_ = m.Confirm(ctx, ctx) // isSeen has the result

@@ -150,6 +150,7 @@ func newTopic(rt *kmsg.MetadataResponseTopic) *Topic {
 			continue // the response omits a partition, which keeps its error from above
 		}
 		p := Partition{Leader: rp.Leader, LeaderEpoch: rp.LeaderEpoch, InSync: len(rp.ISR) >= len(rp.Replicas), Err: codeErrorOrNil(rp.ErrorCode)}
+		p.HasOneReplica = len(rp.Replicas) == 1
 		p.LacksMajority = !p.InSync && 2*len(rp.ISR) <= len(rp.Replicas)
 		if p.Err == nil && p.Leader < 0 {
 			p.Err = kerr.LeaderNotAvailable

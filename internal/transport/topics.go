@@ -25,6 +25,7 @@ type Partition struct {
 	LeaderEpoch   int32 // -1: unknown
 	InSync        bool  // all of its replicas are
 	LacksMajority bool  // at most half of them are
+	HasOneReplica bool
 	Err           error
 }
 
