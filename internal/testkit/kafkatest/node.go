@@ -17,7 +17,7 @@ import (
 // errEnded is returned for a process that ended without an error.
 var errEnded = errors.New("its process has ended")
 
-// node is a broker and controller that this process runs.
+// node is a Kafka server that this process runs.
 type node struct {
 	id    int
 	ports nodePorts

@@ -19,17 +19,20 @@ func (p properties) String() string { return strings.Join(p, "\n") + "\n" }
 func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec *security) string {
 	var p properties
 	listeners := fmt.Sprintf("CLIENT://127.0.0.1:%d,NODES://127.0.0.1:%d", ports[id-1].client, ports[id-1].nodes)
-	if spec.usesZooKeeper() {
+	switch {
+	case spec.usesZooKeeper():
 		p.zooKeeper(id, zooKeeperPort(ports))
-	} else {
-		p.controller(id, ports)
+	case id > maxControllers:
+		p.kraft(id, "broker", ports)
+	default:
+		p.kraft(id, "broker,controller", ports)
 		listeners += ",CONTROLLER://" + loopback(ports[id-1].controller)
 	}
 	p.set("log.dirs", dataDir)
 	p.listeners(listeners, ports[id-1], sec)
 
-	// Internal topics: few partitions, as many replicas as there are nodes.
-	rf, minISR := min(3, spec.Nodes), (spec.Nodes+1)/2
+	// Internal topics: few partitions, as many replicas as other topics.
+	rf, minISR := spec.replicas(), spec.replicas()/2+1
 	p.set("default.replication.factor", rf)
 	p.set("min.insync.replicas", minISR)
 	p.set("offsets.topic.replication.factor", rf)
@@ -74,13 +77,16 @@ func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec 
 // transactionPartitions is how many partitions __transaction_state has.
 const transactionPartitions = 8
 
-// controller adds the settings of a node that is also a controller.
-func (p *properties) controller(id int, ports []nodePorts) {
+// maxControllers is how many nodes are in the controller quorum. The others are only brokers.
+const maxControllers = 3
+
+// kraft adds a node's roles and the controller quorum.
+func (p *properties) kraft(id int, roles string, ports []nodePorts) {
 	var voters []string
-	for i, np := range ports {
+	for i, np := range ports[:min(len(ports), maxControllers)] {
 		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, np.controller))
 	}
-	p.set("process.roles", "broker,controller")
+	p.set("process.roles", roles)
 	p.set("node.id", id)
 	p.set("controller.quorum.voters", strings.Join(voters, ","))
 	p.set("controller.listener.names", "CONTROLLER")

@@ -16,8 +16,8 @@ const Default = -1
 type Spec struct {
 	// Version is the release of Apache Kafka, 2.8.0 or newer ("4.4.0").
 	Version string
-	// Nodes is 1 or 3. Each node is broker and controller, or before 3.3 a broker that
-	// uses ZooKeeper. Node IDs start at 1.
+	// Nodes is 1, 3 or 6. Each node is a broker, and the first three are also controllers,
+	// except before 3.3, which uses ZooKeeper. Node IDs start at 1.
 	Nodes int
 	// TransactionVersion is the finalized transaction.version: 0, 1,
 	// 2, or Default. Brokers before 4.0 do not have the feature: 0 and Default
@@ -110,8 +110,8 @@ func (s Spec) check() (Spec, error) {
 		return s, fmt.Errorf("kafkatest: version %q is not of the form 4.4.0", s.Version)
 	case !s.atLeast(2, 8):
 		return s, fmt.Errorf("kafkatest: version %s is older than 2.8.0", s.Version)
-	case s.Nodes != 1 && s.Nodes != 3:
-		return s, fmt.Errorf("kafkatest: %d nodes, want 1 or 3", s.Nodes)
+	case s.Nodes != 1 && s.Nodes != 3 && s.Nodes != 6:
+		return s, fmt.Errorf("kafkatest: %d nodes, want 1, 3 or 6", s.Nodes)
 	case s.ShareVersion > 0 && !s.atLeast(4, 1):
 		return s, fmt.Errorf("kafkatest: %s has no share.version", s.Version)
 	}
@@ -174,9 +174,12 @@ func (s Spec) features() []string {
 	return fs
 }
 
+// replicas returns the replication factor of topics.
+func (s Spec) replicas() int { return min(3, s.Nodes) }
+
 // heap returns the size of a node's heap in megabytes.
 func (s Spec) heap() int {
-	if s.Nodes == 3 {
+	if s.Nodes > 1 {
 		return 512
 	}
 	return 1024

@@ -9,13 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// CreateTopic creates a topic with a replica on each node. It returns when all running
+// CreateTopic creates a topic with up to three replicas. It returns when all running
 // nodes know the leaders of the partitions.
 func (c *Cluster) CreateTopic(ctx context.Context, name string, partitions int) error {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = 4000
 	t := kmsg.NewCreateTopicsRequestTopic()
-	t.Topic, t.NumPartitions, t.ReplicationFactor = name, int32(partitions), int16(c.spec.Nodes)
+	t.Topic, t.NumPartitions, t.ReplicationFactor = name, int32(partitions), int16(c.spec.replicas())
 	req.Topics = append(req.Topics, t)
 	var rejected error
 	tries := 0

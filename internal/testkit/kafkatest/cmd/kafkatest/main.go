@@ -126,7 +126,7 @@ func runCluster(ctx context.Context, args []string) error {
 	spec := kafkatest.Latest()
 	fs := flag.NewFlagSet("run", flag.ContinueOnError)
 	fs.StringVar(&spec.Version, "version", spec.Version, "release of Apache Kafka")
-	fs.IntVar(&spec.Nodes, "nodes", spec.Nodes, "1 or 3")
+	fs.IntVar(&spec.Nodes, "nodes", spec.Nodes, "1, 3 or 6")
 	fs.IntVar(&spec.TransactionVersion, "transaction-version", spec.TransactionVersion, "finalized transaction.version, -1 for the broker's default")
 	fs.IntVar(&spec.ShareVersion, "share-version", spec.ShareVersion, "finalized share.version, -1 for the broker's default")
 	fs.BoolVar(&spec.UnstableAPIs, "unstable", false, "expose API versions that are not settled")
