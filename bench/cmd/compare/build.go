@@ -92,9 +92,10 @@ func (c *comparison) buildEarlier(ctx context.Context) error {
 	if out, err := checkOut.CombinedOutput(); err != nil {
 		return fmt.Errorf("-against %s: %w\n%s", c.cfg.against, err, out)
 	}
+	// Without -trimpath, the build cache would miss for each new directory.
 	build := func(tags string) ([]byte, error) {
 		return exec.CommandContext(ctx, "go", "build", "-C", filepath.Join(source, "bench"),
-			"-buildvcs=false", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
+			"-buildvcs=false", "-trimpath", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
 	if _, err := build("nogaps"); err != nil {
 		if out, err := build("basic"); err != nil {

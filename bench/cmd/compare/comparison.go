@@ -26,6 +26,7 @@ type comparison struct {
 	commands map[program][]string // of the programs that could be built
 	isBasic  bool                 // the worker of -against has the build tag basic
 	saved    *json.Encoder        // writes to the results file
+	jvm      *process             // serves all rows, to stay warm
 
 	results []result.Row
 	leftOut []string // peers and rows, each with the reason
@@ -54,11 +55,15 @@ func (c *comparison) run(ctx context.Context, rows []row) (err error) {
 	if err := c.buildWorkers(ctx, rows); err != nil {
 		return err
 	}
+	defer c.stopJVM()
 	rows = c.withSides(rows)
 	if c.cfg.brokers != "" {
 		return c.onGivenKafka(ctx, rows)
 	}
-	for _, kind := range []cluster{replicated, single, singleTV0} {
+	for _, kind := range []cluster{threeNodes, sixNodes, single, singleTV0} {
+		if !kind.isReplicated() {
+			c.stopJVM() // what it has compiled suits Kafka Streams, which runs only on several nodes
+		}
 		if rows := kind.rows(rows); len(rows) > 0 && ctx.Err() == nil {
 			err = errors.Join(err, c.onOwnKafka(ctx, rows, kind))
 		}
@@ -99,7 +104,7 @@ func (c *comparison) onGivenKafka(ctx context.Context, rows []row) error {
 		kind = singleTV0
 	}
 	for _, r := range rows {
-		if r.setting.cluster == replicated {
+		if r.setting.cluster.isReplicated() {
 			c.leftOut = append(c.leftOut, r.name+", which needs a cluster whose round trip can be set")
 		} else if r.setting.cluster != kind {
 			c.leftOut = append(c.leftOut, r.name+", which needs a different transaction.version than the brokers have")
@@ -115,10 +120,14 @@ func (c *comparison) onOwnKafka(ctx context.Context, rows []row, kind cluster) e
 	}
 	defer kafka.Close()
 	run := &runner{comparison: c, brokers: kafka.Seeds()}
-	if err := run.warmUpKafka(ctx, kind); err != nil {
-		return fmt.Errorf("warm up Kafka: %w", err)
+	if err = run.warmUpKafka(ctx, kind); err != nil {
+		err = fmt.Errorf("warm up Kafka: %w", err)
+		if ctx.Err() != nil {
+			return err
+		}
+		log.Println("WARNING: Kafka may be cold:", err)
 	}
-	return run.measureRows(ctx, rows, kafka)
+	return errors.Join(err, run.measureRows(ctx, rows, kafka))
 }
 
 // warmUpKafka runs rows without measuring them. It includes many kinds of rows, because the
@@ -126,8 +135,8 @@ func (c *comparison) onOwnKafka(ctx context.Context, rows []row, kind cluster) e
 func (r *runner) warmUpKafka(ctx context.Context, kind cluster) error {
 	duration, busy := r.cfg.warmUp, manyIDs(64, 4*time.Second, kgoClients)
 	rows := []row{large("none"), large("lz4"), commits(raw), busy}
-	if kind == replicated {
-		duration, rows = duration/5, []row{busy}
+	if kind.isReplicated() {
+		duration, rows = duration/5, []row{backToBack(64, kind.nodes()), busy.lasting(2 * time.Second)}
 	}
 	log.Println("warming up Kafka for", duration)
 	for i, began := 0, time.Now(); time.Since(began) < duration; i++ {
@@ -145,7 +154,7 @@ func (r *runner) warmUpKafka(ctx context.Context, kind cluster) error {
 func (r *runner) measureRows(ctx context.Context, rows []row, kafka *kafkatest.Cluster) (failed error) {
 	defer func() { failed = errors.Join(failed, r.close(ctx)) }()
 	for _, row := range rows {
-		if row.setting.cluster == replicated {
+		if row.setting.cluster.isReplicated() {
 			if err := kafka.SetRoundTrip(row.setting.roundTrip); err != nil {
 				return errors.Join(failed, err)
 			}
@@ -159,14 +168,35 @@ func (r *runner) measureRows(ctx context.Context, rows []row, kafka *kafkatest.C
 			}()
 			continue
 		}
-		measured, err := r.measure(ctx, row, cmp.Or(r.cfg.rounds, row.rounds))
-		failed = errors.Join(failed, r.save(ctx, row, measured, err))
+		failed = errors.Join(failed, r.measureAndSave(ctx, row))
 		if ctx.Err() != nil {
 			break
 		}
 		log.Printf("%s took %.1f s", row.name, time.Since(began).Seconds())
 	}
 	return failed
+}
+
+// measureAndSave starts the row again without a peer that fails. It cannot just continue, because that
+// peer may have left an open transaction and uncounted records in the topic.
+func (r *runner) measureAndSave(ctx context.Context, row row) error {
+	measured, err := r.measure(ctx, row, cmp.Or(r.cfg.rounds, row.rounds))
+	err = r.save(ctx, row, measured, err)
+	if rest, ok := row.withoutFailedPeer(err); ok {
+		log.Println("measuring", row.name, "without that peer")
+		return errors.Join(err, r.measureAndSave(ctx, rest))
+	}
+	return err
+}
+
+// withoutFailedPeer removes the peer that has caused err. It reports false if none has, or no other is left.
+func (r row) withoutFailedPeer(err error) (row, bool) {
+	failed, ok := errors.AsType[sideError](err)
+	if !ok || failed.side == 0 || len(r.sides) == 2 {
+		return r, false
+	}
+	r.sides = slices.Concat(r.sides[:failed.side], r.sides[failed.side+1:])
+	return r, true
 }
 
 // save appends a row to the results, unless measuring it has failed with err.
@@ -179,7 +209,9 @@ func (r *runner) save(ctx context.Context, row row, measured result.Row, err err
 	}
 	if err != nil {
 		log.Printf("%s FAILED: %v", row.name, err)
-		r.stopJVM() // it may have exited
+		if javaWorker.usedBy(row) {
+			r.stopJVM() // it may have exited
+		}
 		return fmt.Errorf("%s: %w", row.name, err)
 	}
 	r.results = append(r.results, measured)

@@ -15,22 +15,12 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 )
 
-// replicatedJVM has only the quick compiler, since three nodes on few cores would take many
-// minutes to optimize their code.
-const replicatedJVM = "-Xms1g -Xmx1g -XX:+AlwaysPreTouch -XX:+UseSerialGC -XX:TieredStopAtLevel=1"
-
-// replicatedProperties give each node the same number of coordinator partitions.
-const replicatedProperties = `
-transaction.state.log.num.partitions=6
-offsets.topic.num.partitions=6
-share.coordinator.state.topic.num.partitions=6
-`
-
 // cluster is a kind of Kafka that is started for some of the rows.
 type cluster int
 
 const (
-	replicated cluster = iota
+	threeNodes cluster = iota
+	sixNodes
 	single
 	singleTV0
 )
@@ -43,8 +33,10 @@ type setting struct {
 }
 
 var (
-	near       = setting{"2ms/", "2 ms", replicated, 2 * time.Millisecond}
-	far        = setting{"10ms/", "10 ms", replicated, 10 * time.Millisecond}
+	near       = setting{"2ms/", "2 ms", threeNodes, 2 * time.Millisecond}
+	far        = setting{"10ms/", "10 ms", threeNodes, 10 * time.Millisecond}
+	sixNear    = setting{"six/2ms/", "six nodes, 2 ms", sixNodes, 2 * time.Millisecond}
+	sixFar     = setting{"six/10ms/", "six nodes, 10 ms", sixNodes, 10 * time.Millisecond}
 	oneNode    = setting{"tv2/", "one node", single, 0}
 	oneNodeTV0 = setting{"tv0/", "one node, TV0", singleTV0, 0}
 )
@@ -57,21 +49,28 @@ func (s setting) apply(rows ...row) []row {
 	return rows
 }
 
+func (c cluster) nodes() int {
+	switch c {
+	case threeNodes:
+		return 3
+	case sixNodes:
+		return 6
+	}
+	return 1
+}
+
+func (c cluster) isReplicated() bool { return c.nodes() > 1 }
+
 func (c cluster) rows(all []row) []row {
 	return slices.DeleteFunc(slices.Clone(all), func(r row) bool { return r.setting.cluster != c })
 }
 
 func (c cluster) start(ctx context.Context) (*kafkatest.Cluster, error) {
-	spec, jvm, properties := kafkatest.Latest(), setup.ServerJVM, setup.ServerProperties
-	switch c {
-	case singleTV0:
-		spec = kafkatest.TV0()
-	case replicated:
-		spec, jvm, properties = kafkatest.ThreeNodes(), replicatedJVM, setup.ServerProperties+replicatedProperties
-		spec.Proxied = true
+	spec := setup.Kafka(c.nodes())
+	if c == singleTV0 {
+		spec.TransactionVersion = 0
 	}
-	log.Println("starting", spec)
-	spec.JVM, spec.Overrides = jvm, properties
+	log.Println("starting Kafka", spec.Version, "on", count(spec.Nodes, "node"))
 	return kafkatest.Start(ctx, spec)
 }
 

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"errors"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -99,4 +101,18 @@ func TestWorkerIsKilledWhenContextIsDone(t *testing.T) {
 	_, err = p.do(ctx, worker.Job{})
 	require.ErrorIs(t, err, context.Canceled)
 	require.False(t, p.cmd.ProcessState.Success())
+}
+
+func TestRowIsRepeatedOnlyWithoutAFailedPeer(t *testing.T) {
+	failure := func(side int) error { return errors.Join(sideError{io.EOF, side}) }
+	r := latency()
+	rest, ok := r.withoutFailedPeer(failure(1))
+	require.True(t, ok)
+	require.Equal(t, []side{r.sides[0], streams}, rest.sides)
+	_, ok = rest.withoutFailedPeer(failure(1))
+	require.False(t, ok, "no peer is left")
+	for _, err := range []error{nil, io.EOF, failure(0)} {
+		_, ok = r.withoutFailedPeer(err)
+		require.False(t, ok, err)
+	}
 }

@@ -31,6 +31,7 @@ type side struct {
 	ids      int
 	inFlight int
 	backoff  time.Duration
+	raw      bool
 	pastGaps bool
 	noClaims bool
 
@@ -48,6 +49,7 @@ var (
 	pastGaps     = side{name: "ktxn, CommitPastGaps", program: ktxnWorker, pastGaps: true}
 	raw          = side{name: "raw EndTxn", program: kgoWorker, inFlight: 1}
 	rawPipelined = side{name: "raw EndTxn, pipelined", program: kgoWorker, inFlight: 32}
+	rawSequence  = side{name: "raw sequence", program: kgoWorker, raw: true}
 	// Before TV2 it is the client that waits for markers, and kgo's backoff can be tuned.
 	kgoTuned = side{name: "kgo, 1 ms backoff", program: kgoWorker, backoff: time.Millisecond}
 	// 10,000 clients would need more than 20,000 open files, here and in the broker.
@@ -64,8 +66,9 @@ func allRows() []row {
 			manyIDs(1, time.Second, kgoClients).headline(),
 			manyIDs(1, time.Second, kgoClients).withBackground(),
 			manyIDs(64, time.Second, kgoClients).headline(),
+			backToBack(1, 3), backToBack(64, 3),
 			pool(16, 2, "kgo, 2 clients each").headline(),
-			loop(10).headline(), loop(500).headline(), loop(500).rekeyed(), loop(10_000).headline(),
+			loop(10).headline(), loop(500).headline(), loop(500).rekeyed().headline(), loop(10_000).headline(),
 			loopDefaults().headline(),
 			latency().headline(),
 			keys(kgoClients, parallel).headline(),
@@ -77,6 +80,12 @@ func allRows() []row {
 			pool(16, 2, "kgo, 2 clients each").headline(),
 			loop(10), loop(500).headline(), loop(10_000),
 		),
+		sixNear.apply(
+			loop(500).rekeyed().headline(),
+			latency().headline(),
+			wide(1, 5).headline(), wide(3, 5).headline(), wide(6, 5).headline(),
+		),
+		sixFar.apply(wide(1, 3).headline(), wide(3, 3).headline(), wide(6, 3).headline()),
 		oneNode.apply(oneNodeRows()...),
 		oneNodeTV0.apply(
 			manyIDs(64, time.Second, kgoClients, kgoTuned),

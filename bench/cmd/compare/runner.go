@@ -29,8 +29,13 @@ var jvmWarmUp = map[program]time.Duration{javaWorker: 8 * time.Second, parallelW
 type runner struct {
 	*comparison
 	brokers []string
-	jvm     *process     // serves all rows, to stay warm
 	backlog *topic.Topic // the input of all Copy rows; nil until one needs it
+}
+
+// sideError is the failure of a turn.
+type sideError struct {
+	error
+	side int
 }
 
 // measure warms up the sides of a row, runs its rounds, and checks its topic.
@@ -44,14 +49,15 @@ func (r *runner) measure(ctx context.Context, row row, rounds int) (_ result.Row
 	measured := row.newResult()
 	for i, s := range row.sides {
 		if err := r.warmUp(ctx, t, i); err != nil {
-			return result.Row{}, fmt.Errorf("warm up %s: %w", s.name, err)
+			return result.Row{}, sideError{fmt.Errorf("warm up %s: %w", s.name, err), i}
 		}
 	}
 	for round := range rounds {
+		t.round = round
 		for _, i := range order(len(row.sides), round) {
 			sample, err := r.runJob(ctx, t, i, r.profileFile(row, i, round))
 			if err != nil {
-				return result.Row{}, fmt.Errorf("%s: %w", row.sides[i].name, err)
+				return result.Row{}, sideError{fmt.Errorf("%s: %w", row.sides[i].name, err), i}
 			}
 			measured.Sides[i].Samples = append(measured.Sides[i].Samples, sample)
 		}
@@ -90,7 +96,7 @@ func (r *runner) profileFile(row row, side, round int) string {
 
 // warmUp runs one turn of a side, or as many as a JVM needs to compile its code.
 func (r *runner) warmUp(ctx context.Context, t *trial, side int) error {
-	if t.freshProcess {
+	if t.freshProcess || t.job.Kind == worker.Transact { // each of its turns has a warm-up
 		return nil
 	}
 	s := t.sides[side]
@@ -146,6 +152,9 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 	if err != nil {
 		return worker.Sample{}, err
 	}
+	if job.Kind == worker.Transact {
+		return t.timeTransactions(ctx, p, job)
+	}
 	sample, err := p.do(ctx, job)
 	if err != nil {
 		return worker.Sample{}, err
@@ -171,6 +180,7 @@ func (r *runner) jobOf(t *trial, side int) worker.Job {
 	job.Brokers, job.Topic, job.Payload = r.brokers, t.topic.Name, r.payloadFile()
 	job.Prefix = fmt.Sprintf("%s-%d", t.topic.Name, side)
 	job.IDs, job.Backoff, job.InFlight, job.PastGaps = cmp.Or(s.ids, job.IDs), s.backoff, s.inFlight, s.pastGaps
+	job.Raw = s.raw
 	if job.Kind == worker.Follow {
 		job.Input = t.inputs[side]
 	}
@@ -192,9 +202,9 @@ func (r *runner) worker(t *trial, side int) (_ *process, err error) {
 	return *p, err
 }
 
-func (r *runner) stopJVM() {
-	r.jvm.stop()
-	r.jvm = nil
+func (c *comparison) stopJVM() {
+	c.jvm.stop()
+	c.jvm = nil
 }
 
 // stopJava closes the clients that the JVM has for a row.
@@ -209,7 +219,6 @@ func (r *runner) stopJava(ctx context.Context, t *trial) error {
 }
 
 func (r *runner) close(ctx context.Context) error {
-	r.stopJVM()
 	if r.backlog == nil {
 		return nil
 	}

@@ -23,6 +23,7 @@ type trial struct {
 	claimLogs []string       // of each side, for Share
 	workers   []*process     // for each side; nil if none runs, and for Java
 	pairs     []int          // of each side so far, for Tenants
+	round     int            // counts from 0
 	jobs      int            // done so far
 	records   int            // that the workers say they have committed
 
@@ -49,6 +50,8 @@ func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
 		t.stopBackground = startBackground(ctx, t.job, other.Name, t.partitions)
 	}
 	switch t.job.Kind {
+	case worker.Transact:
+		return t.topic.CheckDistinctLeaders(limited)
 	case worker.Copy:
 		return r.useBacklog(limited, t)
 	case worker.Follow:

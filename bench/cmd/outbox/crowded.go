@@ -70,7 +70,7 @@ func (c *crowd) title() string { return fmt.Sprintf("%s, %s", crowdTitles[c.kind
 // measure prints a line of the table for each size. It starts a database server of its own, which has nothing
 // to vacuum or purge from earlier rows.
 func (c *crowd) measure(ctx context.Context, brokers []string) error {
-	s, err := startServers(ctx, c.database, strings.Join(brokers, ","))
+	s, err := startServers(ctx, c.database, config{brokers: strings.Join(brokers, ",")})
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
 // Command outbox measures the outbox's relay and the inbox beside their plain counterparts, on PostgreSQL
-// and one Kafka node that it starts. It prints Markdown tables. docs/performance.md explains the method.
+// and a Kafka that it starts. It prints Markdown tables. docs/performance.md explains the method.
 package main
 
 import (
@@ -27,6 +27,7 @@ type config struct {
 	rounds                 int
 	scale                  float64
 	warmUp                 time.Duration
+	replicated             bool
 	list, crowded          bool
 }
 
@@ -39,6 +40,7 @@ func main() {
 	flag.Float64Var(&cfg.scale, "scale", 1, "multiply the numbers of records and the idle time by this `factor`")
 	flag.DurationVar(&cfg.warmUp, "warm-up", 30*time.Second, "how long to warm up the broker")
 	flag.StringVar(&cfg.brokers, "brokers", "", "use the Kafka at `host:port,...` instead of starting one")
+	flag.BoolVar(&cfg.replicated, "replicated", false, "start three Kafka nodes with a round trip of 2 ms, instead of one node")
 	flag.StringVar(&cfg.profile, "profile", "", "write a CPU profile of ktxn for each round into `directory`; this slows ktxn down")
 	flag.StringVar(&cfg.against, "against", "", "compare each row with ktxn as of `commit`, instead of its usual peer")
 	flag.BoolVar(&cfg.crowded, "crowded", false, "instead of the usual rows, measure latency beside waiting and dead rows, once each on PostgreSQL and MariaDB")
@@ -87,12 +89,12 @@ func run(cfg config) error {
 			return err
 		}
 	}
-	s, err := startServers(ctx, dbtest.Postgres, cfg.brokers)
+	s, err := startServers(ctx, dbtest.Postgres, cfg)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	if err := warmUp(ctx, s, cfg.warmUp); err != nil {
+	if err := warmUp(ctx, s, cfg); err != nil {
 		return fmt.Errorf("warm-up: %w", err)
 	}
 	if cfg.crowded {
@@ -101,12 +103,12 @@ func run(cfg config) error {
 	return measureRows(ctx, s, rows, cfg.profile)
 }
 
-func measureRows(ctx context.Context, s *servers, rows []row, profiles string) (err error) {
+func measureRows(ctx context.Context, s *servers, rows []row, profiles string) (failed error) {
 	var results []result.Row
 	var idleTable string
-	defer func() { fmt.Print(result.Table(results), idleTable) }() // an error does not cost the earlier rows
 	for _, r := range rows {
 		log.Println(r.title)
+		var err error
 		if r.idleFor > 0 {
 			idleTable, err = measureIdle(ctx, s, r.idleFor)
 		} else if measured, rowErr := r.measure(ctx, s, profiles); rowErr == nil {
@@ -115,10 +117,15 @@ func measureRows(ctx context.Context, s *servers, rows []row, profiles string) (
 			err = rowErr
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", r.name, err)
+			log.Printf("%s FAILED: %v", r.name, err)
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", r.name, err))
+		}
+		if ctx.Err() != nil {
+			break
 		}
 	}
-	return nil
+	fmt.Print(result.Table(results), idleTable)
+	return errors.Join(failed, context.Cause(ctx))
 }
 
 func chooseRows(cfg config) ([]row, error) {
@@ -130,6 +137,8 @@ func chooseRows(cfg config) ([]row, error) {
 		return nil, fmt.Errorf("unexpected argument %q: choose rows with -rows", flag.Arg(0))
 	case cfg.crowded && (cfg.against != "" || cfg.profile != ""):
 		return nil, errors.New("-crowded cannot be combined with -against or -profile")
+	case cfg.replicated && cfg.brokers != "":
+		return nil, errors.New("-replicated cannot be combined with -brokers")
 	case cfg.rounds < 1:
 		return nil, errors.New("-rounds must be at least 1")
 	case !(cfg.scale >= 0.01 && cfg.scale <= 2): // beyond that, the longest trial could time out
@@ -150,11 +159,15 @@ func chooseRows(cfg config) ([]row, error) {
 }
 
 // warmUp makes the JVM compile both paths. Small batches give it the most requests.
-func warmUp(ctx context.Context, s *servers, d time.Duration) error {
+func warmUp(ctx context.Context, s *servers, cfg config) error {
 	log.Println("warming up")
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	rows := 10_000
+	if cfg.replicated {
+		rows = 2000 // a batch takes many times as long
+	}
+	for end := time.Now().Add(cfg.warmUp); time.Now().Before(end); {
 		for _, kind := range []relayKind{ktxnRelay, plainRelay} {
-			if _, err := drain(kind, 50, 10_000).run(ctx, s, ""); err != nil {
+			if _, err := drain(kind, 50, rows).run(ctx, s, ""); err != nil {
 				return err
 			}
 		}

@@ -33,8 +33,8 @@ type servers struct {
 	kafka  *kafkatest.Cluster // nil with -brokers
 }
 
-func startServers(ctx context.Context, kind dbtest.Kind, brokers string) (_ *servers, err error) {
-	s := &servers{brokers: strings.Split(brokers, ","), payload: setup.Payload()}
+func startServers(ctx context.Context, kind dbtest.Kind, cfg config) (_ *servers, err error) {
+	s := &servers{brokers: strings.Split(cfg.brokers, ","), payload: setup.Payload()}
 	if s.server, err = dbtest.Start(ctx, kind); err != nil {
 		return nil, err
 	}
@@ -49,16 +49,28 @@ func startServers(ctx context.Context, kind dbtest.Kind, brokers string) (_ *ser
 	if err := s.connect(); err != nil {
 		return nil, err
 	}
-	if brokers == "" {
-		spec := kafkatest.Latest()
-		spec.JVM, spec.Overrides = setup.ServerJVM, setup.ServerProperties
-		log.Println("starting Kafka", spec.Version)
-		if s.kafka, err = kafkatest.Start(ctx, spec); err != nil {
+	if cfg.brokers == "" {
+		if err := s.startKafka(ctx, cfg.replicated); err != nil {
 			return nil, err
 		}
-		s.brokers = s.kafka.Seeds()
 	}
 	return s, nil
+}
+
+func (s *servers) startKafka(ctx context.Context, replicated bool) (err error) {
+	spec := setup.Kafka(1)
+	if replicated {
+		spec = setup.Kafka(3)
+	}
+	log.Println("starting Kafka", spec.Version)
+	if s.kafka, err = kafkatest.Start(ctx, spec); err != nil {
+		return err
+	}
+	s.brokers = s.kafka.Seeds()
+	if replicated {
+		return s.kafka.SetRoundTrip(2 * time.Millisecond)
+	}
+	return nil
 }
 
 func (s *servers) connect() (err error) {

@@ -14,6 +14,9 @@ const (
 	// Produce makes each of IDs producers commit transactions for Duration. Its unit is a
 	// transaction.
 	Produce Kind = "produce"
+	// Transact commits one transaction as ID, which it initializes first if it is new. Its unit
+	// is a transaction.
+	Transact Kind = "transact"
 	// Commit commits the transactions in the file Prepared. Its unit is a transaction.
 	Commit Kind = "commit"
 	// Start creates and initializes IDs producers. Its unit is a producer.
@@ -47,6 +50,9 @@ type Job struct {
 	Prefix  string        `json:"prefix"`  // of the transactional IDs
 	Pool    int           `json:"pool"`    // if not 0, there are this many IDs for each of IDs callers
 	Backoff time.Duration `json:"backoff"` // if not 0, kgo's ConcurrentTransactionsBackoff
+
+	ID  string `json:"id"`  // the transactional ID for Transact
+	Raw bool   `json:"raw"` // the kgo worker sends raw requests instead of using its producer
 
 	Records int    `json:"records"` // in each transaction; for a loop, 0 is its default
 	Spread  bool   `json:"spread"`  // record i of a transaction goes to partition i

@@ -56,6 +56,17 @@ func (w *worker) produce(ctx context.Context, job Job) (Sample, error) {
 	return sample, nil
 }
 
+func (w *worker) transact(ctx context.Context, job Job) (sample Sample, err error) {
+	if w.byID[job.ID] == nil {
+		if w.byID[job.ID], err = w.client.Producer(ctx, job.ID); err != nil {
+			return Sample{}, err
+		}
+	}
+	sample, err = measure(job, func() error { return w.byID[job.ID](ctx, w.values.transaction(0)) })
+	sample.Units, sample.Records = 1, job.Records
+	return sample, err
+}
+
 func (w *worker) commit(ctx context.Context, job Job) (Sample, error) {
 	committer, ok := w.client.(Committer)
 	if !ok {

@@ -49,7 +49,7 @@ func Main(connect func(Job) (Client, error)) {
 
 // Serve runs the jobs read from in until EOF or until a job fails.
 func Serve(ctx context.Context, in io.Reader, out io.Writer, connect func(Job) (Client, error)) error {
-	w := worker{connect: connect}
+	w := worker{connect: connect, byID: make(map[string]Producer)}
 	defer w.stopLoop() //nolint:errcheck // its jobs have been reported
 	jobs, samples := json.NewDecoder(in), json.NewEncoder(out)
 	for {
@@ -74,6 +74,7 @@ type worker struct {
 	connect   func(Job) (Client, error)
 	client    Client
 	producers []Producer
+	byID      map[string]Producer // for Transact
 	members   []func(context.Context) (int, error)
 	loop      *loop // nil if none runs
 	groups    int   // started so far
@@ -97,6 +98,8 @@ func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
 	switch job.Kind {
 	case Produce:
 		return w.produce(ctx, job)
+	case Transact:
+		return w.transact(ctx, job)
 	case Commit:
 		return w.commit(ctx, job)
 	case Idle:

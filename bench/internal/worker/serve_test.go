@@ -65,6 +65,27 @@ func TestSetUpIsDoneOnceAndNotTimed(t *testing.T) {
 	})
 }
 
+func TestTransactInitializesEachIDOnceAndUntimed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		job := func(id string) worker.Job { return worker.Job{Kind: worker.Transact, ID: id, Records: 3} }
+		producers := 0
+		samples, err := serve(t, func() worker.Producer {
+			producers++
+			time.Sleep(time.Minute) // the bubble's clock
+			return func(context.Context, [][]byte) error {
+				time.Sleep(time.Second) // the bubble's clock
+				return nil
+			}
+		}, job("a"), job("b"), job("a"))
+		require.NoError(t, err)
+		require.Equal(t, 2, producers)
+		for _, got := range samples {
+			got.CPU, got.Allocs = 0, 0
+			require.Equal(t, worker.Sample{Units: 1, Records: 3, Wall: time.Second}, got)
+		}
+	})
+}
+
 func TestFailedTransactionFailsTheJob(t *testing.T) {
 	results := []error{nil, io.ErrClosedPipe}
 	_, err := serve(t, func() worker.Producer {

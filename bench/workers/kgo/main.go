@@ -1,5 +1,5 @@
 // Command kgo is the worker that measures franz-go: a client for each transactional ID,
-// or raw EndTxn requests.
+// or raw requests.
 package main
 
 import (
@@ -41,6 +41,9 @@ func connect(job worker.Job) (worker.Client, error) {
 }
 
 func (c *client) Producer(ctx context.Context, id string) (worker.Producer, error) {
+	if c.job.Raw {
+		return newSequence(ctx, c.job, id)
+	}
 	if c.job.Pool == 0 {
 		return c.single(ctx, id)
 	}

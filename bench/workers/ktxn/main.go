@@ -63,7 +63,13 @@ func (c *client) Producer(ctx context.Context, id string) (worker.Producer, erro
 	if err := s.Initialize(ctx); err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, values [][]byte) error { return transact(ctx, s, p, values) }, nil
+	return func(ctx context.Context, values [][]byte) error {
+		if err := s.Begin(ctx); err != nil {
+			return err
+		}
+		produce(ctx, p, values)
+		return s.Commit(ctx)
+	}, nil
 }
 
 func (c *client) pool(ctx context.Context) (worker.Producer, error) {
@@ -75,28 +81,21 @@ func (c *client) pool(ctx context.Context) (worker.Producer, error) {
 		return nil, err
 	}
 	return func(ctx context.Context, values [][]byte) error {
-		s, err := pool.Acquire(ctx)
-		if err != nil {
+		return do(ctx, pool, func(ctx context.Context, s *txnsession.Session) error {
+			p, err := producer.For(s, c.opts...)
+			if err == nil {
+				produce(ctx, p, values)
+			}
 			return err
-		}
-		defer pool.Release(s)
-		p, err := producer.For(s, c.opts...)
-		if err != nil {
-			return err
-		}
-		return transact(ctx, s, p, values)
+		})
 	}, nil
 }
 
-// transact needs no promise: Commit fails if a record has failed.
-func transact(ctx context.Context, s *txnsession.Session, p *producer.Producer, values [][]byte) error {
-	if err := s.Begin(ctx); err != nil {
-		return err
-	}
+// produce needs no promise: the commit fails if a record has failed.
+func produce(ctx context.Context, p *producer.Producer, values [][]byte) {
 	for i, v := range values {
 		p.Produce(ctx, &kgo.Record{Value: v, Partition: int32(i)}, nil) // only ManualPartitioner reads Partition
 	}
-	return s.Commit(ctx)
 }
 
 func (c *client) Load(lines []string) (func(context.Context) error, error) {
