@@ -38,6 +38,16 @@
 // come first, so they check before a retry too, and keep kgo from silently repeating them on a new
 // connection.
 //
+// # Registered partitions
+//
+// Under TV2, a wide transaction registers its partitions without a word from their leaders, so no failed Produce
+// would warn it before step 4. It therefore registers only partitions that have no entry. [Handle.Confirm] removes
+// the entries: once a poll has shown A complete, it reads the leader epochs from the coordinator's own broker,
+// whose metadata would have made it drop the marker. That runs in the background after a wide transaction, and
+// otherwise when a registration needs it.
+//
+// A group is never registered that way, because the documented ACLs do not show its partition's leader epoch.
+//
 // # How a marker is repaired
 //
 // If the ACLs allow it, the check sends WriteTxnMarkers. Otherwise B fails with ErrLostMarker
@@ -73,6 +83,7 @@
 //	session.go           what a session calls between transactions, and what the ledger calls back
 //	txn.go               where a transaction has written
 //	admit.go             whether it may write there
+//	confirm.go           whether it may register a partition first
 //	predecessor.go       the markers of the ID's previous owner
 //	check.go             whether an expected marker is missing
 //	checkpartitions.go   the same in a topic
@@ -90,7 +101,7 @@
 // directory, txnsession/lostmarker.go, and orphans.go in internal/sources and
 // txnloop/internal/group. Then delete what the compiler reports:
 //
-//	txnsession/session.go       the field ledger
+//	txnsession/session.go       the fields ledger and confirmation
 //	txnsession/transaction.go   the field ledger
 //	txnsession/initialize.go    openLedger, Hold
 //	txnsession/takeover.go      BeforeInitRetry
@@ -99,11 +110,12 @@
 //	txnsession/participant.go   admitPartition, Accepted, WroteAt
 //	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
-//	txnsession/endtxn.go        expectMarkersLocked
+//	txnsession/register.go      confirmMarkers, suspectsMarker
+//	txnsession/endtxn.go        expectMarkersLocked, confirmation
 //	txnsession/poolidle.go      Repairing
-//	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite
+//	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
 //	outbox                      PredecessorWrote
-//	internal/writer             AnnounceWrite, DroppedWrite
+//	internal/writer             AnnounceWrite, DroppedWrite, SuspectsMarker
 //	shareconsumer               adoptOrphans
 //	txnloop/internal/group      adoptOrphans
 //

@@ -37,6 +37,7 @@ type Markers struct {
 
 	// The following fields are guarded by poller.mu.
 	done       chan struct{} // closed when the wait is over; nil until somebody waits
+	twin       *Markers      // the wait of SeeComplete
 	listed     bool          // in the poller's list
 	deadline   time.Time     // zero until they are watched
 	guess      time.Time     // when writes stop waiting for a poll; zero: never
@@ -98,13 +99,16 @@ func (m *Markers) Confirm(ctx, other context.Context) error {
 // SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
 // the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none.
 func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
+	twin := &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
+	defer twin.Drop()
+	m.ifPending(func(p *markerPoller, m *Markers) {
+		m.twin = twin
+		p.list(m)
+	})
 	if !m.isSeen.Load() {
-		m.AddToNextDescribe()
-		m = &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
-		defer m.Drop()
-		_ = m.Confirm(ctx, ctx) // isSeen has the result
+		_ = twin.Confirm(ctx, ctx) // isSeen has the result
 	}
-	return m.poller.node, m.isSeen.Load()
+	return m.poller.node, m.isSeen.Load() || twin.isSeen.Load()
 }
 
 // AddToNextDescribe includes m in the next DescribeTransactions sent for other markers, if
@@ -339,7 +343,9 @@ func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, comp
 			m.missingFor = sentAt.Sub(m.ended)
 		} else if m.Pending() {
 			_, isComplete := slices.BinarySearch(complete, m.id)
-			m.isSeen.Store(isComplete)
+			if m.isSeen.Store(isComplete); isComplete && m.twin != nil {
+				m.twin.finish()
+			}
 			p.pace.learn(m.missingFor, sentAt.Sub(m.ended))
 			m.finish()
 		}
