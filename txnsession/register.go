@@ -41,8 +41,9 @@ const (
 	replicasMaxAge = 5 * time.Second
 )
 
-// registerBackoff keeps a broker that rejects or ignores registrations from delaying every transaction.
-var registerBackoff = wait.Doubling(time.Second, 5*time.Minute)
+// registerBackoff keeps a broker that rejects or ignores registrations from delaying every transaction. It
+// outlasts the request timeout, for which an ignored request blocks the EndTxn behind it.
+var registerBackoff = wait.Doubling(15*time.Second, 5*time.Minute)
 
 // registerFailures counts a session's consecutive failed registrations. The session's mu guards it.
 type registerFailures struct {
@@ -79,9 +80,11 @@ func (t *transaction) registerWide(ctx context.Context, queued func() coordinato
 	}
 	if len(r.safe) > 0 {
 		r.send(ctx)
+	} else if screening.Err() != nil && ctx.Err() == nil {
+		t.s.registrationFailed(screening.Err())
 	}
 	for key, standing := range r.Partitions {
-		if standing == coordinator.LeftOut && t.suspectsMarker(key) {
+		if standing == coordinator.LeftOut && (t.ctx.Err() != nil || t.suspectsMarker(key)) { // after Abort, Own rejects the write
 			r.Partitions[key] = coordinator.Suspect
 		}
 	}
@@ -174,7 +177,7 @@ func (r *registration) send(ctx context.Context) {
 		defer s.mu.Unlock()
 		t.setRegisteredLocked()
 		s.registerFailures = registerFailures{}
-	case ctx.Err() != nil, res.Code == kerr.ConcurrentTransactions.Code:
+	case ctx.Err() != nil:
 	case res.Code == kerr.TopicAuthorizationFailed.Code, res.Code == kerr.UnknownTopicOrPartition.Code:
 		if innocent := slices.DeleteFunc(slices.Clone(r.safe), func(key partition) bool { return rejected[key] != nil }); len(innocent) < len(r.safe) {
 			for _, key := range innocent {

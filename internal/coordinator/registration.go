@@ -21,6 +21,7 @@ const (
 	Registered
 	// LeftOut partitions must be added by their first Produce.
 	LeftOut
-	// Suspect is like LeftOut, but an earlier marker may be lost, so the writer must first call Txn.Own again.
+	// Suspect is like LeftOut, but the writer must first call Txn.Own again: an earlier marker may be lost,
+	// or the transaction is being aborted.
 	Suspect
 )

@@ -108,7 +108,8 @@ func (q *request) beginStep() {
 	case slices.ContainsFunc(q.batches, func(b *batch) bool { return !b.p.accepted && b.p.registration != registered }):
 		tx.setStepFor(stepAdding, addTimeout)
 		tx.news.request = q
-	case slices.ContainsFunc(q.batches, func(b *batch) bool { return !b.p.accepted }):
+	case slices.ContainsFunc(q.batches, func(b *batch) bool { return !b.p.accepted && b.retries == 0 }):
+		// Retries get no head start, or a partition that keeps failing could postpone the next step forever.
 		tx.setStepFor(stepVerifying, tx.news.headStart)
 	}
 }
