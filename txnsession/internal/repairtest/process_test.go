@@ -113,6 +113,9 @@ func (p *process) onRequest(r faultnet.Request) bool {
 	if p.w.verbose {
 		p.w.logf("    %s sends %s to node %d", p.name, kmsg.NameForKey(r.Key), r.Node)
 	}
+	if r.Key == int16(kmsg.AddPartitionsToTxn) && p.w.version == 2 && p.w.seesProducers() { // so it is not a repair
+		p.w.events.add(eventWide, 1)
+	}
 	if r.Key == int16(kmsg.WriteTxnMarkers) {
 		p.sawRepair(errors.New("it has sent WriteTxnMarkers"))
 	}

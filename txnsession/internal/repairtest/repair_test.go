@@ -72,6 +72,7 @@ const (
 	eventDeath      = "death at a request"
 	eventShort      = "partition below min.insync.replicas"
 	eventLoopOutput = "loop output"
+	eventWide       = "registration under TV2"
 )
 
 // tally counts events across seeds.
@@ -95,7 +96,7 @@ func (t *tally) requireAll(tb testing.TB) {
 	for _, s := range steps {
 		require.Positive(tb, t.counts[s.name], s.name)
 	}
-	for _, event := range []string{eventCheck, eventCut, eventMuted, eventDeath, eventShort, eventLoopOutput} {
+	for _, event := range []string{eventCheck, eventCut, eventMuted, eventDeath, eventShort, eventLoopOutput, eventWide} {
 		require.Positive(tb, t.counts[event], event)
 	}
 }

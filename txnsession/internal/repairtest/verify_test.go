@@ -55,7 +55,7 @@ func (w *world) newRecord(t *txn, topic string, partition int32) *kgo.Record {
 }
 
 func (w *world) newRecords(t *txn) (records []*kgo.Record) {
-	for range pick(w, 1, 1, 2, 6) {
+	for range pick(w, 1, 1, 2, 6, 6) {
 		records = append(records, w.newRecord(t, pick(w, outputs[0], outputs[0], outputs[1]), w.rng.Int32N(shortPartition)))
 	}
 	return records
