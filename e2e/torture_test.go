@@ -30,6 +30,7 @@ func TestTorture(t *testing.T) {
 			require.Positive(t, report.Committed)
 			require.Positive(t, report.Aborted)
 			require.Positive(t, report.Prepared)
+			require.Positive(t, report.Registrations)
 			require.Positive(t, report.Unknown, "some calls were cut short")
 			require.Positive(t, report.Visible)
 		})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -134,6 +135,13 @@ func (*control) report(e event) {
 func (c *control) OnRetry(r netclient.Retry) {
 	if r.Key == int16(kmsg.WriteTxnMarkers) {
 		c.report(event{Counter: repairs, N: 1})
+	}
+}
+
+// OnBrokerWrite counts the registrations of partitions.
+func (c *control) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if key == int16(kmsg.AddPartitionsToTxn) && err == nil {
+		c.report(event{Counter: registrations, N: 1})
 	}
 }
 

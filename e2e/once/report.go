@@ -27,6 +27,8 @@ const (
 	failed           Counter = "transactions that failed otherwise"
 
 	repairs Counter = "lost markers repaired"
+	// Under TV2, these show that transactions wrote to several leaders concurrently.
+	registrations Counter = "AddPartitionsToTxn requests"
 
 	// Only loops have these.
 	longStops      Counter = "stops beyond the session timeout"
@@ -103,6 +105,9 @@ func (r Report) required() []Counter {
 	}
 	if r.Config.CutNodeEvery > 0 {
 		counters = append(counters, shortCuts, longCuts)
+		if r.Spec.Nodes > 1 && r.Config.Loop.isConsumerGroup() {
+			counters = append(counters, registrations)
+		}
 	}
 	if r.Config.Gaps {
 		counters = append(counters, failedAtKey, committedPastGaps)

@@ -124,10 +124,10 @@ func TestRunOfLoopsFailsIfWorkWaitsForTheTransactionTimeout(t *testing.T) {
 }
 
 func TestRunWithCutsAndBurstsFailsIfOneIsMissing(t *testing.T) {
-	for _, f := range []Counter{shortCuts, longCuts, committedFull} {
+	for _, f := range []Counter{shortCuts, longCuts, registrations, committedFull} {
 		r := loopReport(Eager, func(map[string][]int) {})
 		r.Config.CutNodeEvery, r.Config.Bursts = time.Second, time.Second
-		r.Counters[shortCuts], r.Counters[longCuts], r.Counters[committedFull] = 1, 1, 1
+		r.Counters[shortCuts], r.Counters[longCuts], r.Counters[registrations], r.Counters[committedFull] = 1, 1, 1, 1
 		require.NoError(t, r.check())
 		r.Counters[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))

@@ -27,15 +27,16 @@ func (r *run) network(until context.Context) error {
 	tick := time.NewTicker(r.cfg.FaultEvery)
 	defer tick.Stop()
 	var injected []*faultnet.Injection
-	countHits := func() {
+	tally := func() {
 		r.count(func(p *Report) {
+			p.Registrations += r.net.Requests(int16(kmsg.AddPartitionsToTxn))
 			for _, inj := range injected {
 				p.Faults += inj.Hits()
 			}
 		})
 	}
 	defer func() {
-		countHits()
+		tally()
 		r.net.Reset()
 	}()
 	for {
@@ -46,7 +47,7 @@ func (r *run) network(until context.Context) error {
 		}
 		const most = 100
 		if len(injected) == most {
-			countHits()
+			tally()
 			injected = injected[:0]
 			r.net.Reset() // or the log would grow forever
 		}

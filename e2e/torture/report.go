@@ -17,6 +17,8 @@ type Report struct {
 	LongCuts  int // and for more
 	Faults    int // requests that the network has broken
 
+	Registrations int // AddPartitionsToTxn requests; under TV2, for writes to several leaders
+
 	Transactions int
 	Committed    int // Commit returned nil, or Outcome Committed
 	Aborted      int // by Abort, or because the worker stopped using the session
@@ -47,7 +49,7 @@ func (r Report) String() string {
 	fmt.Fprintf(&b, "%v, %d freezes, %d kills, %d short and %d long cuts, %d requests broken by the network, seed %d\n", r.Duration, r.Freezes, r.Kills, r.ShortCuts, r.LongCuts, r.Faults, r.Seed)
 	fmt.Fprintf(&b, "transactions %d: committed %d, aborted %d, rejected %d, undecided %d\n",
 		r.Transactions, r.Committed, r.Aborted, r.Rejected, r.Undecided)
-	fmt.Fprintf(&b, "  with offsets %d, committed by another client %d\n", r.Offsets, r.Prepared)
+	fmt.Fprintf(&b, "  with offsets %d, committed by another client %d, AddPartitionsToTxn requests %d\n", r.Offsets, r.Prepared, r.Registrations)
 	fmt.Fprintf(&b, "calls after which the outcome was unknown %d, transactions whose outcome was known later %d\n", r.Unknown, r.Resolved)
 	fmt.Fprintf(&b, "sessions %d, that reported another owner although there was none %d, slowest commit or abort %v\n", r.Sessions, r.Fences, r.Slowest.Round(time.Millisecond))
 	fmt.Fprintf(&b, "records produced %d, failed %d, visible %d\n", r.Produced, r.Failed, r.Visible)
