@@ -25,6 +25,9 @@ import (
 // the error if the topic is denied or the session fenced. A request that arrives late is harmless, because
 // every end of a TV2 transaction bumps the epoch.
 //
+// Clients may send only v3, for which the coordinator notes a pre-TV2 client. In Kafka 4.0, 4.2 and 4.4, nothing acts on
+// that note: EndTxn goes by its own version, and a timeout or takeover by the cluster's.
+//
 // A registered partition gets a marker even if its leader never receives a write. So these are left out:
 //
 //   - A partition whose previous marker may be lost. An abort would erase that commit: see internal/ledger.
