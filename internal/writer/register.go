@@ -112,6 +112,7 @@ func (tx *transaction) unregisteredLeaders() coordinator.Leaders {
 			leaders[p.key()] = p.sink.node
 		}
 	}
+	tx.addExpected(leaders)
 	return leaders
 }
 

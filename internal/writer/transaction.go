@@ -43,6 +43,7 @@ type transaction struct {
 	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 	news         newPartitions
+	expected     string // see Writer.Expect
 }
 
 // States of a transaction. The order matters: the state only increases.
@@ -108,6 +109,7 @@ func (w *Writer) enlist(ctx context.Context) (*transaction, error) {
 			w.wakePromiseWaiters()
 		case tx.txn == nil:
 			tx.txn, tx.gate = txn, txn.Ending()
+			tx.expected, w.expected = w.expected, ""
 			tx.id, tx.epoch, tx.tv2 = txn.ProducerID(), txn.ProducerEpoch(), txn.TransactionVersion() >= 2
 			if tx.state.Load() != txSettled {
 				w.tx = tx

@@ -102,6 +102,7 @@ type Writer struct {
 	configured bool
 	tx         *transaction // the current transaction, or nil
 	sieve      *sieve       // nil unless it sifts
+	expected   string       // see Expect
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
