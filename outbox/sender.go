@@ -20,6 +20,8 @@ import (
 type sender struct {
 	session        *txnsession.Session
 	rows, receipts *producer.Producer
+	writer         *writer.Writer // of both producers
+	receiptsTopic  string
 	propagator     Propagator
 	last           identity // after the last commit
 }
@@ -35,10 +37,13 @@ func (r *Relay) newSender() (*sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &sender{session: session, propagator: r.propagator}
+	s := &sender{session: session, receiptsTopic: r.name, propagator: r.propagator}
 	if s.rows, err = producer.New(session, r.cfg.producerOpts...); err == nil {
 		own := []kgo.ProducerOpt{kgo.DefaultProduceTopic(r.name), kgo.RecordPartitioner(kgo.ManualPartitioner())}
 		s.receipts, err = producer.New(session, slices.Concat(r.cfg.producerOpts, own)...)
+	}
+	if err == nil {
+		s.writer, err = writer.For(session, nil)
 	}
 	if err != nil {
 		s.close()
@@ -108,18 +113,16 @@ func (s *sender) send(ctx context.Context, at progress, rows []row) (progress, e
 // sift is like send, but commits without the rows that cannot be sent, and sets their err (rule 13). It takes
 // longer, because the receipt must wait for the result of every row.
 func (s *sender) sift(ctx context.Context, at progress, rows []row) (progress, error) {
-	w, err := writer.For(s.session, nil)
-	if err == nil {
-		err = s.begin(ctx)
-	}
-	if err != nil {
+	if err := s.begin(ctx); err != nil {
 		return at, err
 	}
 	holdBack(rows)
 	res := newResults(len(rows))
-	stop := w.Sift()
+	s.writer.Expect(s.receiptsTopic)
+	stop, release := s.writer.Sift(), s.writer.Gather()
 	s.produce(ctx, rows, res)
-	err = s.rows.Flush(ctx)
+	release()
+	err := s.rows.Flush(ctx)
 	stop() // a rejected receipt must fail the transaction
 	written, failed := res.snapshot()
 	if err != nil || ctx.Err() != nil {
@@ -173,8 +176,10 @@ func (s *sender) produce(ctx context.Context, rows []row, res *results) {
 // was at fault, the error is a *recordError.
 func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offset int64, _ error) {
 	res := newResults(len(rows) + 1)
+	release := s.writer.Gather() // a large batch outlasts the linger, and would need several registrations
 	s.receipts.Produce(ctx, own, res.add)
 	s.produce(ctx, rows, res)
+	release()
 	if err := s.session.Commit(ctx); err != nil {
 		_ = s.rows.Flush(ctx) // Commit does not wait for the promises of a transaction that has failed
 		written, failed := res.snapshot()
