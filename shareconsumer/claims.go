@@ -23,7 +23,8 @@ import (
 //     offsets. It waits while the coordinator returns an error for a partition.
 //  2. AcknowledgeTransactionally stages the records and enlists two participants. It sends nothing.
 //  3. During Commit, claimWriter produces the claim between PhaseWork and PhaseSend. The claim thus
-//     includes records staged in an application's Flush, and is sent along with the output.
+//     includes records staged in an application's Flush, and is sent along with the output. Loops and
+//     sinks have flushed theirs by then, so only the claim's partition is registered along with it.
 //  4. claimValidator calls Log.Validate, which reads up to the claim, and further while an earlier
 //     claim on one of its records is open. Only then is EndTxn sent.
 //  5. After a commit, the records are acknowledged normally. Otherwise they are in doubt, as
@@ -251,6 +252,7 @@ func (w claimWriter) Flush(ctx context.Context) error {
 		defer pr.mu.Unlock()
 		written.producerID, written.offset = r.ProducerID, r.Offset
 	}, true)
+	out.Expect(cl.log.Topic()) // the next transaction may register its output before it acknowledges anything
 	return nil
 }
 
