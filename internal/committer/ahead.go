@@ -55,6 +55,8 @@ func (n *nextTransaction) Begin(ctx context.Context) error {
 	return err
 }
 
+func (n *nextTransaction) Gather() (release func()) { return gather(n.producer.TransactionSession()) }
+
 func (n *nextTransaction) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	n.producer.Produce(ctx, r, promise)
 }

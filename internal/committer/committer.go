@@ -19,8 +19,8 @@ type Committer[R comparable] struct {
 }
 
 var (
-	_ member.Committer[*kgo.Record] = Committer[*kgo.Record]{}
-	_ member.Overlapper             = Committer[*kgo.Record]{}
+	_ member.Committer[*kgo.Record]  = Committer[*kgo.Record]{}
+	_ member.Overlapper[*kgo.Record] = Committer[*kgo.Record]{}
 )
 
 // Reject writes the dead letters. Commit acknowledges their records.
@@ -28,9 +28,15 @@ func (c Committer[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record) 
 	return c.ProduceDeadLetters(ctx, letters)
 }
 
-// Commit adds the progress to the transaction and commits it.
+// Commit adds the progress to the transaction, unless StartOffsets has, and commits it.
 func (c Committer[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
-	if err := c.Acknowledge(ctx, c.Session(), progress); err != nil {
+	var err error
+	if c.offsets != nil {
+		err = c.awaitOffsets()
+	} else {
+		err = c.Acknowledge(ctx, c.Session(), progress)
+	}
+	if err != nil {
 		return scheduler.Aborted, err
 	}
 	return c.End(ctx)

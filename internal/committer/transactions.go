@@ -1,6 +1,7 @@
 package committer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -53,7 +54,8 @@ type Transactions struct {
 	current   atomic.Pointer[producer.Producer] // of the open transaction, or of the last
 	isOpen    bool                              // from Begin to End or Abort, even if it has failed
 
-	slowCommits int // see noteCommit
+	slowCommits int           // see noteCommit
+	offsets     *earlyOffsets // nil unless the open transaction has yet to wait for them
 
 	deadLetterErr atomic.Pointer[member.DeadLetterError] // the transaction's first
 }
@@ -184,6 +186,14 @@ func (t *Transactions) classify(err error) error {
 	return err
 }
 
+// Gather lets the records that are produced until release share one registration.
+func (t *Transactions) Gather() (release func()) { return gather(t.Session()) }
+
+func gather(s *txnsession.Session) (release func()) {
+	w, _ := writer.For(s, nil) // only options can conflict
+	return w.Gather()
+}
+
 // Produce writes a record in the open transaction.
 func (t *Transactions) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	t.current.Load().Produce(ctx, r, promise)
@@ -228,7 +238,9 @@ func (t *Transactions) writeErr() error {
 func (t *Transactions) Flush(ctx context.Context) error {
 	err := t.current.Load().Flush(ctx)
 	if err == nil && t.state() != txnsession.StateInTransaction {
-		err = t.writeErr()
+		if err = t.writeErr(); t.hasFailedInOffsets() {
+			err = cmp.Or(t.awaitOffsets(), err)
+		}
 	}
 	return t.classify(err)
 }
@@ -267,6 +279,7 @@ func (t *Transactions) Abort(ctx context.Context) (err error) {
 	case txnsession.StateInTransaction, txnsession.StateAbortableError, txnsession.StateAborting:
 		err = t.Session().Abort(ctx)
 	}
+	t.stopOffsets()
 	switch state := t.state(); {
 	case !t.mayReplace(), state == txnsession.StateReady, state == txnsession.StateUninitialized, state == txnsession.StateClosed:
 	default:

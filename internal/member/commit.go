@@ -30,24 +30,16 @@ func (m *Member[R]) callsOf(scs []*scheduler.Call[R]) []*call {
 	return calls
 }
 
-// write begins the transaction if necessary, and produces the output that the calls hold.
-func (m *Member[R]) write(ctx context.Context, calls []*call) error {
-	if err := m.cfg.Committer.Begin(ctx); err != nil {
-		return err
-	}
+// produce hands over the output that the calls hold.
+func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *kgo.Record, func(*kgo.Record, error)), calls []*call) {
 	for _, c := range calls {
 		for _, o := range c.takeOutput() {
-			m.produce(ctx, m.cfg.Committer.Produce, o)
+			if promise := m.exclusive(o.Promise); o.isDropped {
+				promise(o.Record, kgo.ErrAborting)
+			} else {
+				produce(ctx, o.Record, promise)
+			}
 		}
-	}
-	return nil
-}
-
-func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *kgo.Record, func(*kgo.Record, error)), o Output) {
-	if promise := m.exclusive(o.Promise); o.isDropped {
-		promise(o.Record, kgo.ErrAborting)
-	} else {
-		produce(ctx, o.Record, promise)
 	}
 }
 
@@ -55,8 +47,10 @@ func (m *Member[R]) startWrite(w scheduler.Write[R]) {
 	earlier, joining := m.callsOf(w.Earlier), m.calls[w.Call]
 	m.queueCommitJob(func() {
 		var done scheduler.Done[R]
-		err := m.write(m.cfg.Contexts.Commit, earlier)
-		if err != nil {
+		err := m.cfg.Committer.Begin(m.cfg.Contexts.Commit)
+		if err == nil {
+			m.produce(m.cfg.Contexts.Commit, m.cfg.Committer.Produce, earlier)
+		} else {
 			m.abort()
 			done.Outcome, done.Result = scheduler.Aborted, m.resultOf("begin", len(w.Call.Records), err)
 		}
@@ -70,6 +64,7 @@ func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
 	calls, ahead := m.callsOf(c.Calls), m.takeAhead()
 	m.operate(func() scheduler.Done[R] {
 		ahead.adopt()
+		defer ahead.stop()
 		ctx, cancel := m.commitContext(c)
 		defer cancel()
 		if res := m.cfg.Application.BeforeCommit(ctx, c.Calls); res != nil {
@@ -138,24 +133,38 @@ func (m *Member[R]) commitContext(c scheduler.Commit[R]) (context.Context, func(
 
 // transact writes and commits a transaction. If it fails, op is the step that did.
 func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls []*call) (op string, _ scheduler.Outcome, _ error) {
-	if err := m.write(ctx, calls); err != nil {
+	if err := m.cfg.Committer.Begin(ctx); err != nil {
 		return "begin", scheduler.Aborted, err
 	}
-	var err error
-	if !c.Trial {
-		err = Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
-	}
-	if err == nil {
-		// Rejected output must show while the member still holds the input: once acknowledgements
-		// are staged, an abort returns their records to the consumer.
-		err = m.cfg.Committer.Flush(ctx)
-	}
-	if err != nil || c.Trial {
+	if err := m.produceAll(ctx, c, calls); err != nil {
 		return "commit", scheduler.Aborted, err
 	}
-	m.offerNext()
+	// In a share group, rejected output must show while the member still holds the input: once
+	// acknowledgements are staged, an abort returns their records to the consumer.
+	overlaps := m.overlapper != nil && m.partitions != nil && !c.Trial
+	if overlaps {
+		m.overlapper.StartOffsets(ctx, c)
+	}
+	if err := m.cfg.Committer.Flush(ctx); err != nil || c.Trial {
+		return "commit", scheduler.Aborted, err
+	}
+	if overlaps {
+		m.offerNext()
+	}
 	outcome, err := m.cfg.Committer.Commit(ctx, c)
 	return "commit", outcome, err
+}
+
+// produceAll hands over the output and the dead letters of a commit.
+func (m *Member[R]) produceAll(ctx context.Context, c scheduler.Commit[R], calls []*call) error {
+	if m.overlapper != nil {
+		defer m.overlapper.Gather()()
+	}
+	m.produce(ctx, m.cfg.Committer.Produce, calls)
+	if c.Trial {
+		return nil
+	}
+	return Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
 }
 
 func (m *Member[R]) abort() {

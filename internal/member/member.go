@@ -31,6 +31,7 @@ type Member[R comparable] struct {
 	cfg        Config[R]
 	partitions PartitionSource // one of these two is the source
 	locks      LockSource[R]
+	overlapper Overlapper[R] // the committer, or nil
 
 	events chan scheduler.Event
 	wake   chan struct{}
@@ -72,6 +73,7 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
 	m.locks, _ = cfg.Source.(LockSource[R])
+	m.overlapper, _ = cfg.Committer.(Overlapper[R])
 	return m
 }
 
@@ -220,7 +222,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.Abort:
 		ahead := m.takeAhead()
 		m.operate(func() scheduler.Done[R] {
-			ahead.abandon()
+			ahead.stop()
+			ahead.adopt()
 			m.abort()
 			return scheduler.Done[R]{}
 		})

@@ -90,6 +90,7 @@ func (ms *membership) send(ctx context.Context, session *txnsession.Session, req
 		}
 		err = door.Of(session).SendOffsets(ctx, req.offsets, req.metadata, group.WithTopicIDs(topicIDs))
 		switch {
+		case errors.Is(err, txnsession.ErrState): // the output has failed, and the error code is not about the offsets
 		case member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
 			continue // an abort would repeat the work, although the partitions may have stayed
 		case errors.Is(err, kerr.FencedInstanceID):
