@@ -201,3 +201,22 @@ func TestBlameWhileOffsetsOverlapOutput(t *testing.T) {
 		})
 	}
 }
+
+func TestAbortStopsTheOffsets(t *testing.T) {
+	onBrokers(t, 3, func(k wideKit) {
+		p := k.process()
+		isFifth := func(faultnet.Request) bool { return p.Stats().Records == 4 }
+		p.net.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Match: isFifth, Action: faultnet.Answer, Code: kerr.InvalidRecord.Code, Delay: roundTrip})
+		stale := p.net.Inject(faultnet.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Match: isFifth, Action: faultnet.Answer, Code: kerr.IllegalGeneration.Code})
+		k.transact(k.start(p, func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if stale.Hits() > 0 {
+				return k.mirror(ctx, tx, recs) // one leader, so this commit has no early offsets of its own
+			}
+			return k.broadcast(ctx, tx, recs)
+		}), 5)
+		require.NoError(k, p.stop())
+		require.Equal(k, 1, stale.Hits())
+		require.Len(k, p.failures, 1)
+		require.EqualValues(k, 5, k.committed(0))
+	})
+}
