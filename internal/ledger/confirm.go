@@ -23,7 +23,7 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e, isExpected := l.markers[key]
-	return isExpected, isExpected && !e.inherited && e.isSuspect(l.w.tc.Disruptions())
+	return isExpected, isExpected && !e.inherited && (e.isSuspect(l.w.tc.Disruptions()) || l.cacheShowsOutage(key, e))
 }
 
 // Confirm forgets the markers that the coordinator cannot have dropped, up to those of the transaction last. It

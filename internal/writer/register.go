@@ -37,13 +37,24 @@ func (p *partition) mayRegister(own ownership) bool {
 
 // isWide reports whether the partitions that may be registered have several leaders.
 func (tx *transaction) isWide(own ownership) bool {
+	return tx.spansLeaders(tx.recentPartitions(), func(p *partition) bool { return p.mayRegister(own) })
+}
+
+// SpansLeaders reports whether the open transaction runs under TV2 and has records for more than one leader.
+func (w *Writer) SpansLeaders() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.tx != nil && w.tx.spansLeaders(w.tx.partitions, func(p *partition) bool { return p.sink != nil })
+}
+
+func (tx *transaction) spansLeaders(partitions []*partition, counts func(*partition) bool) bool {
 	if !tx.tv2 || tx.err != nil || len(tx.w.sinks) < 2 {
 		return false
 	}
 	var first *sink
-	for _, p := range tx.recentPartitions() {
+	for _, p := range partitions {
 		switch {
-		case !p.mayRegister(own):
+		case !counts(p):
 		case first == nil:
 			first = p.sink
 		case first != p.sink:
