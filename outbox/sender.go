@@ -176,7 +176,7 @@ func (s *sender) produce(ctx context.Context, rows []row, res *results) {
 // was at fault, the error is a *recordError.
 func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offset int64, _ error) {
 	res := newResults(len(rows) + 1)
-	release := s.writer.Gather() // a large batch outlasts the linger, and would need several registrations
+	release := s.writer.Gather()
 	s.receipts.Produce(ctx, own, res.add)
 	s.produce(ctx, rows, res)
 	release()

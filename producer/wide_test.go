@@ -16,6 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -146,6 +147,36 @@ func TestOneLeaderNeedsNoFurtherRequest(t *testing.T) {
 		require.Zero(t, roundTrips(500*time.Millisecond, write))
 		synctest.Wait()
 		require.Equal(t, 2, k.Net.Requests(faultnet.Any), "Produce and EndTxn")
+	})
+}
+
+func TestWriteAfterAShortPauseAwaitsAPollOnlyIfMarkersWereLate(t *testing.T) {
+	onBrokers(t, 1, func(t *testing.T, k *spread) {
+		k.warmUp()
+		write := func() { k.write(k.p, k.rec(0, "v")) }
+		require.InDelta(t, 2, roundTrips(80*time.Millisecond, write), 0.01)
+
+		time.AfterFunc(50*time.Millisecond, k.cluster.StallMarkers())
+		write()
+		write()
+		require.InDelta(t, 3, roundTrips(80*time.Millisecond, write), 0.01)
+	})
+}
+
+func TestGatheringEndsWithoutRelease(t *testing.T) {
+	onBrokers(t, 3, func(t *testing.T, k *spread) {
+		k.warmUp()
+		w, err := writer.For(k.s, nil)
+		require.NoError(t, err)
+		require.NoError(t, k.s.Begin(k.Ctx()))
+		defer w.Gather()()
+		for i := range 1000 {
+			synctest.Wait()
+			require.Zero(t, k.Requests(kmsg.Produce)+k.Requests(kmsg.AddPartitionsToTxn))
+			k.p.Produce(k.Ctx(), k.rec(i%3, "v"), nil)
+		}
+		require.NoError(t, k.Net.WaitRequests(k.Ctx(), int16(kmsg.Produce), 3))
+		require.Equal(t, [][]int32{{0, 1, 2}}, k.registrations())
 	})
 }
 

@@ -37,6 +37,8 @@ type markerPace struct {
 	shortest  time.Duration // of those round trips: the network's share, without queues
 	// usual is the time after an EndTxn response at which a poll usually finds the markers.
 	usual time.Duration
+	// wasWritten means that the first poll for the last markers found them.
+	wasWritten bool
 }
 
 // expected returns when a write for m may leave without confirmation, or zero if it must not. The
@@ -50,6 +52,12 @@ func (p *markerPace) expected(m *Markers) time.Time {
 		return time.Time{}
 	}
 	return m.ended.Add(p.usual - p.roundTrip/2)
+}
+
+// isOverdue reports whether a write for m may leave now, even if the estimate is not yet good enough for expected.
+// That takes dozens of polls, each of which would cost a session that pauses between transactions a round trip.
+func (p *markerPace) isOverdue(m *Markers) bool {
+	return p.wasWritten && m.hasOwnLane && time.Since(m.ended) > 2*brokerBackoff+4*p.usual
 }
 
 // earliest returns the earliest useful time to poll for m: shortly before the usual time, and then
@@ -104,6 +112,7 @@ func (p *markerPace) learnRoundTrip(took time.Duration) {
 // the backoffs of those that fail cost about as much as the round trip that each saves.
 func (p *markerPace) learn(missingFor, foundAfter time.Duration) {
 	const step = 1.0 / 6
+	p.wasWritten = missingFor == 0
 	failures := 0.5
 	if p.shortest >= distant {
 		failures = min(failures, float64(p.roundTrip)/float64(p.roundTrip+brokerBackoff))

@@ -83,6 +83,9 @@ func (m *Markers) WatchIfRecent() {
 		case !m.deadline.IsZero():
 		case time.Since(m.ended) > p.pace.longAgo():
 			m.finish()
+		case p.pace.isOverdue(m):
+			m.guess = time.Now()
+			p.watch(m)
 		default:
 			m.guess = p.pace.expected(m)
 			p.watch(m)

@@ -42,7 +42,7 @@ func (p *partition) queueOwn(topicID [16]byte) {
 	q.waiting = append(q.waiting, p)
 	if !p.tx.tv2 {
 		w.startOwner(q, maxOwners)
-	} else if !w.isGathering {
+	} else if w.toGather == 0 {
 		w.startOwner(q, 1)
 	}
 }
@@ -54,13 +54,17 @@ func (w *Writer) startOwner(q *ownQueue, limit int) {
 	}
 }
 
+// maxGathered records take less than a millisecond to produce. More should be encoded while the first are registered
+// or sent.
+const maxGathered = 1000
+
 // Gather is for a caller that is about to produce several records without pausing. Until it calls release, new
-// partitions are not added to the transaction, so that one registration covers them all. A full batch, a full
-// buffer, a flush and another caller's release end that wait early.
+// partitions are not added to the transaction, so that one registration covers them all. maxGathered records, a full batch
+// or buffer, a flush and another caller's release end that wait early.
 func (w *Writer) Gather() (release func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.isGathering = true
+	w.toGather = maxGathered
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -68,8 +72,16 @@ func (w *Writer) Gather() (release func()) {
 	}
 }
 
+func (w *Writer) countGathered() {
+	if w.toGather == 1 {
+		w.endGathering()
+	} else if w.toGather > 1 {
+		w.toGather--
+	}
+}
+
 func (w *Writer) endGathering() {
-	w.isGathering = false
+	w.toGather = 0
 	w.startOwner(&w.unowned, 1)
 	w.startOwner(&w.suspects, 1)
 }

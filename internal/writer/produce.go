@@ -95,6 +95,7 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 
 	w.mu.Lock()
 	w.unfinished++
+	w.countGathered()
 	tx, err := s.admit(ctx, rec, block)
 	if err != nil {
 		if unwatched && tx == nil {

@@ -127,7 +127,7 @@ type Writer struct {
 	unfinishedBatches []*batch // waiting to be compressed or checksummed
 	finishers         int      // goroutines running finishBatches
 	unowned, suspects ownQueue // see queueOwn
-	isGathering       bool     // see Gather
+	toGather          int      // further records: see Gather
 
 	deadlineTimer    *time.Timer // for checkDeadlines
 	deadlineTimerSet bool
