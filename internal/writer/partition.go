@@ -19,11 +19,10 @@ type partition struct {
 	one      [1]*batch // initial backing array of batches
 	buffered int64     // records in batches
 
-	own     ownership
-	topicID [16]byte // as passed to Txn.Own
-	nextSeq int32    // for the next batch that is closed
-
+	own          ownership
 	registration registration
+	topicID      [16]byte // as passed to Txn.Own
+	nextSeq      int32    // for the next batch that is closed
 
 	sink       *sink // of the leader, nil if unknown
 	listedIn   *sink // the sink whose list includes the partition
