@@ -36,16 +36,16 @@ type transaction struct {
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
+	registeredAt time.Time               // when a response first confirmed the registration, before TV2
+	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
 	worked       bool                    // a request may have registered it with the coordinator
 	registered   bool                    // a response confirmed the registration
-	registeredAt time.Time               // when the first one did, before TV2
 	registrar    int32                   // the node that confirmed it, before TV2; -1: none
 	isWide       bool                    // it has tried to register the partitions of several leaders, under TV2
 	failed       bool                    // it has been in an abortable error state
 	prepared     bool                    // another process may commit or abort it
 	resumed      bool                    // built from a PreparedTxn, so the ID may have later transactions
 	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see sharedepoch.go
-	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
 	endInDoubt   bool                    // an EndTxn of this session got no response
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
 	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId

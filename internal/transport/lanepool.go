@@ -259,7 +259,7 @@ func (to *brokerConns) choose(r route, limit int, ahead []*waiter) *conn {
 	}
 	limit = min(limit, p.allowed())
 	best := to.shortest(limit, (*conn).isReady)
-	if best != nil && best.inFlight == 0 {
+	if best != nil && (best.inFlight == 0 || len(ahead) == 0 && to.areReady(limit)) {
 		return best
 	}
 	usable := to.shortest(limit, (*conn).isUsable)
@@ -270,6 +270,11 @@ func (to *brokerConns) choose(r route, limit int, ahead []*waiter) *conn {
 		return nil
 	}
 	return cmp.Or(best, usable)
+}
+
+// areReady reports whether the first n lanes are connected, so that none is left to open or wait for.
+func (to *brokerConns) areReady(n int) bool {
+	return len(to.conns) >= n && !slices.ContainsFunc(to.conns[:n], func(c *conn) bool { return !c.isReady() })
 }
 
 // shortest returns the first eligible connection with the shortest queue, or nil. It is beyond limit

@@ -20,6 +20,18 @@ type hooks struct {
 	session *txnsession.Session // for onTxnRecord
 }
 
+// noHooks is shared by the writers that have none, since a process may keep thousands of them.
+var noHooks hooks
+
+func hooksOf(c cluster) *hooks {
+	h := new(hooks)
+	c.EachHook(h.add)
+	if len(h.onBuffered)+len(h.onPartitioned)+len(h.onUnbuffered)+len(h.onWritten)+len(h.onTxnRecord) == 0 {
+		return &noHooks
+	}
+	return h
+}
+
 func (h *hooks) add(hook kgo.Hook) {
 	if hook, ok := hook.(kgo.HookProduceRecordBuffered); ok {
 		h.onBuffered = append(h.onBuffered, hook)

@@ -87,7 +87,7 @@ type Writer struct {
 	cluster         cluster
 	lane            lane
 	transactionalID string
-	hooks           hooks
+	hooks           *hooks
 	log             kgo.Logger
 	backoffFn       func(int) time.Duration
 	maxBatch        int // the largest batch that fits in a request of the user's client
@@ -141,7 +141,9 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 	w := door.Get(door.Of(s).Writer(), func() *Writer {
 		t := door.Of(s.Client())
 		w := newWriter(realSession{s}, t, t.ProduceLane())
-		w.hooks.session = s
+		if len(w.hooks.onTxnRecord) > 0 {
+			w.hooks.session = s
+		}
 		return w
 	})
 	return w, w.configure(o)
@@ -150,9 +152,8 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 func newWriter(s session, c cluster, l lane) *Writer {
 	w := &Writer{
 		session: s, cluster: c, lane: l, log: c.Logger(), transactionalID: s.TransactionalID(),
-		opts: DefaultOptions(),
+		opts: DefaultOptions(), hooks: hooksOf(c),
 	}
-	c.EachHook(w.hooks.add)
 	w.backoffFn, _ = c.OptValue(kgo.RetryBackoffFn).(func(int) time.Duration)
 	limit := 100 << 20 // Kafka's default of socket.request.max.bytes, and kgo's of BrokerMaxWriteBytes
 	if n, ok := c.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
