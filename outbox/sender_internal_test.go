@@ -135,7 +135,7 @@ func TestRoundTripsOfABatch(t *testing.T) {
 				k.Net.Inject(faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: trip})
 				began := time.Now()
 				require.NoError(k, k.send(sendFuncs[name], k.rows("t", brokers)))
-				require.EqualValues(k, want, time.Since(began)/trip)
+				require.Equal(k, want, time.Since(began)/trip)
 			})
 		}
 	}

@@ -41,10 +41,10 @@ func onBrokers(t *testing.T, brokers int, test func(wideKit)) {
 // start runs a loop whose writes take as many round trips as on Kafka, where a leader contacts the coordinator.
 // Faults that were injected earlier take precedence.
 func (k wideKit) start(p *process, h txnloop.Handler, opts ...txnloop.Opt) *process {
-	for key, trips := range map[kmsg.Key]time.Duration{
+	for key, trips := range map[kmsg.Key]int{
 		kmsg.AddPartitionsToTxn: 1, kmsg.Produce: 2, kmsg.TxnOffsetCommit: 2, kmsg.EndTxn: 1, kmsg.DescribeTransactions: 1, kmsg.Metadata: 1, kmsg.ListOffsets: 1,
 	} {
-		p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: trips * roundTrip})
+		p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: time.Duration(trips) * roundTrip})
 	}
 	return p.run(k.source(), h, append(opts, txnloop.ProducerOpts(kgo.RecordPartitioner(kgo.ManualPartitioner())))...)
 }
