@@ -75,7 +75,7 @@ func (w *wide) begin(value string) <-chan error {
 // session sends none if the leaders or the coordinator take half a second to respond, as on a busy machine.
 func (w *wide) untilRegistered(open func()) {
 	w.Helper()
-	for range 10 {
+	for ctx := w.Ctx(); ctx.Err() == nil; { // long enough for the backoff after two such transactions
 		before := w.Requests(kmsg.AddPartitionsToTxn)
 		if open(); w.Requests(kmsg.AddPartitionsToTxn) > before {
 			return
