@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -51,7 +52,7 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 	t.Parallel()
 	k := onKafka(t, kafkatest.Latest(), 1)
-	s := k.ready(k.Client())
+	s := k.ready(k.Client(), txnsession.TransactionTimeout(10*time.Minute)) // the first call of Flink may have to download it
 	p := k.producer(s)
 	var want []string
 	for _, v := range []string{"first", "second"} {

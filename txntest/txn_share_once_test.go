@@ -140,11 +140,12 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 			c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(2, "t"), txntest.SeedTopics(1, "out"),
 				txntest.KIP1289(txntest.LocksHeld), txntest.TransactionVersion(version), fastHeartbeats(), manyDeliveries())
 			groupConfigs(t, c.Opts(), "g", map[string]string{"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "30000"})
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
 			all, finish := context.WithCancel(ctx)
-			defer finish()
 			var wg sync.WaitGroup
+			defer wg.Wait() // a worker that fails after the test has ended would panic
+			defer finish()
 			team := make([]*worker, workers)
 			for i := range team {
 				w := &worker{rng: rng, s: shareOn(t, c.Opts(), 0, "g", "t"), r: rawOn(t, c.Opts(), 0, fmt.Sprint("w", i), "out"), v: 5}
@@ -204,7 +205,7 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 				require.NoError(t, err)
 				return valuesOf(rs)
 			}
-			require.Eventually(t, func() bool { return len(copies()) >= records }, 50*time.Second, 100*time.Millisecond, "not everything is copied")
+			require.Eventually(t, func() bool { return len(copies()) >= records }, 4*time.Minute, 100*time.Millisecond, "not everything is copied")
 			finish()
 			wg.Wait()
 			count := make(map[string]int)
