@@ -72,7 +72,20 @@ func charge(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 
 func runCharges(ctx context.Context, nc *netclient.Client) error {
 	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("charges", []string{"orders"}),
-		txnloop.Each(charge), txnloop.Concurrency(256), txnloop.DeadLetters("bad-orders"))
+		txnloop.Each(charge), txnloop.DeadLetters("bad-orders"))
+	if err != nil {
+		return err
+	}
+	return loop.Run(ctx)
+}
+
+func runConcurrently(ctx context.Context, nc *netclient.Client) error {
+	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("charges", []string{"orders"}),
+		txnloop.Each(charge), txnloop.DeadLetters("bad-orders"),
+		txnloop.Concurrency(256),              // calls at a time
+		txnloop.CommitPastGaps(),              // see below
+		txnloop.HandlerTimeout(5*time.Second), // cancels a call's context; 30 s by default
+	)
 	if err != nil {
 		return err
 	}
@@ -100,12 +113,14 @@ func (p *flakyPayments) Charge(_ context.Context, o order) ([]byte, error) {
 }
 
 func TestChargesAreRetriedOrRejected(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		e.write(`{"count": 2, "price": 3}`, "garbage", `{"count": 1, "price": 4}`)
-		require.NoError(t, runCharges(e.timeout(10*time.Second), e.nc))
-		e.requireCommitted("bills", "6", "4")
-		e.requireCommitted("bad-orders", "garbage")
-	})
+	for _, run := range []func(context.Context, *netclient.Client) error{runCharges, runConcurrently} {
+		withCluster(t, func(t *testing.T, e *env) {
+			e.write(`{"count": 2, "price": 3}`, "garbage", `{"count": 1, "price": 4}`)
+			require.NoError(t, run(e.timeout(10*time.Second), e.nc))
+			e.requireCommitted("bills", "6", "4")
+			e.requireCommitted("bad-orders", "garbage")
+		})
+	}
 }
 
 func TestReadinessFollowsTheLoop(t *testing.T) {
