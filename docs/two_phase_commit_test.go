@@ -20,31 +20,6 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func prepare(ctx context.Context, session *txnsession.Session, save func(string) error) error {
-	prepared, err := session.Prepare(ctx) // everything is written and acknowledged
-	if err != nil {
-		return err
-	}
-	return save(prepared.String()) // or as JSON, or as a database/sql value
-}
-
-func commitAll(ctx context.Context, nc *netclient.Client, stored []txnsession.PreparedTxn) error {
-	committer, err := txnsession.NewCommitter(nc)
-	if err != nil {
-		return err
-	}
-	for _, r := range committer.Commit(ctx, stored) {
-		switch r.Status {
-		case txnsession.WasCommitted: // by this call or an earlier one
-		case txnsession.WasAborted: // final: the data is lost
-			slog.Error("aborted", "id", r.Txn.TransactionalID, "err", r.Err)
-		case txnsession.OutcomeUnknown, txnsession.NotTried: // try again later
-			slog.Warn("not resolved", "id", r.Txn.TransactionalID, "err", r.Err)
-		}
-	}
-	return nil
-}
-
 func resume(ctx context.Context, nc *netclient.Client, stored txnsession.PreparedTxn) error {
 	session, err := txnsession.ResumePrepared(nc, stored)
 	if err != nil {
@@ -160,28 +135,6 @@ func TestHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
 		require.NoError(t, commitWhenDecided(t.Context(), held, e.timeout(40*time.Second).Done()))
 		e.requireCommitted("orders", "slow")
 	}, txntest.KIP1309())
-}
-
-func TestCommitterCommitsStoredTransactions(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		var stored []txnsession.PreparedTxn
-		for _, id := range []string{"a", "restarted", "b"} {
-			session := e.initialized(id)
-			e.begin(session, id)
-			require.NoError(t, prepare(t.Context(), session, func(text string) error {
-				txn, err := txnsession.ParsePreparedTxn(text)
-				stored = append(stored, txn)
-				return err
-			}))
-			require.NoError(t, session.Close(t.Context()))
-		}
-		e.initialized("restarted") // aborts its prepared transaction
-		e.requireOpen("a", "b")
-		for range 2 {
-			require.NoError(t, commitAll(t.Context(), e.nc, stored))
-			e.requireCommitted("orders", "a", "b")
-		}
-	})
 }
 
 // shop is an application that writes each order to a database and to Kafka.

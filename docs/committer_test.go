@@ -1,0 +1,181 @@
+package docs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+type store interface {
+	Save(ctx context.Context, txn txnsession.PreparedTxn) error
+	Pending(ctx context.Context) ([]txnsession.PreparedTxn, error) // saved and not finished
+	Finish(ctx context.Context, txn txnsession.PreparedTxn, committed bool) error
+}
+
+func prepareBatch(ctx context.Context, pool *txnsession.Pool, db store, batch []*kgo.Record) error {
+	session, err := pool.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer pool.Release(session) // aborts the transaction unless it is prepared
+	p, err := producer.For(session)
+	if err != nil {
+		return err
+	}
+	if err := session.Begin(ctx); err != nil {
+		return err
+	}
+	for _, r := range batch {
+		p.Produce(ctx, r, nil)
+	}
+	txn, err := session.Prepare(ctx) // waits until every record is written
+	if err != nil {
+		return err
+	}
+	return db.Save(ctx, txn)
+}
+
+func commitStored(ctx context.Context, nc *netclient.Client, db store) error {
+	committer, err := txnsession.NewCommitter(nc)
+	if err != nil {
+		return err
+	}
+	pending, err := db.Pending(ctx)
+	if err != nil {
+		return err
+	}
+	attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
+	defer cancel()
+	for _, r := range committer.Commit(attempt, pending) {
+		switch r.Status {
+		case txnsession.WasCommitted: // by this call or an earlier one
+			err = errors.Join(err, db.Finish(ctx, r.Txn, true))
+		case txnsession.WasAborted: // final: produce the records again
+			slog.Error("batch lost", "id", r.Txn.TransactionalID, "err", r.Err)
+			err = errors.Join(err, db.Finish(ctx, r.Txn, false))
+		case txnsession.OutcomeUnknown, txnsession.NotTried: // stays pending
+			err = errors.Join(err, r.Err)
+		}
+	}
+	return err
+}
+
+func startWriter(ctx context.Context, nc *netclient.Client, db store, name string) (*txnsession.Pool, error) {
+	if err := commitStored(ctx, nc, db); err != nil {
+		return nil, err
+	}
+	pool, err := txnsession.NewPool(nc, name, 4, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
+		return nil, err
+	}
+	if err := pool.Initialize(ctx); err != nil { // aborts what was never saved
+		return nil, errors.Join(err, pool.Close(ctx))
+	}
+	return pool, nil
+}
+
+// textStore keeps transactions in their text form.
+type textStore struct {
+	pending  []string
+	outcomes []bool
+}
+
+func (s *textStore) Save(_ context.Context, txn txnsession.PreparedTxn) error {
+	s.pending = append(s.pending, txn.String())
+	return nil
+}
+
+func (s *textStore) Pending(context.Context) ([]txnsession.PreparedTxn, error) {
+	var all []txnsession.PreparedTxn
+	for _, text := range s.pending {
+		txn, err := txnsession.ParsePreparedTxn(text)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, txn)
+	}
+	return all, nil
+}
+
+func (s *textStore) Finish(_ context.Context, txn txnsession.PreparedTxn, committed bool) error {
+	s.pending = slices.DeleteFunc(s.pending, func(text string) bool { return text == txn.String() })
+	s.outcomes = append(s.outcomes, committed)
+	return nil
+}
+
+func (e *env) writer(db store, name string) *txnsession.Pool {
+	pool, err := startWriter(e.t.Context(), e.nc, db, name)
+	require.NoError(e.t, err)
+	e.t.Cleanup(func() { _ = pool.Close(e.t.Context()) }) // fails if the test fenced it
+	return pool
+}
+
+func (e *env) prepare(pool *txnsession.Pool, db store, value string) error {
+	return prepareBatch(e.timeout(10*time.Second), pool, db, []*kgo.Record{{Topic: "orders", Value: []byte(value)}})
+}
+
+func TestCommitterCommitsStoredTransactions(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		var saved textStore
+		for _, name := range []string{"a", "restarted", "b"} {
+			pool := e.writer(new(textStore), name)
+			require.NoError(t, e.prepare(pool, &saved, name))
+			require.NoError(t, pool.Close(t.Context()))
+		}
+		e.writer(new(textStore), "restarted") // without the store, it aborts its prepared transaction
+		e.requireCommitted("orders")
+		for range 2 {
+			db := &textStore{pending: slices.Clone(saved.pending)}
+			require.NoError(t, commitStored(t.Context(), e.nc, db))
+			require.Equal(t, []bool{true, false, true}, db.outcomes)
+			e.requireCommitted("orders", "a", "b")
+		}
+	})
+}
+
+func TestWriterWaitsForTheCommitter(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		db := new(textStore)
+		pool := e.writer(db, "a")
+		for i := range 4 {
+			require.NoError(t, e.prepare(pool, db, fmt.Sprint(i)))
+		}
+		require.ErrorIs(t, e.prepare(pool, db, "too early"), context.DeadlineExceeded)
+		require.NoError(t, commitStored(t.Context(), e.nc, db))
+		require.NoError(t, e.prepare(pool, db, "4"))
+		require.NoError(t, commitStored(t.Context(), e.nc, db))
+		e.requireCommitted("orders", "0", "1", "2", "3", "4")
+	})
+}
+
+func TestRestartedWriterCommitsOnlyWhatWasSaved(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		db := new(textStore)
+		pool := e.writer(db, "a")
+		require.NoError(t, e.prepare(pool, new(textStore), "never saved"))
+		require.NoError(t, e.prepare(pool, db, "saved"))
+		require.NoError(t, pool.Close(t.Context()))
+
+		outage := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		_, err := startWriter(t.Context(), e.nc, db, "a")
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		outage.Remove()
+
+		e.writer(db, "a")
+		e.requireOpen()
+		e.requireCommitted("orders", "saved")
+	})
+}
