@@ -160,11 +160,16 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	}
 }
 
-func TestReadmeLinksEveryPage(t *testing.T) {
+func TestEveryPageIsInAnIndex(t *testing.T) {
+	indexes := map[string]string{"docs": "README.md", "docs/recipes": "docs/recipes.md", "docs/reference": "docs/reference/README.md"}
 	all := pages(t)
 	for name := range all {
-		if filepath.Dir(name) == "docs" && !strings.Contains(all["README.md"], "("+name+")") {
-			t.Errorf("README.md does not link to %s", name)
+		index, ok := indexes[filepath.Dir(name)]
+		if !ok || name == index {
+			continue
+		}
+		if target := strings.TrimPrefix(name, filepath.Dir(index)+"/"); !strings.Contains(all[index], "("+target+")") {
+			t.Errorf("%s does not link to %s", index, name)
 		}
 	}
 }
