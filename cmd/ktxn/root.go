@@ -26,14 +26,7 @@ type app struct {
 	conn    connection
 }
 
-// run returns the exit code.
-func (a *app) run(ctx context.Context, args []string) int {
-	if _, ok := a.stderr.(*os.File); !ok { // notes come from other goroutines too
-		a.stderr = &lockedWriter{w: a.stderr}
-	}
-	ctx, stop := context.WithCancelCause(ctx)
-	a.conn.running, a.conn.stop = ctx, stop //nolint:fatcontext // an app runs once
-	defer a.conn.close()
+func (a *app) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "ktxn",
 		Short:         "Inspect, end and repair Kafka transactions",
@@ -53,11 +46,23 @@ func (a *app) run(ctx context.Context, args []string) int {
 	root.AddCommand(a.diagnosisCommands()...)
 	root.AddCommand(a.loopCommands()...)
 	root.AddCommand(a.versionCommand())
-	root.SetArgs(args)
 	root.SetIn(a.stdin)
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
 	fitHelp(root)
+	return root
+}
+
+// run returns the exit code.
+func (a *app) run(ctx context.Context, args []string) int {
+	if _, ok := a.stderr.(*os.File); !ok { // notes come from other goroutines too
+		a.stderr = &lockedWriter{w: a.stderr}
+	}
+	ctx, stop := context.WithCancelCause(ctx)
+	a.conn.running, a.conn.stop = ctx, stop //nolint:fatcontext // an app runs once
+	defer a.conn.close()
+	root := a.rootCommand()
+	root.SetArgs(args)
 
 	// Errors before a command starts are cobra's own, about flags and arguments.
 	started := false
