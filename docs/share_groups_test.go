@@ -77,6 +77,37 @@ func runSink(ctx context.Context, nc *netclient.Client) error {
 	return worker.Run(ctx) // until ctx is canceled
 }
 
+func setUpSink(ctx context.Context, nc *netclient.Client) error {
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil { // only for ExactlyOnce
+		return err
+	}
+	return shareconsumer.SetGroupConfig(ctx, nc, "invoices", map[string]string{
+		"share.auto.offset.reset": "earliest",
+		"share.isolation.level":   "read_committed",
+	})
+}
+
+type archive struct {
+	upload func(context.Context, []string) error
+	lines  []string
+}
+
+func (a *archive) Put(_ context.Context, orders []*shareconsumer.Record) error {
+	for _, order := range orders {
+		a.lines = append(a.lines, string(order.Value))
+	}
+	return nil
+}
+
+func (a *archive) Flush(ctx context.Context) error {
+	err := a.upload(ctx, a.lines)
+	a.lines = nil                   // even after an error, because Put gets the records again
+	return sharesink.Retriable(err) // nil if err is nil
+}
+
+func (*archive) Start(context.Context, sharesink.TaskContext) error { return nil }
+func (*archive) Stop(context.Context) error                         { return nil }
+
 func invoiceFor(order *shareconsumer.Record) (*kgo.Record, error) {
 	if string(order.Value) == "garbage" {
 		return nil, errors.New("not an order")
@@ -140,5 +171,38 @@ func TestSinkWritesInvoicesAndDeadLetters(t *testing.T) {
 		require.NoError(t, runSink(e.timeout(10*time.Second), e.nc))
 		e.requireCommitted("invoices", "tea", "cake")
 		e.requireCommitted("orders-unreadable", "garbage")
+	})
+}
+
+func TestSinkSetupReadsEarlierCommittedOrders(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		e.begin(session, "aborted")
+		require.NoError(t, session.Abort(t.Context()))
+		e.write("tea")
+		require.NoError(t, setUpSink(t.Context(), e.nc))
+		require.NoError(t, runSink(e.timeout(10*time.Second), e.nc))
+		e.requireCommitted("invoices", "tea")
+	})
+}
+
+func TestSinkFlushIsRetriedBeyondTheDeliveryLimit(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.startAtEarliest("archive")
+		e.write("tea", "cake")
+		var uploaded []string
+		attempts := 0
+		upload := func(_ context.Context, lines []string) error {
+			if attempts++; attempts <= 7 { // the delivery limit is 5
+				return errors.New("connection refused")
+			}
+			uploaded = append(uploaded, lines...)
+			return nil
+		}
+		worker, err := sharesink.New(e.nc, sharesink.Config{Group: "archive", Topics: []string{"orders"}},
+			func() sharesink.Task { return &archive{upload: upload} })
+		require.NoError(t, err)
+		require.NoError(t, worker.Run(e.timeout(time.Minute)))
+		require.ElementsMatch(t, []string{"tea", "cake"}, uploaded)
 	})
 }
