@@ -1,5 +1,5 @@
-// Package snippets runs the code of docs/databases.md on real databases. The page's service is in shop,
-// and store has code that sqlc has generated.
+// Package snippets runs the code of docs/databases.md and its reference pages on real databases. The
+// guide's service is in shop, and store has code that sqlc has generated.
 package snippets
 
 import (
@@ -19,17 +19,19 @@ import (
 
 var fence = regexp.MustCompile("(?s)```\\w+\n(.*?)```")
 
-// Block returns the page's only code block that contains text.
+// Block returns the only code block in the guide or its reference pages that contains text.
 func Block(t *testing.T, text string) string {
 	t.Helper()
 	_, self, _, ok := runtime.Caller(0)
 	require.True(t, ok)
-	page, err := os.ReadFile(filepath.Join(filepath.Dir(self), "../../../docs/databases.md"))
-	require.NoError(t, err)
 	var found []string
-	for _, m := range fence.FindAllStringSubmatch(string(page), -1) {
-		if strings.Contains(m[1], text) {
-			found = append(found, m[1])
+	for _, name := range []string{"databases.md", "reference/outbox.md", "reference/inbox.md", "reference/sql.md"} {
+		page, err := os.ReadFile(filepath.Join(filepath.Dir(self), "../../../docs", name))
+		require.NoError(t, err)
+		for _, m := range fence.FindAllStringSubmatch(string(page), -1) {
+			if strings.Contains(m[1], text) {
+				found = append(found, m[1])
+			}
 		}
 	}
 	require.Len(t, found, 1, "code blocks with %q", text)

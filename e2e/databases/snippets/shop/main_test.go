@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
+	_ "modernc.org/sqlite"
 
 	"github.com/ktxn/ktxn/e2e/databases/snippets"
 	"github.com/ktxn/ktxn/inbox"
@@ -39,6 +41,35 @@ func TestPageHasTheWholeProgram(t *testing.T) {
 func TestServiceKeepsBalancesExactly(t *testing.T) {
 	d := dbtest.New(t, dbtest.Postgres)
 	requireExactBalances(t, createTables(t, d), d.DSN)
+}
+
+func TestSameSQLWorksOnSQLite(t *testing.T) {
+	postgresOut, postgresIn := out, in
+	t.Cleanup(func() { out, in = postgresOut, postgresIn })
+	out, in = outbox.New(outbox.SQLite), inbox.New(outbox.SQLite, "billing")
+	dsn := strings.TrimSpace(snippets.Block(t, "file:shop.db"))
+	db, err := sql.Open("sqlite", strings.Replace(dsn, "shop.db", filepath.Join(t.TempDir(), "shop.db"), 1))
+	require.NoError(t, err)
+	defer db.Close()
+	_, err = db.Exec(snippets.Block(t, "CREATE TABLE orders"))
+	require.NoError(t, err)
+	require.NoError(t, out.Migrate(t.Context(), db))
+	require.NoError(t, in.Migrate(t.Context(), db))
+
+	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
+	require.NoError(t, saveOrder(t.Context(), db, "c1", 100))
+	orders, err := out.Waiting(t.Context(), db, "orders", 10)
+	require.NoError(t, err)
+	for _, o := range orders {
+		order := &kgo.Record{Topic: "orders", Offset: o.ID, Key: o.Key, Value: o.Value}
+		_, err = txnlooptest.Replay(t.Context(), inbox.Handler(in, inbox.SQL(db), bill), order)
+		require.NoError(t, err)
+	}
+
+	balances, err := out.Waiting(t.Context(), db, "balances", 10)
+	require.NoError(t, err)
+	require.Len(t, balances, 2)
+	require.Equal(t, []string{"250", "350"}, []string{string(balances[0].Value), string(balances[1].Value)})
 }
 
 func TestListedPrivilegesSuffice(t *testing.T) {
