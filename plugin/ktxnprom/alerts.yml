@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The loop of group {{ $labels.group }} on {{ $labels.instance }} cannot reach Kafka or join its group."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnloopnotready
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnloopnotready
 
       - alert: KtxnLoopFailing
         expr: ktxn_loop_failing == 1 and ktxn_loop_ready == 1
@@ -20,7 +20,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Some work of group {{ $labels.group }} on {{ $labels.instance }} is not progressing."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnloopfailing
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnloopfailing
 
       # A sink that finishes other records can still be stuck on one, which then ages a second per second.
       - alert: KtxnSinkRetrying
@@ -34,7 +34,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The sink of group {{ $labels.group }} on {{ $labels.instance }} keeps retrying records."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnsinkretrying
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnsinkretrying
 
       - alert: KtxnGroupStopped
         expr: |
@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No process runs group {{ $labels.group }} any longer."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxngroupstopped
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxngroupstopped
 
       - alert: KtxnPartitionStuck
         expr: ktxn_loop_lag > 0 and changes(ktxn_loop_offset[5m]) == 0
@@ -52,7 +52,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Group {{ $labels.group }} does not advance in partition {{ $labels.partition }} of {{ $labels.topic }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnpartitionstuck
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnpartitionstuck
 
       - alert: KtxnLagGrowing
         expr: |
@@ -62,7 +62,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanize }} offsets behind, and falling back."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnlaggrowing
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnlaggrowing
 
       - alert: KtxnDeadLetters
         expr: |
@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} has written dead letters."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxndeadletters
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxndeadletters
 
       - alert: KtxnRecordsLost
         expr: |
@@ -82,7 +82,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Group {{ $labels.group }} may have missed records."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnrecordslost
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnrecordslost
 
       - alert: KtxnTransactionOpenTooLong
         expr: ktxn_oldest_transaction_age_seconds > 120
@@ -90,7 +90,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A transaction on {{ $labels.instance }} has been open for {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxntransactionopentoolong
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxntransactionopentoolong
 
       - alert: KtxnManyAborts
         expr: |
@@ -100,7 +100,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the transactions on {{ $labels.instance }} are aborted."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnmanyaborts
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnmanyaborts
 
       - alert: KtxnSlowCommits
         expr: histogram_quantile(0.99, rate(ktxn_commit_duration_seconds_bucket[10m])) > 2.5
@@ -108,7 +108,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The slowest commits on {{ $labels.instance }} take {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnslowcommits
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnslowcommits
 
       - alert: KtxnFenced
         expr: increase(ktxn_fences_total[15m]) > 3 or ktxn_pool_fenced == 1
@@ -116,7 +116,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Another process takes the transactional IDs of {{ $labels.instance }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnfenced
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnfenced
 
       - alert: KtxnPoolExhausted
         expr: ktxn_pool_waiters > 0
@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Callers on {{ $labels.instance }} wait for a session of pool {{ $labels.pool }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnpoolexhausted
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnpoolexhausted
 
       - alert: KtxnLocksLost
         expr: increase(ktxn_lost_locks_total[5m]) > 0
@@ -132,7 +132,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps losing the locks of share group records."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnlockslost
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnlockslost
 
       - alert: KtxnMarkerRepaired
         expr: |
@@ -141,7 +141,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.instance }} has repaired a transaction marker that Kafka lost, or may have."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnmarkerrepaired
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnmarkerrepaired
 
       # During an outage, the lease moves between a relay's processes, and for a few seconds none reports
       # an error or a backlog. These rules look at all processes and, to bridge such gaps, at 3 minutes.
@@ -151,7 +151,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Relay {{ $labels.relay }} keeps failing."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnrelayfailing
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnrelayfailing
 
       - alert: KtxnNoActiveRelay
         expr: |
@@ -161,18 +161,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No process of relay {{ $labels.relay }} is active."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnnoactiverelay
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnnoactiverelay
 
       - alert: KtxnOutboxBacklogOld
         expr: max by (job, relay) (max_over_time(ktxn_relay_oldest_row_age_seconds[3m])) > 300
         labels: {severity: warning}
         annotations:
           summary: "A row has been waiting for relay {{ $labels.relay }} for {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnoutboxbacklogold
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnoutboxbacklogold
 
       - alert: KtxnOutboxFailedRows
         expr: max by (job, relay) (max_over_time(ktxn_relay_failed_rows[3m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Relay {{ $labels.relay }} has set rows aside, and later ones with their keys wait."
-          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnoutboxfailedrows
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnoutboxfailedrows

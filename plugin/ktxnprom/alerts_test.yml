@@ -319,4 +319,4 @@ tests:
           - exp_labels: {severity: critical, group: billing, instance: "a:8080"}
             exp_annotations:
               summary: The loop of group billing on a:8080 cannot reach Kafka or join its group.
-              runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/operations.md#ktxnloopnotready
+              runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnloopnotready

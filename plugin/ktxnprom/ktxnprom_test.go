@@ -167,7 +167,9 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		require.Subset(t, names, namesIn(t, "alerts.yml"))
 		require.Subset(t, names, namesIn(t, "dashboard.json"))
 		require.Subset(t, signatures, released)
-		require.ElementsMatch(t, names, namesIn(t, "../../docs/operations.md"))
+		require.ElementsMatch(t, names, namesIn(t, "../../docs/reference/metrics.md"))
+		require.Subset(t, names, namesIn(t, "../../docs/operations.md"))
+		require.Subset(t, names, namesIn(t, "../../docs/runbooks.md"))
 	})
 }
 

@@ -19,6 +19,8 @@ import (
 
 const rulesDir = "../../../plugin/ktxnprom"
 
+var alertName = regexp.MustCompile(`alert: (\w+)`)
+
 // lookUp returns the path of one of Prometheus's programs.
 func lookUp(t *testing.T, program string) string {
 	t.Helper()
@@ -55,13 +57,26 @@ func TestPromtoolAcceptsTheRules(t *testing.T) {
 }
 
 func TestEveryAlertHasATestAndARunbook(t *testing.T) {
-	rules, tests, manual := read(t, rulesDir+"/alerts.yml"), read(t, rulesDir+"/alerts_test.yml"), read(t, "../../../docs/operations.md")
-	alerts := regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(rules, -1)
-	require.Len(t, alerts, strings.Count(manual, "\n### Ktxn"))
+	rules, tests, runbooks := read(t, rulesDir+"/alerts.yml"), read(t, rulesDir+"/alerts_test.yml"), read(t, "../../../docs/runbooks.md")
+	alerts := alertName.FindAllStringSubmatch(rules, -1)
+	require.Len(t, alerts, strings.Count(runbooks, "\n## Ktxn"))
 	for _, alert := range alerts {
 		require.Contains(t, tests, `{alertname="`+alert[1]+`"}`)
-		require.Contains(t, manual, "\n### "+alert[1]+"\n")
-		require.Contains(t, rules, "operations.md#"+strings.ToLower(alert[1])+"\n")
+		require.Contains(t, runbooks, "\n## "+alert[1]+"\n")
+		require.Contains(t, rules, "/docs/runbooks.md#"+strings.ToLower(alert[1])+"\n")
+	}
+	require.Contains(t, read(t, rulesDir+"/dashboard.json"), `/docs/runbooks.md"`)
+}
+
+// Users have deployed copies of the rules and the dashboard that link to anchors in operations.md.
+func TestDeployedLinksStillLeadToTheRunbooks(t *testing.T) {
+	guide := read(t, "../../../docs/operations.md")
+	require.Contains(t, guide, `<a id="alerts"></a>`)
+	alerts := alertName.FindAllStringSubmatch(read(t, rulesDir+"/alerts.yml"), -1)
+	require.Len(t, alerts, strings.Count(guide, `<a id="ktxn`))
+	for _, alert := range alerts {
+		anchor := strings.ToLower(alert[1])
+		require.Contains(t, guide, fmt.Sprintf(`<a id=%q></a>[%s](runbooks.md#%s)`, anchor, alert[1], anchor))
 	}
 }
 
