@@ -21,7 +21,7 @@
 // A connection is blocked while its request replicates, so the coordinator and produce lanes follow the
 // demand unless their number is fixed: see lanepool.go. The number of connections thus depends on the
 // requests in flight, and not on the number of sessions. One client per session, as in KIP-1310, would
-// mean thousands of connections per broker and far more memory (docs/performance.md).
+// mean thousands of connections per broker and far more memory (docs/reference/benchmarks.md).
 //
 // The requests of a transactional ID or a writer reach a broker in order, because they share a lane
 // while any of them is in flight. With a fixed number of lanes, they always use the same one. Suppose
