@@ -1,5 +1,15 @@
 // Package heartbeat calls a function periodically until a deadline passes
-// without a success, and reports why it stopped.
+// without a success, and reports why it stopped:
+//
+//	loop := heartbeat.Start(ctx, interval, deadline, func(ctx context.Context) (time.Duration, error) {
+//		return 0, renewLock(ctx) // 0 keeps the interval
+//	})
+//	<-loop.Done()
+//	fmt.Println("stopped:", loop.Err())
+//
+// You do not need this package for transaction heartbeats. A session of
+// [github.com/ktxn/ktxn/txnsession] sends them itself if it has the
+// TransactionSessionTimeout option and the cluster supports them.
 //
 // A [Loop] calls a function, the beat, to keep alive something that a peer
 // would otherwise expire: a transaction session on its coordinator, a
@@ -24,11 +34,11 @@
 //
 // The interval is measured between the starts of beats. If a beat takes longer,
 // the next one follows immediately. A wait never exceeds two thirds of the
-// deadline, regardless of the interval or an override. A failed beat is retried
-// after at most a third of the time that remained at the first consecutive
-// failure, which leaves room for two more attempts if failures are fast. A
-// beat's context lasts until the deadline, so a beat that should be retried
-// when it hangs must set its own timeout.
+// deadline, regardless of the interval or an override. When beats begin to
+// fail, the loop notes the time left until the deadline, and waits at most a
+// third of that time before each retry. That leaves room for two more attempts
+// if failures are fast. A beat's context lasts until the deadline, so a beat
+// that should be retried when it hangs must set its own timeout.
 //
 // # Concurrency
 //

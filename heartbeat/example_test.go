@@ -9,6 +9,26 @@ import (
 	"github.com/ktxn/ktxn/heartbeat"
 )
 
+// The loop renews a lock until the lock turns out to have another owner.
+func Example() {
+	ctx := context.Background()
+	interval, deadline := time.Millisecond, time.Minute
+	renewals := 0
+	renewLock := func(context.Context) error {
+		if renewals++; renewals == 3 {
+			return heartbeat.Permanent(errors.New("the lock has another owner"))
+		}
+		return nil
+	}
+
+	loop := heartbeat.Start(ctx, interval, deadline, func(ctx context.Context) (time.Duration, error) {
+		return 0, renewLock(ctx)
+	})
+	<-loop.Done()
+	fmt.Println("stopped:", loop.Err())
+	// Output: stopped: the lock has another owner
+}
+
 func ExampleStart() {
 	fenced := errors.New("fenced by another process")
 	beats := 0

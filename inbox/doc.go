@@ -1,7 +1,5 @@
-// Package inbox applies Kafka records to a SQL database exactly once.
-//
-// A loop may deliver a record again, for example after a crash. [Handler] therefore inserts a mark for
-// each record in the SQL transaction that has its effect, and skips records that have one:
+// Package inbox applies Kafka records to a SQL database exactly once. [Handler] turns a function that
+// writes in a SQL transaction into a handler for a loop (error checks omitted):
 //
 //	box := inbox.New(outbox.Postgres, "billing")
 //	err := box.Migrate(ctx, db)
@@ -12,11 +10,23 @@
 //		}))
 //	err = loop.Run(ctx)
 //
-// To produce records too, add them to an outbox in the same transaction. Marks that are no longer needed
-// are trimmed in the background.
+// If your handler writes only to Kafka, [github.com/ktxn/ktxn/txnloop] alone is enough. To write to both
+// the database and Kafka, add the output to an outbox ([github.com/ktxn/ktxn/outbox]) in the same SQL
+// transaction.
 //
-// A mark identifies a record by its position, so a record that was produced twice takes effect twice.
+// # Marks
 //
-// The package imports no driver. It works with consumer groups and share groups, and with PostgreSQL,
-// MySQL, MariaDB and SQLite. docs/databases.md is the manual.
+// A loop may deliver a record again, for example after a crash. The inbox therefore inserts a row for
+// each record, called its mark, in the same SQL transaction as your changes. It skips any record that
+// already has a mark. Old marks are deleted (trimmed) in the background: see [KeepFor].
+//
+// A mark identifies a record by its position in the topic, so a record that was produced twice takes
+// effect twice.
+//
+// # Databases
+//
+// The package imports no driver. It works with PostgreSQL, MySQL, MariaDB and SQLite, and with both
+// consumer groups and share groups. The [databases guide] has a complete service.
+//
+// [databases guide]: https://github.com/ktxn/ktxn/blob/main/docs/databases.md
 package inbox

@@ -1,14 +1,31 @@
 // Package metrics collects the metrics of sessions, pools, share consumers, loops, sinks and relays,
-// independently of any monitoring system. Most programs use it through a plugin:
-// github.com/ktxn/ktxn/plugin/ktxnprom for Prometheus, or github.com/ktxn/ktxn/plugin/ktxnotel
-// for OpenTelemetry. docs/operations.md lists the metrics.
+// independently of any monitoring system. Register a [Collector] as a hook, and read it at each export:
 //
-// To export them elsewhere, pass a [Collector] to netclient.WithHooks, declare what [Descs]
-// returns, and call [Collector.Gather] at each export.
+//	collector := metrics.New(nil) // nil ignores histograms
+//	nc, err := netclient.New(kgo.SeedBrokers(brokers...), netclient.WithHooks(collector))
 //
-// No metric has a label for the transactional ID. Series with a group, a relay or a pool exist from
-// the start of Run or a successful Initialize until Run returns or the pool is closed, and those with a
-// topic or partition while it is assigned. The time of the last commit appears with the first. Only the
-// relay that was last active has series for the outbox's backlog and failed rows. Counters start at 0, so
-// that their first increase is visible, except for uncommon values of the labels request and op.
+//	for _, s := range collector.Gather() {
+//		fmt.Println(s.Name, s.Labels, s.Value)
+//	}
+//
+// Most programs use a plugin instead: [github.com/ktxn/ktxn/plugin/ktxnprom] for Prometheus, or
+// [github.com/ktxn/ktxn/plugin/ktxnotel] for OpenTelemetry. Use this package to write an exporter for
+// another system.
+//
+// [Descs] describes the metrics, so that an exporter can declare them. [Collector.Gather] returns the
+// counters and gauges, and the function that you pass to [New] gets each observation of a histogram.
+// The [metrics reference] lists them all. No metric has a label for the transactional ID.
+//
+// # When a series exists
+//
+//   - The series of a group or a relay exist while its Run is running.
+//   - The series of a pool exist from a successful Initialize until the pool is closed.
+//   - The series of a topic or partition exist while it is assigned.
+//   - The time of the last commit appears after the first commit.
+//   - Only the most recently active relay reports the outbox's backlog and failed rows.
+//
+// Counters start at 0, so that their first increase is visible. The exceptions are series with an
+// uncommon value of the label request or op, which appear when they are first incremented.
+//
+// [metrics reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/metrics.md
 package metrics

@@ -18,9 +18,10 @@ func ExampleNew() {
 		return
 	}
 	defer cluster.Close()
+	brokers := cluster.ListenAddrs()
 
 	nc, err := netclient.New(
-		kgo.SeedBrokers(cluster.ListenAddrs()...),
+		kgo.SeedBrokers(brokers...),
 		kgo.ClientID("payments"),
 		netclient.CoordinatorLanes(2),
 	)

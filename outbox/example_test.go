@@ -19,6 +19,48 @@ var (
 	nc *netclient.Client
 )
 
+// A service starts its relay once, and then adds records in any of its SQL transactions.
+func Example() { //nolint:testableexamples // it needs a database
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	box := outbox.New(outbox.Postgres)
+	if err := box.Migrate(ctx, db); err != nil {
+		fmt.Println(err)
+		return
+	}
+	relay, err := box.Relay(db, nc, "shop-outbox")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	done := make(chan error, 1)
+	go func() { done <- relay.Run(ctx) }()
+
+	id, item := "42", "two coffees"
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer tx.Rollback() //nolint:errcheck // it does nothing after Commit
+	_, err = tx.ExecContext(ctx, "INSERT INTO orders (id, item) VALUES ($1, $2)", id, item)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	if err := box.Add(ctx, tx, &kgo.Record{Topic: "orders", Key: []byte(id), Value: []byte(item)}); err != nil {
+		fmt.Println(err)
+		return
+	}
+	if err := tx.Commit(); err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	stop() // at shutdown; unsent rows stay in the table for the next relay
+	fmt.Println(<-done)
+}
+
 // The record is sent if and only if the order is paid. The UPDATE comes first: its lock keeps the
 // records of one order in sequence.
 func ExampleBox_Add() { //nolint:testableexamples // it needs a database

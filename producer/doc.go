@@ -1,10 +1,18 @@
-// Package producer is a thin producer that only sends records. It takes part in
-// the transactions of a [txnsession.Session].
+// Package producer writes records in the transactions of a
+// [txnsession.Session]. Given an initialized session (error checks omitted):
 //
-//	p, err := producer.New(session, kgo.DefaultProduceTopic("orders"))
+//	p, err := producer.New(session)
+//	defer p.Close(ctx)
+//
 //	err = session.Begin(ctx)
-//	p.Produce(ctx, &kgo.Record{Value: v}, nil)
+//	p.Produce(ctx, &kgo.Record{Topic: "orders", Value: []byte("order 1")}, nil)
 //	err = session.Commit(ctx) // flushes the producer first
+//
+// If one producer is all you need, [NewTransactional] creates the session too.
+// For a session from a [txnsession.Pool], call [For]. A handler of
+// [github.com/ktxn/ktxn/txnloop] needs no producer, because it writes with its
+// Tx. To produce without transactions, use kgo directly. The
+// [transactions guide] has more examples.
 //
 // Records, options, partitioners, compressors and hooks are kgo's. A producer
 // sends only Produce, Metadata and ApiVersions requests.
@@ -25,24 +33,30 @@
 //
 // A producer retries a record until the brokers acknowledge it. The context
 // passed to Produce has no effect once the batch has been sent. Only the
-// following stop the retries earlier: the kgo options UnknownTopicRetries
-// (default 4, so records for a nonexistent topic or partition fail after a few
-// seconds), RecordRetries and RecordDeliveryTimeout (no limit by default); a
-// rejected TLS or SASL handshake; and version bounds that rule out Produce.
+// following stop the retries earlier:
+//
+//   - kgo.UnknownTopicRetries. The default is 4, so records for a nonexistent
+//     topic or partition fail after a few seconds.
+//   - kgo.RecordRetries and kgo.RecordDeliveryTimeout, which are unlimited by
+//     default.
+//   - A rejected TLS or SASL handshake.
+//   - Version bounds that rule out Produce requests.
+//
 // Topics must exist, unless the netclient has kgo.AllowAutoTopicCreation and
 // the brokers allow it.
 //
 // # Promises
 //
-// Each promise runs exactly once. Promises run one at a time, in Produce order
-// within a partition, and have all returned when Commit, Abort or Flush
-// returns nil. A Commit that fails may return before them, so call Abort or
-// Flush before you read what they have stored.
+// A promise is the callback that you pass to Produce. Each promise runs exactly
+// once. Promises run one at a time, in Produce order within a partition, and
+// have all returned when Commit, Abort or Flush returns nil. A Commit that
+// fails may return before them, so call Abort or Flush before you read what
+// they have stored.
 //
-// A promise may call Produce, which does not wait for the promise even if the
-// buffer is full. Commit, Abort, Flush, Close and ProduceSync do wait for it:
-// called inside a promise, they block until their context is done, and deadlock
-// if it is never canceled.
+// A promise may call Produce, even if the buffer is full. It must not call
+// Commit, Abort, Flush, Close or ProduceSync. Those methods wait for the
+// running promise, so they would block until their context is done, and
+// deadlock if it is never canceled.
 //
 // # Defaults
 //
@@ -56,4 +70,6 @@
 // sequence numbers belong to the session's identity. So they must agree on all
 // options except DefaultProduceTopic, DefaultProduceTopicAlways and
 // RecordPartitioner.
+//
+// [transactions guide]: https://github.com/ktxn/ktxn/blob/main/docs/transactions.md
 package producer

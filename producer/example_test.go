@@ -25,26 +25,31 @@ func Example() {
 	defer nc.Close()
 
 	ctx := context.Background()
-	s, err := txnsession.New(nc, "shop-0")
+	session, err := txnsession.New(nc, "shop-0")
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	defer s.Close(ctx)
-	p, err := producer.New(s)
+	defer session.Close(ctx)
+	p, err := producer.New(session)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer p.Close(ctx)
 
-	if err := errors.Join(s.Initialize(ctx), s.Begin(ctx)); err != nil {
+	if err := session.Initialize(ctx); err != nil {
+		fmt.Println(err)
+		return
+	}
+	if err := session.Begin(ctx); err != nil {
 		fmt.Println(err)
 		return
 	}
 	p.Produce(ctx, &kgo.Record{Topic: "orders", Value: []byte("order 1")}, nil)
 	p.Produce(ctx, &kgo.Record{Topic: "payments", Value: []byte("payment of order 1")}, nil)
-	fmt.Println("commit:", s.Commit(ctx))
+	err = session.Commit(ctx)
+	fmt.Println("commit:", err)
 	// Output: commit: <nil>
 }
 

@@ -1,20 +1,29 @@
 // Package shareconsumer is a share group consumer (KIP-932) whose
-// acknowledgements can be part of a transaction.
+// acknowledgements can be part of a transaction. This is one poll (error checks
+// omitted):
 //
-// In a share group, all members share the records of a partition. Each record
-// is delivered to one member at a time, under a lock that expires. A record
-// that the member accepts is done. One that it releases, or holds too long, is
-// redelivered.
-//
-//	c, err := shareconsumer.New(nc, "group", shareconsumer.Topics("orders"))
+//	c, err := shareconsumer.New(nc, "painters", shareconsumer.Topics("paint"))
 //	defer c.Close(ctx)
-//	for {
-//		batch, err := c.Poll(ctx, 100)
-//		if err != nil { ... }
-//		for _, r := range batch.Records {
-//			r.Ack(handle(r)) // kgo.AckAccept, AckRelease or AckReject
-//		}
+//
+//	batch, err := c.Poll(ctx, 10)
+//	for _, r := range batch.Records {
+//		fmt.Println(string(r.Value))
+//		r.Ack(kgo.AckAccept) // or kgo.AckRelease, or kgo.AckReject
 //	}
+//
+// Use this package if you want to poll and acknowledge records yourself. For
+// exactly-once processing, [github.com/ktxn/ktxn/txnloop] with a ShareGroup
+// source is simpler: it manages transactions, locks, retries and dead letters.
+// For Kafka Connect-style tasks, use [github.com/ktxn/ktxn/sharesink].
+//
+// In a share group, all members share the records of a partition. The broker
+// delivers each record to one member at a time, under a lock that expires. If
+// the member accepts the record, it is done. If the member releases the record
+// or holds it too long, it is redelivered.
+//
+// By default, a new share group skips the records that its topics already have.
+// To read them, first set share.auto.offset.reset to earliest with
+// [SetGroupConfig].
 //
 // # Acknowledgements
 //
@@ -42,10 +51,13 @@
 // created by [CreateClaimLog]. At most one transaction then commits each
 // record, and Poll skips a committed record that is redelivered. The group's
 // delivery limit still applies. After resetting the group's offsets, call
-// [BumpGeneration]. See docs/share-groups.md for the requirements and costs.
+// [BumpGeneration]. See the [share groups guide] for the requirements and
+// costs.
 //
 // # Concurrency
 //
 // All methods are safe for concurrent use. A consumer has its own connections,
 // and the first Poll starts a goroutine that maintains its group membership.
+//
+// [share groups guide]: https://github.com/ktxn/ktxn/blob/main/docs/share-groups.md
 package shareconsumer

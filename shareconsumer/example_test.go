@@ -57,8 +57,8 @@ func ExampleConsumer() {
 	// <nil>
 }
 
-// This example commits output and acknowledgements atomically. It requires KIP-1289, which
-// txntest supports but no released broker does.
+// This example commits output and acknowledgements atomically. It uses KIP-1289, which
+// txntest supports. On released brokers, give the consumer the ClaimLog option instead.
 func ExampleConsumer_AcknowledgeTransactionally() {
 	cluster, nc, err := paintShop("red")
 	if err != nil {

@@ -1,118 +1,128 @@
-// Package sharesink runs sink tasks on a share group (KIP-1302).
+// Package sharesink runs sink tasks on a share group (KIP-1302). A [Worker]
+// polls the group, passes the records to the Put method of your [Task], and
+// acknowledges them (error checks omitted):
 //
-// A [Task] takes records and puts them somewhere. A [Worker] polls the group,
-// hands the records to its tasks, and acknowledges what they have taken:
-//
-//	type printer struct{}
-//
-//	func (printer) Start(context.Context, sharesink.TaskContext) error { return nil }
-//	func (printer) Put(_ context.Context, rs []*shareconsumer.Record) error {
+//	func (p *printer) Put(_ context.Context, rs []*shareconsumer.Record) error {
 //		for _, r := range rs {
 //			fmt.Printf("%s\n", r.Value)
 //		}
 //		return nil
 //	}
-//	func (printer) Stop(context.Context) error { return nil }
 //
-//	w, err := sharesink.New(nc, sharesink.Config{Group: "printers", Topics: []string{"orders"}},
-//		func() sharesink.Task { return printer{} })
+//	// newTask returns a *printer, which also has the methods Start and Stop.
+//	w, err := sharesink.New(nc, sharesink.Config{Group: "printers", Topics: []string{"orders"}}, newTask)
 //	err = w.Run(ctx) // until ctx is canceled
 //
-// A plain error from Put rejects the batch, whereas one from a txnloop handler is
-// retried. Prefer txnloop unless you need at-least-once mode, a [Flusher] or Kafka
-// Connect's configuration.
+// Prefer [github.com/ktxn/ktxn/txnloop] unless you need at-least-once mode, a
+// [Flusher] or Kafka Connect's configuration. The two treat errors differently.
+// A loop retries after a plain error, but a sink rejects the batch, which loses
+// its records unless there is a dead-letter topic. See the [sharesink guide].
 //
 // # Modes
 //
-// [AtLeastOnce]: a record is accepted after Put has returned nil (and Flush, if
-// the task is a [Flusher]) and all that the task produced is written. If
-// anything fails before that, the record is delivered again.
+// In [AtLeastOnce] mode, the worker accepts a record once Put has returned nil
+// and all of the task's output is written. If the task is a [Flusher], Flush
+// must succeed too. If anything fails before that, the record is delivered
+// again.
 //
-// [ExactlyOnce] is for output in the same Kafka: what the task produces with
-// [TaskContext], the acknowledgements and the dead letters are one transaction.
-// On released brokers (Kafka 4.2 and later) it needs a claim log: make the topic
-// ktxn-claims once with [shareconsumer.CreateClaimLog], or another one that
-// [Config.ClaimLog] names. Without it Run needs KIP-1289, which no release has,
-// and fails with [shareconsumer.ErrTransactionalAcksUnsupported].
+// [ExactlyOnce] mode is for output to the same Kafka cluster. One transaction
+// holds the records that the task produces with [TaskContext], the
+// acknowledgements and the dead letters. On released brokers (Kafka 4.2 and
+// later), this mode needs a claim log, a topic that records which transaction
+// has processed each record. Create it once with [shareconsumer.CreateClaimLog],
+// under the name ktxn-claims or the name in [Config.ClaimLog]. Without a claim
+// log, Run needs KIP-1289, which no release has, and fails with
+// [shareconsumer.ErrTransactionalAcksUnsupported].
 //
 // # What Put returns
 //
-//	nil            the records are taken
-//	Retriable      the records are put again after a backoff, until they are taken
-//	RecordErrors   the named records go to the dead letter topic or are rejected,
-//	               or are put again later if their error is Retriable; the others
-//	               are taken, with all that was produced
-//	another error  fatal: the whole batch goes to the dead letter topic or is
-//	               rejected, and Config.OnFatal says whether the worker continues
+//   - nil: the worker accepts the records.
+//   - A [Retriable] error: the worker retries the records after a backoff, until
+//     Put succeeds.
+//   - [RecordErrors]: each named record is retried if its error is Retriable,
+//     and otherwise dead-lettered. The worker accepts the other records, and
+//     keeps all of the call's output.
+//   - Any other error is fatal: the whole batch is dead-lettered, and
+//     [Config.OnFatal] decides whether the worker continues.
 //
-// With [Config.RetryFatal], records are put again instead of being rejected.
+// Without a dead-letter topic, records are rejected instead of dead-lettered.
+// With [Config.RetryFatal], records are retried instead of being rejected.
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
-// also return or wrap the error of a promise, or panic with it. If that error
-// means that the transaction has failed, it is not fatal: the batch is put
-// again.
+// return or wrap the error of a promise, or panic with it. If that error means
+// that the transaction has failed, it is not fatal: the batch is retried.
 //
-// Records are also put again if their output could not be written, or the dead
-// letters of rejected ones. In exactly-once mode a failed Put or commit undoes
-// the whole transaction, and the records of the Puts before are put again.
-// A record that is put again is as it was read, even if the task has changed it,
-// for example to produce it to another topic.
+// # When output cannot be written
 //
-// Output that no broker accepts, because it is too large, is a fatal error of
-// the batch too. If the output topic does not exist or may not be written to,
-// the worker ends and releases the records. A task that has been given a
-// redelivered record, as after a restart, reports the error and retries
-// instead, so that restarts do not exhaust the delivery limit. The worker
-// always ends if a dead letter cannot be written for one of these reasons. A
-// missing dead letter topic is found before the first Put.
+// The worker retries records whose output or dead letters could not be written.
+// In exactly-once mode, a failed Put or commit aborts the whole transaction, so
+// the records of its earlier Put calls are retried too. A retry gets each record
+// as it was read, even if the task has changed it, for example to produce it to
+// another topic.
 //
-// # Deliveries
+// Some write errors are treated differently:
 //
-// A broker delivers a record 5 times and then never again. Records that are put
-// again stay locked, the worker renews the locks, and their delivery count stays the
-// same however long an outage lasts. It is incremented if the worker stops before
-// the record is done, if it dies, or if the lock is lost with a connection.
+//   - Output that is too large for the brokers is a fatal error of its batch.
+//   - If the output topic or the ACL to write to it is missing, the worker
+//     releases the records and stops. However, a task that has received a
+//     redelivered record, as after a restart, reports the error and retries.
+//     Otherwise, repeated restarts would exhaust the delivery limit.
+//   - If a dead letter cannot be written for one of these reasons, the worker
+//     always stops. When the broker rejects a dead letter, the worker first
+//     finishes its other records, which may repeat a Put. A missing dead-letter
+//     topic is detected before the first Put.
+//   - If a compacted topic rejects a dead letter for having no key, the worker
+//     retries with the record's origin as the key.
 //
-// What is not taken in its last delivery goes to the dead letter topic. If there
-// is none, [Config.OnFatal] says whether the worker ends. Both are reported with
-// the offsets (a [Failure] with Op "last delivery"), where the records can still
-// be read. A worker that dies cannot report them: see [Config.DeadLetterDropped].
-// If the broker rejects a dead letter, the worker first finishes its other
-// records, which may repeat a Put. One without a key that a compacted topic
-// rejects is retried with its origin as the key.
+// # The delivery limit
+//
+// By default, a broker delivers a record 5 times and then never again. The
+// worker's retries do not count, however long an outage lasts, because the
+// worker keeps the records locked. The delivery count is incremented if the
+// worker stops or dies before the record is done, or if a lost connection takes
+// the lock with it.
+//
+// A record that is not processed in its last delivery goes to the dead-letter
+// topic. If there is no such topic, [Config.OnFatal] decides whether the worker
+// stops. In both cases, a [Failure] with Op "last delivery" reports the offsets,
+// at which you can still read the records. A worker that dies cannot report
+// them: see [Config.DeadLetterDropped].
 //
 // The limit is the group's share.delivery.count.limit (Kafka 4.3 and later; see
 // [shareconsumer.SetGroupConfig]), or else the brokers'
-// group.share.delivery.count.limit. The worker needs DESCRIBE_CONFIGS on the
-// group, or on the cluster, to know it; otherwise it assumes 5.
+// group.share.delivery.count.limit. To read the limit, the worker needs
+// DESCRIBE_CONFIGS on the group or the cluster. Otherwise it assumes 5.
 //
-// If locks cannot be renewed (Kafka 4.1, or share.renew.acknowledge.enable=false),
-// the worker keeps records until shortly before their locks expire. An outage
-// then increments the count each share.record.lock.duration.ms: by default, the
-// last one ends after 2.5 minutes. Put and the commit must be done within that
-// time too. The worker reports this once (a Failure with Op "renew").
+// Locks cannot be renewed on Kafka 4.1, or with
+// share.renew.acknowledge.enable=false. The worker reports that once, as a
+// Failure with Op "renew", and keeps records only until shortly before their
+// locks expire. Put and the commit must finish before then. An outage increments
+// the delivery count once per share.record.lock.duration.ms, so by default the
+// last delivery ends after 2.5 minutes.
 //
-// With Config.RetryFatal, a task fetches nothing while a redelivered record in
-// one of its last two deliveries fails, and retries that record even without a
-// lock. The outage may then last longer than the locks.
+// Config.RetryFatal lets an outage last longer than the locks. While a
+// redelivered record fails in one of its last two deliveries, the task fetches
+// nothing, and retries that record even without a lock.
 //
 // # Stopping
 //
-// When the context of Run is done, a running Put may continue for
-// [Config.StopTimeout], and what it has taken is committed. Then its own
-// context is canceled. If it returns [RecordErrors], only the records that these
-// name are released, and otherwise all of them.
+// When the context of Run is done, a running Put has [Config.StopTimeout] to
+// finish, and its work is committed. After that time, Put's own context is
+// canceled. If Put then returns [RecordErrors], the worker releases only the
+// named records. Otherwise it releases the whole batch.
 //
 // # Several workers
 //
-// Any number of workers can be in one group, in one process or in several. In
-// exactly-once mode each needs its own TransactionalIDPrefix and must keep it
-// across restarts: a worker that starts ends what the last one with that prefix
-// left open.
+// A group can have any number of workers, in one process or in several. In
+// exactly-once mode, each worker needs its own TransactionalIDPrefix, and must
+// keep it across restarts. A starting worker ends the transactions that its
+// predecessor with that prefix left open.
 //
-// # Seeing what happens
+// # Monitoring
 //
-// Register hooks ([HookCommit], [HookFailure]) with netclient.WithHooks. Logs
-// go to the logger of the netclient. There a failure that the worker gets over
-// by trying again is a warning only after 5 s, and then once a minute.
+// Register [HookCommit] and [HookFailure] with netclient.WithHooks. Logs go to
+// the netclient's logger. A failure that the worker is retrying is logged as a
+// warning only after 5 s, and then once a minute.
+//
+// [sharesink guide]: https://github.com/ktxn/ktxn/blob/main/docs/sharesink.md
 package sharesink

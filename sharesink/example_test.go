@@ -11,7 +11,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// printer is a task that prints, and has the worker stopped after a while.
+// printer is a task that prints records. It stops the worker after the last one, to end the example.
 type printer struct {
 	left int
 	stop context.CancelFunc
@@ -56,13 +56,14 @@ func ExampleWorker() {
 		return
 	}
 
-	w, err := sharesink.New(nc, sharesink.Config{Group: "printers", Topics: []string{"orders"}},
-		func() sharesink.Task { return &printer{left: 2, stop: stop} })
+	newTask := func() sharesink.Task { return &printer{left: 2, stop: stop} }
+	w, err := sharesink.New(nc, sharesink.Config{Group: "printers", Topics: []string{"orders"}}, newTask)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println(w.Run(ctx))
+	err = w.Run(ctx)
+	fmt.Println(err)
 	// Output:
 	// two coffees
 	// one cake

@@ -85,8 +85,9 @@ var demoGroup = txnloop.ConsumerGroup("demo", []string{"in"})
 func Example() {
 	d := startDemo("exactly", "once")
 	defer d.finish("out")
+	ctx, nc := d.ctx, d.nc
 
-	loop, err := txnloop.New(d.nc, txnloop.ConsumerGroup("shouters", []string{"in"}),
+	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("shouters", []string{"in"}),
 		func(ctx context.Context, tx *txnloop.Tx, words []*kgo.Record) error {
 			for _, w := range words {
 				tx.Produce(ctx, &kgo.Record{Topic: "out", Value: bytes.ToUpper(w.Value)}, nil)
@@ -94,7 +95,8 @@ func Example() {
 			return nil
 		})
 	must(err)
-	must(loop.Run(d.ctx))
+	err = loop.Run(ctx)
+	must(err)
 	// Output:
 	// out: EXACTLY
 	// out: ONCE

@@ -15,6 +15,49 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
+// Two records are committed together.
+func Example() {
+	cluster, nc, err := shop()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer cluster.Close()
+	defer nc.Close()
+
+	ctx := context.Background()
+	session, err := txnsession.New(nc, "orders-0")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer session.Close(ctx)
+	orders, err := producer.New(session, kgo.DefaultProduceTopic("orders"))
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer orders.Close(ctx)
+
+	if err := session.Initialize(ctx); err != nil {
+		fmt.Println(err)
+		return
+	}
+	if err := session.Begin(ctx); err != nil {
+		fmt.Println(err)
+		return
+	}
+	orders.Produce(ctx, kgo.StringRecord("two coffees"), nil)
+	orders.Produce(ctx, kgo.StringRecord("one cake"), nil)
+	if err := session.Commit(ctx); err != nil {
+		fmt.Println(err)
+		return
+	}
+	records, err := cluster.ReadCommitted(ctx, "orders")
+	fmt.Println(len(records), err)
+	// Output: 2 <nil>
+}
+
 // Two producers write in one transaction, which the session owns.
 func ExampleSession() {
 	cluster, nc, err := shop()

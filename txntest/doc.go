@@ -1,12 +1,28 @@
-// Package txntest runs an in-process Kafka cluster for tests. It extends kfake
-// with features that no released broker has yet.
+// Package txntest runs an in-process Kafka cluster for tests. This cluster loses
+// the response to a commit (error checks omitted):
 //
-//	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders"), txntest.KIP939())
+//	cluster, err := txntest.Start(txntest.SeedTopics(1, "orders"))
+//	defer cluster.Close()
 //	nc, err := cluster.NewClient()
+//	defer nc.Close()
 //
-// Any Kafka client can connect to ListenAddrs. For franz-go clients, use Opts.
+//	lost := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: -1, Action: txntest.CutAfter})
+//	// Run your code with nc, and then check what it has committed.
+//	records, err := cluster.ReadCommitted(ctx, "orders")
+//	fmt.Println("responses lost:", lost.Hits())
+//
+// To test only a txnloop handler, [github.com/ktxn/ktxn/txnloop/txnlooptest] is
+// simpler, and can do without a cluster. The [testing guide] covers both
+// packages.
+//
+// In a test function, [NewCluster] replaces Start and Close. Any Kafka client
+// can connect to [Cluster.ListenAddrs]. For franz-go clients, use
+// [Cluster.Opts].
 //
 // # Additions to kfake
+//
+// The cluster is franz-go's kfake, extended with features that no released
+// broker has yet:
 //
 //	KIP939   InitProducerId v6: Enable2Pc, KeepPreparedTxn
 //	KIP1289  TxnShareAcknowledge, AddShareAcksToTxn
@@ -31,16 +47,20 @@
 // Consumer groups have Kafka's session and rebalance timeouts, static members
 // included. Deleting a topic drops its committed and pending offsets.
 //
-// A marker decides a producer's offsets in every group that Kafka would store in
-// the same partition of __consumer_offsets. That topic exists only if you create
-// it, with 50 partitions. It has no records, but DescribeProducers and
-// WriteTxnMarkers then work on the groups' pending offsets, its leaders are the
-// groups' coordinators, and OffsetFetch reports unstable offsets by partition
-// rather than by group.
+// Kafka stores each group's offsets in one partition of __consumer_offsets. As
+// in Kafka, a transaction marker commits or aborts a producer's pending offsets
+// in all groups that share such a partition. The topic itself exists only if you
+// create it, with 50 partitions. It holds no records, but creating it has three
+// effects:
 //
-// A partition that you reassign (AlterPartitionAssignments) has those replicas in
-// sync whose nodes are up. Below min.insync.replicas it rejects records, and its
-// transactions stay in PrepareCommit or PrepareAbort.
+//   - DescribeProducers and WriteTxnMarkers work on the groups' pending offsets.
+//   - The leaders of its partitions are the groups' coordinators.
+//   - OffsetFetch reports unstable offsets by partition rather than by group.
+//
+// After you reassign a partition (AlterPartitionAssignments), its in-sync
+// replicas are those whose nodes are up. Below min.insync.replicas, the
+// partition rejects records, and its transactions stay in PrepareCommit or
+// PrepareAbort.
 //
 // kfake handles everything else: records, groups, ACLs, SASL, storage.
 //
@@ -62,4 +82,6 @@
 // fetches; quotas set with AlterClientQuotas are only stored.
 //
 // A Cluster is safe for concurrent use.
+//
+// [testing guide]: https://github.com/ktxn/ktxn/blob/main/docs/testing-your-code.md
 package txntest

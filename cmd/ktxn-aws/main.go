@@ -1,7 +1,17 @@
-// Command ktxn-aws prints the credentials that AWS's standard chain finds, in the format of a credential_process.
-// The ktxn command runs it to sign in to Amazon MSK.
+// Command ktxn-aws prints the credentials that AWS's standard chain finds, in the format of a
+// credential_process. The ktxn command runs it to sign in to Amazon MSK, so you only need to install it in
+// your PATH:
 //
-// It is a module of its own, so that users of the library do not depend on AWS's SDK.
+//	go install -C cmd/ktxn-aws .   # in a clone of the repository
+//	AWS_PROFILE=prod ktxn --command-config msk.properties list
+//
+// You do not need ktxn-aws if your keys are in the environment or in a profile, because
+// [github.com/ktxn/ktxn/cmd/ktxn] reads those itself. It is for roles, web identities and single sign-on:
+// see [AWS credentials]. If you run it by hand, note that its output includes the secret key.
+//
+// ktxn-aws is a module of its own, so that users of the library do not depend on AWS's SDK.
+//
+// [AWS credentials]: https://github.com/ktxn/ktxn/blob/main/docs/reference/aws.md
 package main
 
 import (

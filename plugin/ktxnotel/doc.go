@@ -1,17 +1,25 @@
-// Package ktxnotel reports ktxn's transactions and metrics to OpenTelemetry.
+// Package ktxnotel reports ktxn's transactions and metrics to OpenTelemetry. Register it as a hook of
+// the netclient:
 //
+//	otel.SetTextMapPropagator(propagation.TraceContext{}) // carries traces in headers
 //	nc, err := netclient.New(kgo.SeedBrokers(brokers...), netclient.WithHooks(ktxnotel.New(), kotel.NewTracer()))
 //
-// franz-go's kotel creates the spans of records and carries their traces in headers. It needs a
-// propagator, such as the one of otel.SetTextMapPropagator.
+// If you only need metrics in Prometheus, use [github.com/ktxn/ktxn/plugin/ktxnprom] instead.
+//
+// This plugin creates the spans of transactions. franz-go's kotel creates the spans of records, and
+// carries their traces in record headers, for which it needs a propagator. See the
+// [operations guide].
 //
 // # Spans
 //
-// Each transaction of a session, pool, loop, sink or relay becomes a client span from its beginning to its
-// outcome. It is named "transaction", followed by the topic if all its input has the same one, or
-// without input, all its output. A transaction holds the records of many traces, so its span is the
-// root of a trace of its own. It links to the sampled spans of up to 64 consumed and 64 produced
-// records. Without kotel, a produced record's span is that of the context given to Produce.
+// Each transaction of a session, pool, loop, sink or relay becomes a client span from its beginning
+// to its outcome. If all of the transaction's input comes from one topic, such as orders, the span is
+// named "transaction orders". A transaction without input is named after its output topic in the same
+// way. In all other cases, the name is "transaction".
+//
+// A transaction holds the records of many traces, so its span is the root of a trace of its own. It
+// links to the sampled spans of up to 64 consumed and 64 produced records. Without kotel, a produced
+// record's span is that of the context given to Produce.
 //
 // The attributes follow version 1.44 of OpenTelemetry's messaging conventions, with two more:
 //
@@ -29,5 +37,8 @@
 //
 // # Metrics
 //
-// The metrics are those of [github.com/ktxn/ktxn/metrics].
+// The plugin exports everything that [github.com/ktxn/ktxn/metrics] collects. The [metrics reference]
+// has the list.
+//
+// [metrics reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/metrics.md
 package ktxnotel

@@ -1,10 +1,17 @@
-// Package ktxnprom exports ktxn's metrics to Prometheus. Give it to the netclient:
+// Package ktxnprom exports ktxn's metrics to Prometheus. Register it as a hook of the netclient:
 //
+//	registry := prometheus.NewRegistry()
 //	nc, err := netclient.New(kgo.SeedBrokers(brokers...), netclient.WithHooks(ktxnprom.New(registry)))
 //
-// It covers every session, pool, share consumer, loop, sink and relay of that netclient. For
-// connections and bytes, add franz-go's kprom; both can use the same registry. docs/operations.md lists the
-// metrics. In this directory, alerts.yml has alert rules for them, and dashboard.json a Grafana dashboard.
+// For traces, or for metrics in OpenTelemetry, use [github.com/ktxn/ktxn/plugin/ktxnotel]. For metrics of
+// connections and bytes, add franz-go's kprom, which can use the same registry.
+//
+// The hook covers every session, pool, share consumer, loop, sink and relay of the netclient. The
+// [metrics reference] lists the metrics. The module also includes [alert rules] and a [Grafana dashboard].
+//
+// [metrics reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/metrics.md
+// [alert rules]: https://github.com/ktxn/ktxn/blob/main/plugin/ktxnprom/alerts.yml
+// [Grafana dashboard]: https://github.com/ktxn/ktxn/blob/main/plugin/ktxnprom/dashboard.json
 package ktxnprom
 
 import (

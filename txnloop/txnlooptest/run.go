@@ -1,5 +1,19 @@
-// Package txnlooptest tests handlers of txnloop. [Call] and [Replay] need no cluster, and fail at the
-// first error. [Run] runs a whole loop on a cluster of txntest, and retries as in production.
+// Package txnlooptest tests txnloop handlers. [Call] runs a handler without a cluster, and returns
+// what a loop would commit:
+//
+//	result, err := txnlooptest.Call(ctx, handler, kgo.StringRecord("21"), kgo.StringRecord("many"))
+//	fmt.Printf("produced %s\n", result.Output[0].Value)
+//	fmt.Printf("rejected %s\n", result.Rejected[0].Record.Value)
+//
+// To test code that creates its own loop or session, or to inject broker faults, use
+// [github.com/ktxn/ktxn/txntest].
+//
+// [Replay] calls the handler twice with the same input, as a loop does after an aborted transaction.
+// Use it to check that the handler is idempotent. Both Call and Replay return at the handler's first
+// error. [Run] runs a whole loop on a txntest cluster, and retries errors as in production. See the
+// [testing guide].
+//
+// [testing guide]: https://github.com/ktxn/ktxn/blob/main/docs/testing-your-code.md
 package txnlooptest
 
 import (
