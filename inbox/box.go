@@ -12,8 +12,8 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
-// Box describes the inbox of one group: its marks in a table, which groups may share. It holds no
-// connection and is safe for concurrent use.
+// Box describes the inbox of one group, and names the table that holds the group's marks. Several groups
+// may share a table. A Box holds no connection and is safe for concurrent use.
 type Box struct {
 	config
 	table sqltext.Table
@@ -45,20 +45,21 @@ func Table(name string) Opt { return opt(func(c *config) { c.tableName = name })
 // KeepFor sets how long a mark is kept after its record was last delivered. The default is 24 hours. The
 // mark of a record that the group has not committed is kept whatever its age.
 //
-// Run ends with [ErrTrimmed] if the group returns to records that were processed longer ago than this, because
-// you rewind it or its offsets expire. Effects can be repeated if a process wakes up after being frozen for longer.
+// Choose a time that covers any rewind of the group. If the group returns to records whose marks were
+// trimmed, because you rewind it or its offsets expire, Run ends with [ErrTrimmed]. A process that wakes
+// up after being frozen for longer than KeepFor can repeat effects.
 func KeepFor(d time.Duration) Opt { return opt(func(c *config) { c.keepFor = d }) }
 
-// TrimEvery sets the average pause between two of the passes in which a [Handler] trims marks. The default
-// is a minute. With 0 it trims nothing, and you call [Box.Trim].
+// TrimEvery sets how often, on average, a [Handler] deletes old marks. The default is a minute. With 0,
+// the handler deletes none, and you must call [Box.Trim] yourself.
 func TrimEvery(d time.Duration) Opt { return opt(func(c *config) { c.trimEvery = d }) }
 
 // IdleTimeout sets how long a SQL transaction of a [Handler] may wait between two statements before
-// PostgreSQL closes its connection. That releases the locks of a frozen process before the records that
-// wait for them are dead-lettered. Raise it if your function waits longer for another service.
+// PostgreSQL closes its connection. Otherwise a frozen process would keep its locks, and block the member
+// that takes over its records. Raise the timeout if your function waits longer for another service.
 //
-// The default is half of the loop's RetryFor or HandlerTimeout, whichever is longer: 30 s. With 0, the
-// connection's own idle_in_transaction_session_timeout applies.
+// The default is half of the loop's RetryFor or HandlerTimeout, whichever is longer. With the loop's
+// defaults, that is 30 s. With 0, the connection's own idle_in_transaction_session_timeout applies.
 //
 // Other databases have no such setting for a single transaction, so the option is invalid there. Give the
 // inbox's connections an idle_transaction_timeout on MariaDB, or a wait_timeout on MySQL.

@@ -51,9 +51,9 @@ func invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))
 }
 
-// Reject returns an error by which the function given to [Handler] sends its record to the loop's
-// [txnloop.DeadLetters] topic. What the function has written for that record is rolled back, and the other
-// records continue. The error may be wrapped. A nil cause rejects the record too.
+// Reject returns an error that sends the current record to the loop's [txnloop.DeadLetters] topic. Return
+// it from the function that you give to [Handler]. What the function has written for that record is rolled
+// back, and the other records continue. The error may be wrapped. A nil cause rejects the record too.
 //
 // A rejected record leaves no mark. If it is redelivered, the function gets it again, possibly after later
 // records have taken effect. So reject only what a retry cannot fix.

@@ -18,9 +18,12 @@ import (
 	"github.com/ktxn/ktxn/txnloop"
 )
 
-// Begin begins a SQL transaction. It returns it twice: as your function uses it, and as the inbox does.
-// It is called concurrently, also for trimming and checks, and must not give the transaction a shorter context.
-// [SQL] returns one for database/sql. For pgx:
+// Begin is a function that begins a SQL transaction. It returns the same transaction twice: as the type T
+// that your function takes, and as an [outbox.Tx] for the inbox's own statements. The inbox calls it
+// concurrently, also for trimming and checks. It must not begin the transaction with a context that is
+// canceled sooner than ctx.
+//
+// For database/sql, use [SQL]. For pgx, write:
 //
 //	func(ctx context.Context) (pgx.Tx, outbox.Tx, error) {
 //		tx, err := pool.Begin(ctx)
@@ -28,7 +31,7 @@ import (
 //	}
 type Begin[T any] func(ctx context.Context) (T, outbox.Tx, error)
 
-// SQL returns a Begin for db, with the database's default isolation level. The result is nil if db is.
+// SQL returns a Begin for db, with the database's default isolation level. It returns nil if db is nil.
 func SQL(db *sql.DB) Begin[*sql.Tx] {
 	if db == nil {
 		return nil
@@ -46,23 +49,39 @@ func SQL(db *sql.DB) Begin[*sql.Tx] {
 // mark, in a SQL transaction that also inserts the mark. What handle writes in that transaction takes
 // effect exactly once. Anything else may be repeated, so produce records with [outbox.Box.Add].
 //
-// Several records share a transaction, which handle must neither commit nor roll back. It must return the
-// error of any statement, since the database may have rolled the transaction back. Then, and after a
-// panic, the loop retries the records as with [txnloop.Each]. The inbox's own database errors and lost
-// connections are [txnloop.Retriable]. So are deadlocks, lock timeouts, serialization failures, and a busy
-// or read-only database, if handle returns or wraps the driver's error. To dead-letter a record
-// immediately, return [Reject].
+// Several records share a transaction, so handle must neither commit it nor roll it back. handle must also
+// return the error of every statement, because the database may have rolled the transaction back. handle
+// gets a copy of the record, and a context with the record's trace.
 //
-// handle gets a copy of the record, and a context with its trace. After a second, or a quarter of the
-// loop's HandlerTimeout, what is done is committed and the rest goes to the next call. If you wrap the
-// result in another handler, each call must instead finish within HandlerTimeout. A probe (see
-// [txnloop.Tx.IsProbe]) is always rolled back, and may have a record that has taken effect already.
+// # Errors
 //
-// From its first call until Run returns, the handler trims old marks in the background, as [Box.Trim]
-// does. If an argument is invalid or the loop has another group, the first call ends Run with [ErrInvalid].
+// If handle returns an error or panics, the transaction is rolled back, and the loop retries the records as
+// with [txnloop.Each]. To dead-letter a record immediately, return [Reject]. The following errors count as
+// [txnloop.Retriable]:
 //
-// Run ends with [ErrDatabaseBehind] or [ErrTrimmed] if the database and the group disagree. In a share group,
-// or wrapped in another handler, the handler notices only the loss of what it has committed during this Run.
+//   - Lost connections, and errors of the inbox's own statements.
+//   - Deadlocks, lock timeouts, serialization failures, and a busy or read-only database, provided that
+//     handle returns or wraps the driver's error.
+//
+// A probe (see [txnloop.Tx.IsProbe]) is always rolled back. It may pass handle a record that has already
+// taken effect.
+//
+// If an argument is invalid, or the loop's group is not the Box's, the first call ends Run with
+// [ErrInvalid]. If the database and the group disagree about what has been processed, Run ends with
+// [ErrDatabaseBehind] or [ErrTrimmed]. In a share group, or if you wrap the handler, ErrDatabaseBehind
+// covers only effects that were committed during the current Run. In those cases, rewind the group yourself
+// after you restore the database.
+//
+// # Slow records
+//
+// Pass the result directly to [txnloop.New]. After a second, or a quarter of the loop's HandlerTimeout if
+// that is less, the handler then commits the finished records and leaves the rest to the next call. If you
+// wrap it in another handler, each whole batch must finish within HandlerTimeout.
+//
+// # Trimming
+//
+// From its first call until Run returns, the handler deletes old marks in the background, as [Box.Trim]
+// does.
 func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, tx T, r *kgo.Record) error) txnloop.Handler {
 	h := &handler{box: box, err: box.check()}
 	switch {

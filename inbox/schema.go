@@ -42,9 +42,9 @@ var scripts = map[sqltext.Dialect][]string{
 ) WITHOUT ROWID`},
 }
 
-// Schema returns the scripts that create the table, for your migration tool. Each is one statement
-// without a semicolon, and may be run again. Later releases only append scripts. The result is nil if
-// [Box.Err] is not.
+// Schema returns the scripts that create the table, for your migration tool. Each is one statement without
+// a semicolon, and may be run again. Later releases only append scripts. Schema returns nil if [Box.Err]
+// returns an error.
 func (b *Box) Schema() []string {
 	if b.check() != nil {
 		return nil

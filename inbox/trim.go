@@ -15,15 +15,16 @@ import (
 
 const trimBatch = 1000
 
-// Trim deletes the group's marks that are older than [KeepFor] and below its committed offsets, or a share
-// group's start offsets. It returns their number, also with an error. A [Handler] trims automatically, so
-// you need Trim only with TrimEvery(0) or for a group that has stopped. It may run at any time.
+// Trim deletes the marks that are both older than [KeepFor] and below the group's committed offsets. For a
+// share group, it uses the start offsets. It returns the number of deleted marks, even with an error. A
+// [Handler] trims automatically, so you need Trim only with TrimEvery(0) or for a group that has stopped.
+// It may run at any time.
 //
 // In each partition, Trim stops at the first mark that it must keep, and leaves one row that says how far it got.
 //
-// nc must be a client of the group's cluster, with DESCRIBE on the group and its topics. Marks are kept
-// for a partition without an offset, such as that of a deleted topic. Brokers store a start offset only with
-// a later acknowledgement, so the last marks of a share group's idle partition are kept too.
+// nc must be a client of the group's cluster, with DESCRIBE on the group and its topics. Marks are kept for
+// a partition without an offset, such as that of a deleted topic. The last marks of a share group's idle
+// partition are kept too, because brokers store a new start offset only with a later acknowledgement.
 func (b *Box) Trim(ctx context.Context, db *sql.DB, nc *netclient.Client) (int64, error) {
 	if err := b.checkWith(db); err != nil {
 		return 0, fail("trim", err)

@@ -32,8 +32,9 @@ const (
 // relay has kgo.ManualPartitioner.
 //
 // Records with the same topic and key are sent in the order of their Add. Across transactions, that holds
-// only if each locks the entity's row, by an UPDATE for example, before it calls Add. Otherwise a
-// transaction could add first and commit last.
+// only if each transaction locks a common row before it calls Add. For records keyed by customer, for
+// example, update the customer's row first. Without the lock, a transaction could add its record first
+// but commit last.
 func (b *Box) Add(ctx context.Context, tx Tx, records ...*kgo.Record) error {
 	if err := b.checkAdd(tx, records); err != nil {
 		return fail("add", err)

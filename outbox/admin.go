@@ -21,8 +21,9 @@ type FailedRow struct {
 	Failure string
 }
 
-// Failed returns up to limit failed rows, the oldest first. Later rows with the topic and key of one wait
-// until you call [Box.PutBack] or [Box.Discard].
+// Failed returns up to limit failed rows, the oldest first. A failed row is one that the relay has set
+// aside because Kafka rejects its record. Later rows with the same topic and key wait until you call
+// [Box.PutBack] or [Box.Discard].
 func (b *Box) Failed(ctx context.Context, db *sql.DB, limit int) (failed []FailedRow, err error) {
 	err = b.withDB("list failed rows", db, func(s *store) error {
 		failed, err = s.failed(ctx, lowestID, limit)
@@ -101,8 +102,8 @@ func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (disca
 // PutBack makes the relay send failed rows again, each before the rows that wait for it. Fix the cause
 // first, or they fail again. Without IDs, it puts back all that have failed.
 //
-// The rows are changed one at a time. If one is not failed, PutBack continues with the others and
-// returns [ErrNotFailed].
+// The rows are changed one at a time. If an ID does not belong to a failed row, PutBack continues with the
+// others and returns [ErrNotFailed].
 func (b *Box) PutBack(ctx context.Context, db *sql.DB, ids ...int64) error {
 	return b.withDB("put back", db, func(s *store) error {
 		if len(ids) == 0 {
@@ -132,8 +133,9 @@ func (s *store) putBackAll(ctx context.Context) error {
 	}
 }
 
-// Discard deletes failed rows, whose records are then never sent, and so releases the rows that wait for
-// them. Without IDs, it does nothing. Its errors are like those of [Box.PutBack].
+// Discard deletes failed rows, so their records are never sent. The relay then continues with the later
+// rows that have the same topic and key. Without IDs, Discard does nothing. Its errors are like those of
+// [Box.PutBack].
 func (b *Box) Discard(ctx context.Context, db *sql.DB, ids ...int64) error {
 	return b.withDB("discard", db, func(s *store) error {
 		return s.changeFailed(ctx, `DELETE FROM {} WHERE failure IS NOT NULL`, ids)
@@ -158,10 +160,10 @@ func (s *store) changeFailed(ctx context.Context, template string, ids []int64) 
 }
 
 // Reset makes the outbox forget its receipts and its relay's name. Use it after [ErrReceiptsLost], or to
-// move to another name or cluster. All rows in the table are then sent, so those that were sent before
-// become duplicates. There are none if the relays were stopped while the table was empty.
+// move to another name or cluster. The next relay sends every row in the table, so a row that was sent but
+// not yet deleted becomes a duplicate. To avoid duplicates, stop the relays while the table is empty.
 //
-// Stop the relays first. One that is running continues under its name.
+// Always stop the relays before you call Reset. A running relay would continue under its old name.
 func (b *Box) Reset(ctx context.Context, db *sql.DB) error {
 	return b.withDB("reset", db, func(s *store) error {
 		changed, err := s.exec(ctx, `UPDATE {_state} SET box = ?, name = '', batch = 0, "position" = ?, owner = '' WHERE id = 1`, rand.Text(), unpositioned)

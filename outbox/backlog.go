@@ -14,15 +14,16 @@ import (
 
 // Backlog describes the rows of an outbox.
 type Backlog struct {
-	// Rows is how many are waiting to be sent, including those behind a failed row.
+	// Rows is the number of rows waiting to be sent, including those behind a failed row.
 	Rows int64 `json:"rows"`
-	// Failed is how many have been set aside.
+	// Failed is the number of rows that the relay has set aside. See [Box.Failed].
 	Failed int64 `json:"failed"`
 	// OldestAge is the time since the oldest waiting row was added, by the database's clock, or 0.
 	OldestAge time.Duration `json:"oldest_age"`
 }
 
-// Backlog counts the committed rows, which reads the whole table. [Relay.Status] has a recent result.
+// Backlog counts the rows in the outbox. It reads the whole table, so for frequent checks use the recent
+// count in [Relay.Status].
 func (b *Box) Backlog(ctx context.Context, db *sql.DB) (backlog Backlog, err error) {
 	err = b.withDB("count rows", db, func(s *store) error {
 		c, err := s.count(ctx, false)

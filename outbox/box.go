@@ -66,9 +66,12 @@ type Propagator interface {
 	ExtractTrace(ctx context.Context, r *kgo.Record) context.Context
 }
 
-// Propagate makes Add store the trace of its context, or of a record's own Context if it has one. The
-// relay produces the record in that trace. Without this option, a relay uses the first of its
-// netclient's hooks that is a Propagator, if any.
+// Propagate makes Add store the current trace in each record's headers, so that the relay can produce
+// the record in the same trace. Add takes the trace from the record's Context if that is set, and
+// otherwise from its ctx argument.
+//
+// A relay can read stored traces without this option: it then uses the first of its netclient's hooks
+// that is a [Propagator], if any.
 func Propagate(p Propagator) Opt { return opt(func(c *boxConfig) { c.propagator = p }) }
 
 // New returns an outbox. It does no I/O. If the dialect or an option is invalid, [Box.Err] and every

@@ -82,7 +82,7 @@ func invalidf(format string, args ...any) error {
 
 // RowError says which row cannot be sent.
 type RowError struct {
-	// ID is the row's, for [Box.PutBack] and [Box.Discard].
+	// ID identifies the row, for [Box.PutBack] and [Box.Discard].
 	ID    int64
 	Topic string
 	// Err is the cause, such as a *producer.TooLargeError.

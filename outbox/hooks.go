@@ -34,7 +34,8 @@ type Failure struct {
 	// Op is what failed: "lease", "recover", "select", "find topic", "send", "delete" or "count rows". It is
 	// "set aside" for a row that Kafka rejects.
 	Op string
-	// Backoff is how long it takes until the next try, or 0 if there is none or the first is still running.
+	// Backoff is the delay before the next attempt. It is 0 if there is none, or if the operation is
+	// reported for being slow and is still running.
 	Backoff time.Duration
 	// Fatal is true if a row was set aside, or Run ends.
 	Fatal bool
@@ -57,7 +58,7 @@ type HookRun interface {
 	OnRelayStop(r *Relay, err error)
 }
 
-// Stats are the sums of all runs of a relay.
+// Stats holds a relay's totals, over all calls of Run.
 type Stats struct {
 	// Rows and Transactions are how many were committed. A commit whose response was lost is not counted.
 	Rows, Transactions int64
@@ -65,8 +66,8 @@ type Stats struct {
 	SetAside int64
 	// Recoveries is how often the relay has read the receipts: when it became active, and after each error.
 	Recoveries int64
-	// RecoveredRows is how many rows those receipts listed that were not known to be deleted. A relay without
-	// receipts would have sent them twice.
+	// RecoveredRows is the number of rows that a recovery found in the receipts, and that may still have
+	// been in the table. A relay without receipts would have sent them twice.
 	RecoveredRows int64
 	// CommitTime is the time in successful transactions.
 	CommitTime time.Duration

@@ -24,21 +24,22 @@ type relayConfig struct {
 // maxBatchSize keeps a receipt below the 1 MB that brokers accept by default.
 const maxBatchSize = 50_000
 
-// BatchSize sets the most rows in a Kafka transaction, up to 50,000. The default is 5,000. The relay
-// never waits for a batch to fill.
+// BatchSize sets the maximum number of rows in a Kafka transaction, up to 50,000. The default is 5,000.
+// The relay never waits for a batch to fill.
 func BatchSize(rows int) RelayOpt { return relayOpt(func(c *relayConfig) { c.batchSize = rows }) }
 
-// BatchBytes limits the keys, values and headers in a Kafka transaction, and so the relay's memory. A
-// larger row is sent alone. The default is 16 MiB.
+// BatchBytes limits the total size of the keys, values and headers in a Kafka transaction, and so the
+// relay's memory. A larger row is sent alone. The default is 16 MiB.
 func BatchBytes(n int) RelayOpt { return relayOpt(func(c *relayConfig) { c.batchBytes = n }) }
 
 // PollEvery sets how often the active relay looks for rows, unless it has a backlog. The default is
-// 20 ms. It polls less often if that keeps its queries for nothing below a tenth of the time.
+// 20 ms. If queries are slow, the relay polls less often, so that it spends at most a tenth of its time
+// on queries that find nothing.
 func PollEvery(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { c.pollEvery = d }) }
 
-// Lease sets how long the active relay's heartbeat must stand still before another takes over. The default
-// is 10 s, and the minimum 100 ms. Give all relays the same. A lease that is too short costs needless
-// takeovers, but never a record.
+// Lease sets how long standby relays wait for a heartbeat of the active relay before one of them takes
+// over. The default is 10 s, and the minimum is 100 ms. Give all relays the same value. A lease that is
+// too short causes needless takeovers, but never loses or duplicates a record.
 func Lease(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { c.lease = d }) }
 
 // Timeout limits each SQL statement and Kafka transaction of the relay, and is its transaction timeout.
@@ -46,7 +47,8 @@ func Lease(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { c.
 func Timeout(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { c.timeout = d }) }
 
 // ProducerOpts sets kgo's options for the records, such as compression, the partitioner and
-// kgo.ProducerBatchMaxBytes. See producer.New for those that are rejected.
+// kgo.ProducerBatchMaxBytes. The options that producer.New rejects are rejected here too. The default
+// kgo.ProducerLinger is 10 ms.
 func ProducerOpts(opts ...kgo.ProducerOpt) RelayOpt {
 	opts = slices.Clone(opts)
 	return relayOpt(func(c *relayConfig) { c.producerOpts = append(c.producerOpts, opts...) })

@@ -129,7 +129,8 @@ func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err
 func (r *Relay) Name() string { return r.name }
 
 // Run relays until ctx is canceled, and then returns nil within 10 s. Run it in any number of processes:
-// one is active, and another takes over when that one stops, dies, or keeps failing for a [Lease].
+// one relay is active, and the others stand by. A standby takes over when the active relay stops, dies,
+// or keeps failing for the duration of the [Lease].
 //
 // Run waits out outages of the database and of Kafka, and missing tables, topics and permissions. It shows
 // them in [Relay.Status], the log and [HookFailure]. It returns early only with an [*Error] that wraps

@@ -106,8 +106,8 @@ var scripts = map[sqltext.Dialect][]string{
 }
 
 // Schema returns the scripts that create the tables, for your migration tool. Each is one statement
-// without a semicolon, and may be run again. Later releases only append scripts. The result is nil if
-// [Box.Err] is not.
+// without a semicolon, and may be run again. Later releases only append scripts. Schema returns nil if
+// [Box.Err] returns an error.
 func (b *Box) Schema() []string {
 	if b.check() != nil {
 		return nil

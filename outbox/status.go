@@ -11,15 +11,17 @@ import (
 type Status struct {
 	// Active is true while this relay holds the lease. The others stand by.
 	Active bool `json:"active"`
-	// Err is why some rows are not being sent, or nil if the relay is healthy, idle or standing by. A problem
-	// shows within 15 s, but one with Kafka only when there is something to send. If rows are set aside and
-	// nothing else is wrong, it wraps [ErrFailedRows]. If rows wait for their topics, it names all of those.
-	// After Run has returned, it is Run's error.
+	// Err is why some rows are not being sent, or nil if the relay is healthy, idle or standing by. A
+	// problem shows within 15 s, but the relay notices a problem with Kafka only when it has rows to
+	// send. If rows are set aside and nothing else is wrong, Err wraps [ErrFailedRows]. If rows wait for
+	// topics that cannot be written to, Err names all those topics. After Run has returned, Err is Run's
+	// error.
 	Err error `json:"err"`
 	// LastCommit is when this relay last committed rows to Kafka, or zero if it has not.
 	LastCommit time.Time `json:"last_commit,omitzero"`
-	// Backlog is nil unless this relay is the last that was active, and has counted the rows. It counts every
-	// 5 s, or less often if that takes over a quarter of a second.
+	// Backlog is the latest count of the outbox's rows. It is nil before the first count, and after
+	// another relay has taken over. The relay counts every 5 s, or less often if counting takes over a
+	// quarter of a second.
 	Backlog *Backlog `json:"backlog,omitempty"`
 }
 

@@ -24,7 +24,7 @@ type PgxTx[R any] interface {
 }
 
 // Pgx adapts a transaction of pgx. ctx is used for Commit and Rollback; Rollback still has 2 s if ctx is
-// done. The result is nil if tx is.
+// done. Pgx returns nil if tx is nil.
 func Pgx[R interface{ RowsAffected() int64 }](ctx context.Context, tx PgxTx[R]) Tx {
 	if tx == nil {
 		return nil

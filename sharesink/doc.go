@@ -46,7 +46,7 @@
 //     [Config.OnFatal] decides whether the worker continues.
 //
 // Without a dead-letter topic, records are rejected instead of dead-lettered.
-// With [Config.RetryFatal], records are retried instead of being rejected.
+// To retry them instead, see [Config.RetryFatal].
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // return or wrap the error of a promise, or panic with it. If that error means

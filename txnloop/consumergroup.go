@@ -26,15 +26,21 @@ import (
 // killed, others take over its partitions after kgo.SessionTimeout.
 //
 // Each member has a kgo client with the netclient's settings and hooks, and with opts: balancers,
-// timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Unlike kgo's, the defaults
-// are read_committed, a FetchMaxWait of 500 ms, a HeartbeatInterval of 1 s, and a MetadataMaxAge of at
-// most 15 s, within which new partitions and topics are found. With [Members], each but the first
-// appends its number to a kgo.InstanceID. Without [Concurrency], a member's OnPartitions callbacks never
-// run during one of its calls.
+// timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Four defaults differ from kgo's:
 //
-// A hook in opts gets the events of these clients only, in place of the netclient's hooks of the same
-// type. It sees the creation and closing of one client for all members, and of none if the netclient
-// has it too.
+//   - The isolation level is read_committed.
+//   - FetchMaxWait is 500 ms.
+//   - HeartbeatInterval is 1 s.
+//   - MetadataMaxAge is at most 15 s, so new partitions and topics are found within that time.
+//
+// If you set kgo.InstanceID and run several [Members], each member but the first appends its number to
+// the ID. Without [Concurrency], a member's OnPartitions callbacks never run during one of its handler
+// calls.
+//
+// Hooks usually belong on the netclient. A hook in opts gets only the events of the members' clients,
+// where it replaces the netclient's hooks of the same type. Its OnNewClient and OnClientClosed methods
+// are called once, however many members there are. If the netclient has the same hook, the loop does
+// not call those two methods again.
 func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
 	return source{group, false, func(l *Loop) (runFunc, error) {

@@ -17,12 +17,16 @@ import (
 // handle's context has the call's deadline and cancellation, and also the values of r.Context, where a
 // hook such as kotel's puts the record's trace.
 //
-// If you give the result to New as it is, a call takes no further record after a second, or a
-// quarter of [HandlerTimeout]. What is done is committed, and the rest goes to the next call.
-// So slow records need no lower [MaxRecords], and delay neither a rebalance nor a stop.
-// If a record fails, those before it are committed too, and only its own output is dropped. They are
-// retried with it if you wrap the result in another handler, which may have rolled back their effects,
-// or if the call has used [Tx.Enlist].
+// Passing the result directly to [New], rather than wrapping it in another handler, has two benefits:
+//
+//   - Slow work is committed in parts. After a second, or a quarter of [HandlerTimeout] if that is
+//     less, the call returns and leaves its remaining records to the next call. So slow records need
+//     no lower [MaxRecords], and delay neither a rebalance nor a shutdown.
+//   - A failure does not undo earlier records. If the sixth record fails, the first five are
+//     committed, and only the sixth's output is dropped.
+//
+// If you wrap the result, all six records are retried, because the wrapper may have rolled back their
+// effects. The same happens if the call has used [Tx.Enlist].
 func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
 	if handle == nil {
 		return nil

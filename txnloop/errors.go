@@ -46,8 +46,8 @@ func (e *Error) Unwrap() error { return e.Err }
 
 func (l *Loop) fail(op string, err error) error { return &Error{Op: op, Group: l.group, Err: err} }
 
-// RecordError says which record could not be processed. [Each] returns it, and so may any
-// handler that knows the record.
+// RecordError says which record could not be processed. [Each] returns a RecordError. A handler that
+// takes batches may return one too, which saves the loop the search for the failing record.
 type RecordError struct {
 	// Topic, Partition and Offset are where the record was read.
 	Topic     string
@@ -78,7 +78,7 @@ func errorOf(r *kgo.Record, err error) error {
 	return &RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err}
 }
 
-// PanicError is a panic of the handler. It counts as any other of its errors.
+// PanicError is a panic of the handler. The loop treats it like an error that the handler has returned.
 type PanicError struct {
 	// Value is what the handler panicked with, or nil if it ended its goroutine.
 	Value any
@@ -107,14 +107,16 @@ func stackOf(err error) []byte {
 	return nil
 }
 
-// Retriable marks an error of the handler as not the fault of its records, such as a database that
-// is down. They are retried forever, with no probe and no dead letter, except at a share group's
-// delivery limit. It may be wrapped. Retriable(nil) is nil.
+// Retriable marks a handler's error as not the fault of the records, for example when a database is
+// down. The loop retries the records until they succeed. It does not probe (see [Tx.IsProbe]) or
+// dead-letter them, except that a share group's delivery limit still applies. You may wrap the result
+// in another error. Retriable(nil) is nil.
 func Retriable(err error) error { return RetryAfter(err, 0) }
 
-// RetryAfter is [Retriable], and the record is not retried sooner than d. Use it to pass on the delay
-// of a response such as HTTP 429. Other partitions continue meanwhile. Other keys of the same partition run
-// with [Concurrency], and are committed with [CommitPastGaps].
+// RetryAfter is like [Retriable], but the loop waits at least d before it retries the record. Use it to
+// pass on the delay of a response such as HTTP 429. Other partitions continue meanwhile. With
+// [Concurrency], other keys of the same partition continue too, but their results wait for the record
+// unless you also set [CommitPastGaps].
 //
 // A handler that takes batches delays all records of the call, unless it names one with a [*RecordError].
 // The delay is in the member's memory: after a rebalance or restart, the record is retried immediately.

@@ -16,8 +16,9 @@ type Commit struct {
 	// Group is the loop's group, and Member the number of its member, from 0.
 	Group  string
 	Member int
-	// Records is how many records of the input are done, and DeadLetters how many of them
-	// have gone to that topic. Both are 0 if the group has only moved past markers.
+	// Records is the number of input records committed, and DeadLetters is how many of them
+	// were dead-lettered. Both are 0 if the commit only moved the offsets past transaction
+	// markers.
 	Records, DeadLetters int
 	// HandlerTime is the time in the handler since the member's last commit, calls that
 	// failed included. CommitTime is how long it took to finish writing and to commit.
@@ -31,17 +32,20 @@ type HookCommit interface {
 	OnLoopCommit(Commit)
 }
 
-// Failure is something that went wrong in a member.
+// Failure describes an error in one of a loop's members, as passed to [HookFailure]. The
+// [monitoring reference] lists every value of Op.
+//
+// [monitoring reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/txnloop-monitoring.md
 type Failure struct {
 	// Group is the loop's group, and Member the number of its member, from 0.
 	Group  string
 	Member int
-	// Op is what failed: "handle", "produce", "commit", "poll" and so on. It is "give up" for
-	// a record that has been dead-lettered after RetryFor. docs/txnloop.md lists them all.
+	// Op is what failed: "handle", "produce", "commit", "poll" and so on. It is "give up" for a
+	// record that has been dead-lettered after RetryFor.
 	Op string
 	// Records is how many records are affected.
 	Records int
-	// Backoff is how long it takes until the next try, or 0 if there is none.
+	// Backoff is the delay before the next attempt, or 0 if there is none.
 	Backoff time.Duration
 	// Fatal is true if the records are dead-lettered, or Run ends.
 	Fatal bool
@@ -66,10 +70,10 @@ type HookRun interface {
 	OnLoopStop(l *Loop, err error)
 }
 
-// Stats are the sums of all members and runs of a loop.
+// Stats holds a loop's totals, over all its members and all calls of Run.
 type Stats struct {
-	// Records is how many records of the input are done, and DeadLetters how many of them
-	// have gone to that topic.
+	// Records is the number of input records committed, and DeadLetters is how many of them
+	// were dead-lettered.
 	Records, DeadLetters int64
 	// Transactions is how many were committed.
 	Transactions int64

@@ -17,14 +17,16 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Handler processes records, and writes its results with tx. If it returns an error or panics,
-// nothing of the call is committed. ctx is canceled after [HandlerTimeout], [StopTimeout] after the
-// loop was told to stop, or when the call can no longer be committed.
+// Handler processes records, and writes its results with tx. If it returns an error or panics, nothing
+// of the call is committed. ctx is canceled in three cases: the call has run for [HandlerTimeout],
+// [StopTimeout] has passed since Run's context was canceled, or the call can no longer be committed.
 //
-// Records may be retried even after nil, since a transaction may be aborted: only what is written with
-// tx happens exactly once. Each call gets them as they were read, in copies that it may change and
-// keep. In a consumer group, the records of a partition are in order, or with [Concurrency] those of a
-// key. The only exception is a probe: see [Tx.IsProbe].
+// The handler may get a record again even after it has returned nil, because the transaction can still
+// be aborted. Only what it writes with tx happens exactly once. Each call gets fresh copies of the
+// records, which it may change and keep.
+//
+// In a consumer group, the records of a partition arrive in order. With [Concurrency], only records
+// with the same key do. A probe is the one exception to that order: see [Tx.IsProbe].
 type Handler func(ctx context.Context, tx *Tx, records []*kgo.Record) error
 
 // Loop runs a handler on the records of a group. Create one with New.
@@ -83,9 +85,14 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 // be committed by then is processed by another member, or by the next Run.
 //
 // Run waits out broker outages, rebalances and errors of the handler; [Loop.Status] shows them. It
-// returns an [*Error] sooner only if somebody has to act: an ACL or a setting is missing, a partition
-// cannot be read from its offset, or a record cannot be processed and there are no [DeadLetters]
-// ([*RecordError]). The first member that ends stops the others. You can call Run again, but not while
+// returns early, with an [*Error], only if an operator has to act:
+//
+//   - An ACL or a setting is missing.
+//   - A partition cannot be read from its offset.
+//   - A record cannot be processed, and there is no [DeadLetters] topic or the broker rejects the dead
+//     letter. The error names the record: see [RecordError].
+//
+// If one member fails in this way, all members of the loop stop. You can call Run again, but not while
 // it is running ([ErrRunning]).
 func (l *Loop) Run(ctx context.Context) error {
 	if !l.running.CompareAndSwap(false, true) {

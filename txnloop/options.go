@@ -43,32 +43,41 @@ type config struct {
 	oneTopic         bool // the producer ignores the Topic of records
 }
 
-// TransactionalIDs sets a prefix for the loop's transactional IDs, before the group's name, for
-// ACLs. It must be the same in every process. The default is none.
+// TransactionalIDs sets a prefix for the loop's transactional IDs, so that they match your ACLs. By
+// default, the IDs begin with the group's name, as in "billing/orders/3/0". The prefix "shop." makes
+// that "shop.billing/orders/3/0". It must be the same in every process.
 func TransactionalIDs(prefix string) Opt { return opt(func(c *config) { c.idPrefix = prefix }) }
 
 // Members sets how many group members the loop runs. The default is 1. With more, the handler is
 // called concurrently.
 func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 
-// Concurrency sets how many calls each member runs concurrently. The default is 1, with which each
-// call gets a batch. With more, each call gets one record, and output is still committed exactly once.
+// Concurrency sets how many handler calls each member runs at a time. With the default of 1, each call
+// gets a batch of records. With more, each call gets one record, and output is still committed exactly
+// once.
 //
 // Records with the same key in a partition are processed in order. Records without a key, and those of
 // a share group, are unordered. A record that fails is retried alone while other keys continue.
 //
 // Without [CommitPastGaps], a slow or failing record delays the commit of everything after it in its
-// partition. Other keys run only a few seconds ahead of a slow one, so that a rebalance or shutdown can
-// commit their results. Behind a failing record they continue up to [MaxBufferedBytes], and the
-// partition's next owner repeats those calls.
+// partition. Suppose offset 7 is unfinished, and 8 to 20 have other keys. They run, but their results
+// wait in memory. If 7 is only slow, the loop lets the others get just a few seconds ahead, so that it
+// can still commit everything at a rebalance or shutdown. If 7 is failing, the others continue up to
+// [MaxBufferedBytes], and after a rebalance the partition's next owner repeats their calls.
 //
 // A concurrent call cannot use [Tx.Enlist]; Run fails if it does. If it produces more than 64 MiB and
 // more than MaxBufferedBytes, the call is repeated in a transaction of its own.
 func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) }
 
-// CommitPastGaps commits the results behind a slow or failing key, and stores their offsets in the
-// commit's metadata. Output is still committed exactly once, and in order per key. The option has no
-// effect without [Concurrency], or in a share group.
+// CommitPastGaps keeps a slow or failing key from delaying the results of other keys in its partition.
+//
+// Suppose offset 7 is still running, and 8 to 20 have finished. A group stores one offset per
+// partition, so the results of 8 to 20 normally wait for 7, which is called a gap. With this option,
+// the loop commits them immediately. The group's offset stays at 7, and the commit's metadata lists 8
+// to 20 as finished, so that the partition's next owner skips them.
+//
+// Output is still committed exactly once, and in order per key. The option has no effect without
+// [Concurrency], or in a share group.
 //
 // Other clients, and versions of ktxn that lack this option, ignore the metadata and would process
 // those records again. Upgrade all members of the group first, and then add the option.
@@ -78,22 +87,29 @@ func CommitPastGaps() Opt { return opt(func(c *config) { c.commitsPastGaps = tru
 // record counts as its key, value and headers plus 300 bytes.
 //
 // Fetching stops at the limit, but the output of one running call may exceed it. Partitions that are
-// failing or have a backlog get at most three quarters together, so that the others continue, and each
-// keeps at least two records. kgo's fetch buffers come on top: see kgo.FetchMaxBytes.
+// failing or have a backlog share at most three quarters of the limit, which leaves room for the
+// others to continue. Each partition can still hold at least two records. The limit does not include
+// kgo's fetch buffers: see kgo.FetchMaxBytes.
 func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedBytes = n }) }
 
-// MaxRecords limits the records of a call, and in a share group also those of a fetch. The default
-// is 500.
+// MaxRecords limits the number of records in a handler call. In a share group, it also limits each
+// fetch. The default is 500.
 func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
 
-// HandlerTimeout sets when the context of a call is canceled. The default is 30 s. Ten seconds later
-// a rebalance continues without the member, and the records of a share group are released. The
-// transaction timeout is that time plus CommitEvery, but at most 15 minutes.
+// HandlerTimeout sets how long a handler call may run before its context is canceled. The default is
+// 30 s. If the call is still running 10 s later, a rebalance continues without the member, and a share
+// group's records are released.
+//
+// The loop's transaction timeout is HandlerTimeout plus 10 s plus [CommitEvery], but at most 15
+// minutes.
 func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handlerTimeout = d }) }
 
-// CommitEvery sets how long calls share a transaction, up to a minute. It is committed sooner if no
-// records are waiting. The default is 100 ms. With 0, each call is a transaction, except that with
-// [Concurrency] a transaction takes all calls that have finished. Calls continue during a commit.
+// CommitEvery sets how long the loop collects the results of handler calls before it commits them in
+// one transaction. It commits sooner if no records are waiting. The default is 100 ms, and the maximum
+// is a minute. The loop keeps calling the handler during a commit.
+//
+// With 0, each call gets its own transaction. With [Concurrency], however, a transaction still
+// includes all calls that have finished.
 func CommitEvery(d time.Duration) Opt {
 	return opt(func(c *config) { c.commitEvery = min(d, time.Minute) })
 }
@@ -110,25 +126,30 @@ func DeadLetters(topic string) Opt {
 // output or a dead letter, exactly once. It requires [DeadLetters] and a claim log. A consumer group
 // drops nothing, and ignores the option.
 //
-// Every few seconds, members look for offsets that the group has passed without a claim, and fetch
-// them from their partition. The handler never gets these records. All members of the group need the
-// option, and none may accept records outside a transaction. After moving the group's offsets forward,
-// call [shareconsumer.MarkSkipped], or the skipped records count as dropped.
+// Each committed record has an entry in the claim log. Every few seconds, members look for offsets
+// that the group has passed but that have no entry. They read those records from the partition and
+// dead-letter them, without calling the handler. All members of the group need the option, and none
+// may accept records outside a transaction. After moving the group's offsets forward, call
+// [shareconsumer.MarkSkipped], or the skipped records count as dropped.
 func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = true }) }
 
 // RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The
-// default is one minute. If no other record succeeds, or its error is [Retriable], it is retried
-// forever, so an outage makes no dead letters. In a consumer group, further records with the key of a
-// dead letter inherit its clock, until that key succeeds or has had no dead letter for RetryFor.
+// default is one minute. The record is retried forever if its error is [Retriable], or if no other
+// record succeeds, so a complete outage causes no dead letters.
+//
+// In a consumer group, a failing key waits only once. Suppose ten records have the key of a customer
+// whose endpoint is gone. The first is dead-lettered after RetryFor, and the other nine after only a
+// few attempts each. The key gets the full time again once one of its records succeeds, or its last
+// dead letter is older than RetryFor.
 func RetryFor(d time.Duration) Opt { return opt(func(c *config) { c.retryFor = d }) }
 
 // StopTimeout sets how long the handler may continue after the context of Run is done. The default
 // is 10 s.
 func StopTimeout(d time.Duration) Opt { return opt(func(c *config) { c.stopTimeout = d }) }
 
-// ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New rejects those that
-// [producer.New] does, and kgo.ManualFlushing. The default kgo.ProducerLinger is 10 ms, which never
-// delays a commit.
+// ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New rejects
+// kgo.ManualFlushing, and every option that producer.New rejects. The default kgo.ProducerLinger is
+// 10 ms, which never delays a commit.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {
 	opts = slices.Clone(opts)
 	return opt(func(c *config) { c.producerOpts = append(c.producerOpts, opts...) })

@@ -17,23 +17,28 @@ import (
 // ShareGroup reads topics as a member of a share group: any number of members share the records, even
 // those of one partition, in no order. Set up two things once, or Run fails:
 //
-//   - A claim log, unless the brokers have KIP-1289, which no release does. Create the topic
-//     ktxn-claims with [shareconsumer.CreateClaimLog], or name another one with
-//     [shareconsumer.ClaimLog] in opts.
+//   - A claim log: a topic that records which transaction has processed each record. Only brokers
+//     with KIP-1289, which no release has, can do without it. Create the topic ktxn-claims with
+//     [shareconsumer.CreateClaimLog], or name another one with [shareconsumer.ClaimLog] in opts.
 //   - The group's share.auto.offset.reset and share.isolation.level, with
-//     [shareconsumer.SetGroupConfig]. By default Kafka skips what the topics have, and delivers
-//     aborted records ([ErrGroupNotSetUp]).
+//     [shareconsumer.SetGroupConfig]. By default Kafka skips the records that the topics already
+//     have, and delivers aborted records ([ErrGroupNotSetUp]).
 //
 // Before its first fetch, a member checks its transactional IDs, the claim log and the dead-letter
-// topic, including their ACLs, so restarts that fail for those reasons cost no deliveries.
+// topic, including their ACLs. A process that keeps restarting because one of these is missing
+// therefore increments no record's delivery count.
 //
 // A member starts with a small fetch, and then locks about two seconds of work at a time. A redelivered
 // record in one of its last two deliveries is handled and committed alone, even with [Concurrency].
 //
-// Retries do not increment a record's delivery count. A member that stops, dies or loses its
-// connection does. A record that is not done in its last delivery goes to the [DeadLetters] topic, or
-// Run ends with its offset. A process that dies during that delivery cannot report it; use
-// [DeadLetterDropped] to find such records. The group's share.delivery.count.limit is 5 by default.
+// Kafka delivers a record at most share.delivery.count.limit times, 5 by default. The loop's retries
+// do not count toward that limit. The delivery count is incremented when the member that holds the
+// record stops, dies or loses its connection. A record that is not processed in its last delivery
+// goes to the [DeadLetters] topic. Without that topic, Run returns an error with the record's offset.
+// A process that dies during the last delivery cannot report the record, so use [DeadLetterDropped]
+// to find such records. See the [share groups guide].
+//
+// [share groups guide]: https://github.com/ktxn/ktxn/blob/main/docs/share-groups.md
 func ShareGroup(group string, topics []string, opts ...shareconsumer.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
 	return source{group, true, func(l *Loop) (runFunc, error) {

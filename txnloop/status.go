@@ -20,11 +20,13 @@ import (
 // Status is the state of a loop, for readiness probes and dashboards.
 type Status struct {
 	// Ready is true if every member has joined its group and reaches the cluster. A member of a share
-	// group joins with its first fetch, so not while a pause that began before Run lasts.
+	// group joins with its first fetch, so if you pause such a loop before Run, it is not ready until
+	// Resume.
 	Ready bool `json:"ready"`
 	// Paused is true between Pause and Resume.
 	Paused bool `json:"paused"`
-	// Running is the number of calls in progress. With Paused and 0, nothing more runs until Resume.
+	// Running is the number of calls in progress. Once it is 0 in a paused loop, nothing more runs until
+	// Resume.
 	Running int `json:"running,omitzero"`
 	// Err is why some work is not progressing, or nil if the loop is healthy or idle. It shows a failing
 	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. An open
@@ -76,9 +78,9 @@ type PartitionStatus struct {
 // does not count toward [RetryFor]. Pause does not block, and may be called before Run or from the
 // handler.
 //
-// With [Concurrency], a finished call may wait for earlier records of its partition. Those still run,
-// for up to [HandlerTimeout], so that it can be committed. Wait until [Status.Running] is 0 before you
-// take away what the handler needs.
+// With [Concurrency], some calls may still start. Suppose offset 8 has finished, but offset 7 has not
+// started. The loop still runs 7, so that it can commit 8. It does so for up to [HandlerTimeout]. Wait
+// until [Status.Running] is 0 before you shut down anything that the handler needs.
 func (l *Loop) Pause() { l.setPaused(true) }
 
 // Resume undoes Pause.

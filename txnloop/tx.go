@@ -83,28 +83,35 @@ func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
 	t.ctx, t.values, t.read, t.running = ctx, context.WithoutCancel(ctx), read, true
 }
 
-// IsProbe reports whether this call overtakes a failing record, only to test whether its own record
-// succeeds. Its output is discarded, and the record is processed again in its turn.
+// IsProbe reports whether this call is a probe: an out-of-order call by which the loop tests for an
+// outage.
 //
-// A probe is the last resort for a record that has failed for all of [RetryFor] while nothing else
-// succeeded, and never follows a [Retriable] error. A handler that stores the highest offset it has
-// applied, and skips records up to that, must not store it in a probe: it would then skip the records
-// in between. It should still call what it depends on, since a probe that returns nil counts as proof
-// that there is no outage.
+// Suppose offset 7 has failed for all of [RetryFor], and no other record has succeeded. Either the
+// record is bad or a dependency is down. To find out, the loop calls the handler with a later record,
+// such as offset 8. It discards the output, and processes 8 again in its turn. A [Retriable] error
+// never causes a probe.
+//
+// Most handlers can ignore probes. The exception is a handler that stores the highest offset it has
+// applied, and skips records up to that offset. If it stored 8 during the probe, it would then skip 7.
+// Such a handler must not store the offset in a probe. It should still call its dependencies, because
+// the loop takes a probe that returns nil as proof that there is no outage.
 func (t *Tx) IsProbe() bool { return t.isProbe }
 
 // Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so
 // promise may be nil. Produce copies r, so you may reuse its bytes immediately. If there is a promise, it
 // gets r itself with its partition and offset set, so leave the fields of r alone until then.
 //
-// Records are held until their call is committed, so that no transaction is open while the handler
-// works. The handler must therefore not wait for a promise. Only beyond 64 MiB, or [MaxBufferedBytes]
-// if that is larger, are they written during the call. With [Concurrency], Produce also waits while the
-// buffer is full. ctx limits both waits, and never drops the record. A promise without an error means
-// that r is written, not that it is committed.
+// The loop holds the records in memory until it commits the call, so that no transaction is open while
+// the handler works. The handler must therefore not wait for a promise. A promise without an error
+// means that r is written, not that it is committed.
 //
-// r may be one of the handler's records. Give it another Topic, or "" for the kgo.DefaultProduceTopic:
-// with its own it would be processed forever, and Run fails.
+// Produce can block in two cases. If a call's output exceeds both 64 MiB and [MaxBufferedBytes], it is
+// written during the call. With [Concurrency], Produce also waits while the buffer is full. Canceling
+// ctx ends either wait, but never drops the record.
+//
+// To forward one of the handler's records, set its Topic to another topic, or to "" for the
+// kgo.DefaultProduceTopic. If you leave the Topic as it is, Run fails, because the loop would process
+// the record forever.
 func (t *Tx) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {
 	if ctx == nil {
 		ctx = context.Background()
@@ -232,11 +239,16 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 // transaction if necessary, which is then not committed before the handler returns. It fails, and ends
 // Run, if [Concurrency] is above 1.
 //
-// Several calls may share a transaction. When Enlist returns, the member's earlier transactions have
-// ended, and the output of earlier calls and of this one so far has been produced. What the call
-// produces afterward is held, so it follows whatever the participant writes during the call. All output
-// is written before the participant's Flush is called. An error of Flush counts against no record: the
-// transaction is repeated until it succeeds.
+// Several handler calls may share a transaction. The participant can rely on this order:
+//
+//  1. When Enlist returns, the member's earlier transactions have ended. All output so far, of this
+//     call and of earlier ones, has been produced.
+//  2. What the call produces after Enlist is held in memory, so it follows whatever the participant
+//     writes during the call.
+//  3. All output is written before the participant's Flush is called.
+//
+// If Flush fails, the loop repeats the transaction until it succeeds, and dead-letters no record for
+// that failure.
 func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (*txnsession.Txn, error) {
 	if t.txn == nil || t.cannotEnlist != nil {
 		t.mu.Lock()

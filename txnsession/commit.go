@@ -40,9 +40,9 @@ type HookCommit interface {
 // StateCommitting.
 //
 //   - nil: committed. You may call Begin again.
-//   - [IsNotCommitted]: the transaction is not committed and never will be. The
-//     session is in StateAbortableError (call Abort, then Begin, or one
-//     Initialize) or, if it was fenced, in StateFatalError.
+//   - [IsNotCommitted]: the transaction is not committed and never will be. The session
+//     is in StateAbortableError (call Abort or Initialize, then Begin) or, if it was
+//     fenced, in StateFatalError.
 //   - [NeverSent] alone: ctx was canceled during the flush or before the request was sent.
 //     The session is still in StateInTransaction but accepts no more work. Call
 //     Commit again, or Abort.
@@ -50,11 +50,13 @@ type HookCommit interface {
 //     StateCommitting. Call Commit again (the request is idempotent), or
 //     Outcome. Abort and Begin are rejected.
 //
-// ctx limits how long Commit waits and retries, not the transaction. A second
-// Commit joins one that is running; an Abort is rejected. If a Commit that joined
-// is interrupted and the first one then ends the transaction, calling Commit
-// again is rejected: use Outcome. A transaction without any work is committed
-// without a request.
+// ctx limits how long Commit waits and retries, not the transaction. A transaction
+// without any work is committed without a request.
+//
+// While a Commit is running, an Abort is rejected, and a second Commit waits for the
+// result of the first. Suppose the second call's context is canceled, and the first call
+// then ends the transaction. Nothing is left to commit, so a further Commit is rejected.
+// Call [Session.Outcome] to learn the result.
 func (s *Session) Commit(ctx context.Context) error {
 	began := time.Now()
 	err := s.end(ctx, "commit", statemachine.CallCommit, true)

@@ -15,10 +15,10 @@ import (
 )
 
 // Committer ends many prepared transactions concurrently (use case 4.1 of KIP-1310). It
-// looks up coordinators in batches, spreads the requests over the netclient's lanes, and
-// sends one EndTxn for each transaction. Before transaction version 2 it first verifies, also
-// in batches, that each is still open. It needs no producer, keeps no state, and is safe for
-// concurrent use.
+// looks up coordinators in batches, spreads the requests over the netclient's
+// connections, and sends one EndTxn for each transaction. Before transaction version 2 it
+// first verifies, also in batches, that each is still open. It needs no producer, keeps
+// no state, and is safe for concurrent use.
 type Committer struct {
 	nc  *netclient.Client
 	tc  *transport.Client

@@ -58,15 +58,21 @@ const (
 	isClassified // classified by this package: an unset flag means false
 )
 
-// ErrLostMarker means that Kafka may have dropped the marker of an earlier transaction of the
-// transactional ID, as Kafka 4.3 and 4.4 do for a partition without a leader. Writing there would
-// give both transactions the same outcome, so the open one has failed ([IsAbortable]). Abort it;
-// the next Begin writes the marker. If nobody knows the earlier outcome, the error says so and
-// recurs until an operator writes the marker: the command "ktxn hanging" shows how. It does not occur
-// on earlier releases: see [netclient.RepairLostMarkers].
+// ErrLostMarker means that Kafka may have lost the marker of an earlier transaction with this
+// transactional ID. A marker is the record that commits or aborts a transaction in a
+// partition. Kafka 4.3 and 4.4 can lose it while the partition has no leader. The error does
+// not occur on earlier releases: see [netclient.RepairLostMarkers].
+//
+// Writing to that partition would give the earlier transaction the outcome of the current
+// one, so the current transaction fails ([IsAbortable]). Call Abort, and the next Begin
+// writes the missing marker. If the earlier outcome is unknown, the error says so, and recurs
+// until an operator writes the marker. The command "ktxn hanging" shows how. See
+// [lost markers].
 //
 // Each marker that is written again is logged, and reported to
 // [netclient.HookRetry] as a retry of WriteTxnMarkers with this error.
+//
+// [lost markers]: https://github.com/ktxn/ktxn/blob/main/docs/lost-markers.md
 var ErrLostMarker = errors.New("the marker of an earlier transaction is missing")
 
 // Error is the error type of this package and of producers: each of their errors
@@ -233,10 +239,10 @@ func IsAbortable(err error) bool { return flagsOf(err)&isAbortable != 0 }
 // IsFatal reports whether the session is no longer usable: create a new one.
 func IsFatal(err error) bool { return flagsOf(err)&isFatal != 0 }
 
-// IsFenced reports whether another owner has taken over the transactional ID.
-// A writer stops quietly: the other owner does the work. After the commit of a
-// [Committer] or a resumed session, [IsNotCommitted] says whether the data is
-// missing.
+// IsFenced reports whether another owner has taken over the transactional ID. A fenced writer
+// should stop, because the new owner continues the work. If the error comes from a
+// [Committer] or a resumed session, check [IsNotCommitted] to learn whether the prepared
+// records are lost.
 func IsFenced(err error) bool { return flagsOf(err)&isFenced != 0 }
 
 // NeverSent reports whether no byte of the call's request left this process, so that the

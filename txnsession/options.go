@@ -76,9 +76,9 @@ func AllowResumeOldRules() Opt {
 	return sessionOpt{func(c *config) { c.resumePreTV2 = true }}
 }
 
-// OwnConnection gives the session its own coordinator connections instead of
-// one of the netclient's lanes, so that slow responses to other sessions do not
-// delay it. This costs one connection per coordinator and a few goroutines.
+// OwnConnection gives the session its own coordinator connections instead of the
+// netclient's shared ones, so that slow responses to other sessions do not delay it.
+// This costs one connection per coordinator and a few goroutines.
 func OwnConnection() Opt {
 	return sessionOpt{func(c *config) { c.ownConnection = true }}
 }

@@ -21,12 +21,11 @@ import (
 // session's state (Commit, Abort, Initialize, Close and the like): that call would
 // deadlock until its context is canceled.
 type Participant interface {
-	// Flush is called before Commit and Prepare. It returns when everything
-	// that the participant has sent is acknowledged. An error makes the
-	// transaction abortable, unless ctx is done: then nothing was sent,
-	// and a later Commit calls Flush again. In PhaseWork, pass ctx to
-	// Produce and SendOffsets: it allows work that other callers may no
-	// longer do.
+	// Flush is called before Commit and Prepare. It returns when everything that the
+	// participant has sent is acknowledged. An error makes the transaction abortable,
+	// unless ctx is done: then nothing was sent, and a later Commit calls Flush again. In
+	// PhaseWork, pass this ctx to Produce and SendOffsets: the transaction is already
+	// ending, and rejects work with any other context.
 	Flush(ctx context.Context) error
 	// Discard is called before Abort. It drops unsent work and waits for in-flight
 	// requests.
@@ -209,8 +208,9 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 }
 
 // Wrote reports an acknowledged record of this transaction. The first one becomes the
-// witness in PreparedTxn and Outcome. Report the first record of each batch, if you can:
-// their offsets tell a lost marker from another producer's open transaction.
+// witness in PreparedTxn and Outcome. Report the first record of each batch, if you
+// can: the session uses their offsets to distinguish a lost marker from another
+// producer's open transaction.
 func (t *Txn) Wrote(topic string, part int32, offset int64) {
 	tx, s := t.t, t.t.s
 	s.mu.Lock()
@@ -241,9 +241,12 @@ func (t *Txn) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.
 }
 
 // Fail reports that some of the transaction's work has failed, so that it must not be
-// committed. The retry table decides whether the session can abort and continue, or is
-// fenced. Fail is ignored after the last Flush, and once the transaction has ended. It
-// may block for up to 2 s while it queries the coordinator for a new owner.
+// committed. The error determines whether the session can abort and continue, or is
+// fenced: see the [retry table]. Fail is ignored after the last Flush, and once the
+// transaction has ended. It may block for up to 2 s while it queries the coordinator
+// for a new owner.
+//
+// [retry table]: https://github.com/ktxn/ktxn/blob/main/docs/reference/retries.md
 func (t *Txn) Fail(err error) {
 	tx, s := t.t, t.t.s
 	if err == nil {

@@ -41,16 +41,18 @@ type Polled struct {
 //  3. GroupOf returns the new generation. The broker accepts the offsets, since the
 //     generation is all that it compares.
 //
-// The broker rejects the metadata of the poll, whether or not the consumer has
-// BlockRebalanceOnPoll. If a partition is lost even before PolledBy, SendOffsets itself
-// rejects the result. Both errors are abortable.
+// PolledBy prevents step 3. It keeps the generation of the poll, which the broker
+// rejects after the rebalance, whether or not the consumer has BlockRebalanceOnPoll. If
+// a partition is lost even before PolledBy, SendOffsets itself rejects the result. Both
+// errors are abortable.
 //
-// The generation is not enough for a consumer with a cooperative balancer that also has
-// an eager one or an InstanceID: it can join a generation while it still reads partitions
-// that others own or have processed. For such a consumer, SendOffsets also checks each
-// partition's assignment and committed offset once per generation, with DescribeGroups and
-// OffsetFetch, and fails with an abortable error. To reprocess records with it, commit the
-// earlier offset as well as seeking there.
+// One kind of consumer needs a further check: one that combines a cooperative balancer
+// with an eager balancer or an InstanceID. It can join a new generation while it still
+// reads partitions that other members own or have processed. For such a consumer,
+// SendOffsets checks each partition's assignment and committed offset once per
+// generation, with DescribeGroups and OffsetFetch. If the check fails, the error is
+// abortable. To reprocess records on purpose with such a consumer, seeking is not
+// enough: commit the earlier offset too.
 func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	// kgo drops the position of a partition before it joins a generation in which
 	// another member can have it. So the membership is read first: if the position is

@@ -79,8 +79,9 @@ var (
 // Give each process its own prefix, and the same one after a restart. If n is
 // lower after a crash, transactions of the IDs that are no longer used stay open
 // until they time out. A process without a stable name, such as a pod of a
-// Deployment, needs a prefix that is unique to it, and a short
-// [TransactionTimeout], because no successor aborts what a crash leaves open.
+// Deployment, needs a unique prefix. Give it a short [TransactionTimeout] too:
+// after a crash, no successor has the same IDs, so only the timeout aborts its
+// open transactions.
 func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, error) {
 	const op = "new pool"
 	switch {
@@ -110,9 +111,10 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 // initConcurrency is how many sessions of a pool are initialized concurrently.
 const initConcurrency = 256
 
-// Initialize takes over all transactional IDs of the pool, as
-// [Session.Initialize] does: it fences their previous owner and aborts the
-// transactions that are open. Commit stored prepared transactions first.
+// Initialize takes over all transactional IDs of the pool, as [Session.Initialize]
+// does: it fences their previous owner and aborts the transactions that are open.
+// That includes prepared transactions, so commit any that you have stored before
+// you call Initialize.
 //
 // The error is that of the first session that failed, even if ctx is done. Some
 // IDs may have been taken over then; call Initialize again for the others, or
@@ -164,15 +166,18 @@ func (p *Pool) Initialize(ctx context.Context) error {
 // (transactional.id.expiration.ms). This needs Kafka 3.0, and never takes the ID
 // from an owner that the coordinator knows.
 //
-// If no session is idle, Acquire waits for one, behind earlier callers. ctx
-// limits only the wait. The error is [ErrState] before Initialize has succeeded,
-// and [ErrClosed] once Close has begun. Once the pool has found that another owner
-// has taken over one of the IDs, every Acquire fails with [IsFenced]: close the
-// pool, since a newer process does the work. The pool also stops like this if,
-// after lost responses, it cannot distinguish its own identity from a successor's.
-// Where the broker does not distinguish a transaction timeout from a takeover, as
-// before Kafka 3.0, either stops the pool with [IsFatal] alone: create a new pool,
-// unless another process uses the prefix.
+// If no session is idle, Acquire waits for one, behind earlier callers. ctx limits
+// only the wait. Acquire can also fail with:
+//
+//   - [ErrState], before Initialize has succeeded.
+//   - [ErrClosed], once Close has begun.
+//   - [IsFenced], once the pool has found that another owner has taken over one of
+//     its IDs. Every later Acquire fails too. Close the pool, because a newer
+//     process does the work. The pool also reports this if, after lost responses,
+//     it cannot tell whether it still owns an ID.
+//   - [IsFatal] without IsFenced, after either a transaction timeout or a
+//     takeover, if the broker does not say which (as before Kafka 3.0). Create a
+//     new pool, unless another process uses the prefix.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) { return p.acquire(ctx, true) }
 
 // acquire confirms the session's markers only if asked to. Otherwise its first write waits for them, as in any session.

@@ -10,10 +10,11 @@ import (
 // endGrace is how long Do waits for a commit after its context is done, and for an abort.
 const endGrace = 10 * time.Second
 
-// Do runs fn in a transaction of its own. It acquires a session, begins, calls
-// fn once, commits and releases the session. If fn returns an error or panics,
-// Do aborts the transaction, and then returns that error or continues to panic.
-// fn must not end the transaction, or use the session after it has returned.
+// Do runs fn in a transaction of its own. It acquires a session, begins, calls fn once,
+// commits and releases the session. If fn returns an error or panics, Do aborts the
+// transaction, and then returns that error or continues to panic. fn must not end the
+// transaction, or keep the session for later use. To write records in fn, get the
+// session's producer with producer.For.
 //
 // A nil error means committed. After [IsOutcomeUnknown] the pool keeps trying to
 // commit, so the records may still appear. After any other error they never do,

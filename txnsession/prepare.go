@@ -111,11 +111,13 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 // transaction, because no decision to commit it was stored. It returns what it
 // did. If nothing was ever stored, pass the zero value.
 //
-// Legal in StatePrepared and, to resolve an earlier Complete, in the state that
-// one left. Also legal in StateReady, and in a resumed session whose transaction
-// has ended. Nothing is open then, which is a success: the transaction may have
-// ended before. The verdict is then looked up as in Outcome. Errors are those of
-// Commit and Abort.
+// Legal in StatePrepared. If Complete leaves the outcome unknown, you may call it
+// again. Its errors are those of Commit and Abort.
+//
+// Complete is also legal when no transaction is open: in StateReady, and in a resumed
+// session whose transaction has ended. That is not an error, because the transaction
+// may have been completed earlier. Complete then looks up the verdict as
+// [Session.Outcome] does.
 func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, error) {
 	const op = "complete"
 	none := stored == PreparedTxn{}

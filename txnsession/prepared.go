@@ -21,10 +21,10 @@ type PreparedTxn struct {
 	TransactionalID string
 	ProducerID      int64
 	ProducerEpoch   int16
-	// TransactionVersion is the finalized transaction.version that the
-	// transaction ran under, or -1 if it is not known (see
-	// [ParsePreparedState]). 0 without StartMillis means the same, so the
-	// three fields above are enough.
+	// TransactionVersion is the finalized transaction.version that the transaction ran
+	// under, or -1 if it is not known (see [ParsePreparedState]). If both it and StartMillis
+	// are 0, the version also counts as unknown, so you can build a PreparedTxn from the
+	// three fields above alone.
 	TransactionVersion int16
 	// StartMillis is the coordinator's start time of the transaction in milliseconds
 	// since the Unix epoch, or 0 if it was not queried or is not known (before Kafka
@@ -38,8 +38,9 @@ type PreparedTxn struct {
 	Witness Witness
 }
 
-// Witness is a record that a transaction wrote. If Topic is empty, there is
-// none.
+// Witness is the position of a record that a transaction wrote. The producer's next
+// transaction marker in that partition shows whether the transaction was committed, even
+// after the coordinator has forgotten it. If Topic is empty, there is no witness.
 type Witness struct {
 	Topic     string
 	TopicID   [16]byte

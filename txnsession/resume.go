@@ -9,29 +9,33 @@ import (
 // nobody. The session starts in StatePrepared: only Commit, Abort, Complete,
 // Outcome, Heartbeat and Close are legal. Once the transaction has ended the
 // session is in StateClosed, because the next epoch belongs to the writer. Close
-// sends nothing and leaves the transaction as it is. So does a Commit that fails
-// with TRANSACTION_ABORTABLE, which leaves the session in StateCommitting: only
-// the writer may abort what it has prepared.
+// sends nothing and leaves the transaction as it is. A Commit that fails with
+// TRANSACTION_ABORTABLE also leaves the transaction as it is, because only the
+// writer may abort what it has prepared. The session then stays in
+// StateCommitting.
 //
 // Under transaction version 0 or 1 these values do not identify a single
 // transaction. Ending it fails with [ErrTransactionVersion] unless
 // [AllowResumeOldRules] is set; prefer ResumePrepared.
 //
-// A client from before version 2 keeps its epoch on any cluster. Commit and Abort
-// therefore query the coordinator first. If the transaction is no longer open, its
-// outcome is unknown unless a partition proves that the coordinator describes no
-// later one. That search needs READ on one of the transaction's topics. To skip
-// both for a writer that uses version 2, pass a PreparedTxn with that
-// TransactionVersion to ResumePrepared.
+// Even on a cluster with version 2, the writer may be an older client that uses
+// one epoch for many transactions. Commit and Abort therefore query the
+// coordinator first. If no transaction is open, the outcome that the coordinator
+// reports could belong to a later transaction. The session searches a partition to
+// rule that out, which needs READ on one of the transaction's topics. Without such
+// proof, the outcome is unknown. If you know that the writer uses version 2, you
+// can skip the query and the search: pass a PreparedTxn with TransactionVersion 2
+// to ResumePrepared.
 func Resume(nc *netclient.Client, transactionalID string, producerID int64, producerEpoch int16, opts ...Opt) (*Session, error) {
 	return ResumePrepared(nc, PreparedTxn{
 		TransactionalID: transactionalID, ProducerID: producerID, ProducerEpoch: producerEpoch, TransactionVersion: -1,
 	}, opts...)
 }
 
-// ResumePrepared is Resume for a stored PreparedTxn. A PreparedTxn also has a witness,
-// which can prove the outcome later, and identifies the transaction even under
-// transaction version 0 or 1. If p is Empty, Commit and Abort send no request.
+// ResumePrepared is like [Resume], but takes a stored [PreparedTxn]. Prefer it,
+// because a PreparedTxn identifies the transaction even under transaction version
+// 0 or 1, and includes a [Witness], which can prove the outcome later. If p is
+// Empty, Commit and Abort send no request.
 func ResumePrepared(nc *netclient.Client, p PreparedTxn, opts ...Opt) (*Session, error) {
 	const op = "resume"
 	if err := p.valid(); err != nil {

@@ -9,8 +9,10 @@ import (
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// State is the state of a session. docs/reference/state-machine.md has the table of
-// transitions, and of the calls that are legal in each state.
+// State is the state of a session. The [state reference] has the table of transitions, and
+// of the calls that are legal in each state.
+//
+// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/state-machine.md
 type State uint8
 
 // The states of a session: those of Kafka's transaction manager, and
@@ -48,9 +50,9 @@ type HookStateChange interface {
 	OnStateChange(StateChange)
 }
 
-// HookSessionChange is [HookStateChange] for a hook that needs the session, since
-// several can have the same transactional ID. The session may already be in a later
-// state.
+// HookSessionChange is like [HookStateChange], but is also passed the session. Use it to
+// distinguish sessions that have the same transactional ID. The session may already be in
+// a later state.
 type HookSessionChange interface {
 	OnSessionChange(s *Session, change StateChange)
 }
