@@ -15,4 +15,7 @@
 //   - streamstask: a task with a state store, which relies on the session's transaction state
 //   - sourcetask: a source whose offsets are written in the transaction of its data
 //   - sharesink: a topic copied through a share group, exactly once even though a worker is killed
+//
+// The directory recipes is a module with the code of docs/recipes.md. It has packages to copy
+// from, which their tests run, and no commands.
 package examples
