@@ -24,6 +24,8 @@ func TestEverySnippetIsRun(t *testing.T) {
 	for _, dir := range []string{
 		".", "../examples/billing", "../examples/billing/monitored", "../plugin/ktxnprom", "../plugin/ktxnotel",
 		"../e2e/databases/snippets", "../e2e/databases/snippets/shop", "../cmd/ktxn-aws",
+		"../examples/recipes/ratelimit", "../examples/recipes/schemaregistry", "../examples/recipes/retrytopic",
+		"../examples/recipes/runningtotal", "../examples/recipes/testingoutbox", "../examples/recipes/fromsarama",
 	} {
 		sources = append(sources, testedCode(t, readGoFiles(t, dir)...))
 	}
