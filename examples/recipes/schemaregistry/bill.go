@@ -90,7 +90,7 @@ func (b *biller) schema(ctx context.Context, id int) (*avro.Schema, error) {
 		return cached.(*avro.Schema), nil
 	}
 	fetched, err := b.registry.SchemaByID(ctx, id)
-	if resp, ok := errors.AsType[*sr.ResponseError](err); ok && resp.StatusCode == http.StatusNotFound {
+	if resp := new(sr.ResponseError); errors.As(err, &resp) && resp.StatusCode == http.StatusNotFound {
 		return nil, err // a bad record, or the wrong registry
 	} else if err != nil {
 		return nil, txnloop.Retriable(err)
