@@ -20,12 +20,16 @@ import (
 )
 
 type store interface {
-	Save(ctx context.Context, txn txnsession.PreparedTxn) error
-	Pending(ctx context.Context) ([]txnsession.PreparedTxn, error) // saved and not finished
+	// Save records that the batch is in txn.
+	Save(ctx context.Context, batchID string, txn txnsession.PreparedTxn) error
+	// Pending returns the transactions that are saved and not finished.
+	Pending(ctx context.Context) ([]txnsession.PreparedTxn, error)
+	// Finish marks txn's batch as done or, if not committed, as due to be written again.
+	// It does nothing if txn is no longer pending.
 	Finish(ctx context.Context, txn txnsession.PreparedTxn, committed bool) error
 }
 
-func prepareBatch(ctx context.Context, pool *txnsession.Pool, db store, batch []*kgo.Record) error {
+func prepareBatch(ctx context.Context, pool *txnsession.Pool, db store, batchID string, batch []*kgo.Record) error {
 	session, err := pool.Acquire(ctx)
 	if err != nil {
 		return err
@@ -45,7 +49,7 @@ func prepareBatch(ctx context.Context, pool *txnsession.Pool, db store, batch []
 	if err != nil {
 		return err
 	}
-	return db.Save(ctx, txn)
+	return db.Save(ctx, batchID, txn)
 }
 
 func commitStored(ctx context.Context, nc *netclient.Client, db store) error {
@@ -63,8 +67,8 @@ func commitStored(ctx context.Context, nc *netclient.Client, db store) error {
 		switch r.Status {
 		case txnsession.WasCommitted: // by this call or an earlier one
 			err = errors.Join(err, db.Finish(ctx, r.Txn, true))
-		case txnsession.WasAborted: // final: produce the records again
-			slog.Error("batch lost", "id", r.Txn.TransactionalID, "err", r.Err)
+		case txnsession.WasAborted: // final, as after a timeout
+			slog.Error("batch aborted", "id", r.Txn.TransactionalID, "err", r.Err)
 			err = errors.Join(err, db.Finish(ctx, r.Txn, false))
 		case txnsession.OutcomeUnknown, txnsession.NotTried: // stays pending
 			err = errors.Join(err, r.Err)
@@ -93,7 +97,7 @@ type textStore struct {
 	outcomes []bool
 }
 
-func (s *textStore) Save(_ context.Context, txn txnsession.PreparedTxn) error {
+func (s *textStore) Save(_ context.Context, _ string, txn txnsession.PreparedTxn) error {
 	s.pending = append(s.pending, txn.String())
 	return nil
 }
@@ -124,7 +128,7 @@ func (e *env) writer(db store, name string) *txnsession.Pool {
 }
 
 func (e *env) prepare(pool *txnsession.Pool, db store, value string) error {
-	return prepareBatch(e.timeout(10*time.Second), pool, db, []*kgo.Record{{Topic: "orders", Value: []byte(value)}})
+	return prepareBatch(e.timeout(10*time.Second), pool, db, value, []*kgo.Record{{Topic: "orders", Value: []byte(value)}})
 }
 
 func TestCommitterCommitsStoredTransactions(t *testing.T) {
@@ -177,5 +181,20 @@ func TestRestartedWriterCommitsOnlyWhatWasSaved(t *testing.T) {
 		e.writer(db, "a")
 		e.requireOpen()
 		e.requireCommitted("orders", "saved")
+	})
+}
+
+func TestWriterContinuesAfterItsTransactionsTimeOut(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		db := new(textStore)
+		pool := e.writer(db, "a")
+		for range 4 {
+			require.NoError(t, e.prepare(pool, db, "expired"))
+		}
+		e.cluster.Advance(11 * time.Minute)
+		require.NoError(t, e.prepare(pool, db, "in time"))
+		require.NoError(t, commitStored(t.Context(), e.nc, db))
+		require.Equal(t, []bool{false, false, false, false, true}, db.outcomes)
+		e.requireCommitted("orders", "in time")
 	})
 }

@@ -142,7 +142,7 @@ func anchors(page string) map[string]bool {
 func TestLinksLeadSomewhere(t *testing.T) {
 	all := pages(t)
 	for name, page := range all {
-		for _, m := range link.FindAllStringSubmatch(page, -1) {
+		for _, m := range link.FindAllStringSubmatch(goFence.ReplaceAllString(page, ""), -1) {
 			if strings.Contains(m[1], "://") {
 				continue
 			}
