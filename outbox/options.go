@@ -33,8 +33,8 @@ func BatchSize(rows int) RelayOpt { return relayOpt(func(c *relayConfig) { c.bat
 func BatchBytes(n int) RelayOpt { return relayOpt(func(c *relayConfig) { c.batchBytes = n }) }
 
 // PollEvery sets how often the active relay looks for rows, unless it has a backlog. The default is
-// 20 ms. If queries are slow, the relay polls less often, so that it spends at most a tenth of its time
-// on queries that find nothing.
+// 20 ms. If queries that find nothing are slow, the relay polls less often: it waits ten times as long
+// as such a query takes, up to a second.
 func PollEvery(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { c.pollEvery = d }) }
 
 // Lease sets how long standby relays wait for a heartbeat of the active relay before one of them takes

@@ -46,7 +46,8 @@
 //     [Config.OnFatal] decides whether the worker continues.
 //
 // Without a dead-letter topic, records are rejected instead of dead-lettered.
-// To retry them instead, see [Config.RetryFatal].
+// Config.OnFatal then applies to RecordErrors too. To retry such records
+// instead, see [Config.RetryFatal].
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // return or wrap the error of a promise, or panic with it. If that error means
@@ -109,7 +110,7 @@
 // When the context of Run is done, a running Put has [Config.StopTimeout] to
 // finish, and its work is committed. After that time, Put's own context is
 // canceled. If Put then returns [RecordErrors], the worker releases only the
-// named records. Otherwise it releases the whole batch.
+// named records. After any other error, it releases the whole batch.
 //
 // # Several workers
 //

@@ -85,7 +85,7 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 // be committed by then is processed by another member, or by the next Run.
 //
 // Run waits out broker outages, rebalances and errors of the handler; [Loop.Status] shows them. It
-// returns early, with an [*Error], only if an operator has to act:
+// returns early, with an [*Error], only if somebody has to act, as in these cases:
 //
 //   - An ACL or a setting is missing.
 //   - A partition cannot be read from its offset.

@@ -72,8 +72,8 @@ func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) 
 // CommitPastGaps keeps a slow or failing key from delaying the results of other keys in its partition.
 //
 // Suppose offset 7 is still running, and 8 to 20 have finished. A group stores one offset per
-// partition, so the results of 8 to 20 normally wait for 7, which is called a gap. With this option,
-// the loop commits them immediately. The group's offset stays at 7, and the commit's metadata lists 8
+// partition, so the results of 8 to 20 normally wait. Offset 7 is called a gap. With this option,
+// the loop commits 8 to 20 immediately. The group's offset stays at 7, and the commit's metadata lists 8
 // to 20 as finished, so that the partition's next owner skips them.
 //
 // Output is still committed exactly once, and in order per key. The option has no effect without

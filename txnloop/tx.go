@@ -105,9 +105,9 @@ func (t *Tx) IsProbe() bool { return t.isProbe }
 // the handler works. The handler must therefore not wait for a promise. A promise without an error
 // means that r is written, not that it is committed.
 //
-// Produce can block in two cases. If a call's output exceeds both 64 MiB and [MaxBufferedBytes], it is
-// written during the call. With [Concurrency], Produce also waits while the buffer is full. Canceling
-// ctx ends either wait, but never drops the record.
+// Produce can block in two cases. If a call's output exceeds both 64 MiB and [MaxBufferedBytes], the
+// loop writes it during the call, and Produce may wait for those writes. With [Concurrency], Produce
+// also waits while the buffer is full. Canceling ctx ends either wait, but never drops the record.
 //
 // To forward one of the handler's records, set its Topic to another topic, or to "" for the
 // kgo.DefaultProduceTopic. If you leave the Topic as it is, Run fails, because the loop would process

@@ -37,8 +37,8 @@
 // After an error, three functions tell you what has happened:
 //
 //   - [IsNotCommitted]: the transaction is not committed, and never will be.
-//   - [IsOutcomeUnknown]: the request got no conclusive response. Call Commit
-//     again; it cannot commit twice.
+//   - [IsOutcomeUnknown]: the request got no conclusive response. Unless the
+//     error is also fatal, call Commit again; it cannot commit twice.
 //   - [NeverSent]: no byte of the request left the process.
 //
 // Three more tell you how to continue:

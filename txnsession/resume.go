@@ -20,8 +20,8 @@ import (
 //
 // Even on a cluster with version 2, the writer may be an older client that uses
 // one epoch for many transactions. Commit and Abort therefore query the
-// coordinator first. If no transaction is open, the outcome that the coordinator
-// reports could belong to a later transaction. The session searches a partition to
+// coordinator first. If the transaction has ended, the outcome that the coordinator
+// reports could belong to a later transaction. The session searches the partitions to
 // rule that out, which needs READ on one of the transaction's topics. Without such
 // proof, the outcome is unknown. If you know that the writer uses version 2, you
 // can skip the query and the search: pass a PreparedTxn with TransactionVersion 2

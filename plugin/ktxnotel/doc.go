@@ -40,5 +40,6 @@
 // The plugin exports everything that [github.com/ktxn/ktxn/metrics] collects. The [metrics reference]
 // has the list.
 //
+// [operations guide]: https://github.com/ktxn/ktxn/blob/main/docs/operations.md
 // [metrics reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/metrics.md
 package ktxnotel
