@@ -20,7 +20,7 @@ import (
 )
 
 type store interface {
-	// Save records that the batch is in txn.
+	// Save records that the batch is in txn. It fails if the batch is pending or done.
 	Save(ctx context.Context, batchID string, txn txnsession.PreparedTxn) error
 	// Pending returns the transactions that are saved and not finished.
 	Pending(ctx context.Context) ([]txnsession.PreparedTxn, error)
