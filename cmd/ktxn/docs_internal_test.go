@@ -26,7 +26,7 @@ func documentedCommands(markdown string) (commands [][]string) {
 		var words []string
 		for _, token := range shellToken.FindAllString(strings.ReplaceAll(block[1], "\\\n", " "), -1) {
 			switch {
-			case strings.Contains("|;&\n", token):
+			case len(token) == 1 && strings.ContainsAny(token, "|;&\n"):
 				if len(words) > 0 && words[0] == "ktxn" {
 					commands = append(commands, words[1:])
 				}

@@ -19,6 +19,6 @@ func NewLoop(nc *netclient.Client, handle txnloop.Handler) (*txnloop.Loop, error
 
 func fnv32a(key []byte) uint32 {
 	h := fnv.New32a()
-	h.Write(key)
+	_, _ = h.Write(key) // never fails
 	return h.Sum32()
 }
