@@ -68,7 +68,7 @@ func commitStored(ctx context.Context, nc *netclient.Client, db store) error {
 		case txnsession.WasCommitted: // by this call or an earlier one
 			err = errors.Join(err, db.Finish(ctx, r.Txn, true))
 		case txnsession.WasAborted: // final, as after a timeout
-			slog.Error("batch aborted", "id", r.Txn.TransactionalID, "err", r.Err)
+			slog.Error("transaction aborted", "transactional_id", r.Txn.TransactionalID, "err", r.Err)
 			err = errors.Join(err, db.Finish(ctx, r.Txn, false))
 		case txnsession.OutcomeUnknown, txnsession.NotTried: // stays pending
 			err = errors.Join(err, r.Err)

@@ -19,13 +19,13 @@ import (
 
 var fence = regexp.MustCompile("(?s)```\\w+\n(.*?)```")
 
-// Block returns the only code block in the guide or its reference pages that contains text.
+// Block returns the only code block on the pages with SQL that contains text.
 func Block(t *testing.T, text string) string {
 	t.Helper()
 	_, self, _, ok := runtime.Caller(0)
 	require.True(t, ok)
 	var found []string
-	for _, name := range []string{"databases.md", "reference/outbox.md", "reference/inbox.md", "reference/sql.md"} {
+	for _, name := range []string{"databases.md", "reference/outbox.md", "reference/inbox.md", "reference/sql.md", "two-phase-commit.md"} {
 		page, err := os.ReadFile(filepath.Join(filepath.Dir(self), "../../../docs", name))
 		require.NoError(t, err)
 		for _, m := range fence.FindAllStringSubmatch(string(page), -1) {
