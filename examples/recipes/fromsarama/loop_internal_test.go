@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/examples/recipes/recipetest"
+	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"

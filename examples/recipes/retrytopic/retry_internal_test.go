@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/examples/recipes/recipetest"
+	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txntest"
 )

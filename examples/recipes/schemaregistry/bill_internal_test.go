@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 	"github.com/twmb/franz-go/pkg/sr/srfake"
 
-	"github.com/ktxn/ktxn/examples/recipes/recipetest"
+	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txntest"
 )
