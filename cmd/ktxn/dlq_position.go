@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -158,7 +159,7 @@ func (s *replayState) readGroupOffsets(ctx context.Context, c *cluster, topic st
 	ctx, cancel := withDLQStepTimeout(ctx)
 	defer cancel()
 	group := replayName(topic)
-	offsets, err := c.adm.FetchOffsets(ctx, group)
+	offsets, err := dlq.RetryGroupQuery(ctx, func() (kadm.OffsetResponses, error) { return c.adm.FetchOffsets(ctx, group) })
 	if errors.Is(err, kerr.GroupIDNotFound) {
 		return nil
 	}

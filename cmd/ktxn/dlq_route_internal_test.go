@@ -136,6 +136,19 @@ func TestReplayStopsIfItCannotListGroups(t *testing.T) {
 	k.replayAfterDryRun(exitOK, "cannot see all groups", "--all-groups")
 }
 
+func TestReplayRetriesACoordinatorLookup(t *testing.T) {
+	for skip, name := range []string{"its own group", "a reader"} {
+		t.Run(name, func(t *testing.T) {
+			k := newEmbeddedLoopKit(t)
+			k.produce(k.letterFor(k.replayReader("billing", k.input), "a"))
+			cut := k.embedded.Inject(txntest.Fault{Key: int16(kmsg.FindCoordinator), Node: txntest.AnyNode, Skip: skip, Action: txntest.CutBefore})
+			result, _ := k.replay(exitOK, "--dry-run")
+			require.EqualValues(t, 1, result.Replayed)
+			require.Equal(t, 1, cut.Hits())
+		})
+	}
+}
+
 func TestReplayToAnotherTopic(t *testing.T) {
 	t.Parallel()
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {

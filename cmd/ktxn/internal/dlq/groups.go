@@ -46,7 +46,8 @@ func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
 	running.SetLimit(32)
 	for i, l := range listed.Sorted() {
 		running.Go(func() (err error) {
-			switch all[i], err = describeGroup(ctx, adm, l); {
+			all[i], err = RetryGroupQuery(ctx, func() (group, error) { return describeGroup(ctx, adm, l) })
+			switch {
 			case isAuthError(err):
 				isDenied.Store(true)
 			case err != nil && !errors.Is(err, kerr.GroupIDNotFound):
