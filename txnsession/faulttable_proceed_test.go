@@ -125,8 +125,8 @@ func (c *cell) after(ctx context.Context, s *txnsession.Session) {
 	require.NoError(c, s.Close(ctx))
 }
 
-// fencedByLateCopy checks a session whose own InitProducerId has arrived once more: it is
-// fenced as by another owner, and no record of its transaction is visible.
+// fencedByLateCopy checks a session whose own InitProducerId has arrived once more: it loses
+// the ID as to another owner, and no record of its transaction is visible.
 func (c *cell) fencedByLateCopy(ctx context.Context, s *txnsession.Session) {
 	c.committed = false // that was the transaction before
 	if s.State() != txnsession.StateFatalError {

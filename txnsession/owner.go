@@ -23,7 +23,7 @@ const (
 	ownerUs                      // this session: it continues
 	ownerOther                   // another session has taken over: this one is fenced
 	ownerNobody                  // the coordinator has expired the ID or never knew it: fatal for this session
-	ownerUnknowable              // the epoch is rejected, and a timeout cannot be told from a takeover: fatal, but not fenced
+	ownerUnknowable              // the epoch is rejected, and a timeout or late request cannot be told from a takeover: fatal, but not fenced
 )
 
 // claim is what a session knows about an identity it holds before it queries the
@@ -34,6 +34,8 @@ type claim struct {
 	registered   bool // the coordinator has had a transaction of held
 	mayBeOpen    bool // a transaction of held may be open, or the coordinator has aborted it
 	notCommitted bool // that transaction certainly was not committed
+	mayReopen    bool // before TV2, a late request may have opened another transaction after that one's end
+	lateTakeover bool // a first InitProducerId of this client may have arrived after its retry
 	lostInit     lostInit
 	nextAbort    nextAbort // set by query
 }
@@ -42,7 +44,7 @@ type claim struct {
 func (s *Session) claimTo(held identity) claim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := claim{held: held, lostInit: s.lostInit}
+	c := claim{held: held, lostInit: s.lostInit, lateTakeover: time.Now().Before(s.lateTakeoverUntil)}
 	if t := s.txn; t != nil && t.ident == held {
 		ended := t.stage == stageEnded
 		commitInDoubt := t.endInDoubt && t.ending == committing
@@ -50,6 +52,7 @@ func (s *Session) claimTo(held identity) claim {
 		// A request without a response may arrive after the end and open another transaction.
 		c.mayBeOpen = !ended && t.worked && !t.neverOpenedLocked() || ended && t.workInDoubt
 		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
+		c.mayReopen = !t.tv2() && t.workInDoubt && (ended || t.endInDoubt || t.prepared)
 	}
 	return c
 }
@@ -76,11 +79,11 @@ func (c claim) owner(st txnState, err error) owner {
 		return ownerNobody
 	case err != nil:
 		return ownerUnclear
-	case now == c.held, c.lostInit.hasRenewed(st):
+	case now == c.held, c.lostInit.hasRenewed(st), c.nextAbort == abortOfOurs:
 		return ownerUs
-	case c.nextAbort == abortOfSuccessor:
+	case c.nextAbort == abortOfSuccessor && !c.mayReopen:
 		return ownerOther
-	case c.nextAbort == abortOfEither:
+	case c.nextAbort == abortOfSuccessor, c.nextAbort == abortOfEither:
 		return ownerUnknowable
 	case now.ID == c.held.ID && now.Epoch < c.held.Epoch:
 		return ownerUnclear // a stale response
@@ -92,6 +95,9 @@ func (c claim) owner(st txnState, err error) owner {
 		c.aboutToBeAborted(st),
 		st.State == "Empty" && c.perhapsOurInit(now): // InitProducerId leaves this state
 		return ownerUnclear
+	case strings.HasSuffix(st.State, "Abort") && oneAhead && c.mayReopen,
+		st.State == "Empty" && c.lateTakeover:
+		return ownerUnknowable
 	}
 	return ownerOther
 }
@@ -122,6 +128,7 @@ func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
 		st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id)
 		s.ledger.Observe(st)
+		s.recordOpenStart(st)
 		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.LeadsTo(st.Identity()) {
 			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
 		}
@@ -159,7 +166,8 @@ func mayBeFence(err error) bool {
 }
 
 var errTimedOutOrFenced = errors.New("the transaction has timed out or another session has taken over, " +
-	"and the broker does not say which; create a new session unless another process uses the transactional ID")
+	"or a request of this client has arrived late, and the broker does not say which; " +
+	"create a new session unless another process uses the transactional ID")
 
 // timedOutOrFenced returns the cause of a session's failure for ownerUnknowable.
 func timedOutOrFenced(rejection error) error {

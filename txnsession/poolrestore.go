@@ -135,7 +135,9 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if err != nil {
 		return err
 	}
-	s.ident = ident
+	old.mu.Lock()
+	s.ident, s.lateTakeoverUntil = ident, old.lateTakeoverUntil
+	old.mu.Unlock()
 	p.mu.Lock()
 	if err = p.stoppedLocked("release"); err == nil {
 		id.session = s

@@ -113,6 +113,8 @@ type Result struct {
 	// error despite which it may have been applied. A later retriable error does not clear
 	// it.
 	NoResponse bool
+	// MayArrive is true in the first of those cases: the broker may get that attempt after its retry.
+	MayArrive bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int
 }

@@ -137,7 +137,7 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
-		r.res.Sent, r.res.NoResponse = true, true
+		r.res.Sent, r.res.NoResponse, r.res.MayArrive = true, true, true
 		return &failure{class: ClassRetriable, err: ctx.Err(), sent: true}
 	}
 	if req.Written() {
@@ -323,7 +323,7 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
-		r.res.NoResponse = true
+		r.res.NoResponse, r.res.MayArrive = true, true
 	}
 	switch {
 	case ctx.Err() != nil:

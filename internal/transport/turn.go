@@ -3,20 +3,26 @@ package transport
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // turns serializes initialization among sessions with the same transactional ID.
 type turns struct {
-	mu   sync.Mutex // guards byID and the counts
+	mu   sync.Mutex // guards byID, and each turn's users and lateUntil
 	byID map[string]*turn
 }
 
 type turn struct {
-	slot  chan struct{} // full while a session has the turn
-	users int           // sessions that have it or wait for it
+	slot      chan struct{} // full while a session has the turn
+	users     int           // sessions that have it or wait for it, and takeovers that may still arrive
+	lateUntil time.Time     // when the last of those takeovers is no longer expected
 }
+
+// lateArrivalLimit is how long a request on a broken connection is expected to arrive. Linux
+// retransmits the data of a closed socket for about 100 s.
+const lateArrivalLimit = 2 * time.Minute
 
 // TakeTurn waits until no other session is initializing the transactional ID and returns
 // the lane for its InitProducerId requests. The caller must call release when done.
@@ -44,6 +50,21 @@ func (c *Client) TakeTurn(ctx context.Context, id string) (l *Lane, release func
 		<-t.slot
 		c.turns.leave(id, t)
 	}, nil
+}
+
+// RecordTakeover records the result of a session's first InitProducerId. It returns until when an
+// attempt of that session, or of an earlier one with the same ID, may still reach the coordinator.
+// The caller must have the turn.
+func (c *Client) RecordTakeover(id string, res Result) (lateUntil time.Time) {
+	c.turns.mu.Lock()
+	defer c.turns.mu.Unlock()
+	t := c.turns.byID[id]
+	if res.MayArrive {
+		t.users++
+		t.lateUntil = time.Now().Add(lateArrivalLimit)
+		time.AfterFunc(lateArrivalLimit, func() { c.turns.leave(id, t) })
+	}
+	return t.lateUntil
 }
 
 func (ts *turns) join(id string) *turn {

@@ -1,0 +1,159 @@
+package txnsession_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// deliver lets the request that a CutLate has held reach the broker, and waits for the response.
+func (k *kit) deliver(late *faultnet.Injection) {
+	k.Helper()
+	late.Release()
+	require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
+		return slices.ContainsFunc(log, func(r faultnet.Request) bool { return r.Action == faultnet.CutLate && r.Served })
+	}))
+}
+
+// transactionEnds has the ways in which a transaction ends at the session's request, and what is committed then.
+var transactionEnds = map[string]func(*kit, *txnsession.Session) []string{
+	"commit": func(k *kit, s *txnsession.Session) []string {
+		require.NoError(k, s.Commit(k.Ctx()))
+		return []string{"first"}
+	},
+	"commit without a response": func(k *kit, s *txnsession.Session) []string {
+		k.leaveUnresolved(s, faultnet.CutAfter)
+		return []string{"first"}
+	},
+	"abort without a response": func(k *kit, s *txnsession.Session) []string {
+		cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, forever, 0)
+		defer cut.Remove()
+		require.Error(k, s.Abort(k.until(cut, 2)))
+		return nil
+	},
+}
+
+// endThenReopen ends a transaction, after which a late copy of its AddPartitionsToTxn opens another.
+func (k *kit) endThenReopen(end func(*kit, *txnsession.Session) []string) (_ *txnsession.Session, committed []string) {
+	k.Helper()
+	late := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutLate, 1, 0)
+	s, _ := k.open("id", "first")
+	committed = end(k, s)
+	require.Eventually(k, func() bool {
+		return slices.Contains([]string{"CompleteCommit", "CompleteAbort", "Empty"}, k.describe("id").State)
+	}, time.Minute, 5*time.Millisecond)
+	k.deliver(late)
+	require.Equal(k, "Ongoing", k.describe("id").State)
+	return s, committed
+}
+
+func TestInitializeAbortsWhatALateRequestHasOpened(t *testing.T) {
+	t.Parallel()
+	for _, b := range testkit.Backends {
+		if !b.TV0 {
+			continue // the end bumps the epoch, so the late request is rejected
+		}
+		for name, end := range transactionEnds {
+			t.Run(b.Name+"/"+name, func(t *testing.T) {
+				k := kitOf(t, b)
+				s, committed := k.endThenReopen(end)
+				require.NoError(t, s.Initialize(k.Ctx()))
+				verdict, _ := k.outcome(s)
+				require.Equal(t, committed != nil, verdict == txnsession.Committed, "%v", verdict)
+				k.commitNext(s, "next")
+				require.Equal(t, append(committed, "next"), k.committed())
+			})
+		}
+	}
+}
+
+// The session has not seen the late request's transaction, so its abort looks like a successor's.
+func TestTimeoutOfWhatALateRequestHasOpenedIsNoFence(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		s, _ := k.endThenReopen(transactionEnds["commit without a response"])
+		idleFor(2 * time.Minute)
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.True(t, txnsession.IsFatal(s.Err()) && !txnsession.IsFenced(s.Err()), "%v", s.Err())
+	}, txntest.TransactionVersion(0))
+}
+
+func TestSuccessorsAbortIsNotThatOfALateRequest(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		zombie, _ := k.endThenReopen(transactionEnds["abort without a response"])
+		verdict, _ := k.outcome(zombie)
+		require.Equal(t, txnsession.Open, verdict)
+		next := k.successorAborts("id")
+		require.Equal(t, zombie.ProducerEpoch()+1, next.ProducerEpoch())
+		err := zombie.Initialize(k.Ctx())
+		require.True(t, txnsession.IsFatal(err), "%v", err)
+		k.commitNext(next, "successor's")
+	}, txntest.AbortWithoutEpochBump())
+}
+
+func TestLateCopyOfTheFirstInitializeIsNoFence(t *testing.T) {
+	t.Parallel()
+	for name, sessions := range map[string]int{"the session's own": 1, "its predecessor's": 2} {
+		t.Run(name, func(t *testing.T) {
+			each(t, func(t *testing.T, k *kit) {
+				late := k.inject(kmsg.InitProducerID, faultnet.CutLate, 1, 0)
+				var s *txnsession.Session
+				for range sessions {
+					s = k.ready("id")
+				}
+				k.deliver(late)
+				require.NoError(t, s.Begin(k.Ctx()))
+				err := k.sendOffsets(k.Ctx(), s)
+				require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err), "%v", err)
+				require.ErrorContains(t, err, "arrived late")
+				k.commitNext(k.ready("id"), "next")
+			})
+		})
+	}
+}
+
+func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {
+	afterLostResponse := func(k *kit) *txnsession.Session {
+		k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
+		return k.ready("id")
+	}
+	for name, replaced := range map[string]func(*kit) *txnsession.Session{
+		"every request got a response": func(k *kit) *txnsession.Session {
+			k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.CoordinatorLoadInProgress.Code)
+			s := k.ready("id")
+			k.takeOver("id")
+			return s
+		},
+		"the successor has a transaction": func(k *kit) *txnsession.Session {
+			s := afterLostResponse(k)
+			k.commitNext(k.takeOver("id"), "successor's")
+			return s
+		},
+		"the request was lost long ago": func(k *kit) *txnsession.Session {
+			s := afterLostResponse(k)
+			idleFor(3 * time.Minute)
+			k.takeOver("id")
+			return s
+		},
+		"the lost request is the successor's": func(k *kit) *txnsession.Session {
+			s := k.ready("id")
+			afterLostResponse(k)
+			return s
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				err := replaced(k).Initialize(k.Ctx())
+				require.True(t, txnsession.IsFenced(err), "%v", err)
+			})
+		})
+	}
+}
