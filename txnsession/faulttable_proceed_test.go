@@ -132,7 +132,7 @@ func (c *cell) fencedByLateCopy(ctx context.Context, s *txnsession.Session) {
 	if s.State() != txnsession.StateFatalError {
 		require.Equal(c, txnsession.StateAbortableError, s.State())
 		err := s.Abort(ctx)
-		if err != nil && !txnsession.IsFenced(err) {
+		if err != nil && !txnsession.IsFatal(err) {
 			// kfake increments the epoch, as it does when the coordinator aborts a
 			// transaction.
 			require.True(c, txnsession.IsNotCommitted(err), "%v", err)
@@ -143,7 +143,7 @@ func (c *cell) fencedByLateCopy(ctx context.Context, s *txnsession.Session) {
 			c.after(ctx, s)
 			return
 		}
-		require.True(c, txnsession.IsFenced(err) && txnsession.IsNotCommitted(err), "%v", err)
+		require.True(c, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
 	}
 	c.rejects(s, "Initialize", "Begin", "Commit", "Abort")
 	next := c.session(c.id)

@@ -37,8 +37,9 @@ import (
 // If ctx is canceled first, the session is in StateUninitialized and you may call
 // Initialize again; the takeover may have happened. An error that is [IsFatal]
 // but not [IsFenced] means that the coordinator rejects the session's epoch and
-// does not report another owner, as after a restart of the coordinator: create a
-// new session. After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
+// does not report another owner, as after a restart of the coordinator or a
+// request that arrived late: create a new session, unless another process uses the
+// ID. After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
 // call again. INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above
 // the broker's transaction.max.timeout.ms, so create a new session with a lower
 // one.

@@ -157,3 +157,58 @@ func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {
 		})
 	}
 }
+
+// A copy of the session's request would have kept the producer ID.
+func TestSuccessorAfterExpiryIsAFenceDespiteALateCopy(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
+		s := k.ready("id")
+		idleFor(45 * time.Second)
+		k.takeOver("id")
+		err := s.Initialize(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+	})
+}
+
+// The pool must stop before the ID expires, or it would renew the ID and fence the successor.
+func TestIdlePoolStopsForASuccessorThatMayBeALateCopy(t *testing.T) {
+	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+		k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
+		old := k.pool(1)
+		k.nc = k.client()
+		next := k.pool(1)
+		idleFor(45 * time.Second)
+		err := old.Do(k.Ctx(), k.producing("zombie's"))
+		require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
+		require.NoError(t, next.Do(k.Ctx(), k.producing("successor's")))
+	})
+}
+
+func TestPoolAfterALateRequestHasOpenedATransaction(t *testing.T) {
+	reopened := func(k *kit) (*txnsession.Pool, *txnsession.Session) {
+		p := k.pool(1)
+		late := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutLate, 1, 0)
+		s := k.acquireOpen(p, "first")
+		require.NoError(k, s.Commit(k.Ctx()))
+		idleFor(time.Second)
+		k.deliver(late)
+		return p, s
+	}
+	t.Run("a replacement aborts it", func(t *testing.T) {
+		inBubble(t, func(t *testing.T, k *kit) {
+			p, s := reopened(k)
+			require.NoError(t, s.Close(k.Ctx()))
+			p.Release(s)
+			require.NoError(t, p.Do(k.Ctx(), k.producing("next")))
+		}, txntest.TransactionVersion(0))
+	})
+	t.Run("its timeout is no fence", func(t *testing.T) {
+		inBubble(t, func(t *testing.T, k *kit) {
+			p, s := reopened(k)
+			idleFor(2 * time.Minute)
+			p.Release(s)
+			err := p.Do(k.Ctx(), k.producing("next"))
+			require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
+		}, txntest.TransactionVersion(0))
+	})
+}

@@ -44,7 +44,7 @@ type claim struct {
 func (s *Session) claimTo(held identity) claim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := claim{held: held, lostInit: s.lostInit, lateTakeover: time.Now().Before(s.lateTakeoverUntil)}
+	c := claim{held: held, lostInit: s.lostInit, mayReopen: s.late.expectsWork(held), lateTakeover: time.Now().Before(s.late.takeoverUntil)}
 	if t := s.txn; t != nil && t.ident == held {
 		ended := t.stage == stageEnded
 		commitInDoubt := t.endInDoubt && t.ending == committing
@@ -52,7 +52,7 @@ func (s *Session) claimTo(held identity) claim {
 		// A request without a response may arrive after the end and open another transaction.
 		c.mayBeOpen = !ended && t.worked && !t.neverOpenedLocked() || ended && t.workInDoubt
 		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
-		c.mayReopen = !t.tv2() && t.workInDoubt && (ended || t.endInDoubt || t.prepared)
+		c.mayReopen = c.mayReopen && (ended || t.endInDoubt || t.prepared)
 	}
 	return c
 }
@@ -96,7 +96,7 @@ func (c claim) owner(st txnState, err error) owner {
 		st.State == "Empty" && c.perhapsOurInit(now): // InitProducerId leaves this state
 		return ownerUnclear
 	case strings.HasSuffix(st.State, "Abort") && oneAhead && c.mayReopen,
-		st.State == "Empty" && c.lateTakeover:
+		st.State == "Empty" && now.ID == c.held.ID && c.lateTakeover:
 		return ownerUnknowable
 	}
 	return ownerOther
@@ -128,7 +128,9 @@ func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 	for began := time.Now(); ; {
 		st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id)
 		s.ledger.Observe(st)
-		s.recordOpenStart(st)
+		s.mu.Lock()
+		s.late.observe(st)
+		s.mu.Unlock()
 		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.LeadsTo(st.Identity()) {
 			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
 		}

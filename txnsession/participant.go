@@ -259,7 +259,7 @@ func (t *Txn) Fail(err error) {
 	}
 	var e *Error
 	if errors.As(err, &e) && e != nil && e.MaybeSent {
-		tx.workInDoubt = true
+		tx.setWorkInDoubtLocked()
 	}
 	if tx.stage == stageSealed {
 		return

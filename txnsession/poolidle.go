@@ -124,23 +124,30 @@ func (p *Pool) watchForSuccessor() {
 		p.mu.Lock()
 		s, idle := id.session, id.unusedForLocked() >= checkAfter
 		p.mu.Unlock()
-		if idle && s.hasSuccessor(p.lending) {
-			p.mu.Lock()
-			p.stopLocked(s, true, kerr.ProducerFenced)
-			p.mu.Unlock()
+		if !idle {
+			continue
 		}
+		who := s.ownerIfIdle(p.lending)
+		p.mu.Lock()
+		switch who {
+		case ownerOther:
+			p.stopLocked(s, true, kerr.ProducerFenced)
+		case ownerUnknowable:
+			p.stopLocked(s, false, timedOutOrFenced(kerr.ProducerFenced))
+		}
+		p.mu.Unlock()
 	}
 }
 
-// hasSuccessor reports whether s is in StateReady and its ID certainly has another owner. It
-// holds the slot, because a transaction of s would bump the epoch as a takeover does.
-func (s *Session) hasSuccessor(ctx context.Context) bool {
+// ownerIfIdle returns the owner of the ID if s is in StateReady and the epoch has changed, and otherwise
+// ownerUnclear. It holds the slot, because a transaction of s would bump the epoch as a takeover does.
+func (s *Session) ownerIfIdle(ctx context.Context) owner {
 	if !s.op.tryTake() {
-		return false
+		return ownerUnclear
 	}
 	defer s.op.release()
 	if !s.isIdle() || s.ledger.Repairing() { // an unfinished repair may have bumped it too
-		return false
+		return ownerUnclear
 	}
 	ctx, stop := wait.JoinContext(ctx, s.closing)
 	defer stop()
@@ -148,8 +155,8 @@ func (s *Session) hasSuccessor(ctx context.Context) bool {
 	defer cancel()
 	held := identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
 	if st, err := s.describe(ctx); err != nil || held == st.Identity() {
-		return false
+		return ownerUnclear
 	}
 	who, _, _ := s.whoOwns(ctx, held)
-	return who == ownerOther
+	return who
 }

@@ -136,7 +136,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 		return err
 	}
 	old.mu.Lock()
-	s.ident, s.lateTakeoverUntil = ident, old.lateTakeoverUntil
+	s.ident, s.late = ident, old.late
 	old.mu.Unlock()
 	p.mu.Lock()
 	if err = p.stoppedLocked("release"); err == nil {

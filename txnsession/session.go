@@ -66,10 +66,9 @@ type Session struct {
 	ident      identity
 	seqs       map[partition]int32 // the next sequence numbers of ident
 	lostInit   lostInit
+	late       lateRequests
 	txnVersion int16 // transaction.version at the last Initialize or Begin
 	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
-
-	lateTakeoverUntil time.Time // see takeOver
 
 	txn              *transaction       // the open one, or the last
 	markers          *transport.Markers // of the last transaction; nil: there is nothing to wait for

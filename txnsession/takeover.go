@@ -39,16 +39,12 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 
 // takeOver sends the first InitProducerId of a session. It names no identity, so that the
 // coordinator fences whoever has the transactional ID.
-//
-// An attempt that got no response may arrive after its retry, and fence the session itself. No client can
-// prevent that, and the result looks like a successor that has not begun a transaction. So while
-// such an attempt may still arrive, that state is fatal but does not count as another owner.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
 	call, _ := s.initCall(coordinator.NoIdentity, keep, false)
 	res := lane.Do(ctx, call)
 	lateUntil := s.tc.RecordTakeover(s.id, res)
 	s.mu.Lock()
-	s.lateTakeoverUntil = lateUntil
+	s.late.takeoverUntil = lateUntil
 	s.mu.Unlock()
 	if res.Class == transport.ClassFenced {
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale

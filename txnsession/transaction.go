@@ -48,7 +48,6 @@ type transaction struct {
 	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see sharedepoch.go
 	endInDoubt   bool                    // an EndTxn of this session got no response
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
-	openStart    int64                   // the start time in milliseconds of what such a request may have opened: see whoseabort.go
 	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId
 	checked      bool                    // checkResumed need not look again
 	owners       map[partition]ownership // nil once it has ended

@@ -19,10 +19,6 @@ import (
 //   - If the transaction was registered, the session adopts the epoch, unless whoseAbort finds that the
 //     abort may be another owner's. Kafka rules that out by bumping the epoch twice when a takeover
 //     finds a transaction open, but Redpanda does not.
-//
-// A request that got no response may also arrive after the transaction's end, and open another with the
-// same epoch. A timeout or the session's own InitProducerId then aborts that one. If the session has seen it
-// open, it recognizes the start time and adopts the epoch. Otherwise it fails without IsFenced.
 
 // nextAbort says whose transaction the coordinator has aborted, if it reports an abort at the
 // epoch after the session's. It matters before TV2.
@@ -30,7 +26,7 @@ type nextAbort uint8
 
 const (
 	abortMayBeOurs   nextAbort = iota // nothing contradicts the session's timeout
-	abortOfOurs                       // the session has seen that transaction open at its own epoch
+	abortOfOurs                       // the session has seen that transaction open at its own epoch: see lateRequests
 	abortOfSuccessor                  // it is not the session's timeout
 	abortOfEither                     // the timeout has passed, but the abort does not look like it
 )
@@ -42,15 +38,6 @@ const (
 	maxClockLead = 2 * time.Second
 )
 
-// recordOpenStart records the start time in st, if a late request of the session may have opened that transaction.
-func (s *Session) recordOpenStart(st txnState) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if t := s.txn; t != nil && t.workInDoubt && st.State == "Ongoing" && st.Identity() == t.ident {
-		t.openStart = st.StartTimestamp
-	}
-}
-
 // whoseAbort examines st, an abort at the epoch after held. It fails only if ctx is done.
 //
 // This prevents the following sequence on a broker that aborts without bumping the epoch: a
@@ -61,11 +48,11 @@ func (s *Session) recordOpenStart(st txnState) {
 // Kafka writes a timeout's marker with the bumped epoch. Without a marker, only clocks remain.
 func (s *Session) whoseAbort(ctx context.Context, held identity, st txnState) (nextAbort, error) {
 	s.mu.Lock()
-	t := s.txn
-	if t != nil && t.ident == held && t.openStart > 0 && t.openStart == st.StartTimestamp {
+	if s.late.sawOpen(held, st) {
 		s.mu.Unlock()
 		return abortOfOurs, nil
 	}
+	t := s.txn
 	if t == nil || t.ident != held || t.stage == stageEnded || t.resumed || t.registeredAt.IsZero() {
 		s.mu.Unlock()
 		return abortMayBeOurs, nil

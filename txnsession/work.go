@@ -103,5 +103,14 @@ func (t *transaction) recordRegistered(res transport.Result) {
 func (t *transaction) recordWorkInDoubt(res transport.Result) {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
-	t.workInDoubt = t.workInDoubt || res.NoResponse
+	if res.NoResponse {
+		t.setWorkInDoubtLocked()
+	}
+}
+
+func (t *transaction) setWorkInDoubtLocked() {
+	t.workInDoubt = true
+	if !t.tv2() {
+		t.s.late.expectWork(t.ident)
+	}
 }
