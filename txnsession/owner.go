@@ -52,9 +52,18 @@ func (s *Session) claimTo(held identity) claim {
 		// A request without a response may arrive after the end and open another transaction.
 		c.mayBeOpen = !ended && t.worked && !t.neverOpenedLocked() || ended && t.workInDoubt
 		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
+		if t.abortBumpedLocked() {
+			c.mayBeOpen, c.notCommitted = true, true
+		}
 		c.mayReopen = c.mayReopen && (ended || t.endInDoubt || t.prepared)
 	}
 	return c
+}
+
+// abortBumpedLocked reports whether t's abort marker has shown that the abort bumped the epoch. The session may
+// have read it before the coordinator reported the abort, and so still hold the old epoch. s.mu is held.
+func (t *transaction) abortBumpedLocked() bool {
+	return t.stage == stageEnded && t.verdict == Aborted && t.evidence.Source == "marker" && t.evidence.ProducerEpoch != t.ident.Epoch
 }
 
 // neverOpenedLocked reports whether the coordinator certainly never had t: no more work is

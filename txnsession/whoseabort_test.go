@@ -195,3 +195,27 @@ func TestPoolBeforeKafka3StopsAfterARejectedInitialize(t *testing.T) {
 		require.Equal(t, 3, k.Requests(kmsg.InitProducerID))
 	}, txntest.TransactionVersion(0))
 }
+
+// The coordinator bumps the epoch for a timeout, and reports the transaction as open for as long as its replicas
+// are slow. The session learns of the abort from the marker instead.
+func TestTimeoutThatOnlyTheMarkerShowsIsNoTakeover(t *testing.T) {
+	for _, hasSuccessor := range []bool{false, true} {
+		t.Run(fmt.Sprint("successor ", hasSuccessor), func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				s, _ := k.open("id", "lost", txnsession.TransactionTimeout(time.Second))
+				idleFor(5 * time.Second)
+				slow := k.state("id", "Ongoing", s.ProducerID(), s.ProducerEpoch()+1)
+				require.NoError(t, s.Abort(k.Ctx()))
+				slow.Remove()
+				if hasSuccessor {
+					next := k.successorAborts("id")
+					err := s.Initialize(k.Ctx())
+					require.True(t, txnsession.IsFenced(err), "%v", err)
+					s = next
+				}
+				k.commitNext(s, "next")
+				require.Equal(t, []string{"next"}, k.committed())
+			}, txntest.TransactionVersion(0))
+		})
+	}
+}
