@@ -23,6 +23,8 @@ import (
 // Cluster is a running cluster. Create one with [NewCluster] or [Start]. It is
 // safe for concurrent use.
 type Cluster struct {
+	backDoor
+
 	cfg   config
 	admin credentials // for the proxy's own requests to kfake
 	fake  *kfake.Cluster

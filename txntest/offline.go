@@ -3,14 +3,17 @@ package txntest
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/markerloss"
 )
 
 // TakeOffline leaves a partition without a leader until you call restore, which bumps its leader epoch
@@ -18,14 +21,16 @@ import (
 //
 // As in Kafka 4.3 and 4.4, a transaction that ends during that time is completed without its marker in
 // the partition. It stays open there, for read_committed consumers and DescribeProducers, until the next
-// marker of its producer ID decides it: that of a later transaction, or of WriteTxnMarkers. Share groups
-// that read the partition see the original outcome.
+// marker of its producer ID decides it: that of a later transaction, or of WriteTxnMarkers. Until then the
+// leader accepts more of the transaction's records, even if the coordinator has fenced their producer.
+// Share groups that read the partition see the original outcome, and those late records.
 func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ error) {
 	key := tp{topic, partition}
+	back := c.offline.take(key) // first, or a write could have the leader epoch of the outage
 	if err := c.bumpLeaderEpoch(key); err != nil {
+		back()
 		return nil, err
 	}
-	back := c.offline.take(key)
 	return sync.OnceFunc(func() {
 		_ = c.bumpLeaderEpoch(key) // fails only if the topic or the cluster is gone
 		back()
@@ -34,8 +39,8 @@ func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ 
 
 // TakeGroupOffline is [Cluster.TakeOffline] for the partition that stores a consumer group's offsets.
 // TxnOffsetCommit and OffsetFetch fail until you call restore, for every group in that partition of
-// __consumer_offsets, and the offsets of a transaction without its marker stay pending. The groups'
-// members are not affected.
+// __consumer_offsets. The offsets of a transaction without its marker stay pending, and its producer can
+// add more. The groups' members are not affected.
 func (c *Cluster) TakeGroupOffline(group string) (restore func()) {
 	key := groupKey(group)
 	if restore, err := c.TakeOffline(key.topic, key.partition); err == nil { // the test has created the topic
@@ -179,13 +184,17 @@ func (c *Cluster) nameOf(name string, id [16]byte) string {
 // lostMarker is a marker that clients do not see.
 type lostMarker struct {
 	tp
-	producer activeProducer // before the marker
+	producer activeProducer // as the leader knows it
 	offset   int64
+	batches  []appended                    // the transaction's last ones, and all that came after offset
 	pending  map[groupOffset]pendingOffset // for a group
+	lost     marker
 
 	decidedAt int64 // the offset of the marker that has decided it, at most; -1 while it is open
-	committed bool
+	decider   marker
 }
+
+type marker = markerloss.Marker
 
 // pendingOffset is an offset of a transaction, and the committed one that it was to replace.
 type pendingOffset struct{ offset, replaces offsetValue }
@@ -208,13 +217,13 @@ func (o *offline) openLost(key tp, producerID int64) (open []*lostMarker) {
 }
 
 // decide applies a marker to the producer's lost ones in a partition, and returns them.
-func (c *Cluster) decide(key tp, producerID int64, commit bool) []*lostMarker {
+func (c *Cluster) decide(key tp, producerID int64, by marker) []*lostMarker {
 	end := c.endOf(key)
 	c.offline.mu.Lock()
 	defer c.offline.mu.Unlock()
 	open := c.offline.openLost(key, producerID)
 	for _, m := range open {
-		m.decidedAt, m.committed = end, commit
+		m.decidedAt, m.decider = end, by
 	}
 	return open
 }
@@ -230,19 +239,19 @@ func (c *Cluster) endOf(key tp) int64 {
 // lets the others decide what was lost before. t is held. Until done is called no other transaction ends,
 // because its marker could take the offset of a lost one.
 func (co *coordinator) dropMarkers(t *transaction, commit bool) (done func(), _ error) {
-	c := co.c
+	c, end := co.c, marker{TransactionalID: t.id, Commit: commit, At: time.Now()}
 	if !c.offline.used.Load() {
-		co.endGroups(t, commit)
+		co.endGroups(t, end)
 		return func() {}, nil
 	}
 	c.offline.ending <- struct{}{}
-	co.endGroups(t, commit)
+	co.endGroups(t, end)
 	keys, err := co.keysOf(t)
 	for _, key := range keys {
 		if c.offline.isDown(key) {
-			err = errors.Join(err, c.loseMarker(key, t.inKfake.id))
+			err = errors.Join(err, c.loseMarker(key, t, end))
 		} else {
-			c.decide(key, t.inKfake.id, commit)
+			c.decide(key, t.inKfake.id, end)
 		}
 	}
 	return func() { <-c.offline.ending }, err
@@ -259,40 +268,55 @@ func (co *coordinator) keysOf(t *transaction) (keys []tp, _ error) {
 	return keys, err
 }
 
-// loseMarker hides the marker that kfake is about to write.
-func (c *Cluster) loseMarker(key tp, producerID int64) error {
+// loseMarker hides the marker that kfake is about to write. t is held.
+func (c *Cluster) loseMarker(key tp, t *transaction, end marker) error {
+	p, isListed, err := c.producerInKfake(key, t.inKfake.id)
+	if !isListed {
+		return err
+	}
+	m := &lostMarker{tp: key, producer: p, offset: c.endOf(key), batches: t.batches[key], lost: end, decidedAt: -1}
+	if p.CurrentTxnStartOffset < 0 { // it has written nothing, so nothing stays open
+		m.decidedAt, m.decider.Commit = m.offset, true
+	}
+	c.offline.mu.Lock()
+	defer c.offline.mu.Unlock()
+	c.offline.lost = append(c.offline.lost, m)
+	return nil
+}
+
+// producerInKfake returns a producer's state in a partition. kfake has one only while the producer's
+// transaction includes the partition.
+func (c *Cluster) producerInKfake(key tp, producerID int64) (_ activeProducer, isListed bool, _ error) {
 	info := c.fake.PartitionInfo(key.topic, key.partition)
 	if info == nil {
-		return nil
+		return activeProducer{}, false, nil
 	}
 	req := kmsg.NewPtrDescribeProducersRequest()
 	req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: key.topic, Partitions: []int32{key.partition}}}
 	resp, err := c.nodes[info.Leader].admin.call(req)
 	if err != nil {
-		return err
+		return activeProducer{}, false, err
 	}
-	c.offline.mu.Lock()
-	defer c.offline.mu.Unlock()
-	for _, p := range resp.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ActiveProducers {
+	listed := resp.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0]
+	if listed.ErrorCode == kerr.NotLeaderForPartition.Code { // it has moved meanwhile
+		return c.producerInKfake(key, producerID)
+	}
+	for _, p := range listed.ActiveProducers {
 		if p.ProducerID == producerID {
-			m := &lostMarker{tp: key, producer: p, offset: info.HighWatermark, decidedAt: -1}
-			if p.CurrentTxnStartOffset < 0 { // it has written nothing, so nothing stays open
-				m.decidedAt, m.committed = m.offset, true
-			}
-			c.offline.lost = append(c.offline.lost, m)
+			return p, true, nil
 		}
 	}
-	return nil
+	return activeProducer{}, false, nil
 }
 
 // endGroups is dropMarkers for the groups of t. kfake applies the offsets in t when it commits, so
 // they are reverted if their marker is lost, or if WriteTxnMarkers has already decided them.
-func (co *coordinator) endGroups(t *transaction, commit bool) {
+func (co *coordinator) endGroups(t *transaction, end marker) {
 	for group := range t.groups {
 		if key := groupKey(group); co.c.offline.isDown(key) {
-			co.loseGroupMarker(t, group)
+			co.loseGroupMarker(t, group, end)
 		} else {
-			co.c.decideOffsets(key.partition, identity{t.inKfake.id, t.owner.epoch}, commit)
+			co.c.decideOffsets(key.partition, identity{t.inKfake.id, t.owner.epoch}, end)
 		}
 	}
 	for o := range t.offsets {
@@ -303,15 +327,15 @@ func (co *coordinator) endGroups(t *transaction, commit bool) {
 	t.groups, t.sentOffsets = nil, nil
 }
 
-func (co *coordinator) loseGroupMarker(t *transaction, group string) {
+func (co *coordinator) loseGroupMarker(t *transaction, group string, end marker) {
 	c := co.c
 	if c.fake.GroupInfo(group) == nil { // Kafka creates it with the first pending offset, kfake with the commit
 		req := kmsg.NewPtrOffsetCommitRequest()
 		req.Version, req.Group, req.Generation = min(c.kfakeKeys[req.Key()].MaxVersion, 7), group, -1
 		_, _ = c.callCoordinator(group, req) // fails only if the cluster is closing
 	}
-	m := &lostMarker{tp: groupKey(group), pending: make(map[groupOffset]pendingOffset), decidedAt: -1}
-	m.producer.ProducerID = t.inKfake.id
+	m := &lostMarker{tp: groupKey(group), pending: make(map[groupOffset]pendingOffset), lost: end, decidedAt: -1}
+	m.producer.ProducerID, m.producer.ProducerEpoch = t.inKfake.id, int32(t.inKfake.epoch)
 	for o, offset := range t.sentOffsets {
 		if o.group == group {
 			m.pending[o] = pendingOffset{offset, c.committedOffset(o)}
@@ -353,14 +377,20 @@ func (t *transaction) addGroup(group string) {
 // recordSentOffsets records the values of offsets that kfake has accepted. t is held.
 func (co *coordinator) recordSentOffsets(t *transaction, req *kmsg.TxnOffsetCommitRequest) {
 	t.addGroup(req.Group)
-	co.c.offsets.appendOffsets(t, req.Group)
+	co.c.offsets.appendOffsets(t.id, t.inKfake, req.Group)
+	maps.Copy(t.sentOffsets, co.c.offsetsOf(req))
+}
+
+func (c *Cluster) offsetsOf(req *kmsg.TxnOffsetCommitRequest) map[groupOffset]offsetValue {
+	all := make(map[groupOffset]offsetValue)
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
 			value := offsetValue{at: rp.Offset, leaderEpoch: rp.LeaderEpoch}
 			if rp.Metadata != nil {
 				value.metadata = *rp.Metadata
 			}
-			t.sentOffsets[groupOffset{req.Group, co.c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = value
+			all[groupOffset{req.Group, c.nameOf(rt.Topic, rt.TopicID), rp.Partition}] = value
 		}
 	}
+	return all
 }

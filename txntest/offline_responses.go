@@ -47,7 +47,7 @@ func (c *conn) showOutages(req kmsg.Request, resp kmsg.Response) {
 			for _, rt := range m.Topics {
 				for _, rp := range rt.Partitions {
 					if rp.ErrorCode == 0 && rt.Topic != offsetsTopic { // see writeOffsetsMarker
-						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed)
+						cl.decide(tp{rt.Topic, rp.Partition}, m.ProducerID, marker{Commit: req.(*kmsg.WriteTxnMarkersRequest).Markers[i].Committed, At: time.Now()})
 					}
 				}
 			}
@@ -189,6 +189,9 @@ func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, read
 			binary.BigEndian.PutUint64(batch[batchProducer:], math.MaxInt64)
 			binary.BigEndian.PutUint32(batch[batchCRC:], batchSum(batch[:size]))
 		}
+		for _, m := range lost {
+			m.restoreLateBatch(offset, batch[:size])
+		}
 		at += size
 	}
 	for _, m := range lost {
@@ -196,7 +199,7 @@ func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, read
 		rp.AbortedTransactions = slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 			return a.ProducerID == aborted.ProducerID && a.FirstOffset == aborted.FirstOffset
 		})
-		if readCommitted && m.decidedAt >= 0 && !m.committed && first >= 0 && first <= m.offset {
+		if readCommitted && m.decidedAt >= 0 && !m.decider.Commit && first >= 0 && first <= m.lastOffset() {
 			// The abort that has decided it covers both transactions.
 			rp.AbortedTransactions = append(slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 				return a.ProducerID == aborted.ProducerID && a.FirstOffset > aborted.FirstOffset && a.FirstOffset < m.decidedAt

@@ -1,7 +1,9 @@
 package txntest_test
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -25,13 +27,7 @@ func loseMarkers(t *testing.T, commit bool) lossy {
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
 	l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"))}
 	l.begin("first")
-	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group = "id", "g"
-	req.ProducerID, req.ProducerEpoch = l.identity()
-	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: l.topic().ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 10}}}}
-	resp, err := req.RequestWith(ctxOf(t), l.cl)
-	require.NoError(t, err)
-	require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
+	require.NoError(t, l.sendOffset(10))
 
 	restoreGroup := c.TakeGroupOffline("g")
 	restore, err := c.TakeOffline("t", 0)
@@ -62,6 +58,31 @@ func (l lossy) begin(value string) {
 	l.Helper()
 	require.NoError(l, l.cl.BeginTransaction())
 	require.NoError(l, l.cl.ProduceSync(ctxOf(l.T), kgo.StringRecord(value)).FirstErr())
+}
+
+func (l lossy) sendOffset(offset int64) error {
+	l.Helper()
+	id, epoch := l.identity()
+	return l.sendOffsetAs(id, epoch, offset)
+}
+
+func (l lossy) sendOffsetAs(id int64, epoch int16, offset int64) error {
+	l.Helper()
+	req := kmsg.NewPtrTxnOffsetCommitRequest()
+	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = "id", "g", id, epoch
+	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: l.topic().ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: offset}}}}
+	resp, err := req.RequestWith(ctxOf(l.T), l.cl)
+	require.NoError(l, err)
+	return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+}
+
+func (l lossy) addGroup() {
+	l.Helper()
+	req := kmsg.NewPtrAddOffsetsToTxnRequest()
+	req.TransactionalID, req.Group = "id", "g"
+	req.ProducerID, req.ProducerEpoch = l.identity()
+	_, err := req.RequestWith(ctxOf(l.T), l.cl)
+	require.NoError(l, err)
 }
 
 func (l lossy) visible() []string {
@@ -114,11 +135,7 @@ func TestNextMarkerDecidesATransactionThatLostItsOwn(t *testing.T) {
 			open := l.open()
 			require.Len(t, open, 1)
 			require.Zero(t, open[0].CurrentTxnStartOffset, "both are one transaction to the partition")
-			add := kmsg.NewPtrAddOffsetsToTxnRequest()
-			add.TransactionalID, add.Group = "id", "g"
-			add.ProducerID, add.ProducerEpoch = l.identity()
-			_, err = add.RequestWith(ctxOf(t), l.cl)
-			require.NoError(t, err)
+			l.addGroup()
 			require.NoError(t, l.cl.EndTransaction(ctxOf(t), kgo.TransactionEndTry(c.second)))
 
 			require.ElementsMatch(t, c.visible, l.visible())
@@ -148,4 +165,64 @@ func TestWriteTxnMarkersSuppliesALostMarker(t *testing.T) {
 
 	_, err = l.c.TakeOffline("t", 1)
 	require.ErrorContains(t, err, "does not exist")
+}
+
+// The leader verifies no write of a transaction that is open in its partition, as on Kafka 4.4.0.
+func TestLeaderAcceptsTheRestOfATransactionThatLostItsMarker(t *testing.T) {
+	t.Parallel()
+	for _, commit := range []bool{true, false} {
+		t.Run(fmt.Sprint("commit=", commit), func(t *testing.T) {
+			c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(2, "t"))
+			l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))}
+			l.begin("first")
+			id, epoch := l.identity()
+			require.NoError(t, l.sendOffset(10))
+			restoreGroup := c.TakeGroupOffline("g")
+			restore, err := c.TakeOffline("t", 0)
+			require.NoError(t, err)
+			c.Advance(time.Hour)
+			restore()
+			restoreGroup()
+
+			late, err := l.cl.ProduceSync(ctxOf(t), kgo.StringRecord("late")).First()
+			require.NoError(t, err)
+			require.EqualValues(t, 2, late.Offset)
+			require.NoError(t, l.sendOffset(20))
+			require.EqualValues(t, 1, l.open()[0].LastSequence)
+			require.Empty(t, l.visible())
+			require.ErrorIs(t, l.cl.ProduceSync(ctxOf(t), &kgo.Record{Partition: 1}).FirstErr(), kerr.InvalidProducerEpoch, "it was not open there")
+
+			next := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))}
+			next.begin("next")
+			next.addGroup()
+			require.NoError(t, next.cl.EndTransaction(ctxOf(t), kgo.TransactionEndTry(commit)))
+			offset, err := next.offset()
+			require.NoError(t, err)
+			if commit {
+				require.Equal(t, []string{"first", "late", "next"}, next.visible())
+				require.EqualValues(t, 20, offset)
+			} else {
+				require.Empty(t, next.visible())
+				require.EqualValues(t, -1, offset)
+			}
+			require.ErrorIs(t, next.sendOffsetAs(id, epoch, 30), kerr.InvalidProducerEpoch, "it has ended")
+		})
+	}
+}
+
+func TestLeaderRecognizesARetriedBatchOfATransactionThatLostItsMarker(t *testing.T) {
+	t.Parallel()
+	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
+	l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"))}
+	l.begin("first")
+	restore, err := c.TakeOffline("t", 0)
+	require.NoError(t, err)
+	c.Advance(time.Hour)
+	restore()
+
+	cut := c.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.CutAfter})
+	late, err := l.cl.ProduceSync(ctxOf(t), kgo.StringRecord("late")).First()
+	require.NoError(t, err)
+	require.Equal(t, 1, cut.Hits())
+	require.EqualValues(t, 2, late.Offset)
 }

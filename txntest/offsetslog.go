@@ -40,23 +40,23 @@ type offsetsProducer struct {
 // groupKey returns a group's partition of __consumer_offsets.
 func groupKey(group string) tp { return tp{offsetsTopic, groupPartition(group)} }
 
-// appendOffsets records that t has sent offsets to a group. t is held.
-func (l *offsetsLog) appendOffsets(t *transaction, group string) {
+// appendOffsets records that a transaction has sent offsets to a group.
+func (l *offsetsLog) appendOffsets(transactionalID string, who identity, group string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	part := &l.partitions[groupPartition(group)]
-	p := part.producers[t.inKfake.id]
+	p := part.producers[who.id]
 	if p == nil {
 		if part.producers == nil {
 			part.producers = make(map[int64]*offsetsProducer)
 		}
-		p = &offsetsProducer{activeProducer{ProducerID: t.inKfake.id, LastSequence: -1, CoordinatorEpoch: -1, CurrentTxnStartOffset: -1}, t.id}
+		p = &offsetsProducer{activeProducer{ProducerID: who.id, LastSequence: -1, CoordinatorEpoch: -1, CurrentTxnStartOffset: -1}, transactionalID}
 		part.producers[p.ProducerID] = p
 	}
 	if p.CurrentTxnStartOffset < 0 {
 		p.CurrentTxnStartOffset = part.end
 	}
-	p.ProducerEpoch, p.LastSequence, p.LastTimestamp = int32(t.inKfake.epoch), 0, time.Now().UnixMilli()
+	p.ProducerEpoch, p.LastSequence, p.LastTimestamp = int32(who.epoch), 0, time.Now().UnixMilli()
 	part.end++
 }
 
@@ -133,7 +133,7 @@ func (c *conn) writeOffsetsMarker(partition int32, m kmsg.WriteTxnMarkersRequest
 	if p, _ = find(); int32(m.ProducerEpoch) < p.ProducerEpoch { // it may have written until t was held
 		return kerr.InvalidProducerEpoch.Code
 	}
-	cl.decideOffsets(partition, identity{m.ProducerID, m.ProducerEpoch}, m.Committed)
+	cl.decideOffsets(partition, identity{m.ProducerID, m.ProducerEpoch}, marker{Commit: m.Committed, At: time.Now()})
 	for o, offset := range t.sentOffsets {
 		if t.inKfake.id == m.ProducerID && groupPartition(o.group) == partition {
 			delete(t.sentOffsets, o) // see endGroups
@@ -147,11 +147,11 @@ func (c *conn) writeOffsetsMarker(partition int32, m kmsg.WriteTxnMarkersRequest
 
 // decideOffsets appends a marker to a partition of __consumer_offsets, and applies it to the offsets
 // that have lost theirs. An offset that was committed after them remains.
-func (c *Cluster) decideOffsets(partition int32, marker identity, commit bool) {
-	c.offsets.appendMarker(partition, marker)
-	for _, m := range slices.Backward(c.decide(tp{offsetsTopic, partition}, marker.id, commit)) {
+func (c *Cluster) decideOffsets(partition int32, who identity, by marker) {
+	c.offsets.appendMarker(partition, who)
+	for _, m := range slices.Backward(c.decide(tp{offsetsTopic, partition}, who.id, by)) {
 		for o, pending := range m.pending {
-			if commit && c.committedOffset(o) == pending.replaces {
+			if by.Commit && c.committedOffset(o) == pending.replaces {
 				c.commitOffset(o, pending.offset)
 			}
 		}

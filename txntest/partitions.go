@@ -126,6 +126,9 @@ func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 	defer t.release()
 	registers := req.Version >= 5
 	code := t.checkWork(identity{req.ProducerID, req.ProducerEpoch})
+	if code != 0 && c.cluster.acceptLateOffsets(req) {
+		return faultnet.ErrorResponse(req, 0), respond
+	}
 	switch {
 	case code == kerr.ProducerFenced.Code:
 		code = kerr.InvalidProducerEpoch.Code // a group coordinator translates the code

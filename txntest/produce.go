@@ -46,7 +46,11 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 		if acks == 0 {
 			return nil, hangup // the only way to signal an error with acks=0
 		}
-		return faultnet.ErrorResponse(r.req, code), respond
+		resp := faultnet.ErrorResponse(r.req, code).(*kmsg.ProduceResponse)
+		if c.acceptLateBatches(r.req.(*kmsg.ProduceRequest), resp) != nil {
+			return nil, hangup
+		}
+		return resp, respond
 	}
 	if acks == 0 {
 		if !c.forwardSilent(r) {
@@ -58,7 +62,7 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 	resp, act := c.appendSome(r, rejected)
 	if act == respond {
 		c.cluster.txns.produced(t, resp.(*kmsg.ProduceResponse))
-		c.cluster.recordSequences(t, r.req.(*kmsg.ProduceRequest), resp.(*kmsg.ProduceResponse))
+		c.cluster.recordBatches(t, r.req.(*kmsg.ProduceRequest), resp.(*kmsg.ProduceResponse))
 	}
 	return resp, act
 }
@@ -112,15 +116,16 @@ func producersOf(req *kmsg.ProduceRequest) (all []writer) {
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
 			b := rp.Records
-			if len(b) >= batchHead && b[16] == 2 && binary.BigEndian.Uint16(b[batchAttrs:])&0x10 != 0 {
-				all = append(all, writer{
-					identity{int64(binary.BigEndian.Uint64(b[batchProducer:])), int16(binary.BigEndian.Uint16(b[batchEpoch:]))},
-					tp{rt.Topic + string(rt.TopicID[:]), rp.Partition},
-				})
+			if len(b) >= batchHead && b[16] == 2 && binary.BigEndian.Uint16(b[batchAttrs:])&transactionalBatch != 0 {
+				all = append(all, writer{writerOf(b), tp{rt.Topic + string(rt.TopicID[:]), rp.Partition}})
 			}
 		}
 	}
 	return all
+}
+
+func writerOf(batch []byte) identity {
+	return identity{int64(binary.BigEndian.Uint64(batch[batchProducer:])), int16(binary.BigEndian.Uint16(batch[batchEpoch:]))}
 }
 
 // checkProduce returns the error code for a Produce with these writers, or 0.

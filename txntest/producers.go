@@ -26,22 +26,43 @@ const (
 	batchSequence  = 53
 )
 
-// recordSequences records the last sequence numbers of the batches that kfake has appended. t is held.
-func (c *Cluster) recordSequences(t *transaction, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
-	appended := make(map[tp]bool)
+// appended is a batch in a partition's log.
+type appended struct {
+	offset                      int64
+	firstSequence, lastSequence int32
+}
+
+func appendedAt(offset int64, batch []byte) appended {
+	first := binary.BigEndian.Uint32(batch[batchSequence:])
+	return appended{offset, int32(first), int32((first + binary.BigEndian.Uint32(batch[batchLastDelta:])) & math.MaxInt32)}
+}
+
+// retainedBatches is how many of a producer's batches a leader recognizes when they are sent again.
+const retainedBatches = 5
+
+// recordBatches records the batches that kfake has appended. t is held.
+func (c *Cluster) recordBatches(t *transaction, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
+	offsets := make(map[tp]int64)
 	for _, rt := range resp.Topics {
 		for _, rp := range rt.Partitions {
-			appended[c.partitionOf(rt.Topic, rt.TopicID, rp.Partition)] = rp.ErrorCode == 0
+			if rp.ErrorCode == 0 {
+				offsets[c.partitionOf(rt.Topic, rt.TopicID, rp.Partition)] = rp.BaseOffset
+			}
 		}
 	}
 	for _, rt := range req.Topics {
 		for _, rp := range rt.Partitions {
-			if key, b := c.partitionOf(rt.Topic, rt.TopicID, rp.Partition), rp.Records; appended[key] && len(b) >= batchHead {
-				if t.sequences == nil {
-					t.sequences = make(map[tp]int32)
-				}
-				t.sequences[key] = int32((binary.BigEndian.Uint32(b[batchSequence:]) + binary.BigEndian.Uint32(b[batchLastDelta:])) & math.MaxInt32)
+			key := c.partitionOf(rt.Topic, rt.TopicID, rp.Partition)
+			offset, isAccepted := offsets[key]
+			earlier := t.batches[key]
+			isDuplicate := len(earlier) > 0 && offset <= earlier[len(earlier)-1].offset
+			if !isAccepted || isDuplicate || len(rp.Records) < batchHead {
+				continue
 			}
+			if t.batches == nil {
+				t.batches = make(map[tp][]appended)
+			}
+			t.batches[key] = append(earlier[max(0, len(earlier)+1-retainedBatches):], appendedAt(offset, rp.Records))
 		}
 	}
 }
@@ -58,9 +79,9 @@ func (c *Cluster) partitionOf(name string, id [16]byte, partition int32) tp {
 func (p *pastProducers) add(t *transaction, writer identity, bump bool, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for key, sequence := range t.sequences {
+	for key, batches := range t.batches {
 		state := activeProducer{
-			ProducerID: writer.id, ProducerEpoch: int32(writer.epoch), LastSequence: sequence,
+			ProducerID: writer.id, ProducerEpoch: int32(writer.epoch), LastSequence: batches[len(batches)-1].lastSequence,
 			LastTimestamp: at.UnixMilli(), CurrentTxnStartOffset: -1,
 		}
 		if bump {
@@ -74,7 +95,7 @@ func (p *pastProducers) add(t *transaction, writer identity, bump bool, at time.
 		}
 		p.byPartition[key][writer.id] = state
 	}
-	t.sequences = nil
+	t.batches = nil
 }
 
 // showPastProducers adds a partition's past producers to kfake's response. It leaves out those that
@@ -117,9 +138,8 @@ func (co *coordinator) bumpBeforeAbort(t *transaction) bool {
 	if co.c.topicDeleted.Load() || t.inKfake.epoch >= lastEpoch { // a recreated topic would accept the batch
 		return false
 	}
-	const transactional = 0x10
-	batch := kmsg.RecordBatch{Attributes: transactional, ProducerID: t.inKfake.id, ProducerEpoch: t.inKfake.epoch + 1, FirstSequence: 1}
-	for key := range t.sequences {
+	batch := kmsg.RecordBatch{Attributes: transactionalBatch, ProducerID: t.inKfake.id, ProducerEpoch: t.inKfake.epoch + 1, FirstSequence: 1}
+	for key := range t.batches {
 		if errors.Is(co.c.produceDummy(key, batch), kerr.OutOfOrderSequenceNumber) {
 			t.inKfake.epoch++
 			return true

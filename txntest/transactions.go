@@ -77,7 +77,7 @@ type transaction struct {
 	stale       map[int32]bool            // nodes that still have the old coordinator cached
 	timedOut    identity                  // the owner of a transaction that the coordinator has aborted
 	wrote       map[written]bool
-	sequences   map[tp]int32                // the last ones in the ongoing transaction
+	batches     map[tp][]appended           // the last ones in the ongoing transaction
 	offsets     map[groupOffset][16]byte    // the topic IDs of the pending offsets
 	sentOffsets map[groupOffset]offsetValue // their values
 	groups      map[string]bool             // added to the transaction

@@ -1,0 +1,33 @@
+package txntest
+
+import (
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/testkit/markerloss"
+)
+
+// This file is what the module's own tests may use of the package: see package door.
+
+type (
+	backDoor = door.To[opener]
+	opener   struct{}
+	inside   Cluster
+)
+
+var _ = new(Cluster).backDoor // linters do not see that other packages use a door
+
+func (opener) Open(c *Cluster) *inside { return (*inside)(c) }
+
+// LostMarkers returns the transactions that have stayed open in a partition, in the order of their ends.
+func (c *inside) LostMarkers() (all []markerloss.Loss) {
+	c.offline.mu.Lock()
+	defer c.offline.mu.Unlock()
+	for _, m := range c.offline.lost {
+		if m.hasWrites() {
+			all = append(all, markerloss.Loss{
+				Topic: m.topic, Partition: m.partition, ProducerID: m.producer.ProducerID, ProducerEpoch: int16(m.producer.ProducerEpoch),
+				HasLateBatch: m.lastOffset() > m.offset, Lost: m.lost, Decider: m.decider,
+			})
+		}
+	}
+	return all
+}
