@@ -26,12 +26,16 @@ import (
 // Share groups that read the partition see the original outcome, and those late records.
 func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ error) {
 	key := tp{topic, partition}
-	back := c.offline.take(key) // first, or a write could have the leader epoch of the outage
+	c.offline.changing.Lock()
+	defer c.offline.changing.Unlock()
+	back := c.offline.take(key)
 	if err := c.bumpLeaderEpoch(key); err != nil {
 		back()
 		return nil, err
 	}
 	return sync.OnceFunc(func() {
+		c.offline.changing.Lock()
+		defer c.offline.changing.Unlock()
 		_ = c.bumpLeaderEpoch(key) // fails only if the topic or the cluster is gone
 		back()
 	}), nil
@@ -64,6 +68,9 @@ func (c *Cluster) bumpLeaderEpoch(key tp) error {
 type offline struct {
 	used   atomic.Bool   // until then no request is affected
 	ending chan struct{} // holds a token while a transaction ends
+	// changing is held while an outage begins or ends, and for reading during Produce and Metadata. Otherwise a
+	// record, or a leader in a response, could have the leader epoch of the outage.
+	changing sync.RWMutex
 
 	mu   sync.Mutex // guards what follows
 	down map[tp]int
@@ -100,6 +107,10 @@ func (c *Cluster) hasOutages() bool { return c.offline.used.Load() || c.assignme
 // handle may be nil.
 func withOutages(handle handler) handler {
 	return func(c *conn, r *request) (kmsg.Response, action) {
+		if r.key == int16(kmsg.Produce) || r.key == int16(kmsg.Metadata) {
+			c.cluster.offline.changing.RLock()
+			defer c.cluster.offline.changing.RUnlock()
+		}
 		used := c.cluster.hasOutages()
 		if used && r.req == nil && r.decode() != nil {
 			return nil, hangup

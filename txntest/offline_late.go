@@ -32,7 +32,12 @@ func (o *offline) lastOpen(key tp, who identity) *lostMarker {
 }
 
 // hasWrites reports whether the transaction has left records or offsets in the partition.
-func (m *lostMarker) hasWrites() bool { return len(m.batches)+len(m.pending) > 0 }
+func (m *lostMarker) hasWrites() bool {
+	if m.topic == offsetsTopic {
+		return len(m.pending) > 0
+	}
+	return m.producer.CurrentTxnStartOffset >= 0
+}
 
 // acceptLateBatches appends the batches of a rejected request that need no verification, and corrects their
 // responses. Their transaction is held.
@@ -63,8 +68,9 @@ func (c *conn) acceptLateBatch(key tp, batch []byte, result *kmsg.ProduceRespons
 	o.mu.Lock()
 	m := o.lastOpen(key, who)
 	var earlier []appended
+	var nextSequence int32
 	if m != nil {
-		earlier = m.batches
+		earlier, nextSequence = m.batches, (m.producer.LastSequence+1)&math.MaxInt32
 	}
 	o.mu.Unlock()
 	if m == nil {
@@ -76,7 +82,7 @@ func (c *conn) acceptLateBatch(key tp, batch []byte, result *kmsg.ProduceRespons
 			return nil
 		}
 	}
-	if late.firstSequence != (earlier[len(earlier)-1].lastSequence+1)&math.MaxInt32 {
+	if late.firstSequence != nextSequence {
 		result.ErrorCode = kerr.OutOfOrderSequenceNumber.Code
 		return nil
 	}

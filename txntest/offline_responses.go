@@ -1,6 +1,7 @@
 package txntest
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math"
 	"slices"
@@ -194,18 +195,26 @@ func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, read
 		}
 		at += size
 	}
-	for _, m := range lost {
-		aborted := kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: m.producer.ProducerID, FirstOffset: m.producer.CurrentTxnStartOffset}
-		rp.AbortedTransactions = slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-			return a.ProducerID == aborted.ProducerID && a.FirstOffset == aborted.FirstOffset
+	correctAborted(rp, lost, readCommitted, first)
+}
+
+// correctAborted lists the transactions with lost markers by the outcome that they have got. first is the offset of
+// the response's first batch, or -1.
+func correctAborted(rp *kmsg.FetchResponseTopicPartition, lost []*lostMarker, readCommitted bool, first int64) {
+	type abortedTxn = kmsg.FetchResponseTopicPartitionAbortedTransaction
+	for _, m := range slices.Backward(lost) { // so that the earliest of several with one marker remains
+		aborted := abortedTxn{ProducerID: m.producer.ProducerID, FirstOffset: m.producer.CurrentTxnStartOffset}
+		isAborted := m.decidedAt >= 0 && !m.decider.Commit
+		isListed := readCommitted && isAborted && first >= 0 && first <= m.lastOffset()
+		rp.AbortedTransactions = slices.DeleteFunc(rp.AbortedTransactions, func(a abortedTxn) bool {
+			sharesAbort := isListed && a.FirstOffset > aborted.FirstOffset && a.FirstOffset < m.decidedAt
+			return a.ProducerID == aborted.ProducerID && (a.FirstOffset == aborted.FirstOffset || sharesAbort)
 		})
-		if readCommitted && m.decidedAt >= 0 && !m.decider.Commit && first >= 0 && first <= m.lastOffset() {
-			// The abort that has decided it covers both transactions.
-			rp.AbortedTransactions = append(slices.DeleteFunc(rp.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-				return a.ProducerID == aborted.ProducerID && a.FirstOffset > aborted.FirstOffset && a.FirstOffset < m.decidedAt
-			}), aborted)
+		if isListed {
+			rp.AbortedTransactions = append(rp.AbortedTransactions, aborted)
 		}
 	}
+	slices.SortStableFunc(rp.AbortedTransactions, func(a, b abortedTxn) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }
 
 // hides reports whether a marker is m.

@@ -20,12 +20,18 @@ type lossy struct {
 	*testing.T
 	c  *txntest.Cluster
 	cl *kgo.Client
+	id string
+}
+
+func newLossy(t *testing.T, c *txntest.Cluster, id string) lossy {
+	t.Helper()
+	return lossy{t, c, kgoClient(t, c, kgo.TransactionalID(id), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner())), id}
 }
 
 func loseMarkers(t *testing.T, commit bool) lossy {
 	t.Helper()
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
-	l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"))}
+	l := newLossy(t, c, "id")
 	l.begin("first")
 	require.NoError(t, l.sendOffset(10))
 
@@ -69,7 +75,7 @@ func (l lossy) sendOffset(offset int64) error {
 func (l lossy) sendOffsetAs(id int64, epoch int16, offset int64) error {
 	l.Helper()
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = "id", "g", id, epoch
+	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch = l.id, "g", id, epoch
 	req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: l.topic().ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: offset}}}}
 	resp, err := req.RequestWith(ctxOf(l.T), l.cl)
 	require.NoError(l, err)
@@ -79,7 +85,7 @@ func (l lossy) sendOffsetAs(id int64, epoch int16, offset int64) error {
 func (l lossy) addGroup() {
 	l.Helper()
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
-	req.TransactionalID, req.Group = "id", "g"
+	req.TransactionalID, req.Group = l.id, "g"
 	req.ProducerID, req.ProducerEpoch = l.identity()
 	_, err := req.RequestWith(ctxOf(l.T), l.cl)
 	require.NoError(l, err)
@@ -173,7 +179,7 @@ func TestLeaderAcceptsTheRestOfATransactionThatLostItsMarker(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		t.Run(fmt.Sprint("commit=", commit), func(t *testing.T) {
 			c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(2, "t"))
-			l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))}
+			l := newLossy(t, c, "id")
 			l.begin("first")
 			id, epoch := l.identity()
 			require.NoError(t, l.sendOffset(10))
@@ -192,7 +198,7 @@ func TestLeaderAcceptsTheRestOfATransactionThatLostItsMarker(t *testing.T) {
 			require.Empty(t, l.visible())
 			require.ErrorIs(t, l.cl.ProduceSync(ctxOf(t), &kgo.Record{Partition: 1}).FirstErr(), kerr.InvalidProducerEpoch, "it was not open there")
 
-			next := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))}
+			next := newLossy(t, c, "id")
 			next.begin("next")
 			next.addGroup()
 			require.NoError(t, next.cl.EndTransaction(ctxOf(t), kgo.TransactionEndTry(commit)))
@@ -213,7 +219,7 @@ func TestLeaderAcceptsTheRestOfATransactionThatLostItsMarker(t *testing.T) {
 func TestLeaderRecognizesARetriedBatchOfATransactionThatLostItsMarker(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
-	l := lossy{t, c, kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"))}
+	l := newLossy(t, c, "id")
 	l.begin("first")
 	restore, err := c.TakeOffline("t", 0)
 	require.NoError(t, err)
@@ -225,4 +231,30 @@ func TestLeaderRecognizesARetriedBatchOfATransactionThatLostItsMarker(t *testing
 	require.NoError(t, err)
 	require.Equal(t, 1, cut.Hits())
 	require.EqualValues(t, 2, late.Offset)
+}
+
+func TestLatestOfTheOffsetsWithLostMarkersIsCommitted(t *testing.T) {
+	t.Parallel()
+	for _, order := range [][]int{{0, 1}, {1, 0}} {
+		c := txntest.NewCluster(t, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
+		var producers []lossy
+		for i := range 2 {
+			id := fmt.Sprint("id", i)
+			l := newLossy(t, c, id)
+			l.begin("value")
+			require.NoError(t, l.sendOffset(int64(10+i)))
+			restore := c.TakeGroupOffline("g")
+			require.NoError(t, l.cl.EndTransaction(ctxOf(t), kgo.TryCommit))
+			restore()
+			producers = append(producers, l)
+		}
+		for _, i := range order {
+			producers[i].begin("value")
+			producers[i].addGroup()
+			require.NoError(t, producers[i].cl.EndTransaction(ctxOf(t), kgo.TryCommit))
+		}
+		offset, err := producers[0].offset()
+		require.NoError(t, err)
+		require.EqualValues(t, 11, offset, "repaired in the order %v", order)
+	}
 }

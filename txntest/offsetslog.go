@@ -149,11 +149,26 @@ func (c *conn) writeOffsetsMarker(partition int32, m kmsg.WriteTxnMarkersRequest
 // that have lost theirs. An offset that was committed after them remains.
 func (c *Cluster) decideOffsets(partition int32, who identity, by marker) {
 	c.offsets.appendMarker(partition, who)
-	for _, m := range slices.Backward(c.decide(tp{offsetsTopic, partition}, who.id, by)) {
-		for o, pending := range m.pending {
-			if by.Commit && c.committedOffset(o) == pending.replaces {
-				c.commitOffset(o, pending.offset)
+	for _, m := range c.decide(tp{offsetsTopic, partition}, who.id, by) {
+		c.offline.mu.Lock()
+		pending := maps.Clone(m.pending)
+		c.offline.mu.Unlock()
+		for o, p := range pending {
+			if by.Commit && c.committedOffset(o) == p.replaces {
+				c.commitOffset(o, p.offset)
+				c.offline.passOn(m, o)
 			}
+		}
+	}
+}
+
+// passOn lets the offsets that became pending after m's replace it, now that it is committed.
+func (o *offline) passOn(m *lostMarker, offset groupOffset) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, later := range o.lost[slices.Index(o.lost, m)+1:] {
+		if p, has := later.pending[offset]; has && p.replaces == m.pending[offset].replaces {
+			later.pending[offset] = pendingOffset{p.offset, m.pending[offset].offset}
 		}
 	}
 }
