@@ -267,6 +267,7 @@ func (s *Session) rejectedLocked(op string, t *transaction, c conclusion, f flag
 	if c.verdict == Aborted && !s.cfg.twoPhase { // two-phase transactions never time out
 		err = fmt.Errorf("it was aborted, possibly by the coordinator after TransactionTimeout (%v): %w", s.timeoutLocked(), err)
 	}
+	t.foundAborted = t.foundAborted || c.verdict == Aborted
 	t.ending, t.endInDoubt = notEnding, false // the abort that follows is the next EndTxn
 	return s.moveLocked(statemachine.Rejected, op, f, false, err)
 }
@@ -283,6 +284,7 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 		}
 		s.mustInit = true // a copy of the EndTxn may still arrive
 	}
+	t.foundAborted = t.foundAborted || !c.applied && c.verdict == Aborted
 	cause, err := r.err, r.err
 	switch {
 	case !c.failed:

@@ -138,10 +138,22 @@ var ledgerVerdicts = [...]ledger.Verdict{
 
 // expectMarkersLocked enters the markers of t, which has ended. s.mu is held.
 func (t *transaction) expectMarkersLocked() {
-	t.ledger.End(ledgerVerdicts[t.verdict], t.stored.StartMillis, t.s.seqs)
+	how := ledger.Ending{Verdict: ledgerVerdicts[t.verdict], StartMillis: t.stored.StartMillis, IsUntimed: t.isUntimedLocked()}
+	t.ledger.End(how, t.s.seqs)
 	if t.isWide { // the next one probably is too
 		t.s.startConfirmationLocked()
 	}
+}
+
+// isUntimedLocked reports whether t was aborted at a time that the session does not know. An outage at that time may
+// have come and gone while the session sent nothing. s.mu is held.
+func (t *transaction) isUntimedLocked() bool {
+	s := t.s
+	// Initialize succeeds after the timeout, and so does an abort under TV2.
+	hidesTimeout := t.tv2() || s.state == StateInitializing
+	mayHaveTimedOut := hidesTimeout && !s.cfg.twoPhase && time.Since(t.began) >= s.timeoutLocked()
+	isLeftOpen := s.state == StateClosed
+	return t.verdict == Aborted && (t.foundAborted || mayHaveTimedOut || isLeftOpen)
 }
 
 // confirmLimit bounds a confirmation.

@@ -140,3 +140,41 @@ func TestLongTransactionOfAnotherDoesNotFailASuccessor(t *testing.T) {
 		require.NoError(o, o.work(p, "second", 20))
 	}, documented)
 }
+
+// checks returns how many requests of the kinds that the repair uses have been sent.
+func (o *outage) checks() (n int) {
+	for _, key := range []kmsg.Key{kmsg.Metadata, kmsg.DescribeTransactions, kmsg.DescribeProducers, kmsg.ListOffsets, kmsg.OffsetForLeaderEpoch, kmsg.OffsetFetch} {
+		n += o.cluster.Requests(int16(key))
+	}
+	return n
+}
+
+func TestHealthyClusterGetsFewChecks(t *testing.T) {
+	t.Parallel()
+	eachOutage(t, func(o *outage) {
+		o.seedOffsetsTopic()
+		p, sent := o.producer(), 0
+		requireAtMost := func(limit int, what string) {
+			o.Helper()
+			require.LessOrEqual(o, o.checks()-sent, limit, what)
+			sent = o.checks()
+		}
+		o.begin(p, "first", 10)
+		o.end(p, true)
+		sent = o.checks()
+		o.pass(time.Minute)
+		requireAtMost(2, "an idle session")
+		o.begin(p, "slow", 20)
+		o.pass(30 * time.Second)
+		o.end(p, false)
+		requireAtMost(0, "a transaction after a pause")
+		o.begin(p, "second", 20)
+		o.end(p, true)
+		requireAtMost(map[bool]int{true: 1}[o.tv2], "a transaction after a slow abort, which polls for its markers under TV2")
+
+		kill(p)
+		p = o.producer()
+		o.begin(p, "third", 30)
+		requireAtMost(9, "a restart")
+	})
+}

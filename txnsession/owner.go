@@ -229,6 +229,9 @@ func (s *Session) ownerAfterProduceLocked(t *transaction, err error) owner {
 // failLocked moves the session to the error state that the retry table gives for err and
 // the API key. who is the result of ownerAfter for err. s.mu is held.
 func (s *Session) failLocked(op string, key int16, err error, who owner) *Error {
+	if s.txn != nil && mayBeFence(err) {
+		s.txn.foundAborted = true
+	}
 	ke, hasCode := errors.AsType[*kerr.Error](err)
 	switch {
 	case who == ownerOther:

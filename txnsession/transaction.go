@@ -49,6 +49,7 @@ type transaction struct {
 	endInDoubt   bool                    // an EndTxn of this session got no response
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
 	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId
+	foundAborted bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
 	checked      bool                    // checkResumed need not look again
 	owners       map[partition]ownership // nil once it has ended
 	adding       *adding

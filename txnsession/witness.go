@@ -16,10 +16,11 @@ import (
 )
 
 var (
-	errNoWitness   = errors.New("cannot search for the marker: no record of the transaction is known")
-	errWitnessGone = errors.New("the transaction's witness record was deleted: a later marker may belong to another transaction")
-	errLaterMarker = errors.New("the partition's next marker belongs to a later epoch: Kafka has lost the transaction's own")
-	errNoMarker    = errors.New("the partition has no marker of the transaction")
+	errNoWitness         = errors.New("cannot search for the marker: no record of the transaction is known")
+	errWitnessGone       = errors.New("the transaction's witness record was deleted: a later marker may belong to another transaction")
+	errLaterMarker       = errors.New("the partition's next marker belongs to a later epoch: Kafka has lost the transaction's own")
+	errMarkerAfterOutage = errors.New("the partition may have had no leader before its next marker, which may belong to a later transaction with the same epoch")
+	errNoMarker          = errors.New("the partition has no marker of the transaction")
 )
 
 const (
@@ -31,7 +32,8 @@ const (
 // its witness. Ending a transaction bumps the epoch at most once, so a marker with a higher
 // one, or after a later epoch's record, belongs to another transaction. The exception is a
 // transaction that another owner has kept prepared. Its marker is recognized if the partition has had a
-// leader ever since the witness, because no earlier marker can then have been lost.
+// leader ever since the witness, because no earlier marker can then have been lost. Before TV2, that
+// condition applies to every marker, since the next transaction may have the same epoch.
 func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()
@@ -65,6 +67,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 			return Outcome{}, errWitnessGone
 		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
 			return Outcome{}, errLaterMarker
+		case !commitBumps && mayFollowLoss():
+			return Outcome{}, errMarkerAfterOutage
 		}
 		out := Outcome{Aborted, Evidence{
 			Source: "marker", Topic: w.Topic, Partition: w.Partition, Offset: r.Offset,

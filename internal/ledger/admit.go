@@ -56,13 +56,14 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 		if err := l.take(ctx); err != nil {
 			return err
 		}
+		var st txnState
 		var err error
 		if l.expects(key) { // the check for another partition may have covered it
-			_, _, err = l.check(ctx, checkLimit, t, key)
+			st, _, err = l.check(ctx, checkLimit, t, key)
 		}
 		admitted := false
 		if err == nil && ctx.Err() == nil {
-			admitted, err = l.admitChecked(t, key, offsets)
+			admitted, err = l.admitChecked(t, key, offsets, st)
 		}
 		l.release()
 		if admitted || err != nil && ctx.Err() == nil {
@@ -105,8 +106,12 @@ func (l *ledger) cacheShowsOutage(key partition, e expected) bool {
 	return isNewer && (p.Leader < 0 || coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch))
 }
 
-// admitChecked decides on a write after a check. If it neither admits nor fails it, the caller waits.
-func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets) (bool, error) {
+// admitChecked decides on a write after a check that has found the coordinator in st. If it neither admits nor
+// fails the write, the caller waits.
+func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txnState) (bool, error) {
+	// If t has timed out in the outage, a leader with a lost marker of its epoch would still accept the write, and
+	// the repair would then commit that too.
+	mayCommit := st.ProducerID != t.Identity.ID || st.ProducerEpoch <= t.Identity.Epoch
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key, e := range l.decidedWithLocked(written) {
@@ -121,7 +126,7 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets) (bool,
 			return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", l.w.errLostMarker, key, e.ident.ID)
 		case e.found.isApplied, key.IsGroup() && e.verdict == Aborted && !e.inherited && len(e.offsets.without(sent)) == 0:
 			// Either outcome of t leaves the right offsets: the group has the earlier ones, or t replaces them all.
-		case e.verdict == Committed && (e.touched || l.dependsOnCommitLocked(t)):
+		case e.verdict == Committed && mayCommit && (e.touched || l.dependsOnCommitLocked(t)):
 			// t may include such a partition already, and its abort would then discard committed records.
 			t.heals = true
 		case e.loss == lossPossible && !l.exclusive && !l.isLikelyLost(key, e):

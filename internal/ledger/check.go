@@ -25,7 +25,10 @@ type markerCheck struct {
 	key      partition
 	st       txnState
 	entries  map[partition]expected // not concluded yet, as they were before st was requested
+	revealed []partition            // whose entries have passed to a later transaction, which is not checked yet
 	failures []failedQuery
+
+	isDescribed bool // st is set
 }
 
 // failedQuery is a request of a check that has failed, and the entries that it has left unchecked.
@@ -73,39 +76,55 @@ func (c *markerCheck) run(ctx context.Context) {
 	target := transport.TxnCoordinator(c.id)
 	// The coordinator comes first: until it has completed a transaction, it may yet drop a marker.
 	node, err := c.w.tc.Coordinator(ctx, target)
-	if err == nil {
-		c.st, err = c.describe(ctx)
+	if err == nil && !c.precedeInitialize() {
+		err = c.describeOnce(ctx)
 	}
 	if err != nil {
 		c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 		return
 	}
-	c.observe(c.st)
 	var topics []string
 	for key, e := range c.entries {
-		e.learn(c.st)
-		e.later.learn(c.st)
+		e.learnAll(c.st)
 		c.entries[key] = e
 		if c.applyCoordinator(key, e) && !key.IsGroup() {
 			topics = append(topics, key.Topic)
 		}
 	}
+	var metadata map[string]*transport.Topic
+	disruptions := c.w.tc.Disruptions()
 	if len(topics) > 0 {
-		disruptions := c.w.tc.Disruptions()
 		// If the coordinator has dropped a marker, its own metadata shows the outage.
-		metadata, _, err := c.w.tc.LeadersAt(ctx, target, topics...)
-		if err != nil {
+		if metadata, _, err = c.w.tc.LeadersAt(ctx, target, topics...); err != nil {
 			c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 			return
 		}
-		c.checkPartitions(ctx, metadata, disruptions)
 	}
-	for key, e := range c.entries {
-		// In the background, the open transaction's own offsets would look like those of a lost marker.
-		if key.IsGroup() && (c.key.IsGroup() || c.key == everywhere && !e.touched) && ctx.Err() == nil {
-			c.checkGroup(ctx, key, e)
+	for keys := slices.Collect(maps.Keys(c.entries)); len(keys) > 0; keys, c.revealed = c.revealed, nil {
+		c.checkPartitions(ctx, keys, metadata, disruptions)
+		c.checkGroups(ctx, keys)
+	}
+}
+
+// precedeInitialize reports whether all entries are from before the InitProducerId of the session that is
+// writing. The coordinator accepts that request only when their transactions are complete.
+func (c *markerCheck) precedeInitialize() bool {
+	for _, e := range c.entries {
+		hasBeenWritten := e.rewritten || e.touched || len(e.later) > 0
+		if !e.inherited || hasBeenWritten {
+			return false
 		}
 	}
+	return c.txn != nil && c.belongsTo(c.txn.Handle)
+}
+
+func (c *markerCheck) describeOnce(ctx context.Context) (err error) {
+	if !c.isDescribed {
+		c.st, err = c.describe(ctx)
+		c.isDescribed = err == nil
+		c.observe(c.st)
+	}
+	return err
 }
 
 // describe returns the zero state for an ID that the coordinator has forgotten.
@@ -121,13 +140,9 @@ func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 // a further check.
 func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 	now, ongoing := c.st.Identity(), c.st.State == "Ongoing"
-	if t := c.txn; t != nil && e.touched && now == t.Identity {
-		listed := c.st.Lists(key.Topic, key.Index)
-		switch {
-		case ongoing && t.TV2 && listed: // a leader has added it, after the earlier markers
-			c.confirm(key)
-			return false
-		case sharesMarker(key, c.key) && (!ongoing || t.TV2 && !key.IsGroup()): // the failed attempt had no effect
+	if t := c.txn; t != nil && e.touched && now == t.Identity && sharesMarker(key, c.key) {
+		isOmitted := t.TV2 && !key.IsGroup() && !c.st.Lists(key.Topic, key.Index)
+		if !ongoing || isOmitted { // the failed attempt had no effect
 			e.touched = false
 			c.entries[key] = e
 			c.update(key, func(e *expected) {
@@ -136,11 +151,12 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 			})
 		}
 	}
-	isOpen := func(txn ended) bool {
-		return ongoing && now == txn.ident && txn.verdict != Nothing && (txn.tv2 || txn.verdict == Unknown)
+	isOpen := func(txn expected) bool {
+		// Before TV2, the session's next transaction has the same identity, unless it has had to bump the epoch.
+		isLastOfEpoch := txn.tv2 || txn.verdict == Unknown || txn.isUntimed
+		return ongoing && now == txn.ident && (isLastOfEpoch || txn.inherited) // no takeover has fenced a predecessor
 	}
-	ownerIsWriting := ongoing && e.inherited && now == e.ident // no takeover has fenced it
-	if strings.HasPrefix(c.st.State, "Prepare") || isOpen(e.ended) || isOpen(e.later) || ownerIsWriting {
+	if strings.HasPrefix(c.st.State, "Prepare") || e.some(isOpen) {
 		c.record(key, lossUndecided)
 		return false
 	}
@@ -169,13 +185,24 @@ func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	c.update(key, func(e *expected) {
 		// A loop or relay that has just written there will do so again, and would then wait for the replicas anyway.
 		found.isShort = found.isShort && (!c.exclusive || e.inherited && !e.listed)
-		e.ended, e.later, e.found, e.deferredAt = txn, ended{verdict: Nothing}, found, 0
+		e.ended, e.found, e.deferredAt = txn, found, 0
 	})
 	c.record(key, result)
 }
 
-// confirm concludes the check of an entry by removing it from the ledger.
+// confirm concludes that the marker of an entry's first transaction is written. A later one is checked next.
 func (c *markerCheck) confirm(key partition) {
+	next, hasNext := c.entries[key].next()
+	if !hasNext {
+		c.forget(key)
+		return
+	}
+	c.update(key, func(e *expected) { *e, _ = e.next() })
+	c.entries[key], c.revealed = next, append(c.revealed, key)
+}
+
+// forget concludes the check of an entry by removing it from the ledger, with its later transactions.
+func (c *markerCheck) forget(key partition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.markers[key].serial == c.entries[key].serial {
@@ -214,7 +241,7 @@ func (c *markerCheck) applyFailures(ctx context.Context) error {
 func (c *markerCheck) giveUp(err error, keys []partition) {
 	keys = slices.DeleteFunc(keys, func(key partition) bool { return c.entries[key].loss >= lossPossible })
 	for _, key := range keys {
-		c.confirm(key)
+		c.forget(key)
 	}
 	if len(keys) > 0 {
 		c.warnUnchecked(err, "in", keys[0].String(), "others", len(keys)-1)
@@ -225,7 +252,7 @@ func (c *markerCheck) giveUp(err error, keys []partition) {
 func (c *markerCheck) forgetUnchecked() {
 	for key, e := range c.entries {
 		if e.loss < lossPossible {
-			c.confirm(key)
+			c.forget(key)
 		}
 	}
 }

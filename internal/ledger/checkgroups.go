@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/ktxn/ktxn/internal/transport"
 )
@@ -46,6 +47,15 @@ func (s Offsets) without(other Offsets) Offsets {
 	return s
 }
 
+func (s Offsets) exceedsAny(other Offsets) bool {
+	for p, o := range other {
+		if s[p].At > o.At {
+			return true
+		}
+	}
+	return false
+}
+
 func (s Offsets) byTopic() map[string][]int32 {
 	all := make(map[string][]int32)
 	for p := range s {
@@ -54,36 +64,46 @@ func (s Offsets) byTopic() map[string][]int32 {
 	return all
 }
 
-// checkGroup checks a group by its pending offsets.
-func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected) {
-	node, err := c.w.tc.Coordinator(ctx, transport.GroupCoordinator(key.Topic))
-	if err == nil {
-		err = c.checkOffsets(ctx, key, e)
-	}
-	if err != nil {
-		c.fail(node, err, key)
+// checkGroups checks the groups among keys.
+func (c *markerCheck) checkGroups(ctx context.Context, keys []partition) {
+	for _, key := range keys {
+		e := c.entries[key]
+		// In the background, the open transaction's own offsets would look like those of a lost marker.
+		isDue := c.key.IsGroup() || c.key == everywhere && !e.touched
+		if !key.IsGroup() || !isDue || ctx.Err() != nil {
+			continue
+		}
+		node, err := c.w.tc.Coordinator(ctx, transport.GroupCoordinator(key.Topic))
+		if err == nil {
+			err = c.checkGroup(ctx, key, e)
+		}
+		if err != nil {
+			c.fail(node, err, key)
+		}
 	}
 }
 
-func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expected) error {
+// checkGroup checks a group by its pending offsets, and by the producers of its partition if the ACLs allow.
+func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected) error {
 	tc, group := c.w.tc, key.Topic
 	e.found = lossDetail{leaderEpoch: -1, disruptions: tc.Disruptions()}
-	// If a TxnOffsetCommit is retried, its first attempt may have made its partitions pending. One marker decides
-	// all of them, so any other partition of the earlier transaction will do.
-	offsets, patience := e.offsets, blockedAfter
-	if e.touched {
-		c.mu.Lock()
-		others := offsets.without(c.txn.touches[key].offsets)
-		c.mu.Unlock()
-		if len(others) > 0 {
-			offsets = others
-		} else {
-			patience = 0
+	offsets, patience := c.offsetsToWatch(key, e)
+	// A successor only guesses which offsets its predecessor has sent, so it goes by the producers first.
+	if !e.inherited {
+		if pending, err := offsetsPending(ctx, tc, group, offsets, 0); err != nil || !pending {
+			return c.confirmUnless(err, key)
 		}
 	}
-	pending, err := offsetsPending(ctx, tc, group, offsets, 0)
-	if err != nil || !pending {
-		return c.confirmUnless(err, key)
+	if e.verdict == Committed && !e.inherited {
+		committed, _, err := fetchOffsets(ctx, tc, group, e.offsets, false)
+		if err != nil {
+			return err
+		}
+		e.found.isApplied = maps.Equal(committed, e.offsets)
+		e.found.isBehind = e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets)
+		if e.found.isApplied && len(e.later) > 0 { // so what is pending is a later transaction's
+			return c.confirmUnless(nil, key)
+		}
 	}
 	// Only __consumer_offsets shows whose they are, and the documented ACLs do not include it.
 	if in, p, ok := offsetsPartition(ctx, tc, group); ok && p.Leader >= 0 {
@@ -95,7 +115,7 @@ func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expecte
 		case res.Err != nil || i < 0:
 			return c.confirmUnless(leaderError(res), key)
 		default:
-			e.listed = e.inherited && c.wasListed(in)
+			e.listed = e.inherited && e.from.listed[in]
 			c.entries[key] = e
 			return c.applyProducer(ctx, key, in, p.Leader, open[in.Index][i])
 		}
@@ -103,19 +123,28 @@ func (c *markerCheck) checkOffsets(ctx context.Context, key partition, e expecte
 		c.record(key, lossUndecided) // it has just gone offline
 		return nil
 	}
-	if pending, err = offsetsPending(ctx, tc, group, offsets, patience); err != nil || !pending {
+	if pending, err := offsetsPending(ctx, tc, group, offsets, patience); err != nil || !pending {
 		return c.confirmUnless(err, key)
-	}
-	if e.verdict == Committed && !e.inherited {
-		committed, _, err := fetchOffsets(ctx, tc, group, e.offsets, false)
-		if err != nil {
-			return err
-		}
-		e.found.isApplied = maps.Equal(committed, e.offsets)
 	}
 	c.entries[key] = e
 	c.applyBlocked(key)
 	return nil
+}
+
+// offsetsToWatch returns the offsets that show whether e's marker is missing, and how long they must stay pending.
+//
+// If a TxnOffsetCommit is retried, its first attempt may have made its partitions pending. One marker decides
+// all of them, so any other partition of the earlier transaction will do.
+func (c *markerCheck) offsetsToWatch(key partition, e expected) (_ Offsets, patience time.Duration) {
+	if !e.touched {
+		return e.offsets, blockedAfter
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if others := e.offsets.without(c.txn.touches[key].offsets); len(others) > 0 {
+		return others, blockedAfter
+	}
+	return e.offsets, 0
 }
 
 func (c *markerCheck) confirmUnless(err error, key partition) error {

@@ -15,10 +15,10 @@ import (
 )
 
 // A marker is dropped only while its partition has no leader, and losing and regaining one bumps the leader
-// epoch twice. So a transaction with a lost marker is *old*: its records were written at least two leader
-// epochs ago. The check therefore asks the leader where those epochs end and where the first open transaction
-// begins. Both requests are small and need only DESCRIBE. Only if an old transaction is open does it list the
-// partition's producers, of which there may be thousands.
+// epoch twice. So a transaction with a lost marker is *old*: it began at least two leader epochs ago. The check
+// therefore asks the leader where those epochs end and where the first open transaction begins. Both requests
+// are small and need only DESCRIBE. It lists the partition's producers, of which there may be thousands, only if
+// an old transaction is open, or if one of this netclient's has become old before its marker was confirmed.
 
 // survey is what the leader of a partition has reported. No old transaction can open during a leader epoch, so
 // what a survey rules out for one ID stays ruled out, and the IDs of a restarted process share it.
@@ -31,20 +31,30 @@ type survey struct {
 	open        []transport.Producer // those with an open transaction
 }
 
-// rulesOut reports whether the marker of e is not missing.
+// rulesOut reports whether the marker of e is not missing, so that the producers need not be listed.
 func (s survey) rulesOut(e expected) bool {
-	if e.later.verdict != Nothing {
-		e.records = noRecords // nobody knows where the later transaction has written
+	switch {
+	case e.record.begins(s.stable):
+		return false
+	case s.isListed:
+		_, isOpen := s.openOf(e)
+		return !isOpen
+	case e.inherited: // every restart checks these, so the listing would be routine
+		return s.isStablePast(e)
 	}
-	_, isOpen := s.openOf(e)
-	return s.stable >= s.oldBelow || s.isListed && !isOpen ||
-		e.records != noRecords && (e.records.last >= s.oldBelow || s.stable > e.records.first)
+	return e.record.beganAfter(s.oldBelow)
 }
 
-// openOf returns e's producer if it has an old transaction open.
+// isStablePast reports whether consumers can read past e's transaction. That is weaker than a listing: if retention
+// deletes the first record of an open transaction, the last stable offset moves with the start of the log.
+func (s survey) isStablePast(e expected) bool {
+	return s.stable >= s.oldBelow || e.record.precedes(s.stable)
+}
+
+// openOf returns e's producer if it has e's transaction or an old one open.
 func (s survey) openOf(e expected) (transport.Producer, bool) {
 	for _, p := range s.open {
-		if p.ProducerID == e.ident.ID && p.CurrentTxnStartOffset < s.oldBelow {
+		if start := p.CurrentTxnStartOffset; p.ProducerID == e.ident.ID && (start < s.oldBelow || e.record.begins(start)) {
 			return p, true
 		}
 	}
@@ -87,20 +97,20 @@ type topicAt struct {
 	leader int32
 }
 
-// checkPartitions checks the entries of partitions. disruptions is the client's count before it got topics.
-func (c *markerCheck) checkPartitions(ctx context.Context, topics map[string]*transport.Topic, disruptions uint64) {
+// checkPartitions checks the partitions among keys. disruptions is the client's count before it got topics.
+func (c *markerCheck) checkPartitions(ctx context.Context, keys []partition, topics map[string]*transport.Topic, disruptions uint64) {
 	// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
 	// leader's other topics are included for a successor, so that one Begin repairs them all.
 	own, _ := partitionOf(topics[c.key.Topic], c.key.Index)
 	leaders := make(map[topicAt]*leaderCheck)
-	for key, e := range c.entries {
+	for _, key := range keys {
 		if key.IsGroup() {
 			continue
 		}
-		topic := topics[key.Topic]
+		e, topic := c.entries[key], topics[key.Topic]
 		switch p, exists := partitionOf(topic, key.Index); {
 		case !exists && (topic == nil || !errors.Is(topic.Err, kerr.LeaderNotAvailable)):
-			c.confirm(key)
+			c.forget(key) // the topic is deleted
 		case p.Leader < 0:
 			if !c.w.tc.OutageSince(e.disruptions) {
 				c.w.tc.NoteOutage()
@@ -191,8 +201,10 @@ func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) {
 			if err := c.applyProducer(ctx, key, key, q.leader, p); err != nil {
 				c.fail(q.leader, err, key)
 			}
-		case isSuspect && e.records.begins(s.stable) && e.verdict != Unknown:
+		case isSuspect && e.record.begins(s.stable):
 			c.recordLoss(key, e.ended, lossCertain)
+		case isSuspect && s.isStablePast(e):
+			c.confirm(key)
 		case q.err != nil:
 			unchecked = append(unchecked, key)
 		default:

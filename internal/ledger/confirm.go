@@ -22,8 +22,9 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e, isExpected := l.markers[key]
-	return isExpected, isExpected && !e.inherited && (e.isSuspect(l.w.tc.Disruptions()) || l.cacheShowsOutage(key, e))
+	e, has := l.markers[key]
+	mayBeLost := has && (e.isSuspect(l.w.tc.Disruptions()) || l.cacheShowsOutage(key, e))
+	return has && !e.isDormant || mayBeLost, mayBeLost && !e.inherited
 }
 
 // Confirm forgets the markers that the coordinator cannot have dropped, up to those of the transaction last. It
@@ -72,16 +73,15 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 // confirmable returns the partitions' entries whose transactions are complete once last is, and which no check or
 // repair has dealt with.
 func (l *ledger) confirmable(last identity) map[partition]expected {
-	precedes := func(txn ended) bool {
-		return txn.verdict == Nothing || txn.tv2 && txn.ident.ID == last.ID && txn.ident.Epoch <= last.Epoch
+	needsCheck := func(e expected) bool {
+		isPlain := e.loss == lossUnchecked && !e.inherited && !e.rewritten && e.leaderEpoch >= 0
+		precedesLast := e.tv2 && e.ident.ID == last.ID && e.ident.Epoch <= last.Epoch
+		return !isPlain || !precedesLast
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	entries := maps.Clone(l.markers)
-	maps.DeleteFunc(entries, func(key partition, e expected) bool {
-		isPlain := e.loss == lossUnchecked && !e.inherited && !e.rewritten && e.leaderEpoch >= 0
-		return key.IsGroup() || !isPlain || !precedes(e.ended) || !precedes(e.later)
-	})
+	maps.DeleteFunc(entries, func(key partition, e expected) bool { return key.IsGroup() || e.some(needsCheck) })
 	return entries
 }
 

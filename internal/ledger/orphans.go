@@ -186,7 +186,7 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 	l.orphan, l.exclusive = true, true
 	offsets := unknownOffsets(a.Offsets)
 	for _, key := range blocked {
-		if _, visited := l.findVisitedLocked(key); !visited { // otherwise its session has checked, and may be writing
+		if !l.hasVisitedLocked(key) { // otherwise its session has checked, and may be writing
 			l.expectInheritedLocked(key, offsets)
 		}
 	}

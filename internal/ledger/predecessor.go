@@ -3,6 +3,7 @@ package ledger
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -19,23 +20,41 @@ type predecessor struct {
 	now    identity           // the coordinator's, when it was described
 	listed map[partition]bool // empty unless it was still in progress
 	at     time.Time
+	isOwn  bool // the epoch shows no owner since this netclient's
 
 	dropped []string // topics for visitDropped; guarded by the ledger's mu
+}
+
+// contradicts reports whether p, which may be nil, is another client's transaction that has followed txn with the
+// other outcome, in unknown partitions.
+func (p *predecessor) contradicts(txn ended) bool {
+	if p == nil || p.isOwn || len(p.listed) > 0 {
+		return false
+	}
+	isLater := p.ident.ID == txn.ident.ID && p.ident.Epoch > txn.ident.Epoch
+	return isLater && p.verdict != Unknown && p.verdict != txn.verdict
 }
 
 // inherit records what the coordinator says about the ID before a takeover erases it.
 func (l *ledger) inherit(st txnState, tv2 bool) {
 	now := st.Identity()
 	l.observe(st)
-	if known, held := l.known(); now == known && st.State != "Ongoing" || held && tv2 && verdictOf(st) != Unknown && known.LeadsTo(now) {
-		return // nobody else has written since; at most a committer or the timeout has ended the transaction
+	known, held := l.known()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
+	isUnchanged := now == known && st.State != "Ongoing" || tv2 && hasOnlyEnded
+	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
+		l.endOpenLocked(st, nil)
+		return
 	}
-	p := &predecessor{ended: ended{now, verdictOf(st), tv2, max(st.StartTimestamp, 0)}, now: now, at: time.Now()}
+	p := &predecessor{
+		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
+		now:   now, at: time.Now(), isOwn: held && now == known || hasOnlyEnded && l.mayTimeOut,
+	}
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.previous, l.visited, l.held = p, nil, coordinator.NoIdentity
 	p.listed = make(map[partition]bool)
 	for _, topic := range st.Topics {
@@ -43,12 +62,27 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 			p.listed[partition{Topic: topic.Topic, Index: part}] = true
 		}
 	}
+	l.endOpenLocked(st, p)
 	for key := range p.listed {
 		if key.Topic != coordinator.OffsetsTopic {
 			l.expectInheritedLocked(key, nil)
 		}
 	}
 	l.watchLocked()
+}
+
+// endOpenLocked enters the markers of the transaction that a session of this netclient believes open, if st describes
+// it. That session is about to be replaced, so it will not enter them itself. p is the predecessor for st, if any.
+func (l *ledger) endOpenLocked(st txnState, p *predecessor) {
+	open := l.open
+	l.open = openTxn{}
+	txn := ended{ident: open.ident, verdict: verdictOf(st), tv2: open.tv2, start: max(st.StartTimestamp, 0), isUntimed: true}
+	for key, touch := range open.touches {
+		l.setTouchedLocked(key, false)
+		if open.isDescribedBy(st) {
+			l.expectLocked(key, expected{ended: txn, touch: touch, lastSeq: -1, since: time.Now(), from: p})
+		}
+	}
 }
 
 // known returns the last identity that this netclient has held or seen.
@@ -67,33 +101,43 @@ func (l *ledger) visitLocked(key partition, offsets Offsets) {
 	if l.orphan && !key.IsGroup() {
 		l.w.outputs.add(key.Topic)
 	}
-	i, again := l.findVisitedLocked(key)
-	if again {
+	if l.previous == nil || l.hasVisitedLocked(key) {
 		return
 	}
 	if len(l.visited) == maxVisited {
 		l.previous = nil
 		return
 	}
-	l.visited = slices.Insert(l.visited, i, whole(key)) // a map would add a tenth to an idle session
-	l.expectInheritedLocked(key, offsets)
-	if key.IsGroup() {
+	topic := l.w.tc.CachedTopic(key.Topic)
+	if key.IsGroup() || topic == nil || len(topic.Partitions) == 0 { // AddPartitions does not load the topic
+		l.markVisitedLocked(key)
+		l.expectInheritedLocked(key, offsets)
 		return
 	}
-	if topic := l.w.tc.CachedTopic(key.Topic); topic != nil {
-		for part := range topic.Partitions {
-			l.expectInheritedLocked(partition{Topic: key.Topic, Index: int32(part)}, nil)
+	for part := range max(int32(len(topic.Partitions)), key.Index+1) {
+		if in := (partition{Topic: key.Topic, Index: part}); !l.hasVisitedLocked(in) {
+			l.expectInheritedLocked(in, nil)
 		}
 	}
+	l.markVisitedLocked(wholeTopic(key.Topic))
 }
 
-// whole returns the key that stands for all partitions of p's topic, or for p's group.
-func whole(p partition) partition { return partition{Topic: p.Topic, Index: min(p.Index, 0)} }
+// wholeTopic returns the key that stands for all partitions of a topic in ledger.visited.
+func wholeTopic(name string) partition { return partition{Topic: name, Index: math.MaxInt32} }
 
-func (l *ledger) findVisitedLocked(key partition) (int, bool) {
-	return slices.BinarySearchFunc(l.visited, whole(key), func(a, b partition) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
-	})
+func (l *ledger) hasVisitedLocked(key partition) bool {
+	_, hasKey := slices.BinarySearchFunc(l.visited, key, comparePartitions)
+	_, hasTopic := slices.BinarySearchFunc(l.visited, wholeTopic(key.Topic), comparePartitions)
+	return hasKey || hasTopic && !key.IsGroup()
+}
+
+func (l *ledger) markVisitedLocked(key partition) {
+	i, _ := slices.BinarySearchFunc(l.visited, key, comparePartitions)
+	l.visited = slices.Insert(l.visited, i, key) // a map would add a tenth to an idle session
+}
+
+func comparePartitions(a, b partition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
 // visitOutputs expects a predecessor's commit markers, before a loop's ID first writes, in the topics
@@ -147,19 +191,18 @@ func (l *ledger) visitCachedLocked(topics []string) {
 	}
 }
 
+// expectInheritedLocked enters the predecessor's marker. An entry from before the predecessor does not cover it.
 func (l *ledger) expectInheritedLocked(key partition, offsets Offsets) {
-	if _, has := l.markers[key]; has || l.previous == nil {
+	if l.previous == nil {
 		return
 	}
-	l.putLocked(key, expected{
-		ended: l.previous.ended, later: ended{verdict: Nothing}, since: time.Now(),
-		touch:     touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), offsets: offsets, records: noRecords},
-		inherited: true, listed: l.previous.listed[key],
+	isPrevious := func(e expected) bool { return e.from == l.previous }
+	if e, has := l.markers[key]; has && e.some(isPrevious) {
+		return
+	}
+	l.expectLocked(key, expected{
+		ended: l.previous.ended, since: time.Now(),
+		touch:     touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), offsets: offsets, record: noRecord},
+		inherited: true, from: l.previous, listed: l.previous.listed[key],
 	})
-}
-
-func (l *ledger) wasListed(key partition) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.previous != nil && l.previous.listed[key]
 }

@@ -241,7 +241,7 @@ func (l *ledger) repaired(txn *emptyTxn) {
 	for key, e := range txn.added {
 		l.report(key, -1, e.ended, e.loss, e.inherited)
 		e.leaderEpoch, e.disruptions, e.loss, e.since = e.found.leaderEpoch, e.found.disruptions, lossUnchecked, time.Now()
-		e.listed, e.rewritten, e.wanted = true, true, false
+		e.listed, e.rewritten, e.wanted, e.isDormant = true, true, false, false
 		l.mu.Lock()
 		l.putLocked(key, e)
 		l.mu.Unlock()

@@ -18,10 +18,10 @@ import (
 const (
 	// watchInterval is the time between two rounds of a watcher, and the limit of each step in one.
 	watchInterval = 10 * time.Second
-	// settledAfter is when a marker counts as written if nothing has happened. A dead leader holds it
+	// settledAfter is when the watcher stops polling for a marker if nothing has happened. A dead leader holds it
 	// back until the controller notices, after broker.session.timeout.ms (9 s by default).
 	settledAfter = 20 * time.Second
-	// keepFor limits how long a ledger outlasts its session.
+	// keepFor limits how long a ledger outlasts its session, and how long an entry stays dormant.
 	keepFor = time.Hour
 
 	concurrentChecks = 16
@@ -119,13 +119,20 @@ func (w *watcher) round(ctx context.Context) {
 }
 
 // waiting returns the markers that no later write has dealt with for a while.
-func (l *ledger) waiting() map[partition]expected {
+func (l *ledger) waiting() (old map[partition]expected) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	old := maps.Clone(l.markers)
-	maps.DeleteFunc(old, func(_ partition, e expected) bool {
-		return e.touched || e.loss == lossUnchecked && !e.inherited && time.Since(e.since) < watchInterval/2
-	})
+	for key, e := range l.markers {
+		isNew := e.loss == lossUnchecked && !e.inherited && time.Since(e.since) < watchInterval/2
+		isAsleep := e.isDormant && !e.isSuspect(l.w.tc.Disruptions())
+		if e.touched || isNew || isAsleep {
+			continue
+		}
+		if old == nil {
+			old = make(map[partition]expected)
+		}
+		old[key] = e
+	}
 	return old
 }
 
@@ -141,18 +148,20 @@ func (w *watcher) probe(ctx context.Context, ledgers []*ledger) (suspects []*led
 	if len(waiting) == 0 {
 		return nil
 	}
-	if w.tc.Repairs(ctx, "") && w.noteOutages(ctx, waiting) != nil {
+	repairs := w.tc.Repairs(ctx, "")
+	if repairs && w.noteOutages(ctx, waiting) != nil {
 		return slices.Collect(maps.Keys(waiting))
 	}
 	for l, old := range waiting {
-		if !l.settle(old) || l.repairing.Load() {
+		if !l.settle(old, repairs && l.liveOwner() != nil) || l.repairing.Load() {
 			suspects = append(suspects, l)
 		}
 	}
 	return suspects
 }
 
-// noteOutages looks for the disruptions that idle sessions do not notice, because they send nothing.
+// noteOutages looks for the disruptions that idle sessions do not notice, because they send nothing. It also
+// notes in waiting which partitions lack a replica.
 func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[partition]expected) error {
 	var names []string
 	for _, old := range waiting {
@@ -162,9 +171,10 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 			}
 		}
 	}
+	lane, target := w.route(waiting)
 	ctx, cancel := context.WithTimeout(ctx, watchInterval)
 	defer cancel()
-	topics, brokers, err := w.tc.Leaders(ctx, names...)
+	topics, brokers, err := lane.Leaders(ctx, target, names...)
 	if err != nil {
 		return err
 	}
@@ -180,6 +190,8 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 			unchecked := e.loss == lossUnchecked && e.leaderEpoch >= 0
 			down = down || key.IsGroup() && isDown(transport.GroupCoordinator(key.Topic)) || unchecked && p.Leader < 0
 			moved = moved || unchecked && p.LeaderEpoch != e.leaderEpoch
+			e.found.isShort = unchecked && !p.InSync
+			old[key] = e
 		}
 	}
 	if down { // the broker may have coordinated any group as well
@@ -190,17 +202,48 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 	return nil
 }
 
+// route returns where to send a round's Metadata request. No leader epoch shows that a group's coordinator has
+// restarted between two rounds. But the connection that has carried the offsets is then broken, so the request
+// uses that one. If there are several, each round takes one at random.
+func (w *watcher) route(waiting map[*ledger]map[partition]expected) (*transport.Lane, transport.Target) {
+	for l, old := range waiting {
+		for key, e := range old {
+			if !key.IsGroup() || e.isSuspect(w.tc.Disruptions()) {
+				continue
+			}
+			if h := l.liveOwner(); h != nil {
+				return h.Session.Status().Lane, transport.GroupCoordinator(key.Topic)
+			}
+			return w.tc.LaneOf(l.id), transport.GroupCoordinator(key.Topic)
+		}
+	}
+	return w.tc.Lookup(), transport.AnyNode()
+}
+
 // settle forgets the markers that have settled, and reports whether there is no reason to check the others.
-func (l *ledger) settle(old map[partition]expected) (calm bool) {
+//
+// Nothing has shown that the last transaction of an idle ID is complete, and asking would cost a request per
+// coordinator. Its marker may still wait, say for a dead leader that the controller has not fenced yet. So while
+// mayWrite is set, its entries only become dormant, and the next disruption has them checked.
+func (l *ledger) settle(old map[partition]expected, mayWrite bool) (calm bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	calm = true
 	for key, e := range old {
 		age := time.Since(e.since)
+		isSettled := age >= settledAfter && !e.some(func(e expected) bool { return e.verdict == Unknown }) || age >= keepFor
 		switch {
-		case e.inherited, e.loss != lossUnchecked, e.disruptions != l.w.tc.Disruptions():
+		case e.inherited, e.isSuspect(l.w.tc.Disruptions()):
 			calm = false
-		case l.markers[key].serial == e.serial && (age >= settledAfter && e.verdict != Unknown || age >= keepFor):
+		case isSettled && e.found.isShort:
+			// Below min.insync.replicas the marker waits, and is dropped if the last replica fails too.
+			calm = false
+		case !isSettled || l.markers[key].serial != e.serial:
+		case mayWrite && e.serial > l.completeUpTo:
+			e = l.markers[key]
+			e.isDormant = true
+			l.markers[key] = e
+		default:
 			delete(l.markers, key)
 		}
 	}
@@ -255,15 +298,21 @@ func (l *ledger) unwatchIfDone() {
 	live := l.liveOwner() != nil
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !live {
-		maps.DeleteFunc(l.markers, func(_ partition, e expected) bool { return time.Since(e.since) > keepFor })
-	}
+	maps.DeleteFunc(l.markers, func(_ partition, e expected) bool {
+		isExpired := time.Since(e.since) > keepFor
+		if e.isDormant && !e.isSuspect(l.w.tc.Disruptions()) {
+			return isExpired || !live || e.serial <= l.completeUpTo
+		}
+		return isExpired && !live
+	})
 	if len(l.markers) > 0 {
 		return
 	}
 	expectedMaps.Free(&l.markers)
 	p := l.previous
-	if live && l.orphan || l.repairing.Load() || p != nil && (l.orphan || len(p.listed) > 0) && time.Since(p.at) < keepFor {
+	mayBeReplaced := live && (l.orphan || l.open.touches != nil) // its successor on this netclient must find the ledger
+	hasRecentPredecessor := p != nil && (l.orphan || len(p.listed) > 0) && time.Since(p.at) < keepFor
+	if mayBeReplaced || hasRecentPredecessor || l.repairing.Load() {
 		return
 	}
 	l.watched = false

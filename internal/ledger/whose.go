@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +18,9 @@ const recordLead = 500 * time.Millisecond
 
 // applyProducer concludes the check of key, in whose partition p, the ID's producer, has an open transaction.
 func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, leader int32, p transport.Producer) error {
+	if err := c.describeOnce(ctx); err != nil {
+		return err
+	}
 	e, now := c.entries[key], c.st.Identity()
 	isCurrent := now == identity{ID: p.ProducerID, Epoch: int16(p.ProducerEpoch)}
 	if isCurrent {
@@ -52,10 +56,14 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	}
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
-	shared := !txn.tv2 && (e.touched || isLive) && (key != c.key || key.IsGroup() || txn.verdict != Committed || p.LastSequence != e.lastSeq)
+	isUnwritten := key == c.key && !key.IsGroup() && txn.verdict == Committed && p.LastSequence == e.lastSeq
+	sharesEpoch := !txn.tv2 && (e.touched || isLive) && !isUnwritten
+	// A later epoch has written behind the transaction, and the leader takes both for one.
+	isJoined := int16(p.ProducerEpoch) > txn.ident.Epoch
 	// A predecessor that is not fenced may begin another transaction with that epoch at any time.
-	shared = shared || e.inherited && isCurrent
-	if txn.verdict != Unknown && !shared && c.writeMarker(ctx, in, leader, p, txn) {
+	isUnfenced := e.inherited && isCurrent
+	decidesAnother := sharesEpoch || isJoined || isUnfenced
+	if txn.verdict != Unknown && !decidesAnother && c.writeMarker(ctx, in, leader, p, txn) {
 		c.report(key, leader, txn, lossCertain, e.inherited)
 		c.confirm(key)
 		return nil
@@ -71,24 +79,31 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 		return c.inheritedTransaction(e, p, isLive)
 	}
 	epoch := int16(p.ProducerEpoch)
-	// The sequence number is compared if no unacknowledged write can have raised it. After one, the session
-	// bumps the epoch, so the open transaction would have another.
-	grown := !e.tv2 && !isGroup && (e.verdict == Committed || isLive) && p.LastSequence != e.lastSeq
+	// The sequence number is compared if the session has seen its writes, and no unacknowledged one can have raised it.
+	// After one, the session bumps the epoch, so the open transaction would have another.
+	hasSequence := !e.tv2 && !isGroup && e.lastSeq >= 0
+	grown := hasSequence && (e.verdict == Committed || isLive) && p.LastSequence != e.lastSeq
 	switch {
-	case epoch == e.ident.Epoch && e.records.begins(p.CurrentTxnStartOffset):
-	case isLive && (grown || isGroup && p.LastTimestamp >= c.st.StartTimestamp):
+	case e.record.begins(p.CurrentTxnStartOffset):
+		if epoch > e.ident.Epoch && e.laterHasEpoch(epoch) { // one marker will decide both
+			e.verdict = e.unverifiedVerdict()
+		}
+		return e.ended, true
+	case e.record.precedes(p.CurrentTxnStartOffset), epoch > e.ident.Epoch, grown:
 		return ended{}, false
-	case e.later.verdict != Nothing && epoch == e.later.ident.Epoch && (epoch != e.ident.Epoch || grown):
-		return e.later, true
-	case epoch > e.ident.Epoch, grown:
+	case isLive && isGroup && p.LastTimestamp >= c.st.StartTimestamp:
 		return ended{}, false
 	case epoch < e.ident.Epoch && (e.tv2 || !e.listed):
 		e.verdict = Unknown // an even earlier transaction
-	case !e.tv2 && epoch == e.later.ident.Epoch && (isGroup || e.verdict != Committed):
+	case !e.tv2 && (isGroup || e.verdict != Committed) && e.laterHasEpoch(epoch):
 		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
 	}
 	e.ident.Epoch = epoch
 	return e.ended, true
+}
+
+func (e expected) laterHasEpoch(epoch int16) bool {
+	return slices.ContainsFunc(e.later, func(later expected) bool { return later.ident.Epoch == epoch })
 }
 
 // inheritedTransaction is transactionOf for a predecessor's marker.
@@ -99,16 +114,14 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 // time tells them apart: in that case the open transaction's records are older than the committed one.
 func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isLive bool) (ended, bool) {
 	c.mu.Lock()
-	previous, tookOver, exclusive := c.previous, c.held != coordinator.NoIdentity, c.exclusive
+	tookOver, exclusive := c.held != coordinator.NoIdentity, c.exclusive
 	c.mu.Unlock()
 	epoch := int16(p.ProducerEpoch)
 	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
 	switch {
-	case isLive:
+	case isLive, epoch != e.ident.Epoch && e.laterHasEpoch(epoch):
 		return ended{}, false
-	case e.later.verdict != Nothing && epoch == e.later.ident.Epoch && epoch != e.ident.Epoch:
-		return e.later, true
-	case e.tv2 && previous != nil && epoch == previous.now.Epoch && epoch > e.ident.Epoch && (tookOver || epoch == c.st.ProducerEpoch):
+	case e.tv2 && epoch == e.from.now.Epoch && epoch > e.ident.Epoch && (tookOver || epoch == c.st.ProducerEpoch):
 		e.tv2 = false // its end has not bumped the epoch
 		e.verdict = e.unverifiedVerdict()
 	case epoch > e.ident.Epoch:
@@ -129,7 +142,13 @@ func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isL
 // A predecessor's last abort says nothing about partitions that the coordinator has not listed. It may
 // have committed, lost that marker, and then aborted the next transaction because of the same outage.
 func (e expected) unverifiedVerdict() Verdict {
-	if e.later.verdict != Nothing && e.later.verdict != e.verdict || e.inherited && !e.listed && e.verdict != Committed {
+	// If the group lacks the offsets that e has committed, e is open, whatever has followed it.
+	mayBeLater := !e.found.isBehind && slices.ContainsFunc(e.later, func(later expected) bool {
+		hasBeenHere := !later.inherited || later.listed // for the others, see predecessor.contradicts
+		return hasBeenHere && later.verdict != e.verdict
+	})
+	mayBeEarlier := e.inherited && !e.listed && e.verdict != Committed
+	if mayBeLater || mayBeEarlier {
 		return Unknown
 	}
 	return e.verdict
@@ -141,8 +160,9 @@ func (c *markerCheck) applyBlocked(key partition) {
 	c.mu.Lock()
 	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
 	mayBeElsewhere := e.inherited && !e.listed && !c.exclusive
+	mayBePredecessors := !e.found.isBehind && c.previous.contradicts(e.ended)
 	c.mu.Unlock()
-	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere {
+	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
 		c.recordLoss(key, e.ended, lossPossible)
 		return
 	}
@@ -152,7 +172,7 @@ func (c *markerCheck) applyBlocked(key partition) {
 	}
 	c.w.tc.Logger().Log(level, `a transaction stays open, and the ACLs do not show whose; run "ktxn hanging" to see whether Kafka has lost its marker`,
 		"transactional_id", c.id, "producer_id", e.ident.ID, "in", key.String())
-	c.confirm(key)
+	c.forget(key)
 }
 
 // verdictOf returns the outcome of the last transaction that st describes.
@@ -177,21 +197,39 @@ func (l *ledger) observe(st txnState) {
 		l.previous.learn(st)
 	}
 	for key, e := range l.markers {
-		if first, second := e.learn(st), e.later.learn(st); first || second {
+		if e.learnAll(st) {
 			e.since = time.Now()
 			l.markers[key] = e
 		}
 	}
 }
 
-// learn takes the verdict from st if that describes the transaction, and reports whether it did. Only the
-// start time tells apart the transactions of a client that keeps its epoch.
+// learnAll is learn for all transactions of an entry.
+func (e *expected) learnAll(st txnState) bool {
+	hasLearned := e.learn(st)
+	e.later = slices.Clone(e.later)
+	for i := range e.later {
+		hasLearned = e.later[i].learn(st) || hasLearned
+	}
+	return hasLearned
+}
+
+// learn takes the verdict from st if that describes the transaction, and reports whether it did.
 func (e *ended) learn(st txnState) bool {
-	now, sameStart := st.Identity(), e.start != 0 && e.start == st.StartTimestamp
-	same := sameStart && (now == e.ident || e.ident.LeadsTo(now)) || e.tv2 && e.start == 0 && e.ident.LeadsTo(now)
-	if e.verdict != Unknown || !same {
+	if e.verdict != Unknown || !e.isDescribedBy(st) {
 		return false
 	}
 	e.verdict = verdictOf(st)
 	return true
+}
+
+func (e *ended) isDescribedBy(st txnState) bool {
+	switch now := st.Identity(); {
+	case e.start != 0: // only that tells apart the transactions of a client that keeps its epoch
+		return e.start == st.StartTimestamp && (now == e.ident || e.ident.LeadsTo(now))
+	case e.tv2:
+		return e.ident.LeadsTo(now)
+	default:
+		return e.isInDoubt && now == e.ident
+	}
 }

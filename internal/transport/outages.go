@@ -45,6 +45,16 @@ func (c *Client) NoteOutage() {
 	}
 }
 
+// hasLostLeader reports whether a partition has no leader that had one in an earlier version of t, which may be nil.
+func (t *Topic) hasLostLeader(before *Topic) bool {
+	for i := 0; before != nil && i < min(len(t.Partitions), len(before.Partitions)); i++ {
+		if t.Partitions[i].Leader < 0 && before.Partitions[i].Leader >= 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // OutageSince reports whether there was an outage after Disruptions returned count. A leader or coordinator
 // that hands over to another broker causes none.
 func (c *Client) OutageSince(count uint64) bool { return c.topics.outages.lastOutage.Load() > count }
@@ -110,8 +120,13 @@ func (c *Client) Leaders(ctx context.Context, names ...string) (map[string]*Topi
 
 // LeadersAt is Leaders according to one broker. Another's metadata may be seconds behind.
 func (c *Client) LeadersAt(ctx context.Context, at Target, names ...string) (map[string]*Topic, []int32, error) {
+	return c.lookup.Leaders(ctx, at, names...)
+}
+
+// Leaders is [Client.LeadersAt] on this lane.
+func (l *Lane) Leaders(ctx context.Context, at Target, names ...string) (map[string]*Topic, []int32, error) {
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	res := c.lookup.Do(ctx, Call{
+	res := l.Do(ctx, Call{
 		Target:     at,
 		MinVersion: 7, // the first with leader epochs
 		SharedAs:   "leaders of " + strings.Join(names, " "),

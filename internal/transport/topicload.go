@@ -77,7 +77,11 @@ func (tc *topicCache) run() {
 		tc.mu.Lock()
 		tc.lastErr = err
 		for _, t := range topics {
-			tc.entryLocked(t.Name).update(t)
+			e := tc.entryLocked(t.Name)
+			before := e.topic.Load()
+			if e.update(t); t.hasLostLeader(before) {
+				tc.c.NoteOutage() // a leader that is fenced, but still running, only says that it is not the leader
+			}
 		}
 		tc.mu.Unlock()
 		close(load.done)

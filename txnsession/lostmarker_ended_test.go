@@ -1,0 +1,204 @@
+package txnsession_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+// In these tests the coordinator ends a transaction that its session believes open. No connection breaks.
+
+func (o *outage) produce(p *producer.Producer, partition int32, value string) error {
+	return p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: partition, Value: []byte(value)}).FirstErr()
+}
+
+// timeOutUnnoticed lets the open transaction lose the markers of its timeout.
+func (o *outage) timeOutUnnoticed() {
+	restore := o.offline()
+	o.cluster.Advance(time.Hour)
+	restore()
+}
+
+func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
+	t.Parallel()
+	abort := func(o *outage, p *producer.Producer) { o.end(p, false) }
+	failLocally := func(o *outage, p *producer.Producer) error {
+		return o.produce(p, 0, strings.Repeat("too large", 1<<20))
+	}
+	initialize := func(o *outage, p *producer.Producer) { require.NoError(o, p.Initialize(o.ctx())) }
+	for name, c := range map[string]struct {
+		age  time.Duration // on the session's clock
+		fail func(*outage, *producer.Producer) error
+		end  func(*outage, *producer.Producer)
+	}{
+		"rejected commit": {fail: func(o *outage, p *producer.Producer) error { return p.Commit(o.ctx()) }, end: abort},
+		"rejected write":  {fail: func(o *outage, p *producer.Producer) error { return o.produce(p, 1, "fenced") }, end: abort},
+		"old abort":       {age: time.Minute, end: abort},
+		"old initialize":  {age: time.Minute, fail: failLocally, end: initialize},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachOutage(t, func(o *outage) {
+				p := o.producerOf(o.process(kgo.ConnIdleTimeout(10*time.Minute)), "g/id")
+				o.begin(p, "first", 10)
+				o.timeOutUnnoticed()
+				o.pass(c.age)
+				require.NoError(o, o.produce(p, 0, "late"))
+				if c.fail != nil {
+					require.Error(o, c.fail(o, p))
+				}
+				c.end(o, p)
+				o.begin(p, "second", 20)
+				o.requireOwnOutcomes(p, false)
+			})
+		})
+	}
+}
+
+func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T) {
+	for _, user := range []string{superuser, documented} {
+		inOutage(t, user, 2, func(o *outage) {
+			old := o.producer()
+			o.begin(old, "first", 10)
+			o.pass(25 * time.Second) // the watcher has had nothing to do
+			o.timeOutUnnoticed()
+			p := o.producerOf(old.TransactionSession().Client(), "g/id")
+			o.begin(p, "second", 20)
+			o.requireOwnOutcomes(p, false)
+		})
+	}
+}
+
+func TestLateWriteOfAReplacedSessionDoesNotHideItsLostAbort(t *testing.T) {
+	t.Parallel()
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		restore := o.offline()
+		p := o.producerOf(old.TransactionSession().Client(), "g/id")
+		restore()
+		require.NoError(o, o.produce(old, 0, "late"))
+		o.pass(time.Minute)
+		o.requireFirst(false)
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, false)
+	})
+}
+
+func TestTransactionThatCloseLeftOpenIsWatchedUntilItTimesOut(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		o.seedOffsetsTopic()
+		p := o.producer()
+		o.begin(p, "first", 10)
+		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
+		defer cancel()
+		require.Error(o, p.Close(ctx))
+		require.Positive(o, cut.Hits())
+		o.pass(40 * time.Second)
+		o.timeOutUnnoticed()
+		o.pass(time.Minute)
+		o.requireFirst(false)
+	}, superuser)
+}
+
+// Before TV2, the leader would take the write for one of the committed transaction.
+func TestTransactionThatHasTimedOutDoesNotJoinALostCommit(t *testing.T) {
+	inOutage(t, reader, 0, func(o *outage) {
+		p := o.producer()
+		restore := o.lose(p, true)
+		time.AfterFunc(time.Second, func() {
+			o.cluster.Advance(time.Hour)
+			restore()
+		})
+		require.NoError(o, p.Begin(o.ctx()))
+		require.ErrorIs(o, o.produce(p, 0, "second"), txnsession.ErrLostMarker)
+		o.end(p, false)
+		o.pass(time.Minute)
+		o.requireFirst(true)
+	})
+}
+
+// The second transaction's write arrives, but its response does not. The marker of the first is written.
+func TestLostAbortOfAnUnacknowledgedWriteIsRepaired(t *testing.T) {
+	t.Parallel()
+	for key, write := range map[kmsg.Key]func(context.Context, *producer.Producer) error{
+		kmsg.Produce: func(ctx context.Context, p *producer.Producer) error {
+			p.Produce(ctx, &kgo.Record{Topic: "out", Value: []byte("second")}, nil)
+			return p.Flush(ctx)
+		},
+		kmsg.TxnOffsetCommit: func(ctx context.Context, p *producer.Producer) error {
+			return p.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g"))
+		},
+	} {
+		t.Run(key.Name(), func(t *testing.T) {
+			eachOutage(t, func(o *outage) {
+				o.seedOffsetsTopic()
+				p := o.producer()
+				o.begin(p, "first", 10)
+				o.end(p, true)
+				require.NoError(o, p.Begin(o.ctx()))
+				cut := o.cluster.Inject(txntest.Fault{Key: int16(key), Node: txntest.AnyNode, Action: txntest.CutAfter, Delay: 2 * time.Second})
+				ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
+				defer cancel()
+				require.Error(o, write(ctx, p))
+				require.Equal(o, 1, cut.Hits())
+				restore := o.offline()
+				o.end(p, false)
+				restore()
+				require.True(o, o.pending())
+				o.pass(time.Minute)
+				o.requireFirst(true)
+			})
+		})
+	}
+}
+
+// The offsets of the second transaction never arrive, so the pending ones are the first's.
+func TestLostCommitIsRepairedAfterTheNextOffsetsHaveFailed(t *testing.T) {
+	t.Parallel()
+	eachOutage(t, func(o *outage) {
+		o.seedOffsetsTopic()
+		p := o.producer()
+		o.begin(p, "first", 10)
+		restore := o.cluster.TakeGroupOffline("g")
+		o.end(p, true)
+		require.NoError(o, p.Begin(o.ctx()))
+		ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
+		defer cancel()
+		require.Error(o, p.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g")))
+		o.end(p, false)
+		restore()
+		o.pass(time.Minute)
+		o.requireFirst(true)
+	})
+}
+
+func TestLostMarkerOfACommitWithoutAResponseIsRepairedAfterClose(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		restore := o.offline()
+		held := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay})
+		ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
+		defer cancel()
+		require.True(o, txnsession.IsOutcomeUnknown(old.Commit(ctx)))
+		require.NoError(o, old.Close(o.ctx()))
+		held.Remove()
+		restore()
+
+		p := o.producerOf(old.TransactionSession().Client(), "g/id")
+		o.pass(time.Minute)
+		o.requireFirst(true)
+		o.begin(p, "second", 20)
+		o.requireOwnOutcomes(p, true)
+	})
+}
