@@ -5,6 +5,8 @@
 //   - dbtest runs real database servers
 //   - faultnet is a network that breaks at a chosen request
 //   - faulttable tests each request that a client sends with each fault
+//   - repairsim runs random scripts against the repair of lost markers
+//   - markerloss describes the markers that txntest has lost
 //   - readback reads records and offsets back
 //   - child runs the current program in a process that can be killed or frozen
 //

@@ -1,4 +1,4 @@
-package repairtest_test
+package repairsim
 
 import (
 	"context"
@@ -23,7 +23,8 @@ import (
 )
 
 const (
-	offsetsTopic = "__consumer_offsets"
+	offsetsTopic      = "__consumer_offsets"
+	offsetsPartitions = 50
 	// consumed is the topic whose offsets the sessions commit. No two transactional IDs share a partition.
 	consumed           = "consumed"
 	consumedPartitions = 64
@@ -42,6 +43,7 @@ func (w *world) pickGroup() string { return groups[pick(w, 0, 0, 1, 1, 2)] }
 
 // setup is what a seed draws before its script.
 type setup struct {
+	lossy                          bool // partitions lose their leaders, and markers with them
 	brokers                        int
 	version                        int16
 	readTopics, readOffsets, alter bool
@@ -50,6 +52,7 @@ type setup struct {
 	short                          bool // a partition is below min.insync.replicas
 	cuts                           bool // connections break
 	mutes                          bool // some checks never get a response
+	pools                          bool
 	loop                           loopKind
 	latency                        time.Duration
 }
@@ -74,6 +77,12 @@ type world struct {
 	zombies   []*writer
 	neighbors []*neighbor
 	members   []*member
+	pool      *pool
+	outbox    Outbox // nil unless the members are relays
+
+	outages []*outage
+	history history
+	delays  sync.Map // the handler's delay for each input that has yet to be slow
 
 	txns      []*txn
 	inputs    []string // of the loop
@@ -86,9 +95,7 @@ type world struct {
 	trace      []string
 }
 
-func newWorld(t *testing.T, rng *rand.Rand, events *tally, verbose bool) *world {
-	t.Helper()
-	w := &world{T: t, rng: rng, events: events, verbose: verbose, began: time.Now()}
+func (w *world) drawSetup(cfg Config) {
 	w.setup = setup{
 		brokers: pick(w, 1, 1, 2, 2, 3, 5), version: pick[int16](w, 0, 2),
 		readTopics: w.oneIn(2), readOffsets: w.oneIn(2), alter: w.oneIn(2),
@@ -100,14 +107,28 @@ func newWorld(t *testing.T, rng *rand.Rand, events *tally, verbose bool) *world 
 		w.readTopics, w.readOffsets, w.alter = true, true, true
 	}
 	w.short, w.nodes = w.brokers > 1 && w.oneIn(2), int32(w.brokers)
+	if w.lossy = cfg.LosesMarkers; w.lossy {
+		w.short, w.mutes, w.pools = false, false, w.oneIn(3)
+		w.loop = pick(w, noLoop, noLoop, consumerLoop, consumerLoop, shareLoop)
+		w.latency = max(w.latency, time.Millisecond) // so that the history's times show the order of events
+	}
+	if cfg.NewOutbox != nil {
+		w.loop, w.pools, w.outbox = relayLoop, false, cfg.NewOutbox(w.T)
+	}
 	if w.loop == shareLoop { // a claim log requires TV2
 		w.version = 2
 	}
+}
+
+func newWorld(t *testing.T, cfg Config, rng *rand.Rand, events *tally, verbose bool) *world {
+	t.Helper()
+	w := &world{T: t, rng: rng, events: events, verbose: verbose, began: time.Now()}
+	w.drawSetup(cfg)
 	t.Cleanup(w.logTrace)
 	events.add(eventSeed, 1)
 
 	w.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(w.brokers), txntest.TransactionVersion(w.version),
-		txntest.SeedTopics(50, offsetsTopic), txntest.SeedTopics(consumedPartitions, consumed), txntest.SeedTopics(2, loopInput),
+		txntest.SeedTopics(offsetsPartitions, offsetsTopic), txntest.SeedTopics(consumedPartitions, consumed), txntest.SeedTopics(2, loopInput),
 		txntest.Superuser("PLAIN", "admin", "p"), txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", "app", "p", w.acls()...)))
 	w.dial = testkit.DialerOf(t, w.cluster.Opts())
 	w.admin = w.kgo(kgo.MaxVersions(kversion.V3_7_0()))
@@ -115,6 +136,8 @@ func newWorld(t *testing.T, rng *rand.Rand, events *tally, verbose bool) *world 
 	_, err := kadm.NewClient(w.admin).CreateTopics(w.ctx(), shortPartition+1, 1, map[string]*string{"min.insync.replicas": new("2")}, outputs...)
 	require.NoError(t, err)
 	w.createGroups()
+	w.createLogs()
+	w.leaders() // for the topics' IDs
 	if w.short {
 		w.shortenPartition()
 	}
@@ -128,7 +151,9 @@ func newWorld(t *testing.T, rng *rand.Rand, events *tally, verbose bool) *world 
 	if w.oneIn(2) {
 		w.neighborBegins()
 	}
-	w.prepareLoop()
+	if w.startMember() && w.lossy {
+		w.idle(pick(w, 0, 5*time.Second, 5*time.Second)) // for it to join
+	}
 	return w
 }
 
@@ -139,10 +164,10 @@ func (w *world) acls() (acls []kfake.ACL) {
 			acls = append(acls, kfake.ACL{Resource: kind, Name: prefix, Pattern: kmsg.ACLResourcePatternTypePrefixed, Operation: op, Allow: true})
 		}
 	}
-	allow(kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "app/", loopGroup+"/")
+	allow(kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "app/", loopGroup+"/", relayName)
 	allow(kmsg.ACLResourceTypeGroup, kmsg.ACLOperationRead, append(slices.Clone(groups), loopGroup)...)
-	allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, consumed, loopInput, claimLog)
-	allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, "out", claimLog)
+	allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, consumed, loopInput, claimLog, relayName)
+	allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, "out", claimLog, relayName)
 	if w.readTopics {
 		allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, "out")
 	}
@@ -187,9 +212,11 @@ func (w *world) kgo(opts ...kgo.Opt) *kgo.Client {
 }
 
 func (w *world) close() {
+	w.endOutages()
 	for _, p := range w.processes {
 		p.kill()
 	}
+	w.awaitPool()
 	w.background.Wait()
 }
 
@@ -206,12 +233,13 @@ func (w *world) logf(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%8.3fs %s", time.Since(w.began).Seconds(), fmt.Sprintf(format, args...)))
 }
 
-// logTrace logs the last events of a failed seed, or all of a seed that runs alone.
+// logTrace logs the last events of a failed seed, or all of a seed that runs alone. A marker may be lost long before
+// the seed fails, and a seed does not repeat the timing, so all events count then too.
 func (w *world) logTrace() {
 	const last = 12
 	w.traceMu.Lock()
 	defer w.traceMu.Unlock()
-	if !w.verbose {
+	if !w.verbose && !w.lossy {
 		w.trace = w.trace[max(0, len(w.trace)-last):]
 	}
 	if w.verbose || w.Failed() {

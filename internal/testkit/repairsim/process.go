@@ -1,20 +1,24 @@
-package repairtest_test
+package repairsim
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -49,6 +53,9 @@ func (w *world) newProcess(forLoop bool) *process {
 		p.mute()
 	}
 	p.slowDown()
+	for _, o := range w.outages {
+		o.cutOff(p)
+	}
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(w.cluster.ListenAddrs()[:w.nodes]...), kgo.Dialer(p.net.Dial), kgo.DisableClientMetrics(),
 		kgo.SASL(plain.Auth{User: "app", Pass: "p"}.AsMechanism()), kgo.WithLogger(p), netclient.WithHooks(p),
@@ -104,6 +111,7 @@ func (p *process) onRequest(r faultnet.Request) bool {
 	if p.fuse.Add(-1) == 0 {
 		p.w.logf("%s dies before %s", p.name, kmsg.NameForKey(r.Key))
 		p.w.events.add(eventDeath, 1)
+		p.w.history.addDeath(p)
 		p.die()
 		p.net.DownAll()
 	}
@@ -113,7 +121,10 @@ func (p *process) onRequest(r faultnet.Request) bool {
 	if p.w.verbose {
 		p.w.logf("    %s sends %s to node %d", p.name, kmsg.NameForKey(r.Key), r.Node)
 	}
-	if r.Key == int16(kmsg.AddPartitionsToTxn) && p.w.version == 2 && p.w.seesProducers() { // so it is not a repair
+	if p.w.lossy {
+		p.w.history.addRequest(p, r)
+	}
+	if r.Key == int16(kmsg.AddPartitionsToTxn) && p.w.version == 2 && p.w.seesProducers() && !p.w.hasLoss() { // so it is not a repair
 		p.w.events.add(eventWide, 1)
 	}
 	if r.Key == int16(kmsg.WriteTxnMarkers) {
@@ -127,6 +138,7 @@ func (p *process) isDead() bool { return p.ctx.Err() != nil }
 // kill ends the process without another request.
 func (p *process) kill() {
 	p.closing.Do(func() {
+		p.w.history.addDeath(p)
 		p.die()
 		p.net.DownAll()
 		p.nc.Close()
@@ -144,24 +156,45 @@ func (p *process) kill() {
 func (p *process) sawRepair(err error) {
 	p.w.events.add("repair or ErrLostMarker", 1)
 	p.w.logf("%s: %v", p.name, err)
-	if p.w.seesProducers() {
+	p.w.history.addReport(p, err.Error())
+	if p.w.seesProducers() && !p.w.hasLoss() {
 		p.w.Errorf("%s has READ, and suspects a lost marker: %v", p.name, err)
 	}
 }
 
 func (p *process) observe(err error) {
+	if txnsession.IsOutcomeUnknown(err) {
+		p.w.history.addReport(p, err.Error())
+	}
 	if errors.Is(err, txnsession.ErrLostMarker) {
 		p.sawRepair(err)
 	}
 }
 
-func (p *process) OnRetry(r netclient.Retry)       { p.observe(r.Err) }
+func (p *process) OnRetry(r netclient.Retry) {
+	p.observe(r.Err)
+	if isSignOfOutage(r.Err) {
+		p.w.history.addSign(p, r.Key)
+	}
+}
+
+func isSignOfOutage(err error) bool {
+	code, isCode := errors.AsType[*kerr.Error](err)
+	if !isCode {
+		return !errors.Is(err, txnsession.ErrLostMarker)
+	}
+	return slices.Contains([]*kerr.Error{kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.CoordinatorNotAvailable}, code)
+}
+
+func (p *process) OnRelayFailure(f outbox.Failure) { p.observe(f.Err) }
 func (p *process) OnLoopFailure(f txnloop.Failure) { p.observe(f.Err) }
 
-func (*process) Level() kgo.LogLevel { return kgo.LogLevelWarn }
+func (*process) Level() kgo.LogLevel { return kgo.LogLevelInfo }
 
 func (p *process) Log(level kgo.LogLevel, text string, fields ...any) {
-	if level <= kgo.LogLevelWarn && !p.isDead() {
+	isRoutine := p.w.lossy && (strings.HasPrefix(text, "unable to") || strings.HasPrefix(text, "still waiting")) // in an outage
+	if (level <= kgo.LogLevelWarn && !isRoutine || strings.Contains(text, "marker")) && !p.isDead() {
 		p.w.logf("    %s logs %s %v", p.name, text, fields)
+		p.w.history.addReport(p, fmt.Sprint(text, fields))
 	}
 }

@@ -1,6 +1,8 @@
-package repairtest_test
+package repairsim
 
 import (
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -10,7 +12,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
-// None of these faults leaves a partition without a leader, so none loses a marker.
+// None of these faults leaves a partition without a leader, so none loses a marker: see outage.go for those.
 
 // disturb runs a fault now, or a little later so that it falls into one of the next calls.
 func (w *world) disturb(what string, fault func() error) bool {
@@ -48,24 +50,34 @@ func (w *world) awaitCalm() {
 	}
 }
 
-// leader is a partition that gets the application's markers, and the node that leads it.
+// leader is a partition that gets the application's markers, and the node that leads it, or -1.
 type leader struct {
-	topic           string
-	partition, node int32
+	topicPartition
+
+	node int32
+}
+
+type topicPartition struct {
+	topic     string
+	partition int32
 }
 
 func (w *world) leaders() (all []leader) {
 	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &outputs[0]}, {Topic: &outputs[1]}, {Topic: new(offsetsTopic)}}
+	for _, topic := range append(w.logs(), outputs[0], outputs[1], offsetsTopic) {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
+	}
 	resp, err := req.RequestWith(w.ctx(), w.admin)
 	require.NoError(w, err)
+	slices.SortFunc(resp.Topics, func(a, b kmsg.MetadataResponseTopic) int { return strings.Compare(*a.Topic, *b.Topic) })
 	for _, rt := range resp.Topics {
+		w.history.nameTopic(rt.TopicID, *rt.Topic)
 		nodes := make([]int32, len(rt.Partitions))
 		for _, rp := range rt.Partitions {
 			nodes[rp.Partition] = rp.Leader
 		}
 		for partition, node := range nodes {
-			all = append(all, leader{*rt.Topic, int32(partition), node})
+			all = append(all, leader{topicPartition{*rt.Topic, int32(partition)}, node})
 		}
 	}
 	return all
@@ -74,7 +86,7 @@ func (w *world) leaders() (all []leader) {
 func (w *world) elect(what string, leaders []leader) bool {
 	return w.disturb(what, func() error {
 		for _, l := range leaders {
-			_ = w.cluster.MoveLeader(l.topic, l.partition, l.node) // fails only while a concurrent fault restarts the node
+			_ = w.cluster.MoveLeader(l.topic, l.partition, l.node) // fails only during a concurrent restart or outage
 		}
 		return nil
 	})

@@ -1,4 +1,4 @@
-package repairtest_test
+package repairsim
 
 import (
 	"errors"

@@ -1,4 +1,4 @@
-package repairtest_test
+package repairsim
 
 import (
 	"context"
@@ -27,6 +27,8 @@ const (
 
 	shortTimeout = 40 * time.Second
 	longTimeout  = 15 * time.Minute
+	// outageTimeout is shorter than many outages.
+	outageTimeout = 8 * time.Second
 )
 
 // writer is a transactional ID of the application, and the session that owns it.
@@ -57,6 +59,9 @@ func (w *world) call(wr *writer, what string, fn func(context.Context) error) er
 	if ctx.Err() != nil {
 		w.Fatalf("stall: %s has not returned in %v", what, stallLimit)
 	}
+	if w.lossy { // outages explain errors and delays
+		return err
+	}
 	isZombie, mayTimeOut := slices.Contains(w.zombies, wr), wr.timeout == shortTimeout
 	if txnsession.IsFenced(err) && !isZombie {
 		w.Fatalf("failure: %s is fenced, but nobody has taken it over", wr.id)
@@ -86,6 +91,9 @@ func (w *world) start(wr *writer) bool {
 		wr.proc = w.newProcess(false)
 	}
 	wr.timeout, wr.txn, wr.waited = pick(w, shortTimeout, longTimeout, longTimeout), nil, 0
+	if w.lossy && w.oneIn(2) {
+		wr.timeout = outageTimeout
+	}
 	if wr.proc.blind {
 		wr.timeout = longTimeout
 	}
@@ -148,6 +156,22 @@ func (w *world) produce() bool {
 	return true
 }
 
+func (w *world) produceAsync() bool {
+	if wr := pick(w, w.writers...); w.begin(wr) {
+		w.buffer(wr)
+	}
+	return true
+}
+
+// buffer leaves the records' errors to Commit.
+func (w *world) buffer(wr *writer) {
+	records, proc := w.newRecords(wr.txn), wr.proc
+	w.logf("%s in %s: Produce %s", wr.id, wr.proc.name, describe(records))
+	for _, r := range records {
+		wr.producer.Produce(proc.ctx, r, func(_ *kgo.Record, err error) { proc.observe(err) })
+	}
+}
+
 func (w *world) write(wr *writer) bool {
 	records := w.newRecords(wr.txn)
 	return w.work(wr, "ProduceSync "+describe(records), func(ctx context.Context) error {
@@ -168,8 +192,12 @@ func (w *world) sendOffsets() bool {
 func (w *world) send(wr *writer, at place, offset int64) bool {
 	wr.txn.offsets[at] = offset
 	return w.work(wr, fmt.Sprint("SendOffsets ", at, " ", offset), func(ctx context.Context) error {
-		return wr.producer.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{consumed: {at.slot: {Epoch: -1, Offset: offset}}}, txnsession.Unfenced(at.group))
+		return wr.producer.SendOffsets(ctx, offsetAt(at, offset), txnsession.Unfenced(at.group))
 	})
+}
+
+func offsetAt(at place, offset int64) map[string]map[int32]kgo.EpochOffset {
+	return map[string]map[int32]kgo.EpochOffset{consumed: {at.slot: {Epoch: -1, Offset: offset}}}
 }
 
 func (w *world) transact() bool {
@@ -317,6 +345,14 @@ func (w *world) failToTakeOver() bool {
 	require.Error(w, p.Initialize(ctx))
 	require.NoError(w, p.Close(w.ctx()))
 	return true
+}
+
+func (w *world) zombieWrites() bool {
+	zombie := pickIf(w, w.zombies, (*writer).isOpen)
+	if zombie != nil {
+		w.write(zombie)
+	}
+	return zombie != nil
 }
 
 func (w *world) zombieCommits() bool {

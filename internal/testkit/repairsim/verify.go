@@ -1,4 +1,4 @@
-package repairtest_test
+package repairsim
 
 import (
 	"fmt"
@@ -31,8 +31,9 @@ type place struct {
 
 // txn is what a transaction has tried to write.
 type txn struct {
-	id      string
+	id      string // or the prefix of a pool's IDs
 	values  []string
+	to      []topicPartition // of the values
 	offsets map[place]int64
 	outcome outcome
 }
@@ -50,11 +51,15 @@ func (w *world) next() int64 {
 
 func (w *world) newRecord(t *txn, topic string, partition int32) *kgo.Record {
 	value := fmt.Sprint("v", w.next())
-	t.values = append(t.values, value)
+	t.values, t.to = append(t.values, value), append(t.to, topicPartition{topic, partition})
 	return &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)}
 }
 
 func (w *world) newRecords(t *txn) (records []*kgo.Record) {
+	if w.lossy && len(t.to) > 0 && w.oneIn(2) { // a leader that has lost the transaction's marker accepts this one
+		again := pick(w, t.to...)
+		return append(records, w.newRecord(t, again.topic, again.partition))
+	}
 	for range pick(w, 1, 1, 2, 6, 6) {
 		records = append(records, w.newRecord(t, pick(w, outputs[0], outputs[0], outputs[1]), w.rng.Int32N(shortPartition)))
 	}
@@ -69,8 +74,7 @@ func describe(records []*kgo.Record) string {
 	return strings.Join(all, ", ")
 }
 
-// finish requires that every ID can still commit, ends what is open, and compares what consumers see.
-func (w *world) finish() {
+func (w *world) stopFaults() {
 	w.logf("the script is over")
 	w.awaitCalm()
 	for _, p := range w.processes {
@@ -79,6 +83,11 @@ func (w *world) finish() {
 			cut.Remove()
 		}
 	}
+}
+
+// finishHealthy requires that every ID can still commit, ends what is open, and compares what consumers see.
+func (w *world) finishHealthy() {
+	w.stopFaults()
 	if w.oneIn(2) { // so that a background check sees what the script has left open
 		w.idle(21 * time.Second)
 	}
@@ -86,7 +95,7 @@ func (w *world) finish() {
 		if wr.isOpen() {
 			w.conclude(wr, w.oneIn(2))
 		}
-		w.requireProgress(wr)
+		require.True(w, w.canCommit(wr), "stall: %s cannot commit", wr.id)
 	}
 	if !slices.ContainsFunc(w.members, (*member).isRunning) {
 		w.startMember()
@@ -100,7 +109,7 @@ func (w *world) finish() {
 	for len(w.neighbors) > 0 {
 		w.neighborEnds()
 	}
-	visible := w.settle()
+	visible := w.settle(w.inputs)
 	stored := w.committedOffsets()
 	values, offsets := w.expected(visible, stored)
 	require.ElementsMatch(w, values, visible, "changed data: A is what was committed, B what consumers see")
@@ -108,15 +117,15 @@ func (w *world) finish() {
 	w.events.add(eventLoopOutput, len(w.inputs))
 }
 
-// requireProgress commits one more transaction. It allows an attempt each for a failed session, and for
+// canCommit commits one more transaction. It allows an attempt each for a failed session, and for
 // ErrLostMarker in a topic and in a group.
-func (w *world) requireProgress(wr *writer) {
+func (w *world) canCommit(wr *writer) bool {
 	for range 4 {
 		if w.begin(wr) && w.write(wr) && (!w.offsets || w.send(wr, place{groups[0], w.newSlot()}, w.next())) && w.end(wr, true) {
-			return
+			return true
 		}
 	}
-	w.Fatalf("stall: %s cannot commit", wr.id)
+	return false
 }
 
 func (w *world) transactions(states ...string) []string {
@@ -125,9 +134,9 @@ func (w *world) transactions(states ...string) []string {
 	return listed.TransactionalIDs()
 }
 
-// settle waits until the loop is done and its dead members' transactions are over, and returns what
+// settle waits until the loop has copied inputs and its dead members' transactions are over, and returns what
 // consumers see.
-func (w *world) settle() (visible []string) {
+func (w *world) settle(inputs []string) (visible []string) {
 	for deadline := time.Now().Add(5 * time.Minute); time.Now().Before(deadline); w.idle(20 * time.Second) {
 		if len(w.transactions("Ongoing", "PrepareCommit", "PrepareAbort")) > 0 {
 			continue
@@ -138,12 +147,12 @@ func (w *world) settle() (visible []string) {
 			require.NoError(w, err)
 			visible = append(visible, testkit.Values(records)...)
 		}
-		if !slices.ContainsFunc(w.inputs, func(value string) bool { return !slices.Contains(visible, value) }) {
+		if !slices.ContainsFunc(inputs, func(value string) bool { return !slices.Contains(visible, value) }) {
 			return visible
 		}
 	}
 	require.Empty(w, w.transactions("Ongoing", "PrepareCommit", "PrepareAbort"), "stall: transactions stay open")
-	require.Subset(w, visible, w.inputs, "stall: the loop's output is incomplete")
+	require.Subset(w, visible, inputs, "stall: the loop's output is incomplete")
 	return visible
 }
 

@@ -1,0 +1,172 @@
+package repairsim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/markerloss"
+)
+
+// documentedCase is a section of docs/reference/marker-repair.md, and the steps that it describes. A condition
+// uses only what the cluster and the processes did, never the repair's own state.
+type documentedCase struct {
+	heading string
+	holds   func(*story) bool
+}
+
+var documentedCases = []documentedCase{
+	{"The next owner of the ID does not repair markers", func(s *story) bool { return s.owner == ownerNeighbor }},
+	{"The coordinator has forgotten the outcome", (*story).isForgotten},
+	{"A commit stays unresolved", (*story).isUnresolved},
+	{"A successor cannot see whose transaction is open", (*story).isHiddenFromSuccessor},
+	{"Either of two transactions may be open", (*story).isAmbiguous},
+	{"A successor does not see pending offsets", (*story).hasUnseenOffsets},
+	{"The writer is gone", (*story).isAbandoned},
+	{"The empty transaction is interrupted", (*story).isInterrupted},
+	{"The next transaction already includes the partition", (*story).isNoticedTooLate},
+	{"The client does not notice the outage", (*story).isUnnoticed},
+	{"A successor repeats the wrong commit", (*story).isWronglyRepeated},
+}
+
+// Cases returns the headings of the cases that a seed may name.
+func Cases() (headings []string) {
+	for _, c := range documentedCases {
+		headings = append(headings, c.heading)
+	}
+	return headings
+}
+
+// caseOf returns the case that explains why l has stayed open or got the wrong marker, or "". If the ID has written
+// behind an earlier transaction that was open, the leader takes both for one, and the case of either counts.
+func (w *world) caseOf(l markerloss.Loss) string {
+	for _, merged := range w.losses() {
+		if merged.ProducerID != l.ProducerID || merged.Topic != l.Topic || merged.Partition != l.Partition || merged.Decider != l.Decider {
+			continue
+		}
+		s := w.storyOf(merged)
+		for _, c := range documentedCases {
+			if c.holds(s) {
+				return c.heading
+			}
+		}
+	}
+	return ""
+}
+
+// isErased reports whether the coordinator no longer had A's outcome at the last takeover, or before TV2, could
+// not show that it is A's.
+func (s *story) isErased() bool {
+	last := event{at: s.until}
+	for _, r := range s.after {
+		if r.isTakeover() && r.proc != nil {
+			last = r.event
+		}
+	}
+	return !s.tv2() && !s.Lost.Commit || s.has(func(r request) bool {
+		isLaterWork := r.key != kmsg.InitProducerID && (r.epoch > s.ProducerEpoch || !s.tv2() && r.key != kmsg.EndTxn)
+		isOtherInit := r.key == kmsg.InitProducerID && (r.proc != last.proc || !r.isTakeover())
+		return !r.at.Before(s.Lost.At) && r.at.Before(last.at) && (isLaterWork || isOtherInit)
+	})
+}
+
+func (s *story) isForgotten() bool {
+	isReported := s.wasReported("outcome is unknown") || s.wasReported("verdict unknown")
+	return s.IsOpen() && s.hasSuccessor() && s.isErased() && isReported
+}
+
+func (s *story) isUnresolved() bool {
+	isSentLate := s.has(func(r request) bool {
+		return r.key == kmsg.EndTxn && r.isCommit && r.epoch == s.ProducerEpoch && r.at.After(s.Lost.At)
+	})
+	isReported := s.wasLogged("it is not known whether") || s.wasReported("verdict unknown") || s.wasReported("a transaction stays open")
+	return !s.tv2() && !s.Lost.Commit && isSentLate && isReported && (s.IsOpen() || !s.canRead)
+}
+
+func (s *story) isHiddenFromSuccessor() bool {
+	return !s.canRead && s.hasSuccessor() && s.wasReported("a transaction stays open")
+}
+
+func (s *story) isAmbiguous() bool {
+	hasOtherOutcome := slices.ContainsFunc(s.requests, func(r request) bool {
+		isBeforeDecision := r.id == s.write.id && r.proc == s.write.proc && r.at.Before(s.until)
+		mayBeAborted := s.Lost.Commit && r.epoch > s.ProducerEpoch // by the coordinator
+		return isBeforeDecision && (r.key == kmsg.EndTxn && r.isCommit != s.Lost.Commit || mayBeAborted)
+	})
+	return !s.canRead && hasOtherOutcome && s.wasReported("a transaction stays open")
+}
+
+func (s *story) hasUnseenOffsets() bool {
+	isElsewhere := func(r request) bool {
+		isShared := func(at place) bool { return slices.Contains(s.write.offsets, at) }
+		return r.key == kmsg.TxnOffsetCommit && s.names(r) && r.at.After(s.Lost.At) && !slices.ContainsFunc(r.offsets, isShared)
+	}
+	return s.isGroup() && !s.canRead && s.hasSuccessor() && s.has(isElsewhere)
+}
+
+func (s *story) isAbandoned() bool {
+	// writes reports whether a process has written where it would have looked for A.
+	writes := func(p *process) bool {
+		return slices.ContainsFunc(s.requests, func(r request) bool {
+			isThere := slices.ContainsFunc(r.to, func(p topicPartition) bool { return p == s.at || p.topic == s.Topic && !s.isGroup() })
+			return r.proc == p && r.isWrite() && isThere && (s.isLoop() || r.id == s.write.id && r.at.After(s.Lost.At))
+		})
+	}
+	if !s.IsOpen() || !s.hasDied(s.write.proc) && !s.hasSuccessor() {
+		return false
+	}
+	if s.isLoop() { // any running member may be the one that looks after the ID
+		return !s.isGroup() && slices.ContainsFunc(s.w.members, func(m *member) bool { return m.isRunning() && !writes(m.process) })
+	}
+	return !slices.ContainsFunc(s.w.processes, func(p *process) bool { return p != s.write.proc && !s.hasDied(p) && writes(p) })
+}
+
+func (s *story) isInterrupted() bool {
+	add, isJoined := s.joining()
+	if !isJoined || add.isWrite() || !s.Lost.Commit || s.IsOpen() {
+		return false
+	}
+	isEmpty := !s.has(func(r request) bool {
+		return r.at.After(add.at) && r.proc == add.proc && (r.isWrite() || r.key == kmsg.EndTxn && !r.isCommit)
+	})
+	return isEmpty && (!s.canRead || !s.w.alter || !s.tv2())
+}
+
+// blindJoin returns the first request that has added the partition to a later transaction, if its process had no
+// reason to check for A's marker first.
+func (s *story) blindJoin() (request, bool) {
+	end, isTimely := s.timelyEnd()
+	joined, isJoined := s.find(func(r request) bool {
+		isRejected := r.isWrite() && slices.Contains(r.offline, s.at)
+		return s.names(r) && r.at.After(end.at) && !isRejected
+	})
+	// The first background check sees a partition's leader epoch. For a group, ktxn may forget A after the last one.
+	const firstCheck, lastCheck = 16 * time.Second, 20 * time.Second
+	checkAt := joined.at
+	if s.isGroup() && checkAt.Sub(end.at) > lastCheck {
+		checkAt = end.at.Add(lastCheck)
+	}
+	isBlind := !s.hadSign(checkAt) && (s.isGroup() || joined.at.Sub(s.Lost.At) < firstCheck)
+	isMerged := !s.IsOpen() || s.wasReported("verdict unknown") // B may have lost its marker too
+	return joined, isTimely && isJoined && joined.proc == s.write.proc && isBlind && isMerged
+}
+
+func (s *story) isUnnoticed() bool {
+	_, isBlind := s.blindJoin()
+	return isBlind
+}
+
+func (s *story) isNoticedTooLate() bool {
+	joined, isBlind := s.blindJoin()
+	isAdded := isBlind && !joined.isWrite() && s.hadSign(s.until)
+	first := slices.IndexFunc(s.signs, func(e event) bool { return e.proc == s.write.proc && e.at.After(s.write.at) })
+	mayHaveSentOffsets := s.isGroup() && !s.IsOpen() && first >= 0 && s.signs[first].text == kmsg.TxnOffsetCommit.Name()
+	return s.Lost.Commit && (isAdded || mayHaveSentOffsets)
+}
+
+func (s *story) isWronglyRepeated() bool {
+	isRepeated := s.Decider.Commit && (s.wasReported("repeated a transaction marker") || s.wasReported("repaired a transaction marker"))
+	cannotTell := !s.tv2() || s.isLoop() && !s.canRead
+	return isRepeated && cannotTell && s.hasSuccessor()
+}
