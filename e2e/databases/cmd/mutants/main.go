@@ -1,4 +1,4 @@
-// Command mutants breaks each rule of the outbox and the inbox in turn, and fails unless the rule's test does.
+// Command mutants breaks each rule of the outbox, the inbox and the marker repair in turn, and fails unless the rule's test does.
 //
 //	go run ./cmd/mutants [-v] [regexp]
 //
@@ -80,7 +80,9 @@ func test(ctx context.Context, m mutant.Mutant, dir string) (output []byte, _ er
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-run", m.Test, m.Package)
-	cmd.Dir = filepath.Join(root, "e2e", "databases")
+	if cmd.Dir = root; !m.InRoot {
+		cmd.Dir = filepath.Join(root, "e2e", "databases")
+	}
 	cmd.Env = append(os.Environ(), "CI=true") // a missing database must not look like a surviving mutant
 	output, err = cmd.CombinedOutput()
 	switch {

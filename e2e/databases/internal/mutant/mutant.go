@@ -1,4 +1,4 @@
-// Package mutant breaks one rule of the outbox or the inbox at a time, to show that a test notices.
+// Package mutant breaks one rule of the outbox, the inbox or the marker repair at a time, to show that a test notices.
 //
 // A mutant is a change to the text of the library, which the go command applies with -overlay. So the
 // library needs no switch that turns a rule off, and the checkout is not modified.
@@ -21,6 +21,8 @@ type Mutant struct {
 	Edits []Edit
 	// Package is relative to e2e/databases, such as "./relaytest". Test is a pattern for go test's -run.
 	Package, Test string
+	// InRoot makes Package relative to the repository's root instead.
+	InRoot bool
 }
 
 // Edit replaces text that occurs exactly once in a file.
