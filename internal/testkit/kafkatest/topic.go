@@ -12,10 +12,27 @@ import (
 // CreateTopic creates a topic with up to three replicas. It returns when all running
 // nodes know the leaders of the partitions.
 func (c *Cluster) CreateTopic(ctx context.Context, name string, partitions int) error {
-	req := kmsg.NewPtrCreateTopicsRequest()
-	req.TimeoutMillis = 4000
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = name, int32(partitions), int16(c.spec.replicas())
+	return c.createTopic(ctx, t, partitions)
+}
+
+// CreateUnreplicatedTopic is like CreateTopic, but the only replica of partition i is on nodes[i].
+// The partition has no leader while that node is down.
+func (c *Cluster) CreateUnreplicatedTopic(ctx context.Context, name string, nodes ...int) error {
+	t := kmsg.NewCreateTopicsRequestTopic()
+	t.Topic, t.NumPartitions, t.ReplicationFactor = name, -1, -1
+	for i, node := range nodes {
+		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: []int32{int32(node)}})
+	}
+	t.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: kmsg.StringPtr("1")}}
+	return c.createTopic(ctx, t, len(nodes))
+}
+
+func (c *Cluster) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, partitions int) error {
+	name := t.Topic
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.TimeoutMillis = 4000
 	req.Topics = append(req.Topics, t)
 	var rejected error
 	tries := 0
