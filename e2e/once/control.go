@@ -28,6 +28,8 @@ type job struct {
 	Concurrency int
 	Gaps        bool
 	Bursts      bool
+	// HandlerTimeout determines the loop's transaction timeout.
+	HandlerTimeout time.Duration
 }
 
 // point is a place in a transaction where a worker can halt. Without a claim log, nothing happens
@@ -44,6 +46,8 @@ const (
 	// inTransaction is where a loop has written its output and its offsets or its claim. With
 	// concurrent calls, it may have written only some of its output.
 	inTransaction point = "with an open transaction"
+	// betweenWrites is where a loop has written to a partition on the victim, and has another record for it.
+	betweenWrites point = "between two writes to a partition"
 	// inOutage does not halt the worker. A loop's handler fails while it is in effect.
 	inOutage point = "in an outage"
 )
@@ -55,6 +59,7 @@ type event struct {
 	Delivery   int32  // the highest delivery count in a transaction
 	Overlap    int    // the most handler calls that have run concurrently
 	HaltedWith string // the value of a record that the worker holds
+	ProducerID *int64 // of the transaction in which the worker is about to halt
 	Warning    string // a library warning, without its key-value pairs
 	Log        string
 }

@@ -14,6 +14,8 @@
 // [Config.Released] mixes two versions of txnloop in the group. [Config.CutNodeEvery] has a proxy
 // hold a node's traffic and deliver it late, and [Config.Bursts] adds phases with a backlog. With
 // [Config.Gaps], results are committed past keys that fail for long stretches.
+// [Config.NodeKills] kills only nodes, some for longer than the transaction timeout, and
+// [Config.Unreplicated] makes Kafka lose the markers of the transactions that time out.
 //
 // The workers are copies of the running program, so main or TestMain must begin with:
 //

@@ -23,9 +23,10 @@ import (
 const (
 	// retryFor is much shorter than an outage, which still must not cause dead letters.
 	retryFor = time.Second
-	// loopTransactionTimeout follows from txnloop's defaults.
-	loopTransactionTimeout = 40*time.Second + defaultCommitEvery
-	defaultCommitEvery     = 100 * time.Millisecond
+	// These are txnloop's defaults, and what it adds to both for its transaction timeout.
+	defaultHandlerTimeout = 30 * time.Second
+	defaultCommitEvery    = 100 * time.Millisecond
+	timeoutMargin         = 10 * time.Second
 	// burstRecords is the size of a transaction with [Config.Bursts]. That many keys usually cover
 	// all output partitions.
 	burstRecords = 25
@@ -35,11 +36,18 @@ const (
 	minCallTime, maxCallTime = time.Millisecond, 10 * time.Millisecond
 )
 
+func (c Config) handlerTimeout() time.Duration {
+	if c.NodeKills > 0 {
+		return 5 * time.Second // the long outages must outlast the transaction timeout
+	}
+	return defaultHandlerTimeout
+}
+
 func (c Config) transactionTimeout() time.Duration {
 	if c.Bursts > 0 {
-		return loopTransactionTimeout - defaultCommitEvery
+		return c.handlerTimeout() + timeoutMargin
 	}
-	return loopTransactionTimeout
+	return c.handlerTimeout() + timeoutMargin + defaultCommitEvery
 }
 
 var errInjected = errors.New("injected handler failure")
@@ -69,7 +77,7 @@ func runLoop(ctx context.Context, j job, c *control) error {
 		return err
 	}
 	defer nc.Close()
-	opts := append(versionOpts(j), txnloop.DeadLetters(deadTopic), txnloop.RetryFor(retryFor))
+	opts := append(versionOpts(j), txnloop.DeadLetters(deadTopic), txnloop.RetryFor(retryFor), txnloop.HandlerTimeout(j.HandlerTimeout))
 	if j.Bursts {
 		opts = append(opts, txnloop.MaxRecords(burstRecords), txnloop.CommitEvery(0))
 	}
@@ -98,6 +106,12 @@ func (g Group) source() txnloop.Source {
 func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 	w.addRunning(1)
 	defer w.addRunning(-1)
+	if w.control.ordered() == betweenWrites {
+		if late := w.job.lateIndex(recs); late > 0 {
+			return w.copyInTwoWrites(ctx, tx, recs, late)
+		}
+		pause(ctx, 500*time.Millisecond) // the next call gets more records, even if the input only trickles
+	}
 	err := txnloop.Each(w.copyRecord)(ctx, tx, recs)
 	at := w.control.ordered()
 	switch {
@@ -153,7 +167,7 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 		}
 	}
 	if w.job.Gaps && hasFailingKey(n) && areKeysFailing(time.Now()) {
-		tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, nil)
+		tx.Produce(ctx, outputOf(r), nil)
 		w.control.report(event{Counter: failedAtKey, N: 1})
 		return retriable(errFailingKey)
 	}
@@ -161,11 +175,15 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 		tx.Reject(r, errInjected)
 		return nil
 	}
-	tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}, promise)
+	tx.Produce(ctx, outputOf(r), promise)
 	if isPoison(n, w.job.Records) {
 		return w.fail(failedAtPoison)
 	}
 	return nil
+}
+
+func outputOf(r *kgo.Record) *kgo.Record {
+	return &kgo.Record{Topic: outputTopic, Key: r.Key, Value: r.Value}
 }
 
 // written lets a concurrent loop, which cannot enlist a participant, halt with an open transaction:

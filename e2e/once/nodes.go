@@ -17,7 +17,7 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 	defer cancel()
 	began := time.Now()
 	for round := 0; pause(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
-		if err := r.disturbNode(ctx, round); err != nil {
+		if err := r.disturbNode(ctx, round, false); err != nil {
 			return err
 		}
 	}
@@ -25,7 +25,7 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 }
 
 // killNodes kills a node Config.NodeKills times, each time right after a commit, whose markers may
-// not be written yet.
+// not be written yet. Every third outage is longer than the transaction timeout.
 func (r *run) killNodes(ctx context.Context) error {
 	began := time.Now()
 	for round := range r.cfg.NodeKills {
@@ -39,7 +39,13 @@ func (r *run) killNodes(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if err := r.disturbNode(ctx, round); err != nil {
+		var err error
+		if isLong := (round+1)%longOutageEvery == 0; isLong && r.cfg.Unreplicated {
+			err = r.killBetweenWrites(ctx)
+		} else {
+			err = r.disturbNode(ctx, round, isLong)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -47,23 +53,46 @@ func (r *run) killNodes(ctx context.Context) error {
 	return nil
 }
 
-// disturbNode restarts a node. It leads nothing then, so it gets a partition and a coordinator from
-// nodes that keep running.
-func (r *run) disturbNode(ctx context.Context, round int) error {
+// disturbNode kills a node and restarts it, after the transaction timeout if isLong is set.
+func (r *run) disturbNode(ctx context.Context, round int, isLong bool) error {
 	defer r.beginNodeFault()()
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	defer cancel()
 	node := 1 + round%r.c.Spec().Nodes
+	if r.cfg.Unreplicated {
+		node = victim
+	}
+	if err := r.killNode(node); err != nil {
+		return err
+	}
+	if isLong {
+		r.stayDown(ctx)
+	}
+	if err := r.restartNode(ctx, node); err != nil || r.c.Spec().Nodes == 1 || r.cfg.Unreplicated {
+		return err
+	}
+	return r.moveLeadersTo(ctx, node, round)
+}
+
+func (r *run) killNode(node int) error {
 	r.cfg.Log("node %d is killed", node)
 	r.add(nodeKills, 1)
+	return r.c.Kill(node)
+}
+
+func (r *run) restartNode(ctx context.Context, node int) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
 	if err := r.c.Restart(ctx, node); err != nil {
 		return err
 	}
 	r.cfg.Log("node %d is back up", node)
-	if r.c.Spec().Nodes == 1 {
-		return nil
-	}
+	return nil
+}
 
+// moveLeadersTo gives a restarted node, which leads nothing, a partition and a coordinator from nodes that
+// keep running.
+func (r *run) moveLeadersTo(ctx context.Context, node, round int) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
 	topic := []string{claimTopic, inputTopic, outputTopic, inputTopic}[round%4]
 	if topic == claimTopic && !r.cfg.hasClaimLog() {
 		topic = outputTopic

@@ -34,8 +34,13 @@ type Config struct {
 	// KillNodeEvery is the interval between node kills. If it is 0, no node is killed.
 	KillNodeEvery time.Duration
 	// NodeKills, if set, makes node kills the only fault, and keeps the input flowing until there have
-	// been that many. It requires Loop and KillNodeEvery.
+	// been that many. Every third outage is longer than the transaction timeout, which is lowered to
+	// keep the run short. It requires Loop and KillNodeEvery.
 	NodeKills int
+	// Unreplicated gives each output partition one replica, and aims all kills at one node. In each long
+	// outage, a transaction times out between two writes to a partition of that node. It requires three
+	// nodes and at least three NodeKills, and cannot be combined with Concurrency.
+	Unreplicated bool
 	// CutNodeEvery, if set, is the time from the end of one cut of a node to the next. The input keeps
 	// flowing until there was a short and a long one. It requires Loop and kafkatest.Spec.Proxied.
 	CutNodeEvery time.Duration
@@ -64,6 +69,8 @@ func (c Config) Validate() error {
 		return errors.New("a run without a claim log cannot use txnloop")
 	case c.NodeKills < 0, c.NodeKills > 0 && (c.Loop == "" || c.KillNodeEvery <= 0):
 		return errors.New("a number of node kills must be positive, and requires txnloop and an interval")
+	case c.Unreplicated && (c.NodeKills < longOutageEvery || c.Concurrency > 1):
+		return errors.New("unreplicated output requires at least three node kills, and no concurrent calls")
 	case c.CutNodeEvery < 0 || c.Bursts < 0:
 		return errors.New("the intervals of cuts and bursts must not be negative")
 	case c.Loop == "" && (c.CutNodeEvery > 0 || c.Bursts > 0):
@@ -108,6 +115,9 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	}
 	if cfg.CutNodeEvery > 0 && !c.Spec().Proxied {
 		return Report{}, kafkatest.ErrNoProxy
+	}
+	if cfg.Unreplicated && c.Spec().Nodes < victim {
+		return Report{}, errors.New("unreplicated output requires three nodes")
 	}
 	cfg.Seed = cmp.Or(cfg.Seed, uint64(time.Now().UnixNano()))
 	if cfg.Log == nil {

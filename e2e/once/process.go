@@ -14,12 +14,13 @@ type process struct {
 	child.Worker[event]
 	halted       chan string  // gets the value of a record that the halted worker holds
 	transactions atomic.Int64 // finished, with any outcome
+	producerID   atomic.Int64 // of the last transaction that has halted at betweenWrites
 }
 
 // startWorker starts a new process for worker n. The run fails if the process does.
 func (r *run) startWorker(n int) error {
 	p := &process{halted: make(chan string, 1)}
-	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency, Gaps: r.cfg.Gaps, Bursts: r.cfg.Bursts > 0}
+	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency, Gaps: r.cfg.Gaps, Bursts: r.cfg.Bursts > 0, HandlerTimeout: r.cfg.handlerTimeout()}
 	if r.cfg.isReleased(n) {
 		p.Program, j.Concurrency = r.releasedWorker, 1
 	}
@@ -41,6 +42,8 @@ func (r *run) handleEvent(n int, p *process, e event) {
 	switch {
 	case e.HaltedWith != "":
 		p.halted <- e.HaltedWith
+	case e.ProducerID != nil:
+		p.producerID.Store(*e.ProducerID)
 	case e.Warning != "":
 		r.update(func(p *Report) { p.Warnings[e.Warning]++ })
 	case e.Overlap > 0:

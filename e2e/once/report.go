@@ -40,6 +40,10 @@ const (
 	shortCuts      Counter = "nodes cut off for less than the request timeout"
 	longCuts       Counter = "nodes cut off beyond the request timeout"
 	committedFull  Counter = "full transactions committed from a backlog"
+	// The first needs Config.NodeKills, and the others Config.Unreplicated.
+	longNodeOutages      Counter = "nodes down beyond the transaction timeout"
+	abortedWithoutLeader Counter = "transactions aborted while their partition had no leader"
+	lateWrites           Counter = "records accepted after their transaction timed out"
 	// These need Config.Gaps.
 	failedAtKey       Counter = "calls that failed at a failing key"
 	committedPastGaps Counter = "results visible past a failing key"
@@ -103,6 +107,12 @@ func (r Report) required() []Counter {
 	case !r.Config.NoClaimLog:
 		counters = append(counters, trims, duplicates, suppressed)
 	}
+	if r.Config.NodeKills >= longOutageEvery {
+		counters = append(counters, longNodeOutages)
+	}
+	if r.Config.Unreplicated {
+		counters = append(counters, abortedWithoutLeader, lateWrites)
+	}
 	if r.Config.CutNodeEvery > 0 {
 		counters = append(counters, shortCuts, longCuts)
 		if r.Spec.Nodes > 1 && r.Config.Loop.isConsumerGroup() {
@@ -123,7 +133,7 @@ func (r Report) required() []Counter {
 	}
 	if r.Config.KillNodeEvery > 0 {
 		counters = append(counters, nodeKills)
-		if r.Spec.Nodes > 1 {
+		if r.Spec.Nodes > 1 && !r.Config.Unreplicated {
 			counters = append(counters, leaderMoves, coordinatorMoves)
 		}
 	}

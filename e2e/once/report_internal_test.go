@@ -119,7 +119,7 @@ func TestMixedRunFailsUnlessBothVersionsCommit(t *testing.T) {
 
 func TestRunOfLoopsFailsIfWorkWaitsForTheTransactionTimeout(t *testing.T) {
 	r := loopReport(Eager, func(map[string][]int) {})
-	r.Standstills = []time.Duration{loopTransactionTimeout, sessionTimeout, loopTransactionTimeout}
+	r.Standstills = []time.Duration{r.Config.transactionTimeout(), sessionTimeout, r.Config.transactionTimeout()}
 	require.ErrorContains(t, r.check(), "waited for the transaction timeout")
 }
 
@@ -128,6 +128,17 @@ func TestRunWithCutsAndBurstsFailsIfOneIsMissing(t *testing.T) {
 		r := loopReport(Eager, func(map[string][]int) {})
 		r.Config.CutNodeEvery, r.Config.Bursts = time.Second, time.Second
 		r.Counters[shortCuts], r.Counters[longCuts], r.Counters[registrations], r.Counters[committedFull] = 1, 1, 1, 1
+		require.NoError(t, r.check())
+		r.Counters[f] = 0
+		require.ErrorContains(t, r.check(), "it had no "+string(f))
+	}
+}
+
+func TestRunWithLongOutagesFailsUnlessATransactionWritesAfterItsTimeout(t *testing.T) {
+	for _, f := range []Counter{longNodeOutages, abortedWithoutLeader, lateWrites} {
+		r := loopReport(Eager, func(map[string][]int) {})
+		r.Config.KillNodeEvery, r.Config.NodeKills, r.Config.Unreplicated = time.Second, 3, true
+		r.Counters = map[Counter]int{committed: 1, nodeKills: 3, longNodeOutages: 1, abortedWithoutLeader: 1, lateWrites: 1}
 		require.NoError(t, r.check())
 		r.Counters[f] = 0
 		require.ErrorContains(t, r.check(), "it had no "+string(f))

@@ -128,12 +128,23 @@ func (c Config) groupSettings(version string) map[string]string {
 	return settings
 }
 
+func (r *run) createTopic(ctx context.Context, topic string) error {
+	if topic != outputTopic || !r.cfg.Unreplicated {
+		return r.c.CreateTopic(ctx, topic, r.cfg.partitions())
+	}
+	nodes := make([]int, r.cfg.partitions())
+	for p := range nodes {
+		nodes[p] = outputNode(p)
+	}
+	return r.c.CreateUnreplicatedTopic(ctx, topic, nodes...)
+}
+
 // setUp creates the topics and configures the group.
 func (r *run) setUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for _, topic := range append(r.cfg.outputTopics(), inputTopic) {
-		if err := r.c.CreateTopic(ctx, topic, r.cfg.partitions()); err != nil {
+		if err := r.createTopic(ctx, topic); err != nil {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -released c6012ed3
 //	go run ./e2e/cmd/once -loop cooperative -records 150000 -concurrency 64 -gaps
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -duration 10m -kill-nodes 20s -node-kills 30
+//	go run ./e2e/cmd/once -loop cooperative -records 300000 -duration 10m -kill-nodes 20s -node-kills 30 -nodes 3 -unreplicated
 //	go run ./e2e/cmd/once -loop cooperative -records 300000 -nodes 3 -round-trip 2ms -cut-nodes 20s -bursts 5s
 //
 // It exits with status 1 if verification fails. It needs Java 17 and Maven.
@@ -48,7 +49,8 @@ func command(ctx context.Context, args []string) int {
 	fs.DurationVar(&cfg.Duration, "duration", 5*time.Minute, "time over which the input is produced")
 	fs.IntVar(&cfg.Records, "records", 1_000_000, "number of input records")
 	fs.DurationVar(&cfg.KillNodeEvery, "kill-nodes", 0, "kill a node this often, such as 20s; on three nodes also move leaders and coordinators")
-	fs.IntVar(&cfg.NodeKills, "node-kills", 0, "with -loop and -kill-nodes, spare the workers and run until a node was killed this many times")
+	fs.IntVar(&cfg.NodeKills, "node-kills", 0, "with -loop and -kill-nodes, spare the workers and run until a node was killed this many times; every third outage is longer than the transaction timeout")
+	fs.BoolVar(&cfg.Unreplicated, "unreplicated", false, "with -node-kills and -nodes 3, kill the only replica of output partitions, and let a transaction time out between two writes in each long outage")
 	roundTrip := fs.Duration("round-trip", 0, "network round trip of clients and replicas, such as 2ms")
 	fs.DurationVar(&cfg.CutNodeEvery, "cut-nodes", 0, "with -loop, cut a node off this long after the last cut, such as 20s")
 	fs.DurationVar(&cfg.Bursts, "bursts", 0, "with -loop, use small transactions, and repeatedly withhold the input for this long to build a backlog, such as 5s")
@@ -62,6 +64,9 @@ func command(ctx context.Context, args []string) int {
 		return 2
 	case fs.NArg() > 0:
 		fmt.Fprintln(os.Stderr, "once takes only flags")
+		return 2
+	case cfg.Unreplicated && *nodes < 3:
+		fmt.Fprintln(os.Stderr, "-unreplicated requires -nodes 3")
 		return 2
 	case *roundTrip < 0:
 		fmt.Fprintln(os.Stderr, "the round trip must not be negative")
