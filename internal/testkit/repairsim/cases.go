@@ -58,9 +58,9 @@ func (w *world) caseOf(l markerloss.Loss) string {
 // isErased reports whether the coordinator no longer had A's outcome at the last takeover, or before TV2, could
 // not show that it is A's.
 func (s *story) isErased() bool {
-	last := event{at: s.until}
+	last := event{at: s.until} // a loop's member looks at the ID without a takeover
 	for _, r := range s.after {
-		if r.isTakeover() && r.proc != nil {
+		if r.isTakeover() && r.proc != nil && !s.hasStopped(r.proc) {
 			last = r.event
 		}
 	}
@@ -69,6 +69,10 @@ func (s *story) isErased() bool {
 		isOtherInit := r.key == kmsg.InitProducerID && (r.proc != last.proc || !r.isTakeover())
 		return !r.at.Before(s.Lost.At) && r.at.Before(last.at) && (isLaterWork || isOtherInit)
 	})
+}
+
+func (s *story) hasStopped(p *process) bool {
+	return slices.ContainsFunc(s.w.members, func(m *member) bool { return m.process == p && !m.isRunning() })
 }
 
 func (s *story) isForgotten() bool {
@@ -108,9 +112,12 @@ func (s *story) hasUnseenOffsets() bool {
 func (s *story) isAbandoned() bool {
 	// writes reports whether a process has written where it would have looked for A.
 	writes := func(p *process) bool {
+		hasTakenOver := s.has(func(r request) bool { return r.isTakeover() && r.proc == p })
+		looksAsMember := s.isLoop() && (s.Lost.Commit || !hasTakenOver)
 		return slices.ContainsFunc(s.requests, func(r request) bool {
 			isThere := slices.ContainsFunc(r.to, func(p topicPartition) bool { return p == s.at || p.topic == s.Topic && !s.isGroup() })
-			return r.proc == p && r.isWrite() && isThere && (s.isLoop() || r.id == s.write.id && r.at.After(s.Lost.At))
+			isSuccessors := r.id == s.write.id && r.at.After(s.Lost.At)
+			return r.proc == p && r.isWrite() && isThere && (looksAsMember || isSuccessors)
 		})
 	}
 	if !s.IsOpen() || !s.hasDied(s.write.proc) && !s.hasSuccessor() {
