@@ -284,9 +284,14 @@ func (l *ledger) warnOfLosses() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key, e := range l.markers {
-		if e.loss == lossCertain && !e.warned {
+		// Before TV2, what is pending in a group may be a later transaction's, and an operator would act on the verdict.
+		sharesEpoch := key.IsGroup() && !e.tv2
+		if mayBeOpenOnes := sharesEpoch && e.touched; e.loss == lossCertain && !e.warned && !mayBeOpenOnes {
 			e.warned = true
 			l.markers[key] = e
+			if sharesEpoch {
+				e.verdict = e.unverifiedVerdict()
+			}
 			l.w.tc.Logger().Log(kgo.LogLevelWarn, `Kafka has lost a transaction marker that cannot be repaired now; read_committed consumers wait for it: run "ktxn hanging"`,
 				"transactional_id", l.id, "producer_id", e.ident.ID, "producer_epoch", e.ident.Epoch, "verdict", e.verdict.name(), "in", key.String())
 		}
