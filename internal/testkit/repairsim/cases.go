@@ -98,7 +98,15 @@ func (s *story) isAmbiguous() bool {
 		mayBeAborted := s.Lost.Commit && r.epoch > s.ProducerEpoch // by the coordinator
 		return isBeforeDecision && (r.key == kmsg.EndTxn && r.isCommit != s.Lost.Commit || mayBeAborted)
 	})
-	return !s.canRead && hasOtherOutcome && s.wasReported("a transaction stays open")
+	isListedAlike := s.isGroup() && !s.tv2() && s.wasReported("outcome is unknown") && s.wasReported("verdict unknown")
+	return hasOtherOutcome && (isListedAlike && s.hasUnansweredOffsets() || !s.canRead && s.wasReported("a transaction stays open"))
+}
+
+// hasUnansweredOffsets reports whether a TxnOffsetCommit of A's process has failed before A was decided.
+func (s *story) hasUnansweredOffsets() bool {
+	return slices.ContainsFunc(s.signs, func(e event) bool {
+		return e.proc == s.write.proc && e.text == kmsg.TxnOffsetCommit.Name() && e.at.Before(s.until)
+	})
 }
 
 func (s *story) hasUnseenOffsets() bool {
@@ -140,6 +148,9 @@ func (s *story) isInterrupted() bool {
 	return isEmpty && (!s.canRead || !s.w.alter || !s.tv2())
 }
 
+// The first background check sees a partition's leader epoch. For a group, ktxn may forget A after the last one.
+const firstCheck, lastCheck = 16 * time.Second, 20 * time.Second
+
 // blindJoin returns the first request that has added the partition to a later transaction, if its process had no
 // reason to check for A's marker first.
 func (s *story) blindJoin() (request, bool) {
@@ -148,8 +159,6 @@ func (s *story) blindJoin() (request, bool) {
 		isRejected := r.isWrite() && slices.Contains(r.offline, s.at)
 		return s.names(r) && r.at.After(end.at) && !isRejected
 	})
-	// The first background check sees a partition's leader epoch. For a group, ktxn may forget A after the last one.
-	const firstCheck, lastCheck = 16 * time.Second, 20 * time.Second
 	checkAt := joined.at
 	if s.isGroup() && checkAt.Sub(end.at) > lastCheck {
 		checkAt = end.at.Add(lastCheck)
@@ -161,7 +170,9 @@ func (s *story) blindJoin() (request, bool) {
 
 func (s *story) isUnnoticed() bool {
 	_, isBlind := s.blindJoin()
-	return isBlind
+	end, isTimely := s.timelyEnd()
+	isGroupUnchecked := s.isGroup() && s.IsOpen() && isTimely && !s.hadSign(end.at.Add(lastCheck))
+	return isBlind || isGroupUnchecked
 }
 
 func (s *story) isNoticedTooLate() bool {
