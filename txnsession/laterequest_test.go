@@ -3,6 +3,7 @@ package txnsession_test
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -79,7 +80,10 @@ func TestInitializeAbortsWhatALateRequestHasOpened(t *testing.T) {
 // The session has not seen the late request's transaction, so its abort looks like a successor's.
 func TestTimeoutOfWhatALateRequestHasOpenedIsNoFence(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
-		s, _ := k.endThenReopen(transactionEnds["commit without a response"])
+		s, _ := k.endThenReopen(func(k *kit, s *txnsession.Session) []string {
+			defer synctest.Wait() // an EndTxn that is still on its way would commit the late request's transaction
+			return transactionEnds["commit without a response"](k, s)
+		})
 		idleFor(2 * time.Minute)
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.True(t, txnsession.IsFatal(s.Err()) && !txnsession.IsFenced(s.Err()), "%v", s.Err())
