@@ -36,7 +36,7 @@ func (k *kit) commitEmpty(s *txnsession.Session) {
 }
 
 func TestBeginDoesNotWaitForTheVersionBeforeTV2(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s := k.warm()
 		for range 20 {
 			k.commitEmpty(s)
@@ -77,7 +77,7 @@ func TestBeginNoticesAnUpgrade(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				old := k.rewrite(kmsg.ApiVersions, forever, func(_ kmsg.Request, r kmsg.Response) {
 					r.(*kmsg.ApiVersionsResponse).FinalizedFeatures = nil
 				})

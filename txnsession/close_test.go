@@ -70,31 +70,32 @@ func TestCloseInEveryState(t *testing.T) {
 	} {
 		t.Run(c.state.String()+" "+c.how, func(t *testing.T) {
 			t.Parallel()
-			dead := newKit(t)
-			s := c.reach(t, dead)
-			require.Equal(t, c.state, s.State())
-			sent := dead.Requests(kmsg.EndTxn)
-			dead.Net.DownAll()
-			began := time.Now()
-			var both sync.WaitGroup
-			for range 2 {
-				both.Go(func() { _ = s.Close(dead.Within(500 * time.Millisecond)) })
-			}
-			both.Wait()
-			require.Less(t, time.Since(began), 5*time.Second, "Close is bounded by its context")
-			require.Equal(t, txnsession.StateClosed, s.State())
-			require.Equal(t, sent, dead.Requests(kmsg.EndTxn))
-			require.ErrorIs(t, s.Begin(dead.Ctx()), txnsession.ErrClosed)
-
-			alive := newKit(t)
-			s = c.reach(t, alive)
-			sent = alive.Requests(kmsg.EndTxn)
-			alive.Net.Reset()
-			require.NoError(t, s.Close(alive.Ctx()))
-			require.Equal(t, c.aborts, alive.Requests(kmsg.EndTxn) > sent)
-			if c.state == txnsession.StatePrepared {
-				require.Equal(t, "Ongoing", alive.describe("id").State, "the transaction is left as it is")
-			}
+			onTV2(t, func(t *testing.T, dead *kit) {
+				s := c.reach(t, dead)
+				require.Equal(t, c.state, s.State())
+				sent := dead.Requests(kmsg.EndTxn)
+				dead.Net.DownAll()
+				began := time.Now()
+				var both sync.WaitGroup
+				for range 2 {
+					both.Go(func() { _ = s.Close(dead.Within(500 * time.Millisecond)) })
+				}
+				both.Wait()
+				require.Less(t, time.Since(began), 5*time.Second, "Close is bounded by its context")
+				require.Equal(t, txnsession.StateClosed, s.State())
+				require.Equal(t, sent, dead.Requests(kmsg.EndTxn))
+				require.ErrorIs(t, s.Begin(dead.Ctx()), txnsession.ErrClosed)
+			})
+			onTV2(t, func(t *testing.T, alive *kit) {
+				s := c.reach(t, alive)
+				sent := alive.Requests(kmsg.EndTxn)
+				alive.Net.Reset()
+				require.NoError(t, s.Close(alive.Ctx()))
+				require.Equal(t, c.aborts, alive.Requests(kmsg.EndTxn) > sent)
+				if c.state == txnsession.StatePrepared {
+					require.Equal(t, "Ongoing", alive.describe("id").State, "the transaction is left as it is")
+				}
+			})
 		})
 	}
 }
@@ -122,52 +123,55 @@ func underWay(t *testing.T, k *kit, key kmsg.Key, call func(context.Context) err
 // Where there is nothing to wait for, a context that has ended is no error.
 func TestCloseWithNothingToWaitFor(t *testing.T) {
 	t.Parallel()
-	k := newKit(t)
-	for range 20 { // chance must not decide
-		for name, s := range map[string]*txnsession.Session{
-			"uninitialized": k.session("new"), "ready": k.ready("ready"), "without work": k.begun("begun"),
-			"resumed": k.resume(txnsession.PreparedTxn{TransactionalID: "resumed", ProducerID: 1, TransactionVersion: 2}),
-		} {
-			require.NoError(t, s.Close(ended()), name)
-			require.NoError(t, s.Close(ended()), "%s, again", name)
+	onTV2(t, func(t *testing.T, k *kit) {
+		for range 20 { // chance must not decide
+			for name, s := range map[string]*txnsession.Session{
+				"uninitialized": k.session("new"), "ready": k.ready("ready"), "without work": k.begun("begun"),
+				"resumed": k.resume(txnsession.PreparedTxn{TransactionalID: "resumed", ProducerID: 1, TransactionVersion: 2}),
+			} {
+				require.NoError(t, s.Close(ended()), name)
+				require.NoError(t, s.Close(ended()), "%s, again", name)
+			}
 		}
-	}
+	})
 }
 
 // SIGTERM ends the context of main before its deferred Close(ctx) runs. Without the abort,
 // readers would wait until the transaction times out.
 func TestCloseWithEndedContextAborts(t *testing.T) {
-	k := newKit(t)
-	s, _ := k.open("id", "r")
-	require.NoError(t, s.Close(ended()))
-	require.NotEqual(t, "Ongoing", k.describe("id").State)
-	require.Empty(t, k.committed())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "r")
+		require.NoError(t, s.Close(ended()))
+		require.NotEqual(t, "Ongoing", k.describe("id").State)
+		require.Empty(t, k.committed())
+	})
 }
 
 // Close is not blocked by an unresponsive broker or a participant that ignores its
 // context.
 func TestCloseIsBounded(t *testing.T) {
-	proceed := make(chan struct{})
 	for name, hang := range map[string]func(*kit, *rawWriter){
-		"broker":  func(k *kit, _ *rawWriter) { k.Net.BlackholeAll() },
-		"discard": func(_ *kit, w *rawWriter) { w.discard = func(context.Context) error { <-proceed; return nil } },
-		"settle":  func(_ *kit, w *rawWriter) { w.settle = func(txnsession.Verdict) { <-proceed } },
+		"broker": func(k *kit, _ *rawWriter) { k.Net.BlackholeAll() },
+		"discard": func(k *kit, w *rawWriter) {
+			w.discard = func(context.Context) error { <-k.Context().Done(); return nil }
+		},
+		"settle": func(k *kit, w *rawWriter) { w.settle = func(txnsession.Verdict) { <-k.Context().Done() } },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := newKit(t)
-			for _, ctx := range []context.Context{ended(), k.Within(200 * time.Millisecond)} {
-				s, w := k.open("id", "r")
-				hang(k, w)
-				began := time.Now()
-				require.ErrorIs(t, s.Close(ctx), ctx.Err())
-				require.Less(t, time.Since(began), 8*time.Second)
-				require.Equal(t, txnsession.StateClosed, s.State())
-				k.Net.HealAll()
-			}
+			onTV2(t, func(t *testing.T, k *kit) {
+				for _, ctx := range []context.Context{ended(), k.Within(200 * time.Millisecond)} {
+					s, w := k.open("id", "r")
+					hang(k, w)
+					began := time.Now()
+					require.ErrorIs(t, s.Close(ctx), ctx.Err())
+					require.Less(t, time.Since(began), 8*time.Second)
+					require.Equal(t, txnsession.StateClosed, s.State())
+					k.Net.HealAll()
+				}
+			})
 		})
 	}
-	t.Cleanup(func() { close(proceed) })
 }
 
 // A call that Close interrupts says so.
@@ -187,48 +191,50 @@ func TestCloseInterruptsCalls(t *testing.T) {
 		"Commit": func(k *kit, s *txnsession.Session, _ *rawWriter) error { return s.Commit(k.Ctx()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := tv0Kit(t)
-			s, w := k.open("id", "r")
-			busy := k.Net.Inject(faultnet.Fault{
-				Key: faultnet.Any, Node: faultnet.Any, Times: forever, Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code,
-				Match: func(r faultnet.Request) bool {
-					switch kmsg.Key(r.Key) {
-					case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.EndTxn:
-						return true
-					}
-					return false
-				},
+			onTV0(t, func(t *testing.T, k *kit) {
+				s, w := k.open("id", "r")
+				busy := k.Net.Inject(faultnet.Fault{
+					Key: faultnet.Any, Node: faultnet.Any, Times: forever, Action: faultnet.Answer, Code: kerr.ConcurrentTransactions.Code,
+					Match: func(r faultnet.Request) bool {
+						switch kmsg.Key(r.Key) {
+						case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.EndTxn:
+							return true
+						}
+						return false
+					},
+				})
+				returned := make(chan error, 1)
+				go func() { returned <- call(k, s, w) }()
+				require.NoError(t, busy.WaitHits(k.Ctx(), 2))
+				closed := make(chan error, 1)
+				go func() { closed <- s.Close(k.Ctx()) }()
+				require.ErrorIs(t, <-returned, txnsession.ErrClosed)
+				busy.Remove()
+				require.NoError(t, <-closed)
 			})
-			returned := make(chan error, 1)
-			go func() { returned <- call(k, s, w) }()
-			require.NoError(t, busy.WaitHits(k.Ctx(), 2))
-			closed := make(chan error, 1)
-			go func() { closed <- s.Close(k.Ctx()) }()
-			require.ErrorIs(t, <-returned, txnsession.ErrClosed)
-			busy.Remove()
-			require.NoError(t, <-closed)
 		})
 	}
 }
 
 // A pool must not give a session to the next user that is being closed.
 func TestNotReusableOnceCloseHasBegun(t *testing.T) {
-	k := newKit(t)
-	s, w := k.open("id", "r")
-	require.True(t, s.Reusable())
-	discarding, proceed := make(chan struct{}), make(chan struct{})
-	w.discard = func(context.Context) error {
-		close(discarding)
-		<-proceed
-		return nil
-	}
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close(k.Ctx()) }()
-	<-discarding
-	require.False(t, s.Reusable())
-	close(proceed)
-	require.NoError(t, <-closed)
-	require.False(t, s.Reusable())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r")
+		require.True(t, s.Reusable())
+		discarding, proceed := make(chan struct{}), make(chan struct{})
+		w.discard = func(context.Context) error {
+			close(discarding)
+			<-proceed
+			return nil
+		}
+		closed := make(chan error, 1)
+		go func() { closed <- s.Close(k.Ctx()) }()
+		<-discarding
+		require.False(t, s.Reusable())
+		close(proceed)
+		require.NoError(t, <-closed)
+		require.False(t, s.Reusable())
+	})
 }
 
 // A failed Initialize has not aborted the transaction. Close does, or readers would wait

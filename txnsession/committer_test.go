@@ -145,32 +145,35 @@ func TestCommitterStopsWhenCanceled(t *testing.T) {
 
 // The sequence is read as results are taken, so a caller may leave the loop.
 func TestCommitSeqMayBeLeft(t *testing.T) {
-	k := newKit(t)
-	txns := k.manyPrepared(10)
-	c := k.committer(txnsession.MaxInFlight(2))
-	read := 0
-	for r := range c.CommitSeq(k.Ctx(), func(yield func(txnsession.PreparedTxn) bool) {
-		for _, p := range txns {
-			read++
-			if !yield(p) {
-				return
+	onTV2(t, func(t *testing.T, k *kit) {
+		txns := k.manyPrepared(10)
+		c := k.committer(txnsession.MaxInFlight(2))
+		read := 0
+		for r := range c.CommitSeq(k.Ctx(), func(yield func(txnsession.PreparedTxn) bool) {
+			for _, p := range txns {
+				read++
+				if !yield(p) {
+					return
+				}
 			}
+		}) {
+			require.Equal(t, txnsession.WasCommitted, r.Status)
+			break
 		}
-	}) {
-		require.Equal(t, txnsession.WasCommitted, r.Status)
-		break
-	}
-	require.Less(t, read, 10)
-	require.NoError(t, c.Commit(k.Ctx(), txns).FirstErr())
+		require.Less(t, read, 10)
+		require.NoError(t, c.Commit(k.Ctx(), txns).FirstErr())
+	})
 }
 
 // What was not tried names the call that did not try it.
 func TestNotTriedNamesTheCall(t *testing.T) {
-	c := newKit(t).committer()
-	p := txnsession.PreparedTxn{TransactionalID: "id", ProducerID: 1, TransactionVersion: 2}
-	var e *txnsession.Error
-	require.ErrorAs(t, c.AbortLeftovers(ended(), []txnsession.Leftover{{PreparedTxn: p}}).FirstErr(), &e)
-	require.Equal(t, "abort", e.Op)
-	require.ErrorAs(t, c.Commit(ended(), []txnsession.PreparedTxn{p}).FirstErr(), &e)
-	require.Equal(t, "commit", e.Op)
+	onTV2(t, func(t *testing.T, k *kit) {
+		c := k.committer()
+		p := txnsession.PreparedTxn{TransactionalID: "id", ProducerID: 1, TransactionVersion: 2}
+		var e *txnsession.Error
+		require.ErrorAs(t, c.AbortLeftovers(ended(), []txnsession.Leftover{{PreparedTxn: p}}).FirstErr(), &e)
+		require.Equal(t, "abort", e.Op)
+		require.ErrorAs(t, c.Commit(ended(), []txnsession.PreparedTxn{p}).FirstErr(), &e)
+		require.Equal(t, "commit", e.Op)
+	})
 }

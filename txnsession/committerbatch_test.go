@@ -35,7 +35,7 @@ func (k *kit) commitTogether(txns []txnsession.PreparedTxn) txnsession.CommitRes
 }
 
 func TestCommitterBatchesItsChecksBeforeTV2(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		txns := k.manyPrepared(40)
 		k.Net.Reset()
 		k.nc = k.client()
@@ -57,7 +57,7 @@ func TestCommitterBatchesItsChecksBeforeTV2(t *testing.T) {
 }
 
 func TestCommitterListsThePartitionsProducersOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		txns := k.manyPrepared(40)
 		k.Net.Reset()
 		prepared := time.Now()
@@ -71,7 +71,7 @@ func TestCommitterListsThePartitionsProducersOnce(t *testing.T) {
 func TestOneIDsErrorDoesNotFailItsBatch(t *testing.T) {
 	for code, times := range map[*kerr.Error]int{kerr.TransactionalIDAuthorizationFailed: forever, kerr.CoordinatorLoadInProgress: 3} {
 		t.Run(code.Message, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				txns := k.manyPrepared(10)
 				bad := txns[3].TransactionalID
 				k.Net.Reset()
@@ -109,7 +109,7 @@ func TestCommitterSurvivesFailedBatches(t *testing.T) {
 		"no READ on the topic":    {Key: int16(kmsg.DescribeProducers), Action: faultnet.Answer, Times: 2, Code: kerr.TopicAuthorizationFailed.Code},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				txns := k.manyPrepared(1)
 				fault.Node = faultnet.Any
 				failed := k.Net.Inject(fault)
@@ -129,7 +129,7 @@ func TestBatchedChecksDoNotCommitALaterTransaction(t *testing.T) {
 		sameStart bool
 	}{"later start": {8, false}, "same start": {8, true}, "later start, surveyed": {40, false}, "same start, surveyed": {40, true}} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				others := k.manyPrepared(tc.others)
 				s, _ := k.open("id", "first")
 				stale := txnsession.PreparedTxn{

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // Many goroutines make any calls. One Commit or Abort wins, its equals join it, and
@@ -102,73 +103,77 @@ func (k *kit) preparing(s *txnsession.Session, w *rawWriter) (stop func()) {
 
 // Two Commits that begin before either gets the slot both report success.
 func TestCommitsThatWaitTogether(t *testing.T) {
-	k := newKit(t)
-	s, w := k.open("id", "r")
-	stop := k.preparing(s, w)
-	first, second := queue(k.Ctx(), s.Commit), queue(k.Ctx(), s.Commit)
-	stop()
-	require.NoError(t, <-first)
-	require.NoError(t, <-second)
-	require.Equal(t, 1, k.Requests(kmsg.EndTxn))
-	require.Equal(t, []string{"r"}, k.committed())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r")
+		stop := k.preparing(s, w)
+		first, second := queue(k.Ctx(), s.Commit), queue(k.Ctx(), s.Commit)
+		stop()
+		require.NoError(t, <-first)
+		require.NoError(t, <-second)
+		require.Equal(t, 1, k.Requests(kmsg.EndTxn))
+		require.Equal(t, []string{"r"}, k.committed())
+	})
 }
 
 // Nor may one of them say that nothing was sent while the other's commit is on its way.
 func TestInterruptedCommitsThatWaitTogether(t *testing.T) {
-	k := newKit(t)
-	s, w := k.open("id", "r")
-	stop := k.preparing(s, w)
-	held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)
-	ctx, cancel := context.WithCancel(context.Background())
-	first, second := queue(ctx, s.Commit), queue(ctx, s.Commit)
-	stop()
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
-	cancel()
-	for _, err := range []error{<-first, <-second} {
-		require.ErrorIs(t, err, context.Canceled)
-		require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err), "%v", err)
-	}
-	held.Release()
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.Equal(t, []string{"r"}, k.committed())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r")
+		stop := k.preparing(s, w)
+		held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)
+		ctx, cancel := context.WithCancel(context.Background())
+		first, second := queue(ctx, s.Commit), queue(ctx, s.Commit)
+		stop()
+		require.NoError(t, held.WaitHits(k.Ctx(), 1))
+		cancel()
+		for _, err := range []error{<-first, <-second} {
+			require.ErrorIs(t, err, context.Canceled)
+			require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err), "%v", err)
+		}
+		held.Release()
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, []string{"r"}, k.committed())
+	})
 }
 
 // An Abort that waits behind a commit on its way does not know the commit's outcome.
 func TestAbortThatWaitsBehindACommit(t *testing.T) {
-	k := newKit(t)
-	s, w := k.open("id", "r")
-	stop := k.preparing(s, w)
-	held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)
-	ctx, cancel := context.WithCancel(context.Background())
-	committed, aborted := queue(k.Ctx(), s.Commit), queue(ctx, s.Abort)
-	stop()
-	require.NoError(t, held.WaitHits(k.Ctx(), 1))
-	cancel()
-	err := <-aborted
-	held.Release()
-	require.ErrorIs(t, err, context.Canceled)
-	if <-committed == nil { // else the Abort came first
-		require.False(t, txnsession.IsNotCommitted(err), "%v", err)
-		require.Equal(t, []string{"r"}, k.committed())
-	}
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r")
+		stop := k.preparing(s, w)
+		held := k.inject(kmsg.EndTxn, faultnet.Delay, 1, 0)
+		ctx, cancel := context.WithCancel(context.Background())
+		committed, aborted := queue(k.Ctx(), s.Commit), queue(ctx, s.Abort)
+		stop()
+		require.NoError(t, held.WaitHits(k.Ctx(), 1))
+		cancel()
+		err := <-aborted
+		held.Release()
+		require.ErrorIs(t, err, context.Canceled)
+		if <-committed == nil { // else the Abort came first
+			require.False(t, txnsession.IsNotCommitted(err), "%v", err)
+			require.Equal(t, []string{"r"}, k.committed())
+		}
+	})
 }
 
 // An Abort drops what a participant holds, also where the session knows of no work yet. A
 // Commit that waited behind it must not take that for an empty transaction.
 func TestCommitThatWaitsBehindAnAbort(t *testing.T) {
-	k := newKit(t)
-	s := k.begun("id")
-	w := k.writer(s)
-	_, err := s.Enlist(w, txnsession.PhaseSend)
-	require.NoError(t, err)
-	dropped := false
-	w.discard = func(context.Context) error { dropped = true; return nil }
-	stop := k.preparing(s, w)
-	aborted, committed := queue(k.Ctx(), s.Abort), queue(k.Ctx(), s.Commit)
-	stop()
-	require.NoError(t, <-aborted)
-	err = <-committed
-	require.Equal(t, dropped, errors.Is(err, txnsession.ErrState), "%v", err)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		w := k.writer(s)
+		_, err := s.Enlist(w, txnsession.PhaseSend)
+		require.NoError(t, err)
+		dropped := false
+		w.discard = func(context.Context) error { dropped = true; return nil }
+		stop := k.preparing(s, w)
+		aborted, committed := queue(k.Ctx(), s.Abort), queue(k.Ctx(), s.Commit)
+		stop()
+		require.NoError(t, <-aborted)
+		err = <-committed
+		require.Equal(t, dropped, errors.Is(err, txnsession.ErrState), "%v", err)
+	})
 }
 
 // A Commit that waits while Initialize finds out what became of the one before returns what
@@ -182,26 +187,27 @@ func TestCommitDuringInitialize(t *testing.T) {
 		"aborted":   {faultnet.CutBefore, txnsession.IsNotCommitted},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			s, _ := k.open("id", "r")
-			k.leaveUnresolved(s, c.fault)
-			requested := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
-			initialized := make(chan error, 1)
-			go func() { initialized <- s.Initialize(k.Ctx()) }()
-			require.NoError(t, requested.WaitHits(k.Ctx(), 1))
-			committed := queue(k.Ctx(), s.Commit)
-			requested.Release()
-			require.NoError(t, <-initialized)
-			err := <-committed
-			require.True(t, c.want(err), "%v", err)
-			require.True(t, err == nil || errors.Is(err, txnsession.ErrState), "%v", err)
+			onTV2(t, func(t *testing.T, k *kit) {
+				s, _ := k.open("id", "r")
+				k.leaveUnresolved(s, c.fault)
+				requested := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
+				initialized := make(chan error, 1)
+				go func() { initialized <- s.Initialize(k.Ctx()) }()
+				require.NoError(t, requested.WaitHits(k.Ctx(), 1))
+				committed := queue(k.Ctx(), s.Commit)
+				requested.Release()
+				require.NoError(t, <-initialized)
+				err := <-committed
+				require.True(t, c.want(err), "%v", err)
+				require.True(t, err == nil || errors.Is(err, txnsession.ErrState), "%v", err)
+			})
 		})
 	}
 }
 
 // Outcome may be called while another goroutine prepares or commits.
 func TestOutcomeDuringOtherCalls(t *testing.T) {
-	embedded(t, func(t *testing.T, k *kit) {
+	test := func(t *testing.T, k *kit) {
 		beside := func(s *txnsession.Session, call func()) {
 			ctx, cancel := context.WithCancel(k.Ctx())
 			requested := k.Requests(kmsg.DescribeTransactions)
@@ -225,5 +231,10 @@ func TestOutcomeDuringOtherCalls(t *testing.T) {
 		})
 		r := k.resume(p)
 		beside(r, func() { require.NoError(t, r.Commit(k.Ctx())) })
-	})
+	}
+	for name, version := range map[string]int16{"TV2": 2, "TV0": 0} {
+		t.Run(name, func(t *testing.T) {
+			onRealClock(t, "a goroutine that never pauses would stop the clock of a bubble", test, txntest.TransactionVersion(version))
+		})
+	}
 }

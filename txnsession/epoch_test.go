@@ -1,7 +1,6 @@
 package txnsession_test
 
 import (
-	"context"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -29,33 +28,34 @@ func TestInitializeAtTheLastEpochs(t *testing.T) {
 		{"its abort returned an epoch beyond the last", 32767, 32767, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			k := newKit(t)
-			respond := func(id int64, epoch int16) {
-				k.rewrite(kmsg.InitProducerID, 1, func(_ kmsg.Request, r kmsg.Response) {
-					resp := r.(*kmsg.InitProducerIDResponse)
-					resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, id, epoch
-				})
-			}
-			respond(7, c.held)
-			s := k.ready("id")
-			k.state("id", "CompleteAbort", 7, c.now)
-			respond(8, 0)
-			require.NoError(t, s.Begin(k.Ctx()))
-			if !c.begin {
-				txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
+			onTV2(t, func(t *testing.T, k *kit) {
+				respond := func(id int64, epoch int16) {
+					k.rewrite(kmsg.InitProducerID, 1, func(_ kmsg.Request, r kmsg.Response) {
+						resp := r.(*kmsg.InitProducerIDResponse)
+						resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, id, epoch
+					})
+				}
+				respond(7, c.held)
+				s := k.ready("id")
+				k.state("id", "CompleteAbort", 7, c.now)
+				respond(8, 0)
+				require.NoError(t, s.Begin(k.Ctx()))
+				if !c.begin {
+					txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
+					require.NoError(t, err)
+					txn.Wrote(k.Topic, 0, 0)
+					txn.Fail(kerr.InvalidProducerEpoch)
+					require.Equal(t, txnsession.StateAbortableError, s.State())
+					require.NoError(t, s.Initialize(k.Ctx()))
+				}
+				inits := k.initsOf("id")
+				require.Len(t, inits, 2)
+				req, err := inits[1].Decode()
 				require.NoError(t, err)
-				txn.Wrote(k.Topic, 0, 0)
-				txn.Fail(kerr.InvalidProducerEpoch)
-				require.Equal(t, txnsession.StateAbortableError, s.State())
-				require.NoError(t, s.Initialize(k.Ctx()))
-			}
-			inits := k.initsOf("id")
-			require.Len(t, inits, 2)
-			req, err := inits[1].Decode()
-			require.NoError(t, err)
-			require.Equal(t, int64(7), req.(*kmsg.InitProducerIDRequest).ProducerID)
-			require.Equal(t, c.now, req.(*kmsg.InitProducerIDRequest).ProducerEpoch)
-			require.Equal(t, int64(8), s.ProducerID())
+				require.Equal(t, int64(7), req.(*kmsg.InitProducerIDRequest).ProducerID)
+				require.Equal(t, c.now, req.(*kmsg.InitProducerIDRequest).ProducerEpoch)
+				require.Equal(t, int64(8), s.ProducerID())
+			})
 		})
 	}
 }
@@ -63,56 +63,60 @@ func TestInitializeAtTheLastEpochs(t *testing.T) {
 // Initialize makes the coordinator abort the session's own transaction, which bumps the epoch
 // to the last. From then on every retry would fail with UNKNOWN_SERVER_ERROR.
 func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
-	k := newKit(t)
-	var rejected atomic.Int32
-	k.rewrite(kmsg.InitProducerID, forever, func(req kmsg.Request, r kmsg.Response) {
-		resp := r.(*kmsg.InitProducerIDResponse)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, 8, 0
-		switch req.(*kmsg.InitProducerIDRequest).ProducerEpoch {
-		case -1:
-			resp.ProducerID, resp.ProducerEpoch = 7, 32765
-		case 32765:
-			resp.ErrorCode = kerr.UnknownServerError.Code
-			rejected.Add(1)
-		}
+	onTV2(t, func(t *testing.T, k *kit) {
+		var rejected atomic.Int32
+		k.rewrite(kmsg.InitProducerID, forever, func(req kmsg.Request, r kmsg.Response) {
+			resp := r.(*kmsg.InitProducerIDResponse)
+			resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = 0, 8, 0
+			switch req.(*kmsg.InitProducerIDRequest).ProducerEpoch {
+			case -1:
+				resp.ProducerID, resp.ProducerEpoch = 7, 32765
+			case 32765:
+				resp.ErrorCode = kerr.UnknownServerError.Code
+				rejected.Add(1)
+			}
+		})
+		k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
+			st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+			st.ErrorCode, st.State, st.ProducerID, st.ProducerEpoch = 0, "Ongoing", 7, 32765
+			if rejected.Load() > 0 {
+				st.State, st.ProducerEpoch = "CompleteAbort", 32766
+			}
+		})
+		s := k.ready("id")
+		require.NoError(t, s.Begin(k.Ctx()))
+		txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
+		require.NoError(t, err)
+		txn.Wrote(k.Topic, 0, 0)
+		txn.Fail(kerr.OutOfOrderSequenceNumber)
+		require.NoError(t, s.Initialize(k.Ctx()))
+		require.Equal(t, int64(8), s.ProducerID())
+		require.Equal(t, int32(1), rejected.Load())
 	})
-	k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
-		st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
-		st.ErrorCode, st.State, st.ProducerID, st.ProducerEpoch = 0, "Ongoing", 7, 32765
-		if rejected.Load() > 0 {
-			st.State, st.ProducerEpoch = "CompleteAbort", 32766
-		}
-	})
-	s := k.ready("id")
-	require.NoError(t, s.Begin(k.Ctx()))
-	txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
-	require.NoError(t, err)
-	txn.Wrote(k.Topic, 0, 0)
-	txn.Fail(kerr.OutOfOrderSequenceNumber)
-	require.NoError(t, s.Initialize(k.Ctx()))
-	require.Equal(t, int64(8), s.ProducerID())
-	require.Equal(t, int32(1), rejected.Load())
 }
 
 // Other clients continue at epoch 32767. Kafka before 4.3 cannot end their transaction, and
 // returns UNKNOWN_SERVER_ERROR each time: to a committer, and to a new session of the ID.
 func TestTransactionAtEpoch32767(t *testing.T) {
 	t.Parallel()
-	k := newKit(t)
-	k.state("id", "Ongoing", 7, 32767)
-	k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.UnknownServerError.Code)
-	k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.UnknownServerError.Code)
-	resumed, err := txnsession.Resume(k.client(), "id", 7, 32767)
-	require.NoError(t, err)
-	for name, call := range map[string]func(context.Context) error{
-		"commit": resumed.Commit, "initialize": k.session("id").Initialize,
+	for name, call := range map[string]func(*kit) error{
+		"commit": func(k *kit) error {
+			resumed, err := txnsession.Resume(k.client(), "id", 7, 32767)
+			require.NoError(k, err)
+			return resumed.Commit(k.Ctx())
+		},
+		"initialize": func(k *kit) error { return k.session("id").Initialize(k.Ctx()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			err := call(k.Ctx())
-			require.ErrorIs(t, err, kerr.UnknownServerError)
-			require.ErrorContains(t, err, "32767")
-			require.ErrorContains(t, err, "another transactional ID")
+			onTV2(t, func(t *testing.T, k *kit) {
+				k.state("id", "Ongoing", 7, 32767)
+				k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.UnknownServerError.Code)
+				k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.UnknownServerError.Code)
+				err := call(k)
+				require.ErrorIs(t, err, kerr.UnknownServerError)
+				require.ErrorContains(t, err, "32767")
+				require.ErrorContains(t, err, "another transactional ID")
+			})
 		})
 	}
 }

@@ -17,24 +17,25 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// frozenKit returns a session whose coordinator, node 1, was frozen after its first transaction.
-// Node 2 has the second one, which is open.
-func frozenKit(t *testing.T, version int16) (*kit, *txnsession.Session) {
+// afterFreeze runs a test with a session whose coordinator, node 1, was frozen after its first
+// transaction. Node 2 has the second one, which is open.
+func afterFreeze(t *testing.T, version int16, test func(*testing.T, *kit, *txnsession.Session)) {
 	t.Helper()
-	k := newKit(t, txntest.NumBrokers(3), txntest.TransactionVersion(version))
-	require.NoError(t, k.cluster.MoveCoordinator("id", 1))
-	require.NoError(t, k.cluster.MoveLeader(topic, 0, 2))
-	s := k.ready("id")
-	p, err := producer.New(s, kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.NoError(t, p.ProduceSync(k.Ctx(), kgo.StringRecord("first")).FirstErr())
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.NoError(t, k.cluster.FreezeNode(1))
-	k.turnTo(2)
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.NoError(t, p.ProduceSync(k.Ctx(), kgo.StringRecord("second")).FirstErr())
-	return k, s
+	onTV2(t, func(t *testing.T, k *kit) {
+		require.NoError(t, k.cluster.MoveCoordinator("id", 1))
+		require.NoError(t, k.cluster.MoveLeader(topic, 0, 2))
+		s := k.ready("id")
+		p, err := producer.New(s, kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		require.NoError(t, err)
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, p.ProduceSync(k.Ctx(), kgo.StringRecord("first")).FirstErr())
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, k.cluster.FreezeNode(1))
+		k.turnTo(2)
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, p.ProduceSync(k.Ctx(), kgo.StringRecord("second")).FirstErr())
+		test(t, k, s)
+	}, txntest.NumBrokers(3), txntest.TransactionVersion(version))
 }
 
 // turnTo looks the coordinator up until a broker names node.
@@ -82,18 +83,19 @@ func TestCoordinatorThatWasFrozen(t *testing.T) {
 		} {
 			t.Run(name+", "+how, func(t *testing.T) {
 				t.Parallel()
-				k, s := frozenKit(t, version)
-				require.NoError(t, end(k, s, func() {
-					require.NoError(t, k.cluster.WakeNode(1, -1))
-					k.turnTo(1)
-				}))
-				want := []string{"first", "second"}
-				if how == "abort" {
-					want = want[:1]
-				}
-				records, err := k.cluster.ReadCommitted(k.Ctx(), topic)
-				require.NoError(t, err)
-				require.Equal(t, want, testkit.Values(records))
+				afterFreeze(t, version, func(t *testing.T, k *kit, s *txnsession.Session) {
+					require.NoError(t, end(k, s, func() {
+						require.NoError(t, k.cluster.WakeNode(1, -1))
+						k.turnTo(1)
+					}))
+					want := []string{"first", "second"}
+					if how == "abort" {
+						want = want[:1]
+					}
+					records, err := k.cluster.ReadCommitted(k.Ctx(), topic)
+					require.NoError(t, err)
+					require.Equal(t, want, testkit.Values(records))
+				})
 			})
 		}
 	}
@@ -102,12 +104,13 @@ func TestCoordinatorThatWasFrozen(t *testing.T) {
 // Below Kafka 3.0 only the marker can show whether such a response is true. If the context is
 // canceled before that is found, the outcome is unknown.
 func TestResponseInDoubtAndNoTimeToCheckIt(t *testing.T) {
-	k, s := frozenKit(t, 0)
-	require.NoError(t, k.cluster.WakeNode(1, -1))
-	k.turnTo(1)
-	k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, kerr.UnsupportedVersion.Code)
-	slow := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
-	err := s.Commit(k.until(slow, 1))
-	slow.Remove()
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+	afterFreeze(t, 0, func(t *testing.T, k *kit, s *txnsession.Session) {
+		require.NoError(t, k.cluster.WakeNode(1, -1))
+		k.turnTo(1)
+		k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, kerr.UnsupportedVersion.Code)
+		slow := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
+		err := s.Commit(k.until(slow, 1))
+		slow.Remove()
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+	})
 }

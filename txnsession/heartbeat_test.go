@@ -62,7 +62,7 @@ func TestHeartbeatsEndWithTheTransaction(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s := k.ready("id", heartbeats...)
 				require.Zero(t, k.heartbeatsWithin(time.Minute), "before Begin")
 				require.NoError(t, s.Begin(k.Ctx()))
@@ -109,7 +109,7 @@ func TestResponsesToHeartbeats(t *testing.T) {
 	} {
 		for how, call := range heartbeatCalls {
 			t.Run(c.name+", "+how, func(t *testing.T) {
-				inBubble(t, func(t *testing.T, k *kit) {
+				withHeartbeats(t, func(t *testing.T, k *kit) {
 					rec := k.record()
 					s, _ := k.open("id", "r", heartbeats...)
 					if c.owner != nil {
@@ -138,7 +138,7 @@ func TestResponsesToHeartbeats(t *testing.T) {
 // Begin sends nothing, so a coordinator that knows of no transaction is right until a leader
 // has the first record, which may be on its way for long.
 func TestHeartbeatsBeforeTheFirstRecordArrives(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		none := k.respondToHeartbeats(forever, kerr.InvalidTxnState)
 		s := k.begun("id", heartbeats...)
 		p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
@@ -164,7 +164,7 @@ func TestHeartbeatsBeforeTheFirstRecordArrives(t *testing.T) {
 // A session that sends nothing else learns from its next heartbeat that another one has
 // taken over.
 func TestHeartbeatFindsANewOwner(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", heartbeats...)
 		owner := k.takeOver("id")
 		pass(sessionTimeout / 2)
@@ -176,7 +176,7 @@ func TestHeartbeatFindsANewOwner(t *testing.T) {
 
 // Missed heartbeats do no harm if one arrives before the deadline.
 func TestHookHeartbeatMiss(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		rec := k.record()
 		s, _ := k.open("id", "r", heartbeats...)
 		pass(sessionTimeout / 2) // after the first heartbeat
@@ -208,7 +208,7 @@ func TestHookHeartbeatMiss(t *testing.T) {
 // The coordinator aborts a prepared transaction without heartbeats. So they continue after a
 // deadline that they missed, until the transaction has ended.
 func TestHeartbeatsOfAPreparedTransactionContinue(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", heartbeats...)
 		_, err := s.Prepare(k.Ctx())
 		require.NoError(t, err)
@@ -228,7 +228,7 @@ func TestClusterWithoutHeartbeats(t *testing.T) {
 		"no node":      {txntest.OldNode(0)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				rec := k.record()
 				s := k.ready("id", heartbeats...)
 				for _, value := range []string{"a", "b"} {
@@ -257,7 +257,7 @@ func TestClusterWithoutHeartbeats(t *testing.T) {
 // RequireHeartbeat needs no session timeout: the session sends no heartbeats
 // automatically then.
 func TestRequireHeartbeatAlone(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", txnsession.RequireHeartbeat())
 		require.Zero(t, k.heartbeatsWithin(30*time.Second))
 		require.NoError(t, s.Heartbeat(k.Ctx()))

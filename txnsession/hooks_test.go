@@ -67,29 +67,32 @@ func (r *recorder) Log(_ kgo.LogLevel, msg string, _ ...any) {
 }
 
 func TestHooksFollowTheStates(t *testing.T) {
-	k := newKit(t)
-	rec := k.record()
-	s, w := k.open("id", "r")
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.NoError(t, w.write(0, "x"))
-	w.txn.Fail(kerr.OutOfOrderSequenceNumber)
-	require.NoError(t, s.Abort(k.Ctx()))
-	require.NoError(t, s.Close(k.Ctx()))
-	rec.mu.Lock()
-	defer rec.mu.Unlock()
-	var path []string
-	for i, c := range rec.changes {
-		require.Equal(t, "id", c.TransactionalID)
-		if i > 0 {
-			require.Equal(t, rec.changes[i-1].To, c.From, "in order, without a gap")
+	onTV2(t, func(t *testing.T, k *kit) {
+		rec := k.record()
+		s, w := k.open("id", "r")
+		pass(time.Second) // the recorder ignores a transaction without an age
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, w.write(0, "x"))
+		pass(time.Second)
+		w.txn.Fail(kerr.OutOfOrderSequenceNumber)
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.NoError(t, s.Close(k.Ctx()))
+		rec.mu.Lock()
+		defer rec.mu.Unlock()
+		var path []string
+		for i, c := range rec.changes {
+			require.Equal(t, "id", c.TransactionalID)
+			if i > 0 {
+				require.Equal(t, rec.changes[i-1].To, c.From, "in order, without a gap")
+			}
+			require.Equal(t, c.To == txnsession.StateAbortableError, c.Err != nil, "%+v", c)
+			path = append(path, c.To.String())
 		}
-		require.Equal(t, c.To == txnsession.StateAbortableError, c.Err != nil, "%+v", c)
-		path = append(path, c.To.String())
-	}
-	require.Equal(t, []string{
-		"initializing", "ready", "in_transaction", "committing", "ready",
-		"in_transaction", "abortable_error", "aborting", "ready", "closed",
-	}, path)
-	require.Equal(t, []txnsession.Verdict{txnsession.Committed, txnsession.Aborted}, rec.ends)
+		require.Equal(t, []string{
+			"initializing", "ready", "in_transaction", "committing", "ready",
+			"in_transaction", "abortable_error", "aborting", "ready", "closed",
+		}, path)
+		require.Equal(t, []txnsession.Verdict{txnsession.Committed, txnsession.Aborted}, rec.ends)
+	})
 }

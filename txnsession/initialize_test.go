@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -23,10 +24,11 @@ import (
 func TestInitializeIsLimitedByItsContextAlone(t *testing.T) {
 	t.Parallel()
 	for _, key := range []kmsg.Key{kmsg.FindCoordinator, kmsg.InitProducerID} {
-		k := newKit(t)
-		busy := k.inject(key, faultnet.Answer, 25, kerr.CoordinatorNotAvailable.Code)
-		require.NoError(t, k.session("id").Initialize(k.Ctx()))
-		require.Equal(t, 25, busy.Hits())
+		onTV2(t, func(t *testing.T, k *kit) {
+			busy := k.inject(key, faultnet.Answer, 25, kerr.CoordinatorNotAvailable.Code)
+			require.NoError(t, k.session("id").Initialize(k.Ctx()))
+			require.Equal(t, 25, busy.Hits())
+		})
 	}
 }
 
@@ -34,7 +36,7 @@ func TestInitializeIsLimitedByItsContextAlone(t *testing.T) {
 // transaction can be committed by the next one.
 func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachBackend(t, func(t *testing.T, b testkit.Backend) {
 		for name, c := range map[string]struct {
 			leave func(*kit, *txnsession.Session)
 			want  txnsession.Verdict
@@ -56,21 +58,22 @@ func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
 			}, txnsession.Committed},
 		} {
 			t.Run(name, func(t *testing.T) {
-				if c.want == txnsession.Aborted && k.Kafka != nil {
+				if c.want == txnsession.Aborted && b.Kafka != nil {
 					kafkatest.Needs(t, kafkatest.DescribeTransactions) // or its own abort cannot be told from a takeover
 				}
-				k := k.again(t)
-				s, _ := k.open("id", "r")
-				c.leave(k, s)
-				require.NoError(t, s.Initialize(k.Ctx()))
-				verdict, evidence := k.outcome(s)
-				require.Equal(t, c.want, verdict, "%+v", evidence)
-				k.commitNext(s, "next")
-				want := []string{"next"}
-				if c.want == txnsession.Committed {
-					want = []string{"r", "next"}
-				}
-				require.Equal(t, want, k.committed())
+				onBackend(t, b, func(t *testing.T, k *kit) {
+					s, _ := k.open("id", "r")
+					c.leave(k, s)
+					require.NoError(t, s.Initialize(k.Ctx()))
+					verdict, evidence := k.outcome(s)
+					require.Equal(t, c.want, verdict, "%+v", evidence)
+					k.commitNext(s, "next")
+					want := []string{"next"}
+					if c.want == txnsession.Committed {
+						want = []string{"r", "next"}
+					}
+					require.Equal(t, want, k.committed())
+				})
 			})
 		}
 	})
@@ -79,67 +82,71 @@ func TestInitializeAfterAnUnresolvedRequest(t *testing.T) {
 // InitProducerId may have aborted the transaction, or a late copy of the EndTxn came before it.
 // Without a record there is no marker that shows which.
 func TestInitializeAfterAnUnresolvedCommitOfOffsets(t *testing.T) {
-	k := newKit(t)
-	s := k.begun("id")
-	require.NoError(t, k.sendOffsets(k.Ctx(), s))
-	k.leaveUnresolved(s, faultnet.CutBefore)
-	require.NoError(t, s.Initialize(k.Ctx()))
-	verdict, evidence := k.outcome(s)
-	require.Equal(t, txnsession.Unknown, verdict, "%+v", evidence)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		require.NoError(t, k.sendOffsets(k.Ctx(), s))
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		require.NoError(t, s.Initialize(k.Ctx()))
+		verdict, evidence := k.outcome(s)
+		require.Equal(t, txnsession.Unknown, verdict, "%+v", evidence)
+	})
 }
 
 // While the coordinator cannot be queried, the commit stays unresolved.
 func TestInitializeWhenItsQueryGetsNoResponse(t *testing.T) {
-	k := newKit(t)
-	s, _ := k.open("id", "r")
-	k.leaveUnresolved(s, faultnet.CutBefore)
-	require.False(t, s.Reusable())
-	err := s.Initialize(k.until(k.inject(kmsg.DescribeTransactions, faultnet.CutBefore, forever, 0), 3))
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
-	require.Equal(t, txnsession.StateCommitting, s.State())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "r")
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		require.False(t, s.Reusable())
+		err := s.Initialize(k.until(k.inject(kmsg.DescribeTransactions, faultnet.CutBefore, forever, 0), 3))
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.Equal(t, txnsession.StateCommitting, s.State())
+	})
 }
 
 // What is certainly not committed stays so. If Initialize failed, the transaction it
 // should have aborted cannot be recovered for a commit.
 func TestKeepPreparedAfterAFailedInitialize(t *testing.T) {
-	k := newKit(t, txntest.KIP939())
-	s, w := k.open("id", "r", txnsession.TwoPhaseCommit())
-	w.txn.Fail(kerr.InvalidRecord)
-	require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
-	cut := k.inject(kmsg.InitProducerID, faultnet.CutBefore, forever, 0)
-	require.Error(t, s.Initialize(k.until(cut, 1)))
-	cut.Remove()
-	require.Equal(t, txnsession.StateUninitialized, s.State())
-	err := s.InitializeKeepPrepared(k.Ctx())
-	require.ErrorIs(t, err, txnsession.ErrState)
-	require.Equal(t, []string{"Initialize", "Outcome", "Close"}, allowed(t, err))
-	require.Empty(t, w.settled)
-	require.NoError(t, s.Initialize(k.Ctx()))
-	require.Equal(t, []txnsession.Verdict{txnsession.Aborted}, w.settled)
-	require.Empty(t, k.committed())
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r", txnsession.TwoPhaseCommit())
+		w.txn.Fail(kerr.InvalidRecord)
+		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
+		cut := k.inject(kmsg.InitProducerID, faultnet.CutBefore, forever, 0)
+		require.Error(t, s.Initialize(k.until(cut, 1)))
+		cut.Remove()
+		require.Equal(t, txnsession.StateUninitialized, s.State())
+		err := s.InitializeKeepPrepared(k.Ctx())
+		require.ErrorIs(t, err, txnsession.ErrState)
+		require.Equal(t, []string{"Initialize", "Outcome", "Close"}, allowed(t, err))
+		require.Empty(t, w.settled)
+		require.NoError(t, s.Initialize(k.Ctx()))
+		require.Equal(t, []txnsession.Verdict{txnsession.Aborted}, w.settled)
+		require.Empty(t, k.committed())
+	}, txntest.KIP939())
 }
 
 // Programs make new sessions while no broker can be reached. Those must cost nothing once they
 // are closed.
 func TestSessionsWithoutABrokerLeaveNothing(t *testing.T) {
-	k := newKit(t)
-	k.Net.DownAll()
-	before := runtime.NumGoroutine()
-	for range 100 {
-		s, err := txnsession.New(k.nc, "id")
-		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
-		require.Error(t, s.Initialize(ctx))
-		cancel()
-		require.False(t, s.Reusable())
-		require.NoError(t, s.Close(context.Background()))
-	}
-	require.Eventually(t, func() bool { return runtime.NumGoroutine() < before+20 }, time.Minute, 10*time.Millisecond, "goroutines end")
+	onTV2(t, func(t *testing.T, k *kit) {
+		k.Net.DownAll()
+		before := runtime.NumGoroutine()
+		for range 100 {
+			s, err := txnsession.New(k.nc, "id")
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
+			require.Error(t, s.Initialize(ctx))
+			cancel()
+			require.False(t, s.Reusable())
+			require.NoError(t, s.Close(context.Background()))
+		}
+		require.Eventually(t, func() bool { return runtime.NumGoroutine() < before+20 }, time.Minute, 10*time.Millisecond, "goroutines end")
+	})
 }
 
 // The connection for InitProducerId opens while the lookups that precede it are in flight.
 func TestInitializeConnectsDuringItsLookups(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s := k.session("id")
 		conns := func() map[uint64]bool {
 			open := make(map[uint64]bool)

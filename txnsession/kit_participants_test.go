@@ -102,6 +102,7 @@ func (k *kit) produce(ctx context.Context, id string, txn *txnsession.Txn, parti
 		if !kerr.IsRetriable(err) && !errors.Is(err, errNoLeader) || ctx.Err() != nil {
 			return got.BaseOffset, err
 		}
+		k.tick()
 	}
 }
 

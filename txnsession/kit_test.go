@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,10 +15,8 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/child"
-	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
-	"github.com/ktxn/ktxn/internal/wire"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -32,7 +30,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(kafkatest.Main(m))
 }
 
-// kit is a cluster with a client on a network that breaks on command.
+// kit is a cluster with a client on a network that breaks on command. The functions of
+// kit_clusters_test.go run a test with one.
 type kit struct {
 	*testkit.Kit
 
@@ -42,100 +41,10 @@ type kit struct {
 	backoff time.Duration // of the clients
 	old     bool          // the cluster runs TV0
 	mark    string        // begins each transactional ID on a shared cluster
+	bubble  bool          // the test runs in a bubble of testing/synctest
 }
 
 const topic = "t"
-
-// each runs a test on every kind of cluster.
-func each(t *testing.T, test func(*testing.T, *kit)) {
-	t.Helper()
-	for _, b := range testkit.Backends {
-		t.Run(b.Name, func(t *testing.T) { test(t, kitOf(t, b)) })
-	}
-}
-
-// embedded runs a test on embedded clusters with TV2 and TV0.
-func embedded(t *testing.T, test func(*testing.T, *kit)) {
-	t.Helper()
-	t.Run("TV2", func(t *testing.T) { test(t, newKit(t)) })
-	t.Run("TV0", func(t *testing.T) { test(t, tv0Kit(t)) })
-}
-
-// kitOf returns a kit on a cluster of a kind. It skips the test where there is none.
-func kitOf(t *testing.T, b testkit.Backend) *kit {
-	t.Helper()
-	if b.Kafka != nil {
-		k := start(b.Start(t, 4), nil)
-		k.mark, k.old = kafkatest.UniqueID(t)+"-", b.TV0
-		return k
-	}
-	if b.TV0 {
-		return tv0Kit(t)
-	}
-	return newKit(t)
-}
-
-// onKafka runs a test on a real Kafka that other tests share.
-func onKafka(t *testing.T, spec kafkatest.Spec, test func(*testing.T, *kit)) {
-	t.Helper()
-	t.Run(spec.String(), func(t *testing.T) { test(t, kitOf(t, testkit.Backend{Kafka: &spec})) })
-}
-
-// onOwnKafka runs a test on a real Kafka that it may restart.
-func onOwnKafka(t *testing.T, spec kafkatest.Spec, test func(*testing.T, *kit)) {
-	t.Helper()
-	t.Run(spec.String(), func(t *testing.T) {
-		k := start(testkit.On(t, kafkatest.Own(t, spec), 4), nil)
-		k.old = spec.TransactionVersion == 0
-		test(t, k)
-	})
-}
-
-// newKit returns a kit on a new embedded cluster.
-func newKit(t *testing.T, opts ...txntest.Opt) *kit {
-	t.Helper()
-	c := txntest.NewCluster(t, append([]txntest.Opt{txntest.NumBrokers(1), txntest.SeedTopics(4, topic)}, opts...)...)
-	return start(testkit.New(t, c.ListenAddrs(), topic), c)
-}
-
-// tv0Kit returns a kit on a new embedded cluster with TV0.
-func tv0Kit(t *testing.T, opts ...txntest.Opt) *kit {
-	t.Helper()
-	k := newKit(t, append(opts, txntest.TransactionVersion(0))...)
-	k.old = true
-	return k
-}
-
-func start(on *testkit.Kit, c *txntest.Cluster) *kit {
-	on.Helper()
-	return startWithBackoff(on, c, 5*time.Millisecond)
-}
-
-func startWithBackoff(on *testkit.Kit, c *txntest.Cluster, backoff time.Duration) *kit {
-	on.Helper()
-	k := &kit{Kit: on, cluster: c, backoff: backoff}
-	k.nc, k.raw = k.client(), k.kgo()
-	return k
-}
-
-// inBubble runs a test on a cluster with TxnHeartbeat in a bubble of testing/synctest: its
-// times are exact, and waiting for them costs none.
-func inBubble(t *testing.T, test func(*testing.T, *kit), opts ...txntest.Opt) {
-	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		c := txntest.NewCluster(t, append([]txntest.Opt{txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(4, topic), txntest.KIP1309()}, opts...)...)
-		on := testkit.New(t, c.ListenAddrs(), topic)
-		on.NewNet(faultnet.WithDialer(testkit.DialerOf(t, c.Opts())))
-		on.Net.RegisterRequest(func() kmsg.Request { return wire.NewTxnHeartbeatRequest() })
-		test(t, startWithBackoff(on, c, 250*time.Millisecond)) // minutes without a network are few tries then
-	})
-}
-
-// again returns another kit on a cluster of the same kind.
-func (k *kit) again(t *testing.T) *kit {
-	t.Helper()
-	return kitOf(t, testkit.Backend{Kafka: k.Backend.Kafka, TV0: k.old})
-}
 
 // ID returns a transactional ID of this test's own.
 func (k *kit) id(id string) string {
@@ -260,6 +169,12 @@ func (k *kit) committed(partitions ...int32) []string {
 	return testkit.Values(slices.DeleteFunc(records, func(r *kgo.Record) bool {
 		return len(partitions) > 0 && !slices.Contains(partitions, r.Partition)
 	}))
+}
+
+// awaitMillisAfter waits until the clock is past a timestamp in milliseconds.
+func (k *kit) awaitMillisAfter(millis int64) {
+	k.Helper()
+	assert.Eventually(k, func() bool { return time.Now().UnixMilli() > millis }, time.Minute, time.Millisecond, "the clock passes %d", millis)
 }
 
 // outcome returns the verdict of Outcome, and its evidence.

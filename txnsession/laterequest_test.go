@@ -65,13 +65,14 @@ func TestInitializeAbortsWhatALateRequestHasOpened(t *testing.T) {
 		}
 		for name, end := range transactionEnds {
 			t.Run(b.Name+"/"+name, func(t *testing.T) {
-				k := kitOf(t, b)
-				s, committed := k.endThenReopen(end)
-				require.NoError(t, s.Initialize(k.Ctx()))
-				verdict, _ := k.outcome(s)
-				require.Equal(t, committed != nil, verdict == txnsession.Committed, "%v", verdict)
-				k.commitNext(s, "next")
-				require.Equal(t, append(committed, "next"), k.committed())
+				onBackend(t, b, func(t *testing.T, k *kit) {
+					s, committed := k.endThenReopen(end)
+					require.NoError(t, s.Initialize(k.Ctx()))
+					verdict, _ := k.outcome(s)
+					require.Equal(t, committed != nil, verdict == txnsession.Committed, "%v", verdict)
+					k.commitNext(s, "next")
+					require.Equal(t, append(committed, "next"), k.committed())
+				})
 			})
 		}
 	}
@@ -79,7 +80,7 @@ func TestInitializeAbortsWhatALateRequestHasOpened(t *testing.T) {
 
 // The session has not seen the late request's transaction, so its abort looks like a successor's.
 func TestTimeoutOfWhatALateRequestHasOpenedIsNoFence(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.endThenReopen(func(k *kit, s *txnsession.Session) []string {
 			defer synctest.Wait() // an EndTxn that is still on its way would commit the late request's transaction
 			return transactionEnds["commit without a response"](k, s)
@@ -91,7 +92,7 @@ func TestTimeoutOfWhatALateRequestHasOpenedIsNoFence(t *testing.T) {
 }
 
 func TestSuccessorsAbortIsNotThatOfALateRequest(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		zombie, _ := k.endThenReopen(transactionEnds["abort without a response"])
 		verdict, _ := k.outcome(zombie)
 		require.Equal(t, txnsession.Open, verdict)
@@ -154,7 +155,7 @@ func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				err := replaced(k).Initialize(k.Ctx())
 				require.True(t, txnsession.IsFenced(err), "%v", err)
 			})
@@ -199,7 +200,7 @@ func TestPoolAfterALateRequestHasOpenedATransaction(t *testing.T) {
 		return p, s
 	}
 	t.Run("a replacement aborts it", func(t *testing.T) {
-		inBubble(t, func(t *testing.T, k *kit) {
+		withHeartbeats(t, func(t *testing.T, k *kit) {
 			p, s := reopened(k)
 			require.NoError(t, s.Close(k.Ctx()))
 			p.Release(s)
@@ -207,7 +208,7 @@ func TestPoolAfterALateRequestHasOpenedATransaction(t *testing.T) {
 		}, txntest.TransactionVersion(0))
 	})
 	t.Run("its timeout is no fence", func(t *testing.T) {
-		inBubble(t, func(t *testing.T, k *kit) {
+		withHeartbeats(t, func(t *testing.T, k *kit) {
 			p, s := reopened(k)
 			idleFor(2 * time.Minute)
 			p.Release(s)

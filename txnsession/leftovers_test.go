@@ -67,18 +67,19 @@ func TestAbortLeftoversFindsACommitted(t *testing.T) {
 
 // A transaction whose coordinator moves while it is listed is described by the next one.
 func TestLeftoverWhoseCoordinatorMoves(t *testing.T) {
-	k := newKit(t)
-	k.manyPrepared(3)
-	for _, code := range []*kerr.Error{kerr.NotCoordinator, kerr.CoordinatorLoadInProgress, kerr.CoordinatorNotAvailable} {
-		moved := k.rewrite(kmsg.DescribeTransactions, 2, func(_ kmsg.Request, r kmsg.Response) {
-			st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
-			*st = kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: st.TransactionalID, ErrorCode: code.Code}
-		})
-		left, err := k.committer().Leftovers(k.Ctx(), "")
-		require.NoError(t, err)
-		require.Equal(t, 2, moved.Hits())
-		require.Len(t, left, 3)
-	}
+	onTV2(t, func(t *testing.T, k *kit) {
+		k.manyPrepared(3)
+		for _, code := range []*kerr.Error{kerr.NotCoordinator, kerr.CoordinatorLoadInProgress, kerr.CoordinatorNotAvailable} {
+			moved := k.rewrite(kmsg.DescribeTransactions, 2, func(_ kmsg.Request, r kmsg.Response) {
+				st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+				*st = kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: st.TransactionalID, ErrorCode: code.Code}
+			})
+			left, err := k.committer().Leftovers(k.Ctx(), "")
+			require.NoError(t, err)
+			require.Equal(t, 2, moved.Hits())
+			require.Len(t, left, 3)
+		}
+	})
 }
 
 // Kafka allows any characters in a transactional ID.

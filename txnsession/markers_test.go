@@ -37,7 +37,7 @@ func (k *kit) justCommitted(id string) *txnsession.Session {
 func TestSessionsShareMarkerPolling(t *testing.T) {
 	for name, version := range map[string]int16{"TV2": 2, "TV0": 0} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				sessions := make([]*txnsession.Session, 60)
 				for i := range sessions {
 					sessions[i] = k.justCommitted(strconv.Itoa(i))
@@ -64,7 +64,7 @@ func TestSessionsShareMarkerPolling(t *testing.T) {
 }
 
 func TestSlowMarkersDelayNoOtherSession(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, resp kmsg.Response) {
 			states := resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
 			for i := range states {
@@ -89,7 +89,7 @@ func TestSlowMarkersDelayNoOtherSession(t *testing.T) {
 }
 
 func TestPollingAdaptsToMarkerLatency(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		const take = 30 * time.Millisecond
 		s := k.begun("id")
 		var queries []int
@@ -108,7 +108,7 @@ func TestPollingAdaptsToMarkerLatency(t *testing.T) {
 }
 
 func TestSlowMarkersDoNotDelayLaterPolls(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
 		for i := range 100 {
 			take := 2 * time.Millisecond
@@ -126,7 +126,7 @@ func TestSlowMarkersDoNotDelayLaterPolls(t *testing.T) {
 }
 
 func TestOldMarkersAreNotPolled(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s := k.justCommitted("id")
 		time.Sleep(time.Second)                         // the bubble's clock
 		before := k.Requests(kmsg.DescribeTransactions) // Initialize has sent one
@@ -136,7 +136,7 @@ func TestOldMarkersAreNotPolled(t *testing.T) {
 }
 
 func TestCloseStopsMarkerPolling(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		defer k.cluster.StallMarkers()()
 		s := k.justCommitted("id")
 		require.NoError(t, s.Begin(k.Ctx()))
@@ -151,7 +151,7 @@ func TestCloseStopsMarkerPolling(t *testing.T) {
 
 func TestWorkContinuesIfMarkerPollingFails(t *testing.T) {
 	for _, action := range []faultnet.Action{faultnet.Answer, faultnet.CutBefore} {
-		inBubble(t, func(t *testing.T, k *kit) {
+		withHeartbeats(t, func(t *testing.T, k *kit) {
 			s, ended := k.justCommitted("id"), time.Now()
 			rejected := k.inject(kmsg.DescribeTransactions, action, forever, kerr.NotCoordinator.Code)
 			require.NoError(t, k.firstWork(s))
@@ -164,7 +164,7 @@ func TestWorkContinuesIfMarkerPollingFails(t *testing.T) {
 // On a quiet replicated cluster, a transaction completes only some time after its coordinator has
 // received another request.
 func TestPollingWakesAQuietCoordinator(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		const replication = 5 * time.Millisecond
 		var ended, woken atomic.Pointer[time.Time]
 		k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, resp kmsg.Response) {
@@ -194,7 +194,7 @@ func TestWorkDoesNotWaitForADistantPoll(t *testing.T) {
 	const take, roundTrip = 40 * time.Millisecond, 10 * time.Millisecond
 	for name, opts := range map[string][]kgo.Opt{"own lanes": nil, "shared lanes": {netclient.ProduceLanes(1)}} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				k.nc = k.client(opts...)
 				k.Net.Inject(faultnet.Fault{Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Times: forever, Action: faultnet.Delay, Delay: roundTrip})
 				s := k.begun("id")

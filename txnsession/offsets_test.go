@@ -20,40 +20,43 @@ import (
 
 // Offsets without a group are rejected. A commit would leave them out.
 func TestSendOffsetsNeedsAGroup(t *testing.T) {
-	k := newKit(t)
-	for _, g := range []txnsession.GroupMetadata{{}, {Group: "g"}, txnsession.GroupOf(k.kgo()), txnsession.GroupOf(nil), txnsession.Unfenced("")} {
-		s, _ := k.open("id", "r")
-		err := s.SendOffsets(k.Ctx(), k.offsets(0), g)
-		require.True(t, txnsession.NeverSent(err) && txnsession.IsAbortable(err), "%+v: %v", g, err)
-		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
-		require.NoError(t, s.Abort(k.Ctx()))
-	}
-	require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))
+	onTV2(t, func(t *testing.T, k *kit) {
+		for _, g := range []txnsession.GroupMetadata{{}, {Group: "g"}, txnsession.GroupOf(k.kgo()), txnsession.GroupOf(nil), txnsession.Unfenced("")} {
+			s, _ := k.open("id", "r")
+			err := s.SendOffsets(k.Ctx(), k.offsets(0), g)
+			require.True(t, txnsession.NeverSent(err) && txnsession.IsAbortable(err), "%+v: %v", g, err)
+			require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
+			require.NoError(t, s.Abort(k.Ctx()))
+		}
+		require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))
+	})
 }
 
 // A consumer whose offsets can't be part of the transaction is a mistake that stays. The error
 // is none after which a loop tries again.
 func TestSendOffsetsOfAWrongConsumer(t *testing.T) {
-	k, other := newKit(t), newKit(t, txntest.KfakeOpts(kfake.ClusterID("another")))
-	s := k.ready("id")
-	for _, c := range []struct {
-		consumer *kgo.Client
-		want     error
-	}{
-		{k.kgo(kgo.ConsumerGroup("g"), kgo.ConsumeTopics(topic)), txnsession.ErrAutoCommit},
-		{other.member(), txnsession.ErrOtherCluster},
-	} {
-		k.produceOutside(topic, 0, "order")
-		other.produceOutside(topic, 0, "order")
-		polled := txnsession.PolledBy(c.consumer, c.consumer.PollFetches(k.Ctx()))
-		require.NoError(t, s.Begin(k.Ctx()))
-		err := s.SendOffsets(k.Ctx(), polled.Offsets, polled.Group)
-		require.ErrorIs(t, err, c.want)
-		require.False(t, txnsession.IsAbortable(err) || txnsession.NeverSent(err) || txnsession.IsOutcomeUnknown(err), "%v", err)
-		require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState, "a commit would leave the offsets out")
-		require.NoError(t, s.Abort(k.Ctx()))
-	}
-	require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))
+	onTV2(t, func(t *testing.T, k *kit) {
+		other := k.anotherCluster(txntest.KfakeOpts(kfake.ClusterID("another")))
+		s := k.ready("id")
+		for _, c := range []struct {
+			consumer *kgo.Client
+			want     error
+		}{
+			{k.kgo(kgo.ConsumerGroup("g"), kgo.ConsumeTopics(topic)), txnsession.ErrAutoCommit},
+			{other.member(), txnsession.ErrOtherCluster},
+		} {
+			k.produceOutside(topic, 0, "order")
+			other.produceOutside(topic, 0, "order")
+			polled := txnsession.PolledBy(c.consumer, c.consumer.PollFetches(k.Ctx()))
+			require.NoError(t, s.Begin(k.Ctx()))
+			err := s.SendOffsets(k.Ctx(), polled.Offsets, polled.Group)
+			require.ErrorIs(t, err, c.want)
+			require.False(t, txnsession.IsAbortable(err) || txnsession.NeverSent(err) || txnsession.IsOutcomeUnknown(err), "%v", err)
+			require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState, "a commit would leave the offsets out")
+			require.NoError(t, s.Abort(k.Ctx()))
+		}
+		require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))
+	})
 }
 
 // Invariant 11: a response that leaves a partition out does not say that it was accepted. The
@@ -124,7 +127,7 @@ func TestLoopRepeatsOffsetsAfterARebalance(t *testing.T) {
 // The log of a group may never accept the offsets. The broker returns
 // UNKNOWN_SERVER_ERROR each time then, and SendOffsets says what to do about it.
 func TestSendOffsetsThatTheGroupsLogRejects(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
 		k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, forever, kerr.UnknownServerError.Code)
 		err := s.SendOffsets(t.Context(), k.offsets(0), txnsession.Unfenced("billing"))
@@ -147,7 +150,7 @@ func TestCommitWaitsForOffsets(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s, w := k.open("id", "r")
 				busy := k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, forever, kerr.CoordinatorLoadInProgress.Code)
 				sent := make(chan error, 1)
@@ -173,17 +176,18 @@ func TestCommitWaitsForOffsets(t *testing.T) {
 // Offsets whose sending was interrupted in Flush may be sent again after it: the next Commit
 // waits for that.
 func TestSendOffsetsAgainAfterAnInterruptedFlush(t *testing.T) {
-	k := newKit(t)
-	cut := k.inject(kmsg.TxnOffsetCommit, faultnet.CutBefore, forever, 0)
-	s, _ := k.open("id", "r")
-	_, err := s.Enlist(&part{flush: func(ctx context.Context) error { return k.sendOffsets(ctx, s) }}, txnsession.PhaseWork)
-	require.NoError(t, err)
-	err = s.Commit(k.until(cut, 1))
-	require.True(t, txnsession.NeverSent(err), "%v", err)
-	require.Equal(t, []string{"SendOffsets", "Abort", "Heartbeat", "Outcome", "Close"}, allowed(t, err))
-	cut.Remove()
-	require.NoError(t, k.sendOffsets(k.Ctx(), s))
-	require.NoError(t, s.Commit(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		cut := k.inject(kmsg.TxnOffsetCommit, faultnet.CutBefore, forever, 0)
+		s, _ := k.open("id", "r")
+		_, err := s.Enlist(&part{flush: func(ctx context.Context) error { return k.sendOffsets(ctx, s) }}, txnsession.PhaseWork)
+		require.NoError(t, err)
+		err = s.Commit(k.until(cut, 1))
+		require.True(t, txnsession.NeverSent(err), "%v", err)
+		require.Equal(t, []string{"SendOffsets", "Abort", "Heartbeat", "Outcome", "Close"}, allowed(t, err))
+		cut.Remove()
+		require.NoError(t, k.sendOffsets(k.Ctx(), s))
+		require.NoError(t, s.Commit(k.Ctx()))
+	})
 }
 
 // With the consumer protocol of KIP-848, either a member's previous epoch is still

@@ -23,13 +23,14 @@ func onOldKafka(t *testing.T, test func(*testing.T, *kit)) {
 	} {
 		t.Run("cluster "+name, func(t *testing.T) {
 			t.Parallel()
-			test(t, start(testkit.Embedded.Start(t, 4, kfake.MaxVersions(versions)), nil))
+			onKfake(t, test, kfake.MaxVersions(versions))
 		})
 		t.Run("client "+name, func(t *testing.T) {
 			t.Parallel()
-			k := newKit(t)
-			k.nc = k.client(kgo.MaxVersions(versions))
-			test(t, k)
+			onTV2(t, func(t *testing.T, k *kit) {
+				k.nc = k.client(kgo.MaxVersions(versions))
+				test(t, k)
+			})
 		})
 	}
 }

@@ -56,56 +56,57 @@ func TestOutcomeAfterAnotherOwnerCame(t *testing.T) {
 }
 
 func TestOutcomeInEachState(t *testing.T) {
-	k := newKit(t)
-	want := func(s *txnsession.Session, v txnsession.Verdict, source string) {
-		t.Helper()
-		verdict, evidence := k.outcome(s)
-		require.Equal(t, v, verdict, "%+v", evidence)
-		require.Equal(t, source, evidence.Source, "%+v", evidence)
-	}
-	s := k.session("id")
-	want(s, txnsession.Nothing, "none")
-	require.NoError(t, s.Initialize(k.Ctx()))
-	w := k.writer(s)
-	begin := func() {
-		require.NoError(t, s.Begin(k.Ctx()))
-		want(s, txnsession.Open, "none")
-		require.NoError(t, w.write(0, "r"))
-		want(s, txnsession.Open, "describe")
-	}
-	begin()
-	require.NoError(t, s.Commit(k.Ctx()))
-	want(s, txnsession.Committed, "answer")
-	begin()
-	require.NoError(t, s.Abort(k.Ctx()))
-	want(s, txnsession.Aborted, "answer")
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.NoError(t, s.Commit(k.Ctx()))
-	want(s, txnsession.Nothing, "answer")
-
-	begin()
-	p, err := s.Prepare(k.Ctx())
-	require.NoError(t, err)
-	r := k.resume(p)
-	want(r, txnsession.Open, "describe")
-	require.NoError(t, r.Commit(k.Ctx()))
-	want(s, txnsession.Committed, "describe")
-	for state, v := range map[string]txnsession.Verdict{
-		"PrepareCommit": txnsession.Committed, "PrepareAbort": txnsession.Aborted, "CompleteAbort": txnsession.Aborted,
-	} {
-		described := k.state("id", state, p.ProducerID, p.ProducerEpoch+1)
-		want(s, v, "describe")
-		described.Remove()
-		// At another epoch, or another producer ID, it is another transaction.
-		for _, other := range []txnsession.PreparedTxn{{ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch + 2}, {ProducerID: p.ProducerID + 1}} {
-			described = k.state("id", state, other.ProducerID, other.ProducerEpoch)
-			want(s, txnsession.Committed, "marker")
-			described.Remove()
+	onTV2(t, func(t *testing.T, k *kit) {
+		want := func(s *txnsession.Session, v txnsession.Verdict, source string) {
+			t.Helper()
+			verdict, evidence := k.outcome(s)
+			require.Equal(t, v, verdict, "%+v", evidence)
+			require.Equal(t, source, evidence.Source, "%+v", evidence)
 		}
-	}
-	// The writer makes the same call, learns its next epoch and continues.
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.NoError(t, s.Begin(k.Ctx()))
+		s := k.session("id")
+		want(s, txnsession.Nothing, "none")
+		require.NoError(t, s.Initialize(k.Ctx()))
+		w := k.writer(s)
+		begin := func() {
+			require.NoError(t, s.Begin(k.Ctx()))
+			want(s, txnsession.Open, "none")
+			require.NoError(t, w.write(0, "r"))
+			want(s, txnsession.Open, "describe")
+		}
+		begin()
+		require.NoError(t, s.Commit(k.Ctx()))
+		want(s, txnsession.Committed, "answer")
+		begin()
+		require.NoError(t, s.Abort(k.Ctx()))
+		want(s, txnsession.Aborted, "answer")
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, s.Commit(k.Ctx()))
+		want(s, txnsession.Nothing, "answer")
+
+		begin()
+		p, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		r := k.resume(p)
+		want(r, txnsession.Open, "describe")
+		require.NoError(t, r.Commit(k.Ctx()))
+		want(s, txnsession.Committed, "describe")
+		for state, v := range map[string]txnsession.Verdict{
+			"PrepareCommit": txnsession.Committed, "PrepareAbort": txnsession.Aborted, "CompleteAbort": txnsession.Aborted,
+		} {
+			described := k.state("id", state, p.ProducerID, p.ProducerEpoch+1)
+			want(s, v, "describe")
+			described.Remove()
+			// At another epoch, or another producer ID, it is another transaction.
+			for _, other := range []txnsession.PreparedTxn{{ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch + 2}, {ProducerID: p.ProducerID + 1}} {
+				described = k.state("id", state, other.ProducerID, other.ProducerEpoch)
+				want(s, txnsession.Committed, "marker")
+				described.Remove()
+			}
+		}
+		// The writer makes the same call, learns its next epoch and continues.
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+	})
 }
 
 // Outcome names the missing ACLs and does not guess.
@@ -124,19 +125,20 @@ func TestOutcomeWithoutACLs(t *testing.T) {
 // An interrupted marker search does not mean that the outcome is lost: the next call
 // finds it.
 func TestInterruptedSearchForTheMarker(t *testing.T) {
-	k := newKit(t)
-	_, p := k.prepared("id", "r")
-	require.NoError(t, k.resume(p).Commit(k.Ctx()))
-	k.takeOver("id")
-	held := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
-	r := k.resume(p)
-	err := r.Commit(k.until(held, 1))
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
-	require.NotErrorIs(t, err, txnsession.ErrOutcomeLost)
-	_, err = r.Outcome(k.until(held, held.Hits()+1))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	held.Remove()
-	require.NoError(t, r.Commit(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		_, p := k.prepared("id", "r")
+		require.NoError(t, k.resume(p).Commit(k.Ctx()))
+		k.takeOver("id")
+		held := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
+		r := k.resume(p)
+		err := r.Commit(k.until(held, 1))
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.NotErrorIs(t, err, txnsession.ErrOutcomeLost)
+		_, err = r.Outcome(k.until(held, held.Hits()+1))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		held.Remove()
+		require.NoError(t, r.Commit(k.Ctx()))
+	})
 }
 
 // The marker may be far behind the witness, in another piece of the log, and after the markers
@@ -162,45 +164,47 @@ func TestMarkerFarBehindTheWitness(t *testing.T) {
 // first work of one has reached it is about the transaction before, also if the session knows of
 // that work by the time it reads the response.
 func TestOutcomeWhileTheFirstWorkArrives(t *testing.T) {
-	k := tv0Kit(t)
-	s, _ := k.open("id", "one")
-	require.NoError(t, s.Commit(k.Ctx()))
-	k.AwaitMarkers()
-	require.NoError(t, s.Begin(k.Ctx()))
-	txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
-	require.NoError(t, err)
-	busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.NotCoordinator.Code)
-	_, err = txn.Own(k.until(busy, 1), topic, [16]byte{}, 0)
-	require.Error(t, err)
+	onTV0(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "one")
+		require.NoError(t, s.Commit(k.Ctx()))
+		k.AwaitMarkers()
+		require.NoError(t, s.Begin(k.Ctx()))
+		txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
+		require.NoError(t, err)
+		busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.NotCoordinator.Code)
+		_, err = txn.Own(k.until(busy, 1), topic, [16]byte{}, 0)
+		require.Error(t, err)
 
-	held := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
-	outcome := make(chan txnsession.Outcome, 1)
-	go func() {
-		out, _ := s.Outcome(k.Ctx())
-		outcome <- out
-	}()
-	require.NoError(t, held.WaitApplied(k.Ctx()))
-	txn.Advance(topic, [16]byte{}, 0, 1) // the work has reached the coordinator
-	held.Release()
-	require.Equal(t, txnsession.Unknown, (<-outcome).Verdict)
+		held := k.inject(kmsg.DescribeTransactions, faultnet.Delay, 1, 0)
+		outcome := make(chan txnsession.Outcome, 1)
+		go func() {
+			out, _ := s.Outcome(k.Ctx())
+			outcome <- out
+		}()
+		require.NoError(t, held.WaitApplied(k.Ctx()))
+		txn.Advance(topic, [16]byte{}, 0, 1) // the work has reached the coordinator
+		held.Release()
+		require.Equal(t, txnsession.Unknown, (<-outcome).Verdict)
+	})
 }
 
 // A coordinator that has just lost its partition responds from stale state, about the
 // previous transaction. After a commit without a response its rejection proves nothing.
 func TestStaleRejectionProvesNothing(t *testing.T) {
-	k := newKit(t)
-	s := k.begun("id")
-	require.NoError(t, k.sendOffsets(k.Ctx(), s)) // no record, and so no witness
-	k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-	k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.InvalidTxnState.Code)
-	k.state("id", "CompleteCommit", s.ProducerID(), s.ProducerEpoch())
-	err := s.Commit(k.Ctx())
-	require.False(t, txnsession.IsNotCommitted(err), "%v", err)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		require.NoError(t, k.sendOffsets(k.Ctx(), s)) // no record, and so no witness
+		k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
+		k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.InvalidTxnState.Code)
+		k.state("id", "CompleteCommit", s.ProducerID(), s.ProducerEpoch())
+		err := s.Commit(k.Ctx())
+		require.False(t, txnsession.IsNotCommitted(err), "%v", err)
+	})
 }
 
 // The search does not wait for a deleted topic as for one that is being made.
 func TestOutcomeOfADeletedTopic(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, p := k.prepared("id", "r")
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.NoError(t, s.Initialize(k.Ctx())) // the coordinator forgets the commit
@@ -217,12 +221,13 @@ func TestOutcomeOfADeletedTopic(t *testing.T) {
 func TestOutcomeAfterClose(t *testing.T) {
 	for name, opts := range map[string][]txnsession.Opt{"shared": nil, "own connection": {txnsession.OwnConnection()}} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			s, _ := k.open("id", "r", opts...)
-			k.leaveUnresolved(s, faultnet.CutAfter)
-			require.NoError(t, s.Close(k.Ctx()))
-			verdict, _ := k.outcome(s)
-			require.Equal(t, txnsession.Committed, verdict)
+			onTV2(t, func(t *testing.T, k *kit) {
+				s, _ := k.open("id", "r", opts...)
+				k.leaveUnresolved(s, faultnet.CutAfter)
+				require.NoError(t, s.Close(k.Ctx()))
+				verdict, _ := k.outcome(s)
+				require.Equal(t, txnsession.Committed, verdict)
+			})
 		})
 	}
 }
@@ -245,14 +250,15 @@ func TestUnknownStaysUnknown(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			s := lose(k)
-			for range 3 {
-				err := s.Commit(k.Ctx())
-				require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.IsNotCommitted(err), "%v", err)
-			}
-			require.NoError(t, s.Close(k.Ctx()))
-			require.True(t, txnsession.IsOutcomeUnknown(s.Commit(k.Ctx())))
+			onTV2(t, func(t *testing.T, k *kit) {
+				s := lose(k)
+				for range 3 {
+					err := s.Commit(k.Ctx())
+					require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.IsNotCommitted(err), "%v", err)
+				}
+				require.NoError(t, s.Close(k.Ctx()))
+				require.True(t, txnsession.IsOutcomeUnknown(s.Commit(k.Ctx())))
+			})
 		})
 	}
 }
@@ -260,16 +266,17 @@ func TestUnknownStaysUnknown(t *testing.T) {
 // The coordinator has forgotten the ID, and the context is canceled before the marker is found. The
 // outcome is not lost: the next Commit finds it.
 func TestSearchForTheMarkerIsInterrupted(t *testing.T) {
-	k := newKit(t)
-	_, p := k.prepared("id", "a")
-	require.NoError(t, k.resume(p).Commit(k.Ctx()))
-	forgotten := kerr.TransactionalIDNotFound.Code
-	k.inject(kmsg.EndTxn, faultnet.Answer, forever, forgotten)
-	k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, forgotten)
-	s := k.resume(p)
-	slow := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
-	err := s.Commit(k.until(slow, 1))
-	require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.IsFatal(err), "%v", err)
-	slow.Remove()
-	require.NoError(t, s.Commit(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		_, p := k.prepared("id", "a")
+		require.NoError(t, k.resume(p).Commit(k.Ctx()))
+		forgotten := kerr.TransactionalIDNotFound.Code
+		k.inject(kmsg.EndTxn, faultnet.Answer, forever, forgotten)
+		k.inject(kmsg.DescribeTransactions, faultnet.Answer, forever, forgotten)
+		s := k.resume(p)
+		slow := k.inject(kmsg.Fetch, faultnet.Delay, forever, 0)
+		err := s.Commit(k.until(slow, 1))
+		require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.IsFatal(err), "%v", err)
+		slow.Remove()
+		require.NoError(t, s.Commit(k.Ctx()))
+	})
 }

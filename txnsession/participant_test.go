@@ -62,23 +62,24 @@ func TestPhases(t *testing.T) {
 
 // A Txn whose transaction has ended cannot touch the next one.
 func TestTxnOfAnEndedTransaction(t *testing.T) {
-	k := newKit(t)
-	s, w := k.open("id", "r")
-	txn := w.txn
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.NoError(t, s.Begin(k.Ctx()))
-	txn.Fail(errBoom)
-	txn.Advance(k.Topic, [16]byte{}, 0, 5)
-	txn.Wrote(k.Topic, 0, 5)
-	_, err := txn.Own(k.Ctx(), k.Topic, [16]byte{}, 3)
-	require.ErrorIs(t, err, txnsession.ErrState)
-	require.ErrorIs(t, txn.SendOffsets(k.Ctx(), k.offsets(0), txnsession.Unfenced("g")), txnsession.ErrState)
-	require.Equal(t, txnsession.StateInTransaction, s.State())
-	next, err := s.Enlist(&part{}, txnsession.PhaseSend)
-	require.NoError(t, err)
-	seq, err := next.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
-	require.NoError(t, err)
-	require.Zero(t, seq)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "r")
+		txn := w.txn
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+		txn.Fail(errBoom)
+		txn.Advance(k.Topic, [16]byte{}, 0, 5)
+		txn.Wrote(k.Topic, 0, 5)
+		_, err := txn.Own(k.Ctx(), k.Topic, [16]byte{}, 3)
+		require.ErrorIs(t, err, txnsession.ErrState)
+		require.ErrorIs(t, txn.SendOffsets(k.Ctx(), k.offsets(0), txnsession.Unfenced("g")), txnsession.ErrState)
+		require.Equal(t, txnsession.StateInTransaction, s.State())
+		next, err := s.Enlist(&part{}, txnsession.PhaseSend)
+		require.NoError(t, err)
+		seq, err := next.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
+		require.NoError(t, err)
+		require.Zero(t, seq)
+	})
 }
 
 // funcs is a participant of a type that cannot be compared.
@@ -97,22 +98,23 @@ func (boxed) Settle(txnsession.Verdict)     {}
 
 // Participants are compared, which must not panic.
 func TestEnlistRejects(t *testing.T) {
-	k := newKit(t)
-	_, err := k.ready("ready").Enlist(&part{}, txnsession.PhaseSend)
-	require.ErrorIs(t, err, txnsession.ErrState)
-	s := k.begun("id")
-	for range 2 {
-		_, err = s.Enlist(boxed{what: 1}, txnsession.PhaseSend)
-		require.NoError(t, err)
-		for _, p := range []txnsession.Participant{funcs{}, boxed{what: []int{1}}} {
-			_, err = s.Enlist(p, txnsession.PhaseSend)
-			require.ErrorContains(t, err, "compare")
+	onTV2(t, func(t *testing.T, k *kit) {
+		_, err := k.ready("ready").Enlist(&part{}, txnsession.PhaseSend)
+		require.ErrorIs(t, err, txnsession.ErrState)
+		s := k.begun("id")
+		for range 2 {
+			_, err = s.Enlist(boxed{what: 1}, txnsession.PhaseSend)
+			require.NoError(t, err)
+			for _, p := range []txnsession.Participant{funcs{}, boxed{what: []int{1}}} {
+				_, err = s.Enlist(p, txnsession.PhaseSend)
+				require.ErrorContains(t, err, "compare")
+			}
 		}
-	}
-	_, err = s.Enlist(nil, txnsession.PhaseSend)
-	require.Error(t, err)
-	_, err = s.Enlist(&part{}, txnsession.Phase(9))
-	require.Error(t, err)
+		_, err = s.Enlist(nil, txnsession.PhaseSend)
+		require.Error(t, err)
+		_, err = s.Enlist(&part{}, txnsession.Phase(9))
+		require.Error(t, err)
+	})
 }
 
 // Settle returns before the session is ready again, whatever ends the transaction.
@@ -134,26 +136,29 @@ func TestSettleComesBeforeReady(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			s, w := k.open("id", "r", txnsession.TransactionTimeout(time.Second))
-			var states []txnsession.State
-			w.settle = func(txnsession.Verdict) { states = append(states, s.State()) }
-			require.NoError(t, end(k, s, w))
-			require.Equal(t, txnsession.StateReady, s.State())
-			require.Len(t, states, 1)
-			require.NotEqual(t, txnsession.StateReady, states[0])
+			onTV2(t, func(t *testing.T, k *kit) {
+				s, w := k.open("id", "r", txnsession.TransactionTimeout(time.Second))
+				var states []txnsession.State
+				w.settle = func(txnsession.Verdict) { states = append(states, s.State()) }
+				require.NoError(t, end(k, s, w))
+				require.Equal(t, txnsession.StateReady, s.State())
+				require.Len(t, states, 1)
+				require.NotEqual(t, txnsession.StateReady, states[0])
+			})
 		})
 	}
 }
 
 func TestFlushContextIsCanceledAfterCommit(t *testing.T) {
-	s := newKit(t).begun("id")
-	var ctxErr func() error
-	_, err := s.Enlist(&part{flush: func(ctx context.Context) error {
-		ctxErr = ctx.Err
-		return nil
-	}}, txnsession.PhaseWork)
-	require.NoError(t, err)
-	require.NoError(t, s.Commit(context.Background()))
-	require.ErrorIs(t, ctxErr(), context.Canceled)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		var ctxErr func() error
+		_, err := s.Enlist(&part{flush: func(ctx context.Context) error {
+			ctxErr = ctx.Err
+			return nil
+		}}, txnsession.PhaseWork)
+		require.NoError(t, err)
+		require.NoError(t, s.Commit(context.Background()))
+		require.ErrorIs(t, ctxErr(), context.Canceled)
+	})
 }

@@ -49,40 +49,42 @@ func TestOwnPartition(t *testing.T) {
 // Before TV2 the numbers continue in the next transaction, also if the topic ID
 // is known only by then.
 func TestSequenceNumbersAcrossTransactions(t *testing.T) {
-	k := tv0Kit(t)
-	s := k.ready("id")
-	for i, value := range []string{"one", "two"} {
-		id := [16]byte{byte(i)}
-		require.NoError(t, s.Begin(k.Ctx()))
-		txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
-		require.NoError(t, err)
-		seq, err := txn.Own(k.Ctx(), topic, id, 0)
-		require.NoError(t, err)
-		_, err = k.produce(k.Ctx(), "id", txn, 0, seq, value)
-		require.NoError(t, err)
-		txn.Advance(topic, id, 0, 1)
-		require.NoError(t, s.Commit(k.Ctx()))
-	}
-	require.Equal(t, []string{"one", "two"}, k.committed())
+	onTV0(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		for i, value := range []string{"one", "two"} {
+			id := [16]byte{byte(i)}
+			require.NoError(t, s.Begin(k.Ctx()))
+			txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
+			require.NoError(t, err)
+			seq, err := txn.Own(k.Ctx(), topic, id, 0)
+			require.NoError(t, err)
+			_, err = k.produce(k.Ctx(), "id", txn, 0, seq, value)
+			require.NoError(t, err)
+			txn.Advance(topic, id, 0, 1)
+			require.NoError(t, s.Commit(k.Ctx()))
+		}
+		require.Equal(t, []string{"one", "two"}, k.committed())
+	})
 }
 
 // A writer's cached topic ID may be that of a deleted topic, until it learns the new one. The
 // witness must be of the new topic.
 func TestWitnessOfATopicThatWasMadeAgain(t *testing.T) {
-	k := newKit(t)
-	for range 20 { // chance must not decide
-		s := k.begun("id")
-		txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
-		require.NoError(t, err)
-		for _, id := range [][16]byte{{1}, {2}} {
-			_, err = txn.Own(k.Ctx(), topic, id, 0)
+	onTV2(t, func(t *testing.T, k *kit) {
+		for range 20 { // chance must not decide
+			s := k.begun("id")
+			txn, err := s.Enlist(&part{}, txnsession.PhaseSend)
 			require.NoError(t, err)
+			for _, id := range [][16]byte{{1}, {2}} {
+				_, err = txn.Own(k.Ctx(), topic, id, 0)
+				require.NoError(t, err)
+			}
+			txn.Wrote(topic, 0, 0)
+			p, err := s.Prepare(k.Ctx())
+			require.NoError(t, err)
+			require.Equal(t, [16]byte{2}, p.Witness.TopicID)
 		}
-		txn.Wrote(topic, 0, 0)
-		p, err := s.Prepare(k.Ctx())
-		require.NoError(t, err)
-		require.Equal(t, [16]byte{2}, p.Witness.TopicID)
-	}
+	})
 }
 
 func TestAddPartitions(t *testing.T) {
@@ -102,69 +104,72 @@ func TestAddPartitions(t *testing.T) {
 // An AddPartitions whose context was canceled continues. Commit waits for the response, and is
 // rejected if that is an error.
 func TestCommitWaitsForPartitions(t *testing.T) {
-	k := tv0Kit(t)
-	for _, rejected := range []bool{false, true} {
-		s, _ := k.open("id", "r")
-		busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
-		err := s.AddPartitions(k.until(busy, 1), map[string][]int32{topic: {1}})
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.True(t, txnsession.NeverSent(s.Commit(k.until(busy, busy.Hits()+2))), "it waits")
-		if rejected {
-			k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
+	onTV0(t, func(t *testing.T, k *kit) {
+		for _, rejected := range []bool{false, true} {
+			s, _ := k.open("id", "r")
+			busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
+			err := s.AddPartitions(k.until(busy, 1), map[string][]int32{topic: {1}})
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.True(t, txnsession.NeverSent(s.Commit(k.until(busy, busy.Hits()+2))), "it waits")
+			if rejected {
+				k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
+			}
+			busy.Remove()
+			err = s.Commit(k.Ctx())
+			require.Equal(t, rejected, txnsession.IsNotCommitted(err), "%v", err)
+			if rejected {
+				require.NoError(t, s.Abort(k.Ctx()))
+			}
 		}
-		busy.Remove()
-		err = s.Commit(k.Ctx())
-		require.Equal(t, rejected, txnsession.IsNotCommitted(err), "%v", err)
-		if rejected {
-			require.NoError(t, s.Abort(k.Ctx()))
-		}
-	}
-	require.Equal(t, []string{"r"}, k.committed())
+		require.Equal(t, []string{"r"}, k.committed())
+	})
 }
 
 // One rejected partition fails the others in its request. All errors name that partition.
 func TestAddPartitionsNamesTheRejectedOne(t *testing.T) {
-	k := tv0Kit(t)
-	s := k.begun("id")
-	const culprit = 3
-	k.rewrite(kmsg.AddPartitionsToTxn, forever, func(_ kmsg.Request, r kmsg.Response) {
-		for _, rt := range r.(*kmsg.AddPartitionsToTxnResponse).Topics {
-			for i := range rt.Partitions {
-				rp := &rt.Partitions[i]
-				rp.ErrorCode = kerr.OperationNotAttempted.Code
-				if rp.Partition == culprit {
-					rp.ErrorCode = kerr.TopicAuthorizationFailed.Code
+	onTV0(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		const culprit = 3
+		k.rewrite(kmsg.AddPartitionsToTxn, forever, func(_ kmsg.Request, r kmsg.Response) {
+			for _, rt := range r.(*kmsg.AddPartitionsToTxnResponse).Topics {
+				for i := range rt.Partitions {
+					rp := &rt.Partitions[i]
+					rp.ErrorCode = kerr.OperationNotAttempted.Code
+					if rp.Partition == culprit {
+						rp.ErrorCode = kerr.TopicAuthorizationFailed.Code
+					}
 				}
 			}
+		})
+		err := s.AddPartitions(k.Ctx(), map[string][]int32{topic: {0, 1, 2, culprit}})
+		for _, err := range []error{err, s.Err(), s.Commit(k.Ctx())} {
+			require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
+			require.ErrorContains(t, err, `partition 3 of topic "t"`)
+			require.True(t, txnsession.IsAbortable(err), "%v", err)
 		}
 	})
-	err := s.AddPartitions(k.Ctx(), map[string][]int32{topic: {0, 1, 2, culprit}})
-	for _, err := range []error{err, s.Err(), s.Commit(k.Ctx())} {
-		require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
-		require.ErrorContains(t, err, `partition 3 of topic "t"`)
-		require.True(t, txnsession.IsAbortable(err), "%v", err)
-	}
 }
 
 func TestAbortWhileAPartitionIsAdded(t *testing.T) {
-	k := tv0Kit(t)
-	s := k.begun("id")
-	p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
-	require.NoError(t, err)
-	busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
-	written := make(chan error, 1)
-	p.Produce(k.Ctx(), kgo.StringRecord("r"), func(_ *kgo.Record, err error) { written <- err })
-	require.NoError(t, busy.WaitHits(k.Ctx(), 2))
-	require.NoError(t, s.Abort(k.Ctx()))
-	require.Len(t, written, 1, "promises run before Abort returns")
-	require.ErrorIs(t, <-written, kgo.ErrAborting)
+	onTV0(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
+		require.NoError(t, err)
+		busy := k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
+		written := make(chan error, 1)
+		p.Produce(k.Ctx(), kgo.StringRecord("r"), func(_ *kgo.Record, err error) { written <- err })
+		require.NoError(t, busy.WaitHits(k.Ctx(), 2))
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.Len(t, written, 1, "promises run before Abort returns")
+		require.ErrorIs(t, <-written, kgo.ErrAborting)
+	})
 }
 
 // The first work of a transaction waits until the markers of the last one are written,
 // and no longer than an Abort. An unresponsive coordinator delays it for a second at
 // most.
 func TestWorkWaitsForMarkers(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "a")
 		resume := k.cluster.StallMarkers()
 		require.NoError(t, s.Commit(k.Ctx()))

@@ -41,7 +41,7 @@ func TestPolledAcrossRebalances(t *testing.T) {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, late %v", name, late), func(t *testing.T) {
 				t.Parallel()
-				polledAcrossRebalances(newKit(t), balancer, late)
+				onTV2(t, func(_ *testing.T, k *kit) { polledAcrossRebalances(k, balancer, late) })
 			})
 		}
 	}
@@ -120,62 +120,64 @@ func polledAcrossRebalances(k *kit, balancer kgo.GroupBalancer, late bool) {
 // forwarded the objects that it polled, and Produce changes their Topic, Partition and
 // Offset.
 func TestRewindAfterForwarding(t *testing.T) {
-	k := newKit(t)
-	k.fill("order")
-	cl := k.member(kgo.BlockRebalanceOnPoll())
-	s := k.ready("id")
-	for round := range 3 {
-		var polled []txnsession.Polled
-		got := make(map[string]bool)
-		require.NoError(t, s.Begin(k.Ctx()))
-		for len(got) < 4 {
-			f := cl.PollRecords(k.Ctx(), 3)
-			require.NoError(t, f.Err())
-			polled = append(polled, txnsession.PolledBy(cl, f))
-			f.EachRecord(func(r *kgo.Record) {
-				got[string(r.Value)] = true
-				r.Topic, r.Partition, r.Offset = "elsewhere", 7, 1000
+	onTV2(t, func(t *testing.T, k *kit) {
+		k.fill("order")
+		cl := k.member(kgo.BlockRebalanceOnPoll())
+		s := k.ready("id")
+		for round := range 3 {
+			var polled []txnsession.Polled
+			got := make(map[string]bool)
+			require.NoError(t, s.Begin(k.Ctx()))
+			for len(got) < 4 {
+				f := cl.PollRecords(k.Ctx(), 3)
+				require.NoError(t, f.Err())
+				polled = append(polled, txnsession.PolledBy(cl, f))
+				f.EachRecord(func(r *kgo.Record) {
+					got[string(r.Value)] = true
+					r.Topic, r.Partition, r.Offset = "elsewhere", 7, 1000
+				})
+			}
+			for _, p := range polled {
+				require.NoError(t, s.SendOffsets(k.Ctx(), p.Offsets, p.Group))
+			}
+			if round == 2 {
+				require.NoError(t, s.Commit(k.Ctx()))
+				break
+			}
+			require.NoError(t, s.Abort(k.Ctx()))
+			for i := range polled {
+				polled[len(polled)-1-i].Rewind()
+			}
+			cl.AllowRebalance()
+		}
+		cl.CloseAllowingRebalance()
+		k.fill("next")
+		next := k.member()
+		for n := 0; n < 4; {
+			next.PollFetches(k.Ctx()).EachRecord(func(r *kgo.Record) {
+				require.Contains(t, string(r.Value), "next", "the group has the offsets")
+				n++
 			})
 		}
-		for _, p := range polled {
-			require.NoError(t, s.SendOffsets(k.Ctx(), p.Offsets, p.Group))
-		}
-		if round == 2 {
-			require.NoError(t, s.Commit(k.Ctx()))
-			break
-		}
-		require.NoError(t, s.Abort(k.Ctx()))
-		for i := range polled {
-			polled[len(polled)-1-i].Rewind()
-		}
-		cl.AllowRebalance()
-	}
-	cl.CloseAllowingRebalance()
-	k.fill("next")
-	next := k.member()
-	for n := 0; n < 4; {
-		next.PollFetches(k.Ctx()).EachRecord(func(r *kgo.Record) {
-			require.Contains(t, string(r.Value), "next", "the group has the offsets")
-			n++
-		})
-	}
+	})
 }
 
 // A broker compares the instance ID of a static member with that of the request.
 func TestOffsetsOfAStaticMember(t *testing.T) {
-	k := newKit(t)
-	k.fill("order")
-	cl := k.member(kgo.InstanceID("static"))
-	polled := txnsession.PolledBy(cl, cl.PollFetches(k.Ctx()))
-	s := k.begun("id")
-	require.NoError(t, s.SendOffsets(k.Ctx(), polled.Offsets, polled.Group))
-	for _, r := range k.Net.Log() {
-		if r.Key == int16(kmsg.TxnOffsetCommit) {
-			req, err := r.Decode()
-			require.NoError(t, err)
-			require.Equal(t, "static", *req.(*kmsg.TxnOffsetCommitRequest).InstanceID)
+	onTV2(t, func(t *testing.T, k *kit) {
+		k.fill("order")
+		cl := k.member(kgo.InstanceID("static"))
+		polled := txnsession.PolledBy(cl, cl.PollFetches(k.Ctx()))
+		s := k.begun("id")
+		require.NoError(t, s.SendOffsets(k.Ctx(), polled.Offsets, polled.Group))
+		for _, r := range k.Net.Log() {
+			if r.Key == int16(kmsg.TxnOffsetCommit) {
+				req, err := r.Decode()
+				require.NoError(t, err)
+				require.Equal(t, "static", *req.(*kmsg.TxnOffsetCommitRequest).InstanceID)
+			}
 		}
-	}
+	})
 }
 
 // A log line warns once of records that go back to the topic that they came from.
@@ -184,32 +186,33 @@ func TestForwardingToTheInputIsLogged(t *testing.T) {
 	for name, to := range map[string]string{"back to the input": "", "elsewhere": "other"} {
 		for _, offsetsFirst := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, offsets first: %v", name, offsetsFirst), func(t *testing.T) {
-				k := newKit(t, txntest.SeedTopics(1, "other"))
-				rec := k.record()
-				s := k.ready("id")
-				out, err := producer.New(s, kgo.DefaultProduceTopic("other"))
-				require.NoError(t, err)
-				defer out.Close(context.Background())
-				for range 2 {
-					require.NoError(t, s.Begin(k.Ctx()))
-					if offsetsFirst {
-						require.NoError(t, k.sendOffsets(k.Ctx(), s))
+				onTV2(t, func(t *testing.T, k *kit) {
+					rec := k.record()
+					s := k.ready("id")
+					out, err := producer.New(s, kgo.DefaultProduceTopic("other"))
+					require.NoError(t, err)
+					defer out.Close(context.Background())
+					for range 2 {
+						require.NoError(t, s.Begin(k.Ctx()))
+						if offsetsFirst {
+							require.NoError(t, k.sendOffsets(k.Ctx(), s))
+						}
+						polled := &kgo.Record{Topic: k.Topic, Value: []byte("order")}
+						if to != "" {
+							polled.Topic = to
+						}
+						require.NoError(t, out.ProduceSync(k.Ctx(), polled).FirstErr())
+						if !offsetsFirst {
+							require.NoError(t, k.sendOffsets(k.Ctx(), s))
+						}
+						require.NoError(t, s.Commit(k.Ctx()))
 					}
-					polled := &kgo.Record{Topic: k.Topic, Value: []byte("order")}
-					if to != "" {
-						polled.Topic = to
+					if to == "" {
+						require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward"}, rec.warned)
+					} else {
+						require.Empty(t, rec.warned)
 					}
-					require.NoError(t, out.ProduceSync(k.Ctx(), polled).FirstErr())
-					if !offsetsFirst {
-						require.NoError(t, k.sendOffsets(k.Ctx(), s))
-					}
-					require.NoError(t, s.Commit(k.Ctx()))
-				}
-				if to == "" {
-					require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward"}, rec.warned)
-				} else {
-					require.Empty(t, rec.warned)
-				}
+				}, txntest.SeedTopics(1, "other"))
 			})
 		}
 	}

@@ -67,17 +67,18 @@ func (k *kit) waitingAcquire(p *txnsession.Pool) <-chan error {
 }
 
 func TestPoolRejectsBadArguments(t *testing.T) {
-	k := newKit(t)
-	_, err := txnsession.NewPool(k.nc, "", 1)
-	require.ErrorIs(t, err, txnsession.ErrEmptyID)
-	_, err = txnsession.NewPool(k.nc, "p", 0)
-	require.ErrorContains(t, err, "at least 1")
-	_, err = txnsession.NewPool(nil, "p", 1)
-	require.ErrorContains(t, err, "netclient")
-	_, err = txnsession.NewPool(k.nc, "p", 1, txnsession.TransactionTimeout(0))
-	require.ErrorContains(t, err, "TransactionTimeout")
-	_, err = txnsession.NewPool(k.nc, strings.Repeat("p", 16380), 11, txnsession.OwnConnection())
-	require.ErrorContains(t, err, "maximum")
+	onTV2(t, func(t *testing.T, k *kit) {
+		_, err := txnsession.NewPool(k.nc, "", 1)
+		require.ErrorIs(t, err, txnsession.ErrEmptyID)
+		_, err = txnsession.NewPool(k.nc, "p", 0)
+		require.ErrorContains(t, err, "at least 1")
+		_, err = txnsession.NewPool(nil, "p", 1)
+		require.ErrorContains(t, err, "netclient")
+		_, err = txnsession.NewPool(k.nc, "p", 1, txnsession.TransactionTimeout(0))
+		require.ErrorContains(t, err, "TransactionTimeout")
+		_, err = txnsession.NewPool(k.nc, strings.Repeat("p", 16380), 11, txnsession.OwnConnection())
+		require.ErrorContains(t, err, "maximum")
+	})
 }
 
 func TestPoolFencesAllIDsAndUsesThemInTurn(t *testing.T) {
@@ -97,17 +98,18 @@ func TestPoolFencesAllIDsAndUsesThemInTurn(t *testing.T) {
 }
 
 func TestPoolInitializeContinuesWhereItFailed(t *testing.T) {
-	k := newKit(t)
-	p := k.newPool(3)
-	k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.TransactionalIDAuthorizationFailed.Code)
-	require.ErrorIs(t, p.Initialize(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
-	_, err := p.Acquire(k.Ctx())
-	require.ErrorIs(t, err, txnsession.ErrState)
-	require.NoError(t, p.Initialize(k.Ctx()))
-	s := k.acquireOpen(p, "a")
-	require.NoError(t, p.Initialize(k.Ctx()))
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.Equal(t, 4, k.Requests(kmsg.InitProducerID))
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.newPool(3)
+		k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.TransactionalIDAuthorizationFailed.Code)
+		require.ErrorIs(t, p.Initialize(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
+		_, err := p.Acquire(k.Ctx())
+		require.ErrorIs(t, err, txnsession.ErrState)
+		require.NoError(t, p.Initialize(k.Ctx()))
+		s := k.acquireOpen(p, "a")
+		require.NoError(t, p.Initialize(k.Ctx()))
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, 4, k.Requests(kmsg.InitProducerID))
+	})
 }
 
 func TestPoolServesMoreCallersThanIDs(t *testing.T) {
@@ -150,7 +152,7 @@ func TestPoolServesMoreCallersThanIDs(t *testing.T) {
 }
 
 func TestPoolAcquireWaitsInOrder(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquire(p)
 		first, second := k.waitingAcquire(p), k.waitingAcquire(p)
@@ -165,7 +167,7 @@ func TestPoolAcquireWaitsInOrder(t *testing.T) {
 }
 
 func TestPoolAcquireWaitsForMarkers(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquireOpen(p, "a")
 		resume := k.cluster.StallMarkers()
@@ -179,7 +181,7 @@ func TestPoolAcquireWaitsForMarkers(t *testing.T) {
 }
 
 func TestPoolDoDoesNotConfirmOldMarkers(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquireOpen(p, "a")
 		require.NoError(t, s.Commit(k.Ctx()))
@@ -192,7 +194,7 @@ func TestPoolDoDoesNotConfirmOldMarkers(t *testing.T) {
 }
 
 func TestPoolIgnoresWhatItHasNotLent(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)
 		s, foreign := k.acquire(p), k.begun("other")
 		k.acquire(p)
@@ -208,15 +210,16 @@ func TestPoolIgnoresWhatItHasNotLent(t *testing.T) {
 }
 
 func TestPoolLendsWithoutAllocating(t *testing.T) {
-	k := newKit(t)
-	p, ctx := k.pool(1), k.Ctx()
-	opts := []kgo.ProducerOpt{kgo.DefaultProduceTopic(topic)}
-	require.Zero(t, testing.AllocsPerRun(10_000, func() {
-		s, _ := p.Acquire(ctx)
-		_, err := producer.For(s, opts...)
-		require.NoError(t, err)
-		p.Release(s)
-	}))
+	onTV2(t, func(t *testing.T, k *kit) {
+		p, ctx := k.pool(1), k.Ctx()
+		opts := []kgo.ProducerOpt{kgo.DefaultProduceTopic(topic)}
+		require.Zero(t, testing.AllocsPerRun(10_000, func() {
+			s, _ := p.Acquire(ctx)
+			_, err := producer.For(s, opts...)
+			require.NoError(t, err)
+			p.Release(s)
+		}))
+	})
 }
 
 func TestPoolCloseAbortsAcquiredAndReleased(t *testing.T) {
@@ -237,7 +240,7 @@ func TestPoolCloseAbortsAcquiredAndReleased(t *testing.T) {
 }
 
 func TestPoolCloseWithDeadBrokers(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)
 		k.acquireOpen(p, "a")
 		s := k.acquireOpen(p, "b")
@@ -250,7 +253,7 @@ func TestPoolCloseWithDeadBrokers(t *testing.T) {
 }
 
 func TestPoolEndsWithItsNetclient(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquireOpen(p, "a")
 		waiting, began := k.waitingAcquire(p), time.Now()

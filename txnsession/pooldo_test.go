@@ -62,7 +62,7 @@ func TestPoolDoCommitsOrAborts(t *testing.T) {
 }
 
 func TestPoolDoAbortsBeforeItReturns(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		slow := k.delayResponse(kmsg.EndTxn, time.Second)
 		var lent *txnsession.Session
 		err := k.pool(1).Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
@@ -78,7 +78,7 @@ func TestPoolDoAbortsBeforeItReturns(t *testing.T) {
 }
 
 func TestPoolDoFinishesACommitAfterItsDeadline(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		slow := k.delayResponse(kmsg.EndTxn, 5*time.Second)
 		ctx := k.Within(time.Second)
@@ -90,7 +90,7 @@ func TestPoolDoFinishesACommitAfterItsDeadline(t *testing.T) {
 }
 
 func TestPoolDoLeavesAnUnresolvedCommitToThePool(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		cut := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
 		err := p.Do(k.Within(time.Second), k.producing("a"))
@@ -103,7 +103,7 @@ func TestPoolDoLeavesAnUnresolvedCommitToThePool(t *testing.T) {
 }
 
 func TestPoolDoReportsAnUnsentCommitAsNotCommitted(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		cut := k.inject(kmsg.Produce, faultnet.CutBefore, forever, 0)
 		err := p.Do(k.Within(time.Second), func(_ context.Context, s *txnsession.Session) error {
@@ -121,8 +121,9 @@ func TestPoolDoReportsAnUnsentCommitAsNotCommitted(t *testing.T) {
 }
 
 func TestPoolDoRejectsMisuse(t *testing.T) {
-	k := newKit(t)
-	p := k.newPool(1)
-	require.ErrorIs(t, p.Do(k.Ctx(), k.producing("a")), txnsession.ErrState)
-	require.ErrorContains(t, p.Do(k.Ctx(), nil), "nil")
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.newPool(1)
+		require.ErrorIs(t, p.Do(k.Ctx(), k.producing("a")), txnsession.ErrState)
+		require.ErrorContains(t, p.Do(k.Ctx(), nil), "nil")
+	})
 }

@@ -23,7 +23,7 @@ func expiring(t *testing.T, expiration time.Duration, test func(*testing.T, *kit
 	configs := map[string]string{"transactional.id.expiration.ms": fmt.Sprint(expiration.Milliseconds())}
 	for _, version := range []int16{2, 0} {
 		t.Run(fmt.Sprint("TV", version), func(t *testing.T) {
-			inBubble(t, test, txntest.TransactionVersion(version), txntest.KfakeOpts(kfake.BrokerConfigs(configs)))
+			withHeartbeats(t, test, txntest.TransactionVersion(version), txntest.KfakeOpts(kfake.BrokerConfigs(configs)))
 		})
 	}
 }

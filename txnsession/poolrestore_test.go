@@ -76,12 +76,13 @@ func TestPoolRestoresEveryState(t *testing.T) {
 }
 
 func TestPoolReplacesSessionClosedAfterRelease(t *testing.T) {
-	k := newKit(t)
-	p := k.pool(1)
-	s := k.acquire(p)
-	p.Release(s)
-	require.NoError(t, s.Close(k.Ctx()))
-	require.NotSame(t, s, k.acquire(p))
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		p.Release(s)
+		require.NoError(t, s.Close(k.Ctx()))
+		require.NotSame(t, s, k.acquire(p))
+	})
 }
 
 func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
@@ -110,7 +111,7 @@ func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
 }
 
 func TestPoolWaitsForRunningPrepareAndItsTimeout(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1, txnsession.TransactionTimeout(10*time.Second))
 		s, flushed := k.acquireOpen(p, "a"), make(chan error)
 		_, err := s.Enlist(&part{flush: func(context.Context) error { return <-flushed }}, txnsession.PhaseWork)
@@ -177,7 +178,7 @@ func TestPoolDoesNotFenceSuccessorThatComesDuringReplacement(t *testing.T) {
 }
 
 func TestPoolSaysWhyItCannotRestoreAndKeepsTrying(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquire(p)
 		require.NoError(t, s.Close(k.Ctx()))
@@ -237,7 +238,7 @@ func TestPoolContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 }
 
 func TestPoolDoesNotTakeAForgottenIDFromASuccessor(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s := k.acquire(p)
 		require.NoError(t, s.Close(k.Ctx()))

@@ -49,7 +49,7 @@ func (k *kit) interruptInitialize(s *txnsession.Session, skip int, fault faultne
 func TestSessionSurvivesLostResponsesToARenewal(t *testing.T) {
 	for name, opts := range map[string][]txnsession.Opt{"plain": nil, "two-phase": {txnsession.TwoPhaseCommit()}} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s := k.ready("id", opts...)
 				expired := s.ProducerID()
 				k.interruptRenewal(s, faultnet.CutAfter)

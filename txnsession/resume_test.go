@@ -2,7 +2,6 @@ package txnsession_test
 
 import (
 	"errors"
-	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
@@ -40,7 +40,7 @@ func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
 // Under TV2 the epoch identifies the transaction. Without a witness, a commit
 // of an earlier one cannot determine its outcome.
 func TestResumedCommitWithoutAWitness(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, p := k.prepared("id", "first")
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
@@ -77,8 +77,8 @@ func (k *kit) stored(s *txnsession.Session) txnsession.PreparedTxn {
 // transaction itself and begun the next one, with the same epoch before TV2.
 func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
-		if !k.old {
+	eachBackend(t, func(t *testing.T, b testkit.Backend) {
+		if !b.TV0 {
 			return // the epoch names the transaction
 		}
 		for name, fault := range map[string]faultnet.Fault{
@@ -89,27 +89,28 @@ func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
 			"two calls":       {},
 		} {
 			t.Run(name, func(t *testing.T) {
-				k := k.again(t)
-				s, w := k.open("id", "one")
-				p := k.stored(s)
-				p.Witness = txnsession.Witness{Topic: k.Topic}
-				hook := &betweenTries{do: func() { k.writeNext(s, w) }}
-				if name == "two calls" {
-					r := k.resume(p)
-					busy := k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
-					require.Error(t, r.Commit(k.until(busy, 3)))
-					busy.Remove()
-					hook.do()
-					require.NoError(t, r.Commit(k.Ctx()))
-				} else {
-					k.nc = k.client(netclient.WithHooks(hook))
-					fault.Key, fault.Node = int16(kmsg.EndTxn), faultnet.Any
-					met := k.Net.Inject(fault)
-					require.NoError(t, k.resume(p).Commit(k.Ctx()))
-					require.Equal(t, 1, met.Hits())
-				}
-				require.Equal(t, "Ongoing", k.describe("id").State, "the next transaction was committed with the one before")
-				require.Equal(t, []string{"one"}, k.committed())
+				onBackend(t, b, func(t *testing.T, k *kit) {
+					s, w := k.open("id", "one")
+					p := k.stored(s)
+					p.Witness = txnsession.Witness{Topic: k.Topic}
+					hook := &betweenTries{do: func() { k.writeNext(s, w) }}
+					if name == "two calls" {
+						r := k.resume(p)
+						busy := k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
+						require.Error(t, r.Commit(k.until(busy, 3)))
+						busy.Remove()
+						hook.do()
+						require.NoError(t, r.Commit(k.Ctx()))
+					} else {
+						k.nc = k.client(netclient.WithHooks(hook))
+						fault.Key, fault.Node = int16(kmsg.EndTxn), faultnet.Any
+						met := k.Net.Inject(fault)
+						require.NoError(t, k.resume(p).Commit(k.Ctx()))
+						require.Equal(t, 1, met.Hits())
+					}
+					require.Equal(t, "Ongoing", k.describe("id").State, "the next transaction was committed with the one before")
+					require.Equal(t, []string{"one"}, k.committed())
+				})
 			})
 		}
 	})
@@ -118,9 +119,7 @@ func TestResumedCommitLooksAgainBeforeEachTry(t *testing.T) {
 // writeNext commits the transaction of s and writes in the next one.
 func (k *kit) writeNext(s *txnsession.Session, w *rawWriter) {
 	err := errors.Join(s.Commit(k.Ctx()), s.Begin(k.Ctx()))
-	for start := time.Now().UnixMilli(); time.Now().UnixMilli() <= start; { // the two must not begin in the same millisecond
-		runtime.Gosched()
-	}
+	k.awaitMillisAfter(time.Now().UnixMilli()) // the two must not begin in the same millisecond
 	if err = errors.Join(err, w.write(0, "two")); err != nil {
 		k.Error(err)
 	}
@@ -129,17 +128,18 @@ func (k *kit) writeNext(s *txnsession.Session, w *rawWriter) {
 // EndTxn was sent, and the look before the next try finds another transaction. The error must
 // not say that nothing was sent.
 func TestResumedCommitThatWasSentIsNotNeverSent(t *testing.T) {
-	k := tv0Kit(t)
-	s, w := k.open("id", "one")
-	p := k.stored(s) // no witness
-	hook := &betweenTries{do: func() { k.writeNext(s, w) }}
-	k.nc = k.client(netclient.WithHooks(hook))
-	r := k.resume(p)
-	cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-	err := r.Commit(k.Ctx())
-	require.Equal(t, 1, cut.Hits())
-	require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err), "%v", err)
-	require.True(t, txnsession.IsOutcomeUnknown(r.Err()))
+	onTV0(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "one")
+		p := k.stored(s) // no witness
+		hook := &betweenTries{do: func() { k.writeNext(s, w) }}
+		k.nc = k.client(netclient.WithHooks(hook))
+		r := k.resume(p)
+		cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
+		err := r.Commit(k.Ctx())
+		require.Equal(t, 1, cut.Hits())
+		require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err), "%v", err)
+		require.True(t, txnsession.IsOutcomeUnknown(r.Err()))
+	})
 }
 
 // A resumed session that has found out how the transaction ended is closed, without an error.
@@ -152,19 +152,20 @@ func TestResumedCommitAfterTheWriterCameBack(t *testing.T) {
 		"aborted":   {faultnet.CutBefore, txnsession.IsNotCommitted},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			_, p := k.prepared("id", "r")
-			r := k.resume(p)
-			k.leaveUnresolved(r, c.fault)
-			require.True(t, txnsession.IsOutcomeUnknown(r.Err()))
-			k.takeOver("id")
-			err := r.Commit(k.Ctx())
-			require.True(t, c.want(err), "%v", err)
-			require.Equal(t, txnsession.StateClosed, r.State())
-			require.NoError(t, r.Err())
-			err = r.Commit(k.Ctx())
-			require.ErrorIs(t, err, txnsession.ErrClosed)
-			require.False(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+			onTV2(t, func(t *testing.T, k *kit) {
+				_, p := k.prepared("id", "r")
+				r := k.resume(p)
+				k.leaveUnresolved(r, c.fault)
+				require.True(t, txnsession.IsOutcomeUnknown(r.Err()))
+				k.takeOver("id")
+				err := r.Commit(k.Ctx())
+				require.True(t, c.want(err), "%v", err)
+				require.Equal(t, txnsession.StateClosed, r.State())
+				require.NoError(t, r.Err())
+				err = r.Commit(k.Ctx())
+				require.ErrorIs(t, err, txnsession.ErrClosed)
+				require.False(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+			})
 		})
 	}
 }
@@ -172,51 +173,54 @@ func TestResumedCommitAfterTheWriterCameBack(t *testing.T) {
 // The writer finds that its prepared transaction was aborted elsewhere, and its own Abort is
 // interrupted. That forgets neither the outcome nor that Abort may be called again.
 func TestInterruptedAbortAfterARejectedCommit(t *testing.T) {
-	k := newKit(t)
-	s, p := k.prepared("id", "r")
-	require.NoError(t, k.resume(p).Abort(k.Ctx()))
-	err := s.Commit(k.Ctx())
-	require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err), "%v", err)
-	err = s.Abort(ended())
-	require.Equal(t, txnsession.StateAbortableError, s.State())
-	require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err) && txnsession.NeverSent(err), "%v", err)
-	require.NoError(t, s.Abort(k.Ctx()))
-	require.NoError(t, s.Begin(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, p := k.prepared("id", "r")
+		require.NoError(t, k.resume(p).Abort(k.Ctx()))
+		err := s.Commit(k.Ctx())
+		require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err), "%v", err)
+		err = s.Abort(ended())
+		require.Equal(t, txnsession.StateAbortableError, s.State())
+		require.True(t, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err) && txnsession.NeverSent(err), "%v", err)
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+	})
 }
 
 // From transaction.version 2 on, the ID, producer ID and epoch are enough to commit a
 // transaction, and to know what became of it.
 func TestIdentityAloneIsEnough(t *testing.T) {
-	k := newKit(t)
-	for name, end := range map[string]func(*txnsession.Session) error{
-		"committed": func(s *txnsession.Session) error { return s.Commit(k.Ctx()) },
-		"aborted":   func(s *txnsession.Session) error { return s.Abort(k.Ctx()) },
-	} {
-		s, _ := k.open(name, name)
-		bare := txnsession.PreparedTxn{TransactionalID: name, ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}
-		require.NoError(t, end(k.resume(bare)))
-		resumed, err := txnsession.Resume(k.nc, name, bare.ProducerID, bare.ProducerEpoch)
-		require.NoError(t, err)
-		for _, r := range []*txnsession.Session{k.resume(bare), resumed} {
-			verdict, evidence := k.outcome(r)
-			require.Equal(t, name, verdict.String(), evidence.Text)
+	onTV2(t, func(t *testing.T, k *kit) {
+		for name, end := range map[string]func(*txnsession.Session) error{
+			"committed": func(s *txnsession.Session) error { return s.Commit(k.Ctx()) },
+			"aborted":   func(s *txnsession.Session) error { return s.Abort(k.Ctx()) },
+		} {
+			s, _ := k.open(name, name)
+			bare := txnsession.PreparedTxn{TransactionalID: name, ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}
+			require.NoError(t, end(k.resume(bare)))
+			resumed, err := txnsession.Resume(k.nc, name, bare.ProducerID, bare.ProducerEpoch)
+			require.NoError(t, err)
+			for _, r := range []*txnsession.Session{k.resume(bare), resumed} {
+				verdict, evidence := k.outcome(r)
+				require.Equal(t, name, verdict.String(), evidence.Text)
+			}
+			require.NoError(t, resumed.Close(k.Ctx()))
 		}
-		require.NoError(t, resumed.Close(k.Ctx()))
-	}
-	require.Equal(t, []string{"committed"}, k.committed())
-	s := k.ready("idle")
-	verdict, _ := k.outcome(k.resume(txnsession.PreparedTxn{TransactionalID: "idle", ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}))
-	require.Equal(t, txnsession.Nothing, verdict)
+		require.Equal(t, []string{"committed"}, k.committed())
+		s := k.ready("idle")
+		verdict, _ := k.outcome(k.resume(txnsession.PreparedTxn{TransactionalID: "idle", ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}))
+		require.Equal(t, txnsession.Nothing, verdict)
+	})
 }
 
 func TestUnknownOutcomeSaysWhyTheMarkerIsUnreadable(t *testing.T) {
-	k := newKit(t)
-	s, p := k.prepared("id", "first")
-	require.NoError(t, s.Commit(k.Ctx()))
-	k.commitNext(s, "second")
-	denied := k.inject(kmsg.Fetch, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
-	err := k.resume(p).Commit(k.Ctx())
-	require.Positive(t, denied.Hits())
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
-	require.ErrorContains(t, err, "TOPIC_AUTHORIZATION_FAILED")
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, p := k.prepared("id", "first")
+		require.NoError(t, s.Commit(k.Ctx()))
+		k.commitNext(s, "second")
+		denied := k.inject(kmsg.Fetch, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
+		err := k.resume(p).Commit(k.Ctx())
+		require.Positive(t, denied.Hits())
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.ErrorContains(t, err, "TOPIC_AUTHORIZATION_FAILED")
+	})
 }

@@ -80,6 +80,8 @@ func (p *processor) process(n int) {
 		require.NoError(p.k, ctx.Err())
 		if p.commit(p.poll(1)...) == nil {
 			n--
+		} else {
+			p.k.tick()
 		}
 	}
 }
@@ -225,20 +227,21 @@ func TestOwnershipIsVerifiedOnce(t *testing.T) {
 		"both balancers": {[]kgo.Opt{bothBalancers}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t)
-			for range 4 {
-				k.produceOutside(k.Topic, 0, "order")
-			}
-			p := k.processor("id", make(map[string]int), c.opts...)
-			batches := p.poll(2)
-			require.NoError(t, p.commit(batch{Polled: txnsession.Polled{Offsets: k.offsets(1), Group: txnsession.GroupOf(p.cl)}}))
-			require.Zero(t, k.Requests(kmsg.DescribeGroups), "GroupOf is not checked")
-			require.NoError(t, p.commit(batches...))
-			p.poll(1)[0].Rewind()
-			p.s = k.ready("another session")
-			p.process(2)
-			require.Equal(t, 4, p.done["order"])
-			require.Equal(t, []int{c.checks, c.checks}, []int{k.Requests(kmsg.DescribeGroups), k.Requests(kmsg.OffsetFetch)})
+			onTV2(t, func(t *testing.T, k *kit) {
+				for range 4 {
+					k.produceOutside(k.Topic, 0, "order")
+				}
+				p := k.processor("id", make(map[string]int), c.opts...)
+				batches := p.poll(2)
+				require.NoError(t, p.commit(batch{Polled: txnsession.Polled{Offsets: k.offsets(1), Group: txnsession.GroupOf(p.cl)}}))
+				require.Zero(t, k.Requests(kmsg.DescribeGroups), "GroupOf is not checked")
+				require.NoError(t, p.commit(batches...))
+				p.poll(1)[0].Rewind()
+				p.s = k.ready("another session")
+				p.process(2)
+				require.Equal(t, 4, p.done["order"])
+				require.Equal(t, []int{c.checks, c.checks}, []int{k.Requests(kmsg.DescribeGroups), k.Requests(kmsg.OffsetFetch)})
+			})
 		})
 	}
 }
@@ -251,38 +254,39 @@ func TestPolledByAStaticMemberOfAKIP848Group(t *testing.T) {
 		k.processor("id", make(map[string]int), kgo.InstanceID("static"), kgo.ServerSideBalancer()).finish("order")
 		require.Zero(k, k.Requests(kmsg.OffsetFetch))
 	}
-	t.Run("embedded", func(t *testing.T) { test(t, newKit(t)) })
+	t.Run("embedded", func(t *testing.T) { onTV2(t, test) })
 	onKafka(t, kafkatest.Latest(), test)
 }
 
 // A position behind the committed offset is accepted if kgo knew that offset, or if the
 // consumer returns there after skipping to it, as an offset reset would.
 func TestPolledBehindTheCommittedOffset(t *testing.T) {
-	k := newKit(t)
-	for _, value := range []string{"a", "b", "c", "d"} {
-		k.produceOutside(k.Topic, 0, value)
-	}
-	p := k.processor("id", make(map[string]int), bothBalancers)
-	seek := func() {
-		p.cl.SetOffsets(map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: 0}}})
-	}
-	p.process(2)
-	seek()
-	require.ErrorContains(t, p.commit(p.poll(1)...), "already committed")
-	require.Equal(t, []string{"c"}, p.poll(1)[0].values)
-	seek()
-	require.NoError(t, p.commit(p.poll(3)...))
-	p.cl.Close()
+	onTV2(t, func(t *testing.T, k *kit) {
+		for _, value := range []string{"a", "b", "c", "d"} {
+			k.produceOutside(k.Topic, 0, value)
+		}
+		p := k.processor("id", make(map[string]int), bothBalancers)
+		seek := func() {
+			p.cl.SetOffsets(map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: 0}}})
+		}
+		p.process(2)
+		seek()
+		require.ErrorContains(t, p.commit(p.poll(1)...), "already committed")
+		require.Equal(t, []string{"c"}, p.poll(1)[0].values)
+		seek()
+		require.NoError(t, p.commit(p.poll(3)...))
+		p.cl.Close()
 
-	p = k.processor("id", p.done, bothBalancers)
-	require.Equal(t, []string{"d"}, p.poll(1)[0].values)
-	seek()
-	require.NoError(t, p.commit(p.poll(1)...))
+		p = k.processor("id", p.done, bothBalancers)
+		require.Equal(t, []string{"d"}, p.poll(1)[0].values)
+		seek()
+		require.NoError(t, p.commit(p.poll(1)...))
+	})
 }
 
 // Offsets that another transaction has sent may still be committed.
 func TestPendingOffsetsBlockVerification(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		k.produceOutside(k.Topic, 0, "order")
 		p := k.processor("id", make(map[string]int), kgo.InstanceID("static"))
 		batches := p.poll(1)

@@ -52,7 +52,7 @@ func TestKilledWriterIsAbortedWithinTheSessionTimeout(t *testing.T) {
 	} {
 		for _, version := range []int16{2, 0} {
 			t.Run(fmt.Sprintf("%s, transaction.version %d", death, version), func(t *testing.T) {
-				inBubble(t, func(t *testing.T, k *kit) {
+				withHeartbeats(t, func(t *testing.T, k *kit) {
 					s, _ := k.open("id", "torn", heartbeats...)
 					time.Sleep(10 * sessionTimeout) // the bubble's clock
 					require.Equal(t, "Ongoing", k.describe("id").State, "the writer lives")
@@ -80,7 +80,7 @@ func TestKilledWriterIsAbortedWithinTheSessionTimeout(t *testing.T) {
 // Without a session timeout, the same death holds the readers up for the whole transaction
 // timeout.
 func TestKilledWriterWithoutASessionTimeout(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		k.open("id", "torn", txnsession.TransactionTimeout(transactionTimeout))
 		k.Net.DownAll()
 		after := k.visibleAfter("behind it", transactionTimeout+time.Minute)
@@ -91,15 +91,16 @@ func TestKilledWriterWithoutASessionTimeout(t *testing.T) {
 
 // The same with a process of its own, which dies as by kill -9.
 func TestKilledProcess(t *testing.T) {
-	k := newKit(t, txntest.KIP1309())
-	killed, err := child.Run(k.Ctx(), new(bytes.Buffer), strings.Join(k.Seeds, ","))
-	require.NoError(t, err)
-	require.True(t, killed)
-	k.produceOutside(topic, 0, "behind it")
-	k.cluster.Advance(childSessionTimeout / 2)
-	require.Equal(t, "Ongoing", k.describe("id").State)
-	k.cluster.Advance(childSessionTimeout / 2)
-	require.Equal(t, []string{"behind it"}, k.committed())
+	onRealClock(t, "the child process connects over TCP", func(t *testing.T, k *kit) {
+		killed, err := child.Run(k.Ctx(), new(bytes.Buffer), strings.Join(k.Seeds, ","))
+		require.NoError(t, err)
+		require.True(t, killed)
+		k.produceOutside(topic, 0, "behind it")
+		k.cluster.Advance(childSessionTimeout / 2)
+		require.Equal(t, "Ongoing", k.describe("id").State)
+		k.cluster.Advance(childSessionTimeout / 2)
+		require.Equal(t, []string{"behind it"}, k.committed())
+	}, txntest.KIP1309())
 }
 
 // childSessionTimeout is so long that the cluster's clock, and not the machine's speed,
@@ -165,7 +166,7 @@ func TestSlowHandlerCommits(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				rec := k.record()
 				s := k.begun("id", heartbeats...)
 				require.NoError(t, handle(k, s, k.writer(s)))
@@ -181,7 +182,7 @@ func TestSlowHandlerCommits(t *testing.T) {
 // Heartbeats keep the transaction open: the same handler does not commit if only they are
 // lost.
 func TestSlowHandlerWithoutHeartbeats(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "a", heartbeats...)
 		k.inject(wire.TxnHeartbeatKey, faultnet.CutBefore, forever, 0)
 		time.Sleep(10 * sessionTimeout) // the bubble's clock
@@ -208,7 +209,7 @@ func TestSlowHandlerOfAShareGroupCommits(t *testing.T) {
 		"renewed locks, held once staged": {slow / 4, txntest.LocksHeld, []shareconsumer.Opt{shareconsumer.AutoRenew()}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				require.NoError(t, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, "g", map[string]string{
 					"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": fmt.Sprint(c.lock.Milliseconds()),
 				}))
@@ -240,7 +241,7 @@ func TestSlowHandlerOfAShareGroupCommits(t *testing.T) {
 func TestHeartbeatsOfAResumedSession(t *testing.T) {
 	for _, sent := range []bool{true, false} {
 		t.Run(fmt.Sprintf("sent: %v", sent), func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s, _ := k.open("id", "prepared", heartbeats...)
 				stored, err := s.Prepare(k.Ctx())
 				require.NoError(t, err)
@@ -276,7 +277,7 @@ func (k *kit) holder(net *faultnet.Net, p txnsession.PreparedTxn) *txnsession.Se
 
 // A silent broker that has no part in the transaction does not hold up the heartbeats.
 func TestHeartbeatsDespiteASilentBroker(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		require.NoError(t, k.cluster.MoveCoordinator("id", 0))
 		s, _ := k.open("id", "prepared", heartbeats...)
 		stored, err := s.Prepare(k.Ctx())

@@ -2,7 +2,6 @@ package txnsession_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -51,7 +50,7 @@ func (c olderClient) end(commit bool) {
 	start := c.k.describe(c.id).StartTimestamp
 	require.NoError(c.k, c.EndTransaction(c.k.Ctx(), kgo.TransactionEndTry(commit)))
 	c.k.AwaitMarkers()
-	require.Eventually(c.k, func() bool { return time.Now().UnixMilli() > start }, time.Minute, time.Millisecond, "the next one gets another start time")
+	c.k.awaitMillisAfter(start) // the next one gets another start time
 }
 
 // requireUnknown asserts that no call reports an outcome for p or tries to end it.
@@ -177,29 +176,31 @@ func TestBareIdentityKeepsItsProvableOutcome(t *testing.T) {
 }
 
 func TestBareIdentityWhileMarkersAreUnwritten(t *testing.T) {
-	k := newKit(t)
-	bare := k.olderClient("id").open(0)
-	defer k.cluster.StallMarkers()()
-	require.NoError(t, k.resume(bare).Commit(k.Ctx()))
-	verdict, evidence := k.outcome(k.resume(bare))
-	require.Equal(t, txnsession.Committed, verdict, evidence.Text)
+	onTV2(t, func(t *testing.T, k *kit) {
+		bare := k.olderClient("id").open(0)
+		defer k.cluster.StallMarkers()()
+		require.NoError(t, k.resume(bare).Commit(k.Ctx()))
+		verdict, evidence := k.outcome(k.resume(bare))
+		require.Equal(t, txnsession.Committed, verdict, evidence.Text)
 
-	bare.ProducerEpoch++ // the next transaction of a TV2 writer, which has written nothing
-	verdict, evidence = k.outcome(k.resume(bare))
-	require.NotEqual(t, txnsession.Unknown, verdict, evidence.Text)
+		bare.ProducerEpoch++ // the next transaction of a TV2 writer, which has written nothing
+		verdict, evidence = k.outcome(k.resume(bare))
+		require.NotEqual(t, txnsession.Unknown, verdict, evidence.Text)
+	})
 }
 
 func TestBareIdentityWithoutRead(t *testing.T) {
-	k := newKit(t)
-	bare := k.olderClient("id").open(0)
-	denied := k.inject(kmsg.DescribeProducers, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
-	lost := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-	require.NoError(t, k.resume(bare).Commit(k.Ctx()), "the session has seen the transaction open")
-	require.Equal(t, []int{1, 0}, []int{lost.Hits(), denied.Hits()})
-	k.requireUnknown(bare)
+	onTV2(t, func(t *testing.T, k *kit) {
+		bare := k.olderClient("id").open(0)
+		denied := k.inject(kmsg.DescribeProducers, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
+		lost := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
+		require.NoError(t, k.resume(bare).Commit(k.Ctx()), "the session has seen the transaction open")
+		require.Equal(t, []int{1, 0}, []int{lost.Hits(), denied.Hits()})
+		k.requireUnknown(bare)
 
-	bare.TransactionVersion = 2
-	k.Net.Reset()
-	require.NoError(t, k.resume(bare).Commit(k.Ctx()))
-	require.Zero(t, k.Requests(kmsg.DescribeTransactions))
+		bare.TransactionVersion = 2
+		k.Net.Reset()
+		require.NoError(t, k.resume(bare).Commit(k.Ctx()))
+		require.Zero(t, k.Requests(kmsg.DescribeTransactions))
+	})
 }

@@ -53,23 +53,24 @@ func TestFencedSessionSendsOnlyQueries(t *testing.T) {
 // A response that proves another owner also counts if the transaction had failed before it came:
 // the session sends no EndTxn.
 func TestFencedAfterTheTransactionHadFailed(t *testing.T) {
-	k := tv0Kit(t)
-	s, w := k.open("id", "lost")
-	requested, respond := make(chan struct{}), make(chan struct{})
-	k.rewrite(kmsg.AddPartitionsToTxn, 1, func(_ kmsg.Request, r kmsg.Response) {
-		close(requested)
-		<-respond
-		r.(*kmsg.AddPartitionsToTxnResponse).Topics[0].Partitions[0].ErrorCode = kerr.ProducerFenced.Code
+	onTV0(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "lost")
+		requested, respond := make(chan struct{}), make(chan struct{})
+		k.rewrite(kmsg.AddPartitionsToTxn, 1, func(_ kmsg.Request, r kmsg.Response) {
+			close(requested)
+			<-respond
+			r.(*kmsg.AddPartitionsToTxnResponse).Topics[0].Partitions[0].ErrorCode = kerr.ProducerFenced.Code
+		})
+		added := make(chan error, 1)
+		go func() { added <- s.AddPartitions(k.Ctx(), map[string][]int32{k.Topic: {1}}) }()
+		<-requested
+		w.txn.Fail(kerr.MessageTooLarge)
+		k.takeOver("id")
+		close(respond)
+		require.True(t, txnsession.IsFenced(<-added))
+		require.True(t, txnsession.IsFenced(s.Abort(k.Ctx())))
+		require.Zero(t, k.Net.Requests(int16(kmsg.EndTxn)))
 	})
-	added := make(chan error, 1)
-	go func() { added <- s.AddPartitions(k.Ctx(), map[string][]int32{k.Topic: {1}}) }()
-	<-requested
-	w.txn.Fail(kerr.MessageTooLarge)
-	k.takeOver("id")
-	close(respond)
-	require.True(t, txnsession.IsFenced(<-added))
-	require.True(t, txnsession.IsFenced(s.Abort(k.Ctx())))
-	require.Zero(t, k.Net.Requests(int16(kmsg.EndTxn)))
 }
 
 // A second Initialize of an old owner must not reach the coordinator: it would abort the
@@ -141,7 +142,7 @@ func TestLateInitializeDoesNotFenceTheNextSession(t *testing.T) {
 // An Initialize that is still being retried is over before the next one of the ID begins, so
 // that the session that came last has the ID.
 func TestInitializesOfOneIDTakeTurns(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		busy := k.inject(kmsg.InitProducerID, faultnet.Answer, forever, kerr.ConcurrentTransactions.Code)
 		initialize := func(s *txnsession.Session) chan error {
 			done := make(chan error, 1)
@@ -170,7 +171,7 @@ func TestInitializesOfOneIDTakeTurns(t *testing.T) {
 func TestRejectedEpochIsNoFenceAfterALostResponse(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.ProducerFenced, kerr.UnknownServerError} {
 		t.Run(code.Message, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s := k.ready("id")
 				lost := k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
 				cut := k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)

@@ -54,7 +54,7 @@ func TestSessionContinuesAfterATimeout(t *testing.T) {
 			_, writers[name] = k.open(name, "lost", txnsession.TransactionTimeout(time.Second))
 		}
 		for name, c := range cases {
-			t.Run(name, func(t *testing.T) {
+			k.step(name, func(t *testing.T) {
 				w := writers[name]
 				k.timeOut(w.s)
 				if c.find != nil {
@@ -89,23 +89,24 @@ func TestTimeoutIsNoFenceBeforeTV2(t *testing.T) {
 		"prepared":                  func(k *kit, s *txnsession.Session) error { return s.Commit(k.Ctx()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := tv0Kit(t)
-			s := k.begun("id")
-			if name == "prepared" {
-				require.NoError(t, k.writer(s).write(0, "r"))
-				_, err := s.Prepare(k.Ctx())
-				require.NoError(t, err)
-			}
-			k.state("id", "CompleteAbort", s.ProducerID(), s.ProducerEpoch()+1)
-			lost := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutAfter, 1, 0)
-			for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.EndTxn, kmsg.InitProducerID} {
-				k.inject(key, faultnet.Answer, forever, kerr.ProducerFenced.Code)
-			}
-			for _, err := range []error{find(k, s), s.Initialize(k.Ctx())} {
-				require.ErrorIs(t, err, kerr.ProducerFenced)
-				require.False(t, txnsession.IsFenced(err), "%v", err)
-			}
-			require.Equal(t, name != "prepared", lost.Hits() == 1)
+			onTV0(t, func(t *testing.T, k *kit) {
+				s := k.begun("id")
+				if name == "prepared" {
+					require.NoError(t, k.writer(s).write(0, "r"))
+					_, err := s.Prepare(k.Ctx())
+					require.NoError(t, err)
+				}
+				k.state("id", "CompleteAbort", s.ProducerID(), s.ProducerEpoch()+1)
+				lost := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutAfter, 1, 0)
+				for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.EndTxn, kmsg.InitProducerID} {
+					k.inject(key, faultnet.Answer, forever, kerr.ProducerFenced.Code)
+				}
+				for _, err := range []error{find(k, s), s.Initialize(k.Ctx())} {
+					require.ErrorIs(t, err, kerr.ProducerFenced)
+					require.False(t, txnsession.IsFenced(err), "%v", err)
+				}
+				require.Equal(t, name != "prepared", lost.Hits() == 1)
+			})
 		})
 	}
 }
@@ -140,7 +141,7 @@ func TestPrepareOfAnEndedTransaction(t *testing.T) {
 		"ended":               {"CompleteCommit", 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s, _ := k.open("id", "r")
 				k.state("id", c.state, s.ProducerID(), s.ProducerEpoch()+c.epoch)
 				_, err := s.Prepare(k.Ctx())

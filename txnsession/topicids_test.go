@@ -107,11 +107,12 @@ func TestOffsetsOfARecreatedTopic(t *testing.T) {
 	}
 	each(t, test)
 	t.Run("TV2 with v5", func(t *testing.T) {
-		k := newKit(t)
-		versions := kversion.Tip()
-		versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 5)
-		k.nc = k.client(kgo.MaxVersions(versions))
-		test(t, k)
+		onTV2(t, func(t *testing.T, k *kit) {
+			versions := kversion.Tip()
+			versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 5)
+			k.nc = k.client(kgo.MaxVersions(versions))
+			test(t, k)
+		})
 	})
 }
 
@@ -138,11 +139,12 @@ func TestRequestsForPinnedTopicIDs(t *testing.T) {
 }
 
 func TestRecreatedTopicIsNotRetried(t *testing.T) {
-	k := newKit(t)
-	s, group := k.begun("id"), k.pinned()
-	k.recreateTopic()
-	require.ErrorIs(t, s.SendOffsets(k.Ctx(), k.offsets(0), group), txnsession.ErrTopicRecreated)
-	require.Equal(t, 1, k.Requests(kmsg.TxnOffsetCommit))
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, group := k.begun("id"), k.pinned()
+		k.recreateTopic()
+		require.ErrorIs(t, s.SendOffsets(k.Ctx(), k.offsets(0), group), txnsession.ErrTopicRecreated)
+		require.Equal(t, 1, k.Requests(kmsg.TxnOffsetCommit))
+	})
 }
 
 func TestZeroTopicIDIsUnknown(t *testing.T) {
@@ -156,7 +158,7 @@ func TestZeroTopicIDIsUnknown(t *testing.T) {
 }
 
 func TestOffsetsOfADeletedTopic(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, group := k.begun("id"), k.pinned()
 		k.deleteTopic()
 		err := s.SendOffsets(k.Ctx(), k.offsets(0), group)
@@ -177,37 +179,39 @@ func TestTopicChangesDuringSendOffsets(t *testing.T) {
 		"deleted after the request":    {faultnet.Delay, (*kit).deleteTopic, kerr.UnknownTopicOrPartition},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := tv0Kit(t)
-			s, group := k.begun("id"), k.pinned()
-			held := k.inject(kmsg.TxnOffsetCommit, c.fault, 1, 0)
-			done := make(chan error, 1)
-			go func() { done <- s.SendOffsets(k.Ctx(), k.offsets(0), group) }()
-			require.NoError(t, held.WaitHits(k.Ctx(), 1))
-			if c.fault == faultnet.Delay {
-				require.NoError(t, held.WaitApplied(k.Ctx()))
-			}
-			c.change(k)
-			held.Release()
-			err := <-done
-			require.ErrorIs(t, err, c.want)
-			require.True(t, txnsession.IsAbortable(err), "%v", err)
+			onTV0(t, func(t *testing.T, k *kit) {
+				s, group := k.begun("id"), k.pinned()
+				held := k.inject(kmsg.TxnOffsetCommit, c.fault, 1, 0)
+				done := make(chan error, 1)
+				go func() { done <- s.SendOffsets(k.Ctx(), k.offsets(0), group) }()
+				require.NoError(t, held.WaitHits(k.Ctx(), 1))
+				if c.fault == faultnet.Delay {
+					require.NoError(t, held.WaitApplied(k.Ctx()))
+				}
+				c.change(k)
+				held.Release()
+				err := <-done
+				require.ErrorIs(t, err, c.want)
+				require.True(t, txnsession.IsAbortable(err), "%v", err)
+			})
 		})
 	}
 }
 
 // The offsets are in the transaction, but must not be committed unchecked.
 func TestInterruptedTopicIDCheck(t *testing.T) {
-	k := tv0Kit(t)
-	s, group := k.begun("id"), k.pinned()
-	cut := k.Net.Inject(faultnet.Fault{
-		Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.CutBefore, Times: forever,
-		Match: func(faultnet.Request) bool { return k.Requests(kmsg.TxnOffsetCommit) > 0 },
+	onTV0(t, func(t *testing.T, k *kit) {
+		s, group := k.begun("id"), k.pinned()
+		cut := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.CutBefore, Times: forever,
+			Match: func(faultnet.Request) bool { return k.Requests(kmsg.TxnOffsetCommit) > 0 },
+		})
+		err := s.SendOffsets(k.until(cut, 1), k.offsets(0), group)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.False(t, txnsession.IsAbortable(err) || txnsession.NeverSent(err), "%v", err)
+		require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState)
+		cut.Remove()
+		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), group))
+		require.NoError(t, s.Commit(k.Ctx()))
 	})
-	err := s.SendOffsets(k.until(cut, 1), k.offsets(0), group)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.False(t, txnsession.IsAbortable(err) || txnsession.NeverSent(err), "%v", err)
-	require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState)
-	cut.Remove()
-	require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), group))
-	require.NoError(t, s.Commit(k.Ctx()))
 }

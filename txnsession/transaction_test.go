@@ -108,59 +108,61 @@ func TestAbortAfterARejectedRecord(t *testing.T) {
 // EndTxn that is still in flight would commit the next transaction, and a late Produce
 // could arrive after the marker. So the epoch is bumped before the next transaction.
 func TestTV0BumpsTheEpochAfterNoResponse(t *testing.T) {
-	k := tv0Kit(t)
-	s, w := k.open("id", "a")
-	epoch := s.ProducerEpoch()
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.Equal(t, epoch, s.ProducerEpoch())
-	require.NoError(t, w.write(0, "b"))
-	cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.Equal(t, 1, cut.Hits())
+	onTV0(t, func(t *testing.T, k *kit) {
+		s, w := k.open("id", "a")
+		epoch := s.ProducerEpoch()
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.Equal(t, epoch, s.ProducerEpoch())
+		require.NoError(t, w.write(0, "b"))
+		cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, 1, cut.Hits())
 
-	require.NoError(t, s.Begin(k.Ctx()))
-	require.Equal(t, epoch+1, s.ProducerEpoch())
-	require.NoError(t, w.write(0, "c"))
-	w.txn.Fail(&txnsession.Error{Op: "produce", MaybeSent: true, Err: kgo.ErrRecordTimeout})
-	require.NoError(t, s.Abort(k.Ctx()))
-	k.commitNext(s, "d")
-	require.Equal(t, epoch+2, s.ProducerEpoch())
-	require.Equal(t, []string{"a", "b", "d"}, k.committed())
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.Equal(t, epoch+1, s.ProducerEpoch())
+		require.NoError(t, w.write(0, "c"))
+		w.txn.Fail(&txnsession.Error{Op: "produce", MaybeSent: true, Err: kgo.ErrRecordTimeout})
+		require.NoError(t, s.Abort(k.Ctx()))
+		k.commitNext(s, "d")
+		require.Equal(t, epoch+2, s.ProducerEpoch())
+		require.Equal(t, []string{"a", "b", "d"}, k.committed())
+	})
 }
 
 // Invariant 8: the finalized feature decides the transaction version, not the API
 // versions that the broker offers. After an upgrade the next transaction uses TV2.
 func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
-	k := tv0Kit(t)
-	s := k.ready("id")
-	version := func() int16 {
-		log := k.Net.Log()
-		for i := len(log) - 1; ; i-- {
-			if log[i].Key == int16(kmsg.EndTxn) {
-				return log[i].Version
+	onTV0(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		version := func() int16 {
+			log := k.Net.Log()
+			for i := len(log) - 1; ; i-- {
+				if log[i].Key == int16(kmsg.EndTxn) {
+					return log[i].Version
+				}
 			}
 		}
-	}
-	epoch := s.ProducerEpoch()
-	k.commitNext(s, "a")
-	require.Equal(t, int16(4), version())
-	require.Equal(t, epoch, s.ProducerEpoch(), "the epoch is not bumped before TV2")
+		epoch := s.ProducerEpoch()
+		k.commitNext(s, "a")
+		require.Equal(t, int16(4), version())
+		require.Equal(t, epoch, s.ProducerEpoch(), "the epoch is not bumped before TV2")
 
-	req := kmsg.NewPtrUpdateFeaturesRequest()
-	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-	f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", 2, 1
-	req.FeatureUpdates = append(req.FeatureUpdates, f)
-	resp, err := req.RequestWith(k.Ctx(), k.raw)
-	require.NoError(t, err)
-	require.Zero(t, resp.ErrorCode, "%+v", resp)
+		req := kmsg.NewPtrUpdateFeaturesRequest()
+		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
+		f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", 2, 1
+		req.FeatureUpdates = append(req.FeatureUpdates, f)
+		resp, err := req.RequestWith(k.Ctx(), k.raw)
+		require.NoError(t, err)
+		require.Zero(t, resp.ErrorCode, "%+v", resp)
 
-	inits := k.Requests(kmsg.InitProducerID)
-	k.commitNext(s, "b")
-	k.commitNext(s, "c")
-	require.Equal(t, 1, k.Requests(kmsg.InitProducerID)-inits, "one Initialize at the switch")
-	require.Equal(t, int16(5), version())
-	require.Equal(t, []string{"a", "b", "c"}, k.committed())
+		inits := k.Requests(kmsg.InitProducerID)
+		k.commitNext(s, "b")
+		k.commitNext(s, "c")
+		require.Equal(t, 1, k.Requests(kmsg.InitProducerID)-inits, "one Initialize at the switch")
+		require.Equal(t, int16(5), version())
+		require.Equal(t, []string{"a", "b", "c"}, k.committed())
+	})
 }
 
 // After the last epoch EndTxn returns a new producer ID, even if the first response is
@@ -168,54 +170,57 @@ func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
 func TestCommitAtTheLastEpoch(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []bool{false, true} {
-		k := newKit(t)
-		require.NoError(t, k.cluster.SetEpoch("id", 32765))
-		s, w := k.open("id", "a")
-		id := s.ProducerID()
-		require.Equal(t, int16(32766), s.ProducerEpoch())
-		if lost {
-			k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
-		}
-		require.NoError(t, s.Commit(k.Ctx()))
-		require.NotEqual(t, id, s.ProducerID())
-		require.Zero(t, s.ProducerEpoch())
-		require.NoError(t, s.Begin(k.Ctx()))
-		txn, err := s.Enlist(w, txnsession.PhaseSend)
-		require.NoError(t, err)
-		seq, err := txn.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
-		require.NoError(t, err)
-		require.Zero(t, seq)
-		require.NoError(t, w.write(0, "b"))
-		require.NoError(t, s.Commit(k.Ctx()))
-		require.Equal(t, []string{"a", "b"}, k.committed())
+		onTV2(t, func(t *testing.T, k *kit) {
+			require.NoError(t, k.cluster.SetEpoch("id", 32765))
+			s, w := k.open("id", "a")
+			id := s.ProducerID()
+			require.Equal(t, int16(32766), s.ProducerEpoch())
+			if lost {
+				k.inject(kmsg.EndTxn, faultnet.CutAfter, 1, 0)
+			}
+			require.NoError(t, s.Commit(k.Ctx()))
+			require.NotEqual(t, id, s.ProducerID())
+			require.Zero(t, s.ProducerEpoch())
+			require.NoError(t, s.Begin(k.Ctx()))
+			txn, err := s.Enlist(w, txnsession.PhaseSend)
+			require.NoError(t, err)
+			seq, err := txn.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
+			require.NoError(t, err)
+			require.Zero(t, seq)
+			require.NoError(t, w.write(0, "b"))
+			require.NoError(t, s.Commit(k.Ctx()))
+			require.Equal(t, []string{"a", "b"}, k.committed())
+		})
 	}
 }
 
 func TestOwnConnection(t *testing.T) {
-	k := newKit(t)
-	k.nc = k.client(netclient.CoordinatorLanes(1))
-	shared, _ := k.open("shared", "a")
-	own, _ := k.open("own", "b", txnsession.OwnConnection())
-	require.NoError(t, shared.Commit(k.Ctx()))
-	require.NoError(t, own.Commit(k.Ctx()))
-	conns := make(map[uint64]bool)
-	for _, r := range k.Net.Log() {
-		if r.Key == int16(kmsg.EndTxn) {
-			conns[r.Conn] = true
+	onTV2(t, func(t *testing.T, k *kit) {
+		k.nc = k.client(netclient.CoordinatorLanes(1))
+		shared, _ := k.open("shared", "a")
+		own, _ := k.open("own", "b", txnsession.OwnConnection())
+		require.NoError(t, shared.Commit(k.Ctx()))
+		require.NoError(t, own.Commit(k.Ctx()))
+		conns := make(map[uint64]bool)
+		for _, r := range k.Net.Log() {
+			if r.Key == int16(kmsg.EndTxn) {
+				conns[r.Conn] = true
+			}
 		}
-	}
-	require.Len(t, conns, 2)
-	require.NoError(t, own.Close(k.Ctx()))
-	require.NoError(t, shared.Begin(k.Ctx()))
+		require.Len(t, conns, 2)
+		require.NoError(t, own.Close(k.Ctx()))
+		require.NoError(t, shared.Begin(k.Ctx()))
+	})
 }
 
 // A session on a closed netclient ends as after a lost connection.
 func TestClosedNetclient(t *testing.T) {
-	k := newKit(t)
-	s, _ := k.open("id", "r")
-	k.nc.Close()
-	err := s.Commit(k.Ctx())
-	require.ErrorIs(t, err, kgo.ErrClientClosed)
-	require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
-	require.NoError(t, s.Close(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "r")
+		k.nc.Close()
+		err := s.Commit(k.Ctx())
+		require.ErrorIs(t, err, kgo.ErrClientClosed)
+		require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
+		require.NoError(t, s.Close(k.Ctx()))
+	})
 }

@@ -81,21 +81,22 @@ func TestRecoveryOfAPreparedTransaction(t *testing.T) {
 		"nothing stored": {func(txnsession.PreparedTxn) txnsession.PreparedTxn { return txnsession.PreparedTxn{} }, txnsession.Aborted},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKit(t, txntest.KIP939())
-			writer, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
-			p, err := writer.Prepare(k.Ctx())
-			require.NoError(t, err)
-			s := k.session("id", txnsession.TwoPhaseCommit())
-			require.NoError(t, s.InitializeKeepPrepared(k.Ctx()))
-			require.Equal(t, txnsession.StatePrepared, s.State())
-			verdict, err := s.Complete(k.Ctx(), c.stored(p))
-			require.NoError(t, err)
-			require.Equal(t, c.want, verdict)
-			require.Equal(t, txnsession.StateReady, s.State())
-			_, err = s.Complete(k.Ctx(), c.stored(p))
-			require.NoError(t, err)
-			require.Equal(t, c.want == txnsession.Committed, len(k.committed()) == 1)
-			require.Equal(t, 1, k.Requests(kmsg.EndTxn))
+			onTV2(t, func(t *testing.T, k *kit) {
+				writer, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
+				p, err := writer.Prepare(k.Ctx())
+				require.NoError(t, err)
+				s := k.session("id", txnsession.TwoPhaseCommit())
+				require.NoError(t, s.InitializeKeepPrepared(k.Ctx()))
+				require.Equal(t, txnsession.StatePrepared, s.State())
+				verdict, err := s.Complete(k.Ctx(), c.stored(p))
+				require.NoError(t, err)
+				require.Equal(t, c.want, verdict)
+				require.Equal(t, txnsession.StateReady, s.State())
+				_, err = s.Complete(k.Ctx(), c.stored(p))
+				require.NoError(t, err)
+				require.Equal(t, c.want == txnsession.Committed, len(k.committed()) == 1)
+				require.Equal(t, 1, k.Requests(kmsg.EndTxn))
+			}, txntest.KIP939())
 		})
 	}
 }
@@ -103,84 +104,88 @@ func TestRecoveryOfAPreparedTransaction(t *testing.T) {
 // An unresolved commit of a two-phase transaction cannot be abandoned by Initialize. Only
 // the same call is allowed.
 func TestInitializeDoesNotAbandonATwoPhaseCommit(t *testing.T) {
-	k := newKit(t, txntest.KIP939())
-	s, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
-	p, err := s.Prepare(k.Ctx())
-	require.NoError(t, err)
-	cut := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
-	_, err = s.Complete(k.until(cut, 1), p)
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
-	require.Contains(t, allowed(t, err), "Complete")
-	require.ErrorIs(t, s.Initialize(k.Ctx()), txnsession.ErrState)
-	_, err = s.Complete(k.until(cut, cut.Hits()+1), p)
-	require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
-	cut.Remove()
-	verdict, err := s.Complete(k.Ctx(), p)
-	require.NoError(t, err)
-	require.Equal(t, txnsession.Committed, verdict)
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "r", txnsession.TwoPhaseCommit())
+		p, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		cut := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
+		_, err = s.Complete(k.until(cut, 1), p)
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.Contains(t, allowed(t, err), "Complete")
+		require.ErrorIs(t, s.Initialize(k.Ctx()), txnsession.ErrState)
+		_, err = s.Complete(k.until(cut, cut.Hits()+1), p)
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		cut.Remove()
+		verdict, err := s.Complete(k.Ctx(), p)
+		require.NoError(t, err)
+		require.Equal(t, txnsession.Committed, verdict)
+	}, txntest.KIP939())
 }
 
 // Complete works without KIP-939, too: by the session that has prepared, and by a resumed one.
 func TestComplete(t *testing.T) {
-	k := newKit(t)
-	complete := func(s *txnsession.Session, p txnsession.PreparedTxn, want txnsession.Verdict) {
-		t.Helper()
-		verdict, err := s.Complete(k.Ctx(), p)
-		require.NoError(t, err)
-		require.Equal(t, want, verdict)
-	}
-	s, p := k.prepared("id", "r")
-	complete(s, p, txnsession.Committed)
-	complete(s, p, txnsession.Committed) // what is known of it
+	onTV2(t, func(t *testing.T, k *kit) {
+		complete := func(s *txnsession.Session, p txnsession.PreparedTxn, want txnsession.Verdict) {
+			t.Helper()
+			verdict, err := s.Complete(k.Ctx(), p)
+			require.NoError(t, err)
+			require.Equal(t, want, verdict)
+		}
+		s, p := k.prepared("id", "r")
+		complete(s, p, txnsession.Committed)
+		complete(s, p, txnsession.Committed) // what is known of it
 
-	_, p = k.prepared("resumed", "x")
-	r := k.resume(p)
-	other := p
-	other.ProducerEpoch++
-	complete(r, other, txnsession.Aborted)
-	require.Equal(t, txnsession.StateClosed, r.State())
-	complete(r, p, txnsession.Aborted)
+		_, p = k.prepared("resumed", "x")
+		r := k.resume(p)
+		other := p
+		other.ProducerEpoch++
+		complete(r, other, txnsession.Aborted)
+		require.Equal(t, txnsession.StateClosed, r.State())
+		complete(r, p, txnsession.Aborted)
 
-	s, _ = k.prepared("nothing stored", "x")
-	complete(s, txnsession.PreparedTxn{}, txnsession.Aborted)
-	complete(s, txnsession.PreparedTxn{}, txnsession.Nothing)
-	require.Equal(t, []string{"r"}, k.committed())
+		s, _ = k.prepared("nothing stored", "x")
+		complete(s, txnsession.PreparedTxn{}, txnsession.Aborted)
+		complete(s, txnsession.PreparedTxn{}, txnsession.Nothing)
+		require.Equal(t, []string{"r"}, k.committed())
+	})
 }
 
 func TestCompleteIsRejected(t *testing.T) {
-	k := newKit(t)
-	rejected := func(s *txnsession.Session, p txnsession.PreparedTxn, want error) {
-		t.Helper()
-		verdict, err := s.Complete(k.Ctx(), p)
-		require.ErrorIs(t, err, want)
-		require.Equal(t, txnsession.Unknown, verdict)
-		require.NotContains(t, allowed(t, err), "Complete")
-	}
-	rejected(k.session("new"), txnsession.PreparedTxn{TransactionalID: "new"}, txnsession.ErrState)
-	s, _ := k.open("open", "r")
-	rejected(s, txnsession.PreparedTxn{TransactionalID: "another"}, txnsession.ErrState)
-	s, _ = k.prepared("prepared", "r")
-	_, err := s.Complete(k.Ctx(), txnsession.PreparedTxn{TransactionalID: "another"})
-	require.ErrorContains(t, err, `belongs to transactional ID "another"`)
-	_, p := k.prepared("closed", "r")
-	r := k.resume(p)
-	require.NoError(t, r.Close(k.Ctx()))
-	rejected(r, p, txnsession.ErrClosed)
+	onTV2(t, func(t *testing.T, k *kit) {
+		rejected := func(s *txnsession.Session, p txnsession.PreparedTxn, want error) {
+			t.Helper()
+			verdict, err := s.Complete(k.Ctx(), p)
+			require.ErrorIs(t, err, want)
+			require.Equal(t, txnsession.Unknown, verdict)
+			require.NotContains(t, allowed(t, err), "Complete")
+		}
+		rejected(k.session("new"), txnsession.PreparedTxn{TransactionalID: "new"}, txnsession.ErrState)
+		s, _ := k.open("open", "r")
+		rejected(s, txnsession.PreparedTxn{TransactionalID: "another"}, txnsession.ErrState)
+		s, _ = k.prepared("prepared", "r")
+		_, err := s.Complete(k.Ctx(), txnsession.PreparedTxn{TransactionalID: "another"})
+		require.ErrorContains(t, err, `belongs to transactional ID "another"`)
+		_, p := k.prepared("closed", "r")
+		r := k.resume(p)
+		require.NoError(t, r.Close(k.Ctx()))
+		rejected(r, p, txnsession.ErrClosed)
+	})
 }
 
 // If the transaction ended before the recovery, the stored witness shows how.
 func TestCompleteFindsTheStoredTransaction(t *testing.T) {
-	k := newKit(t)
-	for _, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Aborted} {
-		id := want.String()
-		_, stored := k.prepared(id, "r")
-		if want == txnsession.Committed {
-			require.NoError(t, k.resume(stored).Commit(k.Ctx()))
+	onTV2(t, func(t *testing.T, k *kit) {
+		for _, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Aborted} {
+			id := want.String()
+			_, stored := k.prepared(id, "r")
+			if want == txnsession.Committed {
+				require.NoError(t, k.resume(stored).Commit(k.Ctx()))
+			}
+			s := k.ready(id)
+			verdict, err := s.Complete(k.Ctx(), stored)
+			require.NoError(t, err)
+			require.Equal(t, want, verdict)
+			require.Equal(t, txnsession.StateReady, s.State())
 		}
-		s := k.ready(id)
-		verdict, err := s.Complete(k.Ctx(), stored)
-		require.NoError(t, err)
-		require.Equal(t, want, verdict)
-		require.Equal(t, txnsession.StateReady, s.State())
-	}
+	})
 }

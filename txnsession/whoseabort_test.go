@@ -48,7 +48,7 @@ func TestZombieDoesNotTakeASuccessorsAbortForItsTimeout(t *testing.T) {
 	} {
 		for _, c := range []struct{ overdue, mayRead bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
 			t.Run(fmt.Sprintf("%s %+v", name, c), func(t *testing.T) {
-				inBubble(t, func(t *testing.T, k *kit) {
+				withHeartbeats(t, func(t *testing.T, k *kit) {
 					zombie, _ := k.open("id", "lost", txnsession.TransactionTimeout(10*time.Second))
 					next := k.successorAborts("id")
 					require.Equal(t, zombie.ProducerEpoch()+1, next.ProducerEpoch())
@@ -71,7 +71,7 @@ func TestZombieDoesNotTakeASuccessorsAbortForItsTimeout(t *testing.T) {
 
 // The takeover finds no open transaction, so Kafka bumps the epoch only once too.
 func TestUnresolvedAbortDoesNotAdoptASuccessorsEpoch(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		zombie, _ := k.open("id", "lost")
 		cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, forever, 0)
 		require.Error(t, zombie.Abort(k.until(cut, 2)))
@@ -85,7 +85,7 @@ func TestUnresolvedAbortDoesNotAdoptASuccessorsEpoch(t *testing.T) {
 
 func TestZombiePoolDoesNotFenceItsSuccessor(t *testing.T) {
 	for _, pause := range []time.Duration{0, 2 * time.Minute} {
-		inBubble(t, func(t *testing.T, k *kit) {
+		withHeartbeats(t, func(t *testing.T, k *kit) {
 			p := k.pool(1)
 			s := k.acquireOpen(p, "lost")
 			next := k.successorAborts("p-0")
@@ -104,7 +104,7 @@ func TestTimeoutIsRecognizedDespiteClockSkew(t *testing.T) {
 		mayRead bool
 	}{{0, false}, {time.Second, false}, {3 * time.Second, false}, {time.Hour, false}, {-time.Hour, false}, {time.Hour, true}, {-time.Hour, true}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
 					r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].StartTimestamp += c.lead.Milliseconds()
 				})
@@ -123,20 +123,21 @@ func TestTimeoutIsRecognizedDespiteClockSkew(t *testing.T) {
 }
 
 func TestTimeoutsByAdvanceAreNoTakeover(t *testing.T) {
-	k := tv0Kit(t)
-	s := k.ready("id")
-	for i := range 4 {
-		require.NoError(t, s.Begin(k.Ctx()))
-		if i%2 == 0 {
-			require.NoError(t, k.writer(s).write(0, "lost"))
-		} else {
-			require.NoError(t, k.sendOffsets(k.Ctx(), s))
+	onTV0(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		for i := range 4 {
+			require.NoError(t, s.Begin(k.Ctx()))
+			if i%2 == 0 {
+				require.NoError(t, k.writer(s).write(0, "lost"))
+			} else {
+				require.NoError(t, k.sendOffsets(k.Ctx(), s))
+			}
+			k.cluster.Advance(time.Hour)
+			require.NoError(t, s.Abort(k.Ctx()))
 		}
-		k.cluster.Advance(time.Hour)
-		require.NoError(t, s.Abort(k.Ctx()))
-	}
-	k.commitNext(s, "a")
-	require.Equal(t, []string{"a"}, k.committed())
+		k.commitNext(s, "a")
+		require.Equal(t, []string{"a"}, k.committed())
+	})
 }
 
 // withoutDescribe runs a test with the requests of releases that have no DescribeTransactions.
@@ -144,7 +145,7 @@ func withoutDescribe(t *testing.T, test func(*testing.T, *kit)) {
 	t.Helper()
 	for name, versions := range map[string]*kversion.Versions{"2.4": kversion.V2_4_0(), "2.8": kversion.V2_8_0()} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				k.nc = k.client(kgo.MaxVersions(versions))
 				test(t, k)
 			}, txntest.TransactionVersion(0))
@@ -183,7 +184,7 @@ func TestPoolBeforeKafka3StopsWithoutAFence(t *testing.T) {
 
 // Each InitProducerId would abort the successor's open transaction.
 func TestPoolBeforeKafka3StopsAfterARejectedInitialize(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
 		k.nc = k.client(kgo.MaxVersions(kversion.V2_8_0()))
 		p := k.pool(1)
 		s := k.acquire(p)
@@ -201,7 +202,7 @@ func TestPoolBeforeKafka3StopsAfterARejectedInitialize(t *testing.T) {
 func TestTimeoutThatOnlyTheMarkerShowsIsNoTakeover(t *testing.T) {
 	for _, hasSuccessor := range []bool{false, true} {
 		t.Run(fmt.Sprint("successor ", hasSuccessor), func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
 				s, _ := k.open("id", "lost", txnsession.TransactionTimeout(time.Second))
 				idleFor(5 * time.Second)
 				slow := k.state("id", "Ongoing", s.ProducerID(), s.ProducerEpoch()+1)
