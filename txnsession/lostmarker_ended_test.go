@@ -2,11 +2,14 @@ package txnsession_test
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -68,7 +71,7 @@ func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T)
 		inOutage(t, user, 2, func(o *outage) {
 			old := o.producer()
 			o.begin(old, "first", 10)
-			o.pass(25 * time.Second) // the watcher has had nothing to do
+			o.pass(2 * time.Minute) // the watcher has had nothing to do
 			o.timeOutUnnoticed()
 			p := o.producerOf(old.TransactionSession().Client(), "g/id")
 			o.begin(p, "second", 20)
@@ -179,6 +182,56 @@ func TestLostCommitIsRepairedAfterTheNextOffsetsHaveFailed(t *testing.T) {
 		restore()
 		o.pass(time.Minute)
 		o.requireFirst(true)
+	})
+}
+
+// verdicts is a logger that collects the verdicts of markers that cannot be repaired.
+type verdicts chan string
+
+func (verdicts) Level() kgo.LogLevel { return kgo.LogLevelWarn }
+
+func (v verdicts) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
+	if strings.Contains(msg, "cannot be repaired now") {
+		v <- fmt.Sprint(keyvals[slices.Index(keyvals, "verdict")+1])
+	}
+}
+
+// An operator who followed the first transaction's verdict would commit the offsets of the second.
+func TestWarningBeforeTV2HasNoVerdictIfOffsetsMayBeThoseOfTheNextTransaction(t *testing.T) {
+	t.Parallel()
+	inOutage(t, superuser, 0, func(o *outage) {
+		o.seedOffsetsTopic()
+		logged := make(verdicts, 10)
+		p := o.producerOf(o.process(kgo.WithLogger(logged)), "g/id")
+		o.begin(p, "first", 10)
+		o.end(p, true)
+		other := o.producerOf(o.process(), "g/other") // so that the group's offsets do not show the first commit
+		o.begin(other, "other", 15)
+		o.end(other, true)
+
+		require.NoError(o, p.Begin(o.ctx()))
+		held := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: txntest.AnyNode, Action: txntest.Delay})
+		sent := make(chan error)
+		go func() {
+			sent <- p.SendOffsets(o.ctx(), map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g"))
+		}()
+		o.pass(time.Second)
+		require.Equal(o, 1, held.Hits())
+		restore := o.cluster.TakeGroupOffline("g")
+		o.disconnect()
+		o.pass(90 * time.Second) // the second transaction times out, and loses its marker
+		restore()
+		require.ErrorIs(o, <-sent, txnsession.ErrLostMarker)
+
+		o.end(p, false)
+		loading := o.cluster.Inject(txntest.Fault{ // so that no later check corrects what the retry's has found
+			Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.CoordinatorLoadInProgress.Code, Times: -1,
+		})
+		o.pass(time.Minute)
+		require.Positive(o, loading.Hits())
+		require.True(o, o.pending())
+		require.Len(o, logged, 1)
+		require.Equal(o, "unknown", <-logged)
 	})
 }
 
