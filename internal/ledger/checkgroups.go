@@ -102,7 +102,8 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 		e.found.isApplied = maps.Equal(committed, e.offsets)
 		e.found.isBehind = e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets)
 		if e.found.isApplied && len(e.later) > 0 { // so what is pending is a later transaction's
-			return c.confirmUnless(nil, key)
+			c.confirm(key)
+			return nil
 		}
 	}
 	// Only __consumer_offsets shows whose they are, and the documented ACLs do not include it.
