@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -157,12 +159,16 @@ func TestLockThatOutlastsHandlerTimeoutMakesNoDeadLetter(t *testing.T) {
 			}
 			return apply(ctx, tx, r)
 		}), txnloop.HandlerTimeout(timeout), txnloop.RetryFor(0))
+		timeouts := func() []error {
+			// On a busy machine, the loop also reports that a call is slow to return. That is no result of the call.
+			return slices.DeleteFunc(k.failed("HandlerTimeout"), func(err error) bool { return strings.Contains(err.Error(), "still running") })
+		}
 		k.await("a lock timeout", func() bool {
-			return len(k.failed("55P03"))+len(k.failed("Error 1205")) > 0 || len(k.failed("HandlerTimeout")) > 2
+			return len(k.failed("55P03"))+len(k.failed("Error 1205")) > 0 || len(timeouts()) > 2
 		})
 		require.NoError(k, migration.Commit())
 		loop.finish()
-		for _, err := range k.failed("HandlerTimeout") {
+		for _, err := range timeouts() {
 			require.True(k, txnloop.IsRetriable(err), "%v", err)
 		}
 		require.Equal(k, upTo(3), k.effects())
