@@ -59,24 +59,25 @@ func TestImplicit(t *testing.T) {
 // Two goroutines poll with ImplicitAcks. When one of them returns nothing, the consumer
 // still accepts what the other has returned.
 func TestImplicitWithTwoPolls(t *testing.T) {
-	k := embedded(t)
-	c := k.consumer(shareconsumer.ImplicitAcks())
-	ctx, cancel := context.WithCancel(k.Ctx())
-	one, two := k.polling(ctx, c, 1), k.polling(ctx, c, 1)
-	require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), 1))
-	k.write("a")
-	var first pollResult
-	select {
-	case first = <-one:
-		one = two
-	case first = <-two:
-	}
-	require.Len(k, first.Records, 1)
-	cancel()
-	require.Empty(k, (<-one).Records)
-	k.nothing(c, 300*time.Millisecond)
-	require.NoError(k, c.Close(k.Ctx()))
-	k.nothing(k.consumer(), 500*time.Millisecond)
+	embedded(t, func(k *kit) {
+		c := k.consumer(shareconsumer.ImplicitAcks())
+		ctx, cancel := context.WithCancel(k.Ctx())
+		one, two := k.polling(ctx, c, 1), k.polling(ctx, c, 1)
+		require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), 1))
+		k.write("a")
+		var first pollResult
+		select {
+		case first = <-one:
+			one = two
+		case first = <-two:
+		}
+		require.Len(k, first.Records, 1)
+		cancel()
+		require.Empty(k, (<-one).Records)
+		k.nothing(c, 300*time.Millisecond)
+		require.NoError(k, c.Close(k.Ctx()))
+		k.nothing(k.consumer(), 500*time.Millisecond)
+	})
 }
 
 // Polls served from the buffer send no fetch that could carry the marks. The consumer then
@@ -85,20 +86,21 @@ func TestMarksAreSentBeforeTheirLocksEnd(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string][]shareconsumer.Opt{"explicit": nil, "implicit": {shareconsumer.ImplicitAcks()}} {
 		t.Run(name, func(t *testing.T) {
-			k := embedded(t)
-			k.config("share.record.lock.duration.ms", "2000")
-			k.write("first", "second")
-			c, told := k.consumerWithResults(opts...)
-			first := k.poll(c, 1)[0]
-			if opts == nil {
-				first.Ack(kgo.AckAccept)
-			}
-			second := k.poll(c, 1)[0] // which takes its time
-			rs := <-told
-			require.True(k, time.Now().Before(second.AcquisitionDeadline()))
-			require.Len(k, rs, 1)
-			require.Equal(k, first.Offset, rs[0].First)
-			require.NoError(k, rs[0].Err)
+			embedded(t, func(k *kit) {
+				k.config("share.record.lock.duration.ms", "2000")
+				k.write("first", "second")
+				c, told := k.consumerWithResults(opts...)
+				first := k.poll(c, 1)[0]
+				if opts == nil {
+					first.Ack(kgo.AckAccept)
+				}
+				second := k.poll(c, 1)[0] // which takes its time
+				rs := <-told
+				require.True(k, time.Now().Before(second.AcquisitionDeadline()))
+				require.Len(k, rs, 1)
+				require.Equal(k, first.Offset, rs[0].First)
+				require.NoError(k, rs[0].Err)
+			})
 		})
 	}
 }
@@ -135,34 +137,35 @@ func TestMarkRejectedWithAnotherIsResentImmediately(t *testing.T) {
 // A leader cannot take the acknowledgements of one partition for a while. The consumer
 // sends them again, and fetches from the other partitions meanwhile.
 func TestRetriesDoNotBlockFetches(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "60000")
-	code := kerr.CoordinatorNotAvailable.Code
-	fetched := k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
-		for _, p := range partitionsOf(resp) {
-			if p.Partition == 0 {
-				p.AcknowledgeErrorCode = code
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "60000")
+		code := kerr.CoordinatorNotAvailable.Code
+		fetched := k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
+			for _, p := range partitionsOf(resp) {
+				if p.Partition == 0 {
+					p.AcknowledgeErrorCode = code
+				}
 			}
-		}
-	})
-	rejected := k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
-		for _, rt := range resp.(*kmsg.ShareAcknowledgeResponse).Topics {
-			for i := range rt.Partitions {
-				rt.Partitions[i].ErrorCode = code
+		})
+		rejected := k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
+			for _, rt := range resp.(*kmsg.ShareAcknowledgeResponse).Topics {
+				for i := range rt.Partitions {
+					rt.Partitions[i].ErrorCode = code
+				}
 			}
+		})
+		k.write("a")
+		c := k.consumer()
+		k.poll(c, 1)[0].Ack(kgo.AckAccept)
+		for range 5 {
+			require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Partition: 1, Value: []byte("b")}).FirstErr())
+			require.Equal(k, "b", string(k.poll(c, 1)[0].Value))
 		}
+		require.Eventually(k, func() bool { return rejected.Hits() > 2 }, 20*time.Second, 5*time.Millisecond, "it is sent again")
+		fetched.Remove()
+		rejected.Remove()
+		k.flush(c)
 	})
-	k.write("a")
-	c := k.consumer()
-	k.poll(c, 1)[0].Ack(kgo.AckAccept)
-	for range 5 {
-		require.NoError(t, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Partition: 1, Value: []byte("b")}).FirstErr())
-		require.Equal(t, "b", string(k.poll(c, 1)[0].Value))
-	}
-	require.Eventually(t, func() bool { return rejected.Hits() > 2 }, 20*time.Second, 5*time.Millisecond, "it is sent again")
-	fetched.Remove()
-	rejected.Remove()
-	k.flush(c)
 }
 
 // The first mark of an unacknowledged record gets a result even if the consumer has dropped
@@ -187,41 +190,43 @@ func TestMarkAfterRecordIsDropped(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := follower(t)
-			k.produce(1)
-			c, told := k.consumerWithResults()
-			r := k.poll(c, 1)[0]
-			drop(k, c, r)
-			for len(told) > 0 {
-				<-told
-			}
-			for _, status := range []kgo.AckStatus{kgo.AckRenew, kgo.AckReject} {
-				r.Ack(status)
-				rs := <-told
-				require.Len(t, rs, 1)
-				require.Equal(t, status, rs[0].Status)
-				require.Equal(t, r.Offset, rs[0].First)
-				require.ErrorIs(t, rs[0].Err, shareconsumer.ErrNotHeld)
-			}
-			r.Ack(kgo.AckAccept)
-			_, _ = c.FlushAcks(k.Ctx())
-			require.Empty(t, told, "the first one counts")
+			follower(t, func(k *kit) {
+				k.produce(1)
+				c, told := k.consumerWithResults()
+				r := k.poll(c, 1)[0]
+				drop(k, c, r)
+				for len(told) > 0 {
+					<-told
+				}
+				for _, status := range []kgo.AckStatus{kgo.AckRenew, kgo.AckReject} {
+					r.Ack(status)
+					rs := <-told
+					require.Len(k, rs, 1)
+					require.Equal(k, status, rs[0].Status)
+					require.Equal(k, r.Offset, rs[0].First)
+					require.ErrorIs(k, rs[0].Err, shareconsumer.ErrNotHeld)
+				}
+				r.Ack(kgo.AckAccept)
+				_, _ = c.FlushAcks(k.Ctx())
+				require.Empty(k, told, "the first one counts")
+			})
 		})
 	}
 }
 
 // Marks of records that are acknowledged already are ignored.
 func TestMarkAfterAcknowledgement(t *testing.T) {
-	k := embedded(t)
-	c, s, recs := k.begun(2)
-	k.stage(c, s, recs[0])
-	require.NoError(t, s.Commit(k.Ctx()))
-	recs[1].Ack(kgo.AckAccept)
-	k.flush(c)
-	c.MarkAcks(kgo.AckRelease, recs...)
-	rs, err := c.FlushAcks(k.Ctx())
-	require.NoError(t, err)
-	require.Empty(t, rs)
+	embedded(t, func(k *kit) {
+		c, s, recs := k.begun(2)
+		k.stage(c, s, recs[0])
+		require.NoError(k, s.Commit(k.Ctx()))
+		recs[1].Ack(kgo.AckAccept)
+		k.flush(c)
+		c.MarkAcks(kgo.AckRelease, recs...)
+		rs, err := c.FlushAcks(k.Ctx())
+		require.NoError(k, err)
+		require.Empty(k, rs)
+	})
 }
 
 // A record that no consumer has returned, such as one that a program's own tests make,
@@ -237,52 +242,54 @@ func TestRecordOfNoConsumer(t *testing.T) {
 
 // FlushAcks returns after OnAcks has been called with all of its results.
 func TestOnAcksBeforeFlush(t *testing.T) {
-	k := embedded(t)
-	k.produce(300)
-	var told atomic.Int64
-	c := k.consumer(shareconsumer.OnAcks(func(rs shareconsumer.AckResults) {
-		for _, r := range rs {
-			told.Add(r.Last - r.First + 1)
+	embedded(t, func(k *kit) {
+		k.produce(300)
+		var told atomic.Int64
+		c := k.consumer(shareconsumer.OnAcks(func(rs shareconsumer.AckResults) {
+			for _, r := range rs {
+				told.Add(r.Last - r.First + 1)
+			}
+		}))
+		for marked := int64(0); marked < 300; {
+			recs := k.poll(c, 1)
+			c.MarkAcks(kgo.AckAccept, recs...)
+			marked += int64(len(recs))
+			k.flush(c)
+			require.Equal(k, marked, told.Load())
 		}
-	}))
-	for marked := int64(0); marked < 300; {
-		recs := k.poll(c, 1)
-		c.MarkAcks(kgo.AckAccept, recs...)
-		marked += int64(len(recs))
-		k.flush(c)
-		require.Equal(t, marked, told.Load())
-	}
+	})
 }
 
 // The application marks a record while it holds a lock that OnAcks takes. If the result
 // is known immediately, the mark must not call OnAcks itself.
 func TestMarkUnderALockOfOnAcks(t *testing.T) {
-	k := embedded(t)
-	k.write("a", "b")
-	var mu sync.Mutex
-	told := make(chan error, 2)
-	c := k.consumer(shareconsumer.OnAcks(func(rs shareconsumer.AckResults) {
-		mu.Lock()
-		defer mu.Unlock()
-		told <- rs.FirstErr()
-	}))
-	recs := k.poll(c, 2)
-	recs[0].Ack(kgo.AckAccept)
-	k.inject(kmsg.ShareAcknowledge, faultnet.CutBefore, 1, 0)
-	_, err := c.FlushAcks(k.Ctx())
-	require.NoError(t, err)
-	require.Error(t, <-told)
-	marked := make(chan struct{})
-	go func() {
-		defer close(marked)
-		mu.Lock()
-		defer mu.Unlock()
-		recs[1].Ack(kgo.AckAccept)
-	}()
-	select {
-	case <-marked:
-	case <-k.Ctx().Done():
-		require.Fail(t, "the mark waits for OnAcks, and OnAcks for the mark")
-	}
-	require.ErrorIs(t, <-told, shareconsumer.ErrNotHeld)
+	onRealClock(t, waitsForAMutex, func(k *kit) {
+		k.write("a", "b")
+		var mu sync.Mutex
+		told := make(chan error, 2)
+		c := k.consumer(shareconsumer.OnAcks(func(rs shareconsumer.AckResults) {
+			mu.Lock()
+			defer mu.Unlock()
+			told <- rs.FirstErr()
+		}))
+		recs := k.poll(c, 2)
+		recs[0].Ack(kgo.AckAccept)
+		k.inject(kmsg.ShareAcknowledge, faultnet.CutBefore, 1, 0)
+		_, err := c.FlushAcks(k.Ctx())
+		require.NoError(k, err)
+		require.Error(k, <-told)
+		marked := make(chan struct{})
+		go func() {
+			defer close(marked)
+			mu.Lock()
+			defer mu.Unlock()
+			recs[1].Ack(kgo.AckAccept)
+		}()
+		select {
+		case <-marked:
+		case <-k.Ctx().Done():
+			require.Fail(k, "the mark waits for OnAcks, and OnAcks for the mark")
+		}
+		require.ErrorIs(k, <-told, shareconsumer.ErrNotHeld)
+	})
 }

@@ -58,7 +58,7 @@ func TestAutoRenew(t *testing.T) {
 // The application renews one record of a fetch. AutoRenew still renews the others in
 // time.
 func TestAutoRenewAfterARenewalByHand(t *testing.T) {
-	simulated(t, func(_ *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "3000")
 		k.write("a", "b")
 		c := k.consumer(shareconsumer.AutoRenew())
@@ -74,7 +74,7 @@ func TestAutoRenewAfterARenewalByHand(t *testing.T) {
 // A transaction stages one of the records that a renewal is for, before the renewal
 // arrives. The others are renewed without it.
 func TestAutoRenewBesideATransaction(t *testing.T) {
-	simulated(t, func(_ *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "3000")
 		k.write("a", "b", "c")
 		c := k.consumer(shareconsumer.AutoRenew())
@@ -94,23 +94,24 @@ func TestAutoRenewBesideATransaction(t *testing.T) {
 
 // An abort returns a record when its renewal is overdue. It is renewed immediately.
 func TestAutoRenewAfterALateAbort(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "1500")
-	k.write("a")
-	c := k.consumer(shareconsumer.AutoRenew())
-	r := k.poll(c, 1)[0]
-	s := k.session("id-" + k.group)
-	require.NoError(k, s.Begin(k.Ctx()))
-	k.stage(c, s, r)
-	late := r.AcquisitionDeadline().Add(-400 * time.Millisecond)
-	k.until(late, "two thirds are over")
-	require.NoError(k, s.Abort(k.Ctx()))
-	k.lives(r, "it is ours again")
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "1500")
+		k.write("a")
+		c := k.consumer(shareconsumer.AutoRenew())
+		r := k.poll(c, 1)[0]
+		s := k.session("id-" + k.group)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, r)
+		late := r.AcquisitionDeadline().Add(-400 * time.Millisecond)
+		k.until(late, "two thirds are over")
+		require.NoError(k, s.Abort(k.Ctx()))
+		k.lives(r, "it is ours again")
+	})
 }
 
 // The group's lock duration becomes shorter. Later renewals keep to the new one.
 func TestAutoRenewWithAShorterLock(t *testing.T) {
-	simulated(t, func(_ *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "3000")
 		k.write("a")
 		c := k.consumer(shareconsumer.AutoRenew())
@@ -127,7 +128,7 @@ func TestAutoRenewWithAShorterLock(t *testing.T) {
 // A broker without renewals is reported once. After its upgrade, locks are renewed from
 // the next share session on.
 func TestRenewsAfterUpgrade(t *testing.T) {
-	simulated(t, func(t *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "3000")
 		old := k.edit(kmsg.ApiVersions, func(_ kmsg.Request, resp kmsg.Response) {
 			keys := resp.(*kmsg.ApiVersionsResponse).ApiKeys
@@ -145,15 +146,15 @@ func TestRenewsAfterUpgrade(t *testing.T) {
 		select {
 		case <-told:
 		case <-k.Ctx().Done():
-			require.Fail(t, "nothing is told")
+			require.Fail(k, "nothing is told")
 		}
 		old.Remove()
-		require.NoError(t, k.emb.KillNode(0))
-		require.NoError(t, k.emb.RestartNode(0))
+		require.NoError(k, k.emb.KillNode(0))
+		require.NoError(k, k.emb.RestartNode(0))
 		k.write("b")
 		r := k.poll(c, 1)[0]
 		first := r.AcquisitionDeadline()
-		require.Eventually(t, func() bool { return r.AcquisitionDeadline().After(first) }, 30*time.Second, 5*time.Millisecond, "renewed")
-		require.Empty(t, told)
+		require.Eventually(k, func() bool { return r.AcquisitionDeadline().After(first) }, 30*time.Second, 5*time.Millisecond, "renewed")
+		require.Empty(k, told)
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
@@ -31,6 +32,7 @@ type chance struct {
 	mu       sync.Mutex
 	returned map[place]int
 	accepted map[place]time.Time // or rejected, with a result of nil
+	delivery map[place]int32     // the highest delivery count with such a result
 	late     map[place]bool      // the same with a result that came when the lock was over
 	unsure   map[place]bool      // the same with an error
 	wrong    []string
@@ -42,9 +44,10 @@ func (c *chance) isWrongf(format string, args ...any) {
 
 // chanceMark is a mark, and how many results it has.
 type chanceMark struct {
-	status  kgo.AckStatus
-	lock    time.Time // until when the record is locked, at least
-	results int
+	status   kgo.AckStatus
+	lock     time.Time // until when the record is locked, at least
+	delivery int32
+	results  int
 }
 
 const chanceLock = time.Second
@@ -107,7 +110,7 @@ func (c *chance) result(marks map[place][]*chanceMark, at place, r shareconsumer
 				if c.once && !c.accepted[at].IsZero() && !c.late[at] {
 					c.isWrongf("%v is accepted twice", at)
 				}
-				c.accepted[at] = time.Now()
+				c.accepted[at], c.delivery[at] = time.Now(), max(c.delivery[at], m.delivery)
 			} else {
 				c.unsure[at] = true
 			}
@@ -139,8 +142,11 @@ func (c *chance) step(ctx context.Context, rnd *rand.Rand, sc *shareconsumer.Con
 	for _, r := range b.Records {
 		at := place{r.Partition, r.Offset}
 		c.returned[at]++
-		// What was fetched before may have lost its lock unheard.
-		if done := c.accepted[at]; c.once && !done.IsZero() && done.Before(r.AcquisitionDeadline().Add(-chanceLock)) {
+		// What was fetched before may have lost its lock unheard. In a bubble, a fetch can have the
+		// same time as the result before it, so the delivery counts are compared too.
+		done := c.accepted[at]
+		isLater := done.Before(r.AcquisitionDeadline().Add(-chanceLock)) || !c.late[at] && r.DeliveryCount() > c.delivery[at]
+		if c.once && !done.IsZero() && isLater {
 			c.isWrongf("%v is delivered after it was accepted, delivery %d", at, r.DeliveryCount())
 		}
 	}
@@ -171,7 +177,7 @@ func (c *chance) mark(marks map[place][]*chanceMark, at place, r *shareconsumer.
 	lock := r.AcquisitionDeadline()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	marks[at] = append(marks[at], &chanceMark{status: status, lock: lock})
+	marks[at] = append(marks[at], &chanceMark{status: status, lock: lock, delivery: r.DeliveryCount()})
 }
 
 // disturb does something to the cluster.
@@ -201,27 +207,30 @@ func (c *chance) disturb(rnd *rand.Rand) {
 // must get one result, a successfully accepted record must not be redelivered, no record may
 // be missed, and Close must meet its deadline. With odd seeds, leaders also move and lose
 // their state, so two members can hold a record and both accept it successfully (see
-// TestLateAcknowledgementOfWhatIsDone). The test is not parallel: on a busy machine, locks
-// would expire until the delivery limit is reached. To run it longer, with other seeds:
+// TestLateAcknowledgementOfWhatIsDone). To run it longer, with other seeds:
 //
 //	KTXN_SHARE_SEEDS=100 go test -race -v -timeout 30m -run TestChance ./shareconsumer
 func TestChance(t *testing.T) {
+	t.Parallel()
 	seeds := 2
 	if n, err := strconv.Atoi(os.Getenv("KTXN_SHARE_SEEDS")); err == nil && n > 0 {
 		seeds = n
 	}
 	for seed := range uint64(seeds) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { testChance(t, seed) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			on(t, testkit.Embedded, func(k *kit) { testChance(k, seed) }, txntest.NumBrokers(2), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
+				"group.share.heartbeat.interval.ms": "100", "group.share.delivery.count.limit": "10",
+			})))
+		})
 	}
 }
 
-func testChance(t *testing.T, seed uint64) {
+func testChance(k *kit, seed uint64) {
 	const records = 600
 	c := &chance{
-		kit: newKit(t, backends[0], txntest.NumBrokers(2), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
-			"group.share.heartbeat.interval.ms": "100", "group.share.delivery.count.limit": "10",
-		}))),
-		once: seed%2 == 0, returned: make(map[place]int), accepted: make(map[place]time.Time), late: make(map[place]bool), unsure: make(map[place]bool),
+		kit:  k,
+		once: seed%2 == 0, returned: make(map[place]int), accepted: make(map[place]time.Time), delivery: make(map[place]int32),
+		late: make(map[place]bool), unsure: make(map[place]bool),
 	}
 	c.config("share.record.lock.duration.ms", fmt.Sprint(chanceLock.Milliseconds()))
 	rnd := rand.New(rand.NewPCG(seed, 0))
@@ -257,9 +266,9 @@ func testChance(t *testing.T, seed uint64) {
 		}
 		return n
 	}
-	require.Eventually(t, func() bool { return missing() == 0 }, 30*time.Second, 20*time.Millisecond, "every record is returned")
+	require.Eventually(k, func() bool { return missing() == 0 }, 30*time.Second, 20*time.Millisecond, "every record is returned")
 	cancel()
 	members.Wait()
-	require.Empty(t, c.wrong)
-	require.NotEmpty(t, c.accepted)
+	require.Empty(k, c.wrong)
+	require.NotEmpty(k, c.accepted)
 }

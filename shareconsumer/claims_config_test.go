@@ -93,14 +93,15 @@ func TestClaimLogIsLost(t *testing.T) {
 // Before TV2, a delayed duplicate of a commit would commit the next transaction before its
 // claim is validated.
 func TestClaimLogNeedsTV2(t *testing.T) {
-	k := embedded(t, txntest.TransactionVersion(1))
-	log := "claims-" + k.group
-	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, log, nil))
-	k.produce(1)
-	c := k.consumer(shareconsumer.ClaimLog(log))
-	_, err := c.Poll(k.Ctx(), 1)
-	require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
-	require.ErrorContains(t, err, "transaction.version")
+	embedded(t, func(k *kit) {
+		log := "claims-" + k.group
+		require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, log, nil))
+		k.produce(1)
+		c := k.consumer(shareconsumer.ClaimLog(log))
+		_, err := c.Poll(k.Ctx(), 1)
+		require.ErrorIs(k, err, shareconsumer.ErrClaimLogConfig)
+		require.ErrorContains(k, err, "transaction.version")
+	}, txntest.TransactionVersion(1))
 }
 
 // Others wait as long for the records of a dead member as its transaction is open. So that ends

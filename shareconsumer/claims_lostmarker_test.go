@@ -12,13 +12,14 @@ import (
 
 // If the marker was lost, the one entry between a member's claims may be another member's claim.
 func TestLogIsReadAfterADisruption(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0", "1")
-	c, s := k.member("a")
-	require.NoError(t, k.process(c, s, 1))
-	fetches := k.Requests(kmsg.Fetch)
-	moved := k.emb.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.NotLeaderForPartition.Code})
-	require.NoError(t, k.process(c, s, 1))
-	require.Equal(t, 1, moved.Hits())
-	require.Greater(t, k.Requests(kmsg.Fetch), fetches)
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0", "1")
+		c, s := k.member("a")
+		require.NoError(k, k.process(c, s, 1))
+		fetches := k.Requests(kmsg.Fetch)
+		moved := k.emb.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.NotLeaderForPartition.Code})
+		require.NoError(k, k.process(c, s, 1))
+		require.Equal(k, 1, moved.Hits())
+		require.Greater(k, k.Requests(kmsg.Fetch), fetches)
+	})
 }

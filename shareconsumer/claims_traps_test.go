@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -20,9 +21,9 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func embeddedClaims(t *testing.T, opts ...txntest.Opt) *claimKit {
+func embeddedClaims(t *testing.T, test func(*claimKit)) {
 	t.Helper()
-	return withClaimLog(embedded(t, opts...))
+	embedded(t, func(k *kit) { test(withClaimLog(k)) })
 }
 
 // process commits the next n records in one transaction.
@@ -103,19 +104,20 @@ func TestDeletedClaimsAreNoticed(t *testing.T) {
 // Another member trims the log past this member's read position. This member learns from the
 // checkpoint that its record is committed.
 func TestTrimmedLogRetainsCommittedClaims(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	slow, sa := k.member("a")
-	recs := k.poll(slow, 1)
-	k.emb.LoseShareState(k.group)
-	quick, sb := k.member("b")
-	for began := time.Now(); k.logStart() < 3; k.write(make([]string, 50)...) {
-		require.NoError(t, k.process(quick, sb, 1))
-		require.Less(t, time.Since(began), time.Minute, "the log is not trimmed")
-	}
-	require.NoError(t, sa.Begin(k.Ctx()))
-	k.stage(slow, sa, recs...)
-	require.ErrorIs(t, sa.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		slow, sa := k.member("a")
+		recs := k.poll(slow, 1)
+		k.emb.LoseShareState(k.group)
+		quick, sb := k.member("b")
+		for began := time.Now(); k.logStart() < 3; k.write(make([]string, 50)...) {
+			require.NoError(k, k.process(quick, sb, 1))
+			require.Less(k, time.Since(began), time.Minute, "the log is not trimmed")
+		}
+		require.NoError(k, sa.Begin(k.Ctx()))
+		k.stage(slow, sa, recs...)
+		require.ErrorIs(k, sa.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+	})
 }
 
 // A group has no start offset until its first acknowledgement.
@@ -132,124 +134,137 @@ func TestCommitWithoutAcknowledgementIsNoReset(t *testing.T) {
 
 // While a share coordinator moves, brokers return -1 or an error for the start offset.
 func TestMissingStartOffsetIsNoReset(t *testing.T) {
-	k := embeddedClaims(t)
-	k.processAndLeave()
-	missing := k.Net.Inject(faultnet.Fault{
-		Key: int16(kmsg.DescribeShareGroupOffsets), Node: faultnet.Any, Times: 2, Action: faultnet.Rewrite,
-		Edit: func(_ kmsg.Request, resp kmsg.Response) {
-			resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics[0].Partitions[0].StartOffset = -1
-		},
+	embeddedClaims(t, func(k *claimKit) {
+		k.processAndLeave()
+		missing := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.DescribeShareGroupOffsets), Node: faultnet.Any, Times: 2, Action: faultnet.Rewrite,
+			Edit: func(_ kmsg.Request, resp kmsg.Response) {
+				resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics[0].Partitions[0].StartOffset = -1
+			},
+		})
+		k.write("next")
+		c, _ := k.member("b")
+		k.poll(c, 1)
+		require.Equal(k, 2, missing.Hits())
 	})
-	k.write("next")
-	c, _ := k.member("b")
-	k.poll(c, 1)
-	require.Equal(t, 2, missing.Hits())
 }
 
 func TestRejectedMemberContinuesAfterBumpGeneration(t *testing.T) {
-	k := embeddedClaims(t)
-	k.processAndLeave()
-	k.resetGroup()
-	c, s := k.member("b")
-	_, err := c.Poll(k.Ctx(), 0)
-	require.ErrorContains(t, err, "BumpGeneration")
-	_, err = shareconsumer.BumpGeneration(k.Ctx(), k.nc, k.log, k.group)
-	require.NoError(t, err)
-	require.NoError(t, k.process(c, s, 2))
+	embeddedClaims(t, func(k *claimKit) {
+		k.processAndLeave()
+		k.resetGroup()
+		c, s := k.member("b")
+		_, err := c.Poll(k.Ctx(), 0)
+		require.ErrorContains(k, err, "BumpGeneration")
+		_, err = shareconsumer.BumpGeneration(k.Ctx(), k.nc, k.log, k.group)
+		require.NoError(k, err)
+		require.NoError(k, k.process(c, s, 2))
+	})
 }
 
 // No checkpoint says how far the group had come, so the reset cannot be told from acknowledgements
 // that were lost.
 func TestResetWithoutACheckpointIsLogged(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	c, s := k.member("a")
-	require.NoError(t, k.process(c, s, 1))
-	rejected := k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.InvalidRecord.Code)
-	require.NoError(t, c.Close(k.Ctx()))
-	require.Equal(t, 1, rejected.Hits())
-	k.resetGroup()
-	c, _ = k.member("b")
-	b, err := c.Poll(k.Ctx(), 0)
-	require.NoError(t, err)
-	require.Len(t, b.Skipped, 1)
-	require.Equal(t, 1, k.said.having("WARN", "BumpGeneration"))
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		require.NoError(k, k.process(c, s, 1))
+		rejected := k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.InvalidRecord.Code)
+		require.NoError(k, c.Close(k.Ctx()))
+		require.Equal(k, 1, rejected.Hits())
+		k.resetGroup()
+		c, _ = k.member("b")
+		b, err := c.Poll(k.Ctx(), 0)
+		require.NoError(k, err)
+		require.Len(k, b.Skipped, 1)
+		require.Equal(k, 1, k.said.having("WARN", "BumpGeneration"))
+	})
 }
 
 func TestRecordsFinishedWithoutClaimsAreLogged(t *testing.T) {
-	k := embeddedClaims(t)
-	k.processAndLeave()
-	require.Zero(t, k.said.having("without a claim"))
-	k.write(make([]string, 1200)...)
-	plain := k.consumer()
-	plain.MarkAcks(kgo.AckAccept, k.poll(plain, 1200)...)
-	require.NoError(t, plain.Close(k.Ctx()))
-	k.processAndLeave()
-	require.Equal(t, 1, k.said.having("WARN", "without a claim"))
+	embeddedClaims(t, func(k *claimKit) {
+		k.processAndLeave()
+		require.Zero(k, k.said.having("without a claim"))
+		k.write(make([]string, 1200)...)
+		plain := k.consumer()
+		plain.MarkAcks(kgo.AckAccept, k.poll(plain, 1200)...)
+		require.NoError(k, plain.Close(k.Ctx()))
+		k.processAndLeave()
+		require.Equal(k, 1, k.said.having("WARN", "without a claim"))
+	})
 }
 
 // Without its offset, a claim cannot be compared with those before it.
 func TestClaimWithoutAnOffsetIsNotCommitted(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	c, s := k.member("a")
-	edited := k.edit(kmsg.Produce, func(_ kmsg.Request, resp kmsg.Response) {
-		resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].BaseOffset = -1
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		edited := k.edit(kmsg.Produce, func(_ kmsg.Request, resp kmsg.Response) {
+			resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].BaseOffset = -1
+		})
+		require.True(k, txnsession.IsNotCommitted(k.process(c, s, 1)))
+		require.Positive(k, edited.Hits())
 	})
-	require.True(t, txnsession.IsNotCommitted(k.process(c, s, 1)))
-	require.Positive(t, edited.Hits())
 }
 
 func TestCloseDoesNotWaitForCheckpointResponse(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	c, s := k.member("a")
-	require.NoError(t, k.process(c, s, 1))
-	held := k.inject(kmsg.Produce, faultnet.Delay, 1, 0)
-	ctx, cancel := context.WithCancel(k.Ctx())
-	go func() { _ = c.Close(ctx) }()
-	require.Eventually(t, func() bool { return held.Hits() == 1 }, 10*time.Second, time.Millisecond)
-	cancel()
-	require.Eventually(t, func() bool { return k.said.having("unable to record") == 1 }, 10*time.Second, time.Millisecond)
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		require.NoError(k, k.process(c, s, 1))
+		held := k.inject(kmsg.Produce, faultnet.Delay, 1, 0)
+		ctx, cancel := context.WithCancel(k.Ctx())
+		go func() { _ = c.Close(ctx) }()
+		require.Eventually(k, func() bool { return held.Hits() == 1 }, 10*time.Second, time.Millisecond)
+		cancel()
+		require.Eventually(k, func() bool { return k.said.having("unable to record") == 1 }, 10*time.Second, time.Millisecond)
+	})
 }
 
 // A topic that the brokers make on demand would have their retention.
 func TestMissingClaimLogIsNotAutoCreated(t *testing.T) {
-	k := embedded(t, txntest.KfakeOpts(kfake.AllowAutoTopicCreation()))
-	k.nc = k.Client(kgo.AllowAutoTopicCreation())
-	c := k.consumer(shareconsumer.ClaimLog("claims"))
-	_, err := c.Poll(k.Ctx(), 1)
-	require.ErrorContains(t, err, "does not exist")
-	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "claims", nil))
-	_, err = shareconsumer.New(k.nc, k.group, shareconsumer.ClaimLog(""))
-	require.ErrorContains(t, err, "empty")
+	embedded(t, func(k *kit) {
+		k.nc = k.Client(kgo.AllowAutoTopicCreation())
+		c := k.consumer(shareconsumer.ClaimLog("claims"))
+		_, err := c.Poll(k.Ctx(), 1)
+		require.ErrorContains(k, err, "does not exist")
+		require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "claims", nil))
+		_, err = shareconsumer.New(k.nc, k.group, shareconsumer.ClaimLog(""))
+		require.ErrorContains(k, err, "empty")
+	}, txntest.KfakeOpts(kfake.AllowAutoTopicCreation()))
 }
 
 // Unlike Kafka's, the brokers of kfake pass nothing on to the controller.
 func TestClaimLogIsCreatedAtTheController(t *testing.T) {
 	t.Parallel()
-	k := testkit.Embedded.Start(t, 1, kfake.NumBrokers(3))
-	for i := range 5 {
-		require.NoError(t, shareconsumer.CreateClaimLog(k.Within(10*time.Second), k.Client(), fmt.Sprint("claims-", i), nil))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var network kfake.VirtualNetwork
+		k := testkit.Embedded.Start(t, 1, kfake.Ports(9092, 9093, 9094), kfake.ListenFn(network.Listen))
+		k.Dial = network.DialContext
+		k.NewNet()
+		for i := range 5 {
+			require.NoError(t, shareconsumer.CreateClaimLog(k.Within(10*time.Second), k.Client(), fmt.Sprint("claims-", i), nil))
+		}
+	})
 }
 
 // A member that is alone in the log knows what it has. It reads again once another one has claimed.
 func TestLogIsReadOnlyIfOthersHaveWritten(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0", "1", "2", "3")
-	c, s := k.member("a")
-	require.NoError(t, k.process(c, s, 1))
-	fetches := k.Requests(kmsg.Fetch)
-	require.NoError(t, k.process(c, s, 1))
-	require.NoError(t, k.process(c, s, 1))
-	require.Equal(t, fetches, k.Requests(kmsg.Fetch))
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0", "1", "2", "3")
+		c, s := k.member("a")
+		require.NoError(k, k.process(c, s, 1))
+		fetches := k.Requests(kmsg.Fetch)
+		require.NoError(k, k.process(c, s, 1))
+		require.NoError(k, k.process(c, s, 1))
+		require.Equal(k, fetches, k.Requests(kmsg.Fetch))
 
-	last := k.poll(c, 1)
-	k.emb.LoseShareState(k.group)
-	other, otherSession := k.member("b")
-	require.NoError(t, k.process(other, otherSession, 1))
-	require.NoError(t, s.Begin(k.Ctx()))
-	k.stage(c, s, last...)
-	require.ErrorIs(t, s.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+		last := k.poll(c, 1)
+		k.emb.LoseShareState(k.group)
+		other, otherSession := k.member("b")
+		require.NoError(k, k.process(other, otherSession, 1))
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, last...)
+		require.ErrorIs(k, s.Commit(k.Ctx()), shareconsumer.ErrDuplicate)
+	})
 }

@@ -34,13 +34,13 @@ type wideKit struct {
 
 func withWideOutput(t *testing.T, brokers int32, test func(*wideKit)) {
 	t.Helper()
-	simulated(t, func(t *testing.T, plain *kit) {
+	embedded(t, func(plain *kit) {
 		k := &wideKit{claimKit: withClaimLog(plain)}
 		for n := range brokers {
-			require.NoError(t, k.emb.MoveLeader("out", n, n))
+			require.NoError(k, k.emb.MoveLeader("out", n, n))
 		}
-		require.NoError(t, k.emb.MoveLeader(k.log, 0, brokers-1))
-		require.NoError(t, k.emb.MoveCoordinator("id", 0))
+		require.NoError(k, k.emb.MoveLeader(k.log, 0, brokers-1))
+		require.NoError(k, k.emb.MoveCoordinator("id", 0))
 		k.takeID()
 		k.c = k.consumer(shareconsumer.ClaimLog(k.log))
 		k.write("0", "1", "2", "3")

@@ -60,66 +60,69 @@ func TestCloseReportsFailedMarks(t *testing.T) {
 // Close returns when its context is done even if OnAcks blocks. The records are still
 // released.
 func TestCloseWhileOnAcksBlocks(t *testing.T) {
-	k := embedded(t)
-	k.write("marked", "held")
-	in, out := make(chan struct{}), make(chan struct{})
-	c := k.consumer(shareconsumer.OnAcks(func(shareconsumer.AckResults) {
-		close(in)
-		<-out
-	}))
-	k.poll(c, 2)[0].Ack(kgo.AckAccept)
-	flushed := make(chan struct{})
-	go func() {
-		defer close(flushed)
-		_, _ = c.FlushAcks(k.Ctx())
-	}()
-	<-in
-	err := k.closes(c)
-	defer close(out)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	<-flushed
-	_, err = c.Poll(k.Ctx(), 1)
-	require.ErrorIs(t, err, shareconsumer.ErrClosed)
-	require.Equal(t, "held", string(k.poll(k.consumer(), 1)[0].Value))
+	embedded(t, func(k *kit) {
+		k.write("marked", "held")
+		in, out := make(chan struct{}), make(chan struct{})
+		c := k.consumer(shareconsumer.OnAcks(func(shareconsumer.AckResults) {
+			close(in)
+			<-out
+		}))
+		k.poll(c, 2)[0].Ack(kgo.AckAccept)
+		flushed := make(chan struct{})
+		go func() {
+			defer close(flushed)
+			_, _ = c.FlushAcks(k.Ctx())
+		}()
+		<-in
+		err := k.closes(c)
+		defer close(out)
+		require.ErrorIs(k, err, context.DeadlineExceeded)
+		<-flushed
+		_, err = c.Poll(k.Ctx(), 1)
+		require.ErrorIs(k, err, shareconsumer.ErrClosed)
+		require.Equal(k, "held", string(k.poll(k.consumer(), 1)[0].Value))
+	})
 }
 
 // OnAcks calls Close, which would wait for OnAcks. It returns when its context is done.
 func TestCloseFromOnAcks(t *testing.T) {
-	k := embedded(t)
-	k.write("marked", "held")
-	var c *shareconsumer.Consumer
-	ended := make(chan error, 1)
-	c = k.consumer(shareconsumer.OnAcks(func(shareconsumer.AckResults) { ended <- c.Close(k.Within(500 * time.Millisecond)) }))
-	k.poll(c, 2)[0].Ack(kgo.AckAccept)
-	_, _ = c.FlushAcks(k.Ctx())
-	select {
-	case err := <-ended:
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-	case <-k.Ctx().Done():
-		require.Fail(t, "Close waits for itself")
-	}
-	require.Equal(t, "held", string(k.poll(k.consumer(), 1)[0].Value))
+	embedded(t, func(k *kit) {
+		k.write("marked", "held")
+		var c *shareconsumer.Consumer
+		ended := make(chan error, 1)
+		c = k.consumer(shareconsumer.OnAcks(func(shareconsumer.AckResults) { ended <- c.Close(k.Within(500 * time.Millisecond)) }))
+		k.poll(c, 2)[0].Ack(kgo.AckAccept)
+		_, _ = c.FlushAcks(k.Ctx())
+		select {
+		case err := <-ended:
+			require.ErrorIs(k, err, context.DeadlineExceeded)
+		case <-k.Ctx().Done():
+			require.Fail(k, "Close waits for itself")
+		}
+		require.Equal(k, "held", string(k.poll(k.consumer(), 1)[0].Value))
+	})
 }
 
 // Close returns when its context is done, although a hook does not return.
 func TestCloseWhileAHookBlocks(t *testing.T) {
-	k := embedded(t)
-	k.write("a")
-	in, out := make(chan struct{}, 10), make(chan struct{})
-	c, h := k.hooked(func(*shareconsumer.Consumer) {
-		in <- struct{}{}
-		<-out
+	embedded(t, func(k *kit) {
+		k.write("a")
+		in, out := make(chan struct{}, 10), make(chan struct{})
+		c, h := k.hooked(func(*shareconsumer.Consumer) {
+			in <- struct{}{}
+			<-out
+		})
+		polled := k.polling(k.Ctx(), c, 1)
+		<-in
+		require.ErrorIs(k, k.closes(c), context.DeadlineExceeded)
+		require.ErrorIs(k, (<-polled).err, shareconsumer.ErrClosed)
+		close(out)
+		require.Eventually(k, func() bool {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			return h.told["a"] == 1 && h.buffered["a"] == 0
+		}, 30*time.Second, 5*time.Millisecond, "the record leaves the buffer that nobody polls any more")
 	})
-	polled := k.polling(k.Ctx(), c, 1)
-	<-in
-	require.ErrorIs(t, k.closes(c), context.DeadlineExceeded)
-	require.ErrorIs(t, (<-polled).err, shareconsumer.ErrClosed)
-	close(out)
-	require.Eventually(t, func() bool {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		return h.told["a"] == 1 && h.buffered["a"] == 0
-	}, 30*time.Second, 5*time.Millisecond, "the record leaves the buffer that nobody polls any more")
 }
 
 // SIGTERM ends the context of main before the deferred Close(ctx) runs. Close still sends
@@ -139,14 +142,15 @@ func TestCloseWithCanceledContextAcknowledges(t *testing.T) {
 
 // A second Close has nothing to wait for, so its context does not matter.
 func TestCloseAgainWithCanceledContext(t *testing.T) {
-	k := embedded(t)
-	c := k.consumer()
-	require.NoError(t, c.Close(k.Ctx()))
-	ended, cancel := context.WithCancel(k.Ctx())
-	cancel()
-	for range 100 {
-		require.NoError(t, c.Close(ended))
-	}
+	embedded(t, func(k *kit) {
+		c := k.consumer()
+		require.NoError(k, c.Close(k.Ctx()))
+		ended, cancel := context.WithCancel(k.Ctx())
+		cancel()
+		for range 100 {
+			require.NoError(k, c.Close(ended))
+		}
+	})
 }
 
 // A broker holds a fetch for up to 30 s. Close does not wait for it, and the records that
@@ -178,68 +182,71 @@ func TestCloseDuringLongPoll(t *testing.T) {
 
 // A consumer that has never reached a broker has no group to leave, so Close is quick.
 func TestCloseBeforeAnyBrokerIsReached(t *testing.T) {
-	k := embedded(t)
-	c := k.consumer()
-	k.Net.DownAll()
-	_, err := c.Poll(k.Within(300*time.Millisecond), 1)
-	require.ErrorIs(k, err, context.DeadlineExceeded)
-	ctx := k.Within(8 * time.Second) // less than what Close gives the coordinator
-	require.NoError(k, c.Close(ctx))
-	require.NoError(k, ctx.Err())
+	embedded(t, func(k *kit) {
+		c := k.consumer()
+		k.Net.DownAll()
+		_, err := c.Poll(k.Within(300*time.Millisecond), 1)
+		require.ErrorIs(k, err, context.DeadlineExceeded)
+		ctx := k.Within(8 * time.Second) // less than what Close gives the coordinator
+		require.NoError(k, c.Close(ctx))
+		require.NoError(k, ctx.Err())
+	})
 }
 
 // A consumer is closed while its join has no response. It leaves the group, which may know
 // it.
 func TestCloseWhileJoining(t *testing.T) {
-	k := embedded(t)
-	c := k.consumer()
-	held := k.inject(kmsg.ShareGroupHeartbeat, faultnet.Delay, 1, 0)
-	polled := make(chan struct{})
-	go func() {
-		defer close(polled)
-		_, _ = c.Poll(k.Ctx(), 1)
-	}()
-	require.NoError(k, held.WaitHits(k.Ctx(), 1))
-	members := func() int {
-		req := kmsg.NewPtrShareGroupDescribeRequest()
-		req.GroupIDs = []string{k.group}
-		resp, err := req.RequestWith(k.Ctx(), k.raw)
-		if err != nil {
-			k.Error(err)
-			return -1
+	embedded(t, func(k *kit) {
+		c := k.consumer()
+		held := k.inject(kmsg.ShareGroupHeartbeat, faultnet.Delay, 1, 0)
+		polled := make(chan struct{})
+		go func() {
+			defer close(polled)
+			_, _ = c.Poll(k.Ctx(), 1)
+		}()
+		require.NoError(k, held.WaitHits(k.Ctx(), 1))
+		members := func() int {
+			req := kmsg.NewPtrShareGroupDescribeRequest()
+			req.GroupIDs = []string{k.group}
+			resp, err := req.RequestWith(k.Ctx(), k.raw)
+			if err != nil {
+				k.Error(err)
+				return -1
+			}
+			return len(resp.Groups[0].Members)
 		}
-		return len(resp.Groups[0].Members)
-	}
-	require.Eventually(k, func() bool { return members() == 1 }, 30*time.Second, 5*time.Millisecond, "it is in the group")
-	closed := make(chan error, 1)
-	go func() { closed <- c.Close(k.Ctx()) }()
-	<-polled // Close has begun
-	held.Release()
-	require.NoError(k, <-closed)
-	require.Zero(k, members(), "it has left")
+		require.Eventually(k, func() bool { return members() == 1 }, 30*time.Second, 5*time.Millisecond, "it is in the group")
+		closed := make(chan error, 1)
+		go func() { closed <- c.Close(k.Ctx()) }()
+		<-polled // Close has begun
+		held.Release()
+		require.NoError(k, <-closed)
+		require.Zero(k, members(), "it has left")
+	})
 }
 
 // All brokers are dead. Two calls of Close return when their contexts end, and the calls
 // in progress with them.
 func TestCloseWithDeadBrokers(t *testing.T) {
-	k := embedded(t)
-	k.produce(2)
-	c := k.consumer()
-	k.poll(c, 2)
-	polled := k.polling(context.Background(), c, 1)
-	k.Net.BlackholeAll()
-	defer k.Net.HealAll()
-	began := time.Now()
-	closed := make(chan error, 2)
-	for range 2 {
-		go func() { closed <- c.Close(k.Within(time.Second)) }()
-	}
-	require.Error(k, errors.Join(<-closed, <-closed))
-	require.Less(k, time.Since(began), 5*time.Second)
-	require.ErrorIs(k, (<-polled).err, shareconsumer.ErrClosed)
-	_, err := c.Poll(k.Ctx(), 1)
-	require.ErrorIs(k, err, shareconsumer.ErrClosed)
-	_, err = c.FlushAcks(k.Ctx())
-	require.ErrorIs(k, err, shareconsumer.ErrClosed)
-	require.ErrorIs(k, c.Renew(k.Ctx()), shareconsumer.ErrClosed)
+	embedded(t, func(k *kit) {
+		k.produce(2)
+		c := k.consumer()
+		k.poll(c, 2)
+		polled := k.polling(context.Background(), c, 1)
+		k.Net.BlackholeAll()
+		defer k.Net.HealAll()
+		began := time.Now()
+		closed := make(chan error, 2)
+		for range 2 {
+			go func() { closed <- c.Close(k.Within(time.Second)) }()
+		}
+		require.Error(k, errors.Join(<-closed, <-closed))
+		require.Less(k, time.Since(began), 5*time.Second)
+		require.ErrorIs(k, (<-polled).err, shareconsumer.ErrClosed)
+		_, err := c.Poll(k.Ctx(), 1)
+		require.ErrorIs(k, err, shareconsumer.ErrClosed)
+		_, err = c.FlushAcks(k.Ctx())
+		require.ErrorIs(k, err, shareconsumer.ErrClosed)
+		require.ErrorIs(k, c.Renew(k.Ctx()), shareconsumer.ErrClosed)
+	})
 }

@@ -136,7 +136,7 @@ func TestDamagedBatch(t *testing.T) {
 			if d.real {
 				each(t, test)
 			} else {
-				test(embedded(t))
+				embedded(t, test)
 			}
 		})
 	}

@@ -193,37 +193,45 @@ type torture struct {
 // the committed output has each input exactly once. Where locks run out under a
 // transaction KIP-1289 v1 concedes duplicates, and each is one of its cases.
 func TestExactlyOnce(t *testing.T) {
-	const out = "out"
-	eachMode(t, func(k *kit, mode txntest.LockMode) {
-		k.config("share.delivery.count.limit", "10000")
-		k.config("share.record.lock.duration.ms", "3000")
-		x := &torture{kit: k, out: out, held: mode == txntest.LocksHeld, ledger: newLedger(), rng: testkit.Rand(k)}
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
-		var workers sync.WaitGroup
-		for range 4 {
-			nw := faultnet.New()
-			defer nw.Close()
-			x.nets, x.dies = append(x.nets, nw), append(x.dies, make(chan moment, 1))
-		}
-		for i := range 4 {
-			workers.Go(func() { x.slot(ctx, i) })
-		}
-		for began := time.Now(); time.Since(began) < eosTime(); {
-			x.feed()
-			x.breakSomething()
-			<-time.After(time.Duration(x.rng.IntN(200)) * time.Millisecond) // the rhythm of faults
-		}
-		x.other.Wait()
-		require.Eventually(k, func() bool { return len(k.distinct(out)) == k.sent }, 90*time.Second, 200*time.Millisecond, "every input is in the output")
-		cancel()
-		workers.Wait()
-		x.verdict()
-	}, txntest.NumBrokers(3), txntest.SeedTopics(3, out),
-		txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{ // the dead keep their partitions so long
-			"group.share.session.timeout.ms": "3000", "group.share.heartbeat.interval.ms": "200",
-			"group.share.delivery.count.limit": "10000", // kills are frequent, and no record may reach the limit
-		})))
+	t.Parallel()
+	const why = "in a bubble a transaction takes no time, so no deadline would interrupt a commit, and the ledger could not order its steps and the faults"
+	quick := kfake.BrokerConfigs(map[string]string{ // the dead keep their partitions so long
+		"group.share.session.timeout.ms": "3000", "group.share.heartbeat.interval.ms": "200",
+		"group.share.delivery.count.limit": "10000", // kills are frequent, and no record may reach the limit
+	})
+	for name, mode := range lockModes {
+		t.Run(name, func(t *testing.T) {
+			onRealClock(t, why, func(k *kit) { testExactlyOnce(k, mode) },
+				txntest.KIP1289(mode), txntest.NumBrokers(3), txntest.SeedTopics(3, outTopic), txntest.KfakeOpts(quick))
+		})
+	}
+}
+
+func testExactlyOnce(k *kit, mode txntest.LockMode) {
+	k.config("share.delivery.count.limit", "10000")
+	k.config("share.record.lock.duration.ms", "3000")
+	x := &torture{kit: k, out: outTopic, held: mode == txntest.LocksHeld, ledger: newLedger(), rng: testkit.Rand(k)}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	var workers sync.WaitGroup
+	for range 4 {
+		nw := faultnet.New()
+		defer nw.Close()
+		x.nets, x.dies = append(x.nets, nw), append(x.dies, make(chan moment, 1))
+	}
+	for i := range 4 {
+		workers.Go(func() { x.slot(ctx, i) })
+	}
+	for began := time.Now(); time.Since(began) < eosTime(); {
+		x.feed()
+		x.breakSomething()
+		<-time.After(time.Duration(x.rng.IntN(200)) * time.Millisecond) // the rhythm of faults
+	}
+	x.other.Wait()
+	require.Eventually(k, func() bool { return len(k.distinct(outTopic)) == k.sent }, 90*time.Second, 200*time.Millisecond, "every input is in the output")
+	cancel()
+	workers.Wait()
+	x.verdict()
 }
 
 // slot has a worker, and when that has ended another.

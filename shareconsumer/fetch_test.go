@@ -19,172 +19,180 @@ import (
 // The application has taken all records of one leader, and still has those of others to
 // process. The consumer fetches from the first leader meanwhile.
 func TestFetchesAhead(t *testing.T) {
-	k := embedded(t, txntest.NumBrokers(partitions))
-	for p := range int32(partitions) {
-		require.NoError(t, k.emb.MoveLeader(k.Topic, p, p))
-	}
-	c, h := k.hooked(func(*shareconsumer.Consumer) {})
-	defer c.Close(k.Ctx())
-	ahead := false
-	for round := 0; round < 10 && !ahead; round++ { // the last response may be read late
-		k.produce(2 * partitions)
-		k.poll(c, 1)[0].Ack(kgo.AckAccept)
-		require.Eventually(t, func() bool {
-			h.mu.Lock()
-			defer h.mu.Unlock()
-			return len(h.told) == k.sent
-		}, 30*time.Second, time.Millisecond, "all have been fetched")
-		fetches := k.Requests(kmsg.ShareFetch)
-		for range 2*partitions - 2 {
+	embedded(t, func(k *kit) {
+		for p := range int32(partitions) {
+			require.NoError(k, k.emb.MoveLeader(k.Topic, p, p))
+		}
+		c, h := k.hooked(func(*shareconsumer.Consumer) {})
+		defer c.Close(k.Ctx())
+		ahead := false
+		for round := 0; round < 10 && !ahead; round++ { // the last response may be read late
+			k.produce(2 * partitions)
+			k.poll(c, 1)[0].Ack(kgo.AckAccept)
+			require.Eventually(k, func() bool {
+				h.mu.Lock()
+				defer h.mu.Unlock()
+				return len(h.told) == k.sent
+			}, 30*time.Second, time.Millisecond, "all have been fetched")
+			fetches := k.Requests(kmsg.ShareFetch)
+			for range 2*partitions - 2 {
+				k.poll(c, 1)[0].Ack(kgo.AckAccept)
+			}
+			ahead = k.Net.WaitRequests(k.Within(time.Second), int16(kmsg.ShareFetch), fetches+1) == nil
 			k.poll(c, 1)[0].Ack(kgo.AckAccept)
 		}
-		ahead = k.Net.WaitRequests(k.Within(time.Second), int16(kmsg.ShareFetch), fetches+1) == nil
-		k.poll(c, 1)[0].Ack(kgo.AckAccept)
-	}
-	require.True(t, ahead)
+		require.True(k, ahead)
+	}, txntest.NumBrokers(partitions))
 }
 
 // A broker may hold a fetch for 2 s at most while the consumer holds records, since
 // Close, FlushAcks and renewals wait behind the fetch.
 func TestFetchWhileHolding(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "60000")
-	waits, last := make(chan int32, 100), int32(0)
-	k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { waits <- req.MaxWaitMillis })
-	k.write("not held for long")
-	c := k.consumer(shareconsumer.MaxWait(30 * time.Second))
-	c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
-	k.flush(c)
-	require.EqualValues(t, 2000, <-waits, "the lock is not known")
-	k.write("held")
-	k.poll(c, 1)
-	for len(waits) > 0 {
-		last = <-waits
-	}
-	require.EqualValues(t, 15000, last, "nothing was held")
-	k.nothing(c, 500*time.Millisecond)
-	require.NoError(t, c.Close(k.Ctx()))
-	require.EqualValues(t, 2000, <-waits)
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "60000")
+		waits, last := make(chan int32, 100), int32(0)
+		k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { waits <- req.MaxWaitMillis })
+		k.write("not held for long")
+		c := k.consumer(shareconsumer.MaxWait(30 * time.Second))
+		c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
+		k.flush(c)
+		require.EqualValues(k, 2000, <-waits, "the lock is not known")
+		k.write("held")
+		k.poll(c, 1)
+		for len(waits) > 0 {
+			last = <-waits
+		}
+		require.EqualValues(k, 15000, last, "nothing was held")
+		k.nothing(c, 500*time.Millisecond)
+		require.NoError(k, c.Close(k.Ctx()))
+		require.EqualValues(k, 2000, <-waits)
+	})
 }
 
 // Records are locked since their fetch was sent. So a fetch must not wait for longer than
 // a lock lasts, whatever MaxWait says.
 func TestMaxWaitBeyondTheLock(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "500")
-	c := k.consumer(shareconsumer.MaxWait(10 * time.Second))
-	k.write("first")
-	c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
-	k.flush(c)
-	fetches := k.Requests(kmsg.ShareFetch)
-	got := k.polling(k.Ctx(), c, 1)
-	require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), fetches+1))
-	k.until(time.Now().Add(time.Second), "a lock would be over")
-	k.write("second")
-	b := <-got
-	require.Len(k, b.Records, 1)
-	require.EqualValues(k, 1, b.Records[0].DeliveryCount())
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "500")
+		c := k.consumer(shareconsumer.MaxWait(10 * time.Second))
+		k.write("first")
+		c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
+		k.flush(c)
+		fetches := k.Requests(kmsg.ShareFetch)
+		got := k.polling(k.Ctx(), c, 1)
+		require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), fetches+1))
+		k.until(time.Now().Add(time.Second), "a lock would be over")
+		k.write("second")
+		b := <-got
+		require.Len(k, b.Records, 1)
+		require.EqualValues(k, 1, b.Records[0].DeliveryCount())
+	})
 }
 
 // The cluster's clock is advanced while a broker holds a fetch. The records that it
 // returns are not taken for expired.
 func TestFetchWhileTheClockIsAdvanced(t *testing.T) {
-	k := follower(t)
-	c := k.consumer(shareconsumer.MaxWait(20 * time.Second))
-	k.write("before")
-	c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
-	k.flush(c)
-	fetches := k.Requests(kmsg.ShareFetch) + 1
-	got := k.polling(k.Ctx(), c, 1)
-	require.NoError(t, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), fetches))
-	k.emb.Advance(time.Minute)
-	k.write("after")
-	b := <-got
-	require.Len(t, b.Records, 1)
-	require.EqualValues(t, 1, b.Records[0].DeliveryCount())
+	follower(t, func(k *kit) {
+		c := k.consumer(shareconsumer.MaxWait(20 * time.Second))
+		k.write("before")
+		c.MarkAcks(kgo.AckAccept, k.poll(c, 1)...)
+		k.flush(c)
+		fetches := k.Requests(kmsg.ShareFetch) + 1
+		got := k.polling(k.Ctx(), c, 1)
+		require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareFetch), fetches))
+		k.emb.Advance(time.Minute)
+		k.write("after")
+		b := <-got
+		require.Len(k, b.Records, 1)
+		require.EqualValues(k, 1, b.Records[0].DeliveryCount())
+	})
 }
 
 // The application never acknowledges some records. Once their locks have expired, they no
 // longer reduce the max wait of later fetches.
 func TestForgottenRecordsDoNotSpin(t *testing.T) {
-	k := follower(t)
-	k.config("share.delivery.count.limit", "2")
-	k.write("a")
-	c := k.consumer()
-	for range 2 {
-		k.over(k.poll(c, 1)[0])
-	}
-	before := k.Requests(kmsg.ShareFetch)
-	k.nothing(c, time.Second)
-	require.Less(k, k.Requests(kmsg.ShareFetch)-before, 10, "no spin")
+	follower(t, func(k *kit) {
+		k.config("share.delivery.count.limit", "2")
+		k.write("a")
+		c := k.consumer()
+		for range 2 {
+			k.over(k.poll(c, 1)[0])
+		}
+		before := k.Requests(kmsg.ShareFetch)
+		k.nothing(c, time.Second)
+		require.Less(k, k.Requests(kmsg.ShareFetch)-before, 10, "no spin")
+	})
 }
 
 // An application that polls one record at a time, and few per lock duration, gets every
 // record. If the consumer fetched more, their locks would expire in its buffer until they
 // reached the delivery limit.
 func TestSlowApplication(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "400")
-	const n = 60
-	want := make([]string, n)
-	for i := range want {
-		want[i] = fmt.Sprint(i)
-	}
-	k.write(want...)
-	c := k.consumer()
-	got := make(map[string]bool)
-	for ctx := k.Ctx(); len(got) < n; {
-		b, err := c.Poll(ctx, 1)
-		require.NoError(t, err, "after %d of %d records", len(got), n)
-		for _, r := range b.Records {
-			got[string(r.Value)] = true
-			<-time.After(25 * time.Millisecond) // it is slow
-			r.Ack(kgo.AckAccept)
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "400")
+		const n = 60
+		want := make([]string, n)
+		for i := range want {
+			want[i] = fmt.Sprint(i)
 		}
-	}
+		k.write(want...)
+		c := k.consumer()
+		got := make(map[string]bool)
+		for ctx := k.Ctx(); len(got) < n; {
+			b, err := c.Poll(ctx, 1)
+			require.NoError(k, err, "after %d of %d records", len(got), n)
+			for _, r := range b.Records {
+				got[string(r.Value)] = true
+				<-time.After(25 * time.Millisecond) // it is slow
+				r.Ack(kgo.AckAccept)
+			}
+		}
+	})
 }
 
 // A slow application empties a one-record buffer immediately. That does not make it fast:
 // what counts is when it polls again.
 func TestSlowApplicationStaysSlow(t *testing.T) {
 	const lock = 400 * time.Millisecond
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "400")
-	k.write("a", "b", "c", "d", "e", "f", "g", "h")
-	requested := make(chan int32, 1000)
-	k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { requested <- req.MaxRecords })
-	c := k.consumer()
-	take := func(until time.Duration) {
-		r := k.poll(c, 1)[0]
-		r.Ack(kgo.AckAccept)
-		due := r.AcquisitionDeadline().Add(until)
-		k.until(due, "it is slow")
-	}
-	take(time.Millisecond) // meanwhile the others' locks end
-	take(-lock / 4)
-	for len(requested) > 0 {
-		<-requested
-	}
-	for range 4 {
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "400")
+		k.write("a", "b", "c", "d", "e", "f", "g", "h")
+		requested := make(chan int32, 1000)
+		k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { requested <- req.MaxRecords })
+		c := k.consumer()
+		take := func(until time.Duration) {
+			r := k.poll(c, 1)[0]
+			r.Ack(kgo.AckAccept)
+			due := r.AcquisitionDeadline().Add(until)
+			k.until(due, "it is slow")
+		}
+		take(time.Millisecond) // meanwhile the others' locks end
 		take(-lock / 4)
-	}
-	for len(requested) > 0 {
-		require.EqualValues(t, 1, <-requested)
-	}
+		for len(requested) > 0 {
+			<-requested
+		}
+		for range 4 {
+			take(-lock / 4)
+		}
+		for len(requested) > 0 {
+			require.EqualValues(k, 1, <-requested)
+		}
+	})
 }
 
 // Records whose locks expire in the buffer are delivered again. The consumer logs that,
 // since the group gives them up after a few deliveries.
 func TestBufferedForTooLong(t *testing.T) {
-	k := embedded(t)
-	log := &lines{}
-	k.nc = k.Client(kgo.WithLogger(log))
-	k.config("share.record.lock.duration.ms", "400")
-	k.write("a", "b", "c")
-	c := k.consumer()
-	k.over(k.poll(c, 1)[0])
-	k.poll(c, 1)
-	require.Equal(t, 1, log.having("WARN", "locks expired while records waited", "records 2"))
+	embedded(t, func(k *kit) {
+		log := &lines{}
+		k.nc = k.Client(kgo.WithLogger(log))
+		k.config("share.record.lock.duration.ms", "400")
+		k.write("a", "b", "c")
+		c := k.consumer()
+		k.over(k.poll(c, 1)[0])
+		k.poll(c, 1)
+		require.Equal(k, 1, log.having("WARN", "locks expired while records waited", "records 2"))
+	})
 }
 
 // With MaxRecordsStrict (KIP-1206), a fetch acquires at most MaxRecords. Without it,
@@ -255,23 +263,24 @@ func TestResponseWithoutLockDuration(t *testing.T) {
 	t.Parallel()
 	for _, millis := range []int32{0, -1, -1 << 31} {
 		t.Run(fmt.Sprint(millis), func(t *testing.T) {
-			k := embedded(t)
-			k.edit(kmsg.ShareFetch, func(_ kmsg.Request, resp kmsg.Response) {
-				resp.(*kmsg.ShareFetchResponse).AcquisitionLockTimeoutMillis = millis
+			embedded(t, func(k *kit) {
+				k.edit(kmsg.ShareFetch, func(_ kmsg.Request, resp kmsg.Response) {
+					resp.(*kmsg.ShareFetchResponse).AcquisitionLockTimeoutMillis = millis
+				})
+				k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
+					resp.(*kmsg.ShareAcknowledgeResponse).AcquisitionLockTimeoutMillis = millis
+				})
+				k.produce(3)
+				c := k.consumer(shareconsumer.MaxRecords(100))
+				recs := k.poll(c, 3)
+				require.NoError(k, c.Renew(k.Ctx(), recs...))
+				require.NoError(k, c.Renew(k.Ctx(), recs...))
+				c.MarkAcks(kgo.AckAccept, recs...)
+				k.flush(c)
+				for _, r := range recs {
+					require.EqualValues(k, 1, r.DeliveryCount())
+				}
 			})
-			k.edit(kmsg.ShareAcknowledge, func(_ kmsg.Request, resp kmsg.Response) {
-				resp.(*kmsg.ShareAcknowledgeResponse).AcquisitionLockTimeoutMillis = millis
-			})
-			k.produce(3)
-			c := k.consumer(shareconsumer.MaxRecords(100))
-			recs := k.poll(c, 3)
-			require.NoError(t, c.Renew(k.Ctx(), recs...))
-			require.NoError(t, c.Renew(k.Ctx(), recs...))
-			c.MarkAcks(kgo.AckAccept, recs...)
-			k.flush(c)
-			for _, r := range recs {
-				require.EqualValues(t, 1, r.DeliveryCount())
-			}
 		})
 	}
 }
@@ -281,35 +290,36 @@ func TestFetchErrorsDoNotSpin(t *testing.T) {
 	t.Parallel()
 	for _, code := range []*kerr.Error{kerr.UnknownServerError, kerr.NotLeaderForPartition, kerr.UnknownTopicID, kerr.TopicAuthorizationFailed} {
 		t.Run(code.Message, func(t *testing.T) {
-			k := embedded(t)
-			k.produce(3)
-			bad := k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
-				for _, p := range partitionsOf(resp) {
-					p.ErrorCode, p.Records, p.AcquiredRecords = code.Code, nil, nil
+			embedded(t, func(k *kit) {
+				k.produce(3)
+				bad := k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
+					for _, p := range partitionsOf(resp) {
+						p.ErrorCode, p.Records, p.AcquiredRecords = code.Code, nil, nil
+					}
+				})
+				c := k.consumer()
+				var began time.Time
+				var errs []shareconsumer.PartitionError
+				for ctx := k.Ctx(); bad.Hits() == 0 || time.Since(began) < 2*time.Second; {
+					require.NoError(k, ctx.Err(), "nothing is fetched")
+					if bad.Hits() == 0 {
+						began = time.Now()
+					}
+					b, err := c.Poll(k.Within(500*time.Millisecond), 10)
+					if err != nil {
+						require.ErrorIs(k, err, context.DeadlineExceeded)
+					}
+					require.Empty(k, b.Records)
+					errs = append(errs, b.Errs...)
 				}
+				require.Positive(k, bad.Hits())
+				require.Less(k, bad.Hits(), 60, "no spin")
+				if code == kerr.TopicAuthorizationFailed {
+					require.NotEmpty(k, errs)
+					require.ErrorIs(k, errs[0], code)
+				}
+				bad.Remove()
 			})
-			c := k.consumer()
-			var began time.Time
-			var errs []shareconsumer.PartitionError
-			for ctx := k.Ctx(); bad.Hits() == 0 || time.Since(began) < 2*time.Second; {
-				require.NoError(k, ctx.Err(), "nothing is fetched")
-				if bad.Hits() == 0 {
-					began = time.Now()
-				}
-				b, err := c.Poll(k.Within(500*time.Millisecond), 10)
-				if err != nil {
-					require.ErrorIs(k, err, context.DeadlineExceeded)
-				}
-				require.Empty(k, b.Records)
-				errs = append(errs, b.Errs...)
-			}
-			require.Positive(k, bad.Hits())
-			require.Less(k, bad.Hits(), 60, "no spin")
-			if code == kerr.TopicAuthorizationFailed {
-				require.NotEmpty(k, errs)
-				require.ErrorIs(k, errs[0], code)
-			}
-			bad.Remove()
 		})
 	}
 }

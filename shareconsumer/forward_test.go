@@ -76,7 +76,7 @@ func TestForwardedRecordsComeAsReadAfterAnAbort(t *testing.T) {
 		const n = 2 * partitions
 		for i := range n {
 			r := &kgo.Record{
-				Key: []byte("key"), Value: []byte{'0' + byte(i)}, Partition: int32(i % partitions), Timestamp: time.UnixMilli(1_700_000_000_000),
+				Key: []byte("key"), Value: []byte{'0' + byte(i)}, Partition: int32(i % partitions), Timestamp: time.Now().Add(-time.Hour),
 				Headers: []kgo.RecordHeader{{Key: "trace", Value: []byte("first")}},
 			}
 			require.NoError(k, k.raw.ProduceSync(k.Ctx(), r).FirstErr())
@@ -118,32 +118,34 @@ func TestForwardedRecordsComeAsReadAfterAnAbort(t *testing.T) {
 // A share sink gives a record to its task again. It gets the record as it was read, with
 // the same lock.
 func TestAsRead(t *testing.T) {
-	k := embedded(t)
-	k.produce(1)
-	c := k.consumer()
-	r := k.poll(c, 1)[0]
-	want := *r.Record
-	forward(t, k.newTopic(), []*shareconsumer.Record{r}, func(rs ...*kgo.Record) kgo.ProduceResults { return k.raw.ProduceSync(k.Ctx(), rs...) })
-	again := door.Of(c).AsRead([]*shareconsumer.Record{r})[0]
-	require.Equal(t, want, *again.Record)
-	require.Equal(t, r.AcquisitionDeadline(), again.AcquisitionDeadline())
-	again.Ack(kgo.AckAccept)
-	k.flush(c)
-	require.False(t, r.Held(), "the lock is the same")
-	byHand := &shareconsumer.Record{Record: kgo.StringRecord("made by hand")}
-	require.Same(t, byHand, door.Of(c).AsRead([]*shareconsumer.Record{byHand})[0])
+	embedded(t, func(k *kit) {
+		k.produce(1)
+		c := k.consumer()
+		r := k.poll(c, 1)[0]
+		want := *r.Record
+		forward(k, k.newTopic(), []*shareconsumer.Record{r}, func(rs ...*kgo.Record) kgo.ProduceResults { return k.raw.ProduceSync(k.Ctx(), rs...) })
+		again := door.Of(c).AsRead([]*shareconsumer.Record{r})[0]
+		require.Equal(k, want, *again.Record)
+		require.Equal(k, r.AcquisitionDeadline(), again.AcquisitionDeadline())
+		again.Ack(kgo.AckAccept)
+		k.flush(c)
+		require.False(k, r.Held(), "the lock is the same")
+		byHand := &shareconsumer.Record{Record: kgo.StringRecord("made by hand")}
+		require.Same(k, byHand, door.Of(c).AsRead([]*shareconsumer.Record{byHand})[0])
+	})
 }
 
 // An application writes into the bytes of a record, for example to decrypt it in place.
 // After an abort the broker sends the record again, so it comes as it was.
 func TestOverwrittenRecordsComeAsReadAfterAnAbort(t *testing.T) {
-	k := embedded(t)
-	c, s, recs := k.begun(1)
-	recs[0].Value[0] = 'x'
-	k.stage(c, s, recs...)
-	require.NoError(t, s.Abort(k.Ctx()))
-	again := k.poll(c, 1)
-	require.Equal(t, "0", string(again[0].Value))
-	again[0].Ack(kgo.AckAccept)
-	k.flush(c)
+	embedded(t, func(k *kit) {
+		c, s, recs := k.begun(1)
+		recs[0].Value[0] = 'x'
+		k.stage(c, s, recs...)
+		require.NoError(k, s.Abort(k.Ctx()))
+		again := k.poll(c, 1)
+		require.Equal(k, "0", string(again[0].Value))
+		again[0].Ack(kgo.AckAccept)
+		k.flush(c)
+	})
 }

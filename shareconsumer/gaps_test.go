@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -117,63 +116,55 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 	const keys, rounds = 5, 20
 	for _, b := range backends[:2] {
 		t.Run(b.Name, func(t *testing.T) {
-			t.Parallel()
-			var k *kit
 			const every = "log.cleaner.backoff.ms"
-			if b.Kafka == nil {
-				k = newKit(t, b, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{every: "100"})))
-			} else {
-				cleaning := *b.Kafka
-				cleaning.Overrides = every + "=200"
-				kafkatest.Needs(t, kafkatest.ShareGroups)
-				k = newKitOn(t, b, kafkatest.Own(t, cleaning))
-			}
-			k.Topic += "-compacted"
-			config := make(map[string]*string)
-			for name, value := range map[string]string{
-				"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01", "min.compaction.lag.ms": "0",
-			} {
-				config[name] = &value
-			}
-			_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, -1, config, k.Topic)
-			require.NoError(k, err)
-
-			end := int64(0)
-			write := func(r *kgo.Record) {
-				r.Topic = k.Topic
-				require.NoError(k, k.raw.ProduceSync(k.Ctx(), r).FirstErr())
-				end = r.Offset + 1
-			}
-			for i := range keys * rounds {
-				write(&kgo.Record{Key: fmt.Append(nil, "k", i%keys), Value: fmt.Append(nil, i)})
-			}
-			left := make(map[int64]bool)
-			require.Eventually(k, func() bool { // what is written makes the segment before it one to be cleaned
-				write(&kgo.Record{Key: []byte("last"), Value: []byte("last")})
-				left = k.offsets(k.Topic)
-				return len(left) < keys*rounds/2
-			}, 30*time.Second, 150*time.Millisecond, "the log is compacted")
-			c := k.consumer()
-			got := make(map[int64]int)
-			for ctx := k.Ctx(); got[end-1] == 0; {
-				b, err := c.Poll(ctx, 10)
-				require.NoError(k, err)
-				require.Empty(k, b.Errs)
-				for _, r := range b.Records {
-					got[r.Offset]++
-					require.Equal(k, 1, got[r.Offset])
-					r.Ack(kgo.AckAccept)
+			onOwn(t, b, every+"=200", func(k *kit) {
+				k.Topic += "-compacted"
+				config := make(map[string]*string)
+				for name, value := range map[string]string{
+					"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01", "min.compaction.lag.ms": "0",
+				} {
+					config[name] = &value
 				}
-			}
-			k.flush(c)
-			require.Less(k, int64(len(got)), end, "there are holes")
-			fetches, _ := k.rest(c, 700*time.Millisecond)
-			require.Less(k, fetches, 10, "no spin")
-			before := end
-			write(&kgo.Record{Key: []byte("behind"), Value: []byte("behind")})
-			k.poll(c, 1)[0].Ack(kgo.AckAccept)
-			k.flush(c)
-			require.Eventually(k, func() bool { return k.startOffsets(k.Topic)[0] >= before }, 30*time.Second, 20*time.Millisecond, "no hole is left")
+				_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, -1, config, k.Topic)
+				require.NoError(k, err)
+
+				end := int64(0)
+				write := func(r *kgo.Record) {
+					r.Topic = k.Topic
+					require.NoError(k, k.raw.ProduceSync(k.Ctx(), r).FirstErr())
+					end = r.Offset + 1
+				}
+				for i := range keys * rounds {
+					write(&kgo.Record{Key: fmt.Append(nil, "k", i%keys), Value: fmt.Append(nil, i)})
+				}
+				left := make(map[int64]bool)
+				require.Eventually(k, func() bool { // what is written makes the segment before it one to be cleaned
+					write(&kgo.Record{Key: []byte("last"), Value: []byte("last")})
+					left = k.offsets(k.Topic)
+					return len(left) < keys*rounds/2
+				}, 30*time.Second, 150*time.Millisecond, "the log is compacted")
+				c := k.consumer()
+				got := make(map[int64]int)
+				for ctx := k.Ctx(); got[end-1] == 0; {
+					b, err := c.Poll(ctx, 10)
+					require.NoError(k, err)
+					require.Empty(k, b.Errs)
+					for _, r := range b.Records {
+						got[r.Offset]++
+						require.Equal(k, 1, got[r.Offset])
+						r.Ack(kgo.AckAccept)
+					}
+				}
+				k.flush(c)
+				require.Less(k, int64(len(got)), end, "there are holes")
+				fetches, _ := k.rest(c, 700*time.Millisecond)
+				require.Less(k, fetches, 10, "no spin")
+				before := end
+				write(&kgo.Record{Key: []byte("behind"), Value: []byte("behind")})
+				k.poll(c, 1)[0].Ack(kgo.AckAccept)
+				k.flush(c)
+				require.Eventually(k, func() bool { return k.startOffsets(k.Topic)[0] >= before }, 30*time.Second, 20*time.Millisecond, "no hole is left")
+			}, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{every: "100"})))
 		})
 	}
 }
@@ -181,14 +172,15 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 // A gap came together with records that no Poll takes. It is acknowledged before its lock
 // ends.
 func TestGapsAreAcknowledgedWithoutAPoll(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "2000")
-	sent := k.acksSent()
-	k.transaction(kgo.TryCommit, "a", "b") // 0, 1, marker 2
-	c := k.consumer()
-	r := k.poll(c, 1)[0]
-	require.Eventually(t, func() bool { _, ok := sent()[2]; return ok }, time.Until(r.AcquisitionDeadline()), 5*time.Millisecond, "the marker is acknowledged")
-	require.Equal(t, map[int64]int8{2: 0}, sent())
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "2000")
+		sent := k.acksSent()
+		k.transaction(kgo.TryCommit, "a", "b") // 0, 1, marker 2
+		c := k.consumer()
+		r := k.poll(c, 1)[0]
+		require.Eventually(k, func() bool { _, ok := sent()[2]; return ok }, time.Until(r.AcquisitionDeadline()), 5*time.Millisecond, "the marker is acknowledged")
+		require.Equal(k, map[int64]int8{2: 0}, sent())
+	})
 }
 
 // offsets are those at which a topic's only partition has records now.
@@ -197,8 +189,7 @@ func (k *kit) offsets(topic string) map[int64]bool {
 	ends, err := kadm.NewClient(k.raw).ListEndOffsets(k.Ctx(), topic)
 	require.NoError(k, err)
 	end, _ := ends.Lookup(topic, 0)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(k.Seeds...), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
-	require.NoError(k, err)
+	cl := k.Kgo(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
 	defer cl.Close()
 	all := make(map[int64]bool)
 	for ctx := k.Ctx(); !all[end.Offset-1] && ctx.Err() == nil; { // a log's last record stays

@@ -188,18 +188,19 @@ func TestTopicThatDoesNotExist(t *testing.T) {
 
 // The coordinator assigns partitions that cannot exist. The consumer reads the others.
 func TestAssignedNoPartition(t *testing.T) {
-	k := embedded(t)
-	k.edit(kmsg.ShareGroupHeartbeat, func(_ kmsg.Request, resp kmsg.Response) {
-		if a := resp.(*kmsg.ShareGroupHeartbeatResponse).Assignment; a != nil {
-			for i := range a.TopicPartitions {
-				a.TopicPartitions[i].Partitions = append(a.TopicPartitions[i].Partitions, -1, 1<<30)
+	embedded(t, func(k *kit) {
+		k.edit(kmsg.ShareGroupHeartbeat, func(_ kmsg.Request, resp kmsg.Response) {
+			if a := resp.(*kmsg.ShareGroupHeartbeatResponse).Assignment; a != nil {
+				for i := range a.TopicPartitions {
+					a.TopicPartitions[i].Partitions = append(a.TopicPartitions[i].Partitions, -1, 1<<30)
+				}
 			}
-		}
+		})
+		k.produce(3)
+		c := k.consumer()
+		c.MarkAcks(kgo.AckAccept, k.poll(c, 3)...)
+		k.flush(c)
 	})
-	k.produce(3)
-	c := k.consumer()
-	c.MarkAcks(kgo.AckAccept, k.poll(c, 3)...)
-	k.flush(c)
 }
 
 // A partition is revoked while it has marks. The consumer sends them separately, since a
@@ -260,31 +261,32 @@ func TestPartitionRevokedWithMarks(t *testing.T) {
 // SetGroupConfig returns an error if the broker rejects the settings or does not confirm
 // them.
 func TestSetGroupConfigFails(t *testing.T) {
-	k := embedded(t)
-	configs := map[string]string{"share.auto.offset.reset": "earliest"}
-	var failed *shareconsumer.Error
+	embedded(t, func(k *kit) {
+		configs := map[string]string{"share.auto.offset.reset": "earliest"}
+		var failed *shareconsumer.Error
 
-	for _, nc := range []*netclient.Client{nil, new(netclient.Client)} {
-		err := shareconsumer.SetGroupConfig(k.Ctx(), nc, k.group, configs)
-		require.ErrorAs(t, err, &failed)
-		require.Equal(t, k.group, failed.Group)
-		require.ErrorContains(t, err, "the netclient is nil")
-		_, err = shareconsumer.New(nc, k.group)
-		require.ErrorContains(t, err, "the netclient is nil")
-	}
+		for _, nc := range []*netclient.Client{nil, new(netclient.Client)} {
+			err := shareconsumer.SetGroupConfig(k.Ctx(), nc, k.group, configs)
+			require.ErrorAs(k, err, &failed)
+			require.Equal(k, k.group, failed.Group)
+			require.ErrorContains(k, err, "the netclient is nil")
+			_, err = shareconsumer.New(nc, k.group)
+			require.ErrorContains(k, err, "the netclient is nil")
+		}
 
-	empty := k.edit(kmsg.IncrementalAlterConfigs, func(_ kmsg.Request, resp kmsg.Response) {
-		resp.(*kmsg.IncrementalAlterConfigsResponse).Resources = nil
+		empty := k.edit(kmsg.IncrementalAlterConfigs, func(_ kmsg.Request, resp kmsg.Response) {
+			resp.(*kmsg.IncrementalAlterConfigsResponse).Resources = nil
+		})
+		err := shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs)
+		require.Equal(k, 1, empty.Hits())
+		empty.Remove()
+		require.ErrorAs(k, err, &failed)
+		require.ErrorContains(k, err, "does not include the group")
+
+		k.inject(kmsg.IncrementalAlterConfigs, faultnet.Answer, 1, kerr.InvalidConfig.Code)
+		require.ErrorIs(k, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs), kerr.InvalidConfig)
+		require.NoError(k, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs))
 	})
-	err := shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs)
-	require.Equal(t, 1, empty.Hits())
-	empty.Remove()
-	require.ErrorAs(t, err, &failed)
-	require.ErrorContains(t, err, "does not include the group")
-
-	k.inject(kmsg.IncrementalAlterConfigs, faultnet.Answer, 1, kerr.InvalidConfig.Code)
-	require.ErrorIs(t, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs), kerr.InvalidConfig)
-	require.NoError(t, shareconsumer.SetGroupConfig(k.Ctx(), k.nc, k.group, configs))
 }
 
 func (k *kit) deleteGroup() error {

@@ -120,36 +120,37 @@ func (s *slowly) Decompress(src []byte, codec kgo.CompressionCodecType) ([]byte,
 
 // The consumer decompresses a batch. Other calls do not wait for that.
 func TestAckWhileDecompressing(t *testing.T) {
-	k := embedded(t)
-	slow := &slowly{kgo.DefaultDecompressor(), make(chan struct{}), make(chan struct{})}
-	k.write("short")
-	c := k.consumer(shareconsumer.WithDecompressor(slow))
-	r := k.poll(c, 1)[0]
-	long := strings.Repeat("long", 1000)
-	k.write(long)
-	got := k.polling(k.Ctx(), c, 1)
-	select {
-	case <-slow.begun:
-	case b := <-got:
-		require.Fail(t, "nothing is decompressed", "%d records", len(b.Records))
-	}
-	acked := make(chan struct{})
-	go func() {
-		defer close(acked)
-		r.Ack(kgo.AckAccept)
-	}()
-	waits := false
-	select {
-	case <-acked:
-	case <-k.Ctx().Done():
-		waits = true
-	}
-	close(slow.release)
-	require.False(t, waits, "a mark waits for the decompressor")
-	b := <-got
-	require.Len(t, b.Records, 1)
-	require.Equal(t, long, string(b.Records[0].Value))
-	k.flush(c)
+	onRealClock(t, waitsForAMutex, func(k *kit) {
+		slow := &slowly{kgo.DefaultDecompressor(), make(chan struct{}), make(chan struct{})}
+		k.write("short")
+		c := k.consumer(shareconsumer.WithDecompressor(slow))
+		r := k.poll(c, 1)[0]
+		long := strings.Repeat("long", 1000)
+		k.write(long)
+		got := k.polling(k.Ctx(), c, 1)
+		select {
+		case <-slow.begun:
+		case b := <-got:
+			require.Fail(k, "nothing is decompressed", "%d records", len(b.Records))
+		}
+		acked := make(chan struct{})
+		go func() {
+			defer close(acked)
+			r.Ack(kgo.AckAccept)
+		}()
+		waits := false
+		select {
+		case <-acked:
+		case <-k.Ctx().Done():
+			waits = true
+		}
+		close(slow.release)
+		require.False(k, waits, "a mark waits for the decompressor")
+		b := <-got
+		require.Len(k, b.Records, 1)
+		require.Equal(k, long, string(b.Records[0].Value))
+		k.flush(c)
+	})
 }
 
 // An abort puts records back into the buffer. The hooks are called for that, and when the

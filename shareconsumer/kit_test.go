@@ -2,20 +2,15 @@ package shareconsumer_test
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
-	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
@@ -23,66 +18,6 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
-
-// TestMain runs more tests at a time than there are cores: most of them wait for a lock, a
-// heartbeat or a broker.
-func TestMain(m *testing.M) {
-	flag.Parse()
-	if parallel := flag.Lookup("test.parallel"); parallel.Value.String() == parallel.DefValue {
-		_ = parallel.Value.Set("6")
-	}
-	goleak.VerifyTestMain(kafkatest.Main(m))
-}
-
-var backends = []testkit.Backend{
-	testkit.Embedded,
-	{Name: "kafka " + kafkatest.Version(), Kafka: new(kafkatest.Latest())},
-	{Name: "kafka 4.1", Kafka: new(kafkatest.Kafka41())},
-}
-
-// embedded returns a kit on an embedded cluster whose locks expire under a transaction. The
-// test runs beside others.
-func embedded(t *testing.T, opts ...txntest.Opt) *kit {
-	t.Helper()
-	t.Parallel()
-	return newKit(t, backends[0], append([]txntest.Opt{txntest.KIP1289(txntest.LocksExpire)}, opts...)...)
-}
-
-// simulated is embedded with a simulated clock, for a test that waits for timers.
-func simulated(t *testing.T, test func(*testing.T, *kit), opts ...txntest.Opt) {
-	t.Helper()
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const topic = "t"
-		emb := txntest.NewCluster(t, append([]txntest.Opt{
-			txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(partitions, topic), txntest.KIP1289(txntest.LocksExpire),
-		}, opts...)...)
-		k := &kit{emb: emb, Kit: &testkit.Kit{T: t, Backend: backends[0], Seeds: emb.ListenAddrs(), Topic: topic, Dial: testkit.DialerOf(t, emb.Opts())}}
-		k.NewNet()
-		k.start()
-		test(t, k)
-	})
-}
-
-// follower is embedded with clients that follow the cluster's clock when it is advanced.
-func follower(t *testing.T, opts ...txntest.Opt) *kit {
-	t.Helper()
-	k := embedded(t, opts...)
-	k.follow()
-	return k
-}
-
-// each runs a test on every kind of cluster.
-func each(t *testing.T, test func(*kit)) {
-	t.Helper()
-	t.Parallel()
-	for _, b := range backends {
-		t.Run(b.Name, func(t *testing.T) {
-			t.Parallel()
-			test(newKit(t, b))
-		})
-	}
-}
 
 // kit is a testkit.Kit with a share group.
 type kit struct {
@@ -97,28 +32,6 @@ type kit struct {
 }
 
 const partitions = 3
-
-func newKit(t *testing.T, b testkit.Backend, opts ...txntest.Opt) *kit {
-	t.Helper()
-	if b.Kafka != nil {
-		kafkatest.Needs(t, kafkatest.ShareGroups)
-		return newKitOn(t, b, kafkatest.Shared(t, *b.Kafka))
-	}
-	topic := "t-" + kafkatest.UniqueID(t)
-	emb := txntest.NewCluster(t, append([]txntest.Opt{txntest.NumBrokers(1), txntest.SeedTopics(partitions, topic)}, opts...)...)
-	k := &kit{emb: emb, Kit: &testkit.Kit{T: t, Backend: b, Seeds: emb.ListenAddrs(), Topic: topic}}
-	k.NewNet()
-	k.start()
-	return k
-}
-
-func newKitOn(t *testing.T, b testkit.Backend, c *kafkatest.Cluster) *kit {
-	t.Helper()
-	k := &kit{Kit: testkit.On(t, c, partitions)}
-	k.Backend = b
-	k.start()
-	return k
-}
 
 // start makes the clients and configures the group.
 func (k *kit) start() {
@@ -324,32 +237,6 @@ func (l *lines) with(words ...string) (found []string) {
 
 // having returns how many lines have all of the words.
 func (l *lines) having(words ...string) int { return len(l.with(words...)) }
-
-// quickInterval is the heartbeat interval in eachQuick, and quickSession the session timeout.
-const (
-	quickInterval = 500 * time.Millisecond
-	quickSession  = 5 * time.Second
-)
-
-// eachQuick is each with a group that notices soon what has changed.
-func eachQuick(t *testing.T, test func(*kit)) {
-	t.Helper()
-	t.Parallel()
-	for _, b := range backends {
-		t.Run(b.Name, func(t *testing.T) {
-			t.Parallel()
-			interval, session := fmt.Sprint(quickInterval.Milliseconds()), fmt.Sprint(quickSession.Milliseconds())
-			k := newKit(t, b, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
-				"group.share.heartbeat.interval.ms": interval, "group.share.session.timeout.ms": session,
-			})))
-			if b.Kafka != nil {
-				k.config("share.heartbeat.interval.ms", interval)
-				k.config("share.session.timeout.ms", session)
-			}
-			test(k)
-		})
-	}
-}
 
 // startOffsets are where the group's partitions of a topic begin: below, everything
 // is done. A partition that the group has not begun is left out.

@@ -3,7 +3,6 @@ package shareconsumer_test
 import (
 	"context"
 	"fmt"
-	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,26 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
-	"github.com/ktxn/ktxn/txntest"
 )
-
-// modes runs a test in both lock modes of the embedded cluster.
-func modes(t *testing.T, test func(*kit)) {
-	t.Helper()
-	eachMode(t, func(k *kit, _ txntest.LockMode) { test(k) })
-}
-
-// eachMode runs a test in both lock modes, on a cluster with options of its own.
-func eachMode(t *testing.T, test func(*kit, txntest.LockMode), opts ...txntest.Opt) {
-	t.Helper()
-	t.Parallel()
-	for name, mode := range map[string]txntest.LockMode{"locks expire": txntest.LocksExpire, "locks held": txntest.LocksHeld} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(newKit(t, backends[0], append([]txntest.Opt{txntest.KIP1289(mode)}, opts...)...), mode)
-		})
-	}
-}
 
 func (k *kit) session(id string, opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
@@ -204,9 +184,7 @@ func (k *kit) die(node int32) {
 // takes an offset, and is there on return.
 func (k *kit) transaction(end kgo.TransactionEndTry, values ...string) {
 	k.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(k.Seeds...), kgo.TransactionalID("gaps-"+k.group),
-		kgo.DefaultProduceTopic(k.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(k, err)
+	cl := k.Kgo(kgo.TransactionalID("gaps-"+k.group), kgo.DefaultProduceTopic(k.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
 	require.NoError(k, cl.BeginTransaction())
 	last := int64(-1)

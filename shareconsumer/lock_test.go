@@ -92,24 +92,25 @@ func TestLateAcknowledgement(t *testing.T) {
 
 // Many acknowledgements are late. They fail together, without a request for each.
 func TestManyLateAcknowledgements(t *testing.T) {
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "400")
-	k.write(slices.Repeat([]string{"late"}, 64)...)
-	c := k.consumer()
-	recs := k.poll(c, 64)
-	k.over(recs[0])
-	k.emb.Advance(time.Second)
-	before := k.Requests(kmsg.ShareAcknowledge)
-	for i, r := range recs {
-		r.Ack([]kgo.AckStatus{kgo.AckAccept, kgo.AckReject}[i%2]) // each is acknowledged for itself
-	}
-	rs, err := c.FlushAcks(k.Ctx())
-	require.NoError(t, err)
-	require.Len(t, rs, 64)
-	for _, r := range rs {
-		require.ErrorIs(t, r.Err, kerr.InvalidRecordState)
-	}
-	require.Less(t, k.Requests(kmsg.ShareAcknowledge)-before, 16)
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "400")
+		k.write(slices.Repeat([]string{"late"}, 64)...)
+		c := k.consumer()
+		recs := k.poll(c, 64)
+		k.over(recs[0])
+		k.emb.Advance(time.Second)
+		before := k.Requests(kmsg.ShareAcknowledge)
+		for i, r := range recs {
+			r.Ack([]kgo.AckStatus{kgo.AckAccept, kgo.AckReject}[i%2]) // each is acknowledged for itself
+		}
+		rs, err := c.FlushAcks(k.Ctx())
+		require.NoError(k, err)
+		require.Len(k, rs, 64)
+		for _, r := range rs {
+			require.ErrorIs(k, r.Err, kerr.InvalidRecordState)
+		}
+		require.Less(k, k.Requests(kmsg.ShareAcknowledge)-before, 16)
+	})
 }
 
 // An acknowledgement is late, and another member has accepted the record. Brokers ignore

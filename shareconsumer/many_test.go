@@ -18,7 +18,6 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
-	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
@@ -34,6 +33,8 @@ const (
 // once. Records are known by their number.
 type crowd struct {
 	*kit
+
+	progress chan struct{} // signaled when a member has results
 
 	mu       sync.Mutex
 	got      map[int]int // returned by a Poll
@@ -63,7 +64,11 @@ type member struct {
 
 // startMember starts a member.
 func (c *crowd) startMember(ctx context.Context) *member {
-	l := &member{crowd: c, net: faultnet.New(), done: make(chan struct{}), left: make(chan struct{})}
+	var opts []faultnet.Option
+	if c.Dial != nil {
+		opts = append(opts, faultnet.WithDialer(c.Dial))
+	}
+	l := &member{crowd: c, net: faultnet.New(opts...), done: make(chan struct{}), left: make(chan struct{})}
 	ctx, l.end = context.WithCancel(ctx)
 	c.mu.Lock()
 	c.started++
@@ -105,6 +110,10 @@ func (l *member) live(ctx context.Context) {
 					c.accepted[n]++
 				}
 			}
+		}
+		select {
+		case c.progress <- struct{}{}:
+		default:
 		}
 	}))
 	if err != nil {
@@ -186,53 +195,58 @@ func (c *crowd) missing() int {
 }
 
 // waitForHalf waits until half of the unaccepted records are accepted: the members are at work.
+// It does not poll, because in a bubble they would finish all records before the next tick.
 func (c *crowd) waitForHalf(unaccepted int) {
 	c.Helper()
-	require.Eventually(c, func() bool { return c.missing() <= unaccepted/2 }, time.Minute, time.Millisecond, "the members are at work")
+	for ctx := c.Within(time.Minute); c.missing() > unaccepted/2; {
+		select {
+		case <-c.progress:
+		case <-ctx.Done():
+			require.FailNow(c, "the members are not at work")
+		}
+	}
 }
 
 // crowdRecords is how many records TestManyMembers takes; the whole run is
 //
 //	KTXN_SHARE_RECORDS=500000 go test -race -v -timeout 20m -run TestManyMembers ./shareconsumer
-func crowdRecords(t *testing.T) (records, rounds int) {
+func crowdRecords() (records, rounds int) {
 	if v, err := strconv.Atoi(os.Getenv("KTXN_SHARE_RECORDS")); err == nil && v > 0 {
 		return v, 20
 	}
 	return 12_000, 4
 }
 
-func newCrowd(t *testing.T, b testkit.Backend, faults bool) (*crowd, *kafkatest.Cluster) {
-	limit := fmt.Sprint(crowdLimit)
-	var k *kit
-	var nodes *kafkatest.Cluster
-	switch {
-	case b.Kafka == nil:
-		k = newKit(t, b, txntest.NumBrokers(3), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
-			"group.share.session.timeout.ms": "3000", "group.share.heartbeat.interval.ms": "200",
-			"group.share.delivery.count.limit": limit,
-		})))
-	case faults:
-		own := *b.Kafka
-		own.Overrides = "group.share.delivery.count.limit=" + limit
-		kafkatest.Needs(t, kafkatest.ShareGroups)
-		nodes = kafkatest.Own(t, own)
-		k = newKitOn(t, b, nodes)
-	default:
-		k = newKit(t, b)
+// onCrowdCluster runs a test on a cluster of this kind. With faults, it is not a shared one.
+func onCrowdCluster(t *testing.T, b testkit.Backend, faults bool, test func(*kit)) {
+	t.Helper()
+	if b.Kafka != nil && !faults {
+		on(t, b, test)
+		return
 	}
+	limit := fmt.Sprint(crowdLimit)
+	onOwn(t, b, "group.share.delivery.count.limit="+limit, test, txntest.NumBrokers(3), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
+		"group.share.session.timeout.ms": "3000", "group.share.heartbeat.interval.ms": "200",
+		"group.share.delivery.count.limit": limit,
+	})))
+}
+
+func newCrowd(k *kit, faults bool) *crowd {
+	k.Helper()
 	k.Topic += "-crowd"
 	_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), crowdPartitions, -1, nil, k.Topic)
-	require.NoError(t, err)
+	require.NoError(k, err)
 	if faults {
 		k.config("share.record.lock.duration.ms", "2000") // the vanished keep their records so long
-		if b.Kafka != nil {
+		if k.Kafka != nil {
 			k.config("share.heartbeat.interval.ms", "500")
 			k.config("share.session.timeout.ms", "3000") // and their partitions so
 		}
 	}
 	return &crowd{
 		kit: k, got: make(map[int]int), released: make(map[int]int), accepted: make(map[int]int), unsure: make(map[int]int),
-	}, nodes
+		progress: make(chan struct{}, 1),
+	}
 }
 
 // send writes n numbers, in turn to the partitions.
@@ -279,83 +293,85 @@ func TestManyMembers(t *testing.T) {
 	for _, faults := range []bool{false, true} {
 		for _, b := range backends {
 			t.Run(fmt.Sprintf("%s faults %t", b.Name, faults), func(t *testing.T) {
-				t.Parallel()
-				c, nodes := newCrowd(t, b, faults)
-				ctx, cancel := context.WithCancel(context.Background())
-				members := make([]*member, crowdMembers)
-				var dead []*member
-				closeAll := func() {
-					cancel()
-					for _, l := range slices.Concat(members, dead) {
-						if l != nil {
-							<-l.done
-						}
-					}
-				}
-				defer closeAll()
-				for i := range members {
-					members[i] = c.startMember(ctx)
-				}
-				records, rounds := crowdRecords(t)
-				began := time.Now()
-				nodeKills := 0
-				for round := range rounds {
-					batch := records / rounds
-					c.send(batch)
-					if !faults {
-						continue
-					}
-					c.waitForHalf(batch)
-					l := &members[round%crowdMembers]
-					switch round % 3 {
-					case 0:
-						(*l).kill()
-						dead, *l = append(dead, *l), c.startMember(ctx)
-					case 1:
-						(*l).losePower()
-						dead, *l = append(dead, *l), c.startMember(ctx)
-					case 2:
-						(*l).cutOff(func() {
-							c.send(batch / 10)
-							c.waitForHalf(batch / 10)
-						})
-					}
-					switch {
-					case nodes != nil && round%4 == 2:
-						nodeKills++
-						require.NoError(t, nodes.Kill(1))
-						require.NoError(t, nodes.Restart(c.Within(time.Minute), 1))
-					case c.emb != nil && round%2 == 1:
-						nodeKills++
-						require.NoError(t, c.emb.KillNode(int32(round%3)))
-						require.NoError(t, c.emb.RestartNode(int32(round%3)))
-					}
-				}
-				require.Eventually(t, func() bool { return c.missing() == 0 }, 2*time.Minute, 20*time.Millisecond, "every record is accepted")
-				took := time.Since(began)
-				c.finish(time.Minute)
-				closeAll()
-
-				c.mu.Lock()
-				defer c.mu.Unlock()
-				for i, l := range slices.Concat(members, dead) {
-					require.Equal(t, l.marked, l.results, "every mark of member %d has one result", i)
-				}
-				again := 0
-				for v := range c.sent {
-					require.Positive(t, c.got[v], v)
-					again += c.got[v] - 1 - c.released[v]
-					if !faults {
-						require.Equal(t, 1+c.released[v], c.got[v], v)
-						require.Equal(t, 1, c.accepted[v], v)
-					}
-				}
-				if !faults {
-					require.Zero(t, c.rejected)
-				}
-				t.Logf("%d records in %v, %d members, %d kills of nodes, %d results that are errors, %d delivered again",
-					c.sent, took.Round(time.Millisecond), c.started, nodeKills, c.rejected, again)
+				onCrowdCluster(t, b, faults, func(k *kit) { newCrowd(k, faults).run(faults) })
 			})
 		}
 	}
+}
+
+func (c *crowd) run(faults bool) {
+	ctx, cancel := context.WithCancel(context.Background())
+	members := make([]*member, crowdMembers)
+	var dead []*member
+	closeAll := func() {
+		cancel()
+		for _, l := range slices.Concat(members, dead) {
+			if l != nil {
+				<-l.done
+			}
+		}
+	}
+	defer closeAll()
+	for i := range members {
+		members[i] = c.startMember(ctx)
+	}
+	records, rounds := crowdRecords()
+	began := time.Now()
+	nodeKills := 0
+	for round := range rounds {
+		batch := records / rounds
+		c.send(batch)
+		if !faults {
+			continue
+		}
+		c.waitForHalf(batch)
+		l := &members[round%crowdMembers]
+		switch round % 3 {
+		case 0:
+			(*l).kill()
+			dead, *l = append(dead, *l), c.startMember(ctx)
+		case 1:
+			(*l).losePower()
+			dead, *l = append(dead, *l), c.startMember(ctx)
+		case 2:
+			(*l).cutOff(func() {
+				c.send(batch / 10)
+				c.waitForHalf(batch / 10)
+			})
+		}
+		switch {
+		case c.Kafka != nil && round%4 == 2:
+			nodeKills++
+			require.NoError(c, c.Kafka.Kill(1))
+			require.NoError(c, c.Kafka.Restart(c.Within(time.Minute), 1))
+		case c.emb != nil && round%2 == 1:
+			nodeKills++
+			require.NoError(c, c.emb.KillNode(int32(round%3)))
+			require.NoError(c, c.emb.RestartNode(int32(round%3)))
+		}
+	}
+	require.Eventually(c, func() bool { return c.missing() == 0 }, 2*time.Minute, 20*time.Millisecond, "every record is accepted")
+	took := time.Since(began)
+	c.finish(time.Minute)
+	closeAll()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, l := range slices.Concat(members, dead) {
+		require.Equal(c, l.marked, l.results, "every mark of member %d has one result", i)
+	}
+	again := 0
+	for v := range c.sent {
+		require.Positive(c, c.got[v], v)
+		again += c.got[v] - 1 - c.released[v]
+		if !faults {
+			require.Equal(c, 1+c.released[v], c.got[v], v)
+			require.Equal(c, 1, c.accepted[v], v)
+		}
+	}
+	if !faults {
+		require.Zero(c, c.rejected)
+	}
+	c.Logf("%d records in %v, %d members, %d kills of nodes, %d results that are errors, %d delivered again",
+		c.sent, took.Round(time.Millisecond), c.started, nodeKills, c.rejected, again)
 }

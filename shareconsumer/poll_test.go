@@ -62,36 +62,38 @@ func TestRecords(t *testing.T) {
 // The iterator ends with its context even if there are records in the buffer. Only the
 // record that was processed is accepted.
 func TestRecordsStopsOnCancel(t *testing.T) {
-	k := embedded(t)
-	k.write("a", "b", "c")
-	c := k.consumer(shareconsumer.ImplicitAcks())
-	ctx, cancel := context.WithCancel(k.Ctx())
-	defer cancel()
-	n := 0
-	for _, err := range c.Records(ctx) {
-		require.NoError(t, err)
-		n++
-		cancel()
-	}
-	require.Equal(t, 1, n)
-	require.NoError(t, c.Close(k.Ctx()))
-	rest := k.poll(k.consumer(), 2)
-	require.Equal(t, map[string]int{"b": 1, "c": 1}, values(rest))
+	embedded(t, func(k *kit) {
+		k.write("a", "b", "c")
+		c := k.consumer(shareconsumer.ImplicitAcks())
+		ctx, cancel := context.WithCancel(k.Ctx())
+		defer cancel()
+		n := 0
+		for _, err := range c.Records(ctx) {
+			require.NoError(k, err)
+			n++
+			cancel()
+		}
+		require.Equal(k, 1, n)
+		require.NoError(k, c.Close(k.Ctx()))
+		rest := k.poll(k.consumer(), 2)
+		require.Equal(k, map[string]int{"b": 1, "c": 1}, values(rest))
+	})
 }
 
 // Subscribe replaces the topics, and may be the first to name any.
 func TestSubscribe(t *testing.T) {
-	k := embedded(t, txntest.SeedTopics(1, "other"))
-	k.produce(1)
-	c, err := shareconsumer.New(k.nc, k.group)
-	require.NoError(k, err)
-	defer c.Close(context.Background())
-	k.nothing(c, 100*time.Millisecond)
-	c.Subscribe("other")
-	require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Topic: "other", Value: []byte("o")}).FirstErr())
-	require.Equal(k, "o", string(k.poll(c, 1)[0].Value))
-	c.Subscribe(k.Topic)
-	require.Equal(k, "0", string(k.poll(c, 1)[0].Value))
+	embedded(t, func(k *kit) {
+		k.produce(1)
+		c, err := shareconsumer.New(k.nc, k.group)
+		require.NoError(k, err)
+		defer c.Close(context.Background())
+		k.nothing(c, 100*time.Millisecond)
+		c.Subscribe("other")
+		require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Topic: "other", Value: []byte("o")}).FirstErr())
+		require.Equal(k, "o", string(k.poll(c, 1)[0].Value))
+		c.Subscribe(k.Topic)
+		require.Equal(k, "0", string(k.poll(c, 1)[0].Value))
+	}, txntest.SeedTopics(1, "other"))
 }
 
 // Poll returns no records of a paused topic.
@@ -184,17 +186,18 @@ func TestUnwantedWithoutAPoll(t *testing.T) {
 	t.Parallel()
 	for name, how := range unwanted {
 		t.Run(name, func(t *testing.T) {
-			k := embedded(t)
-			k.write("returned", "fetched")
-			c := k.consumer()
-			k.poll(c, 1)
-			released := k.Requests(kmsg.ShareAcknowledge) + 1
-			how.stop(k, c)
-			require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), released))
-			how.resume(k, c)
-			again := k.poll(c, 1)[0]
-			require.Equal(k, "fetched", string(again.Value))
-			require.EqualValues(k, 2, again.DeliveryCount(), "it was released")
+			embedded(t, func(k *kit) {
+				k.write("returned", "fetched")
+				c := k.consumer()
+				k.poll(c, 1)
+				released := k.Requests(kmsg.ShareAcknowledge) + 1
+				how.stop(k, c)
+				require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), released))
+				how.resume(k, c)
+				again := k.poll(c, 1)[0]
+				require.Equal(k, "fetched", string(again.Value))
+				require.EqualValues(k, 2, again.DeliveryCount(), "it was released")
+			})
 		})
 	}
 }
@@ -202,28 +205,29 @@ func TestUnwantedWithoutAPoll(t *testing.T) {
 // A broker rejects the fetch that adds a partition to the share session. The next fetch
 // adds it again.
 func TestRejectedFetchOfANewTopic(t *testing.T) {
-	k := embedded(t, txntest.SeedTopics(1, "more"))
-	c := k.consumer()
-	k.write("a")
-	k.poll(c, 1)[0].Ack(kgo.AckAccept)
-	k.flush(c)
-	rejected := k.Net.Inject(faultnet.Fault{
-		Key: int16(kmsg.ShareFetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.GroupAuthorizationFailed.Code,
-		Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch > 0 && len(r.Topics) > 0 }),
-	})
-	c.Subscribe(k.Topic, "more")
-	require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Topic: "more", Value: []byte("m")}).FirstErr())
-	ctx := k.Ctx()
-	for got := ""; got != "m"; {
-		b, err := c.Poll(ctx, 1)
-		if err != nil {
-			require.ErrorIs(k, err, kerr.GroupAuthorizationFailed)
+	embedded(t, func(k *kit) {
+		c := k.consumer()
+		k.write("a")
+		k.poll(c, 1)[0].Ack(kgo.AckAccept)
+		k.flush(c)
+		rejected := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.ShareFetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.GroupAuthorizationFailed.Code,
+			Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch > 0 && len(r.Topics) > 0 }),
+		})
+		c.Subscribe(k.Topic, "more")
+		require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Topic: "more", Value: []byte("m")}).FirstErr())
+		ctx := k.Ctx()
+		for got := ""; got != "m"; {
+			b, err := c.Poll(ctx, 1)
+			if err != nil {
+				require.ErrorIs(k, err, kerr.GroupAuthorizationFailed)
+			}
+			for _, r := range b.Records {
+				got = string(r.Value)
+			}
 		}
-		for _, r := range b.Records {
-			got = string(r.Value)
-		}
-	}
-	require.Equal(k, 1, rejected.Hits())
+		require.Equal(k, 1, rejected.Hits())
+	}, txntest.SeedTopics(1, "more"))
 }
 
 // The error of a canceled Poll says why there are no records.
@@ -247,43 +251,45 @@ func TestCanceledPollReportsWaitReason(t *testing.T) {
 		}, kerr.NotLeaderForPartition, "partition"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := embedded(t)
-			test.obstruct(k)
-			c := k.consumer()
-			_, err := c.Poll(k.Within(2*time.Second), 1)
-			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.ErrorContains(t, err, test.text)
-			k.Net.Reset() // or Close would wait for responses
-			if test.want == nil {
-				require.NotErrorAs(t, err, new(*kerr.Error))
-				return
-			}
-			require.ErrorIs(t, err, test.want)
+			embedded(t, func(k *kit) {
+				test.obstruct(k)
+				c := k.consumer()
+				_, err := c.Poll(k.Within(2*time.Second), 1)
+				require.ErrorIs(k, err, context.DeadlineExceeded)
+				require.ErrorContains(k, err, test.text)
+				k.Net.Reset() // or Close would wait for responses
+				if test.want == nil {
+					require.NotErrorAs(k, err, new(*kerr.Error))
+					return
+				}
+				require.ErrorIs(k, err, test.want)
+			})
 		})
 	}
 }
 
 func TestCanceledPollReportsErrorWhileRetryingSameLeader(t *testing.T) {
-	k := embedded(t)
-	rejected := k.inject(kmsg.ShareFetch, faultnet.Answer, 3, kerr.NotLeaderForPartition.Code)
-	k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, 0) // closes a session that the broker never had
-	held := k.inject(kmsg.ShareFetch, faultnet.DelayRequest, 1, 0)
-	defer held.Release()
-	ctx, cancel := context.WithCancel(k.Ctx())
-	go func() {
-		_ = held.WaitHits(ctx, 1)
-		cancel()
-	}()
-	_, err := k.consumer().Poll(ctx, 1)
-	require.Equal(t, 3, rejected.Hits())
-	require.ErrorIs(t, err, context.Canceled)
-	require.ErrorIs(t, err, kerr.NotLeaderForPartition)
+	embedded(t, func(k *kit) {
+		rejected := k.inject(kmsg.ShareFetch, faultnet.Answer, 3, kerr.NotLeaderForPartition.Code)
+		k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, 0) // closes a session that the broker never had
+		held := k.inject(kmsg.ShareFetch, faultnet.DelayRequest, 1, 0)
+		defer held.Release()
+		ctx, cancel := context.WithCancel(k.Ctx())
+		go func() {
+			_ = held.WaitHits(ctx, 1)
+			cancel()
+		}()
+		_, err := k.consumer().Poll(ctx, 1)
+		require.Equal(k, 3, rejected.Hits())
+		require.ErrorIs(k, err, context.Canceled)
+		require.ErrorIs(k, err, kerr.NotLeaderForPartition)
+	})
 }
 
 // The log says how long there have been no partitions to read from. The time counts from
 // the first failure, not from the last heartbeat before it.
 func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
-	simulated(t, func(t *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		log := &lines{level: kgo.LogLevelInfo}
 		k.nc = k.Client(kgo.WithLogger(log))
 		c := k.consumer(shareconsumer.MaxWait(100 * time.Millisecond))
@@ -296,19 +302,19 @@ func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
 		k.nothing(c, 200*time.Millisecond)
 		var told []string
 		for ctx := k.Within(time.Minute); len(told) == 0; told = log.with("WARN", "still waiting for partitions") {
-			require.NoError(t, ctx.Err(), "the wait is not logged")
+			require.NoError(k, ctx.Err(), "the wait is not logged")
 			c.Subscribe(k.Topic) // has a heartbeat sent
 			k.nothing(c, 100*time.Millisecond)
 		}
-		require.Positive(t, fault.Hits())
-		require.Contains(t, told[0], k.group)
+		require.Positive(k, fault.Hits())
+		require.Contains(k, told[0], k.group)
 		lasted, err := time.ParseDuration(regexp.MustCompile(`for (\w+) err`).FindStringSubmatch(told[0])[1])
-		require.NoError(t, err)
-		require.LessOrEqual(t, lasted, time.Since(broken).Round(time.Second), told[0])
+		require.NoError(k, err)
+		require.LessOrEqual(k, lasted, time.Since(broken).Round(time.Second), told[0])
 
 		fault.Remove()
 		k.produce(1)
 		k.poll(c, 1)
-		require.Len(t, log.with("INFO", "no longer waiting for partitions"), 1)
+		require.Len(k, log.with("INFO", "no longer waiting for partitions"), 1)
 	})
 }

@@ -21,33 +21,35 @@ import (
 
 // The locks of staged records expire. The commit is rejected, and no EndTxn is sent.
 func TestPreCommitCheckAfterExpiry(t *testing.T) {
-	k := follower(t)
-	c, s, recs := k.begun(2, txnsession.TransactionTimeout(10*time.Minute))
-	k.stage(c, s, recs[0])
-	until := recs[0].AcquisitionDeadline()
-	k.emb.Advance(40 * time.Second)
-	require.Equal(t, until.Add(-40*time.Second), recs[0].AcquisitionDeadline(), "by the clock of the application")
-	require.ErrorIs(t, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs[1])...), shareconsumer.ErrLockExpired)
-	k.notCommitted(s, shareconsumer.ErrLockExpired)
+	follower(t, func(k *kit) {
+		c, s, recs := k.begun(2, txnsession.TransactionTimeout(10*time.Minute))
+		k.stage(c, s, recs[0])
+		until := recs[0].AcquisitionDeadline()
+		k.emb.Advance(40 * time.Second)
+		require.Equal(k, until.Add(-40*time.Second), recs[0].AcquisitionDeadline(), "by the clock of the application")
+		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs[1])...), shareconsumer.ErrLockExpired)
+		k.notCommitted(s, shareconsumer.ErrLockExpired)
+	})
 }
 
 // A Commit is interrupted before it has sent anything. The lock expires, and Commit is
 // called again. It looks again.
 func TestPreCommitCheckOfTheSecondCommit(t *testing.T) {
-	k := embedded(t)
-	c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
-	ended, cancel := context.WithCancel(k.Ctx())
-	cancel()
-	require.True(k, txnsession.NeverSent(s.Commit(ended)))
-	k.emb.Advance(time.Minute)
-	require.EqualValues(k, 2, k.poll(c, 1)[0].DeliveryCount())
-	k.notCommitted(s, shareconsumer.ErrLockExpired)
+	embedded(t, func(k *kit) {
+		c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
+		ended, cancel := context.WithCancel(k.Ctx())
+		cancel()
+		require.True(k, txnsession.NeverSent(s.Commit(ended)))
+		k.emb.Advance(time.Minute)
+		require.EqualValues(k, 2, k.poll(c, 1)[0].DeliveryCount())
+		k.notCommitted(s, shareconsumer.ErrLockExpired)
+	})
 }
 
 // The coordinator cannot be reached until the lock has expired. The waiting Commit must
 // not send its EndTxn then.
 func TestPreCommitCheckWhenTheCoordinatorIsBack(t *testing.T) {
-	simulated(t, func(_ *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		k.nc = k.Client(netclient.CoordinatorLanes(1))
 		leader, third := k.apart("id-" + k.group)
 		other := "other"
@@ -78,18 +80,19 @@ func TestPreCommitCheckWhenTheCoordinatorIsBack(t *testing.T) {
 // The consumer's netclient is closed, and the share sessions are lost with it. The commit
 // of their records is rejected.
 func TestCommitAfterNetclientIsClosed(t *testing.T) {
-	k := embedded(t)
-	k.produce(3)
-	nc := k.Client()
-	c, err := shareconsumer.New(nc, k.group, shareconsumer.Topics(k.Topic))
-	require.NoError(t, err)
-	s, recs := k.session("id-"+k.group), k.poll(c, 3)
-	require.NoError(t, s.Begin(k.Ctx()))
-	k.stage(c, s, recs...)
-	require.NoError(t, c.Close(k.Ctx()))
-	nc.Close()
-	k.notCommitted(s, shareconsumer.ErrNotHeld)
-	require.Equal(t, values(recs), values(k.poll(k.consumer(), 3)))
+	embedded(t, func(k *kit) {
+		k.produce(3)
+		nc := k.Client()
+		c, err := shareconsumer.New(nc, k.group, shareconsumer.Topics(k.Topic))
+		require.NoError(k, err)
+		s, recs := k.session("id-"+k.group), k.poll(c, 3)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs...)
+		require.NoError(k, c.Close(k.Ctx()))
+		nc.Close()
+		k.notCommitted(s, shareconsumer.ErrNotHeld)
+		require.Equal(k, values(recs), values(k.poll(k.consumer(), 3)))
+	})
 }
 
 // The leader has lost the share session, and the idle consumer has not noticed. The
@@ -129,27 +132,29 @@ func TestPreCommitCheckAfterASilentLoss(t *testing.T) {
 // A commit right after the acknowledgements needs no request to the leader. A later one
 // needs one.
 func TestPreCommitCheckQueriesOnce(t *testing.T) {
-	k := follower(t)
-	c, s, recs := k.begun(2)
-	for _, r := range recs {
-		k.stage(c, s, r)
-	}
-	k.emb.Advance(time.Second)
-	before := k.Requests(kmsg.ShareAcknowledge)
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.Equal(t, before+1, k.Requests(kmsg.ShareAcknowledge))
+	follower(t, func(k *kit) {
+		c, s, recs := k.begun(2)
+		for _, r := range recs {
+			k.stage(c, s, r)
+		}
+		k.emb.Advance(time.Second)
+		before := k.Requests(kmsg.ShareAcknowledge)
+		require.NoError(k, s.Commit(k.Ctx()))
+		require.Equal(k, before+1, k.Requests(kmsg.ShareAcknowledge))
+	})
 }
 
 // A leader temporarily fails the pre-commit check's requests. The consumer backs off between
 // them.
 func TestPreCommitCheckBacksOff(t *testing.T) {
-	k := follower(t)
-	_, s, _ := k.staged(1)
-	k.emb.Advance(time.Second)
-	rejected := k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, kerr.CoordinatorLoadInProgress.Code)
-	require.ErrorIs(t, s.Commit(k.Ctx()), shareconsumer.ErrNotHeld)
-	require.Positive(t, rejected.Hits())
-	require.Less(t, rejected.Hits(), 100)
+	follower(t, func(k *kit) {
+		_, s, _ := k.staged(1)
+		k.emb.Advance(time.Second)
+		rejected := k.inject(kmsg.ShareAcknowledge, faultnet.Answer, faultnet.Forever, kerr.CoordinatorLoadInProgress.Code)
+		require.ErrorIs(k, s.Commit(k.Ctx()), shareconsumer.ErrNotHeld)
+		require.Positive(k, rejected.Hits())
+		require.Less(k, rejected.Hits(), 100)
+	})
 }
 
 // The cluster keeps staged records until their transaction ends. Then expired locks,
@@ -171,24 +176,26 @@ func TestCommitWithHeldLocks(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := follower(t, txntest.NumBrokers(3), txntest.KIP1289(txntest.LocksHeld))
-			k.lead(0)
-			c, s, _ := k.staged(3, txnsession.TransactionTimeout(10*time.Minute))
-			trouble(k, c)
-			require.NoError(t, s.Commit(k.Ctx()))
-			k.nothing(c, 300*time.Millisecond)
-			require.NoError(t, c.Close(k.Ctx()))
-			k.nothing(k.consumer(), 300*time.Millisecond)
+			follower(t, func(k *kit) {
+				k.lead(0)
+				c, s, _ := k.staged(3, txnsession.TransactionTimeout(10*time.Minute))
+				trouble(k, c)
+				require.NoError(k, s.Commit(k.Ctx()))
+				k.nothing(c, 300*time.Millisecond)
+				require.NoError(k, c.Close(k.Ctx()))
+				k.nothing(k.consumer(), 300*time.Millisecond)
+			}, txntest.NumBrokers(3), txntest.KIP1289(txntest.LocksHeld))
 		})
 	}
 }
 
 // The cluster keeps staged records, but their leader is dead. The commit is rejected.
 func TestHeldLocksOfADeadNode(t *testing.T) {
-	k := follower(t, txntest.NumBrokers(3), txntest.KIP1289(txntest.LocksHeld))
-	leader, _ := k.apart("id-" + k.group)
-	_, s, _ := k.staged(3, txnsession.TransactionTimeout(10*time.Minute))
-	require.NoError(t, k.emb.KillNode(leader))
-	k.emb.Advance(time.Minute)
-	k.notCommitted(s, shareconsumer.ErrLockExpired)
+	follower(t, func(k *kit) {
+		leader, _ := k.apart("id-" + k.group)
+		_, s, _ := k.staged(3, txnsession.TransactionTimeout(10*time.Minute))
+		require.NoError(k, k.emb.KillNode(leader))
+		k.emb.Advance(time.Minute)
+		k.notCommitted(s, shareconsumer.ErrLockExpired)
+	}, txntest.NumBrokers(3), txntest.KIP1289(txntest.LocksHeld))
 }

@@ -17,126 +17,131 @@ import (
 // A lock expires earlier than the member expects, and the member gets the record again.
 // Only the second delivery can be acknowledged.
 func TestRedeliveredToTheSameMember(t *testing.T) {
-	k := embedded(t)
-	k.produce(1)
-	c := k.consumer()
-	first := k.poll(c, 1)[0]
-	k.emb.Advance(time.Minute)
-	second := k.poll(c, 1)[0]
-	require.EqualValues(t, 2, second.DeliveryCount())
-	first.Ack(kgo.AckReject)
-	rs, err := c.FlushAcks(k.Ctx())
-	require.NoError(t, err)
-	require.Len(t, rs, 1)
-	require.ErrorIs(t, rs.FirstErr(), shareconsumer.ErrNotHeld)
-	second.Ack(kgo.AckAccept)
-	k.flush(c)
-	k.nothing(c, 300*time.Millisecond)
+	embedded(t, func(k *kit) {
+		k.produce(1)
+		c := k.consumer()
+		first := k.poll(c, 1)[0]
+		k.emb.Advance(time.Minute)
+		second := k.poll(c, 1)[0]
+		require.EqualValues(k, 2, second.DeliveryCount())
+		first.Ack(kgo.AckReject)
+		rs, err := c.FlushAcks(k.Ctx())
+		require.NoError(k, err)
+		require.Len(k, rs, 1)
+		require.ErrorIs(k, rs.FirstErr(), shareconsumer.ErrNotHeld)
+		second.Ack(kgo.AckAccept)
+		k.flush(c)
+		k.nothing(c, 300*time.Millisecond)
+	})
 }
 
 // A transaction has staged a record that is delivered again. Its commit is rejected.
 func TestRedeliveredDuringTransaction(t *testing.T) {
-	k := embedded(t)
-	c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
-	k.emb.Advance(time.Minute)
-	second := k.poll(c, 1)
-	require.EqualValues(t, 2, second[0].DeliveryCount())
-	k.notCommitted(s, shareconsumer.ErrLockExpired)
-	require.NoError(t, s.Begin(k.Ctx()))
-	k.stage(c, s, second...)
-	require.NoError(t, s.Commit(k.Ctx()))
-	k.nothing(c, 300*time.Millisecond)
+	embedded(t, func(k *kit) {
+		c, s, _ := k.staged(1, txnsession.TransactionTimeout(10*time.Minute))
+		k.emb.Advance(time.Minute)
+		second := k.poll(c, 1)
+		require.EqualValues(k, 2, second[0].DeliveryCount())
+		k.notCommitted(s, shareconsumer.ErrLockExpired)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, second...)
+		require.NoError(k, s.Commit(k.Ctx()))
+		k.nothing(c, 300*time.Millisecond)
+	})
 }
 
 // A member marks records while they are being delivered to it again. The marks belong to
 // the first delivery and fail. The second can be acknowledged.
 func TestMarkedWhenDeliveredAgain(t *testing.T) {
-	k := embedded(t)
-	k.write("a", "b", "c")
-	c, told := k.consumerWithResults()
-	recs := k.poll(c, 3)
-	k.emb.Advance(time.Minute)
-	held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
-	got := k.polling(k.Ctx(), c, 3)
-	require.NoError(t, held.WaitApplied(k.Ctx()))
-	c.MarkAcks(kgo.AckReject, recs[1:]...)
-	held.Release()
-	again := (<-got).Records
-	require.Len(t, again, 3)
-	for _, r := range <-told {
-		require.ErrorIs(t, r.Err, shareconsumer.ErrNotHeld)
-		require.Equal(t, kgo.AckReject, r.Status)
-		require.Equal(t, recs[1].Offset, r.First)
-		require.Equal(t, recs[2].Offset, r.Last)
-	}
-	c.MarkAcks(kgo.AckAccept, again...)
-	rs, err := c.FlushAcks(k.Ctx())
-	require.NoError(t, err)
-	require.Len(t, rs, 1)
-	require.NoError(t, rs.FirstErr())
+	embedded(t, func(k *kit) {
+		k.write("a", "b", "c")
+		c, told := k.consumerWithResults()
+		recs := k.poll(c, 3)
+		k.emb.Advance(time.Minute)
+		held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
+		got := k.polling(k.Ctx(), c, 3)
+		require.NoError(k, held.WaitApplied(k.Ctx()))
+		c.MarkAcks(kgo.AckReject, recs[1:]...)
+		held.Release()
+		again := (<-got).Records
+		require.Len(k, again, 3)
+		for _, r := range <-told {
+			require.ErrorIs(k, r.Err, shareconsumer.ErrNotHeld)
+			require.Equal(k, kgo.AckReject, r.Status)
+			require.Equal(k, recs[1].Offset, r.First)
+			require.Equal(k, recs[2].Offset, r.Last)
+		}
+		c.MarkAcks(kgo.AckAccept, again...)
+		rs, err := c.FlushAcks(k.Ctx())
+		require.NoError(k, err)
+		require.Len(k, rs, 1)
+		require.NoError(k, rs.FirstErr())
+	})
 }
 
 // Marks of a first delivery have failed. Marks of the second are still sent in time
 // without a Poll.
 func TestMarkedAfterDeliveredAgain(t *testing.T) {
 	const lock = 4 * time.Second
-	k := embedded(t)
-	k.config("share.record.lock.duration.ms", "4000")
-	k.write("a", "b")
-	c, told := k.consumerWithResults()
-	first := k.poll(c, 2)
-	k.emb.Advance(time.Minute)
-	held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
-	got := k.polling(k.Ctx(), c, 2)
-	require.NoError(t, held.WaitApplied(k.Ctx()))
-	c.MarkAcks(kgo.AckReject, first...)
-	held.Release()
-	second := (<-got).Records
-	require.Len(t, second, 2)
-	require.ErrorIs(t, (<-told).FirstErr(), shareconsumer.ErrNotHeld)
-	due := first[0].AcquisitionDeadline().Add(-lock/2 + 100*time.Millisecond)
-	k.until(due, "the first marks would have gone out")
-	c.MarkAcks(kgo.AckAccept, second...)
-	select {
-	case rs := <-told:
-		require.Equal(t, kgo.AckAccept, rs[0].Status)
-	case <-k.Ctx().Done():
-		require.Fail(t, "the marks wait for a Poll")
-	}
+	embedded(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "4000")
+		k.write("a", "b")
+		c, told := k.consumerWithResults()
+		first := k.poll(c, 2)
+		k.emb.Advance(time.Minute)
+		held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
+		got := k.polling(k.Ctx(), c, 2)
+		require.NoError(k, held.WaitApplied(k.Ctx()))
+		c.MarkAcks(kgo.AckReject, first...)
+		held.Release()
+		second := (<-got).Records
+		require.Len(k, second, 2)
+		require.ErrorIs(k, (<-told).FirstErr(), shareconsumer.ErrNotHeld)
+		due := first[0].AcquisitionDeadline().Add(-lock/2 + 100*time.Millisecond)
+		k.until(due, "the first marks would have gone out")
+		c.MarkAcks(kgo.AckAccept, second...)
+		select {
+		case rs := <-told:
+			require.Equal(k, kgo.AckAccept, rs[0].Status)
+		case <-k.Ctx().Done():
+			require.Fail(k, "the marks wait for a Poll")
+		}
+	})
 }
 
 // One response rejects the marks of records and delivers the records again. The marks fail,
 // and are not sent again for the second delivery.
 func TestRejectedAndDeliveredAgain(t *testing.T) {
-	k := embedded(t)
-	k.write("a", "b")
-	c, told := k.consumerWithResults()
-	var first kmsg.ShareFetchResponseTopicPartition
-	k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
-		for _, p := range partitionsOf(resp) {
-			switch {
-			case p.Partition != 0:
-			case len(p.AcquiredRecords) > 0:
-				first = *p
-			case len(first.AcquiredRecords) > 0:
-				p.AcknowledgeErrorCode = kerr.InvalidRecordState.Code
-				p.Records, p.AcquiredRecords = first.Records, first.AcquiredRecords
-				first.AcquiredRecords = nil
+	embedded(t, func(k *kit) {
+		k.write("a", "b")
+		c, told := k.consumerWithResults()
+		var first kmsg.ShareFetchResponseTopicPartition
+		k.onFetch(func(_ *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) {
+			for _, p := range partitionsOf(resp) {
+				switch {
+				case p.Partition != 0:
+				case len(p.AcquiredRecords) > 0:
+					first = *p
+				case len(first.AcquiredRecords) > 0:
+					p.AcknowledgeErrorCode = kerr.InvalidRecordState.Code
+					p.Records, p.AcquiredRecords = first.Records, first.AcquiredRecords
+					first.AcquiredRecords = nil
+				}
 			}
+		})
+		recs := k.poll(c, 2)
+		recs[0].Ack(kgo.AckAccept)
+		recs[1].Ack(kgo.AckReject)
+		k.poll(c, 2)
+		var results shareconsumer.AckResults
+		require.Eventually(k, func() bool {
+			for len(told) > 0 {
+				results = append(results, <-told...)
+			}
+			return len(results) == 2
+		}, 10*time.Second, 5*time.Millisecond, "each has its result")
+		for _, r := range results {
+			require.ErrorIs(k, r.Err, shareconsumer.ErrNotHeld)
 		}
 	})
-	recs := k.poll(c, 2)
-	recs[0].Ack(kgo.AckAccept)
-	recs[1].Ack(kgo.AckReject)
-	k.poll(c, 2)
-	var results shareconsumer.AckResults
-	require.Eventually(t, func() bool {
-		for len(told) > 0 {
-			results = append(results, <-told...)
-		}
-		return len(results) == 2
-	}, 10*time.Second, 5*time.Millisecond, "each has its result")
-	for _, r := range results {
-		require.ErrorIs(t, r.Err, shareconsumer.ErrNotHeld)
-	}
 }

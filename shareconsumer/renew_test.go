@@ -21,6 +21,7 @@ func TestRenew(t *testing.T) {
 		c := k.consumer()
 		recs := k.poll(c, 2)
 		before := recs[0].AcquisitionDeadline()
+		k.until(time.Now(), "a lock that begins now ends later")
 		err := c.Renew(k.Ctx(), recs...)
 		if k.old() {
 			require.ErrorIs(k, err, shareconsumer.ErrRenewUnsupported)
@@ -72,10 +73,11 @@ func TestRenewTwice(t *testing.T) {
 
 // Renew returns the error of the first record that cannot be renewed, not one for each.
 func TestRenewNone(t *testing.T) {
-	k := embedded(t)
-	err := k.consumer().Renew(k.Ctx(), nil, nil, &shareconsumer.Record{})
-	require.ErrorIs(t, err, shareconsumer.ErrNotHeld)
-	require.NotContains(t, err.Error(), "\n")
+	embedded(t, func(k *kit) {
+		err := k.consumer().Renew(k.Ctx(), nil, nil, &shareconsumer.Record{})
+		require.ErrorIs(k, err, shareconsumer.ErrNotHeld)
+		require.NotContains(k, err.Error(), "\n")
+	})
 }
 
 // One request carries a renewal and acknowledgements. Where brokers have no renewals, the
@@ -86,6 +88,7 @@ func TestRenewalAmongAcknowledgements(t *testing.T) {
 		c, told := k.consumerWithResults()
 		recs := k.poll(c, 4)
 		before := recs[0].AcquisitionDeadline()
+		k.until(time.Now(), "a lock that begins now ends later")
 		requests := k.Requests(kmsg.ShareAcknowledge)
 		recs[1].Ack(kgo.AckAccept)
 		recs[2].Ack(kgo.AckRelease)
@@ -153,61 +156,63 @@ func TestAcknowledgedBeforeRenewalIsSent(t *testing.T) {
 // Records of one fetch have locks that end at different times. Their marks have results
 // of their own.
 func TestMarksOfDifferentLocks(t *testing.T) {
-	k := follower(t)
-	k.write("a", "b")
-	c, told := k.consumerWithResults()
-	recs := k.poll(c, 2)
-	k.config("share.record.lock.duration.ms", "60000")
-	require.NoError(k, c.Renew(k.Ctx(), recs[0]))
-	k.over(recs[1])
-	require.True(k, recs[0].AcquisitionDeadline().After(time.Now()))
-	c.MarkAcks(kgo.AckAccept, recs...)
-	rs := k.flushed(c, told)
-	require.Len(k, rs, 2)
-	for _, r := range rs {
-		if r.First == recs[0].Offset {
-			require.NoError(k, r.Err, "it is held")
+	follower(t, func(k *kit) {
+		k.write("a", "b")
+		c, told := k.consumerWithResults()
+		recs := k.poll(c, 2)
+		k.config("share.record.lock.duration.ms", "60000")
+		require.NoError(k, c.Renew(k.Ctx(), recs[0]))
+		k.over(recs[1])
+		require.True(k, recs[0].AcquisitionDeadline().After(time.Now()))
+		c.MarkAcks(kgo.AckAccept, recs...)
+		rs := k.flushed(c, told)
+		require.Len(k, rs, 2)
+		for _, r := range rs {
+			if r.First == recs[0].Offset {
+				require.NoError(k, r.Err, "it is held")
+			}
 		}
-	}
+	})
 }
 
 // A leader rejects acknowledgements and a renewal together. Close sends the
 // acknowledgements again, and no renewal.
 func TestCloseWithARenewalAmongRejected(t *testing.T) {
-	k := follower(t)
-	k.write("late")
-	c := k.consumer()
-	late := k.poll(c, 1)[0]
-	k.config("share.record.lock.duration.ms", "60000")
-	k.write("good", "renewed")
-	good := k.poll(c, 2)
-	require.Equal(k, "good", string(good[0].Value))
-	k.over(late)
-	held := k.inject(kmsg.ShareAcknowledge, faultnet.Delay, 1, 0)
-	late.Ack(kgo.AckAccept)
-	good[0].Ack(kgo.AckAccept)
-	good[1].Ack(kgo.AckRenew)
-	require.NoError(k, held.WaitHits(k.Ctx(), 1))
-	before := k.Requests(kmsg.ShareAcknowledge)
-	done := make(chan error, 1)
-	go func() { done <- c.Close(context.Background()) }()
-	require.Eventually(k, func() bool {
-		_, err := c.Poll(k.Ctx(), 1)
-		return err != nil
-	}, 30*time.Second, time.Millisecond, "Close has begun")
-	held.Release()
-	require.ErrorIs(k, <-done, kerr.InvalidRecordState, "the late one's result")
-	require.LessOrEqual(k, k.Requests(kmsg.ShareAcknowledge)-before, 5, "no spin")
-	other := k.consumer()
-	again := values(k.poll(other, 2))
-	require.Equal(k, map[string]int{"late": 1, "renewed": 1}, again, "good is accepted")
+	follower(t, func(k *kit) {
+		k.write("late")
+		c := k.consumer()
+		late := k.poll(c, 1)[0]
+		k.config("share.record.lock.duration.ms", "60000")
+		k.write("good", "renewed")
+		good := k.poll(c, 2)
+		require.Equal(k, "good", string(good[0].Value))
+		k.over(late)
+		held := k.inject(kmsg.ShareAcknowledge, faultnet.Delay, 1, 0)
+		late.Ack(kgo.AckAccept)
+		good[0].Ack(kgo.AckAccept)
+		good[1].Ack(kgo.AckRenew)
+		require.NoError(k, held.WaitHits(k.Ctx(), 1))
+		before := k.Requests(kmsg.ShareAcknowledge)
+		done := make(chan error, 1)
+		go func() { done <- c.Close(context.Background()) }()
+		require.Eventually(k, func() bool {
+			_, err := c.Poll(k.Ctx(), 1)
+			return err != nil
+		}, 30*time.Second, time.Millisecond, "Close has begun")
+		held.Release()
+		require.ErrorIs(k, <-done, kerr.InvalidRecordState, "the late one's result")
+		require.LessOrEqual(k, k.Requests(kmsg.ShareAcknowledge)-before, 5, "no spin")
+		other := k.consumer()
+		again := values(k.poll(other, 2))
+		require.Equal(k, map[string]int{"late": 1, "renewed": 1}, again, "good is accepted")
+	})
 }
 
 // The group's settings forbid renewals. Renew returns that, AutoRenew logs it once, and
 // the lock lasts as long as the record says.
 func TestRenewalsForbidden(t *testing.T) {
 	t.Parallel()
-	k := newKit(t, backends[1])
+	k := sharedKafkaKit(t, backends[1])
 	k.config("share.record.lock.duration.ms", "6000")
 	k.config("share.renew.acknowledge.enable", "false")
 	k.write("a", "b")

@@ -13,9 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
-	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -164,33 +162,21 @@ func TestLostSessionsDoNotSpin(t *testing.T) {
 	t.Parallel()
 	for _, epoch := range []int32{0, 1} {
 		t.Run(fmt.Sprintf("at epoch %d", epoch), func(t *testing.T) {
-			k := embedded(t)
-			bad := k.Net.Inject(faultnet.Fault{
-				Key: int16(kmsg.ShareFetch), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.ShareSessionNotFound.Code,
-				Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch == epoch }),
+			embedded(t, func(k *kit) {
+				bad := k.Net.Inject(faultnet.Fault{
+					Key: int16(kmsg.ShareFetch), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.ShareSessionNotFound.Code,
+					Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch == epoch }),
+				})
+				c := k.consumer(shareconsumer.MaxWait(0))
+				k.nothing(c, 2*time.Second)
+				require.Greater(k, bad.Hits(), 3)
+				require.Less(k, bad.Hits(), 20, "no spin")
+				bad.Remove()
+				k.produce(1)
+				k.poll(c, 1)
 			})
-			c := k.consumer(shareconsumer.MaxWait(0))
-			k.nothing(c, 2*time.Second)
-			require.Greater(t, bad.Hits(), 3)
-			require.Less(t, bad.Hits(), 20, "no spin")
-			bad.Remove()
-			k.produce(1)
-			k.poll(c, 1)
 		})
 	}
-}
-
-// newSessionLimitKit is a kit with a node that takes one share session.
-func newSessionLimitKit(t *testing.T, b testkit.Backend) *kit {
-	t.Helper()
-	const limit = "group.share.max.share.sessions"
-	if b.Kafka == nil {
-		return newKit(t, b, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{limit: "1"})))
-	}
-	limited := *b.Kafka
-	limited.Overrides = limit + "=1\ngroup.share.max.size=1"
-	kafkatest.Needs(t, kafkatest.ShareGroups)
-	return newKitOn(t, b, kafkatest.Own(t, limited))
 }
 
 // A leader takes no more share sessions. Poll says so, and the consumer continues when
@@ -199,36 +185,37 @@ func TestSessionLimit(t *testing.T) {
 	t.Parallel()
 	for _, b := range backends[:2] {
 		t.Run(b.Name, func(t *testing.T) {
-			t.Parallel()
-			k := newSessionLimitKit(t, b)
-			first := k.consumer()
-			k.write("0")
-			k.poll(first, 1)
-			k.group += "-second" // a broker's limit is not below that of a group's members
-			k.config("share.auto.offset.reset", "earliest")
-			second := k.consumer()
-			k.write("1")
-			for range 3 {
-				b, err := second.Poll(k.Ctx(), 1)
-				require.ErrorIs(k, err, kerr.ShareSessionLimitReached)
-				require.Empty(k, b.Records)
-			}
-			require.Less(k, k.Requests(kmsg.ShareFetch), 60, "no spin")
-			require.NoError(k, first.Close(k.Ctx()))
-			ctx := k.Ctx()
-			got := make(map[string]int)
-			for len(got) < 2 {
-				b, err := second.Poll(ctx, 2)
-				if err != nil {
+			const limit = "group.share.max.share.sessions"
+			onOwn(t, b, limit+"=1\ngroup.share.max.size=1", func(k *kit) {
+				first := k.consumer()
+				k.write("0")
+				k.poll(first, 1)
+				k.group += "-second" // a broker's limit is not below that of a group's members
+				k.config("share.auto.offset.reset", "earliest")
+				second := k.consumer()
+				k.write("1")
+				for range 3 {
+					b, err := second.Poll(k.Ctx(), 1)
 					require.ErrorIs(k, err, kerr.ShareSessionLimitReached)
+					require.Empty(k, b.Records)
 				}
-				for _, r := range b.Records {
-					got[string(r.Value)]++
-					r.Ack(kgo.AckAccept)
+				require.Less(k, k.Requests(kmsg.ShareFetch), 60, "no spin")
+				require.NoError(k, first.Close(k.Ctx()))
+				ctx := k.Ctx()
+				got := make(map[string]int)
+				for len(got) < 2 {
+					b, err := second.Poll(ctx, 2)
+					if err != nil {
+						require.ErrorIs(k, err, kerr.ShareSessionLimitReached)
+					}
+					for _, r := range b.Records {
+						got[string(r.Value)]++
+						r.Ack(kgo.AckAccept)
+					}
 				}
-			}
-			k.flush(second)
-			require.NoError(k, second.Close(context.Background()))
+				k.flush(second)
+				require.NoError(k, second.Close(context.Background()))
+			}, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{limit: "1"})))
 		})
 	}
 }
@@ -236,15 +223,16 @@ func TestSessionLimit(t *testing.T) {
 // Brokers close idle connections, and the locks are lost with them. A consumer that holds
 // records sends a request now and then.
 func TestHoldingKeepsTheConnectionAlive(t *testing.T) {
-	k := follower(t)
-	k.config("share.record.lock.duration.ms", "1800000")
-	k.write("a")
-	c := k.consumer()
-	r := k.poll(c, 1)[0]
-	before := k.Requests(kmsg.ShareAcknowledge)
-	k.emb.Advance(2 * time.Minute)
-	c.ResumeFetchTopics() // has the consumer look at the clock, which its timer does else
-	require.NoError(t, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), before+1))
-	r.Ack(kgo.AckAccept)
-	k.flush(c)
+	follower(t, func(k *kit) {
+		k.config("share.record.lock.duration.ms", "1800000")
+		k.write("a")
+		c := k.consumer()
+		r := k.poll(c, 1)[0]
+		before := k.Requests(kmsg.ShareAcknowledge)
+		k.emb.Advance(2 * time.Minute)
+		c.ResumeFetchTopics() // has the consumer look at the clock, which its timer does else
+		require.NoError(k, k.Net.WaitRequests(k.Ctx(), int16(kmsg.ShareAcknowledge), before+1))
+		r.Ack(kgo.AckAccept)
+		k.flush(c)
+	})
 }

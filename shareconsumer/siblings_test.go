@@ -14,8 +14,9 @@ import (
 func TestCloseBeforeAnyPollOfTheProcess(t *testing.T) {
 	const alone = "KTXN_TEST_ALONE"
 	if os.Getenv(alone) != "" {
-		k := embedded(t)
-		require.NoError(t, k.consumer().Close(k.Ctx()))
+		embedded(t, func(k *kit) {
+			require.NoError(k, k.consumer().Close(k.Ctx()))
+		})
 		return
 	}
 	t.Parallel()
@@ -28,50 +29,54 @@ func TestCloseBeforeAnyPollOfTheProcess(t *testing.T) {
 }
 
 func TestMemberWithAClosedClientRejectsNobody(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	c, s := k.member("a")
-	k.poll(c, 1)
-	s.Client().Close()
-	k.write("1")
-	k.poll(k.consumer(), 1)
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		k.poll(c, 1)
+		s.Client().Close()
+		k.write("1")
+		k.poll(k.consumer(), 1)
+	})
 }
 
 func TestMemberWithAMissingClaimLogRejectsNobody(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	_, err := k.consumer(shareconsumer.ClaimLog("missing")).Poll(k.Ctx(), 1)
-	require.ErrorContains(t, err, "does not exist")
-	c, _ := k.member("a")
-	k.poll(c, 1)
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		_, err := k.consumer(shareconsumer.ClaimLog("missing")).Poll(k.Ctx(), 1)
+		require.ErrorContains(k, err, "does not exist")
+		c, _ := k.member("a")
+		k.poll(c, 1)
+	})
 }
 
 // Another cluster has a group of the same name, and is down.
 func TestMemberOnAnotherClusterRejectsNobody(t *testing.T) {
-	k := embeddedClaims(t)
-	other := newKit(t, backends[0])
-	other.group = k.group
-	other.config("share.auto.offset.reset", "earliest")
-	other.write("0")
-	other.poll(other.consumer(), 1)
-	other.emb.Close()
-	defer other.nc.Close() // or the consumer's Close waits for the cluster
-	k.write("0")
-	c, _ := k.member("a")
-	k.poll(c, 1)
+	embeddedClaims(t, func(k *claimKit) {
+		other := inMemoryKit(k.T)
+		other.group = k.group
+		other.config("share.auto.offset.reset", "earliest")
+		other.write("0")
+		other.poll(other.consumer(), 1)
+		other.emb.Close()
+		defer other.nc.Close() // or the consumer's Close waits for the cluster
+		k.write("0")
+		c, _ := k.member("a")
+		k.poll(c, 1)
+	})
 }
 
 func TestMemberWithAClaimLogRejectsAllOtherKinds(t *testing.T) {
-	k := embeddedClaims(t)
-	k.write("0")
-	plain := k.consumer()
-	k.poll(plain, 1)
-	k.write("1")
-	c, _ := k.member("a")
-	k.poll(c, 1)
-	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "second", nil))
-	for _, other := range []*shareconsumer.Consumer{plain, k.consumer(shareconsumer.ClaimLog("second"))} {
-		_, err := other.Poll(k.Ctx(), 1)
-		require.ErrorContains(t, err, "all members must use the same")
-	}
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		plain := k.consumer()
+		k.poll(plain, 1)
+		k.write("1")
+		c, _ := k.member("a")
+		k.poll(c, 1)
+		require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, "second", nil))
+		for _, other := range []*shareconsumer.Consumer{plain, k.consumer(shareconsumer.ClaimLog("second"))} {
+			_, err := other.Poll(k.Ctx(), 1)
+			require.ErrorContains(k, err, "all members must use the same")
+		}
+	})
 }

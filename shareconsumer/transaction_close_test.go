@@ -108,12 +108,13 @@ func TestCommitAfterInterruptedClose(t *testing.T) {
 
 // After Close, the connections stay until the transaction has ended.
 func TestConnectionsAfterClose(t *testing.T) {
-	k := embedded(t)
-	c, s, recs := k.begun(3)
-	open := k.Net.Conns()
-	k.stage(c, s, recs...)
-	require.NoError(t, c.Close(k.Ctx()))
-	require.GreaterOrEqual(t, k.Net.Conns(), open)
-	require.NoError(t, s.Abort(k.Ctx()))
-	require.Eventually(t, func() bool { return k.Net.Conns() < open }, 10*time.Second, 5*time.Millisecond, "the consumer's are closed")
+	embedded(t, func(k *kit) {
+		c, s, recs := k.begun(3)
+		open := k.Net.Conns()
+		k.stage(c, s, recs...)
+		require.NoError(k, c.Close(k.Ctx()))
+		require.GreaterOrEqual(k, k.Net.Conns(), open)
+		require.NoError(k, s.Abort(k.Ctx()))
+		require.Eventually(k, func() bool { return k.Net.Conns() < open }, 10*time.Second, 5*time.Millisecond, "the consumer's are closed")
+	})
 }

@@ -149,16 +149,17 @@ func TestStaleMemberEpochStays(t *testing.T) {
 // Corner case 11 of KIP-1289: one leader stages its records and another fails. After the
 // abort, all of them are delivered again.
 func TestOneOfSeveralLeadersRejects(t *testing.T) {
-	k := embedded(t, txntest.NumBrokers(3))
-	for p := range int32(partitions) {
-		require.NoError(k, k.emb.MoveLeader(k.Topic, p, p))
-	}
-	c, s, recs := k.begun(9)
-	rejected := k.emb.Inject(txntest.Fault{Key: wire.TxnShareAcknowledgeKey, Node: 1, Action: txntest.Answer, Code: kerr.InvalidRecordState.Code})
-	err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
-	require.ErrorIs(k, err, kerr.InvalidRecordState)
-	require.Equal(k, 1, rejected.Hits())
-	k.abortable(c, s, recs, err)
+	embedded(t, func(k *kit) {
+		for p := range int32(partitions) {
+			require.NoError(k, k.emb.MoveLeader(k.Topic, p, p))
+		}
+		c, s, recs := k.begun(9)
+		rejected := k.emb.Inject(txntest.Fault{Key: wire.TxnShareAcknowledgeKey, Node: 1, Action: txntest.Answer, Code: kerr.InvalidRecordState.Code})
+		err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
+		require.ErrorIs(k, err, kerr.InvalidRecordState)
+		require.Equal(k, 1, rejected.Hits())
+		k.abortable(c, s, recs, err)
+	}, txntest.NumBrokers(3))
 }
 
 // Corner case 13 of KIP-1289: the markers of an abort are late. The records can be in the
@@ -289,7 +290,7 @@ func TestInterruptedAcknowledgementWithoutRequest(t *testing.T) {
 // The topic of many acknowledgements was deleted. The session looks it up once in each
 // attempt, not once for each range of offsets.
 func TestAcknowledgeDeletedTopic(t *testing.T) {
-	simulated(t, func(_ *testing.T, k *kit) {
+	embedded(t, func(k *kit) {
 		c, s, recs := k.begun(200)
 		acks := shareconsumer.Accept(recs...)
 		for i := range acks {

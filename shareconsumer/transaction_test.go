@@ -44,19 +44,20 @@ func TestTransactionAborts(t *testing.T) {
 // After an abort, Poll returns the transaction's records in order and before the buffered
 // ones, since their locks end earlier.
 func TestAbortedComeFirst(t *testing.T) {
-	k := embedded(t)
-	k.write("a", "b", "c", "d", "e")
-	c := k.consumer()
-	s := k.session("id-" + k.group)
-	recs := k.poll(c, 3)
-	require.NoError(t, s.Begin(k.Ctx()))
-	k.stage(c, s, recs[2], recs[0], recs[1])
-	require.NoError(t, s.Abort(k.Ctx()))
-	var got string
-	for _, r := range k.poll(c, 5) {
-		got += string(r.Value)
-	}
-	require.Equal(t, "abcde", got)
+	embedded(t, func(k *kit) {
+		k.write("a", "b", "c", "d", "e")
+		c := k.consumer()
+		s := k.session("id-" + k.group)
+		recs := k.poll(c, 3)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs[2], recs[0], recs[1])
+		require.NoError(k, s.Abort(k.Ctx()))
+		var got string
+		for _, r := range k.poll(c, 5) {
+			got += string(r.Value)
+		}
+		require.Equal(k, "abcde", got)
+	})
 }
 
 // After an abort, MarkAcks releases both the records that were in the transaction and those
@@ -120,24 +121,26 @@ func TestTransactionUnsupported(t *testing.T) {
 
 // Corner case 9 of KIP-1289: one of three brokers is too old.
 func TestTransactionUnsupportedByOneNode(t *testing.T) {
-	k := embedded(t, txntest.NumBrokers(3), txntest.OldNode(2))
-	c, s, recs := k.begun(3)
-	err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
-	require.ErrorIs(k, err, shareconsumer.ErrTransactionalAcksUnsupported)
-	require.True(k, txnsession.IsAbortable(err), err)
-	require.Zero(k, k.Net.Requests(wire.TxnShareAcknowledgeKey)+k.Net.Requests(wire.AddShareAcksToTxnKey))
-	require.NoError(k, s.Abort(k.Ctx()))
-	c.MarkAcks(kgo.AckAccept, recs...)
-	k.flush(c)
+	embedded(t, func(k *kit) {
+		c, s, recs := k.begun(3)
+		err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
+		require.ErrorIs(k, err, shareconsumer.ErrTransactionalAcksUnsupported)
+		require.True(k, txnsession.IsAbortable(err), err)
+		require.Zero(k, k.Net.Requests(wire.TxnShareAcknowledgeKey)+k.Net.Requests(wire.AddShareAcksToTxnKey))
+		require.NoError(k, s.Abort(k.Ctx()))
+		c.MarkAcks(kgo.AckAccept, recs...)
+		k.flush(c)
+	}, txntest.NumBrokers(3), txntest.OldNode(2))
 }
 
 // AcknowledgeTransactionally on a closed consumer fails, and the transaction continues.
 func TestAcknowledgeAfterClose(t *testing.T) {
-	k := embedded(t)
-	c, s, recs := k.begun(1)
-	require.NoError(t, c.Close(k.Ctx()))
-	require.ErrorIs(t, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrClosed)
-	require.NoError(t, s.Commit(k.Ctx()))
+	embedded(t, func(k *kit) {
+		c, s, recs := k.begun(1)
+		require.NoError(k, c.Close(k.Ctx()))
+		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrClosed)
+		require.NoError(k, s.Commit(k.Ctx()))
+	})
 }
 
 // An application without our consumer uses Session.AddShareAcks (KIP-1310).
@@ -186,17 +189,18 @@ func TestTransactionTakesOnlyAcceptAndReject(t *testing.T) {
 // AcknowledgeTransactionally rejects a session on another cluster, and a consumer with
 // ImplicitAcks.
 func TestTransactionRejectedWithoutRequest(t *testing.T) {
-	k := embedded(t)
-	c, _, recs := k.begun(1)
-	other := newKit(t, backends[0], txntest.KIP1289(txntest.LocksExpire))
-	s := other.session("id")
-	require.NoError(k, s.Begin(k.Ctx()))
-	require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrOtherCluster)
-	require.Equal(k, txnsession.StateInTransaction, s.State())
+	embedded(t, func(k *kit) {
+		c, _, recs := k.begun(1)
+		other := inMemoryKit(k.T, txntest.KIP1289(txntest.LocksExpire))
+		s := other.session("id")
+		require.NoError(k, s.Begin(k.Ctx()))
+		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrOtherCluster)
+		require.Equal(k, txnsession.StateInTransaction, s.State())
 
-	implicit := k.consumer(shareconsumer.ImplicitAcks())
-	require.ErrorIs(k, implicit.AcknowledgeTransactionally(k.Ctx(), s), shareconsumer.ErrImplicitAcks)
-	require.Error(k, c.AcknowledgeTransactionally(k.Ctx(), nil))
+		implicit := k.consumer(shareconsumer.ImplicitAcks())
+		require.ErrorIs(k, implicit.AcknowledgeTransactionally(k.Ctx(), s), shareconsumer.ErrImplicitAcks)
+		require.Error(k, c.AcknowledgeTransactionally(k.Ctx(), nil))
+	})
 }
 
 // An application acknowledges records while Prepare flushes it. Prepare is rejected, since
