@@ -6,24 +6,28 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
-// bench is a cluster that many cells of the fault table share. Each cell has a
-// topic, IDs, a network and clients of its own.
+// bench is the cluster of a cell of the fault table. Cells share a real Kafka, each with a topic,
+// IDs, a network and clients of its own. They cannot share an embedded cluster, because each runs
+// in its own bubble of testing/synctest: see forCell.
 type bench struct {
 	seeds      []string
 	txnVersion int16 // the transaction.version by which sessions must act: 2 or 0
 	opts       []kgo.Opt
-	real       bool // an Apache Kafka
+	capped     bool              // the cluster has TV2, and opts keep the sessions from using it
+	dial       faultnet.DialFunc // reaches an embedded cluster
+	real       bool              // an Apache Kafka
 	node       int32
 	raw        *kgo.Client // not on the networks of the cells
 
@@ -40,35 +44,44 @@ type claim struct {
 	decided bool  // the cell has not failed
 }
 
-// fakeBench starts an embedded cluster with the given transaction version.
-func fakeBench(t *testing.T, txnVersion int16) *bench {
-	t.Helper()
-	c, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	b := benchOn(t, c.ListenAddrs(), txnVersion)
-	if txnVersion < 2 {
-		b.lowerTxnVersion(t)
-	}
-	return b
-}
+// fakeBench describes an embedded cluster with the given transaction version.
+func fakeBench(txnVersion int16) *bench { return &bench{txnVersion: txnVersion} }
 
-// cappedBench starts an embedded TV2 cluster for clients whose MaxVersions force the
+// cappedBench describes an embedded TV2 cluster for clients whose MaxVersions force the
 // pre-TV2 protocol.
-func cappedBench(t *testing.T, caps kgo.Opt) *bench {
-	t.Helper()
-	c, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	b := benchOn(t, c.ListenAddrs(), 0)
-	b.opts = []kgo.Opt{caps}
-	return b
-}
+func cappedBench(caps kgo.Opt) *bench { return &bench{opts: []kgo.Opt{caps}, capped: true} }
 
 func benchOn(t *testing.T, seeds []string, txnVersion int16) *bench {
 	t.Helper()
-	b := &bench{seeds: seeds, txnVersion: txnVersion, claims: make(map[string]claim)}
-	raw, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.DisableClientMetrics(), kgo.MetadataMinAge(10*time.Millisecond))
+	b := &bench{seeds: seeds, txnVersion: txnVersion}
+	b.connect(t)
+	return b
+}
+
+// forCell runs a test on b if that is a real Kafka. Otherwise it starts the cluster that b
+// describes in a bubble, runs the test there, and verifies its claim.
+func (b *bench) forCell(t *testing.T, test func(*testing.T, *bench)) {
+	t.Helper()
+	if b.real {
+		test(t, b)
+		return
+	}
+	synctest.Test(t, func(t *testing.T) {
+		c, dial := kfakeInMemory(t)
+		own := &bench{seeds: c.ListenAddrs(), txnVersion: b.txnVersion, opts: b.opts, dial: dial}
+		own.connect(t)
+		if b.txnVersion < 2 && !b.capped {
+			own.lowerTxnVersion(t)
+		}
+		test(t, own)
+		own.verify(t)
+	})
+}
+
+func (b *bench) connect(t *testing.T) {
+	t.Helper()
+	b.claims = make(map[string]claim)
+	raw, err := kgo.NewClient(append(b.directOpts(), kgo.DisableClientMetrics(), kgo.MetadataMinAge(10*time.Millisecond))...)
 	require.NoError(t, err)
 	b.raw = raw
 	t.Cleanup(raw.Close)
@@ -76,7 +89,22 @@ func benchOn(t *testing.T, seeds []string, txnVersion int16) *bench {
 	require.NoError(t, err)
 	require.Len(t, meta.Brokers, 1)
 	b.node = meta.Brokers[0].NodeID
-	return b
+}
+
+// directOpts returns the options of a client that bypasses the networks of the cells.
+func (b *bench) directOpts() []kgo.Opt {
+	if b.dial == nil {
+		return []kgo.Opt{kgo.SeedBrokers(b.seeds...)}
+	}
+	return []kgo.Opt{kgo.SeedBrokers(b.seeds...), kgo.Dialer(b.dial)}
+}
+
+// network returns a new network to the cluster.
+func (b *bench) network() *faultnet.Net {
+	if b.dial == nil {
+		return faultnet.New()
+	}
+	return faultnet.New(faultnet.WithDialer(b.dial))
 }
 
 // lowerTxnVersion finalizes transaction.version 0.
@@ -131,9 +159,9 @@ func (b *bench) claim(topic string, c claim) {
 func (b *bench) verify(t *testing.T) {
 	t.Helper()
 	if len(b.claims) == 0 {
-		return // no cell was selected
+		return // no cell has run on b
 	}
-	records, err := readback.CommittedByTopic(tableContext(t), []kgo.Opt{kgo.SeedBrokers(b.seeds...)}, slices.Collect(maps.Keys(b.claims))...)
+	records, err := readback.CommittedByTopic(tableContext(t), b.directOpts(), slices.Collect(maps.Keys(b.claims))...)
 	require.NoError(t, err)
 	for name, c := range b.claims {
 		if !c.decided {

@@ -51,19 +51,23 @@ type cell struct {
 const firstOffset = 7
 
 func newCell(t *testing.T, b *bench, sc *scenario, f fault) *cell {
-	t.Helper()
-	name := kafkatest.UniqueID(t)
-	c := &cell{
-		T: t, b: b, sc: sc, f: f,
-		id: name + "-id", topic: name, group: name + "-group",
-		net: faultnet.New(),
-	}
-	c.says = claim{cell: t.Name(), group: c.group, offset: -1}
-	t.Cleanup(c.net.Close)
-	c.nc = c.client()
-	b.topic(t, c.topic)
-	b.claim(c.topic, c.says)
-	return c
+	return &cell{T: t, b: b, sc: sc, f: f}
+}
+
+// do runs a test once the cell has its cluster, topic and client.
+func (c *cell) do(test func(*testing.T, *cell)) {
+	c.Helper()
+	c.b.forCell(c.T, func(t *testing.T, b *bench) {
+		name := kafkatest.UniqueID(t)
+		c.T, c.b, c.net = t, b, b.network()
+		c.id, c.topic, c.group = name+"-id", name, name+"-group"
+		c.says = claim{cell: t.Name(), group: c.group, offset: -1}
+		t.Cleanup(c.net.Close)
+		c.nc = c.client()
+		b.topic(t, c.topic)
+		b.claim(c.topic, c.says)
+		test(t, c)
+	})
 }
 
 // client returns a client on the cell's network, as another process would have.
@@ -90,8 +94,10 @@ func (c *cell) retried(key kmsg.Key) {
 	}
 }
 
-func (c *cell) run() {
-	ctx := tableContext(c.T)
+func (c *cell) run() { c.do(runScenario) }
+
+func runScenario(t *testing.T, c *cell) {
+	ctx := tableContext(t)
 	if c.sc.setup != nil {
 		c.sc.setup(c, ctx)
 	}

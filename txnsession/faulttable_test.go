@@ -24,7 +24,7 @@ import (
 func TestFaultTable(t *testing.T) {
 	for _, txnVersion := range []int16{2, 0} {
 		t.Run(fmt.Sprintf("transaction.version %d", txnVersion), func(t *testing.T) {
-			table(t, txnVersion, func() *bench { return fakeBench(t, txnVersion) }, nil)
+			table(t, txnVersion, func() *bench { return fakeBench(txnVersion) }, nil)
 		})
 	}
 }
@@ -34,7 +34,7 @@ func TestFaultTable(t *testing.T) {
 func TestFaultTableCapped(t *testing.T) {
 	caps := kversion.Stable()
 	caps.SetMaxKeyVersion(int16(kmsg.Produce), 11)
-	table(t, 0, func() *bench { return cappedBench(t, kgo.MaxVersions(caps)) }, func(sc *scenario, f fault) bool {
+	table(t, 0, func() *bench { return cappedBench(kgo.MaxVersions(caps)) }, func(sc *scenario, f fault) bool {
 		// Sessions do not query a version that the caps already determine.
 		return f.row == nil && sc.key != kmsg.ApiVersions && !(f.down && sc.key == kmsg.InitProducerID)
 	})
