@@ -31,8 +31,7 @@ func TestReleaseAndReject(t *testing.T) {
 		require.Equal(k, int32(2), again[0].DeliveryCount())
 		again[0].Ack(kgo.AckAccept)
 		k.flush(c)
-		k.produce(1)
-		require.Equal(k, "2", string(k.poll(c, 1)[0].Value))
+		k.onlyLater(c, k.Topic)
 	})
 }
 
@@ -74,7 +73,7 @@ func TestImplicitWithTwoPolls(t *testing.T) {
 		require.Len(k, first.Records, 1)
 		cancel()
 		require.Empty(k, (<-one).Records)
-		k.nothing(c, 300*time.Millisecond)
+		k.idle(c, 300*time.Millisecond)
 		require.NoError(k, c.Close(k.Ctx()))
 		k.nothing(k.consumer(), 500*time.Millisecond)
 	})

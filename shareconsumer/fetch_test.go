@@ -63,7 +63,7 @@ func TestFetchWhileHolding(t *testing.T) {
 			last = <-waits
 		}
 		require.EqualValues(k, 15000, last, "nothing was held")
-		k.nothing(c, 500*time.Millisecond)
+		k.idle(c, 500*time.Millisecond)
 		require.NoError(k, c.Close(k.Ctx()))
 		require.EqualValues(k, 2000, <-waits)
 	})
@@ -119,8 +119,9 @@ func TestForgottenRecordsDoNotSpin(t *testing.T) {
 			k.over(k.poll(c, 1)[0])
 		}
 		before := k.Requests(kmsg.ShareFetch)
-		k.nothing(c, time.Second)
+		k.idle(c, time.Second)
 		require.Less(k, k.Requests(kmsg.ShareFetch)-before, 10, "no spin")
+		k.onlyLater(c, k.Topic)
 	})
 }
 

@@ -97,7 +97,7 @@ func TestFetchOfGapsOnly(t *testing.T) {
 		began := time.Now()
 		for a, g := count(); a < 3 || g < a; a, g = count() { // the markers at least
 			require.Less(k, time.Since(began), 20*time.Second, "%d offsets acquired, %d acknowledged", a, g)
-			k.nothing(c, 300*time.Millisecond)
+			k.idle(c, 300*time.Millisecond)
 		}
 		fetches, _ := k.rest(c, 1200*time.Millisecond)
 		require.Less(k, fetches, 10, "no spin")

@@ -159,7 +159,10 @@ func TestAssignmentLost(t *testing.T) {
 		})
 		k.Topic += "-later"
 		c := k.consumer()
-		k.nothing(c, 2*quickInterval) // it joins before there is the topic
+		for ctx := k.Ctx(); c.GroupMetadata().MemberEpoch <= 0; { // it joins before there is the topic
+			require.NoError(k, ctx.Err(), "it has not joined")
+			k.idle(c, 2*quickInterval)
+		}
 		_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), partitions, 1, nil, k.Topic)
 		require.NoError(k, err)
 		k.write("a")

@@ -162,7 +162,7 @@ func TestHooksAfterAbort(t *testing.T) {
 		"marked": func(k *kit, c *shareconsumer.Consumer, recs []*shareconsumer.Record) {
 			c.MarkAcks(kgo.AckAccept, recs...)
 			k.flush(c)
-			k.nothing(c, 300*time.Millisecond)
+			k.idle(c, 300*time.Millisecond)
 		},
 		"released": func(k *kit, c *shareconsumer.Consumer, _ []*shareconsumer.Record) { c.PauseFetchTopics(k.Topic) },
 		"closed":   func(*kit, *shareconsumer.Consumer, []*shareconsumer.Record) {},

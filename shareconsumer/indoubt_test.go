@@ -103,10 +103,10 @@ func TestNewViewFreesNoRecord(t *testing.T) {
 		k.claimOnly(stuck, s, k.poll(stuck, 1)...)
 		k.emb.LoseShareState(k.group)
 		c, _ := k.member("b")
-		k.nothing(c, time.Second)
+		k.idle(c, time.Second)
 		lost := k.inject(kmsg.Fetch, faultnet.Answer, 1, kerr.OffsetOutOfRange.Code)
 		for began := time.Now(); lost.Hits() == 0; {
-			k.nothing(c, 100*time.Millisecond)
+			k.idle(c, 100*time.Millisecond)
 			require.Less(k, time.Since(began), 30*time.Second, "the log is not read")
 		}
 		k.nothing(c, 500*time.Millisecond)

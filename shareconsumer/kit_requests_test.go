@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"maps"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -36,15 +35,6 @@ func partitionsOf(resp *kmsg.ShareFetchResponse) (ps []*kmsg.ShareFetchResponseT
 		}
 	}
 	return ps
-}
-
-// rest lets a consumer poll in vain for a while and returns how many requests of
-// each kind it took.
-func (k *kit) rest(c *shareconsumer.Consumer, d time.Duration) (fetches, acks int) {
-	k.Helper()
-	fetches, acks = k.Requests(kmsg.ShareFetch), k.Requests(kmsg.ShareAcknowledge)
-	k.nothing(c, d)
-	return k.Requests(kmsg.ShareFetch) - fetches, k.Requests(kmsg.ShareAcknowledge) - acks
 }
 
 // fetchesTo counts the fetches that a node was sent.

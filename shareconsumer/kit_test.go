@@ -170,14 +170,6 @@ func (k *kit) flushed(c *shareconsumer.Consumer, told chan shareconsumer.AckResu
 	return all
 }
 
-// nothing asserts that a member gets no record for a while.
-func (k *kit) nothing(c *shareconsumer.Consumer, d time.Duration) {
-	k.Helper()
-	b, err := c.Poll(k.Within(d), 1)
-	require.ErrorIs(k, err, context.DeadlineExceeded)
-	require.Empty(k, b.Records)
-}
-
 func (k *kit) flush(c *shareconsumer.Consumer) {
 	k.Helper()
 	rs, err := c.FlushAcks(k.Ctx())

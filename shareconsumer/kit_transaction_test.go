@@ -2,7 +2,6 @@ package shareconsumer_test
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -70,15 +69,6 @@ func (k *kit) notCommitted(s *txnsession.Session, reason error) {
 	require.True(k, txnsession.IsAbortable(err) && txnsession.IsNotCommitted(err), err)
 	require.Zero(k, k.Requests(kmsg.EndTxn))
 	require.NoError(k, s.Abort(k.Ctx()))
-}
-
-// nothingLeft closes the consumer and asserts that the next member gets only what is
-// produced from now on.
-func (k *kit) nothingLeft(c *shareconsumer.Consumer) {
-	k.Helper()
-	require.NoError(k, c.Close(k.Ctx()))
-	k.produce(1)
-	require.Equal(k, fmt.Sprint(k.sent-1), string(k.poll(k.consumer(), 1)[0].Value))
 }
 
 // allowed is what the error of a session says may be called next.

@@ -30,10 +30,7 @@ func TestAccept(t *testing.T) {
 		rs, err := c.FlushAcks(k.Ctx())
 		require.NoError(k, err)
 		require.NoError(k, rs.FirstErr())
-		require.NoError(k, c.Close(k.Ctx()))
-		k.produce(1)
-		next := k.poll(k.consumer(), 1)
-		require.Equal(k, "1000", string(next[0].Value))
+		k.nothingLeft(c)
 	})
 }
 
@@ -87,7 +84,7 @@ func TestSubscribe(t *testing.T) {
 		c, err := shareconsumer.New(k.nc, k.group)
 		require.NoError(k, err)
 		defer c.Close(context.Background())
-		k.nothing(c, 100*time.Millisecond)
+		k.idle(c, 100*time.Millisecond)
 		c.Subscribe("other")
 		require.NoError(k, k.raw.ProduceSync(k.Ctx(), &kgo.Record{Topic: "other", Value: []byte("o")}).FirstErr())
 		require.Equal(k, "o", string(k.poll(c, 1)[0].Value))
@@ -100,10 +97,12 @@ func TestSubscribe(t *testing.T) {
 func TestPause(t *testing.T) {
 	each(t, func(k *kit) {
 		k.produce(6)
-		c := k.consumer()
+		other := k.newTopic()
+		c := k.consumer(shareconsumer.Topics(k.Topic, other))
 		k.poll(c, 2)
 		require.Equal(k, []string{k.Topic}, c.PauseFetchTopics(k.Topic))
-		k.nothing(c, 300*time.Millisecond)
+		k.idle(c, 300*time.Millisecond)
+		k.onlyLater(c, other)
 		_, err := c.FlushAcks(k.Ctx())
 		require.NoError(k, err)
 		c.ResumeFetchTopics(k.Topic)
@@ -167,7 +166,7 @@ func TestUnwantedAfterAbort(t *testing.T) {
 				c, s, recs := k.staged(3)
 				how.stop(k, c)
 				require.NoError(k, s.Abort(k.Ctx()))
-				k.nothing(c, 300*time.Millisecond)
+				k.idle(c, 300*time.Millisecond)
 				k.flush(c)
 				how.resume(k, c)
 				again := k.poll(c, 3)
@@ -295,16 +294,16 @@ func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
 		c := k.consumer(shareconsumer.MaxWait(100 * time.Millisecond))
 		k.produce(1)
 		k.poll(c, 1)
-		k.nothing(c, 3*time.Second) // most of the time between two heartbeats
+		k.idle(c, 3*time.Second) // most of the time between two heartbeats
 
 		broken := time.Now()
 		fault := k.inject(kmsg.ShareFetch, faultnet.CutBefore, faultnet.Forever, 0)
-		k.nothing(c, 200*time.Millisecond)
+		k.idle(c, 200*time.Millisecond)
 		var told []string
 		for ctx := k.Within(time.Minute); len(told) == 0; told = log.with("WARN", "still waiting for partitions") {
 			require.NoError(k, ctx.Err(), "the wait is not logged")
 			c.Subscribe(k.Topic) // has a heartbeat sent
-			k.nothing(c, 100*time.Millisecond)
+			k.idle(c, 100*time.Millisecond)
 		}
 		require.Positive(k, fault.Hits())
 		require.Contains(k, told[0], k.group)

@@ -171,7 +171,7 @@ func TestCommitWithHeldLocks(t *testing.T) {
 		},
 		"session lost": func(k *kit, c *shareconsumer.Consumer) {
 			cut := k.inject(kmsg.ShareFetch, faultnet.CutBefore, 1, 0)
-			k.nothing(c, 300*time.Millisecond)
+			k.idle(c, 300*time.Millisecond)
 			require.Equal(k, 1, cut.Hits())
 		},
 	} {

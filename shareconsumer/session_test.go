@@ -168,7 +168,7 @@ func TestLostSessionsDoNotSpin(t *testing.T) {
 					Match: decoded(func(r *kmsg.ShareFetchRequest) bool { return r.ShareSessionEpoch == epoch }),
 				})
 				c := k.consumer(shareconsumer.MaxWait(0))
-				k.nothing(c, 2*time.Second)
+				k.idle(c, 2*time.Second)
 				require.Greater(k, bad.Hits(), 3)
 				require.Less(k, bad.Hits(), 20, "no spin")
 				bad.Remove()

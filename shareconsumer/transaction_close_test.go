@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // closed is a consumer that is closed while a transaction has three of its nine records:
@@ -80,7 +82,9 @@ func TestCloseAfterCommit(t *testing.T) {
 // The consumer has no partitions any more right after a commit. It keeps its share
 // session until the broker has the marker.
 func TestUnsubscribeAfterCommit(t *testing.T) {
-	modes(t, func(k *kit) {
+	// The consumer waits 5 s for a marker. The next member must have all partitions before that.
+	quick := kfake.BrokerConfigs(map[string]string{"group.share.heartbeat.interval.ms": "200"})
+	eachMode(t, func(k *kit, _ txntest.LockMode) {
 		c, s, _ := k.staged(3)
 		resume := k.emb.StallMarkers()
 		require.NoError(k, s.Commit(k.Ctx()))
@@ -89,7 +93,7 @@ func TestUnsubscribeAfterCommit(t *testing.T) {
 		k.nothing(next, time.Second)
 		resume()
 		k.nothing(next, 300*time.Millisecond)
-	})
+	}, txntest.KfakeOpts(quick))
 }
 
 // Close is interrupted while a transaction has records. The transaction can still be

@@ -99,7 +99,7 @@ func TestStaleMemberEpoch(t *testing.T) {
 		c, s, recs := k.begun(3, txnsession.OwnConnection()) // not behind the response that is held
 		before := c.GroupMetadata()
 		other := k.consumer()
-		k.nothing(other, 2*shortly)
+		k.idle(other, 2*shortly)
 		require.Eventually(k, func() bool { return k.memberEpoch(other.GroupMetadata().MemberID) > 0 }, 30*time.Second, 5*time.Millisecond, "it has joined")
 		held := k.Net.Inject(faultnet.Fault{
 			Key: int16(kmsg.ShareGroupHeartbeat), Node: faultnet.Any, Action: faultnet.Delay,
