@@ -264,19 +264,26 @@ func (k *kit) eventually(cond func() bool, why string) {
 	require.Eventually(k, cond, 40*time.Second, tick, why)
 }
 
-// nothingLeft asserts that the group gets only a new record, and none of the others again.
+// nothingLeft asserts that the group gets only a new record of each partition, and none of the
+// others again. A leader delivers a partition's available records in offset order, so any other
+// record would arrive first.
 func (k *kit) nothingLeft() {
 	k.Helper()
-	k.produce(1)
-	want := fmt.Sprint(k.sent - 1)
+	k.produce(k.partitions)
+	missing := once("", k.sent-k.partitions, k.sent)
 	c, err := shareconsumer.New(k.nc, k.name, shareconsumer.Topics(k.in))
 	require.NoError(k, err)
 	defer c.Close(context.Background())
-	b, err := c.Poll(k.ctx(), 10)
-	require.NoError(k, err)
-	require.Len(k, b.Records, 1)
-	require.Equal(k, want, string(b.Records[0].Value))
-	b.Records[0].Ack(kgo.AckAccept)
+	for ctx := k.ctx(); len(missing) > 0; {
+		b, err := c.Poll(ctx, 10)
+		require.NoError(k, err, "the new records %v have not arrived", missing)
+		require.Empty(k, b.Errs)
+		for _, r := range b.Records {
+			require.Contains(k, missing, string(r.Value), "partition %d has a record left at offset %d", r.Partition, r.Offset)
+			delete(missing, string(r.Value))
+			r.Ack(kgo.AckAccept)
+		}
+	}
 	rs, err := c.FlushAcks(k.ctx())
 	require.NoError(k, err)
 	require.NoError(k, rs.FirstErr())

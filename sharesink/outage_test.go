@@ -69,6 +69,7 @@ func TestTopicIsCreatedAndDeleted(t *testing.T) {
 		k.raw.PurgeTopicsFromClient(topic)
 		fill()
 		k.eventually(func() bool { return tk.count() == 10 }, "the new topic is read")
+		require.Less(k, len(h.all()), 20, "the log has filled while the topic was missing")
 		require.NoError(k, w.stop())
 	})
 }
@@ -148,8 +149,8 @@ func TestTopicsRegex(t *testing.T) {
 		h := new(hooks)
 		tk := new(task)
 		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(tk))
-		k.produce(5)
 		require.NoError(k, k.raw.ProduceSync(k.ctx(), &kgo.Record{Topic: k.letters, Value: []byte("dead")}).FirstErr())
+		k.produce(5)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 5 }, "all are taken")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("", 0, 5), tk.taken)
