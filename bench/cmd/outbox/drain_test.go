@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -24,24 +25,28 @@ func TestReadAcceptsOnlyEachRecordOnce(t *testing.T) {
 		"duplicate":   {[]*kgo.Record{record("0", 0), record("0", 0)}, "twice", time.Minute},
 		"other value": {[]*kgo.Record{record("0", 0), record("1", 0)}, "not written like this", time.Minute},
 		"other key":   {[]*kgo.Record{record("0", 0), record("2", 2)}, "not written like this", time.Minute},
-		"missing":     {[]*kgo.Record{record("0", 0)}, "of 2 records", 200 * time.Millisecond},
+		"missing":     {[]*kgo.Record{record("0", 0)}, "read 1 of 2 records", 200 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "out"))
-			require.NoError(t, err)
-			defer cluster.Close()
-			cl, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.DefaultProduceTopic("out"), kgo.ConsumeTopics("out"))
-			require.NoError(t, err)
-			defer cl.Close()
-			require.NoError(t, cl.ProduceSync(t.Context(), c.records...).FirstErr())
-
-			ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
-			defer cancel()
-			if _, err = s.read(ctx, cl, 2); c.wantErr == "" {
+			synctest.Test(t, func(t *testing.T) {
+				var network kfake.VirtualNetwork
+				cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "out"), kfake.ListenFn(network.Listen))
 				require.NoError(t, err)
-			} else {
-				require.ErrorContains(t, err, c.wantErr)
-			}
+				defer cluster.Close()
+				cl, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.Dialer(network.DialContext),
+					kgo.DefaultProduceTopic("out"), kgo.ConsumeTopics("out"))
+				require.NoError(t, err)
+				defer cl.Close()
+				require.NoError(t, cl.ProduceSync(t.Context(), c.records...).FirstErr())
+
+				ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
+				defer cancel()
+				if _, err = s.read(ctx, cl, 2); c.wantErr == "" {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, c.wantErr)
+				}
+			})
 		})
 	}
 }

@@ -3,19 +3,27 @@ package topic_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/bench/internal/topic"
 )
 
 func newTopic(t *testing.T, opts ...kgo.Opt) (*topic.Topic, *kgo.Client) {
+	return newTopicOn(t, newCluster(t), opts...)
+}
+
+func newCluster(t *testing.T) *kfake.Cluster {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
 	t.Cleanup(cluster.Close)
+	return cluster
+}
+
+func newTopicOn(t *testing.T, cluster *kfake.Cluster, opts ...kgo.Opt) (*topic.Topic, *kgo.Client) {
 	tp, err := topic.Create(t.Context(), cluster.ListenAddrs(), 3)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, tp.Delete(t.Context())) }) // the context is canceled by then
@@ -45,13 +53,27 @@ func TestCheckWantsExactlyTheCommittedRecords(t *testing.T) {
 }
 
 func TestCheckFindsAnOpenTransaction(t *testing.T) {
-	tp, cl := newTopic(t, kgo.TransactionalID("a"))
+	cluster := newCluster(t)
+	tp, cl := newTopicOn(t, cluster, kgo.TransactionalID("a"))
 	require.NoError(t, cl.BeginTransaction())
 	writeTwo(t, cl)
 	require.ErrorContains(t, tp.Check(t.Context(), 0, 3), "open transaction")
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+
+	// A second query for the stable offsets shows that the first did not end the wait.
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	require.ErrorIs(t, tp.AwaitMarkers(ctx), context.DeadlineExceeded)
+	queries := 0
+	cluster.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		if req.(*kmsg.ListOffsetsRequest).IsolationLevel == 1 {
+			if queries++; queries == 2 {
+				cancel()
+			}
+		}
+		return nil, nil, false
+	})
+	err := tp.AwaitMarkers(ctx)
+	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorContains(t, err, "open transaction")
 }
 
 func TestCheckFindsRecordsOutsideOfTransactions(t *testing.T) {
