@@ -50,9 +50,8 @@ func TestPulledPlugSendsNothing(t *testing.T) {
 	defer cl.Close()
 	require.NoError(t, cl.Ping(t.Context()))
 	plug.Pull()
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	require.Error(t, cl.Ping(ctx))
+	require.Error(t, cl.Ping(t.Context()), "on the open connection")
+	require.ErrorContains(t, cl.Ping(t.Context()), "the plug is pulled", "on a new connection")
 }
 
 func TestAwaitFailsOnlyWithoutProgress(t *testing.T) {
