@@ -49,23 +49,25 @@ func TestForReplacesClosedProducer(t *testing.T) {
 }
 
 func TestForProducerIsClosedWithItsSession(t *testing.T) {
-	s := offline(t)
-	p, err := producer.For(s)
-	require.NoError(t, err)
-	// The record is rejected, so no abort waits for its promise: only the producer's Close does.
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	running, proceed := make(chan struct{}), make(chan struct{})
-	p.Produce(t.Context(), &kgo.Record{Topic: "t"}, func(*kgo.Record, error) {
-		close(running)
-		<-proceed
-	})
-	<-running
-	err = s.Close(ctx)
-	close(proceed)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
+	inBubble(t, func(t *testing.T, k *kit) {
+		s := k.Session(k.nc, "id")
+		p, err := producer.For(s)
+		require.NoError(t, err)
+		// The record is rejected, so no abort waits for its promise: only the producer's Close does.
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		running, proceed := make(chan struct{}), make(chan struct{})
+		p.Produce(t.Context(), &kgo.Record{Topic: "t"}, func(*kgo.Record, error) {
+			close(running)
+			<-proceed
+		})
+		<-running
+		err = s.Close(ctx)
+		close(proceed)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	require.ErrorIs(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr(), txnsession.ErrClosed)
-	_, err = producer.For(s)
-	require.ErrorIs(t, err, txnsession.ErrClosed)
+		require.ErrorIs(t, p.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr(), txnsession.ErrClosed)
+		_, err = producer.For(s)
+		require.ErrorIs(t, err, txnsession.ErrClosed)
+	})
 }

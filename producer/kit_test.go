@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
@@ -52,6 +54,19 @@ func newKit(t *testing.T, b testkit.Backend) *kit {
 	k := &kit{Kit: b.Start(t, parts, kfake.NumBrokers(3))}
 	k.nc, k.raw = k.client(), k.Kgo()
 	return k
+}
+
+// inBubble runs a test on an embedded cluster in a bubble of testing/synctest, where a timeout
+// expires only once every goroutine waits.
+func inBubble(t *testing.T, test func(t *testing.T, k *kit)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		c := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(parts, "t"))
+		k := &kit{Kit: &testkit.Kit{T: t, Seeds: c.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, c.Opts())}}
+		k.NewNet()
+		k.nc, k.raw = k.client(), k.Kgo()
+		test(t, k)
+	})
 }
 
 func (k *kit) client(opts ...kgo.Opt) *netclient.Client {

@@ -197,20 +197,21 @@ func TestProduceInAPhaseWorkFlush(t *testing.T) {
 // Commit inside a promise waits for that promise. It ends with its context, without having
 // sent anything.
 func TestCommitInsideAPromise(t *testing.T) {
-	k := newKit(t, testkit.Embedded)
-	s, p := k.start()
-	require.NoError(t, s.Begin(k.Ctx()))
-	inner := make(chan error, 1)
-	p.Produce(k.Ctx(), k.rec(0, "a"), func(*kgo.Record, error) {
-		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		defer cancel()
-		inner <- s.Commit(ctx)
+	inBubble(t, func(t *testing.T, k *kit) {
+		s, p := k.start()
+		require.NoError(t, s.Begin(k.Ctx()))
+		inner := make(chan error, 1)
+		p.Produce(k.Ctx(), k.rec(0, "a"), func(*kgo.Record, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			defer cancel()
+			inner <- s.Commit(ctx)
+		})
+		err := <-inner
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.True(t, txnsession.NeverSent(err))
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, [][]string{{"a"}, nil, nil, nil}, k.committed())
 	})
-	err := <-inner
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.True(t, txnsession.NeverSent(err))
-	require.NoError(t, s.Commit(k.Ctx()))
-	require.Equal(t, [][]string{{"a"}, nil, nil, nil}, k.committed())
 }
 
 // An abort does not wait for a connection that is still being made. The request that is
