@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -170,18 +171,20 @@ func TestReadCommittedWhileNodesAreDown(t *testing.T) {
 // Its records are still there after the restart.
 func TestKillTheOnlyNode(t *testing.T) {
 	t.Parallel()
-	c := oneNode(t)
-	cl := kgoClient(t, c, kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(10*time.Millisecond))
-	require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("a")).FirstErr())
-	require.NoError(t, c.KillNode(0))
-	require.Error(t, cl.Ping(ctxOf(t)))
-	_, err := c.ReadCommitted(brief(t), "t")
-	require.Error(t, err)
-	require.NoError(t, c.RestartNode(0))
-	require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("b")).FirstErr())
-	require.NoError(t, c.RestartNode(0)) // one that is alive
-	require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("c")).FirstErr())
-	require.Equal(t, []string{"a", "b", "c"}, committed(t, c))
+	synctest.Test(t, func(t *testing.T) {
+		c := oneNode(t, txntest.InMemory())
+		cl := kgoClient(t, c, kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(10*time.Millisecond))
+		require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("a")).FirstErr())
+		require.NoError(t, c.KillNode(0))
+		require.Error(t, cl.Ping(ctxOf(t)))
+		_, err := c.ReadCommitted(brief(t), "t")
+		require.Error(t, err)
+		require.NoError(t, c.RestartNode(0))
+		require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("b")).FirstErr())
+		require.NoError(t, c.RestartNode(0)) // one that is alive
+		require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("c")).FirstErr())
+		require.Equal(t, []string{"a", "b", "c"}, committed(t, c))
+	})
 }
 
 func brief(t *testing.T) context.Context {

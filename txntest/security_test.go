@@ -1,6 +1,7 @@
 package txntest_test
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -72,7 +73,9 @@ func TestTLSAndSASL(t *testing.T) {
 			bare, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
 			require.NoError(t, err)
 			defer bare.Close()
-			require.Error(t, bare.Ping(brief(t)))
+			err = bare.Ping(ctxOf(t))
+			require.Error(t, err)
+			require.NotErrorIs(t, err, context.DeadlineExceeded, "the broker closes the connection")
 
 			// Another node's coordinators, with the client's ACLs.
 			require.NoError(t, c.MoveCoordinator("id", (coordinatorOf(t, c, "id")+1)%3))

@@ -158,6 +158,8 @@ func TestShareDeliveryLimit(t *testing.T) {
 			require.Zero(t, a.ack(one(0, release)))
 		}
 		a.fetchesNothing()
+		be.produce("1")
+		require.Equal(t, []got{{0, 1, 1, 1}}, a.await(), "a further delivery of offset 0 would come first")
 	})
 }
 
@@ -195,6 +197,8 @@ func TestShareDeliveryLimitAboveTheBrokers(t *testing.T) {
 			require.Zero(t, a.ack(one(0, release)))
 		}
 		a.fetchesNothing()
+		be.produce("1")
+		require.Equal(t, []got{{0, 1, 1, 1}}, a.await(), "a further delivery of offset 0 would come first")
 	})
 }
 
