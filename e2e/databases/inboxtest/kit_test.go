@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	_ "github.com/go-sql-driver/mysql"
@@ -56,6 +57,8 @@ type kit struct {
 	// db is the handler's pool, to which faults apply. plain is the test's.
 	db, plain *sql.DB
 	faults    *sqlfault.Injector
+
+	clusterOpts []txntest.Opt
 }
 
 func onEach(t *testing.T, test func(*kit)) { on(t, dbtest.Kinds(), test) }
@@ -250,10 +253,25 @@ func onLoop(t *testing.T, kinds []dbtest.Kind, test func(*loopKit)) {
 	on(t, kinds, func(k *kit) { test(k.withCluster(1, false)) })
 }
 
+// onLoopInBubble is onLoop on SQLite in a bubble of testing/synctest, where time passes only
+// while every goroutine waits.
+func onLoopInBubble(t *testing.T, test func(*loopKit)) {
+	t.Parallel()
+	t.Run(string(dbtest.SQLite), func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			k := newKit(t, dbtest.New(t, dbtest.SQLite))
+			k.clusterOpts = []txntest.Opt{txntest.InMemory()}
+			test(k.withCluster(1, false))
+		})
+	})
+}
+
 func (k *kit) withCluster(partitions int, isShare bool, opts ...kfake.Opt) *loopKit {
 	l := &loopKit{kit: k, in: "orders", letters: "letters", isShare: isShare, partitions: partitions}
-	l.cluster = txntest.NewCluster(k, txntest.NumBrokers(1), txntest.SeedTopics(int32(partitions), l.in), txntest.SeedTopics(1, l.letters, "bills"),
-		txntest.KfakeOpts(append(opts, kfake.BrokerConfigs(map[string]string{"group.share.heartbeat.interval.ms": "200"}))...))
+	l.cluster = txntest.NewCluster(k, append([]txntest.Opt{
+		txntest.NumBrokers(1), txntest.SeedTopics(int32(partitions), l.in), txntest.SeedTopics(1, l.letters, "bills"),
+		txntest.KfakeOpts(append(opts, kfake.BrokerConfigs(map[string]string{"group.share.heartbeat.interval.ms": "200"}))...),
+	}, k.clusterOpts...)...)
 	l.connect(l.cluster.Opts())
 	return l
 }

@@ -236,7 +236,7 @@ func TestBackgroundTrimLogsAPanicAndContinues(t *testing.T) {
 }
 
 func TestRunWaitsForItsTrimming(t *testing.T) {
-	onLoop(t, sqlite, func(k *loopKit) {
+	onLoopInBubble(t, func(k *loopKit) {
 		k.configure(inbox.KeepFor(0), inbox.TrimEvery(10*time.Millisecond))
 		k.produce(1)
 		hung := k.faults.Inject(sqlfault.Fault{Match: "^DELETE", Action: sqlfault.Hang})
