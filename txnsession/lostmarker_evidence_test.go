@@ -211,7 +211,9 @@ func TestMarkerThatWaitsForAReplicaIsWatched(t *testing.T) {
 	inOutage(t, documented, 2, func(o *outage) {
 		p, _ := o.misinformedProducer(kmsg.Metadata, func(resp kmsg.Response) {
 			for _, rt := range resp.(*kmsg.MetadataResponse).Topics {
-				rt.Partitions[0].Replicas = []int32{0, 1} // the second is not in sync
+				for i := range rt.Partitions { // they come in any order
+					rt.Partitions[i].Replicas = []int32{0, 1} // the second is not in sync
+				}
 			}
 		})
 		require.NoError(o, p.Begin(o.ctx()))
@@ -407,5 +409,26 @@ func TestWriteWaitsForAMarkerThatIsNotWrittenYet(t *testing.T) {
 		})
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, commit)
+	})
+}
+
+// Without READ, only the coordinator's list shows that the open transaction is the predecessor's.
+func TestSuccessorDoesNotAbortACommitThatWasInProgressAtTheTakeover(t *testing.T) {
+	t.Parallel()
+	eachOutage(t, func(o *outage) {
+		old := o.producer()
+		require.NoError(o, old.Begin(o.ctx()))
+		require.NoError(o, o.produce(old, 0, "first"))
+		resume := o.cluster.StallMarkers()
+		o.end(old, true)
+		kill(old)
+		restore := o.topicOffline("out")
+		time.AfterFunc(time.Second, resume)
+		time.AfterFunc(20*time.Second, restore)
+
+		p := o.producer()
+		o.begin(p, "second", 20)
+		o.end(p, false)
+		o.requireSettled(-1, "first")
 	})
 }

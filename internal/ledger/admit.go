@@ -147,7 +147,7 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 func (l *ledger) isLikelyLost(key partition, e expected) bool {
 	switch {
 	case e.inherited && !e.rewritten:
-		return e.verdict == Aborted // the coordinator has listed the partition
+		return true // the coordinator has listed the partition
 	case key.IsGroup() && e.verdict == Committed && !e.inherited:
 		return true // the group lacks the committed offsets
 	}

@@ -104,8 +104,8 @@
 //  13. inherit and visitLocked: the ledger has the markers of the ID's last transaction, or has looked for them in a
 //     topic. A replaced session does not enter those of its open transaction, so the takeover does. A write without
 //     the topic's metadata covers only its own partition.
-//  14. isLikelyLost: another producer's transaction is the likelier cause, unless a broker was unreachable or a
-//     partition had no leader. Except "The client does not notice the outage".
+//  14. isLikelyLost: another producer's transaction is the likelier cause, unless a broker was unreachable, a
+//     partition had no leader, or the coordinator has listed it for the predecessor. Except "The client does not notice the outage".
 //  15. repaired: nothing. The marker of an empty transaction is expected like any other.
 //  16. findBlocked and forgetRepeated: no transaction stays open for a second, or another process has repeated a dead
 //     member's commit at the same leader epochs, by 6. Except "The writer is gone".

@@ -61,6 +61,8 @@ func init() {
 			Edit{previous, "l.markVisitedLocked(key)", "l.markVisitedLocked(wholeTopic(key.Topic))"}),
 		repairMutant("14-leaderless-partition-is-a-failover", "TestPartitionWithoutALeaderCountsAsAnOutage", Edit{"internal/transport/topicload.go", "t.hasLostLeader(before)", "t.hasLostLeader(before) && false"}),
 		repairMutant("14-possible-loss-is-unlikely", "TestPartitionWithoutALeaderCountsAsAnOutage", Edit{admit, "return l.w.tc.OutageSince(e.disruptions)", "return false"}),
+		repairMutant("14-listed-commit-is-written", "TestSuccessorDoesNotAbortACommitThatWasInProgressAtTheTakeover",
+			Edit{admit, "return true // the coordinator has listed", "return e.verdict == Aborted // the coordinator has listed"}),
 		repairMutant("15-repeated-marker-is-written", "TestRepeatedMarkerThatIsLostTooIsRepeatedAgain", Edit{"internal/ledger/repair.go", "l.putLocked(key, e)", "delete(l.markers, key)"}),
 		repairMutant("16-any-commit-is-a-repair", deadTest, Edit{"internal/ledger/orphans.go", "int64(st.TimeoutMillis) == timeout.Milliseconds() &&", ""}),
 		repairMutant("16-open-transaction-is-brief", deadTest, Edit{"internal/ledger/requests.go", "stable[p] >= ends[p]", "stable[p] >= ends[p]-10"}),
