@@ -134,7 +134,10 @@ func (s *story) isAbandoned() bool {
 	if s.isLoop() { // any running member may be the one that looks after the ID
 		return !s.isGroup() && slices.ContainsFunc(s.w.members, func(m *member) bool { return m.isRunning() && !writes(m.process) })
 	}
-	return !slices.ContainsFunc(s.w.processes, func(p *process) bool { return p != s.write.proc && !s.hasDied(p) && writes(p) })
+	return !slices.ContainsFunc(s.w.processes, func(p *process) bool {
+		couldOnlyWarn := s.isReplaced(p) && !s.w.alter && s.wasReported("cannot be repaired now")
+		return p != s.write.proc && !s.hasDied(p) && !couldOnlyWarn && writes(p)
+	})
 }
 
 func (s *story) isInterrupted() bool {
@@ -159,7 +162,7 @@ func (s *story) blindJoin() (request, bool) {
 		isRejected := r.isWrite() && slices.Contains(r.offline, s.at)
 		return s.names(r) && r.at.After(end.at) && !isRejected
 	})
-	checkAt := joined.at
+	checkAt := s.queuedAt(joined)
 	if s.isGroup() && checkAt.Sub(end.at) > lastCheck {
 		checkAt = end.at.Add(lastCheck)
 	}

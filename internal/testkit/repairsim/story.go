@@ -111,6 +111,32 @@ func (s *story) hasDied(p *process) bool {
 	return slices.ContainsFunc(s.deaths, func(e event) bool { return e.proc == p && !e.at.After(s.until) })
 }
 
+// isReplaced reports whether another process than p was the last to take A's ID over.
+func (s *story) isReplaced(p *process) bool {
+	for _, r := range slices.Backward(s.after) {
+		if r.isTakeover() && r.proc != nil {
+			return r.proc != p
+		}
+	}
+	return false
+}
+
+// queuedAt returns since when r may have waited for its turn. A session sends one AddPartitionsToTxn at a time, and
+// repeats it about every 20 ms while the coordinator is writing markers.
+func (s *story) queuedAt(r request) time.Time {
+	at := r.at
+	for _, earlier := range slices.Backward(s.after) {
+		if !earlier.at.Before(at) || earlier.isWrite() {
+			continue
+		}
+		if r.key != kmsg.AddPartitionsToTxn || earlier.key != r.key || at.Sub(earlier.at) > 100*time.Millisecond {
+			break
+		}
+		at = earlier.at
+	}
+	return at
+}
+
 // joining returns the request that has added the partition to the last transaction that includes it.
 func (s *story) joining() (joined request, ok bool) {
 	isEnded := true
