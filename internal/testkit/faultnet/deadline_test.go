@@ -91,21 +91,23 @@ func TestDeadlineInterruptsARead(t *testing.T) {
 }
 
 func TestReadContinuesAfterADeadline(t *testing.T) {
-	nw, client, broker := pipe(t)
-	inj := nw.Inject(forever(faultnet.Delay))
-	sendAll(client, frameOf(1, heartbeat("g")))
-	_, err := io.CopyN(io.Discard, broker, int64(len(frameOf(1, heartbeat("g")))))
-	require.NoError(t, err)
-	sendAll(broker, rawResponse(1, "late"))
-	require.NoError(t, client.SetReadDeadline(time.Now().Add(time.Millisecond)))
-	_, err = client.Read(make([]byte, 1))
-	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+	synctest.Test(t, func(t *testing.T) {
+		nw, client, broker := pipe(t)
+		inj := nw.Inject(forever(faultnet.Delay))
+		sendAll(client, frameOf(1, heartbeat("g")))
+		_, err := io.CopyN(io.Discard, broker, int64(len(frameOf(1, heartbeat("g")))))
+		require.NoError(t, err)
+		sendAll(broker, rawResponse(1, "late"))
+		require.NoError(t, client.SetReadDeadline(time.Now().Add(time.Millisecond)))
+		_, err = client.Read(make([]byte, 1))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 
-	require.NoError(t, client.SetDeadline(time.Time{}))
-	inj.Release()
-	corr, body := readFrame(t, client)
-	require.EqualValues(t, 1, corr)
-	require.Equal(t, "late", string(body))
+		require.NoError(t, client.SetDeadline(time.Time{}))
+		inj.Release()
+		corr, body := readFrame(t, client)
+		require.EqualValues(t, 1, corr)
+		require.Equal(t, "late", string(body))
+	})
 }
 
 func TestDelayLastsItsTime(t *testing.T) {

@@ -47,51 +47,59 @@ func TestDownAndUp(t *testing.T) {
 }
 
 func TestBlackholeStallsBothWaysUntilHealed(t *testing.T) {
-	nw, client, broker := pipe(t)
-	frame := frameOf(1, heartbeat("g"))
-	sent := sendAll(client, frame)
-	_, err := io.CopyN(io.Discard, broker, int64(len(frame)))
-	require.NoError(t, err)
-	require.NoError(t, <-sent)
+	synctest.Test(t, func(t *testing.T) {
+		nw, client, broker := pipe(t)
+		frame := frameOf(1, heartbeat("g"))
+		sent := sendAll(client, frame)
+		_, err := io.CopyN(io.Discard, broker, int64(len(frame)))
+		require.NoError(t, err)
+		require.NoError(t, <-sent)
 
-	nw.Blackhole("broker:9092")
-	sendAll(broker, rawResponse(1, "response"))
-	_, err = client.Write(frameOf(2, heartbeat("g")))
-	require.NoError(t, err)
-	require.NoError(t, broker.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
-	_, err = broker.Read(make([]byte, 1))
-	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
-	require.NoError(t, client.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
-	_, err = client.Read(make([]byte, 1))
-	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+		nw.Blackhole("broker:9092")
+		sendAll(broker, rawResponse(1, "response"))
+		_, err = client.Write(frameOf(2, heartbeat("g")))
+		require.NoError(t, err)
+		require.NoError(t, broker.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
+		_, err = broker.Read(make([]byte, 1))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+		require.NoError(t, client.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
+		_, err = client.Read(make([]byte, 1))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 
-	require.NoError(t, broker.SetReadDeadline(time.Time{}))
-	require.NoError(t, client.SetReadDeadline(time.Time{}))
-	nw.Heal("broker:9092")
-	_, body := readFrame(t, client)
-	require.Equal(t, "response", string(body))
-	_, err = io.ReadFull(broker, make([]byte, len(frame)))
-	require.NoError(t, err)
+		require.NoError(t, broker.SetReadDeadline(time.Time{}))
+		require.NoError(t, client.SetReadDeadline(time.Time{}))
+		nw.Heal("broker:9092")
+		_, body := readFrame(t, client)
+		require.Equal(t, "response", string(body))
+		_, err = io.ReadFull(broker, make([]byte, len(frame)))
+		require.NoError(t, err)
+	})
 }
 
 func TestDialIntoABlackhole(t *testing.T) {
-	w := newWorld(t, 1)
-	addr := w.cluster.ListenAddrs()[0]
-	w.net.BlackholeAll()
-	type dialed struct {
-		conn net.Conn
-		err  error
-	}
-	done := make(chan dialed, 1)
-	go func() {
-		conn, err := w.net.Dial(w.ctx, "tcp", addr)
-		done <- dialed{conn, err}
-	}()
-	require.Never(t, func() bool { return len(done) > 0 }, 20*time.Millisecond, time.Millisecond)
-	w.net.HealAll()
-	got := <-done
-	require.NoError(t, got.err)
-	require.NoError(t, got.conn.Close())
+	synctest.Test(t, func(t *testing.T) {
+		nw := faultnet.New(faultnet.WithDialer(func(context.Context, string, string) (net.Conn, error) {
+			client, _ := net.Pipe()
+			return client, nil
+		}))
+		defer nw.Close()
+		nw.BlackholeAll()
+		type dialed struct {
+			conn net.Conn
+			err  error
+		}
+		done := make(chan dialed, 1)
+		go func() {
+			conn, err := nw.Dial(t.Context(), "tcp", "broker:9092")
+			done <- dialed{conn, err}
+		}()
+		time.Sleep(time.Second) // the bubble's clock
+		require.Empty(t, done)
+		nw.HealAll()
+		got := <-done
+		require.NoError(t, got.err)
+		require.NoError(t, got.conn.Close())
+	})
 
 	synctest.Test(t, func(t *testing.T) {
 		nw := faultnet.New()
