@@ -249,10 +249,16 @@ func (sg *shareGroups) leaderMoved(topic string, partition, to int32) {
 	sg.waits.wake(nil)
 }
 
-// nodeDown releases what a node had locked.
+// nodeDown releases what a node had locked, and ends its share sessions. Their connections
+// end them too, but a request may reach the restarted node before that.
 func (sg *shareGroups) nodeDown(node int32) {
 	sg.each(func(g *shareGroup) {
 		g.apply(g.locks.lose(func(_ sharePart, n int32) bool { return n == node }))
+		for _, s := range g.sessions {
+			if s.node == node {
+				g.endSession(s)
+			}
+		}
 	})
 	sg.waits.wake(nil)
 }
