@@ -160,12 +160,16 @@ func ExampleIsOutcomeUnknown() {
 		fmt.Println(err)
 		return
 	}
-	p.Produce(ctx, kgo.StringRecord("order 1"), nil)
+	if err := p.ProduceSync(ctx, kgo.StringRecord("order 1")).FirstErr(); err != nil {
+		fmt.Println(err)
+		return
+	}
 
-	cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: -1, Action: txntest.Delay, Delay: 2 * time.Second})
+	held := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: -1, Action: txntest.Delay})
 	short, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	err = p.Commit(short)
+	held.Remove()
 	fmt.Println("unknown:", txnsession.IsOutcomeUnknown(err))
 	if txnsession.IsOutcomeUnknown(err) {
 		err = p.Commit(ctx)

@@ -2,7 +2,6 @@ package txnsession_test
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -109,7 +108,7 @@ func fastBackoff(int) time.Duration { return time.Millisecond }
 // those that only picks, and then verifies the results.
 func table(t *testing.T, txnVersion int16, newBench func() *bench, only func(*scenario, fault) bool) {
 	t.Helper()
-	var b *bench
+	b := newBench()
 	var cells []faulttable.Cell
 	for _, sc := range scenarios {
 		if !sc.under(txnVersion) {
@@ -123,13 +122,8 @@ func table(t *testing.T, txnVersion int16, newBench func() *bench, only func(*sc
 			}
 		}
 	}
-	// kfake scans all producer IDs in each transactional request, so one cluster for all
-	// cells would take quadratic time.
-	for chunk := range slices.Chunk(cells, 150) {
-		b = newBench()
-		faulttable.Run(t, 8, chunk)
-		if !t.Failed() {
-			b.verify(t)
-		}
+	faulttable.Run(t, 8, cells)
+	if !t.Failed() {
+		b.verify(t)
 	}
 }
