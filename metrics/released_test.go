@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/metrics"
 )
 
-// Dashboards and alerts depend on what c6012ed3 exported. The plugins derive their names from these.
+// Dashboards and alerts depend on what c6012ed3 and 1baca300 exported. The plugins derive their names from these.
 func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	kinds := map[metrics.Kind]string{metrics.Counter: "counter", metrics.Gauge: "gauge", metrics.Histogram: "histogram"}
 	var got []string
@@ -49,5 +49,11 @@ func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 		"counter ktxn.relay.sent_rows ({row}) [relay]",
 		"counter ktxn.relay.set_aside_rows ({row}) [relay]",
 		"counter ktxn.relay.failures ({failure}) [relay op]",
+		"gauge ktxn.build.info () [version]",
+		"counter ktxn.output_records ({record}) [group]",
+		"counter ktxn.rebalances ({rebalance}) [group]",
+		"gauge ktxn.oldest_record.age (s) [group topic]",
+		"gauge ktxn.last_commit.timestamp (s) [group]",
+		"histogram ktxn.handler.duration (s) [group]",
 	})
 }
