@@ -29,13 +29,17 @@ jobs:
           go-version: 1.26.x
           cache-dependency-path: "**/go.sum"
       - run: .ci/lint
-      - run: .ci/databases
       - run: ./test -short
 
-  full:
-    if: github.event_name == 'pull_request' || github.event_name == 'merge_group'
+  # Together, this job and the next run all that .ci/run does.
+  checks:
+    if: &merging github.event_name == 'pull_request' || github.event_name == 'merge_group'
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [checks, test]
     steps:
       - *checkout
       - *go
@@ -45,7 +49,23 @@ jobs:
           distribution: temurin
           java-version: "17"
           cache: maven
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
+
+  all:
+    if: *merging
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
+    steps:
+      - *checkout
+      - *go
+      - *java
+      - run: .ci/prometheus
+      - run: .ci/databases
+      - run: ./test -all -shard=${{ matrix.shard }}/4
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -54,7 +74,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [load, jitter, random, fuzz, torture, once, databases, kafka-2.8, kafka-3.3, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
+        group: [all, load, jitter, random, fuzz, torture, once, databases, kafka-2.8, kafka-3.3, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
     steps:
       - *checkout
       - *go

@@ -49,6 +49,10 @@ func TestOrdersAreBilledOnceOnEachDatabase(t *testing.T) {
 	})
 }
 
+func TestRunsOnRealKafkaWithoutADatabaseServer(t *testing.T) {
+	requireExact(t, config{brokers: strings.Join(kafkatest.Shared(t, kafkatest.Latest()).Seeds(), ","), orders: 120})
+}
+
 func TestRunsTwiceOnRealKafka(t *testing.T) {
 	brokers := strings.Join(kafkatest.Shared(t, kafkatest.Latest()).Seeds(), ",")
 	cfg := config{brokers: brokers, postgres: dbtest.New(t, dbtest.Postgres).DSN, orders: 120}

@@ -8,9 +8,10 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(tier.Main(m)) }
 
 var part = claimlog.Partition{TopicID: [16]byte{7}, Index: 3}
 

@@ -16,23 +16,20 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 )
 
-var (
-	seeds      = flag.Int("seeds", 10_000, "how many seeds TestSimulation runs")
-	traceLines = flag.Int("trace-lines", 40, "how much of a failed simulation's trace to print")
-)
+var traceLines = flag.Int("trace-lines", 40, "how much of a failed simulation's trace to print")
 
 // TestSimulation runs a scheduler against models of the source, the application and the committer.
 // They check each action against what they have seen, and not against the scheduler's state.
 func TestSimulation(t *testing.T) {
-	first := testkit.Seed(t)
+	first, seeds := testkit.Seeds(t, 10_000)
 	var total [numFaults]int
-	for i := range uint64(*seeds) {
+	for i := range seeds {
 		w := newWorld(first + i)
 		if violation := w.run(); violation != "" {
 			w = newWorld(first + i)
 			w.tracing = true
 			w.run()
-			t.Fatalf("%s\nrepeat with KTXN_SEED=%d and -seeds 1 -trace-lines 1000\n%s\n%s",
+			t.Fatalf("%s\nrepeat with KTXN_SEED=%d and -trace-lines 1000\n%s\n%s",
 				violation, first+i, &w.scenario, strings.Join(w.trace[max(0, len(w.trace)-*traceLines):], "\n"))
 		}
 		for f, n := range w.injected {
@@ -40,7 +37,7 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	for f, n := range total {
-		assert.False(t, n == 0 && *seeds >= 1000, "the fault %q was never injected", faultNames[f])
+		assert.False(t, n == 0 && seeds >= 1000, "the fault %q was never injected", faultNames[f])
 	}
 }
 

@@ -16,11 +16,11 @@ import (
 // TestTenants checks rules 10 and 11, which take more records and time than TestSimulation has. Each
 // partition is a tenant. The last is healthy, and the others get a trouble at a random time.
 func TestTenants(t *testing.T) {
-	first := testkit.Seed(t)
-	for i := range uint64(max(1, *seeds/200)) {
+	first, seeds := testkit.Seeds(t, 50)
+	for i := range seeds {
 		s := newRandomService(first + i)
 		s.run()
-		about := fmt.Sprintf("repeat with KTXN_SEED=%d and -seeds 1: %s", first+i, s)
+		about := fmt.Sprintf("repeat with KTXN_SEED=%d: %s", first+i, s)
 		assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall, "rule 10; %s", about)
 		assert.Zero(t, s.wasted, "rule 11; %s", about)
 		assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes+jobSize, about)

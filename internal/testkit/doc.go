@@ -1,6 +1,7 @@
 // Package testkit contains helpers for tests and examples. A [Kit] gives one test a cluster,
 // a topic, a fault-injecting network and clients. The subpackages provide the parts:
 //
+//   - tier decides which tests run
 //   - kafkatest runs a real Kafka
 //   - dbtest runs real database servers
 //   - faultnet is a network that breaks at a chosen request

@@ -31,11 +31,19 @@ func TestScriptRefusesABareWord(t *testing.T) {
 	}
 }
 
+func TestScriptRefusesAShardThatWouldRunNothing(t *testing.T) {
+	for _, args := range [][]string{{"-shard=0/4"}, {"-all", "-shard=5/4"}, {"-shard=2"}, {"-shard=2/4", "./producer"}} {
+		out, code := script(t, args...)
+		require.Equal(t, 2, code, args)
+		require.Contains(t, out, "such as -shard=2/4")
+	}
+}
+
 func TestScriptShowsItsUsage(t *testing.T) {
 	for _, args := range [][]string{{"-h"}, {"--help"}, {"./producer", "-run", "X", "-help"}} {
 		out, code := script(t, args...)
 		require.Zero(t, code)
-		require.Regexp(t, `^All tests, .*\n\n  \./test  +everything`, out)
+		require.Regexp(t, `^The tests of all modules, .*\n\n  \./test -short  +no server`, out)
 		require.NotContains(t, out, "set -euo")
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -24,16 +25,14 @@ var alertName = regexp.MustCompile(`alert: (\w+)`)
 // lookUp returns the path of one of Prometheus's programs.
 func lookUp(t *testing.T, program string) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs Prometheus: run without -short")
-	}
+	tier.NeedsServer(t)
 	path, err := exec.LookPath(program)
 	if err != nil {
 		end := t.Skipf
 		if os.Getenv("CI") != "" {
 			end = t.Fatalf
 		}
-		end("%s is missing: run `sudo apt-get install prometheus`, or .ci/prometheus and then ./test", program)
+		end("%s is missing: run `sudo apt-get install prometheus`, or .ci/prometheus and then ./test -all", program)
 	}
 	return path
 }

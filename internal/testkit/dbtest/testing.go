@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
 const startTimeout = 2 * time.Minute
@@ -33,10 +35,11 @@ var shared = struct {
 	servers map[Kind]*Server
 }{servers: make(map[Kind]*Server)}
 
-// New creates a database on a server that the package's tests share, and [Main] ends. If the server is not
-// installed, it skips the test, or fails it if the environment variable CI is set.
+// New creates a database on a server that the package's tests share, and [Main] ends. It skips the test if its tier
+// has no servers. If the server is not installed, it skips the test too, or fails it if the environment variable CI is set.
 func New(tb testing.TB, k Kind) Database {
 	tb.Helper()
+	needs(tb, k)
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.servers[k] == nil {
@@ -52,9 +55,17 @@ func New(tb testing.TB, k Kind) Database {
 // Own starts a server for a test that kills it. It skips like [New].
 func Own(tb testing.TB, k Kind) *Server {
 	tb.Helper()
+	needs(tb, k)
 	s := start(tb, k)
 	tb.Cleanup(s.Close)
 	return s
+}
+
+func needs(tb testing.TB, k Kind) {
+	tb.Helper()
+	if k != SQLite {
+		tier.NeedsServer(tb)
+	}
 }
 
 func start(tb testing.TB, k Kind) *Server {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wire"
 )
@@ -24,12 +25,12 @@ type Cell struct {
 	Run      func(*testing.T)
 }
 
-// Run runs the cells as subtests, up to concurrency at a time, because they mostly wait.
+// Run runs the tier's cells as subtests, up to concurrency at a time, because they mostly wait.
 func Run(t *testing.T, concurrency int, cells []Cell) {
 	t.Helper()
 	slots := make(chan struct{}, concurrency)
 	var running sync.WaitGroup
-	for _, c := range cells {
+	for _, c := range tier.Cells(cells) {
 		slots <- struct{}{}
 		running.Go(func() {
 			defer func() { <-slots }()

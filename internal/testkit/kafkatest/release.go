@@ -76,7 +76,7 @@ func NeedsGroupSetting(tb testing.TB, name string) {
 // requireSpec skips the test if it cannot run on the chosen release, and returns spec with its defaults.
 func requireSpec(tb testing.TB, spec Spec) Spec {
 	tb.Helper()
-	Require(tb)
+	requireTools(tb)
 	if chosen := os.Getenv(versionEnv); chosen != "" {
 		Needs(tb, spec.needs()...)
 		if spec.Version != "" && spec.Version != chosen {

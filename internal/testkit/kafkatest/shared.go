@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
 // serverEnv is the environment variable with the address of a Server.
@@ -22,6 +24,11 @@ const provideTime = 8 * time.Minute
 // See [Require] for when the test is skipped.
 func Shared(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	if spec == Latest() {
+		tier.NeedsTheNode(tb)
+	} else {
+		tier.NeedsServer(tb)
+	}
 	spec = requireSpec(tb, spec)
 	ctx, cancel := untilTooLate(tb)
 	defer cancel()
@@ -35,6 +42,7 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 // fails, it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	tier.NeedsServer(tb)
 	spec = requireSpec(tb, spec)
 	ctx, cancel := untilTooLate(tb)
 	defer cancel()
@@ -57,15 +65,18 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 	return c
 }
 
-// Require skips the test with -short, if Java or Maven is missing, or if go test's default timeout is near.
-// If the environment variable CI is set, the last two fail the test instead, so that a misconfigured runner
-// cannot pass without a broker. Shared and Own call Require. If KTXN_KAFKA_VERSION is set, they also
+// Require skips the test if its tier has no servers, if Java or Maven is missing, or if go test's default timeout
+// is near. If the environment variable CI is set, the last two fail the test instead, so that a misconfigured
+// runner cannot pass without a broker. Shared and Own do the same. If KTXN_KAFKA_VERSION is set, they also
 // skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
 	tb.Helper()
-	if testing.Short() {
-		tb.Skip("needs a real broker: run without -short")
-	}
+	tier.NeedsServer(tb)
+	requireTools(tb)
+}
+
+func requireTools(tb testing.TB) {
+	tb.Helper()
 	ctx, cancel := untilTooLate(tb)
 	defer cancel()
 	stopOnError(ctx, tb, cmp.Or(toolsAvailable(), ctx.Err()))
@@ -90,7 +101,7 @@ var toolsAvailable = sync.OnceValue(func() error { return Available(context.Back
 // before goleak looks for leaked goroutines:
 //
 //	func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
-func Main(m *testing.M) *Suite { return &Suite{m} }
+func Main(m *testing.M) *Suite { return &Suite{tier.Main(m)} }
 
 // Suite runs the tests of a package. See [Main].
 type Suite struct{ m *testing.M }

@@ -13,7 +13,7 @@ const (
 	longestTest    = 4 * time.Minute  // on a real broker, with some margin
 )
 
-var errOutOfTime = errors.New("go test's ten minutes are too few for all tests on real brokers: run ./test, or add -timeout 1h")
+var errOutOfTime = errors.New("go test's ten minutes are too few for all tests on real brokers: run ./test -all, or add -timeout 1h")
 
 // untilTooLate returns a context that is done when a test that starts might not finish before go test's
 // default timeout kills the process. Any other timeout is the user's choice, and is left alone.

@@ -5,16 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
@@ -23,7 +20,7 @@ import (
 
 // Config says what the seeds of a run draw.
 type Config struct {
-	// Seeds is how many seeds run, unless KTXN_SEEDS says otherwise.
+	// Seeds is how many seeds run, unless the tier or KTXN_SEEDS says otherwise.
 	Seeds uint64
 	// LosesMarkers adds outages in which partitions have no leader.
 	LosesMarkers bool
@@ -39,18 +36,9 @@ type Outbox interface {
 	Relay(ctx context.Context, nc *netclient.Client, name string) error
 }
 
-// Run runs the seeds as parallel subtests. Unless KTXN_SEED or KTXN_SEEDS is set, they are the first cfg.Seeds.
+// Run runs the seeds as parallel subtests. See [testkit.Seeds] for which.
 func Run(t *testing.T, cfg Config) {
-	first, seeds := uint64(0), cfg.Seeds
-	if os.Getenv("KTXN_SEED") != "" {
-		first, seeds = testkit.Seed(t), 1
-	}
-	if text := os.Getenv("KTXN_SEEDS"); text != "" {
-		var err error
-		first = testkit.Seed(t)
-		seeds, err = strconv.ParseUint(text, 10, 64)
-		require.NoError(t, err, "KTXN_SEEDS")
-	}
+	first, seeds := testkit.Seeds(t, cfg.Seeds)
 	steps, finish := healthySteps, (*world).finishHealthy
 	if cfg.LosesMarkers {
 		steps, finish = slices.Concat(sessionSteps, backgroundSteps), (*world).finishLossy

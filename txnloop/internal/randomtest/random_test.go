@@ -2,17 +2,13 @@ package randomtest_test
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"os"
 	"regexp"
 	"runtime"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 
-	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/internal/testkit"
 )
@@ -36,9 +32,9 @@ func TestRandomScenarios(t *testing.T) {
 	})
 }
 
-// runSeeds runs each seed in a bubble. KTXN_SEEDS scales the count as it does defaultSeeds.
+// runSeeds runs each seed in a bubble. The tier and KTXN_SEEDS scale the count as they do defaultSeeds.
 func runSeeds(t *testing.T, count uint64, run func(*testing.T, uint64)) {
-	first, scale := seeds(t)
+	first, scale := testkit.Seeds(t, defaultSeeds)
 	for i := range max(1, count*scale/defaultSeeds) {
 		seed := first + i
 		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
@@ -51,19 +47,6 @@ func runSeeds(t *testing.T, count uint64, run func(*testing.T, uint64)) {
 			})
 		})
 	}
-}
-
-func seeds(t *testing.T) (first, count uint64) {
-	if os.Getenv("KTXN_SEED") != "" {
-		return testkit.Seed(t), 1
-	}
-	text := os.Getenv("KTXN_SEEDS")
-	if text == "" {
-		return 0, defaultSeeds
-	}
-	count, err := strconv.ParseUint(text, 10, 32)
-	require.NoError(t, err, "KTXN_SEEDS")
-	return uint64(rand.Uint32()), count
 }
 
 var bubbleName = regexp.MustCompile(`synctest bubble \d+\b.`)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -210,7 +210,7 @@ func (w *world) printLog() {
 	w.logMu.Lock()
 	defer w.logMu.Unlock()
 	lines := w.lines
-	if os.Getenv("KTXN_SEED") == "" {
+	if !testkit.IsRepeated() {
 		if !w.t.Failed() {
 			return
 		}

@@ -1,0 +1,76 @@
+package tier
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// thirdBackend begins the name of a subtest that repeats its test on Kafka 3.9. The gate runs the same
+// requests on the latest Kafka with transaction version 0, or embedded.
+const thirdBackend = "kafka_3.9"
+
+// list has test functions by their package's directory.
+type list map[string][]string
+
+// mainFeatures run on a real Kafka in the Standard tier. Each must need only the shared default node.
+var mainFeatures = list{
+	"txnsession": {
+		"TestCommitIsVisibleAndAbortIsNot",
+		"TestFencedSessionSendsOnlyQueries",
+		"TestCommitterResults",
+		"TestPoolDoCommitsOrAborts",
+	},
+	"producer":      {"TestCommitAndAbort", "TestFenced"},
+	"shareconsumer": {"TestAccept", "TestClaimLogCommits"},
+	"sharesink":     {"TestAtLeastOnce", "TestExactlyOnceWithAClaimLog"},
+	"txnloop": {
+		"TestEachRecordIsProcessedOnce",
+		"TestRejectedRecordsAreDeadLettersOfTheSameTransaction",
+	},
+	"netclient":         {"TestCapabilitiesOfKafka"},
+	"cmd/ktxn":          {"TestCommitOfAPreparedTextDoesNotPrompt", "TestReplayRestoresALoopsRecords"},
+	"examples/outbox":   {"TestRunsOnRealKafkaWithoutADatabaseServer"},
+	"examples/twophase": {"TestRealKafka"},
+}
+
+// longScenarios run in the Standard tier, but neither with -short nor in the gate's run with the race detector. A
+// test belongs here if it needs no server, takes seconds of CPU, and a shorter one runs the same goroutines.
+var longScenarios = list{
+	"txnloop": {
+		"TestAllBrokersAreDownForMinutes",
+		"TestFailingSharePartitionDelaysNoOther",
+		"TestManyFailingSharePartitionsDelayNoOther",
+		"TestOutageCausesNoDeadLetters",
+		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
+		"TestSlowProgressOnABacklogIsHealthy",
+	},
+	"txnsession":    {"TestTransactionAtEpoch32767"},
+	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
+	"internal/claimlog": {
+		"TestEachRuleIsNeeded",
+		"TestHeldFloorCommitsNoRecordTwice",
+		"TestOneRecordIsCommittedOnceInEveryOrder",
+	},
+}
+
+// isListed reports whether l has the function of a test or subtest of this package.
+func isListed(l list, name string) bool {
+	function, _, _ := strings.Cut(name, "/")
+	return slices.Contains(l[thisPackage()], function)
+}
+
+// startDir is the directory of the package under test. A test may leave it later.
+var startDir, _ = os.Getwd()
+
+// thisPackage returns the path of startDir within the repository.
+var thisPackage = sync.OnceValue(func() string {
+	for root := startDir; root != filepath.Dir(root); root = filepath.Dir(root) {
+		if _, err := os.Stat(filepath.Join(root, "internal", "testkit", "tier")); err == nil {
+			return filepath.ToSlash(strings.TrimPrefix(startDir, root+string(filepath.Separator)))
+		}
+	}
+	return ""
+})

@@ -1,0 +1,137 @@
+// Package tier decides which tests run, and how many of their cases.
+//
+//	tier      command       servers                     long scenarios  seeds    fault tables
+//	Short     ./test -short none                        no              a tenth  a sample
+//	Standard  ./test        one Kafka node, for a few   yes             all      all cells
+//	Gate      ./test -gate  all but the third backend   no              a tenth  all cells
+//	All       ./test -all   all                         yes             all      all cells
+//
+// Gate and All have the race detector. .ci/run runs Standard and Gate, and the nightly run All. Plain go test
+// is Standard, unless it has -short or KTXN_TIER is "gate" or "all".
+//
+// A test that -run names runs with all of its cases, whatever the tier. Only -short still starts no server.
+//
+// Tests have no conditions of their own. The kits ask this package before they start a server, draw seeds or
+// run a table, and lists.go names the exceptions.
+package tier
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+const env = "KTXN_TIER"
+
+// rules is a row of the table above.
+type rules struct {
+	servers      reach
+	skipsLong    bool
+	hasFewSeeds  bool
+	samplesCells bool
+}
+
+// reach is which of the tests that need a server run.
+type reach int
+
+const (
+	noServer reach = iota
+	oneNode
+	twoBackends
+	allServers
+)
+
+var (
+	short  = rules{servers: noServer, skipsLong: true, hasFewSeeds: true, samplesCells: true}
+	byName = map[string]rules{
+		"":     {servers: oneNode},
+		"gate": {servers: twoBackends, skipsLong: true, hasFewSeeds: true},
+		"all":  {servers: allServers},
+	}
+)
+
+// current needs the parsed flags.
+func current() rules {
+	switch isNamed := flag.Lookup("test.run").Value.String() != ""; {
+	case isNamed && testing.Short():
+		return rules{servers: noServer}
+	case isNamed:
+		return byName["all"]
+	case testing.Short():
+		return short
+	}
+	r, ok := byName[os.Getenv(env)]
+	if !ok { // or a typo would pass with fewer tests
+		panic(fmt.Sprintf(`%s=%q is no tier: use "gate" or "all", or unset it`, env, os.Getenv(env)))
+	}
+	return r
+}
+
+// NeedsServer skips a test that starts Kafka, a database server or another program, unless the tier has servers.
+func NeedsServer(tb testing.TB) {
+	tb.Helper()
+	switch servers := current().servers; {
+	case isListed(longScenarios, tb.Name()):
+		tb.Fatal("the gate would never run this test on a server: take it off tier's long scenarios")
+	case servers == noServer:
+		tb.Skip("needs a server: run without -short")
+	case servers == oneNode:
+		tb.Skip("needs a server: run ./test -all, or name the test with -run")
+	case servers == twoBackends && strings.Contains(tb.Name()+"/", "/"+thirdBackend):
+		tb.Skip("repeats a test on the third backend: run ./test -all")
+	}
+}
+
+// NeedsTheNode is [NeedsServer] for a test that needs only the shared Kafka node with default settings. The
+// tests of the main features get that node in the Standard tier too.
+func NeedsTheNode(tb testing.TB) {
+	tb.Helper()
+	if current().servers != oneNode || !isListed(mainFeatures, tb.Name()) {
+		NeedsServer(tb)
+	}
+}
+
+// Seeds returns how many of a randomized test's seeds run.
+func Seeds(all uint64) uint64 {
+	if current().hasFewSeeds {
+		return max(1, all/10)
+	}
+	return all
+}
+
+// Cells returns the cells of a table that run. The sample has every seventh, so that its faults vary from
+// one scenario to the next.
+func Cells[T any](all []T) []T {
+	if !current().samplesCells {
+		return all
+	}
+	var sample []T
+	for i := 0; i < len(all); i += 7 {
+		sample = append(sample, all[i])
+	}
+	return sample
+}
+
+// Main leaves out the package's long scenarios if the tier has none. kafkatest.Main calls it, and
+// another package that has such scenarios does so in TestMain:
+//
+//	func TestMain(m *testing.M) { goleak.VerifyTestMain(tier.Main(m)) }
+func Main(m *testing.M) *testing.M {
+	flag.Parse()
+	skipLongScenarios()
+	return m
+}
+
+func skipLongScenarios() {
+	long := longScenarios[thisPackage()]
+	if !current().skipsLong || len(long) == 0 {
+		return
+	}
+	skip, pattern := flag.Lookup("test.skip").Value, "^("+strings.Join(long, "|")+")$"
+	if users := skip.String(); users != "" {
+		pattern += "|" + users
+	}
+	_ = skip.Set(pattern) // a string flag takes any value
+}
