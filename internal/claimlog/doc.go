@@ -25,9 +25,9 @@
 //
 // # Trimming
 //
-// A worker writes a checkpoint through a separate kgo client, and then deletes the entries that the
-// checkpoint covers, never an open claim. The checkpoint normally raises each partition's floor to the
-// group's start offset; verified.go and hold.go have the exceptions.
+// A worker writes a checkpoint through a separate kgo client. A few seconds later it deletes the entries
+// that the checkpoint covers, never an open claim. The checkpoint normally raises each partition's floor
+// to the group's start offset; verified.go and hold.go have the exceptions.
 //
 // Another worker may not have read the deleted entries yet. It builds a new view from the log's start,
 // and validates nothing until it reaches the end, because only the checkpoint tells it what it has

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // growth tracks how much the log has grown since the last checkpoint by any member.
@@ -34,6 +35,9 @@ const (
 	checkpointShare = 16
 	trimTimeout     = 10 * time.Second
 	warnEvery       = 10 * time.Minute
+	// deleteDelay is how long other members have to read the entries that a checkpoint covers. It
+	// spans many fetchWaits, since their Fetches may queue on one connection.
+	deleteDelay = 3 * time.Second
 )
 
 func (g *growth) add(r Record, size int) {
@@ -59,7 +63,7 @@ func (l *Log) trimIfDue() {
 	}
 	g.trimming = true
 	l.trimming.Go(func() {
-		ctx, cancel := context.WithTimeout(l.closing, trimTimeout)
+		ctx, cancel := context.WithTimeout(l.closing, trimTimeout+deleteDelay)
 		defer cancel()
 		err := l.Trim(ctx)
 		if err != nil && l.closing.Err() == nil && time.Since(l.warnedLongAt) > warnEvery {
@@ -75,11 +79,20 @@ func (l *Log) trimIfDue() {
 	})
 }
 
-// Trim writes a checkpoint and deletes the entries that it covers.
+// Trim writes a checkpoint and, after deleteDelay, deletes the entries that it covers. Without the
+// delay, a member that is only one Fetch behind could lose records:
+//
+//  1. Member A retries records that the group has archived, and holds its floor below them.
+//  2. Member B commits, writes a checkpoint whose floor passes those records, and deletes its own
+//     commit marker before A's next Fetch arrives.
+//  3. A has missed an entry, so its new view must accept the floor. The records are [Forgotten].
 func (l *Log) Trim(ctx context.Context) error {
 	covers, err := l.writeCheckpoint(ctx)
 	if err != nil {
 		return err
+	}
+	if !wait.Sleep(ctx, deleteDelay) {
+		return context.Cause(ctx)
 	}
 	return l.deleteBelow(ctx, covers)
 }

@@ -1,0 +1,69 @@
+package sharesink_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/sharesink"
+)
+
+// One worker retries a record that the group has archived. Its read of the claim log is a second late
+// while another worker commits, writes a checkpoint whose floor passes the record, and trims the log.
+func TestLastDeliveryOutlastsATrimDuringASlowRead(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.config("share.delivery.count.limit", "2")
+		cfg, nw, h := k.withClaimLog(), k.network(), new(hooks)
+		cfg.RetryFatal, cfg.Consumer = true, nil
+		noRenewals(nw)
+		var isUp atomic.Bool
+		put := func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			if !isUp.Load() {
+				return errDown
+			}
+			return k.mirror(ctx, tc, rs)
+		}
+		k.produce(1)
+		slow := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: put}))
+		time.Sleep(2 * time.Minute) // the bubble's clock: the locks of both deliveries expire
+
+		cfg.TransactionalIDPrefix += "-other"
+		otherNet := k.network()
+		other := k.run(k.client(kgo.Dialer(otherNet.Dial)), cfg, only(&task{put: k.mirror}))
+		time.Sleep(time.Minute) // the bubble's clock: its first claim makes a checkpoint due
+
+		admin := kadm.NewClient(k.raw)
+		ends, err := admin.ListEndOffsets(k.ctx(), cfg.ClaimLog)
+		require.NoError(k, err)
+		unread, _ := ends.Lookup(cfg.ClaimLog, 0)
+		// The checkpoint must follow the commit, since it does not cover an open claim.
+		checkpoint := otherNet.Inject(faultnet.Fault{
+			Key: int16(kmsg.DescribeShareGroupOffsets), Node: faultnet.Any, Action: faultnet.DelayRequest, Delay: 300 * time.Millisecond,
+		})
+		read := nw.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.DelayRequest, Delay: time.Second})
+		require.NoError(k, read.WaitHits(k.ctx(), 1))
+		k.produce(1)
+		k.eventually(func() bool {
+			starts, err := admin.ListStartOffsets(k.ctx(), cfg.ClaimLog)
+			start, _ := starts.Lookup(cfg.ClaimLog, 0)
+			return err == nil && start.Offset > unread.Offset
+		}, "the other worker's claim is deleted")
+		require.Equal(k, 1, checkpoint.Hits())
+
+		isUp.Store(true)
+		k.eventually(func() bool { return len(k.read(k.out)) == 2 || len(slow.done) > 0 }, "the retries end")
+		require.Empty(k, h.of("last delivery"))
+		require.NoError(k, slow.stop())
+		require.NoError(k, other.stop())
+		require.Equal(k, once("out ", 0, 2), k.read(k.out))
+	})
+}
