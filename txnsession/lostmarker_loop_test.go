@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -82,6 +83,35 @@ func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A member that cannot see whether an ID has an open transaction takes it over, which erases its last outcome.
+func TestLoopRemembersTheCommitThatItsTakeoverHasErased(t *testing.T) {
+	t.Parallel()
+	inOutage(t, superuser, 2, func(o *outage) {
+		in := txnloop.ConsumerGroup("g", []string{"in"})
+		o.input("first")
+		dead, restores := o.process(), make(chan func(), 1)
+		stop := o.loop(dead, in, func() { restores <- o.topicOffline("out") })
+		restore := <-restores
+		o.pass(time.Second)
+		dead.Close()
+		stop()
+		restore()
+		require.True(o, o.pending())
+
+		inits := o.cluster.Requests(int16(kmsg.InitProducerID))
+		o.cluster.Inject(txntest.Fault{
+			Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.InvalidRequest.Code,
+		})
+		o.loop(o.process(), in, nil)
+		o.pass(2 * time.Minute)
+		require.Greater(o, o.cluster.Requests(int16(kmsg.InitProducerID)), inits, "the takeover")
+		o.input("second")
+		o.pass(2 * time.Minute)
+		require.Equal(o, []string{"first", "second"}, o.visible())
+		require.False(o, o.pending())
+	})
 }
 
 // Its member dies before it acknowledges the record, and nobody uses the transactional ID again.

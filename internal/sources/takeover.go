@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
@@ -42,6 +43,7 @@ func fence(ctx context.Context, nc *netclient.Client, ids []string) error {
 				return err
 			}
 			defer s.Close(ctx)
+			door.Of(s).UseForLoop() // so that the netclient remembers the outcome that Initialize erases
 			return s.Initialize(ctx)
 		})
 	}
