@@ -183,7 +183,20 @@ func (s *story) isNoticedTooLate() bool {
 	isAdded := isBlind && !joined.isWrite() && s.hadSign(s.until)
 	first := slices.IndexFunc(s.signs, func(e event) bool { return e.proc == s.write.proc && e.at.After(s.write.at) })
 	mayHaveSentOffsets := s.isGroup() && !s.IsOpen() && first >= 0 && s.signs[first].text == kmsg.TxnOffsetCommit.Name()
-	return s.Lost.Commit && (isAdded || mayHaveSentOffsets)
+	return s.Lost.Commit && (isAdded || mayHaveSentOffsets || s.followsLostRepair())
+}
+
+// followsLostRepair reports whether B has added the partition after an empty transaction whose marker was lost too,
+// in an outage of which the process has had no sign.
+func (s *story) followsLostRepair() bool {
+	joined, isJoined := s.joining()
+	return isJoined && !joined.isWrite() && s.has(func(add request) bool {
+		isBetween := func(e event) bool { return e.proc == joined.proc && e.at.After(add.at) && e.at.Before(joined.at) }
+		isLost := slices.Contains(add.offline, s.at) && add.at.After(s.Lost.At)
+		isCommitted := s.has(func(r request) bool { return isBetween(r.event) && r.key == kmsg.EndTxn && r.isCommit })
+		isEmpty := !add.isWrite() && !s.has(func(r request) bool { return isBetween(r.event) && r.isWrite() })
+		return isLost && isCommitted && isEmpty && !slices.ContainsFunc(s.signs, isBetween)
+	})
 }
 
 func (s *story) isWronglyRepeated() bool {
