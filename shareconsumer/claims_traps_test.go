@@ -113,6 +113,7 @@ func TestTrimmedLogRetainsCommittedClaims(t *testing.T) {
 		for began := time.Now(); k.logStart() < 3; k.write(make([]string, 50)...) {
 			require.NoError(k, k.process(quick, sb, 1))
 			require.Less(k, time.Since(began), time.Minute, "the log is not trimmed")
+			time.Sleep(10 * time.Millisecond) // the bubble's clock, which the deletion waits for
 		}
 		require.NoError(k, sa.Begin(k.Ctx()))
 		k.stage(slow, sa, recs...)
