@@ -9,7 +9,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-
 	"github.com/ktxn/ktxn/internal/testkit"
 )
 
