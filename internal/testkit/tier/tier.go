@@ -1,10 +1,10 @@
 // Package tier decides which tests run, and how many of their cases.
 //
-//	tier      command       servers                     long scenarios  seeds    fault tables
-//	Short     ./test -short none                        no              a tenth  a sample
-//	Standard  ./test        one Kafka node, for a few   yes             all      all cells
-//	Gate      ./test -gate  all but the third backend   no              a tenth  all cells
-//	All       ./test -all   all                         yes             all      all cells
+//	tier      command        servers                     long scenarios  seeds    fault tables
+//	Short     ./test -short  none                        no              a tenth  a sample
+//	Standard  ./test         one Kafka node, for a few   yes             all      complete
+//	Gate      ./test -gate   all but the third backend   no              a tenth  complete
+//	All       ./test -all    every one                   yes             all      complete
 //
 // Gate and All have the race detector. .ci/run runs Standard and Gate, and the nightly run All. Plain go test
 // is Standard, unless it has -short or KTXN_TIER is "gate" or "all".
@@ -64,7 +64,7 @@ func current() rules {
 	}
 	r, ok := byName[os.Getenv(env)]
 	if !ok { // or a typo would pass with fewer tests
-		panic(fmt.Sprintf(`%s=%q is no tier: use "gate" or "all", or unset it`, env, os.Getenv(env)))
+		panic(fmt.Sprintf(`%s=%q is no tier: use "gate" or "all", or unset it`, env, os.Getenv(env))) //nolint:forbidigo // there may be no test to fail
 	}
 	return r
 }

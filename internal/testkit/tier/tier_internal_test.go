@@ -1,6 +1,7 @@
 package tier
 
 import (
+	"bytes"
 	"flag"
 	"os"
 	"path/filepath"
@@ -57,12 +58,12 @@ func TestWhatEachTierRuns(t *testing.T) {
 		cells   int
 		skip    string
 	}{
-		"short":        {"", "true", "", "skip skip skip skip", 20, 10, withoutLong},
-		"standard":     {"", "false", "", "run skip skip skip", 200, 70, "Mine"},
-		"gate":         {"gate", "false", "", "run run run skip", 20, 70, withoutLong},
-		"all":          {"all", "false", "", "run run run run", 200, 70, "Mine"},
-		"named":        {"gate", "false", "Test", "run run run run", 200, 70, "Mine"},
-		"named, short": {"", "true", "Test", "skip skip skip skip", 200, 70, "Mine"},
+		"short":        {"", "true", "", "skip,skip,skip,skip", 20, 10, withoutLong},
+		"standard":     {"", "false", "", "run,skip,skip,skip", 200, 70, "Mine"},
+		"gate":         {"gate", "false", "", "run,run,run,skip", 20, 70, withoutLong},
+		"all":          {"all", "false", "", "run,run,run,run", 200, 70, "Mine"},
+		"named":        {"gate", "false", "Test", "run,run,run,run", 200, 70, "Mine"},
+		"named, short": {"", "true", "Test", "skip,skip,skip,skip", 200, 70, "Mine"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(env, want.tier)
@@ -72,7 +73,7 @@ func TestWhatEachTierRuns(t *testing.T) {
 			assert.Equal(t, want.servers, strings.Join([]string{
 				resultOf(t, NeedsTheNode, "TestMainFeature/kafka"), resultOf(t, NeedsServer, "TestMainFeature/kafka_TV0"),
 				resultOf(t, NeedsTheNode, "TestOther/kafka"), resultOf(t, NeedsServer, "TestOther/kafka_3.9,_eager"),
-			}, " "))
+			}, ","))
 			assert.Equal(t, "fail", resultOf(t, NeedsTheNode, "TestLong/kafka"))
 			assert.Equal(t, want.seeds, Seeds(200))
 			assert.Len(t, Cells(make([]int, 70)), want.cells)
@@ -104,7 +105,7 @@ func TestListedTestsExist(t *testing.T) {
 			}
 			assert.True(t, regexp.MustCompile(`(kafkatest|tier)\.Main\(m\)`).Match(source), "%s calls Main", dir)
 			for _, name := range functions {
-				assert.True(t, strings.Contains(string(source), "\nfunc "+name+"("), "%s has %s", dir, name)
+				assert.NotEqual(t, -1, bytes.Index(source, []byte("\nfunc "+name+"(")), "%s has %s", dir, name)
 			}
 		}
 	}
