@@ -163,6 +163,22 @@ func TestRejectedMemberContinuesAfterBumpGeneration(t *testing.T) {
 	})
 }
 
+// A claim of the old generation excludes no other, so the record could be committed twice.
+func TestClaimFromBeforeBumpGenerationIsNotCommitted(t *testing.T) {
+	embeddedClaims(t, func(k *claimKit) {
+		k.write("0")
+		c, s := k.member("a")
+		recs := k.poll(c, 1)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs...)
+		_, err := shareconsumer.BumpGeneration(k.Ctx(), k.nc, k.log, k.group)
+		require.NoError(k, err)
+		require.ErrorContains(k, s.Commit(k.Ctx()), "BumpGeneration was called")
+		require.NoError(k, s.Abort(k.Ctx()))
+		require.NoError(k, k.process(c, s, 1))
+	})
+}
+
 // No checkpoint says how far the group had come, so the reset cannot be told from acknowledgements
 // that were lost.
 func TestResetWithoutACheckpointIsLogged(t *testing.T) {
