@@ -1,6 +1,7 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that c6012ed3 exported, except for those that need a database.
+// released has the names and sorted labels that c6012ed3 and 1baca300 exported, except for those that need
+// a database.
 var released = []string{
 	"ktxn_commit_duration_seconds",
 	"ktxn_transactions_total outcome",
@@ -31,4 +32,10 @@ var released = []string{
 	"ktxn_relay_sent_rows_total relay",
 	"ktxn_relay_set_aside_rows_total relay",
 	"ktxn_relay_failures_total op relay",
+	"ktxn_build_info version",
+	"ktxn_output_records_total group",
+	"ktxn_rebalances_total group",
+	"ktxn_oldest_record_age_seconds group topic",
+	"ktxn_last_commit_timestamp_seconds group",
+	"ktxn_handler_duration_seconds group",
 }
