@@ -81,7 +81,7 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/topicname/*.go", "**/internal/replaytag/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/closing/*.go", "**/internal/optname/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/replaytag/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
@@ -94,8 +94,6 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/wire
             - github.com/ktxn/ktxn/internal/statemachine
-            - github.com/ktxn/ktxn/internal/closing
-            - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
@@ -116,8 +114,6 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/wire
             - github.com/ktxn/ktxn/internal/statemachine
-            - github.com/ktxn/ktxn/internal/closing
-            - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
@@ -138,8 +134,6 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/wire
             - github.com/ktxn/ktxn/internal/statemachine
-            - github.com/ktxn/ktxn/internal/closing
-            - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
@@ -161,8 +155,6 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/wire
             - github.com/ktxn/ktxn/internal/statemachine
-            - github.com/ktxn/ktxn/internal/closing
-            - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
@@ -189,8 +181,6 @@ linters:
           allow:
             - github.com/ktxn/ktxn/internal/wire
             - github.com/ktxn/ktxn/internal/statemachine
-            - github.com/ktxn/ktxn/internal/closing
-            - github.com/ktxn/ktxn/internal/optname
             - github.com/ktxn/ktxn/heartbeat
             - github.com/ktxn/ktxn/internal/request
             - github.com/ktxn/ktxn/internal/transport
@@ -209,7 +199,6 @@ linters:
             - github.com/ktxn/ktxn/internal/committer
             - github.com/ktxn/ktxn/internal/sources
             - github.com/ktxn/ktxn/internal/logtopic
-            - github.com/ktxn/ktxn/internal/topicname
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
             - github.com/ktxn/ktxn/txnloop/internal
@@ -231,7 +220,6 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/internal/member
             - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/internal/topicname
             - github.com/ktxn/ktxn/internal/sqltext
             - github.com/ktxn/ktxn/internal/offsetmeta
             - github.com/ktxn/ktxn/txnloop

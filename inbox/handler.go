@@ -12,8 +12,8 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/sqltext"
-	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -153,7 +153,7 @@ func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call,
 	for i, r := range records {
 		m := markOf(loopCall.AsRead(r))
 		m.topic = cmp.Or(m.topic, "-") // a test need not set it
-		if (i == 0 || m.topic != c.marks[i-1].topic) && !topicname.IsValid(m.topic) {
+		if (i == 0 || m.topic != c.marks[i-1].topic) && !request.IsValidTopic(m.topic) {
 			return nil, invalidf("a record has the topic %.300q, which Kafka does not allow", m.topic)
 		}
 		c.marks[i] = m

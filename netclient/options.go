@@ -7,7 +7,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/optname"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/internal/wire"
 )
@@ -47,12 +46,12 @@ func (cfg *config) add(who string, o kgo.Opt) error {
 	case opt:
 		return o.set(cfg)
 	case kgo.ProducerOpt:
-		name := optname.Of(o)
+		name := transport.OptionName(o)
 		return errors.New(name + " given to " + who + ": " + placeOf(name))
 	case kgo.GroupOpt:
-		return errors.New(optname.Of(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
+		return errors.New(transport.OptionName(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
 	case kgo.ConsumerOpt:
-		return errors.New(optname.Of(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
+		return errors.New(transport.OptionName(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
 	}
 	cfg.kgo = append(cfg.kgo, o)
 	return nil

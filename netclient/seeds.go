@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -62,7 +62,7 @@ func withPlainSeeds(opts []kgo.Opt) ([]kgo.Opt, error) {
 	read := []kgo.Opt{kgo.DisableClientMetrics()}
 	var hasDialer, hasSASL bool
 	for _, o := range opts {
-		switch optname.Of(o) {
+		switch transport.OptionName(o) {
 		case "kgo.Dialer":
 			hasDialer = true
 			read = append(read, o)

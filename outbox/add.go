@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/sqltext"
-	"github.com/ktxn/ktxn/internal/topicname"
 )
 
 // One INSERT stays far below the databases' limits on parameters and on the size of a packet.
@@ -73,8 +73,8 @@ func (b *Box) checkAdd(tx Tx, records []*kgo.Record) error {
 			return invalidf("record %d is nil", i+1)
 		case r.Topic == "":
 			return invalidf("record %d has no topic", i+1)
-		case !topicname.IsValid(r.Topic):
-			return invalidf("record %d has the topic %.300q, but Kafka allows only up to %d ASCII letters, digits, dots, underscores and hyphens", i+1, r.Topic, topicname.MaxLen)
+		case !request.IsValidTopic(r.Topic):
+			return invalidf("record %d has the topic %.300q, but Kafka allows only up to %d ASCII letters, digits, dots, underscores and hyphens", i+1, r.Topic, request.MaxTopicLen)
 		}
 	}
 	return nil

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/sqltext"
-	"github.com/ktxn/ktxn/internal/topicname"
 )
 
 // FailedRow is a row that a relay has set aside, because Kafka rejects its record.
@@ -80,7 +80,7 @@ func (b *Box) Waiting(ctx context.Context, db *sql.DB, topic string, limit int) 
 // call it again after an error.
 func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (discarded int64, err error) {
 	err = b.withDB("discard topic", db, func(s *store) error {
-		if !topicname.IsValid(topic) { // MySQL would ignore trailing spaces
+		if !request.IsValidTopic(topic) { // MySQL would ignore trailing spaces
 			return invalidf("%.300q is not the name of a topic", topic)
 		}
 		return s.eachPage(ctx, lowestID, func(page sqltext.Statement) (bool, error) {

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -105,8 +105,8 @@ func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err
 	switch {
 	case r.tc == nil:
 		return invalidf("the netclient is nil")
-	case !topicname.IsValid(r.name):
-		return invalidf("the name %.300q must be that of a topic: up to %d ASCII letters, digits, dots, underscores and hyphens", r.name, topicname.MaxLen)
+	case !request.IsValidTopic(r.name):
+		return invalidf("the name %.300q must be that of a topic: up to %d ASCII letters, digits, dots, underscores and hyphens", r.name, request.MaxTopicLen)
 	}
 	if r.cfg, err = readRelayOpts(opts); err != nil {
 		return err

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 
-	"github.com/ktxn/ktxn/internal/closing"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Tx is a SQL transaction, such as a *sql.Tx, a *sqlx.Tx or the result of [Pgx]. An outbox calls only
@@ -48,7 +48,7 @@ func (t pgxTx[R]) ExecContext(ctx context.Context, query string, args ...any) (s
 func (t pgxTx[R]) Commit() error { return t.tx.Commit(t.ctx) }
 
 func (t pgxTx[R]) Rollback() error {
-	ctx, cancel := closing.Context(t.ctx)
+	ctx, cancel := wait.CloseContext(t.ctx)
 	defer cancel()
 	return t.tx.Rollback(ctx)
 }

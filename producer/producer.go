@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/closing"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
@@ -156,7 +156,7 @@ func (p *Producer) TransactionSession() *txnsession.Session { return p.session }
 // It returns any error from the wait or from closing the session. Close is
 // idempotent.
 func (p *Producer) Close(ctx context.Context) error {
-	bounded, cancel := closing.Context(ctx)
+	bounded, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	p.detach()
 	err := p.src.Close(bounded)

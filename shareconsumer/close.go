@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/closing"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // phase tracks the progress of Close.
@@ -28,7 +28,7 @@ const closeGrace = 100 * time.Millisecond
 // close implements [Consumer.Close].
 func (pr *protocol) close(ctx context.Context) error {
 	const op = "close"
-	ctx, cancel := closing.Context(ctx)
+	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	pr.mu.Lock()
 	first := !pr.isClosing()

@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/optname"
 	"github.com/ktxn/ktxn/internal/query"
 	"github.com/ktxn/ktxn/internal/scheduler"
 	"github.com/ktxn/ktxn/internal/transport"
@@ -94,11 +93,11 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	for _, o := range opts {
 		switch o.(type) {
 		case kgo.ProducerOpt:
-			return fmt.Errorf("%s is given to ConsumerGroup; it belongs in ProducerOpts", optname.Of(o))
+			return fmt.Errorf("%s is given to ConsumerGroup; it belongs in ProducerOpts", transport.OptionName(o))
 		case kgo.GroupOpt:
 			read = append(read, o)
 		default:
-			if name := optname.Of(o); name == "kgo.WithContext" || name == "kgo.ConsumeRegex" || name == "kgo.ConsumeExcludeTopics" {
+			if name := transport.OptionName(o); name == "kgo.WithContext" || name == "kgo.ConsumeRegex" || name == "kgo.ConsumeExcludeTopics" {
 				read = append(read, o)
 			}
 		}
@@ -110,7 +109,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	defer cl.Close()
 	g.cfg.Values = cl.Context() //nolint:fatcontext // it is set once
 	for _, o := range read {    // kgo has a callback even where none was given
-		switch optname.Of(o) {
+		switch transport.OptionName(o) {
 		case "kgo.OnPartitionsAssigned":
 			g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
 		case "kgo.OnPartitionsRevoked":

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/optname"
 	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/transport"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -209,7 +209,7 @@ func (c *config) readProducerOpts(nc *netclient.Client) error {
 		return err
 	}
 	for _, o := range c.producerOpts {
-		switch optname.Of(o) {
+		switch transport.OptionName(o) {
 		case "kgo.DefaultProduceTopicAlways":
 			c.oneTopic = true
 		case "kgo.UnknownTopicRetries":
@@ -276,7 +276,7 @@ func rejectOwnOptions[O any](opts []O) error {
 		if any(o) == nil {
 			return errNilOption
 		}
-		if name := optname.Of(o); ownOptions[name] != "" {
+		if name := transport.OptionName(o); ownOptions[name] != "" {
 			errs = append(errs, fmt.Errorf("leave out %s: %s", name, ownOptions[name]))
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/closing"
 	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // closeGrace is how long Close waits after its context is done, so that steps that do not
@@ -26,7 +26,7 @@ const closeGrace = 100 * time.Millisecond
 // transaction when it times out) or that the wait was interrupted. The session is
 // closed in any case.
 func (s *Session) Close(ctx context.Context) error {
-	ctx, cancel := closing.Context(ctx)
+	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	return s.closeWithin(ctx)
 }

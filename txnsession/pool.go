@@ -14,9 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/ktxn/ktxn/internal/closing"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -346,7 +346,7 @@ func (p *Pool) stopLocked(s *Session, fenced bool, cause error) {
 // ctx limits the wait as for Session.Close. An error means that a transaction may
 // stay open until it times out. The pool is closed in any case.
 func (p *Pool) Close(ctx context.Context) error {
-	ctx, cancel := closing.Context(ctx)
+	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	p.mu.Lock()
 	first, announced := !p.closeBegun, p.announced

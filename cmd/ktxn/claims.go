@@ -16,7 +16,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -42,7 +42,7 @@ func claimError(err error) error { return errors.New(claimAdvice.Replace(err.Err
 
 // inspectClaimLog connects, and reads a claim log. group may be empty.
 func (a *app) inspectClaimLog(ctx context.Context, topic, group string) (*cluster, *claimlog.Status, error) {
-	if !topicname.IsValid(topic) {
+	if !request.IsValidTopic(topic) {
 		return nil, nil, exitf(exitUsage, "--claim-log: %q is not a valid topic name", topic)
 	}
 	c, err := a.connect(ctx)

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 func (a *app) diagnosisCommands() []*cobra.Command {
@@ -19,7 +19,7 @@ func (a *app) diagnosisCommands() []*cobra.Command {
 // validTopicNames rejects a name that no topic can have.
 func validTopicNames(_ *cobra.Command, names []string) error {
 	for _, name := range names {
-		if !topicname.IsValid(name) {
+		if !request.IsValidTopic(name) {
 			return fmt.Errorf("%q is not a valid topic name", name)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 )
 
 // Limits on what a listing keeps in memory.
@@ -173,7 +173,7 @@ func (l *causeListing) add(d dlq.Letter, isPending *bool) error {
 	if at.After(row.Last) {
 		row.Last = at
 	}
-	source := clipHeader(d.SourceTopic, topicname.MaxLen)
+	source := clipHeader(d.SourceTopic, request.MaxTopicLen)
 	if i, found := slices.BinarySearch(row.SourceTopics, source); !found && source != "" && len(row.SourceTopics) < maxCauseSources {
 		row.SourceTopics = slices.Insert(row.SourceTopics, i, source)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -40,11 +40,11 @@ func withDLQStepTimeout(ctx context.Context) (context.Context, context.CancelFun
 // topic. It is a stored format: with another name, a replay would start over.
 func replayName(topic string) string {
 	name := "ktxn-replay-" + topic
-	if len(name) <= topicname.MaxLen {
+	if len(name) <= request.MaxTopicLen {
 		return name
 	}
 	sum := sha256.Sum256([]byte(topic))
-	return fmt.Sprintf("%s-%x", name[:topicname.MaxLen-17], sum[:8])
+	return fmt.Sprintf("%s-%x", name[:request.MaxTopicLen-17], sum[:8])
 }
 
 // storedPosition is the value of a record in the position topic. The key is the partition in decimal.

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/producer"
 )
 
@@ -90,7 +90,7 @@ func (o *replayOptions) validate(cmd *cobra.Command, topic string) error {
 		return exitf(exitUsage, "--reassign needs --group")
 	case o.partitionByKey && o.keepPartitions:
 		return exitf(exitUsage, "use either --partition-by-key or --keep-partitions")
-	case o.to != "" && !topicname.IsValid(o.to):
+	case o.to != "" && !request.IsValidTopic(o.to):
 		return exitf(exitUsage, "--to: %q is not a valid topic name", o.to)
 	case o.to == topic || o.to == replayName(topic):
 		return exitf(exitUsage, "--to must not be %q, which the replay itself reads", o.to)

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/replaytag"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
-	"github.com/ktxn/ktxn/internal/topicname"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -249,5 +249,5 @@ func TestReplayNameIsAValidTopicName(t *testing.T) {
 	require.Equal(t, "ktxn-replay-"+long[:237], replayName(long[:237]))
 	require.Equal(t, "ktxn-replay-"+long[:220]+"-94334118f4e2c67b", replayName(long+"a"))
 	require.NotEqual(t, replayName(long+"a"), replayName(long+"b"))
-	require.True(t, topicname.IsValid(replayName(long)))
+	require.True(t, request.IsValidTopic(replayName(long)))
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/topicname"
+	"github.com/ktxn/ktxn/internal/request"
 	"github.com/ktxn/ktxn/internal/transport"
 )
 
@@ -90,7 +90,7 @@ func (r *replay) cleanupPolicy(ctx context.Context, topic string) (replayPolicy,
 // route decides where a letter goes, and for whom.
 func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error) {
 	switch to.Topic = cmp.Or(r.opts.to, l.SourceTopic); {
-	case !topicname.IsValid(l.SourceTopic) || l.SourcePartition < 0:
+	case !request.IsValidTopic(l.SourceTopic) || l.SourcePartition < 0:
 		return to, unroutableError("its headers for the source topic and partition are missing or invalid")
 	case l.SourceTopic == l.Topic || to.Topic == replayName(l.Topic):
 		return to, unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", l.SourceTopic))

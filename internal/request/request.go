@@ -2,7 +2,8 @@
 // the command. It sends nothing: the target, the versions and the retry rule are the caller's. Where
 // callers agree on those too, they share a function of internal/query.
 //
-// Every function returns a new request, on which the caller may set further fields.
+// Each builder returns a new request, on which the caller may set further fields. [IsValidTopic] tells
+// which topic names a request may contain.
 package request
 
 import "github.com/twmb/franz-go/pkg/kmsg"

@@ -6,8 +6,6 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/optname"
 )
 
 // WithConsumerHooks returns the options for any number of kgo clients that consume beside c: opts, with
@@ -94,7 +92,7 @@ func (a *announcer) OnClientClosed(*kgo.Client) {
 // splitOpts separates the options that one function has created from the others.
 func splitOpts(opts []kgo.Opt, name string) (named, others []kgo.Opt) {
 	for _, o := range opts {
-		if optname.Of(o) == name {
+		if OptionName(o) == name {
 			named = append(named, o)
 		} else {
 			others = append(others, o)

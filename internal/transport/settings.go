@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"github.com/ktxn/ktxn/internal/optname"
 	"github.com/ktxn/ktxn/internal/wire"
 )
 
@@ -116,7 +115,7 @@ func capsOf(cl *kgo.Client, opts []kgo.Opt, drafts map[string]int16) (user, lane
 // maySetMaxVersions reports whether o is kgo.MaxVersions, or an option without a known name,
 // which may wrap it.
 func maySetMaxVersions(o kgo.Opt) bool {
-	name, ok := strings.CutPrefix(optname.Of(o), "kgo.")
+	name, ok := strings.CutPrefix(OptionName(o), "kgo.")
 	return !ok || name == "MaxVersions" || !token.IsExported(name)
 }
 

@@ -1,4 +1,5 @@
-// Package wait sleeps without outlasting a context, and computes the pauses between retries.
+// Package wait sleeps without outlasting a context, computes the pauses between retries, and limits
+// how long a Close method waits.
 //
 // It imports only the standard library, because internal/scheduler must not depend on kgo.
 package wait

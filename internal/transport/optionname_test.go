@@ -1,4 +1,4 @@
-package optname_test
+package transport_test
 
 import (
 	"testing"
@@ -6,10 +6,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/optname"
+	"github.com/ktxn/ktxn/internal/transport"
 )
 
-// Of relies on how kgo builds its options. If that changes, options that the library must find, such as
+// OptionName relies on how kgo builds its options. If that changes, options that the library must find, such as
 // hooks and seeds, would silently pass for others.
 func TestKgoOptionsAreNamedAfterTheirFunctions(t *testing.T) {
 	for name, opt := range map[string]kgo.Opt{
@@ -24,6 +24,6 @@ func TestKgoOptionsAreNamedAfterTheirFunctions(t *testing.T) {
 		"InstanceID":             kgo.InstanceID("id"),
 		"OnPartitionsRevoked":    kgo.OnPartitionsRevoked(nil),
 	} {
-		require.Equal(t, "kgo."+name, optname.Of(opt))
+		require.Equal(t, "kgo."+name, transport.OptionName(opt))
 	}
 }

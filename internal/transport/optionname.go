@@ -1,5 +1,4 @@
-// Package optname looks up the names of options for use in error messages.
-package optname
+package transport
 
 import (
 	"fmt"
@@ -11,11 +10,11 @@ import (
 	"strings"
 )
 
-// Of returns the name of the function that created an option, such as "kgo.ProducerLinger".
+// OptionName returns the name of the function that created an option, such as "kgo.ProducerLinger".
 // An option is usually a struct holding one function literal, which Go names after its
-// enclosing function. For other options, Of uses the OptionName method if there is one, and
+// enclosing function. For other options, it uses their OptionName method if there is one, and
 // otherwise the type name.
-func Of(o any) string {
+func OptionName(o any) string {
 	if named, ok := o.(interface{ OptionName() string }); ok {
 		return named.OptionName()
 	}
@@ -30,8 +29,8 @@ func Of(o any) string {
 	return fmt.Sprintf("%T", o)
 }
 
-// literal matches the suffix that Go appends to the enclosing function's name.
-var literal = regexp.MustCompile(`(\.func\d+|\.\d+|-\w+)+$`)
+// literalSuffix matches the suffix that Go appends to the enclosing function's name.
+var literalSuffix = regexp.MustCompile(`(\.func\d+|\.\d+|-\w+)+$`)
 
 // enclosingFunc returns the name of the exported function that encloses a function literal,
 // or "" if there is none. If that function was inlined, its runtime name is prefixed with
@@ -40,7 +39,7 @@ func enclosingFunc(fn *runtime.Func) string {
 	if fn == nil {
 		return ""
 	}
-	name := literal.ReplaceAllString(fn.Name(), "")
+	name := literalSuffix.ReplaceAllString(fn.Name(), "")
 	name = name[strings.LastIndexByte(name, '.')+1:]
 	if !token.IsExported(name) {
 		return ""
