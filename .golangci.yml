@@ -81,7 +81,7 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/wire/*.go", "**/internal/request/*.go", "**/internal/replaytag/*.go", "**/internal/statemachine/*.go", "**/internal/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/kafka/wire/*.go", "**/internal/kafka/request/*.go", "**/internal/loop/replaytag/*.go", "**/internal/txn/statemachine/*.go", "**/internal/loop/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
@@ -89,139 +89,139 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/transport/*.go", "**/internal/query/*.go", "**/internal/shareack/*.go", "**/internal/coordinator/*.go", "**/internal/ledger/*.go", "**/internal/loopcall/*.go", "**/internal/door/*.go", "**/internal/member/*.go", "**/internal/offsetmeta/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/kafka/transport/*.go", "**/internal/kafka/query/*.go", "**/internal/share/shareack/*.go", "**/internal/kafka/coordinator/*.go", "**/internal/txn/markerrepair/*.go", "**/internal/loop/loopcall/*.go", "**/internal/door/*.go", "**/internal/loop/member/*.go", "**/internal/loop/offsetmeta/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/wire
-            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/kafka/wire
+            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/scheduler
-            - github.com/ktxn/ktxn/internal/replaytag
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/member
         layer-3-netclient:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/netclient/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/wire
-            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/kafka/wire
+            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/scheduler
-            - github.com/ktxn/ktxn/internal/replaytag
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/member
         layer-4-session:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/txnsession/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/wire
-            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/kafka/wire
+            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/scheduler
-            - github.com/ktxn/ktxn/internal/replaytag
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/member
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/sources/*.go", "**/internal/logtopic/*.go", "**/internal/sqltext/*.go", "**/internal/writer/*.go", "**/internal/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/loop/sources/*.go", "**/internal/kafka/logtopic/*.go", "**/internal/sqltext/*.go", "**/internal/txn/writer/*.go", "**/internal/share/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/wire
-            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/kafka/wire
+            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/scheduler
-            - github.com/ktxn/ktxn/internal/replaytag
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/sources
-            - github.com/ktxn/ktxn/internal/logtopic
-            - github.com/ktxn/ktxn/internal/writer
-            - github.com/ktxn/ktxn/internal/claimlog
+            - github.com/ktxn/ktxn/internal/loop/sources
+            - github.com/ktxn/ktxn/internal/kafka/logtopic
+            - github.com/ktxn/ktxn/internal/txn/writer
+            - github.com/ktxn/ktxn/internal/share/claimlog
         layer-6-loops:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/internal/committer/*.go", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
+          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/internal/loop/looptxn/*.go", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/wire
-            - github.com/ktxn/ktxn/internal/statemachine
+            - github.com/ktxn/ktxn/internal/kafka/wire
+            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/shareack
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/scheduler
-            - github.com/ktxn/ktxn/internal/replaytag
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/committer
-            - github.com/ktxn/ktxn/internal/sources
-            - github.com/ktxn/ktxn/internal/logtopic
+            - github.com/ktxn/ktxn/internal/loop/looptxn
+            - github.com/ktxn/ktxn/internal/loop/sources
+            - github.com/ktxn/ktxn/internal/kafka/logtopic
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
             - github.com/ktxn/ktxn/txnloop/internal
-            - github.com/ktxn/ktxn/internal/offsetmeta
+            - github.com/ktxn/ktxn/internal/loop/offsetmeta
             - github.com/ktxn/ktxn/internal/sqltext
-            - github.com/ktxn/ktxn/internal/writer
+            - github.com/ktxn/ktxn/internal/txn/writer
         layer-7-inbox:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/inbox/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/request
-            - github.com/ktxn/ktxn/internal/transport
-            - github.com/ktxn/ktxn/internal/query
-            - github.com/ktxn/ktxn/internal/coordinator
-            - github.com/ktxn/ktxn/internal/ledger
-            - github.com/ktxn/ktxn/internal/loopcall
+            - github.com/ktxn/ktxn/internal/kafka/request
+            - github.com/ktxn/ktxn/internal/kafka/transport
+            - github.com/ktxn/ktxn/internal/kafka/query
+            - github.com/ktxn/ktxn/internal/kafka/coordinator
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
             - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/member
+            - github.com/ktxn/ktxn/internal/loop/member
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/internal/sqltext
-            - github.com/ktxn/ktxn/internal/offsetmeta
+            - github.com/ktxn/ktxn/internal/loop/offsetmeta
             - github.com/ktxn/ktxn/txnloop
             - github.com/ktxn/ktxn/outbox
         plugins:
@@ -234,7 +234,7 @@ linters:
         scheduler:
           # It does no I/O, and knows neither kgo nor the rest of the module, except for the backoff.
           list-mode: strict
-          files: ["!$test", "**/internal/scheduler/*.go"]
+          files: ["!$test", "**/internal/loop/scheduler/*.go"]
           allow: [cmp, container/heap, errors, fmt, math, slices, time, github.com/ktxn/ktxn/internal/wait]
         wait:
           # The scheduler imports it.
@@ -359,7 +359,7 @@ linters:
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)
         linters: [dupl, errchkjson, funlen, gocognit, gosec, inamedparam, nilnil, noctx, perfsprint, prealloc, thelper, unparam]
       # In a testing/synctest bubble a sleep moves the bubble's clock, no other.
-      - path: (heartbeat|internal/testkit/faultnet|internal/transport/cache_internal).*_test\.go$
+      - path: (heartbeat|internal/testkit/faultnet|internal/kafka/transport/cache_internal).*_test\.go$
         text: time\.Sleep
         linters: [forbidigo]
       - path: _test\.go$

@@ -8,13 +8,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
 // The inbox is a loop's handler, and reaches the loop's timeouts, group and lifetime through
-// internal/loopcall. Tests cite its rules by number:
+// internal/loop/loopcall. Tests cite its rules by number:
 //
 //  1. Insert a mark for each record, in the transaction that has its effect. Storing only the highest
 //     offset would lose records: in a share group or with Concurrency, offset 8 can finish before 7,

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
 // checks applies rules 12 and 13 to one call. Its zero value checks nothing.

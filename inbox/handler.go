@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"

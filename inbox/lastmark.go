@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 )
 
 // progress is what a handler knows of a partition. It lasts for one assignment, or one Run in a share

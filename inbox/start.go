@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

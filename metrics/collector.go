@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"

@@ -3,7 +3,7 @@ package metrics
 import (
 	"time"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 )
 
 // memberHook is an alias, so that the embedded field is unexported.

@@ -1,6 +1,6 @@
 package netclient
 
-import "github.com/ktxn/ktxn/internal/transport"
+import "github.com/ktxn/ktxn/internal/kafka/transport"
 
 // Capability names a feature that only some clusters support.
 type Capability string

@@ -2,7 +2,7 @@ package netclient
 
 import (
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 type (

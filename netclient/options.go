@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wire"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
 
 // Opt is an option of this package. It is also a kgo.Opt, so that New accepts

@@ -12,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // recheckAfter is how long a lookup is trusted. It is short because a topic below its

@@ -14,10 +14,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/logtopic"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/logtopic"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/member"
 )
 
 // keepReceiptsFor is how old a backup may be for a relay to continue after its restore. Compaction keeps the

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/query"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

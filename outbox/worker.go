@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/wait"
 )

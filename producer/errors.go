@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/ktxn/ktxn/internal/writer"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/internal/wait"
-	"github.com/ktxn/ktxn/internal/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )

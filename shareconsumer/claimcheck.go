@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ktxn/ktxn/internal/shareack"
+	"github.com/ktxn/ktxn/internal/share/shareack"
 )
 
 var errChecking = errors.New("the claim log is still being read and compared with the group's offsets")

@@ -9,15 +9,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/claimlog"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/shareack"
-	"github.com/ktxn/ktxn/internal/writer"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
+	"github.com/ktxn/ktxn/internal/share/shareack"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// The package comment of internal/claimlog explains claims. A consumer uses them in these steps:
+// The package comment of internal/share/claimlog explains claims. A consumer uses them in these steps:
 //
 //  1. The first Poll checks the topic, reads it to the end, and compares it with the group's start
 //     offsets. It waits while the coordinator returns an error for a partition.

@@ -44,7 +44,7 @@ import (
 //	indoubt.go, lastdelivery.go         records that may be committed, or will not be redelivered
 //	dropped.go, gapreader.go            finding the records that the group has dropped
 //
-// The source adapts both to internal/member:
+// The source adapts both to internal/loop/member:
 //
 //	source.go, sourcelocks.go           polls and commits; locks and the delivery limit
 //	sourceopen.go, sourcewatch.go       checks at startup; watching topics, members and health

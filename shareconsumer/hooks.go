@@ -3,7 +3,7 @@ package shareconsumer
 import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // LostLocks describes records whose locks a consumer lost before they were acknowledged: a

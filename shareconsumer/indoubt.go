@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 // With a claim log, a record is in doubt if a transaction may already have committed it. That

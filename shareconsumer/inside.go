@@ -2,8 +2,8 @@ package shareconsumer
 
 import (
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 // This file is what the rest of the module may use of the package: see package door.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 // The group archives a record whose lock is lost in its last delivery, so a loop or sink must

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // Without a claim log, AcknowledgeTransactionally enlists the consumer and sends TxnShareAcknowledge

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // fetch polls without locking more records than the scheduler allows.

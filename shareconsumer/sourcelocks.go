@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/replaytag"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // LockOf holds a record until a tenth of its lock duration remains, which never happens while locks

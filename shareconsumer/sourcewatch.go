@@ -12,12 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -95,7 +95,7 @@ func (s *source) watchMembers(ctx context.Context) {
 // adoptOrphans has the markers repaired that Kafka lost for former members. Nobody uses their
 // transactional IDs again, so their output would block readers forever.
 func (s *source) adoptOrphans(ctx context.Context) {
-	sources.AdoptOrphans(ctx, s.cfg.Client, ledger.Orphans{
+	sources.AdoptOrphans(ctx, s.cfg.Client, markerrepair.Orphans{
 		Replaces: s.proto.groupMetadata().MemberID,
 		IDs: func(ctx context.Context) ([]string, error) {
 			ids, err := s.proto.tc.TransactionalIDs(ctx)

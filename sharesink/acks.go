@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 

@@ -11,18 +11,18 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/committer"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/replaytag"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/looptxn"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// A sink runs on the same scheduler and driver as a loop (internal/member). It handles failures as
+// A sink runs on the same scheduler and driver as a loop (internal/loop/member). It handles failures as
 // follows:
 //
 //   - Up to 500 records with retriable errors wait separately, so that one that never succeeds does not
@@ -165,10 +165,10 @@ func (r *runner) openCommitter() (closeCommitter func(), err error) {
 	if !r.source.HasClaimLog() || r.w.hasTimeout { // otherwise the session takes the lock duration
 		opts = append(opts, txnsession.TransactionTimeout(r.cfg.TransactionTimeout))
 	}
-	txns := committer.New(committer.Config{
+	txns := looptxn.New(looptxn.Config{
 		Client: r.w.nc, IDs: func() (*sources.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
 	})
-	r.committer = committer.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
+	r.committer = looptxn.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
 	return func() {
 		ctx, cancel := r.contexts.Cleanup()
 		defer cancel()

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 

@@ -10,11 +10,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/committer"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/replaytag"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/loop/looptxn"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -27,7 +27,7 @@ type application[R comparable] struct {
 	record        func(R) *kgo.Record
 	deadLetters   member.DeadLetters
 	group         *group.Source // nil in a share group
-	txns          *committer.Transactions
+	txns          *looptxn.Transactions
 	turn          chan struct{} // if set, each call holds it: see group.Config.Turn
 	handlerTime   atomic.Int64  // nanoseconds since the last commit
 	deniedCommits atomic.Int64
@@ -59,7 +59,7 @@ const stallAfter = 10 * time.Second
 // openTransactions does no I/O. It must precede run.
 func (a *application[R]) openTransactions(ids func() (*sources.IDs, error)) (closeTransactions func()) {
 	cfg := &a.l.cfg
-	a.txns = committer.New(committer.Config{
+	a.txns = looptxn.New(looptxn.Config{
 		Client: a.l.nc, IDs: ids, LargeTopic: cfg.deadLetters, ForLoop: true, MaxBackoff: maxBackoff, Report: a.Failed,
 		SessionOpts: []txnsession.Opt{cfg.transactionTimeout()},
 		// Without a linger, the first record of a transaction would leave in a request of its own.
@@ -85,7 +85,7 @@ func (a *application[R]) run(
 	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
 	sched.ErrStuck, sched.CallOp = ErrStuck, opHandle
 	m := member.New(member.Config[R]{
-		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: committer.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
+		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: looptxn.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
 	})
 	a.l.members.add(m)

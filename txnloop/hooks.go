@@ -6,8 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 )
 

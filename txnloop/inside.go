@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/member"
 )
 
 // This file is what the rest of the module may use of the package: see package door.

@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 const (

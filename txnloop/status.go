@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

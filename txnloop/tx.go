@@ -12,9 +12,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/committer"
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/looptxn"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -61,7 +61,7 @@ type Tx struct {
 // earlyTxn is the transaction of a call that writes before it returns.
 type earlyTxn struct {
 	join     func() error
-	txns     *committer.Transactions
+	txns     *looptxn.Transactions
 	work     context.Context // is canceled StopTimeout after a stop
 	produced *atomic.Int64
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // With TV2 (KIP-890), every EndTxn bumps the epoch, so brokers reject a delayed request of an earlier

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // Commit and Abort take the same path, through three files:

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/netclient"
 )
 

@@ -3,9 +3,9 @@ package txnsession_test
 import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/faulttable"
-	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // fault is what meets the request of a scenario.

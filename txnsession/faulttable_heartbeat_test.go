@@ -3,9 +3,9 @@ package txnsession_test
 import (
 	"context"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
-	"github.com/ktxn/ktxn/internal/transport"
 )
 
 // beating: an open transaction on a cluster whose brokers announce TxnHeartbeat.

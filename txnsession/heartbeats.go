@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/heartbeat"
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
-	"github.com/ktxn/ktxn/internal/wire"
 )
 
 // HookHeartbeatMiss is called when a transaction heartbeat (KIP-1309) has

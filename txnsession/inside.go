@@ -5,10 +5,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/shareack"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/share/shareack"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -85,7 +85,7 @@ func (s *inside) WatchMarkers() {
 func (s *inside) PredecessorWrote(topics []string) { s.ledger.PredecessorWrote(topics) }
 
 // LedgerEnv returns what the ledgers of nc need from this package. It uses nothing of the session.
-func (*inside) LedgerEnv(nc *netclient.Client) ledger.Env { return ledgerEnv(nc) }
+func (*inside) LedgerEnv(nc *netclient.Client) markerrepair.Env { return ledgerEnv(nc) }
 
 type (
 	txnDoor   = door.To[txnOpener]

@@ -3,20 +3,20 @@ package txnsession
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // The coordinator responds to EndTxn before it writes the markers. With TV2, a Produce that arrives in
 // between makes the broker back off for 20 ms (add.partitions.to.txn.retry.backoff.ms), during which
 // that connection serves nothing. Begin therefore starts polling DescribeTransactions in the
 // background, and the first Produce or SendOffsets waits up to 1 s for the markers.
-// internal/transport/markerpace.go times the polls. There are none:
+// internal/kafka/transport/markerpace.go times the polls. There are none:
 //
 //   - if the session begins no further transaction, as in a committer, unless the last one was wide and its
 //     markers need a confirmation (lostmarker.go);
 //   - if the previous transaction ended much longer ago than markers take, and at least 100 ms ago;
 //   - before TV2, unless many sessions can share a poll;
-//   - in txnloop, which alternates between two IDs, unless it writes ahead (internal/committer).
+//   - in txnloop, which alternates between two IDs, unless it writes ahead (internal/loop/looptxn).
 //
 // A write may guess that the markers are written, but Pool.Acquire guarantees it and so never guesses.
 // Its poll also covers the pool's idle IDs. With long round trips, a busy pool starts polling at

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
@@ -25,7 +25,7 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	s.mu.Lock()
 	takesOver := s.ident == coordinator.NoIdentity
 	s.mu.Unlock()
-	attach, err := s.ledger.Open(ctx, ledgerEnv(s.nc), ledger.Init{
+	attach, err := s.ledger.Open(ctx, ledgerEnv(s.nc), markerrepair.Init{
 		TransactionalID: s.id, TV2: version >= 2, TakesOver: takesOver, KeepsPrepared: keep, OfLoop: s.cfg.ofLoop,
 	})
 	if err != nil {
@@ -37,11 +37,11 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	return nil
 }
 
-func ledgerEnv(nc *netclient.Client) ledger.Env {
-	return ledger.Env{
+func ledgerEnv(nc *netclient.Client) markerrepair.Env {
+	return markerrepair.Env{
 		Client:        door.Of(nc),
 		ErrLostMarker: ErrLostMarker,
-		StandIn: func(id string, timeout time.Duration, held identity, version int16) (*ledger.Handle, func()) {
+		StandIn: func(id string, timeout time.Duration, held identity, version int16) (*markerrepair.Handle, func()) {
 			s, err := New(nc, id, TransactionTimeout(timeout))
 			if err != nil {
 				return nil, nil
@@ -54,14 +54,14 @@ func ledgerEnv(nc *netclient.Client) ledger.Env {
 
 // trackWrites connects a transaction that Begin has opened to the ledger.
 func (t *transaction) trackWrites() {
-	t.ledger = ledger.Txn{Handle: &t.s.ledger, Identity: t.ident, TV2: t.tv2()}
+	t.ledger = markerrepair.Txn{Handle: &t.s.ledger, Identity: t.ident, TV2: t.tv2()}
 }
 
 // admitPartition waits until t may write to a partition, and makes t abortable if it must not.
 func (t *transaction) admitPartition(ctx context.Context, op string, key partition, retry bool) error {
-	attempt := ledger.FirstAttempt
+	attempt := markerrepair.FirstAttempt
 	if retry {
-		attempt = ledger.Retry
+		attempt = markerrepair.Retry
 	}
 	err := t.ledger.Admit(ctx, t.ctx, attempt, nil, key)
 	if err == nil {
@@ -80,7 +80,7 @@ func (t *transaction) admitPartition(ctx context.Context, op string, key partiti
 }
 
 // admit waits until the transaction may send offsets to the group.
-func (o *offsetsSender) admit(ctx context.Context, attempt ledger.Attempt, offsets ledger.Offsets) error {
+func (o *offsetsSender) admit(ctx context.Context, attempt markerrepair.Attempt, offsets markerrepair.Offsets) error {
 	return o.t.ledger.Admit(ctx, o.t.ctx, attempt, offsets, coordinator.OffsetsOf(o.group.Group))
 }
 
@@ -90,8 +90,8 @@ func (o *offsetsSender) admit(ctx context.Context, attempt ledger.Attempt, offse
 // Before TV2 this is a transaction's first request, so its failure may be the first sign of an
 // outage. The keys are therefore admitted again before a retry: once they are added, t's marker
 // would replace a lost one.
-func (t *transaction) admitAndAdd(ctx context.Context, call transport.Call, offsets ledger.Offsets, keys ...partition) transport.Result {
-	stopped := t.ledger.Admit(ctx, t.ctx, ledger.FirstAttempt, offsets, keys...) // they may have been withdrawn while they waited for the turn
+func (t *transaction) admitAndAdd(ctx context.Context, call transport.Call, offsets markerrepair.Offsets, keys ...partition) transport.Result {
+	stopped := t.ledger.Admit(ctx, t.ctx, markerrepair.FirstAttempt, offsets, keys...) // they may have been withdrawn while they waited for the turn
 	if stopped != nil {
 		return failedCheck(ctx, transport.Result{}, stopped)
 	}
@@ -111,34 +111,34 @@ func (t *transaction) admitAndAdd(ctx context.Context, call transport.Call, offs
 }
 
 // retryOfAdd returns which attempt follows a failed AddPartitionsToTxn or AddOffsetsToTxn.
-func (t *transaction) retryOfAdd() ledger.Attempt {
+func (t *transaction) retryOfAdd() markerrepair.Attempt {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	if t.registered {
-		return ledger.Retry
+		return markerrepair.Retry
 	}
-	return ledger.RetryOfOpening
+	return markerrepair.RetryOfOpening
 }
 
 // ledgerOffsets returns the offsets of the call.
-func (c *offsetsCall) ledgerOffsets() ledger.Offsets {
-	all := make(ledger.Offsets, c.size())
+func (c *offsetsCall) ledgerOffsets() markerrepair.Offsets {
+	all := make(markerrepair.Offsets, c.size())
 	for topic, parts := range c.offsets {
 		for part, o := range parts {
 			key := partition{Topic: topic, Index: part}
-			all[key] = ledger.Offset{At: o.Offset, Metadata: c.metadata[key]}
+			all[key] = markerrepair.Offset{At: o.Offset, Metadata: c.metadata[key]}
 		}
 	}
 	return all
 }
 
-var ledgerVerdicts = [...]ledger.Verdict{
-	Unknown: ledger.Unknown, Open: ledger.Open, Committed: ledger.Committed, Aborted: ledger.Aborted, Nothing: ledger.Nothing,
+var ledgerVerdicts = [...]markerrepair.Verdict{
+	Unknown: markerrepair.Unknown, Open: markerrepair.Open, Committed: markerrepair.Committed, Aborted: markerrepair.Aborted, Nothing: markerrepair.Nothing,
 }
 
 // expectMarkersLocked enters the markers of t, which has ended. s.mu is held.
 func (t *transaction) expectMarkersLocked() {
-	how := ledger.Ending{Verdict: ledgerVerdicts[t.verdict], StartMillis: t.stored.StartMillis, IsUntimed: t.isUntimedLocked()}
+	how := markerrepair.Ending{Verdict: ledgerVerdicts[t.verdict], StartMillis: t.stored.StartMillis, IsUntimed: t.isUntimedLocked()}
 	t.ledger.End(how, t.s.seqs)
 	if t.isWide { // the next one probably is too
 		t.s.startConfirmationLocked()
@@ -159,7 +159,7 @@ func (t *transaction) isUntimedLocked() bool {
 // confirmLimit bounds a confirmation.
 const confirmLimit = 2 * time.Second
 
-// confirmation is the one call of [ledger.Handle.Confirm] for a transaction's markers.
+// confirmation is the one call of [markerrepair.Handle.Confirm] for a transaction's markers.
 type confirmation struct {
 	of   identity
 	done chan struct{} // nil until it starts
@@ -206,14 +206,14 @@ func (t *transaction) suspectsMarker(key partition) bool {
 	return isSuspect
 }
 
-// repairer implements [ledger.Session], whose methods must not become part of Session's API.
+// repairer implements [markerrepair.Session], whose methods must not become part of Session's API.
 type repairer struct{ s *Session }
 
-func (r repairer) Status() ledger.Status {
+func (r repairer) Status() markerrepair.Status {
 	s := r.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return ledger.Status{
+	return markerrepair.Status{
 		Identity: s.ident, Lane: s.lane, TV2: s.txnVersion >= 2, MustInit: s.mustInit,
 		Live: s.closing.Err() == nil && s.state != StateFatalError,
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Each of these tests has a lost marker that one of the inferences in internal/ledger/doc.go could miss.
+// Each of these tests has a lost marker that one of the inferences in internal/txn/markerrepair/doc.go could miss.
 
 // misinformedProducer returns a producer whose responses to one kind of request are edited.
 func (o *outage) misinformedProducer(key kmsg.Key, edit func(kmsg.Response)) (*producer.Producer, *faultnet.Injection) {

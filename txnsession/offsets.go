@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // errOffsetsOpen rejects a commit after an interrupted SendOffsets, which may or may not have been
@@ -175,7 +175,7 @@ func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 		return failedCheck(ctx, transport.Result{}, err)
 	}
 	set := o.call.ledgerOffsets()
-	if err := o.admit(ctx, ledger.FirstAttempt, set); err != nil {
+	if err := o.admit(ctx, markerrepair.FirstAttempt, set); err != nil {
 		return failedCheck(ctx, transport.Result{}, err)
 	}
 	defer o.holdNewPartitions(ctx)()
@@ -199,7 +199,7 @@ func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 }
 
 // addGroup sends AddOffsetsToTxn, which is required before TV2.
-func (o *offsetsSender) addGroup(ctx context.Context, offsets ledger.Offsets) transport.Result {
+func (o *offsetsSender) addGroup(ctx context.Context, offsets markerrepair.Offsets) transport.Result {
 	if err := o.t.takeTurn(ctx); err != nil {
 		return transport.Result{Err: err}
 	}
@@ -266,7 +266,7 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 				stopped = err
 			}
 		} else if transport.IsDisruption(r.Err) {
-			stopped = o.admit(ctx, ledger.Retry, o.call.ledgerOffsets())
+			stopped = o.admit(ctx, markerrepair.Retry, o.call.ledgerOffsets())
 		}
 		return stopped == nil
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 )
 
 // Participant takes part in a session's transactions: a producer, a share consumer

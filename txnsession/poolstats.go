@@ -1,7 +1,7 @@
 package txnsession
 
 import (
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // PoolStats is the usage of a pool.

@@ -12,14 +12,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Under TV2, a Produce adds its own partitions to the transaction, but only one leader can do so at a time. The
 // coordinator still accepts a client's AddPartitionsToTxn, so the writer uses that for the partitions of
-// several leaders: see internal/writer/register.go.
+// several leaders: see internal/txn/writer/register.go.
 //
 // A registration never fails the transaction. Whatever it leaves out is added by its Produce, which also gets
 // the error if the topic is denied or the session fenced. A request that arrives late is harmless, because
@@ -30,7 +30,7 @@ import (
 //
 // A registered partition gets a marker even if its leader never receives a write. So these are left out:
 //
-//   - A partition whose previous marker may be lost. An abort would erase that commit: see internal/ledger.
+//   - A partition whose previous marker may be lost. An abort would erase that commit: see internal/txn/markerrepair.
 //   - A partition whose leader may be dead, or that lacks half of its replicas. An abort would wait for
 //     its marker, and the ID could not write to the healthy partitions meanwhile.
 

@@ -10,11 +10,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -50,7 +50,7 @@ type Session struct {
 
 	work sync.WaitGroup // every goroutine of the session
 
-	ledger            ledger.Handle // for the markers that Kafka may lose
+	ledger            markerrepair.Handle // for the markers that Kafka may lose
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
 

@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/shareack"
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wire"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/share/shareack"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // ErrShareAcksUnsupported is returned if the cluster does not support share

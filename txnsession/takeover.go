@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
-	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wire"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
 
 var errEpochRejected = errors.New("the coordinator rejected the producer epoch, but there is no evidence that another session has taken over; create a new session")

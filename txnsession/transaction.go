@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/shareack"
+	"github.com/ktxn/ktxn/internal/share/shareack"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 )
 
 // transaction is one transaction of a session, from Begin or Resume until its outcome is
@@ -20,7 +20,7 @@ type transaction struct {
 
 	turn chan struct{} // held by takeTurn's caller; nil under TV2
 
-	ledger ledger.Txn // zero unless Begin has opened the transaction
+	ledger markerrepair.Txn // zero unless Begin has opened the transaction
 
 	// The session's mu guards the fields below.
 

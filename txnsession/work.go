@@ -3,8 +3,8 @@ package txnsession
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/statemachine"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"github.com/ktxn/ktxn/internal/wire"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/txntest"
 )
 

@@ -4,7 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/wire"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
 
 func newAddShareAcksToTxn() kmsg.Request { return wire.NewAddShareAcksToTxnRequest() }

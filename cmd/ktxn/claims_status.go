@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ktxn/ktxn/internal/claimlog"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 // overdueClaim is the age at which an open claim is a problem. Claims are written during Commit, so

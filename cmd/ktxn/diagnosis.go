@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
 func (a *app) diagnosisCommands() []*cobra.Command {

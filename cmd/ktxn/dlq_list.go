@@ -18,8 +18,8 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
 // Limits on what a listing keeps in memory.

@@ -17,9 +17,9 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // A replay commits its position twice: as a group's offsets, which lag monitors can read, and in a

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/producer"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/hanging"
-	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/txnsession"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/txnsession"
 )
 

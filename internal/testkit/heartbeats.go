@@ -3,8 +3,8 @@ package testkit
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
-	"github.com/ktxn/ktxn/internal/wire"
 )
 
 // AnnounceHeartbeats makes nw add TxnHeartbeat (KIP-1309), which no Kafka release supports,

@@ -1,7 +1,7 @@
 // Package wait sleeps without outlasting a context, computes the pauses between retries, and limits
 // how long a Close method waits.
 //
-// It imports only the standard library, because internal/scheduler must not depend on kgo.
+// It imports only the standard library, because internal/loop/scheduler must not depend on kgo.
 package wait
 
 import (

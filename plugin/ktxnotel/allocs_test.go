@@ -8,7 +8,7 @@ import (
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/plugin/ktxnotel"
 	"github.com/ktxn/ktxn/txntest"

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/member"
+	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/plugin/ktxnprom"
 	"github.com/ktxn/ktxn/txntest"

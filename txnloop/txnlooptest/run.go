@@ -28,7 +28,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"

@@ -15,7 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/inbox"
-	"github.com/ktxn/ktxn/internal/offsetmeta"
+	"github.com/ktxn/ktxn/internal/loop/offsetmeta"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"

@@ -1,7 +1,7 @@
 // Package faulttable runs tables of tests: each request that a client sends, in each
 // situation, with each fault. The packages txnsession and shareconsumer say what they
 // expect; the faults of the network are those of faultnet, and the error codes those of
-// the retry table in internal/transport.
+// the retry table in internal/kafka/transport.
 package faulttable
 
 import (
@@ -12,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/internal/testkit/tier"
-	"github.com/ktxn/ktxn/internal/transport"
-	"github.com/ktxn/ktxn/internal/wire"
 )
 
 // Cell is one test of a table.

@@ -49,7 +49,7 @@ var longScenarios = list{
 	},
 	"txnsession":    {"TestTransactionAtEpoch32767"},
 	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
-	"internal/claimlog": {
+	"internal/share/claimlog": {
 		"TestEachRuleIsNeeded",
 		"TestHeldFloorCommitsNoRecordTwice",
 		"TestOneRecordIsCommittedOnceInEveryOrder",

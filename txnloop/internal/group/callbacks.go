@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // Callback is the type of kgo's OnPartitions callbacks.

@@ -10,13 +10,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/offsetmeta"
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/offsetmeta"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // storedOffset is what the group has committed for a partition.

@@ -3,9 +3,9 @@ package group
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // Group returns the group's name.

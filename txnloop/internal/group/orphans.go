@@ -3,14 +3,14 @@ package group
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/ledger"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 )
 
 // adoptOrphans has the markers repaired that Kafka lost for the last owner of new partitions. Its
 // offsets would stay pending forever, and its output would block readers.
 func (ms *membership) adoptOrphans(added map[string][]int32) {
-	sources.AdoptOrphans(ms.ctx, ms.cfg.Client, ledger.Orphans{
+	sources.AdoptOrphans(ms.ctx, ms.cfg.Client, markerrepair.Orphans{
 		Group: ms.cfg.Group, Offsets: added,
 		IDs: func(context.Context) (ids []string, _ error) {
 			ms.mu.Lock()

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ktxn/ktxn/internal/loopcall"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/loop/loopcall"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 type partitionKey struct {

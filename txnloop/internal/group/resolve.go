@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/member"
-	"github.com/ktxn/ktxn/internal/request"
-	"github.com/ktxn/ktxn/internal/scheduler"
-	"github.com/ktxn/ktxn/internal/sources"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/offsetmeta"
+	"github.com/ktxn/ktxn/internal/loop/offsetmeta"
 	"github.com/ktxn/ktxn/txnsession"
 )
 

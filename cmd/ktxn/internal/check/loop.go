@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
-	"github.com/ktxn/ktxn/internal/claimlog"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 func (c *checker) checkLoop(ctx context.Context) {

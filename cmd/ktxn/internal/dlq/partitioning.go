@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/query"
-	"github.com/ktxn/ktxn/internal/transport"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // PartitionOf returns the partition that Java, franz-go and ktxn choose for a key, which must not be nil.

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
 const (

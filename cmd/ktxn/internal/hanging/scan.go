@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/ktxn/ktxn/internal/request"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
 // Scope selects the transactions of a scan.

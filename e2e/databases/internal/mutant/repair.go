@@ -10,12 +10,12 @@ func wideMutant(name, test string, edits ...Edit) Mutant {
 	return m
 }
 
-// Each of these makes an inference too bold. The numbers are those of the list in internal/ledger/doc.go.
+// Each of these makes an inference too bold. The numbers are those of the list in internal/txn/markerrepair/doc.go.
 func init() {
 	const (
-		admit, check, confirm, entry = "internal/ledger/admit.go", "internal/ledger/check.go", "internal/ledger/confirm.go", "internal/ledger/entry.go"
-		groups, partitions, previous = "internal/ledger/checkgroups.go", "internal/ledger/checkpartitions.go", "internal/ledger/predecessor.go"
-		txn, watcher, whose, session = "internal/ledger/txn.go", "internal/ledger/watcher.go", "internal/ledger/whose.go", "txnsession/lostmarker.go"
+		admit, check, confirm, entry = "internal/txn/markerrepair/admit.go", "internal/txn/markerrepair/check.go", "internal/txn/markerrepair/confirm.go", "internal/txn/markerrepair/entry.go"
+		groups, partitions, previous = "internal/txn/markerrepair/checkgroups.go", "internal/txn/markerrepair/checkpartitions.go", "internal/txn/markerrepair/predecessor.go"
+		txn, watcher, whose, session = "internal/txn/markerrepair/txn.go", "internal/txn/markerrepair/watcher.go", "internal/txn/markerrepair/whose.go", "txnsession/lostmarker.go"
 
 		lateWriteTest = "TestLateWriteDoesNotHideALostAbort"
 		idleTest      = "TestIdleSessionRepairsLostMarkers"
@@ -40,7 +40,7 @@ func init() {
 		repairMutant("4-closed-counts-as-complete", "TestTransactionThatCloseLeftOpenIsWatchedUntilItTimesOut", Edit{session, "s.state == StateClosed", "false"}),
 		repairMutant("4-own-entries-precede-initialize", "TestWriteWaitsForAMarkerThatIsNotWrittenYet", Edit{check, "!e.inherited || hasBeenWritten", "hasBeenWritten && false"}),
 		repairMutant("5-leaderless-topic-is-deleted", idleTest, Edit{partitions, "case !exists &&", "case p.Leader < 0, !exists &&"}),
-		repairMutant("6-two-bumps-are-a-failover", idleTest, Edit{"internal/coordinator/partition.go", "now > then+1", "now > then+2"}),
+		repairMutant("6-two-bumps-are-a-failover", idleTest, Edit{"internal/kafka/coordinator/partition.go", "now > then+1", "now > then+2"}),
 		repairMutant("7-last-record-counts", lateWriteTest, Edit{txn, "has && !touch.record.precedes(offset)", "has"}),
 		repairMutant("7-any-batch-is-the-first", "TestLateWriteIsNotTakenForTheFirstOfAParticipant", Edit{entry, "r.batches <= 1 &&", ""}),
 		repairMutant("7-recent-record-outweighs-stable-offset", "TestLostMarkerOfARecentTransactionIsFound", Edit{partitions, "	case e.record.begins(s.stable):\n		return false\n", ""}),
@@ -59,15 +59,15 @@ func init() {
 		repairMutant("13-open-transaction-is-forgotten", "TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut", Edit{previous, "l.endOpenLocked(st, nil)", ""}),
 		repairMutant("13-one-partition-covers-the-topic", "TestSuccessorChecksEachPartitionThatItAdds",
 			Edit{previous, "l.markVisitedLocked(key)", "l.markVisitedLocked(wholeTopic(key.Topic))"}),
-		repairMutant("14-leaderless-partition-is-a-failover", "TestPartitionWithoutALeaderCountsAsAnOutage", Edit{"internal/transport/topicload.go", "t.hasLostLeader(before)", "t.hasLostLeader(before) && false"}),
+		repairMutant("14-leaderless-partition-is-a-failover", "TestPartitionWithoutALeaderCountsAsAnOutage", Edit{"internal/kafka/transport/topicload.go", "t.hasLostLeader(before)", "t.hasLostLeader(before) && false"}),
 		repairMutant("14-possible-loss-is-unlikely", "TestPartitionWithoutALeaderCountsAsAnOutage", Edit{admit, "return l.w.tc.OutageSince(e.disruptions)", "return false"}),
 		repairMutant("14-listed-commit-is-written", "TestSuccessorDoesNotAbortACommitThatWasInProgressAtTheTakeover",
 			Edit{admit, "return true // the coordinator has listed", "return e.verdict == Aborted // the coordinator has listed"}),
-		repairMutant("15-repeated-marker-is-written", "TestRepeatedMarkerThatIsLostTooIsRepeatedAgain", Edit{"internal/ledger/repair.go", "l.putLocked(key, e)", "delete(l.markers, key)"}),
-		repairMutant("16-any-commit-is-a-repair", deadTest, Edit{"internal/ledger/orphans.go", "int64(st.TimeoutMillis) == timeout.Milliseconds() &&", ""}),
-		repairMutant("16-open-transaction-is-brief", deadTest, Edit{"internal/ledger/requests.go", "stable[p] >= ends[p]", "stable[p] >= ends[p]-10"}),
+		repairMutant("15-repeated-marker-is-written", "TestRepeatedMarkerThatIsLostTooIsRepeatedAgain", Edit{"internal/txn/markerrepair/repair.go", "l.putLocked(key, e)", "delete(l.markers, key)"}),
+		repairMutant("16-any-commit-is-a-repair", deadTest, Edit{"internal/txn/markerrepair/orphans.go", "int64(st.TimeoutMillis) == timeout.Milliseconds() &&", ""}),
+		repairMutant("16-open-transaction-is-brief", deadTest, Edit{"internal/txn/markerrepair/requests.go", "stable[p] >= ends[p]", "stable[p] >= ends[p]-10"}),
 		repairMutant("17-dead-broker-ignores-the-check", "TestCheckOutlastsADeadBroker", Edit{check, " && c.responds(ctx, f.node)", ""}),
-		repairMutant("17-unknown-release-is-unaffected", "TestRepairRunsUntilEveryBrokerHasResponded", Edit{"internal/transport/affected.go", "return unknown || rs", "return unknown && false || rs"}),
+		repairMutant("17-unknown-release-is-unaffected", "TestRepairRunsUntilEveryBrokerHasResponded", Edit{"internal/kafka/transport/affected.go", "return unknown || rs", "return unknown && false || rs"}),
 		wideMutant("18-failed-poll-confirms", "TestFailedPollConfirmsNoMarker", Edit{confirm, "if !isComplete {", "if !isComplete && false {"}),
 		wideMutant("18-leader-is-enough", wideTest, Edit{confirm, "!coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch)", "coordinator.MayHaveLostLeader(-1, 0)"}),
 		wideMutant("18-leader-epoch-is-enough", wideTest, Edit{confirm, "case p.Leader >= 0 && ", "case "}),

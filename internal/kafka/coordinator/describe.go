@@ -1,0 +1,62 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Description is the coordinator's state for a transactional ID.
+type Description kmsg.DescribeTransactionsResponseTransactionState
+
+// Identity returns the ID's current identity.
+func (d Description) Identity() Identity { return Identity{d.ProducerID, d.ProducerEpoch} }
+
+// Lists reports whether a partition is part of the transaction in progress.
+func (d Description) Lists(topic string, partition int32) bool {
+	for _, t := range d.Topics {
+		if t.Topic == topic && slices.Contains(t.Partitions, partition) {
+			return true
+		}
+	}
+	return false
+}
+
+// Describe queries the coordinator for the state of a transactional ID. The response may be stale.
+func Describe(ctx context.Context, lane *transport.Lane, id string) (Description, error) {
+	return ReadDescribed(lane.Do(ctx, query.DescribeTransactionCall(transport.TxnCoordinator(id), id)), id)
+}
+
+// DescribeConfirmed first confirms the coordinator with other brokers, so the response is at
+// least as recent as the call. Otherwise a coordinator that was frozen, replaced and
+// resumed could describe the previous transaction.
+func DescribeConfirmed(ctx context.Context, tc *transport.Client, id string) (Description, error) {
+	return ReadDescribed(tc.Lookup().Do(ctx, query.DescribeTransactionCall(transport.ConfirmedTxnCoordinator(id), id)), id)
+}
+
+// ReadDescribed returns the state of id from the result of a [query.DescribeTransactionCall].
+func ReadDescribed(res transport.Result, id string) (Description, error) {
+	if res.Err != nil {
+		return Description{}, res.Err
+	}
+	for _, t := range res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+		if t.TransactionalID == id {
+			return Description(t), nil
+		}
+	}
+	return Description{}, errNoState
+}
+
+var errNoState = errors.New("the coordinator's response does not include the transactional ID")
+
+// IsKafkaErr reports whether err comes from a broker's response, as opposed to the lack of one.
+func IsKafkaErr(err error) bool {
+	var ke *kerr.Error
+	return errors.As(err, &ke) || errors.Is(err, errNoState)
+}

@@ -1,0 +1,43 @@
+package looptxn
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// Committer is the member.Committer for Kafka transactions.
+type Committer[R comparable] struct {
+	*Transactions
+
+	// Acknowledge adds the offsets or acknowledgements of a commit to the session's transaction.
+	Acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error
+}
+
+var (
+	_ member.Committer[*kgo.Record]  = Committer[*kgo.Record]{}
+	_ member.Overlapper[*kgo.Record] = Committer[*kgo.Record]{}
+)
+
+// Reject writes the dead letters. Commit acknowledges their records.
+func (c Committer[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record) error {
+	return c.ProduceDeadLetters(ctx, letters)
+}
+
+// Commit adds the progress to the transaction, unless StartOffsets has, and commits it.
+func (c Committer[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
+	var err error
+	if c.offsets != nil {
+		err = c.awaitOffsets()
+	} else {
+		err = c.Acknowledge(ctx, c.Session(), progress)
+	}
+	if err != nil {
+		return scheduler.Aborted, err
+	}
+	return c.End(ctx)
+}

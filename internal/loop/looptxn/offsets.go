@@ -1,0 +1,52 @@
+package looptxn
+
+import (
+	"context"
+	"errors"
+
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/txn/writer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// earlyOffsets is a call of Acknowledge that runs while the output is being written.
+type earlyOffsets struct {
+	cancel context.CancelFunc
+	result chan error
+}
+
+// StartOffsets sends the offsets in the background if the output goes to several leaders. With one leader, the
+// coordinator would serve them before or after the write, so they could only delay it, and writing ahead with it.
+func (c Committer[R]) StartOffsets(ctx context.Context, progress scheduler.Commit[R]) {
+	session := c.Session()
+	if w, err := writer.For(session, nil); err != nil || !w.SpansLeaders() {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	result := make(chan error, 1)
+	c.offsets = &earlyOffsets{cancel, result}
+	go func() {
+		defer cancel()
+		result <- c.Acknowledge(ctx, session, progress)
+	}()
+}
+
+func (t *Transactions) awaitOffsets() error {
+	err := <-t.offsets.result
+	t.offsets = nil
+	return err
+}
+
+// stopOffsets keeps the offsets of an aborted transaction from being added to the session's next one.
+func (t *Transactions) stopOffsets() {
+	if t.offsets != nil {
+		t.offsets.cancel()
+		_ = t.awaitOffsets() // the transaction has failed already
+	}
+}
+
+// hasFailedInOffsets reports whether the offsets, rather than the output, have failed the transaction.
+func (t *Transactions) hasFailedInOffsets() bool {
+	e, ok := errors.AsType[*txnsession.Error](t.Session().Err())
+	return ok && e.Op == "send offsets" && t.offsets != nil
+}

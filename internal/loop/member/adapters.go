@@ -1,0 +1,164 @@
+package member
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+)
+
+// Source is a group that delivers records of type R. It is also either a [PartitionSource] or a
+// [LockSource].
+type Source[R comparable] interface {
+	ObservedSource
+
+	// Run does the source's background work, and reports what happens with post. When ctx is done,
+	// it leaves the group and returns.
+	Run(ctx context.Context, post func(scheduler.Event))
+	// Poll waits for records until ctx is done, which is not an error.
+	Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[R], error)
+	// AsRead returns records as they were fetched, whatever the application has done to them.
+	AsRead(recs []R) []*kgo.Record
+	// IsPermanent reports whether err is specific to this kind of group, and no retry can succeed.
+	IsPermanent(err error) bool
+	// Health must not block.
+	Health() Health
+}
+
+// Health is the state of a source.
+type Health struct {
+	Joined bool
+	// Err is why some records cannot be fetched.
+	Err error
+	// Ends has the end offset of each assigned partition, or -1. The Epoch of a key is 0.
+	Ends map[scheduler.PartitionID]int64
+}
+
+// PartitionSource is a consumer group. Its methods do not block.
+type PartitionSource interface {
+	PauseFetch(scheduler.PartitionID)
+	ResumeFetch(scheduler.PartitionID)
+	Rewind(to scheduler.Offset, serial int)
+	Leave()
+	Join()
+}
+
+// LockSource is a share group.
+type LockSource[R comparable] interface {
+	// LockOf returns the state of a record's lock and, if it is held, for how much longer. It does
+	// not block.
+	LockOf(R) (scheduler.Lock, time.Duration)
+	// Release releases records, which increments their delivery count. It keeps and returns those
+	// that the group would not deliver again.
+	Release(ctx context.Context, recs []scheduler.Rejection[R]) (last []scheduler.Rejection[R])
+	// Finished reads the claim log, if there is one, and returns the records that no transaction can
+	// commit any longer: those that one has committed, and those of which the log no longer tells.
+	Finished(ctx context.Context, recs []R) (committed, forgotten []R)
+	// Drop releases records in their last delivery.
+	Drop(ctx context.Context, recs []R)
+	// Heads returns each partition's first record that is locked and not acknowledged, even if Poll has
+	// yet to return it. The records are only for AsRead. It does not block.
+	Heads() map[scheduler.PartitionID]scheduler.Head[R]
+	// Peek returns an unlocked record that the group cannot deliver before behind is finished.
+	Peek(ctx context.Context, behind R) scheduler.Peeked[R]
+}
+
+// Committer writes output, and makes it final together with the input. Only Produce is called
+// concurrently.
+type Committer[R comparable] interface {
+	// Begin begins a transaction unless one is open. It fails if the open one has failed.
+	Begin(ctx context.Context) error
+	Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error))
+	// Reject writes letters, which are the dead letters of recs or nil.
+	Reject(ctx context.Context, recs []R, letters []*kgo.Record) error
+	// Flush waits until the output is written. If some is not, the error is an [*OutputError] or a
+	// [*DeadLetterError].
+	Flush(ctx context.Context) error
+	// Commit follows a successful Flush.
+	Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error)
+	Abort(ctx context.Context) error
+}
+
+// Application calls user code and decides what its errors mean.
+type Application[R comparable] interface {
+	// NewInvocation prepares a call. It runs in the call's goroutine.
+	NewInvocation(Call[R]) Invocation[R]
+	// Panicked returns the error for a panic. The value is nil after runtime.Goexit.
+	Panicked(value any, stack []byte) error
+	// BeforeCommit returns a result if the calls must not be committed.
+	BeforeCommit(ctx context.Context, calls []*scheduler.Call[R]) *scheduler.Result[R]
+	// OutputFailed returns a result if err, which is an [*OutputError], is the fault of the records.
+	OutputFailed(records int, err error) *scheduler.Result[R]
+	// Committed is called after each transaction that has moved the group forward.
+	Committed(Commit)
+	// Failed is called for each failure, from any goroutine.
+	Failed(scheduler.Failure)
+	// Error returns what Run returns for a failure that ends it.
+	Error(op string, err error) error
+}
+
+// Call is one call of the application.
+type Call[R comparable] struct {
+	*scheduler.Call[R]
+
+	// Records lacks those of the scheduler's call that were replayed for another group.
+	Records []R
+	// Ctx is done when the call is undone or has timed out, or when StopTimeout has passed.
+	Ctx context.Context
+	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
+	// not use the Committer. It may be called only once.
+	Join func() error
+	// Produced counts the output. The call adds what it gives to the Committer itself.
+	Produced *atomic.Int64
+	// RequestRoom returns a channel that is closed once a concurrent call may hold that many more bytes of
+	// output. It must not be called again before that. If there will be no room, Ctx is canceled.
+	RequestRoom func(bytes int64) <-chan struct{}
+}
+
+// Invocation is the application's side of a [Call].
+type Invocation[R comparable] interface {
+	// Run calls user code.
+	Run() error
+	// Finish is called with the error of Run or of its panic. It returns the output that has not
+	// been written.
+	Finish(err error) (scheduler.Result[R], []Output)
+}
+
+// Output is a record to produce.
+type Output struct {
+	Record  *kgo.Record
+	Promise func(*kgo.Record, error)
+
+	isDropped bool
+}
+
+// DropFrom takes back the output from index i on. Records with a promise stay in the result, because
+// only the committing goroutine may call it.
+func DropFrom(output []Output, i int) []Output {
+	for ; i < len(output); i++ {
+		output[i].isDropped = true
+	}
+	return slices.DeleteFunc(output, func(o Output) bool { return o.isDropped && o.Promise == nil })
+}
+
+// Discard tells the promises that their records will not be written.
+func Discard(output []Output) {
+	for _, o := range output {
+		if o.Promise != nil {
+			o.Promise(o.Record, kgo.ErrAborting)
+		}
+	}
+}
+
+// Commit describes a committed transaction.
+type Commit struct {
+	Accepted, Rejected int
+	// Began is when its first call began.
+	Began time.Time
+	// Took is how long it took to write and commit it.
+	Took time.Duration
+}

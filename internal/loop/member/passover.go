@@ -1,0 +1,61 @@
+package member
+
+import (
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+)
+
+// passOver is a call with records that were replayed for another group. The application gets only the rest,
+// but all of them are committed.
+type passOver[R comparable] struct {
+	call *scheduler.Call[R]
+	own  []R
+	app  Invocation[R] // nil if own is empty
+}
+
+func (m *Member[R]) newInvocation(call Call[R]) Invocation[R] {
+	isForOther := m.cfg.Scheduler.IsForOther
+	if isForOther == nil || !slices.ContainsFunc(call.Records, isForOther) {
+		return m.cfg.Application.NewInvocation(call)
+	}
+	call.Records = slices.DeleteFunc(slices.Clone(call.Records), isForOther)
+	p := &passOver[R]{call: call.Call, own: call.Records}
+	if len(p.own) > 0 {
+		p.app = m.cfg.Application.NewInvocation(call)
+	}
+	return p
+}
+
+func (p *passOver[R]) Run() error {
+	if p.app == nil {
+		return nil
+	}
+	return p.app.Run()
+}
+
+func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
+	passed := scheduler.Mark{Skipped: true}
+	if p.app == nil {
+		return scheduler.Result[R]{Mark: passed, CommitBy: p.call.Began}, nil
+	}
+	res, output := p.app.Finish(err)
+	if res.Undo {
+		return res, output
+	}
+	if res.Marks == nil {
+		res.Marks = make(map[R]scheduler.Mark)
+	}
+	own := p.own
+	for _, r := range p.call.Records {
+		if len(own) == 0 || own[0] != r {
+			res.Marks[r] = passed
+			continue
+		}
+		own = own[1:]
+		if v := res.MarkOf(r).Verdict; v == scheduler.Retry || v == scheduler.Requeue {
+			passed = scheduler.Mark{Verdict: scheduler.Requeue} // a later offset must not be committed before this one
+		}
+	}
+	return res, output
+}

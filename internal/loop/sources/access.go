@@ -1,0 +1,69 @@
+package sources
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Require returns an error if [query.Forbidden] returns all of the topics.
+func Require(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, topics ...string) error {
+	forbidden, err := query.Forbidden(ctx, tc, op, topics...)
+	if err != nil || slices.ContainsFunc(topics, func(t string) bool { return !slices.Contains(forbidden, t) }) {
+		return err
+	}
+	return deniedEach(kerr.TopicAuthorizationFailed, op, forbidden)
+}
+
+func deniedEach(err error, op kmsg.ACLOperation, topics []string) error {
+	errs := make([]error, len(topics))
+	for i, topic := range topics {
+		errs[i] = transport.DeniedTopic(err, op, topic)
+	}
+	return errors.Join(errs...)
+}
+
+// NameReadACL names the missing ACL if a group has rejected a member that reads topics. The
+// coordinator does not say which topic is forbidden, so that takes a request.
+func NameReadACL(ctx context.Context, tc *transport.Client, err error, group string, topics []string) error {
+	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return transport.DeniedGroup(err, kmsg.ACLOperationRead, group)
+	}
+	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	defer cancel()
+	named := transport.DeniedTopic(err, kmsg.ACLOperationRead, topics...)
+	if named == err { //nolint:errorlint // identity comparison: it had a name
+		return err
+	}
+	if forbidden, _ := query.Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
+		return deniedEach(err, kmsg.ACLOperationRead, forbidden)
+	}
+	return named
+}
+
+// NameIDsACL rewords an authorization error for one of a loop's transactional IDs, because an ACL on
+// that ID alone would not help. base is what they all begin with, without the slash.
+func NameIDsACL(err error, base string) error {
+	if !errors.Is(err, kerr.TransactionalIDAuthorizationFailed) {
+		return err
+	}
+	return &idsError{base + "/", err}
+}
+
+type idsError struct {
+	prefix string
+	err    error
+}
+
+func (e *idsError) Error() string {
+	return fmt.Sprintf("missing WRITE ACL on the transactional IDs with the prefix %q: %v", e.prefix, kerr.TransactionalIDAuthorizationFailed)
+}
+
+func (e *idsError) Unwrap() error { return e.err }

@@ -1,0 +1,44 @@
+package claimlog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/logtopic"
+)
+
+// check returns an ErrConfig if the topic may lose claims.
+func (l *Log) check(ctx context.Context) error {
+	err := logtopic.Check(ctx, l.tc, l.topic, checkConfigs)
+	switch defect, ok := errors.AsType[*logtopic.DefectError](err); {
+	case errors.Is(err, logtopic.ErrConfigsHidden):
+		l.tc.Logger().Log(kgo.LogLevelWarn, "cannot verify the claim log's configuration: missing DESCRIBE_CONFIGS ACL on the topic", "topic", l.topic, "err", err)
+	case ok && defect.Partitions > 0:
+		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: call CreateClaimLog with another name", ErrConfig, l.topic, defect.Partitions)
+	case ok:
+		return fmt.Errorf("%w: %w", ErrConfig, err)
+	case err != nil:
+		return l.explain("checking", err)
+	}
+	return nil
+}
+
+// checkConfigs returns an error for the first topic config that could lose claims. Configs that
+// the broker does not report have their defaults.
+func checkConfigs(configs map[string]string) error {
+	for _, want := range []struct{ name, value, why string }{
+		{"cleanup.policy", "delete", "compaction deletes claims"},
+		{"retention.ms", "-1", "claims must not expire: only those covered by a checkpoint may be deleted"},
+		{"retention.bytes", "-1", "claims must not expire: only those covered by a checkpoint may be deleted"},
+		{"unclean.leader.election.enable", "false", "an unclean election loses claims"},
+	} {
+		if have, ok := configs[want.name]; ok && !strings.EqualFold(have, want.value) {
+			return fmt.Errorf("set %s to %s; it is %s, and %s", want.name, want.value, have, want.why)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,165 @@
+package claimlog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Inspect reads a claim log, and a group's state in it unless group is empty. It writes nothing.
+func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*Status, error) {
+	l := New(tc, topic, group)
+	l.close() // a closed log can be read, but never trims the topic
+	exists, err := query.TopicExists(ctx, tc, topic)
+	if err != nil {
+		return nil, l.explain("checking", err)
+	}
+	status := &Status{Exists: exists}
+	if !exists {
+		return status, nil
+	}
+	if err := l.check(ctx); isDefect(err) {
+		status.Misconfigured = err
+	} else if err != nil {
+		return nil, err
+	}
+	_, err = query.ConfigValues(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic)
+	status.ConfigsHidden = errors.Is(err, kerr.TopicAuthorizationFailed)
+
+	seen := &contents{group: group, open: make(map[int64]OpenClaim)}
+	if err := l.readAll(ctx, seen); isDefect(err) {
+		status.Unreadable = err
+		return status, nil
+	} else if err != nil {
+		return nil, err
+	}
+	status.Start, status.End, status.Records, status.Bytes = l.view.start, l.view.Next(), seen.records, seen.bytes
+	for _, claim := range slices.SortedFunc(maps.Values(seen.open), func(a, b OpenClaim) int { return cmp.Compare(a.Offset, b.Offset) }) {
+		if ids, _ := tc.TransactionalIDs(ctx, claim.ProducerID); len(ids) == 1 { // best effort
+			claim.TransactionalID = ids[0]
+		}
+		status.Open = append(status.Open, claim)
+	}
+	status.Groups = slices.DeleteFunc(slices.Sorted(maps.Keys(l.view.done)), func(name string) bool { return strings.HasPrefix(name, verifiedName("")) })
+	if slices.Contains(status.Groups, group) {
+		if status.Group, err = l.inspectGroup(ctx, seen); err != nil {
+			return nil, err
+		}
+	}
+	return status, nil
+}
+
+// isDefect reports whether err describes the log rather than this user's access to it.
+func isDefect(err error) bool {
+	return errors.Is(err, ErrLost) || errors.Is(err, ErrConfig) && !errors.Is(err, kerr.TopicAuthorizationFailed)
+}
+
+// contents summarizes the entries that a view has read.
+type contents struct {
+	group          string
+	view           *View
+	records, bytes int64
+	open           map[int64]OpenClaim // by producer ID
+	checkpoint     *Entry
+}
+
+func (c *contents) add(v *View, r *kgo.Record, rec Record) {
+	if c.view != v { // the log was trimmed, and is being read again from its new start
+		*c = contents{group: c.group, view: v, open: make(map[int64]OpenClaim)}
+	}
+	if r.Attrs.IsControl() {
+		delete(c.open, r.ProducerID)
+		return
+	}
+	c.records++
+	c.bytes += int64(len(r.Value))
+	entry := Entry{Offset: r.Offset, Time: r.Timestamp}
+	if _, ok := rec.Checkpoint[c.group]; ok {
+		c.checkpoint = &entry
+	}
+	if claims := v.open[r.ProducerID]; len(claims) == 1 && claims[0].offset == r.Offset {
+		c.open[r.ProducerID] = OpenClaim{Entry: entry, Group: rec.Claim.Group, ProducerID: r.ProducerID}
+	}
+}
+
+// readAll is like Open, but accepts any topic settings.
+func (l *Log) readAll(ctx context.Context, into *contents) error {
+	t, err := l.existing(ctx)
+	if err != nil {
+		return err
+	}
+	l.id, l.observe = t.ID, into.add
+	if err := l.begin(ctx); err != nil {
+		return err
+	}
+	return l.ReadToEnd(ctx)
+}
+
+func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, error) {
+	res := l.tc.Lookup().Do(ctx, query.MetadataCall()) // the log has only topic IDs
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	names := make(map[[16]byte]string)
+	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
+		names[t.TopicID] = transport.Text(t.Topic)
+	}
+	starts, err := l.starts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g := &GroupStatus{Generation: l.view.Generation(l.group), Checkpoint: seen.checkpoint}
+	partitions := maps.Clone(l.view.done[l.group].Partitions)
+	for p := range starts {
+		if _, ok := partitions[p]; !ok {
+			partitions[p] = DoneOffsets{}
+		}
+	}
+	reached := l.view.reached(l.group)
+	var topics []string
+	for p, done := range partitions {
+		row := PartitionStatus{Topic: names[p.TopicID], TopicID: p.TopicID, Partition: p.Index, DoneBelow: done.Floor, LastDone: -1, Verified: -1, Start: -1, Lag: -1}
+		if len(done.Above) > 0 && done.Above[0].First == done.Floor {
+			row.DoneBelow = done.Above[0].Last + 1
+		}
+		if had, ok := reached[p]; ok {
+			row.LastDone = had.lastDone
+		}
+		if verified, ok := l.view.Verified(l.group, p); ok {
+			row.Verified = verified
+		}
+		if at, ok := starts[p]; ok && at.StartOffset >= 0 {
+			row.Start, row.Lag = at.StartOffset, at.Lag
+		}
+		if row.Topic != "" && !slices.Contains(topics, row.Topic) {
+			topics = append(topics, row.Topic)
+		}
+		g.Partitions = append(g.Partitions, row)
+	}
+	slices.SortFunc(g.Partitions, func(a, b PartitionStatus) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
+	})
+	if len(topics) == 0 {
+		return g, nil
+	}
+	slices.Sort(topics)
+	switch err := l.compareProgress(ctx, topics); {
+	case errors.Is(err, errReset):
+		g.Rewound = err
+	case errors.Is(err, errNoStart), errors.Is(err, errUnavailable):
+		g.NoStart = err
+	case err != nil:
+		return nil, err
+	}
+	return g, nil
+}

@@ -1,0 +1,203 @@
+package claimlog
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// growth tracks how much the log has grown since the last checkpoint by any member.
+type growth struct {
+	since      time.Time // of the last checkpoint, or of the first claim
+	claims     int
+	bytes      int
+	checkpoint int // size of the last one
+	trimming   bool
+}
+
+const (
+	// claimOverhead is the disk space that a claim uses beyond its value: the batch header and the
+	// marker.
+	claimOverhead = 140
+	// minGrowth and maxAge determine when a checkpoint is due. That bounds how much a new reader
+	// must read. A reset of the group's offsets is detected if it rewinds past the last checkpoint.
+	minGrowth = 64 << 10
+	maxAge    = 10 * time.Second
+	// checkpointShare keeps checkpoints, which grow with the number of partitions, a small part
+	// of what is written.
+	checkpointShare = 16
+	trimTimeout     = 10 * time.Second
+	warnEvery       = 10 * time.Minute
+	// deleteDelay is how long other members have to read the entries that a checkpoint covers. It
+	// spans many fetchWaits, since their Fetches may queue on one connection.
+	deleteDelay = 3 * time.Second
+)
+
+func (g *growth) add(r Record, size int) {
+	if r.Checkpoint != nil && !r.onlyVerifies() {
+		*g = growth{checkpoint: size, since: time.Now(), trimming: g.trimming}
+		return
+	}
+	if g.since.IsZero() {
+		g.since = time.Now()
+	}
+	g.claims++
+	g.bytes += size + claimOverhead
+}
+
+// trimIfDue trims the log in the background if a checkpoint is due. The thresholds are jittered,
+// since only one member needs to trim. mu is held.
+func (l *Log) trimIfDue() {
+	g := &l.growth
+	due := g.claims > 0 && time.Since(g.since) > time.Duration(l.spread*float64(maxAge)) ||
+		float64(g.bytes) > l.spread*float64(max(minGrowth, checkpointShare*g.checkpoint))
+	if !due || g.trimming || l.closing.Err() != nil {
+		return
+	}
+	g.trimming = true
+	l.trimming.Go(func() {
+		ctx, cancel := context.WithTimeout(l.closing, trimTimeout+deleteDelay)
+		defer cancel()
+		err := l.Trim(ctx)
+		if err != nil && l.closing.Err() == nil && time.Since(l.warnedLongAt) > warnEvery {
+			l.warnedLongAt = time.Now()
+			l.tc.Logger().Log(kgo.LogLevelWarn, "unable to trim the claim log; it will keep growing, and new members must read all of it", "topic", l.topic, "group", l.group, "err", err)
+		}
+		l.mu.Lock()
+		l.growth.trimming = false
+		if err != nil {
+			l.growth.since, l.growth.bytes = time.Now(), 0 // retry later
+		}
+		l.mu.Unlock()
+	})
+}
+
+// Trim writes a checkpoint and, after deleteDelay, deletes the entries that it covers. Without the
+// delay, a member that is only one Fetch behind could lose records:
+//
+//  1. Member A retries records that the group has archived, and holds its floor below them.
+//  2. Member B commits, writes a checkpoint whose floor passes those records, and deletes its own
+//     commit marker before A's next Fetch arrives.
+//  3. A has missed an entry, so its new view must accept the floor. The records are [Forgotten].
+func (l *Log) Trim(ctx context.Context) error {
+	covers, err := l.writeCheckpoint(ctx)
+	if err != nil {
+		return err
+	}
+	if !wait.Sleep(ctx, deleteDelay) {
+		return context.Cause(ctx)
+	}
+	return l.deleteBelow(ctx, covers)
+}
+
+// writeCheckpoint writes a checkpoint and returns the offset below which it covers the log.
+func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
+	if err := l.learnProgress(ctx); err != nil {
+		return 0, err
+	}
+	var covers int64
+	var value []byte
+	err := l.readUntil(ctx, func() bool {
+		if l.view.IsNew() { // its checkpoint could hide a gap
+			return false
+		}
+		var done map[string]Done
+		done, covers = l.view.Checkpoint()
+		value = Record{Checkpoint: done, Covers: covers}.Encode()
+		return true
+	})
+	if err != nil {
+		return 0, err
+	}
+	return covers, l.write(ctx, value)
+}
+
+// write appends a record outside of any transaction.
+func (l *Log) write(ctx context.Context, value []byte) error {
+	l.mu.Lock()
+	if l.writer == nil {
+		// Duplicate checkpoints are harmless. With client metrics, Close would wait a second for a broker
+		// that is unreachable, and so outlast the consumer's.
+		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()),
+			kgo.DisableIdempotentWrite(), kgo.DisableClientMetrics(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
+		if err != nil {
+			l.mu.Unlock()
+			return err
+		}
+		l.writer = w
+	}
+	w := l.writer
+	l.mu.Unlock()
+	// Not ProduceSync, which ignores ctx while a request is in flight.
+	written := make(chan error, 1)
+	w.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { written <- err })
+	var err error
+	select {
+	case err = <-written:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		return l.explain("writing", err)
+	}
+	return nil
+}
+
+// deleteBelow deletes the entries below an offset.
+func (l *Log) deleteBelow(ctx context.Context, offset int64) error {
+	return l.atLeader(ctx, "trimming", func(leader int32) (bool, error) {
+		res := l.tc.Lookup().Do(ctx, transport.Call{
+			Target: transport.Node(leader),
+			New: func() kmsg.Request {
+				req := kmsg.NewPtrDeleteRecordsRequest()
+				req.TimeoutMillis = int32(trimTimeout / time.Millisecond)
+				rt := kmsg.NewDeleteRecordsRequestTopic()
+				rt.Topic = l.topic
+				rt.Partitions = append(rt.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Offset: offset})
+				req.Topics = append(req.Topics, rt)
+				return req
+			},
+			Code: func(r kmsg.Response) (int16, string) {
+				for _, t := range r.(*kmsg.DeleteRecordsResponse).Topics {
+					for _, p := range t.Partitions {
+						return p.ErrorCode, ""
+					}
+				}
+				return kerr.UnknownServerError.Code, ""
+			},
+			StopIf: func(transport.Result) bool { return true }, // the leader may have changed
+		})
+		if errors.Is(res.Err, kerr.OffsetOutOfRange) { // another member has deleted more
+			return false, nil
+		}
+		return res.Class.Retries(), res.Err
+	})
+}
+
+// Close stops background work. If the member has claimed anything, Close first checkpoints the
+// group's progress, so that a later reset of its offsets can be detected.
+func (l *Log) Close(ctx context.Context, claimed bool) error {
+	var err error
+	if claimed {
+		_, err = l.writeCheckpoint(ctx)
+	}
+	l.mu.Lock()
+	l.close() // under the lock, so that trimIfDue starts nothing after the Wait
+	l.mu.Unlock()
+	l.trimming.Wait()
+	l.mu.Lock()
+	w := l.writer
+	l.writer = nil
+	l.mu.Unlock()
+	if w != nil {
+		w.Close()
+	}
+	return err
+}

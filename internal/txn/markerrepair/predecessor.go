@@ -1,0 +1,208 @@
+package markerrepair
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+)
+
+// maxVisited limits the topics and groups in which a ledger looks for its predecessor's markers, for an ID that
+// writes to ever new ones.
+const maxVisited = 4096
+
+// predecessor is the last transaction of an ID's previous owner.
+type predecessor struct {
+	ended
+	now    identity           // the coordinator's, when it was described
+	listed map[partition]bool // empty unless it was still in progress
+	at     time.Time
+	isOwn  bool // the epoch shows no owner since this netclient's
+
+	dropped []string // topics for visitDropped; guarded by the ledger's mu
+}
+
+// contradicts reports whether p, which may be nil, is another client's transaction that has followed txn with the
+// other outcome, in unknown partitions.
+func (p *predecessor) contradicts(txn ended) bool {
+	if p == nil || p.isOwn || len(p.listed) > 0 {
+		return false
+	}
+	isLater := p.ident.ID == txn.ident.ID && p.ident.Epoch > txn.ident.Epoch
+	return isLater && p.verdict != Unknown && p.verdict != txn.verdict
+}
+
+// inherit records what the coordinator says about the ID before a takeover erases it.
+func (l *ledger) inherit(st txnState, tv2 bool) {
+	now := st.Identity()
+	l.observe(st)
+	known, held := l.known()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
+	isUnchanged := now == known && st.State != "Ongoing" || tv2 && hasOnlyEnded
+	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
+		l.endOpenLocked(st, nil)
+		return
+	}
+	p := &predecessor{
+		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
+		now:   now, at: time.Now(), isOwn: held && now == known || hasOnlyEnded && l.mayTimeOut,
+	}
+	if tv2 && p.verdict != Unknown {
+		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
+	}
+	l.previous, l.visited, l.held = p, nil, coordinator.NoIdentity
+	p.listed = make(map[partition]bool)
+	for _, topic := range st.Topics {
+		for _, part := range topic.Partitions {
+			p.listed[partition{Topic: topic.Topic, Index: part}] = true
+		}
+	}
+	l.endOpenLocked(st, p)
+	for key := range p.listed {
+		if key.Topic != coordinator.OffsetsTopic {
+			l.expectInheritedLocked(key, nil)
+		}
+	}
+	l.watchLocked()
+}
+
+// endOpenLocked enters the markers of the transaction that a session of this netclient believes open, if st describes
+// it. That session is about to be replaced, so it will not enter them itself. p is the predecessor for st, if any.
+func (l *ledger) endOpenLocked(st txnState, p *predecessor) {
+	open := l.open
+	l.open = openTxn{}
+	txn := ended{ident: open.ident, verdict: verdictOf(st), tv2: open.tv2, start: max(st.StartTimestamp, 0), isUntimed: true}
+	for key, touch := range open.touches {
+		l.setTouchedLocked(key, false)
+		if open.isDescribedBy(st) {
+			l.expectLocked(key, expected{ended: txn, touch: touch, lastSeq: -1, since: time.Now(), from: p})
+		}
+	}
+}
+
+// known returns the last identity that this netclient has held or seen.
+func (l *ledger) known() (_ identity, held bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.held == coordinator.NoIdentity && l.previous != nil {
+		return l.previous.now, false
+	}
+	return l.held, true
+}
+
+// visitLocked expects the predecessor's markers in a topic or group when the ID first writes to it.
+// The coordinator does not say where a completed transaction wrote.
+func (l *ledger) visitLocked(key partition, offsets Offsets) {
+	if l.orphan && !key.IsGroup() {
+		l.w.outputs.add(key.Topic)
+	}
+	if l.previous == nil || l.hasVisitedLocked(key) {
+		return
+	}
+	if len(l.visited) == maxVisited {
+		l.previous = nil
+		return
+	}
+	topic := l.w.tc.CachedTopic(key.Topic)
+	if key.IsGroup() || topic == nil || len(topic.Partitions) == 0 { // AddPartitions does not load the topic
+		l.markVisitedLocked(key)
+		l.expectInheritedLocked(key, offsets)
+		return
+	}
+	for part := range max(int32(len(topic.Partitions)), key.Index+1) {
+		if in := (partition{Topic: key.Topic, Index: part}); !l.hasVisitedLocked(in) {
+			l.expectInheritedLocked(in, nil)
+		}
+	}
+	l.markVisitedLocked(wholeTopic(key.Topic))
+}
+
+// wholeTopic returns the key that stands for all partitions of a topic in ledger.visited.
+func wholeTopic(name string) partition { return partition{Topic: name, Index: math.MaxInt32} }
+
+func (l *ledger) hasVisitedLocked(key partition) bool {
+	_, hasKey := slices.BinarySearchFunc(l.visited, key, comparePartitions)
+	_, hasTopic := slices.BinarySearchFunc(l.visited, wholeTopic(key.Topic), comparePartitions)
+	return hasKey || hasTopic && !key.IsGroup()
+}
+
+func (l *ledger) markVisitedLocked(key partition) {
+	i, _ := slices.BinarySearchFunc(l.visited, key, comparePartitions)
+	l.visited = slices.Insert(l.visited, i, key) // a map would add a tenth to an idle session
+}
+
+func comparePartitions(a, b partition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
+}
+
+// visitOutputs expects a predecessor's commit markers, before a loop's ID first writes, in the topics
+// that loops are known to write to. Begin can then repair them, and no transaction has to fail.
+func (l *ledger) visitOutputs(ctx context.Context) {
+	l.mu.Lock()
+	isFirst := l.orphan && len(l.visited) == 0 && l.previous != nil && l.previous.verdict == Committed
+	l.mu.Unlock()
+	if isFirst {
+		l.visitTopics(ctx, l.w.outputs.list())
+	}
+}
+
+// visitDropped expects the predecessor's markers in the topics that a rejected transaction did not reach.
+//
+// Suppose a restarted loop writes to six topics, each of which may lack a marker. The check of the first
+// fails the transaction before the writer has the metadata of the others. If Begin repaired only the first
+// topic, the transaction would fail up to six times. A loop may retry with its other ID, which finds the
+// topics through visitOutputs.
+func (l *ledger) visitDropped(ctx context.Context) {
+	l.mu.Lock()
+	var topics []string
+	if p := l.previous; p != nil {
+		topics, p.dropped = p.dropped, nil
+	}
+	l.mu.Unlock()
+	l.visitTopics(ctx, topics)
+}
+
+func (l *ledger) visitTopics(ctx context.Context, topics []string) {
+	if len(topics) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, beginCheckLimit)
+	defer cancel()
+	for _, name := range topics {
+		if l.w.tc.CachedTopic(name) == nil {
+			_, _ = l.w.tc.Topic(ctx, name) // a topic that stays uncached is visited by its first write
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.visitCachedLocked(topics)
+}
+
+func (l *ledger) visitCachedLocked(topics []string) {
+	for _, name := range topics {
+		if _, cached := partitionOf(l.w.tc.CachedTopic(name), 0); cached {
+			l.visitLocked(partition{Topic: name}, nil)
+		}
+	}
+}
+
+// expectInheritedLocked enters the predecessor's marker. An entry from before the predecessor does not cover it.
+func (l *ledger) expectInheritedLocked(key partition, offsets Offsets) {
+	if l.previous == nil {
+		return
+	}
+	isPrevious := func(e expected) bool { return e.from == l.previous }
+	if e, has := l.markers[key]; has && e.some(isPrevious) {
+		return
+	}
+	l.expectLocked(key, expected{
+		ended: l.previous.ended, since: time.Now(),
+		touch:     touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), offsets: offsets, record: noRecord},
+		inherited: true, from: l.previous, listed: l.previous.listed[key],
+	})
+}

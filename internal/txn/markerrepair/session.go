@@ -1,0 +1,250 @@
+package markerrepair
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+	"weak"
+
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Session is what a ledger needs from a session to run an empty transaction under its identity.
+type Session interface {
+	// Status returns the session's current status. It acquires the session's mutex, but not its slot.
+	Status() Status
+	// IfIdle calls repair if the session is ready and its slot is free. It holds the slot meanwhile, so
+	// Begin waits. Closing the session cancels the context of repair.
+	IfIdle(ctx context.Context, repair func(context.Context))
+	// Bump sends InitProducerId for held without changing the session's state, and reports whether the
+	// session has a new identity. A failure has the effect of RequireInit.
+	Bump(ctx context.Context, held coordinator.Identity) bool
+	// Advance replaces the session's identity with next, unless the identity no longer equals held.
+	Advance(held, next coordinator.Identity)
+	// RequireInit makes the session bump its epoch before its next transaction.
+	RequireInit()
+}
+
+// Status is a snapshot of a session.
+type Status struct {
+	Identity coordinator.Identity
+	Lane     *transport.Lane // to its coordinator
+	TV2      bool
+	MustInit bool // a delayed request could join its next transaction
+	Live     bool // it is neither closing nor in StateFatalError
+}
+
+// Handle is a session's access to the ledger of its transactional ID. Until [Handle.Open] has attached it,
+// its other methods do nothing.
+//
+// It must be a field of the session. The ledger points to it weakly, so that a session that is dropped
+// without Close can be collected.
+type Handle struct {
+	Session Session
+	ledger  atomic.Pointer[ledger]
+}
+
+// Init describes the InitProducerId that a session is about to send.
+type Init struct {
+	TransactionalID string
+	TV2             bool
+	TakesOver       bool // the session has no identity yet
+	KeepsPrepared   bool
+	OfLoop          bool
+}
+
+// Open prepares the ID's ledger for an InitProducerId, which erases the last outcome and would abort an
+// interrupted repair. The caller holds the session's slot.
+//
+// Unless Open fails, the caller must then call attach with the session's mutex held, so that the session
+// gets its ledger and the ledger its owner in one step. No check or repair runs until then.
+func (h *Handle) Open(ctx context.Context, env Env, req Init) (attach func(), _ error) {
+	l := h.ledger.Load()
+	isFirst := l == nil
+	if isFirst {
+		l = watcherOf(env).ledgerOf(req.TransactionalID)
+	}
+	if err := l.take(ctx); err != nil {
+		return nil, err
+	}
+	if err := l.beforeInit(ctx, req); err != nil {
+		l.release()
+		return nil, err
+	}
+	return func() {
+		defer l.release()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if isFirst || req.TakesOver {
+			l.attachLocked(h)
+			l.orphan = l.orphan || req.OfLoop
+			l.exclusive = l.exclusive || l.orphan
+		}
+		l.watchLocked()
+	}, nil
+}
+
+func (l *ledger) beforeInit(ctx context.Context, req Init) error {
+	if err := l.finishEmpty(ctx); err != nil {
+		return err
+	}
+	if req.TakesOver && !req.KeepsPrepared && l.w.tc.Repairs(ctx, l.id) {
+		if st, found := l.describePatiently(ctx, &l.silence); found {
+			l.inherit(st, req.TV2)
+		} else if ctx.Err() != nil {
+			return fmt.Errorf("looking up the last transaction of the ID: %w", context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+func (l *ledger) attachLocked(h *Handle) {
+	h.ledger.Store(l)
+	l.owner = weak.Make(h)
+}
+
+// liveOwner returns the handle of the session that can still use the ID, or nil.
+func (l *ledger) liveOwner() *Handle {
+	l.mu.Lock()
+	h := l.owner.Value()
+	l.mu.Unlock()
+	if h == nil || !h.Session.Status().Live {
+		return nil
+	}
+	return h
+}
+
+// BeforeInitRetry looks up how the predecessor's open transaction has ended. The first InitProducerId aborts
+// it unless its commit arrives earlier, and the retry erases which it was. It is a [transport.Call]'s
+// BeforeRetry, and always allows the retry.
+func (h *Handle) BeforeInitRetry(ctx context.Context, _ transport.Result) bool {
+	l := h.ledger.Load()
+	if l == nil {
+		return true
+	}
+	l.mu.Lock()
+	open := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
+	l.mu.Unlock()
+	if open {
+		if st, found := l.describePatiently(ctx, new(silence)); found {
+			l.observe(st)
+		}
+	}
+	return true
+}
+
+// Hold records an identity that the session has got.
+func (h *Handle) Hold(id coordinator.Identity) {
+	l := h.ledger.Load()
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if id.ID != l.held.ID || id.Epoch > l.held.Epoch {
+		l.held = id
+	}
+}
+
+// Observe learns outcomes from a description of the ID that the session has requested.
+func (h *Handle) Observe(st coordinator.Description) {
+	if l := h.ledger.Load(); l != nil {
+		l.observe(st)
+	}
+}
+
+// PredecessorWrote expects the predecessor's markers in the topics of a relay, whose ID no other client uses.
+func (h *Handle) PredecessorWrote(topics []string) {
+	l := h.ledger.Load()
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.exclusive = true
+	l.visitCachedLocked(topics)
+}
+
+// Repairing reports whether an empty transaction is running or unfinished, and so may have bumped the epoch.
+func (h *Handle) Repairing() bool {
+	l := h.ledger.Load()
+	return l != nil && l.repairing.Load()
+}
+
+// beginCheckLimit bounds the check in Begin, so that an unreachable leader does not delay
+// transactions that never write to it. The first write checks again.
+const beginCheckLimit = 3 * time.Second
+
+// BeforeBegin repairs the markers that are known or suspected to be lost. It sends nothing
+// if there are none. The caller holds the slot, and the session is ready.
+func (h *Handle) BeforeBegin(ctx context.Context) error {
+	l := h.ledger.Load()
+	if l == nil {
+		return nil
+	}
+	l.visitOutputs(ctx)
+	suspect := l.hasSuspects()
+	if !suspect && !l.repairing.Load() {
+		return nil
+	}
+	if err := l.take(ctx); err != nil {
+		return err
+	}
+	defer l.release()
+	if err := l.finishEmpty(ctx); err != nil {
+		return err
+	}
+	l.untouchAll(h)
+	l.visitDropped(ctx)
+	// If a check that runs out of time repaired nothing, every transaction would fail with ErrLostMarker.
+	if _, isComplete, err := l.check(ctx, beginCheckLimit, nil, everywhere); err == nil {
+		l.repairByEmpty(ctx, h)
+		l.deferRest(isComplete)
+	}
+	if err := l.finishEmpty(ctx); err != nil {
+		return err
+	}
+	return context.Cause(ctx)
+}
+
+func (l *ledger) hasSuspects() bool {
+	disruptions := l.w.tc.Disruptions()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if disruptions == l.calmAt && !l.hasLosses {
+		return false // without a scan, which would cost a small transaction too much
+	}
+	for _, e := range l.markers {
+		if e.isSuspect(disruptions) && e.deferredAt != disruptions+1 {
+			return true
+		}
+	}
+	l.calmAt, l.hasLosses = disruptions, false
+	return false
+}
+
+// untouchAll clears what the abandoned transaction of an earlier session has touched. h's session has
+// no open transaction.
+func (l *ledger) untouchAll(h *Handle) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, e := range l.markers {
+		if e.touched && l.owner.Value() == h {
+			l.setTouchedLocked(key, false)
+		}
+	}
+}
+
+// deferRest leaves to the watcher what Begin could not check or repair, since it would delay every transaction.
+func (l *ledger) deferRest(wasChecked bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, e := range l.markers {
+		if e.loss < lossPossible && !wasChecked || e.loss >= lossPossible && !e.canRepeat() {
+			e.deferredAt = l.w.tc.Disruptions() + 1
+			l.markers[key] = e
+		}
+	}
+}

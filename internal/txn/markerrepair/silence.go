@@ -1,0 +1,111 @@
+package markerrepair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+const (
+	// checkLimit bounds one attempt to check what a write or a takeover waits for.
+	checkLimit = 4 * time.Second
+	// A broker ignores the checks once silentChecks of them have got no response, over at least silentFor.
+	// That outlasts the 10 s after which kgo replaces a dead connection.
+	silentChecks = 4
+	silentFor    = 11 * time.Second
+	// ignoredFor is how long an ID then writes unchecked. An ignored request ends in a broken connection, which
+	// would cause the next check.
+	ignoredFor = time.Minute
+	// respondsWithin is how soon a broker must respond to count as working.
+	respondsWithin = time.Second
+)
+
+// silence counts the consecutive checks that got no response from a broker that otherwise works, as behind a
+// proxy that drops unknown requests.
+//
+// A plain time limit would not do. While the broker is down, the check times out. If the write were then let
+// through, it would reach the restarted broker unchecked, just when a marker is most likely to be lost.
+type silence struct {
+	checks int
+	since  time.Time
+	gaveUp time.Time
+}
+
+func (s *silence) isIgnored() bool { return !s.gaveUp.IsZero() && time.Since(s.gaveUp) < ignoredFor }
+
+// lasts records one check, and reports whether to stop waiting for a response.
+func (s *silence) lasts(wasSilent bool) bool {
+	if !wasSilent {
+		s.checks = 0
+		return false
+	}
+	if s.checks++; s.checks == 1 {
+		s.since = time.Now()
+	}
+	if s.checks < silentChecks || time.Since(s.since) < silentFor {
+		return false
+	}
+	*s = silence{gaveUp: time.Now()}
+	return true
+}
+
+// responds reports whether a broker works. It uses the ID's lane, since an ignored request blocks the lookup lane.
+func (l *ledger) responds(ctx context.Context, node int32) bool {
+	if node < 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, respondsWithin)
+	defer cancel()
+	return l.w.tc.LaneOf(l.id).Do(ctx, query.APIVersionsCall(transport.Node(node))).Err == nil
+}
+
+// leaderError returns the error of a request to a partition's leader, which the next check may find elsewhere.
+func leaderError(res transport.Result) error {
+	if res.Err != nil && res.Class.Retries() {
+		return fmt.Errorf("%w: %w", transport.ErrLeaderMoved, res.Err)
+	}
+	return res.Err
+}
+
+// isFinal reports whether the next check would fail with the same error.
+func isFinal(err error) bool {
+	return !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, transport.ErrLeaderMoved)
+}
+
+// describePatiently returns the ID's state, however long its coordinator is down. It returns false if ctx is
+// done, or if the coordinator does not know the ID, rejects the request or ignores it.
+func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnState, bool) {
+	for !silent.isIgnored() {
+		node, err := l.w.tc.Coordinator(ctx, transport.TxnCoordinator(l.id))
+		if err != nil {
+			break
+		}
+		bounded, cancel := context.WithTimeout(ctx, checkLimit)
+		st, err := coordinator.Describe(bounded, l.w.tc.Lookup(), l.id)
+		cancel()
+		if ctx.Err() != nil || isFinal(err) {
+			silent.lasts(false)
+			return st, err == nil
+		}
+		if silent.lasts(!coordinator.IsKafkaErr(err) && l.responds(ctx, node)) {
+			l.warnUnchecked(err)
+		}
+	}
+	return txnState{}, false
+}
+
+func (l *ledger) warnUnchecked(err error, where ...any) {
+	if errors.Is(err, kerr.UnsupportedVersion) {
+		return // such a broker does not have the bug
+	}
+	l.w.tc.Logger().Log(kgo.LogLevelWarn, `cannot check for lost transaction markers, and continues without; if read_committed consumers are blocked, run "ktxn hanging"`,
+		append([]any{"transactional_id", l.id, "err", err}, where...)...)
+}

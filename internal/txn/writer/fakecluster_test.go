@@ -1,0 +1,159 @@
+package writer_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// fakeCluster has the metadata, the hooks and the log of a netclient.
+type fakeCluster struct {
+	mu        sync.Mutex
+	topics    map[string]*transport.Topic
+	refreshes map[string]int // by topic
+	hints     []string
+	onRefresh func() // called before a response
+	silent    bool   // no broker responds to Metadata requests
+
+	hooks    []kgo.Hook
+	maxWrite int32
+	log      logLines
+
+	onRetry      func(transport.Retry)
+	notedRetries atomic.Int32
+}
+
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{topics: make(map[string]*transport.Topic), refreshes: make(map[string]int)}
+}
+
+func topicID(b byte) (id [16]byte) { id[0] = b; return id }
+
+// set has metadata name a topic with these leaders, one for each partition.
+func (c *fakeCluster) set(name string, id byte, leaders ...int32) {
+	t := &transport.Topic{Name: name, ID: topicID(id), At: time.Now()}
+	for _, l := range leaders {
+		t.Partitions = append(t.Partitions, transport.Partition{Leader: l})
+	}
+	c.put(t)
+}
+
+// remove has metadata say that a topic does not exist.
+func (c *fakeCluster) remove(name string) {
+	c.put(&transport.Topic{Name: name, Err: kerr.UnknownTopicOrPartition})
+}
+
+func (c *fakeCluster) put(t *transport.Topic) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.topics[t.Name] = t
+}
+
+func (c *fakeCluster) CachedTopic(name string) *transport.Topic {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.topics[name]
+}
+
+func (c *fakeCluster) Topic(_ context.Context, name string) (*transport.Topic, error) {
+	if t := c.CachedTopic(name); t != nil {
+		return t, nil
+	}
+	return &transport.Topic{Name: name, Err: kerr.UnknownTopicOrPartition}, nil
+}
+
+func (c *fakeCluster) RefreshTopics(names ...string) <-chan struct{} {
+	done := make(chan struct{})
+	time.AfterFunc(time.Millisecond, func() {
+		defer close(done)
+		c.mu.Lock()
+		for _, name := range names {
+			c.refreshes[name]++
+			if t := c.topics[name]; t != nil && !c.silent {
+				fresh := *t
+				c.topics[name] = &fresh
+			}
+		}
+		onRefresh := c.onRefresh
+		c.mu.Unlock()
+		if onRefresh != nil {
+			onRefresh()
+		}
+	})
+	return done
+}
+
+func (c *fakeCluster) refreshed(name string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.refreshes[name]
+}
+
+func (c *fakeCluster) LeaderHint(topic string, partition, leader, epoch int32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hints = append(c.hints, fmt.Sprintf("%s/%d=%d@%d", topic, partition, leader, epoch))
+	if old := c.topics[topic]; old != nil {
+		t := *old
+		t.Partitions = slices.Clone(old.Partitions)
+		t.Partitions[partition].Leader = leader
+		c.topics[topic] = &t
+	}
+}
+
+func (c *fakeCluster) EachHook(fn func(kgo.Hook)) {
+	for _, h := range c.hooks {
+		fn(h)
+	}
+}
+
+func (*fakeCluster) BrokerMetadata(node int32) kgo.BrokerMetadata {
+	return kgo.BrokerMetadata{NodeID: node, Host: fmt.Sprintf("host%d", node)}
+}
+
+func (c *fakeCluster) NoteRetry(transport.Retry) { c.notedRetries.Add(1) }
+
+func (c *fakeCluster) ReportRetry(r transport.Retry) {
+	if c.onRetry != nil {
+		c.onRetry(r)
+	}
+}
+
+func (*fakeCluster) Done() <-chan struct{} { return nil }
+func (c *fakeCluster) Logger() kgo.Logger  { return kgo.BasicLogger(&c.log, kgo.LogLevelDebug, nil) }
+
+func (c *fakeCluster) OptValue(opt any) any {
+	if _, ok := opt.(func(int32) kgo.Opt); ok && c.maxWrite > 0 {
+		return c.maxWrite
+	}
+	return nil
+}
+
+// logLines are the lines that were logged.
+type logLines struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+func (l *logLines) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lines = append(l.lines, string(line))
+	return len(line), nil
+}
+
+// aboveDebug returns the lines of all levels but debug.
+func (l *logLines) aboveDebug() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(l.lines), func(line string) bool { return strings.HasPrefix(line, "[DEBUG]") })
+}

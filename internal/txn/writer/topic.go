@@ -1,0 +1,260 @@
+package writer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// topic is a topic that records were produced to. Writer.mu guards it.
+type topic struct {
+	name     string
+	order    int               // of first use; requests sort their batches by it
+	maxBytes int               // of a batch
+	explain  func(error) error // see SourceOptions
+
+	metadata   *transport.Topic // nil while it is unknown
+	writable   []int            // partitions with a leader; empty if all have one, or none
+	partitions []*partition     // by ID; nil or stale where the current transaction has written nothing
+
+	// Records waiting for the topic, or a missing partition, to appear in metadata.
+	waiting   []waitingRecord
+	waitingTx *transaction // their transaction; nil if none are waiting
+	waitErr   error        // of the last lookup
+
+	// See siftWaiting.
+	hasLackedPartition bool // even after all retries
+	rejectsMissing     bool // a record does not wait for its partition
+
+	// Partitions that wait for newer metadata: see partition.awaitMetadata.
+	leaderless []*partition
+	refreshing bool
+}
+
+type waitingRecord struct {
+	promisedRecord
+	ctx   context.Context // of Produce
+	since time.Time
+}
+
+// topic returns the topic with this name, creating the entry on first use.
+func (w *Writer) topic(name string) *topic {
+	if t := w.knownTopic(name); t != nil {
+		return t
+	}
+	t := &topic{name: name, order: len(w.topics), maxBytes: w.batchLimit(name)}
+	if len(w.topics) == 1 {
+		w.topicIndex = map[string]*topic{w.topics[0].name: w.topics[0]}
+	}
+	if w.topicIndex != nil {
+		w.topicIndex[name] = t
+	}
+	w.topics = append(w.topics, t)
+	return t
+}
+
+// knownTopic returns the topic with this name, or nil if it has not been used.
+func (w *Writer) knownTopic(name string) *topic {
+	if len(w.topics) == 1 && w.topics[0].name == name {
+		return w.topics[0]
+	}
+	return w.topicIndex[name]
+}
+
+// batchLimit returns the maximum batch size for a topic. The batch and the topic name
+// must fit in one request (kgo.BrokerMaxWriteBytes), or the batch could never be sent.
+func (w *Writer) batchLimit(topic string) int {
+	return min(int(w.opts.BatchMaxBytes(topic)), w.maxBatch-len(topic))
+}
+
+// useCachedMetadata updates t from the netclient's metadata cache. It reports whether the
+// topic's partitions are known.
+func (t *topic) useCachedMetadata(w *Writer) bool {
+	cached := w.cluster.CachedTopic(t.name)
+	if cached == nil || cached == t.metadata || cached.Err != nil {
+		return t.metadata != nil
+	}
+	t.metadata = cached
+	t.writable = t.writable[:0]
+	for i := range cached.Partitions {
+		if p := &cached.Partitions[i]; p.Leader >= 0 && p.Err == nil {
+			t.writable = append(t.writable, i)
+		}
+	}
+	if len(t.writable) == len(cached.Partitions) {
+		t.writable = nil
+	}
+	for len(t.partitions) < len(cached.Partitions) {
+		t.partitions = append(t.partitions, nil)
+	}
+	return true
+}
+
+// partitionIn returns tx's state for partition i, creating it if needed.
+func (t *topic) partitionIn(tx *transaction, i int) *partition {
+	p := t.partitions[i]
+	if p == nil || p.tx != tx {
+		p = &partition{tx: tx, topic: t, id: int32(i)}
+		p.batches = p.one[:0]
+		t.partitions[i] = p
+		tx.partitions = append(tx.partitions, p)
+	}
+	return p
+}
+
+// awaitTopic queues a record to wait for its topic's metadata. missing identifies the
+// record's partition if the topic does not have it yet, and is nil if the topic itself is
+// unknown.
+func (w *Writer) awaitTopic(t *topic, tx *transaction, rec waitingRecord, missing *noPartitionError) {
+	if t.waitingTx == nil {
+		t.waitingTx = tx
+		go w.lookUpTopic(t, tx, missing)
+	}
+	t.waiting = append(t.waiting, rec)
+	w.watchDeadlines()
+}
+
+// lookUpTopic requests metadata until the topic's partitions, including the missing one,
+// are known, and then partitions the waiting records. It fails the transaction if the
+// topic still does not exist after UnknownTopicRetries, or cannot be used.
+func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionError) {
+	unknown := int64(0)
+	for try := 1; ; try++ {
+		err := w.requestMetadata(t, tx, missing)
+		w.mu.Lock()
+		if t.waitingTx != tx { // they were dropped
+			w.mu.Unlock()
+			return
+		}
+		if t.useCachedMetadata(w) && (missing == nil || missing.index < len(t.metadata.Partitions)) {
+			w.placeWaiting(t, tx)
+			w.unlockAndSend()
+			return
+		}
+		t.waitErr = err
+		fatal := false
+		switch {
+		case errors.Is(err, kerr.UnknownTopicOrPartition):
+			unknown++
+			fatal = w.opts.UnknownRetries >= 0 && unknown > w.opts.UnknownRetries
+		case err != nil:
+			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
+		}
+		if IsNoPartition(err) && w.siftWaiting(t, tx, fatal) {
+			w.unlockAndSend()
+			return
+		}
+		if fatal {
+			tx.missingTopic = t
+			tx.fail(t.rejectionError(t.errorf(err)), false)
+		}
+		w.unlockAndSend()
+		if fatal || !wait.Sleep(tx.ctx, w.backoff(try)) {
+			return
+		}
+	}
+}
+
+// permanent reports whether err wraps a Kafka error that is not retriable.
+func permanent(err error) bool {
+	code, ok := errors.AsType[*kerr.Error](err)
+	return ok && !code.Retriable
+}
+
+// requestMetadata requests a topic's metadata. The caller then checks whether the topic
+// and the missing partition are known; if not, the returned error is the reason. mu is
+// not held.
+func (w *Writer) requestMetadata(t *topic, tx *transaction, missing *noPartitionError) error {
+	if missing == nil {
+		metadata, err := w.cluster.Topic(tx.ctx, t.name)
+		if err != nil {
+			return err
+		}
+		return metadata.Err
+	}
+	before := w.cluster.CachedTopic(t.name)
+	select {
+	case <-w.cluster.RefreshTopics(t.name):
+	case <-tx.ctx.Done():
+	}
+	if w.cluster.CachedTopic(t.name) == before {
+		return errNoMetadata
+	}
+	return missing
+}
+
+var errNoMetadata = errors.New("no broker responded to the Metadata request for the topic")
+
+// placeWaiting chooses partitions for the records that have waited for the topic.
+func (w *Writer) placeWaiting(t *topic, tx *transaction) {
+	for _, rec := range t.takeWaiting() {
+		switch {
+		case tx.err != nil: // an earlier record has failed
+			w.dropRecord(tx, rec.promisedRecord, tx.dropped)
+		case w.sieve != nil && t.waitingTx != nil: // an earlier record waits again, and may be rejected
+			t.waiting = append(t.waiting, rec)
+		default:
+			w.partitionRecord(rec.ctx, tx, t, rec.promisedRecord)
+		}
+	}
+}
+
+// dropWaiting fails the records that wait for the topic.
+func (w *Writer) dropWaiting(t *topic, err error) {
+	tx := t.waitingTx
+	for _, rec := range t.takeWaiting() {
+		w.dropRecord(tx, rec.promisedRecord, err)
+	}
+}
+
+func (t *topic) takeWaiting() []waitingRecord {
+	recs := t.waiting
+	t.waiting, t.waitingTx, t.waitErr = nil, nil, nil
+	return recs
+}
+
+// checkTopics fails the transaction if cached metadata shows that a topic it wrote to was
+// recreated: the records were deleted with the old topic.
+func (tx *transaction) checkTopics() {
+	for _, p := range tx.partitions {
+		if p.own != owned {
+			continue
+		}
+		if t := tx.w.cluster.CachedTopic(p.topic.name); t != nil && p.recreated(t) {
+			tx.fail(p.topic.rejectionError(p.errorf(errRecreated)), false)
+			return
+		}
+	}
+}
+
+var errRecreated = fmt.Errorf("the topic was deleted and recreated during the transaction: %w", kerr.UnknownTopicID)
+
+// recreated reports whether the topic ID in metadata differs from the one with which p
+// was added to the transaction.
+func (p *partition) recreated(metadata *transport.Topic) bool {
+	var none [16]byte
+	return p.own != unowned && p.topicID != none && metadata.ID != none && metadata.ID != p.topicID
+}
+
+func (t *topic) errorf(err error) error { return fmt.Errorf("topic %q: %w", t.name, err) }
+
+func (p *partition) errorf(err error) error {
+	return fmt.Errorf("partition %d of topic %q: %w", p.id, p.topic.name, err)
+}
+
+// rejectionError returns the error for records that the brokers rejected permanently.
+func (t *topic) rejectionError(err error) error {
+	err = transport.DeniedID(transport.DeniedTopic(err, kmsg.ACLOperationWrite, t.name), kmsg.ACLOperationWrite, "")
+	if t.explain != nil {
+		return t.explain(err)
+	}
+	return err
+}
