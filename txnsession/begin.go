@@ -20,7 +20,7 @@ import (
 // Likewise, a delayed Produce could arrive after its transaction's abort marker. Before TV2, Begin
 // therefore reinitializes, which bumps the epoch, after any request that got no response and after a
 // failed transaction is aborted. The shared epoch needs two more safeguards: mayBeStale and
-// checkbefore.go.
+// resume_check.go.
 //
 // One limit remains. A delayed AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction
 // after a commit. The next Begin normally ends it by reinitializing. If it times out first, Initialize

@@ -17,7 +17,7 @@ import (
 //	endtxn.go   sends EndTxn, reads the response, and applies the conclusion to the session
 //	decide.go   draws that conclusion, without I/O
 //
-// If the epoch may be another transaction's by now, checkbefore.go first queries the coordinator.
+// If the epoch may be another transaction's by now, resume_check.go first queries the coordinator.
 
 // HookTxnEnd is called when the outcome of a transaction is decided, or can no longer be
 // determined. Register it like [HookStateChange]. It must be fast.

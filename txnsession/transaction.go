@@ -45,7 +45,7 @@ type transaction struct {
 	failed       bool                    // it has been in an abortable error state
 	prepared     bool                    // another process may commit or abort it
 	resumed      bool                    // built from a PreparedTxn, so the ID may have later transactions
-	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see sharedepoch.go
+	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see outcome_proof.go
 	endInDoubt   bool                    // an EndTxn of this session got no response
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
 	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId

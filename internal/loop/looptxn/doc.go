@@ -50,7 +50,7 @@
 // the other ID. If B committed and A then failed, the group's offsets would be past records whose
 // output was aborted. So B adds its offsets only after A has committed, and is aborted otherwise.
 //
-// This begins only after three commits in a row have each taken 2 ms: see ahead.go. Retries,
+// This begins only after three commits in a row have each taken 2 ms: see writeahead.go. Retries,
 // transactions with participants, and drains get no overlap. Nor do share groups, which fetch nothing
 // ahead.
 //

@@ -111,7 +111,7 @@ func init() {
 			Edit{"outbox/lookup.go", "t.FewestInSync < minInSync[name]", "false"}),
 
 		relayMutant("relay-13-no-halving", "^TestPoisonRowIsSetAsideAlone$/too_large_for_the_broker",
-			Edit{"internal/txn/writer/sieve.go", "b.numRecords > 1", "false"}),
+			Edit{"internal/txn/writer/skiprejected.go", "b.numRecords > 1", "false"}),
 		relayMutant("relay-13-key-does-not-wait", "^TestKeyWaitsForItsFailedRow$/sqlite",
 			Edit{"outbox/holds.go", " || h.byKey[r.keyHash] != nil", ""}),
 

@@ -4,7 +4,7 @@ package mutant
 func init() {
 	const (
 		sifted, receipt         = "^TestBatchCommitsWithoutItsRejectedRows$/TV2", "^TestReceiptIsNeverSiftedOut$"
-		rejected, sender, sieve = "outbox/rejected.go", "outbox/sender.go", "internal/txn/writer/sieve.go"
+		rejected, sender, sieve = "outbox/rejected.go", "outbox/sender.go", "internal/txn/writer/skiprejected.go"
 	)
 	register(
 		relayMutant("relay-13-no-sifting", receipt, Edit{rejected, "s.sizer.aborted()", ""}),
