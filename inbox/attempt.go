@@ -20,8 +20,8 @@ type attempt struct {
 	transaction
 	dialect sqltext.Dialect
 	release func()
-	session *session // only on MySQL
-	canary  *canary  // only on MySQL, from before the function's first call until the commit
+	limits  *lockLimits // only on MySQL
+	canary  *canary     // only on MySQL, from before the function's first call until the commit
 
 	applied       int  // records for which the function has succeeded
 	hasShortWaits bool // a lock wait fails before the call times out
@@ -37,8 +37,8 @@ func (h *handler) newAttempt(ctx context.Context) (_ *attempt, err error) {
 		}
 		a.hasShortWaits = true // the function has the only lock
 	case sqltext.MySQL:
-		ctx, a.session = newSession(ctx)
-		a.release = a.session.close
+		ctx, a.limits = newLockLimits(ctx)
+		a.release = a.limits.close
 	case sqltext.Postgres:
 	}
 	if a.transaction, err = h.begin(ctx); err != nil {
@@ -49,12 +49,12 @@ func (h *handler) newAttempt(ctx context.Context) (_ *attempt, err error) {
 }
 
 func (a *attempt) Commit() error {
-	a.session.restore()
+	a.limits.restore()
 	return a.Tx.Commit()
 }
 
 func (a *attempt) Rollback() error {
-	a.session.restore()
+	a.limits.restore()
 	return a.Tx.Rollback()
 }
 
@@ -72,7 +72,7 @@ func (a *attempt) limitLockWaits(ctx context.Context, d time.Duration) (err erro
 			`nullif(current_setting('lock_timeout')::interval, '0'), nullif(current_setting('statement_timeout')::interval, '0') / 2)))::text, true)`
 		_, err = a.ExecContext(ctx, lower, strconv.FormatInt(max(d.Milliseconds(), 1), 10)+"ms")
 	case sqltext.MySQL:
-		err = a.session.limitLockWaits(ctx, a.Tx, d)
+		err = a.limits.limitLockWaits(ctx, a.Tx, d)
 	case sqltext.SQLite:
 	}
 	if err != nil {

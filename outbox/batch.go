@@ -13,7 +13,7 @@ import (
 )
 
 // relay sends batches until one fails or ctx is done.
-func (s *session) relay(ctx context.Context) error {
+func (s *sendingWorker) relay(ctx context.Context) error {
 	var lastPoll time.Duration // of those that found nothing
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -49,7 +49,7 @@ func (s *session) relay(ctx context.Context) error {
 // commit, and no relay followed, consumers would wait for the transaction timeout.
 const stopTimeout = 3 * time.Second
 
-func (s *session) sendAndDelete(stop context.Context, rows []row) error {
+func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	defer context.AfterFunc(stop, func() {
@@ -84,7 +84,7 @@ func (s *session) sendAndDelete(stop context.Context, rows []row) error {
 	return nil
 }
 
-func (s *session) delete(ctx context.Context, rows []rowID, next progress) error {
+func (s *sendingWorker) delete(ctx context.Context, rows []rowID, next progress) error {
 	err := s.step(ctx, opDelete, func(ctx context.Context) error { return s.store.deleteSent(ctx, rows, s.deleteLimit, s.at, next) })
 	switch {
 	case err == nil:

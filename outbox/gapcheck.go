@@ -9,7 +9,7 @@ import (
 )
 
 // checkGaps rewinds the floor to the gaps below an ID in which rows have been committed.
-func (s *session) checkGaps(ctx context.Context, below int64) (isRewound bool, _ error) {
+func (s *sendingWorker) checkGaps(ctx context.Context, below int64) (isRewound bool, _ error) {
 	ids, ranges := s.floor.gaps.checks(below, s.lookups.limit())
 	if len(ids)+len(ranges) == 0 {
 		return false, nil
@@ -35,7 +35,7 @@ func (s *session) checkGaps(ctx context.Context, below int64) (isRewound bool, _
 	return isRewound, err
 }
 
-func (s *session) scanGaps(ctx context.Context, ranges []gap) (isRewound bool, _ error) {
+func (s *sendingWorker) scanGaps(ctx context.Context, ranges []gap) (isRewound bool, _ error) {
 	for _, g := range ranges {
 		hasRow, err := s.hasRowIn(ctx, g)
 		if hasRow {
@@ -54,7 +54,7 @@ func (s *session) scanGaps(ctx context.Context, ranges []gap) (isRewound bool, _
 }
 
 // hasRowIn divides a gap for as long as the database cancels its query.
-func (s *session) hasRowIn(ctx context.Context, g gap) (bool, error) {
+func (s *sendingWorker) hasRowIn(ctx context.Context, g gap) (bool, error) {
 	hasRow, err := s.store.hasRow(ctx, g, s.skipped.names(), len(s.holds.byKey) > 0)
 	if !sqltext.IsTimeout(err) || g.last-g.first < 4*margin {
 		return hasRow, err

@@ -24,7 +24,7 @@ import (
 const recheckAfter = time.Second
 
 // lookUpTopicsOf makes sure that the topic of each row that may be sent has just been found writable, or is skipped.
-func (s *session) lookUpTopicsOf(ctx context.Context, rows []head) error {
+func (s *sendingWorker) lookUpTopicsOf(ctx context.Context, rows []head) error {
 	due, oldest := make(map[string]bool), time.Now().Add(-recheckAfter)
 	for _, r := range rows {
 		if at, ok := s.writable[r.topic]; (!ok || at.Before(oldest)) && !s.mustWait(r) {
@@ -37,11 +37,11 @@ func (s *session) lookUpTopicsOf(ctx context.Context, rows []head) error {
 	return s.lookUpSoon(ctx, slices.Sorted(maps.Keys(due)))
 }
 
-func (s *session) isWritable(topic string) bool { return !s.writable[topic].IsZero() }
+func (s *sendingWorker) isWritable(topic string) bool { return !s.writable[topic].IsZero() }
 
 // lookUpSoon does not wait for a silent broker, which the batch may not even need. After a deadline, the
 // transport asks another.
-func (s *session) lookUpSoon(ctx context.Context, names []string) error {
+func (s *sendingWorker) lookUpSoon(ctx context.Context, names []string) error {
 	return s.step(ctx, opFindTopic, func(ctx context.Context) error {
 		for limit := time.Second; ; limit *= 2 {
 			bounded, cancel := context.WithTimeout(ctx, limit)
@@ -58,7 +58,7 @@ func (s *session) lookUpSoon(ctx context.Context, names []string) error {
 var errOwnTopic = errors.New("it is the topic of the relay's receipts")
 
 // lookUp makes each topic writable or skipped.
-func (s *session) lookUp(ctx context.Context, names []string) error {
+func (s *sendingWorker) lookUp(ctx context.Context, names []string) error {
 	found, err := query.LookUpTopics(ctx, s.tc, names)
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (s *session) lookUp(ctx context.Context, names []string) error {
 
 // readMinInSync omits the topics whose configs are refused. Those are written, because otherwise each restart
 // of a broker would stop them.
-func (s *session) readMinInSync(ctx context.Context, names []string) (map[string]int, error) {
+func (s *sendingWorker) readMinInSync(ctx context.Context, names []string) (map[string]int, error) {
 	const key = "min.insync.replicas"
 	byTopic := make(map[string]int)
 	if len(names) == 0 {

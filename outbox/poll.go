@@ -36,7 +36,7 @@ type page struct {
 }
 
 // nextBatch returns rows for writable topics. Those that cannot be decoded have an error.
-func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
+func (s *sendingWorker) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ error) {
 	isReviewed, err := s.review(ctx)
 	if err != nil {
 		return nil, false, err
@@ -74,7 +74,7 @@ func (s *session) nextBatch(ctx context.Context) (rows []row, hasMore bool, _ er
 }
 
 // poll reads from the floor. While some rows wait, it reads only heads, so that passing them is cheap.
-func (s *session) poll(ctx context.Context) (p page, _ error) {
+func (s *sendingWorker) poll(ctx context.Context) (p page, _ error) {
 	read := s.pollRows
 	if s.hasNewFailure || !s.holds.isEmpty() || !s.skipped.isEmpty() {
 		read = s.pollHeads
@@ -88,7 +88,7 @@ func (s *session) poll(ctx context.Context) (p page, _ error) {
 	return p, err
 }
 
-func (s *session) pollRows(ctx context.Context, r idRange) (page, error) {
+func (s *sendingWorker) pollRows(ctx context.Context, r idRange) (page, error) {
 	sel, err := s.selectRows(ctx, s.store.inRange(r))
 	p := page{heads: make([]head, len(sel.rows)), through: r.last, rows: sel.rows}
 	for i := range sel.rows {
@@ -100,7 +100,7 @@ func (s *session) pollRows(ctx context.Context, r idRange) (page, error) {
 	return p, err
 }
 
-func (s *session) pollHeads(ctx context.Context, r idRange) (page, error) {
+func (s *sendingWorker) pollHeads(ctx context.Context, r idRange) (page, error) {
 	limit := margin + max(s.sizer.next(), min(4*s.passed, pageRows))
 	heads, err := s.store.selectHeads(ctx, s.at, s.store.inRange(r), limit)
 	if s.hasNewFailure = false; len(heads) == limit {
@@ -109,7 +109,7 @@ func (s *session) pollHeads(ctx context.Context, r idRange) (page, error) {
 	return page{heads: heads, through: r.last}, err
 }
 
-func (s *session) selectRows(ctx context.Context, condition sqltext.Statement) (selection, error) {
+func (s *sendingWorker) selectRows(ctx context.Context, condition sqltext.Statement) (selection, error) {
 	limit := s.sizer.next()
 	sel, err := s.store.selectRows(ctx, s.at, condition, limit, s.cfg.batchBytes)
 	if s.sizer.selected(len(sel.rows), sel.size); sqltext.IsTimeout(err) {
@@ -118,10 +118,10 @@ func (s *session) selectRows(ctx context.Context, condition sqltext.Statement) (
 	return sel, err
 }
 
-func (s *session) mustWait(r head) bool { return s.holds.hasKeyOf(r) || s.skipped.has(r.topic) }
+func (s *sendingWorker) mustWait(r head) bool { return s.holds.hasKeyOf(r) || s.skipped.has(r.topic) }
 
 // sortOut holds the rows of a page that must wait, and returns the IDs of the others.
-func (s *session) sortOut(p *page) (ready []int64) {
+func (s *sendingWorker) sortOut(p *page) (ready []int64) {
 	ready = make([]int64, 0, len(p.heads))
 	for i := range p.heads {
 		r := &p.heads[i]
@@ -136,7 +136,7 @@ func (s *session) sortOut(p *page) (ready []int64) {
 }
 
 // load returns as many of a page's ready rows as fit into a batch.
-func (s *session) load(ctx context.Context, p page, ready []int64) (rows []row, err error) {
+func (s *sendingWorker) load(ctx context.Context, p page, ready []int64) (rows []row, err error) {
 	switch {
 	case len(ready) == len(p.rows):
 		return p.rows, nil

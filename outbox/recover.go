@@ -22,8 +22,8 @@ import (
 // and rows that were sent under the new one. So recovery also deletes the rows of receipts with other
 // keys.
 
-// session is a worker with one Kafka session, from its recovery to its first failure.
-type session struct {
+// sendingWorker is a worker with one Kafka session, from its recovery to its first failure.
+type sendingWorker struct {
 	*worker
 	sender   *sender
 	at       progress
@@ -33,7 +33,7 @@ type session struct {
 // recover deletes the rows that earlier sessions have sent. The order matters (rule 3): receipts read
 // before the start record is committed could lack a predecessor's last one. If it is not ready and has no
 // error, another session must recover.
-func (s *session) recover(ctx context.Context) (isReady bool, _ error) {
+func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 	stored, err := s.readOwnState(ctx)
 	if err != nil {
 		return false, err
@@ -70,7 +70,7 @@ func (s *session) recover(ctx context.Context) (isReady bool, _ error) {
 }
 
 // start takes over the transactional ID, and returns the offset of the start record.
-func (s *session) start(ctx context.Context) (offset int64, _ error) {
+func (s *sendingWorker) start(ctx context.Context) (offset int64, _ error) {
 	var pending []string
 	depth := s.cfg.batchSize
 	if s.isTakeover { // the predecessor may have passed over many rows that wait
@@ -100,7 +100,7 @@ func (s *session) start(ctx context.Context) (offset int64, _ error) {
 }
 
 // readOwnState fails if the lease is lost. Initialize would otherwise fence its holder.
-func (s *session) readOwnState(ctx context.Context) (at progress, _ error) {
+func (s *sendingWorker) readOwnState(ctx context.Context) (at progress, _ error) {
 	err := s.step(ctx, opLease, func(ctx context.Context) error {
 		if err := s.store.checkConnection(ctx); err != nil {
 			return err
@@ -115,7 +115,7 @@ func (s *session) readOwnState(ctx context.Context) (at progress, _ error) {
 }
 
 // replay applies the committed receipts from the stored position to the start record.
-func (s *session) replay(ctx context.Context, start int64) error {
+func (s *sendingWorker) replay(ctx context.Context, start int64) error {
 	var receipts *query.Snapshot
 	if err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
 		receipts, err = s.awaitStable(ctx, start)
@@ -155,7 +155,7 @@ func (s *session) replay(ctx context.Context, start int64) error {
 }
 
 // awaitStable waits until read_committed consumers can see an offset of the receipts' topic.
-func (s *session) awaitStable(ctx context.Context, offset int64) (*query.Snapshot, error) {
+func (s *sendingWorker) awaitStable(ctx context.Context, offset int64) (*query.Snapshot, error) {
 	for attempt := 1; ; attempt++ {
 		receipts, err := query.TakeSnapshot(ctx, s.tc, s.name)
 		switch {

@@ -30,7 +30,7 @@ func isTopicFailure(err error) bool {
 
 // handleFailure makes sure that the next batch does not fail in the same way. It returns nil if the next
 // session can begin immediately.
-func (s *session) handleFailure(rows []row, err error) error {
+func (s *sendingWorker) handleFailure(rows []row, err error) error {
 	if stalled, ok := errors.AsType[*stalledError](err); ok && errors.Is(err, errTimeout) {
 		for _, topic := range stalled.topics {
 			s.skipTopic(topic, stalled)
@@ -76,7 +76,7 @@ func holdBack(rows []row) {
 
 // setAsideRejected is called once the other rows of the batch are deleted. A failed row holds back all rows with
 // its key, so after a crash, earlier ones would otherwise wait too.
-func (s *session) setAsideRejected(ctx context.Context, rows []row) error {
+func (s *sendingWorker) setAsideRejected(ctx context.Context, rows []row) error {
 	if !slices.ContainsFunc(rows, hasErr) {
 		return nil
 	}
@@ -95,7 +95,7 @@ func (s *session) setAsideRejected(ctx context.Context, rows []row) error {
 }
 
 // setAside marks a row as failed.
-func (s *session) setAside(ctx context.Context, r *row, cause error) error {
+func (s *sendingWorker) setAside(ctx context.Context, r *row, cause error) error {
 	if e, ok := errors.AsType[*txnsession.Error](cause); ok && e.Err != nil {
 		cause = e.Err // the session's state would not help whoever reads the table
 	}

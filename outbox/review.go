@@ -14,7 +14,7 @@ const reviewEvery = 100 * time.Millisecond
 
 // review looks for reasons to lower the floor, if that is due. A relay with no gaps and no waiting rows
 // sends no statement for it.
-func (s *session) review(ctx context.Context) (wasDue bool, _ error) {
+func (s *sendingWorker) review(ctx context.Context) (wasDue bool, _ error) {
 	if time.Since(s.reviewedAt) < reviewEvery {
 		return false, nil
 	}
@@ -37,7 +37,7 @@ func (s *session) review(ctx context.Context) (wasDue bool, _ error) {
 	})
 }
 
-func (s *session) release(topics []string) {
+func (s *sendingWorker) release(topics []string) {
 	for _, topic := range topics {
 		s.skipped.remove(topic)
 		if rows, ok := s.holds.releaseTopic(topic); ok {
@@ -47,7 +47,7 @@ func (s *session) release(topics []string) {
 }
 
 // reviewHolds notices rows that were put back or discarded, among the next n holds.
-func (s *session) reviewHolds(ctx context.Context, n int) error {
+func (s *sendingWorker) reviewHolds(ctx context.Context, n int) error {
 	for ; n > 0; n -= maxListed {
 		now, err := s.store.headsOf(ctx, s.at, s.holds.witnesses())
 		if err != nil {
@@ -65,7 +65,7 @@ func (s *session) reviewHolds(ctx context.Context, n int) error {
 }
 
 // findStrays examines the first row of each topic in the last count. Most have been sent since.
-func (s *session) findStrays(ctx context.Context) error {
+func (s *sendingWorker) findStrays(ctx context.Context) error {
 	var ids []int64
 	if firsts := s.counted.Swap(nil); firsts != nil {
 		ids = slices.DeleteFunc(*firsts, func(id int64) bool { return !s.floor.isStray(id) })
@@ -77,14 +77,14 @@ func (s *session) findStrays(ctx context.Context) error {
 	return err
 }
 
-func (s *session) startOver(stray int64) {
+func (s *sendingWorker) startOver(stray int64) {
 	s.log(kgo.LogLevelInfo, "a row has an ID that the relay has passed, so it reads the table from the start", "id", stray)
 	s.survey = newSurvey(s.store.table.Dialect)
 }
 
 // settleGaps asks PostgreSQL for a proof. The first comes before any poll, so that the rows that other relays
 // have sent do not become gaps. Without a proof, the relay is only slower.
-func (s *session) settleGaps(ctx context.Context) {
+func (s *sendingWorker) settleGaps(ctx context.Context) {
 	isNeeded := len(s.floor.gaps.list) > 0 || s.writers.dueAt.IsZero()
 	if s.store.table.Dialect != sqltext.Postgres || !isNeeded || time.Now().Before(s.writers.dueAt) {
 		return

@@ -224,7 +224,7 @@ func (w *worker) runSession(ctx context.Context) error {
 		return w.fail(opRecover, err)
 	}
 	defer sender.close()
-	s := &session{worker: w, sender: sender, writable: make(map[string]time.Time)}
+	s := &sendingWorker{worker: w, sender: sender, writable: make(map[string]time.Time)}
 	if isReady, err := s.recover(ctx); !isReady {
 		return err
 	}

@@ -88,7 +88,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	}
 	read := g.takeBelow(next)
 	acq := &acquisition{
-		proto: g.proto, session: &session{lost: true}, raw: rawRecords{bytes: rp.RecordBatches, first: from}, wasDropped: true,
+		proto: g.proto, session: &shareSession{lost: true}, raw: rawRecords{bytes: rp.RecordBatches, first: from}, wasDropped: true,
 		partition: &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
 	}
 	var recs []*Record

@@ -16,7 +16,7 @@ import (
 // on. Nothing is acknowledged if it commits, and Poll does not return the record if it aborts. It
 // serves for one transaction, and requires a claim log.
 func (t *transactions) unlocked(p *sharePartition, offset int64) *Record {
-	from := &acquisition{proto: t.proto, partition: p, session: &session{lost: true}, unfinished: 1}
+	from := &acquisition{proto: t.proto, partition: p, session: &shareSession{lost: true}, unfinished: 1}
 	return &Record{TopicID: p.key.topicID, lock: &lockedRecord{offset: offset, from: from, stage: delivered}}
 }
 

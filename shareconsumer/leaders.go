@@ -78,7 +78,7 @@ func (pr *protocol) ledElsewhere(p *sharePartition) bool {
 func (pr *protocol) node(id int32) *node {
 	n := pr.nodes[id]
 	if n == nil {
-		n = &node{proto: pr, id: id, partitions: make(map[partitionKey]*sharePartition), session: newSession()}
+		n = &node{proto: pr, id: id, partitions: make(map[partitionKey]*sharePartition), session: newShareSession()}
 		pr.nodes[id] = n
 	}
 	return n

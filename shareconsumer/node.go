@@ -14,7 +14,7 @@ type node struct {
 	proto      *protocol
 	id         int32
 	partitions map[partitionKey]*sharePartition
-	session    *session
+	session    *shareSession
 	flight     *flight // the request in flight, or nil
 
 	fetchedAt time.Time // see nextFetchSize
@@ -164,9 +164,9 @@ func (n *node) dropIdlePartitions() {
 	}
 }
 
-// session is a share session with one broker. If it ends before its records are
+// shareSession is a share session with one broker. If it ends before its records are
 // acknowledged, the broker releases them.
-type session struct {
+type shareSession struct {
 	epoch        int32 // epoch of the next request; 0 opens the session
 	lost         bool  // the session and all its locks are lost
 	acquisitions map[*acquisition]struct{}
@@ -176,7 +176,9 @@ type session struct {
 	cannotRenew    bool      // the broker is too old to renew locks
 }
 
-func newSession() *session { return &session{acquisitions: make(map[*acquisition]struct{})} }
+func newShareSession() *shareSession {
+	return &shareSession{acquisitions: make(map[*acquisition]struct{})}
+}
 
 // loseSession marks the share session as lost, because the broker dropped it or the
 // connection broke. No record acquired in it is held any longer.
@@ -186,7 +188,7 @@ func (n *node) loseSession() {
 		n.proto.countLostLocks(acq.unfinished)
 	}
 	n.failUnsent()
-	n.session = newSession()
+	n.session = newShareSession()
 }
 
 // failUnsent fails every unsent acknowledgement with errSessionLost.

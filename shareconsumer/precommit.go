@@ -73,7 +73,7 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 	defer cancel()
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	sessions := make(map[*session]*node)
+	sessions := make(map[*shareSession]*node)
 	for _, r := range st.txns.staged[st.s] {
 		sessions[r.from.session] = r.from.partition.node
 	}

@@ -111,7 +111,7 @@ func (r *lockedRecord) finishLost() {
 type acquisition struct {
 	proto       *protocol
 	partition   *sharePartition
-	session     *session
+	session     *shareSession
 	leaderMoved bool // the new leader does not know the locks
 	wasDropped  bool // no share fetch acquired the records: see finder
 	recs        []lockedRecord

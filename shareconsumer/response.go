@@ -126,7 +126,7 @@ func (pr *protocol) handleAcknowledge(f *flight, resp *kmsg.ShareAcknowledgeResp
 	f.failAcks(errOmitted)
 	if f.endsSession {
 		f.n.session.lost = true
-		f.n.session = newSession()
+		f.n.session = newShareSession()
 	}
 }
 

@@ -80,7 +80,7 @@ func (t *transactions) withholdInDoubt(acq *acquisition) {
 
 // needSession reports whether records of a share session are staged, or were committed so recently that
 // its broker may not have the marker. mu is held.
-func (t *transactions) needSession(s *session) bool {
+func (t *transactions) needSession(s *shareSession) bool {
 	if t.proto.now().Before(s.commitsKnownAt) {
 		return true
 	}

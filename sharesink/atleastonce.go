@@ -16,7 +16,7 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// atLeastOnce is the member.Committer that writes output outside of transactions, and acknowledges its
+// atLeastOnce is the member.Destination that writes output outside of transactions, and acknowledges its
 // input afterward.
 type atLeastOnce struct {
 	source       shareSource

@@ -11,37 +11,37 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// outputCounter is a committer that reports a task's output to observers. The member cannot count it,
+// outputCounter is a destination that reports a task's output to observers. The member cannot count it,
 // because a task produces directly, and not only during Put.
 type outputCounter struct {
-	member.Committer[*shareconsumer.Record]
+	member.Destination[*shareconsumer.Record]
 
 	group     string
 	observers []member.Observer
 	pending   atomic.Int64
 }
 
-// countOutput wraps the committer if there are observers.
+// countOutput wraps the destination if there are observers.
 func (r *runner) countOutput() {
 	if observers := member.ObserversOf(r.source.Transport()); len(observers) > 0 {
-		r.committer = &outputCounter{Committer: r.committer, group: r.cfg.Group, observers: observers}
+		r.destination = &outputCounter{Destination: r.destination, group: r.cfg.Group, observers: observers}
 	}
 }
 
 // reportWritten reports at-least-once output, which is final before its commit.
 func (r *runner) reportWritten() {
-	if c, ok := r.committer.(*outputCounter); ok {
+	if c, ok := r.destination.(*outputCounter); ok {
 		c.report()
 	}
 }
 
 func (c *outputCounter) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	c.pending.Add(1)
-	c.Committer.Produce(ctx, rec, promise)
+	c.Destination.Produce(ctx, rec, promise)
 }
 
 func (c *outputCounter) Commit(ctx context.Context, progress scheduler.Commit[*shareconsumer.Record]) (scheduler.Outcome, error) {
-	outcome, err := c.Committer.Commit(ctx, progress)
+	outcome, err := c.Destination.Commit(ctx, progress)
 	if err == nil {
 		c.report()
 	}
@@ -50,7 +50,7 @@ func (c *outputCounter) Commit(ctx context.Context, progress scheduler.Commit[*s
 
 func (c *outputCounter) Abort(ctx context.Context) error {
 	c.pending.Store(0)
-	return c.Committer.Abort(ctx)
+	return c.Destination.Abort(ctx)
 }
 
 func (c *outputCounter) report() {

@@ -44,8 +44,8 @@ type runner struct {
 
 	contexts    *member.Contexts
 	source      shareSource
-	committer   member.Committer[*shareconsumer.Record]
-	direct      *atLeastOnce // the committer, or nil in exactly-once mode
+	destination member.Destination[*shareconsumer.Record]
+	direct      *atLeastOnce // the destination, or nil in exactly-once mode
 	deadLetters member.DeadLetters
 
 	task    Task
@@ -66,8 +66,8 @@ func (r *runner) run(stop context.Context) error {
 	if err := r.open(); err != nil {
 		return r.startFailed(err)
 	}
-	closeCommitter, err := r.openCommitter()
-	defer closeCommitter()
+	closeDestination, err := r.openDestination()
+	defer closeDestination()
 	if err == nil {
 		r.countOutput()
 		err = r.call(stop, func(ctx context.Context) error { return r.task.Start(ctx, r) })
@@ -77,7 +77,7 @@ func (r *runner) run(stop context.Context) error {
 		return r.startFailed(err)
 	}
 	err = member.New(member.Config[*shareconsumer.Record]{
-		Scheduler: r.schedulerConfig(), Contexts: r.contexts, Source: r.source, Committer: r.committer, Application: r,
+		Scheduler: r.schedulerConfig(), Contexts: r.contexts, Source: r.source, Destination: r.destination, Application: r,
 		DeadLetters: r.deadLetters, FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker,
 	}).Run()
 	if !r.stuck.Load() {
@@ -151,13 +151,13 @@ func (r *runner) open() error {
 	return err
 }
 
-// openCommitter returns a function that closes the committer, even with an error.
-func (r *runner) openCommitter() (closeCommitter func(), err error) {
+// openDestination returns a function that closes the destination, even with an error.
+func (r *runner) openDestination() (closeDestination func(), err error) {
 	if r.cfg.Mode == AtLeastOnce {
 		if r.direct, err = newAtLeastOnce(r.w.nc, r.source); err != nil {
 			return func() {}, err
 		}
-		r.committer = r.direct
+		r.destination = r.direct
 		return r.direct.cl.Close, nil
 	}
 	ids := &sources.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
@@ -168,7 +168,7 @@ func (r *runner) openCommitter() (closeCommitter func(), err error) {
 	txns := looptxn.New(looptxn.Config{
 		Client: r.w.nc, IDs: func() (*sources.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
 	})
-	r.committer = looptxn.Committer[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
+	r.destination = looptxn.Destination[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
 	return func() {
 		ctx, cancel := r.contexts.Cleanup()
 		defer cancel()
@@ -225,7 +225,7 @@ func (r *runner) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo
 	if ctx.Done() == r.contexts.Work.Done() {
 		ctx = contextWithValues{r.contexts.Commit, context.WithoutCancel(ctx)}
 	}
-	r.committer.Produce(ctx, rec, promise)
+	r.destination.Produce(ctx, rec, promise)
 }
 
 // contextWithValues is a context that has the values of another one too.

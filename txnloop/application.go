@@ -85,7 +85,7 @@ func (a *application[R]) run(
 	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
 	sched.ErrStuck, sched.CallOp = ErrStuck, opHandle
 	m := member.New(member.Config[R]{
-		Scheduler: sched, Contexts: a.contexts, Source: src, Committer: looptxn.Committer[R]{Transactions: a.txns, Acknowledge: acknowledge},
+		Scheduler: sched, Contexts: a.contexts, Source: src, Destination: looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
 	})
 	a.l.members.add(m)

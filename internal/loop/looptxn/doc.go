@@ -1,7 +1,7 @@
 // Package looptxn writes the output of a loop or sink in Kafka transactions.
 //
 // [Transactions] owns a member's sessions: it alternates between their IDs, and replaces one that has failed.
-// [Committer] adds the source's offsets or acknowledgements, which makes it a member.Committer.
+// [Destination] adds the source's offsets or acknowledgements, which makes it a member.Destination.
 //
 // A share group's output is flushed before the acknowledgements are added. If a broker rejects some of
 // it, the member thus finds out while it still holds the input. A consumer group keeps its input after an

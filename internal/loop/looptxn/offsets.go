@@ -17,7 +17,7 @@ type earlyOffsets struct {
 
 // StartOffsets sends the offsets in the background if the output goes to several leaders. With one leader, the
 // coordinator would serve them before or after the write, so they could only delay it, and writing ahead with it.
-func (c Committer[R]) StartOffsets(ctx context.Context, progress scheduler.Commit[R]) {
+func (c Destination[R]) StartOffsets(ctx context.Context, progress scheduler.Commit[R]) {
 	session := c.Session()
 	if w, err := writer.For(session, nil); err != nil || !w.SpansLeaders() {
 		return

@@ -42,7 +42,7 @@ type Config struct {
 }
 
 // Transactions writes the output of a loop or sink, with one producer for each of its transactional
-// IDs. Its methods are those of a member.Committer that do not depend on the type of the input.
+// IDs. Its methods are those of a member.Destination that do not depend on the type of the input.
 type Transactions struct {
 	cfg  Config
 	opts []kgo.ProducerOpt

@@ -67,9 +67,9 @@ type LockSource[R comparable] interface {
 	Peek(ctx context.Context, behind R) scheduler.Peeked[R]
 }
 
-// Committer writes output, and makes it final together with the input. Only Produce is called
+// Destination writes output, and makes it final together with the input. Only Produce is called
 // concurrently.
-type Committer[R comparable] interface {
+type Destination[R comparable] interface {
 	// Begin begins a transaction unless one is open. It fails if the open one has failed.
 	Begin(ctx context.Context) error
 	Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error))
@@ -110,9 +110,9 @@ type Call[R comparable] struct {
 	// Ctx is done when the call is undone or has timed out, or when StopTimeout has passed.
 	Ctx context.Context
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
-	// not use the Committer. It may be called only once.
+	// not use the Destination. It may be called only once.
 	Join func() error
-	// Produced counts the output. The call adds what it gives to the Committer itself.
+	// Produced counts the output. The call adds what it gives to the Destination itself.
 	Produced *atomic.Int64
 	// RequestRoom returns a channel that is closed once a concurrent call may hold that many more bytes of
 	// output. It must not be called again before that. If there will be no room, Ctx is canceled.

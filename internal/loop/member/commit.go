@@ -47,9 +47,9 @@ func (m *Member[R]) startWrite(w scheduler.Write[R]) {
 	earlier, joining := m.callsOf(w.Earlier), m.calls[w.Call]
 	m.queueCommitJob(func() {
 		var done scheduler.Done[R]
-		err := m.cfg.Committer.Begin(m.cfg.Contexts.Commit)
+		err := m.cfg.Destination.Begin(m.cfg.Contexts.Commit)
 		if err == nil {
-			m.produce(m.cfg.Contexts.Commit, m.cfg.Committer.Produce, earlier)
+			m.produce(m.cfg.Contexts.Commit, m.cfg.Destination.Produce, earlier)
 		} else {
 			m.abort()
 			done.Outcome, done.Result = scheduler.Aborted, m.resultOf("begin", len(w.Call.Records), err)
@@ -133,7 +133,7 @@ func (m *Member[R]) commitContext(c scheduler.Commit[R]) (context.Context, func(
 
 // transact writes and commits a transaction. If it fails, op is the step that did.
 func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls []*call) (op string, _ scheduler.Outcome, _ error) {
-	if err := m.cfg.Committer.Begin(ctx); err != nil {
+	if err := m.cfg.Destination.Begin(ctx); err != nil {
 		return "begin", scheduler.Aborted, err
 	}
 	if err := m.produceAll(ctx, c, calls); err != nil {
@@ -145,13 +145,13 @@ func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls [
 	if overlaps {
 		m.overlapper.StartOffsets(ctx, c)
 	}
-	if err := m.cfg.Committer.Flush(ctx); err != nil || c.Trial {
+	if err := m.cfg.Destination.Flush(ctx); err != nil || c.Trial {
 		return "commit", scheduler.Aborted, err
 	}
 	if overlaps {
 		m.offerNext()
 	}
-	outcome, err := m.cfg.Committer.Commit(ctx, c)
+	outcome, err := m.cfg.Destination.Commit(ctx, c)
 	return "commit", outcome, err
 }
 
@@ -160,17 +160,17 @@ func (m *Member[R]) produceAll(ctx context.Context, c scheduler.Commit[R], calls
 	if m.overlapper != nil {
 		defer m.overlapper.Gather()()
 	}
-	m.produce(ctx, m.cfg.Committer.Produce, calls)
+	m.produce(ctx, m.cfg.Destination.Produce, calls)
 	if c.Trial {
 		return nil
 	}
-	return Reject(ctx, m.cfg.Committer, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
+	return Reject(ctx, m.cfg.Destination, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
 }
 
 func (m *Member[R]) abort() {
 	ctx, cancel := m.cfg.Contexts.Cleanup()
 	defer cancel()
-	if err := m.cfg.Committer.Abort(ctx); err != nil {
+	if err := m.cfg.Destination.Abort(ctx); err != nil {
 		m.cfg.Application.Failed(scheduler.Failure{Op: "abort", Err: err})
 	}
 }

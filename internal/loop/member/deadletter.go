@@ -58,8 +58,8 @@ const (
 	maxClockSkew = time.Minute
 )
 
-// Reject passes rejected records and their dead letters to a committer.
-func Reject[R comparable](ctx context.Context, c Committer[R], source Source[R], d *DeadLetters, rejected []scheduler.Rejection[R]) error {
+// Reject passes rejected records and their dead letters to a destination.
+func Reject[R comparable](ctx context.Context, c Destination[R], source Source[R], d *DeadLetters, rejected []scheduler.Rejection[R]) error {
 	if len(rejected) == 0 {
 		return nil
 	}

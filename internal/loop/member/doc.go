@@ -5,7 +5,7 @@
 //
 //   - a [Source] polls a consumer group or share group,
 //   - an [Application] processes records and interprets the errors of user code,
-//   - a [Committer] writes the output and makes it final.
+//   - a [Destination] writes the output and makes it final.
 //
 // The adapters take arguments and return values, and the scheduler makes every decision. Polls, calls
 // and commits run in other goroutines and report back with events. However long one of them blocks, the

@@ -16,7 +16,7 @@ type Config[R comparable] struct {
 	Scheduler   scheduler.Config[R]
 	Contexts    *Contexts
 	Source      Source[R]
-	Committer   Committer[R]
+	Destination Destination[R]
 	Application Application[R]
 	DeadLetters DeadLetters
 	// FailOnDeliveryLimit ends the member if a share group will not deliver a record again and there
@@ -31,7 +31,7 @@ type Member[R comparable] struct {
 	cfg        Config[R]
 	partitions PartitionSource // one of these two is the source
 	locks      LockSource[R]
-	overlapper Overlapper[R] // the committer, or nil
+	overlapper Overlapper[R] // the destination, or nil
 
 	events chan scheduler.Event
 	wake   chan struct{}
@@ -73,7 +73,7 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
 	m.locks, _ = cfg.Source.(LockSource[R])
-	m.overlapper, _ = cfg.Committer.(Overlapper[R])
+	m.overlapper, _ = cfg.Destination.(Overlapper[R])
 	return m
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// Overlapper is a [Committer] that can run the steps of its transactions concurrently.
+// Overlapper is a [Destination] that can run the steps of its transactions concurrently.
 type Overlapper[R comparable] interface {
 	// Gather follows Begin. It announces records that will be produced without a pause until release, so
 	// that their partitions are added to the transaction together.
@@ -20,15 +20,15 @@ type Overlapper[R comparable] interface {
 	Next() NextTransaction
 }
 
-// NextTransaction is the transaction after a Committer's open one. Its methods, except for Adopt, may run
-// concurrently with those of the Committer.
+// NextTransaction is the transaction after a Destination's open one. Its methods, except for Adopt, may run
+// concurrently with those of the Destination.
 type NextTransaction interface {
 	Begin(ctx context.Context) error
 	Gather() (release func())
 	Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error))
-	// Flush waits for the output. The Committer's Flush reports its errors after Adopt.
+	// Flush waits for the output. The Destination's Flush reports its errors after Adopt.
 	Flush(ctx context.Context)
-	// Adopt makes it the Committer's open transaction, if it has begun. The previous one has ended.
+	// Adopt makes it the Destination's open transaction, if it has begun. The previous one has ended.
 	Adopt()
 }
 
@@ -85,7 +85,7 @@ func (m *Member[R]) takeAhead() *ahead {
 	return a
 }
 
-// adopt hands the transaction to the committer. Its output may still be in flight, so that the offsets can overlap it.
+// adopt hands the transaction to the destination. Its output may still be in flight, so that the offsets can overlap it.
 func (a *ahead) adopt() {
 	if a != nil {
 		<-a.produced

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// operation is what the committer is doing. It does one thing at a time (rule 4).
+// operation is what the destination is doing. It does one thing at a time (rule 4).
 type operation uint8
 
 const (
@@ -100,7 +100,7 @@ func (s *Scheduler[R]) fullBytes() int64 {
 	return s.cfg.MaxBytes / 4
 }
 
-// startOperation gives the committer its next job. afterCalls is true if every call that can start
+// startOperation gives the destination its next job. afterCalls is true if every call that can start
 // has started.
 func (s *Scheduler[R]) startOperation(afterCalls bool) {
 	if s.operation != opNone {

@@ -90,7 +90,7 @@ func (s *Scheduler[R]) writeFailed(res *Result[R]) {
 	s.undoAllIfEnding(res)
 }
 
-// undoAllIfEnding spares the application work that a broken committer cannot commit.
+// undoAllIfEnding spares the application work that a broken destination cannot commit.
 func (s *Scheduler[R]) undoAllIfEnding(res *Result[R]) {
 	if res.Failure == nil || !res.Failure.Ends {
 		return

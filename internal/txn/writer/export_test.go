@@ -9,7 +9,7 @@ import (
 // What the tests' fakes stand in for.
 type (
 	Txn     = sessionTxn
-	Session = session
+	Session = txnSession
 	Cluster = cluster
 	Lane    = lane
 )

@@ -40,8 +40,8 @@ type lane interface {
 	Produce(node int32, req kmsg.Request, written func(), done func(resp kmsg.Response, maybeSent bool, err error))
 }
 
-// session is the subset of *txnsession.Session that the writer uses.
-type session interface {
+// txnSession is the subset of *txnsession.Session that the writer uses.
+type txnSession interface {
 	Enlist(ctx context.Context, p txnsession.Participant) (sessionTxn, error)
 	Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration
 	State() txnsession.State
@@ -83,7 +83,7 @@ func (realSession) Register(ctx context.Context, t sessionTxn, queued func() coo
 // concurrent use, and needs no closing: while nothing is buffered or in flight, it
 // has no goroutine and no timer.
 type Writer struct {
-	session         session
+	session         txnSession
 	cluster         cluster
 	lane            lane
 	transactionalID string
@@ -149,7 +149,7 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 	return w, w.configure(o)
 }
 
-func newWriter(s session, c cluster, l lane) *Writer {
+func newWriter(s txnSession, c cluster, l lane) *Writer {
 	w := &Writer{
 		session: s, cluster: c, lane: l, log: c.Logger(), transactionalID: s.TransactionalID(),
 		opts: DefaultOptions(), hooks: hooksOf(c),

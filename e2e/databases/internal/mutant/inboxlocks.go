@@ -18,7 +18,7 @@ func init() {
 		inboxMutant("10-no-pause", "^TestBacklogOnSQLiteLeavesOtherWritersTheirTurn$", Edit{"inbox/turns.go", "t.busy >= pauseAfter", "false"}),
 		inboxMutant("11-batch-waits", timeoutTest+"commit/postgres", Edit{call, "if done == 1 {", "if false {"}),
 		inboxMutant("11-timeout-leaks-after-cancel", timeoutTest+"cancel/mariadb",
-			Edit{attempt, "ctx, a.session = newSession(ctx)", "_, a.session = newSession(ctx)"}),
+			Edit{attempt, "ctx, a.limits = newLockLimits(ctx)", "_, a.limits = newLockLimits(ctx)"}),
 		inboxMutant("11-timeout-is-raised", "^TestShorterLockTimeoutOfTheApplicationStays$", Edit{attempt, "current_setting('lock_timeout')", "'0'"}),
 		inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "sqltext.IsTimeout(cause)", "false"}),
 		inboxMutant("1-table-unchecked", "^TestTableThatCannotTellMarksApartEndsRun$/postgres", Edit{"inbox/table.go", "n != want", "n < want"}),

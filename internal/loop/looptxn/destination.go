@@ -10,8 +10,8 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Committer is the member.Committer for Kafka transactions.
-type Committer[R comparable] struct {
+// Destination is the member.Destination for Kafka transactions.
+type Destination[R comparable] struct {
 	*Transactions
 
 	// Acknowledge adds the offsets or acknowledgements of a commit to the session's transaction.
@@ -19,17 +19,17 @@ type Committer[R comparable] struct {
 }
 
 var (
-	_ member.Committer[*kgo.Record]  = Committer[*kgo.Record]{}
-	_ member.Overlapper[*kgo.Record] = Committer[*kgo.Record]{}
+	_ member.Destination[*kgo.Record] = Destination[*kgo.Record]{}
+	_ member.Overlapper[*kgo.Record]  = Destination[*kgo.Record]{}
 )
 
 // Reject writes the dead letters. Commit acknowledges their records.
-func (c Committer[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record) error {
+func (c Destination[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record) error {
 	return c.ProduceDeadLetters(ctx, letters)
 }
 
 // Commit adds the progress to the transaction, unless StartOffsets has, and commits it.
-func (c Committer[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
+func (c Destination[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
 	var err error
 	if c.offsets != nil {
 		err = c.awaitOffsets()

@@ -19,28 +19,28 @@ const (
 	killConnection = `KILL CONNECTION connection_id()`
 )
 
-// session lowers the lock timeouts of a MySQL connection for one transaction, since MySQL has no SET LOCAL.
+// lockLimits lowers the lock timeouts of a MySQL connection for one transaction, since MySQL has no SET LOCAL.
 //
 // When a transaction's context is done, database/sql rolls back and returns the connection to the pool,
 // where the application would inherit the timeouts. So the transaction has its own context, which is
 // canceled only after they are restored.
-type session struct {
+type lockLimits struct {
 	cancel  func()      // cancels the transaction's context
 	unwatch func() bool // stops waiting for the call's context, and returns false if that is done
 	undo    func()      // idempotent; nil if nothing was set
 }
 
-// newSession also returns the context with which to begin the transaction.
-func newSession(ctx context.Context) (context.Context, *session) {
+// newLockLimits also returns the context with which to begin the transaction.
+func newLockLimits(ctx context.Context) (context.Context, *lockLimits) {
 	txCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	return txCtx, &session{cancel: cancel, unwatch: context.AfterFunc(ctx, cancel)}
+	return txCtx, &lockLimits{cancel: cancel, unwatch: context.AfterFunc(ctx, cancel)}
 }
 
-func (s *session) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Duration) error {
-	if !s.unwatch() {
+func (l *lockLimits) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Duration) error {
+	if !l.unwatch() {
 		return context.Cause(ctx)
 	}
-	s.restore()
+	l.restore()
 	// Only MariaDB runs the comments. It has max_statement_time, and allows 0.
 	seconds := fmt.Sprintf("greatest(least(%[1]d, %[1]d /*M! , if(@@max_statement_time > 0, floor(@@max_statement_time / 2), %[1]d) */), 1 /*M! - 1 */)", d/time.Second)
 	if _, err := tx.ExecContext(ctx, fmt.Sprintf(lowerTimeouts, seconds)); err != nil {
@@ -52,23 +52,23 @@ func (s *session) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Durat
 			_, _ = tx.ExecContext(ctx, killConnection)
 		}
 	})
-	s.undo, s.unwatch = undo, context.AfterFunc(ctx, func() {
+	l.undo, l.unwatch = undo, context.AfterFunc(ctx, func() {
 		// undo waits for a running statement, which with GORM ends only with the transaction's context.
-		defer time.AfterFunc(time.Second, s.cancel).Stop()
+		defer time.AfterFunc(time.Second, l.cancel).Stop()
 		undo()
-		s.cancel()
+		l.cancel()
 	})
 	return nil
 }
 
 // restore gives the connection its timeouts back, or else closes it. s may be nil.
-func (s *session) restore() {
-	if s != nil && s.undo != nil {
-		s.undo()
+func (l *lockLimits) restore() {
+	if l != nil && l.undo != nil {
+		l.undo()
 	}
 }
 
-func (s *session) close() {
-	s.unwatch()
-	s.cancel()
+func (l *lockLimits) close() {
+	l.unwatch()
+	l.cancel()
 }
