@@ -353,7 +353,7 @@ linters:
         text: panic
         linters: [forbidigo]
       # The snippets of the manual omit error checks that would distract.
-      - path: (docs/.*_test\.go$|e2e/databases/snippets/)
+      - path: (internal/doctest/.*_test\.go$|e2e/databases/snippets/)
         linters: [errcheck, forbidigo, nilerr]
       # Tests may be long tables, and are not what is to be fast or secret.
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)

@@ -1,4 +1,4 @@
-package ktxn_test
+package install_test
 
 import (
 	"os"
@@ -17,6 +17,7 @@ import (
 // These tests install the last commit, not the working tree.
 func TestInstallFromGit(t *testing.T) {
 	testkit.Recompiles(t)
+	t.Chdir(root)
 	if _, err := os.Stat(".git"); err != nil {
 		t.Skip("needs a git checkout: clone the repository")
 	}

@@ -1,4 +1,4 @@
-package docs_test
+package doctest_test
 
 import (
 	"go/ast"
@@ -22,12 +22,12 @@ var goFence = regexp.MustCompile("(?s)```go(?:lang)?\\b[^\n]*\n(.*?)```")
 func TestEverySnippetIsRun(t *testing.T) {
 	var sources []string
 	for _, dir := range []string{
-		".", "../examples/billing", "../examples/billing/monitored", "../plugin/ktxnprom", "../plugin/ktxnotel",
-		"../e2e/databases/snippets", "../e2e/databases/snippets/shop", "../cmd/ktxn-aws",
-		"../examples/recipes/ratelimit", "../examples/recipes/schemaregistry", "../examples/recipes/retrytopic",
-		"../examples/recipes/runningtotal", "../examples/recipes/testingoutbox", "../examples/recipes/fromsarama",
+		"internal/doctest", "examples/billing", "examples/billing/monitored", "plugin/ktxnprom", "plugin/ktxnotel",
+		"e2e/databases/snippets", "e2e/databases/snippets/shop", "cmd/ktxn-aws",
+		"examples/recipes/ratelimit", "examples/recipes/schemaregistry", "examples/recipes/retrytopic",
+		"examples/recipes/runningtotal", "examples/recipes/testingoutbox", "examples/recipes/fromsarama",
 	} {
-		sources = append(sources, testedCode(t, readGoFiles(t, dir)...))
+		sources = append(sources, testedCode(t, readGoFiles(t, filepath.Join(root, dir))...))
 	}
 	tested := strings.Join(sources, "")
 	found := 0
@@ -38,7 +38,7 @@ func TestEverySnippetIsRun(t *testing.T) {
 		for _, block := range goFence.FindAllStringSubmatch(page, -1) {
 			found++
 			if !strings.Contains(tested, "\n"+block[1]) {
-				t.Errorf("%s has a snippet that no test reaches; copy it to the page's test file and call it from a test:\n%s", name, block[1])
+				t.Errorf("%s has a snippet that no test reaches; copy it to the page's test file in internal/doctest and call it from a test:\n%s", name, block[1])
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package docs_test
+package doctest_test
 
 import (
 	"go/doc/comment"
@@ -29,7 +29,7 @@ var (
 func TestOverviewsBeginWithAnExample(t *testing.T) {
 	for _, dir := range slices.Concat(overviewDirs, commandDirs) {
 		t.Run(dir, func(t *testing.T) {
-			sources := readGoFiles(t, filepath.Join("..", dir))
+			sources := readGoFiles(t, filepath.Join(root, dir))
 			code := overviewCode(t, sources)
 			if slices.Contains(commandDirs, dir) {
 				return
@@ -47,10 +47,10 @@ func TestOverviewsBeginWithAnExample(t *testing.T) {
 
 func TestDocCommentsLinkToExistingPages(t *testing.T) {
 	for _, dir := range slices.Concat(overviewDirs, commandDirs) {
-		for _, source := range readGoFiles(t, filepath.Join("..", dir)) {
+		for _, source := range readGoFiles(t, filepath.Join(root, dir)) {
 			for line := range strings.Lines(source) {
 				if m := manualURL.FindStringSubmatch(lineComment.FindString(line)); m != nil {
-					assert.FileExists(t, filepath.Join("..", m[1]), "a comment in %s links to it", dir)
+					assert.FileExists(t, filepath.Join(root, m[1]), "a comment in %s links to it", dir)
 				}
 			}
 		}

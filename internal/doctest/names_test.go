@@ -1,4 +1,4 @@
-package docs_test
+package doctest_test
 
 import (
 	"io/fs"
@@ -26,7 +26,7 @@ func goSource(t *testing.T) (text string, files map[string]bool) {
 	t.Helper()
 	var all strings.Builder
 	files = make(map[string]bool)
-	require.NoError(t, filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
+	require.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || filepath.Ext(path) != ".go" {
 			return err
 		}
@@ -73,10 +73,10 @@ func TestNamesExist(t *testing.T) {
 		}
 		for _, path := range filePath.FindAllString(link.ReplaceAllString(page, ""), -1) {
 			top, _, isPath := strings.Cut(path, "/")
-			switch _, err := os.Stat("../" + top); {
+			switch _, err := os.Stat(root + "/" + top); {
 			case isPath && err == nil:
 				for _, p := range alternatives(path) {
-					_, err := os.Stat("../" + p)
+					_, err := os.Stat(root + "/" + p)
 					assert.NoError(t, err, name)
 				}
 			case !isPath && filepath.Ext(path) == ".go":

@@ -1,4 +1,4 @@
-package docs_test
+package doctest_test
 
 import (
 	"go/ast"
@@ -17,6 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// root is the repository's directory.
+const root = "../.."
+
 // library lists the packages that users import.
 var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink", "outbox", "inbox"}
 
@@ -25,7 +28,7 @@ var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartb
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
-	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -37,7 +40,7 @@ func pages(t *testing.T) map[string]string {
 			if err != nil {
 				return err
 			}
-			all[strings.TrimPrefix(filepath.ToSlash(path), "../")] = string(text)
+			all[strings.TrimPrefix(filepath.ToSlash(path), root+"/")] = string(text)
 		}
 		return nil
 	})
@@ -51,7 +54,7 @@ func pages(t *testing.T) map[string]string {
 func exportedErrors(t *testing.T, pkg string) []string {
 	t.Helper()
 	names := make(map[string]bool)
-	files, err := filepath.Glob("../" + pkg + "/*.go")
+	files, err := filepath.Glob(root + "/" + pkg + "/*.go")
 	require.NoError(t, err)
 	for _, file := range files {
 		if strings.HasSuffix(file, "_test.go") {
@@ -150,7 +153,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			target := name
 			if path != "" {
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(name), path))
-				_, err := os.Stat("../" + target)
+				_, err := os.Stat(root + "/" + target)
 				assert.NoError(t, err, "%s links to %s", name, m[1])
 			}
 			if fragment != "" {

@@ -1,4 +1,4 @@
-package ktxn_test
+package install_test
 
 import (
 	"archive/zip"
@@ -18,6 +18,7 @@ import (
 )
 
 const (
+	root    = "../.."
 	module  = "github.com/ktxn/ktxn"
 	version = "v0.1.0"
 )
@@ -37,6 +38,7 @@ var copied = map[string][]string{
 // service, the copied examples, which may import nothing internal, and any public package.
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
 	testkit.Recompiles(t)
+	t.Chdir(root)
 	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "README.md"))
 	require.NotNil(t, line, "the README has no install line")
 
