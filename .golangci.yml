@@ -89,141 +89,141 @@ linters:
             - github.com/ktxn/ktxn/internal/wait
         layer-2-transport:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/kafka/transport/*.go", "**/internal/kafka/query/*.go", "**/internal/share/shareack/*.go", "**/internal/kafka/coordinator/*.go", "**/internal/txn/markerrepair/*.go", "**/internal/loop/loopcall/*.go", "**/internal/door/*.go", "**/internal/loop/member/*.go", "**/internal/loop/offsetmeta/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/kafka/transport/*.go", "**/internal/kafka/query/*.go", "**/internal/kafka/logtopic/*.go", "**/internal/share/shareack/*.go", "**/internal/kafka/coordinator/*.go", "**/internal/txn/markerrepair/*.go", "**/internal/loop/loopcall/*.go", "**/internal/door/*.go", "**/internal/loop/member/*.go", "**/internal/loop/offsetmeta/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/wire
-            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/txn/statemachine
+            - github.com/ktxn/ktxn/internal/wait
         layer-3-netclient:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/netclient/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/wire
-            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/txn/statemachine
+            - github.com/ktxn/ktxn/internal/wait
         layer-4-session:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/txnsession/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/wire
-            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/txn/statemachine
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/netclient
         layer-5-participants:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/loop/sources/*.go", "**/internal/kafka/logtopic/*.go", "**/internal/sqltext/*.go", "**/internal/txn/writer/*.go", "**/internal/share/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/loop/sources/*.go", "**/internal/sqltext/*.go", "**/internal/txn/writer/*.go", "**/internal/share/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/wire
-            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/scheduler
+            - github.com/ktxn/ktxn/internal/loop/sources
+            - github.com/ktxn/ktxn/internal/share/claimlog
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/txn/statemachine
+            - github.com/ktxn/ktxn/internal/txn/writer
+            - github.com/ktxn/ktxn/internal/wait
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
-            - github.com/ktxn/ktxn/internal/loop/sources
-            - github.com/ktxn/ktxn/internal/kafka/logtopic
-            - github.com/ktxn/ktxn/internal/txn/writer
-            - github.com/ktxn/ktxn/internal/share/claimlog
         layer-6-loops:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/internal/loop/looptxn/*.go", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/wire
-            - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/txnsession
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/looptxn
+            - github.com/ktxn/ktxn/internal/loop/member
+            - github.com/ktxn/ktxn/internal/loop/offsetmeta
+            - github.com/ktxn/ktxn/internal/loop/replaytag
+            - github.com/ktxn/ktxn/internal/loop/scheduler
             - github.com/ktxn/ktxn/internal/loop/sources
-            - github.com/ktxn/ktxn/internal/kafka/logtopic
+            - github.com/ktxn/ktxn/internal/share/shareack
+            - github.com/ktxn/ktxn/internal/sqltext
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/txn/statemachine
+            - github.com/ktxn/ktxn/internal/txn/writer
+            - github.com/ktxn/ktxn/internal/wait
+            - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/producer
             - github.com/ktxn/ktxn/shareconsumer
             - github.com/ktxn/ktxn/txnloop/internal
-            - github.com/ktxn/ktxn/internal/loop/offsetmeta
-            - github.com/ktxn/ktxn/internal/sqltext
-            - github.com/ktxn/ktxn/internal/txn/writer
+            - github.com/ktxn/ktxn/txnsession
         layer-7-inbox:
           list-mode: lax
           files: ["!$test", "!**/examples/**", "**/inbox/*.go"]
           deny: *module
           allow:
-            - github.com/ktxn/ktxn/internal/kafka/request
-            - github.com/ktxn/ktxn/internal/kafka/transport
-            - github.com/ktxn/ktxn/internal/kafka/query
-            - github.com/ktxn/ktxn/internal/kafka/coordinator
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/wait
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/internal/sqltext
             - github.com/ktxn/ktxn/internal/loop/offsetmeta
-            - github.com/ktxn/ktxn/txnloop
+            - github.com/ktxn/ktxn/internal/sqltext
+            - github.com/ktxn/ktxn/internal/txn/markerrepair
+            - github.com/ktxn/ktxn/internal/wait
+            - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/outbox
+            - github.com/ktxn/ktxn/txnloop
+        # The subjects under internal.
+        subject-kafka:
+          list-mode: lax
+          files: ["!$test", "**/internal/kafka/**"]
+          deny:
+            - {pkg: github.com/ktxn/ktxn/internal/txn, desc: see the subjects in docs/design.md}
+            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
+            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
+        subject-txn:
+          list-mode: lax
+          files: ["!$test", "**/internal/txn/**"]
+          deny:
+            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
+            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
+        subject-share:
+          list-mode: lax
+          files: ["!$test", "**/internal/share/**"]
+          deny:
+            - {pkg: github.com/ktxn/ktxn/internal/txn, desc: see the subjects in docs/design.md}
+            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
+        subject-loop:
+          list-mode: lax
+          files: ["!$test", "**/internal/loop/**"]
+          deny:
+            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
         plugins:
           # They are modules of their own, and work with any later release of this one.
           list-mode: lax
