@@ -235,7 +235,7 @@ func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) (
 				continue // the ID is gone, or access is denied
 			}
 		}
-		if st.ErrorCode != 0 || st.State != "Ongoing" {
+		if st.ErrorCode != 0 || !st.IsOngoing() {
 			continue // it has ended since
 		}
 		version, err := c.tc.TransactionVersion(ctx, st.TransactionalID, false)

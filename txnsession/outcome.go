@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -130,7 +129,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 		owner: claim.owner(st, err), now: st.Identity(),
 		blind: errors.Is(err, kerr.UnsupportedVersion),
 	}
-	found.superseded = err == nil && strings.HasSuffix(st.State, "Abort") && t.ident.LeadsTo(found.now)
+	found.superseded = err == nil && st.IsAbort() && t.ident.LeadsTo(found.now)
 	view := t.view() // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	switch {
@@ -261,16 +260,16 @@ func (v view) outcome(st txnState) Outcome {
 	// a new owner. Either way a transaction that nobody has tried to commit is aborted. But
 	// a new owner may also have taken over after the commit.
 	timedOut := next && (v.tv2 || ours && (v.prepared || !v.commitInDoubt))
-	commit := strings.HasSuffix(st.State, "Commit")
-	abort := strings.HasSuffix(st.State, "Abort")
+	commit := st.IsCommit()
+	abort := st.IsAbort()
 	switch {
-	case st.State == "Ongoing" && sameEpoch && (v.tv2 || v.startMillis == 0 || sameStart):
+	case st.IsOngoing() && sameEpoch && (v.tv2 || v.startMillis == 0 || sameStart):
 		return Outcome{Open, ev}
 	case commit && (v.tv2 && next || ended):
 		return Outcome{Committed, ev}
 	case abort && (ended || timedOut):
 		return Outcome{Aborted, ev}
-	case st.State == "Empty" && v.tv2 && sameEpoch && v.prepared && v.witness.Topic == "":
+	case st.IsEmpty() && v.tv2 && sameEpoch && v.prepared && v.witness.Topic == "":
 		return Outcome{Nothing, ev}
 	}
 	ev.Source = "none"

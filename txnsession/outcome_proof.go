@@ -40,7 +40,7 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return &reply{err: err}
 	}
 	start := t.view().startMillis
-	if err == nil && st.State == "Ongoing" && t.ident == st.Identity() && (start == 0 || start == st.StartTimestamp) {
+	if err == nil && st.IsOngoing() && t.ident == st.Identity() && (start == 0 || start == st.StartTimestamp) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		t.seenStart = st.StartTimestamp

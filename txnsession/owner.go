@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -96,16 +95,16 @@ func (c claim) owner(st txnState, err error) owner {
 		return ownerUnknowable
 	case now.ID == c.held.ID && now.Epoch < c.held.Epoch:
 		return ownerUnclear // a stale response
-	case strings.HasSuffix(st.State, "Abort") && oneAhead && (c.tv2 || c.notCommitted),
-		strings.HasSuffix(st.State, "Commit") && oneAhead && c.tv2,
-		st.State == "Empty" && oneAhead && c.tv2 && c.registered: // some brokers forget how it ended
+	case st.IsAbort() && oneAhead && (c.tv2 || c.notCommitted),
+		st.IsCommit() && oneAhead && c.tv2,
+		st.IsEmpty() && oneAhead && c.tv2 && c.registered: // some brokers forget how it ended
 		return ownerUs
-	case strings.HasSuffix(st.State, "Abort") && oneAhead && c.mayBeOpen,
+	case st.IsAbort() && oneAhead && c.mayBeOpen,
 		c.aboutToBeAborted(st),
-		st.State == "Empty" && c.perhapsOurInit(now): // InitProducerId leaves this state
+		st.IsEmpty() && c.perhapsOurInit(now): // InitProducerId leaves this state
 		return ownerUnclear
-	case strings.HasSuffix(st.State, "Abort") && oneAhead && c.mayReopen,
-		st.State == "Empty" && now.ID == c.held.ID && c.lateTakeover:
+	case st.IsAbort() && oneAhead && c.mayReopen,
+		st.IsEmpty() && now.ID == c.held.ID && c.lateTakeover:
 		return ownerUnknowable
 	}
 	return ownerOther
@@ -125,7 +124,7 @@ func (c claim) perhapsOurInit(now identity) bool {
 // Another session that has found no transaction open, and has begun one, looks the same
 // until that one ends.
 func (c claim) aboutToBeAborted(st txnState) bool {
-	return st.State == "Ongoing" && c.mayBeOpen && c.held.LeadsTo(st.Identity())
+	return st.IsOngoing() && c.mayBeOpen && c.held.LeadsTo(st.Identity())
 }
 
 // abortLimit bounds how long query waits for such an abort.
@@ -140,7 +139,7 @@ func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
 		s.mu.Lock()
 		s.late.observe(st)
 		s.mu.Unlock()
-		if err == nil && !c.tv2 && strings.HasSuffix(st.State, "Abort") && c.held.LeadsTo(st.Identity()) {
+		if err == nil && !c.tv2 && st.IsAbort() && c.held.LeadsTo(st.Identity()) {
 			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
 		}
 		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {

@@ -32,7 +32,7 @@ func (l *lateRequests) expectsWork(held identity) bool { return l.hasWork && l.w
 
 // observe records the start time of a transaction that such a request may have opened.
 func (l *lateRequests) observe(st txnState) {
-	if st.State == "Ongoing" && l.expectsWork(st.Identity()) {
+	if st.IsOngoing() && l.expectsWork(st.Identity()) {
 		l.openStart = st.StartTimestamp
 	}
 }

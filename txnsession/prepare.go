@@ -60,7 +60,7 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	s.mu.Unlock()
 	if !t.tv2() && !p.Empty {
 		open := func(st txnState) bool {
-			return st.State == "Ongoing" && st.Identity() == t.ident
+			return st.IsOngoing() && st.Identity() == t.ident
 		}
 		st, err := s.describe(ctx)
 		if err == nil && !open(st) { // the node may be a stale coordinator

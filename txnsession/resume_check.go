@@ -117,7 +117,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 			return nil
 		}
 	}
-	if st.State == "Ongoing" {
+	if st.IsOngoing() {
 		st.State = "" // it says nothing about the prepared one
 	}
 	out, err := s.confirmByMarker(ctx, t, before.outcome(st))
@@ -166,7 +166,7 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
 	w := t.view().witness
 	switch {
-	case st.State != "Ongoing" || st.Identity() != t.ident || st.StartTimestamp != t.stored.StartMillis:
+	case !st.IsOngoing() || st.Identity() != t.ident || st.StartTimestamp != t.stored.StartMillis:
 		return false, nil
 	case w.Topic == "", s.surveyed:
 		return true, nil

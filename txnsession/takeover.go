@@ -50,7 +50,7 @@ func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool)
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
 	}
 	if errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil {
-		if st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id); err == nil && st.State == "Ongoing" && st.ProducerEpoch > coordinator.LastEpoch {
+		if st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id); err == nil && st.IsOngoing() && st.ProducerEpoch > coordinator.LastEpoch {
 			res.Err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 		}
 	}
@@ -139,7 +139,7 @@ func (l *lostInit) record(sent identity, expired bool, timeoutMillis int32, res 
 
 // hasRenewed reports whether st results from l, which gave the expired ID a new producer ID.
 func (l *lostInit) hasRenewed(st txnState) bool {
-	return l.timeoutMillis != 0 && st.TimeoutMillis == l.timeoutMillis && st.State == "Empty" && st.ProducerEpoch == 0
+	return l.timeoutMillis != 0 && st.TimeoutMillis == l.timeoutMillis && st.IsEmpty() && st.ProducerEpoch == 0
 }
 
 // renewalTimeout returns the transaction timeout for an InitProducerId that renews an

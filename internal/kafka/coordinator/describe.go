@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -17,6 +18,25 @@ type Description kmsg.DescribeTransactionsResponseTransactionState
 
 // Identity returns the ID's current identity.
 func (d Description) Identity() Identity { return Identity{d.ProducerID, d.ProducerEpoch} }
+
+// IsEmpty reports whether the ID has had no transaction since its last InitProducerId. Some brokers also
+// report this after a transaction has ended.
+func (d Description) IsEmpty() bool { return d.State == "Empty" }
+
+// IsOngoing reports whether a transaction is open, and its outcome is not decided.
+func (d Description) IsOngoing() bool { return d.State == "Ongoing" }
+
+// IsEnding reports whether the coordinator has begun to end the transaction, and has yet to finish its markers.
+func (d Description) IsEnding() bool { return strings.HasPrefix(d.State, "Prepare") }
+
+// HasEnded reports whether the coordinator has finished the markers of the last transaction.
+func (d Description) HasEnded() bool { return strings.HasPrefix(d.State, "Complete") }
+
+// IsCommit reports whether the last transaction is committed, even if its markers are still being written.
+func (d Description) IsCommit() bool { return strings.HasSuffix(d.State, "Commit") }
+
+// IsAbort reports whether the last transaction is aborted, even if its markers are still being written.
+func (d Description) IsAbort() bool { return strings.HasSuffix(d.State, "Abort") }
 
 // Lists reports whether a partition is part of the transaction in progress.
 func (d Description) Lists(topic string, partition int32) bool {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
@@ -71,10 +71,13 @@ func (l *Log) resolveLost(ctx context.Context, id string) {
 		New:    func() kmsg.Request { return request.DescribeTransactions(id) },
 	})
 	resp, _ := res.Resp.(*kmsg.DescribeTransactionsResponse)
-	if res.Err != nil || len(resp.TransactionStates) != 1 || !strings.HasPrefix(resp.TransactionStates[0].State, "Complete") {
+	if res.Err != nil || len(resp.TransactionStates) != 1 {
 		return
 	}
-	st := resp.TransactionStates[0]
+	st := coordinator.Description(resp.TransactionStates[0])
+	if !st.HasEnded() {
+		return
+	}
 	leader, err := l.leader(ctx)
 	if err != nil || leader < 0 {
 		return
@@ -84,7 +87,7 @@ func (l *Log) resolveLost(ctx context.Context, id string) {
 	if res.Err != nil || i < 0 {
 		return
 	}
-	p, committed := open[0][i], st.State == "CompleteCommit"
+	p, committed := open[0][i], st.IsCommit()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// Ending a transaction bumps the epoch by one, and each epoch begins at sequence number 0. Any other

@@ -172,7 +172,7 @@ func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 	if !l.expectsAny() || !l.w.tc.Repairs(ctx, l.id) {
 		return
 	}
-	if st, found := l.describePatiently(ctx, new(silence)); !found || st.State == "Ongoing" {
+	if st, found := l.describePatiently(ctx, new(silence)); !found || st.IsOngoing() {
 		return
 	}
 	if l.take(ctx) != nil { // a running check has its own copy of the entries

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -139,7 +138,7 @@ func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 // applyCoordinator applies what the coordinator's state shows, and reports whether the entry needs
 // a further check.
 func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
-	now, ongoing := c.st.Identity(), c.st.State == "Ongoing"
+	now, ongoing := c.st.Identity(), c.st.IsOngoing()
 	if t := c.txn; t != nil && e.touched && now == t.Identity && sharesMarker(key, c.key) {
 		isOmitted := t.TV2 && !key.IsGroup() && !c.st.Lists(key.Topic, key.Index)
 		if !ongoing || isOmitted { // the failed attempt had no effect
@@ -156,7 +155,7 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 		isLastOfEpoch := txn.tv2 || txn.verdict == Unknown || txn.isUntimed
 		return ongoing && now == txn.ident && (isLastOfEpoch || txn.inherited) // no takeover has fenced a predecessor
 	}
-	if strings.HasPrefix(c.st.State, "Prepare") || e.some(isOpen) {
+	if c.st.IsEnding() || e.some(isOpen) {
 		c.record(key, lossUndecided)
 		return false
 	}

@@ -43,7 +43,7 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
-	isUnchanged := now == known && st.State != "Ongoing" || tv2 && hasOnlyEnded
+	isUnchanged := now == known && !st.IsOngoing() || tv2 && hasOnlyEnded
 	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
 		l.endOpenLocked(st, nil)
 		return

@@ -31,7 +31,7 @@ type openTxn struct {
 }
 
 func (o openTxn) isDescribedBy(st txnState) bool {
-	isOngoing := st.State == "Ongoing" && st.Identity() == o.ident
+	isOngoing := st.IsOngoing() && st.Identity() == o.ident
 	// Before TV2, an end at this epoch may be an earlier transaction's, and an abort at the next another owner's.
 	hasEnded := o.tv2 && verdictOf(st) != Unknown && o.ident.LeadsTo(st.Identity())
 	return isOngoing || hasEnded

@@ -3,7 +3,6 @@ package markerrepair
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -37,7 +36,7 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	}
 	// Before TV2, the open transaction has the epoch of earlier ones. It can be in a group's partition
 	// without having touched the group, because groups share partitions.
-	isLive := isCurrent && c.st.State == "Ongoing" && (e.touched || c.st.Lists(in.Topic, in.Index))
+	isLive := isCurrent && c.st.IsOngoing() && (e.touched || c.st.Lists(in.Topic, in.Index))
 	txn, ours := c.transactionOf(e, p, key.IsGroup(), isLive)
 	if !ours {
 		c.confirm(key)
@@ -178,9 +177,9 @@ func (c *markerCheck) applyBlocked(key partition) {
 // verdictOf returns the outcome of the last transaction that st describes.
 func verdictOf(st txnState) Verdict {
 	switch {
-	case strings.HasSuffix(st.State, "Commit"):
+	case st.IsCommit():
 		return Committed
-	case strings.HasSuffix(st.State, "Abort"):
+	case st.IsAbort():
 		return Aborted
 	}
 	return Unknown

@@ -36,7 +36,7 @@ func init() {
 		repairMutant("3-missing-replica-is-ignored", "TestMarkerThatWaitsForAReplicaIsWatched", Edit{watcher, "unchecked && !p.InSync", "false"}),
 		repairMutant("3-any-broker-is-polled", "TestIdleSessionNoticesABriefOutageOfItsGroupsCoordinator", Edit{watcher, "w.route(waiting)", "w.route(nil)"}),
 		repairMutant("3-leader-epoch-is-ignored", "TestLostMarkerOfARecentTransactionIsFound", Edit{watcher, "p.LeaderEpoch != e.leaderEpoch", "false"}),
-		repairMutant("4-prepare-counts-as-complete", "TestWriteWaitsForAMarkerThatIsNotWrittenYet", Edit{check, `strings.HasPrefix(c.st.State, "Prepare")`, `strings.HasPrefix(c.st.State, "?")`}),
+		repairMutant("4-prepare-counts-as-complete", "TestWriteWaitsForAMarkerThatIsNotWrittenYet", Edit{check, "c.st.IsEnding()", "false"}),
 		repairMutant("4-closed-counts-as-complete", "TestTransactionThatCloseLeftOpenIsWatchedUntilItTimesOut", Edit{session, "s.state == StateClosed", "false"}),
 		repairMutant("4-own-entries-precede-initialize", "TestWriteWaitsForAMarkerThatIsNotWrittenYet", Edit{check, "!e.inherited || hasBeenWritten", "hasBeenWritten && false"}),
 		repairMutant("5-leaderless-topic-is-deleted", idleTest, Edit{partitions, "case !exists &&", "case p.Leader < 0, !exists &&"}),
