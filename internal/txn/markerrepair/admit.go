@@ -91,13 +91,19 @@ func (l *ledger) tryAdmit(t *Txn, key partition, offsets Offsets, retry bool) bo
 	if _, again := t.touches[key]; !again || retry {
 		l.visitLocked(key, offsets)
 		for key, e := range l.decidedWithLocked(key) {
-			if retry || l.checking || e.isSuspect(l.w.tc.Disruptions()) || !key.IsGroup() && l.cacheShowsOutage(key, e) {
+			if retry || l.checking || l.mayBeLost(key, e) {
 				return false
 			}
 		}
 	}
 	l.touchLocked(t, key, offsets)
 	return true
+}
+
+// mayBeLost reports whether anything that is known without a request casts doubt on a marker. The cache
+// has no leader epoch for a group.
+func (l *ledger) mayBeLost(key partition, e expected) bool {
+	return e.isSuspect(l.w.tc.Disruptions()) || !key.IsGroup() && l.cacheShowsOutage(key, e)
 }
 
 func (l *ledger) cacheShowsOutage(key partition, e expected) bool {
@@ -124,9 +130,9 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 			return false, nil
 		case e.verdict == Unknown:
 			return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", l.w.errLostMarker, key, e.ident.ID)
-		case e.found.isApplied, key.IsGroup() && e.verdict == Aborted && !e.inherited && len(e.offsets.without(sent)) == 0:
+		case e.found.isApplied, key.IsGroup() && e.isAbortReplacedBy(sent):
 			// Either outcome of t leaves the right offsets: the group has the earlier ones, or t replaces them all.
-		case e.verdict == Committed && mayCommit && (e.touched || l.dependsOnCommitLocked(t)):
+		case e.verdict == Committed && mayCommit && l.mayIncludeLostCommitLocked(t, e):
 			// t may include such a partition already, and its abort would then discard committed records.
 			t.heals = true
 		case e.loss == lossPossible && !l.exclusive && !l.isLikelyLost(key, e):
@@ -155,14 +161,28 @@ func (l *ledger) isLikelyLost(key partition, e expected) bool {
 	return l.w.tc.OutageSince(e.disruptions)
 }
 
-// dependsOnCommitLocked reports whether t may include a partition or group whose commit marker is lost.
-func (l *ledger) dependsOnCommitLocked(t *Txn) bool {
+// isAbortReplacedBy reports whether e is an abort of this netclient's, all of whose offsets are sent again.
+func (e expected) isAbortReplacedBy(sent Offsets) bool {
+	isOwnAbort := e.verdict == Aborted && !e.inherited
+	return isOwnAbort && len(e.offsets.without(sent)) == 0
+}
+
+// mayIncludeLostCommitLocked reports whether t may include a partition or group whose commit marker is lost: that
+// of lost, or another.
+func (l *ledger) mayIncludeLostCommitLocked(t *Txn, lost expected) bool {
+	switch {
+	case lost.touched, t.heals:
+		return true
+	case t.TV2:
+		return false
+	}
 	for _, e := range l.markers {
-		if e.touched && e.verdict == Committed && e.loss >= lossPossible && !t.TV2 {
+		isLostCommit := e.verdict == Committed && e.loss >= lossPossible
+		if isLostCommit && e.touched {
 			return true
 		}
 	}
-	return t.heals
+	return false
 }
 
 // withdrawIfNotOpen undoes the admission of all partitions and groups if the coordinator has no

@@ -139,7 +139,9 @@ func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 // a further check.
 func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 	now, ongoing := c.st.Identity(), c.st.IsOngoing()
-	if t := c.txn; t != nil && e.touched && now == t.Identity && sharesMarker(key, c.key) {
+	t := c.txn
+	isCurrent := t != nil && now == t.Identity // the coordinator's state is that of the writer's epoch
+	if isCurrent && e.touched && sharesMarker(key, c.key) {
 		isOmitted := t.TV2 && !key.IsGroup() && !c.st.Lists(key.Topic, key.Index)
 		if !ongoing || isOmitted { // the failed attempt had no effect
 			e.touched = false
@@ -153,7 +155,8 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 	isOpen := func(txn expected) bool {
 		// Before TV2, the session's next transaction has the same identity, unless it has had to bump the epoch.
 		isLastOfEpoch := txn.tv2 || txn.verdict == Unknown || txn.isUntimed
-		return ongoing && now == txn.ident && (isLastOfEpoch || txn.inherited) // no takeover has fenced a predecessor
+		isEpochOpen := ongoing && now == txn.ident
+		return isEpochOpen && (isLastOfEpoch || txn.inherited) // no takeover has fenced a predecessor
 	}
 	if c.st.IsEnding() || e.some(isOpen) {
 		c.record(key, lossUndecided)
@@ -183,7 +186,9 @@ func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	found := c.entries[key].found
 	c.update(key, func(e *expected) {
 		// A loop or relay that has just written there will do so again, and would then wait for the replicas anyway.
-		found.isShort = found.isShort && (!c.exclusive || e.inherited && !e.listed)
+		mayBeElsewhere := e.inherited && !e.listed
+		writesAgain := c.exclusive && !mayBeElsewhere
+		found.isShort = found.isShort && !writesAgain
 		e.ended, e.found, e.deferredAt = txn, found, 0
 	})
 	c.record(key, result)

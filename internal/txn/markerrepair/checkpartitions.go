@@ -71,7 +71,8 @@ func (ss *surveys) rulesOut(key partition, topic *transport.Topic, e expected) b
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s, has := ss.last[key]
-	return has && s.topicID == topic.ID && s.leaderEpoch == topic.Partitions[key.Index].LeaderEpoch && s.rulesOut(e)
+	isOfTopic := has && s.topicID == topic.ID // and not of a deleted one with its name
+	return isOfTopic && s.leaderEpoch == topic.Partitions[key.Index].LeaderEpoch && s.rulesOut(e)
 }
 
 func (ss *surveys) put(key partition, s survey) {

@@ -24,7 +24,8 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	defer l.mu.Unlock()
 	e, has := l.markers[key]
 	mayBeLost := has && (e.isSuspect(l.w.tc.Disruptions()) || l.cacheShowsOutage(key, e))
-	return has && !e.isDormant || mayBeLost, mayBeLost && !e.inherited
+	isWatched := has && !e.isDormant
+	return isWatched || mayBeLost, mayBeLost && !e.inherited
 }
 
 // Confirm forgets the markers that the coordinator cannot have dropped, up to those of the transaction last. It
@@ -74,7 +75,8 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 // repair has dealt with.
 func (l *ledger) confirmable(last identity) map[partition]expected {
 	needsCheck := func(e expected) bool {
-		isPlain := e.loss == lossUnchecked && !e.inherited && !e.rewritten && e.leaderEpoch >= 0
+		isOriginal := !e.inherited && !e.rewritten // the marker of one of this netclient's own transactions
+		isPlain := isOriginal && e.loss == lossUnchecked && e.leaderEpoch >= 0
 		precedesLast := e.tv2 && e.ident.ID == last.ID && e.ident.Epoch <= last.Epoch
 		return !isPlain || !precedesLast
 	}

@@ -214,12 +214,14 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	known, _ := l.known()
 	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
 	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
-	if err != nil || st.IsOngoing() || now != known && (!endBumps || !known.LeadsTo(now)) {
+	hasNoNewOwner := now == known || endBumps && known.LeadsTo(now)
+	if err != nil || st.IsOngoing() || !hasNoNewOwner {
 		return
 	}
 	commits := l.repairable(now.ID, Committed)
 	timeout := repairTimeout(commits)
-	if st.HasEnded() && st.IsCommit() && int64(st.TimeoutMillis) == timeout.Milliseconds() && l.forgetRepeated(commits) {
+	isRepair := int64(st.TimeoutMillis) == timeout.Milliseconds() && st.IsCommit() // see repairTimeout
+	if isRepair && st.HasEnded() && l.forgetRepeated(commits) {
 		return
 	}
 	h, done := l.w.standIn(l.id, timeout, now, version)

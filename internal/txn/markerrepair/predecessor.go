@@ -43,14 +43,16 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
-	isUnchanged := now == known && !st.IsOngoing() || tv2 && hasOnlyEnded
+	isAtRest := now == known && !st.IsOngoing()
+	isUnchanged := isAtRest || tv2 && hasOnlyEnded
 	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
 		l.endOpenLocked(st, nil)
 		return
 	}
+	hasOwnEpoch, hasTimedOut := held && now == known, hasOnlyEnded && l.mayTimeOut
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
-		now:   now, at: time.Now(), isOwn: held && now == known || hasOnlyEnded && l.mayTimeOut,
+		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasTimedOut,
 	}
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
@@ -144,7 +146,8 @@ func comparePartitions(a, b partition) int {
 // that loops are known to write to. Begin can then repair them, and no transaction has to fail.
 func (l *ledger) visitOutputs(ctx context.Context) {
 	l.mu.Lock()
-	isFirst := l.orphan && len(l.visited) == 0 && l.previous != nil && l.previous.verdict == Committed
+	followsCommit := l.previous != nil && l.previous.verdict == Committed
+	isFirst := l.orphan && followsCommit && len(l.visited) == 0
 	l.mu.Unlock()
 	if isFirst {
 		l.visitTopics(ctx, l.w.outputs.list())

@@ -83,7 +83,13 @@ const emptyGrace = 2 * time.Second
 // elsewhere. Reading the setting needs another ACL, so all replicas must be in sync, unless the marker is
 // certainly lost or the ID is waiting to write there anyway.
 func (e expected) canRepeat() bool {
-	return e.verdict != Unknown && (e.loss == lossCertain || e.loss == lossPossible && (e.wanted || !e.found.isShort))
+	switch {
+	case e.verdict == Unknown:
+		return false
+	case e.loss == lossPossible:
+		return e.wanted || !e.found.isShort
+	}
+	return e.loss == lossCertain
 }
 
 // repairable returns the lost markers with a verdict that a transaction of the producer ID can write.
@@ -112,7 +118,8 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 		if len(lost) == 0 || !l.belongsTo(h) {
 			continue
 		}
-		if (status.MustInit || l.mustBump || held.Epoch > coordinator.LastEpoch) && !l.bump(ctx, s, held) {
+		needsNewEpoch := status.MustInit || l.mustBump || held.Epoch > coordinator.LastEpoch
+		if needsNewEpoch && !l.bump(ctx, s, held) {
 			return
 		}
 		e := &emptyTxn{s: s, ident: s.Status().Identity, tv2: status.TV2, verdict: v, added: make(map[partition]expected)}

@@ -242,7 +242,9 @@ func (l *ledger) deferRest(wasChecked bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key, e := range l.markers {
-		if e.loss < lossPossible && !wasChecked || e.loss >= lossPossible && !e.canRepeat() {
+		needsCheck := e.loss < lossPossible && !wasChecked
+		cannotRepair := e.loss >= lossPossible && !e.canRepeat()
+		if needsCheck || cannotRepair {
 			e.deferredAt = l.w.tc.Disruptions() + 1
 			l.markers[key] = e
 		}

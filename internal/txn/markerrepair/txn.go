@@ -71,7 +71,11 @@ func (t *Txn) Dropped(topic string) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.previous; t.rejected && p != nil && len(p.dropped) < maxVisited && !slices.Contains(p.dropped, topic) {
+	p := l.previous
+	if !t.rejected || p == nil {
+		return
+	}
+	if len(p.dropped) < maxVisited && !slices.Contains(p.dropped, topic) {
 		p.dropped = append(p.dropped, topic)
 		if l.orphan {
 			l.w.outputs.add(topic)

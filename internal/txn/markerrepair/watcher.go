@@ -188,7 +188,10 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 		for key, e := range old {
 			p, _ := partitionOf(topics[key.Topic], key.Index)
 			unchecked := e.loss == lossUnchecked && e.leaderEpoch >= 0
-			down = down || key.IsGroup() && isDown(transport.GroupCoordinator(key.Topic)) || unchecked && p.Leader < 0
+			if key.IsGroup() {
+				down = down || isDown(transport.GroupCoordinator(key.Topic))
+			}
+			down = down || unchecked && p.Leader < 0
 			moved = moved || unchecked && p.LeaderEpoch != e.leaderEpoch
 			e.found.isShort = unchecked && !p.InSync
 			old[key] = e
@@ -286,7 +289,8 @@ func (l *ledger) warnOfLosses() {
 	for key, e := range l.markers {
 		// Before TV2, what is pending in a group may be a later transaction's, and an operator would act on the verdict.
 		sharesEpoch := key.IsGroup() && !e.tv2
-		if mayBeOpenOnes := sharesEpoch && e.touched; e.loss == lossCertain && !e.warned && !mayBeOpenOnes {
+		mayBeOpenOnes := sharesEpoch && e.touched
+		if e.loss == lossCertain && !e.warned && !mayBeOpenOnes {
 			e.warned = true
 			l.markers[key] = e
 			if sharesEpoch {
@@ -316,8 +320,9 @@ func (l *ledger) unwatchIfDone() {
 	expectedMaps.Free(&l.markers)
 	p := l.previous
 	mayBeReplaced := live && (l.orphan || l.open.touches != nil) // its successor on this netclient must find the ledger
-	hasRecentPredecessor := p != nil && (l.orphan || len(p.listed) > 0) && time.Since(p.at) < keepFor
-	if mayBeReplaced || hasRecentPredecessor || l.repairing.Load() {
+	hasRecentPredecessor := p != nil && time.Since(p.at) < keepFor
+	needsPredecessor := hasRecentPredecessor && (l.orphan || len(p.listed) > 0)
+	if mayBeReplaced || needsPredecessor || l.repairing.Load() {
 		return
 	}
 	l.watched = false

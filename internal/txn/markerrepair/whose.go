@@ -36,27 +36,33 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	}
 	// Before TV2, the open transaction has the epoch of earlier ones. It can be in a group's partition
 	// without having touched the group, because groups share partitions.
-	isLive := isCurrent && c.st.IsOngoing() && (e.touched || c.st.Lists(in.Topic, in.Index))
+	mayBeHere := e.touched || c.st.Lists(in.Topic, in.Index)
+	isLive := isCurrent && c.st.IsOngoing() && mayBeHere
 	txn, ours := c.transactionOf(e, p, key.IsGroup(), isLive)
 	if !ours {
 		c.confirm(key)
 		return nil
 	}
-	if e.inherited && txn.tv2 && txn.verdict != Unknown && !key.IsGroup() {
+	trustsEpoch := e.inherited && txn.tv2 && txn.verdict != Unknown // only its epoch links p's transaction to the verdict
+	if trustsEpoch && !key.IsGroup() {
 		at := transport.Position{Topic: key.Topic, Partition: key.Index, Offset: p.CurrentTxnStartOffset}
 		first, err := c.w.tc.BatchAt(ctx, leader, at)
 		if !isFinal(err) {
 			return err
 		}
 		// Under TV2, each transaction has an epoch of its own, and so begins at sequence number 0.
-		if err == nil && first.ProducerID == p.ProducerID && (first.FirstSequence != 0 || first.ProducerEpoch != txn.ident.Epoch) {
+		beginsEpoch := first.FirstSequence == 0 && first.ProducerEpoch == txn.ident.Epoch
+		if err == nil && first.ProducerID == p.ProducerID && !beginsEpoch {
 			txn.verdict = Unknown
 		}
 	}
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
-	isUnwritten := key == c.key && !key.IsGroup() && txn.verdict == Committed && p.LastSequence == e.lastSeq
-	sharesEpoch := !txn.tv2 && (e.touched || isLive) && !isUnwritten
+	endsWithCommit := !key.IsGroup() && txn.verdict == Committed && p.LastSequence == e.lastSeq
+	isHeldBack := key == c.key // the write that has caused the check waits for it
+	isUnwritten := endsWithCommit && isHeldBack
+	mayBeWritten := e.touched || isLive
+	sharesEpoch := !txn.tv2 && mayBeWritten && !isUnwritten
 	// A later epoch has written behind the transaction, and the leader takes both for one.
 	isJoined := int16(p.ProducerEpoch) > txn.ident.Epoch
 	// A predecessor that is not fenced may begin another transaction with that epoch at any time.
@@ -81,7 +87,9 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 	// The sequence number is compared if the session has seen its writes, and no unacknowledged one can have raised it.
 	// After one, the session bumps the epoch, so the open transaction would have another.
 	hasSequence := !e.tv2 && !isGroup && e.lastSeq >= 0
-	grown := hasSequence && (e.verdict == Committed || isLive) && p.LastSequence != e.lastSeq
+	hasNoStrayWrite := e.verdict == Committed || isLive
+	grown := hasSequence && hasNoStrayWrite && p.LastSequence != e.lastSeq
+	isIdentified := e.tv2 || !isGroup && e.verdict == Committed // by its epoch, or by a commit's sequence number
 	switch {
 	case e.record.begins(p.CurrentTxnStartOffset):
 		if epoch > e.ident.Epoch && e.laterHasEpoch(epoch) { // one marker will decide both
@@ -94,8 +102,8 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 		return ended{}, false
 	case epoch < e.ident.Epoch && (e.tv2 || !e.listed):
 		e.verdict = Unknown // an even earlier transaction
-	case !e.tv2 && (isGroup || e.verdict != Committed) && e.laterHasEpoch(epoch):
-		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
+	case !isIdentified && e.laterHasEpoch(epoch):
+		e.verdict = e.unverifiedVerdict()
 	}
 	e.ident.Epoch = epoch
 	return e.ended, true
@@ -117,16 +125,21 @@ func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isL
 	c.mu.Unlock()
 	epoch := int16(p.ProducerEpoch)
 	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
+	hasDescribedEpoch := epoch == e.from.now.Epoch && epoch > e.ident.Epoch // and not the one before, as TV2 implies
+	hasNoLaterOwner := tookOver || epoch == c.st.ProducerEpoch
+	// Before TV2, only a coordinator's abort bumps the epoch, and by one.
+	isListedAbort := e.listed && e.verdict == Aborted
+	mayHaveTimedOut := !e.tv2 && isListedAbort && epoch+1 >= e.ident.Epoch
 	switch {
 	case isLive, epoch != e.ident.Epoch && e.laterHasEpoch(epoch):
 		return ended{}, false
-	case e.tv2 && epoch == e.from.now.Epoch && epoch > e.ident.Epoch && (tookOver || epoch == c.st.ProducerEpoch):
+	case e.tv2 && hasDescribedEpoch && hasNoLaterOwner:
 		e.tv2 = false // its end has not bumped the epoch
 		e.verdict = e.unverifiedVerdict()
 	case epoch > e.ident.Epoch:
 		return ended{}, false
-	case epoch < e.ident.Epoch && (e.tv2 || !e.listed || e.verdict != Aborted || epoch+1 < e.ident.Epoch):
-		e.verdict = Unknown // an even earlier transaction; before TV2, only a coordinator's abort bumps the epoch
+	case epoch < e.ident.Epoch && !mayHaveTimedOut:
+		e.verdict = Unknown // an even earlier transaction
 	case !e.tv2:
 		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction
 	case !exclusive && !e.listed && !isRecent:
