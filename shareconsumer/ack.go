@@ -247,8 +247,7 @@ func ackRanges(recs []*lockedRecord) []ackRange {
 	for i := 0; i < len(recs); {
 		first := recs[i]
 		j := i + 1
-		for j < len(recs) && recs[j].offset == recs[j-1].offset+1 && recs[j].from == first.from &&
-			recs[j].status == first.status && recs[j].round == first.round && recs[j].committed == first.committed && recs[j].deadline.Equal(first.deadline) {
+		for j < len(recs) && recs[j].offset == recs[j-1].offset+1 && recs[j].isAckedLike(first) {
 			j++
 		}
 		ranges = append(ranges, ackRange{
@@ -272,4 +271,11 @@ func split[T any](all []T, is func(T) bool) (yes, no []T) {
 		}
 	}
 	return yes, no
+}
+
+// isAckedLike reports whether one range can acknowledge both records, and has the same result for both.
+func (r *lockedRecord) isAckedLike(other *lockedRecord) bool {
+	hasSameLock := r.from == other.from && r.deadline.Equal(other.deadline)
+	hasSameMark := r.status == other.status && r.round == other.round
+	return hasSameLock && hasSameMark && r.committed == other.committed
 }

@@ -27,7 +27,9 @@ func (cl *claims) withholdInDoubt(acq *acquisition) {
 	done, claimed := cl.log.Known(p.logKey(), all)
 	unchecked := !cl.checked[p.topic] // Subscribe has added it during a Poll
 	for i := range recs {
-		if r := &recs[i]; unchecked || r.deliveryCount > 1 || done.Has(r.offset) || claimed.Has(r.offset) {
+		r := &recs[i]
+		isInLog := done.Has(r.offset) || claimed.Has(r.offset)
+		if unchecked || r.deliveryCount > 1 || isInLog {
 			cl.addInDoubt(r)
 		}
 	}

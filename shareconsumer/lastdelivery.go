@@ -97,7 +97,9 @@ func (cl *claims) holdFollowed() bool {
 		fate := cl.log.FateOf(p, r.offset)
 		r.committed = r.committed || fate == claimlog.Committed // the floor may pass it from now on
 		isAbandoned := !r.withMember && r.stage != buffered && r.stage != staged
-		if fate != claimlog.Unfinished || r.acked || !r.isLast() || isAbandoned || pr.isClosing() {
+		isFinished := fate != claimlog.Unfinished || r.acked
+		mayStillFinish := !isAbandoned && !pr.isClosing()
+		if isFinished || !mayStillFinish || !r.isLast() {
 			return true
 		}
 		if lowest, ok := from[p]; !ok || r.offset < lowest {

@@ -48,11 +48,17 @@ func (n *node) sendNext(now time.Time) {
 	})
 }
 
+// holdsLocks reports whether the share session must stay open for its records, or for a transaction that has staged some.
+func (n *node) holdsLocks() bool { return len(n.session.acquisitions) > 0 || n.neededByTransaction() }
+
 // cancelLongPoll cancels a long-polling fetch by closing its connection, unless that would
 // lose records or acknowledgements. If the broker later acquires records for the fetch, it
 // releases them when it detects the disconnect.
 func (n *node) cancelLongPoll() {
-	if acks, _, _ := n.pending(); n.flight != nil && n.flight.cancel != nil && len(n.session.acquisitions) == 0 && !acks && !n.neededByTransaction() {
+	if n.flight == nil || n.flight.cancel == nil {
+		return
+	}
+	if acks, _, _ := n.pending(); !acks && !n.holdsLocks() {
 		n.flight.cancel()
 	}
 }
@@ -108,7 +114,12 @@ func (n *node) lastFlight() *flight {
 // wantsFetch reports whether to fetch from the node, for a waiting Poll or to fetch ahead.
 func (n *node) wantsFetch(now time.Time) bool {
 	pr := n.proto
-	if pr.drained || now.Before(n.quota.notBefore) || !(pr.pollsWaiting > 0 && pr.buffer.len() == 0 || pr.fetchingAhead && n.buffered == 0) {
+	isForPoll := pr.pollsWaiting > 0 && pr.buffer.len() == 0
+	isAhead := pr.fetchingAhead && n.buffered == 0
+	if !isForPoll && !isAhead {
+		return false
+	}
+	if pr.drained || now.Before(n.quota.notBefore) {
 		return false
 	}
 	if pr.awaitsClaimLog() {
@@ -142,7 +153,10 @@ func (n *node) pending() (acks, renewals, notWithFetch bool) {
 	for _, p := range n.partitions {
 		a, r := p.pending()
 		acks, renewals = acks || a, renewals || r
-		notWithFetch = notWithFetch || a && (!p.isFetchable(now) || p.acksDue(now) || now.Before(n.quota.notBefore))
+		if a && !notWithFetch {
+			isThrottled := now.Before(n.quota.notBefore)
+			notWithFetch = !p.isFetchable(now) || p.acksDue(now) || isThrottled
+		}
 	}
 	return acks, renewals, notWithFetch
 }
@@ -158,7 +172,9 @@ func (n *node) backOff(now time.Time, err error) {
 func (n *node) dropIdlePartitions() {
 	for key, p := range n.partitions {
 		acks, renewals := p.pending()
-		if !p.assigned && !p.inSession && !acks && !renewals && len(p.resend) == 0 && !p.holdsRecords() {
+		isGivenUp := !p.assigned && !p.inSession
+		hasRequests := acks || renewals || len(p.resend) > 0
+		if isGivenUp && !hasRequests && !p.holdsRecords() {
 			delete(n.partitions, key)
 		}
 	}

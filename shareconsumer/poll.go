@@ -42,7 +42,8 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	pr.flushedSincePoll = false
 	pr.pollsWaiting++
 	isEmpty := func() bool {
-		return len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0 && pr.pollErr == nil && !pr.txns.hasFound()
+		isBatchEmpty := len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0
+		return isBatchEmpty && pr.pollErr == nil && !pr.txns.hasFound()
 	}
 	for ended := false; isEmpty() && !ended; {
 		pr.sendPending()
@@ -83,7 +84,7 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 	expired, fetchAhead := 0, false
 	for pr.buffer.len() > 0 && len(b.Records) < limit {
 		r := pr.buffer.pop()
-		if r.stage == buffered && (r.from.lost() || now.After(r.deadline)) && !r.isKept() {
+		if r.stage == buffered && r.hasLostLock(now) && !r.isKept() {
 			if !r.from.lost() {
 				expired++
 			}
@@ -109,7 +110,8 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 	// The application polled a node's last record within a quarter of its lock duration, so the
 	// node's next records will not wait long behind those of other nodes. Do not fetch ahead
 	// right after a FlushAcks, because the next FlushAcks would have to wait for that fetch.
-	if fetchAhead && pr.buffer.len() > 0 && !pr.pace.isSlow() && !pr.flushedSincePoll {
+	keepsUp := fetchAhead && !pr.pace.isSlow()
+	if keepsUp && pr.buffer.len() > 0 && !pr.flushedSincePoll {
 		pr.fetchingAhead = true
 		pr.sendPending()
 		pr.fetchingAhead = false
@@ -182,7 +184,8 @@ func (pr *protocol) drain(ctx context.Context) []*Record {
 	for _, n := range pr.nodes {
 		n.cancelLongPoll()
 	}
-	for waiting := true; waiting && (pr.isRequesting() || pr.txns.hasInDoubt()) && !pr.isClosing(); {
+	mayGetMore := func() bool { return pr.isRequesting() || pr.txns.hasInDoubt() }
+	for waiting := true; waiting && mayGetMore() && !pr.isClosing(); {
 		waiting = pr.wait(ctx) == nil
 	}
 	recs := pr.takeBuffered(math.MaxInt).Records

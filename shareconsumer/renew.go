@@ -89,7 +89,8 @@ func (pr *protocol) finishRenewal(p *sharePartition, a ackRange, until time.Time
 
 // autoRenews reports whether any of the node's locks are renewed automatically. mu is held.
 func (n *node) autoRenews() bool {
-	return (n.proto.cfg.autoRenew || n.proto.txns.hasInDoubt()) && !n.session.cannotRenew && !n.proto.isClosing()
+	isWanted := n.proto.cfg.autoRenew || n.proto.txns.hasInDoubt()
+	return isWanted && !n.session.cannotRenew && !n.proto.isClosing()
 }
 
 // needsRenewal reports whether the record's lock is renewed automatically. In-doubt records
@@ -101,7 +102,9 @@ func (n *node) autoRenews() bool {
 // member has finished it, the leader ignores renewals without an error. The record would then return
 // after each abort and fail the next transaction, forever. mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
-	return (r.from.proto.cfg.autoRenew || r.inDoubt) && r.isUnacked() && !r.rejected && r.deadline.After(now)
+	isWanted := r.from.proto.cfg.autoRenew || r.inDoubt
+	isHeld := r.isUnacked() && r.deadline.After(now)
+	return isWanted && isHeld && !r.rejected
 }
 
 // autoRenew queues the renewals that are due. mu is held.

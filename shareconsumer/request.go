@@ -180,7 +180,8 @@ func (f *flight) allowedWait(now time.Time) time.Duration {
 	if n.proto.lockDuration > 0 {
 		wait = min(wait, max(n.proto.lockDuration/4, least))
 	}
-	if len(f.acks) > 0 || len(n.session.acquisitions) > 0 || n.proto.lockDuration == 0 || n.neededByTransaction() {
+	isLockDurationUnknown := n.proto.lockDuration == 0
+	if len(f.acks) > 0 || isLockDurationUnknown || n.holdsLocks() {
 		wait = min(wait, maxWaitHolding)
 	}
 	for acq := range n.session.acquisitions {

@@ -22,7 +22,9 @@ func (s *source) fetch(ctx context.Context, f scheduler.Fetch) (Batch, error) {
 	add := func(more Batch) {
 		b.Records, b.Errs = append(b.Records, more.Records...), append(b.Errs, more.Errs...)
 	}
-	if rest := f.Records - len(b.Records); f.OneFirst && len(b.Records) > 0 && rest > 0 && !s.hasNearLimit(ctx, b.Records) && ctx.Err() == nil {
+	rest := f.Records - len(b.Records)
+	wantsRest := f.OneFirst && len(b.Records) > 0 && rest > 0
+	if wantsRest && !s.hasNearLimit(ctx, b.Records) && ctx.Err() == nil {
 		pr.limitLocks(rest)
 		pr.fetchAvailable()
 		add(pr.collect(ctx, rest))

@@ -57,7 +57,9 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	for _, t := range ends.Topics {
 		for _, p := range t.Partitions {
 			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
-			if p.ErrorCode == 0 && p.Offset > 0 && (lags[id] != unknownLag || accepted[id] > 0 || s.startsAtEarliest(ctx)) {
+			hasRecords := p.ErrorCode == 0 && p.Offset > 0
+			isPositionKnown := lags[id] != unknownLag || accepted[id] > 0
+			if hasRecords && (isPositionKnown || s.startsAtEarliest(ctx)) {
 				spans[id] = member.Span{From: max(accepted[id], p.Offset-lags[id]), To: p.Offset}
 			}
 		}
@@ -121,7 +123,9 @@ func (s *source) Heads() map[scheduler.PartitionID]scheduler.Head[*Record] {
 	defer s.proto.mu.Unlock()
 	heads, now := make(map[scheduler.PartitionID]scheduler.Head[*Record]), s.proto.now()
 	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
-		if head, ok := heads[id]; r.isUnacked() && r.deadline.After(now) && (!ok || r.offset < head.Offset) {
+		head, ok := heads[id]
+		isLowest := !ok || r.offset < head.Offset
+		if isLowest && r.isUnacked() && r.deadline.After(now) {
 			heads[id] = scheduler.Head[*Record]{Record: new(r.forApplication(new(kgo.Record))), Offset: r.offset}
 		}
 	})

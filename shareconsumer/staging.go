@@ -183,7 +183,7 @@ func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error 
 			return fmt.Errorf("%v is not allowed in a transaction, only accept and reject: %w", a.status, kerr.InvalidRecordState)
 		case r == nil:
 			return fmt.Errorf("%w: record %d of %d did not come from this consumer", ErrNotHeld, i+1, len(acks))
-		case r.stage == staged && r.txn == s && r.unconfirmed && r.status == a.status: // a retry
+		case r.awaitsRetryBy(s) && r.status == a.status:
 		case r.stage != delivered || r.from.lost() && t.claims == nil:
 			return r.notHeld()
 		case now.After(r.deadline) && t.claims == nil:
@@ -254,7 +254,8 @@ func stagedRanges(acks []lockedAck) ([]shareack.Ack, map[[16]byte]string) {
 		topics[key.topicID] = a.rec.from.partition.topic
 		if n := len(out); n > 0 {
 			last := &out[n-1]
-			if last.TopicID == key.topicID && last.Partition == key.partition && last.Last+1 == offset && last.Status == a.status {
+			isSamePartition := last.TopicID == key.topicID && last.Partition == key.partition
+			if isSamePartition && last.Last+1 == offset && last.Status == a.status {
 				last.Last++
 				continue
 			}
@@ -314,7 +315,15 @@ func (t *transactions) takeStaged(s *txnsession.Session) []*lockedRecord {
 // isGone reports whether a record from a transaction can no longer be acknowledged or
 // requeued.
 func (r *lockedRecord) isGone(now time.Time) bool {
-	return r.from.lost() || now.After(r.deadline) || r.redelivered || r.from.proto.isClosing()
+	return r.hasLostLock(now) || r.redelivered || r.from.proto.isClosing()
+}
+
+// hasLostLock reports whether the record's lock has ended with its share session, or has expired.
+func (r *lockedRecord) hasLostLock(now time.Time) bool { return r.from.lost() || now.After(r.deadline) }
+
+// awaitsRetryBy reports whether the call that staged the record in the transaction of s has failed, and may be repeated.
+func (r *lockedRecord) awaitsRetryBy(s *txnsession.Session) bool {
+	return r.stage == staged && r.txn == s && r.unconfirmed
 }
 
 // requeue buffers fresh copies of an uncommitted transaction's records for Poll. Records
