@@ -84,8 +84,9 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	s.mu.Lock()
 	t := s.txn
 	joins := s.busy && s.running == call
-	opposed := s.busy && (s.running == statemachine.CallCommit || s.running == statemachine.CallAbort) && !joins
-	if opposed || !joins && !s.legalLocked(call) || t == nil {
+	isEnding := s.busy && (s.running == statemachine.CallCommit || s.running == statemachine.CallAbort)
+	isAllowed := joins || !isEnding && s.legalLocked(call) // a commit and an abort exclude each other
+	if !isAllowed || t == nil {
 		defer s.mu.Unlock()
 		return s.stateErrorLocked(op)
 	}
@@ -113,9 +114,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 // and if so returns the result. s.mu is held.
 func (s *Session) endedMeanwhileLocked(op string, t *transaction, call statemachine.Call, commit bool) (done bool, err error) {
 	if s.txn != t || t.stage == stageEnded {
-		// Aborting an empty transaction may have dropped records that were still
-		// buffered.
-		if t.verdict == Nothing && (t.ending == committing || !commit) || t.verdict == Committed && commit || t.verdict == Aborted && !commit {
+		if t.hasEndedAsLocked(commit) {
 			return true, nil
 		}
 		e := s.stateErrorLocked(op)
@@ -128,12 +127,29 @@ func (s *Session) endedMeanwhileLocked(op string, t *transaction, call statemach
 	return false, nil
 }
 
+// hasEndedAsLocked reports whether t's outcome is what a Commit, or else an Abort, asks for. s.mu is held.
+func (t *transaction) hasEndedAsLocked(commit bool) bool {
+	switch t.verdict {
+	case Committed:
+		return commit
+	case Aborted:
+		return !commit
+	case Nothing: // aborting an empty transaction may have dropped records that were still buffered
+		return !commit || t.ending == committing
+	}
+	return false
+}
+
 // joinFailed returns the error for a call that was canceled while waiting for another. If
 // both commit or both abort, the other's request counts as sent by this call too.
 func (s *Session) joinFailed(op string, t *transaction, joins, commit bool, err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sent := t.worked && (t.ending == committing && commit || t.ending == aborting && !commit)
+	wanted := aborting
+	if commit {
+		wanted = committing
+	}
+	sent := t.worked && t.ending == wanted
 	var e *Error
 	if !joins && !sent || !errors.As(err, &e) {
 		return err

@@ -347,9 +347,12 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 	} else if t.tv2() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}
-	// A late copy of an EndTxn, even one sent by another process, would end the next
-	// transaction; a late Produce would add to it.
-	s.mustInit = s.mustInit || !t.tv2() && (t.endInDoubt || t.workInDoubt || t.failed || t.prepared)
+	// Before TV2 the next transaction would have the same epoch, so late requests would affect it.
+	mayEndNext := t.endInDoubt || t.prepared  // an EndTxn, even one sent by another process
+	mayAddToNext := t.workInDoubt || t.failed // a Produce
+	if !t.tv2() && (mayEndNext || mayAddToNext) {
+		s.mustInit = true
+	}
 }
 
 // recordOutcomeLocked records the outcome of t. s.mu is held; once it is released the

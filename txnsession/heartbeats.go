@@ -66,7 +66,7 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 	defer s.unlockAndNotify()
 	var ke *kerr.Error
 	switch {
-	case s.txn != t || t.stage == stageEnded || s.state == StateAbortableError || s.state == StateFatalError:
+	case t.isOverLocked() || s.state == StateAbortableError || s.state == StateFatalError:
 		return s.stateErrorLocked(op)
 	case !endsHeartbeats(res) || t.stage >= stageSealed || !errors.As(res.Err, &ke):
 		// The error is inconclusive, or Commit or Abort will handle it.
@@ -182,7 +182,8 @@ func (s *Session) startHeartbeatsLocked(t *transaction) {
 func (s *Session) heartbeatsEnded(t *transaction, reason error, who owner) {
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if t.stage == stageEnded || s.txn != t || s.state == StateInitializing || s.state == StateClosed || s.closing.Err() != nil {
+	isClosing := s.state == StateClosed || s.closing.Err() != nil
+	if t.isOverLocked() || s.state == StateInitializing || isClosing {
 		return
 	}
 	if t.stage >= stageSealed { // Commit or Abort detects the failure

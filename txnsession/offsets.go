@@ -137,7 +137,8 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 				// generation if it still owns them. An abort would repeat the work.
 				return true
 			}
-			cut := res.Class.Retries() || res.Class == transport.ClassUnknown && res.NoResponse || res.Class == transport.ClassNone
+			isInDoubt := res.Class == transport.ClassUnknown && res.NoResponse
+			cut := res.Class.Retries() || isInDoubt || res.Class == transport.ClassNone
 			return cut && (res.Code == 0 || res.NoResponse)
 		},
 		remember: func(t *transaction) {

@@ -40,7 +40,9 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return &reply{err: err}
 	}
 	start := t.view().startMillis
-	if err == nil && st.IsOngoing() && t.ident == st.Identity() && (start == 0 || start == st.StartTimestamp) {
+	isEpochOpen := err == nil && st.IsOngoing() && t.ident == st.Identity()
+	mayBeSame := start == 0 || start == st.StartTimestamp
+	if isEpochOpen && mayBeSame {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		t.seenStart = st.StartTimestamp
@@ -61,7 +63,8 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 // ruleOutLater returns reported, the outcome that st implies under TV2, unless st may describe a later
 // transaction than that of v. It fails only if ctx or the client interrupts it.
 func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
-	if !v.anyClient || !v.tv2 || reported.Verdict == Unknown || reported.Verdict == Nothing {
+	mayShareEpoch := v.anyClient && v.tv2
+	if !mayShareEpoch || reported.Verdict == Unknown || reported.Verdict == Nothing {
 		return reported, false, nil
 	}
 	var doubt error

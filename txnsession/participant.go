@@ -73,7 +73,8 @@ func (s *Session) enlist(ctx context.Context, op string, p Participant, phase Ph
 		return nil, s.errorLocked(op, isNeverSent, false, err)
 	}
 	t := s.txn
-	if s.state != StateInTransaction || s.kind.Resumed || t == nil || !t.acceptsLocked(ctx) {
+	hasOwnTxn := s.state == StateInTransaction && !s.kind.Resumed && t != nil
+	if !hasOwnTxn || !t.acceptsLocked(ctx) {
 		return nil, s.stateErrorLocked(op)
 	}
 	return t.joinLocked(p, phase), nil
@@ -149,13 +150,14 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	tx, s := t.t, t.t.s
 	key := partition{Topic: topic, Index: part}
 	s.mu.Lock()
-	if tx.stage >= stageSealed || s.txn != tx || tx.ctx.Err() != nil || s.state != StateInTransaction {
+	if !tx.isUnsealedLocked() || tx.ctx.Err() != nil {
 		defer s.mu.Unlock()
 		return 0, s.stateErrorLocked("own")
 	}
 	o, owned := tx.owners[key]
+	mayBeSameTopic := o.id == topicID || o.id == noTopicID || topicID == noTopicID
 	switch {
-	case owned && o.by != t && (o.id == topicID || o.id == [16]byte{} || topicID == [16]byte{}):
+	case owned && o.by != t && mayBeSameTopic:
 		defer s.mu.Unlock()
 		return 0, s.errorLocked("own", isNeverSent, false, fmt.Errorf("partition %d of topic %q: %w", part, topic, ErrPartitionOwned))
 	case !owned || o.id != topicID: // the topic was deleted and recreated

@@ -224,7 +224,8 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	case found.Verdict == Unknown:
 		epochBumped := found.owner != ownerUnclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
-		if (left.prepared || left.commitUnresolved) && !epochBumped && !timedOut {
+		mayCommit := left.prepared || left.commitUnresolved
+		if mayCommit && !epochBumped && !timedOut {
 			return found, errNotSeenEnded
 		}
 		return found, nil

@@ -99,7 +99,7 @@ func (t *transaction) enterRegistration() bool {
 	s := t.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t.stage >= stageSealed || s.txn != t || s.state != StateInTransaction || time.Now().Before(s.registerFailures.retryAt) {
+	if !t.isUnsealedLocked() || time.Now().Before(s.registerFailures.retryAt) {
 		return false
 	}
 	t.calls++

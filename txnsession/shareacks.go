@@ -115,8 +115,9 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWo
 			})
 		},
 		interrupted: func(ctx context.Context, res transport.Result) bool {
-			// Without a class it failed before anything was sent.
-			return res.Class == transport.ClassNone || ctx.Err() != nil && (res.Class.Retries() || res.Class == transport.ClassUnknown)
+			isUnsent := res.Class == transport.ClassNone
+			isInconclusive := res.Class.Retries() || res.Class == transport.ClassUnknown
+			return isUnsent || isInconclusive && ctx.Err() != nil
 		},
 		remember: func(t *transaction) {
 			if !slices.ContainsFunc(t.shareAcks, acks.Same) {
@@ -148,7 +149,7 @@ func (s *Session) beginShareAcks(t *transaction, p Participant, acks *shareWork)
 		}
 	}
 	s.mu.Lock()
-	if t.stage >= stageSealed || t.ctx.Err() != nil || s.txn != t || s.state != StateInTransaction {
+	if !t.isUnsealedLocked() || t.ctx.Err() != nil {
 		err := s.stateErrorLocked(opShareAcks)
 		s.mu.Unlock()
 		if p != nil {
@@ -191,7 +192,8 @@ func (s *Session) addClaims(t *transaction, p Participant, acks *shareWork) erro
 func (s *Session) limitTimeout(lock time.Duration) {
 	s.mu.Lock()
 	long := s.timeoutLocked() > lock && lock > 0
-	warn := long && s.cfg.txnTimeoutSet && !s.warnedTimeout && !s.cfg.ofLoop
+	isUsersChoice := s.cfg.txnTimeoutSet && !s.cfg.ofLoop
+	warn := long && isUsersChoice && !s.warnedTimeout
 	s.warnedTimeout = s.warnedTimeout || warn
 	if long && !s.cfg.txnTimeoutSet {
 		s.claimTimeout, s.mustInit = lock, true // InitProducerId carries it

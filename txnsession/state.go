@@ -64,7 +64,8 @@ func (s *Session) OpenSince() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.txn
-	if t == nil || !t.worked || t.stage == stageEnded || s.state == StateFatalError || s.state == StateClosed {
+	isOpen := t != nil && t.worked && t.stage != stageEnded
+	if !isOpen || s.state == StateFatalError || s.state == StateClosed {
 		return time.Time{}
 	}
 	return t.began

@@ -104,6 +104,15 @@ func (s *Session) newTransaction(id identity, version int16) *transaction {
 
 func (t *transaction) tv2() bool { return t.version >= 2 }
 
+// isOverLocked reports whether t has ended, or its session has moved on. s.mu is held.
+func (t *transaction) isOverLocked() bool { return t.stage == stageEnded || t.s.txn != t }
+
+// isUnsealedLocked reports whether t is its session's open transaction, has not failed, and may still get work from
+// participants. s.mu is held.
+func (t *transaction) isUnsealedLocked() bool {
+	return t.stage < stageSealed && t.s.txn == t && t.s.state == StateInTransaction
+}
+
 // setRegisteredLocked records that the coordinator has t. s.mu is held.
 func (t *transaction) setRegisteredLocked() {
 	if !t.registered && !t.tv2() {

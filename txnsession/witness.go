@@ -53,7 +53,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		if err != nil {
 			return Outcome{}, err
 		}
-		if r.Offset == w.Offset && !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch {
+		isOfTxn := !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch
+		if r.Offset == w.Offset && isOfTxn {
 			seen, written = true, r.LeaderEpoch
 		}
 		mayFollowLoss := func() bool {
@@ -144,7 +145,9 @@ type witnessLog struct {
 }
 
 func (l *witnessLog) continues(ctx context.Context, progressed, atEnd bool) bool {
-	return progressed && !atEnd || time.Since(l.began) <= markerPatience && ctx.Err() == nil
+	hasMore := progressed && !atEnd
+	mayWait := time.Since(l.began) <= markerPatience && ctx.Err() == nil
+	return hasMore || mayWait
 }
 
 func (l *witnessLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {

@@ -29,7 +29,8 @@ func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.txn
-	if !s.legalLocked(call) || t == nil || !t.acceptsLocked(ctx) && (t.stage >= stageSealed || !repeats(t)) {
+	passesGate := func() bool { return t.acceptsLocked(ctx) || t.stage < stageSealed && repeats(t) }
+	if !s.legalLocked(call) || t == nil || !passesGate() {
 		return nil, s.stateErrorLocked(op)
 	}
 	t.calls++
@@ -71,7 +72,7 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 	}
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if t.stage == stageEnded || s.txn != t || s.state != StateInTransaction && who != ownerOther {
+	if t.isOverLocked() || s.state != StateInTransaction && who != ownerOther {
 		e := s.stateErrorLocked(w.op)
 		e.MaybeSent = res.NoResponse
 		if res.Sent {
