@@ -48,7 +48,7 @@ func (n *node) sendNext(now time.Time) {
 	})
 }
 
-// holdsLocks reports whether the share session must stay open for its records, or for a transaction that has staged some.
+// holdsLocks reports whether the share session has records, or a staged or just committed transaction needs it.
 func (n *node) holdsLocks() bool { return len(n.session.acquisitions) > 0 || n.neededByTransaction() }
 
 // cancelLongPoll cancels a long-polling fetch by closing its connection, unless that would

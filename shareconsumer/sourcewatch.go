@@ -50,8 +50,8 @@ func (s *source) subscribeMatching(ctx context.Context) {
 func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
 	all, err := query.LookUpTopics(ctx, s.proto.tc, nil)
 	maps.DeleteFunc(all, func(name string, t query.Topic) bool {
-		isNoInput := strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.proto.cfg.claimLog
-		return t.Err != nil || isNoInput || !s.cfg.Pattern.MatchString(name)
+		isReserved := strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.proto.cfg.claimLog
+		return t.Err != nil || isReserved || !s.cfg.Pattern.MatchString(name)
 	})
 	return slices.Sorted(maps.Keys(all)), err
 }
@@ -148,8 +148,8 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 		// With more slashes, it is the ID of another group whose name begins like this one's.
 		rest, ours := strings.CutPrefix(id, s.cfg.IDPrefix+"/")
 		memberID, turn, _ := strings.Cut(rest, "/")
-		isOfMember := (turn == "0" || turn == "1") && len(memberID) == len(self)
-		return !ours || !isOfMember || members[memberID]
+		hasMemberForm := (turn == "0" || turn == "1") && len(memberID) == len(self)
+		return !ours || !hasMemberForm || members[memberID]
 	}), nil
 }
 

@@ -183,7 +183,7 @@ func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error 
 			return fmt.Errorf("%v is not allowed in a transaction, only accept and reject: %w", a.status, kerr.InvalidRecordState)
 		case r == nil:
 			return fmt.Errorf("%w: record %d of %d did not come from this consumer", ErrNotHeld, i+1, len(acks))
-		case r.awaitsRetryBy(s) && r.status == a.status:
+		case r.awaitsRetryBy(s) && r.status == a.status: // a retry
 		case r.stage != delivered || r.from.lost() && t.claims == nil:
 			return r.notHeld()
 		case now.After(r.deadline) && t.claims == nil:
@@ -321,7 +321,7 @@ func (r *lockedRecord) isGone(now time.Time) bool {
 // hasLostLock reports whether the record's lock has ended with its share session, or has expired.
 func (r *lockedRecord) hasLostLock(now time.Time) bool { return r.from.lost() || now.After(r.deadline) }
 
-// awaitsRetryBy reports whether the call that staged the record in the transaction of s has failed, and may be repeated.
+// awaitsRetryBy reports whether staging the record in the transaction of s has failed, and may be repeated.
 func (r *lockedRecord) awaitsRetryBy(s *txnsession.Session) bool {
 	return r.stage == staged && r.txn == s && r.unconfirmed
 }

@@ -349,7 +349,7 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 	}
 	// Before TV2 the next transaction would have the same epoch, so late requests would affect it.
 	mayEndNext := t.endInDoubt || t.prepared  // an EndTxn, even one sent by another process
-	mayAddToNext := t.workInDoubt || t.failed // a Produce
+	mayAddToNext := t.workInDoubt || t.failed // a Produce, or another request that adds work
 	if !t.tv2() && (mayEndNext || mayAddToNext) {
 		s.mustInit = true
 	}

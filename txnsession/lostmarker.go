@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// This file is the session's side of the repair of lost markers, which package ledger explains.
+// This file is the session's side of the repair of lost markers, which package markerrepair explains.
 
 // openLedger attaches the session to the ledger of its ID before InitProducerId. The caller holds the slot.
 func (s *Session) openLedger(ctx context.Context, version int16, keep bool) error {

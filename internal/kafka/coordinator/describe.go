@@ -29,7 +29,7 @@ func (d Description) IsOngoing() bool { return d.State == "Ongoing" }
 // IsEnding reports whether the coordinator has begun to end the transaction, and has yet to finish its markers.
 func (d Description) IsEnding() bool { return strings.HasPrefix(d.State, "Prepare") }
 
-// HasEnded reports whether the coordinator has finished the markers of the last transaction.
+// HasEnded reports whether the coordinator considers the last transaction complete. A marker may still be lost.
 func (d Description) HasEnded() bool { return strings.HasPrefix(d.State, "Complete") }
 
 // IsCommit reports whether the last transaction is committed, even if its markers are still being written.

@@ -85,7 +85,7 @@ func (m *Member[R]) takeAhead() *ahead {
 	return a
 }
 
-// adopt hands the transaction to the destination. Its output may still be in flight, so that the offsets can overlap it.
+// adopt hands the transaction to the destination. Its output may still be in flight, so the offsets can overlap it.
 func (a *ahead) adopt() {
 	if a != nil {
 		<-a.produced

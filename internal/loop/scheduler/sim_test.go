@@ -18,7 +18,7 @@ import (
 
 var traceLines = flag.Int("trace-lines", 40, "how much of a failed simulation's trace to print")
 
-// TestSimulation runs a scheduler against models of the source, the application and the committer.
+// TestSimulation runs a scheduler against models of the source, the application and the destination.
 // They check each action against what they have seen, and not against the scheduler's state.
 func TestSimulation(t *testing.T) {
 	first, seeds := testkit.Seeds(t, 10_000)
@@ -48,7 +48,7 @@ type world struct {
 	group
 	share
 	application
-	committer
+	destination
 
 	rand  *rand.Rand
 	sched *scheduler.Scheduler[*record]

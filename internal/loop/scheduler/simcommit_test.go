@@ -7,8 +7,8 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// committer models the transactions.
-type committer struct {
+// destination models the transactions.
+type destination struct {
 	busy, open        bool
 	transactions      int           // the number of the last one
 	written           []*invocation // to the open one

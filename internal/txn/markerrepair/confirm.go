@@ -75,7 +75,7 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 // repair has dealt with.
 func (l *ledger) confirmable(last identity) map[partition]expected {
 	needsCheck := func(e expected) bool {
-		isOriginal := !e.inherited && !e.rewritten // the marker of one of this netclient's own transactions
+		isOriginal := !e.inherited && !e.rewritten // of this netclient's transaction, and not repeated by an empty one
 		isPlain := isOriginal && e.loss == lossUnchecked && e.leaderEpoch >= 0
 		precedesLast := e.tv2 && e.ident.ID == last.ID && e.ident.Epoch <= last.Epoch
 		return !isPlain || !precedesLast

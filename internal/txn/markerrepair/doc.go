@@ -171,7 +171,7 @@
 //	txnsession/poolidle.go      Repairing
 //	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
 //	outbox                      PredecessorWrote
-//	internal/txn/writer             AnnounceWrite, DroppedWrite, SuspectsMarker
+//	internal/txn/writer         AnnounceWrite, DroppedWrite, SuspectsMarker
 //	shareconsumer               adoptOrphans
 //	txnloop/internal/group      adoptOrphans
 //

@@ -214,8 +214,8 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	known, _ := l.known()
 	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
 	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
-	hasNoNewOwner := now == known || endBumps && known.LeadsTo(now)
-	if err != nil || st.IsOngoing() || !hasNoNewOwner {
+	showsNoNewOwner := now == known || endBumps && known.LeadsTo(now)
+	if err != nil || st.IsOngoing() || !showsNoNewOwner {
 		return
 	}
 	commits := l.repairable(now.ID, Committed)

@@ -49,10 +49,10 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 		l.endOpenLocked(st, nil)
 		return
 	}
-	hasOwnEpoch, hasTimedOut := held && now == known, hasOnlyEnded && l.mayTimeOut
+	hasOwnEpoch, hasOwnTxnEnded := held && now == known, hasOnlyEnded && l.mayTimeOut
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
-		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasTimedOut,
+		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded,
 	}
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction

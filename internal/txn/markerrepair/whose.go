@@ -89,7 +89,7 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 	hasSequence := !e.tv2 && !isGroup && e.lastSeq >= 0
 	hasNoStrayWrite := e.verdict == Committed || isLive
 	grown := hasSequence && hasNoStrayWrite && p.LastSequence != e.lastSeq
-	isIdentified := e.tv2 || !isGroup && e.verdict == Committed // by its epoch, or by a commit's sequence number
+	mayBeIdentified := e.tv2 || !isGroup && e.verdict == Committed // by its epoch, or by a commit's sequence number if known
 	switch {
 	case e.record.begins(p.CurrentTxnStartOffset):
 		if epoch > e.ident.Epoch && e.laterHasEpoch(epoch) { // one marker will decide both
@@ -102,7 +102,7 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 		return ended{}, false
 	case epoch < e.ident.Epoch && (e.tv2 || !e.listed):
 		e.verdict = Unknown // an even earlier transaction
-	case !isIdentified && e.laterHasEpoch(epoch):
+	case !mayBeIdentified && e.laterHasEpoch(epoch):
 		e.verdict = e.unverifiedVerdict()
 	}
 	e.ident.Epoch = epoch
@@ -126,19 +126,19 @@ func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isL
 	epoch := int16(p.ProducerEpoch)
 	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
 	hasDescribedEpoch := epoch == e.from.now.Epoch && epoch > e.ident.Epoch // and not the one before, as TV2 implies
-	hasNoLaterOwner := tookOver || epoch == c.st.ProducerEpoch
+	hasNoUnknownOwner := tookOver || epoch == c.st.ProducerEpoch
 	// Before TV2, only a coordinator's abort bumps the epoch, and by one.
 	isListedAbort := e.listed && e.verdict == Aborted
-	mayHaveTimedOut := !e.tv2 && isListedAbort && epoch+1 >= e.ident.Epoch
+	abortExplainsEpoch := !e.tv2 && isListedAbort && epoch+1 >= e.ident.Epoch
 	switch {
 	case isLive, epoch != e.ident.Epoch && e.laterHasEpoch(epoch):
 		return ended{}, false
-	case e.tv2 && hasDescribedEpoch && hasNoLaterOwner:
+	case e.tv2 && hasDescribedEpoch && hasNoUnknownOwner:
 		e.tv2 = false // its end has not bumped the epoch
 		e.verdict = e.unverifiedVerdict()
 	case epoch > e.ident.Epoch:
 		return ended{}, false
-	case epoch < e.ident.Epoch && !mayHaveTimedOut:
+	case epoch < e.ident.Epoch && !abortExplainsEpoch:
 		e.verdict = Unknown // an even earlier transaction
 	case !e.tv2:
 		e.verdict = e.unverifiedVerdict() // the epoch does not identify the transaction

@@ -58,7 +58,8 @@
 // The transaction therefore becomes abortable before the promise runs. The exceptions are
 // kgo.ErrMaxBuffered, where the caller chose not to wait, and the state error of a record that never
 // joined a transaction. To skip oversized records, an application must check their size itself, or
-// abort and start over. Only the outbox, which checks each promise before it commits, turns this off: see skiprejected.go.
+// abort and start over. Only the outbox, which checks each promise before it commits, turns this off:
+// see skiprejected.go.
 //
 // # Locks
 //
