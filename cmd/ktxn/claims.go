@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/share/claimlog"
@@ -251,7 +253,7 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 func requireStoppedShareGroup(ctx context.Context, c *cluster, group string) error {
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	groups, err := c.adm.DescribeShareGroups(ctx, group)
+	groups, err := coordquery.Retry(ctx, func() (kadm.DescribedShareGroups, error) { return c.adm.DescribeShareGroups(ctx, group) })
 	if err == nil && !errors.Is(groups[group].Err, kerr.GroupIDNotFound) {
 		err = groups[group].Err
 	}

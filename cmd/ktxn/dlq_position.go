@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -159,7 +160,7 @@ func (s *replayState) readGroupOffsets(ctx context.Context, c *cluster, topic st
 	ctx, cancel := withDLQStepTimeout(ctx)
 	defer cancel()
 	group := replayName(topic)
-	offsets, err := dlq.RetryGroupQuery(ctx, func() (kadm.OffsetResponses, error) { return c.adm.FetchOffsets(ctx, group) })
+	offsets, err := coordquery.Retry(ctx, func() (kadm.OffsetResponses, error) { return c.adm.FetchOffsets(ctx, group) })
 	if errors.Is(err, kerr.GroupIDNotFound) {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/door"
 )
 
@@ -77,7 +78,7 @@ func (c *cluster) listTxns(ctx context.Context, prefix string, states []string) 
 	}
 	ids := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return !strings.HasPrefix(id, prefix) })
 	for batch := range slices.Chunk(ids, 1000) {
-		described, err := c.adm.DescribeTransactions(ctx, batch...)
+		described, err := coordquery.Retry(ctx, func() (kadm.DescribedTransactions, error) { return c.adm.DescribeTransactions(ctx, batch...) })
 		note(err)
 		for _, d := range described.Sorted() {
 			switch {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
@@ -46,7 +47,7 @@ func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
 	running.SetLimit(32)
 	for i, l := range listed.Sorted() {
 		running.Go(func() (err error) {
-			all[i], err = RetryGroupQuery(ctx, func() (group, error) { return describeGroup(ctx, adm, l) })
+			all[i], err = coordquery.Retry(ctx, func() (group, error) { return describeGroup(ctx, adm, l) })
 			switch {
 			case isAuthError(err):
 				isDenied.Store(true)

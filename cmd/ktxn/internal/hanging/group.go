@@ -10,8 +10,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
@@ -30,7 +32,7 @@ func (s *scan) groupTopics(ctx context.Context) ([]string, error) {
 	bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	adm := kadm.NewClient(s.cl)
-	offsets, err := adm.FetchOffsets(bounded, s.Group)
+	offsets, err := coordquery.Retry(bounded, func() (kadm.OffsetResponses, error) { return adm.FetchOffsets(bounded, s.Group) })
 	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return nil, fmt.Errorf("reading the offsets of group %q: %w", s.Group, transport.DeniedGroup(err, kmsg.ACLOperationDescribe, s.Group))
 	}
@@ -119,21 +121,26 @@ func (c *Cluster) listGroups(ctx context.Context) ([]string, error) {
 
 // fetchPending omits the groups that have neither a committed nor a pending offset for their partitions, and those
 // that the principal may not describe. It names the partitions, because a coordinator lists only committed offsets.
-func (c *Cluster) fetchPending(ctx context.Context, asked pendingOffsets) (found pendingOffsets, failed error) {
+func (c *Cluster) fetchPending(ctx context.Context, asked pendingOffsets) (pendingOffsets, error) {
 	groups := make(map[string][]request.Topic, len(asked))
 	for group, parts := range asked {
 		groups[group] = byTopic(parts)
 	}
-	req := request.StableOffsetFetchOfGroups(groups)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	return coordquery.Retry(ctx, func() (pendingOffsets, error) {
+		return readPending(c.cl.RequestSharded(ctx, request.StableOffsetFetchOfGroups(groups)), asked)
+	})
+}
+
+func readPending(shards []kgo.ResponseShard, asked pendingOffsets) (found pendingOffsets, failed error) {
 	fail := func(err error) {
 		if !errors.Is(err, kerr.GroupAuthorizationFailed) && !errors.Is(err, kerr.GroupIDNotFound) {
 			failed = cmp.Or(failed, err)
 		}
 	}
 	found = make(pendingOffsets)
-	for _, shard := range c.cl.RequestSharded(ctx, req) {
+	for _, shard := range shards {
 		if shard.Err != nil {
 			fail(shard.Err)
 			continue
