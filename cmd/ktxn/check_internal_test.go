@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/check"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -49,6 +50,17 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	results := all.check(t, exitFound, "--group", "g", "--share")
 	require.Empty(t, results.with(check.Unsupported))
 	require.Equal(t, check.OK, results["claim log ktxn-claims"].Status)
+}
+
+// The embedded cluster has the requests of Kafka 4.3, but does not claim to be that release.
+func TestCheckAgreesWithTheLibraryOnLostMarkers(t *testing.T) {
+	t.Parallel()
+	k := embeddedHangKit(t)
+	nc, err := k.fake.NewClient()
+	require.NoError(t, err)
+	defer nc.Close()
+	require.False(t, door.Of(nc).MayLoseMarkers(t.Context(), ""))
+	require.Equal(t, check.OK, k.check(t, exitOK)["lost markers"].Status)
 }
 
 func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {

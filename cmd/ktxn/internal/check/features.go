@@ -20,12 +20,8 @@ const upgradeToTV2 = "kafka-features.sh upgrade --feature transaction.version=2"
 // versions holds what each broker advertises.
 type versions []*transport.NodeVersions
 
-func hasRequest(key kmsg.Key, version int16) func(*transport.NodeVersions) bool {
-	return func(v *transport.NodeVersions) bool { return v.MaxVersion(int16(key)) >= version }
-}
-
 func (all versions) have(key kmsg.Key, version int16) bool {
-	return !slices.ContainsFunc(all, func(v *transport.NodeVersions) bool { return !hasRequest(key, version)(v) })
+	return !slices.ContainsFunc(all, func(v *transport.NodeVersions) bool { return v.MaxVersion(int16(key)) < version })
 }
 
 func (c *checker) checkCluster(ctx context.Context) (err error) {
@@ -74,12 +70,12 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 		c.Share && !c.hasShareAcks, "needs Kafka 4.2, share groups and transaction version 2", "")
 	c.feature("transactional acknowledgements", c.hasShareAcks, false, unreleased+"; use a claim log", "")
 
-	// Brokers do not report their release. This version first appeared in 4.3.
-	if c.mayLoseMarkers = slices.ContainsFunc(all, hasRequest(kmsg.DescribeLogDirs, 5)); c.mayLoseMarkers {
-		c.add("lost markers", Warning, "a broker has the requests of Kafka 4.3 or later; 4.3 and 4.4 lose the marker of a partition without a leader",
+	// Every broker has just responded, so this sends nothing. Without an ID, it looks up no coordinator.
+	if c.mayLoseMarkers = c.tc.MayLoseMarkers(ctx, ""); c.mayLoseMarkers {
+		c.add("lost markers", Warning, "a broker runs Kafka 4.3 or later; 4.3 and 4.4 lose the marker of a partition without a leader",
 			"replicate every topic, restart one broker at a time, and run ktxn hanging after an outage")
 	} else {
-		c.add("lost markers", OK, "no broker has the requests of Kafka 4.3, which introduced the bug", "")
+		c.add("lost markers", OK, "no broker runs Kafka 4.3, which introduced the bug, or a later release", "")
 	}
 	return nil
 }
