@@ -10,8 +10,12 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
-// liveFor is how long a broker counts as alive after it has responded to a Produce.
-const liveFor = time.Second
+const (
+	// liveFor is how long a broker counts as alive after it has responded to a Produce.
+	liveFor = time.Second
+	// probeLimit bounds the query of LedBy, which may outlast its caller.
+	probeLimit = 5 * time.Second
+)
 
 // produceTimes records when each broker last responded to a Produce.
 type produceTimes struct {
@@ -48,8 +52,29 @@ func (c *Client) TrustsLeader(node int32, topic string, partition int32) bool {
 }
 
 // LedBy returns those of the partitions that a broker confirms it leads, at their cached leader epochs. It
-// tries once, and returns none if that fails.
+// tries once, and returns none if that fails or ctx is done first.
+//
+// ctx does not cancel the query, because kgo would abandon its dial. If the handshake took longer than callers
+// wait, each of them would then dial again, and wait in vain.
 func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]int32) map[string][]int32 {
+	led := make(chan map[string][]int32, 1)
+	probe := func() {
+		ctx, cancel := context.WithTimeout(c.ctx, probeLimit)
+		defer cancel()
+		led <- c.probeLeader(ctx, node, partitions)
+	}
+	if ctx.Err() != nil || !c.spawn(probe) {
+		return nil
+	}
+	select {
+	case confirmed := <-led:
+		return confirmed
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+func (c *Client) probeLeader(ctx context.Context, node int32, partitions map[string][]int32) map[string][]int32 {
 	req := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(partitions)...)
 	for _, rt := range req.Topics {
 		topic := c.CachedTopic(rt.Topic)
