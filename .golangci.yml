@@ -81,7 +81,7 @@ linters:
         # packages of this module that it lists.
         layer-1-protocol:
           list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/kafka/wire/*.go", "**/internal/kafka/request/*.go", "**/internal/loop/replaytag/*.go", "**/internal/txn/statemachine/*.go", "**/internal/loop/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
+          files: ["!$test", "!**/examples/**", "**/internal/kafka/wire/*.go", "**/internal/writer/*.go", "**/internal/kafka/request/*.go", "**/internal/loop/replaytag/*.go", "**/internal/txn/statemachine/*.go", "**/internal/loop/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
           deny: &module
             - pkg: github.com/ktxn/ktxn
               desc: a package imports only the layers below it
@@ -155,6 +155,7 @@ linters:
             - github.com/ktxn/ktxn/internal/txn/statemachine
             - github.com/ktxn/ktxn/internal/txn/writer
             - github.com/ktxn/ktxn/internal/wait
+            - github.com/ktxn/ktxn/internal/writer
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/txnsession
         layer-6-loops:
