@@ -6,8 +6,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/check"
 	"github.com/ktxn/ktxn/internal/door"
@@ -52,15 +54,18 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	require.Equal(t, check.OK, results["claim log ktxn-claims"].Status)
 }
 
-// The embedded cluster has the requests of Kafka 4.3, but does not claim to be that release.
 func TestCheckAgreesWithTheLibraryOnLostMarkers(t *testing.T) {
 	t.Parallel()
-	k := embeddedHangKit(t)
-	nc, err := k.fake.NewClient()
-	require.NoError(t, err)
-	defer nc.Close()
-	require.False(t, door.Of(nc).MayLoseMarkers(t.Context(), ""))
-	require.Equal(t, check.OK, k.check(t, exitOK)["lost markers"].Status)
+	behindAProxy := kversion.Stable() // which hides a request version that 4.3 has added
+	behindAProxy.SetMaxKeyVersion(int16(kmsg.DescribeLogDirs), 4)
+	for want, versions := range map[check.Status]*kversion.Versions{check.OK: kversion.V4_1_0(), check.Warning: behindAProxy} {
+		k := embeddedHangKit(t, txntest.KfakeOpts(kfake.MaxVersions(versions)))
+		nc, err := k.fake.NewClient()
+		require.NoError(t, err)
+		t.Cleanup(nc.Close)
+		require.Equal(t, want == check.Warning, door.Of(nc).MayLoseMarkers(t.Context(), ""))
+		require.Equal(t, want, k.check(t, exitOK)["lost markers"].Status)
+	}
 }
 
 func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {

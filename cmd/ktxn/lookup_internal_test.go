@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -20,19 +21,23 @@ func TestCommandsRetryEachCoordinatorLookup(t *testing.T) {
 		t.Run(command, func(t *testing.T) {
 			t.Parallel()
 			k := embeddedHangKit(t)
-			k.writer("id")
 			k.expect(t, exitOK, "claims", "create")
+			w := k.writer("id")
+			k.begin(w, "")
+			require.NoError(t, w.ProduceSync(t.Context(), emptyClaim("workers")).FirstErr())
+			k.end(w, kgo.TryCommit)
+			k.await("the markers are written", func() bool { return strings.Contains(k.expect(t, exitOK, "list").stdout, "CompleteCommit") })
 			require.NoError(t, kadm.NewClient(k.client()).CommitAllOffsets(t.Context(), "billing", kadm.Offsets{"out": {0: {Topic: "out", LeaderEpoch: -1}}}))
 
-			const lookup = int16(kmsg.FindCoordinator)
-			args, before := strings.Fields(command), k.fake.Requests(lookup)
+			args := strings.Fields(command)
 			healthy := k.expect(t, exitOK, args...)
-			lookups := k.fake.Requests(lookup) - before
-			require.Positive(t, lookups)
-			for skip := range lookups {
-				cut := k.fake.Inject(txntest.Fault{Key: lookup, Node: txntest.AnyNode, Skip: skip, Action: txntest.CutBefore})
+			for skip := 0; ; skip++ {
+				cut := k.fake.Inject(txntest.Fault{Key: int16(kmsg.FindCoordinator), Node: txntest.AnyNode, Skip: skip, Action: txntest.CutBefore})
 				require.Equal(t, healthy, k.expect(t, exitOK, args...), "lookup %d", skip)
-				require.Equal(t, 1, cut.Hits())
+				if cut.Hits() == 0 { // it has no further lookup; their number varies with timing
+					require.Positive(t, skip)
+					return
+				}
 			}
 		})
 	}
