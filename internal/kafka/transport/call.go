@@ -74,6 +74,9 @@ type Call struct {
 	// WriteOnce makes a write to a broken connection a failed attempt, so that BeforeRetry is
 	// called. Otherwise kgo repeats that write on a new connection.
 	WriteOnce bool
+	// IsAbandoned, if set, reports whether the caller has stopped waiting although the context is not done.
+	// A failed dial then no longer counts as a sign that the broker limits connections.
+	IsAbandoned func() bool
 	// SharedAs, if set, coalesces the attempts of calls with the same value and broker. Use
 	// it only for identical, read-only requests. A shared response is always newer than the
 	// attempt that receives it, and must not be modified.

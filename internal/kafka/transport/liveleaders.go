@@ -59,9 +59,9 @@ func (c *Client) TrustsLeader(node int32, topic string, partition int32) bool {
 func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]int32) map[string][]int32 {
 	led := make(chan map[string][]int32, 1)
 	probe := func() {
-		ctx, cancel := context.WithTimeout(c.ctx, probeLimit)
+		bounded, cancel := context.WithTimeout(c.ctx, probeLimit)
 		defer cancel()
-		led <- c.probeLeader(ctx, node, partitions)
+		led <- c.probeLeader(bounded, node, partitions, func() bool { return ctx.Err() != nil })
 	}
 	if ctx.Err() != nil || !c.spawn(probe) {
 		return nil
@@ -74,7 +74,7 @@ func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]
 	}
 }
 
-func (c *Client) probeLeader(ctx context.Context, node int32, partitions map[string][]int32) map[string][]int32 {
+func (c *Client) probeLeader(ctx context.Context, node int32, partitions map[string][]int32, isAbandoned func() bool) map[string][]int32 {
 	req := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(partitions)...)
 	for _, rt := range req.Topics {
 		topic := c.CachedTopic(rt.Topic)
@@ -85,9 +85,10 @@ func (c *Client) probeLeader(ctx context.Context, node int32, partitions map[str
 		}
 	}
 	res := c.lookup.Do(ctx, Call{
-		Target: Node(node),
-		New:    func() kmsg.Request { return req },
-		StopIf: func(Result) bool { return true },
+		Target:      Node(node),
+		New:         func() kmsg.Request { return req },
+		StopIf:      func(Result) bool { return true },
+		IsAbandoned: isAbandoned,
 	})
 	if res.Err != nil {
 		return nil

@@ -126,7 +126,8 @@ func (r *run) once(ctx context.Context) *failure {
 	var resp kmsg.Response
 	for err == nil {
 		req, resp, err = r.sendOrShare(ctx, req)
-		if how = endingOf(err, req.Written(), ctx.Err() != nil); how != notConnected {
+		isAbandoned := ctx.Err() != nil || r.call.IsAbandoned != nil && r.call.IsAbandoned()
+		if how = endingOf(err, req.Written(), isAbandoned); how != notConnected {
 			break
 		}
 		r.l.release(r.held, how)
