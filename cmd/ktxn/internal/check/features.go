@@ -70,7 +70,7 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 		c.Share && !c.hasShareAcks, "needs Kafka 4.2, share groups and transaction version 2", "")
 	c.feature("transactional acknowledgements", c.hasShareAcks, false, unreleased+"; use a claim log", "")
 
-	// Every broker has just responded, so this sends nothing. Without an ID, it looks up no coordinator.
+	// Every broker has just responded, so this waits for nothing. Without an ID, it looks up no coordinator.
 	if c.mayLoseMarkers = c.tc.MayLoseMarkers(ctx, ""); c.mayLoseMarkers {
 		c.add("lost markers", Warning, "a broker runs Kafka 4.3 or later; 4.3 and 4.4 lose the marker of a partition without a leader",
 			"replicate every topic, restart one broker at a time, and run ktxn hanging after an outage")

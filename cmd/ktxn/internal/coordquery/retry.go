@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -12,17 +13,30 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-const maxAttempts = 4
+const (
+	maxAttempts = 4
+	// retryWithin is how long after the first attempt another may begin. A query that fails more slowly has
+	// had kgo's own retries, and repeating it would only delay the error.
+	retryWithin = 15 * time.Second
+)
 
-// Retry repeats a read-only query about groups or transactional IDs if a connection breaks. kgo retries the
-// request itself, but not the FindCoordinator before it, so one broken connection would end the command.
+// Retry repeats a read-only query about groups or transactional IDs if a connection fails. kgo retries the
+// request itself, but not the FindCoordinator before it, so one failed connection would end the command.
 func Retry[T any](ctx context.Context, query func() (T, error)) (T, error) {
+	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		result, err := query()
-		// kgo takes an EOF on a new connection for a missing SASL setting, but the command has connected before.
-		isBroken := kgo.IsRetryableBrokerErr(err) || errors.Is(err, io.EOF)
-		if !isBroken || attempt == maxAttempts || !wait.UpTo(time.Second).Sleep(ctx, attempt) {
+		mayRetry := attempt < maxAttempts && time.Since(began) < retryWithin
+		if !isConnectionFailure(err) || !mayRetry || !wait.UpTo(time.Second).Sleep(ctx, attempt) {
 			return result, err
 		}
 	}
+}
+
+func isConnectionFailure(err error) bool {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return true // the next lookup goes to another broker
+	}
+	// kgo takes an EOF on a new connection for a missing SASL setting, but the command has connected before.
+	return kgo.IsRetryableBrokerErr(err) || errors.Is(err, io.EOF)
 }
