@@ -113,7 +113,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 // endedMeanwhileLocked reports whether the call that held the slot left nothing to do,
 // and if so returns the result. s.mu is held.
 func (s *Session) endedMeanwhileLocked(op string, t *transaction, call statemachine.Call, commit bool) (done bool, err error) {
-	if s.txn != t || t.stage == stageEnded {
+	if t.isOverLocked() {
 		if t.hasEndedAsLocked(commit) {
 			return true, nil
 		}

@@ -200,7 +200,7 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	key := partition{Topic: topic, Index: part}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if tx.stage == stageEnded || s.txn != tx || records < 0 {
+	if tx.isOverLocked() || records < 0 {
 		return
 	}
 	tx.setRegisteredLocked()
@@ -256,7 +256,7 @@ func (t *Txn) Fail(err error) {
 	}
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if tx.stage == stageEnded || s.txn != tx {
+	if tx.isOverLocked() {
 		return
 	}
 	var e *Error

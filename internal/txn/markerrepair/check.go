@@ -186,8 +186,7 @@ func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	found := c.entries[key].found
 	c.update(key, func(e *expected) {
 		// A loop or relay that has just written there will do so again, and would then wait for the replicas anyway.
-		mayBeElsewhere := e.inherited && !e.listed
-		writesAgain := c.exclusive && !mayBeElsewhere
+		writesAgain := c.exclusive && !e.isPresumed()
 		found.isShort = found.isShort && !writesAgain
 		e.ended, e.found, e.deferredAt = txn, found, 0
 	})

@@ -23,7 +23,7 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e, has := l.markers[key]
-	mayBeLost := has && (e.isSuspect(l.w.tc.Disruptions()) || l.cacheShowsOutage(key, e))
+	mayBeLost := has && l.mayBeLost(key, e)
 	isWatched := has && !e.isDormant
 	return isWatched || mayBeLost, mayBeLost && !e.inherited
 }

@@ -137,6 +137,10 @@ func (e expected) next() (expected, bool) {
 	return next, true
 }
 
+// isPresumed reports whether nothing shows that the transaction has written here: it is a previous owner's, and
+// the coordinator has not listed the partition.
+func (e expected) isPresumed() bool { return e.inherited && !e.listed }
+
 // isSuspect reports whether the entry must be checked, given the client's count of disruptions.
 func (e expected) isSuspect(disruptions uint64) bool {
 	return e.loss != lossUnchecked || e.disruptions != disruptions || e.some(expected.wasUnwatched)

@@ -159,7 +159,7 @@ func (e expected) unverifiedVerdict() Verdict {
 		hasBeenHere := !later.inherited || later.listed // for the others, see predecessor.contradicts
 		return hasBeenHere && later.verdict != e.verdict
 	})
-	mayBeEarlier := e.inherited && !e.listed && e.verdict != Committed
+	mayBeEarlier := e.isPresumed() && e.verdict != Committed
 	if mayBeLater || mayBeEarlier {
 		return Unknown
 	}
@@ -171,7 +171,7 @@ func (c *markerCheck) applyBlocked(key partition) {
 	e := c.entries[key]
 	c.mu.Lock()
 	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
-	mayBeElsewhere := e.inherited && !e.listed && !c.exclusive
+	mayBeElsewhere := e.isPresumed() && !c.exclusive
 	mayBePredecessors := !e.found.isBehind && c.previous.contradicts(e.ended)
 	c.mu.Unlock()
 	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
