@@ -23,8 +23,8 @@ import (
 // resume_check.go.
 //
 // One limit remains. A delayed AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction
-// after a commit. The next Begin normally ends it by reinitializing. If it times out first, Initialize
-// fails permanently and the application needs a new session. No data is lost.
+// after a commit. The next Begin normally ends it by reinitializing. If it times out first, the owner
+// may be unknowable: see owner_rules.go. No data is lost.
 //
 // Initialize always queries the transaction version, whereas Begin uses a cached one: for 30 s with
 // TV2, and for 2 s before it. The older protocol remains valid after an upgrade, so only an

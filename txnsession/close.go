@@ -129,7 +129,7 @@ func (s *Session) abortOpen(ctx context.Context) error {
 		}
 		return s.endWithSlot(ctx, op, t, false, d)
 	case StateUninitialized:
-		if t.worked && t.ending < committing && !t.prepared {
+		if t.worked && t.ending < committing && !t.isPrepared() {
 			s.mu.Unlock()
 			return s.abortAfterFailedInit(ctx, t)
 		}
@@ -157,7 +157,7 @@ func (t *transaction) verdictAtClose(err error) Verdict {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	switch {
-	case t.prepared, t.ending == commitQueued, t.commitUnresolvedLocked():
+	case t.isPrepared(), t.ending == commitQueued, t.commitUnresolvedLocked():
 		return Unknown
 	case !t.worked && err == nil:
 		return Nothing

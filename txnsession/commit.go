@@ -158,7 +158,7 @@ func (s *Session) joinFailed(op string, t *transaction, joins, commit bool, err 
 	if sent {
 		f = isUnknown
 	}
-	if !commit && !t.prepared {
+	if !commit && !t.isPrepared() {
 		f |= isNotCommitted
 	}
 	return s.errorLocked(op, f, sent, e.Err)

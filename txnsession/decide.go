@@ -114,15 +114,18 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	// A rejection says nothing about an earlier commit by this session or another
 	// process.
 	maybeCommitted := f.commit && f.endInDoubt || f.prepared
+	isUnverifiable := found.Verdict == Unknown && found.blind
+	isDoubtResolved := a == resultInDoubt && (found.Verdict == wanted || isUnverifiable)
+	isCommitForbidden := f.commit && a == resultAbortable
 
 	switch {
-	case a == resultDone, a == resultInDoubt && (found.Verdict == wanted || found.Verdict == Unknown && found.blind):
+	case a == resultDone, isDoubtResolved:
 		return conclusion{next: proceed, verdict: wanted, applied: true}
 	case a == resultDenied && f.commit && !maybeCommitted:
 		return commitRejected
 	case a == resultInconclusive, a == resultDenied:
 		return staysUnresolved
-	case found.Verdict == Open && !last && !(f.commit && a == resultAbortable):
+	case found.Verdict == Open && !last && !isCommitForbidden:
 		return conclusion{next: sendAgain, verdict: Open}
 	case found.Verdict == Committed:
 		return decideCommitted(f, a, found.owner)
@@ -147,10 +150,6 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	case found.owner == ownerUs && found.Verdict != Open:
 		// No commit of it was ever sent, and the coordinator has nothing to abort.
 		return conclusion{next: proceed, verdict: Aborted}
-	case found.superseded:
-		// The transaction timed out, or another owner aborted its own. A retry would find
-		// the same, and adopting the epoch could share it with that owner.
-		return conclusion{next: failSession, verdict: Aborted, failed: true}
 	case found.blind:
 		// A retry would find no evidence either. Begin reinitializes, which aborts
 		// whatever is open or fails.

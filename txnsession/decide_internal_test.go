@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = flag.Bool("update", false, "write docs/reference/outcomes.md instead of comparing it")
+var update = flag.Bool("update", false, "write the generated pages instead of comparing them")
 
 // endResults lists every EndTxn result and whether evidence is gathered after it.
 var endResults = []struct {
@@ -34,7 +34,7 @@ func findings() []finding {
 			found = append(found, finding{Outcome: Outcome{Verdict: v}, owner: o})
 		}
 	}
-	return append(found, finding{owner: ownerUnclear, blind: true}, finding{owner: ownerUnclear, superseded: true})
+	return append(found, finding{owner: ownerUnclear, blind: true})
 }
 
 // situations returns every possible endFacts.
@@ -152,14 +152,14 @@ func rejectedRows(f endFacts) (rows []string) {
 		var results []string
 		owners := make(map[string][]string)
 		for _, found := range findings() {
-			if found.Verdict != v || found.blind || found.superseded {
+			if found.Verdict != v || found.blind {
 				continue
 			}
 			result := resultText(f, decide(f, resultRejected, found, true))
 			if owners[result] == nil {
 				results = append(results, result)
 			}
-			owners[result] = append(owners[result], [...]string{"unclear", "us", "another", "nobody", "unknowable"}[found.owner])
+			owners[result] = append(owners[result], ownerNames[found.owner])
 		}
 		for _, result := range results {
 			who := ""
@@ -169,17 +169,8 @@ func rejectedRows(f endFacts) (rows []string) {
 			rows = append(rows, fmt.Sprintf("%s | %s | %s", [...]string{"none", "still open", "committed", "aborted", "never open"}[v], who, result))
 		}
 	}
-	unclear := decide(f, resultRejected, finding{}, true)
-	for _, special := range []struct {
-		evidence string
-		found    finding
-	}{
-		{"none, but an abort at the next epoch", finding{superseded: true}},
-		{"none, before Kafka 3.0", finding{blind: true}},
-	} {
-		if c := decide(f, resultRejected, special.found, true); c != unclear {
-			rows = append(rows, fmt.Sprintf("%s | unclear | %s", special.evidence, resultText(f, c)))
-		}
+	if c := decide(f, resultRejected, finding{blind: true}, true); c != decide(f, resultRejected, finding{}, true) {
+		rows = append(rows, "none, before Kafka 3.0 | unclear | "+resultText(f, c))
 	}
 	return rows
 }

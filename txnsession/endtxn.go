@@ -45,7 +45,7 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	} else {
 		call.MaxVersion = 4
 	}
-	if !t.tv2() || t.anyClient {
+	if !t.tv2() || t.isAnyClient() {
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
 		call.BeforeRetry = func(ctx context.Context, res transport.Result) bool {
@@ -215,7 +215,7 @@ var errElsewhere = errors.New("another process has committed the transaction")
 // must be sent once more; otherwise err is the result of the Commit or Abort.
 func (s *Session) finish(op string, t *transaction, commit bool, r reply, last bool) (again bool, err error) {
 	s.mu.Lock()
-	facts := endFacts{commit, s.kind.Resumed, t.prepared, t.endInDoubt}
+	facts := endFacts{commit, s.kind.Resumed, t.isPrepared(), t.endInDoubt}
 	c := decide(facts, r.result, r.found, last)
 	switch c.next {
 	case sendAgain:
@@ -294,12 +294,14 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 	case c.verdict == Unknown:
 		err = fmt.Errorf("%w: %w", unknownIDError(s.id), r.err)
 		cause = err
+	case s.kind.Resumed && r.found.hasTimedOut && !c.fenced: // the error code speaks of a newer producer
+		err = &messageError{"the transaction has timed out, and the coordinator has aborted it", []error{r.err}}
 	case c.next == failSession && r.found.owner == ownerUnclear:
-		err = fmt.Errorf("%w: %w", errEpochRejected, r.err)
+		err = explained(errEpochRejected, r.err)
 		cause = err
 	}
 	if c.next == failSession && r.found.owner == ownerUnknowable {
-		cause = timedOutOrFenced(r.err)
+		cause = explained(errOwnerUnknown, r.err)
 		if c.verdict != Committed {
 			err = cause
 		}
@@ -348,8 +350,8 @@ func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, nod
 		s.mustInit = true // without the next identity the old one must not be used
 	}
 	// Before TV2 the next transaction would have the same epoch, so late requests would affect it.
-	mayEndNext := t.endInDoubt || t.prepared  // an EndTxn, even one sent by another process
-	mayAddToNext := t.workInDoubt || t.failed // a Produce, or another request that adds work
+	mayEndNext := t.endInDoubt || t.isPrepared() // an EndTxn, even one sent by another process
+	mayAddToNext := t.workInDoubt || t.failed    // a Produce, or another request that adds work
 	if !t.tv2() && (mayEndNext || mayAddToNext) {
 		s.mustInit = true
 	}

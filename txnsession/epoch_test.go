@@ -43,7 +43,7 @@ func TestInitializeAtTheLastEpochs(t *testing.T) {
 				if !c.begin {
 					txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
 					require.NoError(t, err)
-					txn.Wrote(k.Topic, 0, 0)
+					k.pretendWrite(txn)
 					txn.Fail(kerr.InvalidProducerEpoch)
 					require.Equal(t, txnsession.StateAbortableError, s.State())
 					require.NoError(t, s.Initialize(k.Ctx()))
@@ -87,7 +87,7 @@ func TestInitializeRepeatsNoEpochBeforeTheLast(t *testing.T) {
 		require.NoError(t, s.Begin(k.Ctx()))
 		txn, err := s.Enlist(k.writer(s), txnsession.PhaseSend)
 		require.NoError(t, err)
-		txn.Wrote(k.Topic, 0, 0)
+		k.pretendWrite(txn)
 		txn.Fail(kerr.OutOfOrderSequenceNumber)
 		require.NoError(t, s.Initialize(k.Ctx()))
 		require.Equal(t, int64(8), s.ProducerID())
@@ -157,4 +157,13 @@ func TestInitializeAfterTheCoordinatorRestarted(t *testing.T) {
 			require.False(t, txnsession.IsFenced(err), "%v", err)
 		})
 	}
+}
+
+// pretendWrite reports an acknowledged record without sending one.
+func (k *kit) pretendWrite(txn *txnsession.Txn) {
+	k.Helper()
+	_, err := txn.Own(k.Ctx(), k.Topic, [16]byte{}, 0)
+	require.NoError(k, err)
+	txn.Advance(k.Topic, [16]byte{}, 0, 1)
+	txn.Wrote(k.Topic, 0, 0)
 }

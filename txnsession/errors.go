@@ -236,7 +236,9 @@ func IsOutcomeUnknown(err error) bool { return flagsOf(err)&isUnknown != 0 }
 // IsAbortable reports whether the session can continue after Abort, then Begin.
 func IsAbortable(err error) bool { return flagsOf(err)&isAbortable != 0 }
 
-// IsFatal reports whether the session is no longer usable: create a new one.
+// IsFatal reports whether the session is no longer usable. Create a new one, unless err is
+// [IsFenced] or matches [kerr.ProducerFenced]: another process then has or may have the
+// transactional ID, and a new session would fence it.
 func IsFatal(err error) bool { return flagsOf(err)&isFatal != 0 }
 
 // IsFenced reports whether another owner has taken over the transactional ID. A fenced writer
@@ -268,7 +270,7 @@ func (s *Session) kindLocked() statemachine.Kind {
 	}
 	kind.OffsetsInDoubt, kind.AcksInDoubt = len(t.offsets) > 0, len(t.shareAcks) > 0
 	kind.GateClosed, kind.AcksStaged, kind.Open = t.stage > stageWorking, t.staged, t.stage != stageEnded
-	kind.WasPrepared = t.prepared
+	kind.WasPrepared = t.isPrepared()
 	if s.state == StateClosed { // after Close, the outcome may be unknown
 		kind.WasPrepared = kind.Resumed && t.stage == stageEnded && t.verdict != Unknown
 	}

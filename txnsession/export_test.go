@@ -40,4 +40,4 @@ func Locks(s *Session) int {
 }
 
 // ForLoop is UseForLoop as an option.
-func ForLoop() Opt { return sessionOpt{func(c *config) { c.ofLoop = true }} }
+func ForLoop() Opt { return sessionOpt{func(c *config) { c.ofLoop, c.hasExactTimeout = true, true }} }

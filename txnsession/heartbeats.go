@@ -89,7 +89,7 @@ func endsHeartbeats(res transport.Result) bool {
 // sendHeartbeat sends one TxnHeartbeat.
 func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.Result {
 	s.mu.Lock()
-	registered := t.registered || t.worked && t.prepared
+	registered := t.registered || t.worked && t.isPrepared()
 	s.mu.Unlock()
 	res := s.lane.Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(s.id),

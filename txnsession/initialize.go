@@ -36,10 +36,9 @@ import (
 //
 // If ctx is canceled first, the session is in StateUninitialized and you may call
 // Initialize again; the takeover may have happened. An error that is [IsFatal]
-// but not [IsFenced] means that the coordinator rejects the session's epoch and
-// does not report another owner, as after a restart of the coordinator or a
-// request that arrived late: create a new session, unless another process uses the
-// ID. After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
+// and PRODUCER_FENCED but not [IsFenced] means that the session cannot rule out
+// another owner, as after a request that arrived late: see IsFatal.
+// After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
 // call again. INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above
 // the broker's transaction.max.timeout.ms, so create a new session with a lower
 // one.
@@ -117,7 +116,6 @@ func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transa
 		_ = s.finishAndUnlock(op, t, conclusion{next: proceed, verdict: found.Verdict}, 0, reply{found: found})
 		return s.initialize(ctx, op, false, nil)
 	}
-	t.seenOpen = found.Verdict == Open
 	s.mu.Unlock()
 	return s.initialize(ctx, op, false, func() { s.recordAfterInitialize(ctx, t) })
 }
@@ -129,7 +127,7 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 		return
 	}
 	s.mu.Lock()
-	ended, open := t.stage == stageEnded, t.commitUnresolvedLocked() || t.prepared
+	ended, open := t.stage == stageEnded, t.commitUnresolvedLocked() || t.isPrepared()
 	s.mu.Unlock()
 	var out Outcome
 	switch {
@@ -195,7 +193,7 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 		t := s.newTransaction(next, version)
 		t.closeGateLocked()
 		t.registrar = res.Node
-		t.stage, t.worked, t.prepared, t.stored = stageSealed, true, true, PreparedTxn{
+		t.stage, t.worked, t.custody, t.stored = stageSealed, true, custodyPrepared, PreparedTxn{
 			TransactionalID: s.id, ProducerID: ongoing.ID, ProducerEpoch: ongoing.Epoch, TransactionVersion: version,
 		}
 		s.txn = t

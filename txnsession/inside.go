@@ -68,7 +68,7 @@ func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWor
 //
 // Such a session alternates with another, so it need not poll for the markers of its previous transaction.
 // It also does not warn about a long timeout, because other members abort its transaction if it dies.
-func (s *inside) UseForLoop() { s.cfg.ofLoop = true }
+func (s *inside) UseForLoop() { s.cfg.ofLoop, s.cfg.hasExactTimeout = true, true }
 
 // WatchMarkers makes the next transaction of a loop's session wait for the markers of its last one.
 func (s *inside) WatchMarkers() {

@@ -133,9 +133,9 @@ func (k *kit) resume(p txnsession.PreparedTxn, opts ...txnsession.Opt) *txnsessi
 }
 
 // takeOver is another process that takes an ID over.
-func (k *kit) takeOver(id string) *txnsession.Session {
+func (k *kit) takeOver(id string, opts ...txnsession.Opt) *txnsession.Session {
 	k.Helper()
-	s := k.Session(k.client(), k.id(id))
+	s := k.Session(k.client(), k.id(id), opts...)
 	require.NoError(k, s.Initialize(k.Ctx()))
 	return s
 }

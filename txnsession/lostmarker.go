@@ -46,7 +46,7 @@ func ledgerEnv(nc *netclient.Client) markerrepair.Env {
 			if err != nil {
 				return nil, nil
 			}
-			s.ident, s.txnVersion = held, version
+			s.ident, s.txnVersion, s.cfg.hasExactTimeout = held, version, true
 			return &s.ledger, func() { s.cancelClosing(ErrClosed) }
 		},
 	}
@@ -151,7 +151,7 @@ func (t *transaction) isUntimedLocked() bool {
 	s := t.s
 	// Initialize succeeds after the timeout, and so does an abort under TV2.
 	hidesTimeout := t.tv2() || s.state == StateInitializing
-	mayHaveTimedOut := hidesTimeout && !s.cfg.twoPhase && time.Since(t.began) >= s.timeoutLocked()
+	mayHaveTimedOut := hidesTimeout && !s.cfg.twoPhase && time.Since(t.began) >= s.taggedTimeoutLocked()
 	isLeftOpen := s.state == StateClosed
 	return t.verdict == Aborted && (t.foundAborted || mayHaveTimedOut || isLeftOpen)
 }

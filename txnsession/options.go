@@ -23,6 +23,7 @@ type config struct {
 	twoPhase         bool
 	resumePreTV2     bool
 	ownConnection    bool
+	hasExactTimeout  bool // InitProducerId carries no tag: the marker repair has its own use for the timeout
 	ofLoop           bool // see inside.UseForLoop
 }
 
@@ -30,6 +31,9 @@ type config struct {
 // coordinator aborts it (transaction.timeout.ms). The default is one minute,
 // and the broker's transaction.max.timeout.ms is the limit. It cannot be
 // combined with [TwoPhaseCommit], which has no time limit.
+//
+// The coordinator gets a timeout that is up to 100 ms and 5% shorter. By that
+// difference, the session tells its own requests from those of a successor.
 func TransactionTimeout(d time.Duration) Opt {
 	return sessionOpt{func(c *config) { c.txnTimeout, c.txnTimeoutSet = d, true }}
 }

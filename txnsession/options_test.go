@@ -42,7 +42,7 @@ func TestLastOptionWins(t *testing.T) {
 		k.ready("id", txnsession.TransactionTimeout(time.Second), txnsession.TransactionTimeout(7*time.Second))
 		req, err := k.initsOf("id")[0].Decode()
 		require.NoError(t, err)
-		require.Equal(t, int32(7000), req.(*kmsg.InitProducerIDRequest).TransactionTimeoutMillis)
+		requireTagged(t, 7*time.Second, req.(*kmsg.InitProducerIDRequest).TransactionTimeoutMillis)
 	})
 }
 

@@ -104,9 +104,8 @@ type finding struct {
 	now   identity // the coordinator's current identity for the transactional ID
 	blind bool     // DescribeTransactions is unsupported (before Kafka 3.0)
 
-	// superseded is true if the coordinator reports an abort at the next epoch. Whoever
-	// caused it, the transaction's epoch is never accepted again.
-	superseded bool
+	// hasTimedOut is true if the marker shows that the coordinator has aborted the transaction for its age.
+	hasTimedOut bool
 	// mayBeLater is true if the coordinator's state may be that of a later transaction, which
 	// an EndTxn would take for this one: see ruleOutLater.
 	mayBeLater bool
@@ -116,70 +115,57 @@ type finding struct {
 // coordinator, then searches for a marker. It fails only if ctx or the client interrupts
 // the search.
 func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) {
-	var st txnState
-	err := s.learnVersion(ctx, t)
+	q := s.newOwnerInquiry(t.ident)
+	q.err = s.learnVersion(ctx, t)
 	// Read this before the request. A response built before t's first work describes the
 	// previous transaction, even if t is registered by the time it arrives.
 	registered := t.view().registered
-	claim := s.claimTo(t.ident)
-	if err == nil {
-		st, err = claim.query(ctx, s)
+	if q.err == nil {
+		q.describe(ctx)
 	}
-	found := finding{
-		owner: claim.owner(st, err), now: st.Identity(),
-		blind: errors.Is(err, kerr.UnsupportedVersion),
-	}
-	found.superseded = err == nil && st.IsAbort() && t.ident.LeadsTo(found.now)
 	view := t.view() // Outcome may run concurrently with a call that updates t
 	view.registered = registered
+	found, err := s.findOutcome(ctx, t, view, q)
+	found.now, found.blind = q.st.Identity(), errors.Is(q.err, kerr.UnsupportedVersion)
+	found.owner = q.conclude(ctx)
+	return found, err
+}
+
+// findOutcome derives the outcome of t from the coordinator's state in q, or else from a marker.
+func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q *ownerInquiry) (found finding, err error) {
 	switch {
-	case err == nil:
-		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(st)); err != nil {
+	case q.err == nil:
+		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(q.st)); err != nil {
 			return found, err
 		}
-		if found.Outcome, found.mayBeLater, err = s.ruleOutLater(ctx, view, st, found.Outcome); err != nil {
+		if found.Outcome, found.mayBeLater, err = s.ruleOutLater(ctx, view, q.st, found.Outcome); err != nil {
 			return found, err
 		}
-		if found.Verdict == Aborted {
-			// It was not committed, so a single epoch bump came from the coordinator, not
-			// from another owner.
-			claim.notCommitted = true
-			found.owner = claim.owner(st, err)
-		}
-	case ctx.Err() != nil || !coordinator.IsKafkaErr(err):
-		return found, err
+	case ctx.Err() != nil || !coordinator.IsKafkaErr(q.err):
+		return found, q.err
 	default:
-		found.Outcome = Outcome{Unknown, Evidence{Source: "none", Text: err.Error()}}
+		found.Outcome = Outcome{Unknown, Evidence{Source: "none", Text: q.err.Error()}}
 	}
 	// A prepared transaction's epoch is also the epoch at which the previous transaction
 	// completed. Only a marker distinguishes the two.
-	vague := found.Verdict != Open && view.prepared && view.tv2 && found.Evidence.ProducerEpoch == t.ident.Epoch
-	if found.Verdict != Unknown && !vague {
+	endedAtItsEpoch := found.Verdict != Open && found.Evidence.ProducerEpoch == t.ident.Epoch
+	mayBePrevious := endedAtItsEpoch && view.isPrepared() && view.tv2
+	if found.Verdict != Unknown && !mayBePrevious {
 		return found, nil
 	}
-	marked, merr := s.findMarker(ctx, t)
+	m, err := q.findMarker(ctx, t)
 	switch {
-	case merr == nil:
-		found.Outcome = marked
-		switch {
-		case view.tv2 && t.ident.LeadsTo(found.now):
-			found.owner = ownerUs // ending the transaction accounts for the bump
-		case !view.tv2 && found.Verdict == Committed:
-			claim.mayBeOpen, claim.notCommitted = false, false // a pre-TV2 commit does not bump the epoch
-			found.owner = claim.owner(st, err)
-		case !view.tv2 && !view.prepared:
-			claim.notCommitted = true // no other process could abort it without bumping the epoch
-			found.owner = claim.owner(st, err)
-		}
+	case err == nil:
+		found.Outcome, found.hasTimedOut = m.Outcome, q.err == nil && m.isTimeout(q.st)
 		return found, nil
 	case ctx.Err() != nil:
-		return found, merr
-	case found.Verdict != Unknown && !errors.Is(merr, errNoMarker):
+		return found, err
+	case found.Verdict != Unknown && !errors.Is(err, errNoMarker):
 		return found, nil // the markers cannot be read: rely on the coordinator
 	}
 	found.Verdict, found.Evidence.Source = Unknown, "none"
 	ev := &found.Evidence
-	ev.Text += "; " + merr.Error()
+	ev.Text += "; " + err.Error()
 	if w := view.witness; w.Topic != "" {
 		ev.Topic, ev.Partition, ev.Offset = w.Topic, w.Partition, w.Offset
 	}
@@ -214,10 +200,9 @@ func (t *transaction) ranUnder(cluster int16) int16 {
 
 // view is a snapshot of a transaction, used to interpret a coordinator's response.
 type view struct {
+	custody
 	ident         identity
 	tv2           bool
-	prepared      bool
-	anyClient     bool
 	registered    bool  // it was registered with the coordinator before the request
 	commitInDoubt bool  // a commit of it was sent and has no response
 	startMillis   int64 // start time of a prepared transaction, if known
@@ -228,50 +213,80 @@ func (t *transaction) view() view {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	return view{
-		ident: t.ident, tv2: t.tv2(), prepared: t.prepared, anyClient: t.anyClient, registered: t.registered,
+		ident: t.ident, tv2: t.tv2(), custody: t.custody, registered: t.registered,
 		commitInDoubt: t.endInDoubt && t.ending == committing,
 		startMillis:   cmp.Or(t.stored.StartMillis, t.seenStart), witness: t.witnessLocked(),
 	}
 }
 
-// outcome derives the transaction's outcome from a coordinator's response. Under TV2,
-// ending a transaction bumps the epoch by one, so the epoch identifies the transaction.
-// Before TV2 only the start time does.
+// outcome derives the transaction's outcome from a coordinator's response.
 func (v view) outcome(st txnState) Outcome {
 	ev := Evidence{
 		Source: "describe", ProducerEpoch: st.ProducerEpoch,
 		Text: fmt.Sprintf("the coordinator reports %s for producer ID %d, epoch %d", st.State, st.ProducerID, st.ProducerEpoch),
 	}
-	now := st.Identity()
-	next, sameEpoch := v.ident.LeadsTo(now), now == v.ident
-	sameStart := v.startMillis != 0 && st.StartTimestamp == v.startMillis
-	// Before TV2, a response for this epoch describes this transaction if it is the
-	// latest one registered with the coordinator.
-	ours := v.registered
-	if v.prepared {
-		ours = sameStart
+	verdict := v.verdictPreTV2(st)
+	if v.tv2 {
+		verdict = v.verdictTV2(st)
 	}
+	if verdict == Unknown {
+		ev.Source = "none"
+	}
+	return Outcome{verdict, ev}
+}
+
+// verdictTV2 goes by the epoch, which each end of a transaction bumps by one.
+func (v view) verdictTV2(st txnState) Verdict {
+	isSameEpoch := st.Identity() == v.ident
 	// A prepared transaction may be ended by a client that uses the pre-TV2 protocol
 	// (Flink's committer does): that leaves the epoch as it is. If nothing of it ever
 	// reached the coordinator, the state is that of the previous transaction, and the
 	// verdict covers no data.
-	ended := sameEpoch && (v.tv2 && v.prepared || !v.tv2 && ours)
-	// Before TV2, an abort at the next epoch is the coordinator's timeout abort, or that of
-	// a new owner. Either way a transaction that nobody has tried to commit is aborted. But
-	// a new owner may also have taken over after the commit.
-	timedOut := next && (v.tv2 || ours && (v.prepared || !v.commitInDoubt))
-	commit := st.IsCommit()
-	abort := st.IsAbort()
+	mayEndInPlace := isSameEpoch && v.isPrepared()
 	switch {
-	case st.IsOngoing() && sameEpoch && (v.tv2 || v.startMillis == 0 || sameStart):
-		return Outcome{Open, ev}
-	case commit && (v.tv2 && next || ended):
-		return Outcome{Committed, ev}
-	case abort && (ended || timedOut):
-		return Outcome{Aborted, ev}
-	case st.IsEmpty() && v.tv2 && sameEpoch && v.prepared && v.witness.Topic == "":
-		return Outcome{Nothing, ev}
+	case st.IsOngoing() && isSameEpoch:
+		return Open
+	case st.IsEmpty() && mayEndInPlace && v.witness.Topic == "":
+		return Nothing
+	case v.ident.LeadsTo(st.Identity()), mayEndInPlace:
+		return endOf(st)
 	}
-	ev.Source = "none"
-	return Outcome{Unknown, ev}
+	return Unknown
+}
+
+// verdictPreTV2 goes by the start time if the transaction is prepared. Otherwise the coordinator describes it
+// from its registration on, since the session has begun no later one.
+func (v view) verdictPreTV2(st txnState) Verdict {
+	isSameEpoch := st.Identity() == v.ident
+	isSameStart := v.startMillis != 0 && st.StartTimestamp == v.startMillis
+	isDescribed := v.registered
+	if v.isPrepared() {
+		isDescribed = isSameStart
+	}
+	// An abort at the next epoch is the coordinator's timeout abort, or that of a new owner. Either
+	// way a transaction that nobody has tried to commit is aborted. But a new owner may also have
+	// taken over after the commit.
+	isAbortAtNext := st.IsAbort() && v.ident.LeadsTo(st.Identity())
+	mayPrecedeOwner := v.commitInDoubt && !v.isPrepared()
+	mayBeSame := v.startMillis == 0 || isSameStart
+	switch {
+	case st.IsOngoing() && isSameEpoch && mayBeSame:
+		return Open
+	case isDescribed && isSameEpoch:
+		return endOf(st)
+	case isDescribed && isAbortAtNext && !mayPrecedeOwner:
+		return Aborted
+	}
+	return Unknown
+}
+
+// endOf returns how the coordinator's last transaction has ended, or Unknown.
+func endOf(st txnState) Verdict {
+	switch {
+	case st.IsCommit():
+		return Committed
+	case st.IsAbort():
+		return Aborted
+	}
+	return Unknown
 }

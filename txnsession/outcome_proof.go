@@ -63,7 +63,7 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 // ruleOutLater returns reported, the outcome that st implies under TV2, unless st may describe a later
 // transaction than that of v. It fails only if ctx or the client interrupts it.
 func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
-	mayShareEpoch := v.anyClient && v.tv2
+	mayShareEpoch := v.isAnyClient() && v.tv2
 	if !mayShareEpoch || reported.Verdict == Unknown || reported.Verdict == Nothing {
 		return reported, false, nil
 	}

@@ -3,152 +3,238 @@ package txnsession
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// owner is the current owner of a transactional ID, according to the coordinator.
-type owner uint8
+// A broker rejects a session's epoch after a takeover, but also after the session's transaction has timed out, and
+// after one of its own requests has taken effect unnoticed. Three files tell these apart:
+//
+//	owner_tenure.go  what a session remembers of its own requests
+//	owner.go         queries the coordinator, and reduces everything known to ownerFacts
+//	owner_rules.go   judges those facts, without I/O
 
 const (
-	ownerUnclear    owner = iota // no response, or an ambiguous one: the session may continue and checks again
-	ownerUs                      // this session: it continues
-	ownerOther                   // another session has taken over: this one is fenced
-	ownerNobody                  // the coordinator has expired the ID or never knew it: fatal for this session
-	ownerUnknowable              // the epoch is rejected, and a timeout or late request cannot be told from a takeover: fatal, but not fenced
+	// abortLimit bounds the wait for an abort that the coordinator seems to have begun.
+	abortLimit = 2 * time.Second
+	// markerLimit bounds a marker search that serves only to find the owner. The partition may have no leader.
+	markerLimit = 1500 * time.Millisecond
+	// maxClockSkew is how far a coordinator's clock may differ from ours for start times to be compared.
+	maxClockSkew = 2 * time.Second
 )
 
-// claim is what a session knows about an identity it holds before it queries the
-// coordinator for the owner.
-type claim struct {
-	held         identity
-	tv2          bool
-	registered   bool // the coordinator has had a transaction of held
-	mayBeOpen    bool // a transaction of held may be open, or the coordinator has aborted it
-	notCommitted bool // that transaction certainly was not committed
-	mayReopen    bool // before TV2, a late request may have opened another transaction after that one's end
-	lateTakeover bool // a first InitProducerId of this client may have arrived after its retry
-	lostInit     lostInit
-	nextAbort    nextAbort // set by query
+// ownerInquiry collects the facts about the owner of a transactional ID.
+type ownerInquiry struct {
+	s    *Session
+	held identity     // the latest identity that is known to be the session's
+	t    *transaction // the last transaction of held, or nil
+
+	st  txnState
+	err error // why st is missing
+
+	marker     marker // of t; its verdict is Unknown unless a search has found it
+	isSearched bool
+	bumpsTwice bool
 }
 
-// claimTo returns what the session knows of held.
-func (s *Session) claimTo(held identity) claim {
+// whoOwns queries the coordinator for the owner of the transactional ID. held is an identity of this session, and
+// ours is the latest one that is known to be. err says why the coordinator has reported no state.
+func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, ours identity, err error) {
+	q := s.newOwnerInquiry(held)
+	q.describe(ctx)
+	if who = q.conclude(ctx); who == ownerUs {
+		return who, q.st.Identity(), nil
+	}
+	return who, q.held, q.err
+}
+
+func (s *Session) newOwnerInquiry(held identity) *ownerInquiry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := claim{held: held, lostInit: s.lostInit, mayReopen: s.late.expectsWork(held), lateTakeover: time.Now().Before(s.late.takeoverUntil)}
-	if t := s.txn; t != nil && t.ident == held {
-		ended := t.stage == stageEnded
-		commitInDoubt := t.endInDoubt && t.ending == committing
-		c.tv2, c.registered = t.tv2(), t.registered
-		// A request without a response may arrive after the end and open another transaction.
-		c.mayBeOpen = !ended && t.worked && !t.neverOpenedLocked() || ended && t.workInDoubt
-		c.notCommitted = !ended && t.registered && !t.prepared && (!commitInDoubt || t.seenOpen)
-		if t.abortBumpedLocked() {
-			c.mayBeOpen, c.notCommitted = true, true
-		}
-		c.mayReopen = c.mayReopen && (ended || t.endInDoubt || t.prepared)
+	q := &ownerInquiry{s: s, held: s.tenure.latest(held)}
+	if s.txn != nil && s.txn.ident == q.held {
+		q.t = s.txn
 	}
-	return c
+	return q
 }
 
-// abortBumpedLocked reports whether t's abort marker has shown that the abort bumped the epoch. The session may
-// have read it before the coordinator reported the abort, and so still hold the old epoch. s.mu is held.
-func (t *transaction) abortBumpedLocked() bool {
-	return t.stage == stageEnded && t.verdict == Aborted && t.evidence.Source == "marker" && t.evidence.ProducerEpoch != t.ident.Epoch
-}
-
-// neverOpenedLocked reports whether the coordinator certainly never had t: no more work is
-// in flight, and all of it was rejected. An abort at the next epoch is then another
-// owner's, not t's timeout. Under TV2, even a rejected request may register t. s.mu is
-// held.
-func (t *transaction) neverOpenedLocked() bool {
-	return !t.tv2() && t.stage >= stageSealed && !t.registered && !t.workInDoubt && !t.staged && !t.prepared
-}
-
-// owner determines the owner of the transactional ID from the result of coordinator.DescribeConfirmed.
-//
-// It accounts for epoch bumps. Under TV2, ending a transaction bumps the epoch by one;
-// before TV2, only the coordinator's timeout abort does. A takeover bumps it by one if no
-// transaction is open, otherwise by two, or by one on some brokers. A single bump can
-// therefore be ours or another session's, and ownerOther is returned only if it cannot be ours.
-func (c claim) owner(st txnState, err error) owner {
-	now := st.Identity()
-	oneAhead := c.held.LeadsTo(now)
-	switch {
-	case errors.Is(err, kerr.TransactionalIDNotFound):
-		return ownerNobody
-	case err != nil:
-		return ownerUnclear
-	case now == c.held, c.lostInit.hasRenewed(st), c.nextAbort == abortOfOurs:
-		return ownerUs
-	case c.nextAbort == abortOfSuccessor && !c.mayReopen:
-		return ownerOther
-	case c.nextAbort == abortOfSuccessor, c.nextAbort == abortOfEither:
-		return ownerUnknowable
-	case now.ID == c.held.ID && now.Epoch < c.held.Epoch:
-		return ownerUnclear // a stale response
-	case st.IsAbort() && oneAhead && (c.tv2 || c.notCommitted),
-		st.IsCommit() && oneAhead && c.tv2,
-		st.IsEmpty() && oneAhead && c.tv2 && c.registered: // some brokers forget how it ended
-		return ownerUs
-	case st.IsAbort() && oneAhead && c.mayBeOpen,
-		c.aboutToBeAborted(st),
-		st.IsEmpty() && c.perhapsOurInit(now): // InitProducerId leaves this state
-		return ownerUnclear
-	case st.IsAbort() && oneAhead && c.mayReopen,
-		st.IsEmpty() && now.ID == c.held.ID && c.lateTakeover:
-		return ownerUnknowable
-	}
-	return ownerOther
-}
-
-// perhapsOurInit reports whether an InitProducerId of this session that got no response may
-// have produced the identity now, either alone or after an EndTxn that also got no
-// response.
-func (c claim) perhapsOurInit(now identity) bool {
-	sent := c.lostInit.sent
-	first := identity{ID: sent.ID, Epoch: sent.Epoch + 1}
-	return sent != coordinator.NoIdentity && (sent.LeadsTo(now) || c.mayBeOpen && first.LeadsTo(now))
-}
-
-// aboutToBeAborted reports whether st may show our transaction timing out: the
-// coordinator bumps the epoch first, waits for its replicas, and then changes the state.
-// Another session that has found no transaction open, and has begun one, looks the same
-// until that one ends.
-func (c claim) aboutToBeAborted(st txnState) bool {
-	return st.IsOngoing() && c.mayBeOpen && c.held.LeadsTo(st.Identity())
-}
-
-// abortLimit bounds how long query waits for such an abort.
-const abortLimit = 2 * time.Second
-
-// query describes the transactional ID, polling while the coordinator may be about to
-// abort the transaction. It also determines whose abort the coordinator reports.
-func (c *claim) query(ctx context.Context, s *Session) (txnState, error) {
+// describe gets the coordinator's state, and polls while that may be about to change to an abort.
+func (q *ownerInquiry) describe(ctx context.Context) {
+	s := q.s
 	for began := time.Now(); ; {
-		st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id)
-		s.ledger.Observe(st)
+		q.st, q.err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
+		s.ledger.Observe(q.st)
 		s.mu.Lock()
-		s.late.observe(st)
+		s.tenure.observe(q.held, q.st)
 		s.mu.Unlock()
-		if err == nil && !c.tv2 && st.IsAbort() && c.held.LeadsTo(st.Identity()) {
-			c.nextAbort, err = s.whoseAbort(ctx, c.held, st)
-		}
-		if err != nil || !c.aboutToBeAborted(st) || time.Since(began) > abortLimit {
-			return st, err
+		if !q.facts().mayBeTimingOut() || time.Since(began) > abortLimit {
+			return
 		}
 		if !wait.Sleep(ctx, 50*time.Millisecond) {
-			return txnState{}, context.Cause(ctx)
+			q.st, q.err = txnState{}, context.Cause(ctx)
+			return
 		}
 	}
+}
+
+// findMarker searches for the marker of t, and keeps it as a fact.
+func (q *ownerInquiry) findMarker(ctx context.Context, t *transaction) (marker, error) {
+	m, err := q.s.searchMarker(ctx, t)
+	if t == q.t {
+		q.marker, q.isSearched = m, true
+	}
+	return m, err
+}
+
+// conclude returns the owner. It first gets the facts that cost a request, if they can change the result. If ctx
+// interrupts that, the owner is unclear and q.err is set.
+func (q *ownerInquiry) conclude(ctx context.Context) owner {
+	isUndecided := func() bool { return q.t != nil && !q.t.isResumed() && q.facts().isUnexplainedAbort() }
+	if isUndecided() {
+		q.bumpsTwice = q.s.takeoverBumpsTwice(ctx)
+		if isUndecided() && !q.isSearched {
+			bounded, cancel := context.WithTimeout(ctx, markerLimit)
+			defer cancel()
+			_, _ = q.findMarker(bounded, q.t) // without a marker, the other facts decide
+		}
+		if ctx.Err() != nil {
+			q.err = context.Cause(ctx)
+		}
+	}
+	return judgeOwner(q.facts()).owner
+}
+
+// facts reduces what is known by now.
+func (q *ownerInquiry) facts() ownerFacts {
+	switch {
+	case errors.Is(q.err, kerr.TransactionalIDNotFound):
+		return ownerFacts{epoch: epochForgotten}
+	case q.err != nil:
+		return ownerFacts{epoch: epochUnreported}
+	}
+	s := q.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := ownerFacts{
+		epoch: compareEpochs(q.held, q.st.Identity()), state: reportedState(q.st), lastInit: s.tenure.lastInit(q.held, q.st),
+		bumpsTwice: q.bumpsTwice, mayHaveOpened: s.tenure.mayHaveOpened(q.held),
+	}
+	if f.lastInit == initOurRevival {
+		f.epoch = epochNext
+	}
+	if t := q.t; t != nil {
+		f.tv2, f.txn = t.tv2(), t.standingLocked(q.marker, q.st)
+		f.start, f.isOverdue = t.compareStartLocked(q.st.StartTimestamp), t.isOverdueLocked()
+		f.mayHaveOpened = f.mayHaveOpened && f.txn != txnOpen // it would have joined that transaction
+	}
+	if s.tenure.sawOpen(q.held, q.st) {
+		f.start = startSeen
+	}
+	return f
+}
+
+func compareEpochs(held, now identity) epochReport {
+	switch {
+	case now == held:
+		return epochHeld
+	case held.LeadsTo(now):
+		return epochNext
+	case now.ID == held.ID && now.Epoch < held.Epoch:
+		return epochEarlier
+	}
+	return epochLater
+}
+
+func reportedState(st txnState) stateReport {
+	switch {
+	case st.IsEmpty():
+		return stateEmpty
+	case st.IsCommit():
+		return stateCommitted
+	case st.IsAbort():
+		return stateAborted
+	}
+	return stateOngoing
+}
+
+// standingLocked returns what t may have done to the epoch. m is its marker, if that has just been found. s.mu is held.
+func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
+	hasEnded := t.stage == stageEnded
+	if m.Verdict == Unknown && hasEnded && t.evidence.Source == "marker" {
+		m.Outcome = Outcome{t.verdict, t.evidence}
+	}
+	hasBumped := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
+	endedInPlace := m.Verdict == Committed || hasEnded && t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
+	mayHaveEnded := hasEnded || t.endInDoubt || t.isPrepared()
+	switch {
+	case t.tv2() && t.isResumed() && m.isTimeout(st):
+		return txnTimedOut
+	case hasBumped:
+		return txnBumped
+	case !t.worked:
+		return txnNone
+	case t.tv2() && t.isPrepared() && m.Verdict != Unknown:
+		return txnEndedInPlace
+	case t.tv2() && t.registered:
+		return txnOpen
+	case t.tv2() && mayHaveEnded:
+		return txnEndInDoubt
+	case t.tv2(): // even a rejected request may have registered it
+		return txnPending
+	case endedInPlace:
+		return txnNone
+	case t.isPrepared(), t.registered && mayHaveEnded:
+		return txnEndInDoubt
+	case t.registered:
+		return txnOpen
+	case t.stage < stageSealed, t.staged: // requests may be in flight, or have partly succeeded
+		return txnPending
+	}
+	return txnNone
+}
+
+// compareStartLocked compares a start time that the coordinator reports with the time at which t was opened. s.mu is held.
+func (t *transaction) compareStartLocked(millis int64) startReport {
+	start := time.UnixMilli(millis)
+	switch {
+	case t.stored.StartMillis != 0 && t.stored.StartMillis == millis:
+		return startSeen
+	case t.openedBy.IsZero(), start.Before(t.openedFrom.Add(-maxClockSkew)):
+		return startUnusable
+	case !start.After(t.openedBy):
+		return startDuringRegistration
+	case start.After(time.Now()):
+		return startUnusable
+	case !start.After(t.openedBy.Add(maxClockSkew)):
+		return startSoonAfter
+	}
+	return startLater
+}
+
+// isOverdueLocked reports whether the coordinator may have aborted t for its age. s.mu is held.
+func (t *transaction) isOverdueLocked() bool {
+	timeout := t.s.taggedTimeoutLocked()
+	if t.s.heartbeats.enabled {
+		timeout = min(timeout, t.s.cfg.sessionTimeout)
+	}
+	// The monotonic clock may stop while the machine is suspended.
+	return max(time.Since(t.began), time.Since(t.began.Round(0))) >= timeout
+}
+
+// takeoverBumpsTwice reports whether the coordinator is Kafka's: unlike Redpanda's, its broker has WriteTxnMarkers.
+func (s *Session) takeoverBumpsTwice(ctx context.Context) bool {
+	node, err := s.tc.Coordinator(ctx, transport.TxnCoordinator(s.id))
+	if err != nil {
+		return false
+	}
+	versions, err := s.tc.NodeVersions(ctx, node, false)
+	return err == nil && versions.MaxVersion(int16(kmsg.WriteTxnMarkers)) >= 0
 }
 
 // describe queries the coordinator for the state of the transactional ID. It is
@@ -164,99 +250,4 @@ func (s *Session) describe(ctx context.Context) (txnState, error) {
 	default:
 	}
 	return coordinator.Describe(ctx, lane, s.id)
-}
-
-// mayBeFence reports whether err is one of the codes with which a broker rejects the
-// producer ID or epoch. They do not prove a takeover: the coordinator bumps the epoch
-// itself when it aborts a timed-out transaction, and it may have forgotten the
-// transactional ID.
-func mayBeFence(err error) bool {
-	return errors.Is(err, kerr.ProducerFenced) || errors.Is(err, kerr.InvalidProducerEpoch) ||
-		errors.Is(err, kerr.InvalidProducerIDMapping)
-}
-
-var errTimedOutOrFenced = errors.New("the transaction has timed out or another session has taken over, " +
-	"or a request of this client has arrived late, and the broker does not say which; " +
-	"create a new session unless another process uses the transactional ID")
-
-// timedOutOrFenced returns the cause of a session's failure for ownerUnknowable.
-func timedOutOrFenced(rejection error) error {
-	return fmt.Errorf("%w: %w", errTimedOutOrFenced, rejection)
-}
-
-// whoOwns queries the coordinator for the owner and current identity of the transactional
-// ID. held is an identity of this session. Only ownerOther proves a takeover.
-func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, now identity, err error) {
-	c := s.claimTo(held)
-	st, err := c.query(ctx, s)
-	return c.owner(st, err), st.Identity(), err
-}
-
-// ownerAfter looks up the owner if err may indicate fencing. If that is inconclusive it
-// returns ownerUnclear: the transaction becomes abortable, and Abort checks again.
-func (s *Session) ownerAfter(ctx context.Context, t *transaction, err error) owner {
-	if !mayBeFence(err) {
-		return ownerUnclear
-	}
-	who, _, _ := s.whoOwns(ctx, t.ident)
-	return who
-}
-
-// produceLimit bounds how long the owner lookup delays reporting a failed record.
-const produceLimit = 2 * time.Second
-
-// ownerAfterProduceLocked is ownerAfter for a participant's failure. s.mu is held, but
-// released during the lookup.
-func (s *Session) ownerAfterProduceLocked(t *transaction, err error) owner {
-	if !mayBeFence(err) || s.state != StateInTransaction || t.stage >= stageSealed {
-		return ownerUnclear
-	}
-	t.calls++ // Commit and Abort wait for the lookup
-	parent := t.ctx
-	if parent.Err() != nil {
-		parent = s.closing // participants are discarding their work; the abort waits for the lookup
-	}
-	s.mu.Unlock()
-	ctx, cancel := context.WithTimeout(parent, produceLimit)
-	defer cancel()
-	who := s.ownerAfter(ctx, t, err)
-	s.mu.Lock()
-	t.leaveLocked()
-	return who
-}
-
-// failLocked moves the session to the error state that the retry table gives for err and
-// the API key. who is the result of ownerAfter for err. s.mu is held.
-func (s *Session) failLocked(op string, key int16, err error, who owner) *Error {
-	if s.txn != nil && mayBeFence(err) {
-		s.txn.foundAborted = true
-	}
-	ke, hasCode := errors.AsType[*kerr.Error](err)
-	switch {
-	case who == ownerOther:
-		return s.killLocked(op, isFenced, err)
-	case who == ownerUnknowable:
-		return s.killLocked(op, 0, timedOutOrFenced(err))
-	case who == ownerNobody, hasCode && !mayBeFence(err) && transport.Classify(key, ke.Code) == transport.ClassFatal:
-		return s.killLocked(op, 0, err)
-	}
-	return s.moveLocked(statemachine.Fail, op, isAbortable|isNotCommitted, false, err)
-}
-
-// killLocked moves the session to StateFatalError. The open transaction can never be
-// committed, unless a commit of it is unresolved or another process may commit it. s.mu
-// is held.
-func (s *Session) killLocked(op string, f flags, err error) *Error {
-	f |= isFatal
-	switch t := s.txn; {
-	case t == nil, t.stage == stageEnded && t.verdict == Aborted, t.stage != stageEnded && !t.commitUnresolvedLocked() && !t.prepared:
-		f |= isNotCommitted
-	}
-	e := s.moveLocked(statemachine.Kill, op, f, false, err)
-	if s.txn != nil {
-		s.txn.closeGateLocked()
-		s.txn.cancel(ErrState)
-	}
-	s.heartbeats.stop()
-	return e
 }

@@ -3,7 +3,6 @@ package txnsession_test
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -82,7 +81,7 @@ func TestInitializeAbortsWhatALateRequestHasOpened(t *testing.T) {
 func TestTimeoutOfWhatALateRequestHasOpenedIsNoFence(t *testing.T) {
 	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.endThenReopen(func(k *kit, s *txnsession.Session) []string {
-			defer synctest.Wait() // an EndTxn that is still on its way would commit the late request's transaction
+			defer idleFor(5 * time.Second) // sooner, the start time could be that of the session's own transaction
 			return transactionEnds["commit without a response"](k, s)
 		})
 		idleFor(2 * time.Minute)
@@ -119,6 +118,7 @@ func TestLateCopyOfTheFirstInitializeIsNoFence(t *testing.T) {
 				err := k.sendOffsets(k.Ctx(), s)
 				require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err), "%v", err)
 				require.ErrorContains(t, err, "arrived late")
+				require.ErrorIs(t, err, kerr.ProducerFenced)
 				k.commitNext(k.ready("id"), "next")
 			})
 		})
@@ -134,18 +134,41 @@ func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {
 		"every request got a response": func(k *kit) *txnsession.Session {
 			k.inject(kmsg.InitProducerID, faultnet.Answer, 1, kerr.CoordinatorLoadInProgress.Code)
 			s := k.ready("id")
-			k.takeOver("id")
+			k.takeOverWithSameTag("id")
 			return s
 		},
 		"the successor has a transaction": func(k *kit) *txnsession.Session {
 			s := afterLostResponse(k)
-			k.commitNext(k.takeOver("id"), "successor's")
+			k.commitNext(k.takeOverWithSameTag("id"), "successor's")
+			return s
+		},
+		"the successor has another tag": func(k *kit) *txnsession.Session {
+			s := afterLostResponse(k)
+			k.takeOver("id")
+			return s
+		},
+		"the successor shares the netclient": func(k *kit) *txnsession.Session {
+			s := afterLostResponse(k)
+			k.ready("id")
 			return s
 		},
 		"the request was lost long ago": func(k *kit) *txnsession.Session {
 			s := afterLostResponse(k)
 			idleFor(3 * time.Minute)
-			k.takeOver("id")
+			k.takeOverWithSameTag("id")
+			return s
+		},
+		"the request was only canceled": func(k *kit) *txnsession.Session {
+			slow, s := k.delayResponse(kmsg.InitProducerID, time.Second), k.session("id")
+			require.Error(k, s.Initialize(k.until(slow, 1)))
+			require.NoError(k, s.Initialize(k.Ctx()))
+			k.takeOverWithSameTag("id")
+			return s
+		},
+		"two-phase sessions have no tag": func(k *kit) *txnsession.Session {
+			k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
+			s := k.ready("id", txnsession.TwoPhaseCommit())
+			k.takeOver("id", txnsession.TwoPhaseCommit())
 			return s
 		},
 		"the lost request is the successor's": func(k *kit) *txnsession.Session {
@@ -158,7 +181,7 @@ func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {
 			withHeartbeats(t, func(t *testing.T, k *kit) {
 				err := replaced(k).Initialize(k.Ctx())
 				require.True(t, txnsession.IsFenced(err), "%v", err)
-			})
+			}, txntest.KIP939())
 		})
 	}
 }
@@ -180,12 +203,12 @@ func TestIdlePoolStopsForASuccessorThatMayBeALateCopy(t *testing.T) {
 	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
 		k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
 		old := k.pool(1)
-		k.nc = k.client()
-		next := k.pool(1)
+		next := k.takeOverWithSameTag("p-0")
 		idleFor(45 * time.Second)
 		err := old.Do(k.Ctx(), k.producing("zombie's"))
 		require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
-		require.NoError(t, next.Do(k.Ctx(), k.producing("successor's")))
+		require.NoError(t, next.Initialize(k.Ctx()))
+		require.Equal(t, int16(0), next.ProducerEpoch(), "the pool has not revived the ID")
 	})
 }
 
@@ -195,7 +218,7 @@ func TestPoolAfterALateRequestHasOpenedATransaction(t *testing.T) {
 		late := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutLate, 1, 0)
 		s := k.acquireOpen(p, "first")
 		require.NoError(k, s.Commit(k.Ctx()))
-		idleFor(time.Second)
+		idleFor(5 * time.Second)
 		k.deliver(late)
 		return p, s
 	}

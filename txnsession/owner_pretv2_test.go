@@ -46,7 +46,9 @@ func TestZombieDoesNotTakeASuccessorsAbortForItsTimeout(t *testing.T) {
 			return s.Initialize(k.Ctx())
 		},
 	} {
-		for _, c := range []struct{ overdue, mayRead bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		for _, c := range []struct{ overdue, mayRead, hasTags bool }{
+			{false, false, false}, {false, true, false}, {true, false, false}, {true, true, false}, {true, false, true},
+		} {
 			t.Run(fmt.Sprintf("%s %+v", name, c), func(t *testing.T) {
 				withHeartbeats(t, func(t *testing.T, k *kit) {
 					zombie, _ := k.open("id", "lost", txnsession.TransactionTimeout(10*time.Second))
@@ -55,12 +57,15 @@ func TestZombieDoesNotTakeASuccessorsAbortForItsTimeout(t *testing.T) {
 					if !c.mayRead {
 						k.denyRead()
 					}
+					if !c.hasTags {
+						k.hideTags()
+					}
 					if c.overdue {
 						idleFor(time.Minute)
 					}
 					err := find(k, zombie)
 					require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
-					require.Equal(t, !c.overdue, txnsession.IsFenced(err), "%v", err)
+					require.Equal(t, !c.overdue || c.hasTags, txnsession.IsFenced(err), "%v", err)
 					k.commitNext(next, "successor's")
 					require.Equal(t, []string{"successor's"}, k.committed())
 				}, txntest.AbortWithoutEpochBump())
@@ -77,6 +82,7 @@ func TestUnresolvedAbortDoesNotAdoptASuccessorsEpoch(t *testing.T) {
 		require.Error(t, zombie.Abort(k.until(cut, 2)))
 		cut.Remove()
 		next := k.successorAborts("id")
+		k.hideTags()
 		err := zombie.Abort(k.Ctx())
 		require.True(t, txnsession.IsFenced(err), "%v", err)
 		k.commitNext(next, "successor's")
@@ -89,6 +95,7 @@ func TestZombiePoolDoesNotFenceItsSuccessor(t *testing.T) {
 			p := k.pool(1)
 			s := k.acquireOpen(p, "lost")
 			next := k.successorAborts("p-0")
+			k.hideTags()
 			idleFor(pause)
 			p.Release(s)
 			_, err := p.Acquire(k.Ctx())
@@ -116,7 +123,7 @@ func TestTimeoutIsRecognizedDespiteClockSkew(t *testing.T) {
 				require.Error(t, findByCommit(k, s, w))
 				require.NoError(t, s.Abort(k.Ctx()))
 				k.commitNext(s, "next")
-				require.Equal(t, c.lead != 0, k.Requests(kmsg.Fetch) > 0, "the start time suffices if the clocks agree")
+				require.Zero(t, k.Requests(kmsg.Fetch), "no marker is needed")
 			}, txntest.TransactionVersion(0))
 		})
 	}

@@ -173,11 +173,11 @@ func (p *Pool) Initialize(ctx context.Context) error {
 //   - [ErrClosed], once Close has begun.
 //   - [IsFenced], once the pool has found that another owner has taken over one of
 //     its IDs. Every later Acquire fails too. Close the pool, because a newer
-//     process does the work. The pool also reports this if, after lost responses,
+//     process does the work. With [TwoPhaseCommit], the pool also reports this if
 //     it cannot tell whether it still owns an ID.
-//   - [IsFatal] without IsFenced, after either a transaction timeout or a
-//     takeover, if the broker does not say which (as before Kafka 3.0). Create a
-//     new pool, unless another process uses the prefix.
+//   - [IsFatal] without IsFenced, if the pool cannot tell a takeover from a timeout
+//     (as before Kafka 3.0) or from a request of its own that arrived late. Create a
+//     new pool only if no other process can be using the prefix.
 func (p *Pool) Acquire(ctx context.Context) (*Session, error) { return p.acquire(ctx, true) }
 
 // acquire confirms the session's markers only if asked to. Otherwise its first write waits for them, as in any session.
@@ -326,11 +326,12 @@ func (s *Session) isIdle() bool {
 // mayHaveSuccessor reports whether err means that a session has lost its ID, certainly or possibly to
 // another owner. A new session would abort that owner's transaction, and before Kafka 2.5 fence it.
 func mayHaveSuccessor(err error) bool {
-	return IsFenced(err) || errors.Is(err, errTimedOutOrFenced)
+	return IsFenced(err) || errors.Is(err, errOwnerUnknown)
 }
 
 // stopLocked stops the whole pool, because a successor takes over all of its IDs.
 func (p *Pool) stopLocked(s *Session, fenced bool, cause error) {
+	fenced = fenced || s.cfg.twoPhase // without a tag, a successor is as likely as any other cause
 	if p.lostID == nil {
 		p.lostID = &Error{TransactionalID: s.id, State: StateFatalError, Err: cause, flags: flagIf(fenced, isFenced) | isFatal | isNeverSent}
 	}

@@ -13,7 +13,7 @@ import (
 // If a pool is idle for long enough, the coordinator forgets its IDs, and the next transaction would
 // fail. Acquire therefore describes an ID that has not been used recently, and reinitializes its
 // session if the ID is gone. The request carries the old identity, which a coordinator accepts for an
-// unknown ID and rejects once a successor has the ID. renewalTimeout deals with a lost response,
+// unknown ID and rejects once a successor has the ID. The tag of its timeout deals with a lost response,
 // and watchForSuccessor with a successor whose IDs have expired too.
 //
 // These alternatives were rejected:
@@ -133,7 +133,7 @@ func (p *Pool) watchForSuccessor() {
 		case ownerOther:
 			p.stopLocked(s, true, kerr.ProducerFenced)
 		case ownerUnknowable:
-			p.stopLocked(s, false, timedOutOrFenced(kerr.ProducerFenced))
+			p.stopLocked(s, false, errOwnerUnknown)
 		}
 		p.mu.Unlock()
 	}

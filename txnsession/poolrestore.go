@@ -136,7 +136,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 		return err
 	}
 	old.mu.Lock()
-	s.ident, s.late = ident, old.late
+	s.ident, s.tenure = ident, old.tenure
 	old.mu.Unlock()
 	p.mu.Lock()
 	if err = p.stoppedLocked("release"); err == nil {
@@ -168,7 +168,7 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 		return coordinator.NoIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == ownerUnknowable,
 		errors.Is(err, kerr.UnsupportedVersion) && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
-		return coordinator.NoIdentity, s.fail("release", isFatal, false, timedOutOrFenced(kerr.ProducerFenced))
+		return coordinator.NoIdentity, s.fail("release", isFatal, false, errOwnerUnknown)
 	case found.owner == ownerNobody:
 		// A coordinator accepts any identity for an ID that it does not know. Without
 		// one, a retry would take the ID from a successor that took over meanwhile.
@@ -208,7 +208,7 @@ func (s *Session) leftOpen() leftTransaction {
 		txn:              t,
 		mayBeOpen:        mayBeOpen,
 		commitUnresolved: mayBeOpen && (t.ending == committing || t.ending == commitQueued),
-		prepared:         t.prepared && t.ending == notEnding,
+		prepared:         t.isPrepared() && t.ending == notEnding,
 		timeout:          s.timeoutLocked(),
 	}
 }

@@ -71,7 +71,7 @@ func TestPoolRestoresEveryState(t *testing.T) {
 		}
 		k.commitNext(k.acquire(p), "last")
 		require.Equal(t, append(want, "last"), k.committed())
-		require.EqualValues(t, 180_000, k.describe("p-0").TimeoutMillis, "a replacement has the pool's options")
+		requireTagged(t, 3*time.Minute, k.describe("p-0").TimeoutMillis) // a replacement has the pool's options
 	})
 }
 

@@ -81,7 +81,7 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	if !s.setState(statemachine.Prepare, nil) {
 		return PreparedTxn{}, s.stateErrorLocked(op)
 	}
-	t.prepared, t.stored = true, p
+	t.custody, t.stored = custodyPrepared, p
 	return p, nil
 }
 
@@ -101,7 +101,7 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 	case found.owner == ownerOther:
 		return s.killLocked(op, isFenced, err)
 	case found.owner == ownerUnknowable:
-		return s.killLocked(op, 0, timedOutOrFenced(err))
+		return s.killLocked(op, 0, explained(errOwnerUnknown, err))
 	}
 	return s.moveLocked(statemachine.Fail, op, isAbortable|flagIf(found.Verdict != Committed, isNotCommitted), false, err)
 }

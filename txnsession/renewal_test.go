@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -56,6 +57,7 @@ func TestSessionSurvivesLostResponsesToARenewal(t *testing.T) {
 				k.interruptInitialize(s, 0, faultnet.CutAfter)
 				require.NoError(t, s.Initialize(k.Ctx()))
 				require.NotEqual(t, expired, s.ProducerID())
+				require.Equal(t, opts != nil, k.describe("id").TimeoutMillis == math.MaxInt32)
 				k.commitNext(s, "a")
 			}, txntest.KIP939(), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": "30000"})))
 		})
@@ -64,26 +66,16 @@ func TestSessionSurvivesLostResponsesToARenewal(t *testing.T) {
 
 // The coordinator shows the same state, producer ID and epoch as after a renewal that has arrived.
 func TestLostRenewalDoesNotTakeTheIDFromASuccessor(t *testing.T) {
-	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
-		s := k.ready("id")
-		k.interruptRenewal(s, faultnet.CutBefore)
-		next := k.takeOver("id")
-		err := s.Initialize(k.Ctx())
-		require.True(t, txnsession.IsFenced(err), "%v", err)
-		k.commitNext(next, "a")
-	})
-}
-
-func TestOnlyARenewalOfAnExpiredIDShortensTheTimeout(t *testing.T) {
-	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
-		s := k.ready("id", txnsession.TransactionTimeout(20*time.Second))
-		timeoutAfterInitialize := func() int32 {
-			require.NoError(t, s.Initialize(k.Ctx()))
-			return k.describe("id").TimeoutMillis
-		}
-		require.Equal(t, int32(20_000), timeoutAfterInitialize())
-		idleFor(45 * time.Second)
-		require.InDelta(t, 19_949.5, timeoutAfterInitialize(), 49.5)
-		require.Equal(t, int32(20_000), timeoutAfterInitialize())
-	})
+	for name, opts := range map[string][]txnsession.Opt{"plain": nil, "two-phase": {txnsession.TwoPhaseCommit()}} {
+		t.Run(name, func(t *testing.T) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
+				s := k.ready("id", opts...)
+				k.interruptRenewal(s, faultnet.CutBefore)
+				next := k.takeOver("id", opts...)
+				err := s.Initialize(k.Ctx())
+				require.True(t, txnsession.IsFenced(err), "%v", err)
+				k.commitNext(next, "a")
+			}, txntest.KIP939(), txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": "30000"})))
+		})
+	}
 }

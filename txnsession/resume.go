@@ -60,8 +60,9 @@ func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	}
 	t := s.newTransaction(identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}, p.TransactionVersion)
 	t.closeGateLocked()
-	t.stage, t.prepared, t.stored, t.witness = stageSealed, true, p, p.Witness
-	t.worked, t.resumed = !p.Empty, true
-	t.anyClient = p.TransactionVersion < 0 || p.StartMillis != 0 // under TV2, Prepare returns neither
+	t.stage, t.custody, t.stored, t.witness, t.worked = stageSealed, custodyResumed, p, p.Witness, !p.Empty
+	if p.TransactionVersion < 0 || p.StartMillis != 0 { // under TV2, Prepare returns neither
+		t.custody = custodyAnyClient
+	}
 	return t
 }

@@ -30,7 +30,7 @@ func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit boo
 		if r := s.checkResumed(ctx, t); r != nil {
 			return r
 		}
-		if t.anyClient && t.tv2() {
+		if t.isAnyClient() && t.tv2() {
 			return s.checkUnshared(ctx, t, commit)
 		}
 	}
@@ -74,7 +74,7 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 // success.
 func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 	s.mu.Lock()
-	check := t.prepared && t.tv2()
+	check := t.isPrepared() && t.tv2()
 	s.mu.Unlock()
 	if !check {
 		return nil

@@ -65,8 +65,7 @@ type Session struct {
 
 	ident      identity
 	seqs       map[partition]int32 // the next sequence numbers of ident
-	lostInit   lostInit
-	late       lateRequests
+	tenure     tenure
 	txnVersion int16 // transaction.version at the last Initialize or Begin
 	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
 
@@ -125,7 +124,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
 		op:     make(slot, 1),
 		closed: make(chan struct{}),
-		ident:  coordinator.NoIdentity, lostInit: noLostInit,
+		ident:  coordinator.NoIdentity, tenure: newTenure(),
 	}
 	s.ledger.Session = repairer{s}
 	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())

@@ -51,6 +51,7 @@ func TestAbortFailsTheSessionIfTheOwnerStaysUnclear(t *testing.T) {
 		if !k.old {
 			return // with TV2, the other owner's abort bumps the epoch again
 		}
+		k.hideTags()
 		s := k.begun("id")
 		owner := k.takeOverAndAbort("id")
 		lost := k.inject(kmsg.AddOffsetsToTxn, faultnet.CutAfter, 1, 0)

@@ -1,11 +1,11 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,8 +15,6 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
-
-var errEpochRejected = errors.New("the coordinator rejected the producer epoch, but there is no evidence that another session has taken over; create a new session")
 
 // errStuckOpen is for transactions at epoch 32767. This library begins none there, but other
 // clients do after a timeout at the last epoch.
@@ -40,11 +38,14 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 // takeOver sends the first InitProducerId of a session. It names no identity, so that the
 // coordinator fences whoever has the transactional ID.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
-	call, _ := s.initCall(coordinator.NoIdentity, keep, false)
+	call, timeout := s.initCall(takeover, coordinator.NoIdentity, keep)
 	res := lane.Do(ctx, call)
-	lateUntil := s.tc.RecordTakeover(s.id, res)
+	if res.MayArrive && s.tagsTimeout(takeover) {
+		s.tc.RecordLateTakeover(s.id, timeout.millis)
+	}
+	late := s.tc.LateTakeovers(s.id)
 	s.mu.Lock()
-	s.late.takeoverUntil = lateUntil
+	s.tenure.takeoverMillis, s.tenure.acknowledged, s.tenure.late = timeout.millis, timeout, late
 	s.mu.Unlock()
 	if res.Class == transport.ClassFenced {
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
@@ -62,115 +63,65 @@ func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool)
 // its successor's transaction: the coordinator aborts the open transaction before it
 // compares the epochs.
 func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held identity, keep bool) (res transport.Result) {
-	who, now, err := s.whoOwns(ctx, held)
+	who, ours, err := s.whoOwns(ctx, held)
 	switch {
 	case ctx.Err() != nil:
-		return notSent(transport.ClassRetriable, err)
+		return notSent(transport.ClassRetriable, cmp.Or(err, context.Cause(ctx)))
 	case who == ownerOther:
 		return notSent(transport.ClassFenced, kerr.ProducerFenced)
 	case who == ownerUnknowable:
-		return notSent(transport.ClassFatal, timedOutOrFenced(kerr.ProducerFenced))
+		return notSent(transport.ClassFatal, errOwnerUnknown)
 	}
-	for repeated := false; ; {
-		send, expired := held, who == ownerNobody
-		if who == ownerUs {
-			send = now // ending a transaction may have bumped the epoch
-			held = s.adoptRenewal(held, now)
+	for isRepeat := false; ; {
+		sent, kind := ours, renewal
+		if who == ownerNobody {
+			kind = revival
 		}
-		call, timeout := s.initCall(send, keep, expired)
 		// If this request aborts our transaction and bumps the epoch to the last one, the
 		// broker fails every retry with UNKNOWN_SERVER_ERROR.
-		nearEnd := !repeated && send.Epoch >= coordinator.LastEpoch-1
-		if nearEnd {
+		isNearEnd := !isRepeat && sent.Epoch >= coordinator.LastEpoch-1
+		call, timeout := s.initCall(kind, sent, keep)
+		if isNearEnd {
 			call.StopIf = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }
 		}
-		again := lane.Do(ctx, call)
-		again.Sent, again.NoResponse = again.Sent || res.Sent, again.NoResponse || res.NoResponse
-		res = again
+		earlier := res
+		res = lane.Do(ctx, call)
 		s.mu.Lock()
-		s.lostInit.record(send, expired, timeout, res)
+		s.tenure.recordRenewal(held, sent, timeout, res)
+		if res.Err == nil && kind == revival && s.cfg.twoPhase { // see initCall
+			who = ownerUs
+			ours, _ = readInit(res.Resp)
+			s.tenure.renewal = pendingRenewal{of: held, sent: ours}
+			s.mu.Unlock()
+			continue
+		}
 		s.mu.Unlock()
-		rejected, serverError := mayBeFence(res.Err), errors.Is(res.Err, kerr.UnknownServerError)
-		if !rejected && (!serverError || ctx.Err() != nil) {
+		res.Sent, res.NoResponse = res.Sent || earlier.Sent, res.NoResponse || earlier.NoResponse
+		isRejected := mayBeFence(res.Err)
+		isServerError := errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil
+		if !isRejected && !isServerError {
 			return res
 		}
 		// The coordinator may have ended our transaction meanwhile, or have restarted: then
 		// it has forgotten which identity came before the current one.
-		who, now, err = s.whoOwns(ctx, held)
+		who, ours, err = s.whoOwns(ctx, held)
 		switch {
-		case who == ownerUs && now != send:
-			continue
-		case serverError && nearEnd && ctx.Err() == nil && who != ownerOther:
-			repeated = true // the error may be transient, as with any other request
+		case who == ownerUs && ours != sent:
 			continue
 		case who == ownerOther:
 			res.Class = transport.ClassFenced
-		case who == ownerUnknowable:
-			res.Class, res.Err = transport.ClassFatal, timedOutOrFenced(res.Err)
 		case ctx.Err() != nil:
 			res.Class, res.Err = transport.ClassUnknown, errors.Join(err, res.Err)
-		case rejected || who == ownerUnclear && err == nil: // a retry would fail the same way
-			res.Class, res.Err = transport.ClassFatal, fmt.Errorf("%w: %w", errEpochRejected, res.Err)
+		case isServerError && isNearEnd && who != ownerUnknowable:
+			isRepeat = true // the error may be transient, as with any other request
+			continue
+		case who == ownerUnknowable, who == ownerUnclear && (isRejected || err == nil): // a retry would fail the same way
+			res.Class, res.Err = transport.ClassFatal, explained(errOwnerUnknown, res.Err)
+		case isRejected:
+			res.Class, res.Err = transport.ClassFatal, explained(errEpochRejected, res.Err)
 		}
 		return res
 	}
-}
-
-// lostInit is an InitProducerId that got no response and may still take effect. The resulting identity would
-// be ours. The session's mu guards it.
-type lostInit struct {
-	sent          identity
-	timeoutMillis int32 // if it was to renew an expired ID, else 0: see renewalTimeout
-}
-
-var noLostInit = lostInit{sent: coordinator.NoIdentity}
-
-// record updates l with the result of an InitProducerId.
-func (l *lostInit) record(sent identity, expired bool, timeoutMillis int32, res transport.Result) {
-	if res.Err == nil {
-		*l = noLostInit
-	} else if res.NoResponse {
-		l.sent = sent
-		if expired {
-			l.timeoutMillis = timeoutMillis
-		}
-	}
-}
-
-// hasRenewed reports whether st results from l, which gave the expired ID a new producer ID.
-func (l *lostInit) hasRenewed(st txnState) bool {
-	return l.timeoutMillis != 0 && st.TimeoutMillis == l.timeoutMillis && st.IsEmpty() && st.ProducerEpoch == 0
-}
-
-// renewalTimeout returns the transaction timeout for an InitProducerId that renews an
-// expired ID. It is shorter than the configured one by a random 1% and 100 ms at most, but by at
-// least 1 ms.
-//
-// The coordinator assigns a new producer ID, and rejects a retry because that names the old one.
-// If the first response is lost, the ID looks as if a successor had taken over. Only the timeout,
-// which DescribeTransactions reports, shows whose request it was.
-//
-// Adopting any identity that has no transaction yet would fence a successor that has just started.
-func (l *lostInit) renewalTimeout(configured time.Duration) int32 {
-	if l.timeoutMillis != 0 {
-		return l.timeoutMillis // the earlier request may still arrive
-	}
-	millis := int32(configured / time.Millisecond)
-	return max(1, millis-1-rand.Int32N(min(max(millis/100, 1), 100)))
-}
-
-// adoptRenewal returns the identity that the session holds, given that now is its own. If now
-// comes from a renewal without a response, the session adopts it, because the next InitProducerId
-// erases the evidence and may get no response either.
-func (s *Session) adoptRenewal(held, now identity) identity {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.lostInit.timeoutMillis == 0 || now == held {
-		return held
-	}
-	s.adoptLocked(now)
-	s.lostInit = noLostInit
-	return now
 }
 
 // notSent is the result of a request that was not worth sending.
@@ -178,29 +129,42 @@ func notSent(class transport.Class, err error) transport.Result {
 	return transport.Result{Version: -1, Node: -1, Class: class, Err: err}
 }
 
+// tagsTimeout reports whether a kind of InitProducerId carries a tag: see owner_tenure.go. A revival always does, because
+// the coordinator rejects its retry, which names the old producer ID.
+func (s *Session) tagsTimeout(kind initKind) bool {
+	return kind == revival || !s.cfg.hasExactTimeout && !s.cfg.twoPhase
+}
+
 // initCall builds the request with the minimum version that the session's options
 // require: a broker that does not know Enable2Pc or KeepPreparedTxn must not apply the
 // rest. It also returns the timeout that the coordinator will report.
-func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call, timeoutMillis int32) {
+//
+// Enable2Pc erases the tag, so a revival leaves it to a renewal that follows.
+func (s *Session) initCall(kind initKind, held identity, keep bool) (transport.Call, initTimeout) {
 	s.mu.Lock()
-	heartbeats, timeoutMillis := s.heartbeats.enabled, int32(s.timeoutLocked()/time.Millisecond)
-	if expired && !s.cfg.twoPhase {
-		timeoutMillis = s.lostInit.renewalTimeout(s.timeoutLocked())
+	heartbeats, timeout := s.heartbeats.enabled, initTimeout{millis: int32(s.timeoutLocked() / time.Millisecond)}
+	if s.tagsTimeout(kind) {
+		timeout = s.tenure.tagged(s.timeoutLocked(), kind)
 	}
 	s.mu.Unlock()
+	twoPhase := s.cfg.twoPhase && kind != revival
+	keep = keep && kind != revival // an expired ID has no transaction
 	c := transport.Call{Target: transport.TxnCoordinator(s.id), BeforeRetry: s.ledger.BeforeInitRetry}
 	plain := kmsg.NewInitProducerIDRequest()
 	plain.TransactionalID = kmsg.StringPtr(s.id)
-	plain.TransactionTimeoutMillis = timeoutMillis
+	plain.TransactionTimeoutMillis = timeout.millis
 	plain.ProducerID, plain.ProducerEpoch = held.ID, held.Epoch
-	if !keep && !s.cfg.twoPhase && !heartbeats {
+	if !keep && !twoPhase && !heartbeats {
 		c.MaxVersion = 5
 		c.New = func() kmsg.Request { req := plain; return &req }
 		c.Code = func(r kmsg.Response) (int16, string) { return r.(*kmsg.InitProducerIDResponse).ErrorCode, "" }
-		return c, timeoutMillis
+		return c, timeout
 	}
-	if s.cfg.twoPhase {
-		timeoutMillis = math.MaxInt32
+	switch {
+	case keep:
+		timeout = initTimeout{} // the open transaction may keep its own
+	case twoPhase:
+		timeout = initTimeout{millis: math.MaxInt32}
 	}
 	c.MinVersion = 6
 	if heartbeats {
@@ -209,14 +173,14 @@ func (s *Session) initCall(held identity, keep, expired bool) (_ transport.Call,
 	c.New = func() kmsg.Request {
 		req := wire.NewInitProducerIDRequest()
 		req.InitProducerIDRequest = plain
-		req.Enable2Pc, req.KeepPreparedTxn = s.cfg.twoPhase, keep
+		req.Enable2Pc, req.KeepPreparedTxn = twoPhase, keep
 		if heartbeats {
 			req.TransactionSessionTimeoutMillis = int32(s.cfg.sessionTimeout / time.Millisecond)
 		}
 		return req
 	}
 	c.Code = func(r kmsg.Response) (int16, string) { return r.(*wire.InitProducerIDResponse).ErrorCode, "" }
-	return c, timeoutMillis
+	return c, timeout
 }
 
 // readInit returns the identity that the session has from now on, and that of the

@@ -156,7 +156,7 @@ func TestInitializesOfOneIDTakeTurns(t *testing.T) {
 		for _, r := range k.initsOf("id") {
 			req, err := r.Decode()
 			require.NoError(t, err)
-			require.Equal(t, int32(1000), req.(*kmsg.InitProducerIDRequest).TransactionTimeoutMillis, "the second has overtaken the first")
+			requireTagged(t, time.Second, req.(*kmsg.InitProducerIDRequest).TransactionTimeoutMillis) // else the second has overtaken the first
 		}
 		busy.Remove()
 		require.NoError(t, <-one)
@@ -172,7 +172,7 @@ func TestRejectedEpochIsNoFenceAfterALostResponse(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.ProducerFenced, kerr.UnknownServerError} {
 		t.Run(code.Message, func(t *testing.T) {
 			withHeartbeats(t, func(t *testing.T, k *kit) {
-				s := k.ready("id")
+				s := k.ready("id", txnsession.ForLoop()) // its timeout has no tag
 				lost := k.inject(kmsg.InitProducerID, faultnet.CutAfter, 1, 0)
 				cut := k.inject(kmsg.InitProducerID, faultnet.Refuse, forever, 0)
 				require.Error(t, s.Initialize(k.until(cut, 1)))

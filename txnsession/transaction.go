@@ -27,6 +27,7 @@ type transaction struct {
 	version  int16       // the transaction version; -1: see ranUnder
 	stage    stage       // who may still add work
 	ending   ending      // whether a commit or abort has begun
+	custody              // who else may end it
 	verdict  Verdict     // Open until the outcome is decided
 	evidence Evidence    // for the verdict
 	stored   PreparedTxn // what Prepare has returned, or what the session was resumed from
@@ -36,19 +37,16 @@ type transaction struct {
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
-	registeredAt time.Time               // when a response first confirmed the registration, before TV2
+	openedFrom   time.Time               // before TV2, when its first registration began,
+	openedBy     time.Time               // and when a response first confirmed one, or else the last was lost
 	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
 	worked       bool                    // a request may have registered it with the coordinator
 	registered   bool                    // a response confirmed the registration
 	registrar    int32                   // the node that confirmed it, before TV2; -1: none
 	isWide       bool                    // it has tried to register the partitions of several leaders, under TV2
 	failed       bool                    // it has been in an abortable error state
-	prepared     bool                    // another process may commit or abort it
-	resumed      bool                    // built from a PreparedTxn, so the ID may have later transactions
-	anyClient    bool                    // resumed, and its writer may keep its epoch even on a TV2 cluster: see outcome_proof.go
 	endInDoubt   bool                    // an EndTxn of this session got no response
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
-	seenOpen     bool                    // the coordinator had it open a moment before InitProducerId
 	foundAborted bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
 	checked      bool                    // checkResumed need not look again
 	owners       map[partition]ownership // nil once it has ended
@@ -81,6 +79,20 @@ const (
 	committing          // EndTxn(commit) was written, or was not needed
 	aborting            // EndTxn(abort) was written, or was not needed
 )
+
+// custody says who else may end a transaction, or begin another with its identity. Each value implies those before it.
+type custody uint8
+
+const (
+	custodySole      custody = iota // only this session
+	custodyPrepared                 // another process may commit or abort it
+	custodyResumed                  // built from a PreparedTxn, so the ID may have later transactions
+	custodyAnyClient                // its writer may keep its epoch even on a TV2 cluster: see outcome_proof.go
+)
+
+func (c custody) isPrepared() bool  { return c >= custodyPrepared }
+func (c custody) isResumed() bool   { return c >= custodyResumed }
+func (c custody) isAnyClient() bool { return c == custodyAnyClient }
 
 // ownership records the writer of a partition in a transaction. A deleted and recreated
 // topic counts as a different topic.
@@ -116,7 +128,7 @@ func (t *transaction) isUnsealedLocked() bool {
 // setRegisteredLocked records that the coordinator has t. s.mu is held.
 func (t *transaction) setRegisteredLocked() {
 	if !t.registered && !t.tv2() {
-		t.registeredAt = time.Now()
+		t.openedBy = time.Now()
 	}
 	t.registered = true
 }

@@ -28,13 +28,36 @@ const (
 	markerPatience  = time.Second
 )
 
-// findMarker looks for the first marker of the transaction's producer ID after
+// marker is the marker of a transaction.
+type marker struct {
+	Outcome
+	age time.Duration // from the witness's timestamp to the marker's
+}
+
+// timeoutDelay is how late a coordinator may notice a timeout. Kafka looks every 10 s by default.
+const timeoutDelay = 15 * time.Second
+
+// isTimeout reports whether m is an abort that was written just when the timeout in st had passed. An abort at any other
+// age proves nothing, since the writer may have given its record an old timestamp.
+func (m marker) isTimeout(st txnState) bool {
+	timeout := time.Duration(st.TimeoutMillis) * time.Millisecond
+	earliest := timeout - min(timeout/20, 2*tagCount*time.Millisecond) // the tag may have been another
+	return m.Verdict == Aborted && earliest <= m.age && m.age <= timeout+timeoutDelay
+}
+
+// findMarker returns the outcome that the marker of t shows.
+func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
+	m, err := s.searchMarker(ctx, t)
+	return m.Outcome, err
+}
+
+// searchMarker looks for the first marker of the transaction's producer ID after
 // its witness. Ending a transaction bumps the epoch at most once, so a marker with a higher
 // one, or after a later epoch's record, belongs to another transaction. The exception is a
 // transaction that another owner has kept prepared. Its marker is recognized if the partition has had a
 // leader ever since the witness, because no earlier marker can then have been lost. Before TV2, that
 // condition applies to every marker, since the next transaction may have the same epoch.
-func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, error) {
+func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()
 	id, epoch := t.ident.ID, t.ident.Epoch
@@ -45,31 +68,31 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 	commitBumps := t.version < 0 || t.tv2() || epoch != t.ident.Epoch
 	s.mu.Unlock()
 	if w.Topic == "" {
-		return Outcome{}, errNoWitness
+		return marker{}, errNoWitness
 	}
 	log := &witnessLog{tc: s.tc, witness: w, began: time.Now()}
-	seen, written := false, int32(-1) // whether the witness was read, and its leader epoch
+	var witness *kgo.Record // once it was read
 	for r, err := range scan(ctx, log, w.Offset) {
 		if err != nil {
-			return Outcome{}, err
+			return marker{}, err
 		}
 		isOfTxn := !r.Attrs.IsControl() && r.ProducerID == id && r.ProducerEpoch == epoch
 		if r.Offset == w.Offset && isOfTxn {
-			seen, written = true, r.LeaderEpoch
+			witness = r
 		}
 		mayFollowLoss := func() bool {
-			return coordinator.MayHaveLostLeader(written, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
+			return coordinator.MayHaveLostLeader(witness.LeaderEpoch, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
 		}
 		committed, isMarker := transport.TxnMarker(r)
 		switch {
 		case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
 			continue
-		case !seen:
-			return Outcome{}, errWitnessGone
+		case witness == nil:
+			return marker{}, errWitnessGone
 		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
-			return Outcome{}, errLaterMarker
+			return marker{}, errLaterMarker
 		case !commitBumps && mayFollowLoss():
-			return Outcome{}, errMarkerAfterOutage
+			return marker{}, errMarkerAfterOutage
 		}
 		out := Outcome{Aborted, Evidence{
 			Source: "marker", Topic: w.Topic, Partition: w.Partition, Offset: r.Offset,
@@ -78,9 +101,9 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 		if committed {
 			out.Verdict, out.Evidence.Text = Committed, "the partition has a commit marker after the transaction's record"
 		}
-		return out, nil
+		return marker{out, r.Timestamp.Sub(witness.Timestamp)}, nil
 	}
-	return Outcome{}, errNoMarker
+	return marker{}, errNoMarker
 }
 
 // confirmByMarker checks the outcome that the coordinator reported for a resumed pre-TV2
@@ -91,7 +114,7 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 // leader, and fails only if ctx or the client interrupts the search.
 func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
 	ended := reported.Verdict == Committed || reported.Verdict == Aborted
-	if !ended || !t.resumed || t.tv2() {
+	if !ended || !t.isResumed() || t.tv2() {
 		return reported, nil
 	}
 	marked, err := s.findMarker(ctx, t)

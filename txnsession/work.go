@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"context"
+	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/txn/statemachine"
@@ -44,6 +45,9 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	defer done()
 	s.mu.Lock()
 	t.worked = true
+	if !t.tv2() && t.openedFrom.IsZero() {
+		t.openedFrom = time.Now()
+	}
 	markers := s.markers
 	s.mu.Unlock()
 	if err := markers.Wait(ctx, t.ctx); err != nil {
@@ -104,14 +108,18 @@ func (t *transaction) recordRegistered(res transport.Result) {
 func (t *transaction) recordWorkInDoubt(res transport.Result) {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
-	if res.NoResponse {
-		t.setWorkInDoubtLocked()
+	if !res.NoResponse {
+		return
+	}
+	t.setWorkInDoubtLocked()
+	if !t.registered && res.LostAt.After(t.openedBy) {
+		t.openedBy = res.LostAt
 	}
 }
 
 func (t *transaction) setWorkInDoubtLocked() {
 	t.workInDoubt = true
 	if !t.tv2() {
-		t.s.late.expectWork(t.ident)
+		t.s.tenure.lostWorkOf = t.ident
 	}
 }

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -116,7 +117,10 @@ type Result struct {
 	// error despite which it may have been applied. A later retriable error does not clear
 	// it.
 	NoResponse bool
-	// MayArrive is true in the first of those cases: the broker may get that attempt after its retry.
+	// LostAt is when the last such attempt was given up.
+	LostAt time.Time
+	// MayArrive is true if the connection of such an attempt broke, so that the broker may get the
+	// attempt after its retry. One that was merely canceled stays ahead of later requests on its lane.
 	MayArrive bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int

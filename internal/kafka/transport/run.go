@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -138,7 +139,7 @@ func (r *run) once(ctx context.Context) *failure {
 	}
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
-		r.res.Sent, r.res.NoResponse, r.res.MayArrive = true, true, true
+		r.res.Sent, r.res.NoResponse, r.res.LostAt = true, true, time.Now()
 		return &failure{class: ClassRetriable, err: ctx.Err(), sent: true}
 	}
 	if req.Written() {
@@ -275,7 +276,7 @@ func (r *run) responseFailure(key int16, resp kmsg.Response) *failure {
 		return nil
 	}
 	if row.MaybeApplied {
-		r.res.NoResponse = true
+		r.res.NoResponse, r.res.LostAt = true, time.Now()
 	}
 	if !row.Class.Retries() {
 		return &failure{code: code, class: row.Class, err: codeError(code, msg)}
@@ -324,7 +325,8 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
-		r.res.NoResponse, r.res.MayArrive = true, true
+		r.res.NoResponse, r.res.LostAt = true, time.Now()
+		r.res.MayArrive = r.res.MayArrive || ctx.Err() == nil
 	}
 	switch {
 	case ctx.Err() != nil:

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,14 +11,14 @@ import (
 
 // turns serializes initialization among sessions with the same transactional ID.
 type turns struct {
-	mu   sync.Mutex // guards byID, and each turn's users and lateUntil
+	mu   sync.Mutex // guards byID, and each turn's users and late
 	byID map[string]*turn
 }
 
 type turn struct {
-	slot      chan struct{} // full while a session has the turn
-	users     int           // sessions that have it or wait for it, and takeovers that may still arrive
-	lateUntil time.Time     // when the last of those takeovers is no longer expected
+	slot  chan struct{} // full while a session has the turn
+	users int           // sessions that have it or wait for it, and takeovers that may still arrive
+	late  LateTakeovers
 }
 
 // lateArrivalLimit is how long a request on a broken connection is expected to arrive. Linux
@@ -52,19 +53,38 @@ func (c *Client) TakeTurn(ctx context.Context, id string) (l *Lane, release func
 	}, nil
 }
 
-// RecordTakeover records the result of a session's first InitProducerId. It returns until when an
-// attempt of that session, or of an earlier one with the same ID, may still reach the coordinator.
-// The caller must have the turn.
-func (c *Client) RecordTakeover(id string, res Result) (lateUntil time.Time) {
+// LateTakeovers are first InitProducerId requests of one ID that may reach the coordinator after their retries.
+type LateTakeovers struct {
+	timeouts []int32
+	until    time.Time
+}
+
+// Timeouts returns their transaction timeouts in milliseconds, or nil once they are no longer expected.
+func (l LateTakeovers) Timeouts() []int32 {
+	if time.Now().After(l.until) {
+		return nil
+	}
+	return l.timeouts
+}
+
+// RecordLateTakeover records a first InitProducerId whose result has MayArrive. The caller must have the turn.
+func (c *Client) RecordLateTakeover(id string, timeoutMillis int32) {
 	c.turns.mu.Lock()
 	defer c.turns.mu.Unlock()
 	t := c.turns.byID[id]
-	if res.MayArrive {
-		t.users++
-		t.lateUntil = time.Now().Add(lateArrivalLimit)
-		time.AfterFunc(lateArrivalLimit, func() { c.turns.leave(id, t) })
+	t.users++
+	t.late.until = time.Now().Add(lateArrivalLimit)
+	if !slices.Contains(t.late.timeouts, timeoutMillis) {
+		t.late.timeouts = append(slices.Clip(t.late.timeouts), timeoutMillis)
 	}
-	return t.lateUntil
+	time.AfterFunc(lateArrivalLimit, func() { c.turns.leave(id, t) })
+}
+
+// LateTakeovers returns those that have been recorded for an ID, by any session. The caller must have the turn.
+func (c *Client) LateTakeovers(id string) LateTakeovers {
+	c.turns.mu.Lock()
+	defer c.turns.mu.Unlock()
+	return c.turns.byID[id].late
 }
 
 func (ts *turns) join(id string) *turn {

@@ -26,7 +26,7 @@ func init() {
 		repairMutant("1-disruptions-are-ignored", "TestBeginRepairsLostMarkersAfterADisruption", Edit{entry, "e.disruptions != disruptions ||", ""}),
 		repairMutant("1-retry-is-admitted", "TestRetriedWriteWaitsForTheRepair", Edit{admit, "!again || retry {", "!again {"}),
 		repairMutant("1-rejected-commit-is-no-sign", lateWriteTest, Edit{"txnsession/endtxn.go", "t.foundAborted || c.verdict == Aborted", "false"}),
-		repairMutant("1-rejected-write-is-no-sign", lateWriteTest, Edit{"txnsession/owner.go", "s.txn.foundAborted = true", ""}),
+		repairMutant("1-rejected-write-is-no-sign", lateWriteTest, Edit{"txnsession/fail.go", "s.txn.foundAborted = true", ""}),
 		repairMutant("1-old-abort-is-trusted", lateWriteTest, Edit{session, "hidesTimeout := t.tv2() ||", "hidesTimeout :="}),
 		repairMutant("1-old-initialize-is-trusted", lateWriteTest, Edit{session, "|| s.state == StateInitializing", ""}),
 		repairMutant("2-any-write-ends-the-entry", "TestLateWriteOfAReplacedSessionDoesNotHideItsLostAbort",

@@ -1,0 +1,259 @@
+package txnsession
+
+// owner is the current owner of a transactional ID.
+type owner uint8
+
+const (
+	ownerUnclear    owner = iota // a further query may tell: the session continues, and checks again
+	ownerUs                      // this session: it continues
+	ownerOther                   // another session has taken over: this one is fenced
+	ownerNobody                  // the coordinator has expired the ID or never knew it
+	ownerUnknowable              // no query can tell: fatal, but not fenced
+)
+
+// ownerFacts is all that judgeOwner goes by.
+type ownerFacts struct {
+	// From the coordinator's state:
+	epoch    epochReport
+	state    stateReport
+	lastInit initSender
+	start    startReport
+
+	// About the last transaction with the session's epoch:
+	txn           txnStanding
+	tv2           bool
+	isOverdue     bool // its timeout has passed
+	mayHaveOpened bool // before TV2, a request without a response may have opened a transaction, even after that one's end
+
+	bumpsTwice bool // a takeover that finds a transaction open is known to skip the next epoch, as on Kafka
+}
+
+// epochReport compares the coordinator's identity with the session's.
+type epochReport uint8
+
+const (
+	epochUnreported epochReport = iota
+	epochForgotten
+	epochEarlier
+	epochHeld
+	epochNext
+	epochLater // or another producer ID
+)
+
+// stateReport is the state of the coordinator's last transaction.
+type stateReport uint8
+
+const (
+	stateEmpty stateReport = iota // there is none since the last InitProducerId
+	stateOngoing
+	stateCommitted
+	stateAborted
+)
+
+// initSender says who has sent the last InitProducerId that succeeded: see tenure.
+type initSender uint8
+
+const (
+	initPerhapsOurs  initSender = iota // the timeout is not known, or a successor's could be the same
+	initForeign                        // the session has never sent that timeout
+	initOurRenewal                     // no takeover has that timeout
+	initOurRevival                     // likewise, and it has given the expired ID a new producer ID
+	initLostRenewal                    // perhaps a renewal of the session that got no response, although no tag shows it
+	initLateTakeover                   // perhaps a takeover of this client that arrived after its retry
+)
+
+// startReport compares the start time of the coordinator's last transaction with the session's.
+type startReport uint8
+
+const (
+	startUnusable           startReport = iota // there is nothing to compare, or the clocks disagree
+	startSeen                                  // the coordinator has reported it for the session's epoch
+	startDuringRegistration                    // before the response to it, or its loss
+	startSoonAfter                             // by no more than clocks may differ
+	startLater
+)
+
+// txnStanding says what a transaction may have done to the epoch.
+type txnStanding uint8
+
+const (
+	txnNone         txnStanding = iota // nothing: it was not opened, or has ended without a bump
+	txnPending                         // a request may have opened it
+	txnOpen                            // it was open, and cannot have ended without a bump
+	txnEndInDoubt                      // an EndTxn may have ended it; before TV2, it was open
+	txnEndedInPlace                    // it was prepared under TV2, but its marker has its own epoch
+	txnBumped                          // its marker has the next epoch
+	txnTimedOut                        // it is a resumed one under TV2, and was aborted just when its timeout had passed
+)
+
+// ownerRule gives the owner if its condition applies, and no earlier rule's does.
+type ownerRule struct {
+	owner   owner
+	applies func(ownerFacts) bool
+	when    string
+	why     string
+}
+
+// judgeOwner returns the first rule that applies. In order of precedence, the rules report every takeover, never
+// continue if there may be a successor, and continue otherwise.
+//
+// docs/reference/ownership.md is generated from them. TestJudgeOwner checks them in every case.
+func judgeOwner(f ownerFacts) *ownerRule {
+	for i := 0; ; i++ { // the last rule always applies
+		if ownerRules[i].applies(f) {
+			return &ownerRules[i]
+		}
+	}
+}
+
+var ownerRules = []ownerRule{
+	{
+		ownerNobody, func(f ownerFacts) bool { return f.epoch == epochForgotten },
+		"The coordinator does not know the ID.",
+		"The ID has expired. A pool initializes it again with its old identity, which the coordinator rejects once a successor has the ID.",
+	},
+	{
+		ownerUnclear, func(f ownerFacts) bool { return f.epoch == epochUnreported || f.epoch == epochEarlier },
+		"The coordinator reports nothing, or an earlier epoch.",
+		"The query has failed, or its response is stale.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.epoch == epochHeld },
+		"The epoch is the session's.",
+		"Every takeover bumps it.",
+	},
+	{
+		ownerUnclear, func(f ownerFacts) bool { return f.txn == txnTimedOut && f.epoch == epochLater },
+		"A resumed transaction was aborted just when its timeout had passed, and the epoch has advanced further.",
+		"No takeover has aborted the transaction. Its writer may simply have continued.",
+	},
+	{
+		ownerUnknowable, func(f ownerFacts) bool { return f.lastInit == initLateTakeover },
+		"There is no transaction, and the timeout has the tag of a takeover that this client sent on a connection that broke.",
+		"That request has probably arrived after its retry. But a successor with the same tag looks the same.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.epoch == epochLater },
+		"The epoch is beyond the next, or the producer ID is another.",
+		"Nothing that the session does bumps the epoch twice. **In all further rows, the epoch is the next.**",
+	},
+	{
+		ownerUnclear, ownerFacts.mayBeTimingOut,
+		"A transaction is open, the session may have had one, and the timeout is not foreign.",
+		"At a timeout, the coordinator bumps the epoch before it reports the abort. The session waits up to 2 s for that.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.state == stateOngoing },
+		"A transaction is open.",
+		"The session has begun none with this epoch.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.lastInit == initOurRenewal || f.lastInit == initOurRevival },
+		"The timeout has the tag of the session's renewal.",
+		"A successor would have set the timeout of a takeover.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.txn == txnBumped || f.txn == txnTimedOut },
+		"The marker of the session's transaction has this epoch.",
+		"A successor would have a later one.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.tv2 && f.txn == txnOpen },
+		"Under TV2, the session's transaction was certainly open.",
+		"Its end has bumped the epoch, so a successor would have a later one.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.txn == txnEndedInPlace && f.lastInit != initForeign },
+		"Under TV2, the marker of the session's prepared transaction has the old epoch, and the timeout is not foreign.",
+		"Some brokers write it so. But an older client's commit does too, and that leaves this epoch to a successor.",
+	},
+	{
+		ownerUnclear, func(f ownerFacts) bool { return f.lastInit == initLostRenewal },
+		"There is no transaction, and a renewal got no response.",
+		"The session repeats the renewal, which the coordinator accepts only if the epoch came from the first.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.state == stateEmpty || !f.mayHaveTxn() },
+		"There is no transaction, or the session has had none that could bump the epoch.",
+		"Nothing else of the session explains the epoch.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.tv2 && f.txn == txnEndInDoubt && f.lastInit != initForeign },
+		"Under TV2, an EndTxn for the session's transaction may have been applied, and the timeout is not foreign.",
+		"That request has bumped the epoch.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.state == stateCommitted },
+		"A transaction was committed.",
+		"No other commit of the session bumps the epoch. **In all further rows, a transaction was aborted:** the session's, usually by the timeout, or a successor's.",
+	},
+	{
+		ownerUs, ownerFacts.hasConfirmedStart,
+		"Before TV2, the session has seen its start time, or that lies within a registration that was confirmed.",
+		"It is the session's transaction.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.lastInit == initForeign },
+		"The timeout is foreign.",
+		"Only InitProducerId sets it. This row comes late because some brokers keep an ID's first timeout.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.tv2 },
+		"Under TV2, a request of the session may have opened it.",
+		"A successor's abort would have left a later epoch, unless that client is older, and then its timeout is foreign.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.txn == txnOpen && f.bumpsTwice },
+		"The session's transaction was certainly open, and the broker is Kafka.",
+		"A takeover would have bumped the epoch twice. On Redpanda it does so once.",
+	},
+	{
+		ownerUnclear, func(f ownerFacts) bool { return f.txn == txnPending },
+		"A registration of the session may be in flight.",
+		"Abort waits for it, and checks again.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.startsNearRegistration() && f.isOverdue },
+		"It started within 2 s of the session's registration, even one that got no response, and the timeout has passed.",
+		"That request has opened it. The clocks may differ that much.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.startsAfterRegistration() && !f.isOverdue && !f.mayHaveOpened },
+		"It started after the registration, the timeout has not passed, and no request may have arrived late.",
+		"It is a successor's transaction.",
+	},
+	{
+		ownerUnknowable, func(ownerFacts) bool { return true },
+		"Otherwise.",
+		"A late registration may have opened it, or the clocks disagree. But a successor with the same tag looks the same.",
+	},
+}
+
+func (f ownerFacts) mayHaveTxn() bool { return f.txn != txnNone || f.mayHaveOpened }
+
+// mayBeTimingOut reports whether the coordinator may have bumped the epoch for a timeout, and still be waiting for its
+// replicas. A successor that has found no transaction open, and has begun one, looks the same until that one ends.
+func (f ownerFacts) mayBeTimingOut() bool {
+	isOpenAtNext := f.epoch == epochNext && f.state == stateOngoing
+	return isOpenAtNext && f.mayHaveTxn() && f.lastInit != initForeign
+}
+
+func (f ownerFacts) hasConfirmedStart() bool {
+	isConfirmed := f.txn == txnOpen || f.txn == txnEndInDoubt
+	return !f.tv2 && (f.start == startSeen || isConfirmed && f.start == startDuringRegistration)
+}
+
+func (f ownerFacts) startsNearRegistration() bool {
+	return f.start == startDuringRegistration || f.start == startSoonAfter
+}
+
+func (f ownerFacts) startsAfterRegistration() bool {
+	return f.start == startSoonAfter || f.start == startLater
+}
+
+// isUnexplainedAbort reports whether the transaction's marker or the kind of broker could change the owner.
+func (f ownerFacts) isUnexplainedAbort() bool {
+	isAbortAtNext := f.state == stateAborted && f.epoch == epochNext
+	mayBeOurs := f.mayHaveTxn() && f.lastInit != initForeign
+	return isAbortAtNext && mayBeOurs && judgeOwner(f).owner != ownerUs
+}
