@@ -130,7 +130,7 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 			return false, nil
 		case e.verdict == Unknown:
 			return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", l.w.errLostMarker, key, e.ident.ID)
-		case e.found.isApplied, key.IsGroup() && e.isAbortReplacedBy(sent):
+		case e.found.offsets == offsetsApplied, key.IsGroup() && e.isAbortReplacedBy(sent):
 			// Either outcome of t leaves the right offsets: the group has the earlier ones, or t replaces them all.
 		case e.verdict == Committed && mayCommit && l.mayIncludeLostCommitLocked(t, e):
 			// t may include such a partition already, and its abort would then discard committed records.

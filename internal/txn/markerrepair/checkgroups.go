@@ -99,9 +99,13 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 		if err != nil {
 			return err
 		}
-		e.found.isApplied = maps.Equal(committed, e.offsets)
-		e.found.isBehind = e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets)
-		if e.found.isApplied && len(e.later) > 0 { // so what is pending is a later transaction's
+		switch {
+		case maps.Equal(committed, e.offsets):
+			e.found.offsets = offsetsApplied
+		case e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets):
+			e.found.offsets = offsetsBehind
+		}
+		if e.found.offsets == offsetsApplied && len(e.later) > 0 { // so what is pending is a later transaction's
 			c.confirm(key)
 			return nil
 		}

@@ -80,7 +80,7 @@ type expected struct {
 	from *predecessor // whose last transaction this is; set whenever it is inherited
 
 	inherited bool // from a previous owner, which may never have written here
-	listed    bool // inherited, and the coordinator has listed the partition
+	listed    bool // the coordinator has listed the partition for the previous owner, or for the empty transaction
 	touched   bool // the open transaction may be writing here
 	wanted    bool // a transaction has failed because it could not write here
 	rewritten bool // by an empty transaction
@@ -98,9 +98,17 @@ type lossDetail struct {
 	leaderEpoch int32  // for the marker that replaces it
 	disruptions uint64 // likewise
 	isShort     bool   // the partition has a replica out of sync
-	isApplied   bool   // the group has the offsets that the transaction has committed
-	isBehind    bool   // the group has only earlier offsets than those
+	offsets     offsetsMatch
 }
+
+// offsetsMatch is how a group's offsets compare with those that the transaction has committed.
+type offsetsMatch uint8
+
+const (
+	offsetsInconclusive offsetsMatch = iota // they were not compared, or neither case below holds
+	offsetsApplied                          // the group has the transaction's offsets
+	offsetsBehind                           // the group has only earlier offsets
+)
 
 // loss is what is known about the loss of an expected marker.
 type loss uint8

@@ -155,7 +155,7 @@ func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isL
 // have committed, lost that marker, and then aborted the next transaction because of the same outage.
 func (e expected) unverifiedVerdict() Verdict {
 	// If the group lacks the offsets that e has committed, e is open, whatever has followed it.
-	mayBeLater := !e.found.isBehind && slices.ContainsFunc(e.later, func(later expected) bool {
+	mayBeLater := e.found.offsets != offsetsBehind && slices.ContainsFunc(e.later, func(later expected) bool {
 		hasBeenHere := !later.inherited || later.listed // for the others, see predecessor.contradicts
 		return hasBeenHere && later.verdict != e.verdict
 	})
@@ -172,7 +172,7 @@ func (c *markerCheck) applyBlocked(key partition) {
 	c.mu.Lock()
 	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
 	mayBeElsewhere := e.isPresumed() && !c.exclusive
-	mayBePredecessors := !e.found.isBehind && c.previous.contradicts(e.ended)
+	mayBePredecessors := e.found.offsets != offsetsBehind && c.previous.contradicts(e.ended)
 	c.mu.Unlock()
 	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
 		c.recordLoss(key, e.ended, lossPossible)
