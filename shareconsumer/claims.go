@@ -262,8 +262,8 @@ func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 	offsets := make(map[claimlog.Partition]claimlog.Ranges)
 	for len(recs) > 0 {
 		first, n := recs[0], 0
-		for ; n < len(recs) && !recs[n].claimed && recs[n].from == first.from && recs[n].offset == first.offset+int64(n); n++ {
-			recs[n].claimed = true
+		for ; n < len(recs) && recs[n].claim != claimIncluded && recs[n].from == first.from && recs[n].offset == first.offset+int64(n); n++ {
+			recs[n].claim = claimIncluded
 		}
 		if n > 0 {
 			p := first.from.partition.logKey()

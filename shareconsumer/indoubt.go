@@ -37,7 +37,7 @@ func (cl *claims) withholdInDoubt(acq *acquisition) {
 
 // addInDoubt withholds a record until the log shows whether it is committed. mu is held.
 func (cl *claims) addInDoubt(r *lockedRecord) {
-	r.inDoubt = true
+	r.claim = claimInDoubt
 	cl.inDoubt = append(cl.inDoubt, r)
 	cl.arrived, cl.unresolved = true, true
 	cl.startResolving()
@@ -57,8 +57,7 @@ func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Re
 			}
 			continue
 		}
-		r.stage, r.returnedAt, r.record, r.claimed = buffered, now, fresh, false
-		r.inDoubt = true
+		r.stage, r.returnedAt, r.record, r.claim = buffered, now, fresh, claimInDoubt
 		cl.inDoubt = append(cl.inDoubt, r)
 	}
 }
@@ -69,7 +68,7 @@ func (cl *claims) resolve() {
 	pr, now := cl.proto, cl.proto.now()
 	var open, committed, free, release []*lockedRecord
 	for _, r := range cl.inDoubt {
-		r.inDoubt = false
+		r.claim = claimNone
 		if r.stage == buffered && r.isGone(now) && !r.isKept() {
 			r.finishLost()
 		}
@@ -85,7 +84,7 @@ func (cl *claims) resolve() {
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
 		case len(claimed) > 0, pr.subscribed[topic] && !cl.checked[topic]:
-			r.inDoubt = true
+			r.claim = claimInDoubt
 			open = append(open, r)
 		case r.record == nil || !pr.isWanted(topic):
 			r.stage = delivered

@@ -46,8 +46,7 @@ type lockedRecord struct {
 	unconfirmed   bool                // the call that staged it failed and may be retried
 	rejected      bool                // the leader rejected the last attempt to stage it
 	redelivered   bool                // redelivered while staged; must not be committed
-	inDoubt       bool                // withheld until the claim log shows whether it is committed
-	claimed       bool                // included in its transaction's claim
+	claim         claimStage          // always claimNone without a claim log
 	committed     bool                // committed in the claim log, even if its acknowledgement fails
 	withMember    bool                // a loop or sink has it, and may finish it even without the lock
 	checked       uint32              // transactions.checks when stageable last saw it
@@ -63,6 +62,17 @@ const (
 	sending                // its acknowledgement is in flight or queued for retry
 	staged                 // its acknowledgement is part of a transaction
 	done                   // acknowledged, or no longer held
+)
+
+// claimStage is a record's stage with respect to the claim log. If its transaction is not known to have
+// committed, a record goes from claimIncluded to claimInDoubt. It returns to claimNone before Poll returns it
+// again, so the next transaction claims it too.
+type claimStage uint8
+
+const (
+	claimNone     claimStage = iota // neither claimed by this consumer nor withheld
+	claimIncluded                   // included in its transaction's claim
+	claimInDoubt                    // withheld until the claim log shows whether it is committed
 )
 
 // place identifies a record across its deliveries.

@@ -102,7 +102,7 @@ func (n *node) autoRenews() bool {
 // member has finished it, the leader ignores renewals without an error. The record would then return
 // after each abort and fail the next transaction, forever. mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
-	isWanted := r.from.proto.cfg.autoRenew || r.inDoubt
+	isWanted := r.from.proto.cfg.autoRenew || r.claim == claimInDoubt
 	isHeld := r.isUnacked() && r.deadline.After(now)
 	return isWanted && isHeld && !r.rejected
 }

@@ -272,7 +272,7 @@ func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartit
 	}
 	pr.txns.withholdInDoubt(acq)
 	for i := range acq.recs {
-		if r := &acq.recs[i]; !r.inDoubt {
+		if r := &acq.recs[i]; r.claim != claimInDoubt {
 			pr.buffer.push(r)
 		}
 	}

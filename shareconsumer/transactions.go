@@ -71,7 +71,7 @@ func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*loc
 }
 
 // withholdInDoubt takes the fetched records that a transaction may already have committed, and sets
-// their inDoubt. The caller buffers the others. mu is held.
+// their claim to claimInDoubt. The caller buffers the others. mu is held.
 func (t *transactions) withholdInDoubt(acq *acquisition) {
 	if t.claims != nil && !t.proto.isLeaving() {
 		t.claims.withholdInDoubt(acq)
