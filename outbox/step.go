@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 )
 
 // The values of Failure.Op and Error.Op.
@@ -67,7 +69,7 @@ func (r *Relay) withUnendedTopics(ctx context.Context, op string, err error) err
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	txn, _ := r.tc.DescribeBatched(ctx, r.name)
-	if txn == nil || len(txn.Topics) == 0 || txn.State != "PrepareCommit" && txn.State != "PrepareAbort" {
+	if txn == nil || len(txn.Topics) == 0 || !coordinator.Description(*txn).IsWritingMarkers() {
 		return err
 	}
 	var names []string

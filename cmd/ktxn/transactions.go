@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/txnsession"
@@ -42,13 +43,16 @@ type txnInfo struct {
 	Prepared txnsession.PreparedTxn `json:"prepared,omitzero"`
 }
 
+// state returns a description that has only the state, for its predicates.
+func (t *txnInfo) state() coordinator.Description { return coordinator.Description{State: t.State} }
+
 // derive sets the fields that follow from the coordinator's. version is the cluster's transaction.version.
 func (t *txnInfo) derive(version int16) {
 	t.StartMillis = max(t.StartMillis, 0)
-	if t.StartMillis > 0 && (t.State == stateOngoing || strings.HasPrefix(t.State, "Prepare")) {
+	if t.StartMillis > 0 && (t.state().IsOngoing() || t.state().IsEnding()) {
 		t.AgeMillis = new(max(time.Now().UnixMilli()-t.StartMillis, 0))
 	}
-	if t.State == stateOngoing {
+	if t.state().IsOngoing() {
 		t.Prepared = txnsession.PreparedTxn{
 			TransactionalID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch,
 			TransactionVersion: observedTxnVersion(version, txnHasOnlyOffsets(t.Partitions)), StartMillis: t.StartMillis,

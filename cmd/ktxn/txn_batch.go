@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnsession"
@@ -65,7 +65,7 @@ func (b *endBatch) lookUp(ctx context.Context, rows []*txnRow, step func()) {
 			row.result, row.detail = resultNotFound, unknownIDText
 		case err != nil:
 			row.result, row.detail = resultNotTried, txnErrorText(err)
-		case t.State == stateOngoing:
+		case t.state().IsOngoing():
 			row.txn, row.onlyID = t.Prepared, false
 		default:
 			row.result, row.detail = resultNotOpen, t.stateText()
@@ -77,7 +77,7 @@ func (b *endBatch) lookUp(ctx context.Context, rows []*txnRow, step func()) {
 func (b *endBatch) lookUpTxn(ctx context.Context, row *txnRow, onError endResult) {
 	// Open ones are found in batches. The coordinator is not confirmed, because a stale one cannot end them.
 	p := row.txn
-	if st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && st.State == stateOngoing && !p.Empty &&
+	if st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && coordinator.Description(*st).IsOngoing() && !p.Empty &&
 		st.ProducerID == p.ProducerID && st.ProducerEpoch == p.ProducerEpoch && (p.StartMillis == 0 || p.StartMillis == st.StartTimestamp) {
 		return
 	}
@@ -209,7 +209,7 @@ func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) erro
 			return err
 		case t.ProducerID != p.ProducerID || t.ProducerEpoch != p.ProducerEpoch:
 			return nil
-		case strings.HasSuffix(t.State, "Commit"):
+		case t.state().IsCommit():
 			return errCommittedMeanwhile
 		}
 		switch res := b.sendFence(ctx, p); {

@@ -160,7 +160,7 @@ func (t *txnInfo) description(p page) string {
 	line("age", t.ageText())
 	line("timeout", (time.Duration(t.TimeoutMillis) * time.Millisecond).String())
 	b.WriteString(p.paragraph(label("partitions"), t.partitionsText(p)))
-	if t.State == stateOngoing {
+	if t.state().IsOngoing() {
 		line("open transaction", t.Prepared.String())
 	}
 	return b.String()

@@ -90,11 +90,11 @@ func (c *cluster) latestOutcome(ctx context.Context, id string) (txnsession.Outc
 		return unknownOutcome(unknownIDText), nil
 	case err != nil:
 		return txnsession.Outcome{}, err
-	case t.State == stateOngoing, t.State == "PrepareEpochFence":
+	case t.state().IsOngoing(), t.state().IsFencing():
 		out.Verdict = txnsession.Open
-	case strings.HasSuffix(t.State, "Commit"):
+	case t.state().IsCommit():
 		out.Verdict = txnsession.Committed
-	case strings.HasSuffix(t.State, "Abort"):
+	case t.state().IsAbort():
 		out.Verdict = txnsession.Aborted
 	default:
 		return unknownOutcome(t.stateText() + ", and keeps no earlier outcome; a PreparedTxn text may still lead to the marker"), nil

@@ -27,10 +27,22 @@ func (d Description) IsEmpty() bool { return d.State == "Empty" }
 func (d Description) IsOngoing() bool { return d.State == "Ongoing" }
 
 // IsEnding reports whether the coordinator has begun to end the transaction, and has yet to finish its markers.
-func (d Description) IsEnding() bool { return strings.HasPrefix(d.State, "Prepare") }
+func (d Description) IsEnding() bool { return transport.IsTxnEnding(d.State) }
+
+// IsFencing reports whether the coordinator is bumping the epoch in order to abort the open transaction.
+// IsEnding is then true, but IsAbort is not yet.
+func (d Description) IsFencing() bool { return d.State == "PrepareEpochFence" }
+
+// IsWritingMarkers reports whether the outcome is decided, and the coordinator has yet to finish its markers.
+func (d Description) IsWritingMarkers() bool {
+	return d.State == "PrepareCommit" || d.State == "PrepareAbort"
+}
 
 // HasEnded reports whether the coordinator considers the last transaction complete. A marker may still be lost.
 func (d Description) HasEnded() bool { return strings.HasPrefix(d.State, "Complete") }
+
+// IsDead reports whether the ID has expired, and the coordinator is about to remove it.
+func (d Description) IsDead() bool { return d.State == "Dead" }
 
 // IsCommit reports whether the last transaction is committed, even if its markers are still being written.
 func (d Description) IsCommit() bool { return strings.HasSuffix(d.State, "Commit") }

@@ -323,7 +323,7 @@ func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing, comple
 	case res.Err == nil:
 		states := res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
 		for i := range states {
-			if strings.HasPrefix(states[i].State, "Prepare") {
+			if IsTxnEnding(states[i].State) {
 				missing = append(missing, states[i].TransactionalID)
 			} else if states[i].ErrorCode == 0 {
 				complete = append(complete, states[i].TransactionalID)
@@ -334,6 +334,10 @@ func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing, comple
 	slices.Sort(complete)
 	return missing, complete
 }
+
+// IsTxnEnding reports whether a coordinator in this state has begun to end the transaction, and has yet to
+// finish its markers. The other predicates are in package coordinator, which imports this one.
+func IsTxnEnding(state string) bool { return strings.HasPrefix(state, "Prepare") }
 
 // applyPoll completes the waits for markers that are no longer missing.
 func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, complete []string) {

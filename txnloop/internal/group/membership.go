@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -194,8 +195,9 @@ func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
 	for _, shard := range s.cfg.Client.KgoClient().RequestSharded(ctx, req) {
 		if resp, ok := shard.Resp.(*kmsg.DescribeTransactionsResponse); ok && resp != nil {
 			for _, t := range resp.TransactionStates {
-				ended[t.TransactionalID] = t.ErrorCode == kerr.TransactionalIDNotFound.Code || t.ErrorCode == 0 && t.State != "Ongoing"
-				if t.ErrorCode == 0 && t.State == "Ongoing" {
+				isOngoing := coordinator.Description(t).IsOngoing()
+				ended[t.TransactionalID] = t.ErrorCode == kerr.TransactionalIDNotFound.Code || t.ErrorCode == 0 && !isOngoing
+				if t.ErrorCode == 0 && isOngoing {
 					open = append(open, t.TransactionalID)
 				}
 			}

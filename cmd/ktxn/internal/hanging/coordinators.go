@@ -9,13 +9,13 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
@@ -54,19 +54,23 @@ func newOwner(st description) *Owner {
 	return o
 }
 
+// state returns a description that has only the state, for its predicates.
+func (o *Owner) state() coordinator.Description { return coordinator.Description{State: o.State} }
+
 // isIdle reports whether the ID has neither an open transaction nor markers to write. A state that
 // a later Kafka may add does not count as idle.
 func (o *Owner) isIdle() bool {
-	return o.State == "Empty" || o.State == "Dead" || strings.HasPrefix(o.State, "Complete")
+	st := o.state()
+	return st.IsEmpty() || st.IsDead() || st.HasEnded()
 }
 
 func (o *Owner) isTwoPhase() bool { return o.Timeout == math.MaxInt32*time.Millisecond }
 
 func (o *Owner) outcome() Outcome {
 	switch {
-	case strings.HasSuffix(o.State, "Commit"):
+	case o.state().IsCommit():
 		return Commit
-	case strings.HasSuffix(o.State, "Abort"):
+	case o.state().IsAbort():
 		return Abort
 	}
 	return ""
