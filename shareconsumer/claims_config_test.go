@@ -126,7 +126,7 @@ func TestClaimsLimitTheTransactionTimeout(t *testing.T) {
 			require.NoError(k, c2.s.Begin(k.Ctx()))
 			described, err := kadm.NewClient(k.raw).DescribeTransactions(k.Ctx(), c2.s.TransactionalID())
 			require.NoError(k, err)
-			require.Equal(k, c2.want, described[c2.s.TransactionalID()].TimeoutMillis)
+			require.InDelta(k, c2.want, described[c2.s.TransactionalID()].TimeoutMillis, 100) // the session's tag
 		}
 		require.Equal(k, 1, lines.having("TransactionTimeout is longer"))
 	})

@@ -247,7 +247,7 @@ func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) (
 				TransactionalID: st.TransactionalID, ProducerID: st.ProducerID, ProducerEpoch: st.ProducerEpoch,
 				TransactionVersion: version, StartMillis: st.StartTimestamp,
 			},
-			State: st.State, Timeout: time.Duration(st.TimeoutMillis) * time.Millisecond,
+			State: st.State, Timeout: time.Duration(coordinator.WithoutTag(st.TimeoutMillis)) * time.Millisecond,
 			Partitions: make(map[string][]int32, len(st.Topics)),
 		}
 		for _, topic := range st.Topics {

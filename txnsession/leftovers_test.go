@@ -25,7 +25,7 @@ func TestLeftovers(t *testing.T) {
 		for i, l := range left {
 			require.Equal(t, k.id(fmt.Sprintf("txn-%03d", i)), l.TransactionalID)
 			require.Equal(t, "Ongoing", l.State)
-			requireTagged(t, time.Minute, int32(l.Timeout.Milliseconds()))
+			require.Equal(t, time.Minute, l.Timeout)
 			require.Equal(t, map[string][]int32{k.Topic: {int32(i)}}, l.Partitions)
 			require.Positive(t, l.StartMillis)
 		}

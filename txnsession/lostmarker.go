@@ -258,4 +258,7 @@ func (r repairer) RequireInit() {
 	r.s.mu.Lock()
 	defer r.s.mu.Unlock()
 	r.s.mustInit = true
+	if r.s.txnVersion < 2 { // the empty transaction may time out
+		r.s.tenure.lostWorkOf = r.s.ident
+	}
 }

@@ -95,7 +95,7 @@ func (q *ownerInquiry) findMarker(ctx context.Context, t *transaction) (marker, 
 // conclude returns the owner. It first gets the facts that cost a request, if they can change the result. If ctx
 // interrupts that, the owner is unclear and q.err is set.
 func (q *ownerInquiry) conclude(ctx context.Context) owner {
-	isUndecided := func() bool { return q.t != nil && !q.t.isResumed() && q.facts().isUnexplainedAbort() }
+	isUndecided := func() bool { return q.t != nil && !q.t.view().isResumed() && q.facts().isUnexplainedAbort() }
 	if isUndecided() {
 		q.bumpsTwice = q.s.takeoverBumpsTwice(ctx)
 		if isUndecided() && !q.isSearched {
@@ -125,13 +125,21 @@ func (q *ownerInquiry) facts() ownerFacts {
 		epoch: compareEpochs(q.held, q.st.Identity()), state: reportedState(q.st), lastInit: s.tenure.lastInit(q.held, q.st),
 		bumpsTwice: q.bumpsTwice, mayHaveOpened: s.tenure.mayHaveOpened(q.held),
 	}
-	if f.lastInit == initOurRevival {
+	f.cannotBeAborting = s.cfg.twoPhase && !s.heartbeats.enabled && !s.tenure.renewal.isLost
+	// After the last epoch, the end of a transaction and a takeover both lead to a new producer ID.
+	followsInit := f.state == stateEmpty || f.lastInit == initForeign
+	switch {
+	case f.lastInit == initOurRevival:
 		f.epoch = epochNext
+	case q.st.ProducerID != q.held.ID && followsInit:
+		f.epoch = epochLater
 	}
 	if t := q.t; t != nil {
 		f.tv2, f.txn = t.tv2(), t.standingLocked(q.marker, q.st)
 		f.start, f.isOverdue = t.compareStartLocked(q.st.StartTimestamp), t.isOverdueLocked()
-		f.mayHaveOpened = f.mayHaveOpened && f.txn != txnOpen // it would have joined that transaction
+		isPartlyStaged := t.staged && !t.registered // its registration may have succeeded
+		// A late request would have joined a transaction that is open.
+		f.mayHaveOpened = (f.mayHaveOpened || isPartlyStaged) && f.txn != txnOpen
 	}
 	if s.tenure.sawOpen(q.held, q.st) {
 		f.start = startSeen
@@ -179,9 +187,9 @@ func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 		return txnBumped
 	case !t.worked:
 		return txnNone
-	case t.tv2() && t.isPrepared() && m.Verdict != Unknown:
-		return txnEndedInPlace
-	case t.tv2() && t.registered:
+	case t.tv2() && t.isPrepared() && !t.s.cfg.twoPhase:
+		return txnPrepared
+	case t.tv2() && t.registered && !t.isPrepared():
 		return txnOpen
 	case t.tv2() && mayHaveEnded:
 		return txnEndInDoubt
@@ -189,11 +197,13 @@ func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 		return txnPending
 	case endedInPlace:
 		return txnNone
+	case m.Verdict == Aborted:
+		return txnAbortedInPlace
 	case t.isPrepared(), t.registered && mayHaveEnded:
 		return txnEndInDoubt
 	case t.registered:
 		return txnOpen
-	case t.stage < stageSealed, t.staged: // requests may be in flight, or have partly succeeded
+	case t.stage < stageSealed: // a request may be in flight
 		return txnPending
 	}
 	return txnNone
@@ -207,6 +217,8 @@ func (t *transaction) compareStartLocked(millis int64) startReport {
 		return startSeen
 	case t.openedBy.IsZero(), start.Before(t.openedFrom.Add(-maxClockSkew)):
 		return startUnusable
+	case millis < t.openedFrom.UnixMilli():
+		return startSoonBefore
 	case !start.After(t.openedBy):
 		return startDuringRegistration
 	case start.After(time.Now()):

@@ -1,12 +1,18 @@
 package txnsession_test
 
 import (
+	"context"
+	"encoding/binary"
+	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
@@ -123,6 +129,59 @@ func TestLateCopyOfTheFirstInitializeIsNoFence(t *testing.T) {
 			})
 		})
 	}
+}
+
+// stalledConn holds back an InitProducerId, and delivers it later even if the client has closed the connection by then.
+type stalledConn struct {
+	net.Conn
+	held      chan func() // takes the delivery of one request
+	isStalled atomic.Bool
+}
+
+func (c *stalledConn) Write(b []byte) (int, error) {
+	if binary.BigEndian.Uint16(b[4:]) != uint16(kmsg.InitProducerID) {
+		return c.Conn.Write(b)
+	}
+	request := slices.Clone(b)
+	select {
+	case c.held <- func() {
+		_, _ = c.Conn.Write(request)
+		synctest.Wait()
+		_ = c.Conn.Close()
+	}:
+		c.isStalled.Store(true)
+		return len(b), nil
+	default:
+		return c.Conn.Write(b)
+	}
+}
+
+func (c *stalledConn) Close() error {
+	if c.isStalled.Load() {
+		return nil
+	}
+	return c.Conn.Close()
+}
+
+// The call has returned by the time its connection breaks.
+func TestCanceledTakeoverThatArrivesLateIsNoFence(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		held := make(chan func(), 1)
+		s := k.Session(k.client(kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			c, err := k.Dial(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			return &stalledConn{Conn: c, held: held}, nil
+		})), "id")
+		require.Error(t, s.Initialize(k.Within(5*time.Second)))
+		idleFor(20 * time.Second) // kgo's read deadline closes the connection
+		require.NoError(t, s.Initialize(k.Ctx()))
+		(<-held)()
+		require.NoError(t, s.Begin(k.Ctx()))
+		err := k.sendOffsets(k.Ctx(), s)
+		require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
+	})
 }
 
 func TestTakeoverThatNoLateCopyExplainsIsAFence(t *testing.T) {

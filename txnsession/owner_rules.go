@@ -25,7 +25,8 @@ type ownerFacts struct {
 	isOverdue     bool // its timeout has passed
 	mayHaveOpened bool // before TV2, a request without a response may have opened a transaction, even after that one's end
 
-	bumpsTwice bool // a takeover that finds a transaction open is known to skip the next epoch, as on Kafka
+	cannotBeAborting bool // it has no timeout, and no InitProducerId of the session is on its way
+	bumpsTwice       bool // a takeover that finds a transaction open is known to skip the next epoch, as on Kafka
 }
 
 // epochReport compares the coordinator's identity with the session's.
@@ -69,7 +70,8 @@ const (
 	startUnusable           startReport = iota // there is nothing to compare, or the clocks disagree
 	startSeen                                  // the coordinator has reported it for the session's epoch
 	startDuringRegistration                    // before the response to it, or its loss
-	startSoonAfter                             // by no more than clocks may differ
+	startSoonBefore                            // by no more than clocks may differ
+	startSoonAfter                             // likewise
 	startLater
 )
 
@@ -77,13 +79,14 @@ const (
 type txnStanding uint8
 
 const (
-	txnNone         txnStanding = iota // nothing: it was not opened, or has ended without a bump
-	txnPending                         // a request may have opened it
-	txnOpen                            // it was open, and cannot have ended without a bump
-	txnEndInDoubt                      // an EndTxn may have ended it; before TV2, it was open
-	txnEndedInPlace                    // it was prepared under TV2, but its marker has its own epoch
-	txnBumped                          // its marker has the next epoch
-	txnTimedOut                        // it is a resumed one under TV2, and was aborted just when its timeout had passed
+	txnNone           txnStanding = iota // nothing: it was not opened, or has ended without a bump
+	txnPending                           // a request may have opened it
+	txnOpen                              // it was open, and cannot have ended without a bump
+	txnEndInDoubt                        // an EndTxn may have ended it; before TV2, it was open
+	txnPrepared                          // under TV2, without two-phase commit: an older client may have ended it without a bump
+	txnAbortedInPlace                    // before TV2, its abort marker has its own epoch, as after an Abort or a timeout on Redpanda
+	txnBumped                            // its marker has the next epoch
+	txnTimedOut                          // it is a resumed one under TV2, and was aborted just when its timeout had passed
 )
 
 // ownerRule gives the owner if its condition applies, and no earlier rule's does.
@@ -124,8 +127,8 @@ var ownerRules = []ownerRule{
 	},
 	{
 		ownerUnclear, func(f ownerFacts) bool { return f.txn == txnTimedOut && f.epoch == epochLater },
-		"A resumed transaction was aborted just when its timeout had passed, and the epoch has advanced further.",
-		"No takeover has aborted the transaction. Its writer may simply have continued.",
+		"A resumed transaction was aborted just when its timeout had passed. The epoch has advanced further, but the state is not that right after a takeover.",
+		"The timeout has probably aborted it, and its writer has continued.",
 	},
 	{
 		ownerUnknowable, func(f ownerFacts) bool { return f.lastInit == initLateTakeover },
@@ -133,13 +136,18 @@ var ownerRules = []ownerRule{
 		"That request has probably arrived after its retry. But a successor with the same tag looks the same.",
 	},
 	{
+		ownerUnclear, func(f ownerFacts) bool { return f.lastInit == initLostRenewal },
+		"There is no transaction, and a renewal that got no response may explain the epoch, although no tag shows it.",
+		"The session repeats the renewal, which the coordinator accepts only if the epoch came from the first.",
+	},
+	{
 		ownerOther, func(f ownerFacts) bool { return f.epoch == epochLater },
-		"The epoch is beyond the next, or the producer ID is another.",
+		"The epoch is beyond the next. Or the producer ID is another, and no transaction at the last epoch explains that.",
 		"Nothing that the session does bumps the epoch twice. **In all further rows, the epoch is the next.**",
 	},
 	{
 		ownerUnclear, ownerFacts.mayBeTimingOut,
-		"A transaction is open, the session may have had one, and the timeout is not foreign.",
+		"A transaction is open, the session may have had one that can time out, and the timeout is not foreign.",
 		"At a timeout, the coordinator bumps the epoch before it reports the abort. The session waits up to 2 s for that.",
 	},
 	{
@@ -159,18 +167,13 @@ var ownerRules = []ownerRule{
 	},
 	{
 		ownerUs, func(f ownerFacts) bool { return f.tv2 && f.txn == txnOpen },
-		"Under TV2, the session's transaction was certainly open.",
+		"Under TV2, the session's transaction was certainly open, and was not prepared.",
 		"Its end has bumped the epoch, so a successor would have a later one.",
 	},
 	{
-		ownerUs, func(f ownerFacts) bool { return f.txn == txnEndedInPlace && f.lastInit != initForeign },
-		"Under TV2, the marker of the session's prepared transaction has the old epoch, and the timeout is not foreign.",
-		"Some brokers write it so. But an older client's commit does too, and that leaves this epoch to a successor.",
-	},
-	{
-		ownerUnclear, func(f ownerFacts) bool { return f.lastInit == initLostRenewal },
-		"There is no transaction, and a renewal got no response.",
-		"The session repeats the renewal, which the coordinator accepts only if the epoch came from the first.",
+		ownerUs, func(f ownerFacts) bool { return f.txn == txnPrepared && f.lastInit != initForeign },
+		"Under TV2, the session's transaction was prepared without `TwoPhaseCommit`, and the timeout is not foreign.",
+		"Its end has bumped the epoch. If an older client had ended it without a bump, a successor could have this one.",
 	},
 	{
 		ownerOther, func(f ownerFacts) bool { return f.state == stateEmpty || !f.mayHaveTxn() },
@@ -183,9 +186,9 @@ var ownerRules = []ownerRule{
 		"That request has bumped the epoch.",
 	},
 	{
-		ownerOther, func(f ownerFacts) bool { return f.state == stateCommitted },
-		"A transaction was committed.",
-		"No other commit of the session bumps the epoch. **In all further rows, a transaction was aborted:** the session's, usually by the timeout, or a successor's.",
+		ownerOther, func(f ownerFacts) bool { return f.state != stateAborted },
+		"The state is not an abort.",
+		"Only an abort bumps the epoch without an EndTxn under TV2. **In all further rows, a transaction was aborted:** the session's, usually by the timeout, or a successor's.",
 	},
 	{
 		ownerUs, ownerFacts.hasConfirmedStart,
@@ -213,8 +216,10 @@ var ownerRules = []ownerRule{
 		"Abort waits for it, and checks again.",
 	},
 	{
-		ownerUs, func(f ownerFacts) bool { return f.startsNearRegistration() && f.isOverdue },
-		"It started within 2 s of the session's registration, even one that got no response, and the timeout has passed.",
+		ownerUs, func(f ownerFacts) bool {
+			return f.startsNearRegistration() && f.isOverdue && f.txn != txnAbortedInPlace
+		},
+		"It started within 2 s of the session's registration, even one that got no response, and the timeout has passed. No marker shows that the session's transaction ended with its own epoch.",
 		"That request has opened it. The clocks may differ that much.",
 	},
 	{
@@ -235,16 +240,17 @@ func (f ownerFacts) mayHaveTxn() bool { return f.txn != txnNone || f.mayHaveOpen
 // replicas. A successor that has found no transaction open, and has begun one, looks the same until that one ends.
 func (f ownerFacts) mayBeTimingOut() bool {
 	isOpenAtNext := f.epoch == epochNext && f.state == stateOngoing
-	return isOpenAtNext && f.mayHaveTxn() && f.lastInit != initForeign
+	mayBeOurs := f.mayHaveTxn() && f.lastInit != initForeign
+	return isOpenAtNext && mayBeOurs && !f.cannotBeAborting
 }
 
 func (f ownerFacts) hasConfirmedStart() bool {
-	isConfirmed := f.txn == txnOpen || f.txn == txnEndInDoubt
+	isConfirmed := f.txn == txnOpen || f.txn == txnEndInDoubt || f.txn == txnAbortedInPlace
 	return !f.tv2 && (f.start == startSeen || isConfirmed && f.start == startDuringRegistration)
 }
 
 func (f ownerFacts) startsNearRegistration() bool {
-	return f.start == startDuringRegistration || f.start == startSoonAfter
+	return f.start == startSoonBefore || f.start == startDuringRegistration || f.start == startSoonAfter
 }
 
 func (f ownerFacts) startsAfterRegistration() bool {
@@ -255,5 +261,6 @@ func (f ownerFacts) startsAfterRegistration() bool {
 func (f ownerFacts) isUnexplainedAbort() bool {
 	isAbortAtNext := f.state == stateAborted && f.epoch == epochNext
 	mayBeOurs := f.mayHaveTxn() && f.lastInit != initForeign
+	f.isOverdue = false // a marker is better evidence than the clocks
 	return isAbortAtNext && mayBeOurs && judgeOwner(f).owner != ownerUs
 }

@@ -28,7 +28,7 @@ func allOwnerFacts() iter.Seq[ownerFacts] {
 				epoch: epochReport(next(int(epochLater) + 1)), state: stateReport(next(int(stateAborted) + 1)),
 				lastInit: initSender(next(int(initLateTakeover) + 1)), start: startReport(next(int(startLater) + 1)),
 				txn: txnStanding(next(int(txnTimedOut) + 1)),
-				tv2: next(2) == 1, isOverdue: next(2) == 1, mayHaveOpened: next(2) == 1, bumpsTwice: next(2) == 1,
+				tv2: next(2) == 1, isOverdue: next(2) == 1, mayHaveOpened: next(2) == 1, bumpsTwice: next(2) == 1, cannotBeAborting: next(2) == 1,
 			}
 			if rest > 0 || !yield(f) {
 				return
@@ -56,32 +56,32 @@ func TestJudgeOwner(t *testing.T) {
 			continue
 		}
 		hasOwnTag := f.lastInit == initOurRenewal || f.lastInit == initOurRevival
-		hasOwnInit := hasOwnTag || f.lastInit == initLostRenewal || f.lastInit == initLateTakeover
+		mayBeOwnInit := f.lastInit == initLostRenewal || f.lastInit == initLateTakeover
 		hasMarker := f.txn == txnBumped || f.txn == txnTimedOut
 		isConfirmed := f.tv2 && f.txn == txnOpen || f.hasConfirmedStart()
+		isOwnEnd := f.tv2 && f.txn == txnEndInDoubt && f.state != stateEmpty || f.txn == txnPrepared
 		isForeign := f.lastInit == initForeign
 
 		// 1. Every takeover is reported.
-		check(hasOwnInit || f.mayHaveTxn() || who == ownerOther, "nothing of the session explains the epoch")
+		check(hasOwnTag || mayBeOwnInit || f.mayHaveTxn() || who == ownerOther, "nothing of the session explains the epoch")
 		check(!isForeign || hasMarker || isConfirmed || who == ownerOther, "another timeout, and no proof against a successor")
-		check(f.epoch != epochLater || f.txn == txnTimedOut || f.lastInit == initLateTakeover || who == ownerOther, "two bumps")
+		check(f.epoch != epochLater || f.txn == txnTimedOut || mayBeOwnInit || who == ownerOther, "two bumps")
 
 		// 2. The session does not continue if there may be a successor.
 		if who == ownerUs {
-			startFits := f.startsNearRegistration() && f.isOverdue
+			startFits := f.startsNearRegistration() && f.isOverdue && f.txn != txnAbortedInPlace
 			isKafkasAbort := f.txn == txnOpen && f.bumpsTwice
-			isProven := hasOwnTag || hasMarker || isConfirmed || f.txn == txnEndedInPlace
+			isProven := hasOwnTag || hasMarker || isConfirmed
 			isOwnAbort := f.state == stateAborted && (f.tv2 || startFits || isKafkasAbort)
-			isOwnCommit := f.state == stateCommitted && f.tv2 && f.txn == txnEndInDoubt
 			check(f.epoch == epochNext && f.state != stateOngoing, "adopts an epoch that is in use")
-			check(isProven || isOwnAbort || isOwnCommit, "continues without evidence")
+			check(isProven || isOwnAbort || isOwnEnd, "continues without evidence")
 		}
 
 		// 3. It continues if there is none.
-		if f.epoch == epochNext && f.state != stateOngoing && f.lastInit != initLateTakeover {
+		if f.epoch == epochNext && f.state != stateOngoing && !mayBeOwnInit {
 			check(!hasOwnTag && !hasMarker || who == ownerUs, "stops despite proof")
 			isLostRegistration := f.mayHaveOpened && f.state == stateAborted && f.start == startDuringRegistration
-			mayTimeOut := f.isOverdue && f.txn != txnPending
+			mayTimeOut := f.isOverdue && f.txn != txnPending && f.txn != txnAbortedInPlace
 			check(!isLostRegistration || !mayTimeOut || f.lastInit != initPerhapsOurs || who == ownerUs, "stops for a lost registration")
 		}
 
@@ -90,7 +90,7 @@ func TestJudgeOwner(t *testing.T) {
 		with.bumpsTwice = true
 		check(judgeOwner(with).owner == who || f.isUnexplainedAbort(), "the kind of broker is not queried")
 	}
-	require.Equal(t, 6*4*6*5*7*16, cases)
+	require.Equal(t, 6*4*6*6*8*32, cases)
 	require.Len(t, used, len(ownerRules), "a rule is unreachable")
 }
 
@@ -125,6 +125,7 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 		{"our transaction was committed", session(3, 2, ending), state("CompleteCommit", 7, 4), nil, ownerUs},
 		{"our transaction timed out", session(3, 2, open), state("PrepareAbort", 7, 4), nil, ownerUs},
 		{"our transaction has ended, and the broker forgets how", session(3, 2, ending), state("Empty", 7, 4), nil, ownerUs},
+		{"somebody found our last epoch's transaction open", session(32766, 2, open), state("Empty", 8, 0), nil, ownerOther},
 		{"somebody has initialized", session(3, 2, idle), state("Empty", 7, 4), nil, ownerOther},
 		{"and works", session(3, 2, idle), state("Ongoing", 7, 4), nil, ownerOther},
 		{"and has committed", session(3, 2, idle), state("CompleteCommit", 7, 5), nil, ownerOther},

@@ -19,9 +19,6 @@ import (
 // that is, none that the session has sent, there is a successor. If it has the renewal's tag there is none, because a successor begins
 // with a takeover. If it has the takeover's tag, the chance that a successor has drawn the same is 1 in 50.
 
-// tagCount is how many tags there are of each kind. With short timeouts there are fewer, so that a tag takes 5% at most.
-const tagCount = 50
-
 // firstTag is random, so that processes differ. sessionsTagged makes the consecutive sessions of one process differ.
 var (
 	firstTag       = rand.Uint32N(math.MaxInt32)
@@ -76,7 +73,7 @@ func newTenure() tenure {
 // tagged returns the timeout with the tag for a kind of request. One below 40 ms has no room for a tag.
 func (tn *tenure) tagged(timeout time.Duration, kind initKind) initTimeout {
 	millis := int32(timeout / time.Millisecond)
-	count := min(millis/40, tagCount)
+	count := coordinator.MaxTag(millis) / 2
 	if count == 0 {
 		return initTimeout{millis: millis}
 	}
@@ -126,7 +123,8 @@ func (tn *tenure) lastInit(held identity, st txnState) initSender {
 	isRevived := st.IsEmpty() && now.ID != held.ID && now.Epoch == 0
 	// A coordinator that has restarted rejects the repeat of a renewal that it has applied. Only a missing tag rules that out.
 	isDisproved := lost.isRejected && lost.timeout.hasRenewalTag
-	mayBeRenewed := st.IsEmpty() && held.LeadsTo(now) && !isDisproved
+	afterEnd := identity{ID: held.ID, Epoch: held.Epoch + 1} // some brokers bump again if an EndTxn has overtaken the renewal
+	mayBeRenewed := st.IsEmpty() && (held.LeadsTo(now) || afterEnd.LeadsTo(now))
 	switch {
 	case hasLostTag && isRevived:
 		return initOurRevival
@@ -134,7 +132,7 @@ func (tn *tenure) lastInit(held identity, st txnState) initSender {
 		return initOurRenewal
 	case st.IsEmpty() && now.ID == held.ID && slices.Contains(tn.late.Timeouts(), reported):
 		return initLateTakeover
-	case isLost && mayBeRenewed:
+	case isLost && mayBeRenewed && !isDisproved:
 		return initLostRenewal
 	case reported <= 0, tn.acknowledged.millis == 0: // there is nothing to compare
 		return initPerhapsOurs

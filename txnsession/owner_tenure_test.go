@@ -3,6 +3,7 @@ package txnsession_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -121,10 +123,10 @@ func TestTwoPhasePoolIsFencedIfARejectedRenewalMayBeItsOwn(t *testing.T) {
 func (k *kit) loseRegistration(p *txnsession.Pool, fault faultnet.Action) {
 	k.Helper()
 	cut := k.inject(kmsg.AddPartitionsToTxn, fault, 1, 0)
-	k.inject(kmsg.AddPartitionsToTxn, faultnet.Refuse, 1, 0)
 	s := k.acquire(p)
 	require.NoError(k, s.Begin(k.Ctx()))
 	require.Error(k, s.AddPartitions(k.until(cut, 1), map[string][]int32{k.Topic: {0}}))
+	synctest.Wait() // for the broker to get it
 	k.Net.DownAll()
 	p.Release(s)
 }
@@ -187,22 +189,107 @@ func TestOlderClientIsASuccessorUnderTV2(t *testing.T) {
 }
 
 func TestPoolIsFencedAfterAnOlderClientHasCommittedItsPreparedTransaction(t *testing.T) {
-	onTV2(t, func(t *testing.T, k *kit) {
-		p := k.pool(1)
-		s := k.acquireOpen(p, "prepared")
-		prepared, err := s.Prepare(k.Ctx())
-		require.NoError(t, err)
-		commit := kmsg.NewPtrEndTxnRequest()
-		commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Commit = "p-0", prepared.ProducerID, prepared.ProducerEpoch, true
-		resp, err := commit.RequestWith(k.Ctx(), k.kgo(kgo.MaxVersions(kversion.V3_9_0())))
-		require.NoError(t, err)
-		require.Zero(t, resp.ErrorCode)
-		next := k.takeOver("p-0")
-		p.Release(s)
-		_, err = p.Acquire(k.Ctx())
+	for name, opts := range map[string][]txnsession.Opt{"plain": nil, "two-phase": {txnsession.TwoPhaseCommit()}} {
+		t.Run(name, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				p := k.pool(1, opts...)
+				s := k.acquireOpen(p, "prepared")
+				prepared, err := s.Prepare(k.Ctx())
+				require.NoError(t, err)
+				commit := kmsg.NewPtrEndTxnRequest()
+				commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Commit = "p-0", prepared.ProducerID, prepared.ProducerEpoch, true
+				resp, err := commit.RequestWith(k.Ctx(), k.kgo(kgo.MaxVersions(kversion.V3_9_0())))
+				require.NoError(t, err)
+				require.Zero(t, resp.ErrorCode)
+				k.denyRead()
+				next := k.takeOver("p-0", opts...)
+				p.Release(s)
+				_, err = p.Acquire(k.Ctx())
+				require.True(t, txnsession.IsFenced(err), "%v", err)
+				k.commitNext(next, "successor's")
+			}, txntest.KIP939())
+		})
+	}
+}
+
+// Kafka aborts the open transaction at epoch 32767, and gives the successor a new producer ID with epoch 0. The end of the
+// session's transaction would have led to the same identity.
+func TestTakeoverAtTheLastEpochIsAFence(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		require.NoError(t, k.cluster.SetEpoch("id", 32765))
+		zombie, _ := k.open("id", "lost")
+		k.state("id", "Empty", k.takeOver("id").ProducerID(), 0)
+		err := zombie.Commit(k.Ctx())
 		require.True(t, txnsession.IsFenced(err), "%v", err)
-		k.commitNext(next, "successor's")
 	})
+}
+
+// The successor's transaction starts within the 2 s by which clocks may differ.
+func TestPromptSuccessorsAbortIsNotTheSessions(t *testing.T) {
+	for name, c := range map[string]struct {
+		clockLag, pause time.Duration
+		hasTags         bool
+	}{
+		"the coordinator's clock is behind": {1500 * time.Millisecond, 0, true},
+		"only the marker shows it":          {0, 2 * time.Minute, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHeartbeats(t, func(t *testing.T, k *kit) {
+				zombie, _ := k.open("id", "lost")
+				idleFor(300 * time.Millisecond)
+				next := k.takeOverAndAbort("id")
+				idleFor(c.pause)
+				k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, r kmsg.Response) {
+					st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+					if st.StartTimestamp -= c.clockLag.Milliseconds(); !c.hasTags {
+						st.TimeoutMillis = 0
+					}
+				})
+				err := zombie.Abort(k.Ctx())
+				require.True(t, txnsession.IsFatal(err), "%v", err)
+				require.Equal(t, c.hasTags, txnsession.IsFenced(err), "%v", err)
+				k.commitNext(next, "successor's")
+			}, txntest.AbortWithoutEpochBump())
+		})
+	}
+}
+
+func TestAbortEndsAfterATimeoutOfPartlyStagedWork(t *testing.T) {
+	withHeartbeats(t, func(t *testing.T, k *kit) {
+		k.Net.RegisterRequest(func() kmsg.Request { return wire.NewTxnShareAcknowledgeRequest() })
+		s := k.begun("id")
+		cut := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutAfter, forever, 0)
+		k.inject(kmsg.Key(wire.TxnShareAcknowledgeKey), faultnet.CutBefore, forever, 0)
+		require.Error(t, s.AddPartitions(k.until(cut, 1), map[string][]int32{k.Topic: {0}}))
+		require.Error(t, s.AddShareAcks(k.Within(time.Second), txnsession.ShareGroupMetadata{Group: "g", MemberID: "m", MemberEpoch: 1},
+			[]txnsession.ShareAck{{TopicID: [16]byte{1}, Status: kgo.AckAccept}}))
+		idleFor(3 * time.Minute)
+		cut.Remove()
+		require.NoError(t, s.Abort(k.Ctx()))
+		k.commitNext(s, "next")
+	}, txntest.TransactionVersion(0), txntest.KIP1289(0))
+}
+
+func TestSuccessorThatKeepsTheTransactionIsAFence(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		zombie, _ := k.open("id", "kept", txnsession.TwoPhaseCommit())
+		require.NoError(t, k.Session(k.client(), "id", txnsession.TwoPhaseCommit()).InitializeKeepPrepared(k.Ctx()))
+		err := zombie.Commit(k.Ctx())
+		require.True(t, txnsession.IsFenced(err), "%v", err)
+	}, txntest.KIP939())
+}
+
+func TestTimeoutOfARepairIsNoFence(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		p := o.producer()
+		o.lose(p, false)()
+		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		o.pass(2 * time.Minute)
+		require.Positive(o, cut.Hits())
+		cut.Remove()
+		err := p.Begin(o.ctx())
+		require.False(o, txnsession.IsFenced(err), "%v", err)
+	}, documented)
 }
 
 func TestCommitterTellsATimeoutFromATakeover(t *testing.T) {
@@ -213,7 +300,7 @@ func TestCommitterTellsATimeoutFromATakeover(t *testing.T) {
 	}
 	takeover := func(k *kit, _ *txnsession.Session) {
 		idleFor(30 * time.Second)
-		k.takeOver("id")
+		k.commitNext(k.takeOver("id"), "successor's")
 		idleFor(2 * time.Minute)
 	}
 	for name, c := range map[string]struct {
@@ -224,6 +311,10 @@ func TestCommitterTellsATimeoutFromATakeover(t *testing.T) {
 		"timeout":                     {0, writerContinues, false},
 		"takeover":                    {0, takeover, true},
 		"takeover, and an old record": {time.Hour, takeover, true},
+		"takeover after the timeout": {0, func(k *kit, _ *txnsession.Session) {
+			idleFor(2 * time.Minute)
+			k.takeOver("id")
+		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onTV2(t, func(t *testing.T, k *kit) {

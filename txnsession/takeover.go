@@ -39,10 +39,10 @@ func (s *Session) sendInit(ctx context.Context, held identity, keep bool) transp
 // coordinator fences whoever has the transactional ID.
 func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool) transport.Result {
 	call, timeout := s.initCall(takeover, coordinator.NoIdentity, keep)
-	res := lane.Do(ctx, call)
-	if res.MayArrive && s.tagsTimeout(takeover) {
-		s.tc.RecordLateTakeover(s.id, timeout.millis)
+	if s.tagsTimeout(takeover) {
+		call.OnMayArrive = func() { s.tc.RecordLateTakeover(s.id, timeout.millis) }
 	}
+	res := lane.Do(ctx, call)
 	late := s.tc.LateTakeovers(s.id)
 	s.mu.Lock()
 	s.tenure.takeoverMillis, s.tenure.acknowledged, s.tenure.late = timeout.millis, timeout, late

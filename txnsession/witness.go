@@ -41,8 +41,10 @@ const timeoutDelay = 15 * time.Second
 // age proves nothing, since the writer may have given its record an old timestamp.
 func (m marker) isTimeout(st txnState) bool {
 	timeout := time.Duration(st.TimeoutMillis) * time.Millisecond
-	earliest := timeout - min(timeout/20, 2*tagCount*time.Millisecond) // the tag may have been another
-	return m.Verdict == Aborted && earliest <= m.age && m.age <= timeout+timeoutDelay
+	earliest := timeout - time.Duration(coordinator.MaxTag(st.TimeoutMillis))*time.Millisecond // the tag may have been another
+	isInTime := earliest <= m.age && m.age <= timeout+timeoutDelay
+	followsTakeover := st.IsEmpty() && st.TimeoutMillis%2 == 0 // a renewal's tag is odd
+	return m.Verdict == Aborted && isInTime && !followsTakeover
 }
 
 // findMarker returns the outcome that the marker of t shows.
@@ -114,7 +116,7 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 // leader, and fails only if ctx or the client interrupts the search.
 func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
 	ended := reported.Verdict == Committed || reported.Verdict == Aborted
-	if !ended || !t.isResumed() || t.tv2() {
+	if v := t.view(); !ended || !v.isResumed() || v.tv2 {
 		return reported, nil
 	}
 	marked, err := s.findMarker(ctx, t)

@@ -106,7 +106,7 @@ func (c *cluster) describeTxn(ctx context.Context, id string) (txnInfo, error) {
 	st := states[0]
 	t := txnInfo{
 		TransactionalID: id, ProducerID: st.ProducerID, ProducerEpoch: st.ProducerEpoch, State: st.State, Coordinator: res.Node,
-		TimeoutMillis: st.TimeoutMillis, StartMillis: st.StartTimestamp, Partitions: make(map[string][]int32),
+		TimeoutMillis: coordinator.WithoutTag(st.TimeoutMillis), StartMillis: st.StartTimestamp, Partitions: make(map[string][]int32),
 	}
 	for _, topic := range st.Topics {
 		t.Partitions[topic.Topic] = slices.Sorted(slices.Values(topic.Partitions))

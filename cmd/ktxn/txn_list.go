@@ -17,6 +17,7 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 )
 
 func (a *app) listTxnsCommand() *cobra.Command {
@@ -88,7 +89,7 @@ func (c *cluster) listTxns(ctx context.Context, prefix string, states []string) 
 			case len(states) == 0 || slices.Contains(states, d.State):
 				t := txnInfo{
 					TransactionalID: d.TxnID, ProducerID: d.ProducerID, ProducerEpoch: d.ProducerEpoch, State: d.State, Coordinator: d.Coordinator,
-					TimeoutMillis: d.TimeoutMillis, StartMillis: d.StartTimestamp, Partitions: make(map[string][]int32),
+					TimeoutMillis: coordinator.WithoutTag(d.TimeoutMillis), StartMillis: d.StartTimestamp, Partitions: make(map[string][]int32),
 				}
 				for _, topic := range d.Topics.Sorted() {
 					t.Partitions[topic.Topic] = topic.Partitions

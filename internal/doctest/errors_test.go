@@ -8,12 +8,29 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
+
+func mayCreateNewSession(err error) bool {
+	return txnsession.IsFatal(err) && !txnsession.IsFenced(err) && !errors.Is(err, kerr.ProducerFenced)
+}
+
+func TestNoNewSessionAfterAPossibleTakeover(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		for code, want := range map[*kerr.Error]bool{kerr.InvalidTransactionTimeout: true, kerr.InvalidProducerEpoch: false} {
+			session := e.initialized("orders-0")
+			e.cluster.Inject(txntest.Fault{Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Action: txntest.Answer, Code: code.Code})
+			err := session.Initialize(t.Context())
+			require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
+			require.Equal(t, want, mayCreateNewSession(err), "%v", err)
+		}
+	})
+}
 
 var errAborted = errors.New("transaction aborted")
 
@@ -30,7 +47,7 @@ func commit(ctx context.Context, session *txnsession.Session) error {
 	case txnsession.IsOutcomeUnknown(err):
 		return err // do not redo the work yet
 	case txnsession.IsFatal(err):
-		return err // create a new session, or stop if IsFenced
+		return err // see "After a fatal error"
 	}
 	if err := session.Abort(ctx); err != nil {
 		return err

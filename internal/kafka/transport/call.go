@@ -85,6 +85,10 @@ type Call struct {
 	// Before, if set, is called just before each attempt is sent. An error fails the call
 	// with ClassFatal.
 	Before func(context.Context) error
+	// OnMayArrive, if set, is called when the connection of an attempt breaks after the write, so that the broker
+	// may get the attempt after its retry. That can be after the call was canceled. As long as the connection holds,
+	// a canceled attempt stays ahead of later requests on its lane.
+	OnMayArrive func()
 	// StopIf, if set, is called after each failed attempt that would be retried. If it
 	// returns true, retries stop and the call returns the result passed to StopIf.
 	StopIf func(Result) bool
@@ -119,9 +123,6 @@ type Result struct {
 	NoResponse bool
 	// LostAt is when the last such attempt was given up.
 	LostAt time.Time
-	// MayArrive is true if the connection of such an attempt broke, so that the broker may get the
-	// attempt after its retry. One that was merely canceled stays ahead of later requests on its lane.
-	MayArrive bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int
 }

@@ -224,9 +224,14 @@ func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, 
 // For some requests, kgo closes the connection on cancellation, failing all other requests
 // on it. Those requests get a context that cannot be canceled. If ctx is canceled, send
 // returns errDetached and the request continues in the background.
+//
+// So does a written request with OnMayArrive, whose connection must be watched.
 func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.Response, error) {
-	if !cancelClosesConnection(req) {
+	mayCancel, onMayArrive := !cancelClosesConnection(req), r.call.OnMayArrive
+	if mayCancel {
 		r.held.guard(req) // the others use connections that no pool opens
+	}
+	if mayCancel && onMayArrive == nil {
 		return wire.Send(ctx, to, req)
 	}
 	type result struct {
@@ -234,18 +239,32 @@ func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.
 		err  error
 	}
 	got := make(chan result, 1)
+	sending, cancel := context.WithoutCancel(ctx), func() {}
+	if mayCancel {
+		sending, cancel = context.WithCancel(sending)
+	}
 	if !r.l.c.spawn(func() {
-		resp, err := wire.Send(context.WithoutCancel(ctx), to, req)
+		defer cancel()
+		resp, err := wire.Send(sending, to, req)
+		if err != nil && onMayArrive != nil && req.Written() {
+			onMayArrive()
+		}
 		got <- result{resp, err}
 	}) {
+		cancel()
 		return nil, kgo.ErrClientClosed
 	}
 	select {
 	case a := <-got:
 		return a.resp, a.err
 	case <-ctx.Done():
+	}
+	if !mayCancel || req.Written() {
 		return nil, errDetached
 	}
+	cancel()
+	a := <-got
+	return a.resp, a.err
 }
 
 var errDetached = errors.New("context done before the response arrived")
@@ -326,7 +345,6 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
 		r.res.NoResponse, r.res.LostAt = true, time.Now()
-		r.res.MayArrive = r.res.MayArrive || ctx.Err() == nil
 	}
 	switch {
 	case ctx.Err() != nil:

@@ -67,12 +67,11 @@ func (l LateTakeovers) Timeouts() []int32 {
 	return l.timeouts
 }
 
-// RecordLateTakeover records a first InitProducerId whose result has MayArrive. The caller must have the turn.
+// RecordLateTakeover records a first InitProducerId that may still arrive: see [Call.OnMayArrive].
 func (c *Client) RecordLateTakeover(id string, timeoutMillis int32) {
+	t := c.turns.join(id)
 	c.turns.mu.Lock()
 	defer c.turns.mu.Unlock()
-	t := c.turns.byID[id]
-	t.users++
 	t.late.until = time.Now().Add(lateArrivalLimit)
 	if !slices.Contains(t.late.timeouts, timeoutMillis) {
 		t.late.timeouts = append(slices.Clip(t.late.timeouts), timeoutMillis)
