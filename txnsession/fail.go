@@ -94,8 +94,7 @@ func (s *Session) failLocked(op string, key int16, err error, who owner) *Error 
 // is held.
 func (s *Session) killLocked(op string, f flags, err error) *Error {
 	f |= isFatal
-	switch t := s.txn; {
-	case t == nil, t.stage == stageEnded && t.verdict == Aborted, t.stage != stageEnded && !t.commitUnresolvedLocked() && !t.isPrepared():
+	if s.txn == nil || !s.txn.mayBeCommittedLocked() {
 		f |= isNotCommitted
 	}
 	e := s.moveLocked(statemachine.Kill, op, f, false, err)
@@ -105,4 +104,12 @@ func (s *Session) killLocked(op string, f flags, err error) *Error {
 	}
 	s.heartbeats.stop()
 	return e
+}
+
+// mayBeCommittedLocked reports whether t is committed, or may still be without its session. s.mu is held.
+func (t *transaction) mayBeCommittedLocked() bool {
+	if t.stage == stageEnded {
+		return t.verdict != Aborted
+	}
+	return t.commitUnresolvedLocked() || t.isPrepared()
 }

@@ -178,7 +178,8 @@ func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 		m.Outcome = Outcome{t.verdict, t.evidence}
 	}
 	hasBumped := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
-	endedInPlace := m.Verdict == Committed || hasEnded && t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
+	wasSeenAtItsEpoch := t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
+	endedInPlace := m.Verdict == Committed || hasEnded && wasSeenAtItsEpoch
 	mayHaveEnded := hasEnded || t.endInDoubt || t.isPrepared()
 	switch {
 	case t.tv2() && t.isResumed() && m.isTimeout(st):

@@ -193,8 +193,9 @@ func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
 		if p.needsRenewal(ctx, id, s) && !p.renew(ctx, id, s) {
 			continue
 		}
+		hasWaited := ctx.Err() == nil && (!confirms || s.awaitMarkers(ctx) == nil)
 		// The last user may have closed the session after releasing it.
-		if ctx.Err() == nil && (!confirms || s.awaitMarkers(ctx) == nil) && s.isIdle() && p.lending.Err() == nil {
+		if hasWaited && s.isIdle() && p.lending.Err() == nil {
 			return s, nil
 		}
 		p.release(s, confirms)

@@ -86,12 +86,13 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 			return coordinator.MayHaveLostLeader(witness.LeaderEpoch, r.LeaderEpoch) && s.tc.MayLoseMarkers(ctx, "")
 		}
 		committed, isMarker := transport.TxnMarker(r)
+		isBumpedCommit := committed && r.ProducerEpoch > epoch
 		switch {
 		case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
 			continue
 		case witness == nil:
 			return marker{}, errWitnessGone
-		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), committed && r.ProducerEpoch > epoch && !commitBumps:
+		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), isBumpedCommit && !commitBumps:
 			return marker{}, errLaterMarker
 		case !commitBumps && mayFollowLoss():
 			return marker{}, errMarkerAfterOutage
