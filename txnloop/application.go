@@ -87,9 +87,15 @@ func (a *application[R]) run(
 	m := member.New(member.Config[R]{
 		Scheduler: sched, Contexts: a.contexts, Source: src, Destination: looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
+		OnGapsLimitSpeed: a.adviseCommitPastGaps,
 	})
 	a.l.members.add(m)
 	return m.Run()
+}
+
+func (a *application[R]) adviseCommitPastGaps(p scheduler.PartitionID) {
+	a.l.log(kgo.LogLevelWarn, a.number, "most calls are idle, because their results would wait for a slow key; CommitPastGaps lets other keys continue",
+		"topic", p.Topic, "partition", p.Index)
 }
 
 func (*application[R]) Panicked(value any, stack []byte) error { return panicked(value, stack) }

@@ -40,7 +40,7 @@ type Health struct {
 
 // PartitionSource is a consumer group. Its methods do not block.
 type PartitionSource interface {
-	PauseFetch(scheduler.PartitionID)
+	PauseFetch(scheduler.PauseFetch)
 	ResumeFetch(scheduler.PartitionID)
 	Rewind(to scheduler.Offset, serial int)
 	Leave()

@@ -24,6 +24,8 @@ type Config[R comparable] struct {
 	FailOnDeliveryLimit bool
 	// IsPaused, if set, is checked before each decision. Call Wake when its result changes.
 	IsPaused func() bool
+	// OnGapsLimitSpeed is required with scheduler.ByKey.
+	OnGapsLimitSpeed func(scheduler.PartitionID)
 }
 
 // Member is one member of a group.
@@ -194,7 +196,7 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.CancelFetch:
 		m.cancelFetch()
 	case scheduler.PauseFetch:
-		m.partitions.PauseFetch(a.Partition)
+		m.partitions.PauseFetch(a)
 	case scheduler.ResumeFetch:
 		m.partitions.ResumeFetch(a.Partition)
 	case scheduler.Rewind:
@@ -235,6 +237,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		m.work.Go(func() { m.post(m.locks.Peek(m.cfg.Contexts.Run, a.Behind)) })
 	case scheduler.Report:
 		m.report(a.Failure)
+	case scheduler.GapsLimitSpeed:
+		m.cfg.OnGapsLimitSpeed(a.Partition)
 	case scheduler.Stopping:
 		m.cfg.Contexts.stop()
 	}

@@ -15,6 +15,8 @@ type Fetch struct {
 	Bytes   int64
 	// Share, if set, is about how many bytes the buffer will take of one partition.
 	Share int64
+	// ListsEnds asks for [Fetched.Ends].
+	ListsEnds bool
 	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
 	// batch. The source then does not fetch ahead.
 	Locks int
@@ -34,6 +36,8 @@ type PauseFetch struct {
 	isAction
 
 	Partition PartitionID
+	// KeepsFetched asks the source to still return the records that it has fetched. A pause may follow another.
+	KeepsFetched bool
 }
 
 // ResumeFetch undoes [PauseFetch].
@@ -154,6 +158,13 @@ type Report struct {
 	isAction
 
 	Failure Failure
+}
+
+// GapsLimitSpeed tells the application that calls have been idle for long, which [Config.FitsGaps] would avoid. It is no failure.
+type GapsLimitSpeed struct {
+	isAction
+
+	Partition PartitionID
 }
 
 // Stopping starts the time limits of a shutdown.

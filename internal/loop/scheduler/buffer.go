@@ -35,6 +35,7 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 	if !e.More {
 		s.idleAt = s.idleUntilNow()
 	}
+	s.noteFetch(e)
 	for _, b := range e.Batches {
 		p := s.byID[b.Partition]
 		if p == nil && !s.cfg.isOrdered() && len(b.Records) > 0 {
@@ -43,7 +44,7 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 		if p == nil || p.rewinds != b.Rewinds {
 			continue
 		}
-		s.takeBatch(p, b)
+		s.arrive(p, b)
 	}
 	s.noteDeliveries(e.Batches)
 	if e.Failure == nil || s.now.Sub(s.fetchSince) > s.cfg.MaxBackoff {
@@ -99,7 +100,10 @@ func (s *Scheduler[R]) regulateFetch() {
 	case !s.fetching && limit > 0:
 		f := Fetch{Records: limit, Bytes: s.room(), Skip: slices.Clone(s.skipped)}
 		if s.isRationing() {
-			f.Bytes, f.Share = min(f.Bytes, max(1, s.portion/2)), s.portion
+			f.Bytes, f.ListsEnds = max(1, s.cfg.MaxBytes/256), s.mustListEnds() // a poll should not span several partitions' megabytes
+		}
+		if s.arrivedBytes > s.cfg.MaxBytes/2 {
+			f.Share = s.portion
 		}
 		s.startFetch(s.limitLocks(f))
 	case !s.fetching || s.canceling || limit > 0 && !isOutdated:

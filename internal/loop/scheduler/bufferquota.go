@@ -5,21 +5,22 @@ import (
 	"time"
 )
 
-// shares divides a consumer group's buffer, so that no partition keeps the others from being fetched
-// (rule 10).
+// shares divides a consumer group's buffer, so that no partition keeps the others out of it (rule 10).
 //
 // The source returns one response after another. Suppose that it holds a megabyte for a partition whose
 // records take 20 ms each. It will not see another partition's new record for minutes. So a congested
-// member rations: it keeps fetching, and pauses each partition that has enough.
+// member rations: it keeps fetching, and pauses each partition that has enough. What comes for a paused partition
+// waits outside the buffer: see admission.
 //
 // A partition is blocked if it has a failing record, or if its records wait while the member rations.
 //
 //   - A partition with enough work for the next calls is paused at its portion of half of MaxBytes.
 //     One that only waits for a hot key is not, because its next records may have other keys.
-//   - Once blocked partitions hold half, each is fetched only up to an equal share of a quarter.
-//   - Once they hold three quarters, the records beyond that share are dropped and fetched again later.
+//   - Once blocked partitions hold half, each gets only an equal share of a quarter.
+//   - Once they hold three quarters, the records beyond that share leave the buffer. A failing partition
+//     fetches them again later.
 //
-// Pausing alone could not bound memory, because a partition's records have been fetched by the time it
+// Pausing alone could not bound the buffer, because a partition's records are in it by the time it
 // turns out to be blocked. The records that stay are copied: see detach.
 type shares[R comparable] struct {
 	watched       []*partition[R] // blocked, paused or large
@@ -31,6 +32,11 @@ type shares[R comparable] struct {
 
 // minPortions leaves room for the next partitions when the first one gets a backlog.
 const minPortions = 4
+
+// equalShare is what each partition may hold in any case.
+func (s *Scheduler[R]) equalShare() int64 {
+	return s.cfg.MaxBytes / 4 / int64(max(1, len(s.partitions)))
+}
 
 func (s *Scheduler[R]) isRationing() bool {
 	return s.isCongested && s.cfg.isOrdered() && len(s.partitions) > 1
@@ -79,7 +85,7 @@ func (s *Scheduler[R]) regulatePartitions() {
 	}
 	s.isRegulated, s.blockedBytes, s.blockedOutput = s.failing == 0, 0, 0
 	quarter, backlogged := s.cfg.MaxBytes/4, 0
-	share := quarter / int64(max(1, len(s.partitions)))
+	share := s.equalShare()
 	for _, p := range s.watched {
 		if s.isBlocked(p) {
 			s.blockedBytes += p.bytes
@@ -97,7 +103,8 @@ func (s *Scheduler[R]) regulatePartitions() {
 	}
 	s.watched = slices.DeleteFunc(s.watched, func(p *partition[R]) bool {
 		overShare := s.isBlocked(p) && p.bytes >= share && p.records >= minBuffered
-		s.setFetchPaused(p, overShare && isTight || s.hasEnough(p, 2) || s.isLarge(p) || p.fetchPaused && s.staysPaused(p, share))
+		isFull := overShare && isTight || s.hasEnough(p) || s.isLarge(p)
+		s.setFetchPaused(p, isFull || p.fetchPaused && s.staysPaused(p, share))
 		if overShare && isOver && !p.trimmed && (p.failing > 0 || p.bytes > 2*share) {
 			s.trim(p, share)
 		}
@@ -109,40 +116,28 @@ func (s *Scheduler[R]) regulatePartitions() {
 	})
 }
 
-// hasEnough reports whether a partition holds n halves of its portion, the member has work for n seconds,
-// and more records would not let it run more calls. A resumed partition may wait half a second for a fetch.
-func (s *Scheduler[R]) hasEnough(p *partition[R], n int64) bool {
-	return s.isRationing() && p.bytes >= s.portion/2*n && s.blockedBytes >= s.pace()*n &&
-		s.freshIn(p) >= max(minBuffered, s.cfg.MaxRecords, s.cfg.Concurrency)
+// hasEnough reports whether a partition holds its portion, and more records would not let it run more calls. The member
+// must also have work for two seconds, because a partition that is fetched again may wait half a second for that.
+func (s *Scheduler[R]) hasEnough(p *partition[R]) bool {
+	holdsPortion := s.isRationing() && p.bytes >= s.portion
+	return holdsPortion && s.blockedBytes >= 2*s.pace() && s.freshIn(p) >= max(minBuffered, s.cfg.MaxRecords, s.cfg.Concurrency)
 }
 
-// staysPaused waits until a partition has room for many records, since the source drops what it has
+// staysPaused waits until a failing partition has room for many records, since the source drops what it has
 // fetched for it at each pause.
 func (s *Scheduler[R]) staysPaused(p *partition[R], share int64) bool {
-	switch {
-	case p.records < minBuffered:
-		return false
-	case s.bytes > s.cfg.MaxBytes: // a record whose output is rejected seems to recover at each try
-		return true
-	case p.failing > 0:
-		return p.bytes >= share
-	}
-	return s.hasEnough(p, 1) || s.isBlocked(p) && p.bytes >= share/2 && s.blockedBytes > s.cfg.MaxBytes/16*7
+	isOverfull := s.bytes > s.cfg.MaxBytes // a record whose output is rejected seems to recover at each try
+	return p.records >= minBuffered && (isOverfull || p.failing > 0 && p.bytes >= share)
 }
 
 func (s *Scheduler[R]) setFetchPaused(p *partition[R], paused bool) {
-	switch {
-	case paused == p.fetchPaused:
-	case paused:
-		s.emit(PauseFetch{Partition: p.id})
-	default:
-		p.trimmed = false
-		s.emit(ResumeFetch{Partition: p.id})
+	if paused != p.fetchPaused || p.failing > 0 {
+		s.isSettled = false
 	}
-	p.fetchPaused = paused
+	p.fetchPaused, p.trimmed = paused, p.trimmed && paused
 }
 
-// trim drops the queued records at the end of a paused partition that exceed its share.
+// trim takes the queued records that exceed a paused partition's share out of the buffer.
 func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	p.trimmed = true
 	var last *Record[R]
@@ -157,6 +152,11 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	}
 	if last == p.tail {
 		return
+	}
+	// A truncation shows only between batches, so its records cannot be handed back as one.
+	mustRefetch := p.failing > 0 || p.isOutOfOrder()
+	if !mustRefetch {
+		s.handBack(p, last.next, p.next)
 	}
 	// A commit in progress may already cover the markers after last.
 	p.next = Position{last.next.Offset, last.LeaderEpoch}
@@ -175,14 +175,17 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 		if r.successor == nil || r.successor.state != removed {
 			continue
 		}
-		r.successor = nil
+		if r.successor = nil; r.chain != nil {
+			r.endChain()
+		}
 		if key, ok := s.cfg.Key(r.Value); ok && p.lastOfKey != nil {
 			p.lastOfKey[key] = r
 		}
 	}
 	s.blockedBytes -= before - p.bytes
-	p.rewinds++
-	s.emit(Rewind{To: Offset{Partition: p.id, Position: p.next}, Serial: p.rewinds})
+	if mustRefetch {
+		s.refetch(p)
+	}
 }
 
 // detach copies the records of a blocked partition. Each would otherwise keep a whole fetch

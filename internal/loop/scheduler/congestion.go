@@ -12,8 +12,10 @@ type congestion struct {
 	checkAt         time.Time // zero while there is nothing to check
 	checkedSeq      uint64    // at the last check
 	staleChecks     int       // since the source's last turnover
-	committedBytes  int64     // of input, since the last check
-	committedBefore int64     // between the two checks before that
+	idleChecks      int       // in a row, at which at least half of the concurrent calls were idle
+	hasAdvised      bool
+	committedBytes  int64 // of input, since the last check
+	committedBefore int64 // between the two checks before that
 }
 
 // congestedAfter is how long records may wait, here or in the source.
@@ -21,7 +23,7 @@ const congestedAfter = 500 * time.Millisecond
 
 // checkCongestion looks for records that have been waiting since the last check.
 func (s *Scheduler[R]) checkCongestion() {
-	isIdle := s.queued == 0 && len(s.running) == 0 && !s.more
+	isIdle := s.queued == 0 && len(s.running) == 0 && !s.hasMore()
 	switch {
 	case s.paused || s.suspended || s.stopping || s.checkAt.IsZero() && isIdle:
 		s.checkAt = time.Time{}
@@ -30,7 +32,8 @@ func (s *Scheduler[R]) checkCongestion() {
 	case !s.hasCome(s.checkAt):
 		return
 	default:
-		s.committedBefore = s.committedBytes
+		s.committedBefore, s.isSettled = s.committedBytes, false
+		s.countIdleCheck()
 		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
 		if !s.isCongested {
 			s.slowCalls = slowCalls{}
@@ -38,7 +41,7 @@ func (s *Scheduler[R]) checkCongestion() {
 		for _, p := range s.partitions {
 			p.isDoubted = p.isDoubted && s.isCongested
 			s.updateTickets(p)
-			p.runAhead = runAhead[R]{} // a key may have become slower
+			p.keyLead = keyLead[R]{} // a key may have become slower
 		}
 		s.reviewShares()
 	}
@@ -49,11 +52,41 @@ func (s *Scheduler[R]) checkCongestion() {
 	}
 }
 
+const (
+	// starvedChecks in a row mean that the buffer lacks records that can run.
+	starvedChecks = 2
+	adviceChecks  = int(30 * time.Second / congestedAfter)
+)
+
+// countIdleCheck also tells the application, once, if gaps keep its calls idle.
+func (s *Scheduler[R]) countIdleCheck() {
+	if s.idleChecks++; s.cfg.Ordering != ByKey || 2*len(s.running) > s.cfg.Concurrency {
+		s.idleChecks = 0
+	}
+	mayAdvise := s.idleChecks >= adviceChecks && !s.hasAdvised && s.cfg.FitsGaps == nil
+	if !mayAdvise {
+		return
+	}
+	if i := slices.IndexFunc(s.partitions, s.waitsForGap); i >= 0 {
+		s.hasAdvised = true
+		s.emit(GapsLimitSpeed{Partition: s.partitions[i].id})
+	}
+}
+
+// waitsForGap reports whether p runs no further records only because its results cannot be committed.
+func (s *Scheduler[R]) waitsForGap(p *partition[R]) bool {
+	isFull, hasResults := p.fetchPaused || s.room() <= 0, p.records-p.queued > s.cfg.Concurrency
+	return p.hasHeldCalls || isFull && hasResults
+}
+
 // isSourceStale reports whether records have been waiting in the source. A member that empties its buffer
 // within seconds waits longer, because it would run out of work while a paused partition is resumed.
 func (s *Scheduler[R]) isSourceStale() bool {
-	return s.more && (s.staleChecks >= 3 || s.staleChecks >= 1 && !s.isFast())
+	return s.hasMore() && (s.staleChecks >= 3 || s.staleChecks >= 1 && !s.isFast())
 }
+
+// hasMore reports whether records have been fetched that are not in the buffer yet.
+func (s *Scheduler[R]) hasMore() bool { return s.more || len(s.fed) > 0 }
 
 // pace returns the bytes of input that are committed per second.
 func (s *Scheduler[R]) pace() int64 {

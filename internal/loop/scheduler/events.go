@@ -66,6 +66,8 @@ type Batch[R comparable] struct {
 	Records []Record[R]
 	// Next is the position after the records and any markers. Unordered ignores it.
 	Next Position
+	// End is the offset at which the log ended, if that is known.
+	End int64
 	// Rewinds is the Serial of the last [Rewind] that the source had applied.
 	Rewinds int
 	// Dropped means that a share group has given up on the records. No call gets them, since one of
@@ -85,7 +87,11 @@ type Fetched[R comparable] struct {
 	// Turnover means that the source has now returned all records that it held at the last Turnover.
 	// Until then it cannot see new records of other partitions. It is implied unless More is set.
 	Turnover bool
-	Failure  *Failure
+	// HeldBytes is about the size of the records that a consumer group has fetched, and not returned yet.
+	HeldBytes int64
+	// Ends has the offsets at which the logs of some partitions end.
+	Ends    []Offset
+	Failure *Failure
 }
 
 // CallDone is the result of a [StartCall].

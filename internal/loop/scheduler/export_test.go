@@ -20,6 +20,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 	}{
 		{"bytes", int(s.bytes)}, {"output", int(s.output)}, {"queued", s.queued}, {"listed", listed},
 		{"partitions", len(s.partitions)}, {"byID", len(s.byID)}, {"watched", len(s.watched)},
+		{"arrivedBytes", int(s.arrivedBytes)}, {"fed", len(s.fed)}, {"closed", s.closed},
 		{"running", len(s.running)}, {"exclusive", len(s.exclusive)}, {"done", len(s.done)}, {"ahead", len(s.ahead)},
 		{"pendingRecords", s.pendingRecords}, {"pendingBytes", int(s.pendingBytes)}, {"trials", len(s.trials)},
 		{"failing", s.failing}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
@@ -31,3 +32,6 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 	}
 	return names
 }
+
+// ArrivedBytes returns the size of the records that wait outside the buffer.
+func (s *Scheduler[R]) ArrivedBytes() int64 { return s.arrivedBytes }

@@ -63,7 +63,7 @@ func formatAction(a scheduler.Action) string {
 		}
 		return words(parts...)
 	case scheduler.PauseFetch:
-		return "pause-fetch " + a.Partition.Topic
+		return words("pause-fetch", a.Partition.Topic, when(a.KeepsFetched, "keeping"))
 	case scheduler.ResumeFetch:
 		return "resume-fetch " + a.Partition.Topic
 	case scheduler.Rewind:

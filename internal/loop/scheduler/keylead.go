@@ -5,42 +5,52 @@ import (
 	"time"
 )
 
-// chain is shared by the buffered records of one key, if there are several. It limits how far other
-// keys run ahead (rule 11).
+// keyLead limits how far a partition's calls run ahead of a key that decides its speed (rule 11).
 //
 // Suppose that every tenth record has the same key, and 64 calls run. That key gets one call at a time,
-// so after half a minute the others are 15,000 records ahead of it. A drain has only seconds to close
-// the gaps, and the partition's next owner would repeat all the rest. So a record starts only if each
-// key could finish its earlier records in half of drainTime, at the speed of its latest calls.
+// so after half a minute the others are 15,000 records ahead of it. None of them is committed any sooner
+// for that. But a drain has only seconds to close the gaps, and the partition's next owner would repeat
+// all the rest. So a record waits if a drain could not get to an earlier one, whose key is a bottleneck.
 //
-// A bulk import may have a hundred records of one key, then a hundred of the next, and so on. That rule
-// would run one key at a time. So others may pass such a streak, by as many records as all calls get
-// through in drainTime.
+// Waiting must cost no speed, so these hold up nothing:
 //
-// A failing key holds up no other. No drain could close its gap, and the successes of others are the
-// evidence against it.
-type chain struct {
-	next         uint32 // the place of its first record that is not processed
-	failing      int
-	callTime     time.Duration // 0 if unknown
-	hopefulTime  time.Duration // like callTime, but one slow call does not raise it
-	runningSince time.Time     // zero unless it has a running call
-}
-
-// runAhead is how far a partition's calls may go.
-type runAhead[R comparable] struct {
+//   - A key whose records end within the buffer, as in an upload of a hundred events. The next uploads
+//     can run beside it, whether their records follow it or alternate with it.
+//   - A key that is too rare or quick to keep the other calls waiting. It catches up.
+//   - A failing key. No drain could close its gap, and the successes of others are the evidence against it.
+//
+// And a key that is about as frequent as the bottleneck never waits. Two bottlenecks would otherwise take turns at holding each
+// other up.
+type keyLead[R comparable] struct {
 	admitted     *Record[R] // the last that may start; nil if that has been removed
 	admittedSeq  uint64
-	passedStreak bool
+	hasNoRival   bool // no record beyond admitted may start; reset whenever one is listed or fetched
+	hasHeldCalls bool // since the last check for congestion
 }
 
-// minChain records of a key never hold up others. Otherwise calls that take seconds would stop at the
-// first key that occurs twice, and leave most of Concurrency unused.
-const minChain = 4
+// chain is shared by the buffered records of one key, if there are several.
+type chain struct {
+	next, last              uint32 // the places of its first record that is not processed, and of its last
+	firstOffset, lastOffset int64  // at the places 0 and last
+	failing                 int
+	callTime                time.Duration // 0 if unknown
+	hopefulTime             time.Duration // like callTime, but one slow call does not raise it
+	runningSince            time.Time     // zero unless it has a running call
+}
+
+const (
+	// minChain records of a key never hold up others. Otherwise calls that take seconds would stop at the
+	// first key that occurs twice, and leave most of Concurrency unused.
+	minChain = 4
+	// endedAfter is how many times its usual distance a key must be absent to count as ended.
+	endedAfter = 8
+	// maxPastSlowCall records may pass a call that takes longer than expected, before its key counts as slow.
+	maxPastSlowCall = 500
+)
 
 func (r *Record[R]) joinChain(previous *Record[R]) {
 	if previous.chain == nil {
-		previous.chain = new(chain)
+		previous.chain = &chain{firstOffset: previous.Offset}
 		if previous.isProcessed() {
 			previous.chain.next = 1
 		}
@@ -52,50 +62,81 @@ func (r *Record[R]) joinChain(previous *Record[R]) {
 		}
 	}
 	r.chain, r.place = previous.chain, previous.place+1
-	if previous == r.partition.tail {
-		r.streak = min(previous.streak+1, minChain)
-	}
+	r.endChain()
 }
 
-// isTooFarAhead reports whether r must wait for another key to catch up.
-func (s *Scheduler[R]) isTooFarAhead(r *Record[R]) bool {
-	p := r.partition
+// endChain makes r the last record of its chain.
+func (r *Record[R]) endChain() {
+	r.chain.last, r.chain.lastOffset, r.partition.hasNoRival = r.place, r.Offset, false
+}
+
+// withinLead returns first, which is the oldest fresh record of its partition, if it may start. Otherwise it returns
+// another that may, or nil.
+func (s *Scheduler[R]) withinLead(first *Record[R]) *Record[R] {
+	p := first.partition
 	if s.cfg.Ordering != ByKey || s.commitsPastGaps(p) {
-		return false
+		return first
 	}
+	bottleneck := s.bottleneckBefore(first)
+	if bottleneck == nil {
+		return first
+	}
+	if !p.hasNoRival {
+		for _, r := range p.queues[fresh] {
+			if r.chain.rivals(bottleneck) && s.mayRun(r) && !s.followsWaitForRoom(r) {
+				return r
+			}
+		}
+	}
+	p.hasNoRival, p.hasHeldCalls = true, true
+	return nil
+}
+
+// bottleneckBefore returns the key that r must wait for, or nil.
+func (s *Scheduler[R]) bottleneckBefore(r *Record[R]) *chain {
+	p := r.partition
 	for p.admittedSeq < r.seq {
 		next := p.head
 		if p.admitted != nil {
 			next = p.admitted.next
 		}
-		if next.waits && next.seq > p.admittedSeq && s.isOutOfReach(next) {
-			if next.streak < minChain {
-				return true
-			}
-			p.passedStreak = true
-		}
-		if p.passedStreak && p.recordTime*time.Duration(next.Offset-p.head.Offset)/time.Duration(s.cfg.Concurrency) > drainTime {
-			return true
+		isUnreached := next.waits && next.seq > p.admittedSeq
+		if k := next.chain; isUnreached && s.outlastsDrain(p, k, next.place-k.next) && s.isBottleneck(p, k) {
+			return k
 		}
 		p.admitted, p.admittedSeq = next, max(p.admittedSeq, next.seq)
 	}
-	return false
+	return nil
 }
 
-// isOutOfReach reports whether a drain might not get to a record that waits for others with its key.
-func (s *Scheduler[R]) isOutOfReach(r *Record[R]) bool {
-	k, p := r.chain, r.partition
-	before := r.place - k.next
-	if k.failing > 0 || before < minChain {
-		return false
-	}
+// distance returns how many offsets a key's records are apart on average.
+func (k *chain) distance() int64 { return max(1, (k.lastOffset-k.firstOffset)/int64(max(1, k.last))) }
+
+// rivals reports whether k, which may be nil, is at least half as frequent as another key.
+func (k *chain) rivals(other *chain) bool {
+	return k != nil && k.last-k.next >= minChain && k.distance() <= 2*other.distance()
+}
+
+// outlastsDrain reports whether n records of a key would take more than half of drainTime.
+func (s *Scheduler[R]) outlastsDrain(p *partition[R], k *chain, n uint32) bool {
+	sharing := 1 + len(s.lines[fresh])/s.cfg.Concurrency // the gaps of all partitions need calls
+	return n >= minChain && s.callTimeOf(p, k)*time.Duration(n)*time.Duration(sharing) > drainTime/2
+}
+
+// isBottleneck reports whether the other calls get through the records between two of a key faster than the key
+// does, and will keep doing so.
+func (s *Scheduler[R]) isBottleneck(p *partition[R], k *chain) bool {
+	distance := k.distance()
+	hasEnded := p.tail.Offset-k.lastOffset > endedAfter*distance
+	othersTake := p.recordTime * time.Duration(distance) / time.Duration(s.cfg.Concurrency)
+	usualTime := cmp.Or(k.hopefulTime, s.callTimeOf(p, k)) // one slow call makes no bottleneck
+	return k.failing == 0 && !hasEnded && 2*othersTake < usualTime
+}
+
+func (s *Scheduler[R]) callTimeOf(p *partition[R], k *chain) time.Duration {
 	callTime := cmp.Or(k.callTime, p.recordTime)
 	if !k.runningSince.IsZero() && p.records-p.queued >= maxPastSlowCall {
-		callTime = max(callTime, s.now.Sub(k.runningSince))
+		return max(callTime, s.now.Sub(k.runningSince))
 	}
-	sharing := 1 + len(s.lines[fresh])/s.cfg.Concurrency // the gaps of all partitions need calls
-	return callTime*time.Duration(before)*time.Duration(sharing) > drainTime/2
+	return callTime
 }
-
-// maxPastSlowCall records may pass a call that takes longer than expected, before its key counts as slow.
-const maxPastSlowCall = 500

@@ -9,7 +9,8 @@ import (
 type partition[R comparable] struct {
 	standing
 	brakes
-	runAhead[R]
+	keyLead[R]
+	intake[R]
 	gaps
 
 	id         PartitionID
@@ -36,7 +37,8 @@ type partition[R comparable] struct {
 	removed   int    // records since the last tidy
 
 	watched     bool // it is in Scheduler.watched
-	fetchPaused bool
+	isFed       bool // it is in Scheduler.fed
+	fetchPaused bool // it takes no more records into the buffer
 	trimmed     bool // since it was paused
 	rewinds     int
 	detached    *Record[R] // the last record that was detached
@@ -155,6 +157,12 @@ func (s *Scheduler[R]) forget(p *partition[R]) {
 	s.partitions = without(s.partitions, p)
 	if p.watched {
 		s.watched = without(s.watched, p)
+	}
+	if s.dropArrivals(p); p.isFed {
+		s.fed = without(s.fed, p)
+	}
+	if p.gate != gateOpen {
+		s.closed--
 	}
 }
 

@@ -23,8 +23,7 @@ type Record[R comparable] struct {
 	index        int32  // in its queue
 	state        state
 	queue        queueID
-	waits        bool  // its predecessor is not processed
-	streak       uint8 // how many records directly before it have its key, up to minChain
+	waits        bool // its predecessor is not processed
 	bulk         bulk
 	isDetached   bool
 	failedProbes uint8 // since it last succeeded
@@ -121,6 +120,7 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 		r.queue = delayed
 	}
 	p := r.partition
+	p.hasNoRival = false
 	if heap.Push(&p.queues[r.queue], r); len(p.queues[r.queue]) == 1 {
 		p.inLine[r.queue], s.lines[r.queue] = len(s.lines[r.queue]), append(s.lines[r.queue], ticket[R]{partition: p})
 	}
@@ -152,8 +152,10 @@ func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 		r := p.queues[id][0]
 		switch {
 		case !s.mayRun(r):
-		case id == delayed && mayWait && !s.hasCome(r.retry.due), id == fresh && (s.followsWaitForRoom(r) || !s.isDraining(p) && s.isTooFarAhead(r)):
+		case id == delayed && mayWait && !s.hasCome(r.retry.due), id == fresh && s.followsWaitForRoom(r):
 			return nil
+		case id == fresh && !s.isDraining(p):
+			return s.withinLead(r)
 		default:
 			return r
 		}

@@ -8,6 +8,7 @@ import (
 type Scheduler[R comparable] struct {
 	buffer
 	shares[R]
+	admission
 	calls[R]
 	congestion
 	turns[R]
@@ -32,6 +33,7 @@ type Scheduler[R comparable] struct {
 	partitions []*partition[R]
 	byID       map[PartitionID]*partition[R]
 	untidy     []*partition[R]
+	fed        []*partition[R] // those that have arrivals, or have just had some
 	queued     int
 	paused     bool
 }
@@ -121,11 +123,14 @@ func (s *Scheduler[R]) decide() {
 	s.allowRebalances()
 	s.checkCongestion()
 	s.regulatePartitions()
+	s.feed()
+	s.admit()
 	s.endAlone()
 	s.regulateSolo()
 	s.startOperation(false)
 	s.grantRoom(false)
 	s.startCalls()
+	s.feedCalls()
 	s.settlePause()
 	s.grantRoom(true)
 	s.startOperation(true)

@@ -191,9 +191,9 @@ func (w *world) dispatch(a scheduler.Action) {
 	case scheduler.CancelFetch:
 		w.cancelFetch()
 	case scheduler.PauseFetch:
-		w.setFetchPaused(a.Partition, true)
+		w.setFetchPaused(a.Partition, true, a.KeepsFetched)
 	case scheduler.ResumeFetch:
-		w.setFetchPaused(a.Partition, false)
+		w.setFetchPaused(a.Partition, false, false)
 	case scheduler.Rewind:
 		w.rewind(a)
 	case scheduler.AllowRebalance:

@@ -142,23 +142,24 @@ func (w *world) rejoin() {
 	w.assignLater()
 }
 
-func (w *world) setFetchPaused(id scheduler.PartitionID, paused bool) {
+func (w *world) setFetchPaused(id scheduler.PartitionID, paused, keeps bool) {
 	l := w.logOf(id)
-	check(w.owns(id) && l.paused != paused, "a partition is paused or resumed needlessly")
-	l.paused = paused
+	check(w.owns(id) && (l.paused != paused || l.keeps != keeps), "a partition is paused or resumed needlessly")
+	l.paused, l.keeps, l.hasLatePart = paused, keeps, keeps && w.oneIn(2)
 	w.pollSoon()
 }
 
 func (w *world) rewind(a scheduler.Rewind) {
 	l := w.logOf(a.To.Partition)
-	check(w.owns(a.To.Partition) && l.paused, "a partition is rewound that is not paused")
+	check(w.owns(a.To.Partition) && l.paused && !l.keeps, "a partition is rewound that is not paused")
 	l.position, l.rewinds = a.To.Position.Offset, a.Serial
 }
 
 func (w *world) readAssigned(l *log, limit int) (b batch, ok bool) {
-	if !l.owned || l.paused || l.position == l.end {
+	if !l.owned || l.paused && !l.hasLatePart || l.position == l.end {
 		return b, false
 	}
+	l.hasLatePart, b.End = false, l.end
 	from := l.position
 	l.position = l.end
 	for _, e := range l.entries {

@@ -1,7 +1,9 @@
 package scheduler_test
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -36,7 +38,7 @@ func TestKeysThatComeInStreaksRunConcurrently(t *testing.T) {
 	importer.end, importer.keyOf = 100_000, func(offset int64) int64 { return offset / 50 }
 	s.run()
 	const perSecond = 64 * 5
-	assert.Greater(t, importer.calls, 60*perSecond/3)
+	assert.Greater(t, importer.calls, 60*perSecond*9/10)
 	assert.Less(t, s.wasted, 5*perSecond)
 }
 
@@ -149,10 +151,11 @@ type tenant struct {
 	timeOf func(int64) time.Duration
 	output int64
 
-	end, position int64
-	buffered      int64 // the end of its part of the source's response
-	isPaused      bool
-	rewinds       int
+	end, position   int64
+	buffered        int64 // the end of its part of the source's response
+	isPaused, keeps bool
+	servedAt        int64
+	rewinds         int
 }
 
 type job struct {
@@ -172,7 +175,7 @@ func (j job) key() (uint64, bool) {
 }
 
 // service runs a scheduler on a source that works like kgo: it fetches again only when its last
-// response has been taken, and drops the records of paused partitions.
+// response has been taken, and drops the records of paused partitions unless it is to keep them.
 type service struct {
 	clock    world // for its timers
 	cfg      scheduler.Config[job]
@@ -182,6 +185,9 @@ type service struct {
 	callCost time.Duration // besides that of its records
 	isEach   bool
 	fetch    *scheduler.Fetch
+
+	responseRecords      int64 // 0: no limit
+	fetched, mostArrived int64
 
 	uncommitted               map[job]bool // their calls have succeeded
 	delivered, wasted         int
@@ -272,18 +278,19 @@ func (s *service) post(e scheduler.Event) {
 	w := &s.clock
 	actions, wakeAt := s.sched.Step(start.Add(w.now), e)
 	w.wakeAt, s.mostBytes = max(0, wakeAt.Sub(start)), max(s.mostBytes, s.sched.Bytes())
+	s.mostArrived = max(s.mostArrived, s.sched.ArrivedBytes())
 	for _, a := range actions {
 		switch a := a.(type) {
 		case scheduler.Fetch:
 			s.fetch = &a
 			w.after(0, s.poll)
 		case scheduler.PauseFetch:
-			s.tenants[a.Partition.Index].isPaused = true
+			s.tenants[a.Partition.Index].isPaused, s.tenants[a.Partition.Index].keeps = true, a.KeepsFetched
 		case scheduler.ResumeFetch:
 			s.tenants[a.Partition.Index].isPaused = false
 		case scheduler.Rewind:
 			t := s.tenants[a.To.Partition.Index]
-			t.position, t.rewinds = a.To.Position.Offset, a.Serial
+			t.position, t.buffered, t.rewinds = a.To.Position.Offset, 0, a.Serial
 		case scheduler.StartCall[job]:
 			s.call(a.Call)
 		case scheduler.Commit[job]:
@@ -298,28 +305,40 @@ func (s *service) poll() {
 	var e scheduler.Fetched[job]
 	room := min(int64(s.fetch.Records), max(1, s.fetch.Bytes/jobSize))
 	for _, t := range s.tenants {
-		if t.isPaused && room > 0 {
+		if t.isPaused && !t.keeps && room > 0 {
 			t.buffered = 0
 		}
-		b := scheduler.Batch[job]{Partition: t.id, Rewinds: t.rewinds}
+		b := scheduler.Batch[job]{Partition: t.id, Rewinds: t.rewinds, End: t.end}
 		for ; room > 0 && t.position < t.buffered; room, t.position = room-1, t.position+1 {
 			b.Records = append(b.Records, scheduler.Record[job]{Value: job{t, t.position}, Offset: t.position, Size: jobSize})
 		}
 		if b.Next.Offset = t.position; b.Records != nil {
 			e.Batches = append(e.Batches, b)
 		}
-		e.More = e.More || t.position < t.buffered
-	}
-	for _, t := range s.tenants {
-		if !e.More && !t.isPaused {
-			t.buffered = min(t.end, t.position+2000)
+		e.More, e.HeldBytes = e.More || t.position < t.buffered, e.HeldBytes+max(0, t.buffered-t.position)*jobSize
+		if s.fetch.ListsEnds {
+			e.Ends = append(e.Ends, scheduler.Offset{Partition: t.id, Position: scheduler.Position{Offset: t.end}})
 		}
+	}
+	if !e.More {
+		s.respond()
 	}
 	if e.Batches == nil {
 		s.clock.after(20*time.Millisecond, s.poll)
 		return
 	}
 	s.post(e)
+}
+
+// respond is the broker's next response. As in a fetch session, the partitions that get records go last in the next.
+func (s *service) respond() {
+	room := cmp.Or(s.responseRecords, math.MaxInt64)
+	for _, t := range slices.SortedStableFunc(slices.Values(s.tenants), func(t, u *tenant) int { return cmp.Compare(t.servedAt, u.servedAt) }) {
+		if n := min(t.end-t.position, 2000, room); !t.isPaused && n > 0 {
+			s.fetched, room = s.fetched+n, room-n
+			t.buffered, t.servedAt = t.position+n, s.fetched
+		}
+	}
 }
 
 func (s *service) call(c *scheduler.Call[job]) {

@@ -136,7 +136,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	isStuck := make(map[*assignment]bool)
 	for key, a := range ms.owned.partitions {
 		// Records were there at the last check, and the member has been waiting for any.
-		isStuck[a] = !a.paused && a.next == a.checked && a.next >= 0 && a.next < a.end && isStarved
+		isStuck[a] = a.pause == notPaused && a.next == a.checked && a.next >= 0 && a.next < a.end && isStarved
 		if end, ok := ends[key]; ok {
 			a.end = end.offset
 		}

@@ -260,7 +260,8 @@ func (ms *membership) forget(partitions map[string][]int32) {
 	}
 	for _, a := range owned {
 		delete(ms.owned.partitions, keyOf(a.id))
-		ms.setPaused(a, false) // kgo would keep it paused for the next assignment
+		ms.lastBuffered.CompareAndSwap(a, nil)
+		ms.setPause(a, notPaused) // kgo would keep it paused for the next assignment
 	}
 	for topic, indexes := range partitions {
 		for _, i := range indexes {

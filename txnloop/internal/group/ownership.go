@@ -21,6 +21,8 @@ func keyOf(id scheduler.PartitionID) partitionKey { return partitionKey{id.Topic
 
 // assignment is the time for which a member owns a partition.
 type assignment struct {
+	pausing
+
 	id       scheduler.PartitionID
 	topicID  [16]byte
 	ids      *sources.IDs
@@ -38,7 +40,6 @@ type assignment struct {
 	heldAt    int64     // where an open transaction holds back the fetches
 	heldSince time.Time // zero if none does
 
-	paused   bool
 	rewinds  int
 	rewindTo *scheduler.Position // nil unless a rewind is pending
 }

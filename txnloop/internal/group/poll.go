@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -24,6 +25,7 @@ type polling struct {
 	pollSince     time.Time
 	inCallback    bool // kgo blocks polls meanwhile
 	skips         []skip
+	lastBuffered  atomic.Pointer[assignment] // spares OnFetchRecordBuffered a lookup
 
 	// Only Poll uses these.
 	recordSize    int64 // the average of the last poll
@@ -52,10 +54,15 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	if mustRewind {
 		ms.rewind()
 	}
+	var ends []scheduler.Offset
+	if f.ListsEnds {
+		ends = ms.listEnds(pollCtx)
+	}
 	ms.responses.follow(ms.cl, f.Share)
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
 	buffered := ms.cl.BufferedFetchRecords()
+	result.Ends, result.HeldBytes = ends, buffered*ms.recordSize
 	ms.untilTurnover = min(ms.untilTurnover-int64(fetches.NumRecords()), buffered)
 	if result.More, result.Turnover = buffered > 0, ms.untilTurnover <= 0; result.Turnover {
 		ms.untilTurnover = buffered
@@ -76,11 +83,12 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	return result, err
 }
 
-// minPartitionBytes holds a few batches of the Java producer's default size.
-const minPartitionBytes = 64 << 10
+// minPartitionBytes holds sixteen batches of the Java producer's default size. The broker fills the limit with part of a
+// further batch, which is fetched again.
+const minPartitionBytes = 256 << 10
 
-// responseLimit fetches less of each partition while it has only a share of the buffer. kgo drops the
-// rest when the partition is paused, and would fetch the same megabyte again for every few records.
+// responseLimit fetches less of each partition while much has been fetched that the buffer has no room for. A burst on many
+// partitions would otherwise bring a megabyte of each.
 type responseLimit struct {
 	share   int64 // 0 if there is none
 	applied int32
@@ -156,8 +164,10 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 				}
 				for recs := range slices.Chunk(f.Records, batchSize) {
 					b, size := batchOf(a, recs)
+					b.End = f.LastStableOffset
 					result.Batches, count, bytes = append(result.Batches, b), count+int64(len(b.Records)), bytes+size
 				}
+				ms.applyPause(a)
 				a.end = max(f.LastStableOffset, a.next)
 				a.high = max(a.high, f.HighWatermark, a.next) // with a backlog, the fetch is older than the last health check
 			}
@@ -241,15 +251,10 @@ func (s *Source) withAssignment(id scheduler.PartitionID, fn func(*membership, *
 	}
 }
 
-// PauseFetch leaves a partition out of fetches.
-func (s *Source) PauseFetch(id scheduler.PartitionID) {
-	s.withAssignment(id, func(ms *membership, a *assignment) { ms.setPaused(a, true) })
-}
-
 // ResumeFetch undoes PauseFetch.
 func (s *Source) ResumeFetch(id scheduler.PartitionID) {
 	s.withAssignment(id, func(ms *membership, a *assignment) {
-		ms.setPaused(a, false)
+		ms.setPause(a, notPaused)
 		if a.rewindTo == nil {
 			return
 		}
@@ -265,19 +270,6 @@ func (s *Source) Rewind(to scheduler.Offset, serial int) {
 	s.withAssignment(to.Partition, func(_ *membership, a *assignment) { a.rewindTo, a.rewinds = &to.Position, serial })
 }
 
-// setPaused is called with s.mu held.
-func (ms *membership) setPaused(a *assignment, paused bool) {
-	partition := map[string][]int32{a.id.Topic: {a.id.Index}}
-	switch {
-	case paused == a.paused:
-	case paused:
-		ms.cl.PauseFetchPartitions(partition)
-	default:
-		ms.cl.ResumeFetchPartitions(partition)
-	}
-	a.paused = paused
-}
-
 func (ms *membership) rewind() {
 	ms.cl.PollRecords(member.Canceled, 1) // takes no records, but blocks rebalances
 	defer ms.cl.AllowRebalance()
@@ -290,6 +282,7 @@ func (ms *membership) rewind() {
 			}
 			offsets[key.topic][key.index] = kgo.EpochOffset{Epoch: to.LeaderEpoch, Offset: to.Offset}
 			a.next, a.rewindTo = to.Offset, nil
+			a.bufferedTo.Store(0)
 		}
 	}
 	ms.mu.Unlock()

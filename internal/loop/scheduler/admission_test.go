@@ -1,0 +1,145 @@
+package scheduler_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+)
+
+// newCrowdedService has a broker whose response holds five partitions' records, and a buffer that holds four.
+func newCrowdedService(concurrency int) *service {
+	s := newConcurrentService()
+	s.cfg.MaxBytes, s.cfg.MaxRecords, s.responseRecords = 8000*jobSize, 100, 10_000
+	s.setConcurrency(concurrency)
+	return s
+}
+
+func (s *service) addBacklogs(n int, kind trouble, records int64) (added []*tenant) {
+	for range n {
+		t := s.addTenant(kind)
+		t.end, added = records, append(added, t)
+	}
+	return added
+}
+
+func callsOf(tenants []*tenant) (calls int) {
+	for _, t := range tenants {
+		calls += t.calls
+	}
+	return calls
+}
+
+func TestBacklogsAreFetchedOnceAndInTurn(t *testing.T) {
+	for _, concurrency := range []int{1, 64} {
+		s := newCrowdedService(concurrency)
+		backlogs := s.addBacklogs(20, backloggedTenant, 100_000)
+		for _, b := range backlogs {
+			b.timeOf = func(int64) time.Duration { return time.Duration(concurrency) * time.Millisecond }
+		}
+		s.addHealthy(200 * time.Millisecond)
+		s.run()
+		waiting := (s.cfg.MaxBytes + s.mostArrived) / jobSize
+		assert.LessOrEqual(t, s.fetched, int64(callsOf(s.tenants))+waiting, "concurrency %d", concurrency)
+		assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize)
+		assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes)
+		assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
+		assert.Greater(t, callsOf(backlogs), 54_000, "nine tenths of what is possible")
+		for _, b := range backlogs {
+			assert.Positive(t, b.calls)
+		}
+	}
+}
+
+func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
+	for _, kind := range []trouble{failingTenant, hotTenant} {
+		s := newCrowdedService(64)
+		s.addBacklogs(10, kind, 100_000)
+		healthy := s.addTenant(backloggedTenant)
+		s.clock.after(5*time.Second, func() { healthy.end = 5000 })
+		s.run()
+		assert.Equal(t, 5000, healthy.calls, kind)
+	}
+}
+
+// It exceeds the partition's share of the buffer, as after a restart.
+func TestSmallBacklogDoesNotWaitForLargeOnes(t *testing.T) {
+	s := newCrowdedService(64)
+	s.addBacklogs(20, backloggedTenant, 100_000)
+	s.clock.after(10*time.Second, func() { s.post(scheduler.Stop{}) })
+	small := s.addTenant(backloggedTenant)
+	small.timeOf = func(int64) time.Duration { return 10 * time.Microsecond }
+	s.clock.after(5*time.Second, func() { small.end = 500 })
+	s.run()
+	assert.Equal(t, 500, small.calls)
+}
+
+func TestQuickBacklogKeepsItsPlaceAmongSlowOnes(t *testing.T) {
+	s := newCrowdedService(64)
+	quick := s.addBacklogs(1, backloggedTenant, 30_000)[0]
+	quick.timeOf = func(int64) time.Duration { return 10 * time.Microsecond }
+	s.addBacklogs(20, backloggedTenant, 100_000)
+	s.run()
+	assert.Greater(t, quick.calls, 10_000, "five responses")
+}
+
+func TestBurstsOnManyPartitionsTakeBoundedMemory(t *testing.T) {
+	s := newCrowdedService(1)
+	s.addBacklogs(1, slowTenant, 100_000)
+	for i := range 50 {
+		later := s.addTenant(slowTenant)
+		s.clock.after(5*time.Second+time.Duration(i)*time.Second, func() { later.end = 2000 })
+	}
+	s.run()
+	assert.LessOrEqual(t, s.mostArrived, s.cfg.MaxBytes)
+}
+
+func TestKeysThatAlternateRunConcurrently(t *testing.T) {
+	s := newConcurrentService()
+	uploads := s.addTenant(backloggedTenant)
+	uploads.end, uploads.keyOf = 100_000, func(offset int64) int64 { return offset/120*4 + offset%4 }
+	s.run()
+	assert.Greater(t, uploads.calls, 60*64*5*9/10)
+}
+
+func TestRareKeyWithSlowCallsHoldsUpNoOther(t *testing.T) {
+	s := newConcurrentService()
+	mixed := s.addTenant(backloggedTenant)
+	mixed.end, mixed.keyOf = 100_000, func(offset int64) int64 { return offset % 100 }
+	mixed.timeOf = func(offset int64) time.Duration {
+		if offset%307 == 306 {
+			return 6 * time.Second
+		}
+		return 200 * time.Millisecond
+	}
+	s.run()
+	assert.Greater(t, mixed.calls, 60*64*1000/219*9/10)
+}
+
+// Each of the two keys is slow in turn, so that neither is behind for good.
+func TestBottlenecksDoNotWaitForEachOther(t *testing.T) {
+	s := newConcurrentService()
+	skewed := s.addTenant(backloggedTenant)
+	skewed.end = 100_000
+	skewed.keyOf = func(offset int64) int64 {
+		if offset%10 < 2 {
+			return offset % 10
+		}
+		return offset
+	}
+	var calls [2]int
+	skewed.timeOf = func(offset int64) time.Duration {
+		key := offset % 10
+		if key >= 2 {
+			return 200 * time.Millisecond
+		}
+		if calls[key]++; offset/300%2 == key {
+			return 380 * time.Millisecond
+		}
+		return 20 * time.Millisecond
+	}
+	s.run()
+	assert.Greater(t, calls[0]+calls[1], 2*60*5*9/10)
+}
