@@ -178,9 +178,10 @@ func TestFormerLeaderDoesNotCutGaps(t *testing.T) {
 		k.leaveGaps()
 		k.editMetadata(func(m *offsetmeta.Metadata) { m.Finished.LeaderEpoch = 5 })
 		p := k.process()
-		stale := p.rewriteResponses(kmsg.ListOffsets, func(_ kmsg.Request, resp kmsg.Response) {
-			end := &resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
-			end.Offset, end.LeaderEpoch = 4, 4
+		stale := p.rewriteResponses(kmsg.ListOffsets, func(req kmsg.Request, resp kmsg.Response) {
+			if end := &resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]; !listsLogStart(req) {
+				end.Offset, end.LeaderEpoch = 4, 4
+			}
 		})
 		p.run(k.source(), k.mirror)
 		k.closedGaps()

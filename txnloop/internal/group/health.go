@@ -153,9 +153,9 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	ms.mu.Lock()
 	for key, a := range ms.owned.partitions {
 		switch {
-		case !isStuck[a] || a.next != a.checked:
+		case !isStuck[a] || a.next != a.checked || a.rewindTo != nil:
 		case starts[key].offset > a.next: // kgo has skipped to the end, where no record shows the gap
-			resets = append(resets, jumped(a, a.end))
+			resets = append(resets, ms.fellBehind(a, starts[key].offset, max(a.end, starts[key].offset)))
 			ms.noteSkip(a, starts[key].offset)
 		case err == nil:
 			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))

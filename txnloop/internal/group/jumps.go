@@ -8,6 +8,20 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
+// checkPosition compares where a partition's polled records begin with where they should. If that leaves
+// a rewind pending, they must be dropped. s.mu is held.
+func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failures []scheduler.Failure) {
+	switch first := f.Records[0].Offset; {
+	case a.next < 0:
+	case first < a.next:
+		failures = append(failures, jumped(a, first))
+	case first > a.next && f.LogStartOffset > a.next:
+		failures = append(failures, ms.fellBehind(a, f.LogStartOffset, first))
+	}
+	a.noResetUpTo = -1
+	return failures
+}
+
 // jumped describes how kgo has reset a partition's position, and records the new one.
 func jumped(a *assignment, to int64) scheduler.Failure {
 	from := a.next

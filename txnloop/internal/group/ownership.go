@@ -37,6 +37,10 @@ type assignment struct {
 	checked int64 // next at the last health check
 	high    int64 // the high watermark; -1 if unknown
 
+	// noResetUpTo is the highest log start at which the loop overrides kgo's reset offset. It is -1 once kgo
+	// has returned records, because kgo then continues at the log start itself.
+	noResetUpTo int64
+
 	heldAt    int64     // where an open transaction holds back the fetches
 	heldSince time.Time // zero if none does
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -159,8 +160,8 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 					ms.abandon()
 					continue
 				}
-				if first := f.Records[0].Offset; a.next >= 0 && (first < a.next || first > a.next && f.LogStartOffset > a.next) {
-					failures = append(failures, jumped(a, first))
+				if failures = append(failures, ms.checkPosition(a, f)...); a.rewindTo != nil {
+					continue
 				}
 				for recs := range slices.Chunk(f.Records, batchSize) {
 					b, size := batchOf(a, recs)
@@ -281,7 +282,7 @@ func (ms *membership) rewind() {
 				offsets[key.topic] = make(map[int32]kgo.EpochOffset)
 			}
 			offsets[key.topic][key.index] = kgo.EpochOffset{Epoch: to.LeaderEpoch, Offset: to.Offset}
-			a.next, a.rewindTo = to.Offset, nil
+			a.next, a.rewindTo, a.noResetUpTo = to.Offset, nil, math.MaxInt64
 			a.bufferedTo.Store(0)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -58,7 +59,12 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 	if err != nil {
 		return nil, err
 	}
+	var logStarts map[partitionKey]int64
+	var listing sync.WaitGroup // a leader that does not respond would delay both lookups
+	uncut := maps.Clone(metadata)
+	listing.Go(func() { logStarts = ms.logStartsInLists(ctx, uncut) })
 	ms.cutAtLogEnd(ctx, metadata)
+	listing.Wait()
 	uncommitted := maps.Clone(positions)
 	maps.DeleteFunc(uncommitted, func(key partitionKey, at scheduler.Position) bool { return !isNew[key] || at == unresolved })
 	if err := ms.commitStart(ctx, uncommitted, topics); err != nil {
@@ -69,7 +75,11 @@ func (ms *membership) start(ctx context.Context, offsets Offsets) (_ Offsets, er
 			offsets[key.topic][key.index] = kgo.NewOffset().At(at.Offset).WithEpoch(at.LeaderEpoch)
 		}
 	}
+	for key, at := range logStarts {
+		offsets[key.topic][key.index] = kgo.NewOffset().At(at).WithEpoch(-1)
+	}
 	ms.own(positions, metadata, topics)
+	ms.skipToLogStarts(logStarts)
 	return offsets, nil
 }
 
@@ -108,7 +118,7 @@ func (ms *membership) own(positions map[partitionKey]scheduler.Position, metadat
 		id := scheduler.PartitionID{Topic: key.topic, Index: key.index, Epoch: ms.epochs}
 		ms.owned.partitions[key] = &assignment{
 			id: id, topicID: topics[key.topic].ID, ids: ms.idsOf(key.topic, key.index), next: at.Offset, end: -1, checked: -1, high: -1,
-			inherited: metadata[key].Finished, sections: metadata[key].Sections,
+			inherited: metadata[key].Finished, sections: metadata[key].Sections, noResetUpTo: listEnd(metadata[key].Finished),
 			linked: &loopcall.Assignment{
 				TopicID: topics[key.topic].ID, Start: ms.stored[key].offset, Inherited: metadata[key].Sections[loopcall.NoteSection],
 			},

@@ -1,0 +1,102 @@
+package group
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/loop/offsetmeta"
+	"github.com/ktxn/ktxn/internal/loop/scheduler"
+)
+
+// If retention deletes the offset of a partition's first fetch, kgo continues at ConsumeResetOffset,
+// which may be the end. That is meant for a group that has fallen behind the log. But a loop's position
+// can be far behind its progress:
+//
+//   - Suppose that offset 100 keeps failing while 101 to 999 are committed, and retention deletes
+//     everything before 250. The next owner starts at 100. A reset would skip the other gaps, and all
+//     records from 1000 on.
+//   - After SetOffsets, kgo treats the next fetch as the first, although the member has been reading.
+//
+// In both cases the loop continues at the log's start, as kgo does for a partition that it is reading.
+
+// listEnd returns the offset after the last finished one, or -1 if there is none.
+func listEnd(f scheduler.Finished) int64 {
+	if len(f.Ranges) == 0 {
+		return -1
+	}
+	return f.Ranges[len(f.Ranges)-1].To
+}
+
+// logStartsInLists returns the log start of each partition where that lies beyond the committed offset,
+// but not beyond the stored list. If a leader does not respond, overridesReset corrects kgo later.
+func (ms *membership) logStartsInLists(ctx context.Context, metadata map[partitionKey]offsetmeta.Metadata) map[partitionKey]int64 {
+	timestamps := make(map[partitionKey]int64)
+	for key, m := range metadata {
+		if len(m.Finished.Ranges) > 0 {
+			timestamps[key] = request.Earliest
+		}
+	}
+	if len(timestamps) == 0 || ms.hasNoResetOffset() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
+	defer cancel()
+	found, _ := ms.list(ctx, request.ReadUncommitted, timestamps)
+	starts := make(map[partitionKey]int64)
+	for key, start := range found {
+		if m := metadata[key]; m.Offset < start.offset && start.offset <= listEnd(m.Finished) {
+			starts[key] = start.offset
+		}
+	}
+	return starts
+}
+
+// hasNoResetOffset reads a flag of kgo.Offset that has no accessor. AtCommitted sets it, and At keeps it.
+func (ms *membership) hasNoResetOffset() bool {
+	o, _ := ms.cl.OptValue(kgo.ConsumeResetOffset).(kgo.Offset)
+	return o.At(0) == o.AtCommitted().At(0)
+}
+
+// skipToLogStarts moves new assignments to where kgo will begin, and reports the deleted gaps.
+func (ms *membership) skipToLogStarts(starts map[partitionKey]int64) {
+	var failures []scheduler.Failure
+	ms.mu.Lock()
+	for key, start := range starts {
+		if a := ms.owned.partitions[key]; a != nil && a.next < start {
+			failures = append(failures, jumped(a, start))
+			ms.noteSkip(a, start)
+		}
+	}
+	ms.mu.Unlock()
+	for _, f := range failures {
+		ms.report(f)
+	}
+}
+
+// overridesReset reports whether kgo's jump to an offset has skipped records that the loop must read.
+func (a *assignment) overridesReset(logStart, to int64) bool {
+	return logStart < to && logStart <= a.noResetUpTo
+}
+
+// fellBehind handles a position that retention has deleted, after which kgo has jumped to an offset. It
+// may leave a rewind pending. s.mu is held.
+func (ms *membership) fellBehind(a *assignment, logStart, to int64) scheduler.Failure {
+	f := jumped(a, min(logStart, to))
+	switch {
+	case a.overridesReset(logStart, to):
+		ms.rewindSoon(a, scheduler.Position{Offset: logStart, LeaderEpoch: -1})
+	case logStart < to:
+		a.next, f.Err = to, fmt.Errorf("%w; the loop continues at offset %d", f.Err, to)
+	}
+	return f
+}
+
+// rewindSoon makes the next poll begin with SetOffsets. s.mu is held.
+func (ms *membership) rewindSoon(a *assignment, to scheduler.Position) {
+	if a.rewindTo, ms.mustRewind = &to, true; ms.interruptPoll != nil {
+		ms.interruptPoll()
+	}
+}
