@@ -11,8 +11,9 @@ import (
 // checkPosition compares where a partition's polled records begin with where they should. If that leaves
 // a rewind pending, they must be dropped. s.mu is held.
 func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failures []scheduler.Failure) {
+	ms.verifySeek(a, f.Records[0])
 	switch first := f.Records[0].Offset; {
-	case a.next < 0:
+	case a.next < 0 || a.rewindTo != nil:
 	case first < a.next:
 		failures = append(failures, jumped(a, first))
 	case first > a.next && f.LogStartOffset > a.next:

@@ -25,6 +25,7 @@ import (
 type membership struct {
 	*Source
 	polling
+	seeking
 	health
 
 	cl          *kgo.Client
@@ -48,6 +49,7 @@ type membership struct {
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	ms := &membership{Source: s, ready: make(chan struct{}), mustLeave: make(chan struct{}), knownIDs: make(map[string][16]byte)}
 	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
+	ms.seeks = make(map[*assignment]seek)
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
 	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),

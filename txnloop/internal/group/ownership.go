@@ -41,6 +41,9 @@ type assignment struct {
 	// has returned records, because kgo then continues at the log start itself.
 	noResetUpTo int64
 
+	unverified *seek // the last seek, until a record has followed it
+	noSeekUpTo int64 // the target of the last seek that was undone
+
 	heldAt    int64     // where an open transaction holds back the fetches
 	heldSince time.Time // zero if none does
 

@@ -62,6 +62,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	ms.responses.follow(ms.cl, f.Share)
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
+	ms.seekOverFinished(fetches)
 	buffered := ms.cl.BufferedFetchRecords()
 	result.Ends, result.HeldBytes = ends, buffered*ms.recordSize
 	ms.untilTurnover = min(ms.untilTurnover-int64(fetches.NumRecords()), buffered)
@@ -268,7 +269,7 @@ func (s *Source) ResumeFetch(id scheduler.PartitionID) {
 // Rewind is put off until a partition that needs it is resumed, because it makes kgo drop what it has
 // buffered for all partitions.
 func (s *Source) Rewind(to scheduler.Offset, serial int) {
-	s.withAssignment(to.Partition, func(_ *membership, a *assignment) { a.rewindTo, a.rewinds = &to.Position, serial })
+	s.withAssignment(to.Partition, func(_ *membership, a *assignment) { a.rewindTo, a.rewinds, a.unverified = &to.Position, serial, nil })
 }
 
 func (ms *membership) rewind() {

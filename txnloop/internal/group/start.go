@@ -123,6 +123,7 @@ func (ms *membership) own(positions map[partitionKey]scheduler.Position, metadat
 				TopicID: topics[key.topic].ID, Start: ms.stored[key].offset, Inherited: metadata[key].Sections[loopcall.NoteSection],
 			},
 		}
+		ms.hasLists = ms.hasLists || len(metadata[key].Finished.Ranges) > 0
 		delete(metadata[key].Sections, loopcall.NoteSection)
 		e.Partitions = append(e.Partitions, scheduler.Offset{Partition: id, Position: at, Finished: metadata[key].Finished})
 	}
