@@ -225,13 +225,18 @@ var (
 
 func (s *Scheduler[R]) setOverflows(p *partition[R], overflows bool) {
 	if overflows && !p.overflows {
-		gap := p.head
-		for gap.next != nil && gap.isProcessed() {
-			gap = gap.next
-		}
-		s.report(Failure{Op: opGaps, Err: s.cfg.describe(gap.Value, errOverflow)})
+		s.report(Failure{Op: opGaps, Err: s.overflowErr(p)})
 	}
 	p.overflows = overflows
+}
+
+// overflowErr names the oldest gap of a partition that has records.
+func (s *Scheduler[R]) overflowErr(p *partition[R]) error {
+	gap := p.head
+	for gap.next != nil && gap.isProcessed() {
+		gap = gap.next
+	}
+	return s.cfg.describe(gap.Value, errOverflow)
 }
 
 // reportStranded reports the results that a drain has left behind a gap.

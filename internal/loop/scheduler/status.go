@@ -41,6 +41,7 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 		st.Stuck = now.Sub(c.Began) >= s.cfg.CallTimeout+ExpelAfter && c != s.joining && !c.written
 	}
 	var blocked *Record[R]
+	var overflowing *partition[R]
 	for _, p := range s.partitions {
 		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.fetchPaused}
 		oldest, failing := s.oldestOf(p)
@@ -53,12 +54,18 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 		if failing != nil && (blocked == nil || failing.retry.since.Before(blocked.retry.since)) {
 			blocked = failing
 		}
+		if overflowing == nil && p.overflows && p.head != nil {
+			overflowing = p
+		}
 		st.Partitions = append(st.Partitions, ps)
 	}
 	if st.Err == nil && blocked != nil {
 		if st.Err = s.cfg.describe(blocked.Value, *blocked.cause); blocked.partition.overflows {
 			st.Err = fmt.Errorf("%w; %w", st.Err, errOverflow)
 		}
+	}
+	if st.Err == nil && overflowing != nil {
+		st.Err = s.overflowErr(overflowing)
 	}
 	return st
 }
