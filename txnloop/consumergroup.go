@@ -53,9 +53,10 @@ func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 }
 
 type consumerGroup struct {
-	l          *Loop
-	instanceID string
-	cfg        group.Config
+	l              *Loop
+	instanceID     string
+	sessionTimeout time.Duration
+	cfg            group.Config
 }
 
 const metadataMaxAge = 15 * time.Second
@@ -74,7 +75,7 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 		kgo.FetchMaxWait(500*time.Millisecond), // a partition that is new or resumed waits for the fetch in flight
 		kgo.HeartbeatInterval(time.Second),     // a member learns of a rebalance by its heartbeat
 	)
-	own := []kgo.Opt{kgo.ConsumerGroup(l.group), kgo.ConsumeTopics(g.cfg.Topics...), kgo.RebalanceTimeout(l.cfg.rebalanceTimeout())}
+	own := []kgo.Opt{kgo.ConsumerGroup(l.group), kgo.ConsumeTopics(g.cfg.Topics...), kgo.RebalanceTimeout(g.rebalanceTimeout())}
 	if g.cfg.IsRegex && l.cfg.deadLetters != "" {
 		own = append(own, kgo.ConsumeExcludeTopics("^"+regexp.QuoteMeta(l.cfg.deadLetters)+"$"))
 	}
@@ -84,6 +85,16 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 		g.cfg.Opts = sooner
 	}
 	return kgo.ValidateOpts(g.cfg.Opts...)
+}
+
+// rebalanceTimeout outlasts the session of a static member. Suppose that such a member dies, and its
+// replacement has another instance ID. If the rebalance timed out first, the coordinator would keep the
+// dead member, assign it partitions and restart its session. A dynamic member is removed at either timeout.
+func (g *consumerGroup) rebalanceTimeout() time.Duration {
+	if g.instanceID == "" {
+		return g.l.cfg.rebalanceTimeout()
+	}
+	return max(g.l.cfg.rebalanceTimeout(), g.sessionTimeout+scheduler.ExpelAfter)
 }
 
 // readOptions reads what the loop must know of the user's options. Their values can only be read
@@ -123,6 +134,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
 	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
+	g.sessionTimeout, _ = cl.OptValue(kgo.SessionTimeout).(time.Duration)
 	if excluded, _ := cl.OptValue(kgo.ConsumeExcludeTopics).([]string); g.cfg.IsRegex {
 		g.l.readsTopic = func(topic string) bool { return matchesAny(g.cfg.Topics, topic) && !matchesAny(excluded, topic) }
 	}

@@ -53,12 +53,19 @@ func TestStaticMemberMissesARebalance(t *testing.T) {
 				k.produce(10)
 				var recovered atomic.Bool
 				shortRebalance := txnloop.HandlerTimeout(time.Second)
-				static := k.process().run(k.consumerGroup(kgo.InstanceID("static"), kgo.SessionTimeout(time.Minute)),
+				static := k.process()
+				// As in earlier releases, the rebalance times out before the session.
+				impatient := static.net.Inject(faultnet.Fault{
+					Key: int16(kmsg.JoinGroup), Node: faultnet.Any, Action: faultnet.Rewrite, Times: faultnet.Forever,
+					EditRequest: func(req kmsg.Request) { req.(*kmsg.JoinGroupRequest).RebalanceTimeoutMillis = 11_000 },
+				})
+				static.run(k.consumerGroup(kgo.InstanceID("static"), kgo.SessionTimeout(time.Minute)),
 					retriable(k.failing(func(int) bool { return !recovered.Load() })), shortRebalance)
 				k.eventually("both partitions are blocked", func() bool {
 					ps := static.Status().Partitions
 					return len(ps) == 2 && !ps[0].BlockedSince.IsZero() && !ps[1].BlockedSince.IsZero()
 				})
+				impatient.Remove()
 				join := static.inject(kmsg.JoinGroup, faultnet.DelayRequest, faultnet.Forever, 0)
 				other := k.run(k.mirror, shortRebalance)
 				other.awaitRecords(5)
