@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -131,12 +132,17 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	ends, err := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, all)
 	listing.Wait()
 	var heldErr error
+	patience := ms.longestFetchWait()
 	ms.mu.Lock()
-	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= sources.CheckTimeout
+	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= max(sources.CheckTimeout, patience)
 	isStuck := make(map[*assignment]bool)
 	for key, a := range ms.owned.partitions {
 		// Records were there at the last check, and the member has been waiting for any.
-		isStuck[a] = a.pause == notPaused && a.next == a.checked && a.next >= 0 && a.next < a.end && isStarved
+		isWaiting := a.pause == notPaused && a.next == a.checked && a.next >= 0 && a.next < a.end
+		if !isWaiting {
+			a.waitingSince = time.Now()
+		}
+		isStuck[a] = isWaiting && isStarved && time.Since(a.waitingSince) >= patience
 		if end, ok := ends[key]; ok {
 			a.end = end.offset
 		}
@@ -166,6 +172,16 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 		ms.report(f)
 	}
 	return cmp.Or(err, heldErr)
+}
+
+// longestFetchWait is how long a healthy broker may take to return a record that it has. A new or resumed
+// partition waits for the fetch in flight, and the broker may hold the next one for FetchMinBytes.
+func (ms *membership) longestFetchWait() time.Duration {
+	maxWait, _ := ms.cl.OptValue(kgo.FetchMaxWait).(time.Duration)
+	if minBytes, _ := ms.cl.OptValue(kgo.FetchMinBytes).(int32); minBytes > 1 {
+		return 2 * maxWait
+	}
+	return maxWait
 }
 
 // heldLimit is how long one transaction of the input may hold back the fetches before that is

@@ -44,6 +44,8 @@ type assignment struct {
 	unverified *seek // the last seek, until a record has followed it
 	noSeekUpTo int64 // the target of the last seek that was undone
 
+	waitingSince time.Time // the last health check at which no records were known to wait for a fetch
+
 	heldAt    int64     // where an open transaction holds back the fetches
 	heldSince time.Time // zero if none does
 
