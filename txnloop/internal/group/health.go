@@ -60,9 +60,7 @@ func (ms *membership) watch() {
 			hasCheckedTimeout = true
 			ms.checkSessionTimeout()
 		}
-		select {
-		case <-ticker.C:
-		case <-ms.ctx.Done():
+		if !ms.awaitCheck(ticker.C, hadProblem) {
 			return
 		}
 	}
@@ -74,6 +72,7 @@ const opMissingTopics = "find topics"
 func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
+	ms.fetchWatch.beginCheck(ms.fetchMaxWait())
 	names := ms.cfg.Topics
 	if ms.cfg.IsRegex {
 		names = append([]string{}, ms.cl.GetConsumeTopics()...)
@@ -177,10 +176,14 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 // longestFetchWait is how long a healthy broker may take to return a record that it has. A new or resumed
 // partition waits for the fetch in flight, and the broker may hold the next one for FetchMinBytes.
 func (ms *membership) longestFetchWait() time.Duration {
-	maxWait, _ := ms.cl.OptValue(kgo.FetchMaxWait).(time.Duration)
 	if minBytes, _ := ms.cl.OptValue(kgo.FetchMinBytes).(int32); minBytes > 1 {
-		return 2 * maxWait
+		return 2 * ms.fetchMaxWait()
 	}
+	return ms.fetchMaxWait()
+}
+
+func (ms *membership) fetchMaxWait() time.Duration {
+	maxWait, _ := ms.cl.OptValue(kgo.FetchMaxWait).(time.Duration)
 	return maxWait
 }
 

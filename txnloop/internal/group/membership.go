@@ -35,6 +35,8 @@ type membership struct {
 	ctx     context.Context
 	abandon context.CancelFunc
 
+	fetchWatch fetchWatch // has a lock of its own
+
 	owned    ownership
 	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
 	// stored is from the last OffsetFetch. Only the goroutine in which kgo fetches offsets uses it.
@@ -49,7 +51,7 @@ type membership struct {
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	ms := &membership{Source: s, ready: make(chan struct{}), mustLeave: make(chan struct{}), knownIDs: make(map[string][16]byte)}
 	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
-	ms.seeks = make(map[*assignment]seek)
+	ms.seeks, ms.fetchWatch.brokers = make(map[*assignment]seek), make(map[int32]brokerFetches)
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
 	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),
@@ -78,13 +80,19 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 type hooks struct{ ms *membership }
 
 // OnBrokerWrite notices a successful login, and the classic protocol, to which kgo may fall back from KIP-848.
-func (h hooks) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	h.ms.fetchWatch.noteRequest(broker.NodeID, kmsg.Key(key))
 	h.ms.tc.NoteWrite(kmsg.Key(key))
 	if key == int16(kmsg.JoinGroup) {
 		h.ms.mu.Lock()
 		defer h.ms.mu.Unlock()
 		h.ms.owned.isClassic = true
 	}
+}
+
+// OnBrokerE2E notices whether fetches are empty.
+func (h hooks) OnBrokerE2E(broker kgo.BrokerMetadata, key int16, e2e kgo.BrokerE2E) {
+	h.ms.fetchWatch.noteResponse(broker.NodeID, kmsg.Key(key), e2e)
 }
 
 // OnGroupManageError reports an error even while the member does not poll.
