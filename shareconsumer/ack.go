@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -53,7 +54,7 @@ func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 	send := len(pr.flushing) > 0 || pr.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
 	for _, r := range rs {
 		if l := pr.lockOf(r); l != nil {
-			earlier := pr.markOne(status, l)
+			earlier := pr.markOne(now, status, l)
 			// There may be no next fetch from a paused partition.
 			send = send || earlier || !l.from.partition.isFetchable(now)
 		}
@@ -66,9 +67,12 @@ func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 // mark is markAcks for the consumer itself. It is used to accept the previous Poll's records in
 // implicit mode, and to release records that must no longer be returned. mu is held.
 func (pr *protocol) mark(status kgo.AckStatus, rs []*lockedRecord) {
-	earlier := false
+	if len(rs) == 0 {
+		return
+	}
+	now, earlier := pr.now(), false
 	for _, r := range rs {
-		earlier = pr.markOne(status, r) || earlier
+		earlier = pr.markOne(now, status, r) || earlier
 	}
 	if earlier {
 		pr.sendPending() // sets the timer
@@ -77,7 +81,7 @@ func (pr *protocol) mark(status kgo.AckStatus, rs []*lockedRecord) {
 
 // markOne marks a record. It reports whether the mark must be sent earlier than the other
 // marks of the partition. mu is held.
-func (pr *protocol) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool) {
+func (pr *protocol) markOne(now time.Time, status kgo.AckStatus, r *lockedRecord) (earlier bool) {
 	p := r.from.partition
 	switch {
 	case r.stage == marked, r.stage == sending, r.stage == done && r.acked:
@@ -94,7 +98,7 @@ func (pr *protocol) markOne(status kgo.AckStatus, r *lockedRecord) (earlier bool
 	default:
 		r.status, r.stage, r.round, r.acked = status, marked, pr.countMark(), true
 		p.marked = append(p.marked, r)
-		return p.scheduleAcks(r.deadline, r.from.lockDuration)
+		return p.scheduleAcks(now, r.deadline, r.from.lockDuration)
 	}
 	return false
 }

@@ -70,12 +70,17 @@ func (pr *protocol) isWanted(topic string) bool {
 	return pr.subscribed[topic] && !pr.paused[topic]
 }
 
-// releaseUnwanted releases the buffered records of paused and unsubscribed topics. mu is
-// held.
+// mayBuffer reports whether a record may wait for Poll. Otherwise it is released. mu is held.
+func (pr *protocol) mayBuffer(r *lockedRecord) bool {
+	isForOtherMembers := pr.standingBy && r.isUntouched()
+	return pr.isWanted(r.from.partition.topic) && !isForOtherMembers
+}
+
+// releaseUnwanted releases the buffered records that may not wait for Poll. mu is held.
 func (pr *protocol) releaseUnwanted() {
 	var release []*lockedRecord
 	pr.unbuffer(func(r *lockedRecord) bool {
-		if pr.isWanted(r.from.partition.topic) {
+		if pr.mayBuffer(r) {
 			return false
 		}
 		if r.stage == buffered {

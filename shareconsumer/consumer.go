@@ -171,8 +171,8 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 // MarkAcks marks records with kgo.AckAccept (done), kgo.AckRelease (redeliver),
 // kgo.AckReject (never redeliver) or kgo.AckRenew (extend the lock; another
 // mark must follow). It does not block. Marks are sent with the next fetch, by
-// FlushAcks, or once half of the lock duration has elapsed. A Poll that returns
-// buffered records might not fetch.
+// FlushAcks, 3 s after you stop marking, or once half of the lock duration has
+// elapsed. A Poll that returns buffered records might not fetch.
 //
 // Only the first mark of a record counts, as in kgo. Later marks are ignored,
 // and so are other statuses, nil, and records of another consumer. If a record

@@ -119,7 +119,7 @@ func TestEachCodeOfAResponse(t *testing.T) {
 			defer pr.mu.Unlock()
 			p := held[0].from.partition
 			p.node.session.epoch, p.node.flight = 1, nil
-			pr.markOne(kgo.AckAccept, held[0])
+			pr.markOne(pr.now(), kgo.AckAccept, held[0])
 			f := p.node.newFlight().acknowledge()
 			p.node.flight = f
 			require.Len(t, f.acks[p], 1)

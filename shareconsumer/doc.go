@@ -28,8 +28,9 @@
 // # Acknowledgements
 //
 // [Record.Ack] and [Consumer.MarkAcks] only mark records. The marks are sent
-// with the next fetch, by [Consumer.FlushAcks], or once half of the lock
-// duration has elapsed. Each mark has one result: nil, or the reason it failed.
+// with the next fetch, by [Consumer.FlushAcks], 3 s after you stop marking, or
+// once half of the lock duration has elapsed, whichever comes first.
+// Each mark has one result: nil, or the reason it failed.
 // After an error the record is redelivered, unless only the response was lost
 // ([AckResult].Err). A nil result does not prove that the record was still
 // held: brokers silently accept acknowledgements of records finished long ago.

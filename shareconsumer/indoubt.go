@@ -86,7 +86,7 @@ func (cl *claims) resolve() {
 		case len(claimed) > 0, pr.subscribed[topic] && !cl.checked[topic]:
 			r.claim = claimInDoubt
 			open = append(open, r)
-		case r.record == nil || !pr.isWanted(topic):
+		case r.record == nil || !pr.mayBuffer(r):
 			r.stage = delivered
 			release = append(release, r)
 			cl.drop(r)
@@ -154,7 +154,7 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 			status = r.status
 		}
 		r.stage = delivered
-		earlier = pr.markOne(status, r) || earlier
+		earlier = pr.markOne(now, status, r) || earlier
 	}
 	if earlier {
 		pr.sendPending() // sets the timer

@@ -145,9 +145,9 @@ func (n *node) isIdle() bool {
 
 // pending reports whether there is anything to acknowledge or renew, and whether some
 // acknowledgements cannot be piggybacked on a fetch. That is the case if they are due before
-// the next fetch, if a quota delays that fetch, or if their partition must not be fetched,
-// for example because it is paused: including a partition's acknowledgements in a fetch also
-// fetches from it.
+// the next fetch, if a quota or a long pause delays that fetch, or if their partition must not be
+// fetched, for example because it is paused: including a partition's acknowledgements in a fetch
+// also fetches from it.
 func (n *node) pending() (acks, renewals, notWithFetch bool) {
 	now := n.proto.now()
 	for _, p := range n.partitions {
@@ -155,7 +155,7 @@ func (n *node) pending() (acks, renewals, notWithFetch bool) {
 		acks, renewals = acks || a, renewals || r
 		if a && !notWithFetch {
 			isThrottled := now.Before(n.quota.notBefore)
-			notWithFetch = !p.isFetchable(now) || p.acksDue(now) || isThrottled
+			notWithFetch = !p.isFetchable(now) || p.acksDue(now) || isThrottled || n.proto.standingBy
 		}
 	}
 	return acks, renewals, notWithFetch

@@ -32,6 +32,8 @@ type sharePartition struct {
 	queued []ackRange      // gaps, corrupt batches, renewals, and releases by Close
 	sendBy time.Time       // when marks and gaps are sent even if there is no fetch to carry them
 
+	halfLockAt time.Time // while sendBy is set, its upper limit
+
 	resend         [][]ackRange // groups of rejected acknowledgements; each is resent in its own request
 	resendAt       time.Time
 	resendFailures int // consecutive
@@ -90,20 +92,48 @@ func (p *sharePartition) canResend() bool {
 	return len(p.resend) > 0 && (p.node.proto.isLeaving() || !p.node.proto.now().Before(p.resendAt))
 }
 
-// scheduleAcks schedules marked and queued acknowledgements to be sent no later than halfway
-// through the lock that expires at deadline. It reports whether that is earlier than
+// ackDelay is how long acknowledgements wait for a fetch to carry them.
+//
+// A broker locks records only within a window that begins at the partition's oldest unacknowledged one.
+// Suppose that a member finishes its records and then stops fetching. The other members reach the end of
+// the window, and get nothing until that member's acknowledgements arrive.
+//
+// A busy loop or sink fetches about every two seconds, so a shorter delay would cost it extra requests.
+const ackDelay = 3 * time.Second
+
+// scheduleAcks schedules marked and queued acknowledgements to be sent after ackDelay, and no later
+// than halfway through the lock that expires at deadline. It reports whether that is earlier than
 // previously scheduled, in which case the consumer's timer must be reset.
-func (p *sharePartition) scheduleAcks(deadline time.Time, lock time.Duration) (earlier bool) {
-	at := deadline.Add(-lock / 2)
-	if !p.sendBy.IsZero() && !at.Before(p.sendBy) {
-		return false
+func (p *sharePartition) scheduleAcks(now, deadline time.Time, lock time.Duration) (earlier bool) {
+	before, halfway := p.sendBy, deadline.Add(-lock/2)
+	isFirst := before.IsZero()
+	if isFirst || halfway.Before(p.halfLockAt) {
+		p.halfLockAt = halfway
 	}
-	p.sendBy = at
-	return true
+	if isFirst || p.isWorkingThroughFetch() {
+		p.sendBy = now.Add(ackDelay)
+	}
+	if p.halfLockAt.Before(p.sendBy) {
+		p.sendBy = p.halfLockAt
+	}
+	return isFirst || p.sendBy.Before(before)
 }
 
-// acksDue reports whether acknowledgements must be sent without waiting for a fetch: half of
-// a lock has elapsed, or they were rejected because of another record's lock.
+// isWorkingThroughFetch reports whether the newest mark is within one fetch of the oldest, which
+// restarts ackDelay. Until now its record has held the window in place anyway, so an extra request
+// would have gained the other members little.
+func (p *sharePartition) isWorkingThroughFetch() bool {
+	if len(p.marked) == 0 {
+		return false
+	}
+	oldest, newest := p.marked[0], p.marked[len(p.marked)-1]
+	isSameFetch := newest.from == oldest.from
+	fitsInOneFetch := newest.offset-oldest.offset < int64(p.node.proto.cfg.maxRecords) // a source splits some fetches
+	return isSameFetch || fitsInOneFetch
+}
+
+// acksDue reports whether acknowledgements must be sent without waiting for a fetch: their
+// scheduled time has come, or they were rejected because of another record's lock.
 func (p *sharePartition) acksDue(now time.Time) bool {
 	return p.canResend() || !p.sendBy.IsZero() && !now.Before(p.sendBy)
 }

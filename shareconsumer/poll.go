@@ -39,7 +39,7 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	}
 	pr.pace.polledAgain(pr.now())
 	b := pr.takeBuffered(maxRecords)
-	pr.flushedSincePoll = false
+	pr.flushedSincePoll, pr.standingBy = false, false
 	pr.pollsWaiting++
 	isEmpty := func() bool {
 		isBatchEmpty := len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0

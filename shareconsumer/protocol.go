@@ -81,6 +81,7 @@ type protocol struct {
 	skipped       map[scheduler.PartitionID]bool // see skip
 	lastDelivery  int64                          // the delivery count from which records are kept without a lock; 0 if none is
 	drained       bool                           // no more fetches: see drain
+	standingBy    bool                           // the member is in a long pause: see standBy
 	fetchingAhead bool                           // sendPending also fetches from nodes that have no records in the buffer
 	pollsWaiting  int
 	polled        []*lockedRecord // with ImplicitAcks, the records that the next Poll accepts

@@ -87,6 +87,10 @@ func (r *lockedRecord) place() place { return place{r.from.partition.key, r.offs
 // isUnacked reports whether the record has neither been marked nor staged.
 func (r *lockedRecord) isUnacked() bool { return r.stage <= delivered }
 
+// isUntouched reports whether the record is in its first delivery, and no transaction has returned it.
+// mu is held.
+func (r *lockedRecord) isUntouched() bool { return r.deliveryCount == 1 && r.returnedAt.IsZero() }
+
 // forApplication returns the record for the application, with the fields of rec.
 func (r *lockedRecord) forApplication(rec *kgo.Record) Record {
 	return Record{Record: rec, TopicID: r.from.partition.key.topicID, lock: r}

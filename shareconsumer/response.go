@@ -256,7 +256,7 @@ func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartit
 		pr.txns.sawMarkers(p, got.markers)
 	}
 	if len(got.gaps) > 0 {
-		p.scheduleAcks(f.locksFrom.Add(lock), lock)
+		p.scheduleAcks(pr.now(), f.locksFrom.Add(lock), lock)
 	}
 	if len(got.recs) == 0 {
 		return
@@ -283,7 +283,7 @@ func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartit
 	case pr.isLeaving():
 		pr.unbuffer(func(*lockedRecord) bool { return true })
 		p.node.releaseHeld()
-	case !pr.isWanted(p.topic):
+	case !pr.isWanted(p.topic), pr.standingBy:
 		pr.releaseUnwanted()
 	}
 }

@@ -98,10 +98,19 @@ func (s *source) byDelivery(recs []*Record) (batches []scheduler.Batch[*Record])
 		some := batchesOf(recs[:n])
 		for i := range some {
 			some[i].Delivery = delivery
+			s.noteUntouched(some[i].Records)
 		}
 		batches, recs = append(batches, some...), recs[n:]
 	}
 	return batches
+}
+
+func (s *source) noteUntouched(recs []scheduler.Record[*Record]) {
+	s.proto.mu.Lock()
+	defer s.proto.mu.Unlock()
+	for i := range recs {
+		recs[i].Untouched = recs[i].Value.lock.isUntouched()
+	}
 }
 
 func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {

@@ -73,6 +73,19 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	return last
 }
 
+func (s *source) ReleaseUnpolled() { s.proto.standBy() }
+
+// standBy releases the untouched records that no poll has returned, and sends all acknowledgements
+// without waiting for a fetch. It lasts until the next poll, because a fetch that is in flight or a read
+// of the claim log may buffer more records.
+func (pr *protocol) standBy() {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.standingBy = true
+	pr.releaseUnwanted()
+	pr.sendPending()
+}
+
 func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
 	return s.txns.finished(ctx, recs)
 }

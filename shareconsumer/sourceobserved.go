@@ -105,7 +105,7 @@ func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, err
 }
 
 // acceptedBelow returns the offset after each partition's last record whose acceptance is yet to reach the
-// broker. That waits for the next fetch, so the lag of a paused member still includes its last commit.
+// broker. That waits for a fetch or for ackDelay, so the lag may still include the member's last commit.
 func (s *source) acceptedBelow() (_ map[scheduler.PartitionID]int64, isPolling bool) {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()

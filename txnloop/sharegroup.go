@@ -33,8 +33,9 @@ import (
 //
 // Kafka delivers a record at most share.delivery.count.limit times, 5 by default. The loop's retries
 // do not count toward that limit. The delivery count is incremented when the member that holds the
-// record stops, dies or loses its connection. A record that is not processed in its last delivery
-// goes to the [DeadLetters] topic. Without that topic, Run returns an error with the record's offset.
+// record stops, dies or loses its connection, and at most once by [Loop.Pause]. A record that is not
+// processed in its last delivery goes to the [DeadLetters] topic. Without that topic, Run returns an
+// error with the record's offset.
 // A process that dies during the last delivery cannot report the record, so use [DeadLetterDropped]
 // to find such records. See the [share groups guide].
 //

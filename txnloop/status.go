@@ -74,9 +74,11 @@ type PartitionStatus struct {
 }
 
 // Pause stops the loop from starting calls, until Resume. Running calls finish and are committed, and
-// heartbeats and lock renewal continue, so the members keep their partitions and records. The pause
-// does not count toward [RetryFor]. Pause does not block, and may be called before Run or from the
-// handler.
+// heartbeats and lock renewal continue, so the members keep their partitions. The pause does not count
+// toward [RetryFor]. Pause does not block, and may be called before Run or from the handler.
+//
+// In a [ShareGroup], a pause that has lasted 2 s releases the records that are in their first delivery
+// and have not run, so that other members can process them. All other records stay locked.
 //
 // With [Concurrency], some calls may still start. Suppose offset 8 has finished, but offset 7 has not
 // started. The loop still runs 7, so that it can commit 8. It does so for up to [HandlerTimeout]. Wait

@@ -55,6 +55,8 @@ type LockSource[R comparable] interface {
 	// Release releases records, which increments their delivery count. It keeps and returns those
 	// that the group would not deliver again.
 	Release(ctx context.Context, recs []scheduler.Rejection[R]) (last []scheduler.Rejection[R])
+	// ReleaseUnpolled carries out [scheduler.ReleaseUnpolled]. It does not block.
+	ReleaseUnpolled()
 	// Finished reads the claim log, if there is one, and returns the records that no transaction can
 	// commit any longer: those that one has committed, and those of which the log no longer tells.
 	Finished(ctx context.Context, recs []R) (committed, forgotten []R)

@@ -231,6 +231,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		})
 	case scheduler.Release[R]:
 		m.operate(func() scheduler.Done[R] { return scheduler.Done[R]{Result: m.release(a.Records)} })
+	case scheduler.ReleaseUnpolled:
+		m.locks.ReleaseUnpolled()
 	case scheduler.Surrender[R]:
 		m.work.Go(func() { m.surrender(a.Records) })
 	case scheduler.Peek[R]:

@@ -133,6 +133,10 @@ type Release[R comparable] struct {
 	Records []Rejection[R]
 }
 
+// ReleaseUnpolled makes a share group's source release the [Record.Untouched] records that no Fetch has
+// returned, including those that arrive before the next Fetch. No event follows.
+type ReleaseUnpolled struct{ isAction }
+
 // Surrender lets other members of a share group have the records of a call that does not return.
 type Surrender[R comparable] struct {
 	isAction

@@ -111,7 +111,10 @@ func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Reco
 	}
 	c.records = kept
 	for _, r := range others {
+		m := res.MarkOf(r.Value)
+		wasLeftUntouched := r.Untouched && m.Verdict == Requeue && m.Err == nil
 		s.requeue(r, c)
+		r.Untouched = wasLeftUntouched
 	}
 	return others
 }
@@ -195,7 +198,7 @@ var errUndone = errors.New("its call was not committed")
 
 // requeue takes a record out of call c.
 func (s *Scheduler[R]) requeue(r *Record[R], c *Call[R]) {
-	r.call = nil
+	r.call, r.Untouched = nil, false
 	if r.cause == nil {
 		r.cause = &errUndone
 	}

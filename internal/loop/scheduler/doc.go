@@ -30,7 +30,8 @@
 //     Keys run only as far ahead as a drain can close the gaps: see keylead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.
 //  13. A share group spends deliveries only on records that ran. It locks what it can run soon, and
-//     runs and commits a record near the delivery limit alone: see fetchsize.go and deliveries.go.
+//     runs and commits a record near the delivery limit alone: see fetchsize.go and deliveries.go. The
+//     exception is a long pause, which releases a record at most once: see locks.go.
 //
 // TestSimulation checks the rules by feeding a scheduler failures, late results, rebalances and unknown
 // outcomes from 10,000 seeds, and testdata has scripts of events. The simulation only models the

@@ -24,6 +24,8 @@ type draining[R comparable] struct {
 	exited              bool
 
 	expiring, releasing []*Record[R]
+	pausedAt            time.Time
+	hasReleasedUnpolled bool // in this pause
 }
 
 type revocation[R comparable] struct {
@@ -51,11 +53,14 @@ func (s *Scheduler[R]) isGivingUp(p *partition[R]) bool {
 }
 
 func (s *Scheduler[R]) pause() {
-	if s.settlePause(); !s.paused && s.cfg.Ordering == ByKey && len(s.running) > 0 {
+	if s.settlePause(); s.paused {
+		return
+	}
+	if s.cfg.Ordering == ByKey && len(s.running) > 0 {
 		s.pauseUntil = s.now.Add(s.cfg.CallTimeout)
 		s.findGaps(s.partitions)
 	}
-	s.paused = true
+	s.paused, s.pausedAt, s.hasReleasedUnpolled = true, s.now, false
 }
 
 // settlePause makes a pause final as soon as no call is running, so that the application can rely on it.

@@ -27,6 +27,9 @@ type Record[R comparable] struct {
 	bulk         bulk
 	isDetached   bool
 	failedProbes uint8 // since it last succeeded
+
+	// Untouched means that a share group's record is in its first delivery and has not run.
+	Untouched bool
 }
 
 type state uint8

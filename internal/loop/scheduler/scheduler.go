@@ -127,6 +127,7 @@ func (s *Scheduler[R]) decide() {
 	s.admit()
 	s.endAlone()
 	s.regulateSolo()
+	s.releaseIfPaused()
 	s.startOperation(false)
 	s.grantRoom(false)
 	s.startCalls()
