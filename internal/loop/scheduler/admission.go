@@ -22,11 +22,13 @@ import (
 //     waits for a hot key while most calls are idle.
 type admission struct {
 	arrivedBytes int64
-	arrivalLimit int64 // half of MaxBytes, or what the source held when the first arrived
+	firstHeld    int64 // by the source, when the first of them arrived
 	sourceBytes  int64 // that it still holds
+	places       int64 // how many partitions fit in one response, up to maxPlaces
 	recordSize   int64 // the average of the last fetch
 
 	partBytes, runBytes int64 // the most that has come in a row for one partition, and the current row
+	endsResponse        bool  // the last fetch, and with it the row
 	runOf               PartitionID
 	unlistedBytes       int64 // fetched since the source last listed the partitions' ends
 
@@ -60,11 +62,25 @@ func sizeOf[R comparable](recs []Record[R]) (bytes int64) {
 	return bytes
 }
 
+// maxPlaces is how many backlogs are fetched side by side however small MaxBytes is. The others wait until one of those has
+// used its megabyte, which can take minutes.
+const maxPlaces = 16
+
+// arrivalLimit is the room for arrivals. It exceeds half of MaxBytes only if the source alone would hold more.
+func (s *Scheduler[R]) arrivalLimit() int64 {
+	return max(s.cfg.MaxBytes/2, s.firstHeld, max(1, s.places)*s.partBytes)
+}
+
 // noteFetch precedes the batches of a fetch.
 func (s *Scheduler[R]) noteFetch(e Fetched[R]) {
-	if s.sourceBytes, s.isSettled = e.HeldBytes, false; s.arrivedBytes == 0 {
-		s.arrivalLimit = max(s.cfg.MaxBytes/2, e.HeldBytes)
+	s.sourceBytes, s.places, s.isSettled = e.HeldBytes, int64(min(e.PartsPerResponse, maxPlaces)), false
+	if s.arrivedBytes == 0 {
+		s.firstHeld = e.HeldBytes
 	}
+	if s.endsResponse {
+		s.runBytes = 0
+	}
+	s.endsResponse = e.Turnover || !e.More
 	for _, end := range e.Ends {
 		if p := s.byID[end.Partition]; p != nil {
 			p.end = end.Position.Offset
@@ -192,7 +208,7 @@ func (s *Scheduler[R]) admit() {
 	if s.isSettled = true; len(s.fed) == 0 && s.closed == 0 && len(s.watched) == 0 {
 		return
 	}
-	for s.arrivedBytes > s.arrivalLimit+s.cfg.MaxBytes/2 { // bursts have come for partitions that kept up
+	for s.arrivedBytes > s.arrivalLimit()+max(s.cfg.MaxBytes/2, 2*s.partBytes) { // bursts have come for partitions that kept up
 		s.refetch(slices.MaxFunc(s.fed, func(p, q *partition[R]) int { return cmp.Compare(p.arrivedBytes, q.arrivedBytes) }))
 	}
 	var backlogs []*partition[R]
@@ -212,7 +228,7 @@ func (s *Scheduler[R]) admit() {
 		}
 	}
 	backlogs, reserved := s.admitSmallest(backlogs)
-	s.admitInTurn(backlogs, s.arrivalLimit-s.arrivedBytes-s.sourceBytes-reserved)
+	s.admitInTurn(backlogs, s.arrivalLimit()-s.arrivedBytes-s.sourceBytes-reserved)
 	s.isSettled = true
 }
 
@@ -220,7 +236,7 @@ func (s *Scheduler[R]) admit() {
 // than half of what is left, since it may turn out to be slow.
 func (s *Scheduler[R]) admitSmallest(backlogs []*partition[R]) (others []*partition[R], reserved int64) {
 	slices.SortStableFunc(backlogs, func(p, q *partition[R]) int { return cmp.Compare(p.lag(), q.lag()) })
-	reserve := s.cfg.MaxBytes/4 - max(0, s.arrivedBytes+s.sourceBytes-s.arrivalLimit)
+	reserve := s.cfg.MaxBytes/4 - max(0, s.arrivedBytes+s.sourceBytes-s.arrivalLimit())
 	for len(backlogs) > 0 && backlogs[0].lag()*s.recordSize <= (reserve-reserved)/2 {
 		reserved += backlogs[0].lag() * s.recordSize
 		s.setGate(backlogs[0], gateOpen)
@@ -250,7 +266,7 @@ func (s *Scheduler[R]) admitInTurn(backlogs []*partition[R], room int64) {
 		return cmp.Or(cmp.Compare(p.place, q.place), cmp.Compare(q.turnRecords, p.turnRecords))
 	})
 	for _, p := range backlogs {
-		need := min(p.lag()*s.recordSize, s.partBytes, s.arrivalLimit)
+		need := min(p.lag()*s.recordSize, s.partBytes)
 		if room < need && p.queued == 0 {
 			room += s.makeRoom(need - room)
 		}

@@ -43,7 +43,7 @@ func TestBacklogsAreFetchedOnceAndInTurn(t *testing.T) {
 		s.run()
 		waiting := (s.cfg.MaxBytes + s.mostArrived) / jobSize
 		assert.LessOrEqual(t, s.fetched, int64(callsOf(s.tenants))+waiting, "concurrency %d", concurrency)
-		assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize)
+		assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize+s.cfg.MaxBytes/4)
 		assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes)
 		assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 		assert.Greater(t, callsOf(backlogs), 54_000, "nine tenths of what is possible")
@@ -93,7 +93,7 @@ func TestBurstsOnManyPartitionsTakeBoundedMemory(t *testing.T) {
 		s.clock.after(5*time.Second+time.Duration(i)*time.Second, func() { later.end = 2000 })
 	}
 	s.run()
-	assert.LessOrEqual(t, s.mostArrived, s.cfg.MaxBytes)
+	assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize+s.cfg.MaxBytes*3/4)
 }
 
 func TestKeysThatAlternateRunConcurrently(t *testing.T) {

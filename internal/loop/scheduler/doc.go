@@ -25,9 +25,10 @@
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
 //  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call:
-//     see turns.go, slowcalls.go, bufferquota.go, skips.go and backoff.go.
+//     see turns.go, slowcalls.go, bufferquota.go, skips.go and backoff.go. Partitions with a backlog take
+//     turns, and have no such bound. A healthy partition is fetched once: see admission.go.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
-//     Keys run only as far ahead as a drain can close the gaps: see keylead.go.
+//     Where that costs no speed, keys run only as far ahead as a drain can close the gaps: see keylead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.
 //  13. A share group spends deliveries only on records that ran. It locks what it can run soon, and
 //     runs and commits a record near the delivery limit alone: see fetchsize.go and deliveries.go. The

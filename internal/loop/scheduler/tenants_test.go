@@ -302,7 +302,7 @@ func (s *service) post(e scheduler.Event) {
 }
 
 func (s *service) poll() {
-	var e scheduler.Fetched[job]
+	e := scheduler.Fetched[job]{PartsPerResponse: int(cmp.Or(s.responseRecords, 100_000) / 2000)}
 	room := min(int64(s.fetch.Records), max(1, s.fetch.Bytes/jobSize))
 	for _, t := range s.tenants {
 		if t.isPaused && !t.keeps && room > 0 {

@@ -64,7 +64,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	result, failures := ms.take(fetches)
 	ms.seekOverFinished(fetches)
 	buffered := ms.cl.BufferedFetchRecords()
-	result.Ends, result.HeldBytes = ends, buffered*ms.recordSize
+	result.Ends, result.HeldBytes, result.PartsPerResponse = ends, buffered*ms.recordSize, ms.responses.parts
 	ms.untilTurnover = min(ms.untilTurnover-int64(fetches.NumRecords()), buffered)
 	if result.More, result.Turnover = buffered > 0, ms.untilTurnover <= 0; result.Turnover {
 		ms.untilTurnover = buffered
@@ -93,12 +93,13 @@ const minPartitionBytes = 256 << 10
 // partitions would otherwise bring a megabyte of each.
 type responseLimit struct {
 	share   int64 // 0 if there is none
+	parts   int   // of the chosen size fit in a response
 	applied int32
 	chosen  int32 // by the application, with an option or UpdateFetchMaxBytes
 }
 
 func (l *responseLimit) follow(cl *kgo.Client, share int64) {
-	if share == l.share {
+	if share == l.share && l.parts > 0 {
 		return
 	}
 	if current, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32); current != l.applied {
@@ -108,6 +109,7 @@ func (l *responseLimit) follow(cl *kgo.Client, share int64) {
 		l.applied = int32(min(int64(l.chosen), max(minPartitionBytes, share/8)))
 	}
 	total, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
+	l.parts = int(max(1, total/max(1, l.chosen)))
 	cl.UpdateFetchMaxBytes(total, l.applied)
 }
 

@@ -1,0 +1,63 @@
+package txnloop_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// The backlog takes many responses, and far exceeds the buffer.
+func TestBacklogBesideALivePartitionIsFetchedOnce(t *testing.T) {
+	const backlogs = 30
+	serialAndConcurrent(t, []setup{cooperative}, backlogs+1, func(k *kit, concurrency txnloop.Opt) {
+		for partition := range int32(backlogs) {
+			for range 8 {
+				k.upload(partition, 50, nil)
+			}
+		}
+		var fetched fetchCounter
+		source := k.consumerGroup(kgo.WithHooks(&fetched), kgo.FetchMaxPartitionBytes(1500), kgo.FetchMaxBytes(8000))
+		p := k.process().run(source, txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error {
+			k.pass(10 * time.Millisecond)
+			return nil
+		}), concurrency, txnloop.MaxBufferedBytes(300_000), txnloop.MaxRecords(20))
+		p.awaitPartitions(backlogs + 1)
+		k.pass(2 * time.Second)
+		k.requireIsolated(backlogs)
+		require.Less(k, fetched.records.Load()-p.Stats().Records, int64(3000), "it holds more than the buffer and a response for each broker")
+		k.pass(2 * time.Minute)
+		require.EqualValues(k, k.sent, p.Stats().Records)
+		require.InEpsilon(k, k.sent, fetched.records.Load(), 0.05)
+	})
+}
+
+func TestLogNamesCommitPastGapsOnlyIfGapsKeepCallsIdle(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		keyOf func(int) string
+		opts  []txnloop.Opt
+		lines int
+	}{
+		"every tenth has one key": {everyTenth, nil, 1},
+		"with the option":         {everyTenth, []txnloop.Opt{txnloop.CommitPastGaps()}, 0},
+		"all have one key":        {func(int) string { return "hot" }, nil, 0},
+		"keys differ":             {func(n int) string { return fmt.Sprint(n) }, nil, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.upload(0, 5000, c.keyOf)
+				p := k.run(k.taking(200*time.Millisecond), append(c.opts, txnloop.Concurrency(64))...)
+				k.pass(80 * time.Second)
+				require.Len(k, p.said("CommitPastGaps lets"), c.lines)
+				require.Empty(k, p.failed("close gaps"))
+				require.NoError(k, p.Status().Err)
+			})
+		})
+	}
+}
