@@ -93,6 +93,15 @@ func NeedsTheNode(tb testing.TB) {
 	}
 }
 
+// NeedsNoRaceDetector skips a measurement under the race detector, even if -run names it. The detector
+// schedules goroutines differently, and multiplies the CPU time.
+func NeedsNoRaceDetector(tb testing.TB) {
+	tb.Helper()
+	if hasRaceDetector {
+		tb.Skip("is a measurement: run ./test without -race, -gate and -all")
+	}
+}
+
 // Seeds returns how many of a randomized test's seeds run.
 func Seeds(all uint64) uint64 {
 	if current().hasFewSeeds {
