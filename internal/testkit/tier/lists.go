@@ -47,8 +47,9 @@ var longScenarios = list{
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
 		"TestSlowProgressOnABacklogIsHealthy",
 	},
-	"txnsession":    {"TestTransactionAtEpoch32767"},
-	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
+	"txnloop/internal/scorecard": {"TestScorecard"},
+	"txnsession":                 {"TestTransactionAtEpoch32767"},
+	"shareconsumer":              {"TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {
 		"TestEachRuleIsNeeded",
 		"TestHeldFloorCommitsNoRecordTwice",

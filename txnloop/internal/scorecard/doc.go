@@ -1,0 +1,45 @@
+// Package scorecard measures txnloop on a fixed table of workloads, and fails if a result gets worse. A
+// scheduling rule that helps one kind of input can slow down another without breaking any guarantee, so
+// no test of correctness would notice.
+//
+// Each workload runs a real loop through the public API, on txntest inside testing/synctest. Only the handler
+// and the network take simulated time, so the results do not depend on the machine's speed, and do not
+// show what the loop costs in CPU. Each run also checks that every input is committed exactly once,
+// and in order where the loop promises that.
+//
+//	go test ./txnloop/internal/scorecard -v                                      # stored and current values
+//	go test ./txnloop/internal/scorecard -v -run Scorecard/sessions -samples 10  # some, with their ranges
+//	go test ./txnloop/internal/scorecard -update -samples 5                      # store the worst of five runs
+//
+// # Metrics
+//
+// The file testdata/figures.txt has one line per workload. In a name, p is the number of partitions and c
+// the Concurrency. Higher is better for speed, and lower for the others:
+//
+//   - speed is a lower bound for the time of all calls, divided by the time from the first call to the last
+//     commit. The bound respects the call slots, the order of keys, and when records arrive or stop failing.
+//   - fetched is the bytes of the loop's fetch responses, divided by those of the requests that wrote the
+//     input. It includes empty responses and reads of a claim log.
+//   - delay is the longest time from write to commit, in seconds, of the records that are written while the
+//     loop runs. Those are the steady input and the healthy tenant.
+//   - repeated is how many records the handler processes again if the loop is stopped cleanly and restarted
+//     after it has handled half of them. It comes from a second run.
+//   - buffer is the peak of the input that is polled but not committed, as a fraction of MaxBufferedBytes
+//     for all members together. It is a lower bound: it leaves out output, and a record that the loop
+//     evicts and fetches again counts only from its last poll.
+//   - requests is the number of requests that the loop's clients complete until the last commit.
+//
+// # Scale
+//
+// To save CPU, the workloads divide the default sizes by 16: the buffer of 64 MiB, the batches and partition
+// fetches of 1 MiB, and the responses of 50 MiB. A backlog of a few megabytes then overflows the buffer.
+// Sizes that are constants in the loop do not shrink, so one workload divides by only 4.
+//
+// # Tolerances
+//
+// The input is the same in every run, but the scheduling of goroutines and the order of partitions in a
+// fetch response are not. That mostly changes how much is fetched again, and which member of a share
+// group gets which records. Each metric therefore has a tolerance, and noisy workloads have a multiple of
+// it: see scores_test.go. After you add a workload or change flow control, check with -samples that each
+// range is well within its tolerance.
+package scorecard
