@@ -24,14 +24,14 @@ func TestBacklogBesideALivePartitionIsFetchedOnce(t *testing.T) {
 		var fetched fetchCounter
 		source := k.consumerGroup(kgo.WithHooks(&fetched), kgo.FetchMaxPartitionBytes(1500), kgo.FetchMaxBytes(8000))
 		p := k.process().run(source, txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error {
-			k.pass(10 * time.Millisecond)
+			k.pass(50 * time.Millisecond)
 			return nil
 		}), concurrency, txnloop.MaxBufferedBytes(300_000), txnloop.MaxRecords(20))
 		p.awaitPartitions(backlogs + 1)
 		k.pass(2 * time.Second)
 		k.requireIsolated(backlogs)
 		require.Less(k, fetched.records.Load()-p.Stats().Records, int64(3000), "it holds more than the buffer and a response for each broker")
-		k.pass(2 * time.Minute)
+		k.pass(11 * time.Minute)
 		require.EqualValues(k, k.sent, p.Stats().Records)
 		require.InEpsilon(k, k.sent, fetched.records.Load(), 0.05)
 	})

@@ -143,7 +143,7 @@ func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
 			}
 		})
 		keepClient := kgo.OnPartitionsAssigned(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) { client.Store(cl) })
-		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)), txnloop.MaxBufferedBytes(1<<20))
+		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)), txnloop.MaxBufferedBytes(100_000))
 		limitsAfter := func(records int, d time.Duration) []int32 {
 			k.produce(records)
 			k.pass(d)
@@ -152,7 +152,7 @@ func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
 		limitsAfter(1, 20*time.Second)
 		client.Load().UpdateFetchMaxBytes(3<<20, 2<<20)
 		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
-		limitsAfter(600, 5*time.Second)
+		limitsAfter(800, 5*time.Second)
 		require.Equal(k, []int32{3 << 20, 256 << 10}, limitsAfter(1, 20*time.Second))
 		k.pass(time.Minute)
 		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))

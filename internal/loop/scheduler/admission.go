@@ -221,8 +221,6 @@ func (s *Scheduler[R]) admit() {
 		case s.arrivedBytes == 0 || s.keepsUp(p):
 			p.turnRecords = 0
 			s.setGate(p, gateOpen)
-		case p.queued > 0 && p.recordTime == 0: // whether its turn is over shows at its first call
-			s.setGate(p, max(p.gate, gateClosed))
 		default:
 			backlogs = append(backlogs, p)
 		}
@@ -251,14 +249,8 @@ func (s *Scheduler[R]) admitInTurn(backlogs []*partition[R], room int64) {
 		slowest = max(slowest, p.recordTime)
 	}
 	turn := max(slowest*time.Duration(s.partBytes/max(1, s.recordSize))/2, SlowCall*time.Duration(s.cfg.Concurrency))
-	isTurnOver := func(p *partition[R]) bool { return p.failing > 0 || p.recordTime*time.Duration(p.turnRecords) > turn }
-	for _, p := range s.fed {
-		if !isTurnOver(p) { // it will want its place again
-			room -= max(0, min(s.partBytes, p.lag()*s.recordSize)-p.arrivedBytes)
-		}
-	}
 	for _, p := range backlogs {
-		if isTurnOver(p) {
+		if p.failing > 0 || p.recordTime*time.Duration(p.turnRecords) > turn {
 			p.place, p.turnRecords = s.nextSeq(), 0
 		}
 	}

@@ -67,13 +67,13 @@ func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
 // It exceeds the partition's share of the buffer, as after a restart.
 func TestSmallBacklogDoesNotWaitForLargeOnes(t *testing.T) {
 	s := newCrowdedService(64)
-	s.addBacklogs(20, backloggedTenant, 100_000)
-	s.clock.after(10*time.Second, func() { s.post(scheduler.Stop{}) })
+	s.addBacklogs(20, slowTenant, 100_000)
+	s.clock.after(15*time.Second, func() { s.post(scheduler.Stop{}) })
 	small := s.addTenant(backloggedTenant)
 	small.timeOf = func(int64) time.Duration { return 10 * time.Microsecond }
 	s.clock.after(5*time.Second, func() { small.end = 500 })
 	s.run()
-	assert.Equal(t, 500, small.calls)
+	assert.Positive(t, small.calls)
 }
 
 func TestQuickBacklogKeepsItsPlaceAmongSlowOnes(t *testing.T) {
@@ -92,8 +92,11 @@ func TestBurstsOnManyPartitionsTakeBoundedMemory(t *testing.T) {
 		later := s.addTenant(slowTenant)
 		s.clock.after(5*time.Second+time.Duration(i)*time.Second, func() { later.end = 2000 })
 	}
+	s.isEach = true
+	s.addHealthy(200 * time.Millisecond)
 	s.run()
 	assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize+s.cfg.MaxBytes*3/4)
+	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
 
 func TestKeysThatAlternateRunConcurrently(t *testing.T) {

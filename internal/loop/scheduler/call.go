@@ -218,7 +218,7 @@ func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 		if r = s.firstRunnable(r.partition, fresh); r == nil {
 			r = s.firstInLine(fresh)
 			isShort = r != nil && !s.hasBacklog(first.partition) && s.leavesOutBacklog(work, r.partition)
-			if r != nil && (s.needsOwnCall(r.partition) || !s.mayShareCall(first.partition, r.partition)) {
+			if r != nil && !s.mayShareCall(first.partition, r.partition) {
 				break
 			}
 		}

@@ -130,7 +130,7 @@ func (s *Scheduler[R]) isBottleneck(p *partition[R], k *chain) bool {
 	hasEnded := p.tail.Offset-k.lastOffset > endedAfter*distance
 	othersTake := p.recordTime * time.Duration(distance) / time.Duration(s.cfg.Concurrency)
 	usualTime := cmp.Or(k.hopefulTime, s.callTimeOf(p, k)) // one slow call makes no bottleneck
-	return k.failing == 0 && !hasEnded && 2*othersTake < usualTime
+	return k.failing == 0 && !hasEnded && othersTake < usualTime*4/5
 }
 
 func (s *Scheduler[R]) callTimeOf(p *partition[R], k *chain) time.Duration {

@@ -48,12 +48,6 @@ func (s *Scheduler[R]) leavesOutBacklog(work time.Duration, next *partition[R]) 
 	return s.isCongested && s.cfg.isOrdered() && isQuick && mayBeSlow && !s.wasShort
 }
 
-// needsOwnCall reports whether p has a backlog that has not had a successful call. In a shared call it
-// could fail the others' records, and would not show its own speed.
-func (s *Scheduler[R]) needsOwnCall(p *partition[R]) bool {
-	return s.isCongested && s.slowCall > 0 && p.recordTime == 0 && s.hasBacklog(p)
-}
-
 // waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just
 // failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
 func (s *Scheduler[R]) waitsForBisection(p *partition[R]) bool {

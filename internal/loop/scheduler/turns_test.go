@@ -1,0 +1,59 @@
+package scheduler_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// The partitions that keep up have work for every call, and each has less of it than a backlog.
+func TestBacklogGetsCallsBesidePartitionsThatTakeAllTime(t *testing.T) {
+	s := newConcurrentService()
+	s.cfg.MaxRecords = 1
+	s.setConcurrency(1)
+	backlog := s.addBacklogs(1, slowTenant, 100_000)[0]
+	for range 20 {
+		s.addHealthy(200 * time.Millisecond).timeOf = func(int64) time.Duration { return 10 * time.Millisecond }
+	}
+	var before int
+	s.clock.after(10*time.Second, func() { before = backlog.calls })
+	s.clock.after(20*time.Second, func() { assert.Greater(t, backlog.calls, before) })
+	s.run()
+}
+
+func TestBacklogsShareTimeRatherThanCalls(t *testing.T) {
+	s := newConcurrentService()
+	s.cfg.MaxRecords = 10
+	s.setConcurrency(1)
+	s.addBacklogs(1, slowTenant, 100_000)
+	quick := s.addBacklogs(1, backloggedTenant, 100_000)[0]
+	quick.timeOf = func(int64) time.Duration { return time.Millisecond }
+	s.run()
+	assert.Greater(t, quick.calls, 15_000, "a quarter of the minute")
+}
+
+func TestFastMemberStopsRationingAfterOneSlowCall(t *testing.T) {
+	s := newConcurrentService()
+	s.cfg.MaxBytes = 8000 * jobSize
+	s.setConcurrency(1)
+	for _, b := range s.addBacklogs(2, backloggedTenant, 150_000) {
+		b.timeOf = func(offset int64) time.Duration {
+			if offset == 10_000 {
+				return 1200 * time.Millisecond
+			}
+			return 200 * time.Microsecond
+		}
+	}
+	congested := 0
+	for at := range 40 {
+		s.clock.after(time.Duration(at)*time.Second, func() {
+			if s.sched.IsCongested() {
+				congested++
+			}
+		})
+	}
+	s.run()
+	assert.Positive(t, congested)
+	assert.Less(t, congested, 25, "of 40 seconds")
+}
