@@ -273,3 +273,36 @@ func TestRecordIsRetriedOftenAfterAnOutage(t *testing.T) {
 		k.finished()
 	})
 }
+
+// Record 0 is a gap for a minute. The output behind it fills the buffer, so the records that have failed
+// once cannot be retried although calls are free.
+func TestClockStopsWhileARecordCannotRun(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(200)
+		var tries [200]atomic.Int32
+		until := time.Now().Add(time.Minute)
+		k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			k.pass(20 * time.Millisecond)
+			switch n := number(recs[0]); {
+			case n == 0 && time.Now().Before(until):
+				return txnloop.Retriable(errBad)
+			case n%10 == 5 && tries[n].Add(1) <= 4:
+				return errBad
+			}
+			tx.Produce(ctx, &kgo.Record{Topic: k.out, Key: make([]byte, 4<<10), Value: recs[0].Value}, nil)
+			return nil
+		}), txnloop.Concurrency(8), txnloop.MaxBufferedBytes(1<<20), txnloop.DeadLetters(k.letters), txnloop.RetryFor(20*time.Second))
+		k.finished()
+	})
+}
+
+// Nothing succeeds but probes, so the member's backoff would let only one of the records run each second.
+func TestBadRecordsOfAQuietLoopDoNotStopEachOthersClocks(t *testing.T) {
+	on(t, []setup{cooperative}, 8, func(k *kit) {
+		k.produce(16)
+		began := time.Now()
+		k.run(oneByOne(k.failing(func(n int) bool { return n < 8 })), txnloop.DeadLetters(k.letters), txnloop.RetryFor(15*time.Second))
+		k.finished(0, 1, 2, 3, 4, 5, 6, 7)
+		require.Less(k, time.Since(began), time.Minute)
+	})
+}

@@ -66,6 +66,20 @@ func (s *Scheduler[R]) brake(recs []*Record[R], id queueID, began uint64) time.D
 	return delay
 }
 
+// easeBrakes lets a record whose clock runs retry after only its own backoff. The brakes admit one serial
+// call a second, and no clock counts that wait, so eight poison records would take eight times RetryFor.
+// A partition with many failing records keeps its brake, or they would flood the service that fails them.
+func (s *Scheduler[R]) easeBrakes(p *partition[R], g *retry[R], hadClock bool) {
+	hasJustStarted := g.clockStarted && !hadClock
+	isRunning := g.clockStarted && !g.retriable && s.unexplained == 0 && g.clock < s.cfg.RetryFor
+	if hasJustStarted || isRunning {
+		s.delayedBackoff = throttle{}
+	}
+	if hasJustStarted || isRunning && p.failing <= fewRecords {
+		p.delayedBackoff = throttle{}
+	}
+}
+
 func (s *Scheduler[R]) isBraked(p *partition[R], id queueID) bool {
 	isCommon := p.failing > 0 || s.newlyFailing >= outagePartitions || s.cfg.Retry == Postpone
 	return isCommon && s.holds(s.of(id)) || s.holds(p.of(id))

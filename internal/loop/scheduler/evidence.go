@@ -12,8 +12,9 @@ import (
 // First, the record's clock has reached RetryFor. Suppose that the database returns after an hour,
 // another record succeeds, and this one fails once more by chance. It has then failed for an hour, but
 // has had only one real attempt. So the clock starts only when another record succeeds. It counts the
-// record's calls and backoffs, but not the time in which the record waits for its turn, the loop is
-// paused, or an outage is possible.
+// record's calls and its own backoffs, except while the loop is paused or an outage is possible. No other
+// wait counts. Inferring from a free call that the record could have run was rejected: a record that a full
+// buffer had parked for a minute was dead-lettered at its third attempt.
 //
 // Second, no outage is possible now. Suppose that the clock has nearly run out when the database goes
 // down. The record's next failure then says nothing about the record. An outage counts as possible from
@@ -59,7 +60,7 @@ type history struct {
 
 	tries     int           // failures alone, since the clock started if it has
 	backoff   time.Duration // after the last of them
-	failedFor time.Duration
+	failedFor time.Duration // decides when to probe; unlike clock, it includes waits beside a free call
 
 	inherited    time.Duration // of its key's clock
 	clockStarted bool
@@ -120,8 +121,8 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 	if !h.isAlone() {
 		h.firstAlone = h.lastFailure
 	} else if !retriable && !h.wasRetriable {
-		tried := min(s.active-h.active, h.backoff+s.idle-h.idle+call)
-		h.failedFor += tried
+		tried := min(s.active-h.active, h.backoff+call)
+		h.failedFor += min(s.active-h.active, tried+s.idle-h.idle)
 		if !isOnlyFailure {
 			tried = min(tried, s.healthy-h.healthy)
 		}

@@ -209,9 +209,7 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	hadClock := g.clockStarted
 	g.inherited = s.inheritedClock(r)
 	need := s.weigh(&g.history, previous, s.now.Sub(c.Began), g.retriable)
-	if g.clockStarted && !hadClock { // an outage's backoff would leave it only a few tries
-		s.delayedBackoff, r.partition.delayedBackoff = throttle{}, throttle{}
-	}
+	s.easeBrakes(r.partition, &g, hadClock)
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need != needNothing {
 		g.backoff = max(wait.Doubling(searchBackoff, s.cfg.MaxBackoff).After(g.tries), g.notBefore.Sub(s.now))
