@@ -56,8 +56,8 @@ func SQL(db *sql.DB) Begin[*sql.Tx] {
 // # Errors
 //
 // If handle returns an error or panics, the transaction is rolled back, and the loop retries the records as
-// with [txnloop.Each]. To dead-letter a record immediately, return [Reject]. The following errors count as
-// [txnloop.Retriable]:
+// with [txnloop.Each]. To dead-letter a record immediately, return [Reject]. To delay it without a failure,
+// return [txnloop.Postpone], which rolls back too. The following errors count as [txnloop.Retriable]:
 //
 //   - Lost connections, and errors of the inbox's own statements.
 //   - Deadlocks, lock timeouts, serialization failures, and a busy or read-only database, provided that

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"os"
 	"strings"
 	"testing"
@@ -110,4 +111,14 @@ func TestCanceledCallReachesNoFunction(t *testing.T) {
 	cancel()
 	h := inbox.Handler(inbox.New(outbox.Postgres, "g"), beginning(fakeTx(1)), accept)
 	require.ErrorIs(t, h(ctx, nil, []*kgo.Record{{}}), context.Canceled)
+}
+
+func TestPostponeNamesItsRecord(t *testing.T) {
+	h := inbox.Handler(inbox.New(outbox.Postgres, "g"), beginning(fakeTx(1)), func(context.Context, int, *kgo.Record) error {
+		return txnloop.Postpone(time.Minute)
+	})
+	_, err := txnlooptest.Call(t.Context(), h, &kgo.Record{Topic: "orders", Offset: 4})
+	named, ok := errors.AsType[*txnloop.RecordError](err)
+	require.True(t, ok, "%v", err)
+	require.Equal(t, txnloop.RecordError{Topic: "orders", Offset: 4, Err: txnloop.Postpone(time.Minute)}, *named)
 }

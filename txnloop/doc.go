@@ -39,6 +39,7 @@
 //     topic, and no other record waits.
 //   - If the record is not at fault, return a [Retriable] error. The loop retries the record until it
 //     succeeds.
+//   - If nothing has failed and the record is not due yet, return [Postpone].
 //
 // After any other error or a panic, the loop must find out whether a record is bad or a dependency is
 // down. It discards the call's output, and retries the records after a backoff, in ever smaller

@@ -120,6 +120,7 @@ func Retriable(err error) error { return RetryAfter(err, 0) }
 //
 // A handler that takes batches delays all records of the call, unless it names one with a [*RecordError].
 // The delay is in the member's memory: after a rebalance or restart, the record is retried immediately.
+// If nothing has failed and the record is just not due yet, use [Postpone].
 func RetryAfter(err error, d time.Duration) error {
 	if err == nil {
 		return nil
@@ -135,8 +136,11 @@ type retriableError struct {
 
 // delayOf returns the longest delay in err, since middleware may have made it Retriable again.
 func delayOf(err error) (delay time.Duration) {
-	for IsRetriable(err) {
-		e, _ := errors.AsType[*retriableError](err)
+	for stackOf(err) == nil {
+		e, ok := errors.AsType[*retriableError](err)
+		if !ok {
+			break
+		}
 		delay, err = max(delay, e.delay), e.error
 	}
 	return delay
@@ -145,8 +149,9 @@ func delayOf(err error) (delay time.Duration) {
 func (e *retriableError) Unwrap() error { return e.error }
 
 // IsRetriable reports whether a loop treats err as [Retriable], for example in a test of your handler.
-// It is false for a panic, whatever its value.
+// It is true for [Postpone], which causes no dead letter either, and false for a panic, whatever its value.
 func IsRetriable(err error) bool {
-	_, ok := errors.AsType[*retriableError](err)
-	return ok && stackOf(err) == nil
+	_, isMarked := errors.AsType[*retriableError](err)
+	_, isPostponed := errors.AsType[postponeError](err)
+	return (isMarked || isPostponed) && stackOf(err) == nil
 }

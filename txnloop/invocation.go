@@ -121,6 +121,7 @@ func undone[R comparable](verdict scheduler.Verdict, err error, f *scheduler.Fai
 
 func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 	tx, records := inv.tx, len(inv.call.Records)
+	delay, isPostponed := postponementOf(err)
 	switch {
 	case tx.misuse != nil && !inv.call.Probe:
 		return undone[R](scheduler.Requeue, tx.misuse, scheduler.Ending(opHandle, records, tx.misuse))
@@ -132,6 +133,10 @@ func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 		return res
 	case tx.txn.err() != nil: // the member has reported it
 		return undone[R](scheduler.Requeue, tx.txn.err(), nil)
+	case isPostponed:
+		res := undone[R](scheduler.Postponed, err, nil)
+		res.RetryAfter, res.Culprit = delay, inv.recordNamedBy(err)
+		return res
 	case errors.Is(inv.call.Ctx.Err(), context.DeadlineExceeded):
 		err = fmt.Errorf("HandlerTimeout of %v has passed (raise it, or lower MaxRecords): %w", inv.app.l.cfg.handlerTimeout, err)
 	}
@@ -148,12 +153,17 @@ func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 		return undone[R](scheduler.Requeue, err, f)
 	}
 	res := undone[R](scheduler.Retry, err, f)
-	res.Retriable, res.RetryAfter = IsRetriable(err), delayOf(err)
-	named, _ := errors.AsType[*RecordError](err)
-	if i := slices.IndexFunc(tx.read, named.names); i >= 0 {
-		res.Culprit = inv.call.Records[i]
-	}
+	res.Retriable, res.RetryAfter, res.Culprit = IsRetriable(err), delayOf(err), inv.recordNamedBy(err)
 	return res
+}
+
+// recordNamedBy returns the record of the call that err names, or the zero value.
+func (inv *invocation[R]) recordNamedBy(err error) (record R) {
+	named, _ := errors.AsType[*RecordError](err)
+	if i := slices.IndexFunc(inv.tx.read, named.names); i >= 0 {
+		record = inv.call.Records[i]
+	}
+	return record
 }
 
 func (inv *invocation[R]) succeeded() (res scheduler.Result[R]) {

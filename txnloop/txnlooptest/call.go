@@ -37,6 +37,8 @@ var ErrNotIdempotent = errors.New("the handler's result changed when the call wa
 // Nothing is retried. The error wraps the handler's, or a [*txnloop.PanicError] whose stack it shows,
 // or says how the handler has misused its Tx. A handler that uses Tx.Enlist needs [Run]. If ctx is
 // done first, Call returns without waiting for the handler.
+//
+// To check that the handler has postponed a record by d, use errors.Is(err, txnloop.Postpone(d)).
 func Call(ctx context.Context, handle txnloop.Handler, input ...*kgo.Record) (Result, error) {
 	result, output, err := call(ctx, handle, input)
 	if err != nil {

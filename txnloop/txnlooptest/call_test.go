@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -66,6 +67,14 @@ func TestCallShowsWhetherAnErrorIsRetriable(t *testing.T) {
 		require.ErrorIs(t, err, errBad)
 		require.Equal(t, want, txnloop.IsRetriable(err))
 	}
+}
+
+func TestCallShowsAPostponementAndItsDelay(t *testing.T) {
+	handle := txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error { return txnloop.Postpone(time.Minute) })
+	_, err := txnlooptest.Call(t.Context(), handle, input("a")...)
+	require.ErrorIs(t, err, txnloop.Postpone(time.Minute))
+	require.NotErrorIs(t, err, txnloop.Postpone(time.Second))
+	require.True(t, txnloop.IsRetriable(err))
 }
 
 func TestCallReturnsWhenItsContextIsDone(t *testing.T) {

@@ -41,9 +41,9 @@ const defaultTimeout = 10 * time.Second
 // output with [txntest.Cluster.ReadCommitted]. Nobody else, not even the handler, may write
 // to the input's topics meanwhile.
 //
-// Errors of the handler are retried, as in production. Run fails when ctx is done, or after
-// 10 s if ctx has no deadline; its error then wraps the loop's last failure. Some records may
-// be committed by then.
+// Errors of the handler are retried and postponed records wait, as in production. Run fails when ctx
+// is done, or after 10 s if ctx has no deadline; its error then wraps the loop's last failure. Some
+// records may be committed by then.
 func Run(ctx context.Context, cluster *txntest.Cluster, handle txnloop.Handler, input []*kgo.Record, opts ...txnloop.Opt) error {
 	if cluster == nil || len(input) == 0 || slices.Contains(input, nil) {
 		return errors.New("txnlooptest: Run needs a cluster and records, none of them nil")

@@ -53,7 +53,7 @@ func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
 			continue
 		}
 		own = own[1:]
-		if v := res.MarkOf(r).Verdict; v == scheduler.Retry || v == scheduler.Requeue {
+		if v := res.MarkOf(r).Verdict; v == scheduler.Retry || v == scheduler.Requeue || v == scheduler.Postponed {
 			passed = scheduler.Mark{Verdict: scheduler.Requeue} // a later offset must not be committed before this one
 		}
 	}

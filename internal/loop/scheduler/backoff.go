@@ -57,7 +57,7 @@ func (s *Scheduler[R]) brake(recs []*Record[R], id queueID, began uint64) time.D
 	var last *partition[R]
 	for _, r := range recs {
 		if p := r.partition; p != last {
-			if p.failing == 0 {
+			if !p.hasFailures() {
 				s.newlyFailing++
 			}
 			last, delay = p, max(delay, s.backOff(p.of(id), searchBackoff, began))
@@ -75,13 +75,13 @@ func (s *Scheduler[R]) easeBrakes(p *partition[R], g *retry[R], hadClock bool) {
 	if hasJustStarted || isRunning {
 		s.delayedBackoff = throttle{}
 	}
-	if hasJustStarted || isRunning && p.failing <= fewRecords {
+	if hasJustStarted || isRunning && p.failing-p.postponed <= fewRecords {
 		p.delayedBackoff = throttle{}
 	}
 }
 
 func (s *Scheduler[R]) isBraked(p *partition[R], id queueID) bool {
-	isCommon := p.failing > 0 || s.newlyFailing >= outagePartitions || s.cfg.Retry == Postpone
+	isCommon := p.hasFailures() || s.newlyFailing >= outagePartitions || s.cfg.Retry == Postpone
 	return isCommon && s.holds(s.of(id)) || s.holds(p.of(id))
 }
 

@@ -198,7 +198,7 @@ func (s *Scheduler[R]) callLimit() int {
 }
 
 func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
-	if g := r.retry; g != nil && (s.cfg.IsolateRetries || g.outputRejected || g.isolated) {
+	if g := r.retry; g != nil && (s.isolatesRetry(g) || g.outputRejected || g.isolated) {
 		return g
 	}
 	return nil

@@ -239,7 +239,7 @@ func (s *Scheduler[R]) fail(calls []*Call[R], res *Result[R]) {
 
 // applyMarks applies a result to queued records, which were last in call c, and reports its failure.
 func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R]) {
-	var failed, rejected []*Record[R]
+	var failed, rejected, postponed []*Record[R]
 	var cause *error
 	forOthers := 0
 	for _, r := range recs {
@@ -257,6 +257,8 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 			rejected = append(rejected, r)
 		case m.Verdict == Retry:
 			failed = append(failed, r)
+		case m.Verdict == Postponed:
+			postponed = append(postponed, r)
 		case s.stopping && !res.Corrected && r.retry != nil && r.retry.notice != nil:
 			s.abandonDeadLetter(r)
 		case s.cfg.Retry == Postpone && s.cfg.isForOther(r.Value):
@@ -265,6 +267,9 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 	}
 	if len(rejected) > 0 {
 		s.condemn(rejected, res.Notice)
+	}
+	if len(postponed) > 0 {
+		s.postpone(postponed, res)
 	}
 	switch f := res.Failure; {
 	case len(failed) > 0:

@@ -97,9 +97,9 @@ func (s *Scheduler[R]) isFast() bool { return s.pace() >= s.cfg.MaxBytes/4 }
 
 func (s *Scheduler[R]) hasWaitedSince(seq uint64) bool {
 	for id, line := range s.lines {
-		if slices.ContainsFunc(line, func(t ticket[R]) bool { return t.partition.queues[id][0].seq <= seq }) {
+		if slices.ContainsFunc(line, func(t ticket[R]) bool { return s.hasWaited(t.partition.queues[id][0], seq) }) {
 			return true
 		}
 	}
-	return slices.ContainsFunc(s.running, func(c *Call[R]) bool { return len(c.records) > 0 && c.records[0].seq <= seq })
+	return slices.ContainsFunc(s.running, func(c *Call[R]) bool { return c.hasWaited(seq) })
 }

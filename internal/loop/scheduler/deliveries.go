@@ -179,7 +179,7 @@ func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
 
 // measureCall sizes the next fetches by a call that has returned.
 func (s *Scheduler[R]) measureCall(c *Call[R], res *Result[R]) {
-	if s.cfg.isOrdered() || c.Probe || res.Mark.Skipped {
+	if s.cfg.isOrdered() || c.Probe || res.Mark.Skipped || res.isOnlyPostponement() {
 		return
 	}
 	size, t := &s.deliveries.size, timing{len(c.Records), max(time.Microsecond, s.now.Sub(c.Began))}

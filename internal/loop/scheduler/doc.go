@@ -66,5 +66,6 @@
 //
 // The file evidence.go explains when a record is dead-lettered, bufferquota.go how memory stays bounded
 // until then, locks.go why a share group's records stay locked, and unwritable.go what happens if the
-// broker rejects a dead letter.
+// broker rejects a dead letter. A record that the application postpones waits like a failing one, but is
+// no failure: see postpone.go.
 package scheduler

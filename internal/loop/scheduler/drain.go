@@ -133,6 +133,9 @@ const chanceFailures = 3
 
 func (s *Scheduler[R]) maySucceedSoon(r *Record[R]) bool {
 	g := r.retry
+	if r.isPostponed() {
+		return !s.isNotDue(r)
+	}
 	return g == nil || g.isAlone() && g.failures <= chanceFailures && !g.outputRejected && !g.notBefore.After(s.now)
 }
 

@@ -70,6 +70,8 @@ type history struct {
 	active, idle, healthy time.Duration
 	resets                int
 	wasRetriable          bool
+
+	wasPostponed bool // since the last failure alone
 }
 
 func (h *history) isAlone() bool { return h.firstAlone != 0 }
@@ -122,7 +124,11 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 		h.firstAlone = h.lastFailure
 	} else if !retriable && !h.wasRetriable {
 		tried := min(s.active-h.active, h.backoff+call)
-		h.failedFor += min(s.active-h.active, tried+s.idle-h.idle)
+		waited := s.idle - h.idle
+		if h.wasPostponed {
+			waited = 0
+		}
+		h.failedFor += min(s.active-h.active, tried+waited)
 		if !isOnlyFailure {
 			tried = min(tried, s.healthy-h.healthy)
 		}
@@ -137,7 +143,7 @@ func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, re
 		h.clockStarted, h.tries = true, 0
 	}
 	h.tries++
-	h.wasRetriable = retriable
+	h.wasRetriable, h.wasPostponed = retriable, false
 	h.active, h.idle, h.healthy, h.resets = s.active, s.idle, s.healthy, s.resets
 
 	_, hasToken := s.tokens.firstAfter(h.tokensBefore)

@@ -23,7 +23,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		{"arrivedBytes", int(s.arrivedBytes)}, {"fed", len(s.fed)}, {"closed", s.closed},
 		{"running", len(s.running)}, {"exclusive", len(s.exclusive)}, {"done", len(s.done)}, {"ahead", len(s.ahead)},
 		{"pendingRecords", s.pendingRecords}, {"pendingBytes", int(s.pendingBytes)}, {"trials", len(s.trials)},
-		{"failing", s.failing}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
+		{"failing", s.failing}, {"postponed", s.postponed}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
 		{"expiring", len(s.expiring)}, {"releasing", len(s.releasing)}, {"kept", len(s.deliveries.kept)},
 	} {
 		if c.n != 0 {

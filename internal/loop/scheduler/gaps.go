@@ -253,7 +253,7 @@ func (s *Scheduler[R]) reportStranded(partitions []*partition[R]) {
 				stranded++
 			}
 		}
-		if stranded > 0 {
+		if stranded > 0 && !p.head.isPostponed() {
 			s.report(Failure{Op: opGaps, Records: stranded, Err: s.cfg.describe(p.head.Value, err)})
 		}
 	}

@@ -23,6 +23,7 @@ type partition[R comparable] struct {
 
 	records, queued int
 	failing         int   // records with a retry
+	postponed       int   // of those
 	bytes, output   int64 // bytes includes output
 
 	next           Position // after everything fetched

@@ -101,7 +101,7 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 	}
 	var best *Record[R]
 	bestRank := math.MaxInt
-	keys := make(map[uint64]bool)
+	keys, postponed := make(map[uint64]bool), s.postponedKeys(failing.partition)
 	for r, n := failing, 0; r != nil && n <= maxProbeDistance; r = r.next {
 		if s.cfg.isForOther(r.Value) {
 			continue
@@ -110,7 +110,8 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		key, hasKey := s.cfg.Key(r.Value)
 		rank := probeRank(r, hasKey && keys[key])
 		keys[key] = keys[key] || hasKey
-		if rank < bestRank && r != failing && !s.hasOwnTurn(r) && usable(r) {
+		isKeyPostponed := hasKey && postponed[key]
+		if rank < bestRank && r != failing && !isKeyPostponed && !s.hasOwnTurn(r) && usable(r) {
 			best, bestRank = r, rank
 		}
 	}
@@ -134,6 +135,9 @@ func (s *Scheduler[R]) hasOwnTurn(r *Record[R]) bool {
 // of that key, and is less likely to fail for the same reason.
 func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
 	rank := 4 * int(r.failedProbes)
+	if r.isPostponed() {
+		rank += 4 * r.retry.postponements
+	}
 	if r.token == 0 {
 		rank += 2
 	}
@@ -146,6 +150,8 @@ func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
 func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
 	s.backOff(&s.probeBackoff, searchBackoff, s.seq)
 	switch m := res.MarkOf(c.Records[0]); {
+	case m.Verdict == Postponed: // it is no evidence either way
+		s.fail([]*Call[R]{c}, res)
 	case res.Undo && m.Verdict != Retry:
 		s.undo(c)
 		s.applyMarks(nil, res, c)

@@ -17,6 +17,8 @@ const (
 	Requeue
 	// Remove forgets a record that is already acknowledged or released.
 	Remove
+	// Postponed runs a record again after [Result.RetryAfter]. It is no failure, and requires [Search].
+	Postponed
 )
 
 // Mark is a verdict and its cause.
@@ -36,7 +38,7 @@ type Result[R comparable] struct {
 	// Undo drops the output of a call.
 	Undo bool
 
-	// Culprit is the record that caused a Retry, if that is known.
+	// Culprit is the record that caused a Retry or is Postponed, if that is known.
 	Culprit R
 	// Retriable means that no record is at fault for a Retry.
 	Retriable bool

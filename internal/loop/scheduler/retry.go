@@ -8,10 +8,11 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// retry is a set of records that have failed together. They run together, and with no others. Each
-// further failure replaces it.
+// retry is a set of records that have failed or were postponed together. They run together, and with no
+// others. Each further failure or postponement replaces it.
 type retry[R comparable] struct {
 	history
+	postponement
 
 	records []*Record[R] // may include records that have moved on
 	live    int          // how many have not
@@ -31,7 +32,7 @@ type retry[R comparable] struct {
 
 // isSearched reports whether the records may include a poison record.
 func (g *retry[R]) isSearched() bool {
-	return !g.retriable && g.notice == nil && (g.failures > 1 || g.isAlone())
+	return !g.retriable && !g.postponed && g.notice == nil && (g.failures > 1 || g.isAlone())
 }
 
 type retries[R comparable] struct {
@@ -40,8 +41,8 @@ type retries[R comparable] struct {
 
 	groups []*retry[R] // may include some without live records
 
-	// These count records.
-	failing, searched, outputRejected int
+	// These count records. failing includes postponed.
+	failing, postponed, searched, outputRejected int
 
 	newlyFailing int // partitions that have begun to fail since the last success
 }
@@ -64,6 +65,10 @@ func (s *Scheduler[R]) countRetry(r *Record[R], n int) {
 	r.partition.failing += n
 	if r.chain != nil {
 		r.chain.failing += n
+	}
+	if g.postponed {
+		s.postponed += n
+		r.partition.postponed += n
 	}
 	if g.isSearched() {
 		s.searched += n
@@ -103,15 +108,19 @@ func (s *Scheduler[R]) condemn(recs []*Record[R], notice *Failure) *retry[R] {
 // retry applies the RetryPolicy to records that have failed in call c, and reports the failure. all
 // is true if no record of the call had another verdict.
 func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Call[R]) {
-	g := retry[R]{since: s.now}
+	var g retry[R]
 	if old := recs[0].retry; old != nil && old == recs[len(recs)-1].retry {
 		g = *old
 	}
+	if g.since.IsZero() || g.postponed && g.failures == 0 {
+		g.since = s.now
+	}
+	g.postponement = postponement{}
 	g.failures++
 	f := *res.Failure
 	f.Records = len(recs)
 	if s.cfg.Retry == Postpone {
-		f.Backoff = s.postpone(recs, g, all)
+		f.Backoff = s.retryTogether(recs, g, all)
 		s.report(f)
 		return
 	}
@@ -127,9 +136,9 @@ func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Cal
 	s.search(recs, g, res.Culprit, c, f)
 }
 
-// postpone retries records after a backoff. If a whole batch of new records has failed, the
+// retryTogether retries records after a backoff. If a whole batch of new records has failed, the
 // destination may be down, so other new records wait too.
-func (s *Scheduler[R]) postpone(recs []*Record[R], g retry[R], all bool) time.Duration {
+func (s *Scheduler[R]) retryTogether(recs []*Record[R], g retry[R], all bool) time.Duration {
 	delay := wait.Doubling(firstBackoff, s.cfg.MaxBackoff).After(g.failures)
 	if all && g.failures == 1 {
 		delay = s.backOff(&s.backoff, firstBackoff, s.seq)
@@ -155,12 +164,17 @@ func (s *Scheduler[R]) search(recs []*Record[R], g retry[R], culprit R, c *Call[
 		return
 	}
 	g.due, f.Backoff = g.notBefore, max(s.brake(recs, from, c.seq), g.notBefore.Sub(s.now))
+	s.groupAt(g.cuts(recs), recs, g)
+	s.report(f)
+}
+
+// groupAt divides records at the cuts, and gives each part a copy of g.
+func (s *Scheduler[R]) groupAt(cuts []int, recs []*Record[R], g retry[R]) {
 	start := 0
-	for _, end := range append(g.cuts(recs), len(recs)) {
+	for _, end := range append(cuts, len(recs)) {
 		s.group(recs[start:end], g)
 		start = end
 	}
-	s.report(f)
 }
 
 // cuts returns where to divide a failed batch: between its partitions if it has several, so that healthy
@@ -286,7 +300,7 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.brakes, s.newlyFailing = brakes{}, 0
-	if recovered && s.cfg.isSerial() && s.failing > fewRecords {
+	if recovered && s.cfg.isSerial() && s.failing-s.postponed > fewRecords {
 		s.endSearches()
 	}
 }

@@ -46,7 +46,7 @@ func (s *Scheduler[R]) isSkipped(p *partition[R]) bool {
 	switch {
 	case !s.isIsolating:
 		return false
-	case p.failing >= manyFailing && s.hasManyLocks():
+	case p.failing >= manyFailing && s.hasManyLocks(), s.isFullOfPostponed(p):
 		return true
 	case !s.keepsFailing(p):
 		return false
@@ -63,7 +63,7 @@ func (s *Scheduler[R]) keepsFailing(p *partition[R]) bool {
 	}
 	for r := p.head; r != nil; r = r.next {
 		if r.retry != nil {
-			return s.hasCome(r.retry.since.Add(congestedAfter))
+			return s.isFullOfPostponed(p) || s.hasCome(r.retry.since.Add(congestedAfter))
 		}
 	}
 	return false

@@ -48,7 +48,7 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 		if oldest != nil {
 			ps.Offset = oldest.Offset
 		}
-		if oldest != nil && oldest.retry != nil {
+		if oldest != nil && oldest.hasFailed() {
 			ps.BlockedSince = oldest.retry.since
 		}
 		if failing != nil && (blocked == nil || failing.retry.since.Before(blocked.retry.since)) {
@@ -92,10 +92,10 @@ func (s *Scheduler[R]) oldestOf(p *partition[R]) (oldest, failing *Record[R]) {
 		if oldest == nil || r.Offset < oldest.Offset {
 			oldest = r
 		}
-		if r.retry != nil && (failing == nil || r.retry.isAlone() && !failing.retry.isAlone()) {
+		if r.hasFailed() && (failing == nil || r.retry.isAlone() && !failing.retry.isAlone()) {
 			failing = r
 		}
-		if s.cfg.isOrdered() && (s.cfg.FitsGaps == nil || p.failing == 0 || failing != nil) {
+		if s.cfg.isOrdered() && (s.cfg.FitsGaps == nil && !p.head.isPostponed() || !p.hasFailures() || failing != nil) {
 			break
 		}
 	}

@@ -1,0 +1,89 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// postponement is the part of a retry whose records wait because the application has asked for it.
+//
+// A postponed record holds up the same records as a failing one, and takes up the same memory and locks.
+// So it has a retry too, and flow control counts it as failing. Without that, one partition that waits for
+// an hour would fill the buffer. Whatever treats a failure as a sign of trouble must leave it out: the
+// brakes, the evidence, probes, reports and the status.
+//
+// The retry keeps the history of earlier failures. Otherwise a poison record that is postponed between
+// its failures would never be dead-lettered.
+type postponement struct {
+	postponed     bool // the last call of the records has postponed them
+	postponements int  // since they last failed
+}
+
+// minPostponement keeps a handler that is always a moment early from spinning.
+const minPostponement = 10 * time.Millisecond
+
+func (r *Record[R]) isPostponed() bool { return r.retry != nil && r.retry.postponed }
+func (r *Record[R]) hasFailed() bool   { return r.retry != nil && !r.retry.postponed }
+
+// hasFailures reports whether p has a record that is failing, and not just postponed.
+func (p *partition[R]) hasFailures() bool { return p.failing > p.postponed }
+
+// postpone delays the records of a call with the verdict [Postponed], or only the Culprit if there is one.
+// Each partition's records are then called apart, so that one cannot keep postponing the others.
+func (s *Scheduler[R]) postpone(recs []*Record[R], res *Result[R]) {
+	if i := slices.IndexFunc(recs, func(r *Record[R]) bool { return r.Value == res.Culprit }); i >= 0 {
+		recs = recs[i : i+1]
+	}
+	g := retry[R]{since: s.now}
+	if old := recs[0].retry; old != nil {
+		g = *old
+	}
+	g.postponed, g.wasPostponed, g.outputRejected = true, true, false
+	g.postponements++
+	delay := max(res.RetryAfter, minPostponement)
+	if res.RetryAfter <= 0 {
+		delay = wait.Doubling(minPostponement, s.cfg.MaxBackoff).After(g.postponements)
+	}
+	g.due = s.now.Add(delay)
+	g.notBefore = g.due
+	s.groupAt(g.cuts(recs), recs, g)
+}
+
+// isolatesRetry reports whether a retry needs a transaction of its own. Records that were only postponed
+// do not, unless calls join their transactions: another postponement would then abort the calls before it.
+func (s *Scheduler[R]) isolatesRetry(g *retry[R]) bool {
+	isOnlyPostponed := g.postponed && g.failures == 0
+	return s.cfg.IsolateRetries && (!isOnlyPostponed || s.hasJoined)
+}
+
+// postponedKeys returns the keys that wait for a postponement, so that no probe overtakes it.
+func (s *Scheduler[R]) postponedKeys(p *partition[R]) map[uint64]bool {
+	if p.postponed == 0 {
+		return nil
+	}
+	keys := make(map[uint64]bool)
+	for r := p.head; r != nil; r = r.next {
+		if key, ok := s.cfg.Key(r.Value); ok && s.isNotDue(r) {
+			keys[key] = true
+		}
+	}
+	return keys
+}
+
+// isNotDue reports whether r is postponed until some later time.
+func (s *Scheduler[R]) isNotDue(r *Record[R]) bool {
+	return r.isPostponed() && r.retry.due.After(s.now)
+}
+
+// isFullOfPostponed reports whether a share group must lock no more records in p. No brake slows down
+// postponements, so one partition could fill the buffer before it counts as failing for long.
+func (s *Scheduler[R]) isFullOfPostponed(p *partition[R]) bool {
+	half := s.cfg.MaxBytes / 2
+	return p.postponed > 0 && s.bytes >= half && p.bytes >= half/int64(len(s.partitions))
+}
+
+// isOnlyPostponement reports whether a call has processed nothing because of a postponement. Its speed
+// says nothing about how many records a share group should lock.
+func (r *Result[R]) isOnlyPostponement() bool { return r.Undo && r.Mark.Verdict == Postponed }

@@ -1,0 +1,40 @@
+package txnloop
+
+import (
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Postpone has the loop call the handler for the record again after d. Return it, wrapped or not, for a
+// record that is not due yet. It is not a failure: it does not appear in the log, [HookFailure], [Stats]
+// or [Status.Err], and counts toward neither [RetryFor] nor [Tx.Attempt].
+//
+// In other respects it is like [RetryAfter]. The loop drops what the handler has produced for the record.
+// In a consumer group, the later records of the partition wait, or with [Concurrency] those of the key. A
+// handler that takes batches postpones all records of the call, unless it names one with a [*RecordError].
+//
+// The loop waits at least 10 ms. If d is zero or negative, that doubles with each postponement up to a
+// second. After a rebalance or restart the handler gets the record immediately, so compute d from the
+// record, for example from its timestamp. A share group's record stays locked meanwhile, which requires
+// brokers that renew locks.
+func Postpone(d time.Duration) error { return postponeError{d} }
+
+// postponeError is comparable, so that a test can check the delay with errors.Is.
+type postponeError struct{ delay time.Duration }
+
+func (e postponeError) Error() string { return fmt.Sprintf("the record is postponed by %v", e.delay) }
+
+// postponementOf reports whether a handler's error is a postponement, and for how long. If it joins the
+// errors of several records, the first decides: another record's postponement must not hide its failure.
+func postponementOf(err error) (delay time.Duration, ok bool) {
+	own := err
+	if named, _ := errors.AsType[*RecordError](err); named != nil {
+		own = named.Err
+	}
+	e, ok := errors.AsType[postponeError](own)
+	if !ok || stackOf(err) != nil {
+		return 0, false
+	}
+	return max(e.delay, delayOf(err)), true
+}
