@@ -37,6 +37,12 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	}
 	tx := new(Tx)
 	tx.begin(call.Ctx, read)
+	if len(call.Failures) > 0 {
+		tx.failures = make([]int, len(call.Records))
+		for i, r := range call.Records {
+			tx.failures[i] = call.Failures[r]
+		}
+	}
 	tx.isProbe, tx.oneTopic, tx.maxHeld, tx.late = call.Probe, cfg.oneTopic, max(defaultMaxBufferedBytes, cfg.maxBufferedBytes), a.reportLate
 	if cfg.concurrency == 1 || call.Alone {
 		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, produced: call.Produced, turn: make(chan struct{}, 1)}

@@ -20,7 +20,7 @@ import (
 )
 
 // Tx is the transaction, as one call of the handler sees it. It is safe for concurrent use. Once the
-// handler has returned, its methods have no effect and report [ErrTxDone].
+// handler has returned, the methods that write have no effect and report [ErrTxDone].
 type Tx struct {
 	backDoor
 
@@ -30,6 +30,7 @@ type Tx struct {
 	copies   []kgo.Record  // the input as the handler has it
 	topics   []string      // of the input, to which it must not be forwarded
 	oneTopic bool          // the producer ignores the Topic of records
+	failures []int         // of each record in read; nil if none has failed
 	isProbe  bool
 	maxHeld  int64
 	late     func(error)    // reports a use after the end that has no other way to
@@ -96,6 +97,33 @@ func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
 // Such a handler must not store the offset in a probe. It should still call its dependencies, because
 // the loop takes a probe that returns nil as proof that there is no outage.
 func (t *Tx) IsProbe() bool { return t.isProbe }
+
+// Attempt returns 1 plus the number of times that r has failed since this member got its partition. Use
+// it to limit retries: call [Tx.Reject] if the last attempt fails too. Note that an outage then
+// dead-letters every record, which [RetryFor] would not.
+//
+// Only the failures that the loop charges to r count, whether they are [Retriable] or not: those of a call
+// without other records, and those that name r, as [Each] and a [*RecordError] do. Aborted transactions,
+// probes, postponements and the errors of other records do not count. The count is in the member's memory,
+// so it starts again at 1 in another member or after a restart.
+//
+// r is one of the handler's records, or a copy with its topic, partition and offset. For any other record,
+// Attempt returns 1.
+func (t *Tx) Attempt(r *kgo.Record) int {
+	if t.failures == nil || r == nil {
+		return 1
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	i, ok := t.indexOf(r)
+	if !ok {
+		i = slices.IndexFunc(t.read, (&RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}).names)
+	}
+	if i < 0 {
+		return 1
+	}
+	return 1 + t.failures[i]
+}
 
 // Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so
 // promise may be nil. Produce copies r, so you may reuse its bytes immediately. If there is a promise, it

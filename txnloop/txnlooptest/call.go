@@ -39,6 +39,7 @@ var ErrNotIdempotent = errors.New("the handler's result changed when the call wa
 // done first, Call returns without waiting for the handler.
 //
 // To check that the handler has postponed a record by d, use errors.Is(err, txnloop.Postpone(d)).
+// Tx.Attempt is always 1, so use Run to test a limit on attempts.
 func Call(ctx context.Context, handle txnloop.Handler, input ...*kgo.Record) (Result, error) {
 	result, output, err := call(ctx, handle, input)
 	if err != nil {

@@ -17,6 +17,8 @@ type Call[R comparable] struct {
 	Repeat bool
 	// Alone means that a concurrent call may join a transaction, which then has no other call.
 	Alone bool
+	// Failures has how often each record has failed alone or as the culprit, if it has.
+	Failures map[R]int
 
 	// These are set before the call appears in a Write, WriteAhead or Commit and never change.
 	Accepted []R
@@ -253,7 +255,7 @@ func (s *Scheduler[R]) appendRun(recs []*Record[R], first *Record[R], limit int)
 }
 
 func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
-	c := &Call[R]{Records: make([]R, len(recs)), Began: s.now, seq: s.nextSeq(), records: recs}
+	c := &Call[R]{Records: make([]R, len(recs)), Began: s.now, Failures: s.failuresOf(recs), seq: s.nextSeq(), records: recs}
 	for i, r := range recs {
 		c.Records[i], r.call = r.Value, c
 		c.bytes += int64(r.Size)

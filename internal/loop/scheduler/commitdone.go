@@ -49,6 +49,7 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 		for _, r := range c.records {
 			if r.call == c {
 				s.committedBytes += int64(r.Size)
+				s.forgetFailures(r)
 				s.remove(r)
 			}
 		}

@@ -217,6 +217,7 @@ func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R
 // failedAlone retries a record after its own backoff, or condemns it. previous is the seq of its
 // failure before this one.
 func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c *Call[R], f Failure) {
+	s.chargeFailure(r)
 	if g.outputRejected {
 		s.chargeRejection(r.partition)
 	}

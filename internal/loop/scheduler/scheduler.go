@@ -22,6 +22,7 @@ type Scheduler[R comparable] struct {
 	unwritables[R]
 
 	deliveries deliveries[R]
+	attempts   attempts
 
 	cfg Config[R]
 
