@@ -83,7 +83,7 @@ func (a *application[R]) run(
 	sched.Retry, sched.IsolateRetries, sched.RetryFor = scheduler.Search, cfg.concurrency == 1, cfg.retryFor
 	sched.DeadLetters, sched.MaxBackoff = cfg.deadLetters != "", maxBackoff
 	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
-	sched.ErrStuck, sched.CallOp = ErrStuck, opHandle
+	sched.ErrStuck, sched.CallOp, sched.BatchWait = ErrStuck, opHandle, cfg.batchWait
 	m := member.New(member.Config[R]{
 		Scheduler: sched, Contexts: a.contexts, Source: src, Destination: looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,

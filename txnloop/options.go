@@ -29,6 +29,7 @@ type config struct {
 	concurrency      int
 	maxBufferedBytes int64
 	maxRecords       int
+	batchWait        time.Duration
 	handlerTimeout   time.Duration
 	commitEvery      time.Duration
 	retryFor         time.Duration
@@ -95,6 +96,16 @@ func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedB
 // MaxRecords limits the number of records in a handler call. In a share group, it also limits each
 // fetch. The default is 500.
 func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
+
+// BatchWait holds a call back until it has [MaxRecords] records, or its oldest record has waited for d
+// since the member fetched it. Use it if the handler prefers few large batches, as a bulk insert does. The
+// default is 0, which calls the handler with whatever has arrived. New rejects it with [Concurrency].
+//
+// No transaction is open during the wait, and it does not count toward [HandlerTimeout]. Retries do not
+// wait. The handler is called early when Run's context is canceled, a rebalance takes partitions from the
+// member, [MaxBufferedBytes] is reached, or a share group's lock is running out and cannot be renewed.
+// [Loop.Pause] starts no call, so the records then wait for Resume.
+func BatchWait(d time.Duration) Opt { return opt(func(c *config) { c.batchWait = d }) }
 
 // HandlerTimeout sets how long a handler call may run before its context is canceled. The default is
 // 30 s. If the call is still running 10 s later, a rebalance continues without the member, and a share
@@ -192,11 +203,15 @@ func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 	if c.findsDropped && !c.hasDeadLetters {
 		errs = append(errs, errors.New("DeadLetterDropped requires DeadLetters"))
 	}
+	if c.batchWait > 0 && c.concurrency > 1 {
+		errs = append(errs, errors.New("BatchWait cannot be combined with Concurrency, which gives each call one record"))
+	}
 	must(c.members > 0, "Members", c.members, "at least 1")
 	must(c.concurrency > 0, "Concurrency", c.concurrency, "at least 1")
 	must(c.maxBufferedBytes > 0, "MaxBufferedBytes", c.maxBufferedBytes, "at least 1")
 	must(c.maxRecords > 0 && c.maxRecords <= maxMaxRecords, "MaxRecords", c.maxRecords, fmt.Sprint("between 1 and ", maxMaxRecords))
 	must(c.handlerTimeout > 0 && c.handlerTimeout <= maxHandlerTimeout, "HandlerTimeout", c.handlerTimeout, "more than 0, and at most a week")
+	must(c.batchWait >= 0, "BatchWait", c.batchWait, "0 or more")
 	must(c.commitEvery >= 0, "CommitEvery", c.commitEvery, "0 or more")
 	must(c.retryFor >= 0, "RetryFor", c.retryFor, "0 or more")
 	must(c.stopTimeout >= 0, "StopTimeout", c.stopTimeout, "0 or more")

@@ -37,18 +37,21 @@ func (m *Member[R]) mustCheckLocks(now time.Time, e scheduler.Event, hadQueued b
 }
 
 func (m *Member[R]) checkLocks(now time.Time) {
-	next := lockCheckInterval
+	next, least := lockCheckInterval, time.Duration(0)
 	if m.cfg.Scheduler.Concurrency > 1 {
 		next = concurrentLockCheckInterval
 	}
 	m.sched.Note(now, scheduler.CheckLocks[R]{LockOf: func(r R) scheduler.Lock {
 		lock, left := m.locks.LockOf(r)
 		if lock == scheduler.Held {
-			next = min(next, left)
+			next, least = min(next, left), min(cmp.Or(least, left), left)
 		}
 		return lock
 	}})
 	m.checkLocksAt = now.Add(next)
+	if m.cfg.Scheduler.BatchWait > 0 && least > 0 {
+		m.sched.Note(now, scheduler.LocksLeft{Least: least})
+	}
 }
 
 // release returns records to the share group. Those that it would drop become dead letters, or are

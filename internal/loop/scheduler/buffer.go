@@ -148,7 +148,7 @@ func (s *Scheduler[R]) fetchLimit() int {
 		}
 		return s.cfg.MaxRecords
 	}
-	if s.hasSolo() || len(s.deliveries.kept) > 0 || s.hasFresh(s.cfg.Concurrency) || !s.mayLockMore() {
+	if s.hasSolo() || len(s.deliveries.kept) > 0 || s.hasFresh(s.cfg.Concurrency) && !s.batch.isWaiting || !s.mayLockMore() {
 		return 0
 	}
 	if !s.cfg.isSerial() {
@@ -157,7 +157,7 @@ func (s *Scheduler[R]) fetchLimit() int {
 	if !s.canStartCall() && !s.runsSkipped() {
 		return 0
 	}
-	return s.callLimit()
+	return s.batch.awaited(s.callLimit())
 }
 
 // hasFresh reports whether at least n records could run that have not failed.

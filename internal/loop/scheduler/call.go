@@ -37,6 +37,7 @@ type Call[R comparable] struct {
 	wanted     int64     // bytes of its last request for room
 	isRotation bool      // see rotate
 	isShort    bool      // see leavesOutBacklog
+	wasBatched bool      // its records have waited for BatchWait
 	tag        *retry[R] // only calls with the same tag share a transaction
 	written    bool      // the open transaction has some of its output
 	counted    bool      // as evidence of success
@@ -148,6 +149,7 @@ func (s *Scheduler[R]) startCall() bool {
 	var c *Call[R]
 	if id == fresh {
 		c = s.takeFresh(first, limit)
+		c.wasBatched = s.endBatch()
 	} else {
 		c = s.newCall(s.takeRetry(first, limit))
 	}

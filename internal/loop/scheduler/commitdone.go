@@ -64,7 +64,7 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 }
 
 func (s *Scheduler[R]) commitFailed(commit Commit[R], outcome Outcome, res *Result[R]) {
-	s.failedWhileStopping = s.stopping
+	s.failedWhileStopping, s.batch.followsAbort = s.stopping, !s.cfg.isOrdered() && res.Mark.Verdict == Requeue
 	if res.LetterRejected {
 		s.lettersRejected(commit.Calls, res)
 		return

@@ -46,6 +46,9 @@ type Config[R comparable] struct {
 	Concurrency int
 	// MaxRecords limits a call and a fetch.
 	MaxRecords int
+	// BatchWait, if set, is how long records wait for a call of MaxRecords. It requires a Concurrency of 1
+	// and CommitWhenIdle, and in a share group [LocksLeft].
+	BatchWait time.Duration
 	// MaxBytes limits the buffered input and output together.
 	MaxBytes int64
 

@@ -45,6 +45,8 @@
 // key, or none in a share group. A call takes records whose turn has come. Undoing a call follows the
 // links, so an abort repeats only the work that depended on that call.
 //
+// With [Config.BatchWait], records whose turn has come may wait for a full call: see batchwait.go.
+//
 // # Held output
 //
 // A call's output is held in memory until the commit, unless the call joins the transaction early (rule

@@ -1,5 +1,7 @@
 package scheduler
 
+import "time"
+
 // Event is something that has happened.
 type Event interface{ event() }
 
@@ -162,6 +164,13 @@ type CheckLocks[R comparable] struct {
 	isEvent
 
 	LockOf func(R) Lock
+}
+
+// LocksLeft follows [CheckLocks], and has the least time until a queued record's lock is [Expiring].
+type LocksLeft struct {
+	isEvent
+
+	Least time.Duration
 }
 
 // Peeked is the result of a [Peek]. Record is the zero value if there is none.

@@ -5,6 +5,9 @@ import "fmt"
 // Bytes returns Status.Bytes without the cost of a snapshot.
 func (s *Scheduler[R]) Bytes() int64 { return s.bytes }
 
+// IsCongested reports whether partitions take turns.
+func (s *Scheduler[R]) IsCongested() bool { return s.isCongested }
+
 // Leftovers names the counters and lists that are not empty.
 func (s *Scheduler[R]) Leftovers() (names []string) {
 	if s.cfg.Ordering == ByKey {

@@ -58,6 +58,7 @@ func (s *Scheduler[R]) addPartition(id PartitionID, at Position) *partition[R] {
 // enqueue appends a fetched record to its partition.
 func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
 	r.seq, r.partition = s.nextSeq(), p
+	s.startWait(r)
 	s.follow(r, p.tail)
 	if p.queued == 0 {
 		p.turn, p.batches = s.turn, 0

@@ -148,7 +148,7 @@ func (r *Record[R]) isListed() bool { return r.queue != unlisted && r.queue != p
 // would hold up the records behind them.
 func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 	mayWait := !s.paused || len(s.running) > 0 // see settlePause
-	if mayWait && s.isBraked(p, id) || id == fresh && s.waitsForBisection(p) {
+	if mayWait && s.isBraked(p, id) || id == fresh && (s.batch.isWaiting || s.waitsForBisection(p)) {
 		return nil
 	}
 	for len(p.queues[id]) > 0 {

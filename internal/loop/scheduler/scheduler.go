@@ -23,6 +23,7 @@ type Scheduler[R comparable] struct {
 
 	deliveries deliveries[R]
 	attempts   attempts
+	batch      batchWait
 
 	cfg Config[R]
 
@@ -79,6 +80,7 @@ func (s *Scheduler[R]) apply(e Event) {
 		}
 	case Revoking:
 		s.revoke(e)
+		s.flushBatch()
 	case Rejoined:
 		s.suspended, s.frozen = false, false
 		s.unpark()
@@ -100,6 +102,8 @@ func (s *Scheduler[R]) apply(e Event) {
 		s.operationDone(e.Outcome, &e.Result)
 	case CheckLocks[R]:
 		s.checkLocks(e.LockOf)
+	case LocksLeft:
+		s.noteLocksLeft(e.Least)
 	case Peeked[R]:
 		s.peeking, s.peeked, s.peekedOffset = false, e.Record, e.Offset
 	case Failed:
@@ -110,7 +114,10 @@ func (s *Scheduler[R]) apply(e Event) {
 		s.paused = false
 		s.unpark()
 	case Stop:
-		s.stop()
+		if !s.stopping {
+			s.stop()
+			s.flushBatch()
+		}
 	}
 }
 
@@ -131,6 +138,7 @@ func (s *Scheduler[R]) decide() {
 	s.releaseIfPaused()
 	s.startOperation(false)
 	s.grantRoom(false)
+	s.regulateBatch()
 	s.startCalls()
 	s.feedCalls()
 	s.settlePause()

@@ -78,7 +78,7 @@ func (s *Scheduler[R]) mayLockMore() bool {
 	if s.isIsolating {
 		return s.queued < max(maxLocks, s.cfg.Concurrency)
 	}
-	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency) && !s.holds(&s.backoff)
+	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency, s.batchSize()) && !s.holds(&s.backoff)
 }
 
 // mayShareCall reports false if p's records would probably fail those of q, or the reverse.

@@ -5,7 +5,8 @@ package scheduler
 
 // hasWaited reports whether a listed record was fetched by seq, and waits because the member is busy.
 func (s *Scheduler[R]) hasWaited(r *Record[R], seq uint64) bool {
-	return r.seq <= seq && !s.isNotDue(r)
+	isBatched := r.queue == fresh && s.batch.hasWaited
+	return r.seq <= seq && !isBatched && !s.isNotDue(r)
 }
 
 // hasWaited reports the same for a running call. The age of records that have waited on purpose says
@@ -14,7 +15,7 @@ func (c *Call[R]) hasWaited(seq uint64) bool {
 	switch {
 	case len(c.records) == 0:
 		return false
-	case c.records[0].isPostponed():
+	case c.wasBatched || c.records[0].isPostponed():
 		return c.seq <= seq
 	}
 	return c.records[0].seq <= seq
