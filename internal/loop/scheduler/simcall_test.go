@@ -160,6 +160,8 @@ func (w *world) resultOf(recs []*record) (res result) {
 	for i, r := range recs {
 		atFault := r.kind == poisonEntry && w.isPoison(r.entry) || w.inject(flakyCalls, 6)
 		switch blocked := w.isBlocked(r.entry); {
+		case !w.isSink() && w.inject(postponements, 4):
+			return w.postponeAt(res, recs[i:], i > 0)
 		case r.kind == rejectedEntry && w.isSink() && w.oneIn(3):
 			return fatal()
 		case r.kind == rejectedEntry:
@@ -200,6 +202,21 @@ func (w *world) failAt(sofar result, rest []*record, hasEarlier bool) result {
 	mark(&sofar, rest[0], scheduler.Retry)
 	sofar.Failure = res.Failure
 	return sofar
+}
+
+// postponeAt is failAt for a postponement.
+func (w *world) postponeAt(sofar result, rest []*record, hasEarlier bool) result {
+	res := w.failAt(sofar, rest, hasEarlier)
+	res.Failure, res.RetryAfter = nil, pick(w, 0, w.upTo(2*time.Second))
+	if res.Undo {
+		res.Mark.Verdict = scheduler.Postponed
+	} else {
+		mark(&res, rest[0], scheduler.Postponed)
+	}
+	if w.namesCulprit {
+		res.Culprit = rest[0]
+	}
+	return res
 }
 
 func (w *world) returnAfter(d time.Duration, inv *invocation) {

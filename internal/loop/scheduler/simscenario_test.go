@@ -40,6 +40,7 @@ const (
 	growingOutput
 	retryDelays
 	foreignGaps
+	postponements
 	numFaults
 )
 
@@ -47,7 +48,7 @@ var faultNames = [numFaults]string{
 	"revocations", "suspensions", "pauses", "earlyStop", "slowCalls", "joins", "rejects", "partialCalls", "writesAhead",
 	"losses", "fetchErrors", "flakyCalls", "poison", "badOutput", "outage", "blockedPartition", "stuckCalls",
 	"aborts", "unknownOutcomes", "stalls", "brokenCommitter", "lostLocks", "badLetters",
-	"largeOutput", "growingOutput", "retryDelays", "foreignGaps",
+	"largeOutput", "growingOutput", "retryDelays", "foreignGaps", "postponements",
 }
 
 type outageKind string
@@ -85,8 +86,8 @@ func (s *scenario) String() string {
 	for f, on := range s.faults {
 		faults = append(faults, when(on, faultNames[f]))
 	}
-	return fmt.Sprintf("%s: concurrency=%d records=%d bytes=%d output=%d retry-for=%v calm=%v reach=%d ranges=%d; %s %s",
-		s.wiring, s.cfg.Concurrency, s.cfg.MaxRecords, s.cfg.MaxBytes, s.outputSize, s.cfg.RetryFor, s.calmAt, s.inReach, s.maxRanges, words(faults...),
+	return fmt.Sprintf("%s: concurrency=%d records=%d bytes=%d output=%d retry-for=%v batch-wait=%v calm=%v reach=%d ranges=%d; %s %s",
+		s.wiring, s.cfg.Concurrency, s.cfg.MaxRecords, s.cfg.MaxBytes, s.outputSize, s.cfg.RetryFor, s.cfg.BatchWait, s.calmAt, s.inReach, s.maxRanges, words(faults...),
 		when(s.faults[outage], fmt.Sprintf("(%s from %v to %v)", s.outageKind, s.outageFrom, s.outageTo)))
 }
 
@@ -147,6 +148,9 @@ func (w *world) chooseScenario() {
 	if w.isSink() && w.oneIn(2) {
 		w.cfg.KeepsNearLimit, w.faults[lostLocks] = true, true
 		w.commitNeedsLock = !w.cfg.AtLeastOnce && w.oneIn(2)
+	}
+	if w.isSerial() && !w.isSink() {
+		w.cfg.BatchWait = pick(w, 0, 0, 0, 20*time.Millisecond, 700*time.Millisecond)
 	}
 }
 

@@ -114,6 +114,9 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	var try int
 	c.update(func() { in.tries++; try, c.handled = in.tries, append(c.handled, in) })
 	c.logf("call %d: record %d (%s/%d@%d), try %d, probe %v", c.number, in.id, r.Topic, r.Partition, r.Offset, try, c.tx.IsProbe())
+	if attempt := use(c.seen, c.tx.Attempt)(r); attempt < 1 || attempt > try {
+		c.errorf("call %d: Attempt is %d in try %d of %v", c.number, attempt, try, in)
+	}
 
 	succeeded := false // also after a panic
 	defer func() {

@@ -208,4 +208,7 @@ func (p *process) OnLoopCommit(c txnloop.Commit) {
 func (p *process) OnLoopFailure(f txnloop.Failure) {
 	p.seen.add("OnLoopFailure")
 	p.logf("member %d: %s has failed for %d records: %v", f.Member, f.Op, f.Records, f.Err)
+	if f.Op == "handle" && errors.Is(f.Err, txnloop.Postpone(0)) {
+		p.errorf("a postponement is reported as a failure: %v", f.Err)
+	}
 }

@@ -158,6 +158,9 @@ func (s *scenario) drawOptions() {
 		s.gaps = setting(s, "CommitPastGaps", inNoProcess, inAllProcesses, inSomeProcesses)
 	}
 	s.maxRecords = option(s, txnloop.MaxRecords, 1, 2, 5, 500)
+	if s.concurrency == 1 {
+		option(s, txnloop.BatchWait, 0, 0, 50*ms, 2*time.Second)
+	}
 	s.hasSmallBuffer = option[int64](s, txnloop.MaxBufferedBytes, 1, 4<<10, 1<<20, 64<<20) < 1<<20
 	s.handlerTimeout = option(s, txnloop.HandlerTimeout, time.Second, 2*time.Second, 30*time.Second)
 	option(s, txnloop.CommitEvery, 0, 10*ms, 100*ms, 2*time.Second)

@@ -18,7 +18,7 @@ import (
 // trouble is a way in which the handler fails, after it has produced the record's results.
 //
 // It happens only in a record's first try, because two failures are enough for a dead letter if RetryFor
-// is short. The exceptions are bad records, which fail in every try, and Retriable errors.
+// is short. The exceptions are bad records, which fail in every try, Retriable errors and postponements.
 type trouble struct {
 	name    string
 	tries   int  // if more than one
@@ -52,6 +52,9 @@ var troubles = []*trouble{
 	}},
 	{name: "returns RetryAfter", tries: 3, cause: func(_ context.Context, c *call, r *kgo.Record) error {
 		return use(c.seen, txnloop.RetryAfter)(errTrouble, time.Duration(r.Offset%4)*700*time.Millisecond)
+	}},
+	{name: "postpones", tries: 3, cause: func(_ context.Context, c *call, r *kgo.Record) error {
+		return fmt.Errorf("wrapped: %w", use(c.seen, txnloop.Postpone)(time.Duration(r.Offset%4)*700*time.Millisecond))
 	}},
 	{name: "panics", mayLast: true, cause: func(context.Context, *call, *kgo.Record) error {
 		panic(errTrouble)
