@@ -306,3 +306,32 @@ func TestBadRecordsOfAQuietLoopDoNotStopEachOthersClocks(t *testing.T) {
 		require.Less(k, time.Since(began), time.Minute)
 	})
 }
+
+// Record 3 starts the clock of record 1, whose last failing call waits in Produce until the slow record 0
+// is committed.
+func TestClockStopsWhileACallWaitsForRoom(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(3)
+		var isLastFailure, hasRecovered atomic.Bool
+		p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if number(recs[0]) == 0 {
+				k.pass(20 * time.Second)
+			}
+			if number(recs[0]) != 1 || hasRecovered.Load() {
+				return k.mirror(ctx, tx, recs)
+			}
+			if isLastFailure.Load() {
+				for range 8 {
+					tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: make([]byte, 256<<10)}, nil)
+				}
+				hasRecovered.Store(true)
+			}
+			return errBad
+		}), txnloop.Concurrency(4), txnloop.MaxBufferedBytes(1<<20), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		p.awaitFailure("handle")
+		k.produce(1)
+		k.pass(2 * time.Second)
+		isLastFailure.Store(true)
+		k.finished()
+	})
+}

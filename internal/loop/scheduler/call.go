@@ -42,6 +42,7 @@ type Call[R comparable] struct {
 	written    bool      // the open transaction has some of its output
 	counted    bool      // as evidence of success
 
+	roomWait     roomWait
 	skipped      map[R]bool // of Accepted
 	peekedOffset int64
 

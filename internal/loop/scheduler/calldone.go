@@ -62,6 +62,7 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	}
 	if c.wanted > 0 { // it gives back the room that it was granted
 		s.holdOutput(c, -c.output)
+		c.roomWait.end(s.now.Sub(c.Began))
 		c.output = 0
 		s.unpark()
 	}

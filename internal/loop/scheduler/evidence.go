@@ -76,6 +76,24 @@ type history struct {
 
 func (h *history) isAlone() bool { return h.firstAlone != 0 }
 
+// roomWait is how long a call has waited for room for its output, which its record's clock leaves out. Its
+// methods take the age of the call.
+type roomWait struct {
+	total, from time.Duration
+	isWaiting   bool
+}
+
+func (w *roomWait) begin(age time.Duration) {
+	w.end(age)
+	w.from, w.isWaiting = age, true
+}
+
+func (w *roomWait) end(age time.Duration) {
+	if w.isWaiting {
+		w.total, w.isWaiting = w.total+age-w.from, false
+	}
+}
+
 // need is what is missing before a record can be dead-lettered.
 type need uint8
 

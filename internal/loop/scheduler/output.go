@@ -20,6 +20,7 @@ type growing[R comparable] struct {
 func (s *Scheduler[R]) roomRequested(e RoomRequested[R]) {
 	if c := e.Call; c.state == callRunning {
 		c.wanted, s.needRoom = e.Bytes, append(s.needRoom, c)
+		c.roomWait.begin(s.now.Sub(c.Began))
 	}
 }
 
@@ -45,6 +46,7 @@ func (s *Scheduler[R]) grantRoom(afterCalls bool) {
 			s.undo(c)
 			return true
 		}
+		c.roomWait.end(s.now.Sub(c.Began))
 		c.output += c.wanted
 		s.holdOutput(c, c.wanted)
 		s.emit(GrantRoom[R]{Call: c})
