@@ -3,7 +3,6 @@ package retrytopic
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -43,7 +42,7 @@ func Run(ctx context.Context, nc *netclient.Client, send Sender) error {
 
 func (send Sender) handle(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 	if wait := time.Until(r.Timestamp.Add(retryDelay)); r.Topic == retryTopic && wait > 0 {
-		return txnloop.RetryAfter(errors.New("the retry is not due yet"), wait)
+		return txnloop.Postpone(wait)
 	}
 	sendCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -62,6 +64,26 @@ func TestDelaySurvivesARestartAndLaterRecordsOvertake(t *testing.T) {
 		require.Len(t, flaky, 2)
 		require.WithinDuration(t, flaky[0].Add(retryDelay), flaky[1], 2*time.Second)
 		require.True(t, rc.calls["good"][0].Before(flaky[1]))
+	})
+}
+
+type failureCount struct{ atomic.Int32 }
+
+func (n *failureCount) OnLoopFailure(txnloop.Failure) { n.Add(1) }
+
+func TestWaitingRetryIsNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, rc := setUp(t)
+		e.Write("webhooks", "ann", "flaky")
+		var failures failureCount
+		nc, err := e.NewClient(netclient.WithHooks(&failures))
+		require.NoError(t, err)
+		defer nc.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), retryDelay+10*time.Second)
+		defer cancel()
+		require.NoError(t, rc.run(ctx, nc))
+		require.Len(t, rc.calls["flaky"], 2)
+		require.Zero(t, failures.Load())
 	})
 }
 
