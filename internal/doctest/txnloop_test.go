@@ -79,6 +79,15 @@ func runCharges(ctx context.Context, nc *netclient.Client) error {
 	return loop.Run(ctx)
 }
 
+func chargeUpToFiveTimes(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	err := charge(ctx, tx, r)
+	if err != nil && tx.Attempt(r) >= 5 {
+		tx.Reject(r, err)
+		return nil
+	}
+	return err
+}
+
 func runConcurrently(ctx context.Context, nc *netclient.Client) error {
 	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("charges", []string{"orders"}),
 		txnloop.Each(charge), txnloop.DeadLetters("bad-orders"),
@@ -121,6 +130,23 @@ func TestChargesAreRetriedOrRejected(t *testing.T) {
 			e.requireCommitted("bad-orders", "garbage")
 		})
 	}
+}
+
+func TestFifthFailedChargeIsRejected(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.write(`{"count": 2, "price": 3}`)
+		calls := 0
+		loop, err := txnloop.New(e.nc, txnloop.ConsumerGroup("charges", []string{"orders"}),
+			txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+				calls++
+				payments.calls.Store(0) // the next call fails
+				return chargeUpToFiveTimes(ctx, tx, r)
+			}), txnloop.DeadLetters("bad-orders"))
+		require.NoError(t, err)
+		require.NoError(t, loop.Run(e.timeout(10*time.Second)))
+		require.Equal(t, 5, calls)
+		e.requireCommitted("bad-orders", `{"count": 2, "price": 3}`)
+	})
 }
 
 func TestReadinessFollowsTheLoop(t *testing.T) {
