@@ -152,9 +152,9 @@ func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
 		limitsAfter(1, 20*time.Second)
 		client.Load().UpdateFetchMaxBytes(3<<20, 2<<20)
 		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
-		limitsAfter(800, 5*time.Second)
+		k.upload(0, 800, nil)
 		require.Equal(k, []int32{3 << 20, 256 << 10}, limitsAfter(1, 20*time.Second))
-		k.pass(time.Minute)
+		k.pass(2 * time.Minute)
 		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
 	})
 }

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
 // newCrowdedService has a broker whose response holds five partitions' records, and a buffer that holds four.
@@ -64,16 +62,22 @@ func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
 	}
 }
 
-// It exceeds the partition's share of the buffer, as after a restart.
-func TestSmallBacklogDoesNotWaitForLargeOnes(t *testing.T) {
+// Each exceeds its partition's share of the buffer, as after a restart.
+func TestSmallBacklogsDoNotWaitForLargeOnes(t *testing.T) {
 	s := newCrowdedService(64)
 	s.addBacklogs(20, slowTenant, 100_000)
-	s.clock.after(15*time.Second, func() { s.post(scheduler.Stop{}) })
-	small := s.addTenant(backloggedTenant)
-	small.timeOf = func(int64) time.Duration { return 10 * time.Microsecond }
-	s.clock.after(5*time.Second, func() { small.end = 500 })
+	var small []*tenant
+	for i := range 12 {
+		later := s.addTenant(slowTenant)
+		s.clock.after(5*time.Second+time.Duration(i)*time.Millisecond, func() { later.end = 150 })
+		small = append(small, later)
+	}
+	s.clock.after(10*time.Second, func() {
+		for _, later := range small {
+			assert.Equal(t, later.end, later.position)
+		}
+	})
 	s.run()
-	assert.Positive(t, small.calls)
 }
 
 func TestQuickBacklogKeepsItsPlaceAmongSlowOnes(t *testing.T) {

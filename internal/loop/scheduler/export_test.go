@@ -38,6 +38,3 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 
 // ArrivedBytes returns the size of the records that wait outside the buffer.
 func (s *Scheduler[R]) ArrivedBytes() int64 { return s.arrivedBytes }
-
-// IsCongested reports whether records have to wait.
-func (s *Scheduler[R]) IsCongested() bool { return s.isCongested }
