@@ -62,8 +62,8 @@ func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 //
 // Without [CommitPastGaps], a slow or failing record delays the commit of everything after it in its
 // partition. Suppose offset 7 is unfinished, and 8 to 20 have other keys. They run, but their results
-// wait in memory. If 7 is only slow, the loop lets the others get just a few seconds ahead, so that it
-// can still commit everything at a rebalance or shutdown. If 7 is failing, the others continue up to
+// wait in memory. If the key of 7 is the partition's bottleneck, the loop lets the others get just a few
+// seconds ahead, so that it can still commit everything at a rebalance or shutdown. If 7 is failing, the others continue up to
 // [MaxBufferedBytes], and after a rebalance the partition's next owner repeats their calls.
 //
 // A concurrent call cannot use [Tx.Enlist]; Run fails if it does. If it produces more than 64 MiB and
@@ -90,7 +90,7 @@ func CommitPastGaps() Opt { return opt(func(c *config) { c.commitsPastGaps = tru
 // Fetching stops at the limit, but the output of one running call may exceed it. Partitions that are
 // failing or have a backlog share at most three quarters of the limit, which leaves room for the
 // others to continue. Each partition can still hold at least two records. The limit does not include
-// kgo's fetch buffers: see kgo.FetchMaxBytes.
+// fetched records that wait for room: see kgo.FetchMaxBytes.
 func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedBytes = n }) }
 
 // MaxRecords limits the number of records in a handler call. In a share group, it also limits each

@@ -1,6 +1,7 @@
 package scheduler_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -66,16 +67,9 @@ func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
 func TestSmallBacklogsDoNotWaitForLargeOnes(t *testing.T) {
 	s := newCrowdedService(64)
 	s.addBacklogs(20, slowTenant, 100_000)
-	var small []*tenant
-	for i := range 12 {
-		later := s.addTenant(slowTenant)
-		s.clock.after(5*time.Second+time.Duration(i)*time.Millisecond, func() { later.end = 150 })
-		small = append(small, later)
-	}
-	s.clock.after(10*time.Second, func() {
-		for _, later := range small {
-			assert.Equal(t, later.end, later.position)
-		}
+	small := s.addBacklogs(40, slowTenant, 150)
+	s.clock.after(5*time.Second, func() {
+		assert.Empty(t, slices.DeleteFunc(small, func(t *tenant) bool { return t.position == t.end }))
 	})
 	s.run()
 }

@@ -2,7 +2,6 @@ package scheduler
 
 import (
 	"errors"
-	"time"
 )
 
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
@@ -55,7 +54,7 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 		first := c.records[0]
 		if k := first.chain; k != nil {
 			took := s.now.Sub(c.Began)
-			k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
+			k.hopefulTime, k.callTime = min(k.callTime, took), average(k.callTime, took)
 		}
 		first.partition.running--
 		s.updateTickets(first.partition)
