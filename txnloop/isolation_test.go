@@ -131,7 +131,7 @@ func TestLoopThatKeepsUpFetchesEachRecordOnce(t *testing.T) {
 	})
 }
 
-func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
+func TestBacklogLeavesTheApplicationsFetchLimits(t *testing.T) {
 	on(t, []setup{cooperative}, 2, func(k *kit) {
 		var client atomic.Pointer[kgo.Client]
 		var total, perPartition atomic.Int32
@@ -144,18 +144,13 @@ func TestBacklogLowersTheApplicationsFetchLimitOnlyWhileItLasts(t *testing.T) {
 		})
 		keepClient := kgo.OnPartitionsAssigned(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) { client.Store(cl) })
 		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)), txnloop.MaxBufferedBytes(100_000))
-		limitsAfter := func(records int, d time.Duration) []int32 {
-			k.produce(records)
-			k.pass(d)
-			return []int32{total.Load(), perPartition.Load()}
-		}
-		limitsAfter(1, 20*time.Second)
+		k.pass(20 * time.Second)
 		client.Load().UpdateFetchMaxBytes(3<<20, 2<<20)
-		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
 		k.upload(0, 800, nil)
-		require.Equal(k, []int32{3 << 20, 256 << 10}, limitsAfter(1, 20*time.Second))
-		k.pass(2 * time.Minute)
-		require.Equal(k, []int32{3 << 20, 2 << 20}, limitsAfter(1, 20*time.Second))
+		for range 6 {
+			k.pass(20 * time.Second)
+			require.Equal(k, []int32{3 << 20, 2 << 20}, []int32{total.Load(), perPartition.Load()})
+		}
 	})
 }
 

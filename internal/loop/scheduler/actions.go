@@ -13,9 +13,7 @@ type Fetch struct {
 
 	Records int
 	Bytes   int64
-	// Share, if set, is about how many bytes the buffer will take of one partition.
-	Share int64
-	// ListsEnds asks for [Fetched.Ends].
+	// ListsEnds asks for [Fetched.Ends], which may come with a later fetch.
 	ListsEnds bool
 	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
 	// batch. The source then does not fetch ahead.

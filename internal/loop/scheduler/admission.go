@@ -38,12 +38,19 @@ type admission struct {
 
 // intake is a partition's side of admission.
 type intake[R comparable] struct {
-	arrivals     []Batch[R]
+	arrivals     []arrival[R]
 	arrivedBytes int64
 	place        uint64 // in the line of backlogs: the seq at which its last turn ended
 	turnRecords  int64  // have arrived since
 	end          int64  // of its log, as last seen
 	gate         gate
+	hasAttached  bool // some arrival is not detached
+}
+
+type arrival[R comparable] struct {
+	Batch[R]
+
+	isDetached bool
 }
 
 // gate says whether the source fetches a partition.
@@ -83,7 +90,7 @@ func (s *Scheduler[R]) noteFetch(e Fetched[R]) {
 	s.endsResponse = e.Turnover || !e.More
 	for _, end := range e.Ends {
 		if p := s.byID[end.Partition]; p != nil {
-			p.end = end.Position.Offset
+			p.end = max(p.end, end.Position.Offset)
 		}
 	}
 }
@@ -101,21 +108,35 @@ func (s *Scheduler[R]) arrive(p *partition[R], b Batch[R]) {
 	}
 	s.runBytes += size
 	s.partBytes, s.recordSize = max(s.partBytes, s.runBytes), max(1, size/int64(max(1, len(b.Records))))
-	if p.fetchPaused { // it will stay a while, and would keep the whole response in memory
-		s.detachArrival(b)
-		s.unlistedBytes += size
-	}
-	p.arrivals = append(p.arrivals, b)
+	p.arrivals, p.hasAttached = append(p.arrivals, arrival[R]{Batch: b}), true
 	s.countArrived(p, size)
 }
 
-func (s *Scheduler[R]) detachArrival(b Batch[R]) {
-	values := make([]R, len(b.Records))
-	for i := range b.Records {
-		values[i] = b.Records[i].Value
+// detachArrivals copies the arrivals of a paused partition. They will stay a while, and would keep their whole response
+// in memory.
+func (s *Scheduler[R]) detachArrivals(p *partition[R]) {
+	if !p.hasAttached {
+		return
+	}
+	p.hasAttached = false
+	for i := range p.arrivals {
+		if a := &p.arrivals[i]; !a.isDetached {
+			s.detachArrival(a)
+			s.unlistedBytes += sizeOf(a.Records)
+		}
+	}
+}
+
+func (s *Scheduler[R]) detachArrival(a *arrival[R]) {
+	if a.isDetached = true; len(a.Records) == 0 {
+		return
+	}
+	values := make([]R, len(a.Records))
+	for i := range a.Records {
+		values[i] = a.Records[i].Value
 	}
 	for i, value := range s.cfg.Detach(values) {
-		b.Records[i].Value, b.Records[i].isDetached = value, s.cfg.FitsGaps == nil // see detachQueued
+		a.Records[i].Value, a.Records[i].isDetached = value, s.cfg.FitsGaps == nil // see detachQueued
 	}
 }
 
@@ -156,14 +177,14 @@ func (s *Scheduler[R]) feedCalls() {
 
 // takeArrival takes p's first arrival, or as much of it as reaches a size.
 func (s *Scheduler[R]) takeArrival(p *partition[R], bytes int64) {
-	b, n, size := p.arrivals[0], 0, int64(0)
+	b, n, size := p.arrivals[0].Batch, 0, int64(0)
 	for ; n < len(b.Records) && (n == 0 || size < bytes); n++ {
 		size += int64(b.Records[n].Size)
 	}
 	if n < len(b.Records) {
 		p.arrivals[0].Records, b.Records, b.Next = b.Records[n:], b.Records[:n], b.Records[n-1].after()
 	} else {
-		p.arrivals[0], p.arrivals = Batch[R]{}, p.arrivals[1:]
+		p.arrivals[0], p.arrivals = arrival[R]{}, p.arrivals[1:]
 	}
 	s.countArrived(p, -size)
 	s.takeBatch(p, b)
@@ -171,22 +192,28 @@ func (s *Scheduler[R]) takeArrival(p *partition[R], bytes int64) {
 
 // handBack makes records at the end of p's buffer arrivals again. next is the position after them.
 func (s *Scheduler[R]) handBack(p *partition[R], first *Record[R], next Position) {
-	var recs []Record[R]
+	var bytes int64
+	var back []arrival[R]
 	for r := first; r != nil; r = r.next {
-		recs = append(recs, Record[R]{Value: r.Value, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch, Size: r.Size})
+		n := len(back) - 1
+		if n < 0 || len(back[n].Records) == detachedTogether || r.Offset < back[n].Next.Offset { // a truncation shows only between batches
+			back, n = append(back, arrival[R]{}), n+1
+		}
+		back[n].Records = append(back[n].Records, Record[R]{Value: r.Value, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch, Size: r.Size, cause: r.cause})
+		back[n].Next, bytes = r.after(), bytes+int64(r.Size)
 	}
-	b := Batch[R]{Partition: p.id, Records: recs, Next: next}
-	s.detachArrival(b)
-	p.arrivals = slices.Insert(p.arrivals, 0, b)
-	s.countArrived(p, sizeOf(recs))
+	back[len(back)-1].Next = next
+	p.arrivals, p.hasAttached = append(back, p.arrivals...), true
+	s.countArrived(p, bytes)
 }
 
-// refetch drops p's arrivals, and has the source continue after the records in the buffer.
+// refetch drops p's arrivals, and has the source continue after the records in the buffer. An arrival can precede that
+// position if the log was truncated.
 func (s *Scheduler[R]) refetch(p *partition[R]) {
 	to := p.next
-	for _, b := range p.arrivals {
-		if to.Offset < 0 && len(b.Records) > 0 { // nothing has entered the buffer yet
-			to = Position{b.Records[0].Offset, -1}
+	for _, a := range p.arrivals {
+		if len(a.Records) > 0 && (to.Offset < 0 || a.Records[0].Offset < to.Offset) {
+			to = Position{a.Records[0].Offset, -1}
 		}
 	}
 	s.dropArrivals(p)
@@ -213,6 +240,9 @@ func (s *Scheduler[R]) admit() {
 	}
 	var backlogs []*partition[R]
 	for _, p := range s.partitions {
+		if p.fetchPaused {
+			s.detachArrivals(p)
+		}
 		switch {
 		case p.fetchPaused && (p.failing > 0 || p.gate == gateShut):
 			s.setGate(p, gateShut)
@@ -259,7 +289,7 @@ func (s *Scheduler[R]) admitInTurn(backlogs []*partition[R], room int64) {
 	})
 	for _, p := range backlogs {
 		need := min(p.lag()*s.recordSize, s.partBytes)
-		if room < need && p.queued == 0 {
+		if room < need && s.lacksWork(p) {
 			room += s.makeRoom(need - room)
 		}
 		if room -= need; room >= 0 {
@@ -274,6 +304,22 @@ func (p *partition[R]) lag() int64 { return p.end - max(0, p.next.Offset) }
 
 // keepsUp reports whether p's unfetched records fit into its share of the buffer.
 func (s *Scheduler[R]) keepsUp(p *partition[R]) bool { return p.lag()*s.recordSize <= s.equalShare() }
+
+// lacksWork reports whether p's next records could run before those that it has.
+func (s *Scheduler[R]) lacksWork(p *partition[R]) bool {
+	mayHaveOtherKeys := s.cfg.Ordering == ByKey && p.bytes < s.equalShare()
+	return p.queued == 0 || mayHaveOtherKeys && len(p.queues[fresh]) == 0
+}
+
+// firstArrival returns the first record that waits outside p's buffer, or nil.
+func (p *partition[R]) firstArrival() *Record[R] {
+	for _, a := range p.arrivals {
+		if len(a.Records) > 0 {
+			return &a.Records[0]
+		}
+	}
+	return nil
+}
 
 // makeRoom has partitions give up their arrivals, if that frees enough bytes. It returns how many.
 func (s *Scheduler[R]) makeRoom(bytes int64) (freed int64) {

@@ -102,9 +102,6 @@ func (s *Scheduler[R]) regulateFetch() {
 		if s.isRationing() {
 			f.Bytes, f.ListsEnds = max(1, s.cfg.MaxBytes/256), s.mustListEnds() // a poll should not span several partitions' megabytes
 		}
-		if s.arrivedBytes > s.cfg.MaxBytes/2 {
-			f.Share = s.portion
-		}
 		s.startFetch(s.limitLocks(f))
 	case !s.fetching || s.canceling || limit > 0 && !isOutdated:
 	case isOutdated || s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():

@@ -153,11 +153,7 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	if last == p.tail {
 		return
 	}
-	// A truncation shows only between batches, so its records cannot be handed back as one.
-	mustRefetch := p.failing > 0 || p.isOutOfOrder()
-	if !mustRefetch {
-		s.handBack(p, last.next, p.next)
-	}
+	s.handBack(p, last.next, p.next)
 	// A commit in progress may already cover the markers after last.
 	p.next = Position{last.next.Offset, last.LeaderEpoch}
 	if len(p.finished.Ranges) > 0 {
@@ -183,7 +179,7 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 		}
 	}
 	s.blockedBytes -= before - p.bytes
-	if mustRefetch {
+	if p.failing > 0 {
 		s.refetch(p)
 	}
 }

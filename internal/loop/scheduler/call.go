@@ -271,6 +271,9 @@ func (s *Scheduler[R]) run(c *Call[R]) {
 	s.running = append(s.running, c)
 	if len(c.records) > 0 {
 		first := c.records[0]
+		if k := first.chain; k != nil {
+			k.runningSince = s.now
+		}
 		first.partition.running++
 		s.updateTickets(first.partition)
 	}

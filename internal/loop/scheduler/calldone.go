@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"errors"
+	"time"
 )
 
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
@@ -54,7 +55,7 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 		first := c.records[0]
 		if k := first.chain; k != nil {
 			took := s.now.Sub(c.Began)
-			k.hopefulTime, k.callTime = min(k.callTime, took), average(k.callTime, took)
+			k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
 		}
 		first.partition.running--
 		s.updateTickets(first.partition)

@@ -33,6 +33,9 @@ func (s *Scheduler[R]) checkCongestion() {
 		return
 	default:
 		s.committedBefore, s.isSettled = s.committedBytes, false
+		if s.fetching && s.now.Sub(s.fetchSince) >= congestedAfter { // the source has dropped what it held for failing partitions
+			s.sourceBytes = 0
+		}
 		s.countIdleCheck()
 		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
 		if !s.isCongested {

@@ -1,5 +1,7 @@
 package scheduler
 
+import "cmp"
+
 // Head is the uncommitted record with the lowest offset in a partition.
 type Head[R comparable] struct {
 	Record R
@@ -10,7 +12,8 @@ type Head[R comparable] struct {
 func (s *Scheduler[R]) Heads() map[PartitionID]Head[R] {
 	heads := make(map[PartitionID]Head[R])
 	for _, p := range s.partitions {
-		if r, _ := s.oldestOf(p); r != nil {
+		oldest, _ := s.oldestOf(p)
+		if r := cmp.Or(oldest, p.firstArrival()); r != nil {
 			heads[PartitionID{Topic: p.id.Topic, Index: p.id.Index}] = Head[R]{r.Value, r.Offset}
 		}
 	}

@@ -36,6 +36,7 @@ type chain struct {
 	failing                 int
 	callTime                time.Duration // 0 if unknown
 	hopefulTime             time.Duration // like callTime, but one slow call does not raise it
+	runningSince            time.Time     // zero unless it has a running call
 }
 
 const (
@@ -44,6 +45,8 @@ const (
 	minChain = 4
 	// endedAfter is how many times its usual distance a key must be absent to count as ended.
 	endedAfter = 8
+	// maxPastFirstCall records may pass a key's first call, before the time that it has taken so far counts.
+	maxPastFirstCall = 500
 )
 
 func (r *Record[R]) joinChain(previous *Record[R]) {
@@ -51,6 +54,9 @@ func (r *Record[R]) joinChain(previous *Record[R]) {
 		previous.chain = &chain{firstOffset: previous.Offset}
 		if previous.isProcessed() {
 			previous.chain.next = 1
+		}
+		if previous.state == running {
+			previous.chain.runningSince = previous.call.Began
 		}
 		if previous.retry != nil {
 			previous.chain.failing = 1
@@ -115,7 +121,7 @@ func (k *chain) rivals(other *chain) bool {
 // outlastsDrain reports whether n records of a key would take more than half of drainTime.
 func (s *Scheduler[R]) outlastsDrain(p *partition[R], k *chain, n uint32) bool {
 	sharing := 1 + len(s.lines[fresh])/s.cfg.Concurrency // the gaps of all partitions need calls
-	return n >= minChain && cmp.Or(k.callTime, p.recordTime)*time.Duration(n)*time.Duration(sharing) > drainTime/2
+	return n >= minChain && cmp.Or(k.callTime, s.guessCallTime(p, k))*time.Duration(n)*time.Duration(sharing) > drainTime/2
 }
 
 // isBottleneck reports whether the other calls get through the records between two of a key faster than the key
@@ -126,6 +132,15 @@ func (s *Scheduler[R]) isBottleneck(p *partition[R], k *chain) bool {
 	// A key that is only just slower than the others is faster at times. And a few records can be close together by chance.
 	margin := max(1.5, 1+6/math.Sqrt(float64(k.last)))
 	othersTake := p.recordTime * time.Duration(float64(distance)*margin) / time.Duration(s.cfg.Concurrency)
-	usualTime := cmp.Or(k.hopefulTime, p.recordTime) // one slow call makes no bottleneck
+	usualTime := cmp.Or(k.hopefulTime, s.guessCallTime(p, k)) // one slow call makes no bottleneck
 	return k.failing == 0 && !hasEnded && othersTake < usualTime
+}
+
+// guessCallTime stands in for the time of a key that has not been measured.
+func (s *Scheduler[R]) guessCallTime(p *partition[R], k *chain) time.Duration {
+	isLeftBehind := !k.runningSince.IsZero() && p.records-p.queued >= maxPastFirstCall
+	if isLeftBehind {
+		return max(p.recordTime, s.now.Sub(k.runningSince))
+	}
+	return p.recordTime
 }

@@ -26,7 +26,7 @@ type PartitionStatus struct {
 	Offset int64
 	// BlockedSince is when that record first failed, or zero.
 	BlockedSince time.Time
-	// FetchPaused means that the partition has its share of the buffer.
+	// FetchPaused means that the partition has its share of the buffer, or waits for its turn to be fetched.
 	FetchPaused bool
 }
 
@@ -43,7 +43,7 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 	var blocked *Record[R]
 	var overflowing *partition[R]
 	for _, p := range s.partitions {
-		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.fetchPaused}
+		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.fetchPaused || p.gate != gateOpen}
 		oldest, failing := s.oldestOf(p)
 		if oldest != nil {
 			ps.Offset = oldest.Offset

@@ -69,6 +69,9 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	defer close(ms.ready)
 	instanceID, _ := cl.OptValue(kgo.InstanceID).(string)
 	balancers, _ := cl.OptValue(kgo.Balancers).([]kgo.GroupBalancer)
+	responseBytes, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
+	partBytes, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
+	ms.partsPerResponse = int(responseBytes / max(1, partBytes))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ms.cl, ms.closeClient, ms.owned.isStatic = cl, closeClient, instanceID != ""

@@ -1,13 +1,10 @@
 package group
 
 import (
-	"context"
 	"sync/atomic"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
@@ -94,22 +91,4 @@ func (h hooks) OnFetchRecordBuffered(r *kgo.Record) {
 	}
 	a.bufferedTo.Store(r.Offset + 1)
 	ms.lastBuffered.Store(a)
-}
-
-// listLimit bounds how long listEnds delays a poll.
-const listLimit = 250 * time.Millisecond
-
-// listEnds returns the ends of those partitions whose leaders respond.
-func (ms *membership) listEnds(ctx context.Context) (ends []scheduler.Offset) {
-	ctx, cancel := context.WithTimeout(ctx, listLimit)
-	defer cancel()
-	listed, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, func(*assignment) bool { return true })
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	for key, end := range listed {
-		if a := ms.owned.partitions[key]; a != nil {
-			ends = append(ends, scheduler.Offset{Partition: a.id, Position: scheduler.Position{Offset: end.offset}})
-		}
-	}
-	return ends
 }

@@ -28,10 +28,12 @@ type polling struct {
 	skips         []skip
 	lastBuffered  atomic.Pointer[assignment] // spares OnFetchRecordBuffered a lookup
 
+	partsPerResponse int // set with the client
+
 	// Only Poll uses these.
 	recordSize    int64 // the average of the last poll
 	untilTurnover int64 // records that kgo has held since the last turnover
-	responses     responseLimit
+	listing       endsListing
 }
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
@@ -55,16 +57,14 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 	if mustRewind {
 		ms.rewind()
 	}
-	var ends []scheduler.Offset
 	if f.ListsEnds {
-		ends = ms.listEnds(pollCtx)
+		ms.listEnds(pollCtx)
 	}
-	ms.responses.follow(ms.cl, f.Share)
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
 	ms.seekOverFinished(fetches)
 	buffered := ms.cl.BufferedFetchRecords()
-	result.Ends, result.HeldBytes, result.PartsPerResponse = ends, buffered*ms.recordSize, ms.responses.parts
+	result.Ends, result.HeldBytes, result.PartsPerResponse = ms.takeEnds(), buffered*ms.recordSize, ms.partsPerResponse
 	ms.untilTurnover = min(ms.untilTurnover-int64(fetches.NumRecords()), buffered)
 	if result.More, result.Turnover = buffered > 0, ms.untilTurnover <= 0; result.Turnover {
 		ms.untilTurnover = buffered
@@ -83,34 +83,6 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 		}
 	}
 	return result, err
-}
-
-// minPartitionBytes holds sixteen batches of the Java producer's default size. The broker fills the limit with part of a
-// further batch, which is fetched again.
-const minPartitionBytes = 256 << 10
-
-// responseLimit fetches less of each partition while much has been fetched that the buffer has no room for. A burst on many
-// partitions would otherwise bring a megabyte of each.
-type responseLimit struct {
-	share   int64 // 0 if there is none
-	parts   int   // of the chosen size fit in a response
-	applied int32
-	chosen  int32 // by the application, with an option or UpdateFetchMaxBytes
-}
-
-func (l *responseLimit) follow(cl *kgo.Client, share int64) {
-	if share == l.share && l.parts > 0 {
-		return
-	}
-	if current, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32); current != l.applied {
-		l.chosen = current
-	}
-	if l.share, l.applied = share, l.chosen; share > 0 {
-		l.applied = int32(min(int64(l.chosen), max(minPartitionBytes, share/8)))
-	}
-	total, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
-	l.parts = int(max(1, total/max(1, l.chosen)))
-	cl.UpdateFetchMaxBytes(total, l.applied)
 }
 
 func (ms *membership) setInCallback(inCallback bool) {

@@ -1,0 +1,165 @@
+package scheduler
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// payload is a record that knows whether it is still in its fetch response.
+type payload struct {
+	partition  int32
+	offset     int64
+	isDetached bool
+}
+
+// feeder steps a scheduler through fetches that a test spells out. Each record has 1,000 bytes.
+type feeder struct {
+	*Scheduler[*payload]
+
+	clock       time.Time
+	isPostponed func(*payload) bool
+	holdsCalls  bool
+	replies     []Event
+	rewoundTo   []int64
+	largestCopy int
+}
+
+func newFeeder(partitions int32, maxBytes int64) *feeder {
+	f := &feeder{clock: time.Unix(1e9, 0), isPostponed: func(*payload) bool { return false }}
+	f.Scheduler = New(Config[*payload]{
+		Ordering: ByPartition, Concurrency: 1, MaxRecords: 10, MaxBytes: maxBytes, CommitWhenIdle: true,
+		RetryFor: time.Minute, MaxBackoff: time.Second,
+		Key: func(*payload) (uint64, bool) { return 0, false },
+		Detach: func(recs []*payload) (copies []*payload) {
+			f.largestCopy = max(f.largestCopy, len(recs))
+			for _, r := range recs {
+				copies = append(copies, &payload{r.partition, r.offset, true})
+			}
+			return copies
+		},
+	})
+	for i := range partitions {
+		f.post(Assigned{Partitions: []Offset{{Partition: PartitionID{Index: i}}}})
+	}
+	return f
+}
+
+var postponedForADay = Result[*payload]{Undo: true, Mark: Mark{Verdict: Postponed}, RetryAfter: 24 * time.Hour}
+
+func (f *feeder) post(e Event) {
+	actions, _ := f.Step(f.clock, e)
+	for _, a := range actions {
+		switch a := a.(type) {
+		case StartCall[*payload]:
+			done := CallDone[*payload]{Call: a.Call}
+			if f.isPostponed(a.Call.Records[0]) {
+				done.Result = postponedForADay
+			}
+			f.replies = append(f.replies, done)
+		case Commit[*payload], Abort:
+			f.replies = append(f.replies, Done[*payload]{})
+		case Rewind:
+			f.rewoundTo = append(f.rewoundTo, a.To.Position.Offset)
+		}
+	}
+}
+
+func (f *feeder) pass(d time.Duration) {
+	for end := f.clock.Add(d); f.clock.Before(end); f.clock = f.clock.Add(100 * time.Millisecond) {
+		for !f.holdsCalls && len(f.replies) > 0 {
+			reply := f.replies[0]
+			f.replies = f.replies[1:]
+			f.post(reply)
+		}
+		f.post(Tick{})
+	}
+}
+
+// span is a run of offsets that one poll returns.
+type span struct {
+	partition, epoch int32
+	from, to         int64
+	logEnd           int64
+	sourceBytes      int64 // stay in the source
+}
+
+func (f *feeder) feed(s span) {
+	e := Fetched[*payload]{PartsPerResponse: 1, More: s.sourceBytes > 0, HeldBytes: s.sourceBytes}
+	for from := s.from; from < s.to; from += 128 {
+		b := Batch[*payload]{
+			Partition: PartitionID{Index: s.partition}, End: s.logEnd,
+			Next: Position{min(s.to, from+128), s.epoch}, Rewinds: f.partitions[s.partition].rewinds,
+		}
+		for offset := from; offset < b.Next.Offset; offset++ {
+			b.Records = append(b.Records, Record[*payload]{
+				Value: &payload{partition: s.partition, offset: offset}, Offset: offset, LeaderEpoch: s.epoch, Size: 1000,
+			})
+		}
+		e.Batches = append(e.Batches, b)
+	}
+	f.post(e)
+}
+
+func TestDroppedArrivalsAreFetchedAgainFromATruncation(t *testing.T) {
+	f := newFeeder(3, 400_000)
+	f.holdsCalls = true
+	f.feed(span{epoch: 1, to: 250, logEnd: 250})
+	f.pass(2 * time.Second)
+	f.feed(span{epoch: 2, from: 150, to: 350, logEnd: 350})
+
+	f.isPostponed, f.holdsCalls = func(*payload) bool { return true }, false
+	f.replies = []Event{CallDone[*payload]{Call: f.running[0], Result: postponedForADay}}
+	f.post(Fetched[*payload]{PartsPerResponse: 1, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.pass(2 * time.Second)
+
+	require.NotEmpty(t, f.rewoundTo)
+	for _, offset := range f.rewoundTo {
+		assert.LessOrEqual(t, offset, int64(150), "the new leader's records would be skipped")
+	}
+}
+
+func TestArrivalsOfAPausedPartitionLeaveTheirResponse(t *testing.T) {
+	f := newFeeder(100, 8_000_000)
+	f.holdsCalls = true
+	f.feed(span{to: 20, logEnd: 1e6})
+	f.pass(2 * time.Second)
+	p := f.partitions[1]
+	for offset := int64(0); !p.fetchPaused; offset += 31 {
+		f.feed(span{partition: 1, from: offset, to: offset + 31, logEnd: 1e6})
+	}
+	f.pass(10 * time.Second)
+
+	require.NotEmpty(t, p.arrivals)
+	for _, a := range p.arrivals {
+		for _, r := range a.Records {
+			require.True(t, r.Value.isDetached)
+		}
+	}
+}
+
+// The source drops what it holds of a paused partition in its next poll, which then blocks and reports nothing.
+func TestBytesThatTheSourceHasDroppedTakeNoRoom(t *testing.T) {
+	f := newFeeder(3, 400_000)
+	f.isPostponed = func(r *payload) bool { return r.partition == 0 }
+	f.feed(span{to: 250, logEnd: 1e6})
+	f.pass(time.Second)
+	f.feed(span{partition: 1, to: 10, logEnd: 1e6, sourceBytes: 600_000})
+	f.feed(span{from: 250, to: 260, logEnd: 1e6, sourceBytes: 590_000})
+	f.pass(5 * time.Second)
+
+	assert.Equal(t, gateOpen, f.partitions[1].gate)
+}
+
+// One record would otherwise keep the copies of all the others in memory.
+func TestRecordsThatLeaveTheBufferAreCopiedInSmallGroups(t *testing.T) {
+	f := newFeeder(4, 8_000_000)
+	f.holdsCalls = true
+	f.feed(span{to: 7000, logEnd: 1e6})
+	f.pass(2 * time.Second)
+
+	assert.Positive(t, f.largestCopy)
+	assert.LessOrEqual(t, f.largestCopy, detachedTogether)
+}
