@@ -25,8 +25,8 @@
 //   - repeated is how many records the handler processes again if the loop is stopped cleanly and restarted
 //     after it has handled half of them. It comes from a second run.
 //   - buffer is the peak of the input that is polled but not committed, as a fraction of MaxBufferedBytes
-//     for all members together. It is a lower bound: it leaves out output, and a record that the loop
-//     evicts and fetches again counts only from its last poll.
+//     for all members together. It exceeds 1 where records of the last fetch responses wait outside the
+//     buffer. It leaves out output, and a record that is fetched again counts only from its last poll.
 //   - requests is the number of requests that the loop's clients complete until the last commit.
 //
 // # Scale

@@ -40,7 +40,8 @@ var columns = [numMetrics]struct {
 	fetched:  {"fetched", 2, tolerance{absolute: 0.10, relative: 0.40, floor: 1}},
 	delay:    {"delay", 2, tolerance{absolute: 0.30, relative: 0.20}},
 	repeated: {"repeated", 0, tolerance{absolute: 20, relative: 0.20}},
-	buffer:   {"buffer", 2, tolerance{absolute: 0.10, relative: 0.10}},
+	// How much waits outside a full buffer depends on the order of the partitions in a response.
+	buffer:   {"buffer", 2, tolerance{absolute: 0.15, relative: 0.60, floor: 0.6}},
 	requests: {"requests", 0, tolerance{absolute: 40, relative: 0.15}},
 }
 
@@ -48,6 +49,7 @@ var columns = [numMetrics]struct {
 // resulting tolerance exceeds the range that -samples shows, so the test passes whichever run was stored.
 var noise = card{
 	"batch-p12-delay":          {fetched: 2, requests: 2},
+	"batch-p200-small-batches": {buffer: 2},
 	"zipf-p12-c16":             {fetched: 2},
 	"zipf-p48-c256-delay":      {speed: 2, fetched: 2},
 	"share-p12-c16-members":    {speed: 8},
