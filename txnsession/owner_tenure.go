@@ -80,7 +80,7 @@ func (tn *tenure) tagged(timeout time.Duration, kind initKind) initTimeout {
 	if tn.tag == 0 {
 		tn.tag = firstTag + sessionsTagged.Add(1)
 	}
-	odd := 1 + 2*int32(tn.tag%uint32(count)) //nolint:gosec // count is 1 to 50
+	odd := 1 + 2*int32(tn.tag%uint32(count))
 	if kind == takeover {
 		return initTimeout{millis: millis - odd - 1}
 	}

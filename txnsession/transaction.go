@@ -11,6 +11,8 @@ import (
 // transaction is one transaction of a session, from Begin or Resume until its outcome is
 // decided. The session keeps the last one, for Outcome.
 type transaction struct {
+	custody // who else may end it; guarded by the session's mu
+
 	s          *Session
 	ident      identity
 	began      time.Time
@@ -27,7 +29,6 @@ type transaction struct {
 	version  int16       // the transaction version; -1: see ranUnder
 	stage    stage       // who may still add work
 	ending   ending      // whether a commit or abort has begun
-	custody              // who else may end it
 	verdict  Verdict     // Open until the outcome is decided
 	evidence Evidence    // for the verdict
 	stored   PreparedTxn // what Prepare has returned, or what the session was resumed from

@@ -350,10 +350,10 @@ func (s *Scheduler[R]) mustListEnds() bool {
 }
 
 func (s *Scheduler[R]) setGate(p *partition[R], to gate) {
-	switch {
-	case to == p.gate:
+	switch to {
+	case p.gate:
 		return
-	case to == gateOpen:
+	case gateOpen:
 		s.closed--
 		s.emit(ResumeFetch{Partition: p.id})
 	default:

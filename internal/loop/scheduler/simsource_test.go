@@ -55,9 +55,9 @@ type delivery struct {
 
 // log is the only partition of a topic. Gaps between its offsets are transaction markers.
 type log struct {
-	keeps, hasLatePart bool // its pause lets the source return one more batch, and there is one
-
 	assignment
+
+	keeps, hasLatePart bool // its pause lets the source return one more batch, and there is one
 
 	topic      string
 	entries    []*entry
