@@ -97,50 +97,12 @@ func TestBurstsOnManyPartitionsTakeBoundedMemory(t *testing.T) {
 	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
 
-func TestKeysThatAlternateRunConcurrently(t *testing.T) {
-	s := newConcurrentService()
-	uploads := s.addTenant(backloggedTenant)
-	uploads.end, uploads.keyOf = 100_000, func(offset int64) int64 { return offset/120*4 + offset%4 }
+// Its equal share of the buffer is 20 records, which is all that it could commit at a time.
+func TestBusyPartitionKeepsUpBesideABacklogAndManyIdleOnes(t *testing.T) {
+	s := newCrowdedService(64)
+	s.addBacklogs(3, backloggedTenant, 100_000)
+	s.addBacklogs(96, backloggedTenant, 0)
+	s.addHealthy(time.Millisecond)
 	s.run()
-	assert.Greater(t, uploads.calls, 60*64*5*9/10)
-}
-
-func TestRareKeyWithSlowCallsHoldsUpNoOther(t *testing.T) {
-	s := newConcurrentService()
-	mixed := s.addTenant(backloggedTenant)
-	mixed.end, mixed.keyOf = 100_000, func(offset int64) int64 { return offset % 100 }
-	mixed.timeOf = func(offset int64) time.Duration {
-		if offset%307 == 306 {
-			return 6 * time.Second
-		}
-		return 200 * time.Millisecond
-	}
-	s.run()
-	assert.Greater(t, mixed.calls, 60*64*1000/219*9/10)
-}
-
-// Each of the two keys is slow in turn, so that neither is behind for good.
-func TestBottlenecksDoNotWaitForEachOther(t *testing.T) {
-	s := newConcurrentService()
-	skewed := s.addTenant(backloggedTenant)
-	skewed.end = 100_000
-	skewed.keyOf = func(offset int64) int64 {
-		if offset%10 < 2 {
-			return offset % 10
-		}
-		return offset
-	}
-	var calls [2]int
-	skewed.timeOf = func(offset int64) time.Duration {
-		key := offset % 10
-		if key >= 2 {
-			return 200 * time.Millisecond
-		}
-		if calls[key]++; offset/300%2 == key {
-			return 380 * time.Millisecond
-		}
-		return 20 * time.Millisecond
-	}
-	s.run()
-	assert.Greater(t, calls[0]+calls[1], 2*60*5*9/10)
+	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }

@@ -127,7 +127,7 @@ func TestArrivalsOfAPausedPartitionLeaveTheirResponse(t *testing.T) {
 	f.feed(span{to: 20, logEnd: 1e6})
 	f.pass(2 * time.Second)
 	p := f.partitions[1]
-	for offset := int64(0); !p.fetchPaused; offset += 31 {
+	for offset := int64(0); !p.isAtQuota; offset += 31 {
 		f.feed(span{partition: 1, from: offset, to: offset + 31, logEnd: 1e6})
 	}
 	f.pass(10 * time.Second)
@@ -162,4 +162,31 @@ func TestRecordsThatLeaveTheBufferAreCopiedInSmallGroups(t *testing.T) {
 
 	assert.Positive(t, f.largestCopy)
 	assert.LessOrEqual(t, f.largestCopy, detachedTogether)
+}
+
+// There is room for one backlog besides the first, and no leader responds.
+func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
+	f := newFeeder(4, 400_000)
+	f.holdsCalls = true
+	f.feed(span{to: 100, logEnd: 1e6})
+	f.pass(2 * time.Second)
+	f.feed(span{from: 100, to: 200, logEnd: 1e6})
+	e := Fetched[*payload]{PartsPerResponse: 1}
+	for _, p := range f.partitions {
+		e.Ends = append(e.Ends, Offset{Partition: p.id, Position: Position{Offset: 1e6}})
+	}
+	f.post(e)
+
+	wasOpen := make(map[int32]bool)
+	for range 10 {
+		f.pass(time.Second)
+		open := 0
+		for _, p := range f.partitions {
+			if p.gate == gateOpen {
+				open, wasOpen[p.id.Index] = open+1, true
+			}
+		}
+		assert.Equal(t, 1, open)
+	}
+	assert.Len(t, wasOpen, 3)
 }

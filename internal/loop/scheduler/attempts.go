@@ -22,12 +22,7 @@ type charge struct {
 	seenAt   time.Time // when the member was last known to have the record
 }
 
-const (
-	minPruneAt = 1024
-	// forgetChargeAfter is how long a share group's released record may take to return. The member never
-	// learns that another has finished it.
-	forgetChargeAfter = 5 * time.Minute
-)
+const minPruneAt = 1024
 
 func (r *Record[R]) id() recordID { return recordID{r.partition.id, r.Offset} }
 
@@ -61,9 +56,7 @@ func (s *Scheduler[R]) pruneCharges() {
 		}
 	}
 	for id, c := range charged {
-		isOwned := s.cfg.isOrdered() && s.byID[id.partition] != nil
-		mayReturn := !s.cfg.isOrdered() && s.now.Sub(c.seenAt) <= forgetChargeAfter
-		if !isOwned && !mayReturn {
+		if !s.policy.mayGetAgain(id.partition, c.seenAt) {
 			delete(charged, id)
 		}
 	}

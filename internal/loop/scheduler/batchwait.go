@@ -63,11 +63,11 @@ func (s *Scheduler[R]) regulateBatch() {
 		return
 	}
 	b, records, oldest, mayWait := &s.batch, 0, uint64(math.MaxUint64), true
-	for _, t := range s.lines[fresh] {
+	for _, t := range s.turns.lines[fresh] {
 		p := t.partition
 		first := p.queues[fresh][0]
 		records, oldest = records+s.freshIn(p), min(oldest, first.seq)
-		isFetched := !p.fetchPaused && p.gate == gateOpen && !s.isSkipped(p)
+		isFetched := !p.isAtQuota && p.gate == gateOpen && !s.isSkipped(p)
 		mayWait = mayWait && first.cause == nil && isFetched
 	}
 	for len(b.cohorts) > 0 && b.cohorts[0].last < oldest {
@@ -93,7 +93,7 @@ func (s *Scheduler[R]) batchSize() int {
 func (s *Scheduler[R]) endsBatchEarly() bool {
 	b := &s.batch
 	isDraining := s.stopping || s.ending != nil || len(s.revocations) > 0
-	isFull := s.room() <= 0 && len(s.done) == 0 && s.operation == opNone // no commit will make room
+	isFull := s.policy.room() <= 0 && len(s.done) == 0 && s.operation == opNone // no commit will make room
 	return isDraining || isFull || b.followsAbort || !b.locksEndAt.IsZero() && s.hasCome(b.locksEndAt)
 }
 
@@ -107,7 +107,7 @@ func (s *Scheduler[R]) flushBatch() {
 	if !s.batch.isWaiting {
 		return
 	}
-	for _, t := range s.lines[fresh] {
+	for _, t := range s.turns.lines[fresh] {
 		if p := t.partition; s.isGivingUp(p) {
 			p.drainUpTo = s.seq + 1
 		}

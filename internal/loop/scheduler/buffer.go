@@ -1,9 +1,6 @@
 package scheduler
 
-import (
-	"slices"
-	"time"
-)
+import "time"
 
 // buffer tracks fetching and memory. Once output takes half of MaxBytes, or that of partitions with a
 // failing record a quarter, only each partition's oldest record may start. Partitions with little output
@@ -29,24 +26,10 @@ const (
 
 func (s *Scheduler[R]) fetched(e Fetched[R]) {
 	s.fetching, s.canceling, s.more = false, false, e.More
-	if e.Turnover || !e.More || !s.cfg.isOrdered() {
-		s.staleChecks = 0
-	}
 	if !e.More {
 		s.idleAt = s.idleUntilNow()
 	}
-	s.noteFetch(e)
-	for _, b := range e.Batches {
-		p := s.byID[b.Partition]
-		if p == nil && !s.cfg.isOrdered() && len(b.Records) > 0 {
-			p = s.addPartition(b.Partition, Position{})
-		}
-		if p == nil || p.rewinds != b.Rewinds {
-			continue
-		}
-		s.arrive(p, b)
-	}
-	s.noteDeliveries(e.Batches)
+	s.policy.receive(e)
 	if e.Failure == nil || s.now.Sub(s.fetchSince) > s.cfg.MaxBackoff {
 		s.fetchBackoff, s.fetchErr = throttle{}, nil
 	}
@@ -60,9 +43,6 @@ func (s *Scheduler[R]) fetched(e Fetched[R]) {
 }
 
 func (s *Scheduler[R]) takeBatch(p *partition[R], b Batch[R]) {
-	if s.cfg.isOrdered() {
-		s.noteTruncation(p, b)
-	}
 	for i := range b.Records {
 		r := &b.Records[i]
 		if p.isFinished(r) {
@@ -76,13 +56,7 @@ func (s *Scheduler[R]) takeBatch(p *partition[R], b Batch[R]) {
 		}
 	}
 	p.batches++
-	if s.updateTickets(p); s.cfg.isOrdered() {
-		if p.next = b.Next; p.committed.Offset < 0 {
-			s.commitAt = s.now
-		}
-		s.scheduleMarkers(p)
-		s.watch(p)
-	}
+	s.turns.update(p)
 }
 
 // idleUntilNow ends the wait for announced records, unless a call is running.
@@ -94,21 +68,19 @@ func (s *Scheduler[R]) idleUntilNow() time.Time {
 }
 
 func (s *Scheduler[R]) regulateFetch() {
-	s.chooseSkips()
-	limit, isOutdated := s.fetchLimit(), !slices.Equal(s.skipped, s.fetchSkips)
-	switch {
+	switch limit := s.policy.fetchLimit(); {
 	case !s.fetching && limit > 0:
-		f := Fetch{Records: limit, Bytes: s.room(), Skip: slices.Clone(s.skipped)}
-		if s.isRationing() {
-			f.Bytes, f.ListsEnds = max(1, s.cfg.MaxBytes/256), s.mustListEnds() // a poll should not span several partitions' megabytes
-		}
-		s.startFetch(s.limitLocks(f))
-	case !s.fetching || s.canceling || limit > 0 && !isOutdated:
-	case isOutdated || s.paused || s.stopping || s.ending != nil || !s.cfg.isOrdered() && s.cfg.isSerial():
-		// A share group's records would be locked while they cannot be processed.
+		s.startFetch(s.policy.planFetch(limit))
+	case s.fetching && !s.canceling && s.policy.cancelsFetch(limit):
 		s.canceling = true
 		s.emit(CancelFetch{})
 	}
+}
+
+func (s *Scheduler[R]) wantsNoRecords() bool { return s.paused || s.stopping || s.ending != nil }
+
+func (s *Scheduler[R]) mayFetch() bool {
+	return !s.wantsNoRecords() && !s.suspended && s.policy.room() > 0 && s.hasCome(s.fetchBackoff.until)
 }
 
 func (s *Scheduler[R]) startFetch(f Fetch) {
@@ -122,41 +94,6 @@ func (s *Scheduler[R]) startDrainFetch() {
 	s.canceling = true
 }
 
-// room returns how many more bytes may be fetched.
-func (s *Scheduler[R]) room() int64 {
-	if !s.cfg.isOrdered() {
-		if s.queued < minBuffered && s.bytes >= s.cfg.MaxBytes && len(s.running) == 0 && s.commitAt.IsZero() && s.operation == opNone {
-			return 1 // a failing record needs another to be compared with
-		}
-		return s.cfg.MaxBytes - s.bytes
-	}
-	return s.cfg.MaxBytes - s.bytes + max(0, s.blockedBytes-s.cfg.MaxBytes/4*3)
-}
-
-// fetchLimit returns how many records to fetch now. A consumer group stays one call ahead, unless it
-// is rationing.
-func (s *Scheduler[R]) fetchLimit() int {
-	if s.paused || s.stopping || s.ending != nil || s.suspended || s.room() <= 0 || !s.hasCome(s.fetchBackoff.until) {
-		return 0
-	}
-	if s.cfg.isOrdered() {
-		if n := max(s.cfg.MaxRecords, s.cfg.Concurrency); s.hasFresh(n) && (!s.isRationing() || s.isCatchingUp(n)) {
-			return 0
-		}
-		return s.cfg.MaxRecords
-	}
-	if s.hasSolo() || len(s.deliveries.kept) > 0 || s.hasFresh(s.cfg.Concurrency) && !s.batch.isWaiting || !s.mayLockMore() {
-		return 0
-	}
-	if !s.cfg.isSerial() {
-		return s.cfg.MaxRecords
-	}
-	if !s.canStartCall() && !s.runsSkipped() {
-		return 0
-	}
-	return s.batch.awaited(s.callLimit())
-}
-
 // hasFresh reports whether at least n records could run that have not failed.
 func (s *Scheduler[R]) hasFresh(n int) bool {
 	if s.cfg.Ordering == ByPartition {
@@ -166,7 +103,7 @@ func (s *Scheduler[R]) hasFresh(n int) bool {
 			}
 		}
 	}
-	for _, t := range s.lines[fresh] {
+	for _, t := range s.turns.lines[fresh] {
 		if s.isSkipped(t.partition) {
 			continue
 		}
@@ -202,5 +139,5 @@ func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
 	case s.output > 2*quarter:
 		return s.output > 3*quarter || p.failing > 0 || p.output >= quarter/int64(len(s.partitions))
 	}
-	return p.failing > 0 && p.output > 0 && s.blockedOutput > quarter
+	return p.failing > 0 && p.output > 0 && s.quota.blockedOutput > quarter
 }

@@ -1,144 +1,141 @@
 package scheduler
 
-import (
-	"slices"
-	"time"
-)
+import "slices"
 
-// shares divides a consumer group's buffer, so that no partition keeps the others out of it (rule 10).
+// quota divides a consumer group's buffer, so that no partition keeps the others out of it (rule 10).
 //
 // The source returns one response after another. Suppose that it holds a megabyte for a partition whose
 // records take 20 ms each. It will not see another partition's new record for minutes. So a congested
-// member rations: it keeps fetching, and pauses each partition that has enough. What comes for a paused partition
-// waits outside the buffer: see admission.
+// member rations: it keeps fetching, and what comes for a partition at its quota waits among the [arrivals].
 //
 // A partition is blocked if it has a failing record, or if its records wait while the member rations.
 //
-//   - A partition with enough work for the next calls is paused at its portion of half of MaxBytes.
-//     One that only waits for a hot key is not, because its next records may have other keys.
+//   - A partition with enough work for the next calls gets a portion of half of MaxBytes.
+//     One that only waits for a hot key gets more, because its next records may have other keys.
 //   - Once blocked partitions hold half, each gets only an equal share of a quarter.
-//   - Once they hold three quarters, the records beyond that share leave the buffer. A failing partition
-//     fetches them again later.
+//   - Once they hold three quarters, the records beyond that share become arrivals again.
 //
-// Pausing alone could not bound the buffer, because a partition's records are in it by the time it
-// turns out to be blocked. The records that stay are copied: see detach.
-type shares[R comparable] struct {
-	watched       []*partition[R] // blocked, paused or large
+// The last rule is needed because a partition's records are in the buffer by the time it turns out to be blocked.
+// The records that stay are copied: see detach.
+type quota[R comparable] struct {
+	s *Scheduler[R]
+
+	watched       []*partition[R] // blocked, large or at their quota
 	blockedBytes  int64
 	blockedOutput int64 // of the partitions with a failing record
-	portion       int64 // at which a blocked partition is paused
-	isRegulated   bool  // nothing has been fetched or committed since regulatePartitions
+	isApplied     bool  // nothing has been fetched or committed since apply
+}
+
+// allowance is a partition's side of quota.
+type allowance struct {
+	isWatched bool
+	isAtQuota bool // it takes no more records into the buffer
+	trimmed   bool // since it was last not blocked; a record of a quarter of MaxBytes would keep leaving and returning
 }
 
 // minPortions leaves room for the next partitions when the first one gets a backlog.
 const minPortions = 4
 
 // equalShare is what each partition may hold in any case.
-func (s *Scheduler[R]) equalShare() int64 {
-	return s.cfg.MaxBytes / 4 / int64(max(1, len(s.partitions)))
+func (q *quota[R]) equalShare() int64 {
+	return q.s.cfg.MaxBytes / 4 / int64(max(1, len(q.s.partitions)))
 }
 
-func (s *Scheduler[R]) isRationing() bool {
-	return s.isCongested && s.cfg.isOrdered() && len(s.partitions) > 1
-}
+func (q *quota[R]) isRationing() bool { return q.s.isCongested && len(q.s.partitions) > 1 }
 
-// isCatchingUp reports whether a fast member has n records that will be done soon. If it kept its buffer
-// full after one slow call, those records would wait, and the congestion would never end.
-func (s *Scheduler[R]) isCatchingUp(n int) bool {
-	return s.isFast() && !s.isSourceStale() && slices.ContainsFunc(s.lines[fresh], func(t ticket[R]) bool {
-		return s.freshIn(t.partition) >= n && s.workOf(t.partition) < congestedAfter
-	})
-}
-
-func (s *Scheduler[R]) isBlocked(p *partition[R]) bool {
+func (q *quota[R]) isBlocked(p *partition[R]) bool {
 	isInCall := p.running > 0 || p.tail != nil && p.tail.state == running // which may hand its records back
-	return p.failing > 0 || (p.queued > 0 || isInCall) && s.isRationing()
-}
-
-// reviewShares follows a check for congestion.
-func (s *Scheduler[R]) reviewShares() {
-	if s.isRegulated = false; !s.isCongested || !s.cfg.isOrdered() {
-		return
-	}
-	for _, p := range s.partitions {
-		if s.watch(p); p.queued > 0 && p.head.seq <= s.checkedSeq {
-			s.detach(p)
-		}
-	}
+	return p.failing > 0 || (p.queued > 0 || isInCall) && q.isRationing()
 }
 
 // isLarge reports whether a slow key has made a partition take up half of the buffer.
-func (s *Scheduler[R]) isLarge(p *partition[R]) bool {
+func (q *quota[R]) isLarge(p *partition[R]) bool {
+	s := q.s
 	return s.cfg.Ordering == ByKey && len(s.partitions) > 1 && p.records >= minBuffered && p.bytes > s.cfg.MaxBytes/2
 }
 
-func (s *Scheduler[R]) watch(p *partition[R]) {
-	if s.isRegulated = false; !p.watched && s.cfg.isOrdered() && (s.isBlocked(p) || s.isLarge(p)) {
-		p.watched, s.watched = true, append(s.watched, p)
+// review follows a check for congestion.
+func (q *quota[R]) review() {
+	s := q.s
+	if q.isApplied = false; !s.isCongested {
+		return
+	}
+	for _, p := range s.partitions {
+		if q.watch(p); p.queued > 0 && p.head.seq <= s.checkedSeq {
+			s.detach(p)
+		}
 	}
 }
 
-// regulatePartitions pauses, trims and resumes partitions.
-func (s *Scheduler[R]) regulatePartitions() {
-	if s.isRegulated && s.failing == 0 {
+func (q *quota[R]) watch(p *partition[R]) {
+	if q.isApplied = false; !p.isWatched && (q.isBlocked(p) || q.isLarge(p)) {
+		p.isWatched, q.watched = true, append(q.watched, p)
+	}
+}
+
+func (q *quota[R]) forget(p *partition[R]) {
+	if q.isApplied = false; p.isWatched {
+		q.watched = without(q.watched, p)
+	}
+}
+
+// apply decides which partitions are at their quota.
+func (q *quota[R]) apply() {
+	s := q.s
+	if q.isApplied && s.failing == 0 {
 		return
 	}
-	s.isRegulated, s.blockedBytes, s.blockedOutput = s.failing == 0, 0, 0
-	quarter, backlogged := s.cfg.MaxBytes/4, 0
-	share := s.equalShare()
-	for _, p := range s.watched {
-		if s.isBlocked(p) {
-			s.blockedBytes += p.bytes
-		}
-		if p.failing > 0 {
-			s.blockedOutput += p.output
-		}
-		if p.fetchPaused || p.bytes >= share {
-			backlogged++
-		}
+	q.isApplied = s.failing == 0
+	quarter, share, backlogged := s.cfg.MaxBytes/4, q.equalShare(), q.count()
+	isTight, isOver := q.blockedBytes > 2*quarter, q.blockedBytes > 3*quarter
+	portion := max(share, 2*quarter/int64(max(minPortions, backlogged+1)))
+	if isTight {
+		portion = share
 	}
-	isTight, isOver := s.blockedBytes > 2*quarter, s.blockedBytes > 3*quarter
-	if s.portion = max(share, 2*quarter/int64(max(minPortions, backlogged+1))); isTight {
-		s.portion = share
-	}
-	s.watched = slices.DeleteFunc(s.watched, func(p *partition[R]) bool {
-		overShare := s.isBlocked(p) && p.bytes >= share && p.records >= minBuffered
-		isFull := overShare && isTight || s.hasEnough(p) || s.isLarge(p)
-		s.setFetchPaused(p, isFull || p.fetchPaused && s.staysPaused(p, share))
+	q.watched = slices.DeleteFunc(q.watched, func(p *partition[R]) bool {
+		overShare := q.isBlocked(p) && p.bytes >= share && p.records >= minBuffered
+		hasPortion := q.isRationing() && p.bytes >= portion && s.freshIn(p) >= max(minBuffered, s.cfg.MaxRecords, s.cfg.Concurrency)
+		q.setAtQuota(p, overShare && isTight || hasPortion || q.isLarge(p))
 		if overShare && isOver && !p.trimmed && (p.failing > 0 || p.bytes > 2*share) {
-			s.trim(p, share)
+			q.trim(p, share)
 		}
-		if p.fetchPaused && s.isRationing() || p.failing > 0 && p.head.retry != nil && s.now.Sub(p.head.retry.since) >= detachAfter {
+		keepsFailing := p.failing > 0 && p.head.retry != nil && s.now.Sub(p.head.retry.since) >= detachAfter
+		if p.isAtQuota && q.isRationing() || keepsFailing {
 			s.detach(p)
 		}
-		p.watched = s.isBlocked(p) || p.fetchPaused
-		return !p.watched
+		p.isWatched, p.trimmed = q.isBlocked(p) || p.isAtQuota, p.trimmed && q.isBlocked(p)
+		return !p.isWatched
 	})
 }
 
-// hasEnough reports whether a partition holds its portion, and more records would not let it run more calls. The member
-// must also have work for two seconds, because a partition that is fetched again may wait half a second for that.
-func (s *Scheduler[R]) hasEnough(p *partition[R]) bool {
-	holdsPortion := s.isRationing() && p.bytes >= s.portion
-	return holdsPortion && s.blockedBytes >= 2*s.pace() && s.freshIn(p) >= max(minBuffered, s.cfg.MaxRecords, s.cfg.Concurrency)
-}
-
-// staysPaused waits until a failing partition has room for many records, since the source drops what it has
-// fetched for it at each pause.
-func (s *Scheduler[R]) staysPaused(p *partition[R], share int64) bool {
-	isOverfull := s.bytes > s.cfg.MaxBytes // a record whose output is rejected seems to recover at each try
-	return p.records >= minBuffered && (isOverfull || p.failing > 0 && p.bytes >= share)
-}
-
-func (s *Scheduler[R]) setFetchPaused(p *partition[R], paused bool) {
-	if paused != p.fetchPaused || p.failing > 0 {
-		s.isSettled = false
+// count sums up the blocked partitions, and returns how many want more than an equal share.
+func (q *quota[R]) count() (backlogged int) {
+	q.blockedBytes, q.blockedOutput = 0, 0
+	share := q.equalShare()
+	for _, p := range q.watched {
+		if q.isBlocked(p) {
+			q.blockedBytes += p.bytes
+		}
+		if p.failing > 0 {
+			q.blockedOutput += p.output
+		}
+		if p.isAtQuota || p.bytes >= share {
+			backlogged++
+		}
 	}
-	p.fetchPaused, p.trimmed = paused, p.trimmed && paused
+	return backlogged
 }
 
-// trim takes the queued records that exceed a paused partition's share out of the buffer.
-func (s *Scheduler[R]) trim(p *partition[R], share int64) {
+func (q *quota[R]) setAtQuota(p *partition[R], isAtQuota bool) {
+	if isAtQuota != p.isAtQuota || p.failing > 0 {
+		q.s.admission.isSettled = false
+	}
+	p.isAtQuota = isAtQuota
+}
+
+// trim takes the queued records that exceed a partition's share out of the buffer.
+func (q *quota[R]) trim(p *partition[R], share int64) {
+	s := q.s
 	p.trimmed = true
 	var last *Record[R]
 	count, bytes := 0, int64(0)
@@ -153,7 +150,7 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 	if last == p.tail {
 		return
 	}
-	s.handBack(p, last.next, p.next)
+	s.arrivals.handBack(p, last.next)
 	// A commit in progress may already cover the markers after last.
 	p.next = Position{last.next.Offset, last.LeaderEpoch}
 	if len(p.finished.Ranges) > 0 {
@@ -178,60 +175,5 @@ func (s *Scheduler[R]) trim(p *partition[R], share int64) {
 			p.lastOfKey[key] = r
 		}
 	}
-	s.blockedBytes -= before - p.bytes
-	if p.failing > 0 {
-		s.refetch(p)
-	}
+	q.blockedBytes -= before - p.bytes
 }
-
-// detach copies the records of a blocked partition. Each would otherwise keep a whole fetch
-// response in memory.
-func (s *Scheduler[R]) detach(p *partition[R]) {
-	if p.detached == p.tail {
-		return
-	}
-	first := p.head
-	if p.detached != nil {
-		first = p.detached.next
-	}
-	var recs []*Record[R]
-	for r := first; r != nil; r = r.next {
-		recs = append(recs, r)
-	}
-	p.detached = p.tail
-	s.detachQueued(recs)
-}
-
-// detachQueued skips the records of calls, whose results name them by their current values. It is
-// called again for those that fail.
-func (s *Scheduler[R]) detachQueued(recs []*Record[R]) {
-	isDue := func(r *Record[R]) bool { return r.state == queued && !r.isDetached && r.partition.detached != nil }
-	var values []R
-	for _, r := range recs {
-		if isDue(r) {
-			values = append(values, r.Value)
-		}
-	}
-	if len(values) == 0 {
-		return
-	}
-	together := detachedTogether
-	if s.cfg.FitsGaps != nil {
-		together = 1 // any of them may stay for hours
-	}
-	for some := range slices.Chunk(values, together) {
-		copy(some, s.cfg.Detach(some))
-	}
-	for _, r := range recs {
-		if isDue(r) {
-			r.Value, r.isDetached, values = values[0], true, values[1:]
-		}
-	}
-}
-
-const (
-	// detachAfter spares the copies for a failure that passes at the first retries.
-	detachAfter = 100 * time.Millisecond
-	// detachedTogether records share their memory, which is freed with the last of them.
-	detachedTogether = 256
-)

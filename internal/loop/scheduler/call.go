@@ -91,22 +91,15 @@ func (s *Scheduler[R]) startCalls() {
 	}
 }
 
-// maxOverlap is how old a commit may be when a serial call starts. One that takes longer is in trouble,
-// and would probably undo the call.
-const maxOverlap = 500 * time.Millisecond
-
 func (s *Scheduler[R]) canStartCall() bool {
-	if s.paused && s.pauseUntil.IsZero() || s.frozen || s.stalled || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) {
+	isHalted := s.paused && s.pauseUntil.IsZero() || s.frozen || s.stalled
+	if isHalted || len(s.running) >= s.cfg.Concurrency || !s.hasCome(s.commitBackoff.until) || !s.policy.mayStartCall() {
 		return false
 	}
 	if !s.cfg.isSerial() {
-		return s.cfg.isOrdered() || s.output-s.reservedOutput() <= s.cfg.MaxBytes/2
+		return true
 	}
-	// A serial call gets at most one transaction ahead. A share group has fetched nothing to get
-	// ahead with, and a participant expects one transaction at a time.
-	overlaps := s.cfg.isOrdered() && !s.hasJoined && s.operation == opCommit && s.commit.tag() == nil && !s.isAhead &&
-		s.now.Sub(s.operationSince) < maxOverlap
-	return (s.operation == opNone || overlaps) && !s.mustAbort && len(s.trials) == 0 && !(len(s.done) > 0 && s.isCommitDue())
+	return !s.mustAbort && len(s.trials) == 0 && !(len(s.done) > 0 && s.isCommitDue())
 }
 
 func (s *Scheduler[R]) mayRun(r *Record[R]) bool {
@@ -123,6 +116,13 @@ func (s *Scheduler[R]) mayRun(r *Record[R]) bool {
 	}
 	// The oldest record always runs, or a full buffer could never be committed.
 	return r == p.head || !s.holdsTooMuchOutput(p)
+}
+
+// exclude keeps other calls out of the partitions of one that is out of order, until it returns (rule 1).
+func (s *Scheduler[R]) exclude(c *Call[R]) {
+	if s.cfg.isOrdered() {
+		s.exclusive = append(s.exclusive, c)
+	}
 }
 
 func (s *Scheduler[R]) isExcluded(p *partition[R]) bool {
@@ -144,7 +144,7 @@ func (s *Scheduler[R]) startCall() bool {
 		s.commitAt = s.now
 		return false
 	}
-	if id != fresh || !s.failedSlowly || s.hasBacklog(first.partition) {
+	if id != fresh || !s.turns.slow.hasFailed || s.turns.hasBacklog(first.partition) {
 		s.lastQueue = id
 	}
 	var c *Call[R]
@@ -161,11 +161,13 @@ func (s *Scheduler[R]) startCall() bool {
 	return true
 }
 
+func (s *Scheduler[R]) firstInLine(id queueID) *Record[R] { return s.turns.first(id, s.firstRunnable) }
+
 // nextRecord returns the first record of the next call. The queues take turns, and delayed records
 // leave half of the calls to the others, because each failure may last until CallTimeout.
 func (s *Scheduler[R]) nextRecord() *Record[R] {
-	if s.failedSlowly { // a partition that keeps up must not wait for two such calls in a row
-		if r := s.firstInLine(fresh); r != nil && !s.hasBacklog(r.partition) {
+	if s.turns.slow.hasFailed { // a partition that keeps up must not wait for two such calls in a row
+		if r := s.firstInLine(fresh); r != nil && !s.turns.hasBacklog(r.partition) {
 			return r
 		}
 	}
@@ -212,19 +214,17 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 // takeFresh returns a call of first, and of the fresh records whose turns follow.
 func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 	recs := make([]*Record[R], 0, min(limit, s.queued))
-	first, isRotation := s.rotate(first)
-	isShort, work := false, time.Duration(0)
-	for r := first; r != nil && !isShort; {
+	first, isRotation := s.turns.rotate(first, s.now, s.firstRunnable)
+	ends, isShort, work := false, false, time.Duration(0)
+	for r := first; r != nil && !ends; {
 		before := len(recs)
 		if recs = s.appendRun(recs, r, limit); len(recs) == limit {
 			break
 		}
 		work += r.partition.recordTime * time.Duration(len(recs)-before)
 		if r = s.firstRunnable(r.partition, fresh); r == nil {
-			r = s.firstInLine(fresh)
-			isShort = r != nil && !s.hasBacklog(first.partition) && s.leavesOutBacklog(work, r.partition)
-			if r != nil && !s.mayShareCall(first.partition, r.partition) {
-				break
+			if r = s.firstInLine(fresh); r != nil {
+				ends, isShort = s.policy.endsCall(first.partition, r.partition, work)
 			}
 		}
 	}
@@ -275,7 +275,7 @@ func (s *Scheduler[R]) run(c *Call[R]) {
 			k.runningSince = s.now
 		}
 		first.partition.running++
-		s.updateTickets(first.partition)
+		s.turns.update(first.partition)
 	}
 	c.sawRebalance = len(s.revocations) > 0
 	s.emit(StartCall[R]{Call: c})
@@ -286,7 +286,7 @@ func (s *Scheduler[R]) run(c *Call[R]) {
 
 // startDeadLetters turns condemned records into processed calls.
 func (s *Scheduler[R]) startDeadLetters() {
-	for len(s.lines[condemned]) > 0 && !s.frozen {
+	for len(s.turns.lines[condemned]) > 0 && !s.frozen {
 		if s.cfg.isSerial() && (len(s.running) > 0 || s.operation != opNone || s.mustAbort) {
 			return
 		}
@@ -294,7 +294,7 @@ func (s *Scheduler[R]) startDeadLetters() {
 			s.commitAt = s.now
 			return
 		}
-		first := s.lines[condemned][0].partition.queues[condemned][0]
+		first := s.turns.lines[condemned][0].partition.queues[condemned][0]
 		g := first.retry
 		c := s.newCall(s.takeRetry(first, len(g.records)))
 		c.tag, c.Notice, c.DeadLetterOnly, c.LastDelivery = g, g.notice, true, g.lastDelivery

@@ -1,9 +1,6 @@
 package scheduler
 
-import (
-	"errors"
-	"time"
-)
+import "errors"
 
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 	if c.state == callFinished {
@@ -16,8 +13,8 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 		return
 	}
 	c.state = callReturned
-	s.measureCall(c, res)
-	defer s.chargeTurns(c)
+	s.policy.measureCall(c, *res)
+	defer s.turns.charge(c, s.now, s.partitions)
 	switch {
 	case c.Probe:
 		s.probeDone(c, res)
@@ -54,11 +51,10 @@ func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	if len(c.records) > 0 {
 		first := c.records[0]
 		if k := first.chain; k != nil {
-			took := s.now.Sub(c.Began)
-			k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
+			k.noteCall(s.now.Sub(c.Began))
 		}
 		first.partition.running--
-		s.updateTickets(first.partition)
+		s.turns.update(first.partition)
 	}
 	if c.wanted > 0 { // it gives back the room that it was granted
 		s.holdOutput(c, -c.output)
@@ -146,8 +142,8 @@ func (s *Scheduler[R]) undo(c *Call[R]) {
 		return
 	case callRunning:
 		c.state = callCanceled
-		if s.cfg.isOrdered() && !c.Probe {
-			s.exclusive = append(s.exclusive, c) // rule 1
+		if !c.Probe { // a probe is excluded already
+			s.exclude(c)
 		}
 		if s.joining == c {
 			s.joining = nil

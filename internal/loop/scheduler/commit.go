@@ -94,7 +94,7 @@ func (s *Scheduler[R]) isCommitDue() bool {
 // over more records. Serial calls of a consumer group stop one transaction ahead, so the buffer needs
 // room for only two, unless it also holds backlogs.
 func (s *Scheduler[R]) fullBytes() int64 {
-	if s.cfg.Ordering == ByPartition && !s.isRationing() {
+	if s.cfg.Ordering == ByPartition && !s.quota.isRationing() {
 		return s.cfg.MaxBytes / 16 * 7
 	}
 	return s.cfg.MaxBytes / 4
@@ -103,11 +103,9 @@ func (s *Scheduler[R]) fullBytes() int64 {
 // startOperation gives the destination its next job. afterCalls is true if every call that can start
 // has started.
 func (s *Scheduler[R]) startOperation(afterCalls bool) {
-	if s.operation != opNone {
-		s.startWriteAhead()
+	if s.policy.prepareOperation(); s.operation != opNone {
 		return
 	}
-	s.scheduleRefresh()
 	hasAlone := s.alone != nil && s.alone.written
 	isJoined := s.cfg.isSerial() && len(s.running) > 0 && s.running[0].written || hasAlone && s.alone.state < callReturned
 	switch {
@@ -183,19 +181,12 @@ func (s *Scheduler[R]) commitProcessed() {
 }
 
 func (s *Scheduler[R]) commitCalls(calls []*Call[R]) {
-	c := Commit[R]{Calls: calls}
-	for _, call := range c.Calls {
+	for _, call := range calls {
 		for _, r := range call.records {
 			r.state = committing
-			if s.cfg.isOrdered() {
-				r.partition.lastInTxn = r
-			}
 		}
 	}
-	if s.cfg.isOrdered() && (len(c.Calls) > 0 || !s.failedWhileStopping) {
-		c.Offsets, c.Refresh = s.offsets()
-	}
-	if len(c.Calls) > 0 || len(c.Offsets) > 0 {
+	if c := s.policy.commitOf(calls); len(c.Calls) > 0 || len(c.Offsets) > 0 {
 		s.startCommit(c)
 	}
 }
@@ -285,7 +276,7 @@ func (s *Scheduler[R]) progress(p *partition[R]) Offset {
 }
 
 func (s *Scheduler[R]) scheduleRefresh() {
-	if !s.cfg.isOrdered() || len(s.partitions) == 0 {
+	if len(s.partitions) == 0 {
 		return
 	}
 	if s.hasCome(s.refreshAt) {

@@ -24,7 +24,7 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 	default:
 		s.commitFailed(commit, outcome, res)
 	}
-	s.open, s.mustAbort, s.isRegulated = false, false, false
+	s.open, s.mustAbort, s.quota.isApplied = false, false, false
 	s.tidy()
 	for _, p := range s.partitions {
 		p.lastCommitting = nil
@@ -64,21 +64,11 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 }
 
 func (s *Scheduler[R]) commitFailed(commit Commit[R], outcome Outcome, res *Result[R]) {
-	s.failedWhileStopping, s.batch.followsAbort = s.stopping, !s.cfg.isOrdered() && res.Mark.Verdict == Requeue
-	if res.LetterRejected {
+	if s.failedWhileStopping = s.stopping; res.LetterRejected {
 		s.lettersRejected(commit.Calls, res)
 		return
 	}
-	s.stopKeeping(commit.Calls, res)
-	s.fail(commit.Calls, res)
-	s.undoAllIfEnding(res)
-	if outcome == Unknown && s.cfg.isOrdered() { // rule 6
-		s.dropAll(slices.Clone(s.partitions))
-		if !s.stopping && !s.hasLeft {
-			s.emit(LeaveGroup{})
-			s.emit(JoinGroup{})
-		}
-	}
+	s.policy.commitFailed(commit, outcome, *res)
 }
 
 // writeFailed applies the result to the calls that were in the transaction. The call that tried to

@@ -32,21 +32,14 @@ func (s *Scheduler[R]) checkCongestion() {
 	case !s.hasCome(s.checkAt):
 		return
 	default:
-		s.committedBefore, s.isSettled = s.committedBytes, false
-		if s.fetching && s.now.Sub(s.fetchSince) >= congestedAfter { // the source has dropped what it held for failing partitions
-			s.sourceBytes = 0
-		}
+		s.committedBefore = s.committedBytes
 		s.countIdleCheck()
 		s.isCongested = s.isSourceStale() || s.hasWaitedSince(s.checkedSeq)
-		if !s.isCongested {
-			s.slowCalls = slowCalls{}
-		}
+		s.turns.review(s.isCongested, s.partitions)
 		for _, p := range s.partitions {
-			p.isDoubted = p.isDoubted && s.isCongested
-			s.updateTickets(p)
-			p.keyLead = keyLead[R]{} // a key may have become slower
+			p.lead = keyLead[R]{} // a key may have become slower
 		}
-		s.reviewShares()
+		s.policy.congestionChecked()
 	}
 	s.checkAt, s.checkedSeq, s.staleChecks, s.committedBytes = time.Time{}, s.seq, s.staleChecks+1, 0
 	if !isIdle {
@@ -78,8 +71,8 @@ func (s *Scheduler[R]) countIdleCheck() {
 
 // waitsForGap reports whether p runs no further records only because its results cannot be committed.
 func (s *Scheduler[R]) waitsForGap(p *partition[R]) bool {
-	isFull, hasResults := p.fetchPaused || s.room() <= 0, p.records-p.queued > s.cfg.Concurrency
-	return p.hasHeldCalls || isFull && hasResults
+	isFull, hasResults := p.isAtQuota || s.policy.room() <= 0, p.records-p.queued > s.cfg.Concurrency
+	return p.lead.isHolding || isFull && hasResults
 }
 
 // isSourceStale reports whether records have been waiting in the source. A member that empties its buffer
@@ -89,17 +82,15 @@ func (s *Scheduler[R]) isSourceStale() bool {
 }
 
 // hasMore reports whether records have been fetched that are not in the buffer yet.
-func (s *Scheduler[R]) hasMore() bool { return s.more || len(s.fed) > 0 }
+func (s *Scheduler[R]) hasMore() bool { return s.more || s.arrivals.hasAny() }
 
-// pace returns the bytes of input that are committed per second.
-func (s *Scheduler[R]) pace() int64 {
-	return max(s.committedBytes, s.committedBefore) * int64(time.Second/congestedAfter)
+// isFast reports whether the member commits a quarter of MaxBytes in a second.
+func (s *Scheduler[R]) isFast() bool {
+	return max(s.committedBytes, s.committedBefore)*int64(time.Second/congestedAfter) >= s.cfg.MaxBytes/4
 }
 
-func (s *Scheduler[R]) isFast() bool { return s.pace() >= s.cfg.MaxBytes/4 }
-
 func (s *Scheduler[R]) hasWaitedSince(seq uint64) bool {
-	for id, line := range s.lines {
+	for id, line := range s.turns.lines {
 		if slices.ContainsFunc(line, func(t ticket[R]) bool { return s.hasWaited(t.partition.queues[id][0], seq) }) {
 			return true
 		}

@@ -150,9 +150,6 @@ func (s *Scheduler[R]) startSolo() bool {
 
 // limitLocks lowers a share group's fetch to what the member can run soon.
 func (s *Scheduler[R]) limitLocks(f Fetch) Fetch {
-	if s.cfg.isOrdered() {
-		return f
-	}
 	n := max(cmp.Or(s.deliveries.size.records, firstFetch), s.cfg.Concurrency)
 	if s.isIsolating && s.newlyFailing > 0 {
 		n = min(n, firstFetch) // it may be an outage, which would lock a full fetch in every partition
@@ -177,9 +174,9 @@ func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
 	return !res.Undo && slices.ContainsFunc(c.Records, func(r R) bool { return res.MarkOf(r).Verdict == Accept })
 }
 
-// measureCall sizes the next fetches by a call that has returned.
-func (s *Scheduler[R]) measureCall(c *Call[R], res *Result[R]) {
-	if s.cfg.isOrdered() || c.Probe || res.Mark.Skipped || res.isOnlyPostponement() {
+// sizeFetches sizes the next fetches by a call that has returned.
+func (s *Scheduler[R]) sizeFetches(c *Call[R], res *Result[R]) {
+	if c.Probe || res.Mark.Skipped || res.isOnlyPostponement() {
 		return
 	}
 	size, t := &s.deliveries.size, timing{len(c.Records), max(time.Microsecond, s.now.Sub(c.Began))}

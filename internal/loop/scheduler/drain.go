@@ -204,7 +204,6 @@ func (s *Scheduler[R]) dropAll(partitions []*partition[R]) {
 	}
 	s.tidy()
 	s.unpark()
-	s.isRegulated = false
 }
 
 func (s *Scheduler[R]) overdueAt(c *Call[R]) time.Time {
@@ -219,7 +218,6 @@ func (s *Scheduler[R]) watchCalls() {
 	if s.cfg.CallTimeout == 0 {
 		return
 	}
-	expelled := 0
 	for _, c := range s.running {
 		if !s.hasCome(s.overdueAt(c)) {
 			break
@@ -228,32 +226,17 @@ func (s *Scheduler[R]) watchCalls() {
 			c.overdue = true
 			s.report(Failure{Op: "wait for handler", Records: len(c.Records), Err: s.overdueErr(c)})
 		}
-		if !c.expelled && s.hasCome(c.Began.Add(s.cfg.CallTimeout+ExpelAfter)) && (c.sawRebalance || !s.cfg.isOrdered()) {
-			s.expel(c)
-		}
-		if c.expelled {
-			expelled++
-		}
 	}
-	// A member that can run or commit nothing must not keep partitions that another member could take.
-	holdsTransaction := s.alone != nil && s.alone.expelled && s.alone.written && s.alone.state < callReturned
-	if (expelled == s.cfg.Concurrency || holdsTransaction) && s.cfg.isOrdered() && !s.hasLeft {
-		s.hasLeft = true
-		s.dropAll(slices.Clone(s.partitions))
-		s.emit(LeaveGroup{})
-	}
+	s.policy.expelStuckCalls()
 }
 
-func (s *Scheduler[R]) expel(c *Call[R]) {
-	c.expelled = true
-	if !s.cfg.isOrdered() && len(c.records) > 0 {
-		s.emit(Surrender[R]{Records: c.Records})
-	}
+func (s *Scheduler[R]) isStuck(c *Call[R]) bool {
+	return s.hasCome(c.Began.Add(s.cfg.CallTimeout + ExpelAfter))
 }
 
 func (s *Scheduler[R]) overdueErr(c *Call[R]) error {
 	return s.cfg.describe(c.Records[0], fmt.Errorf(
-		"the handler is still running after HandlerTimeout (%v); after the rebalance timeout (%v) other members may get its records: "+
+		"the handler is still running after HandlerTimeout (%v); after %v other members may get its records: "+
 			"raise HandlerTimeout or lower MaxRecords, and do not wait for a promise in the handler",
 		s.cfg.CallTimeout, s.cfg.CallTimeout+ExpelAfter))
 }
@@ -280,7 +263,8 @@ func (s *Scheduler[R]) stop() {
 	}
 	s.tidy()
 	s.startDrain(s.partitions, min(drainTime, s.cfg.StopTimeout/2))
-	s.stopping, s.stuckAt, s.refreshing = true, s.now.Add(s.cfg.StopTimeout+StuckAfter), s.cfg.isOrdered()
+	s.stopping, s.stuckAt = true, s.now.Add(s.cfg.StopTimeout+StuckAfter)
+	s.policy.beginStop()
 	s.emit(Stopping{})
 }
 
@@ -292,7 +276,7 @@ func (s *Scheduler[R]) finishStop() {
 	if len(s.done) > 0 || len(s.expiring) > 0 || !s.isDrained(s.partitions) {
 		return
 	}
-	if !s.cfg.isOrdered() && !s.releaseAll() {
+	if !s.policy.releaseAll() {
 		return
 	}
 	s.reportStranded(s.partitions)
@@ -302,22 +286,4 @@ func (s *Scheduler[R]) finishStop() {
 	}
 	s.exited = true
 	s.emit(Exit{})
-}
-
-// releaseAll reports whether a share group has got all records back, including those that the source
-// has fetched and not yet returned.
-func (s *Scheduler[R]) releaseAll() bool {
-	switch {
-	case s.fetching:
-		return false
-	case !s.hasDrainedSource:
-		s.hasDrainedSource = true
-		s.startDrainFetch()
-		return false
-	case s.queued == 0:
-		return true
-	}
-	s.checkLocks(func(R) Lock { return Expiring })
-	s.startOperation(true)
-	return false
 }

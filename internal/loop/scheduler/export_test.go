@@ -14,7 +14,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		s.countPending() // it counts what has been processed since the last commit, undone or not
 	}
 	listed := 0
-	for _, q := range s.lines {
+	for _, q := range s.turns.lines {
 		listed += len(q)
 	}
 	for _, c := range []struct {
@@ -22,8 +22,8 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		n    int
 	}{
 		{"bytes", int(s.bytes)}, {"output", int(s.output)}, {"queued", s.queued}, {"listed", listed},
-		{"partitions", len(s.partitions)}, {"byID", len(s.byID)}, {"watched", len(s.watched)},
-		{"arrivedBytes", int(s.arrivedBytes)}, {"fed", len(s.fed)}, {"closed", s.closed},
+		{"partitions", len(s.partitions)}, {"byID", len(s.byID)}, {"watched", len(s.quota.watched)},
+		{"arrivedBytes", int(s.arrivals.bytes)}, {"fed", len(s.arrivals.partitions)}, {"closed", s.admission.closed},
 		{"running", len(s.running)}, {"exclusive", len(s.exclusive)}, {"done", len(s.done)}, {"ahead", len(s.ahead)},
 		{"pendingRecords", s.pendingRecords}, {"pendingBytes", int(s.pendingBytes)}, {"trials", len(s.trials)},
 		{"failing", s.failing}, {"postponed", s.postponed}, {"searched", s.searched}, {"outputRejected", s.outputRejected},
@@ -37,4 +37,4 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 }
 
 // ArrivedBytes returns the size of the records that wait outside the buffer.
-func (s *Scheduler[R]) ArrivedBytes() int64 { return s.arrivedBytes }
+func (s *Scheduler[R]) ArrivedBytes() int64 { return s.arrivals.bytes }

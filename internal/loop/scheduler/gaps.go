@@ -172,7 +172,7 @@ func (s *Scheduler[R]) appendCommittable(calls []*Call[R], p *partition[R], tag 
 
 // fitsPastGaps reports whether the source could store p's progress with these processed records.
 func (s *Scheduler[R]) fitsPastGaps(p *partition[R], recs []*Record[R]) bool {
-	if len(recs) == 1 && recs[0] == p.head {
+	if len(recs) == 1 && s.followsNoRecord(recs[0]) {
 		return true
 	}
 	if p.isOutOfOrder() {
@@ -224,19 +224,25 @@ var (
 )
 
 func (s *Scheduler[R]) setOverflows(p *partition[R], overflows bool) {
+	// Gaps that wait on purpose are no failure.
+	overflows = overflows && (p.hasFailures() || !p.oldestGap().isPostponed())
 	if overflows && !p.overflows {
 		s.report(Failure{Op: opGaps, Err: s.overflowErr(p)})
 	}
 	p.overflows = overflows
 }
 
-// overflowErr names the oldest gap of a partition that has records.
 func (s *Scheduler[R]) overflowErr(p *partition[R]) error {
+	return s.cfg.describe(p.oldestGap().Value, errOverflow)
+}
+
+// oldestGap requires a partition that has records.
+func (p *partition[R]) oldestGap() *Record[R] {
 	gap := p.head
 	for gap.next != nil && gap.isProcessed() {
 		gap = gap.next
 	}
-	return s.cfg.describe(gap.Value, errOverflow)
+	return gap
 }
 
 // reportStranded reports the results that a drain has left behind a gap.

@@ -23,10 +23,10 @@ import (
 // And a key that is about as frequent as the bottleneck never waits. Two bottlenecks would otherwise take turns at holding each
 // other up.
 type keyLead[R comparable] struct {
-	admitted     *Record[R] // the last that may start; nil if that has been removed
-	admittedSeq  uint64
-	hasNoRival   bool // no record beyond admitted may start; reset whenever one is listed or fetched
-	hasHeldCalls bool // since the last check for congestion
+	admitted    *Record[R] // the last that may start; nil if that has been removed
+	admittedSeq uint64
+	hasNoRival  bool // no record beyond admitted may start; reset whenever one is listed or fetched
+	isHolding   bool // it has held back a call since the last check for congestion
 }
 
 // chain is shared by the buffered records of one key, if there are several.
@@ -68,44 +68,49 @@ func (r *Record[R]) joinChain(previous *Record[R]) {
 
 // endChain makes r the last record of its chain.
 func (r *Record[R]) endChain() {
-	r.chain.last, r.chain.lastOffset, r.partition.hasNoRival = r.place, r.Offset, false
+	r.chain.last, r.chain.lastOffset, r.partition.lead.hasNoRival = r.place, r.Offset, false
 }
 
-// withinLead returns first, which is the oldest fresh record of its partition, if it may start. Otherwise it returns
-// another that may, or nil.
-func (s *Scheduler[R]) withinLead(first *Record[R]) *Record[R] {
-	p := first.partition
-	if s.cfg.Ordering != ByKey || s.commitsPastGaps(p) {
-		return first
+func (k *chain) noteCall(took time.Duration) {
+	k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
+}
+
+func (l *keyLead[R]) forget(r *Record[R]) {
+	if r == l.admitted {
+		l.admitted = nil
 	}
-	bottleneck := s.bottleneckBefore(first)
+}
+
+// choose returns first, which is the oldest fresh record of its partition, if it may start. Otherwise it returns
+// another that may, or nil.
+func (l *keyLead[R]) choose(first *Record[R], concurrency int, now time.Time, mayRun func(*Record[R]) bool) *Record[R] {
+	bottleneck := l.bottleneckBefore(first, concurrency, now)
 	if bottleneck == nil {
 		return first
 	}
-	if !p.hasNoRival {
-		for _, r := range p.queues[fresh] {
-			if r.chain.rivals(bottleneck) && s.mayRun(r) && !s.followsWaitForRoom(r) {
+	if !l.hasNoRival {
+		for _, r := range first.partition.queues[fresh] {
+			if r.chain.rivals(bottleneck) && mayRun(r) {
 				return r
 			}
 		}
 	}
-	p.hasNoRival, p.hasHeldCalls = true, true
+	l.hasNoRival, l.isHolding = true, true
 	return nil
 }
 
 // bottleneckBefore returns the key that r must wait for, or nil.
-func (s *Scheduler[R]) bottleneckBefore(r *Record[R]) *chain {
-	p := r.partition
-	for p.admittedSeq < r.seq {
-		next := p.head
-		if p.admitted != nil {
-			next = p.admitted.next
+func (l *keyLead[R]) bottleneckBefore(r *Record[R], concurrency int, now time.Time) *chain {
+	for l.admittedSeq < r.seq {
+		next := r.partition.head
+		if l.admitted != nil {
+			next = l.admitted.next
 		}
-		isUnreached := next.waits && next.seq > p.admittedSeq
-		if k := next.chain; isUnreached && s.outlastsDrain(p, k, next.place-k.next) && s.isBottleneck(p, k) {
-			return k
+		isUnreached := next.waits && next.seq > l.admittedSeq
+		if isUnreached && next.outlastsDrain(now) && next.hasBottleneckKey(concurrency, now) {
+			return next.chain
 		}
-		p.admitted, p.admittedSeq = next, max(p.admittedSeq, next.seq)
+		l.admitted, l.admittedSeq = next, max(l.admittedSeq, next.seq)
 	}
 	return nil
 }
@@ -118,29 +123,30 @@ func (k *chain) rivals(other *chain) bool {
 	return k != nil && k.last-k.next >= minChain && k.distance() <= 2*other.distance()
 }
 
-// outlastsDrain reports whether n records of a key would take more than half of drainTime.
-func (s *Scheduler[R]) outlastsDrain(p *partition[R], k *chain, n uint32) bool {
-	sharing := 1 + len(s.lines[fresh])/s.cfg.Concurrency // the gaps of all partitions need calls
-	return n >= minChain && cmp.Or(k.callTime, s.guessCallTime(p, k))*time.Duration(n)*time.Duration(sharing) > drainTime/2
+// outlastsDrain reports whether the records that r waits for would take more than half of drainTime.
+func (r *Record[R]) outlastsDrain(now time.Time) bool {
+	before := r.place - r.chain.next
+	return before >= minChain && cmp.Or(r.chain.callTime, r.guessCallTime(now))*time.Duration(before) > drainTime/2
 }
 
-// isBottleneck reports whether the other calls get through the records between two of a key faster than the key
+// hasBottleneckKey reports whether the other calls get through the records between two of r's key faster than the key
 // does, and will keep doing so.
-func (s *Scheduler[R]) isBottleneck(p *partition[R], k *chain) bool {
-	distance := k.distance()
-	hasEnded := p.tail.Offset-k.lastOffset > endedAfter*distance
+func (r *Record[R]) hasBottleneckKey(concurrency int, now time.Time) bool {
+	k, p := r.chain, r.partition
+	hasEnded := p.tail.Offset-k.lastOffset > endedAfter*k.distance()
 	// A key that is only just slower than the others is faster at times. And a few records can be close together by chance.
 	margin := max(1.5, 1+6/math.Sqrt(float64(k.last)))
-	othersTake := p.recordTime * time.Duration(float64(distance)*margin) / time.Duration(s.cfg.Concurrency)
-	usualTime := cmp.Or(k.hopefulTime, s.guessCallTime(p, k)) // one slow call makes no bottleneck
-	return k.failing == 0 && !hasEnded && othersTake < usualTime
+	othersTake := p.recordTime * time.Duration(float64(k.distance())*margin) / time.Duration(concurrency)
+	catchesUp := othersTake >= cmp.Or(k.hopefulTime, r.guessCallTime(now)) // one slow call makes no bottleneck
+	return k.failing == 0 && !hasEnded && !catchesUp
 }
 
-// guessCallTime stands in for the time of a key that has not been measured.
-func (s *Scheduler[R]) guessCallTime(p *partition[R], k *chain) time.Duration {
+// guessCallTime stands in for the time of r's key while that has not been measured.
+func (r *Record[R]) guessCallTime(now time.Time) time.Duration {
+	k, p := r.chain, r.partition
 	isLeftBehind := !k.runningSince.IsZero() && p.records-p.queued >= maxPastFirstCall
 	if isLeftBehind {
-		return max(p.recordTime, s.now.Sub(k.runningSince))
+		return max(p.recordTime, now.Sub(k.runningSince))
 	}
 	return p.recordTime
 }

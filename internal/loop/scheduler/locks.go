@@ -40,7 +40,7 @@ const longPause = 2 * time.Second
 // record at most one delivery. A record that has run stays too, since its failures and backoff are
 // known only here.
 func (s *Scheduler[R]) releaseIfPaused() {
-	isPausedWithLocks := s.paused && !s.cfg.isOrdered() && !s.stopping // a shutdown releases all records
+	isPausedWithLocks := s.paused && !s.stopping // a shutdown releases all records
 	if !isPausedWithLocks || !s.hasCome(s.pausedAt.Add(longPause)) {
 		return
 	}

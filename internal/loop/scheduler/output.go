@@ -60,7 +60,11 @@ func (s *Scheduler[R]) isCommittable(c *Call[R]) bool {
 		return true
 	}
 	r := c.records[0]
-	return r != s.reserve && (!s.cfg.isOrdered() || r == r.partition.head || s.commitsPastGaps(r.partition))
+	return r != s.reserve && (s.followsNoRecord(r) || s.commitsPastGaps(r.partition))
+}
+
+func (s *Scheduler[R]) followsNoRecord(r *Record[R]) bool {
+	return !s.cfg.isOrdered() || r == r.partition.head
 }
 
 // mayWaitForRoom is false behind a record that is failing, or that needs the waiting call's place to
@@ -87,7 +91,7 @@ const (
 
 // mayRunBulky reports whether a record with a bulk would get further than the last time.
 func (s *Scheduler[R]) mayRunBulky(r *Record[R]) bool {
-	isFirst := !s.cfg.isOrdered() || r == r.partition.head || s.commitsPastGaps(r.partition) && r.isFirstOfKey()
+	isFirst := s.followsNoRecord(r) || s.commitsPastGaps(r.partition) && r.isFirstOfKey()
 	isCanceled := slices.ContainsFunc(s.running, func(c *Call[R]) bool { return slices.Contains(c.records, r) }) // rule 1
 	return isFirst && !isCanceled && (r.bulk == needsRoom || s.alone == nil)
 }
@@ -112,7 +116,7 @@ func (s *Scheduler[R]) endAlone() {
 // commitAlone commits the transaction that a large record's call has written to.
 func (s *Scheduler[R]) commitAlone() {
 	c := s.alone
-	if s.cfg.isOrdered() && !s.fitsPastGaps(c.records[0].partition, c.records) {
+	if !s.fitsPastGaps(c.records[0].partition, c.records) {
 		c.records[0].partition.isFull = true
 		s.undo(c)
 		s.begin(opAbort, Abort{})

@@ -9,16 +9,18 @@ import (
 type partition[R comparable] struct {
 	standing
 	brakes
-	keyLead[R]
-	intake[R]
+	intake
+	arrived[R]
+	allowance
 	gaps
+
+	lead keyLead[R]
 
 	id         PartitionID
 	head, tail *Record[R]
 	lastOfKey  map[uint64]*Record[R] // with ByKey
 	parked     []*Record[R]          // may include records that have moved on
 	queues     [numQueues]queue[R]
-	inLine     [numQueues]int     // its index in each of Scheduler.lines
 	deadKeys   map[uint64]deadKey // see evidence
 
 	records, queued int
@@ -37,12 +39,7 @@ type partition[R comparable] struct {
 	overtaken uint64 // seq of the furthest record that has succeeded as a probe
 	removed   int    // records since the last tidy
 
-	watched     bool // it is in Scheduler.watched
-	isFed       bool // it is in Scheduler.fed
-	fetchPaused bool // it takes no more records into the buffer
-	trimmed     bool // since it was paused
-	rewinds     int
-	detached    *Record[R] // the last record that was detached
+	detached *Record[R] // the last record that was detached
 }
 
 func (s *Scheduler[R]) addPartition(id PartitionID, at Position) *partition[R] {
@@ -61,7 +58,7 @@ func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
 	s.startWait(r)
 	s.follow(r, p.tail)
 	if p.queued == 0 {
-		p.turn, p.batches = s.turn, 0
+		s.turns.beginWait(p)
 	}
 	if p.tail == nil {
 		p.head = r
@@ -115,9 +112,7 @@ func (s *Scheduler[R]) remove(r *Record[R]) {
 	if r == p.detached {
 		p.detached = nil
 	}
-	if r == p.admitted {
-		p.admitted = nil
-	}
+	p.lead.forget(r)
 	p.removed++
 	p.records--
 	p.bytes -= int64(r.Size)
@@ -146,8 +141,8 @@ func (s *Scheduler[R]) tidy() {
 			}
 			last, link = *link, &(*link).next
 		}
-		if p.tail, p.removed = last, 0; last == nil && !s.cfg.isOrdered() {
-			s.forget(p)
+		if p.tail, p.removed = last, 0; last == nil {
+			s.policy.emptied(p)
 		}
 	}
 	clear(s.untidy)
@@ -157,15 +152,9 @@ func (s *Scheduler[R]) tidy() {
 func (s *Scheduler[R]) forget(p *partition[R]) {
 	delete(s.byID, p.id)
 	s.partitions = without(s.partitions, p)
-	if p.watched {
-		s.watched = without(s.watched, p)
-	}
-	if s.dropArrivals(p); p.isFed {
-		s.fed = without(s.fed, p)
-	}
-	if p.gate != gateOpen {
-		s.closed--
-	}
+	s.quota.forget(p)
+	s.arrivals.forget(p)
+	s.admission.forget(p)
 }
 
 // drop forgets a partition, and undoes the calls that have its records (rule 5). A commit in

@@ -64,7 +64,7 @@ func (s *Scheduler[R]) startProbe() bool {
 		return false // rule 1; the probe follows those calls unless one succeeds
 	}
 	s.probeFor = nil
-	r := s.chooseProbe(failing)
+	r := s.policy.chooseProbe(failing)
 	if r == nil {
 		return false
 	}
@@ -74,31 +74,38 @@ func (s *Scheduler[R]) startProbe() bool {
 	s.setState(r, running)
 	c := s.newCall([]*Record[R]{r})
 	c.Probe = true
-	if s.cfg.isOrdered() {
-		s.exclusive = append(s.exclusive, c) // rule 1
-	}
+	s.exclude(c)
 	s.run(c)
 	return true
 }
 
-func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
-	usable := func(r *Record[R]) bool {
-		mustWait := r.call != nil && r.call.Alone || r.retry != nil && r.retry.notBefore.After(s.now)
-		return (r.state == queued || r.state == processed) && !mustWait && !(s.probeNeed == needToken && s.tokens.isSpent(r.token))
+func (s *Scheduler[R]) mayProbeWith(r *Record[R]) bool {
+	mustWait := r.call != nil && r.call.Alone || r.retry != nil && r.retry.notBefore.After(s.now)
+	return (r.state == queued || r.state == processed) && !mustWait && !s.lacksToken(r)
+}
+
+// lacksToken reports whether the probe needs a distinct record, and r has justified a dead letter already.
+func (s *Scheduler[R]) lacksToken(r *Record[R]) bool {
+	return s.probeNeed == needToken && s.tokens.isSpent(r.token)
+}
+
+// reserveOrPeek chooses a share group's probe. Without a reserve, it looks for a record that has not been delivered.
+func (s *Scheduler[R]) reserveOrPeek(failing *Record[R]) *Record[R] {
+	if s.reserve != nil && s.mayProbeWith(s.reserve) {
+		return s.reserve
 	}
-	if !s.cfg.isOrdered() {
-		if s.reserve != nil && usable(s.reserve) {
-			return s.reserve
-		}
-		if s.reserve != nil && s.probeNeed == needToken && s.tokens.isSpent(s.reserve.token) {
-			s.releaseReserve() // it has justified a dead letter already, and would wait until this member gets another record
-		}
-		if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
-			s.peeking = true
-			s.emit(Peek[R]{Behind: failing.Value})
-		}
-		return nil
+	if s.reserve != nil && s.lacksToken(s.reserve) {
+		s.releaseReserve() // it would wait until this member gets another record
 	}
+	if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
+		s.peeking = true
+		s.emit(Peek[R]{Behind: failing.Value})
+	}
+	return nil
+}
+
+// probeBehind chooses a consumer group's probe.
+func (s *Scheduler[R]) probeBehind(failing *Record[R]) *Record[R] {
 	var best *Record[R]
 	bestRank := math.MaxInt
 	keys, postponed := make(map[uint64]bool), s.postponedKeys(failing.partition)
@@ -111,7 +118,7 @@ func (s *Scheduler[R]) chooseProbe(failing *Record[R]) *Record[R] {
 		rank := probeRank(r, hasKey && keys[key])
 		keys[key] = keys[key] || hasKey
 		isKeyPostponed := hasKey && postponed[key]
-		if rank < bestRank && r != failing && !isKeyPostponed && !s.hasOwnTurn(r) && usable(r) {
+		if rank < bestRank && r != failing && !isKeyPostponed && !s.hasOwnTurn(r) && s.mayProbeWith(r) {
 			best, bestRank = r, rank
 		}
 	}
@@ -222,7 +229,7 @@ func (s *Scheduler[R]) reportOvertaken(r *Record[R]) {
 // wantsReserve reports whether a share group needs a record in reserve, or a newer one so that the
 // current one can be committed.
 func (s *Scheduler[R]) wantsReserve() bool {
-	if !s.needsReserve() || len(s.trials) > 0 || s.commit.Trial {
+	if !s.policy.needsReserve() || len(s.trials) > 0 || s.commit.Trial {
 		return false
 	}
 	keep := s.cfg.MaxBackoff
@@ -230,10 +237,6 @@ func (s *Scheduler[R]) wantsReserve() bool {
 		keep = max(keep, s.cfg.RetryFor) // replacing it repeats a call
 	}
 	return s.reserve == nil || s.now.Sub(s.reservedAt) >= keep
-}
-
-func (s *Scheduler[R]) needsReserve() bool {
-	return s.searched > 0 && !s.cfg.isOrdered() && s.cfg.Retry == Search && !s.paused && !s.stopping
 }
 
 func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
@@ -280,7 +283,7 @@ func (s *Scheduler[R]) releaseReserveIfUnneeded() {
 	if s.searched == 0 {
 		clear(s.peekTokens)
 	}
-	if !s.needsReserve() {
+	if !s.policy.needsReserve() {
 		s.releaseReserve()
 	}
 }

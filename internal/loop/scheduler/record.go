@@ -123,21 +123,19 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 		r.queue = delayed
 	}
 	p := r.partition
-	p.hasNoRival = false
+	p.lead.hasNoRival = false
 	if heap.Push(&p.queues[r.queue], r); len(p.queues[r.queue]) == 1 {
-		p.inLine[r.queue], s.lines[r.queue] = len(s.lines[r.queue]), append(s.lines[r.queue], ticket[R]{partition: p})
+		s.turns.join(r.queue, p)
 	}
-	s.updateTickets(p)
+	s.turns.update(p)
 }
 
 func (s *Scheduler[R]) unlist(r *Record[R]) {
 	if p, id := r.partition, r.queue; r.isListed() {
 		if heap.Remove(&p.queues[id], int(r.index)); len(p.queues[id]) == 0 {
-			line, last := s.lines[id], len(s.lines[id])-1
-			line[p.inLine[id]], line[last].partition.inLine[id] = line[last], p.inLine[id]
-			line[last], s.lines[id] = ticket[R]{}, line[:last]
+			s.turns.leave(id, p)
 		}
-		s.updateTickets(p)
+		s.turns.update(p)
 	}
 	r.queue = unlisted
 }
@@ -148,7 +146,7 @@ func (r *Record[R]) isListed() bool { return r.queue != unlisted && r.queue != p
 // would hold up the records behind them.
 func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 	mayWait := !s.paused || len(s.running) > 0 // see settlePause
-	if mayWait && s.isBraked(p, id) || id == fresh && (s.batch.isWaiting || s.waitsForBisection(p)) {
+	if mayWait && s.isBraked(p, id) || id == fresh && (s.batch.isWaiting || s.turns.waitsForBisection(p, s.hasCome)) {
 		return nil
 	}
 	for len(p.queues[id]) > 0 {
@@ -157,8 +155,8 @@ func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 		case !s.mayRun(r):
 		case id == delayed && mayWait && !s.hasCome(r.retry.due), id == fresh && s.followsWaitForRoom(r):
 			return nil
-		case id == fresh && !s.isDraining(p):
-			return s.withinLead(r)
+		case id == fresh && s.cfg.Ordering == ByKey && !s.isDraining(p) && !s.commitsPastGaps(p):
+			return p.lead.choose(r, s.cfg.Concurrency, s.now, s.mayOvertake)
 		default:
 			return r
 		}
@@ -168,6 +166,8 @@ func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 	}
 	return nil
 }
+
+func (s *Scheduler[R]) mayOvertake(r *Record[R]) bool { return s.mayRun(r) && !s.followsWaitForRoom(r) }
 
 // unpark lists the parked records that may be able to run now.
 func (s *Scheduler[R]) unpark() {

@@ -80,7 +80,7 @@ func (s *Scheduler[R]) countRetry(r *Record[R], n int) {
 		g.records = nil
 	}
 	if n > 0 {
-		s.watch(r.partition)
+		s.policy.recordFailed(r.partition)
 	}
 }
 
@@ -219,7 +219,7 @@ func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R
 func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c *Call[R], f Failure) {
 	s.chargeFailure(r)
 	if g.outputRejected {
-		s.chargeRejection(r.partition)
+		s.turns.chargeRejection(r.partition)
 	}
 	hadClock := g.clockStarted
 	g.inherited = s.inheritedClock(r)

@@ -7,12 +7,8 @@ import (
 // Scheduler is the state of one group member. It is not safe for concurrent use.
 type Scheduler[R comparable] struct {
 	buffer
-	shares[R]
-	admission
 	calls[R]
 	congestion
-	turns[R]
-	slowCalls
 	growing[R]
 	commits[R]
 	writeAhead[R]
@@ -20,6 +16,12 @@ type Scheduler[R comparable] struct {
 	probes[R]
 	draining[R]
 	unwritables[R]
+
+	policy    policy[R]
+	admission admission[R]
+	arrivals  arrivals[R]
+	quota     quota[R]
+	turns     turns[R]
 
 	deliveries deliveries[R]
 	attempts   attempts
@@ -35,7 +37,6 @@ type Scheduler[R comparable] struct {
 	partitions []*partition[R]
 	byID       map[PartitionID]*partition[R]
 	untidy     []*partition[R]
-	fed        []*partition[R] // those that have arrivals, or have just had some
 	queued     int
 	paused     bool
 }
@@ -43,6 +44,8 @@ type Scheduler[R comparable] struct {
 // New returns a scheduler without partitions.
 func New[R comparable](cfg Config[R]) *Scheduler[R] {
 	s := &Scheduler[R]{cfg: cfg, byID: make(map[PartitionID]*partition[R])}
+	s.policy, s.admission.s, s.quota.s = newPolicy(s), s, s
+	s.turns = turns[R]{concurrency: cfg.Concurrency, maxRecords: cfg.MaxRecords}
 	s.peekTokens = make(map[int64]uint64)
 	return s
 }
@@ -130,17 +133,13 @@ func (s *Scheduler[R]) decide() {
 	s.releaseReserveIfUnneeded()
 	s.allowRebalances()
 	s.checkCongestion()
-	s.regulatePartitions()
-	s.feed()
-	s.admit()
 	s.endAlone()
-	s.regulateSolo()
-	s.releaseIfPaused()
+	s.policy.beforeCalls()
 	s.startOperation(false)
 	s.grantRoom(false)
 	s.regulateBatch()
 	s.startCalls()
-	s.feedCalls()
+	s.policy.afterCalls()
 	s.settlePause()
 	s.grantRoom(true)
 	s.startOperation(true)

@@ -31,7 +31,7 @@ const (
 
 func (s *Scheduler[R]) chooseSkips() {
 	s.skipped = s.skipped[:0]
-	s.isIsolating = s.failing > 0 && !s.cfg.isOrdered() && slices.ContainsFunc(s.partitions, s.keepsFailing)
+	s.isIsolating = s.failing > 0 && slices.ContainsFunc(s.partitions, s.keepsFailing)
 	if !s.isIsolating {
 		return
 	}
@@ -58,7 +58,7 @@ func (s *Scheduler[R]) isSkipped(p *partition[R]) bool {
 
 // keepsFailing reports whether a share partition's oldest failing record has failed for congestedAfter.
 func (s *Scheduler[R]) keepsFailing(p *partition[R]) bool {
-	if p.failing == 0 || s.cfg.isOrdered() || s.cfg.Retry != Search {
+	if p.failing == 0 || s.cfg.Retry != Search {
 		return false
 	}
 	for r := p.head; r != nil; r = r.next {
@@ -79,11 +79,6 @@ func (s *Scheduler[R]) mayLockMore() bool {
 		return s.queued < max(maxLocks, s.cfg.Concurrency)
 	}
 	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency, s.batchSize()) && !s.holds(&s.backoff)
-}
-
-// mayShareCall reports false if p's records would probably fail those of q, or the reverse.
-func (s *Scheduler[R]) mayShareCall(p, q *partition[R]) bool {
-	return s.keepsFailing(p) == s.keepsFailing(q)
 }
 
 // runsSkipped reports whether the serial call is for a skipped partition. Slow failing calls may follow

@@ -26,6 +26,8 @@ type PartitionStatus struct {
 	Offset int64
 	// BlockedSince is when that record first failed, or zero.
 	BlockedSince time.Time
+	// Postponed means that the application has postponed that record.
+	Postponed bool
 	// FetchPaused means that the partition has its share of the buffer, or waits for its turn to be fetched.
 	FetchPaused bool
 }
@@ -43,10 +45,10 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 	var blocked *Record[R]
 	var overflowing *partition[R]
 	for _, p := range s.partitions {
-		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.fetchPaused || p.gate != gateOpen}
+		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: p.isAtQuota || p.gate != gateOpen}
 		oldest, failing := s.oldestOf(p)
 		if oldest != nil {
-			ps.Offset = oldest.Offset
+			ps.Offset, ps.Postponed = oldest.Offset, oldest.isPostponed()
 		}
 		if oldest != nil && oldest.hasFailed() {
 			ps.BlockedSince = oldest.retry.since

@@ -149,6 +149,7 @@ type tenant struct {
 	// These override what its trouble implies.
 	keyOf  func(int64) int64
 	timeOf func(int64) time.Duration
+	fails  func(int64) bool
 	output int64
 
 	end, position   int64
@@ -351,7 +352,8 @@ func (s *service) call(c *scheduler.Call[job]) {
 		}
 		j.calls++
 		took += s.timeOf(j)
-		if j.trouble == failingTenant || j.trouble == flakyTenant && (s.isEach || len(c.Records) == 1) && s.clock.oneIn(50) {
+		failsByChance := j.trouble == flakyTenant && (s.isEach || len(c.Records) == 1) && s.clock.oneIn(50)
+		if j.trouble == failingTenant || failsByChance || j.fails != nil && j.fails(j.offset) {
 			res.Marks[j] = scheduler.Mark{Verdict: scheduler.Retry, Err: errHandler}
 			res.Retriable, res.Failure = true, &scheduler.Failure{Err: errHandler}
 			continue

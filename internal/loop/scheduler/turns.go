@@ -17,16 +17,19 @@ import (
 //     a call of each of twelve backlogged partitions.
 //  2. Those whose speed is not known yet, beginning with those whose records trickle in.
 //  3. Those whose speed is in doubt, in the order of 1 and 2. See doubtTopic.
-//  4. Those with a backlog of unknown speed.
-//  5. The others with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
+//  4. Those with a backlog, in rotation. The fewest running calls go first, so that slow calls cannot
 //     keep all of Concurrency.
 //
 // After a second without a call for a backlog, the partition that has waited longest gets one, so none
 // starves.
 type turns[R comparable] struct {
+	concurrency, maxRecords int
+
+	isOn      bool                   // the member is congested
 	lines     [numQueues][]ticket[R] // the partitions that have records in each queue
-	turn      int64                  // counts the turns that have ended
+	ended     int64                  // counts the turns
 	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
+	slow      slowCalls
 }
 
 // ticket is a partition in a line. It has a copy of all that orders it, because each call scans the line:
@@ -41,8 +44,9 @@ func (t ticket[R]) isBefore(other ticket[R]) bool {
 	return t.rank < other.rank || t.rank == other.rank && t.order < other.order
 }
 
-// standing is a partition's place among the turns.
+// standing is a partition's side of turns.
 type standing struct {
+	inLine     [numQueues]int // its index in each line
 	running    int
 	turn       int64         // when it began to wait
 	used       time.Duration // of its turn
@@ -56,41 +60,68 @@ type standing struct {
 // millisecond would get no more calls than one whose calls take a second.
 const turnTime = 250 * time.Millisecond
 
-// firstInLine returns the record of a queue whose turn it is, or nil if none may run now.
-func (s *Scheduler[R]) firstInLine(id queueID) (first *Record[R]) {
-	if len(s.lines[id]) == 0 {
-		return nil
+// review follows a check for congestion.
+func (t *turns[R]) review(isCongested bool, partitions []*partition[R]) {
+	if t.isOn = isCongested; !t.isOn {
+		t.slow = slowCalls{}
 	}
-	best := s.lines[id][0]
-	for _, t := range s.lines[id] {
-		if t.isBefore(best) {
-			best = t
-		}
+	for _, p := range partitions {
+		p.isDoubted = p.isDoubted && t.isOn
+		t.update(p)
 	}
-	if first = s.firstRunnable(best.partition, id); first != nil {
-		return first
-	}
-	for _, t := range slices.Backward(s.lines[id]) { // a partition may leave the line
-		if first == nil || t.isBefore(best) {
-			if r := s.firstRunnable(t.partition, id); r != nil {
-				first, best = r, t
-			}
-		}
-	}
-	return first
 }
 
-// updateTickets follows a change of p's standing, or of the first record in one of its queues.
-func (s *Scheduler[R]) updateTickets(p *partition[R]) {
+// beginWait precedes the first queued record of p.
+func (t *turns[R]) beginWait(p *partition[R]) { p.turn, p.batches = t.ended, 0 }
+
+func (t *turns[R]) join(id queueID, p *partition[R]) {
+	p.inLine[id], t.lines[id] = len(t.lines[id]), append(t.lines[id], ticket[R]{partition: p})
+}
+
+func (t *turns[R]) leave(id queueID, p *partition[R]) {
+	line, last := t.lines[id], len(t.lines[id])-1
+	line[p.inLine[id]], line[last].partition.inLine[id] = line[last], p.inLine[id]
+	line[last], t.lines[id] = ticket[R]{}, line[:last]
+}
+
+// update follows a change of p's standing, or of the first record in one of its queues.
+func (t *turns[R]) update(p *partition[R]) {
 	for id := range p.queues {
 		if len(p.queues[id]) == 0 {
 			continue
 		}
-		r, t := p.queues[id][0], &s.lines[id][p.inLine[id]]
-		if t.rank, t.order = s.rankOf(p), int64(r.seq); r.queue == delayed {
-			t.order = r.retry.due.UnixMicro()
+		r, own := p.queues[id][0], &t.lines[id][p.inLine[id]]
+		if own.rank, own.order = t.rankOf(p), int64(r.seq); r.queue == delayed {
+			own.order = r.retry.due.UnixMicro()
 		}
 	}
+}
+
+// runnable returns the record of a partition's queue that may run now, or nil. It may take the partition out of the line.
+type runnable[R comparable] func(*partition[R], queueID) *Record[R]
+
+// first returns the record of a queue whose turn it is, or nil if none may run now.
+func (t *turns[R]) first(id queueID, firstOf runnable[R]) (first *Record[R]) {
+	if len(t.lines[id]) == 0 {
+		return nil
+	}
+	best := t.lines[id][0]
+	for _, other := range t.lines[id] {
+		if other.isBefore(best) {
+			best = other
+		}
+	}
+	if first = firstOf(best.partition, id); first != nil {
+		return first
+	}
+	for _, other := range slices.Backward(t.lines[id]) {
+		if first == nil || other.isBefore(best) {
+			if r := firstOf(other.partition, id); r != nil {
+				first, best = r, other
+			}
+		}
+	}
+	return first
 }
 
 // The classes of a rank, in the order that turns lists.
@@ -99,13 +130,11 @@ const (
 	unknown
 	doubtedKeepsUp
 	doubtedUnknown
-	unknownBacklog
-	doubtedBacklog
 	backlog
 )
 
-func (s *Scheduler[R]) rankOf(p *partition[R]) int64 {
-	if !s.isCongested {
+func (t *turns[R]) rankOf(p *partition[R]) int64 {
+	if !t.isOn {
 		return 0
 	}
 	class := func(trusted, doubted int64) int64 {
@@ -114,55 +143,57 @@ func (s *Scheduler[R]) rankOf(p *partition[R]) int64 {
 		}
 		return trusted
 	}
-	isUnknown, perBatch := p.recordTime == 0 && p.running == 0 && !p.hasFailed, int64(p.queued/max(1, p.batches))
-	switch {
-	case isUnknown && s.hasBacklog(p):
-		return class(unknownBacklog, doubtedBacklog) + perBatch
+	switch isUnknown := p.recordTime == 0 && p.running == 0 && !p.hasFailed; {
 	case isUnknown:
-		return class(unknown, doubtedUnknown) + perBatch
-	case p.recordTime > 0 && !s.hasBacklog(p) && 4*p.running < 3*s.cfg.Concurrency:
-		return class(keepsUp, doubtedKeepsUp) + int64(s.workOf(p))
+		return class(unknown, doubtedUnknown) + int64(p.queued/max(1, p.batches))
+	case p.recordTime > 0 && !t.hasBacklog(p):
+		return class(keepsUp, doubtedKeepsUp) + int64(t.workOf(p))
 	}
 	const perCall = 1 << 44
 	return backlog + min(int64(p.running), math.MaxInt16)*perCall + p.turn
 }
 
-// workOf returns how long p's queued records would take if they had the member to themselves.
-func (s *Scheduler[R]) workOf(p *partition[R]) time.Duration {
-	return p.recordTime * time.Duration(p.queued) / time.Duration(s.cfg.Concurrency)
+// timeOf returns how long some of p's records would take if they had the member to themselves.
+func (t *turns[R]) timeOf(p *partition[R], records int64) time.Duration {
+	const longest = float64(24 * time.Hour) // a lag can be billions
+	return time.Duration(min(longest, float64(p.recordTime)*float64(records)/float64(t.concurrency)))
+}
+
+// waiting returns how many of p's records have not started, whether they are in the buffer or not.
+func (p *partition[R]) waiting() int64 { return int64(p.queued) + p.lag() }
+
+func (t *turns[R]) workOf(p *partition[R]) time.Duration { return t.timeOf(p, p.waiting()) }
+
+func (t *turns[R]) hasBacklog(p *partition[R]) bool {
+	return p.hasFailed || t.workOf(p) >= SlowCall || p.recordTime == 0 && p.waiting() > int64(t.maxRecords)
 }
 
 // rotate returns the fresh record that starts in place of first.
-func (s *Scheduler[R]) rotate(first *Record[R]) (_ *Record[R], isRotation bool) {
+func (t *turns[R]) rotate(first *Record[R], now time.Time, firstOf runnable[R]) (_ *Record[R], isRotation bool) {
 	switch {
-	case !s.isCongested, s.hasBacklog(first.partition):
-	case s.now.Sub(s.rotatedAt) <= SlowCall:
+	case !t.isOn, t.hasBacklog(first.partition):
+	case now.Sub(t.rotatedAt) <= SlowCall:
 		return first, false
 	default:
-		for _, t := range slices.Clone(s.lines[fresh]) {
-			if t.partition.turn < first.partition.turn {
-				first = cmp.Or(s.firstRunnable(t.partition, fresh), first)
+		for _, other := range slices.Clone(t.lines[fresh]) {
+			if other.partition.turn < first.partition.turn {
+				first = cmp.Or(firstOf(other.partition, fresh), first)
 			}
 		}
 	}
-	s.rotatedAt = s.now
+	t.rotatedAt = now
 	return first, true
 }
 
-func (s *Scheduler[R]) hasBacklog(p *partition[R]) bool {
-	return p.hasFailed || p.fetchPaused || s.workOf(p) >= SlowCall || p.recordTime == 0 && p.queued > s.cfg.MaxRecords
-}
-
-// chargeTurns follows a call whose result has been applied.
-func (s *Scheduler[R]) chargeTurns(c *Call[R]) {
-	if s.noteCallTime(c); s.failedSlowly || c.isRotation {
-		s.rotatedAt = s.now
+// charge follows a call whose result has been applied.
+func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R]) {
+	took, wasUndone := now.Sub(c.Began), c.state == callFinished
+	if t.slow.note(now, took, c.isShort, wasUndone); t.slow.hasFailed || c.isRotation {
+		t.rotatedAt = now
 	}
-	n := len(c.records)
-	isMixed := n > 1 && c.records[0].partition != c.records[n-1].partition
-	if isMixed && c.state == callFinished {
+	if c.isMixed() && wasUndone {
 		if g := c.records[0].retry; g != nil && g.failures == 1 {
-			s.bisectUntil = s.now.Add(SlowCall)
+			t.slow.bisectUntil = now.Add(SlowCall)
 		}
 		return // it is not known yet whose failure this is
 	}
@@ -170,43 +201,50 @@ func (s *Scheduler[R]) chargeTurns(c *Call[R]) {
 	for _, r := range c.records {
 		if r.partition != last {
 			last = r.partition
-			s.charge(last, c, isMixed)
+			t.chargeTo(last, c, now, partitions)
 		}
 	}
 }
 
-func (s *Scheduler[R]) charge(p *partition[R], c *Call[R], isMixed bool) {
-	took := s.now.Sub(c.Began)
-	hasMore := p.fetchPaused || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
-	if p.recordTime == 0 && c.state != callFinished || isMixed && hasMore {
-		s.rotatedAt = s.now
+func (c *Call[R]) isMixed() bool {
+	n := len(c.records)
+	return n > 1 && c.records[0].partition != c.records[n-1].partition
+}
+
+func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitions []*partition[R]) {
+	took, wasUndone := now.Sub(c.Began), c.state == callFinished
+	hasMore := p.isAtQuota || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
+	isFirstCall, hasServedBacklog := p.recordTime == 0 && !wasUndone, c.isMixed() && hasMore
+	if isFirstCall || hasServedBacklog {
+		t.rotatedAt = now
 	}
-	if s.isUnexpectedlySlow(c, p) && (hasMore || c.hasOnlyTopic(p.id.Topic)) {
-		s.doubtTopic(p)
+	if t.isUnexpectedlySlow(p, len(c.records), took) && (hasMore || c.hasOnlyTopic(p.id.Topic)) {
+		t.rotatedAt = now
+		t.doubtTopic(p, partitions)
 	}
-	p.isDoubted = false
+	p.isDoubted, p.hasFailed = false, wasUndone && p.failing > 0
 	// A slow call of several partitions is blamed only on those that it has not finished.
-	if p.hasFailed = c.state == callFinished && p.failing > 0; c.state != callFinished && (!isMixed || hasMore || took < turnTime) {
+	if isBlamed := !c.isMixed() || hasMore || took < turnTime; isBlamed && !wasUndone {
 		p.recordTime = average(p.recordTime, took/time.Duration(len(c.records)))
 	}
 	if p.used += took; !hasMore || p.used >= turnTime || p.hasFailed {
-		s.endTurn(p)
+		t.end(p)
 	}
-	s.updateTickets(p)
+	t.update(p)
 }
 
 // chargeRejection follows a commit that has failed for the output of a record of p. Its call has seemed
 // to succeed, so p would count as keeping up. While nothing succeeds, the member retries only one record
 // at a time, and that would always be p's.
-func (s *Scheduler[R]) chargeRejection(p *partition[R]) {
+func (t *turns[R]) chargeRejection(p *partition[R]) {
 	p.hasFailed = true
-	s.endTurn(p)
-	s.updateTickets(p)
+	t.end(p)
+	t.update(p)
 }
 
-func (s *Scheduler[R]) endTurn(p *partition[R]) {
-	s.turn++
-	p.turn, p.used = s.turn, 0
+func (t *turns[R]) end(p *partition[R]) {
+	t.ended++
+	p.turn, p.used = t.ended, 0
 }
 
 // average is never 0, which means unknown.

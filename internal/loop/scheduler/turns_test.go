@@ -57,3 +57,48 @@ func TestFastMemberStopsRationingAfterOneSlowCall(t *testing.T) {
 	assert.Positive(t, congested)
 	assert.Less(t, congested, 25, "of 40 seconds")
 }
+
+// No partition has had a call, and the healthy one soon has the most records.
+func TestPartitionWhoseRecordsTrickleInGoesBeforeBursts(t *testing.T) {
+	s := newConcurrentService()
+	s.isEach = true
+	s.setConcurrency(1)
+	for _, b := range s.addBacklogs(12, slowTenant, 20) {
+		b.timeOf = func(int64) time.Duration { return time.Second }
+	}
+	s.addHealthy(5 * time.Millisecond).timeOf = func(int64) time.Duration { return 100 * time.Microsecond }
+	s.run()
+	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
+}
+
+func TestBacklogsShareTheConcurrentCalls(t *testing.T) {
+	s := newConcurrentService()
+	s.addBacklogs(1, slowTenant, 100_000)
+	quick := s.addBacklogs(1, backloggedTenant, 100_000)[0]
+	s.run()
+	assert.Greater(t, quick.calls, 60*32*5*8/10, "most of what half of the calls can do")
+}
+
+// The burst is ten times its partition's share of the buffer, and a tenth of a second of work.
+func TestQuickBurstIsNoBacklog(t *testing.T) {
+	s := newCrowdedService(1)
+	s.isEach = true
+	s.addBacklogs(40, slowTenant, 100_000)
+	live := s.addTenant(backloggedTenant)
+	live.end, live.timeOf = 1, func(int64) time.Duration { return 200 * time.Microsecond }
+	s.clock.after(20*time.Second, func() { live.end = 500 })
+	s.run()
+	assert.Equal(t, 500, live.calls)
+}
+
+// Each backlog has less work in the buffer than one record of the live partition.
+func TestBacklogOutsideTheBufferDoesNotKeepUp(t *testing.T) {
+	s := newCrowdedService(1)
+	s.isEach = true
+	for _, b := range s.addBacklogs(40, backloggedTenant, 100_000) {
+		b.timeOf = func(int64) time.Duration { return time.Millisecond }
+	}
+	s.addHealthy(time.Second).timeOf = func(int64) time.Duration { return 200 * time.Millisecond }
+	s.run()
+	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
+}

@@ -16,7 +16,7 @@ type writeAhead[R comparable] struct {
 // and participants need transactions of their own, and a drain should open no further one. Which
 // records fit past gaps is known only after the commit in progress.
 func (s *Scheduler[R]) startWriteAhead() {
-	if !s.isFlushed || s.isAhead || !s.cfg.isOrdered() || s.hasJoined || s.commit.tag() != nil || len(s.trials) > 0 ||
+	if !s.isFlushed || s.isAhead || s.hasJoined || s.commit.tag() != nil || len(s.trials) > 0 ||
 		s.alone != nil || s.cfg.FitsGaps != nil ||
 		s.stopping || s.suspended || len(s.revocations) > 0 || s.pendingRecords == 0 || !s.isCommitDue() {
 		return
