@@ -177,7 +177,7 @@ func (a *admission[R]) turnTime() time.Duration {
 	return max(slowest*time.Duration(a.partBytes/max(1, a.recordSize))/2, SlowCall*time.Duration(a.s.cfg.Concurrency))
 }
 
-// lag returns how many of p's offsets have not entered the buffer. It is 0 in a share group.
+// lag returns how many of p's offsets have not entered the buffer.
 func (p *partition[R]) lag() int64 { return max(0, p.end-max(0, p.next.Offset)) }
 
 func (a *admission[R]) lagBytes(p *partition[R]) int64 { return p.lag() * a.recordSize }

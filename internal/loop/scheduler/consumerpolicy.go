@@ -31,8 +31,7 @@ func (cp consumerPolicy[R]) fetchLimit() int {
 func (cp consumerPolicy[R]) isCatchingUp(n int) bool {
 	s := cp.s
 	return s.isFast() && !s.isSourceStale() && slices.ContainsFunc(s.turns.lines[fresh], func(t ticket[R]) bool {
-		p := t.partition
-		return s.freshIn(p) >= n && s.turns.timeOf(p, int64(p.queued)) < congestedAfter
+		return s.freshIn(t.partition) >= n && s.turns.workOf(t.partition) < congestedAfter
 	})
 }
 

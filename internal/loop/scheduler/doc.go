@@ -39,6 +39,9 @@
 // adapters, so txnloop/internal/randomtest also runs real loops through the public API and checks what
 // a consumer reads.
 //
+// What differs between consumer groups and share groups is in policy.go. Each rule of flow control has a test that fails
+// without it: e2e/databases/internal/mutant/flow.go lists them.
+//
 // # Order
 //
 // Each record links to the next one that must wait for it: the next in its partition, the next with its

@@ -236,7 +236,7 @@ func (s *Scheduler[R]) isStuck(c *Call[R]) bool {
 
 func (s *Scheduler[R]) overdueErr(c *Call[R]) error {
 	return s.cfg.describe(c.Records[0], fmt.Errorf(
-		"the handler is still running after HandlerTimeout (%v); after %v other members may get its records: "+
+		"the handler is still running after HandlerTimeout (%v); after the rebalance timeout (%v) other members may get its records: "+
 			"raise HandlerTimeout or lower MaxRecords, and do not wait for a promise in the handler",
 		s.cfg.CallTimeout, s.cfg.CallTimeout+ExpelAfter))
 }

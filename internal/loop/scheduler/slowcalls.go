@@ -44,7 +44,7 @@ func (t *turns[R]) leavesOutBacklog(first, next *partition[R], work time.Duratio
 	if !t.isOn || t.hasBacklog(first) {
 		return false
 	}
-	mayBeSlow := next.hasFailed || next.recordTime == 0 || next.isDoubted || t.workOf(next) >= turnTime
+	mayBeSlow := t.hasBacklog(next) || next.recordTime == 0 || next.isDoubted || t.workOf(next) >= turnTime
 	isQuick := work < t.slow.took/3 && !now.Before(t.slow.fullUntil)
 	return isQuick && mayBeSlow
 }

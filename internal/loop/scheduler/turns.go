@@ -153,19 +153,16 @@ func (t *turns[R]) rankOf(p *partition[R]) int64 {
 	return backlog + min(int64(p.running), math.MaxInt16)*perCall + p.turn
 }
 
-// timeOf returns how long some of p's records would take if they had the member to themselves.
-func (t *turns[R]) timeOf(p *partition[R], records int64) time.Duration {
-	const longest = float64(24 * time.Hour) // a lag can be billions
-	return time.Duration(min(longest, float64(p.recordTime)*float64(records)/float64(t.concurrency)))
+// workOf returns how long p's queued records would take if they had the member to themselves.
+func (t *turns[R]) workOf(p *partition[R]) time.Duration {
+	return p.recordTime * time.Duration(p.queued) / time.Duration(t.concurrency)
 }
 
-// waiting returns how many of p's records have not started, whether they are in the buffer or not.
-func (p *partition[R]) waiting() int64 { return int64(p.queued) + p.lag() }
-
-func (t *turns[R]) workOf(p *partition[R]) time.Duration { return t.timeOf(p, p.waiting()) }
+func (p *partition[R]) exceedsQuota() bool { return p.isAtQuota || len(p.arrivals) > 0 }
 
 func (t *turns[R]) hasBacklog(p *partition[R]) bool {
-	return p.hasFailed || t.workOf(p) >= SlowCall || p.recordTime == 0 && p.waiting() > int64(t.maxRecords)
+	hasManyUntried := p.recordTime == 0 && p.queued > t.maxRecords
+	return p.hasFailed || p.exceedsQuota() || t.workOf(p) >= SlowCall || hasManyUntried
 }
 
 // rotate returns the fresh record that starts in place of first.
@@ -213,7 +210,7 @@ func (c *Call[R]) isMixed() bool {
 
 func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitions []*partition[R]) {
 	took, wasUndone := now.Sub(c.Began), c.state == callFinished
-	hasMore := p.isAtQuota || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
+	hasMore := p.exceedsQuota() || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
 	isFirstCall, hasServedBacklog := p.recordTime == 0 && !wasUndone, c.isMixed() && hasMore
 	if isFirstCall || hasServedBacklog {
 		t.rotatedAt = now

@@ -79,18 +79,6 @@ func TestBacklogsShareTheConcurrentCalls(t *testing.T) {
 	assert.Greater(t, quick.calls, 60*32*5*8/10, "most of what half of the calls can do")
 }
 
-// The burst is ten times its partition's share of the buffer, and a tenth of a second of work.
-func TestQuickBurstIsNoBacklog(t *testing.T) {
-	s := newCrowdedService(1)
-	s.isEach = true
-	s.addBacklogs(40, slowTenant, 100_000)
-	live := s.addTenant(backloggedTenant)
-	live.end, live.timeOf = 1, func(int64) time.Duration { return 200 * time.Microsecond }
-	s.clock.after(20*time.Second, func() { live.end = 500 })
-	s.run()
-	assert.Equal(t, 500, live.calls)
-}
-
 // Each backlog has less work in the buffer than one record of the live partition.
 func TestBacklogOutsideTheBufferDoesNotKeepUp(t *testing.T) {
 	s := newCrowdedService(1)
@@ -102,3 +90,4 @@ func TestBacklogOutsideTheBufferDoesNotKeepUp(t *testing.T) {
 	s.run()
 	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
+

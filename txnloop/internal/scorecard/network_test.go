@@ -77,7 +77,11 @@ func (c *delayedConn) deliver() {
 	for {
 		select {
 		case p := <-c.inFlight:
-			time.Sleep(time.Until(p.arrivesAt)) // the bubble's clock
+			select {
+			case <-time.After(time.Until(p.arrivesAt)):
+			case <-c.closed:
+				return
+			}
 			if _, err := c.Conn.Write(p.data); err != nil {
 				return
 			}

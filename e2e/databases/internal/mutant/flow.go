@@ -48,7 +48,7 @@ func init() {
 		flowMutant("quota-polls-are-small", "TestScorecard", policy, "s.cfg.MaxBytes/256", "s.cfg.MaxBytes").in(scorecard),
 
 		flowMutant("turns-least-work-first", slowTopicTest, turns, "+ int64(t.workOf(p))", ""),
-		flowMutant("turns-lag-is-work", "TestBacklogOutsideTheBufferDoesNotKeepUp", turns, "int64(p.queued) + p.lag()", "int64(p.queued)"),
+		flowMutant("turns-full-quota-is-a-backlog", "TestBacklogOutsideTheBufferDoesNotKeepUp", turns, "p.hasFailed || p.exceedsQuota()", "p.hasFailed"),
 		flowMutant("turns-unknown-speed-before-backlogs", slowTopicTest, turns, "case isUnknown:", "case isUnknown && false:"),
 		flowMutant("turns-trickle-first", "TestPartitionWhoseRecordsTrickleInGoesBeforeBursts", turns, "p.queued/max(1, p.batches)", "p.queued"),
 		flowMutant("turns-slow-topic-is-doubted", slowTopicTest, turns, "t.doubtTopic(p, partitions)", ""),
