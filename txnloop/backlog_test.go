@@ -61,3 +61,23 @@ func TestLogNamesCommitPastGapsOnlyIfGapsKeepCallsIdle(t *testing.T) {
 		})
 	}
 }
+
+// The records of a minute take more than half of the buffer.
+func TestSteadyRetryTopicIsFetchedOnce(t *testing.T) {
+	on(t, []setup{cooperative}, 6, func(k *kit) {
+		var fetched fetchCounter
+		p := k.process().run(k.consumerGroup(kgo.WithHooks(&fetched)), txnloop.Each(func(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error {
+			if wait := time.Until(r.Timestamp.Add(time.Minute)); wait > 0 {
+				return txnloop.Postpone(wait)
+			}
+			return nil
+		}), txnloop.MaxBufferedBytes(400_000))
+		for i := range int32(600) {
+			k.upload(i%6, 4, nil)
+			k.pass(250 * time.Millisecond)
+		}
+		k.pass(62 * time.Second)
+		require.EqualValues(k, k.sent, p.Stats().Records)
+		require.EqualValues(k, k.sent, fetched.records.Load())
+	})
+}

@@ -14,7 +14,7 @@ import (
 )
 
 // The buffer holds about 25 records. Partition 0 fills it before partition 1 has any, so it is
-// trimmed, and fetched again after it recovers.
+// trimmed, and continues after it recovers.
 func TestBlockedPartitionStarvesNoOther(t *testing.T) {
 	for _, concurrency := range []int{1, 8} {
 		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
@@ -45,22 +45,27 @@ func TestBlockedPartitionStarvesNoOther(t *testing.T) {
 	}
 }
 
-// Deleting the partition's records shows which of them the loop still has.
-func TestBlockedPartitionIsTrimmed(t *testing.T) {
+// Deleting the partition's records shows which of them the loop still has: those of a full buffer, and the rest of
+// their responses.
+func TestBlockedPartitionIsNotFetched(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
-		k.produce(200)
+		const perResponse = 5
+		for range 200 / perResponse {
+			k.produce(perResponse)
+		}
 		var log callLog
 		var recovered atomic.Bool
-		p := k.run(log.wrap(retriable(k.failing(func(int) bool { return !recovered.Load() }))), txnloop.MaxBufferedBytes(8000))
+		p := k.process().run(k.consumerGroup(kgo.FetchMaxPartitionBytes(1)),
+			log.wrap(retriable(k.failing(func(int) bool { return !recovered.Load() }))), txnloop.MaxBufferedBytes(8000))
 		k.pass(10 * time.Second)
-		fetched := slices.Max(log.all()) + 1
-		require.InDelta(k, 8000/350, fetched, 2, "fetching stops at the limit")
+		const limit = 8000 / 350
+		require.LessOrEqual(k, slices.Max(log.all())+1, limit+2, "the buffer stops at the limit")
 		k.deleteRecordsBefore(200)
 		recovered.Store(true)
 		gap := p.awaitFailure("reset offset")
 		kept := len(log.succeeded())
 		require.Positive(k, kept)
-		require.LessOrEqual(k, kept, fetched*3/4)
+		require.LessOrEqual(k, kept, limit+2*perResponse)
 		require.ErrorContains(k, gap.Err, fmt.Sprintf("offsets %d to 199", kept))
 	})
 }

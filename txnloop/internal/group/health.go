@@ -134,14 +134,14 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	patience := ms.longestFetchWait()
 	ms.mu.Lock()
 	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= max(sources.CheckTimeout, patience)
-	isStuck := make(map[*assignment]bool)
+	waiting := make(map[*assignment]bool)
 	for key, a := range ms.owned.partitions {
-		// Records were there at the last check, and the member has been waiting for any.
-		isWaiting := a.pause == notPaused && a.next == a.checked && a.next >= 0 && a.next < a.end
-		if !isWaiting {
+		// It is overdue if records were there at the last check, and the member has been waiting for any.
+		if hasRecords := a.next >= 0 && a.next < a.end; hasRecords && a.pause == notPaused && a.next == a.checked {
+			waiting[a] = isStarved && time.Since(a.waitingSince) >= patience
+		} else {
 			a.waitingSince = time.Now()
 		}
-		isStuck[a] = isWaiting && isStarved && time.Since(a.waitingSince) >= patience
 		if end, ok := ends[key]; ok {
 			a.end = end.offset
 		}
@@ -152,25 +152,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 		a.checked = a.next
 	}
 	ms.mu.Unlock()
-
-	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Earliest, func(a *assignment) bool { return isStuck[a] })
-	var resets []scheduler.Failure
-	ms.mu.Lock()
-	for key, a := range ms.owned.partitions {
-		switch {
-		case !isStuck[a] || a.next != a.checked || a.rewindTo != nil:
-		case starts[key].offset > a.next: // kgo has skipped to the end, where no record shows the gap
-			resets = append(resets, ms.fellBehind(a, starts[key].offset, max(a.end, starts[key].offset)))
-			ms.noteSkip(a, starts[key].offset)
-		case err == nil:
-			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))
-		}
-	}
-	ms.mu.Unlock()
-	for _, f := range resets {
-		ms.report(f)
-	}
-	return cmp.Or(err, heldErr)
+	return cmp.Or(err, ms.checkLogStarts(ctx, waiting), heldErr)
 }
 
 // longestFetchWait is how long a healthy broker may take to return a record that it has. A new or resumed

@@ -19,7 +19,7 @@ func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failu
 	case first > a.next && f.LogStartOffset > a.next:
 		failures = append(failures, ms.fellBehind(a, f.LogStartOffset, first))
 	}
-	a.noResetUpTo = -1
+	a.noResetUpTo, a.hasRecords = -1, true
 	return failures
 }
 

@@ -3,6 +3,7 @@ package group
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -19,8 +20,9 @@ import (
 //     everything before 250. The next owner starts at 100. A reset would skip the other gaps, and all
 //     records from 1000 on.
 //   - After SetOffsets, kgo treats the next fetch as the first, although the member has been reading.
+//   - A backlog may wait minutes for its first turn to be fetched.
 //
-// In both cases the loop continues at the log's start, as kgo does for a partition that it is reading.
+// In all cases the loop continues at the log's start, as kgo does for a partition that it is reading.
 
 // listEnd returns the offset after the last finished one, or -1 if there is none.
 func listEnd(f scheduler.Finished) int64 {
@@ -99,4 +101,46 @@ func (ms *membership) rewindSoon(a *assignment, to scheduler.Position) {
 	if a.rewindTo, ms.mustRewind = &to, true; ms.interruptPoll != nil {
 		ms.interruptPoll()
 	}
+}
+
+// awaitsFirstTurn reports whether the loop has paused a partition before kgo has returned any of its records, and has
+// not seen yet that its position is in the log.
+func (a *assignment) awaitsFirstTurn() bool {
+	return a.pause != notPaused && !a.hasRecords && a.next >= 0 && a.noResetUpTo != math.MaxInt64
+}
+
+// mayHideReset reports whether kgo may have skipped to the end, where no record shows it, and the loop would override that.
+func (a *assignment) mayHideReset() bool { return a.noResetUpTo >= 0 && !a.isInKgo() }
+
+// checkLogStarts finds the positions that retention has deleted while kgo returned nothing. waiting has the partitions
+// that have had records to fetch since the last check, and whether they are overdue. It returns an error for one that
+// is overdue for another reason.
+func (ms *membership) checkLogStarts(ctx context.Context, waiting map[*assignment]bool) (err error) {
+	mayOverride := !ms.hasNoResetOffset()
+	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Earliest, func(a *assignment) bool {
+		isOverdue, isWaiting := waiting[a]
+		return isOverdue || mayOverride && (isWaiting && a.mayHideReset() || a.awaitsFirstTurn())
+	})
+	var resets []scheduler.Failure
+	ms.mu.Lock()
+	for key, a := range ms.owned.partitions {
+		isOverdue, isWaiting := waiting[a]
+		start, isListed := starts[key]
+		isDeleted := isListed && start.offset > a.next
+		switch hasMoved := a.next != a.checked || a.rewindTo != nil; {
+		case hasMoved:
+		case isListed && !isDeleted && a.awaitsFirstTurn():
+			a.noResetUpTo = math.MaxInt64
+		case isDeleted && (isOverdue || isWaiting && a.mayHideReset() && start.offset <= a.noResetUpTo):
+			resets = append(resets, ms.fellBehind(a, start.offset, max(a.end, start.offset)))
+			ms.noteSkip(a, start.offset)
+		case isOverdue && err == nil:
+			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))
+		}
+	}
+	ms.mu.Unlock()
+	for _, f := range resets {
+		ms.report(f)
+	}
+	return err
 }

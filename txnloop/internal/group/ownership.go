@@ -40,6 +40,7 @@ type assignment struct {
 	// noResetUpTo is the highest log start at which the loop overrides kgo's reset offset. It is -1 once kgo
 	// has returned records, because kgo then continues at the log start itself.
 	noResetUpTo int64
+	hasRecords  bool // kgo has returned some
 
 	unverified *seek // the last seek, until a record has followed it
 	noSeekUpTo int64 // the target of the last seek that was undone

@@ -54,9 +54,11 @@ func (ms *membership) setPause(a *assignment, to pauseState) {
 
 // applyPause is called with s.mu held, whenever a's records may have left kgo.
 func (ms *membership) applyPause(a *assignment) {
-	isBuffered := a.bufferedTo.Load() > max(0, a.next)
-	ms.setPausedInKgo(a, a.pause == pausedDropping || a.pause == pausedKeeping && !isBuffered)
+	ms.setPausedInKgo(a, a.pause == pausedDropping || a.pause == pausedKeeping && !a.isInKgo())
 }
+
+// isInKgo reports whether kgo holds records of the partition that no poll has taken.
+func (a *assignment) isInKgo() bool { return a.bufferedTo.Load() > max(0, a.next) }
 
 func (ms *membership) setPausedInKgo(a *assignment, paused bool) {
 	if paused == a.isPausedInKgo.Swap(paused) {

@@ -179,6 +179,9 @@ func batchOf(a *assignment, polled []*kgo.Record) (_ scheduler.Batch[*kgo.Record
 func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
 	err := f.Err
 	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok && a != nil && loss.ResetTo != a.next {
+		if a.rewindTo != nil && loss.ResetTo < a.rewindTo.Offset { // SetOffsets would skip the new leader's records
+			a.rewindTo = &scheduler.Position{Offset: loss.ResetTo, LeaderEpoch: -1}
+		}
 		failure := jumped(a, loss.ResetTo)
 		failure.Err = fmt.Errorf("%w: %w", failure.Err, err)
 		return failure
