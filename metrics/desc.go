@@ -67,6 +67,7 @@ const (
 	loopBlocked = "ktxn.loop.blocked_partitions"
 	loopHandler = "ktxn.loop.handler.time"
 	loopLag     = "ktxn.loop.lag"
+	loopWaiting = "ktxn.loop.postponed"
 	loopOffset  = "ktxn.loop.offset"
 
 	sinkWorkers = "ktxn.sink.workers"
@@ -130,6 +131,7 @@ func Descs() []Desc {
 		counter(loopHandler, "s", "Time spent in the handler of a loop, counted at each commit.", "group"),
 		gauge(loopLag, "{offset}", "Offsets from the oldest uncommitted record to the end of a consumer group's partition.", "group", "topic", "partition"),
 		gauge(loopOffset, "{offset}", "Offset of the oldest uncommitted record in a consumer group's partition.", "group", "topic", "partition"),
+		gauge(loopWaiting, "", "1 for a partition whose oldest uncommitted record the handler has postponed.", "group", "topic", "partition"),
 
 		gauge(sinkWorkers, "{worker}", "Running workers of a sink.", "group"),
 

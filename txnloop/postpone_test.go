@@ -103,6 +103,9 @@ func TestPostponeDelaysOnlyItsRecordAndIsNoFailure(t *testing.T) {
 				}
 				require.ElementsMatch(k, passed, k.read(k.out))
 				p.requireNoFailure()
+				for _, st := range p.Status().Partitions {
+					require.Equal(k, st.Partition == 0, st.Postponed)
+				}
 				p.awaitRecords(8)
 				require.ElementsMatch(k, []int{0, 1, 2, 3, 4, 5, 6, 7}, k.read(k.out))
 				tries := log.of(2)

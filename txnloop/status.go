@@ -68,6 +68,8 @@ type PartitionStatus struct {
 	Lag    int64 `json:"lag"`
 	// BlockedSince is zero unless the record at Offset is failing.
 	BlockedSince time.Time `json:"blocked_since,omitzero"`
+	// Postponed is true while the record at Offset waits because the handler has returned [Postpone].
+	Postponed bool `json:"postponed,omitzero"`
 	// Backlogged is true while the partition is not fetched, because its waiting records take up its share
 	// of [MaxBufferedBytes]. A hot key, a failing record or a plain backlog can cause that.
 	Backlogged bool `json:"backlogged,omitzero"`
@@ -126,7 +128,10 @@ func addPartitions(all map[scheduler.PartitionID]PartitionStatus, of []scheduler
 		if known, ok := all[id]; ok && known.Offset >= 0 && known.Offset <= p.Offset {
 			continue
 		}
-		st := PartitionStatus{Topic: id.Topic, Partition: id.Index, Offset: p.Offset, Lag: -1, BlockedSince: p.BlockedSince, Backlogged: p.FetchPaused}
+		st := PartitionStatus{
+			Topic: id.Topic, Partition: id.Index, Offset: p.Offset, Lag: -1,
+			BlockedSince: p.BlockedSince, Postponed: p.Postponed, Backlogged: p.FetchPaused,
+		}
 		if end, ok := ends[id]; ok && end >= 0 {
 			st.Lag = max(0, end-p.Offset)
 		}

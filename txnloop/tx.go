@@ -102,10 +102,10 @@ func (t *Tx) IsProbe() bool { return t.isProbe }
 // it to limit retries: call [Tx.Reject] if the last attempt fails too. Note that an outage then
 // dead-letters every record, which [RetryFor] would not.
 //
-// Only the failures that the loop charges to r count, whether they are [Retriable] or not: those of a call
-// without other records, and those that name r, as [Each] and a [*RecordError] do. Aborted transactions,
-// probes, postponements and the errors of other records do not count. The count is in the member's memory,
-// so it starts again at 1 in another member or after a restart.
+// An error counts if r was the only record of the call, or if it names r, as [Each] and a [*RecordError] do.
+// It may be [Retriable]. A batch handler should name the record: the loop never splits a batch that returns
+// [RetryAfter], so Attempt would stay at 1. Aborted transactions, probes and postponements do not count. The
+// count is in the member's memory, so it starts again at 1 in another member or after a restart.
 //
 // r is one of the handler's records, or a copy with its topic, partition and offset. For any other record,
 // Attempt returns 1.

@@ -47,7 +47,7 @@ groups:
           runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxngroupstopped
 
       - alert: KtxnPartitionStuck
-        expr: ktxn_loop_lag > 0 and changes(ktxn_loop_offset[5m]) == 0
+        expr: ktxn_loop_lag > 0 and changes(ktxn_loop_offset[5m]) == 0 unless ktxn_loop_postponed
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -56,7 +56,7 @@ groups:
 
       - alert: KtxnLagGrowing
         expr: |
-          sum by (job, group) (ktxn_loop_lag) > 10000
+          sum by (job, group) (ktxn_loop_lag unless last_over_time(ktxn_loop_postponed[5m])) > 10000
           and sum by (job, group) (ktxn_loop_lag) > sum by (job, group) (ktxn_loop_lag offset 10m)
         for: 15m
         labels: {severity: warning}

@@ -131,6 +131,15 @@ tests:
       - {expr: *firing, eval_time: 24m, exp_samples: []}
       - {expr: *firing, eval_time: 25m, exp_samples: [{labels: '{alertname="KtxnPartitionStuck"}', value: 1}]}
 
+  - name: a retry topic with a delay of an hour
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_loop_lag{group="billing", topic="orders", partition="0"}', values: '0+1000x40'}
+      - {series: 'ktxn_loop_offset{group="billing", topic="orders", partition="0"}', values: '7x40'}
+      - {series: 'ktxn_loop_postponed{group="billing", topic="orders", partition="0"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: []}
+
   - name: too much input
     interval: 1m
     input_series:
