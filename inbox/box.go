@@ -36,6 +36,8 @@ type config struct {
 	trimEvery      time.Duration
 	idleTimeout    time.Duration
 	hasIdleTimeout bool
+
+	batchesAtAnyIsolation bool
 }
 
 // Table sets the name of the table, which may be qualified, as in "shop.marks". The default is "inbox".
@@ -66,6 +68,16 @@ func TrimEvery(d time.Duration) Opt { return opt(func(c *config) { c.trimEvery =
 func IdleTimeout(d time.Duration) Opt {
 	return opt(func(c *config) { c.idleTimeout, c.hasIdleTimeout = d, true })
 }
+
+// BatchAtAnyIsolation lets records share a SQL transaction on MySQL and MariaDB even if they then share a
+// snapshot. It changes nothing on other databases.
+//
+// Without it, each record gets its own transaction unless the level is READ COMMITTED or below. That is
+// slower, but at InnoDB's default level a record would otherwise miss what others have committed since the
+// batch's first plain SELECT. A function that locks a row and then counts others could sell a seat twice.
+//
+// The option is safe if your function only writes, or reads only with FOR UPDATE or FOR SHARE.
+func BatchAtAnyIsolation() Opt { return opt(func(c *config) { c.batchesAtAnyIsolation = true }) }
 
 const (
 	maxGroup       = 255 // MySQL's INSERT IGNORE would cut a longer name, and two groups could share marks

@@ -53,7 +53,7 @@ import (
 //     then roll back, and use smaller transactions for a while. The first record waits as usual. If its
 //     call times out, retry with a lock timeout, which tells a locked row from a record that hangs.
 //
-// Rules 12 to 15 are in lastmark.go, floor.go, trim.go and owntx.go.
+// Rules 12 to 17 are in lastmark.go, floor.go, trim.go, owntx.go, isolation.go and origins.go.
 //
 // These alternatives were rejected:
 //
@@ -72,7 +72,8 @@ type call struct {
 
 	records    []*kgo.Record // those that are not done yet
 	marks      []mark        // of records
-	isSkipping bool          // all records of the last transaction had marks, so the function's pace may not matter
+	origins    origins
+	isSkipping bool // all records of the last transaction had marks, so the function's pace may not matter
 	checks     checks
 }
 
@@ -101,6 +102,10 @@ func (c *call) run(ctx context.Context) error {
 // transact tries the first n records in one transaction. It returns how many are done, and how many to
 // try next.
 func (c *call) transact(ctx context.Context, n int) (done, next int, err error) {
+	fits := c.handler.pace.size()
+	if fits > 1 && n > 1 && !c.mayBatch(ctx) { // rule 16
+		fits = 1
+	}
 	tx, err := c.handler.newAttempt(ctx)
 	if errors.Is(err, ErrInvalid) {
 		return 0, 0, c.Misused(fail("begin", err))
@@ -117,7 +122,6 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 		}
 	}()
 
-	fits := c.handler.pace.size()
 	if fits > 0 && !c.isSkipping {
 		n = min(n, fits)
 	}
@@ -139,6 +143,10 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 		// In particular, the first transaction has one record. A function that commits it by mistake is
 		// then found out before it has committed the marks of records that it has not seen.
 		return 0, max(fits, 1), nil
+	case n > 1:
+		if mayBatch, err := c.confirmBatch(ctx, tx); !mayBatch {
+			return 0, 1, err
+		}
 	}
 
 	if err := c.prepare(ctx, tx, c.marks[:n]); err != nil {
@@ -267,7 +275,7 @@ func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (
 // commit commits tx without the marks of the unfinished records. If the response is lost, the retry finds
 // out by the marks.
 func (c *call) commit(ctx context.Context, tx *attempt, unfinished []mark) error {
-	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil {
+	if err := c.removeMarks(ctx, tx, unfinished); err != nil {
 		return c.ended(ctx, "mark", err)
 	}
 	if err := c.deleteCanary(ctx, tx); err != nil {

@@ -103,7 +103,7 @@ func (c *call) checkRollback(ctx context.Context, closed *attempt) error {
 	} else if n == 0 {
 		return c.checkNoCanary(ctx, tx)
 	}
-	if err := box.remove(ctx, tx, unfinished); err != nil {
+	if err := c.removeMarks(ctx, tx, unfinished); err != nil {
 		return retriable("roll back", err)
 	}
 	if err := tx.Commit(); err != nil {

@@ -21,7 +21,8 @@
 // already has a mark. Old marks are deleted (trimmed) in the background: see [KeepFor].
 //
 // A mark identifies a record by its position in the topic, so a record that was produced twice takes
-// effect twice.
+// effect twice. The exception is a dead letter that "ktxn dlq replay" has sent back: only one of the
+// original and its copies takes effect.
 //
 // # Databases
 //

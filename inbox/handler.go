@@ -21,7 +21,7 @@ import (
 // Begin is a function that begins a SQL transaction. It returns the same transaction twice: as the type T
 // that your function takes, and as an [outbox.Tx] for the inbox's own statements. The inbox calls it
 // concurrently, also for trimming and checks. It must not begin the transaction with a context that is
-// canceled sooner than ctx.
+// canceled sooner than ctx. On MySQL and MariaDB, it must choose the same isolation level each time.
 //
 // For database/sql, use [SQL]. For pgx, write:
 //
@@ -52,6 +52,8 @@ func SQL(db *sql.DB) Begin[*sql.Tx] {
 // Several records share a transaction, so handle must neither commit it nor roll it back. handle must also
 // return the error of every statement, because the database may have rolled the transaction back. handle
 // gets a copy of the record, and a context with the record's trace.
+//
+// On MySQL and MariaDB, records share a transaction only at READ COMMITTED or below: see [BatchAtAnyIsolation].
 //
 // # Errors
 //
@@ -103,11 +105,12 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 }
 
 type handler struct {
-	box     *Box
-	begin   func(context.Context) (transaction, error)
-	err     error
-	trimmer *trimmer
-	pace    pace
+	box       *Box
+	begin     func(context.Context) (transaction, error)
+	err       error
+	trimmer   *trimmer
+	pace      pace
+	isolation isolation
 
 	probeMisuse atomic.Pointer[error] // for the next call, since a probe cannot end Run
 	progresses  progresses
@@ -151,12 +154,14 @@ func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call,
 	}
 	c := &call{handler: h, Call: loopCall, records: records, marks: make([]mark, len(records)), timeLimit: time.Second, idleTimeout: h.box.idleTimeout}
 	for i, r := range records {
-		m := markOf(loopCall.AsRead(r))
+		r = loopCall.AsRead(r)
+		m := markOf(r)
 		m.topic = cmp.Or(m.topic, "-") // a test need not set it
 		if (i == 0 || m.topic != c.marks[i-1].topic) && !request.IsValidTopic(m.topic) {
 			return nil, invalidf("a record has the topic %.300q, which Kafka does not allow", m.topic)
 		}
 		c.marks[i] = m
+		c.origins.note(r, m)
 	}
 	loop := loopCall.Loop()
 	if loop == nil {

@@ -171,8 +171,11 @@ func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...a
 	return result.RowsAffected()
 }
 
-// insertMarks inserts the marks of the first n records, and returns how many are new.
+// insertMarks inserts the marks of the first n records, and returns how many of those records are new.
 func (c *call) insertMarks(ctx context.Context, tx transaction, n int) (int64, error) {
 	inserted, err := c.handler.box.insertAfter(ctx, tx, c.checks.beforeInsert(c.marks[:n]), c.marks[:n], c.idleTimeout)
+	if err == nil && inserted == int64(n) && !c.IsProbe() { // rule 17
+		inserted, err = c.insertOrigins(ctx, tx, n)
+	}
 	return inserted, retriable("mark", err)
 }

@@ -92,8 +92,9 @@ func newKit(t *testing.T, d dbtest.Database) *kit {
 	return k
 }
 
+// configure allows batches at InnoDB's default level, because most rules are about batches. isolation_test.go does not.
 func (k *kit) configure(opts ...inbox.Opt) {
-	k.box = inbox.New(k.d.Dialect(), k.group, opts...)
+	k.box = inbox.New(k.d.Dialect(), k.group, append(opts, inbox.BatchAtAnyIsolation())...)
 	require.NoError(k, k.box.Migrate(k.Context(), k.plain))
 }
 

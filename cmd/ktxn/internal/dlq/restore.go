@@ -23,7 +23,7 @@ type Route struct {
 func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 	r := &kgo.Record{Topic: to.Topic, Partition: to.Partition, Key: l.SourceKey(), Value: l.Value}
 	r.Headers = slices.DeleteFunc(slices.Clone(l.Headers), func(h kgo.RecordHeader) bool {
-		return h.Key == timestampHeader || h.Key == replaytag.Header || h.Key == replaytag.GroupHeader ||
+		return slices.Contains([]string{timestampHeader, replaytag.Header, replaytag.GroupHeader, replaytag.OriginHeader}, h.Key) ||
 			slices.ContainsFunc(l.format.prefixes, func(prefix string) bool { return strings.HasPrefix(h.Key, prefix) })
 	})
 	if millis := l.SourceMillis(); keepTimestamp {
@@ -31,8 +31,41 @@ func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 	} else {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
 	}
+	if origin, ok := l.origin(); ok {
+		r.Headers = append(r.Headers, origin.HeaderFor(r))
+	}
 	if to.Group != "" {
 		r.Headers = append(r.Headers, replaytag.For(r, to.Group))
 	}
 	return r
+}
+
+// origin identifies the record that became a dead letter. If that was a copy itself, it is the first original, so that all
+// copies name the same.
+func (l Letter) origin() (_ replaytag.Origin, ok bool) {
+	if first, ok := replaytag.OriginOf(&kgo.Record{Topic: l.SourceTopic, Key: l.SourceKey(), Value: l.Value, Headers: l.Headers}); ok {
+		return first, true
+	}
+	millis, hasTime := l.failedMillis()
+	return replaytag.Origin{Topic: l.SourceTopic, Partition: l.SourcePartition, Offset: l.SourceOffset, UnixMilli: millis},
+		hasTime && l.SourcePartition >= 0 && l.SourceOffset >= 0
+}
+
+// failedMillis returns the timestamp of the record that has failed. Unlike SourceMillis, it ignores a header that the
+// record already had, from an earlier replay or from the input of its producer.
+func (l Letter) failedMillis() (millis int64, ok bool) {
+	if millis := l.sourceNumber("timestamp", 64); millis >= 0 {
+		return millis, true
+	}
+	for _, h := range slices.Backward(l.Headers) {
+		if formatOf(h) != nil {
+			break
+		}
+		if h.Key == timestampHeader {
+			millis, err := strconv.ParseInt(string(h.Value), 10, 64)
+			return millis, err == nil
+		}
+	}
+	const logAppendTime = 1
+	return l.Timestamp.UnixMilli(), l.Attrs.TimestampType() != logAppendTime
 }

@@ -1,0 +1,127 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/outbox"
+)
+
+// Rule 17: give a replayed dead letter the mark of its original too, and skip it if either mark exists.
+//
+// Suppose that offset 7 becomes a dead letter, and is replayed as offset 50. After a restore, the group is rewound to 0.
+// Offset 7 has no mark, so it would take effect a second time. And if the restore has lost the effect of 50, both
+// would take effect.
+//
+// The copy keeps its own mark, which rule 12 and earlier releases look for. An original below the floor gets none: the
+// group cannot return to it, and no marks may precede a floor.
+
+// origins has the marks of a call's originals, by those of their copies. It is nil without any.
+type origins map[mark]mark
+
+// note looks for the origin of a record with the mark own.
+func (os *origins) note(r *kgo.Record, own mark) {
+	o, ok := replaytag.OriginOf(r)
+	// The topic was recreated if the original does not precede its copy. Its mark would be ahead of the group.
+	if isAhead := o.Topic == own.topic && o.Partition == own.partition && o.Offset >= own.offset; !ok || isAhead {
+		return
+	}
+	if *os == nil {
+		*os = make(origins)
+	}
+	(*os)[own] = markOf(&kgo.Record{
+		Topic: o.Topic, Partition: o.Partition, Offset: o.Offset, Timestamp: time.UnixMilli(o.UnixMilli), Key: r.Key, Value: r.Value,
+	})
+}
+
+// of returns the marks of the originals of some records.
+func (os origins) of(marks []mark) (originals []mark) {
+	if len(os) == 0 {
+		return nil
+	}
+	for _, m := range marks {
+		if o, ok := os[m]; ok {
+			originals = append(originals, o)
+		}
+	}
+	return originals
+}
+
+// dropUnreachable forgets the originals to which the group cannot return.
+func (os origins) dropUnreachable(ctx context.Context, a audit) error {
+	lowest, isInCall := make(map[partition]int64), make(map[string]bool)
+	var topics []string
+	for own, o := range os {
+		offset, ok := lowest[o.place()]
+		if !ok {
+			offset, topics = o.offset, append(topics, o.topic)
+		}
+		lowest[o.place()], isInCall[own.topic] = min(offset, o.offset), true
+	}
+	slices.Sort(topics)
+	found, err := query.LookUpTopics(ctx, a.loop.Transport, slices.Compact(topics))
+	if err != nil {
+		return err
+	}
+	for p, offset := range lowest {
+		first, err := a.firstReachable(ctx, p, offset, found[p.topic], isInCall[p.topic])
+		if err != nil {
+			return err
+		}
+		maps.DeleteFunc(os, func(_, o mark) bool { return o.place() == p && o.offset < first })
+	}
+	return nil
+}
+
+// firstReachable returns the floor of a partition if that is above an offset. A letter can be replayed to another topic,
+// so it returns math.MaxInt64 for one that the group is not known to read. Its marks would never be trimmed.
+func (a audit) firstReachable(ctx context.Context, p partition, offset int64, topic query.Topic, isRead bool) (first int64, _ error) {
+	isGone := errors.Is(topic.Err, kerr.UnknownTopicOrPartition) || errors.Is(topic.Err, kerr.TopicAuthorizationFailed)
+	switch {
+	case isGone && !isRead:
+		return math.MaxInt64, nil
+	case topic.Err != nil:
+		return 0, p.wrap(topic.Err)
+	}
+	err := a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) (err error) {
+		if !isRead {
+			hasRows := sqltext.Of(`EXISTS (SELECT 1 FROM {}`).Join(tx.between(0, math.MaxInt64)).Add(`)`)
+			if isRead, err = tx.holds(ctx, hasRows); err != nil || !isRead {
+				first = math.MaxInt64
+				return err
+			}
+		}
+		first, err = tx.floorFrom(ctx, offset+1, floorHashOf(topic.ID))
+		return err
+	})
+	return first, err
+}
+
+// insertOrigins follows the insertion of the first n marks, which were all new. It returns how many of those records
+// have no original with a mark.
+func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64, error) {
+	originals := c.origins.of(c.marks[:n])
+	if len(originals) == 0 {
+		return int64(n), nil
+	}
+	inserted, err := c.handler.box.insert(ctx, tx, originals, 0)
+	return int64(n-len(originals)) + inserted, err
+}
+
+// removeMarks deletes the marks of records that tx has not finished.
+func (c *call) removeMarks(ctx context.Context, tx outbox.Tx, unfinished []mark) error {
+	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil || c.IsProbe() {
+		return err
+	}
+	return c.handler.box.remove(ctx, tx, c.origins.of(unfinished))
+}

@@ -1,0 +1,55 @@
+package replaytag
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/request"
+)
+
+// OriginHeader is the key under which a replayed record names the record that it is a copy of. That is no part of the tag,
+// because released consumers read the whole rest of a tag as the group.
+const OriginHeader = "__ktxn.origin"
+
+// Origin identifies the record that became a dead letter, together with the key and value of its copy.
+type Origin struct {
+	Topic     string
+	Partition int32
+	Offset    int64
+	UnixMilli int64
+}
+
+// HeaderFor returns the header that names o as the origin of r. Like a tag, it applies only to a record with the topic,
+// key and value of r.
+func (o Origin) HeaderFor(r *kgo.Record) kgo.RecordHeader {
+	return kgo.RecordHeader{Key: OriginHeader, Value: fmt.Appendf(prefix(r), "%s:%d:%d:%d", o.Topic, o.Partition, o.Offset, o.UnixMilli)}
+}
+
+// OriginOf returns false unless the last such header of r is valid, and applies to r.
+func OriginOf(r *kgo.Record) (_ Origin, ok bool) {
+	for _, h := range slices.Backward(r.Headers) {
+		if h.Key == OriginHeader {
+			if text, applies := bytes.CutPrefix(h.Value, prefix(r)); applies {
+				return parseOrigin(string(text))
+			}
+			break
+		}
+	}
+	return Origin{}, false
+}
+
+func parseOrigin(text string) (_ Origin, ok bool) {
+	fields := strings.SplitN(text, ":", 4)
+	if len(fields) < 4 || !request.IsValidTopic(fields[0]) {
+		return Origin{}, false
+	}
+	partition, badPartition := strconv.ParseUint(fields[1], 10, 31)
+	offset, badOffset := strconv.ParseUint(fields[2], 10, 62)
+	millis, badTime := strconv.ParseInt(fields[3], 10, 64)
+	return Origin{fields[0], int32(partition), int64(offset), millis}, badPartition == nil && badOffset == nil && badTime == nil
+}
