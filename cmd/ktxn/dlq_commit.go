@@ -61,21 +61,41 @@ func (r *replay) takeOver(ctx context.Context) error {
 	return nil
 }
 
-// commitSteps commits steps, and moves a partition's position to next. If a broker rejects a record, it
-// commits those before it, which it finds by bisection.
+// commitSteps commits steps, and moves a partition's position to next.
 func (r *replay) commitSteps(ctx context.Context, partition int32, steps []replayStep, next int64) error {
-	const maxLostMarkers = 3
-	for size, lostMarkers := replayTxnRecords, 0; r.state.next(partition) < next; {
-		batch, position := firstReplaySteps(steps, size), next
-		if len(batch) < len(steps) {
-			position = steps[len(batch)].Offset
+	if r.state.next(partition) >= next {
+		return nil
+	}
+	return r.commitInBatches(steps, func(batch, rest []replayStep) error {
+		position := next
+		if len(rest) > 0 {
+			position = rest[0].Offset
 		}
-		err := r.transact(ctx, partition, batch, position)
+		if err := r.transact(ctx, batch, func(ctx context.Context) error { return r.storePosition(ctx, partition, position) }); err != nil {
+			return err
+		}
+		for range position - r.state.next(partition) {
+			r.step()
+		}
+		r.state.positions[partition] = position
+		return nil
+	})
+}
+
+// commitInBatches calls commit for each transaction's steps, and at least once. If a broker rejects a record, it
+// commits those before it, which it finds by bisection.
+func (r *replay) commitInBatches(steps []replayStep, commit func(batch, rest []replayStep) error) error {
+	const maxLostMarkers = 3
+	for size, lostMarkers := replayTxnRecords, 0; ; {
+		batch := firstReplaySteps(steps, size)
+		err := commit(batch, steps[len(batch):])
 		_, isRejected := errors.AsType[recordRejectedError](err)
 		switch {
 		case err == nil:
-			r.count(partition, batch, position)
-			steps, size = steps[len(batch):], min(2*size, replayTxnRecords)
+			r.count(batch)
+			if steps, size = steps[len(batch):], min(2*size, replayTxnRecords); len(steps) == 0 {
+				return nil
+			}
 		case isRejected && len(batch) > 1:
 			size = len(batch) / 2
 		case isRejected:
@@ -86,24 +106,26 @@ func (r *replay) commitSteps(ctx context.Context, partition int32, steps []repla
 			return explainReplayFailure(err)
 		}
 	}
-	return nil
 }
 
 // firstReplaySteps returns the steps for one transaction: at most n, and at least one if there are any.
 func firstReplaySteps(steps []replayStep, n int) []replayStep {
 	bytes := 0
 	for i, step := range steps {
-		if bytes += step.Size(); i == n || i > 0 && bytes > replayTxnBytes {
+		if bytes += step.size(); i == n || i > 0 && bytes > replayTxnBytes {
 			return steps[:i]
 		}
 	}
 	return steps
 }
 
-func (r *replay) count(partition int32, committed []replayStep, position int64) {
+func (r *replay) count(committed []replayStep) {
 	for _, step := range committed {
-		if !step.IsDeadLetter() {
+		if !step.isLetter() {
 			r.result.NotLetters++
+		}
+		if step.again != nil {
+			r.result.Again++
 		}
 		if step.skipReason != nil {
 			r.result.Skipped++
@@ -112,14 +134,10 @@ func (r *replay) count(partition int32, committed []replayStep, position int64) 
 			r.result.BySource[step.SourceTopic]++
 		}
 	}
-	for range position - r.state.next(partition) {
-		r.step()
-	}
-	r.state.positions[partition] = position
 }
 
-// transact commits steps together with the position after them. After an error, it aborts if it can.
-func (r *replay) transact(ctx context.Context, partition int32, steps []replayStep, position int64) error {
+// transact commits steps together with what alsoWrite writes. After an error, it aborts if it can.
+func (r *replay) transact(ctx context.Context, steps []replayStep, alsoWrite func(context.Context) error) error {
 	if r.opts.dryRun {
 		r.noteSkips("Would skip", steps)
 		return nil
@@ -129,7 +147,10 @@ func (r *replay) transact(ctx context.Context, partition int32, steps []replaySt
 	if err := r.out.Begin(ctx); err != nil {
 		return err
 	}
-	err := r.produce(ctx, partition, steps, position)
+	err := r.produce(ctx, steps)
+	if err == nil {
+		err = alsoWrite(ctx)
+	}
 	if err == nil {
 		r.noteSkips("Skipping", steps) // before the commit, so that a kill cannot hide a skip
 		if err = r.out.Commit(ctx); err == nil || !txnsession.IsAbortable(err) {
@@ -142,18 +163,23 @@ func (r *replay) transact(ctx context.Context, partition int32, steps []replaySt
 	return cmp.Or(r.out.Abort(ctx), err) // only the abort tells whether a Produce was fenced
 }
 
-func (r *replay) produce(ctx context.Context, partition int32, steps []replayStep, position int64) error {
+func (r *replay) produce(ctx context.Context, steps []replayStep) error {
 	var records []*kgo.Record
 	for _, step := range steps {
-		if step.skipReason == nil {
+		if step.again != nil {
+			records = append(records, new(*step.again)) // the producer fills in the record, and a batch may be retried
+		} else if step.skipReason == nil {
 			records = append(records, step.Restore(step.to, r.opts.keepTimestamps))
 		}
 	}
-	if err := r.out.ProduceSync(ctx, records...).FirstErr(); isRecordRejection(err) {
+	err := r.out.ProduceSync(ctx, records...).FirstErr()
+	if isRecordRejection(err) {
 		return recordRejectedError{err}
-	} else if err != nil {
-		return err
 	}
+	return err
+}
+
+func (r *replay) storePosition(ctx context.Context, partition int32, position int64) error {
 	letters := r.state.letters
 	stored, err := positionRecord(letters, partition, position)
 	if err == nil {

@@ -36,6 +36,8 @@ const (
 	beforeTakeover replayPoint = "before the takeover"
 	beforeCommit   replayPoint = "before Commit"
 	afterCommit    replayPoint = "after Commit"
+	// beforeSendingAgain is after the search for stranded letters, whose destination is described next.
+	beforeSendingAgain replayPoint = "before sending again"
 )
 
 // replayTrap calls spring in the nth transaction of a replay.
@@ -43,13 +45,17 @@ type replayTrap struct {
 	point  replayPoint
 	n      int64
 	spring func()
+	opts   replayOptions
 
-	commits atomic.Int64
-	once    sync.Once
+	commits, configs atomic.Int64
+	once             sync.Once
 }
 
 func (h *replayTrap) OnBrokerRead(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	isDue := h.point == beforeTakeover && key == int16(kmsg.CreateTopics) || h.point == beforeCommit && key == int16(kmsg.TxnOffsetCommit)
+	if h.point == beforeSendingAgain && key == int16(kmsg.DescribeConfigs) {
+		isDue = h.configs.Add(1) == 2 // the first is the position topic's
+	}
 	if isDue && h.commits.Load() == h.n-1 {
 		h.once.Do(h.spring)
 	}
@@ -75,21 +81,26 @@ func replayWith(ctx context.Context, topic string, trap *replayTrap, opts ...kgo
 	defer cl.Close()
 	a := &app{stdout: io.Discard, stderr: io.Discard, getenv: func(string) string { return "" }}
 	a.conn.addFlags(new(pflag.FlagSet))
-	return a.replayDeadLetters(ctx, &cluster{nc: nc, kgo: cl, adm: kadm.NewClient(cl)}, topic, replayOptions{})
+	return a.replayDeadLetters(ctx, &cluster{nc: nc, kgo: cl, adm: kadm.NewClient(cl)}, topic, trap.opts)
 }
 
 // pausedReplay returns when a replay has reached a point. resume lets it continue, and returns its error.
 func (k *loopKit) pausedReplay(point replayPoint, n int64) (resume func() error) {
 	k.Helper()
+	return k.pausedReplayWith(&replayTrap{point: point, n: n})
+}
+
+func (k *loopKit) pausedReplayWith(trap *replayTrap) (resume func() error) {
+	k.Helper()
 	ctx := k.Context()
 	paused, resumed, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	trap := &replayTrap{point: point, n: n, spring: func() {
+	trap.spring = func() {
 		close(paused)
 		select {
 		case <-resumed:
 		case <-ctx.Done():
 		}
-	}}
+	}
 	go func() { done <- replayWith(ctx, k.letters, trap, k.opts...) }()
 	select {
 	case <-paused:

@@ -10,20 +10,26 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 )
 
+// findDLQGroups looks up the cluster's groups, for as long as --timeout allows.
+func findDLQGroups(ctx context.Context, c *cluster, notef func(format string, args ...any)) (*dlq.Groups, error) {
+	groups := dlq.FindGroups(ctx, c.kgo)
+	switch {
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("looking up the cluster's groups: %w", context.Cause(ctx))
+	case groups.Err != nil:
+		notef("Warning: cannot see all groups: %v.", groups.Err)
+	case groups.MayBeHidden:
+		notef("Warning: there may be groups that the replay cannot see: missing DESCRIBE ACL on the cluster or on groups.")
+	}
+	return groups, nil
+}
+
 // findGroups looks up the cluster's groups once per run.
-func (r *replay) findGroups(ctx context.Context) *dlq.Groups {
-	if r.groups != nil {
-		return r.groups
+func (r *replay) findGroups(ctx context.Context) (_ *dlq.Groups, err error) {
+	if r.groups == nil {
+		r.groups, err = findDLQGroups(ctx, r.c, r.notef)
 	}
-	ctx, cancel := withDLQStepTimeout(ctx)
-	defer cancel()
-	switch r.groups = dlq.FindGroups(ctx, r.c.kgo); {
-	case r.groups.Err != nil:
-		r.notef("Warning: cannot see all groups: %v.", r.groups.Err)
-	case r.groups.MayBeHidden:
-		r.notef("Warning: there may be groups that the replay cannot see: missing DESCRIBE ACL on the cluster or on groups.")
-	}
-	return r.groups
+	return r.groups, err
 }
 
 // chooseGroup returns the group to tag a letter with, or "" for no tag. With a wrong tag, the group that
@@ -36,13 +42,15 @@ func (r *replay) chooseGroup(d *replayDestination, l dlq.Letter) (string, error)
 	case r.opts.allGroups:
 		return "", nil
 	case !d.readers.Has(group) && r.groups.Err != nil:
-		return "", replayChoicef("cannot tell which groups read topic %q; run the command again, or add --all-groups", d.name)
+		return "", replayChoicef("cannot tell which groups read topic %q; run the command again once all group coordinators respond", d.name)
 	case !d.readers.Has(group) && chosen == "":
 		return "", d.checkUntagged(owner, r.groups.ReadersOf(l.SourceTopic))
 	case !d.readers.Has(group):
-		return "", replayChoicef("--group %q is not known to read topic %q, so the record would be lost; the groups that read it are: %s", chosen, d.name, replayGroupList(d.readers.Except(chosen)))
+		return "", d.notAReader(chosen)
 	case owner != group && d.readers.Has(owner) && !r.opts.reassign:
 		return "", replayChoicef("it is for group %q, which would pass over it; run the command without --group, or add --reassign if %q has replaced that group", owner, chosen)
+	case chosen == "" && r.isOnlyReaderStopped(d, owner):
+		return "", nil
 	case d.policy == replayPolicyDelete:
 		return group, nil
 	}
@@ -50,6 +58,16 @@ func (r *replay) chooseGroup(d *replayDestination, l dlq.Letter) (string, error)
 		return "", replayChoicef("a replay for one group needs the DESCRIBE_CONFIGS ACL on topic %q; grant it, or use --all-groups; the other groups are: %s", d.name, replayGroupList(others))
 	}
 	return "", nil
+}
+
+// isOnlyReaderStopped reports whether a group has no members, and certainly no other group reads d. A tag would
+// then spare nobody, and a group that is about to replace the stopped one would pass over the record.
+func (r *replay) isOnlyReaderStopped(d *replayDestination, group string) bool {
+	return r.groups.IsComplete && d.readers.IsIdle(group) && len(d.readers.Except(group)) == 0
+}
+
+func (d *replayDestination) notAReader(chosen string) error {
+	return replayChoicef("--group %q is not known to read topic %q, so the record would be lost; the groups that read it are: %s", chosen, d.name, replayGroupList(d.readers.Except(chosen)))
 }
 
 // checkUntagged fails if some reader of d has processed the record already, in its source.
@@ -65,18 +83,15 @@ func (d *replayDestination) checkUntagged(owner string, source dlq.Readers) erro
 	return nil
 }
 
-// announce says who gets the records, once for each destination and group.
-func (r *replay) announce(d *replayDestination, group string) {
+// announce says who gets the records, once for each destination and group. It fails if the operator disagrees.
+func (r *replay) announce(ctx context.Context, d *replayDestination, group string) error {
 	if d.announced[group] {
-		return
+		return nil
 	}
 	d.announced[group] = true
 	switch others := d.readers.Except(group); {
 	case group != "" && len(others) > 0:
 		r.notef("Records for group %s go to %s, which is also read by %s. Up-to-date ktxn loops and sinks pass over them; any other client processes them too.", group, d.name, replayGroupList(others))
-		if r.opts.group == "" && d.readers.IsIdle(group) {
-			r.notef("Warning: group %s has no members, so the records wait until it runs again. A group that has replaced it gets them only with --group and --reassign.", group)
-		}
 	case group != "":
 		r.notef("Records for group %s go to %s.", group, d.name)
 	case len(others) > 0:
@@ -84,6 +99,24 @@ func (r *replay) announce(d *replayDestination, group string) {
 	case r.groups.MayBeHidden || r.opts.to != "":
 		r.notef("Records for every group go to %s, which no group is known to read.", d.name)
 	}
+	if d.readers.IsIdle(group) {
+		return r.confirmStoppedGroup(ctx, group)
+	}
+	return nil
+}
+
+// confirmStoppedGroup warns of a tag for a group without members, and prompts at a terminal.
+func (r *replay) confirmStoppedGroup(ctx context.Context, group string) error {
+	r.notef("Warning: group %s has no members, so the records wait until it runs again. If a group NAME replaces it, that group gets them only with this command, which also works after the replay:", group)
+	fmt.Fprint(r.a.stderr, pasteLine(r.a.suggestReassign(r.state.letters.Name, group, r.opts.to)))
+	if r.opts.dryRun || !r.a.isInteractive {
+		return nil
+	}
+	err := r.a.confirm(ctx, r.opts.changeFlags, fmt.Sprintf("Replay the records for group %s?", group))
+	if err != nil && ctx.Err() == nil {
+		return replayChoicef("the replay for group %q was not confirmed, so nothing was sent for that group", group)
+	}
+	return err
 }
 
 func replayGroupList(names []string) string {

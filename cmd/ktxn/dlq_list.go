@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
@@ -31,7 +29,7 @@ const (
 	letterCellBytes = 160 // of a header in a table
 )
 
-type dlqListFlags struct{ records, pending bool }
+type dlqListFlags struct{ records, pending, stranded bool }
 
 func (a *app) dlqListCommand() *cobra.Command {
 	var flags dlqListFlags
@@ -40,13 +38,14 @@ func (a *app) dlqListCommand() *cobra.Command {
 		Short: "List dead letters by cause",
 		Long: `List the committed dead letters in TOPIC, grouped by cause. Causes that differ
 only in numbers or IDs share a row. A dead letter is pending until a replay has
-sent or skipped it. The headers of ktxn, Kafka Connect and Spring Kafka are
-understood.`,
+sent or skipped it. The headers of ktxn, Kafka Connect, Spring Kafka and Kafka's
+brokers are understood.`,
 		Args: cobra.MatchAll(cobra.ExactArgs(1), validTopicNames),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.listDeadLetters(cmd.Context(), args[0], flags) },
 	}
 	cmd.Flags().BoolVar(&flags.records, "records", false, "list each dead letter")
 	cmd.Flags().BoolVar(&flags.pending, "pending", false, "list only the dead letters that no replay has sent or skipped")
+	cmd.Flags().BoolVar(&flags.stranded, "stranded", false, "list only the dead letters that were replayed for a group that has stopped before it got them")
 	return cmd
 }
 
@@ -57,12 +56,15 @@ type letterListing interface {
 }
 
 func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFlags) error {
+	if flags.pending && flags.stranded {
+		return exitf(exitUsage, "use either --pending or --stranded")
+	}
 	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
 	state, err := readReplayState(ctx, c, topic)
-	if denied := err; !flags.pending && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)) {
+	if denied := err; !flags.pending && !flags.stranded && isDLQDenial(err) {
 		state = new(replayState) // without positions
 		if state.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
 			a.notef("Cannot tell which dead letters are pending: %v", denied)
@@ -75,17 +77,28 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	if flags.records {
 		listing = &recordListing{a: a}
 	}
-	counts, err := feedLetterListing(ctx, listing, state, flags.pending)
+	var only map[dlq.Place]bool
+	if flags.stranded {
+		if only, err = a.findStrandedLetters(ctx, c, state); err != nil {
+			return err
+		}
+	}
+	counts, err := feedLetterListing(ctx, listing, state, flags.pending, only)
 	if err != nil {
 		return err
 	}
 	switch passed := counts.listed - counts.pending; {
+	case flags.stranded:
+		a.notef("Dead letters: %d stranded.", counts.listed)
 	case state.positions == nil:
 		a.notef("Dead letters: %d listed.", counts.listed)
 	case passed == 0:
 		a.notef("Dead letters: %d listed, %d pending.", counts.listed, counts.pending)
 	default: // the position does not tell the two apart
 		a.notef("Dead letters: %d listed, %d pending, %d either skipped or replayed.", counts.listed, counts.pending, passed)
+	}
+	if counts.withoutRecord > 0 {
+		a.notef("Cannot be replayed: %s that a broker has written without the record. Brokers copy it only if the group has %s=true.", countOf(counts.withoutRecord, "dead letter"), dlqCopySetting)
 	}
 	if counts.notLetters > 0 {
 		a.notef("Not listed: %s other than %s. Connect adds headers only with %s=true.", countOf(counts.notLetters, "record"), dlqKnownLetters, dlqConnectSetting)
@@ -94,9 +107,10 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	return nil
 }
 
-type letterCounts struct{ listed, pending, notLetters int }
+type letterCounts struct{ listed, pending, withoutRecord, notLetters int }
 
-func feedLetterListing(ctx context.Context, listing letterListing, state *replayState, onlyPending bool) (counts letterCounts, _ error) {
+// feedLetterListing lists only the letters at the given places, unless only is nil.
+func feedLetterListing(ctx context.Context, listing letterListing, state *replayState, onlyPending bool, only map[dlq.Place]bool) (counts letterCounts, _ error) {
 	for i, p := range state.letters.Partitions {
 		from, position := p.Start, state.next(int32(i))
 		if onlyPending {
@@ -105,6 +119,12 @@ func feedLetterListing(ctx context.Context, listing letterListing, state *replay
 		if err := state.letters.Read(ctx, int32(i), from, func(records []*kgo.Record, _ int64) error {
 			for _, r := range records {
 				letter := dlq.Parse(r)
+				if only != nil && !only[letter.Place()] {
+					continue
+				}
+				if letter.LacksRecord() {
+					counts.withoutRecord++
+				}
 				if !letter.IsDeadLetter() {
 					counts.notLetters++
 					continue
@@ -236,6 +256,7 @@ type letterRow struct {
 	Group           string    `json:"group"`
 	Key             string    `json:"key"`
 	Cause           string    `json:"cause"`
+	LacksRecord     bool      `json:"lacks_record,omitzero"`
 }
 
 // recordListing prints a table in pages, since aligning it needs all of its rows.
@@ -245,7 +266,7 @@ type recordListing struct {
 }
 
 func (l *recordListing) add(d dlq.Letter, isPending *bool) error {
-	r := letterRow{d.Place(), d.Timestamp.UTC(), isPending, d.SourceTopic, d.SourcePartition, d.SourceOffset, cmp.Or(d.Group, d.Connector()), string(d.Key), d.Cause()}
+	r := letterRow{d.Place(), d.Timestamp.UTC(), isPending, d.SourceTopic, d.SourcePartition, d.SourceOffset, cmp.Or(d.Group, d.Connector()), string(d.Key), d.Cause(), d.LacksRecord()}
 	if l.a.format == formatJSON {
 		return printJSON(l.a.stdout, r)
 	}

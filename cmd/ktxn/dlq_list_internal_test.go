@@ -49,7 +49,7 @@ func TestDLQListGroupsALoopsDeadLettersByCause(t *testing.T) {
 
 		records := decodeLines[letterRow](t, k.ktxn(exitOK, "dlq", "list", k.letters, "--records", "--pending", "-o", "json").stdout)
 		require.Len(t, records, 2)
-		require.Equal(t, letterRow{dlq.Parse(letters[1]).Place(), letters[1].Timestamp.UTC(), new(true), k.input, 0, 2, "billing-" + k.input, "ann", "no customer 4711"}, records[0])
+		require.Equal(t, letterRow{dlq.Parse(letters[1]).Place(), letters[1].Timestamp.UTC(), new(true), k.input, 0, 2, "billing-" + k.input, "ann", "no customer 4711", false}, records[0])
 		require.Regexp(t, `\n2 +1 +no customer 17 +`+k.input+` +\d+m +\d+m `, k.ktxn(exitOK, "dlq", "list", k.letters).stdout)
 		require.Regexp(t, `false +no customer 17 .* ann .* `+k.input+`/0/0\n`, k.ktxn(exitOK, "dlq", "list", k.letters, "--records").stdout)
 	})

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -105,6 +106,30 @@ func (s *replayState) scan(ctx context.Context, from dlq.Place, visit func(dlq.L
 		}
 	}
 	return nil
+}
+
+// scanReplayed calls visit with the dead letters that a replay has sent or skipped.
+func (s *replayState) scanReplayed(ctx context.Context, visit func(dlq.Letter)) error {
+	replayed := *s.letters
+	replayed.Partitions = slices.Clone(replayed.Partitions)
+	for i, p := range replayed.Partitions {
+		replayed.Partitions[i].End = min(p.End, s.next(int32(i)))
+		if err := replayed.Read(ctx, int32(i), p.Start, func(records []*kgo.Record, _ int64) error {
+			for _, r := range records {
+				if l := dlq.Parse(r); l.IsDeadLetter() {
+					visit(l)
+				}
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isDLQDenial(err error) bool {
+	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
 func readReplayState(ctx context.Context, c *cluster, topic string) (*replayState, error) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,7 @@ type replayOptions struct {
 
 	to                             string // empty: the source
 	group                          string
+	from                           string // the only group whose stranded letters are sent again
 	allGroups, reassign            bool
 	allowCompacted                 bool
 	partitionByKey, keepPartitions bool
@@ -41,6 +43,10 @@ func (a *app) dlqReplayCommand() *cobra.Command {
 Each record is tagged with the group that failed to process it. The ktxn loops
 and sinks of other groups pass over it, but any other client gets it again.
 --dry-run lists the groups that read the topic.
+
+If a new group has replaced that group, add --group NEW --reassign. That also
+sends again what earlier replays have tagged for the old group, if its offsets
+prove that it has not consumed those records.
 
 The replay ends where TOPIC ended when it began, and commits its position with
 the records, so it is safe to rerun. The position is stored in a topic and a
@@ -66,13 +72,15 @@ group, both named ktxn-replay-TOPIC.`,
 		},
 	}
 	opts.addDryRun(cmd)
+	opts.addYes(cmd)
 	cmd.Flags().Uint64Var(&opts.limit, "limit", 0, "stop after replaying this many dead letters")
 	cmd.Flags().StringSliceVar(&skip, "skip", nil, "never replay these dead letters, as PARTITION:OFFSET,...")
-	cmd.Flags().BoolVar(&opts.skipUnroutable, "skip-unroutable", false, "never replay the dead letters whose source is unknown or gone")
+	cmd.Flags().BoolVar(&opts.skipUnroutable, "skip-unroutable", false, "never replay the dead letters whose source is unknown or gone, or that lack their record")
 	cmd.Flags().BoolVar(&opts.keepTimestamps, "keep-timestamps", false, "give the records their original timestamps instead of the current time")
 	cmd.Flags().StringVar(&opts.to, "to", "", "send the records to this `topic` instead of their source")
 	cmd.Flags().StringVar(&opts.group, "group", "", "tag the records for this `group`, which must read the destination")
-	cmd.Flags().BoolVar(&opts.reassign, "reassign", false, "give --group the dead letters of other groups too, which then never get them")
+	cmd.Flags().BoolVar(&opts.reassign, "reassign", false, "give --group the dead letters of other groups too, and those already replayed for a stopped group")
+	cmd.Flags().StringVar(&opts.from, "from", "", "with --reassign, send again only what was replayed for this `group`")
 	cmd.Flags().BoolVar(&opts.allGroups, "all-groups", false, "add no tag, so that every group processes the records")
 	cmd.Flags().BoolVar(&opts.allowCompacted, "allow-compacted", false, "replay into a compacted topic, skipping keys that have changed")
 	cmd.Flags().BoolVar(&opts.partitionByKey, "partition-by-key", false, "choose each partition by the key, as Java and franz-go do")
@@ -88,6 +96,8 @@ func (o *replayOptions) validate(cmd *cobra.Command, topic string) error {
 		return exitf(exitUsage, "use either --group or --all-groups")
 	case o.group == "" && o.reassign:
 		return exitf(exitUsage, "--reassign needs --group")
+	case o.from != "" && !o.reassign:
+		return exitf(exitUsage, "--from needs --group and --reassign")
 	case o.partitionByKey && o.keepPartitions:
 		return exitf(exitUsage, "use either --partition-by-key or --keep-partitions")
 	case o.to != "" && !request.IsValidTopic(o.to):
@@ -95,7 +105,7 @@ func (o *replayOptions) validate(cmd *cobra.Command, topic string) error {
 	case o.to == topic || o.to == replayName(topic):
 		return exitf(exitUsage, "--to must not be %q, which the replay itself reads", o.to)
 	}
-	return rejectEmptyFlags(cmd, "to", "group")
+	return rejectEmptyFlags(cmd, "to", "group", "from")
 }
 
 // replayResult counts what a run has committed.
@@ -108,6 +118,8 @@ type replayResult struct {
 	To       string           `json:"to,omitzero"`
 	// NotLetters counts the skipped records that are not dead letters.
 	NotLetters uint64 `json:"not_dead_letters,omitzero"`
+	// Again counts the replayed dead letters that an earlier replay had tagged for another group.
+	Again uint64 `json:"replayed_again,omitzero"`
 }
 
 // replay is one run of dlq replay.
@@ -123,6 +135,8 @@ type replay struct {
 	destinations map[string]*replayDestination
 	chunk        int // counts the calls of plan
 	result       replayResult
+
+	hasWarnedOfHeaders bool
 }
 
 func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, opts replayOptions) error {
@@ -135,7 +149,7 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 	if err := r.checkArguments(ctx); err != nil {
 		return err
 	}
-	if !opts.dryRun && state.remaining() > 0 {
+	if !opts.dryRun && (state.remaining() > 0 || r.sendsAgain()) {
 		if r.out, err = newReplayProducer(c, topic); err != nil {
 			return err
 		}
@@ -145,10 +159,15 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 		}
 	}
 	a.noteUnreachableLetters(r.state)
-	a.withProgress("replaying", int(r.state.remaining()), func(step func()) {
-		r.step = step
-		err = r.run(ctx)
-	})
+	if r.sendsAgain() { // first, since these letters are older than the pending ones
+		err = r.sendStrandedAgain(ctx)
+	}
+	if err == nil {
+		a.withProgress("replaying", int(r.state.remaining()), func(step func()) {
+			r.step = step
+			err = r.run(ctx)
+		})
+	}
 	if errors.Is(err, errReplayLimit) {
 		a.notef("Stopped at --limit; more dead letters are pending.")
 		err = nil
@@ -193,9 +212,11 @@ func (r *replay) checkArguments(ctx context.Context) error {
 }
 
 const (
-	dlqKnownLetters = "dead letters with the headers of ktxn, Kafka Connect or Spring Kafka"
+	dlqKnownLetters = "dead letters with the headers of ktxn, Kafka Connect, Spring Kafka or a broker"
 	// dlqConnectSetting is false by default, and Connect's dead letters then look like any other record.
 	dlqConnectSetting = "errors.deadletterqueue.context.headers.enable"
+	// dlqCopySetting is false by default, and a broker's dead letters then have no key and no value.
+	dlqCopySetting = "errors.deadletterqueue.copy.record.enable"
 )
 
 // notef erases the progress bar before it writes a note.
@@ -217,10 +238,18 @@ type replayStep struct {
 
 	to         dlq.Route
 	skipReason error
+	// again is the record to send for a stranded letter, of which Letter has only the place and the source topic.
+	again *kgo.Record
+}
+
+func (s replayStep) isLetter() bool { return s.again != nil || s.IsDeadLetter() }
+
+func (s replayStep) size() int {
+	return dlq.Letter{Record: cmp.Or(s.again, s.Record)}.Size()
 }
 
 func (s replayStep) name() string {
-	if s.IsDeadLetter() {
+	if s.isLetter() {
 		return "dead letter " + s.Place().String()
 	}
 	return "record " + s.Place().String()
@@ -281,6 +310,9 @@ func (r *replay) explainStop(step replayStep, err error) error {
 		return errors.New(text)
 	case errors.Is(err, dlq.ErrHeld):
 		return &remedyError{fmt.Errorf("%s; run the command again once it has ended, or find its writer with", text), r.a.suggestCommand("hanging", step.to.Topic)}
+	case errors.Is(err, errLacksRecord):
+		return fmt.Errorf("%s; read the record at %s/%d/%d and add --skip %s, or --skip-unroutable for all such letters; for later ones, set %s=true on the group",
+			text, step.SourceTopic, step.SourcePartition, step.SourceOffset, step.Place(), dlqCopySetting)
 	case errors.As(err, new(unroutableError)):
 		return fmt.Errorf(orSkip+", or --skip-unroutable for all without a source", text, step.Place())
 	case errors.As(err, new(recordRejectedError)), isRecordRejection(err):
@@ -304,6 +336,9 @@ func (r *replay) printResult() error {
 		} else {
 			text = fmt.Appendf(text, "  %d to %s, from %s\n", n, r.opts.to, topic)
 		}
+	}
+	if n := r.result.Again; n > 0 {
+		text = fmt.Appendf(text, "Included: %s that an earlier replay had tagged for another group.\n", countOf(int(n), "dead letter"))
 	}
 	if n := r.result.NotLetters; n > 0 {
 		text = fmt.Appendf(text, "Not counted: %s other than dead letters.\n", countOf(int(n), "record"))

@@ -26,6 +26,7 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		traced.Headers = []kgo.RecordHeader{{Key: "traceparent", Value: []byte("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")}, {Key: "tag"}, {Key: "tag", Value: []byte("b")}}
 		traced.Timestamp = time.Now().Add(-5 * 24 * time.Hour) // so old that its dead letter gets another
 		k.produce(k.order(0, "bob", "bad other"), traced, k.order(1, "ann", "good"), k.order(1, "ann", "bad second"))
+		k.replayReader("shipping", k.input)
 		k.runLoop(4)
 		_, err := readback.GroupOffset(k.Ctx(), k.cl, "billing-"+k.input, k.input) // waits for the group's marker
 		require.NoError(t, err)

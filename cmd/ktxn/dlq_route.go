@@ -17,10 +17,13 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
-// unroutableError says why a dead letter has no source to return to.
+// unroutableError says why a dead letter has no source to return to, or no record to send.
 type unroutableError string
 
 func (e unroutableError) Error() string { return string(e) }
+
+// errLacksRecord keeps a replay from sending an empty record in place of the one that has failed.
+const errLacksRecord = unroutableError("the broker has written it without the record's key and value")
 
 // replayChoiceError stops a replay until the operator has decided. Its text names the choices.
 type replayChoiceError struct{ error }
@@ -61,7 +64,11 @@ func (r *replay) destination(ctx context.Context, topic string) (*replayDestinat
 		if d.policy, err = r.cleanupPolicy(ctx, topic); err != nil {
 			return nil, err
 		}
-		d.partitions, d.readers = len(t.Partitions), r.findGroups(ctx).ReadersOf(topic)
+		groups, err := r.findGroups(ctx)
+		if err != nil {
+			return nil, err
+		}
+		d.partitions, d.readers = len(t.Partitions), groups.ReadersOf(topic)
 	case !errors.Is(err, kerr.UnknownTopicOrPartition):
 		return nil, transport.DeniedTopic(err, kmsg.ACLOperationWrite, topic)
 	}
@@ -92,6 +99,8 @@ func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error
 	switch to.Topic = cmp.Or(r.opts.to, l.SourceTopic); {
 	case !request.IsValidTopic(l.SourceTopic) || l.SourcePartition < 0:
 		return to, unroutableError("its headers for the source topic and partition are missing or invalid")
+	case l.IsDeadLetter() && l.LacksRecord():
+		return to, errLacksRecord
 	case l.SourceTopic == l.Topic || to.Topic == replayName(l.Topic):
 		return to, unroutableError(fmt.Sprintf("its headers name %q as the source, which the replay itself reads", l.SourceTopic))
 	}
@@ -111,7 +120,11 @@ func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error
 		to.Group, err = r.chooseGroup(d, l)
 	}
 	if err == nil {
-		r.announce(d, to.Group)
+		err = r.announce(ctx, d, to.Group)
+	}
+	if err == nil && l.IsFromBroker() && !r.hasWarnedOfHeaders {
+		r.hasWarnedOfHeaders = true
+		r.notef("Warning: Kafka does not copy a record's headers to the dead letters that it writes, so those records are replayed without their headers.")
 	}
 	return to, err
 }

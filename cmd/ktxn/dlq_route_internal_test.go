@@ -103,6 +103,7 @@ func TestReplayTagsOnlyGroupsThatReadTheDestination(t *testing.T) {
 		k.replayAfterDryRun(exitOK, "also read by "+billing, "--group", shipping, "--limit", "1")
 		k.replayAfterDryRun(exitFailed, `its group "retired" is not known to read`)
 		k.replayAfterDryRun(exitOK, "read by "+billing+", "+shipping, "--all-groups", "--limit", "1")
+		k.catchUp(billing)
 		k.replay(exitOK, "--group", shipping, "--reassign")
 		require.Equal(t, []string{"a for " + billing, "b for " + shipping, "c for " + billing, "d for " + shipping, "e", "f for " + shipping}, k.replayedTags(k.input))
 	})
@@ -132,6 +133,8 @@ func TestReplayStopsIfItCannotListGroups(t *testing.T) {
 	k.produce(k.letterFor(k.replayReader("billing", k.input), "a"))
 	failing := k.embedded.Inject(txntest.Fault{Key: int16(kmsg.ListGroups), Node: txntest.AnyNode, Times: -1, Action: txntest.Answer, Code: kerr.UnknownServerError.Code})
 	require.Zero(t, k.replayAfterDryRun(exitFailed, "cannot tell which groups read").Replayed)
+	require.NotContains(t, k.ktxn(exitFailed, "dlq", "replay", k.letters).stderr, "--all-groups", "other groups would process the record twice")
+	k.ktxn(exitFailed, "dlq", "list", k.letters, "--stranded")
 	require.Positive(t, failing.Hits())
 	k.replayAfterDryRun(exitOK, "cannot see all groups", "--all-groups")
 }
@@ -154,6 +157,7 @@ func TestReplayToAnotherTopic(t *testing.T) {
 	onEmbeddedAndKafka(t, func(t *testing.T, k *loopKit) {
 		retry := k.replayTopic("retry", 1, "delete")
 		billing, fixer := k.replayReader("billing", k.input), k.replayReader("fixer", retry)
+		k.replayReader("audit", retry)
 		k.produce(k.letter("a", "topic", "deleted", "partition", "9"), k.letterFor(billing, "b"), k.letterFor(fixer, "c"))
 		k.replayAfterDryRun(exitFailed, "is compacted and is not the source", "--to", k.replayTopic("table", 1, "compact"), "--allow-compacted")
 		k.replayAfterDryRun(exitFailed, "has no partition 9", "--to", retry, "--keep-partitions", "--skip-unroutable")
@@ -228,7 +232,7 @@ func TestReplayIntoACompactedTopicStopsForALiveWriter(t *testing.T) {
 	k.produceLettersOf("billing", old)
 	end := k.begin(kafkatest.UniqueID(t), k.order(0, "ann", "new"))
 	_, notes := k.replay(exitFailed, "--allow-compacted")
-	require.Regexp(t, `live writer.*\n.*an open transaction may hide newer values.*\n +ktxn .*hanging `, notes)
+	require.Regexp(t, `live writer.*\n.*an open transaction may hide newer records.*\n +ktxn .*hanging `, notes)
 	end(kgo.TryCommit)
 	k.replayAfterDryRun(exitOK, "its key has a newer record", "--allow-compacted")
 	require.Equal(t, []string{"old", "new"}, k.replayedValues())

@@ -19,6 +19,8 @@ type invocation struct {
 	seeds []string // passed as --brokers, if any
 	stdin string
 	env   map[string]string
+
+	isInteractive bool
 }
 
 func (in invocation) run(t *testing.T, args ...string) result {
@@ -27,7 +29,7 @@ func (in invocation) run(t *testing.T, args ...string) result {
 		args = append([]string{"--brokers", strings.Join(in.seeds, ",")}, args...)
 	}
 	var stdout, stderr strings.Builder
-	a := &app{stdin: strings.NewReader(in.stdin), stdout: &stdout, stderr: &stderr, getenv: func(name string) string { return in.env[name] }}
+	a := &app{stdin: strings.NewReader(in.stdin), stdout: &stdout, stderr: &stderr, getenv: func(name string) string { return in.env[name] }, isInteractive: in.isInteractive}
 	r := result{code: a.run(t.Context(), args)}
 	r.stdout, r.stderr = stdout.String(), stderr.String()
 	t.Logf("$ ktxn %s\n%.2000s%.2000s(exit code %d)", strings.Join(args, " "), r.stdout, r.stderr, r.code)

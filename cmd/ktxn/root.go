@@ -20,6 +20,7 @@ type app struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
 	getenv         func(string) string
+	isInteractive  bool // an operator sees a prompt, and can respond
 
 	format  format
 	timeout time.Duration

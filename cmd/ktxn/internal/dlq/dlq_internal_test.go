@@ -6,7 +6,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 func letterWith(headers ...string) Letter {
@@ -61,7 +64,12 @@ func TestCauseOmitsSpringsWrappers(t *testing.T) {
 
 func TestOwnerOfALetterWithoutAGroup(t *testing.T) {
 	orders := []string{"orders"}
-	reader := func(name string, isShare bool) group { return group{name: name, isShare: isShare, committed: orders} }
+	reader := func(name string, isShare bool) group {
+		if isShare {
+			return group{name: name, kind: kindShare, committed: orders}
+		}
+		return group{name: name, committed: orders}
+	}
 	const class = "__connect.errors.exception.class.name=DataException"
 	for name, c := range map[string]struct {
 		groups       []group
@@ -85,6 +93,16 @@ func TestGroupThatHasMovedOnIsNotKnownToRead(t *testing.T) {
 	gs := Groups{byTopic: groupsByTopic([]group{{name: "x", committed: []string{"old", "new"}, subscribed: []string{"new"}}})}
 	require.False(t, gs.ReadersOf("old").Has("x"))
 	require.Equal(t, []string{"x"}, gs.ReadersOf("new").Except(""))
+}
+
+func TestShareGroupMayHaveConsumedACopyBelowItsLastClaim(t *testing.T) {
+	claimed := []claimlog.PartitionStatus{{Topic: "orders", DoneBelow: 5, LastDone: 7}, {Topic: "orders", Partition: 1, DoneBelow: 90, LastDone: 89}}
+	cs := Copies{progress: map[string]map[int32]progress{"blue": {0: claimedProgress(kadm.ShareOffset{Topic: "orders", StartOffset: 2}, claimed, "in doubt")}}}
+	for offset, want := range map[int64]string{4: "false ", 5: "true in doubt", 7: "true in doubt", 8: "true "} {
+		c := &Copy{Place: Place{Offset: offset}, history: []delivery{{offset, "blue"}}}
+		cs.assess(c)
+		require.Equal(t, want, fmt.Sprint(c.isStranded, " ", c.Doubt), offset)
+	}
 }
 
 func TestPlacementWarnsOfGrowthDespiteAStrayKey(t *testing.T) {

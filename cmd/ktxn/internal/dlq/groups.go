@@ -1,23 +1,6 @@
 package dlq
 
-import (
-	"cmp"
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"strings"
-	"sync/atomic"
-
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
-	"golang.org/x/sync/errgroup"
-
-	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
-	"github.com/ktxn/ktxn/internal/kafka/request"
-)
+import "slices"
 
 // Groups are the consumer groups and share groups of a cluster.
 type Groups struct {
@@ -25,45 +8,28 @@ type Groups struct {
 	MayBeHidden bool
 	// Err is any other reason why groups may be missing.
 	Err error
+	// IsComplete reports that the brokers have confirmed that no group is hidden or missing.
+	IsComplete bool
 
 	byTopic map[string][]group // sorted by name
 }
 
+// groupKind is a group's type in ListGroups, in lowercase.
+type groupKind string
+
+const (
+	kindUnreported groupKind = "" // before Kafka 3.8, which has only classic groups
+	kindClassic    groupKind = "classic"
+	kindConsumer   groupKind = "consumer"
+	kindShare      groupKind = "share"
+)
+
 type group struct {
 	name       string
-	isShare    bool
+	kind       groupKind
 	isEmpty    bool
 	committed  []string // the topics in which it has offsets
 	subscribed []string // the topics of its live members
-}
-
-// FindGroups describes all groups that it can.
-func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
-	adm := kadm.NewClient(cl)
-	listed, err := adm.ListGroups(ctx)
-	all := make([]group, len(listed))
-	var running errgroup.Group
-	var isDenied atomic.Bool
-	running.SetLimit(32)
-	for i, l := range listed.Sorted() {
-		running.Go(func() (err error) {
-			all[i], err = coordquery.Retry(ctx, func() (group, error) { return describeGroup(ctx, adm, l) })
-			switch {
-			case isAuthError(err):
-				isDenied.Store(true)
-			case err != nil && !errors.Is(err, kerr.GroupIDNotFound):
-				return fmt.Errorf("describing group %q: %w", l.Group, err)
-			}
-			return nil
-		})
-	}
-	gs := &Groups{Err: running.Wait()}
-	gs.byTopic = groupsByTopic(all)
-	if err != nil && !isAuthError(err) {
-		gs.Err = fmt.Errorf("listing groups: %w", err)
-	}
-	gs.MayBeHidden = isDenied.Load() || isAuthError(err) || isClusterHidden(ctx, cl)
-	return gs
 }
 
 func groupsByTopic(all []group) map[string][]group {
@@ -76,44 +42,6 @@ func groupsByTopic(all []group) map[string][]group {
 		}
 	}
 	return byTopic
-}
-
-func isAuthError(err error) bool {
-	return errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed)
-}
-
-// isClusterHidden reports that DESCRIBE on the cluster is missing. ListGroups then omits groups silently.
-func isClusterHidden(ctx context.Context, cl *kgo.Client) bool {
-	resp, err := request.DescribeCluster().RequestWith(ctx, cl)
-	// The operations are negative if the broker does not report them.
-	return err == nil && resp.ClusterAuthorizedOperations >= 0 && resp.ClusterAuthorizedOperations&(1<<kmsg.ACLOperationDescribe) == 0
-}
-
-func describeGroup(ctx context.Context, adm *kadm.Client, l kadm.ListedGroup) (group, error) {
-	kind := strings.ToLower(l.GroupType)
-	g := group{name: l.Group, isShare: kind == "share", isEmpty: l.State == "Empty"}
-	if g.isShare {
-		offsets, offsetsErr := adm.DescribeShareGroupOffsets(ctx, g.name)
-		for topic := range offsets[g.name].Offsets {
-			g.committed = append(g.committed, topic)
-		}
-		described, err := adm.DescribeShareGroups(ctx, g.name)
-		g.subscribed = described.SubscribedTopics()
-		return g, cmp.Or(offsetsErr, offsets[g.name].Err, err, described.Error())
-	}
-	offsets, err := adm.FetchOffsets(ctx, g.name)
-	g.committed = offsets.Partitions().Topics()
-	switch {
-	case err != nil, g.isEmpty, kind == "streams":
-		return g, err
-	case kind == "consumer":
-		described, err := adm.DescribeConsumerGroups(ctx, g.name)
-		g.subscribed = append(described.SubscribedTopics(), described.AssignedPartitions().Topics()...) // for a regular expression
-		return g, cmp.Or(err, described.Error())
-	}
-	described, err := adm.DescribeGroups(ctx, g.name)
-	g.subscribed = described.JoinTopics()
-	return g, cmp.Or(err, described.Error())
 }
 
 // Readers are the groups that have offsets in a topic or subscribe to it.
@@ -136,6 +64,14 @@ func (rs Readers) Has(name string) bool {
 // IsIdle reports whether a reader has no members.
 func (rs Readers) IsIdle(name string) bool {
 	return slices.ContainsFunc(rs.groups, func(g group) bool { return g.name == name && g.isEmpty })
+}
+
+// isReading reports whether a group has members that read the topic.
+func (rs Readers) isReading(name string) bool { return rs.Has(name) && !rs.IsIdle(name) }
+
+// HasStopped reports whether some group has offsets in the topic, but no member that reads it.
+func (rs Readers) HasStopped() bool {
+	return slices.ContainsFunc(rs.groups, func(g group) bool { return !rs.isReading(g.name) })
 }
 
 // Except returns the names of all readers but one.
@@ -163,7 +99,7 @@ func (gs *Groups) OwnerOf(l Letter) (owner string) {
 		switch {
 		case isNamed && owner == "":
 			owner = g.name
-		case isNamed, isOurs && g.isShare:
+		case isNamed, isOurs && g.kind == kindShare:
 			return ""
 		}
 	}

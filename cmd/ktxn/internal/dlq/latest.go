@@ -53,12 +53,12 @@ func (t *Latest) Watch(key []byte) bool {
 // Watches reports whether Watch was called with a key.
 func (t *Latest) Watches(key []byte) bool { return t.keys[sha256.Sum256(key)] != nil }
 
-// ErrHeld is returned by CatchUp if a transaction stays open.
-var ErrHeld = errors.New("an open transaction may hide newer values")
+// ErrHeld is returned by CatchUp and FindCopies if a transaction stays open.
+var ErrHeld = errors.New("an open transaction may hide newer records")
 
 // CatchUp reads everything that was written before the call. It waits a while for open transactions.
 func (t *Latest) CatchUp(ctx context.Context) error {
-	s, err := t.settledSnapshot(ctx)
+	s, err := settledSnapshot(ctx, t.tc, t.topic)
 	if err != nil {
 		return err
 	}
@@ -72,11 +72,12 @@ func (t *Latest) CatchUp(ctx context.Context) error {
 	return nil
 }
 
-func (t *Latest) settledSnapshot(ctx context.Context) (*query.Snapshot, error) {
+// settledSnapshot returns a snapshot in which no open transaction hides what was written before the call.
+func settledSnapshot(ctx context.Context, tc *transport.Client, topic string) (*query.Snapshot, error) {
 	const patience = 10 * time.Second
 	written := make(map[int]int64) // the first high watermarks; a busy writer always has a later transaction open
 	for began := time.Now(); ; {
-		s, err := query.TakeSnapshot(ctx, t.tc, t.topic)
+		s, err := query.TakeSnapshot(ctx, tc, topic)
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +94,7 @@ func (t *Latest) settledSnapshot(ctx context.Context) (*query.Snapshot, error) {
 		case held < 0:
 			return s, nil
 		case time.Since(began) > patience:
-			return nil, fmt.Errorf("%w in partition %d of topic %q", ErrHeld, held, t.topic)
+			return nil, fmt.Errorf("%w in partition %d of topic %q", ErrHeld, held, topic)
 		case !wait.Sleep(ctx, 100*time.Millisecond):
 			return nil, context.Cause(ctx)
 		}

@@ -1,5 +1,6 @@
 // Package dlq reads dead letters, and finds out what a replay must know about their destination: who
-// reads it, how its keys are partitioned, and which record of a key is the latest. It changes nothing.
+// reads it, how its keys are partitioned, which record of a key is the latest, and which earlier copies no group
+// will process. It changes nothing.
 package dlq
 
 import (
@@ -18,6 +19,7 @@ import (
 
 const (
 	connectPrefix     = "__connect.errors."
+	brokerPrefix      = "__dlq.errors." // KIP-1191
 	timestampHeader   = "__ktxn.errors.timestamp"
 	springGroupHeader = "kafka_dlt-original-consumer-group"
 	// springDeserializerPrefix begins the headers with which a listener fails again, whatever the record holds.
@@ -27,17 +29,18 @@ const (
 // format is a framework's set of dead-letter headers.
 type format struct {
 	source   string   // the prefix of topic, partition and offset
-	spring   string   // the prefix of Spring's exception headers; empty for Connect's format
+	spring   string   // the prefix of Spring's exception headers; empty for the other formats
 	group    string   // the header that names the group
 	prefixes []string // of the headers that a replay removes
 }
 
 var formats = []format{
-	{connectPrefix, "", replaytag.GroupHeader, []string{connectPrefix}},
+	{connectPrefix, "", replaytag.GroupHeader, []string{connectPrefix, earlierHeader}},
+	{brokerPrefix, "", brokerPrefix + "group", []string{brokerPrefix, earlierHeader}},
 	// DeadLetterPublishingRecoverer
-	{"kafka_dlt-original-", "kafka_dlt-", springGroupHeader, []string{"kafka_dlt-", springDeserializerPrefix}},
+	{"kafka_dlt-original-", "kafka_dlt-", springGroupHeader, []string{"kafka_dlt-", springDeserializerPrefix, earlierHeader}},
 	// @RetryableTopic. With its retry_topic headers, a replayed record would have no attempts left.
-	{"kafka_original-", "kafka_", springGroupHeader, []string{"kafka_original-", "kafka_exception-", "kafka_key-exception-", "kafka_dlt-", "retry_topic-", springDeserializerPrefix}},
+	{"kafka_original-", "kafka_", springGroupHeader, []string{"kafka_original-", "kafka_exception-", "kafka_key-exception-", "kafka_dlt-", "retry_topic-", springDeserializerPrefix, earlierHeader}},
 }
 
 // Letter is a record of a dead-letter topic. Anyone who may write there controls its headers.
@@ -89,6 +92,14 @@ func (l Letter) IsDeadLetter() bool { return l.format != nil && l.SourceTopic !=
 
 func (l Letter) isSpring() bool { return l.format != nil && l.format.spring != "" }
 
+// IsFromBroker reports whether a broker has written the letter for a share group. Such a letter has neither
+// the headers nor the timestamp of its record.
+func (l Letter) IsFromBroker() bool { return l.format != nil && l.format.source == brokerPrefix }
+
+// LacksRecord reports whether a broker has written the letter without the record's key and value, as it does by
+// default. A record that had neither looks the same.
+func (l Letter) LacksRecord() bool { return l.IsFromBroker() && l.Key == nil && l.Value == nil }
+
 // isFromConnect tells Kafka Connect's letters from those of loops and sinks, which name no Java class.
 func (l Letter) isFromConnect() bool {
 	return l.header(connectPrefix+"class.name") != "" || l.header(connectPrefix+"exception.class.name") != ""
@@ -129,7 +140,7 @@ func decimal(text string, bits int) int64 {
 
 // Connector returns the name of the connector or sink that has written the letter, or a loop's group.
 func (l Letter) Connector() string {
-	if l.isSpring() {
+	if l.isSpring() || l.IsFromBroker() {
 		return ""
 	}
 	return l.header(connectPrefix + "connector.name")
@@ -140,6 +151,9 @@ var springWrapper = regexp.MustCompile(`Listener (failed|method '[^']*' threw ex
 
 // Cause returns the error's message, or else its class.
 func (l Letter) Cause() string {
+	if l.IsFromBroker() {
+		return l.header(brokerPrefix + "message")
+	}
 	if !l.isSpring() {
 		return cmp.Or(l.header(connectPrefix+"exception.message"), l.header(connectPrefix+"exception.class.name"))
 	}

@@ -1,0 +1,119 @@
+package dlq
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+)
+
+// earlierHeader names an earlier copy of a record that was sent again, as 1:OFFSET:GROUP. The record has one
+// for each earlier copy, oldest first. All copies are in one partition.
+//
+// This header is the only record that a copy was sent again. It is committed with the new copy, and retention
+// deletes it only after the earlier ones. Storing that fact in the position topic was rejected, because
+// earlier releases stop at a record there that is not a position.
+const earlierHeader = "__ktxn.replay.earlier"
+
+// delivery is where a copy is in its partition, and whom it is for.
+type delivery struct {
+	offset int64
+	group  string // empty for all groups
+}
+
+// fingerprint is equal for a dead letter and its copies.
+type fingerprint struct {
+	content digest
+	millis  int64 // the original's timestamp
+}
+
+func fingerprintOf(key, value []byte, millis int64) fingerprint {
+	h := sha256.New()
+	h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(key))))
+	h.Write(key)
+	h.Write(value)
+	return fingerprint{digest(h.Sum(nil)), millis}
+}
+
+// Copy is the latest record that replays have written for a dead letter.
+type Copy struct {
+	Place
+
+	// Letter is where the dead letter is, and SourceTopic is its source.
+	Letter      Place
+	SourceTopic string
+	// Doubt says why the group may have consumed the copy. It is empty if the group's offsets rule that out.
+	Doubt string
+
+	history     []delivery // oldest first, and ending with this copy
+	fingerprint fingerprint
+	isStranded  bool
+}
+
+// Group returns the group that the copy is tagged for.
+func (c *Copy) Group() string { return c.history[len(c.history)-1].group }
+
+// WasSentFor reports whether this copy or an earlier one reaches a group.
+func (c *Copy) WasSentFor(group string) bool {
+	return slices.ContainsFunc(c.history, func(d delivery) bool { return d.group == group || d.group == "" })
+}
+
+// parseCopy returns nil for a record that no replay has written.
+func parseCopy(r *kgo.Record) *Copy {
+	group := addresseeOf(r)
+	if group == "" && lastValue(r.Headers, timestampHeader) == "" {
+		return nil
+	}
+	c := &Copy{Place: Place{r.Partition, r.Offset}, fingerprint: fingerprintOf(r.Key, r.Value, originalMillis(r))}
+	for _, h := range r.Headers {
+		if h.Key != earlierHeader || group == "" { // without a valid tag, an application has forwarded the header
+			continue
+		}
+		if fields := strings.SplitN(string(h.Value), ":", 3); len(fields) == 3 && fields[0] == "1" {
+			c.history = append(c.history, delivery{decimal(fields[1], 64), fields[2]})
+		}
+	}
+	c.history = append(c.history, delivery{r.Offset, group})
+	return c
+}
+
+// addresseeOf returns the group of a valid tag, or "".
+func addresseeOf(r *kgo.Record) string {
+	tag := lastValue(r.Headers, replaytag.Header)
+	if tag == "" {
+		return ""
+	}
+	if group, isValid := bytes.CutPrefix([]byte(tag), replaytag.For(r, "").Value); isValid {
+		return string(group)
+	}
+	return ""
+}
+
+func originalMillis(copied *kgo.Record) int64 {
+	if millis := decimal(lastValue(copied.Headers, timestampHeader), 64); millis >= 0 {
+		return millis
+	}
+	return copied.Timestamp.UnixMilli()
+}
+
+// Readdress returns a new copy of a tagged record for another group. Its timestamp is as in [Letter.Restore].
+func Readdress(copied *kgo.Record, group string, keepTimestamp bool) *kgo.Record {
+	r := &kgo.Record{Topic: copied.Topic, Partition: copied.Partition, Key: copied.Key, Value: copied.Value}
+	r.Headers = slices.DeleteFunc(slices.Clone(copied.Headers), func(h kgo.RecordHeader) bool { return h.Key == timestampHeader || h.Key == replaytag.Header })
+	if millis := originalMillis(copied); keepTimestamp {
+		r.Timestamp = time.UnixMilli(millis)
+	} else {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
+	}
+	earlier := kgo.RecordHeader{Key: earlierHeader, Value: fmt.Appendf(nil, "1:%d:%s", copied.Offset, addresseeOf(copied))}
+	r.Headers = append(r.Headers, earlier, replaytag.For(r, group))
+	return r
+}

@@ -1,0 +1,188 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Copies are the records that replays have written to a topic, beyond the offsets of its stopped readers.
+//
+// A copy is stranded if it is tagged for a group that has stopped reading the topic before it got there. A
+// replay stores nothing about its copies, so they are found by reading the topic, and are paired with their dead
+// letters by key, value and original timestamp.
+type Copies struct {
+	// Snapshot has the copies. It is nil if no stopped reader has offsets.
+	Snapshot *query.Snapshot
+
+	readers  Readers
+	progress map[string]map[int32]progress // of the stopped readers
+	latest   map[firstCopy]*Copy
+	// lacksTimestamps reports that brokers have overwritten timestamps that --keep-timestamps had restored.
+	lacksTimestamps bool
+	letters         map[fingerprint]*candidates // has an entry for each stranded copy
+}
+
+// firstCopy identifies a copy and those that were made from it.
+type firstCopy struct {
+	Place
+
+	content digest
+}
+
+// FindCopies reads a topic from the offsets of its stopped readers, or of the one that is named.
+func FindCopies(ctx context.Context, cl *kgo.Client, tc *transport.Client, readers Readers, only string) (*Copies, error) {
+	cs := &Copies{readers: readers, progress: make(map[string]map[int32]progress), latest: make(map[firstCopy]*Copy), letters: make(map[fingerprint]*candidates)}
+	from := make(map[int32]int64)
+	for _, g := range readers.groups {
+		if readers.isReading(g.name) {
+			continue
+		}
+		found, err := readProgress(ctx, cl, tc, g, readers.topic)
+		if err != nil {
+			return nil, err
+		}
+		cs.progress[g.name] = found
+		for partition, p := range found {
+			if lowest, ok := from[partition]; (only == "" || only == g.name) && (!ok || p.next < lowest) {
+				from[partition] = p.next
+			}
+		}
+	}
+	if len(from) == 0 {
+		return cs, nil
+	}
+	// Behind an open transaction there may be a later copy. Without it, the earlier one would be sent again twice.
+	var err error
+	if cs.Snapshot, err = settledSnapshot(ctx, tc, readers.topic); err != nil {
+		return nil, err
+	}
+	for i, p := range cs.Snapshot.Partitions {
+		offset, ok := from[int32(i)]
+		if !ok {
+			offset = math.MaxInt64
+		}
+		if err := cs.Snapshot.Read(ctx, int32(i), max(offset, p.Start), cs.see); err != nil {
+			return nil, err
+		}
+	}
+	for _, c := range cs.latest {
+		if cs.assess(c); c.isStranded && (only == "" || only == c.Group()) {
+			cs.letters[cs.keyOf(c.fingerprint)] = new(candidates)
+		}
+	}
+	return cs, nil
+}
+
+func (cs *Copies) see(records []*kgo.Record, _ int64) error {
+	const logAppendTime = 1
+	for _, r := range records {
+		if c := parseCopy(r); c != nil {
+			cs.latest[firstCopy{Place{r.Partition, c.history[0].offset}, c.fingerprint.content}] = c
+			cs.lacksTimestamps = cs.lacksTimestamps || r.Attrs.TimestampType() == logAppendTime && lastValue(r.Headers, timestampHeader) == ""
+		}
+	}
+	return nil
+}
+
+// assess needs proof only for the latest copy. The earlier ones had theirs when they were sent again, and their
+// groups may have been deleted since.
+func (cs *Copies) assess(c *Copy) {
+	for _, d := range c.history {
+		if cs.readers.isReading(d.group) || cs.progress[d.group][c.Partition].hasConsumed(d.offset) {
+			return
+		}
+	}
+	p, hasOffset := cs.progress[c.Group()][c.Partition]
+	if c.isStranded = hasOffset; c.Offset < p.provenFrom {
+		c.Doubt = p.doubt
+	}
+}
+
+func (cs *Copies) keyOf(f fingerprint) fingerprint {
+	if cs.lacksTimestamps {
+		f.millis = 0
+	}
+	return f
+}
+
+// HasOffset reports whether a group still reads the topic, or has an offset in a partition.
+func (cs *Copies) HasOffset(group string, partition int32) bool {
+	_, ok := cs.progress[group][partition]
+	return ok || cs.readers.isReading(group)
+}
+
+// candidates are the dead letters with one fingerprint, oldest first.
+type candidates struct {
+	all     []*candidate
+	byOwner map[string][]*candidate
+}
+
+type candidate struct {
+	place       Place
+	sourceTopic string
+	isTaken     bool
+}
+
+// takeLast returns the last candidate that no copy has taken, or nil, and the candidates before it.
+func takeLast(list []*candidate) (*candidate, []*candidate) {
+	for i, c := range slices.Backward(list) {
+		if !c.isTaken {
+			c.isTaken = true
+			return c, list[:i]
+		}
+	}
+	return nil, nil
+}
+
+// AddLetter adds a dead letter that a replay may have sent to the topic.
+func (cs *Copies) AddLetter(l Letter, owner string) {
+	same := cs.letters[cs.keyOf(fingerprintOf(l.SourceKey(), l.Value, l.SourceMillis()))]
+	if same == nil {
+		return
+	}
+	if same.byOwner == nil {
+		same.byOwner = make(map[string][]*candidate)
+	}
+	c := &candidate{place: l.Place(), sourceTopic: l.SourceTopic}
+	same.all, same.byOwner[owner] = append(same.all, c), append(same.byOwner[owner], c)
+}
+
+// Stranded returns the stranded copies of the added letters in log order, including those with a Doubt. It
+// omits the letters that were sent for the group successor, which may be empty. It may be called once.
+//
+// A letter counts for one copy, the latest. Suppose an operator has reset the position and replayed the letter
+// for the successor. The first copy is still stranded, but sending it again would repeat the record.
+func (cs *Copies) Stranded(successor string) (stranded []*Copy) {
+	latestFirst := slices.SortedFunc(maps.Values(cs.latest), func(a, b *Copy) int {
+		return cmp.Or(cmp.Compare(b.history[0].offset, a.history[0].offset), cmp.Compare(a.Partition, b.Partition))
+	})
+	for _, c := range latestFirst {
+		same := cs.letters[cs.keyOf(c.fingerprint)]
+		if same == nil || same.byOwner == nil {
+			continue
+		}
+		var letter *candidate
+		owner, isSent := c.history[0].group, c.WasSentFor(successor)
+		// Any other copy may be for a group that has a dead-letter topic of its own.
+		mayBeReassigned := c.isStranded || isSent || len(c.history) > 1
+		if letter, same.byOwner[owner] = takeLast(same.byOwner[owner]); letter == nil && mayBeReassigned {
+			letter, same.all = takeLast(same.all)
+		}
+		if letter != nil && c.isStranded && !isSent {
+			c.Letter, c.SourceTopic = letter.place, letter.sourceTopic
+			stranded = append(stranded, c)
+		}
+	}
+	slices.SortFunc(stranded, func(a, b *Copy) int {
+		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
+	})
+	return stranded
+}
