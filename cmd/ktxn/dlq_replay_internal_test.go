@@ -42,8 +42,10 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		require.Equal(t, []string{"bad other", "bad other", "bad first", "good", "bad second", "bad first", "bad second"}, testkit.Values(records))
 		again := records[5]
 		tag := fmt.Sprintf("%s=%s", replaytag.Header, replaytag.For(again, "billing-"+k.input).Value)
+		first := replaytag.Origin{Topic: k.input, Partition: 1, Offset: traced.Offset, UnixMilli: traced.Timestamp.UnixMilli()}
+		origin := fmt.Sprintf("%s=%s", replaytag.OriginHeader, first.HeaderFor(again).Value)
 		require.Equal(t, "ann", string(again.Key))
-		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli()), tag), headerTexts(again))
+		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli()), origin, tag), headerTexts(again))
 		require.NotEqual(t, traced.Timestamp.UnixMilli(), again.Timestamp.UnixMilli())
 
 		result, _ = k.replay(exitOK)
@@ -55,7 +57,7 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		require.Equal(t, uint64(3), result.Replayed)
 		records = k.committed(k.input)
 		require.Len(t, records, 10)
-		require.Equal(t, append(headerTexts(traced), tag), headerTexts(records[8]))
+		require.Equal(t, append(headerTexts(traced), origin, tag), headerTexts(records[8]))
 		require.Equal(t, traced.Timestamp.UnixMilli(), records[8].Timestamp.UnixMilli())
 	})
 }

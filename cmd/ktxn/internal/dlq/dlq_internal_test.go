@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
+
 	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
@@ -29,7 +31,8 @@ func TestParseReadsSpringsLatestFailure(t *testing.T) {
 			p+"original-timestamp=\x00\x00\x00\x00\x00\x00\x00\x07", springGroupHeader+"=billing")
 		require.Equal(t, "payments 258 4294967296 billing the bank is down", fmt.Sprintf("%s %d %d %s %s", l.SourceTopic, l.SourcePartition, l.SourceOffset, l.Group, l.Cause()))
 		r := l.Restore(Route{}, true)
-		require.Equal(t, l.Headers[:1], r.Headers)
+		origin := replaytag.Origin{Topic: "payments", Partition: 258, Offset: 4294967296, UnixMilli: 7}
+		require.Equal(t, []kgo.RecordHeader{l.Headers[0], origin.HeaderFor(r)}, r.Headers)
 		require.Equal(t, int64(7), r.Timestamp.UnixMilli())
 
 		for _, bad := range []string{"", "1", "\xff\xff\xff\xf0", "\x00\x00\x00\x00\x00\x00\x00\x01"} {

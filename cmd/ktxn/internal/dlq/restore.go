@@ -67,5 +67,6 @@ func (l Letter) failedMillis() (millis int64, ok bool) {
 		}
 	}
 	const logAppendTime = 1
-	return l.Timestamp.UnixMilli(), l.Attrs.TimestampType() != logAppendTime
+	hasOwnTime := l.IsFromBroker() || l.Attrs.TimestampType() == logAppendTime
+	return l.Timestamp.UnixMilli(), !hasOwnTime
 }

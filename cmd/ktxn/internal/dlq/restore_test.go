@@ -64,3 +64,11 @@ func TestCopyOfAnUnknownOffsetHasNoOrigin(t *testing.T) {
 		require.NotEqual(t, replaytag.OriginHeader, h.Key)
 	}
 }
+
+// Such a letter has the time of the failure.
+func TestCopyOfABrokersLetterHasNoOrigin(t *testing.T) {
+	l := dlq.Parse(order(header("__dlq.errors.topic", "carts"), header("__dlq.errors.partition", "2"), header("__dlq.errors.offset", "7")))
+	require.EqualValues(t, 7, l.SourceOffset)
+	_, ok := replaytag.OriginOf(l.Restore(dlq.Route{Topic: "carts"}, false))
+	require.False(t, ok)
+}
