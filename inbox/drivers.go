@@ -26,7 +26,11 @@ func isCausedByWrites(err error) bool {
 func isMissingOrDenied(err error) bool { return sqltext.Matches(err, "SQLSTATE 42") }
 
 func isDuplicateKey(err error) bool {
-	return sqltext.Matches(err, "SQLSTATE 23505") || sqltext.Mentions(err, "Error 1062", "UNIQUE constraint failed")
+	return sqltext.Matches(err, "SQLSTATE 23505") || sqltext.Mentions(err,
+		"Error 1062",                 // MySQL
+		"UNIQUE constraint failed",   // SQLite
+		"duplicated key not allowed", // GORM with TranslateError, which drops MySQL's error
+	)
 }
 
 // isTxDone reports whether Commit or Rollback had been called before. The message is that of pgx.

@@ -35,6 +35,8 @@ func Matches(err error, prefixes ...string) bool {
 		return false
 	case interface{ SQLState() string }:
 		code = "SQLSTATE " + e.SQLState()
+	case interface{ Field(key byte) string }: // Bun's pgdriver
+		code = "SQLSTATE " + e.Field('C')
 	case interface{ Unwrap() error }:
 		return Matches(e.Unwrap(), prefixes...)
 	case interface{ Unwrap() []error }:

@@ -61,6 +61,22 @@ func billWithSqlc(pool *pgxpool.Pool) txnloop.Handler {
 	})
 }
 
+func beginBun(db *bun.DB) inbox.Begin[bun.Tx] {
+	return func(ctx context.Context) (bun.Tx, outbox.Tx, error) {
+		tx, err := db.BeginTx(ctx, nil)
+		return tx, checkedTx{tx.Tx}, err
+	}
+}
+
+type checkedTx struct{ *sql.Tx }
+
+func (tx checkedTx) Commit() error {
+	if _, err := tx.Exec("SELECT 1"); err != nil { // fails if an earlier statement has failed
+		return err
+	}
+	return tx.Tx.Commit()
+}
+
 func migration() string {
 	return strings.Join(append(out.Schema(), in.Schema()...), ";\n\n") + ";\n"
 }
@@ -104,7 +120,6 @@ func TestSqlxBillsOnce(t *testing.T) {
 }
 
 func TestGORMBillsOnce(t *testing.T) {
-	type bill struct{ Customer string }
 	for _, prepare := range []bool{false, true} { // the transaction has another type then
 		t.Run(fmt.Sprint("PrepareStmt=", prepare), func(t *testing.T) {
 			t.Parallel()
@@ -124,11 +139,8 @@ func TestGORMBillsOnce(t *testing.T) {
 
 func TestBunNeedsItsInnerTransaction(t *testing.T) {
 	t.Parallel()
-	db := bun.NewDB(dbtest.New(t, dbtest.Postgres).Open(t), pgdialect.New())
-	begin := func(ctx context.Context) (bun.Tx, outbox.Tx, error) {
-		tx, err := db.BeginTx(ctx, nil)
-		return tx, tx.Tx, err
-	}
+	db := bun.NewDB(open(t, "pg", dbtest.New(t, dbtest.Postgres).DSN), pgdialect.New())
+	begin := beginBun(db)
 	requireBilledOnce(t, db.DB, begin, inbox.Handler(in, begin, func(ctx context.Context, tx bun.Tx, r *kgo.Record) error {
 		_, err := tx.ExecContext(ctx, "INSERT INTO bills (customer) VALUES (?)", string(r.Key))
 		return errors.Join(err, out.Add(ctx, tx.Tx, billFor(r)))
