@@ -74,9 +74,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [all, load, jitter, random, fuzz, torture, once, databases, kafka-2.8, kafka-3.3, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
+        group: [all, load, jitter, random, fuzz, torture, once, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
     steps:
       - *checkout
       - *go
       - *java
+      - if: matrix.group == 'mysql'
+        uses: mamba-org/setup-micromamba@v2
       - run: .ci/nightly ${{ matrix.group }}

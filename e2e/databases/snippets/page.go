@@ -1,5 +1,5 @@
 // Package snippets runs the code of docs/databases.md and its reference pages on real databases. The
-// guide's service is in shop, and store has code that sqlc has generated.
+// guide's service is in shop, and store has code that sqlc has generated. .ci/ent runs the tests in testdata/ent.
 package snippets
 
 import (

@@ -51,7 +51,7 @@ func TestSameSQLWorksOnSQLite(t *testing.T) {
 	db, err := sql.Open("sqlite", strings.Replace(dsn, "shop.db", filepath.Join(t.TempDir(), "shop.db"), 1))
 	require.NoError(t, err)
 	defer db.Close()
-	_, err = db.Exec(snippets.Block(t, "CREATE TABLE orders"))
+	_, err = db.Exec(snippets.Block(t, "CREATE TABLE orders (customer text"))
 	require.NoError(t, err)
 	require.NoError(t, out.Migrate(t.Context(), db))
 	require.NoError(t, in.Migrate(t.Context(), db))
@@ -110,7 +110,7 @@ func TestAddNeedsOnlyInsert(t *testing.T) {
 
 func createTables(t *testing.T, d dbtest.Database) *sql.DB {
 	db := d.Open(t)
-	_, err := db.Exec(snippets.Block(t, "CREATE TABLE orders"))
+	_, err := db.Exec(snippets.Block(t, "CREATE TABLE orders (customer text"))
 	require.NoError(t, err)
 	return db
 }

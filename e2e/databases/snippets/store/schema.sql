@@ -1,1 +1,1 @@
-CREATE TABLE bills (customer text NOT NULL);
+CREATE TABLE IF NOT EXISTS bills (customer text NOT NULL);
