@@ -36,7 +36,7 @@ func TestQueryThatTimesOutIsSplitWithEveryDriver(t *testing.T) {
 			// A rollback does not undo nextval, so only the first read fails.
 			`CREATE FUNCTION time_out_once() RETURNS boolean LANGUAGE plpgsql AS $$
 				BEGIN IF nextval('reads') = 1 THEN RAISE query_canceled; END IF; RETURN true; END $$`,
-			"CREATE VIEW outbox AS SELECT * FROM stored WHERE time_out_once()")
+			"CREATE VIEW outbox AS SELECT id, topic, key, failure FROM stored WHERE time_out_once()")
 		failed, err := k.box.Failed(k.Context(), k.db, 10)
 		require.NoError(k, err)
 		require.Len(k, failed, 1)
