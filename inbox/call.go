@@ -259,7 +259,8 @@ func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (
 	switch {
 	case ctx.Err() != nil: // a rollback may then fail on a healthy connection, and a record that hangs is at fault
 		return 0, 0, c.errorOf(i, cause)
-	case lost != nil: // the cause is likely the lost connection, so not even a rejection counts
+	case lost != nil && !sqltext.IsTimeout(cause): // after which pgdriver closes its connection
+		// The cause is likely the lost connection, so not even a rejection counts.
 		return 0, 0, fmt.Errorf("%w, after: %w", c.ended(ctx, "roll back", lost), c.errorOf(i, cause))
 	case i > 0 && mayBeConflict(cause): // rule 11
 		return 0, c.handler.pace.shrink(i), nil

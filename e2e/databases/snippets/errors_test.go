@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
-	"github.com/uptrace/bun/driver/pgdriver"
+	_ "github.com/uptrace/bun/driver/pgdriver"
 	"gorm.io/driver/mysql"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
@@ -232,8 +232,7 @@ func (b biller) onlyTheFirstStatementTimeoutIsRetriable(t *testing.T) {
 	_, err := txnlooptest.Call(ctx, h, &kgo.Record{Topic: "other"})
 	requireRetriable(t, true, err, "injected")
 	_, err = txnlooptest.Call(ctx, h, &kgo.Record{Topic: "other"})
-	closesConnection := errors.As(err, new(pgdriver.Error))
-	requireRetriable(t, closesConnection, err, "injected")
+	requireRetriable(t, false, err, "injected")
 }
 
 func (b biller) lostConnectionIsRetriable(t *testing.T) {

@@ -11,7 +11,7 @@ func init() {
 	)
 	register(
 		inboxMutant("2-keep-read-only", "^TestReadOnlyConnectionIsReplaced$/postgres", Edit{call, "disconnect(ctx, tx, tx.dialect)", ""}),
-		inboxMutant("9-unfinished-marks-stay", ddlTest+"error/mariadb", Edit{canary, "remove(ctx, tx, unfinished)", "remove(ctx, tx, nil)"}),
+		inboxMutant("9-unfinished-marks-stay", ddlTest+"error/mariadb", Edit{canary, "removeMarks(ctx, tx, unfinished)", "removeMarks(ctx, tx, nil)"}),
 		inboxMutant("9-no-repair-after-cancel", ddlTest+"cancel/mariadb", Edit{canary, "context.WithoutCancel(ctx)", "ctx"}),
 		inboxMutant("9-skip-despite-canary", "^TestMarksThatWereNotRepairedAfterDDLSkipNoRecord$/crash/mariadb",
 			Edit{call, "c.checkNoCanary(ctx, tx.transaction)", "error(nil)"}),
