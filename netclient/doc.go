@@ -37,6 +37,8 @@
 //   - The version caps always allow the requests of [DraftAPI].
 //   - RequestRetries and RetryTimeout do not limit calls: see Retries below.
 //
+// Without kgo.WithLogger, ktxn's warnings and errors go to slog.Default.
+//
 // If your version caps are too low for transaction version 2 (KIP-890: Produce
 // v12, EndTxn v5, TxnOffsetCommit v5), sessions use the protocol of transaction
 // version 0 or 1.

@@ -125,6 +125,7 @@ const settingsDelay = 2 * time.Second
 // checkSettings returns an ErrGroupNotSetUp unless each of the risky defaults is replaced, even by
 // the same value. It must precede the first Poll, which fixes where the group starts.
 func (s *source) checkSettings(ctx context.Context) error {
+	waiting := transport.NewWaitLog(s.proto.log, "the share group's settings")
 	for began := time.Now(); ; wait.Sleep(ctx, 100*time.Millisecond) {
 		settings, err := query.DescribeConfigs(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
@@ -133,6 +134,7 @@ func (s *source) checkSettings(ctx context.Context) error {
 			return nil
 		}
 		if settings != nil && kerr.IsRetriable(err) {
+			waiting.Failed(err, "group", s.proto.group)
 			continue
 		}
 		if err != nil {

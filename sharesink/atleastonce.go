@@ -2,6 +2,7 @@ package sharesink
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +22,7 @@ import (
 type atLeastOnce struct {
 	source       shareSource
 	cl           *kgo.Client
+	log          kgo.Logger
 	deadLettered deadLetterSet
 
 	mu           sync.Mutex // guards the fields below, and those of writes
@@ -38,7 +40,7 @@ type writes struct {
 
 func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
 
-func newAtLeastOnce(nc *netclient.Client, source shareSource) (*atLeastOnce, error) {
+func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*atLeastOnce, error) {
 	// The module's producer needs a session, hence a kgo client: with the settings and hooks of the
 	// netclient. The hooks do not see its creation, since they may allow only one client.
 	hooks := kgo.WithHooks(door.Of(nc).EventHooks()...)
@@ -46,7 +48,7 @@ func newAtLeastOnce(nc *netclient.Client, source shareSource) (*atLeastOnce, err
 	if err != nil {
 		return nil, err
 	}
-	return &atLeastOnce{source: source, cl: cl, writes: newWrites()}, nil
+	return &atLeastOnce{source: source, cl: cl, log: log, writes: newWrites()}, nil
 }
 
 func (*atLeastOnce) Begin(context.Context) error { return nil }
@@ -91,20 +93,28 @@ func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func
 	})
 }
 
-// Flush waits until all records are written, and returns the first failure.
+var errUnacknowledged = errors.New("the brokers have not acknowledged them; check the leaders and in-sync replicas of the output and dead-letter topics")
+
+// Flush waits until all records are written, and returns the first failure. It logs a long wait, because
+// kgo retries forever and no promise tells of it.
 func (a *atLeastOnce) Flush(ctx context.Context) error {
+	waiting := transport.NewWaitLog(a.log, "records to be written")
 	for {
 		a.mu.Lock()
 		writes := a.writes
-		if writes.inFlight == 0 {
+		inFlight := writes.inFlight
+		if inFlight == 0 {
 			err := writes.err
 			writes.err = nil
 			a.mu.Unlock()
+			waiting.Over()
 			return err
 		}
 		a.mu.Unlock()
 		select {
 		case <-writes.idle:
+		case <-time.After(transport.LongWait):
+			waiting.Failed(errUnacknowledged, "group", a.source.Group(), "records", inFlight)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

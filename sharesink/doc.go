@@ -122,8 +122,8 @@
 // # Monitoring
 //
 // Register [HookCommit] and [HookFailure] with netclient.WithHooks. Logs go to
-// the netclient's logger. A failure that the worker is retrying is logged as a
-// warning only after 5 s, and then once a minute.
+// the netclient's logger, or else to slog.Default. A failure that the worker is
+// retrying is logged as a warning only after 5 s, and then once a minute.
 //
 // [sharesink guide]: https://github.com/ktxn/ktxn/blob/main/docs/sharesink.md
 package sharesink

@@ -154,7 +154,7 @@ func (r *runner) open() error {
 // openDestination returns a function that closes the destination, even with an error.
 func (r *runner) openDestination() (closeDestination func(), err error) {
 	if r.cfg.Mode == AtLeastOnce {
-		if r.direct, err = newAtLeastOnce(r.w.nc, r.source); err != nil {
+		if r.direct, err = newAtLeastOnce(r.w.nc, r.source, r.w.log); err != nil {
 			return func() {}, err
 		}
 		r.destination = r.direct

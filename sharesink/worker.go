@@ -48,7 +48,8 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 		return nil, err
 	}
 	cfg.Topics = slices.Clone(cfg.Topics)
-	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: door.Of(nc).Logger(), newTask: newTask}, nil
+	log := door.Of(nc).LoggerOf("sharesink")
+	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: log, newTask: newTask}, nil
 }
 
 // Run runs the tasks until ctx is done, and then stops them gracefully. It returns

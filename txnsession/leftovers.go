@@ -196,12 +196,14 @@ func (c *Committer) openIDs(ctx context.Context, node int32, prefix string) ([]s
 // cluster.
 func (c *Committer) query(ctx context.Context, node int32, call transport.Call) transport.Result {
 	call.Target = transport.Node(node)
+	waiting := transport.NewWaitLog(c.tc.Logger(), "a broker to respond")
 	for {
 		res := c.tc.Lookup().Do(ctx, call)
 		if res.Class != transport.ClassRefresh || ctx.Err() != nil {
 			return res
 		}
 		// It could not be reached, or is starting.
+		waiting.Failed(res.Err, "broker", node)
 		if !wait.Sleep(ctx, queryBackoff) {
 			res.Err = fmt.Errorf("%w: %w", context.Cause(ctx), res.Err)
 			return res

@@ -151,7 +151,10 @@ func New(o Options) (*Client, error) {
 
 func (c *Client) readSettings() {
 	look := c.lookupClient
-	c.log = levelLogger{value[kgo.Logger](look, kgo.WithLogger, quietLogger{})}
+	c.log = slogLogger{"ktxn"}
+	if log := value[kgo.Logger](look, kgo.WithLogger, nil); log != nil {
+		c.log = levelLogger{log}
+	}
 	c.userCaps, c.laneCaps = capsOf(look, c.opts.Kgo, c.drafts.keys)
 	c.minVersions = value[*kversion.Versions](look, kgo.MinVersions, nil)
 	c.backoff = backoffOf(look)
@@ -232,12 +235,6 @@ func (c *Client) Close() {
 
 // Done is closed when Close begins.
 func (c *Client) Done() <-chan struct{} { return c.ctx.Done() }
-
-// Logger returns the user's logger, never nil. It drops lines above the user's level.
-func (c *Client) Logger() kgo.Logger { return c.log }
-
-// HasLogger reports whether the user has configured a logger.
-func (c *Client) HasLogger() bool { return c.log.(levelLogger).Logger != kgo.Logger(quietLogger{}) }
 
 // EachHook calls fn for each hook of the user, those of kgo.WithHooks first.
 func (c *Client) EachHook(fn func(kgo.Hook)) {

@@ -15,6 +15,7 @@ const stragglerTimeout = 2 * time.Second
 // EveryBroker sends a read-only call to each live broker, and returns the responses. It waits
 // for the first as long as ctx allows, but leaves out brokers that fail or respond much later.
 func (c *Client) EveryBroker(ctx context.Context, call Call) ([]kmsg.Response, error) {
+	waiting := NewWaitLog(c.log, "any broker to respond")
 	for attempt := 1; ; attempt++ {
 		nodes, err := c.Brokers(ctx)
 		if err != nil {
@@ -27,6 +28,7 @@ func (c *Client) EveryBroker(ctx context.Context, call Call) ([]kmsg.Response, e
 		case failed.Err != nil && !failed.Class.Retries():
 			return nil, failed.Err
 		}
+		waiting.Failed(failed.Err)
 		if wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil && ctx.Err() != nil {
 			return nil, newContextError(ctx, failed.Err)
 		}

@@ -20,22 +20,39 @@ func (l levelLogger) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 	}
 }
 
-// quietLogger is used if the user gave no logger.
-type quietLogger struct{}
+// slogLogger writes warnings and errors to slog.Default, after the name of a package. It stands in for the
+// user's logger, or a program without one would retry and wait in silence. kgo's own clients do not get it,
+// because they warn of failures that the next attempt repairs.
+type slogLogger struct{ pkg string }
 
-func (quietLogger) Level() kgo.LogLevel              { return kgo.LogLevelNone }
-func (quietLogger) Log(kgo.LogLevel, string, ...any) {}
+func (slogLogger) Level() kgo.LogLevel { return kgo.LogLevelWarn }
 
-// LogOrSlog writes to the user's logger. Without one, warnings and errors go to slog.Default, after
-// the name of the package. It is for failures in the background, which no call returns.
+func (l slogLogger) Log(level kgo.LogLevel, msg string, keyvals ...any) {
+	switch level {
+	case kgo.LogLevelWarn:
+		slog.Default().Log(context.Background(), slog.LevelWarn, l.pkg+": "+msg, keyvals...)
+	case kgo.LogLevelError:
+		slog.Default().Log(context.Background(), slog.LevelError, l.pkg+": "+msg, keyvals...)
+	default:
+	}
+}
+
+// Logger returns the user's logger, which drops lines above its level. Without one, warnings and errors go
+// to slog.Default.
+func (c *Client) Logger() kgo.Logger { return c.log }
+
+// LoggerOf is Logger, but its lines in slog.Default begin with pkg instead of "ktxn".
+func (c *Client) LoggerOf(pkg string) kgo.Logger {
+	if _, isFallback := c.log.(slogLogger); isFallback {
+		return slogLogger{pkg}
+	}
+	return c.log
+}
+
+// LogOrSlog writes one line to LoggerOf(pkg).
 func (c *Client) LogOrSlog(level kgo.LogLevel, pkg, msg string, keyvals ...any) {
-	switch {
-	case c.HasLogger():
-		c.Logger().Log(level, msg, keyvals...)
-	case level == kgo.LogLevelWarn:
-		slog.Default().Log(context.Background(), slog.LevelWarn, pkg+": "+msg, keyvals...)
-	case level == kgo.LogLevelError:
-		slog.Default().Log(context.Background(), slog.LevelError, pkg+": "+msg, keyvals...)
+	if level <= c.log.Level() {
+		c.LoggerOf(pkg).Log(level, msg, keyvals...)
 	}
 }
 

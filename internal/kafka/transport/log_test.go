@@ -145,8 +145,7 @@ func (l *logRecorder) has(msg string) bool {
 func TestLogger(t *testing.T) {
 	e := start(t)
 	require.NotNil(t, e.c.Logger())
-	require.Equal(t, kgo.LogLevelNone, e.c.Logger().Level())
-	e.c.Logger().Log(kgo.LogLevelError, "nobody reads this")
+	require.Equal(t, kgo.LogLevelWarn, e.c.Logger().Level(), "the level of what goes to slog.Default")
 
 	var log logRecorder
 	c := e.client(kgo.WithLogger(&log))

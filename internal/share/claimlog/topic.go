@@ -29,6 +29,7 @@ func isMissing(err error) bool {
 // find checks the topic's configuration and returns fresh metadata. The client's cache may still
 // hold a deleted topic of the same name.
 func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
+	waiting := transport.NewWaitLog(l.tc.Logger(), "the claim log to be created")
 	for began := time.Now(); ; {
 		// Check first: with kgo.AllowAutoTopicCreation, refresh would create a missing topic with the
 		// wrong configuration.
@@ -40,6 +41,7 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 			}
 			return l.existing(ctx)
 		case errors.Is(err, kerr.LeaderNotAvailable): // it is being created
+			waiting.Failed(err, "topic", l.topic)
 		case !isMissing(err):
 			return nil, err
 		case time.Since(began) > topicTimeout:
