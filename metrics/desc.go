@@ -53,6 +53,7 @@ const (
 	records          = "ktxn.records"
 	deadLetters      = "ktxn.dead_letters"
 	discardedRecords = "ktxn.discarded_records"
+	forOtherGroups   = "ktxn.passed_over_records"
 	recordRetries    = "ktxn.record.retries"
 	failures         = "ktxn.failures"
 	outputRecords    = "ktxn.output_records"
@@ -112,6 +113,7 @@ func Descs() []Desc {
 		counter(records, "{record}", "Input records that a loop or sink has finished, including rejected ones.", "group"),
 		counter(deadLetters, "{record}", "Records that a loop or sink has written to its dead-letter topic.", "group"),
 		counter(discardedRecords, "{record}", "Records that a sink has rejected without a dead-letter topic.", "group"),
+		counter(forOtherGroups, "{record}", "Records that a loop or sink has not processed because they were replayed for another group.", "group"),
 		counter(recordRetries, "{retry}", "Failures after which a loop or sink processes records again.", "group"),
 		counter(failures, "{failure}", "Failures that a loop or sink has reported, by operation.", "group", "op"),
 		counter(outputRecords, "{record}", "Output records that a loop or sink has committed, without dead letters.", "group"),

@@ -26,6 +26,7 @@ type group struct {
 
 	records, deadLetters, discarded, retries float64
 	output, rebalances, handlerSeconds       float64
+	passedOver                               float64
 	failures                                 map[string]float64 // by Op, of which there are a few dozen
 }
 
@@ -35,6 +36,7 @@ var commonOps = []string{"commit", "poll", "last delivery", "reset offset", "res
 func (g *group) gather(all series, name string) {
 	all.add(records, g.records, name)
 	all.add(deadLetters, g.deadLetters, name)
+	all.add(forOtherGroups, g.passedOver, name)
 	all.add(recordRetries, g.retries, name)
 	all.add(outputRecords, g.output, name)
 	all.add(rebalances, g.rebalances, name)

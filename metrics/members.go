@@ -39,3 +39,7 @@ func (o observer) Rebalanced(name string) {
 func (o observer) Produced(name string, records int64) {
 	o.c.update(name, func(g *group) { g.output += float64(records) })
 }
+
+func (o observer) PassedOver(name string, records int) {
+	o.c.update(name, func(g *group) { g.passedOver += float64(records) })
+}

@@ -6,11 +6,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // calls returns the observations of the handler's histogram.
@@ -112,6 +116,51 @@ func TestSinkCountsNeitherDeadLettersNorAFailedPutAsOutput(t *testing.T) {
 			k.start(w.Run)
 			k.requireCatchesUp()
 			k.requireValues(values{"records g": 3, "output_records g": 3})
+		})
+	}
+}
+
+// inputWithReplays writes three records that were replayed for another group, and two for this one.
+func (k *kit) inputWithReplays() {
+	k.Helper()
+	cl, err := kgo.NewClient(append(k.cluster.Opts(), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	require.NoError(k, err)
+	defer cl.Close()
+	for _, group := range []string{"other", "g", "other", "g", "other"} {
+		r := &kgo.Record{Topic: "in", Value: []byte("good")}
+		r.Headers = append(r.Headers, replaytag.For(r, group))
+		require.NoError(k, cl.ProduceSync(k.Context(), r).FirstErr())
+	}
+}
+
+func TestLoopCountsPassedOverRecordsOnceDespiteRetries(t *testing.T) {
+	inBothGroups(t, func(k *kit, in txnloop.Source) {
+		k.inputWithReplays()
+		abort := k.inject(kmsg.Produce, txntest.Answer, 1, kerr.TransactionAbortable.Code)
+		k.loopOf(in, func(ctx context.Context, tx *txnloop.Tx, _ *kgo.Record) error {
+			tx.Produce(ctx, &kgo.Record{Topic: "out"}, nil)
+			return nil
+		})
+		k.pass(time.Minute)
+		require.Positive(k, abort.Hits())
+		k.requireValues(values{"records g": 5, "passed_over_records g": 3, "record.retries g": 1})
+	})
+}
+
+func TestSinkCountsPassedOverRecordsOnceDespiteRetries(t *testing.T) {
+	for _, cfg := range []sharesink.Config{{}, {Mode: sharesink.ExactlyOnce, TransactionalIDPrefix: "w"}} {
+		inBubble(t, func(k *kit) {
+			k.setUpShareGroup()
+			require.NoError(k, shareconsumer.CreateClaimLog(k.Context(), k.other, "ktxn-claims", nil))
+			cfg.Name, cfg.Group, cfg.Topics = "w", "g", []string{"in"}
+			w, err := sharesink.New(k.nc, cfg, func() sharesink.Task { return new(task) })
+			require.NoError(k, err)
+			k.start(w.Run)
+			k.pass(20 * time.Second)
+			k.requireValues(values{"passed_over_records g": 0})
+			k.inputWithReplays()
+			k.pass(time.Minute)
+			k.requireValues(values{"records g": 5, "passed_over_records g": 3, "record.retries g": 1})
 		})
 	}
 }

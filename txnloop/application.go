@@ -87,7 +87,7 @@ func (a *application[R]) run(
 	m := member.New(member.Config[R]{
 		Scheduler: sched, Contexts: a.contexts, Source: src, Destination: looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
 		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
-		OnGapsLimitSpeed: a.adviseCommitPastGaps,
+		OnGapsLimitSpeed: a.adviseCommitPastGaps, Record: a.record,
 	})
 	a.l.members.add(m)
 	return m.Run()
@@ -132,7 +132,7 @@ func (a *application[R]) Committed(c member.Commit) {
 	a.l.reportCommit(Commit{
 		Group: a.l.group, Member: a.number, Records: c.Accepted + c.Rejected, DeadLetters: c.Rejected,
 		HandlerTime: time.Duration(a.handlerTime.Swap(0)), CommitTime: c.Took,
-	})
+	}, c.PassedOver)
 }
 
 func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.number, f) }

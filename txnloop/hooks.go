@@ -81,6 +81,9 @@ type Stats struct {
 	Retries int64
 	// HandlerTime is the time in the handler, and CommitTime that in successful commits.
 	HandlerTime, CommitTime time.Duration
+	// PassedOver is how many of Records never reached the handler, because they are dead letters
+	// that were replayed for another group.
+	PassedOver int64
 }
 
 // Stats returns what the loop has done so far. It is safe for concurrent use.
@@ -107,11 +110,12 @@ func (l *Loop) log(level kgo.LogLevel, number int, msg string, keyvals ...any) {
 	l.tc.LogOrSlog(level, "txnloop", msg, append([]any{"group", l.group, "member", number}, keyvals...)...)
 }
 
-func (l *Loop) reportCommit(c Commit) {
+func (l *Loop) reportCommit(c Commit, passedOver int) {
 	l.metrics.update(func(s *Stats) {
 		s.Transactions++
 		s.Records += int64(c.Records)
 		s.DeadLetters += int64(c.DeadLetters)
+		s.PassedOver += int64(passedOver)
 		s.CommitTime += c.CommitTime
 	})
 	transport.CallHooks(l.tc, func(h HookCommit) { h.OnLoopCommit(c) })

@@ -17,10 +17,15 @@ import (
 // replayForOther writes n records with the number -1 to partition 0, as a replay for another group does.
 func (k *kit) replayForOther(n int) {
 	k.Helper()
+	k.replayFor("other", n)
+}
+
+func (k *kit) replayFor(group string, n int) {
+	k.Helper()
 	recs := make([]*kgo.Record, n)
 	for i := range recs {
 		recs[i] = &kgo.Record{Topic: k.in, Value: []byte("-1")}
-		recs[i].Headers = []kgo.RecordHeader{replaytag.For(recs[i], "other")}
+		recs[i].Headers = []kgo.RecordHeader{replaytag.For(recs[i], group)}
 	}
 	require.NoError(k, k.raw.ProduceSync(k.Context(), recs...).FirstErr())
 }
@@ -37,6 +42,33 @@ func TestReplayForAnotherGroupIsCommittedWithoutACall(t *testing.T) {
 		k.replayForOther(1)
 		k.eventually("all is committed", func() bool { return p.Stats().Records == 13 })
 		require.NotContains(k, log.all(), -1)
+		require.EqualValues(k, 7, p.Stats().PassedOver)
+	})
+}
+
+func TestFirstReplayForEachOtherGroupIsLogged(t *testing.T) {
+	on(t, embedded, 1, func(k *kit) {
+		k.produce(2)
+		p := k.run(k.mirror)
+		k.eventually("its own are committed", func() bool { return p.Stats().Records == 2 })
+		require.Zero(k, p.Stats().PassedOver)
+		require.Empty(k, p.said("passing over"))
+
+		k.replayFor("blue", 2)
+		k.replayFor(k.group, 1)
+		k.replayFor("audit", 1)
+		k.replayFor("blue", 1)
+		k.eventually("all is committed", func() bool { return p.Stats().Records == 7 })
+		require.EqualValues(k, 4, p.Stats().PassedOver)
+		require.Len(k, p.said("passing over"), 2)
+		require.Len(k, p.said("replayed_for blue topic "+k.in+" partition 0 offset 2"), 1)
+		require.Len(k, p.said("replayed_for audit "), 1)
+
+		for i := range 120 {
+			k.replayFor(fmt.Sprint("group-", i), 1)
+		}
+		k.eventually("all is committed", func() bool { return p.Stats().PassedOver == 124 })
+		require.Len(k, p.said("passing over"), 100)
 	})
 }
 

@@ -159,6 +159,8 @@ func Discard(output []Output) {
 // Commit describes a committed transaction.
 type Commit struct {
 	Accepted, Rejected int
+	// PassedOver is how many of the accepted records were replayed for another group.
+	PassedOver int
 	// Began is when its first call began.
 	Began time.Time
 	// Took is how long it took to write and commit it.

@@ -227,6 +227,7 @@ func (m *Member[R]) noteResult(e scheduler.Event) (_ Commit, isProgress bool) {
 	}
 	commit := Commit{Began: m.commitBegan, Took: time.Since(m.commitBegan)}
 	commit.Accepted, commit.Rejected = count(c.Calls)
+	commit.PassedOver = m.notePassedOver(c.Calls)
 	m.noteOutput(c.Calls)
 	for _, call := range c.Calls {
 		delete(m.calls, call)

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
@@ -19,6 +21,8 @@ type Config[R comparable] struct {
 	Destination Destination[R]
 	Application Application[R]
 	DeadLetters DeadLetters
+	// Record returns the kgo record in an R.
+	Record func(R) *kgo.Record
 	// FailOnDeliveryLimit ends the member if a share group will not deliver a record again and there
 	// is no dead-letter topic.
 	FailOnDeliveryLimit bool
@@ -64,6 +68,8 @@ type Member[R comparable] struct {
 	checkLocksAt time.Time
 	paused       bool
 	errs         []error
+
+	loggedAddressees []string // see logFirstPassedOver
 }
 
 // New returns a member that has not started.

@@ -19,6 +19,8 @@ type Observer interface {
 	Rebalanced(group string)
 	// Produced is passed the number of output records in a commit.
 	Produced(group string, records int64)
+	// PassedOver is passed the number of records in a commit that were replayed for another group.
+	PassedOver(group string, records int)
 }
 
 // Observed is a running [Member].

@@ -1,8 +1,12 @@
 package member
 
 import (
+	"bytes"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
@@ -58,4 +62,49 @@ func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
 		}
 	}
 	return res, output
+}
+
+// maxLoggedAddressees limits the log and the memory, since any producer can write tags.
+const maxLoggedAddressees = 100
+
+// notePassedOver counts the records of committed calls that were replayed for another group. Counting them
+// when a call starts would count them again in each retry.
+func (m *Member[R]) notePassedOver(calls []*scheduler.Call[R]) (records int) {
+	for _, c := range calls {
+		for _, r := range c.Accepted {
+			if c.IsSkipped(r) && m.cfg.Scheduler.IsForOther(r) {
+				records++
+				m.logFirstPassedOver(m.cfg.Record(r))
+			}
+		}
+	}
+	if records > 0 {
+		for _, o := range m.observers {
+			o.PassedOver(m.cfg.Source.Group(), records)
+		}
+	}
+	return records
+}
+
+// logFirstPassedOver logs the first record for each group. If that group has been replaced by this one, nobody
+// processes its replays, and an earlier line about a group that still runs must not hide that.
+func (m *Member[R]) logFirstPassedOver(r *kgo.Record) {
+	addressee := addresseeOf(r)
+	if slices.Contains(m.loggedAddressees, addressee) || len(m.loggedAddressees) == maxLoggedAddressees {
+		return
+	}
+	m.loggedAddressees = append(m.loggedAddressees, addressee)
+	m.cfg.Source.Transport().Logger().Log(kgo.LogLevelWarn,
+		"passing over records that were replayed for another group; if that group no longer runs, replay them for this one",
+		"group", m.cfg.Source.Group(), "replayed_for", addressee, "topic", r.Topic, "partition", r.Partition, "offset", r.Offset)
+}
+
+// addresseeOf returns the group for which a record was replayed. The record must have a valid tag.
+func addresseeOf(r *kgo.Record) string {
+	for _, h := range slices.Backward(r.Headers) {
+		if h.Key == replaytag.Header {
+			return string(bytes.TrimPrefix(h.Value, replaytag.For(r, "").Value))
+		}
+	}
+	return ""
 }
