@@ -34,7 +34,8 @@ func (m Mode) String() string {
 
 // FatalPolicy says what happens after a fatal error. The affected records are
 // rejected under both policies, as in KIP-1302: without a DeadLetterTopic they are
-// not delivered again. To keep them, return [Retriable] or set [Config.RetryFatal].
+// not delivered again. To keep them, return [Retriable] or set [Config.RetryFatal]
+// or [Config.RetryFor].
 type FatalPolicy uint8
 
 const (
@@ -122,8 +123,16 @@ type Config struct {
 	// a DeadLetterTopic or with RejectAndContinue. ParseConfig sets it for
 	// errors.tolerance=none.
 	RetryFatal bool
+	// RetryFor keeps RejectAndContinue from discarding records during an outage.
+	// After a fatal error, the worker retries the batch and splits it. It rejects
+	// a record only once that has failed alone for RetryFor while others
+	// succeeded, and may repeat the Put of good records to find that out. Records
+	// that the task names in [RecordErrors] are still rejected immediately, as the
+	// whole batch is by default. It has no effect with a DeadLetterTopic or with
+	// StopWorker. ParseConfig sets it to 1 minute for errors.tolerance=all.
+	RetryFor time.Duration
 	// MaxBackoff limits the time between two tries after retriable errors,
-	// which starts at 100 ms and doubles. The default is 10 s.
+	// which starts at 100 ms (10 ms with RetryFor) and doubles. The default is 10 s.
 	MaxBackoff time.Duration
 	// StopTimeout is how long a task may continue after the worker was told to
 	// stop. The default is 5 s.
@@ -190,7 +199,7 @@ func (c Config) check() error {
 	}{
 		{"Tasks", int64(c.Tasks)}, {"TransactionRecords", int64(c.TransactionRecords)},
 		{"TransactionTimeout", int64(c.TransactionTimeout)}, {"TransactionSessionTimeout", int64(c.TransactionSessionTimeout)},
-		{"CommitInterval", int64(c.CommitInterval)},
+		{"CommitInterval", int64(c.CommitInterval)}, {"RetryFor", int64(c.RetryFor)},
 		{"StopTimeout", int64(c.StopTimeout)}, {"MaxBackoff", int64(c.MaxBackoff)},
 	} {
 		if n.value < 0 {

@@ -47,7 +47,7 @@
 //
 // Without a dead-letter topic, records are rejected instead of dead-lettered.
 // Config.OnFatal then applies to RecordErrors too. To retry such records
-// instead, see [Config.RetryFatal].
+// instead, see [Config.RetryFatal] and [Config.RetryFor].
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // return or wrap the error of a promise, or panic with it. If that error means

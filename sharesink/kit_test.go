@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"testing"
@@ -29,6 +30,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "6"); err != nil {
 		panic(err)
 	}
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // the failures that tests cause would bury a test's own
 	goleak.VerifyTestMain(kafkatest.Main(m))
 }
 

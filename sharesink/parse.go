@@ -38,8 +38,9 @@ import (
 // [Config.Task]. An empty topics or topics.regex is not set, and an
 // errors.retry.delay.max.ms of 0 selects the default.
 //
-// As in Connect, errors.tolerance is none by default, and a failed batch is then
-// not lost: without a dead-letter topic, none also sets [Config.RetryFatal].
+// As in Connect, errors.tolerance is none by default, and an outage loses no
+// records with either value. Without a dead-letter topic, none therefore also sets
+// [Config.RetryFatal], and all sets [Config.RetryFor] to 1 minute.
 //
 // # Keys of the task
 //
@@ -313,6 +314,9 @@ func (p *parser) resolve() {
 		p.cfg.Consumer[name] = s.value
 	}
 	p.cfg.RetryFatal = p.cfg.OnFatal == StopWorker && p.cfg.DeadLetterTopic == ""
+	if p.cfg.OnFatal == RejectAndContinue && p.cfg.DeadLetterTopic == "" {
+		p.cfg.RetryFor = time.Minute
+	}
 	if p.cfg.Group == "" && !p.hasError("share.group.id") {
 		if p.cfg.Name == "" && !p.hasError("name") {
 			p.badf("name", "must be set, or share.group.id")

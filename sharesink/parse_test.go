@@ -70,7 +70,7 @@ func TestParseConfig(t *testing.T) {
 		},
 		"tolerance without dead letters": {
 			share, with(least, "errors.tolerance", "all"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, OnFatal: sharesink.RejectAndContinue},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, OnFatal: sharesink.RejectAndContinue, RetryFor: time.Minute},
 		},
 		"what every installation of Connect has": {
 			with(share, "bootstrap.servers", "kafka:9092", "group.id", "connect-cluster", "key.converter", "JsonConverter",
@@ -180,6 +180,7 @@ func TestNewRefuses(t *testing.T) {
 		"CommitInterval":             func(c *sharesink.Config) { c.CommitInterval = -1 },
 		"StopTimeout":                func(c *sharesink.Config) { c.StopTimeout = -1 },
 		"MaxBackoff":                 func(c *sharesink.Config) { c.MaxBackoff = -1 },
+		"RetryFor":                   func(c *sharesink.Config) { c.RetryFor = -1 },
 		"TransactionalIDPrefix":      func(c *sharesink.Config) { c.Mode = sharesink.ExactlyOnce },
 		"DeadLetterTopic":            func(c *sharesink.Config) { c.DeadLetterTopic = "a" },
 		"TopicsRegex":                func(c *sharesink.Config) { c.TopicsRegex = "a" },

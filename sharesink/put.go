@@ -71,8 +71,10 @@ func (p *put) Finish(err error) (result, []member.Output) {
 		return p.interrupted(v, err), nil
 	case v.fatal && r.isOfTransaction(err):
 		return requeued(err, r.failure("put", len(recs), err)), nil
+	case v.err != nil && p.call.Probe:
+		return failedProbe("put", err), nil
 	}
-	if v = r.applyRetryFatal("put", v); v.fatal || len(v.retry) == len(recs) {
+	if v = r.retryRejected("put", v); v.fatal || len(v.retry) == len(recs) {
 		return r.undone("put", v), nil
 	}
 	return p.settle(v), nil
@@ -120,7 +122,7 @@ func (r *runner) resultOf(op string, v verdict) (res result) {
 		res.Marks[rejected.Record] = scheduler.Mark{Verdict: scheduler.Reject, Err: rejected.Err}
 	}
 	if len(v.retry) > 0 {
-		res.Failure = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}
+		res.Failure, res.Retriable = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}, !v.wasFatal
 	}
 	if len(v.reject) > 0 {
 		res.Notice = &scheduler.Failure{
@@ -175,10 +177,15 @@ func (p *put) settleDirectly(v verdict, res result) result {
 		return requeued(err, member.OutputFailure(len(p.call.Records), err))
 	}
 	r.reportWritten()
-	if r.flusher == nil {
+	switch {
+	case r.flusher != nil: // the commit acknowledges them, after Flush
+	case p.call.IsEvidence: // the commit does, or the scheduler would not learn of their success
+		res.CommitBy = time.Now()
+	default:
 		r.source.MarkAcks(kgo.AckAccept, v.accept)
 		res.Mark.Verdict = scheduler.Remove
 	}
+	r.logDiscards(v.reject)
 	rejected := scheduler.Mark{Verdict: scheduler.Remove}
 	err := member.Reject(ctx, r.direct, r.source, &r.deadLetters, v.reject)
 	if r.deadLetters.Correct(err) {
@@ -251,9 +258,20 @@ func (r *runner) interruption(op string, records int, err error) *scheduler.Fail
 	return &scheduler.Failure{Op: op, Records: records, Err: err}
 }
 
-// BeforeCommit calls the task's Flush. What Put has taken by the end of StopTimeout is finished work,
-// and ctx leaves time to flush it.
+// BeforeCommit implements member.Application.
 func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
+	if res := r.flush(ctx, calls); res != nil {
+		return res
+	}
+	for _, c := range calls {
+		r.logDiscards(c.Rejected)
+	}
+	return nil
+}
+
+// flush calls the task's Flush, and returns a result if that fails. What Put has taken by the end of
+// StopTimeout is finished work, and ctx leaves time to flush it.
+func (r *runner) flush(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
 	if r.flusher == nil {
 		return nil
 	}
@@ -275,8 +293,10 @@ func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shar
 		return new(requeued(err, r.interruption("flush", len(accepted), err)))
 	case r.isOfTransaction(err):
 		return new(requeued(err, r.failure("flush", len(accepted), err)))
+	case calls[0].Probe:
+		return new(failedProbe("flush", err))
 	default:
-		res := r.undone("flush", r.applyRetryFatal("flush", v))
+		res := r.undone("flush", r.retryRejected("flush", v))
 		if !v.fatal {
 			r.reportRejections(&res)
 		}
@@ -285,9 +305,10 @@ func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shar
 }
 
 // OutputFailed rejects the records of a transaction if no broker accepts their output, unless
-// RetryFatal applies.
+// RetryFatal or RetryFor applies.
 func (r *runner) OutputFailed(records int, err error) *result {
-	if r.cfg.retriesFatal() && (member.IsUnwritable(err) || r.waitsFor(err)) {
+	isKept := r.cfg.retriesFatal() && (member.IsUnwritable(err) || r.waitsFor(err))
+	if isSearched := r.cfg.searchesForPoison() && member.IsUnwritable(err); isKept || isSearched {
 		r.logFatalRetry("produce", nil, err)
 		return &result{
 			Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err},

@@ -18,14 +18,15 @@ func (c Config) retriesFatal() bool {
 	return c.RetryFatal && c.OnFatal == StopWorker && c.DeadLetterTopic == ""
 }
 
-// applyRetryFatal turns the rejections of a verdict into retries if RetryFatal applies.
-func (r *runner) applyRetryFatal(op string, v verdict) verdict {
-	if !r.cfg.retriesFatal() || len(v.reject) == 0 {
+// retryRejected turns the rejections of a verdict into retries if RetryFatal or RetryFor applies to them.
+func (r *runner) retryRejected(op string, v verdict) verdict {
+	keepsAll, keepsUnnamed := r.cfg.retriesFatal() && len(v.reject) > 0, r.cfg.searchesForPoison() && v.fatal
+	if !keepsAll && !keepsUnnamed {
 		return v
 	}
 	recs := member.RecordsOf(v.reject)
 	r.logFatalRetry(op, recs, v.errOf(recs))
-	v.retry, v.reject, v.fatal = append(v.retry, recs...), nil, false
+	v.retry, v.reject, v.fatal, v.wasFatal = append(v.retry, recs...), nil, false, v.fatal
 	return v
 }
 
@@ -43,6 +44,9 @@ func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err erro
 	if stack := stackOf(err); stack != nil {
 		keyvals = append(keyvals, "stack", string(stack))
 	}
-	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; fix the cause or set a dead-letter topic; "+
-		"each restart counts toward their delivery limit", keyvals...)
+	advice := "fix the cause or set a dead-letter topic"
+	if r.cfg.searchesForPoison() {
+		advice = "it discards those that keep failing while others succeed"
+	}
+	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; "+advice+"; each restart counts toward their delivery limit", keyvals...)
 }

@@ -34,7 +34,7 @@ import (
 //     fence the worker that has taken over. For output topics, see waitsFor.
 //   - Without a dead-letter topic, a task's fatal error rejects the batch and so loses it, as KIP-1302
 //     specifies. If the batch were released, the next worker would fail on the same record. For the
-//     alternative, see retriesFatal.
+//     alternatives, see retriesFatal and searchesForPoison.
 
 // runner runs one task as the member.Application of a group member.
 type runner struct {
@@ -104,6 +104,9 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 	}
 	if acceptsAtCommit := r.cfg.Mode == ExactlyOnce || r.flusher != nil; acceptsAtCommit {
 		cfg.MaxPending, cfg.CommitRecords, cfg.IsolateRetries = r.cfg.TransactionRecords, r.cfg.TransactionRecords, true
+	}
+	if r.cfg.searchesForPoison() {
+		r.configureSearch(&cfg)
 	}
 	return cfg
 }

@@ -11,12 +11,13 @@ import (
 // verdict is what a task has returned for a batch: each record is accepted, retried or
 // rejected.
 type verdict struct {
-	accept []*shareconsumer.Record
-	retry  []*shareconsumer.Record
-	reject []rejection
-	fatal  bool         // the error rejects the batch as a whole
-	err    error        // of the task; nil if it has accepted all
-	named  RecordErrors // err, if it names records
+	accept   []*shareconsumer.Record
+	retry    []*shareconsumer.Record
+	reject   []rejection
+	fatal    bool         // the error rejects the batch as a whole
+	wasFatal bool         // the error was fatal, but the batch is retried
+	err      error        // of the task; nil if it has accepted all
+	named    RecordErrors // err, if it names records
 }
 
 // verdictOf reads the error of a Put, or of a Flush.

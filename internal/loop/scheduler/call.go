@@ -13,6 +13,9 @@ type Call[R comparable] struct {
 	Began   time.Time
 	// Probe means that the call only tests whether its record succeeds.
 	Probe bool
+	// IsEvidence means that [Search] compares failing records with the call's. It learns nothing from those
+	// that the application acknowledges itself and marks with [Remove].
+	IsEvidence bool
 	// Repeat means that some of the records were in an earlier call.
 	Repeat bool
 	// Alone means that a concurrent call may join a transaction, which then has no other call.
@@ -278,6 +281,7 @@ func (s *Scheduler[R]) run(c *Call[R]) {
 		s.turns.update(first.partition)
 	}
 	c.sawRebalance = len(s.revocations) > 0
+	c.IsEvidence = s.cfg.Retry == Search && (c.Probe || s.failing > 0)
 	s.emit(StartCall[R]{Call: c})
 	if s.cfg.CallTimeout > 0 {
 		s.hasCome(s.overdueAt(c))

@@ -62,6 +62,8 @@ type Config[R comparable] struct {
 	AtLeastOnce bool
 
 	Retry RetryPolicy
+	// SucceedsAtCommit means that only the commit of a call shows [Search] that its records have succeeded.
+	SucceedsAtCommit bool
 	// IsolateRetries gives each retry a transaction of its own, so that another failure does not
 	// abort the calls before it. It requires a Concurrency of 1.
 	IsolateRetries bool

@@ -260,7 +260,7 @@ func NoDeadLetters(err error) error {
 // isSuccessCertain reports whether a call that returns without an error has succeeded. Otherwise its
 // output or the sink's Flush may still fail, and only the commit tells.
 func (s *Scheduler[R]) isSuccessCertain() bool {
-	return s.cfg.Retry == Search && s.outputRejected == 0
+	return s.cfg.Retry == Search && !s.cfg.SucceedsAtCommit && s.outputRejected == 0
 }
 
 // succeeded records the success of a call's accepted records, once.

@@ -90,4 +90,3 @@ func TestBacklogOutsideTheBufferDoesNotKeepUp(t *testing.T) {
 	s.run()
 	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
-
