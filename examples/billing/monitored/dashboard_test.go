@@ -16,14 +16,32 @@ type dashboard struct {
 	Templating struct {
 		List []struct{ Name, Type, Query string }
 	}
-	Panels []struct {
-		ID                       int
-		Type, Title, Description string
-		Datasource               struct{ UID string }
-		FieldConfig              struct{ Defaults struct{ Unit string } }
-		Targets                  []struct{ Expr, LegendFormat string }
-	}
+	Panels []panel
 }
+
+type panel struct {
+	ID                       int
+	Type, Title, Description string
+	Datasource               struct{ UID string }
+	FieldConfig              struct {
+		Defaults struct {
+			Unit       string
+			Thresholds struct{ Steps []threshold }
+		}
+	}
+	Targets []struct{ Expr, LegendFormat string }
+}
+
+type threshold struct {
+	Color string
+	Value float64
+}
+
+var (
+	legendLabel = regexp.MustCompile(`{{(\w+)}}`)
+	// notInService matches the metrics of features that the service does not use.
+	notInService = regexp.MustCompile(`ktxn_(sink|relay|pool)_`)
+)
 
 func readDashboard(t *testing.T) (d dashboard) {
 	t.Helper()
@@ -83,7 +101,10 @@ func TestEveryPanelShowsData(t *testing.T) {
 	}
 	for _, p := range d.Panels {
 		for _, target := range p.Targets {
-			labels := regexp.MustCompile(`{{(\w+)}}`).FindAllStringSubmatch(target.LegendFormat, -1)
+			if notInService.MatchString(target.Expr) {
+				continue // see TestPanelsOfOtherFeaturesShowData
+			}
+			labels := legendLabel.FindAllStringSubmatch(target.LegendFormat, -1)
 			require.NotEmpty(t, labels, p.Title)
 			for _, label := range labels {
 				awaitData(target.Expr, label[1])
