@@ -62,14 +62,14 @@ const (
 	lastCommit       = "ktxn.last_commit.timestamp"
 	handlerDuration  = "ktxn.handler.duration"
 
-	loopReady   = "ktxn.loop.ready"
-	loopFailing = "ktxn.loop.failing"
-	loopPaused  = "ktxn.loop.paused"
-	loopBlocked = "ktxn.loop.blocked_partitions"
-	loopHandler = "ktxn.loop.handler.time"
-	loopLag     = "ktxn.loop.lag"
-	loopWaiting = "ktxn.loop.postponed"
-	loopOffset  = "ktxn.loop.offset"
+	loopReady     = "ktxn.loop.ready"
+	loopFailing   = "ktxn.loop.failing"
+	loopPaused    = "ktxn.loop.paused"
+	loopBlocked   = "ktxn.loop.blocked_partitions"
+	loopHandler   = "ktxn.loop.handler.time"
+	loopLag       = "ktxn.loop.lag"
+	loopPostponed = "ktxn.loop.postponed"
+	loopOffset    = "ktxn.loop.offset"
 
 	sinkWorkers = "ktxn.sink.workers"
 
@@ -133,7 +133,7 @@ func Descs() []Desc {
 		counter(loopHandler, "s", "Time spent in the handler of a loop, counted at each commit.", "group"),
 		gauge(loopLag, "{offset}", "Offsets from the oldest uncommitted record to the end of a consumer group's partition.", "group", "topic", "partition"),
 		gauge(loopOffset, "{offset}", "Offset of the oldest uncommitted record in a consumer group's partition.", "group", "topic", "partition"),
-		gauge(loopWaiting, "", "1 for a partition whose oldest uncommitted record the handler has postponed.", "group", "topic", "partition"),
+		gauge(loopPostponed, "", "1 for a partition whose oldest uncommitted record the handler has postponed.", "group", "topic", "partition"),
 
 		gauge(sinkWorkers, "{worker}", "Running workers of a sink.", "group"),
 

@@ -71,7 +71,7 @@ func gatherLoop(all series, name string, st txnloop.Status) {
 			all.merge(math.Max, loopLag, float64(p.Lag), name, p.Topic, index)
 			all.merge(math.Min, loopOffset, float64(p.Offset), name, p.Topic, index)
 			if p.Postponed {
-				all.merge(math.Max, loopWaiting, 1, name, p.Topic, index)
+				all.merge(math.Max, loopPostponed, 1, name, p.Topic, index)
 			}
 		}
 	}

@@ -41,7 +41,7 @@ type callPolicy[R comparable] interface {
 	// endsCall reports whether a serial call that began with first, and has some work so far, takes no records of next.
 	endsCall(first, next *partition[R], work time.Duration) (ends, isShort bool)
 	// measureCall follows a call that has returned.
-	measureCall(*Call[R], Result[R])
+	measureCall(c *Call[R], res Result[R])
 	// expelStuckCalls keeps calls that ignore their context from holding up other members.
 	expelStuckCalls()
 	// chooseProbe returns a buffered record that can show whether others succeed, or nil.
@@ -58,7 +58,7 @@ type commitPolicy[R comparable] interface {
 	// commitOf returns the commit of some calls.
 	commitOf([]*Call[R]) Commit[R]
 	// commitFailed applies the result to the commit's calls.
-	commitFailed(Commit[R], Outcome, Result[R])
+	commitFailed(commit Commit[R], outcome Outcome, res Result[R])
 	// beginStop follows the first request to stop.
 	beginStop()
 	// releaseAll reports whether a member that has committed what it can may exit.
