@@ -154,6 +154,7 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		require.NoError(t, err)
 		// These need a database, so e2e/databases/boxtest checks that they are exported.
 		names := []string{"ktxn_relay_backlog_rows", "ktxn_relay_oldest_row_age_seconds", "ktxn_relay_failed_rows"}
+		names = append(names, "ktxn_loop_postponed") // it exists only while a record is postponed
 		var signatures []string
 		for _, f := range families {
 			names = append(names, f.GetName())
