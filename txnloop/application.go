@@ -46,7 +46,7 @@ func (a *application[R]) checkDeadLetters() error {
 
 // startFailed returns the error of a member that could not start, which is nil if it was told to stop.
 func (a *application[R]) startFailed(err error) error {
-	if member.IsCanceled(a.contexts.Run, err) {
+	if member.StoppedAtStart(a.contexts.Run, err) {
 		return nil
 	}
 	a.Failed(*scheduler.Ending("start", 0, err))

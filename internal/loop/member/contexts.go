@@ -93,6 +93,12 @@ func IsCanceled(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && IsAny(err, ctx.Err(), context.Cause(ctx))
 }
 
+// StoppedAtStart reports whether a member that could not start was told to stop. Its error may be that of the last attempt
+// before the stop, such as a refused connection, which it would have retried.
+func StoppedAtStart(run context.Context, err error) bool {
+	return IsCanceled(run, err) || run.Err() != nil && !IsPermanent(err)
+}
+
 // Canceled is a context that is already done.
 var Canceled = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
