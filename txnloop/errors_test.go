@@ -38,6 +38,18 @@ func headerValues(r *kgo.Record, key string) (values []string) {
 
 const timestampHeader = "__ktxn.errors.timestamp"
 
+func TestDeadLetterHasItsTimestampInAHeaderIfTheTopicOverwritesIt(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.letters = "stamped"
+		_, err := k.admin.CreateTopic(k.Context(), 1, 1, map[string]*string{"message.timestamp.type": new("LogAppendTime")}, k.letters)
+		require.NoError(k, err)
+		k.produce(1)
+		k.run(rejectAll(errBad), txnloop.DeadLetters(k.letters))
+		k.finished(0)
+		require.Equal(k, []string{fmt.Sprint(k.records(k.in)[0].Timestamp.UnixMilli())}, headerValues(k.records(k.letters)[0], timestampHeader))
+	})
+}
+
 func TestDeadLetterKeepsItsTimestampUnlessRetentionWouldDeleteIt(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.letters = "kept-for-a-day"

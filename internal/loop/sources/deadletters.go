@@ -64,12 +64,17 @@ func findOrCreate(ctx context.Context, tc *transport.Client, topic string) error
 }
 
 // maxTimestampAge returns half of the age at which a topic deletes or rejects a record. Without the
-// DESCRIBE_CONFIGS ACL, it assumes the worst.
+// DESCRIBE_CONFIGS ACL, it assumes the worst. A topic that overwrites timestamps accepts no age, because
+// a replay needs the record's own.
 func maxTimestampAge(ctx context.Context, tc *transport.Client, topic string) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
 	defer cancel()
+	const timestampType = "message.timestamp.type"
 	keys := []string{"retention.ms", "message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"}
-	settings, _ := query.DescribeConfigs(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, keys...)
+	settings, _ := query.DescribeConfigs(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, append(keys, timestampType)...)
+	if kind := settings[timestampType].Value; kind != nil && *kind == "LogAppendTime" {
+		return math.MinInt64
+	}
 	if _, ok := settings.Int(keys[0]); !ok {
 		return time.Minute
 	}

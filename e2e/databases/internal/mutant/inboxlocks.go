@@ -20,7 +20,7 @@ func init() {
 		inboxMutant("11-timeout-leaks-after-cancel", timeoutTest+"cancel/mariadb",
 			Edit{attempt, "ctx, a.limits = newLockLimits(ctx)", "_, a.limits = newLockLimits(ctx)"}),
 		inboxMutant("11-timeout-is-raised", "^TestShorterLockTimeoutOfTheApplicationStays$", Edit{attempt, "current_setting('lock_timeout')", "'0'"}),
-		inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "sqltext.IsTimeout(cause)", "false"}),
+		inboxMutant("11-statement-timeout-is-a-failure", "^TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause$/postgres", Edit{call, "&& sqltext.IsTimeout(cause)", "&& false"}),
 		inboxMutant("1-table-unchecked", "^TestTableThatCannotTellMarksApartEndsRun$/postgres", Edit{"inbox/table.go", "n != want", "n < want"}),
 		inboxMutant("11-conflict-is-forgotten", "^TestTransactionsAreSmallForAWhileAfterAConflict$", Edit{"inbox/pace.go", "p.lastConflict.Store(c)", ""}),
 		inboxMutant("11-lock-wait-is-a-hang", lockTest, Edit{call, "!tx.hasShortWaits", "false"}),
