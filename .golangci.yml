@@ -194,6 +194,7 @@ linters:
             - github.com/ktxn/ktxn/internal/loop/loopcall
             - github.com/ktxn/ktxn/internal/loop/member
             - github.com/ktxn/ktxn/internal/loop/offsetmeta
+            - github.com/ktxn/ktxn/internal/loop/replaytag
             - github.com/ktxn/ktxn/internal/sqltext
             - github.com/ktxn/ktxn/internal/txn/markerrepair
             - github.com/ktxn/ktxn/internal/wait

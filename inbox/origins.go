@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/outbox"
@@ -32,8 +33,11 @@ type origins map[mark]mark
 // note looks for the origin of a record with the mark own.
 func (os *origins) note(r *kgo.Record, own mark) {
 	o, ok := replaytag.OriginOf(r)
+	if !ok || !request.IsValidTopic(o.Topic) { // the INSERT does not escape topics
+		return
+	}
 	// The topic was recreated if the original does not precede its copy. Its mark would be ahead of the group.
-	if isAhead := o.Topic == own.topic && o.Partition == own.partition && o.Offset >= own.offset; !ok || isAhead {
+	if isAhead := o.Topic == own.topic && o.Partition == own.partition && o.Offset >= own.offset; isAhead {
 		return
 	}
 	if *os == nil {

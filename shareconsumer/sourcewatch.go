@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -157,11 +158,7 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 func (s *source) members(ctx context.Context) (map[string]bool, error) {
 	res := s.proto.tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.GroupCoordinator(s.proto.group),
-		New: func() kmsg.Request {
-			req := kmsg.NewPtrShareGroupDescribeRequest()
-			req.GroupIDs = []string{s.proto.group}
-			return req
-		},
+		New:    func() kmsg.Request { return request.ShareGroupDescribe(s.proto.group) },
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
 				return g.ErrorCode, ""

@@ -216,7 +216,7 @@ func (r *runner) end(op string, err error) error {
 
 // startFailed returns the error of a task that could not start, which is nil if it was told to stop.
 func (r *runner) startFailed(err error) error {
-	if member.StoppedAtStart(r.contexts.Run, err) {
+	if member.StoppedAtStart(r.contexts.Run, err) && !errors.Is(err, ErrStuck) {
 		return nil
 	}
 	return r.end("start", err)

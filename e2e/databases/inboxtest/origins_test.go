@@ -80,6 +80,15 @@ func TestOriginalThatDoesNotPrecedeItsCopyGetsNoMark(t *testing.T) {
 	})
 }
 
+func TestOriginWithAnInvalidTopicIsIgnored(t *testing.T) {
+	onEach(t, func(k *kit) {
+		forged := records(7)[0]
+		forged.Topic = "a,b"
+		k.call(apply, copyOf(forged, "orders"))
+		require.Equal(k, 1, k.marks())
+	})
+}
+
 func TestUnfinishedCopyLeavesItsOriginalUnmarked(t *testing.T) {
 	onEach(t, func(k *kit) {
 		h := k.warm(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {

@@ -71,9 +71,18 @@ func DescribeGroups(groups ...string) *kmsg.DescribeGroupsRequest {
 	return req
 }
 
-// DescribeShareGroupOffsets requests the start offsets of all partitions of a share group.
-func DescribeShareGroupOffsets(group string) *kmsg.DescribeShareGroupOffsetsRequest {
+// DescribeShareGroupOffsets requests the start offsets of all partitions of share groups.
+func DescribeShareGroupOffsets(groups ...string) *kmsg.DescribeShareGroupOffsetsRequest {
 	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
-	req.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}
+	for _, group := range groups {
+		req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: group})
+	}
+	return req
+}
+
+// ShareGroupDescribe requests the members of share groups.
+func ShareGroupDescribe(groups ...string) *kmsg.ShareGroupDescribeRequest {
+	req := kmsg.NewPtrShareGroupDescribeRequest()
+	req.GroupIDs = groups
 	return req
 }

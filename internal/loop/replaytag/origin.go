@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
 // OriginHeader is the key under which a replayed record names the record that it is a copy of. That is no part of the tag,
@@ -18,7 +16,7 @@ const OriginHeader = "__ktxn.origin"
 
 // Origin identifies the record that became a dead letter, together with the key and value of its copy.
 type Origin struct {
-	Topic     string
+	Topic     string // is not validated
 	Partition int32
 	Offset    int64
 	UnixMilli int64
@@ -45,7 +43,7 @@ func OriginOf(r *kgo.Record) (_ Origin, ok bool) {
 
 func parseOrigin(text string) (_ Origin, ok bool) {
 	fields := strings.SplitN(text, ":", 4)
-	if len(fields) < 4 || !request.IsValidTopic(fields[0]) {
+	if len(fields) < 4 || fields[0] == "" {
 		return Origin{}, false
 	}
 	partition, badPartition := strconv.ParseUint(fields[1], 10, 31)

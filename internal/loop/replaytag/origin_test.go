@@ -43,7 +43,7 @@ func TestForwardedOriginDoesNotApply(t *testing.T) {
 func TestMalformedOriginIsIgnored(t *testing.T) {
 	const bound = "1:orders:cbf43926:"
 	for _, text := range []string{
-		"", "2:orders:cbf43926:orders:2:7:1", bound, bound + "orders:2:7", bound + ":2:7:1", bound + "a,b:2:7:1", bound + "orders:-1:7:1",
+		"", "2:orders:cbf43926:orders:2:7:1", bound, bound + "orders:2:7", bound + ":2:7:1", bound + "orders:-1:7:1",
 		bound + "orders:2147483648:7:1", bound + "orders:2:-1:1", bound + "orders:2:9223372036854775807:1", bound + "orders:2:7:1:0",
 	} {
 		_, ok := replaytag.OriginOf(copyWithOrigin(text))

@@ -28,7 +28,7 @@ func hasMembers(kinds ...groupKind) func(*group) bool {
 }
 
 func offsetsRequest(names []string) kmsg.Request {
-	req := kmsg.NewPtrOffsetFetchRequest()
+	req := request.OffsetFetch("")
 	for _, name := range names {
 		g := kmsg.NewOffsetFetchRequestGroup()
 		g.Group = name
@@ -48,11 +48,7 @@ func readOffsets(resp kmsg.Response, found foundFunc) {
 }
 
 func shareOffsetsRequest(names []string) kmsg.Request {
-	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
-	for _, name := range names {
-		req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: name})
-	}
-	return req
+	return request.DescribeShareGroupOffsets(names...)
 }
 
 func readShareOffsets(resp kmsg.Response, found foundFunc) {
@@ -100,11 +96,7 @@ func readConsumerMembers(resp kmsg.Response, found foundFunc) {
 	}
 }
 
-func shareMembersRequest(names []string) kmsg.Request {
-	req := kmsg.NewPtrShareGroupDescribeRequest()
-	req.GroupIDs = names
-	return req
-}
+func shareMembersRequest(names []string) kmsg.Request { return request.ShareGroupDescribe(names...) }
 
 func readShareMembers(resp kmsg.Response, found foundFunc) {
 	for _, g := range resp.(*kmsg.ShareGroupDescribeResponse).Groups {
