@@ -90,3 +90,16 @@ func TestBacklogOutsideTheBufferDoesNotKeepUp(t *testing.T) {
 	s.run()
 	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
+
+// The quick partition's first record shares a slow call. At that call's rate, its burst would be a backlog.
+func TestSlowCallOfOthersMakesNoBacklogOfAQuickPartition(t *testing.T) {
+	s := newConcurrentService()
+	s.setConcurrency(1)
+	quick := s.addBacklogs(1, backloggedTenant, 1)[0]
+	quick.timeOf = func(int64) time.Duration { return time.Microsecond }
+	s.topic = "slow"
+	s.addBacklogs(12, backloggedTenant, 2000)
+	s.clock.after(40*time.Second, func() { quick.end = 401 })
+	s.clock.after(45*time.Second, func() { assert.Equal(t, 401, quick.calls) })
+	s.run()
+}

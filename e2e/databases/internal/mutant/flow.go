@@ -56,7 +56,7 @@ func init() {
 		flowMutant("turns-fewest-calls-first", "TestBacklogsShareTheConcurrentCalls", turns, "*perCall", "*perCall*0"),
 		flowMutant("turns-none-starves", "TestBacklogGetsCallsBesidePartitionsThatTakeAllTime", turns, "now.Sub(t.rotatedAt) <= SlowCall", "true"),
 		flowMutant("turns-rejected-output-ends-one", "TestScripts", turns, "p.hasFailed = true\n\tt.end(p)", ""),
-		flowMutant("turns-mixed-call-blames-the-unfinished", slowTopicTest, turns, "isBlamed := !c", "isBlamed := true || !c"),
+		flowMutant("turns-mixed-call-blames-the-unfinished", "TestSlowCallOfOthersMakesNoBacklogOfAQuickPartition", turns, "isBlamed := !c", "isBlamed := true || !c"),
 		flowMutant("turns-short-call", slowTopicTest, slowCalls, "return isQuick", "return false && isQuick"),
 		flowMutant("turns-fixed-cost-keeps-calls-full", "TestCallsOfAFixedCostStayFull", slowCalls, "s.misjudged >= maxMisjudged", "false"),
 		flowMutant("turns-backlog-waits-for-bisection", "TestScripts", slowCalls, "return t.slow.took > 0", "return false"),
