@@ -152,6 +152,10 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 // identityToPassOn returns the identity that the replacement of s initializes with. It
 // fails while the last transaction of s may be open, since Initialize would abort that.
 func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (identity, error) {
+	// The end of a repair bumps the epoch, which would later look like a takeover.
+	if err := s.ledger.FinishRepair(ctx); err != nil {
+		return coordinator.NoIdentity, err
+	}
 	s.mu.Lock()
 	held := s.ident
 	s.mu.Unlock()

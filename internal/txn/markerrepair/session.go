@@ -173,6 +173,20 @@ func (h *Handle) Repairing() bool {
 	return l != nil && l.repairing.Load()
 }
 
+// FinishRepair ends an interrupted empty transaction, whose session then has the identity that results. It sends
+// nothing if there is none.
+func (h *Handle) FinishRepair(ctx context.Context) error {
+	if !h.Repairing() {
+		return nil
+	}
+	l := h.ledger.Load()
+	if err := l.take(ctx); err != nil {
+		return err
+	}
+	defer l.release()
+	return l.finishEmpty(ctx)
+}
+
 // beginCheckLimit bounds the check in Begin, so that an unreachable leader does not delay
 // transactions that never write to it. The first write checks again.
 const beginCheckLimit = 3 * time.Second
