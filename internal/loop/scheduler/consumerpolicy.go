@@ -20,19 +20,10 @@ func (cp consumerPolicy[R]) fetchLimit() int {
 	if !s.mayFetch() {
 		return 0
 	}
-	if n := max(s.cfg.MaxRecords, s.cfg.Concurrency); s.hasFresh(n) && (!s.quota.isRationing() || cp.isCatchingUp(n)) {
+	if s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency)) && !s.quota.isRationing() {
 		return 0
 	}
 	return s.cfg.MaxRecords
-}
-
-// isCatchingUp reports whether a fast member has n records that will be done soon. If it kept its buffer
-// full after one slow call, those records would wait, and the congestion would never end.
-func (cp consumerPolicy[R]) isCatchingUp(n int) bool {
-	s := cp.s
-	return s.isFast() && !s.isSourceStale() && slices.ContainsFunc(s.turns.lines[fresh], func(t ticket[R]) bool {
-		return s.freshIn(t.partition) >= n && s.turns.workOf(t.partition) < congestedAfter
-	})
 }
 
 func (cp consumerPolicy[R]) planFetch(records int) Fetch {

@@ -44,7 +44,6 @@ func init() {
 		flowMutant("quota-equal-share-when-tight", "TestScripts", quota, "overShare && isTight ||", ""),
 		flowMutant("quota-trim", "TestTenants", quota, "if overShare && isOver", "if false && isOver"),
 		flowMutant("quota-half-for-a-slow-key", "TestScripts", quota, "return s.cfg.Ordering == ByKey", "return false"),
-		flowMutant("quota-fast-member-catches-up", fastTest, policy, "return s.isFast()", "return false"),
 		flowMutant("quota-polls-are-small", "TestScorecard", policy, "s.cfg.MaxBytes/256", "s.cfg.MaxBytes").in(scorecard),
 
 		flowMutant("turns-least-work-first", slowTopicTest, turns, "+ int64(t.workOf(p))", ""),
