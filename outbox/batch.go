@@ -15,8 +15,15 @@ import (
 // relay sends batches until one fails or ctx is done.
 func (s *sendingWorker) relay(ctx context.Context) error {
 	var lastPoll time.Duration // of those that found nothing
+	batchesInARow := 0
 	for ctx.Err() == nil {
 		began := time.Now()
+		// The next batch must wait for the last one's markers anyway, and then includes the rows that were added
+		// meanwhile. A single batch is no sign of a next one, for which alone the wait's requests pay.
+		if isSteady := batchesInARow > 1; isSteady && s.ahead == nil {
+			s.sender.awaitMarkers(ctx)
+		}
+		polledAt := time.Now()
 		rows, hasMore, err := s.nextBatch(ctx)
 		delay := s.cfg.pollEvery
 		switch {
@@ -26,10 +33,12 @@ func (s *sendingWorker) relay(ctx context.Context) error {
 		case len(rows) == 0:
 			// Gaps that cannot be closed can make each poll a long scan.
 			// One slow poll is no sign of that, and must not delay the next rows.
-			took := time.Since(began)
+			took := time.Since(polledAt)
+			batchesInARow = 0
 			delay, lastPoll = max(delay, min(10*took, 10*lastPoll, time.Second)), took
 		default:
-			if err := s.sendAndDelete(ctx, rows); err != nil {
+			batchesInARow++
+			if err := s.sendAndDelete(ctx, rows, hasMore); err != nil {
 				return s.handleFailure(rows, err)
 			}
 			err = s.setAsideRejected(ctx, rows)
@@ -49,7 +58,7 @@ func (s *sendingWorker) relay(ctx context.Context) error {
 // commit, and no relay followed, consumers would wait for the transaction timeout.
 const stopTimeout = 3 * time.Second
 
-func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row) error {
+func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row, hasMore bool) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	defer context.AfterFunc(stop, func() {
@@ -62,19 +71,25 @@ func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row) error {
 	if len(rows) > 0 && s.sizer.shouldSift() || slices.ContainsFunc(rows, hasErr) {
 		send = s.sender.sift
 	}
+	awaitAhead := func() {}
+	if hasMore {
+		awaitAhead = s.readAhead(stop, rows)
+	}
 	var next progress
-	if err := s.step(ctx, opSend, func(ctx context.Context) (err error) {
+	err := s.step(ctx, opSend, func(ctx context.Context) (err error) {
 		if next, err = send(ctx, s.at, rows); txnsession.IsFenced(err) {
 			return fmt.Errorf("%w; this is normal after a takeover, but if it recurs, something else uses the relay's name", err)
 		}
 		return err
-	}); err != nil {
+	})
+	commitTime := time.Since(began)
+	if awaitAhead(); err != nil {
 		return err
 	}
 	s.skipped.sent(rows)
 	sent := idsOf(rows)
 	if len(sent) > 0 {
-		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: time.Since(began)})
+		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: commitTime})
 	}
 	if err := s.delete(ctx, sent, next); err != nil {
 		return err

@@ -73,14 +73,25 @@ func (s *sendingWorker) nextBatch(ctx context.Context) (rows []row, hasMore bool
 	return rows, hasMore || len(yielded) > 0 || len(rows) < len(ready), err
 }
 
-// poll reads from the floor. While some rows wait, it reads only heads, so that passing them is cheap.
-func (s *sendingWorker) poll(ctx context.Context) (p page, _ error) {
-	read := s.pollRows
-	if s.hasNewFailure || !s.holds.isEmpty() || !s.skipped.isEmpty() {
-		read = s.pollHeads
+// poll reads from the floor.
+func (s *sendingWorker) poll(ctx context.Context) (page, error) {
+	if p, isUsable, err := s.takeAhead(ctx); isUsable || err != nil {
+		return p, err
 	}
+	if s.readsOnlyHeads() {
+		return s.readPage(ctx, s.floor.start(), s.pollHeads)
+	}
+	return s.readPage(ctx, s.floor.start(), func(ctx context.Context, r idRange) (page, error) { return s.pollRows(ctx, r, s.cfg.batchBytes) })
+}
+
+// readsOnlyHeads is true while some rows wait, so that passing them is cheap.
+func (s *sendingWorker) readsOnlyHeads() bool {
+	return s.hasNewFailure || !s.holds.isEmpty() || !s.skipped.isEmpty()
+}
+
+func (s *sendingWorker) readPage(ctx context.Context, from int64, read func(context.Context, idRange) (page, error)) (p page, _ error) {
 	err := s.step(ctx, opSelect, func(ctx context.Context) error {
-		return s.stride.read(ctx, s.store, s.floor.start(), func(r idRange) (err error) {
+		return s.stride.read(ctx, s.store, from, func(r idRange) (err error) {
 			p, err = read(ctx, r)
 			return err
 		})
@@ -88,8 +99,8 @@ func (s *sendingWorker) poll(ctx context.Context) (p page, _ error) {
 	return p, err
 }
 
-func (s *sendingWorker) pollRows(ctx context.Context, r idRange) (page, error) {
-	sel, err := s.selectRows(ctx, s.store.inRange(r))
+func (s *sendingWorker) pollRows(ctx context.Context, r idRange, maxBytes int) (page, error) {
+	sel, err := s.selectRows(ctx, s.store.inRange(r), maxBytes)
 	p := page{heads: make([]head, len(sel.rows)), through: r.last, rows: sel.rows}
 	for i := range sel.rows {
 		if p.heads[i] = (head{id: sel.rows[i].id, topic: sel.rows[i].topic}); sel.isFull {
@@ -109,9 +120,9 @@ func (s *sendingWorker) pollHeads(ctx context.Context, r idRange) (page, error) 
 	return page{heads: heads, through: r.last}, err
 }
 
-func (s *sendingWorker) selectRows(ctx context.Context, condition sqltext.Statement) (selection, error) {
+func (s *sendingWorker) selectRows(ctx context.Context, condition sqltext.Statement, maxBytes int) (selection, error) {
 	limit := s.sizer.next()
-	sel, err := s.store.selectRows(ctx, s.at, condition, limit, s.cfg.batchBytes)
+	sel, err := s.store.selectRows(ctx, s.at, condition, limit, maxBytes)
 	if s.sizer.selected(len(sel.rows), sel.size); sqltext.IsTimeout(err) {
 		s.sizer.shrink(limit)
 	}
@@ -144,7 +155,7 @@ func (s *sendingWorker) load(ctx context.Context, p page, ready []int64) (rows [
 		return nil, nil
 	}
 	err = s.step(ctx, opSelect, func(ctx context.Context) error {
-		sel, err := s.selectRows(ctx, s.store.among(ready[:min(len(ready), s.sizer.next())]))
+		sel, err := s.selectRows(ctx, s.store.among(ready[:min(len(ready), s.sizer.next())]), s.cfg.batchBytes)
 		rows = sel.rows
 		return err
 	})

@@ -28,6 +28,7 @@ type sendingWorker struct {
 	sender   *sender
 	at       progress
 	writable map[string]time.Time // when each topic was last found to be
+	ahead    *pageAhead           // for the next poll, or nil
 }
 
 // recover deletes the rows that earlier sessions have sent. The order matters (rule 3): receipts read
@@ -62,7 +63,7 @@ func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 	}
 	if s.at.batch == 0 {
 		// From now on the state names a receipt that must be there, which reveals a deleted topic.
-		if err := s.sendAndDelete(ctx, nil); err != nil {
+		if err := s.sendAndDelete(ctx, nil, false); err != nil {
 			return false, err
 		}
 	}

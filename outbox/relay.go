@@ -60,6 +60,9 @@ import (
 //  16. Read the table in pages. Under a statement_timeout, a relay with a backlog would otherwise never start.
 //  17. Use READ COMMITTED. A SERIALIZABLE poll conflicts with every transaction that adds a row, and
 //     PostgreSQL may fail that transaction.
+//  18. Use rows that were read ahead only if the table has no row below them once the last batch is deleted,
+//     and no gap was proved final in between. They could otherwise overtake a row that has committed late, or
+//     has been rejected. See ahead.go.
 //
 // These alternatives were rejected:
 //

@@ -87,6 +87,9 @@ func (s *sender) start(ctx context.Context, pending []string) (offset int64, _ e
 	return s.commit(ctx, &kgo.Record{Key: []byte(startKey), Value: []byte{receiptVersion}}, nil)
 }
 
+// awaitMarkers waits for as long as the next transaction's first record would.
+func (s *sender) awaitMarkers(ctx context.Context) { door.Of(s.session).AwaitMarkers(ctx) }
+
 var errReinitialized = errors.New("the session was initialized again, so another relay may have worked in between")
 
 func (s *sender) begin(ctx context.Context) error {

@@ -79,6 +79,15 @@ func (s *inside) WatchMarkers() {
 	}
 }
 
+// AwaitMarkers does now what the first write of the next transaction would wait for. That takes a second at most.
+func (s *inside) AwaitMarkers(ctx context.Context) {
+	s.mu.Lock()
+	(*Session)(s).watchMarkersLocked()
+	markers := s.markers
+	s.mu.Unlock()
+	_ = markers.Wait(ctx, s.closing) // the caller's next step notices a cancellation
+}
+
 // PredecessorWrote tells an initialized session in which topics the previous owner of its ID may have
 // written last, so that the next Begin repairs the markers that Kafka has lost there. Topics whose metadata
 // is not cached are ignored.

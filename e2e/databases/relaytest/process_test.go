@@ -76,7 +76,7 @@ func (s *shop) processAs(clientOpts []kgo.Opt, opts ...outbox.RelayOpt) *process
 	if s.cluster == nil {
 		p.nc, err = netclient.New(append(slices.Clone(clientOpts), netclient.WithHooks(p.events))...)
 	} else {
-		p.net = faultnet.New(faultnet.WithoutLog())
+		p.net = faultnet.New(append(s.netOpts, faultnet.WithoutLog())...)
 		s.Cleanup(p.net.Close)
 		p.nc, err = s.cluster.NewClient(append(slices.Clone(clientOpts), netclient.WithHooks(p.events), kgo.Dialer(p.net.Dial))...)
 	}

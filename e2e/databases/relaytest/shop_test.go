@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
@@ -31,6 +32,7 @@ type shop struct {
 
 	cluster     *txntest.Cluster // nil on a real Kafka
 	clientOpts  []kgo.Opt
+	netOpts     []faultnet.Option
 	name, topic string // of the relay, and of the records of add
 
 	added int

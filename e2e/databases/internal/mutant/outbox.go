@@ -11,16 +11,17 @@ func relayMutant(name, test string, edits ...Edit) Mutant {
 // The numbers are those of the relay's rules in outbox/relay.go.
 func init() {
 	const (
-		crash    = "^TestCrashAtAnyStep/sqlite/TV2/"
-		freeze   = "^TestFreezeAtAnyStep/sqlite/TV2/"
-		noEffect = "^TestWriteWithoutEffectStopsTheRelayUntilItWorks$/"
-		late     = "^TestRowsThatCommitBelowTheFloorAreNotOvertaken$/"
-		plans    = "^TestPollDoesNotReadWhatElseIsInTheTable$/missing"
-		strict   = "^TestRelayFailsNoSerializableTransaction$"
-		restore  = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
+		crash       = "^TestCrashAtAnyStep/sqlite/TV2/"
+		freeze      = "^TestFreezeAtAnyStep/sqlite/TV2/"
+		noEffect    = "^TestWriteWithoutEffectStopsTheRelayUntilItWorks$/"
+		late        = "^TestRowsThatCommitBelowTheFloorAreNotOvertaken$/"
+		plans       = "^TestPollDoesNotReadWhatElseIsInTheTable$/missing"
+		strict      = "^TestRelayFailsNoSerializableTransaction$"
+		restore     = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
+		noReadAhead = "^TestNothingIsReadAheadWithoutABacklogOrWithoutRoom$/"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
-		gapCheck                        = "outbox/gapcheck.go"
+		ahead, gapCheck                 = "outbox/ahead.go", "outbox/gapcheck.go"
 		review, store, writers          = "outbox/review.go", "outbox/store.go", "outbox/writers.go"
 		sender, state, worker           = "outbox/sender.go", "outbox/state.go", "outbox/worker.go"
 	)
@@ -58,7 +59,7 @@ func init() {
 			Edit{batch, "return s.handleFailure(rows, err)", `s.sender, _ = s.newSender()
 				defer s.sender.close()
 				_, _ = s.sender.start(ctx, nil)
-				return s.sendAndDelete(ctx, rows)`}),
+				return s.sendAndDelete(ctx, rows, false)`}),
 		relayMutant("relay-04-ignore-new-identity", "^TestZombieThatBeginReinitializesSendsNothing$",
 			Edit{sender, "if s.identity() != s.last {", "if false {"}),
 
@@ -129,6 +130,14 @@ func init() {
 		relayMutant("relay-17-serializable-queries", strict, Edit{"outbox/isolation.go", "sql.LevelReadCommitted", "sql.LevelDefault"}),
 		relayMutant("relay-17-serializable-writes", strict, Edit{store, "st = asReadCommitted(st)", ""}),
 
+		relayMutant("relay-18-no-check-below", "^TestRowsThatWereReadAheadDoNotOvertakeALateOne$/mariadb", Edit{ahead, "len(earlier) == 0", "len(earlier) >= 0"}),
+		relayMutant("relay-18-read-before-proof", "^TestProofClosesNoGapThatWasReadAhead$", Edit{ahead, "a.final != s.floor.final", "false"}),
+		relayMutant("relay-18-never-used", "^TestNextBatchIsReadDuringTheCommitAndOnlyThen$", Edit{ahead, "len(earlier) == 0", "len(earlier) < 0"}),
+		relayMutant("relay-18-without-room", noReadAhead+"no_room", Edit{ahead, "!bothFit ||", "!bothFit && false ||"}),
+		relayMutant("relay-18-without-backlog", noReadAhead+"no_backlog", Edit{batch, "if hasMore {", "if len(rows) > 0 {"}),
+
+		relayMutant("relay-poll-before-markers", "^TestSteadyRelayPollsOnceTheLastMarkersAreWritten$", Edit{batch, "batchesInARow > 1", "batchesInARow < 0"}),
+		relayMutant("relay-markers-of-any-batch", "^TestRelayDoesNotAskForTheMarkersOfASingleBatch$", Edit{batch, "batchesInARow > 1", "batchesInARow > 0"}),
 		relayMutant("relay-lost-markers-unchecked", "^TestLostAbortMarkerIsRepairedBeforeTheStartRecord$",
 			Edit{sender, "door.Of(s.session).PredecessorWrote(pending)", "door.Of(s.session).PredecessorWrote(nil)"}),
 		relayMutant("relay-other-boxes-ignored", "^TestRestoreFromBeforeAResetSendsNothingAgain$",
