@@ -77,6 +77,11 @@ func (p *put) Finish(err error) (result, []member.Output) {
 	if v = r.retryRejected("put", v); v.fatal || len(v.retry) == len(recs) {
 		return r.undone("put", v), nil
 	}
+	if v.isMixed {
+		res := r.undone("put", v)
+		r.reportRejections(&res)
+		return res, nil
+	}
 	return p.settle(v), nil
 }
 

@@ -94,6 +94,12 @@ func isRetriable(err error) bool {
 // So produce for a record only once it cannot fail any more. Or return
 // [Retriable] for the whole batch, which undoes all of its output in
 // exactly-once mode.
+//
+// RecordErrors may be wrapped, and several may be combined with [errors.Join].
+// If an error of another type is joined with them, the worker accepts no record
+// of the batch. It handles the named records as usual, and puts the others again.
+// If no record is named, the other error is fatal. A joined [Retriable] error
+// always retries the whole batch.
 type RecordErrors map[*shareconsumer.Record]error //nolint:errname // it is several
 
 // Error returns how many records failed, and the first error by offset.

@@ -15,6 +15,7 @@ type verdict struct {
 	retry    []*shareconsumer.Record
 	reject   []rejection
 	fatal    bool         // the error rejects the batch as a whole
+	isMixed  bool         // the error is more than RecordErrors, so the records that it does not name are put again
 	wasFatal bool         // the error was fatal, but the batch is retried
 	err      error        // of the task; nil if it has accepted all
 	named    RecordErrors // err, if it names records
@@ -22,22 +23,26 @@ type verdict struct {
 
 // verdictOf reads the error of a Put, or of a Flush.
 func verdictOf(recs []*shareconsumer.Record, err error) verdict {
-	var errs RecordErrors
 	_, panicked := err.(*PanicError) //nolint:errorlint // what it wraps is not the task's verdict
 	switch {
 	case err == nil:
 		return verdict{accept: recs}
 	case !panicked && isRetriable(err):
 		return verdict{retry: recs, err: err}
-	case panicked || !errors.As(err, &errs):
+	case panicked:
+		return verdict{reject: rejectAll(recs, err), fatal: true, err: err}
+	}
+	errs, hasOther := recordErrorsIn(err)
+	if hasOther && len(errs) == 0 {
 		return verdict{reject: rejectAll(recs, err), fatal: true, err: err}
 	}
 	errs = errs.withKeysOf(recs)
-	var v verdict
+	v := verdict{isMixed: hasOther}
 	for _, rec := range recs {
 		recErr, named := errs[rec]
 		recErr = member.Usable(recErr)
 		switch {
+		case !named && v.isMixed: // put again
 		case !named:
 			v.accept = append(v.accept, rec)
 		case isRetriable(recErr):
@@ -56,6 +61,35 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 		v.err, v.named = err, errs
 	}
 	return v
+}
+
+// recordErrorsIn merges all RecordErrors in the tree of err, and reports whether the tree has any other error.
+//
+// Suppose that a task returns errors.Join(unreadable, db.Write(rest)) while its database is down. errors.As
+// would find only the RecordErrors, and the worker would accept records that nobody has written. The other
+// error cannot be fatal either, since it may be just a label, as in fmt.Errorf("%w: %w", ErrPartial, errs).
+// Another Put of the remaining records tells the two cases apart.
+func recordErrorsIn(err error) (errs RecordErrors, hasOther bool) {
+	for link := err; link != nil; link = errors.Unwrap(link) {
+		joined, isJoined := link.(interface{ Unwrap() []error }) //nolint:errorlint // the loop unwraps
+		if !isJoined {
+			continue
+		}
+		errs, hasOther = make(RecordErrors), len(joined.Unwrap()) == 0
+		for _, branch := range joined.Unwrap() {
+			named, isOther := recordErrorsIn(branch)
+			hasOther = hasOther || isOther
+			for rec, recErr := range named {
+				if earlier := member.Usable(errs[rec]); earlier != nil {
+					recErr = errors.Join(earlier, member.Usable(recErr))
+				}
+				errs[rec] = recErr
+			}
+		}
+		return errs, hasOther
+	}
+	errs, isNamed := errors.AsType[RecordErrors](err)
+	return errs, !isNamed
 }
 
 // errOf returns the task's error for some of the records only.
