@@ -1,7 +1,6 @@
 package member
 
 import (
-	"bytes"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -89,7 +88,7 @@ func (m *Member[R]) notePassedOver(calls []*scheduler.Call[R]) (records int) {
 // logFirstPassedOver logs the first record for each group. If that group has been replaced by this one, nobody
 // processes its replays, and an earlier line about a group that still runs must not hide that.
 func (m *Member[R]) logFirstPassedOver(r *kgo.Record) {
-	addressee := addresseeOf(r)
+	addressee := replaytag.AddresseeOf(r)
 	if slices.Contains(m.loggedAddressees, addressee) || len(m.loggedAddressees) == maxLoggedAddressees {
 		return
 	}
@@ -97,14 +96,4 @@ func (m *Member[R]) logFirstPassedOver(r *kgo.Record) {
 	m.cfg.Source.Transport().Logger().Log(kgo.LogLevelWarn,
 		"passing over records that were replayed for another group; if that group no longer runs, replay them for this one",
 		"group", m.cfg.Source.Group(), "replayed_for", addressee, "topic", r.Topic, "partition", r.Partition, "offset", r.Offset)
-}
-
-// addresseeOf returns the group for which a record was replayed. The record must have a valid tag.
-func addresseeOf(r *kgo.Record) string {
-	for _, h := range slices.Backward(r.Headers) {
-		if h.Key == replaytag.Header {
-			return string(bytes.TrimPrefix(h.Value, replaytag.For(r, "").Value))
-		}
-	}
-	return ""
 }

@@ -1,9 +1,7 @@
 package replaytag
 
 import (
-	"bytes"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -30,19 +28,7 @@ func (o Origin) HeaderFor(r *kgo.Record) kgo.RecordHeader {
 
 // OriginOf returns false unless the last such header of r is valid, and applies to r.
 func OriginOf(r *kgo.Record) (_ Origin, ok bool) {
-	for _, h := range slices.Backward(r.Headers) {
-		if h.Key == OriginHeader {
-			if text, applies := bytes.CutPrefix(h.Value, prefix(r)); applies {
-				return parseOrigin(string(text))
-			}
-			break
-		}
-	}
-	return Origin{}, false
-}
-
-func parseOrigin(text string) (_ Origin, ok bool) {
-	fields := strings.SplitN(text, ":", 4)
+	fields := strings.SplitN(boundValue(r, OriginHeader), ":", 4)
 	if len(fields) < 4 || fields[0] == "" {
 		return Origin{}, false
 	}

@@ -31,13 +31,24 @@ func For(r *kgo.Record, group string) kgo.RecordHeader {
 
 // IsForOther reports whether r was replayed for a group other than the given one.
 func IsForOther(r *kgo.Record, group string) bool {
+	addressee := AddresseeOf(r)
+	return addressee != "" && addressee != group
+}
+
+// AddresseeOf returns the group for which r was replayed, or "" if r has no tag that applies to it.
+func AddresseeOf(r *kgo.Record) string { return boundValue(r, Header) }
+
+// boundValue returns what follows the prefix in the last header with a key, or "" if that header does not apply to r.
+func boundValue(r *kgo.Record, key string) string {
 	for _, h := range slices.Backward(r.Headers) {
-		if h.Key == Header {
-			addressee, applies := bytes.CutPrefix(h.Value, prefix(r))
-			return applies && len(addressee) > 0 && string(addressee) != group
+		if h.Key == key {
+			if value, applies := bytes.CutPrefix(h.Value, prefix(r)); applies {
+				return string(value)
+			}
+			break
 		}
 	}
-	return false
+	return ""
 }
 
 func prefix(r *kgo.Record) []byte {

@@ -1,14 +1,11 @@
 package dlq
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -68,7 +65,7 @@ func (c *Copy) WasSentFor(group string) bool {
 
 // parseCopy returns nil for a record that no replay has written.
 func parseCopy(r *kgo.Record) *Copy {
-	group := addresseeOf(r)
+	group := replaytag.AddresseeOf(r)
 	if group == "" && lastValue(r.Headers, timestampHeader) == "" {
 		return nil
 	}
@@ -85,18 +82,6 @@ func parseCopy(r *kgo.Record) *Copy {
 	return c
 }
 
-// addresseeOf returns the group of a valid tag, or "".
-func addresseeOf(r *kgo.Record) string {
-	tag := lastValue(r.Headers, replaytag.Header)
-	if tag == "" {
-		return ""
-	}
-	if group, isValid := bytes.CutPrefix([]byte(tag), replaytag.For(r, "").Value); isValid {
-		return string(group)
-	}
-	return ""
-}
-
 func originalMillis(copied *kgo.Record) int64 {
 	if millis := decimal(lastValue(copied.Headers, timestampHeader), 64); millis >= 0 {
 		return millis
@@ -108,12 +93,8 @@ func originalMillis(copied *kgo.Record) int64 {
 func Readdress(copied *kgo.Record, group string, keepTimestamp bool) *kgo.Record {
 	r := &kgo.Record{Topic: copied.Topic, Partition: copied.Partition, Key: copied.Key, Value: copied.Value}
 	r.Headers = slices.DeleteFunc(slices.Clone(copied.Headers), func(h kgo.RecordHeader) bool { return h.Key == timestampHeader || h.Key == replaytag.Header })
-	if millis := originalMillis(copied); keepTimestamp {
-		r.Timestamp = time.UnixMilli(millis)
-	} else {
-		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
-	}
-	earlier := kgo.RecordHeader{Key: earlierHeader, Value: fmt.Appendf(nil, "1:%d:%s", copied.Offset, addresseeOf(copied))}
+	setTimestamp(r, originalMillis(copied), keepTimestamp)
+	earlier := kgo.RecordHeader{Key: earlierHeader, Value: fmt.Appendf(nil, "1:%d:%s", copied.Offset, replaytag.AddresseeOf(copied))}
 	r.Headers = append(r.Headers, earlier, replaytag.For(r, group))
 	return r
 }

@@ -26,11 +26,7 @@ func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 		return slices.Contains([]string{timestampHeader, replaytag.Header, replaytag.GroupHeader, replaytag.OriginHeader}, h.Key) ||
 			slices.ContainsFunc(l.format.prefixes, func(prefix string) bool { return strings.HasPrefix(h.Key, prefix) })
 	})
-	if millis := l.SourceMillis(); keepTimestamp {
-		r.Timestamp = time.UnixMilli(millis)
-	} else {
-		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
-	}
+	setTimestamp(r, l.SourceMillis(), keepTimestamp)
 	if origin, ok := l.origin(); ok {
 		r.Headers = append(r.Headers, origin.HeaderFor(r))
 	}
@@ -38,6 +34,15 @@ func (l Letter) Restore(to Route, keepTimestamp bool) *kgo.Record {
 		r.Headers = append(r.Headers, replaytag.For(r, to.Group))
 	}
 	return r
+}
+
+// setTimestamp gives a copy its original's timestamp, either as its own or in a header.
+func setTimestamp(r *kgo.Record, millis int64, keepTimestamp bool) {
+	if keepTimestamp {
+		r.Timestamp = time.UnixMilli(millis)
+	} else {
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: timestampHeader, Value: strconv.AppendInt(nil, millis, 10)})
+	}
 }
 
 // origin identifies the record that became a dead letter. If that was a copy itself, it is the first original, so that all
