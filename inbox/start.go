@@ -32,7 +32,7 @@ func (a audit) checkCommitted(ctx context.Context) error {
 		case errors.Is(err, ErrDatabaseBehind):
 			return fail("check", err)
 		}
-		a.loop.Transport.LogOrSlog(warnings.Level("check"), "inbox", "cannot compare the database with the group", "group", a.loop.Group, "err", err)
+		a.loop.Transport.LoggerOf("inbox").Log(warnings.Level("check"), "cannot compare the database with the group", "group", a.loop.Group, "err", err)
 		wait.Doubling(time.Second, time.Minute).Sleep(ctx, attempt)
 	}
 }

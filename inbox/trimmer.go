@@ -65,7 +65,7 @@ func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata boo
 			}
 			deleted, err := t.box.trim(ctx, o, t.begin, floors)
 			if deleted > 0 {
-				loop.Transport.LogOrSlog(kgo.LogLevelDebug, "inbox", "trimmed marks", "group", loop.Group, "marks", deleted)
+				loop.Transport.LoggerOf("inbox").Log(kgo.LogLevelDebug, "trimmed marks", "group", loop.Group, "marks", deleted)
 			}
 			return err
 		})
@@ -75,7 +75,7 @@ func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata boo
 		case errors.Is(err, ErrDatabaseBehind):
 			return err
 		case err != nil:
-			loop.Transport.LogOrSlog(t.warnings.Level("trim"), "inbox", "cannot trim marks", "group", loop.Group, "err", err)
+			loop.Transport.LoggerOf("inbox").Log(t.warnings.Level("trim"), "cannot trim marks", "group", loop.Group, "err", err)
 		}
 	}
 	return nil

@@ -107,7 +107,7 @@ func (m *metrics) update(change func(*Stats)) {
 }
 
 func (l *Loop) log(level kgo.LogLevel, number int, msg string, keyvals ...any) {
-	l.tc.LogOrSlog(level, "txnloop", msg, append([]any{"group", l.group, "member", number}, keyvals...)...)
+	l.tc.LoggerOf("txnloop").Log(level, msg, append([]any{"group", l.group, "member", number}, keyvals...)...)
 }
 
 func (l *Loop) reportCommit(c Commit, passedOver int) {

@@ -51,9 +51,7 @@ func (c *Client) LoggerOf(pkg string) kgo.Logger {
 
 // LogOrSlog writes one line to LoggerOf(pkg).
 func (c *Client) LogOrSlog(level kgo.LogLevel, pkg, msg string, keyvals ...any) {
-	if level <= c.log.Level() {
-		c.LoggerOf(pkg).Log(level, msg, keyvals...)
-	}
+	c.LoggerOf(pkg).Log(level, msg, keyvals...)
 }
 
 // Warnings limits the warnings of each kind to one a minute. The zero value is ready for concurrent use.
