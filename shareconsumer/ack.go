@@ -163,7 +163,7 @@ func (pr *protocol) reportResult(p *sharePartition, a ackRange, err error) {
 		if len(pr.failedAcks) < maxFailedAcks {
 			pr.failedAcks = append(pr.failedAcks, res)
 		}
-		pr.log.Log(kgo.LogLevelWarn, "acknowledgement failed; the records will be redelivered", "group", pr.group,
+		pr.log.Log(pr.warnings.Level("acknowledge"), "acknowledgement failed; the records will be redelivered", "group", pr.group,
 			"topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "status", a.status.String(), "err", err)
 	}
 }

@@ -74,7 +74,7 @@ func (pr *protocol) heartbeats() {
 			pr.heartbeatRejected(fmt.Errorf("the name is in use by a group of another type, such as a consumer group that still has members or offsets: %w", res.Err))
 			timer.Reset(interval)
 		case res.Class == transport.ClassLost:
-			pr.log.Log(kgo.LogLevelWarn, "the group no longer knows the member; rejoining", "group", pr.group, "member_id", pr.memberID, "err", res.Err)
+			pr.log.Log(pr.warnings.Level("rejoin"), "the group no longer knows the member; rejoining", "group", pr.group, "member_id", pr.memberID, "err", res.Err)
 			if epoch == 0 && errors.Is(res.Err, kerr.FencedMemberEpoch) {
 				// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
 				// left or its session has timed out.

@@ -141,5 +141,6 @@ func WithDecompressor(d kgo.Decompressor) Opt {
 // whichever request carried it. Calls never overlap, and fn must be fast. It
 // may mark records, but must not wait for acknowledgements or call Close, which
 // would block on fn until its context is done. If OnAcks is not set, failures
-// that no FlushAcks is waiting for are logged.
+// that no FlushAcks is waiting for are logged: one a minute as a warning, and
+// the rest at the debug level.
 func OnAcks(fn func(AckResults)) Opt { return opt{func(c *config) { c.onAcks = fn }} }

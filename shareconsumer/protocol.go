@@ -33,6 +33,7 @@ type protocol struct {
 
 	tc              *transport.Client
 	log             kgo.Logger
+	warnings        transport.Warnings // for lines that an outage would repeat
 	group           string
 	memberID        string
 	cfg             config

@@ -67,6 +67,7 @@ func (pr *protocol) handleNoResponse(f *flight, res transport.Result) {
 		return
 	}
 	n, now := f.n, pr.now()
+	hadLocks := len(n.session.acquisitions) > 0
 	f.failAcks(res.Err)
 	n.loseSession()
 	n.backOff(now, res.Err)
@@ -79,12 +80,22 @@ func (pr *protocol) handleNoResponse(f *flight, res transport.Result) {
 		}
 	}
 	if !errors.Is(res.Err, kgo.ErrClientClosed) && pr.life.Err() == nil && !pr.isLeaving() {
-		pr.log.Log(kgo.LogLevelWarn, "connection to a broker lost along with its record locks; the records will be redelivered", "group", pr.group, "broker", n.id, "err", res.Err)
+		pr.logLostConnection(n, hadLocks, res.Err)
 		pr.leadersUnknown(n, res.Err)
 	}
 	if res.Class == transport.ClassDenied || res.Class == transport.ClassFatal {
 		pr.pollErr = res.Err
 	}
+}
+
+// logLostConnection warns only if records were locked. Brokers close idle connections, and during an outage each
+// attempt to reconnect fails too. logWaitReason reports an outage that lasts.
+func (pr *protocol) logLostConnection(n *node, hadLocks bool, err error) {
+	level, msg := kgo.LogLevelDebug, "connection to a broker lost"
+	if hadLocks {
+		level, msg = pr.warnings.Level("connection"), msg+" along with its record locks; the records will be redelivered"
+	}
+	pr.log.Log(level, msg, "group", pr.group, "broker", n.id, "err", err)
 }
 
 // handleUnsupported handles a request that was not sent because the broker is too old.
