@@ -2,10 +2,12 @@ package markerrepair
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -48,10 +50,14 @@ func (t *Txn) Admit(ctx, txnCtx context.Context, attempt Attempt, offsets Offset
 
 var checkBackoff = wait.Doubling(10*time.Millisecond, 500*time.Millisecond)
 
-// checkAndAdmit repeats the check of key until the write is admitted or has failed.
+var errMarkerUnconfirmed = errors.New("the brokers have not confirmed that it is written; check the transaction coordinator and the partition's leader")
+
+// checkAndAdmit repeats the check of key until the write is admitted or has failed. It logs a long wait, because
+// checkLimit ends each request before the transport would.
 func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partition, offsets Offsets) error {
 	ctx, done := wait.JoinContext(ctx, txnCtx)
 	defer done()
+	waiting := transport.NewWaitLog(l.w.tc.Logger(), "the last transaction's marker")
 	for checks := 1; ; checks++ {
 		if err := l.take(ctx); err != nil {
 			return err
@@ -67,11 +73,13 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 		}
 		l.release()
 		if admitted || err != nil && ctx.Err() == nil {
+			waiting.Over()
 			return err
 		}
 		if !checkBackoff.Sleep(ctx, checks) {
 			return fmt.Errorf("waiting for the last transaction's marker in %s: %w", key, context.Cause(ctx))
 		}
+		waiting.Failed(errMarkerUnconfirmed, "transactional_id", l.id, "in", key.String())
 	}
 }
 

@@ -83,6 +83,7 @@ func isFinal(err error) bool {
 // describePatiently returns the ID's state, however long its coordinator is down. It returns false if ctx is
 // done, or if the coordinator does not know the ID, rejects the request or ignores it.
 func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnState, bool) {
+	waiting := transport.NewWaitLog(l.w.tc.Logger(), "the state of the transactional ID") // checkLimit is below transport.LongWait
 	for !silent.isIgnored() {
 		node, err := l.w.tc.Coordinator(ctx, transport.TxnCoordinator(l.id))
 		if err != nil {
@@ -93,8 +94,12 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 		cancel()
 		if ctx.Err() != nil || isFinal(err) {
 			silent.lasts(false)
+			if err == nil {
+				waiting.Over()
+			}
 			return st, err == nil
 		}
+		waiting.Failed(err, "transactional_id", l.id)
 		if silent.lasts(!coordinator.IsKafkaErr(err) && l.responds(ctx, node)) {
 			l.warnUnchecked(err)
 		}

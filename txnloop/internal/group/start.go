@@ -169,6 +169,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			New:    func() kmsg.Request { return ms.offsetCommit(keys, positions, topics) },
 			StopIf: func(r transport.Result) bool { return r.NoResponse },
 		}
+		waiting := transport.NewWaitLog(ms.tc.Logger(), "the start offsets to be committed")
 		for failures := 1; ; failures++ {
 			g := ms.generation()
 			res := ms.tc.Lookup().Do(ms.ctx, call) // canceling it for a rebalance would leave it in doubt
@@ -180,6 +181,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 				err = offsetCommitErr(res.Resp.(*kmsg.OffsetCommitResponse))
 			}
 			if err == nil {
+				waiting.Over()
 				break
 			}
 			ms.tc.Forget(call.Target, res.Node)
@@ -191,6 +193,7 @@ func (ms *membership) commitStart(ctx context.Context, positions map[partitionKe
 			default:
 				return fmt.Errorf("committing the start offsets: %w", err) // kgo rejoins
 			}
+			waiting.Failed(err, "group", ms.cfg.Group)
 		}
 	}
 	return nil
