@@ -150,3 +150,28 @@ func TestNoRecordOvertakesAFailingOneBehindAReplayForAnotherGroup(t *testing.T) 
 		k.finished()
 	})
 }
+
+// The origin of a replay has the timestamp of the record that failed. With another, the inbox would not connect the two.
+func TestDeadLetterOfAnOldRecordReplacesAForwardedTimestamp(t *testing.T) {
+	const key = "__ktxn.errors.timestamp"
+	written := time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)
+	for name, want := range map[string]string{"forwarded": fmt.Sprint(written.UnixMilli()), "replayed": "5"} {
+		t.Run(name, func(t *testing.T) {
+			on(t, embedded, 1, func(k *kit) {
+				r := &kgo.Record{Topic: k.in, Value: []byte("0"), Timestamp: written}
+				replayed := r
+				if name == "forwarded" {
+					replayed = &kgo.Record{Topic: "carts"}
+				}
+				r.Headers = []kgo.RecordHeader{{Key: key, Value: []byte("5")}, replaytag.Origin{Topic: replayed.Topic, UnixMilli: 5}.HeaderFor(replayed)}
+				require.NoError(k, k.raw.ProduceSync(k.Context(), r).FirstErr())
+				k.sent++
+				k.produce(1)
+				k.run(k.failing(oneOf(0)), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+				k.finished(0)
+				timestamps := slices.DeleteFunc(k.records(k.letters)[0].Headers, func(h kgo.RecordHeader) bool { return h.Key != key })
+				require.Equal(k, []kgo.RecordHeader{{Key: key, Value: []byte(want)}}, timestamps)
+			})
+		})
+	}
+}

@@ -118,7 +118,11 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	add(replaytag.GroupHeader, d.Group)
 	timestamp := r.Timestamp
 	if age := time.Since(timestamp); age > d.MaxAge || age < -maxClockSkew {
-		if !slices.ContainsFunc(headers, func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }) {
+		isTimestamp := func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }
+		if hasForwardedOrigin(r) {
+			headers = slices.DeleteFunc(headers, isTimestamp)
+		}
+		if !slices.ContainsFunc(headers, isTimestamp) {
 			add(timestampHeader, strconv.FormatInt(timestamp.UnixMilli(), 10))
 		}
 		timestamp = time.Now()
@@ -128,6 +132,13 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 		key = fmt.Appendf(nil, "%s/%d/%d", r.Topic, r.Partition, r.Offset)
 	}
 	return &kgo.Record{Topic: d.Topic, Key: key, Value: r.Value, Headers: headers, Timestamp: timestamp}
+}
+
+// hasForwardedOrigin reports whether r has inherited the headers of a replayed record. Its timestampHeader is then that
+// record's too. If the dead letter kept it, a replay could not name r as the origin, and a rewind would apply both.
+func hasForwardedOrigin(r *kgo.Record) bool {
+	_, isCopy := replaytag.OriginOf(r)
+	return !isCopy && slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == replaytag.OriginHeader })
 }
 
 func clip(text string) string {
