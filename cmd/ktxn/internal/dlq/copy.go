@@ -66,7 +66,8 @@ func (c *Copy) WasSentFor(group string) bool {
 // parseCopy returns nil for a record that no replay has written.
 func parseCopy(r *kgo.Record) *Copy {
 	group := replaytag.AddresseeOf(r)
-	if group == "" && lastValue(r.Headers, timestampHeader) == "" {
+	_, hasOrigin := replaytag.OriginOf(r)
+	if group == "" && !hasOrigin && lastValue(r.Headers, timestampHeader) == "" {
 		return nil
 	}
 	c := &Copy{Place: Place{r.Partition, r.Offset}, fingerprint: fingerprintOf(r.Key, r.Value, originalMillis(r))}

@@ -140,3 +140,12 @@ func TestPlacementTellsGrowthFromOtherPartitioners(t *testing.T) {
 	require.Equal(t, Grown, growth(murmur2, 100, 3, 6))
 	require.Equal(t, GrownWithOtherHash, growth(hashers[1], 100, 3, 6))
 }
+
+// If the search missed such a copy, it would send an earlier, stranded one again for a group that has the record.
+func TestUntaggedCopyWithItsOwnTimestampIsACopy(t *testing.T) {
+	l := letterWith("__connect.errors.topic=orders", "__connect.errors.partition=0", "__connect.errors.offset=7")
+	c := parseCopy(l.Restore(Route{Topic: "orders"}, true))
+	require.NotNil(t, c)
+	require.True(t, c.WasSentFor("green"))
+	require.Nil(t, parseCopy(&kgo.Record{Topic: "orders"}))
+}
