@@ -46,7 +46,8 @@ const (
 	trialTimeout = 2 * time.Second
 	retrialAfter = time.Minute
 
-	// trialRow is a stored format, although it stays only if the process dies. No group has an empty name.
+	// trialRow is a stored format, because it stays in the table if the process dies, or if the trial is canceled or
+	// fails before its DELETE has committed. No group has an empty name.
 	trialRow = `"group" = '' AND topic = '(isolation v1)' AND "partition" = 0 AND "offset" = ? AND hash_v1 = 0`
 	// The first comment is for MySQL, and the second for MariaDB.
 	selectWeakSession = `SELECT 1 INTO @ktxn_inbox FROM DUAL WHERE concat('' /*!50720 , @@transaction_isolation */ /*M! , @@tx_isolation */) LIKE 'READ-%'`
