@@ -34,7 +34,7 @@ func (c *call) runChecked(ctx context.Context) error {
 	c.checks = newChecks(c)
 	err := c.checks.checkFloors(ctx)
 	if err == nil && c.origins != nil {
-		err = c.origins.dropUnreachable(ctx, c.checks.audit)
+		err = c.origins.dropUnreachable(ctx, &c.checks)
 	}
 	for err == nil {
 		if err := c.run(ctx); !errors.Is(err, errLastMarkMissing) {

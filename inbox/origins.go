@@ -3,6 +3,7 @@ package inbox
 import (
 	"context"
 	"errors"
+	"iter"
 	"maps"
 	"math"
 	"slices"
@@ -62,29 +63,50 @@ func (os origins) of(marks []mark) (originals []mark) {
 }
 
 // dropUnreachable forgets the originals to which the group cannot return.
-func (os origins) dropUnreachable(ctx context.Context, a audit) error {
+func (os origins) dropUnreachable(ctx context.Context, c *checks) error {
 	lowest, isInCall := make(map[partition]int64), make(map[string]bool)
-	var topics []string
 	for own, o := range os {
 		offset, ok := lowest[o.place()]
 		if !ok {
-			offset, topics = o.offset, append(topics, o.topic)
+			offset = o.offset
 		}
 		lowest[o.place()], isInCall[own.topic] = min(offset, o.offset), true
 	}
-	slices.Sort(topics)
-	found, err := query.LookUpTopics(ctx, a.loop.Transport, slices.Compact(topics))
+	found, err := c.topicsOf(ctx, maps.Keys(lowest))
 	if err != nil {
 		return err
 	}
 	for p, offset := range lowest {
-		first, err := a.firstReachable(ctx, p, offset, found[p.topic], isInCall[p.topic])
+		first, err := c.firstReachable(ctx, p, offset, found[p.topic], isInCall[p.topic])
 		if err != nil {
 			return err
 		}
 		maps.DeleteFunc(os, func(_, o mark) bool { return o.place() == p && o.offset < first })
 	}
 	return nil
+}
+
+// topicsOf returns the IDs of some partitions' topics. It sends a request only for those that the call's assignments
+// lack. An ID only selects the floor, as it does for the call's own records. The hash decides whether a mark matches.
+func (c *checks) topicsOf(ctx context.Context, partitions iter.Seq[partition]) (map[string]query.Topic, error) {
+	topics := make(map[string]query.Topic)
+	for key, p := range c.partitions {
+		if a := p.progress.assignment; a != nil && floorHashOf(a.TopicID) != unknownTopic {
+			topics[key.topic] = query.Topic{ID: a.TopicID}
+		}
+	}
+	var missing []string
+	for p := range partitions {
+		if _, ok := topics[p.topic]; !ok && !slices.Contains(missing, p.topic) {
+			missing = append(missing, p.topic)
+		}
+	}
+	if len(missing) == 0 {
+		return topics, nil
+	}
+	found, err := query.LookUpTopics(ctx, c.loop.Transport, missing)
+	maps.Copy(topics, found)
+	return topics, err
 }
 
 // firstReachable returns the floor of a partition if that is above an offset. A letter can be replayed to another topic,

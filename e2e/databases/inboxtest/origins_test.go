@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
@@ -115,6 +116,23 @@ func TestOriginalBelowTheFloorGetsNoMark(t *testing.T) {
 		k.process(2, k.handler(apply))
 		require.ElementsMatch(k, upTo(20), k.effects())
 		require.Equal(k, []int{15}, k.ints("SELECT inbox.offset FROM inbox WHERE inbox.offset IN (3, 15)"))
+	})
+}
+
+func TestReplaysInTheirOwnTopicSendNoMetadataRequest(t *testing.T) {
+	onLoopInBubble(t, func(k *loopKit) {
+		const n = 20
+		originals := k.produce(n)
+		loop := k.start(k.handler(apply))
+		loop.awaitRecords(n)
+		before := k.cluster.Requests(int16(kmsg.Metadata))
+		for i, r := range originals {
+			k.replay(r)
+			loop.awaitRecords(n + i + 1)
+		}
+		require.Less(k, k.cluster.Requests(int16(kmsg.Metadata))-before, n/2) // the clients also refresh their metadata
+		loop.stop()
+		require.Equal(k, upTo(n), k.effects())
 	})
 }
 
