@@ -98,7 +98,7 @@ func (c *call) setLevel(level int32, cause error) {
 		if cause != nil {
 			keyvals = append(keyvals, "err", cause)
 		}
-		c.Loop().Transport.LogOrSlog(kgo.LogLevelWarn, "inbox", "each record gets its own SQL transaction, because the isolation level is above READ COMMITTED or unknown; "+
+		c.Loop().Transport.LoggerOf("inbox").Log(kgo.LogLevelWarn, "each record gets its own SQL transaction, because the isolation level is above READ COMMITTED or unknown; "+
 			"for faster batches, begin at READ COMMITTED, or set inbox.BatchAtAnyIsolation if the function can share a snapshot", keyvals...)
 	})
 }

@@ -81,7 +81,7 @@ func (r *Relay) Stats() Stats {
 }
 
 func (r *Relay) log(level kgo.LogLevel, msg string, keyvals ...any) {
-	r.tc.LogOrSlog(level, "outbox", msg, append([]any{"relay", r.name}, keyvals...)...)
+	r.tc.LoggerOf("outbox").Log(level, msg, append([]any{"relay", r.name}, keyvals...)...)
 }
 
 func (r *Relay) reportCommit(c Commit) {

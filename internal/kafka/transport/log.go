@@ -49,11 +49,6 @@ func (c *Client) LoggerOf(pkg string) kgo.Logger {
 	return c.log
 }
 
-// LogOrSlog writes one line to LoggerOf(pkg).
-func (c *Client) LogOrSlog(level kgo.LogLevel, pkg, msg string, keyvals ...any) {
-	c.LoggerOf(pkg).Log(level, msg, keyvals...)
-}
-
 // Warnings limits the warnings of each kind to one a minute. The zero value is ready for concurrent use.
 type Warnings struct {
 	mu sync.Mutex
