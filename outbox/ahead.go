@@ -17,28 +17,36 @@ import (
 // pageAhead is the rows from an ID on, as they were before the batch below them was deleted.
 type pageAhead struct {
 	page
+
 	from  int64
 	final int64 // the floor's, before the read
 	err   error
 }
 
-// readAhead starts to read the rows above a batch. Until wait has returned, the caller must use nothing of s but its
-// sender.
+// readAhead starts to read the rows above a batch, if that is worthwhile. Until wait has returned, the caller must
+// leave the survey and the sizer alone.
 func (s *sendingWorker) readAhead(ctx context.Context, batch []row) (wait func()) {
-	room := s.cfg.batchBytes
+	size := 0
 	for i := range batch {
-		room -= batch[i].size
+		size += batch[i].size
 	}
-	if bothFit := room >= s.cfg.batchBytes/2; !bothFit || s.readsOnlyHeads() {
+	isSmall := len(batch) < fewRows      // reading it takes no longer than the extra statement of takeAhead
+	isLarge := size > s.cfg.batchBytes/4 // the next one might not fit beside it, and a query that is cut short costs its connection
+	if isSmall || isLarge || s.readsOnlyHeads() {
 		return func() {}
 	}
 	a := &pageAhead{from: batch[len(batch)-1].id + 1, final: s.floor.final}
-	s.ahead = a
 	var reading sync.WaitGroup
 	reading.Go(func() {
-		a.page, a.err = s.readPage(ctx, a.from, func(ctx context.Context, r idRange) (page, error) { return s.pollRows(ctx, r, room) })
+		a.page, a.err = s.readPage(ctx, a.from, func(ctx context.Context, r idRange) (page, error) { return s.pollRows(ctx, r, s.cfg.batchBytes-size) })
 	})
-	return reading.Wait
+	return func() {
+		reading.Wait()
+		// The end of the table is read again, for the rows that were added during the commit.
+		if isEnd := a.err == nil && a.through == highestID; !isEnd {
+			s.ahead = a
+		}
+	}
 }
 
 // takeAhead returns the page that was read ahead, if a poll from the floor would find no row before it.
@@ -48,8 +56,7 @@ func (s *sendingWorker) takeAhead(ctx context.Context) (_ page, isUsable bool, e
 		return page{}, false, nil
 	}
 	// The poll closes gaps up to the floor's final ID, but a row may have filled one between the read and the proof.
-	precedesProof := a.final != s.floor.final
-	if a.err != nil || len(a.rows) == 0 || precedesProof {
+	if precedesProof := a.final != s.floor.final; a.err != nil || precedesProof {
 		return page{}, false, a.err
 	}
 	err = s.step(ctx, opSelect, func(ctx context.Context) error {

@@ -66,36 +66,40 @@ func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row, hasMore 
 		cancel()
 	})()
 
-	began := time.Now()
+	began, limit := time.Now(), s.sizer.timely
 	send := s.sender.send
 	if len(rows) > 0 && s.sizer.shouldSift() || slices.ContainsFunc(rows, hasErr) {
 		send = s.sender.sift
 	}
+	reading, stopReading := context.WithCancel(stop)
+	defer stopReading()
 	awaitAhead := func() {}
 	if hasMore {
-		awaitAhead = s.readAhead(stop, rows)
+		awaitAhead = s.readAhead(reading, rows)
 	}
 	var next progress
-	err := s.step(ctx, opSend, func(ctx context.Context) (err error) {
+	if err := s.step(ctx, opSend, func(ctx context.Context) (err error) {
 		if next, err = send(ctx, s.at, rows); txnsession.IsFenced(err) {
 			return fmt.Errorf("%w; this is normal after a takeover, but if it recurs, something else uses the relay's name", err)
 		}
 		return err
-	})
-	commitTime := time.Since(began)
-	if awaitAhead(); err != nil {
+	}); err != nil {
+		stopReading()
+		awaitAhead()
 		return err
 	}
 	s.skipped.sent(rows)
 	sent := idsOf(rows)
 	if len(sent) > 0 {
-		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: commitTime})
+		s.reportCommit(Commit{Relay: s.name, Rows: len(sent), CommitTime: time.Since(began)})
 	}
+	awaitAhead()
 	if err := s.delete(ctx, sent, next); err != nil {
 		return err
 	}
 	s.floor.pass(sent)
-	s.sizer.sent(len(rows), time.Since(began) < s.cfg.timeout/4)
+	hasReadTimedOut := s.sizer.timely < limit
+	s.sizer.sent(len(rows), time.Since(began) < s.cfg.timeout/4 && !hasReadTimedOut)
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -39,49 +40,117 @@ func (p *process) countSelects() *sqlfault.Injection {
 	return p.sql.Inject(sqlfault.Fault{Match: sqlSelectRows, Times: sqlfault.Forever})
 }
 
-func TestNextBatchIsReadDuringTheCommitAndOnlyThen(t *testing.T) {
+// largeBatch is enough rows for reading ahead.
+const largeBatch = 300
+
+var (
+	largeBatches = outbox.BatchSize(largeBatch)
+	readAhead    = step{name: "reading ahead", statement: sqlSelectRows, skip: 1}
+	checkBelow   = step{name: "the check below", statement: sqlSelect, skip: 2}
+)
+
+func TestNextBatchIsReadDuringTheCommit(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
-		s.add(10)
+		s.add(3 * largeBatch)
 		selects := p.countSelects()
 		resume := p.freezeAt(commitRows, false)
 		synctest.Wait()
 		require.Equal(s, 2, selects.Hits())
 		resume()
 		pass(time.Second)
-		require.Equal(s, 3, selects.Hits(), "rows were read twice")
-		require.Equal(s, []int{4, 4, 2}, p.events.batchSizes())
+		require.Equal(s, 3+2, selects.Hits(), "only the table's end is read twice")
+		require.Equal(s, []int{largeBatch, largeBatch, largeBatch}, p.events.batchSizes())
 		s.verify()
-	}, smallBatches, outbox.PollEvery(time.Hour))
+	}, largeBatches, outbox.PollEvery(time.Hour))
 }
 
-func TestNothingIsReadAheadWithoutABacklogOrWithoutRoom(t *testing.T) {
-	for name, limit := range map[string]outbox.RelayOpt{"no backlog": outbox.BatchSize(6), "no room": outbox.BatchBytes(3500)} {
+func TestRowsAddedDuringACommitJoinTheBacklogsLastBatch(t *testing.T) {
+	inBubble(t, func(s *shop, p *process) {
+		s.add(largeBatch + 1)
+		resume := p.freezeAt(commitRows, false)
+		synctest.Wait()
+		s.add(20)
+		resume()
+		pass(time.Second)
+		require.Equal(s, []int{largeBatch, 21}, p.events.batchSizes())
+	}, largeBatches, outbox.PollEvery(time.Hour))
+}
+
+func TestNothingIsReadAheadUnlessThatHelps(t *testing.T) {
+	for name, limit := range map[string]outbox.RelayOpt{"no backlog": outbox.BatchSize(1000), "small batch": smallBatches, "no room": outbox.BatchBytes(4000)} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(s *shop, p *process) {
-				for range 5 {
-					s.send(padded(s.record(s.topic, "key"), 1000))
-				}
+				s.add(2 * largeBatch)
 				selects := p.countSelects()
 				resume := p.freezeAt(commitRows, false)
 				synctest.Wait()
 				require.Equal(s, 1, selects.Hits())
 				resume()
+			}, largeBatches, limit)
+		})
+	}
+}
+
+func TestSlowReadAheadHidesNoCommit(t *testing.T) {
+	inBubble(t, func(s *shop, p *process) {
+		s.add(2 * largeBatch)
+		resume := p.freezeAt(readAhead, false)
+		pass(time.Second)
+		require.EqualValues(s, largeBatch, p.Stats().Rows)
+		resume()
+		s.verify()
+	}, largeBatches)
+}
+
+func TestFailedCommitDoesNotWaitForTheReadAhead(t *testing.T) {
+	inBubble(t, func(s *shop, p *process) {
+		s.add(2 * largeBatch)
+		p.sql.Inject(sqlfault.Fault{Match: sqlSelectRows, Skip: 1, Action: sqlfault.Hang, OnHit: p.nc.Close})
+		p.start()
+		pass(5 * time.Second)
+		require.True(s, p.hasReturned())
+	}, largeBatches, unaware)
+}
+
+func TestTimeoutOfTheReadAheadShrinksTheBatch(t *testing.T) {
+	inBubble(t, func(s *shop, p *process) {
+		s.add(2 * largeBatch)
+		p.sql.Inject(sqlfault.Fault{Match: sqlSelectRows, Skip: 1, Action: sqlfault.FailBefore, Err: &mysql.MySQLError{Number: 3024}})
+		p.start()
+		s.verify()
+		require.Equal(s, []int{largeBatch, largeBatch / 2}, p.events.batchSizes()[:2])
+	}, largeBatches)
+}
+
+func TestRowsThatWereReadAheadAreSentOnceAfterATakeover(t *testing.T) {
+	t.Parallel()
+	for _, at := range []step{readAhead, checkBelow} {
+		t.Run(at.name, func(t *testing.T) {
+			onEach(t, dbtest.Kinds(), func(s *shop) {
+				s.add(3 * largeBatch)
+				zombie := s.process(unaware, largeBatches)
+				wake := zombie.freezeAt(at, true)
+				successor := s.start(eager)
+				successor.awaitRows(0)
+				wake()
+				zombie.await("the zombie to stand by", func() bool { return !zombie.Status().Active })
 				s.verify()
-			}, limit)
+			})
 		})
 	}
 }
 
 func TestRowsThatWereReadAheadDoNotOvertakeALateOne(t *testing.T) {
 	onEach(t, kindsOf(outbox.Postgres, outbox.MySQL), func(s *shop) {
+		s.add(largeBatch - 1)
 		late := s.record(s.topic, "late")
 		tx := s.begin(late)
-		s.add(4)
-		p := s.process(smallBatches)
-		resume := p.freezeAt(step{statement: sqlSelectRows, skip: 1}, false)
+		s.add(2)
+		p := s.process(largeBatches)
+		resume := p.freezeAt(readAhead, false)
 		require.NoError(s, tx.Commit())
 		s.expect(late)
-		s.send(s.record(s.topic, "late"))
+		s.send(s.recordsWithKey(s.topic, "late", largeBatch)...)
 		resume()
 		s.verify()
 	})
@@ -89,27 +158,27 @@ func TestRowsThatWereReadAheadDoNotOvertakeALateOne(t *testing.T) {
 
 func TestRowsThatWereReadAheadDoNotOvertakeARejectedOne(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
-		s.send(s.recordsWithKey(s.topic, "key", 10)...)
+		s.send(s.recordsWithKey(s.topic, "key", 2*largeBatch)...)
 		corruptFirstRow(s)
 		p.start()
 		pass(time.Second)
-		require.Equal(s, 10, s.rows())
+		require.Equal(s, 2*largeBatch, s.rows())
 		s.exec(`UPDATE {} SET headers = NULL`)
 		require.NoError(s, s.box.PutBack(s.Context(), s.db))
 		s.verify()
-	}, smallBatches)
+	}, largeBatches)
 }
 
 // The late row commits after the rows around it were read ahead, and before the proof that all their gaps are final.
 func TestProofClosesNoGapThatWasReadAhead(t *testing.T) {
 	s := newShop(t, dbtest.Postgres)
 	require.NoError(t, s.begin(s.record(s.topic, "never")).Rollback()) // no proof is tried without a gap
-	s.add(beyondMargin)
+	s.add(largeBatch)
 	late := s.record(s.topic, "late")
 	tx := s.begin(late)
-	s.add(beyondMargin)
-	p := s.process(outbox.BatchSize(beyondMargin))
-	resume := p.freezeAt(step{statement: sqlSelectRows, skip: 1}, true)
+	s.add(largeBatch)
+	p := s.process(largeBatches)
+	resume := p.freezeAt(readAhead, true)
 	frozenAt := time.Now()
 	require.NoError(t, tx.Commit())
 	s.expect(late)

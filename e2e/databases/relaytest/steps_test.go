@@ -57,8 +57,6 @@ var (
 		{name: "EndTxn of first receipt", key: kmsg.EndTxn, mark: boxMark},
 		{name: "first advance", statement: sqlAdvance},
 		selectRows,
-		{name: "reading ahead", statement: sqlSelect, skip: 1},
-		{name: "check below the rows read ahead", statement: sqlSelect, skip: 2},
 		{name: "topic lookup", key: kmsg.Metadata, mark: "orders"},
 		{name: "Produce of receipt", key: kmsg.Produce, mark: boxMark, skip: 1},
 		produceRows,

@@ -18,7 +18,7 @@ func init() {
 		plans       = "^TestPollDoesNotReadWhatElseIsInTheTable$/missing"
 		strict      = "^TestRelayFailsNoSerializableTransaction$"
 		restore     = "^TestRestoredDatabaseSendsOnlyItsNewRows$/"
-		noReadAhead = "^TestNothingIsReadAheadWithoutABacklogOrWithoutRoom$/"
+		noReadAhead = "^TestNothingIsReadAheadUnlessThatHelps$/"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
 		ahead, gapCheck                 = "outbox/ahead.go", "outbox/gapcheck.go"
@@ -132,9 +132,14 @@ func init() {
 
 		relayMutant("relay-18-no-check-below", "^TestRowsThatWereReadAheadDoNotOvertakeALateOne$/mariadb", Edit{ahead, "len(earlier) == 0", "len(earlier) >= 0"}),
 		relayMutant("relay-18-read-before-proof", "^TestProofClosesNoGapThatWasReadAhead$", Edit{ahead, "a.final != s.floor.final", "false"}),
-		relayMutant("relay-18-never-used", "^TestNextBatchIsReadDuringTheCommitAndOnlyThen$", Edit{ahead, "len(earlier) == 0", "len(earlier) < 0"}),
-		relayMutant("relay-18-without-room", noReadAhead+"no_room", Edit{ahead, "!bothFit ||", "!bothFit && false ||"}),
+		relayMutant("relay-18-never-used", "^TestNextBatchIsReadDuringTheCommit$", Edit{ahead, "len(earlier) == 0", "len(earlier) < 0"}),
+		relayMutant("relay-18-stale-end", "^TestRowsAddedDuringACommitJoinTheBacklogsLastBatch$", Edit{ahead, "; !isEnd {", "; !isEnd || true {"}),
+		relayMutant("relay-18-without-room", noReadAhead+"no_room", Edit{ahead, "|| isLarge", "|| isLarge && false"}),
+		relayMutant("relay-18-small-batch", noReadAhead+"small_batch", Edit{ahead, "if isSmall", "if isSmall && false"}),
 		relayMutant("relay-18-without-backlog", noReadAhead+"no_backlog", Edit{batch, "if hasMore {", "if len(rows) > 0 {"}),
+		relayMutant("relay-18-late-report", "^TestSlowReadAheadHidesNoCommit$", Edit{batch, "s.skipped.sent(rows)", "awaitAhead()\ns.skipped.sent(rows)"}),
+		relayMutant("relay-18-read-outlasts-failure", "^TestFailedCommitDoesNotWaitForTheReadAhead$", Edit{batch, "stopReading()\n\t\tawaitAhead()", "awaitAhead()"}),
+		relayMutant("relay-18-timeout-forgotten", "^TestTimeoutOfTheReadAheadShrinksTheBatch$", Edit{batch, "s.sizer.timely < limit", "limit < 0"}),
 
 		relayMutant("relay-poll-before-markers", "^TestSteadyRelayPollsOnceTheLastMarkersAreWritten$", Edit{batch, "batchesInARow > 1", "batchesInARow < 0"}),
 		relayMutant("relay-markers-of-any-batch", "^TestRelayDoesNotAskForTheMarkersOfASingleBatch$", Edit{batch, "batchesInARow > 1", "batchesInARow > 0"}),
