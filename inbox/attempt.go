@@ -13,6 +13,15 @@ import (
 // batchLockWait is how long a transaction waits for a lock while it holds those of other records (rule 11).
 // It is far below the second after which PostgreSQL looks for a deadlock. InnoDB looks immediately, so it
 // matters that this is rounded down to 0 s on MariaDB.
+//
+// MySQL's minimum is 1 s. There, a deadlock rolls back the application's smaller transaction, and the batch gets its
+// lock without an error. These remedies prevent most such deadlocks, but were rejected because they also slow down
+// an inbox that has no conflicts. An application can make that trade with txnloop.MaxRecords.
+//
+//   - A shorter time limit for every batch adds commits.
+//   - An unusually slow record could count as a conflict. But a busy CPU or a slow service looks like a lock wait.
+//   - Innodb_row_lock_current_waits could show that a batch blocks others. But it counts the waits of the whole
+//     server, and the tables that name the blocker need privileges.
 const batchLockWait = 25 * time.Millisecond
 
 // attempt is one SQL transaction of a call, with what has to be undone when it ends.
