@@ -22,43 +22,62 @@ import (
 type consumer struct {
 	records, concurrency     int
 	hasInbox, updatesBalance bool
+	isolation                sql.IsolationLevel
 }
 
 const (
-	accounts       = 1000
-	consumerTables = `CREATE TABLE bills (id text PRIMARY KEY, body bytea NOT NULL);
-		CREATE TABLE balances (account integer PRIMARY KEY, bills integer NOT NULL);
+	accounts = 1000
+	// Only the rows on PostgreSQL have balances.
+	createBalances = `CREATE TABLE balances (account integer PRIMARY KEY, bills integer NOT NULL);
 		INSERT INTO balances SELECT n, 0 FROM generate_series(0, %d - 1) AS n`
 )
 
-func (c consumer) apply(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO bills VALUES ($1, $2)`, string(r.Key), r.Value)
-	if err == nil && c.updatesBalance {
-		_, err = tx.ExecContext(ctx, `UPDATE balances SET bills = bills + 1 WHERE account = $1`, r.Offset%accounts)
-	}
-	return err
+var billsSQL = map[outbox.Dialect]struct{ create, insert string }{
+	outbox.Postgres: {`CREATE TABLE bills (id text PRIMARY KEY, body bytea NOT NULL)`, `INSERT INTO bills VALUES ($1, $2)`},
+	outbox.MySQL:    {`CREATE TABLE bills (id varchar(20) PRIMARY KEY, body blob NOT NULL)`, `INSERT INTO bills VALUES (?, ?)`},
+	outbox.SQLite:   {`CREATE TABLE bills (id text PRIMARY KEY, body blob NOT NULL)`, `INSERT INTO bills VALUES (?, ?)`},
 }
 
 func (c consumer) handler(ctx context.Context, st *stage) (txnloop.Handler, error) {
+	dialect := st.database.Dialect()
+	insertBill := billsSQL[dialect].insert
+	apply := func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+		_, err := tx.ExecContext(ctx, insertBill, string(r.Key), r.Value)
+		if err == nil && c.updatesBalance {
+			_, err = tx.ExecContext(ctx, `UPDATE balances SET bills = bills + 1 WHERE account = $1`, r.Offset%accounts)
+		}
+		return err
+	}
+	opts := &sql.TxOptions{Isolation: c.isolation}
+	begin := func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
+		tx, err := st.db.BeginTx(ctx, opts)
+		return tx, tx, err
+	}
 	if c.hasInbox {
-		box := inbox.New(outbox.Postgres, st.name)
-		return inbox.Handler(box, inbox.SQL(st.db), c.apply), box.Migrate(ctx, st.db)
+		box := inbox.New(dialect, st.name)
+		return inbox.Handler(box, begin, apply), box.Migrate(ctx, st.db)
 	}
 	return func(ctx context.Context, _ *txnloop.Tx, records []*kgo.Record) error {
-		return st.inTransaction(ctx, func(tx *sql.Tx) error {
-			for _, r := range records {
-				if err := c.apply(ctx, tx, r); err != nil {
-					return err
-				}
+		tx, _, err := begin(ctx)
+		if err != nil {
+			return err
+		}
+		for _, r := range records {
+			if err := apply(ctx, tx, r); err != nil {
+				return errors.Join(err, tx.Rollback())
 			}
-			return nil
-		})
+		}
+		return tx.Commit()
 	}, nil
 }
 
 // trial measures from the first call until the offsets of all records are committed.
 func (c consumer) trial(ctx context.Context, st *stage) (sample worker.Sample, _ error) {
-	if _, err := st.db.ExecContext(ctx, fmt.Sprintf(consumerTables, accounts)); err != nil {
+	create, selectBalance := billsSQL[st.database.Dialect()].create, `0`
+	if c.updatesBalance {
+		create, selectBalance = create+"; "+fmt.Sprintf(createBalances, accounts), `(SELECT sum(bills) FROM balances)`
+	}
+	if _, err := st.db.ExecContext(ctx, create); err != nil {
 		return sample, err
 	}
 	handle, err := c.handler(ctx, st)
@@ -70,7 +89,7 @@ func (c consumer) trial(ctx context.Context, st *stage) (sample worker.Sample, _
 		return sample, err
 	}
 	var bills, balance int
-	if err := st.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM bills), (SELECT sum(bills) FROM balances)`).Scan(&bills, &balance); err != nil {
+	if err := st.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM bills), `+selectBalance).Scan(&bills, &balance); err != nil {
 		return sample, err
 	}
 	if bills != c.records || c.updatesBalance && balance != c.records {

@@ -180,6 +180,13 @@ func warmUp(ctx context.Context, s *servers, cfg config) error {
 // leftovers.
 func (r row) measure(ctx context.Context, s *servers, profiles string) (result.Row, error) {
 	measured := result.Row{Name: r.name, Title: r.title, Metric: r.metric, Sides: []result.Side{{Name: "ktxn"}, {Name: r.peer}}}
+	if r.database != "" {
+		var err error
+		if s, err = startServers(ctx, r.database, config{brokers: strings.Join(s.brokers, ",")}); err != nil {
+			return measured, err
+		}
+		defer s.close()
+	}
 	for round := range r.rounds {
 		for turn := range r.trials {
 			side, profile := (round+turn)%len(r.trials), ""

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/bench/internal/result"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 )
 
 // The relay's defaults, which its peers get too.
@@ -26,6 +27,7 @@ type row struct {
 	trials            [2]side // of ktxn and of the peer
 	idleFor           time.Duration
 	crowd             *crowd
+	database          dbtest.Kind // if set, the row starts its own server
 }
 
 func allRows(scale float64) []row {
@@ -45,7 +47,7 @@ func allRows(scale float64) []row {
 	}
 	backlog := rate("backlog", "drain "+count(large)+" rows", "ktxn, "+count(usual)+" rows", drain(ktxnRelay, defaultBatch, large), drain(ktxnRelay, defaultBatch, usual))
 	idleFor := time.Duration(scaled(10_000)) * time.Millisecond
-	return []row{
+	return append([]row{
 		batches(defaultBatch, usual),
 		batches(1000, scaled(30_000)),
 		batches(100, scaled(5000)),
@@ -60,5 +62,5 @@ func allRows(scale float64) []row {
 		handler("2", "two statements per record", consumer{records: scaled(8000), updatesBalance: true}),
 		handler("concurrency", "one statement, Concurrency(16)", consumer{records: scaled(5000), concurrency: 16}),
 		{name: "idle", title: "idle cost, CPU time per second", metric: result.Time, trials: [2]side{idleCPU(idleFor)}, idleFor: idleFor},
-	}
+	}, inboxDatabaseRows(scale)...)
 }
