@@ -49,6 +49,7 @@ func allRows(scale float64) []row {
 	idleFor := time.Duration(scaled(10_000)) * time.Millisecond
 	return append([]row{
 		batches(defaultBatch, usual),
+		batches(20_000, scaled(200_000)),
 		batches(1000, scaled(30_000)),
 		batches(100, scaled(5000)),
 		rate("watermill", "drain "+count(usual)+" rows", "watermill, "+count(scaled(2000))+" rows",
