@@ -201,6 +201,15 @@ linters:
             - github.com/ktxn/ktxn/netclient
             - github.com/ktxn/ktxn/outbox
             - github.com/ktxn/ktxn/txnloop
+        layer-7-state:
+          list-mode: lax
+          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/state/*.go"]
+          deny: *module
+          allow:
+            - github.com/ktxn/ktxn/internal/door
+            - github.com/ktxn/ktxn/internal/kafka
+            - github.com/ktxn/ktxn/internal/wait
+            - github.com/ktxn/ktxn/netclient
         # The subjects under internal.
         subject-kafka:
           list-mode: lax

@@ -21,7 +21,7 @@ import (
 const root = "../.."
 
 // library lists the packages that users import.
-var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink", "outbox", "inbox"}
+var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink", "outbox", "inbox", "state"}
 
 // pages returns the Markdown files of the repository by their path from its
 // root.
@@ -120,7 +120,7 @@ func TestDocumentedErrorsExist(t *testing.T) {
 	for _, name := range []string{"ErrAborting", "ErrMaxBuffered"} { // kgo's
 		known[name] = true
 	}
-	for _, m := range regexp.MustCompile("`(?:txnloop|txnsession|producer|heartbeat|netclient|outbox|inbox|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
+	for _, m := range regexp.MustCompile("`(?:txnloop|txnsession|producer|heartbeat|netclient|outbox|inbox|state|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
 		FindAllStringSubmatch(pages(t)["docs/errors.md"], -1) {
 		require.True(t, known[m[1]], "docs/errors.md lists %s, which no package exports", m[1])
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,23 +13,14 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/wait"
 )
-
-// stepTimeout bounds each request of a snapshot, including its retries.
-const stepTimeout = time.Minute
-
-func withStepTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, stepTimeout, fmt.Errorf("no progress for %v", stepTimeout))
-}
 
 // Snapshot reads the records that were committed in a topic when it was taken. It sends its own
 // Fetch requests, because a consumer cannot tell that it has reached the end if the last records are
 // aborted.
 type Snapshot struct {
-	tc         *transport.Client
-	Name       string
-	ID         [16]byte
+	reader
+
 	Partitions []Bounds
 }
 
@@ -55,19 +45,23 @@ func ExistingTopic(ctx context.Context, tc *transport.Client, name string) (*tra
 	return t, t.Err
 }
 
-// ErrTopicMissing is returned by TakeSnapshot for a topic that does not exist.
+// ErrTopicMissing is returned by TakeSnapshot and ListEnds for a topic that does not exist.
 var ErrTopicMissing = errors.New("does not exist")
+
+func lookupError(name string, err error) error {
+	if errors.Is(err, kerr.UnknownTopicOrPartition) {
+		return fmt.Errorf("topic %q %w", name, ErrTopicMissing)
+	}
+	return fmt.Errorf("looking up topic %q: %w", name, transport.DeniedTopic(err, kmsg.ACLOperationRead, name))
+}
 
 // TakeSnapshot returns the current bounds of a topic's partitions.
 func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snapshot, error) {
 	t, err := ExistingTopic(ctx, tc, name)
-	if errors.Is(err, kerr.UnknownTopicOrPartition) {
-		return nil, fmt.Errorf("topic %q %w", name, ErrTopicMissing)
-	}
 	if err != nil {
-		return nil, fmt.Errorf("looking up topic %q: %w", name, transport.DeniedTopic(err, kmsg.ACLOperationRead, name))
+		return nil, lookupError(name, err)
 	}
-	s := &Snapshot{tc: tc, Name: name, ID: t.ID, Partitions: make([]Bounds, len(t.Partitions))}
+	s := &Snapshot{reader: reader{tc, name, t.ID}, Partitions: make([]Bounds, len(t.Partitions))}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(16)
 	for i := range s.Partitions {
@@ -86,15 +80,6 @@ func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snap
 		})
 	}
 	return s, group.Wait()
-}
-
-func (s *Snapshot) listOffset(ctx context.Context, partition int32, timestamp int64, isolation int8) (offset int64, err error) {
-	err = s.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
-		var res transport.Result
-		offset, res = Offset(ctx, s.tc, leader, s.Name, partition, timestamp, isolation)
-		return res.Class == transport.ClassRefresh, res.Err
-	})
-	return offset, err
 }
 
 // Read calls use with each chunk of a partition from an offset on, and with the offset after that
@@ -119,60 +104,10 @@ func (s *Snapshot) Read(ctx context.Context, partition int32, from int64, use fu
 // Fetch returns one chunk of a partition and the offset after it. offset must be below the partition's End.
 func (s *Snapshot) Fetch(ctx context.Context, partition int32, offset int64) (records []*kgo.Record, next int64, err error) {
 	err = s.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
-		from := transport.Position{Topic: s.Name, TopicID: s.ID, Partition: partition, Offset: offset}
-		raw, err := s.tc.FetchCommitted(ctx, leader, from, false)
-		if errors.Is(err, kerr.UnsupportedVersion) { // Kafka 2.8 and 3.0 have topic IDs, but not in Fetch
-			from.TopicID = [16]byte{}
-			raw, err = s.tc.FetchCommitted(ctx, leader, from, false)
-		}
-		if err != nil {
-			return errors.Is(err, transport.ErrLeaderMoved), err
-		}
-		var fetched kgo.FetchPartition
-		fetched, next = kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-			Offset: offset, IsolationLevel: kgo.ReadCommitted(), Topic: s.Name, Partition: partition,
-		}, raw, kgo.DefaultDecompressor(), nil)
-		if records = fetched.Records; fetched.Err == nil && next <= offset { // a new leader may be behind
+		if records, next, err = s.fetchFrom(ctx, leader, partition, offset); err == nil && next <= offset { // a new leader may be behind
 			return true, fmt.Errorf("the leader returns nothing at offset %d", offset)
 		}
-		return false, fetched.Err
+		return errors.Is(err, transport.ErrLeaderMoved), err
 	})
 	return records, next, err
-}
-
-// atLeader calls send with a partition's leader, and again for as long as it asks for a retry. Unlike a claim
-// log, which waits out an outage, a snapshot fails after the step timeout.
-func (s *Snapshot) atLeader(ctx context.Context, partition int32, send func(ctx context.Context, leader int32) (retry bool, err error)) error {
-	ctx, cancel := withStepTimeout(ctx)
-	defer cancel()
-	err := RetryWithFreshMetadata(ctx, s.tc, s.Name, func() (bool, error) {
-		t, err := ExistingTopic(ctx, s.tc, s.Name)
-		switch {
-		case err != nil:
-			return kerr.IsRetriable(err), err
-		case t.ID != s.ID:
-			return false, errors.New("the topic was deleted and recreated")
-		case int(partition) >= len(t.Partitions) || t.Partitions[partition].Leader < 0:
-			return true, kerr.LeaderNotAvailable
-		}
-		return send(ctx, t.Partitions[partition].Leader)
-	})
-	if err != nil {
-		return fmt.Errorf("reading partition %d of topic %q: %w", partition, s.Name, transport.DeniedTopic(err, kmsg.ACLOperationRead, s.Name))
-	}
-	return nil
-}
-
-// RetryWithFreshMetadata repeats attempt for as long as it asks for a retry and ctx allows.
-func RetryWithFreshMetadata(ctx context.Context, tc *transport.Client, topic string, attempt func() (retry bool, err error)) error {
-	for {
-		retry, err := attempt()
-		if !retry {
-			return err
-		}
-		tc.RefreshTopics(topic)
-		if !wait.Sleep(ctx, 100*time.Millisecond) {
-			return fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
-		}
-	}
 }

@@ -30,6 +30,7 @@ var mainFeatures = list{
 		"TestEachRecordIsProcessedOnce",
 		"TestRejectedRecordsAreDeadLettersOfTheSameTransaction",
 	},
+	"state":             {"TestViewHasTheLatestCommittedValues"},
 	"netclient":         {"TestCapabilitiesOfKafka"},
 	"cmd/ktxn":          {"TestCommitOfAPreparedTextDoesNotPrompt", "TestReplayRestoresALoopsRecords"},
 	"examples/outbox":   {"TestRunsOnRealKafkaWithoutADatabaseServer"},

@@ -1,0 +1,130 @@
+package query
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Ends reads a topic up to its high watermarks. A [Snapshot] ends at the last stable offsets instead, and so misses
+// the committed records that lie behind another producer's open transaction.
+type Ends struct {
+	reader
+
+	HighWatermarks []int64 // by partition
+}
+
+// ListEnds returns the current ends of all partitions that a topic has now, with one request per leader. If a leader
+// has moved, it fails, and the next call knows the new one.
+func ListEnds(ctx context.Context, tc *transport.Client, name string) (*Ends, error) {
+	t, err := currentTopic(ctx, tc, name)
+	if err != nil {
+		return nil, lookupError(name, err)
+	}
+	byLeader := make(map[int32][]int32)
+	for i, p := range t.Partitions {
+		if p.Leader < 0 {
+			tc.RefreshTopics(name)
+			return nil, fmt.Errorf("partition %d of topic %q: %w", i, name, kerr.LeaderNotAvailable)
+		}
+		byLeader[p.Leader] = append(byLeader[p.Leader], int32(i))
+	}
+	e := &Ends{reader{tc, name, t.ID}, make([]int64, len(t.Partitions))}
+	var leaders errgroup.Group
+	for leader, partitions := range byLeader {
+		leaders.Go(func() error {
+			res := tc.Lookup().Do(ctx, ListOffsetsCall(leader, name, request.Latest, request.ReadUncommitted, partitions...))
+			if res.Err != nil {
+				tc.RefreshTopics(name)
+				return fmt.Errorf("listing the offsets of topic %q on broker %d: %w", name, leader, transport.DeniedTopic(res.Err, kmsg.ACLOperationRead, name))
+			}
+			offsets := OffsetsOf(res.Resp)
+			for _, p := range partitions {
+				e.HighWatermarks[p] = offsets[p]
+			}
+			return nil
+		})
+	}
+	return e, leaders.Wait()
+}
+
+// currentTopic is like [ExistingTopic], but makes sure that the cache has the topic's current ID and partitions. It
+// fails if a partition has no leader, and never creates the topic.
+func currentTopic(ctx context.Context, tc *transport.Client, name string) (*transport.Topic, error) {
+	found, err := LookUpTopics(ctx, tc, []string{name})
+	now := found[name]
+	if err != nil || now.Err != nil {
+		return nil, errors.Join(err, now.Err)
+	}
+	if now.HasOfflinePartition {
+		return nil, kerr.LeaderNotAvailable
+	}
+	isCurrent := func(t *transport.Topic) bool {
+		return t != nil && t.Err == nil && t.ID == now.ID && len(t.Partitions) >= now.Partitions
+	}
+	if !isCurrent(tc.CachedTopic(name)) {
+		select {
+		case <-tc.RefreshTopics(name):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	if t := tc.CachedTopic(name); isCurrent(t) {
+		return t, nil
+	}
+	return nil, errors.New("the brokers do not agree on its partitions yet")
+}
+
+// LogStart is the offset of [Ends.Read] for a partition's first record.
+const LogStart = -1
+
+// Read calls use with each chunk of a partition from an offset on, and with the offset after that chunk. It stops once
+// it has reached the offset to, or at an open transaction. If from is outside the log, it fails with OFFSET_OUT_OF_RANGE.
+func (e *Ends) Read(ctx context.Context, partition int32, from, to int64, use func(records []*kgo.Record, next int64)) (err error) {
+	if from == LogStart {
+		if from, err = e.listOffset(ctx, partition, request.Earliest, request.ReadUncommitted); err != nil {
+			return err
+		}
+		use(nil, from)
+	}
+	for from < to {
+		var records []*kgo.Record
+		var next int64
+		if err := e.atLeader(ctx, partition, func(ctx context.Context, leader int32) (_ bool, err error) {
+			records, next, err = e.fetchFrom(ctx, leader, partition, from)
+			return errors.Is(err, transport.ErrLeaderMoved), err
+		}); err != nil || next <= from {
+			return err
+		}
+		use(records, next)
+		from = next
+	}
+	return nil
+}
+
+// WriterAt returns the producer of the record at an offset, whether or not its transaction has ended. The
+// transactional ID is empty if the brokers do not list it for this user.
+func (e *Ends) WriterAt(ctx context.Context, partition int32, offset int64) (producerID int64, transactionalID string, _ error) {
+	if err := e.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
+		batch, err := e.tc.BatchAt(ctx, leader, transport.Position{Topic: e.Name, Partition: partition, Offset: offset})
+		producerID = batch.ProducerID
+		return errors.Is(err, transport.ErrLeaderMoved), err
+	}); err != nil {
+		return -1, "", err
+	}
+	responses, _ := e.tc.EveryBroker(ctx, transport.Call{New: func() kmsg.Request { return request.ListTransactions(producerID) }})
+	for _, resp := range responses {
+		for _, txn := range resp.(*kmsg.ListTransactionsResponse).TransactionStates {
+			transactionalID = txn.TransactionalID
+		}
+	}
+	return producerID, transactionalID, nil
+}

@@ -1,0 +1,92 @@
+package query
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// stepTimeout bounds each request of a reader, including its retries.
+const stepTimeout = time.Minute
+
+func withStepTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, stepTimeout, fmt.Errorf("no progress for %v", stepTimeout))
+}
+
+// reader sends requests to the leaders of a topic, for as long as that keeps its ID.
+type reader struct {
+	tc   *transport.Client
+	Name string
+	ID   [16]byte
+}
+
+func (r reader) listOffset(ctx context.Context, partition int32, timestamp int64, isolation int8) (offset int64, err error) {
+	err = r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
+		var res transport.Result
+		offset, res = Offset(ctx, r.tc, leader, r.Name, partition, timestamp, isolation)
+		return res.Class == transport.ClassRefresh, res.Err
+	})
+	return offset, err
+}
+
+// fetchFrom returns one chunk of committed records, and the offset after it. At the last stable offset, that is offset.
+func (r reader) fetchFrom(ctx context.Context, leader, partition int32, offset int64) (records []*kgo.Record, next int64, _ error) {
+	from := transport.Position{Topic: r.Name, TopicID: r.ID, Partition: partition, Offset: offset}
+	raw, err := r.tc.FetchCommitted(ctx, leader, from, false)
+	if errors.Is(err, kerr.UnsupportedVersion) { // Kafka 2.8 and 3.0 have topic IDs, but not in Fetch
+		from.TopicID = [16]byte{}
+		raw, err = r.tc.FetchCommitted(ctx, leader, from, false)
+	}
+	if err != nil {
+		return nil, offset, err
+	}
+	fetched, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+		Offset: offset, IsolationLevel: kgo.ReadCommitted(), Topic: r.Name, Partition: partition,
+	}, raw, kgo.DefaultDecompressor(), nil)
+	return fetched.Records, next, fetched.Err
+}
+
+// atLeader calls send with a partition's leader, and again for as long as it asks for a retry. Unlike a claim
+// log, which waits out an outage, a reader fails after the step timeout.
+func (r reader) atLeader(ctx context.Context, partition int32, send func(ctx context.Context, leader int32) (retry bool, err error)) error {
+	ctx, cancel := withStepTimeout(ctx)
+	defer cancel()
+	err := RetryWithFreshMetadata(ctx, r.tc, r.Name, func() (bool, error) {
+		t, err := ExistingTopic(ctx, r.tc, r.Name)
+		switch {
+		case err != nil:
+			return kerr.IsRetriable(err), err
+		case t.ID != r.ID:
+			return false, errors.New("the topic was deleted and recreated")
+		case int(partition) >= len(t.Partitions) || t.Partitions[partition].Leader < 0:
+			return true, kerr.LeaderNotAvailable
+		}
+		return send(ctx, t.Partitions[partition].Leader)
+	})
+	if err != nil {
+		return fmt.Errorf("reading partition %d of topic %q: %w", partition, r.Name, transport.DeniedTopic(err, kmsg.ACLOperationRead, r.Name))
+	}
+	return nil
+}
+
+// RetryWithFreshMetadata repeats attempt for as long as it asks for a retry and ctx allows.
+func RetryWithFreshMetadata(ctx context.Context, tc *transport.Client, topic string, attempt func() (retry bool, err error)) error {
+	for {
+		retry, err := attempt()
+		if !retry {
+			return err
+		}
+		tc.RefreshTopics(topic)
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
+			return fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), err)
+		}
+	}
+}

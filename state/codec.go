@@ -1,0 +1,30 @@
+package state
+
+import "encoding/json"
+
+// Codec converts between values and the bytes of a record's value. It must be safe for concurrent use. Decode gets a
+// copy of the bytes, which it may keep.
+type Codec[V any] interface {
+	Encode(V) ([]byte, error)
+	Decode([]byte) (V, error)
+}
+
+// JSON returns a codec that uses encoding/json.
+func JSON[V any]() Codec[V] { return jsonCodec[V]{} }
+
+type jsonCodec[V any] struct{}
+
+func (jsonCodec[V]) Encode(value V) ([]byte, error) { return json.Marshal(value) }
+
+func (jsonCodec[V]) Decode(data []byte) (value V, _ error) {
+	err := json.Unmarshal(data, &value)
+	return value, err
+}
+
+// Bytes returns a codec that leaves the bytes as they are.
+func Bytes() Codec[[]byte] { return bytesCodec{} }
+
+type bytesCodec struct{}
+
+func (bytesCodec) Encode(value []byte) ([]byte, error) { return value, nil }
+func (bytesCodec) Decode(data []byte) ([]byte, error)  { return data, nil }

@@ -1,0 +1,55 @@
+package state
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// contact knows how long a view has not read its topic to the end, and how long it can afford that (rule 5).
+type contact struct {
+	renewedAt time.Time
+	retention time.Duration // the topic's delete.retention.ms, but at least shortestRetention; 0 until it is known
+}
+
+const (
+	// defaultRetention is Kafka's, for a user who may not read the topic's.
+	defaultRetention = 24 * time.Hour
+	// shortestRetention keeps a healthy view from loading again and again.
+	shortestRetention = 3 * time.Second
+	longestInterval   = 10 * time.Second
+)
+
+func (c *contact) renew() { c.renewedAt = time.Now() }
+
+// interval returns the time between goals.
+func (c *contact) interval() time.Duration { return min(c.retention/3, longestInterval) }
+
+func (c *contact) age() time.Duration {
+	// The monotonic clock may stop while the machine is suspended.
+	return max(time.Since(c.renewedAt), time.Since(c.renewedAt.Round(0)))
+}
+
+func (c *contact) mayHaveMissedTombstones() bool { return c.age() > c.retention }
+
+// learnRetention reads the setting at the start, and again after an interruption, since it may have been changed.
+func (c *contact) learnRetention(ctx context.Context, tc *transport.Client, topic string) error {
+	if wasInterrupted := c.age() > c.interval()+time.Second; c.retention > 0 && !wasInterrupted {
+		return nil
+	}
+	const key = "delete.retention.ms"
+	settings, err := query.DescribeConfigs(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, key)
+	if settings == nil {
+		return err
+	}
+	c.retention = defaultRetention
+	if millis, ok := settings.Int(key); ok {
+		c.retention = max(shortestRetention, time.Duration(min(millis, math.MaxInt64/int64(time.Millisecond)))*time.Millisecond)
+	}
+	return nil
+}

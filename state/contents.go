@@ -1,0 +1,129 @@
+package state
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+)
+
+// contents is what a view has read of a topic. It does no I/O, and is safe for concurrent use.
+//
+// Timestamps can decrease within a partition, where the later offset counts. So for a key in several partitions,
+// keeping only the latest timestamp would depend on the order of the fetches. contents keeps the key's last entry of
+// each partition instead. For the same reason, it keeps a tombstone until every partition has been read past the time
+// when it arrived.
+type contents struct {
+	topicID [16]byte
+
+	mu         sync.RWMutex
+	positions  []int64 // the next offset of each partition
+	latest     map[string]entry
+	superseded map[string][]entry // of a key's other partitions
+	tombstones []entry            // in the order of their arrival
+	keys       int
+	bytes      int64
+}
+
+func newContents(topicID [16]byte) *contents {
+	return &contents{topicID: topicID, latest: make(map[string]entry), superseded: make(map[string][]entry)}
+}
+
+func (c *contents) get(key []byte) (_ entry, ok bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	e, ok := c.latest[string(key)]
+	return e, ok && key != nil && !e.isTombstone()
+}
+
+func (c *contents) all() []entry {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	all := make([]entry, 0, c.keys)
+	for _, e := range c.latest {
+		if !e.isTombstone() {
+			all = append(all, e)
+		}
+	}
+	return all
+}
+
+func (c *contents) size() (keys int, bytes int64) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.keys, c.bytes
+}
+
+func (c *contents) currentPositions() []int64 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return slices.Clone(c.positions)
+}
+
+// grow adds partitions that have not been read.
+func (c *contents) grow(partitions int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for len(c.positions) < partitions {
+		c.positions = append(c.positions, query.LogStart)
+	}
+}
+
+// apply takes the records of a partition from its position or earlier, up to the offset next.
+func (c *contents) apply(partition int32, records []*kgo.Record, next int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range records {
+		if isNew := r.Offset >= c.positions[partition]; isNew && r.Key != nil && !r.Attrs.IsControl() {
+			c.put(newEntry(r))
+		}
+	}
+	c.positions[partition] = max(c.positions[partition], next)
+}
+
+func (c *contents) put(e entry) {
+	if e.isTombstone() {
+		c.tombstones = append(c.tombstones, e)
+	}
+	key := e.key()
+	if old, ok := c.latest[key]; ok {
+		c.count(old, -1)
+		if others := c.superseded[key]; old.partition() != e.partition() || len(others) > 0 {
+			isReplaced := func(o entry) bool { return o.partition() == e.partition() }
+			all := append(slices.DeleteFunc(append(others, old), isReplaced), e)
+			slices.SortFunc(all, entry.compare)
+			c.superseded[key], e = all[:len(all)-1], all[len(all)-1]
+		}
+	}
+	c.latest[e.key()] = e // also replaces the map's key, which would keep the old entry alive
+	c.count(e, 1)
+}
+
+func (c *contents) count(e entry, sign int) {
+	if !e.isTombstone() {
+		c.keys, c.bytes = c.keys+sign, c.bytes+int64(sign*(len(e)-headerLength))
+	}
+}
+
+func (c *contents) countTombstones() int {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return len(c.tombstones)
+}
+
+// forgetTombstones frees the n oldest, except for those that hide a value in another partition.
+func (c *contents) forgetTombstones(n int) {
+	if n == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, e := range c.tombstones[:n] {
+		if key := e.key(); c.latest[key] == e && len(c.superseded[key]) == 0 {
+			delete(c.latest, key)
+		}
+	}
+	c.tombstones = slices.Clone(c.tombstones[n:])
+}

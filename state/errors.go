@@ -1,0 +1,77 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Errors to use with errors.Is.
+var (
+	// ErrInvalid means that an argument or option is invalid.
+	ErrInvalid = errors.New("invalid argument")
+	// ErrRunning is returned by Run if another Run of the view is in progress.
+	ErrRunning = errors.New("the view is already running")
+	// ErrStopped means that Run has returned, so the view no longer follows its topic.
+	ErrStopped = errors.New("the view has stopped")
+)
+
+// Error is the error type of this package.
+type Error struct {
+	// Op is what failed, such as "get" or "run".
+	Op    string
+	Topic string
+	// Err is the cause, such as a [*DecodeError], a Kafka error or one of this package's.
+	Err error
+}
+
+// Error returns what failed and why.
+func (e *Error) Error() string {
+	return fmt.Sprintf("state: %s in topic %q: %s", e.Op, e.Topic, strings.ReplaceAll(fmt.Sprint(e.Err), "\n", "; "))
+}
+
+// Unwrap returns the cause.
+func (e *Error) Unwrap() error { return e.Err }
+
+// DecodeError means that the codec has rejected the value of one key. Other keys are not affected, and neither is a
+// later value of this key.
+type DecodeError struct {
+	Key []byte
+	// Err is the codec's error.
+	Err error
+}
+
+// Error returns the key and the cause.
+func (e *DecodeError) Error() string {
+	return fmt.Sprintf("cannot decode the value of key %.100q: %v", e.Key, e.Err)
+}
+
+// Unwrap returns the cause.
+func (e *DecodeError) Unwrap() error { return e.Err }
+
+func invalidf(format string, args ...any) error {
+	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))
+}
+
+// OpenTransactionError says which transaction hides the later records of a partition from a view.
+type OpenTransactionError struct {
+	Partition int32
+	// Offset is that of the transaction's first record.
+	Offset int64
+	// ProducerID is -1 if it is not known yet.
+	ProducerID int64
+	// TransactionalID is empty if it is not known. Finding it needs the DESCRIBE ACL on the ID.
+	TransactionalID string
+}
+
+// Error returns the transaction, and what to do.
+func (e *OpenTransactionError) Error() string {
+	of := ""
+	switch {
+	case e.TransactionalID != "":
+		of = fmt.Sprintf(" of %q", e.TransactionalID)
+	case e.ProducerID >= 0:
+		of = fmt.Sprint(" of producer ", e.ProducerID)
+	}
+	return fmt.Sprintf(`an open transaction%s hides partition %d from offset %d on; if it does not end, run "ktxn hanging"`, of, e.Partition, e.Offset)
+}

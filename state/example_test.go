@@ -1,0 +1,48 @@
+package state_test
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/state"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func ExampleView() {
+	cluster := must(txntest.Start(txntest.SeedTopics(3, "prices")))
+	defer cluster.Close()
+	nc := must(cluster.NewClient())
+	defer nc.Close()
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+
+	prices, err := state.NewView(nc, "prices", state.JSON[int]())
+	if err != nil {
+		panic(err)
+	}
+	stopped := make(chan error)
+	go func() { stopped <- prices.Run(ctx) }()
+
+	writer := must(kgo.NewClient(cluster.Opts()...))
+	defer writer.Close()
+	must(writer.ProduceSync(ctx, &kgo.Record{Topic: "prices", Key: []byte("tea"), Value: []byte("250")}).First())
+
+	fmt.Println(prices.Sync(ctx)) // without it, Get may run before the record has arrived
+	price, ok, err := prices.Get(ctx, []byte("tea"))
+	fmt.Println(price, ok, err)
+	stop()
+	fmt.Println(<-stopped)
+	// Output:
+	// <nil>
+	// 250 true <nil>
+	// <nil>
+}

@@ -1,0 +1,148 @@
+package state_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+)
+
+var shortTombstones = []string{"cleanup.policy=compact", "delete.retention.ms=30000"}
+
+func TestViewServesThroughAnOutageAndSaysHowStaleItIs(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		before := time.Now()
+		k.Net.DownAll()
+		k.write(0, "a=2")
+		pass(21 * time.Second)
+		k.requireContents(v, "a=1")
+		require.Error(k, v.Status().Err)
+		require.False(k, v.Status().SyncedAt.After(before))
+		require.ErrorIs(k, v.Sync(k.Within(time.Minute)), context.DeadlineExceeded)
+		require.Contains(k, k.log.String(), "falling behind")
+
+		k.Net.UpAll()
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(v, "a=2")
+		require.NoError(k, v.Status().Err)
+		require.NotContains(k, k.log.String(), "loads its topic again")
+	})
+}
+
+func TestOfflinePartitionDelaysNoOther(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		restore, err := k.cluster.TakeOffline(k.Topic, 0)
+		require.NoError(k, err)
+		pass(30 * time.Second)
+		k.write(1, "a=1")
+		pass(time.Second)
+		k.requireContents(v, "a=1")
+		require.ErrorIs(k, v.Status().Err, kerr.LeaderNotAvailable)
+		restore()
+		require.NoError(k, v.Sync(k.Ctx()))
+	})
+}
+
+// Rules 4 and 6. The new topic is longer than the old one.
+func TestRecreatedTopicIsLoadedAgain(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "old=1")
+		v := k.loadedView()
+		_, err := k.admin().DeleteTopic(k.Ctx(), k.Topic)
+		require.NoError(k, err)
+		pass(time.Minute)
+		require.ErrorContains(k, v.Status().Err, "does not exist")
+		k.requireContents(v, "old=1")
+
+		k.Net.DownAll()
+		k.createTopic()
+		k.write(0, "a=1", "b=1")
+		end := k.begin("-1", 1, "c=1")
+		k.Net.UpAll()
+		pass(time.Minute)
+		k.requireContents(v, "old=1")
+
+		end(kgo.TryCommit)
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(v, "a=1", "b=1", "c=1")
+		require.Contains(k, k.log.String(), "recreated")
+	})
+}
+
+// Rule 4.
+func TestViewLoadsAgainIfItsNextRecordsAreDeleted(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		k.Net.DownAll()
+		k.write(0, "a", "b=1")
+		var upTo kadm.Offsets
+		upTo.AddOffset(k.Topic, 0, 2, -1)
+		_, err := k.admin().DeleteRecords(k.Ctx(), upTo)
+		require.NoError(k, err)
+		k.Net.UpAll()
+		pass(time.Minute)
+		k.requireContents(v, "b=1")
+	})
+}
+
+// Rule 4. After an unclean election, the log ends before the view's position.
+func TestViewLoadsAgainIfTheLogHasShrunk(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		shrunk := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.ListOffsets), Node: faultnet.Any, Action: faultnet.Answer, Times: 2,
+		})
+		require.NoError(k, v.Sync(k.Ctx()))
+		require.Positive(k, shrunk.Hits())
+		require.Contains(k, k.log.String(), "has lost records")
+	})
+}
+
+// Rule 5.
+func TestViewThatMayHaveMissedATombstoneLoadsAgain(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		k.Net.DownAll()
+		k.write(0, "a")
+		k.write(0, "b=1")
+		pass(time.Minute)
+		k.Net.UpAll()
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(v, "b=1")
+		require.Contains(k, k.log.String(), "delete.retention.ms")
+	}, shortTombstones...)
+}
+
+func TestHealthyViewLoadsOnceAndSendsLittle(t *testing.T) {
+	for retention, goals := range map[string]int{"0": 300, "86400000": 30, "9223372036854775807": 30} {
+		t.Run(retention, func(t *testing.T) {
+			inBubble(t, func(k *kit) {
+				k.write(0, "a=1")
+				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 0))
+				require.NoError(k, k.cluster.MoveLeader(k.Topic, 1, 0))
+				v := k.loadedView()
+				pass(time.Millisecond)
+				k.Net.Reset()
+				pass(5 * time.Minute)
+				require.Equal(k, goals, k.Requests(kmsg.ListOffsets))
+				require.Zero(k, k.Requests(kmsg.DescribeConfigs))
+				require.LessOrEqual(k, k.Requests(kmsg.Fetch), 61, "one for each FetchMaxWait")
+				require.Empty(k, k.log.String())
+				k.requireContents(v, "a=1")
+			}, "cleanup.policy=compact", "delete.retention.ms="+retention)
+		})
+	}
+}
