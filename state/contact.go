@@ -11,9 +11,11 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
-// contact knows how long a view has not read its topic to the end, and how long it can afford that (rule 5).
+// contact knows whether compaction may have removed a tombstone that a view has not read (rule 5). A tombstone that
+// was written after the view last read to the end stays for at least the retention. So the next read must finish
+// within that time.
 type contact struct {
-	renewedAt time.Time
+	renewedAt time.Time     // the view has read all tombstones from before
 	retention time.Duration // the topic's delete.retention.ms, but at least shortestRetention; 0 until it is known
 }
 
@@ -25,10 +27,10 @@ const (
 	longestInterval   = 10 * time.Second
 )
 
-func (c *contact) renew() { c.renewedAt = time.Now() }
-
 // interval returns the time between goals.
 func (c *contact) interval() time.Duration { return min(c.retention/3, longestInterval) }
+
+func (c *contact) untilNextGoal() time.Duration { return c.interval() - c.age() }
 
 func (c *contact) age() time.Duration {
 	// The monotonic clock may stop while the machine is suspended.

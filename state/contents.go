@@ -20,6 +20,7 @@ type contents struct {
 
 	mu         sync.RWMutex
 	positions  []int64 // the next offset of each partition
+	epochs     []int32 // the leader epoch of the record just before that, or -1
 	latest     map[string]entry
 	superseded map[string][]entry // of a key's other partitions
 	tombstones []entry            // in the order of their arrival
@@ -62,12 +63,26 @@ func (c *contents) currentPositions() []int64 {
 	return slices.Clone(c.positions)
 }
 
+// consumerOffsets returns where to continue the partitions that have been read. With an epoch, kgo notices if an
+// unclean election truncates the log, even if that grows again.
+func (c *contents) consumerOffsets() map[int32]kgo.Offset {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	offsets := make(map[int32]kgo.Offset)
+	for partition, position := range c.positions {
+		if position != query.LogStart {
+			offsets[int32(partition)] = kgo.NewOffset().At(position).WithEpoch(c.epochs[partition])
+		}
+	}
+	return offsets
+}
+
 // grow adds partitions that have not been read.
 func (c *contents) grow(partitions int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for len(c.positions) < partitions {
-		c.positions = append(c.positions, query.LogStart)
+		c.positions, c.epochs = append(c.positions, query.LogStart), append(c.epochs, -1)
 	}
 }
 
@@ -75,12 +90,19 @@ func (c *contents) grow(partitions int) {
 func (c *contents) apply(partition int32, records []*kgo.Record, next int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if next <= c.positions[partition] {
+		return
+	}
+	c.epochs[partition] = -1
 	for _, r := range records {
+		if r.Offset == next-1 {
+			c.epochs[partition] = r.LeaderEpoch
+		}
 		if isNew := r.Offset >= c.positions[partition]; isNew && r.Key != nil && !r.Attrs.IsControl() {
 			c.put(newEntry(r))
 		}
 	}
-	c.positions[partition] = max(c.positions[partition], next)
+	c.positions[partition] = next
 }
 
 func (c *contents) put(e entry) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -16,26 +17,25 @@ import (
 // own, because a fetch that waits for records holds up everything else on its connection.
 type follower struct {
 	partitions int
+	startedAt  time.Time
 	cancel     context.CancelFunc
+	applied    chan struct{} // gets a value after each poll, unless it has one
 	done       chan struct{}
 	err        error // why it has ended; read it after done
 }
 
 func startFollower(ctx context.Context, opts []kgo.Opt, topic string, c *contents) *follower {
 	ctx, cancel := context.WithCancel(ctx)
-	offsets := make(map[int32]kgo.Offset)
-	for partition, position := range c.currentPositions() {
-		offsets[int32(partition)] = kgo.NewOffset().At(position)
-	}
-	f := &follower{partitions: len(offsets), cancel: cancel, done: make(chan struct{})}
+	offsets := c.consumerOffsets()
+	f := &follower{partitions: len(offsets), startedAt: time.Now(), cancel: cancel, applied: make(chan struct{}, 1), done: make(chan struct{})}
 	go func() {
 		defer close(f.done)
-		f.err = follow(ctx, append(slices.Clip(opts), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: offsets})), c)
+		f.err = f.follow(ctx, append(slices.Clip(opts), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: offsets})), c)
 	}()
 	return f
 }
 
-func follow(ctx context.Context, opts []kgo.Opt, c *contents) error {
+func (f *follower) follow(ctx context.Context, opts []kgo.Opt, c *contents) error {
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return err
@@ -53,7 +53,24 @@ func follow(ctx context.Context, opts []kgo.Opt, c *contents) error {
 				c.apply(p.Partition, p.Records, p.Records[len(p.Records)-1].Offset+1)
 			}
 		})
+		select {
+		case f.applied <- struct{}{}:
+		default:
+		}
 	}
+}
+
+func (f *follower) hasLostData() bool {
+	_, ok := errors.AsType[*kgo.ErrDataLoss](f.failure())
+	return ok
+}
+
+// restartAfter keeps a follower that fails immediately from flooding the brokers with connections.
+const restartAfter = 5 * time.Second
+
+// needsRestart is false for a follower that has lost data, since only a new load helps then.
+func (f *follower) needsRestart() bool {
+	return f.failure() != nil && !f.hasLostData() && time.Since(f.startedAt) >= restartAfter
 }
 
 // failure returns nil while f runs, or if it is nil.

@@ -25,11 +25,13 @@ import (
 //  1. A goal is the high watermarks, not the last stable offsets. Committed records can lie behind an open transaction.
 //  2. Go by the position of a fetch, not by the last record. A log can end in a marker, in aborted records or in a
 //     compacted gap. kgo's consumer does not tell its position, so the loader sends its own fetches.
-//  3. List the partitions for each goal, or the keys in a new one would be missed.
+//  3. List the partitions and their ends for each attempt at a goal. Otherwise the keys in a new partition would be
+//     missed, and a truncated one would never reach its goal.
 //  4. Start over if the topic's ID has changed, a position is outside the log, or the log was truncated. The contents
 //     would otherwise outlive their records.
-//  5. Start over after being cut off for longer than delete.retention.ms. Compaction may have removed a tombstone
-//     that the view has not read, and its key would stay forever.
+//  5. Start over after being cut off or behind for longer than delete.retention.ms. Compaction may have removed a
+//     tombstone that the view has not read, and its key would stay forever. If the new load takes that long too,
+//     warn instead, or the view would never load.
 //  6. Show new contents only once they have reached a goal. Readers would otherwise miss keys that they had before.
 
 // loader is one Run of a view.
@@ -43,8 +45,8 @@ type loader struct {
 	goal       *goal     // nil between goals
 	follower   *follower
 	contact    contact
+	wasTooSlow bool                  // the last read has outlasted the retention
 	heldBy     *OpenTransactionError // the last that was named
-	waitsSince time.Time             // when the first attempt at the goal ended
 	warnings   transport.Warnings
 }
 
@@ -54,6 +56,14 @@ type goal struct {
 	setAt      time.Time
 	ends       []int64
 	tombstones int // that the contents had before
+}
+
+// fitTo takes the current ends (rule 3). It raises none, since a busy topic would always stay ahead.
+func (g *goal) fitTo(ends []int64) {
+	for i := range g.ends {
+		g.ends[i] = min(g.ends[i], ends[i])
+	}
+	g.ends = append(g.ends, ends[len(g.ends):]...)
 }
 
 const (
@@ -69,22 +79,11 @@ var retryBackoff = wait.Doubling(10*time.Millisecond, time.Second)
 
 func (l *loader) run(ctx context.Context) error {
 	defer func() { l.follower.stop() }()
-	for attempts := 1; ; attempts++ {
-		err := l.advance(ctx)
-		if attempts == 1 {
-			l.waitsSince = time.Now()
+	for ctx.Err() == nil {
+		if err := l.reachGoal(ctx); err != nil {
+			return err
 		}
-		switch {
-		case ctx.Err() != nil:
-			return nil //nolint:nilerr // a stop is no error
-		case l.isFatal(err):
-			return explain(err)
-		case err != nil:
-			l.report(err)
-			_ = wait.SleepUnlessClosed(ctx, retryBackoff.After(attempts), l.tc.Done()) // the next attempt notices either
-			continue
-		}
-		timer := time.NewTimer(l.contact.interval())
+		timer := time.NewTimer(l.contact.untilNextGoal())
 		select {
 		case <-timer.C:
 		case <-l.shared.wake:
@@ -92,28 +91,70 @@ func (l *loader) run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		timer.Stop()
-		attempts = 0
+	}
+	return nil
+}
+
+// reachGoal sets a goal, and returns once it is reached or ctx is done. An error ends Run.
+func (l *loader) reachGoal(ctx context.Context) error {
+	l.shared.progress()
+	for attempt := 1; ; attempt++ {
+		err := l.read(ctx)
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // a stop is no error
+		}
+		if l.follower.needsRestart() { // whatever the error, so that one offline partition does not freeze the others
+			l.log("the view's consumer has failed, and is restarted", "err", l.follower.failure())
+			l.restartFollower(ctx)
+		}
+		if err != nil {
+			if fatal := l.report(err); fatal != nil {
+				return fatal
+			}
+		}
+		if err == nil || l.followerReachesGoal(ctx, retryBackoff.After(attempt)) {
+			l.shared.publish(l.contents, l.goal)
+			l.contents.forgetTombstones(l.goal.tombstones)
+			l.goal = nil
+			return nil
+		}
 	}
 }
 
-func (l *loader) isFatal(err error) bool {
-	code, isKafkas := errors.AsType[*kerr.Error](err)
-	isRejected := errors.Is(err, query.ErrTopicMissing) || isKafkas && !code.Retriable
-	hasNeverLoaded := l.shared.contents.Load() == nil
-	return errors.Is(err, kgo.ErrClientClosed) || isRejected && hasNeverLoaded && time.Since(l.waitsSince) >= rejectedAfter
-}
-
-func explain(err error) error {
-	if errors.Is(err, query.ErrTopicMissing) {
+// report shows why an attempt has failed, and returns an error if there must be no other.
+func (l *loader) report(err error) (fatal error) {
+	stalled := l.shared.setTrouble(err)
+	isFinal := stalled >= rejectedAfter && l.shared.contents.Load() == nil
+	switch code, isKafkas := errors.AsType[*kerr.Error](err); {
+	case isFinal && errors.Is(err, query.ErrTopicMissing):
 		return fmt.Errorf("%w: check its name, or create it first", kerr.UnknownTopicOrPartition)
+	case isFinal && isKafkas && !code.Retriable, errors.Is(err, kgo.ErrClientClosed):
+		return err
+	case stalled >= reportAfter:
+		l.log("the view is falling behind", "err", err)
 	}
-	return err
+	return nil
 }
 
-func (l *loader) report(err error) {
-	l.shared.setTrouble(err, l.waitsSince)
-	if time.Since(l.waitsSince) >= reportAfter {
-		l.log("the view is falling behind", "err", err)
+// followerReachesGoal waits for that until the next attempt is due. It is how a wait for an open transaction ends.
+func (l *loader) followerReachesGoal(ctx context.Context, backoff time.Duration) bool {
+	var applied <-chan struct{}
+	if l.follower != nil && l.goal != nil {
+		applied = l.follower.applied
+	}
+	timer := time.NewTimer(backoff)
+	defer timer.Stop()
+	for {
+		select {
+		case <-applied:
+			if l.firstBehind() < 0 {
+				return true
+			}
+		case <-timer.C:
+			return false
+		case <-ctx.Done():
+			return false
+		}
 	}
 }
 
@@ -121,24 +162,37 @@ func (l *loader) log(msg string, keyvals ...any) {
 	l.tc.LoggerOf("state").Log(l.warnings.Level(msg), msg, append([]any{"topic", l.topic}, keyvals...)...)
 }
 
-// advance sets a goal unless there is one, and returns nil if it has reached that.
-func (l *loader) advance(ctx context.Context) error {
-	if l.goal == nil || l.firstBehind() >= 0 { // the follower may have reached it
-		if err := l.read(ctx); err != nil {
-			return err
-		}
-	}
-	l.shared.publish(l.contents, l.goal)
-	l.contents.forgetTombstones(l.goal.tombstones)
-	l.goal = nil
-	return nil
-}
-
+// read makes one attempt at the goal, and returns nil if it has reached that.
 func (l *loader) read(ctx context.Context) error {
+	began := time.Now()
 	ends, err := l.listEnds(ctx)
 	if err != nil {
 		return err
 	}
+	if err := l.fetchToGoal(ctx, ends); errors.Is(err, kerr.OffsetOutOfRange) {
+		return l.startOver(errOutsideLog)
+	} else if err != nil {
+		return err
+	}
+	switch isTooSlow := l.contact.mayHaveMissedTombstones(); {
+	case isTooSlow && !l.wasTooSlow:
+		l.wasTooSlow = true
+		return l.startOver(errCutOff)
+	case isTooSlow:
+		l.log("the view may keep deleted keys, because it loads for longer than the topic's delete.retention.ms; raise that setting")
+		began = time.Now()
+	}
+	l.contact.renewedAt, l.wasTooSlow = began, false
+	if l.follower == nil || l.follower.partitions < len(l.goal.ends) && !l.follower.hasLostData() {
+		l.restartFollower(ctx)
+	}
+	if partition := l.firstBehind(); partition >= 0 {
+		return l.nameOpenTransaction(ctx, ends, partition)
+	}
+	return nil
+}
+
+func (l *loader) fetchToGoal(ctx context.Context, ends *query.Ends) error {
 	var fetches errgroup.Group
 	fetches.SetLimit(concurrentFetches)
 	for i, position := range l.contents.currentPositions() {
@@ -146,29 +200,19 @@ func (l *loader) read(ctx context.Context) error {
 			fetches.Go(func() error {
 				return ends.Read(ctx, partition, position, l.goal.ends[i], func(records []*kgo.Record, next int64) {
 					l.contents.apply(partition, records, next)
+					l.shared.progress()
 				})
 			})
 		}
 	}
-	if err := fetches.Wait(); errors.Is(err, kerr.OffsetOutOfRange) {
-		l.startOver(errOutsideLog)
-		return errOutsideLog
-	} else if err != nil {
-		return err
-	}
-	l.contact.renew()
-	l.follow(ctx)
-	if partition := l.firstBehind(); partition >= 0 {
-		return l.nameOpenTransaction(ctx, ends, partition)
-	}
-	return nil
+	return fetches.Wait()
 }
 
 var (
 	errRecreated  = errors.New("the topic was deleted and recreated")
 	errOutsideLog = errors.New("records were deleted before the view had read them")
 	errTruncated  = errors.New("the topic has lost records that the view has read")
-	errCutOff     = errors.New("the view was cut off for longer than the topic's delete.retention.ms")
+	errCutOff     = errors.New("the view was cut off or behind for longer than the topic's delete.retention.ms")
 )
 
 // listEnds makes sure that there are contents which fit the topic, and a goal for them.
@@ -196,18 +240,18 @@ func (l *loader) listEnds(ctx context.Context) (*query.Ends, error) {
 		return nil, err
 	}
 	if reason := l.misfit(ends, positions); reason != nil {
-		l.startOver(reason)
+		_ = l.startOver(reason)
 	}
 	if l.contents == nil {
 		l.contents, tombstones = newContents(ends.ID), 0
-		l.contact.renew()
+		l.contact.renewedAt = time.Now()
 		l.shared.setLoading(l.contents)
 	}
 	if l.goal == nil {
-		l.contents.grow(len(ends.HighWatermarks))
-		next.ends, next.tombstones = ends.HighWatermarks, tombstones
-		l.goal = next
+		l.goal = &goal{number: next.number, setAt: next.setAt, tombstones: tombstones}
 	}
+	l.contents.grow(len(ends.HighWatermarks))
+	l.goal.fitTo(ends.HighWatermarks)
 	return ends, nil
 }
 
@@ -222,7 +266,7 @@ func (l *loader) checkACL(ctx context.Context) error {
 
 // misfit returns why the contents cannot be continued (rules 4 and 5), or nil.
 func (l *loader) misfit(ends *query.Ends, positions []int64) error {
-	_, hasLostData := errors.AsType[*kgo.ErrDataLoss](l.follower.failure())
+	hasLostData := l.follower.hasLostData()
 	for i, end := range ends.HighWatermarks {
 		hasLostData = hasLostData || i < len(positions) && positions[i] > end
 	}
@@ -239,23 +283,15 @@ func (l *loader) misfit(ends *query.Ends, positions []int64) error {
 	return nil
 }
 
-func (l *loader) startOver(reason error) {
+// startOver returns its argument.
+func (l *loader) startOver(reason error) error {
 	l.log("the view loads its topic again, and serves its old contents until then", "reason", reason)
 	l.follower.stop()
 	l.contents, l.goal, l.follower = nil, nil, nil
+	return reason
 }
 
-// follow makes sure that a follower runs on all partitions. One that has lost data stays, for misfit to find.
-func (l *loader) follow(ctx context.Context) {
-	err := l.follower.failure()
-	_, hasLostData := errors.AsType[*kgo.ErrDataLoss](err)
-	isUpToDate := l.follower != nil && err == nil && l.follower.partitions == len(l.goal.ends)
-	if isUpToDate || hasLostData {
-		return
-	}
-	if err != nil {
-		l.log("the view's consumer has failed, and is restarted", "err", err)
-	}
+func (l *loader) restartFollower(ctx context.Context) {
 	l.follower.stop()
 	l.follower = startFollower(ctx, l.consumerOpts, l.topic, l.contents)
 }

@@ -2,6 +2,7 @@ package state_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -143,6 +144,132 @@ func TestHealthyViewLoadsOnceAndSendsLittle(t *testing.T) {
 				require.Empty(k, k.log.String())
 				k.requireContents(v, "a=1")
 			}, "cleanup.policy=compact", "delete.retention.ms="+retention)
+		})
+	}
+}
+
+// Rule 3. The first response stands for a log that is truncated before the view has read its end.
+func TestLoadEndsIfTheLogShrinksBelowItsGoal(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.ListOffsets), Node: faultnet.Any, Action: faultnet.Rewrite,
+			Edit: func(_ kmsg.Request, resp kmsg.Response) {
+				resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].Offset += 5
+			},
+		})
+		v := k.newView()
+		k.run(v)
+		pass(10 * time.Minute)
+		require.NoError(k, v.Status().Err)
+		require.True(k, v.Status().Loaded)
+	})
+}
+
+// Rule 5.
+func TestLoadThatOutlastsATombstoneStartsOver(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "first=1", "a=1") // kfake's cleaner would move the log's start
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second})
+		v := k.newView()
+		k.run(v)
+		pass(time.Second)
+		k.write(0, "a")
+		k.write(0, "b=1")
+		pass(time.Minute)
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(k.loadedView(), "first=1", "b=1")
+		k.requireContents(v, "first=1", "b=1")
+	}, "cleanup.policy=compact", "delete.retention.ms=4000")
+}
+
+func TestLongTransactionCausesNoReload(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		end := k.begin("-1", 0, "a=1")
+		pass(2 * time.Minute)
+		end(kgo.TryCommit)
+		require.NoError(k, v.Sync(k.Ctx()))
+		require.NotContains(k, k.log.String(), "loads its topic again")
+	}, shortTombstones...)
+}
+
+func TestTopicThatIsRecreatedEmptyEmptiesTheView(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		_, err := k.admin().DeleteTopic(k.Ctx(), k.Topic)
+		require.NoError(k, err)
+		k.createTopic()
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(v)
+		k.write(0, "b=1")
+		pass(time.Second)
+		k.requireContents(v, "b=1")
+	})
+}
+
+func TestStatusShowsStalledFetches(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.NotLeaderForPartition.Code, Times: faultnet.Forever})
+		pass(6 * time.Second)
+		k.write(0, "a=1")
+		start := time.Now()
+		for v.Status().Err == nil && time.Since(start) < 5*time.Minute {
+			pass(time.Second)
+		}
+		require.LessOrEqual(k, time.Since(start), 15*time.Second)
+	})
+}
+
+func TestFailedConsumerRestartsWhileAPartitionIsOffline(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		restore, err := k.cluster.TakeOffline(k.Topic, 0)
+		require.NoError(k, err)
+		defer restore()
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.UnknownServerError.Code})
+		pass(30 * time.Second)
+		k.write(1, "a=1")
+		pass(time.Minute)
+		k.requireContents(v, "a=1")
+	})
+}
+
+// Rule 5.
+func TestViewThatAlwaysLoadsTooSlowlyWarnsAndContinues(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second, Times: faultnet.Forever})
+		k.requireContents(k.loadedView(), "a=1")
+		require.Contains(k, k.log.String(), "raise that setting")
+	}, "cleanup.policy=compact", "delete.retention.ms=4000")
+}
+
+// Rule 4. Only a leader epoch shows a truncation once the log has grown again.
+func TestViewLoadsAgainIfANewLeaderLacksItsRecords(t *testing.T) {
+	for name, isTruncated := range map[string]bool{"clean election": false, "unclean election": true} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(k *kit) {
+				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 0))
+				k.begin("-1", 0, "a=1")(kgo.TryCommit)
+				v := k.loadedView()
+				pass(time.Second)
+				validated := k.Net.Inject(faultnet.Fault{
+					Key: int16(kmsg.OffsetForLeaderEpoch), Node: faultnet.Any, Action: faultnet.Rewrite,
+					Edit: func(_ kmsg.Request, resp kmsg.Response) {
+						if isTruncated {
+							resp.(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0].EndOffset = 0
+						}
+					},
+				})
+				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 1))
+				pass(time.Minute)
+				require.Positive(k, validated.Hits())
+				require.Equal(k, isTruncated, strings.Contains(k.log.String(), "has lost records"), k.log.String())
+				k.requireContents(v, "a=1")
+			})
 		})
 	}
 }

@@ -21,7 +21,7 @@ type ViewStatus struct {
 	// SyncedAt says how stale the view may be: it has every record that was committed before that time. A healthy
 	// view confirms that every 10 s, and is usually only milliseconds behind. It is zero until Loaded.
 	SyncedAt time.Time `json:"synced_at,omitzero"`
-	// Err is why the view is falling behind, or nil. A problem shows once it has lasted 5 to 20 s. If it is an open
+	// Err is why the view is falling behind, or nil. A problem shows once it has lasted 5 to 15 s. If it is an open
 	// transaction, Err wraps an [*OpenTransactionError]. After Run has returned, it wraps [ErrStopped].
 	Err error `json:"err"`
 }
@@ -47,16 +47,16 @@ type shared struct {
 	contents atomic.Pointer[contents] // nil until the first load
 	wake     chan struct{}            // holds a request for a new goal
 
-	mu           sync.Mutex // guards what follows
-	isRunning    bool
-	stopErr      error     // nil until Run has returned
-	loading      *contents // which may not be complete
-	goalsSet     uint64
-	goalReached  uint64
-	syncedAt     time.Time
-	trouble      error
-	troubleSince time.Time
-	changed      chan struct{} // closed when a goal is reached or Run returns; nil while nobody waits
+	mu          sync.Mutex // guards what follows
+	isRunning   bool
+	stopErr     error     // nil until Run has returned
+	loading     *contents // which may not be complete
+	goalsSet    uint64
+	goalReached uint64
+	syncedAt    time.Time
+	trouble     error // nil between goals
+	progressAt  time.Time
+	changed     chan struct{} // closed when a goal is reached or Run returns; nil while nobody waits
 }
 
 func (s *shared) update(change func()) {
@@ -127,9 +127,15 @@ func (s *shared) publish(c *contents, g *goal) {
 	})
 }
 
-// setTrouble takes why no goal has been reached since a time, or nil.
-func (s *shared) setTrouble(err error, since time.Time) {
-	s.update(func() { s.trouble, s.troubleSince = err, since })
+var errNoResponse = errors.New("waiting for the brokers")
+
+// progress notes that the loader has set out for a goal, or has come closer to it.
+func (s *shared) progress() { s.update(func() { s.trouble, s.progressAt = errNoResponse, time.Now() }) }
+
+// setTrouble takes why the loader has not reached its goal, and returns how long it has made no progress.
+func (s *shared) setTrouble(err error) (stalled time.Duration) {
+	s.update(func() { s.trouble, stalled = err, time.Since(s.progressAt) })
+	return stalled
 }
 
 var errNotStarted = errors.New("Run has not been called")
@@ -171,7 +177,7 @@ func (s *shared) status() (st ViewStatus) {
 	var c *contents
 	s.update(func() {
 		st.SyncedAt, st.Err = s.syncedAt, s.stopErr
-		if st.Err == nil && time.Since(s.troubleSince) >= reportAfter {
+		if st.Err == nil && time.Since(s.progressAt) >= reportAfter {
 			st.Err = s.trouble
 		}
 		if c = s.contents.Load(); c != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -18,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
@@ -313,4 +315,73 @@ func TestCodecsReadWhatTheyWrite(t *testing.T) {
 	value, err := state.JSON[[]int]().Decode(data)
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2}, value)
+}
+
+func TestViewLoadsALogWhoseFirstRecordsAreDeleted(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1", "b=1")
+		k.write(1, "c=1")
+		var upTo kadm.Offsets
+		upTo.AddOffset(k.Topic, 0, 1, -1)
+		upTo.AddOffset(k.Topic, 1, 1, -1)
+		_, err := k.admin().DeleteRecords(k.Ctx(), upTo)
+		require.NoError(k, err)
+		v := k.loadedView()
+		k.requireContents(v, "b=1")
+		k.write(1, "d=1")
+		pass(time.Second)
+		k.requireContents(v, "b=1", "d=1")
+		require.Empty(k, k.log.String())
+	})
+}
+
+// Rule 3.
+func TestNewPartitionIsReadWhileATransactionHoldsTheGoal(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		end := k.begin("-1", 0, "a=1")
+		defer end(kgo.TryAbort)
+		pass(15 * time.Second)
+		_, err := k.admin().UpdatePartitions(k.Ctx(), 3, k.Topic)
+		require.NoError(k, err)
+		k.writer.PurgeTopicsFromClient(k.Topic)
+		k.write(1, "b=1")
+		k.write(2, "c=1")
+		pass(2 * time.Minute)
+		k.requireContents(v, "b=1", "c=1")
+	})
+}
+
+func TestSyncReturnsAsSoonAsALongTransactionHasEnded(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v := k.loadedView()
+		end := k.begin("-1", 0, "a=1")
+		pass(20 * time.Second)
+		end(kgo.TryCommit)
+		pass(time.Millisecond)
+		start := time.Now()
+		require.NoError(k, v.Sync(k.Ctx()))
+		require.Less(k, time.Since(start), 100*time.Millisecond)
+	})
+}
+
+// Rule 2. If every fetch is empty, compaction has removed the log's last records.
+func TestLoadPassesOnlyAConfirmedGap(t *testing.T) {
+	for name, c := range map[string]struct {
+		emptyFetches int
+		want         []string
+	}{"gap": {2, nil}, "one empty response": {1, []string{"a=1"}}} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(k *kit) {
+				k.write(0, "a=1")
+				k.Net.Inject(faultnet.Fault{
+					Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Rewrite, Times: c.emptyFetches,
+					Edit: func(_ kmsg.Request, resp kmsg.Response) {
+						resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches = nil
+					},
+				})
+				k.requireContents(k.loadedView(), c.want...)
+			})
+		})
+	}
 }

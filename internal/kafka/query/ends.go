@@ -86,8 +86,9 @@ func currentTopic(ctx context.Context, tc *transport.Client, name string) (*tran
 // LogStart is the offset of [Ends.Read] for a partition's first record.
 const LogStart = -1
 
-// Read calls use with each chunk of a partition from an offset on, and with the offset after that chunk. It stops once
-// it has reached the offset to, or at an open transaction. If from is outside the log, it fails with OFFSET_OUT_OF_RANGE.
+// Read calls use with each chunk of a partition from an offset on, and with the offset after that chunk. A chunk has
+// committed records and markers. Read stops once it has reached the offset to, or at an open transaction. If from is
+// outside the log, it fails with OFFSET_OUT_OF_RANGE.
 func (e *Ends) Read(ctx context.Context, partition int32, from, to int64, use func(records []*kgo.Record, next int64)) (err error) {
 	if from == LogStart {
 		if from, err = e.listOffset(ctx, partition, request.Earliest, request.ReadUncommitted); err != nil {
@@ -96,18 +97,31 @@ func (e *Ends) Read(ctx context.Context, partition int32, from, to int64, use fu
 		use(nil, from)
 	}
 	for from < to {
-		var records []*kgo.Record
-		var next int64
+		var c chunk
 		if err := e.atLeader(ctx, partition, func(ctx context.Context, leader int32) (_ bool, err error) {
-			records, next, err = e.fetchFrom(ctx, leader, partition, from)
-			return errors.Is(err, transport.ErrLeaderMoved), err
-		}); err != nil || next <= from {
+			if c, err = e.fetchFrom(ctx, leader, partition, from, true); err == nil && c.next <= from && from < c.lastStable {
+				c.next, err = c.lastStable, e.confirmGap(ctx, leader, partition, from, c.lastStable)
+			}
+			return errors.Is(err, transport.ErrLeaderMoved) || errors.Is(err, errWithheld), err
+		}); err != nil || c.next <= from {
 			return err
 		}
-		use(records, next)
-		from = next
+		use(c.records, c.next)
+		from = c.next
 	}
 	return nil
+}
+
+var errWithheld = errors.New("the leader does not return its committed records yet")
+
+// confirmGap returns nil if compaction has left nothing between two offsets. One empty response is no proof, because a
+// broker also sends that if it cannot locate the last stable offset in its files.
+func (e *Ends) confirmGap(ctx context.Context, leader, partition int32, from, to int64) error {
+	found, _, err := e.tc.Fetch(ctx, leader, transport.Position{Topic: e.Name, Partition: partition, Offset: from}, 0)
+	if len(found.Records) > 0 && found.Records[0].Offset < to {
+		return errWithheld
+	}
+	return err
 }
 
 // WriterAt returns the producer of the record at an offset, whether or not its transaction has ended. The

@@ -37,8 +37,15 @@ func (r reader) listOffset(ctx context.Context, partition int32, timestamp int64
 	return offset, err
 }
 
-// fetchFrom returns one chunk of committed records, and the offset after it. At the last stable offset, that is offset.
-func (r reader) fetchFrom(ctx context.Context, leader, partition int32, offset int64) (records []*kgo.Record, next int64, _ error) {
+// chunk is the result of a fetch.
+type chunk struct {
+	records    []*kgo.Record
+	next       int64 // the offset of the fetch, if it has returned nothing
+	lastStable int64
+}
+
+// fetchFrom returns committed records, and with keepsMarkers also the transactions' markers.
+func (r reader) fetchFrom(ctx context.Context, leader, partition int32, offset int64, keepsMarkers bool) (chunk, error) {
 	from := transport.Position{Topic: r.Name, TopicID: r.ID, Partition: partition, Offset: offset}
 	raw, err := r.tc.FetchCommitted(ctx, leader, from, false)
 	if errors.Is(err, kerr.UnsupportedVersion) { // Kafka 2.8 and 3.0 have topic IDs, but not in Fetch
@@ -46,12 +53,12 @@ func (r reader) fetchFrom(ctx context.Context, leader, partition int32, offset i
 		raw, err = r.tc.FetchCommitted(ctx, leader, from, false)
 	}
 	if err != nil {
-		return nil, offset, err
+		return chunk{}, err
 	}
 	fetched, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-		Offset: offset, IsolationLevel: kgo.ReadCommitted(), Topic: r.Name, Partition: partition,
+		Offset: offset, IsolationLevel: kgo.ReadCommitted(), KeepControlRecords: keepsMarkers, Topic: r.Name, Partition: partition,
 	}, raw, kgo.DefaultDecompressor(), nil)
-	return fetched.Records, next, fetched.Err
+	return chunk{fetched.Records, next, raw.LastStableOffset}, fetched.Err
 }
 
 // atLeader calls send with a partition's leader, and again for as long as it asks for a retry. Unlike a claim

@@ -104,7 +104,8 @@ func (s *Snapshot) Read(ctx context.Context, partition int32, from int64, use fu
 // Fetch returns one chunk of a partition and the offset after it. offset must be below the partition's End.
 func (s *Snapshot) Fetch(ctx context.Context, partition int32, offset int64) (records []*kgo.Record, next int64, err error) {
 	err = s.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
-		if records, next, err = s.fetchFrom(ctx, leader, partition, offset); err == nil && next <= offset { // a new leader may be behind
+		c, err := s.fetchFrom(ctx, leader, partition, offset, false)
+		if records, next = c.records, c.next; err == nil && next <= offset { // a new leader may be behind
 			return true, fmt.Errorf("the leader returns nothing at offset %d", offset)
 		}
 		return errors.Is(err, transport.ErrLeaderMoved), err
