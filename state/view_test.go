@@ -385,3 +385,22 @@ func TestLoadPassesOnlyAConfirmedGap(t *testing.T) {
 		})
 	}
 }
+
+func TestViewRemembersOnlyTheTombstonesThatHideAValue(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		v, early := k.loadedView(), time.Now()
+		writeEarly := func(text string) {
+			r := k.record(1, text)
+			r.Timestamp = early
+			require.NoError(k, k.writer.ProduceSync(k.Ctx(), r).FirstErr())
+		}
+		writeEarly("hidden=1")
+		pass(time.Second)
+		k.write(0, "hidden", "forgotten")
+		pass(time.Minute)
+		writeEarly("hidden=2")
+		writeEarly("forgotten=2")
+		require.NoError(k, v.Sync(k.Ctx()))
+		k.requireContents(v, "forgotten=2")
+	})
+}
