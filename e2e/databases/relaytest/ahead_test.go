@@ -32,7 +32,7 @@ func inBubble(t *testing.T, test func(*shop, *process), opts ...outbox.RelayOpt)
 }
 
 func pass(d time.Duration) {
-	time.Sleep(d) //nolint:forbidigo // the bubble's clock
+	time.Sleep(d) // the bubble's clock
 	synctest.Wait()
 }
 
