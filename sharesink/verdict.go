@@ -71,7 +71,7 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 // Another Put of the remaining records tells the two cases apart.
 func recordErrorsIn(err error) (errs RecordErrors, hasOther bool) {
 	for link := err; link != nil; link = errors.Unwrap(link) {
-		joined, isJoined := link.(interface{ Unwrap() []error }) //nolint:errorlint // the loop unwraps
+		joined, isJoined := link.(interface{ Unwrap() []error })
 		if !isJoined {
 			continue
 		}

@@ -51,7 +51,7 @@ func inBubble(t *testing.T, test func(*kit), configs ...string) {
 }
 
 func pass(d time.Duration) {
-	time.Sleep(d) //nolint:forbidigo // the bubble's clock
+	time.Sleep(d) // the bubble's clock
 	synctest.Wait()
 }
 
