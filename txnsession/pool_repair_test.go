@@ -34,14 +34,23 @@ func (o *outage) poolInRepair(action txntest.Action) (*txnsession.Pool, *txntest
 	return pool, o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: action, Times: -1})
 }
 
+// awaitRepair cannot count on a certain round of the watcher. One that meets the pool's check for a successor finds the
+// session busy, and leaves the repair to the next.
+func (o *outage) awaitRepair(cut *txntest.Injection) {
+	o.Helper()
+	for ctx := o.ctx(); cut.Hits() == 0; o.pass(time.Second) {
+		require.NoError(o, ctx.Err(), "no repair has begun")
+	}
+}
+
 func doNothing(context.Context, *txnsession.Session) error { return nil }
 
 // The empty transaction has bumped the epoch, but the session has not got the response yet.
 func TestIdlePoolDoesNotTakeItsOwnRepairForASuccessor(t *testing.T) {
 	inOutage(t, documented, 2, func(o *outage) {
 		pool, cut := o.poolInRepair(txntest.CutAfter)
+		o.awaitRepair(cut)
 		o.pass(time.Minute)
-		require.Positive(o, cut.Hits())
 		cut.Remove()
 
 		require.NoError(o, pool.Do(o.ctx(), doNothing))
@@ -57,8 +66,7 @@ func TestPoolDoesNotTakeTheRepairOfAClosedSessionForASuccessor(t *testing.T) {
 				pool, cut := o.poolInRepair(action)
 				s, err := pool.Acquire(o.ctx())
 				require.NoError(o, err)
-				o.pass(20 * time.Second)
-				require.Positive(o, cut.Hits())
+				o.awaitRepair(cut)
 				_ = s.Close(o.ctx()) // it is closed whatever the error
 				pool.Release(s)
 				o.pass(10 * time.Second)
