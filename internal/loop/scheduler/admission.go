@@ -156,10 +156,12 @@ func (a *admission[R]) admitInTurn(backlogs []*partition[R], room int64) {
 	slices.SortStableFunc(backlogs, func(p, q *partition[R]) int {
 		return cmp.Or(cmp.Compare(p.place, q.place), cmp.Compare(q.turnRecords, p.turnRecords))
 	})
+	yieldable := a.yieldableBytes()
 	for _, p := range backlogs {
 		need := min(a.lagBytes(p), a.partBytes)
-		if room < need && a.lacksWork(p) {
-			room += a.makeRoom(need - room)
+		if room < need && need <= room+yieldable && a.lacksWork(p) {
+			freed := a.makeRoom(need - room)
+			room, yieldable = room+freed, yieldable-freed
 		}
 		if room -= need; room >= 0 {
 			a.setGate(p, gateOpen)
@@ -189,21 +191,30 @@ func (a *admission[R]) lacksWork(p *partition[R]) bool {
 	return p.queued == 0 || mayHaveOtherKeys && len(p.queues[fresh]) == 0
 }
 
-// makeRoom has partitions give up their arrivals, if that frees enough bytes. It returns how many.
-func (a *admission[R]) makeRoom(bytes int64) (freed int64) {
-	var yielding []*partition[R]
+// mayYield reports whether p is stuck, and so gives up its arrivals to a partition that lacks work.
+func (a *admission[R]) mayYield(p *partition[R]) bool {
+	waitsForKeys := p.queued > 0 && (len(p.queues[fresh]) == 0 || p.lead.isHolding)
+	isStuck := p.failing > 0 || waitsForKeys && a.s.idleChecks >= starvedChecks
+	return p.isAtQuota && isStuck
+}
+
+// yieldableBytes is the most that makeRoom can free.
+func (a *admission[R]) yieldableBytes() (bytes int64) {
 	for _, p := range a.s.arrivals.partitions {
-		waitsForKeys := p.queued > 0 && (len(p.queues[fresh]) == 0 || p.lead.isHolding)
-		isStuck := p.failing > 0 || waitsForKeys && a.s.idleChecks >= starvedChecks
-		if freed < bytes && p.isAtQuota && isStuck {
-			yielding, freed = append(yielding, p), freed+p.arrivedBytes
+		if a.mayYield(p) {
+			bytes += p.arrivedBytes
 		}
 	}
-	if freed < bytes {
-		return 0
-	}
-	for _, p := range yielding {
-		a.refetch(p)
+	return bytes
+}
+
+// makeRoom has partitions give up their arrivals until that has freed enough bytes. It returns how many.
+func (a *admission[R]) makeRoom(bytes int64) (freed int64) {
+	for _, p := range a.s.arrivals.partitions {
+		if freed < bytes && a.mayYield(p) {
+			freed += p.arrivedBytes
+			a.refetch(p)
+		}
 	}
 	return freed
 }
@@ -211,6 +222,7 @@ func (a *admission[R]) makeRoom(bytes int64) (freed int64) {
 // refetch drops p's arrivals, and has the source return them again once the gate is open.
 func (a *admission[R]) refetch(p *partition[R]) {
 	to := a.s.arrivals.drop(p)
+	p.detachAgain()
 	a.setGate(p, gateShut)
 	p.rewinds++
 	a.s.emit(Rewind{To: Offset{Partition: p.id, Position: to}, Serial: p.rewinds})

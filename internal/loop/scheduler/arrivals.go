@@ -100,6 +100,7 @@ func (a *arrivals[R]) drop(p *partition[R]) Position {
 		if len(b.Records) > 0 && (to.Offset < 0 || b.Records[0].Offset < to.Offset) {
 			to = Position{b.Records[0].Offset, -1}
 		}
+		clear(b.Records) // those in the buffer keep the array alive
 	}
 	p.arrivals = nil
 	a.count(p, -p.arrivedBytes)

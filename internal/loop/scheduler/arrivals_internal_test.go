@@ -1,8 +1,11 @@
 package scheduler
 
 import (
+	"runtime"
+	"slices"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -24,20 +27,23 @@ type feeder struct {
 	holdsCalls  bool
 	replies     []Event
 	rewoundTo   []int64
-	largestCopy int
+	copies      map[weak.Pointer[payload]]int // how many records share each allocation
 }
 
 func newFeeder(partitions int32, maxBytes int64) *feeder {
 	f := &feeder{clock: time.Unix(1e9, 0), isPostponed: func(*payload) bool { return false }}
+	f.copies = make(map[weak.Pointer[payload]]int)
 	f.Scheduler = New(Config[*payload]{
 		Ordering: ByPartition, Concurrency: 1, MaxRecords: 10, MaxBytes: maxBytes, CommitWhenIdle: true,
 		RetryFor: time.Minute, MaxBackoff: time.Second,
 		Key: func(*payload) (uint64, bool) { return 0, false },
 		Detach: func(recs []*payload) (copies []*payload) {
-			f.largestCopy = max(f.largestCopy, len(recs))
-			for _, r := range recs {
-				copies = append(copies, &payload{r.partition, r.offset, true})
+			together := make([]payload, len(recs))
+			for i, r := range recs {
+				together[i] = payload{r.partition, r.offset, true}
+				copies = append(copies, &together[i])
 			}
+			f.copies[weak.Make(copies[0])] = len(copies)
 			return copies
 		},
 	})
@@ -71,7 +77,7 @@ func (f *feeder) pass(d time.Duration) {
 	for end := f.clock.Add(d); f.clock.Before(end); f.clock = f.clock.Add(100 * time.Millisecond) {
 		for !f.holdsCalls && len(f.replies) > 0 {
 			reply := f.replies[0]
-			f.replies = f.replies[1:]
+			f.replies = slices.Delete(f.replies, 0, 1)
 			f.post(reply)
 		}
 		f.post(Tick{})
@@ -160,8 +166,33 @@ func TestRecordsThatLeaveTheBufferAreCopiedInSmallGroups(t *testing.T) {
 	f.feed(span{to: 7000, logEnd: 1e6})
 	f.pass(2 * time.Second)
 
-	assert.Positive(t, f.largestCopy)
-	assert.LessOrEqual(t, f.largestCopy, detachedTogether)
+	require.NotEmpty(t, f.copies)
+	for _, n := range f.copies {
+		assert.LessOrEqual(t, n, detachedTogether)
+	}
+}
+
+// The records that stay in the buffer have arrived, and were copied, together with the dropped ones.
+func TestDroppedArrivalsFreeTheirMemory(t *testing.T) {
+	f := newFeeder(4, 80_000)
+	f.holdsCalls = true
+	f.feed(span{to: 20, logEnd: 1e6})
+	f.pass(2 * time.Second)
+	f.feed(span{from: 20, to: 148, logEnd: 1e6})
+	f.isPostponed, f.holdsCalls = func(r *payload) bool { return r.offset >= 50 }, false
+	f.pass(2 * time.Second)
+	f.post(Fetched[*payload]{PartsPerResponse: 1, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.pass(2 * time.Second)
+	require.NotEmpty(t, f.rewoundTo)
+
+	runtime.GC()
+	alive := 0
+	for first, n := range f.copies {
+		if first.Value() != nil {
+			alive += n
+		}
+	}
+	assert.Equal(t, f.partitions[0].records, alive)
 }
 
 // There is room for one backlog besides the first, and no leader responds.

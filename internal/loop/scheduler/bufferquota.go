@@ -44,8 +44,12 @@ func (q *quota[R]) equalShare() int64 {
 func (q *quota[R]) isRationing() bool { return q.s.isCongested && len(q.s.partitions) > 1 }
 
 func (q *quota[R]) isBlocked(p *partition[R]) bool {
-	isInCall := p.running > 0 || p.tail != nil && p.tail.state == running // which may hand its records back
-	return p.failing > 0 || (p.queued > 0 || isInCall) && q.isRationing()
+	return p.failing > 0 || q.isRationing() && (p.queued > 0 || p.isInCall())
+}
+
+// isInCall reports whether a call has records of p, which it may hand back.
+func (p *partition[R]) isInCall() bool {
+	return p.running > 0 || p.tail != nil && p.tail.state == running
 }
 
 // isLarge reports whether a slow key has made a partition take up half of the buffer.
@@ -161,10 +165,10 @@ func (q *quota[R]) trim(p *partition[R], share int64) {
 		s.remove(r)
 		r, r.next = r.next, nil
 	}
-	last.next, p.tail, p.detached = nil, last, nil
+	last.next, p.tail = nil, last
+	p.detachAgain()
 	p.parked = slices.DeleteFunc(p.parked, func(r *Record[R]) bool { return r.state == removed })
 	for r := p.head; r != nil; r = r.next {
-		r.isDetached = false // its copy shares memory with those of the dropped records
 		if r.successor == nil || r.successor.state != removed {
 			continue
 		}

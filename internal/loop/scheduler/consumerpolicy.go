@@ -78,14 +78,18 @@ func (cp consumerPolicy[R]) take(p *partition[R], b Batch[R]) {
 // feed moves arrivals into the buffer, a batch of each partition in turn.
 func (cp consumerPolicy[R]) feed() {
 	s := cp.s
-	for isMoving := s.arrivals.hasAny(); isMoving && cp.fetchLimit() > 0; s.quota.apply() {
-		isMoving = false
+	for s.arrivals.hasAny() && cp.fetchLimit() > 0 {
+		hasMoved := false
 		s.arrivals.visit(func(p *partition[R]) {
 			if !p.isAtQuota && cp.room() > 0 {
-				isMoving = true
+				hasMoved = true
 				cp.take(p, s.arrivals.take(p, min(cp.room(), s.quota.equalShare())))
 			}
 		})
+		if !hasMoved {
+			return
+		}
+		s.quota.apply()
 	}
 }
 

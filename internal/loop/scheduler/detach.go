@@ -23,6 +23,14 @@ func (s *Scheduler[R]) detach(p *partition[R]) {
 	s.detachQueued(recs)
 }
 
+// detachAgain has the next detach copy all of p's records, because their copies share memory with those of records that have left.
+func (p *partition[R]) detachAgain() {
+	p.detached = nil
+	for r := p.head; r != nil; r = r.next {
+		r.isDetached = false
+	}
+}
+
 // detachQueued skips the records of calls, whose results name them by their current values. It is
 // called again for those that fail.
 func (s *Scheduler[R]) detachQueued(recs []*Record[R]) {

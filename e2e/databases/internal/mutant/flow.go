@@ -21,6 +21,7 @@ func init() {
 
 		onceTest, yieldTest = "TestBacklogsAreFetchedOnceAndInTurn", "TestFailingAndHotPartitionsGiveUpTheirPlace"
 		burstsTest          = "TestBurstsOnManyPartitionsTakeBoundedMemory"
+		freedTest           = "TestDroppedArrivalsFreeTheirMemory"
 		slowTopicTest       = "TestTopicThatTurnsSlowDelaysNoOtherTopic"
 		fastTest            = "TestFastMemberStopsRationingAfterOneSlowCall"
 	)
@@ -38,6 +39,8 @@ func init() {
 		flowMutant("admission-failing-partition-yields", yieldTest, admission, "isStuck := p.failing > 0 ||", "isStuck :="),
 		flowMutant("admission-hot-partition-yields", yieldTest, admission, "a.s.idleChecks >= starvedChecks", "false"),
 		flowMutant("admission-excess-is-dropped", burstsTest, admission, "for arrivals.bytes > a.limit()", "for false && arrivals.bytes > a.limit()"),
+		flowMutant("admission-dropped-copies-are-freed", freedTest, admission, "\tp.detachAgain()\n", ""),
+		flowMutant("admission-dropped-records-are-freed", freedTest, "arrivals.go", "clear(b.Records)", ""),
 		flowMutant("admission-ends-are-listed", onceTest, admission, "must := a.unlistedBytes", "must := false && a.unlistedBytes"),
 
 		flowMutant("quota-portion", "TestBusyPartitionKeepsUpBesideABacklogAndManyIdleOnes", quota, "hasPortion := q", "hasPortion := false && q"),
