@@ -19,16 +19,22 @@ type guest struct {
 	name    string // of its only row, or the prefix of its rows
 	command string // the directory in cmd
 	args    []string
-	label   string // of its rows' titles; without one, its only row is what it prints
+	// label precedes the titles of the rows in its results file.
+	label string
+	// isPrinted says that it writes no such file: its only row is the table that it prints.
+	isPrinted bool
 }
 
 func guests(against string) []guest {
+	outbox := func(name string, on setting, args ...string) guest {
+		return guest{name: "outbox/" + name, command: "outbox", args: args, label: on.label}
+	}
 	return []guest{
-		{"outbox/tv2", "outbox", []string{"-rows", "^(drain/|watermill|backlog|latency|inbox/|idle)"}, oneNode.label},
-		{"outbox/2ms", "outbox", []string{"-replicated", "-scale", "0.5", "-rows", "^(drain/(5000|20000)|latency)$"}, near.label},
-		{"outbox/earlier", "outbox", []string{"-against", against, "-rows", "^(drain/|backlog|latency|inbox|idle)"}, oneNode.label},
-		{"outbox/crowded", "outbox", []string{"-crowded"}, ""},
-		{"outage", "outage", nil, ""},
+		outbox("tv2", oneNode, "-rows", "^(drain/|watermill|backlog|latency|inbox/|idle)"),
+		outbox("2ms", near, "-replicated", "-scale", "0.5", "-rows", "^(drain/(5000|20000)|latency)$"),
+		outbox("earlier", oneNode, "-against", against, "-rows", "^(drain/|backlog|latency|inbox|idle)"),
+		{name: "outbox/crowded", command: "outbox", args: []string{"-crowded"}, isPrinted: true},
+		{name: "outage", command: "outage", isPrinted: true},
 	}
 }
 
@@ -49,7 +55,7 @@ func (g guest) measure(ctx context.Context, module string) (rows []result.Row, e
 	cmd := exec.CommandContext(ctx, binary, g.args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = module, io.MultiWriter(os.Stdout, &printed), os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // so that it stops its servers
-	if g.label == "" {
+	if g.isPrinted {
 		// A table whose values exceed a bound must not leave a better one in the docs.
 		if err = cmd.Run(); printed.Len() == 0 || ctx.Err() != nil {
 			return nil, err

@@ -42,14 +42,14 @@ func (r Row) IsVague(peer Side) bool {
 }
 
 // Rate returns a side's median of units per second.
-func (r Row) Rate(side Side) float64 {
-	return side.median(func(s worker.Sample) float64 { return r.units(s) / s.Wall.Seconds() })
-}
+func (r Row) Rate(side Side) float64 { return side.median(r.rate) }
 
-// CPU returns a side's median of CPU seconds per unit.
-func (r Row) CPU(side Side) float64 {
-	return side.median(func(s worker.Sample) float64 { return s.CPU.Seconds() / r.units(s) })
-}
+func (r Row) rate(s worker.Sample) float64 { return r.units(s) / s.Wall.Seconds() }
+
+// CPU returns a side's median of CPU microseconds per unit.
+func (r Row) CPU(side Side) float64 { return side.median(r.cpu) }
+
+func (r Row) cpu(s worker.Sample) float64 { return s.CPU.Seconds() * 1e6 / r.units(s) }
 
 // median returns the median of a metric over the rounds.
 func (s Side) median(metric func(worker.Sample) float64) float64 {

@@ -42,6 +42,15 @@ type Row struct {
 	Origin   Origin `json:"origin,omitzero"`
 }
 
+// formatVersion is that of the lines that are written. A line without a version has version 1.
+const formatVersion = 1
+
+// line is a row as it is stored.
+type line struct {
+	Version int `json:"version"`
+	Row
+}
+
 // Origin says what a row has measured, and where.
 type Origin struct {
 	Commit  string `json:"commit"`
@@ -111,7 +120,7 @@ func save(path string, mode int, rows []Row) (err error) {
 	}
 	lines := json.NewEncoder(f)
 	for _, r := range rows {
-		err = errors.Join(err, lines.Encode(r))
+		err = errors.Join(err, lines.Encode(line{formatVersion, r}))
 	}
 	return errors.Join(err, f.Close())
 }
@@ -124,18 +133,20 @@ func readFile(path string) ([]Row, error) {
 	defer f.Close()
 	var rows []Row
 	for lines := json.NewDecoder(f); ; {
-		var row Row
-		err := lines.Decode(&row)
-		if errors.Is(err, io.EOF) {
+		var l line
+		err := lines.Decode(&l)
+		switch {
+		case errors.Is(err, io.EOF):
 			return rows, nil
-		}
-		if err == nil {
-			err = row.Validate()
+		case l.Version > formatVersion:
+			err = fmt.Errorf("the row has format version %d; read it with the commit that wrote it", l.Version)
+		case err == nil:
+			err = l.Validate()
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", path, len(rows)+1, err)
 		}
-		rows = append(rows, row)
+		rows = append(rows, l.Row)
 	}
 }
 

@@ -3,6 +3,7 @@ package result_test
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -83,6 +84,21 @@ func TestReadRejectsRowsWithoutRatios(t *testing.T) {
 		_, err := result.Read(save(t, row("a", result.Rate, sides...)))
 		require.ErrorContains(t, err, want)
 	}
+}
+
+func TestReadAcceptsOnlyKnownVersions(t *testing.T) {
+	path := save(t, result.Row{Name: "a", Metric: result.Printed, Markdown: "| a |"})
+	saved, err := os.ReadFile(path)
+	require.NoError(t, err)
+	const current = `"version":1,`
+	require.Contains(t, string(saved), current)
+	readWith := func(version string) error {
+		require.NoError(t, os.WriteFile(path, []byte(strings.Replace(string(saved), current, version, 1)), 0o600))
+		_, err := result.Read(path)
+		return err
+	}
+	require.NoError(t, readWith(""))
+	require.ErrorContains(t, readWith(`"version":2,`), "format version 2")
 }
 
 func TestPlotLabelsEachRatio(t *testing.T) {

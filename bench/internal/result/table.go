@@ -103,9 +103,9 @@ func (r Row) cells(peer Side) []string {
 	case Latency:
 		metric = "p50 " + both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms, p99 " + p99 + " ms"
 	case RecordRate:
-		metric = both(func(s worker.Sample) float64 { return 1e-6 / r.cost(s) }) + " M records/s"
+		metric = both(func(s worker.Sample) float64 { return r.rate(s) / 1e6 }) + " M records/s"
 	default:
-		metric = both(func(s worker.Sample) float64 { return 1 / r.cost(s) }) + " a second"
+		metric = both(r.rate) + " a second"
 	}
 	mid, low, high := r.Ratio(peer)
 	return []string{
@@ -113,7 +113,7 @@ func (r Row) cells(peer Side) []string {
 		fmt.Sprintf("**%s** (%s to %s)", number(mid), number(low), number(high)),
 		metric,
 		p99,
-		both(func(s worker.Sample) float64 { return s.CPU.Seconds() * 1e6 / r.units(s) }),
+		both(r.cpu),
 		both(func(s worker.Sample) float64 { return float64(s.Allocs) / r.units(s) }),
 		memory,
 		strconv.Itoa(len(peer.Samples)),
