@@ -21,7 +21,7 @@ func TestInstallFromGit(t *testing.T) {
 	if _, err := os.Stat(".git"); err != nil {
 		t.Skip("needs a git checkout: clone the repository")
 	}
-	serveHEAD(t)
+	clone := serveHEAD(t)
 
 	t.Run("command", func(t *testing.T) {
 		bin := t.TempDir()
@@ -55,15 +55,16 @@ func TestInstallFromGit(t *testing.T) {
 		t.Run(plugin, func(t *testing.T) {
 			const remedy = "run .ci/pin-plugins and commit the result"
 			goMod := run(t, ".", "git", "show", "HEAD:plugin/"+plugin+"/go.mod")
-			pin := regexp.MustCompile(regexp.QuoteMeta(module) + ` (v\S+\d{14}-([0-9a-f]{12}))\b`).FindStringSubmatch(goMod)
-			require.NotNil(t, pin, "the plugin requires no pseudo-version of the root module: %s", remedy)
-			_, err := tryRun(t, ".", "git", "merge-base", "--is-ancestor", pin[2], "HEAD")
-			require.NoError(t, err, "the plugin requires commit %s, which is not in the history of HEAD: %s", pin[2], remedy)
+			pin := regexp.MustCompile(regexp.QuoteMeta(module) + ` (v\S+)`).FindStringSubmatch(goMod)
+			require.NotNil(t, pin, "the plugin does not require the root module: %s", remedy)
+			commit := serveVersion(t, clone, pin[1])
+			_, err := tryRun(t, clone, "git", "merge-base", "--is-ancestor", commit, "main")
+			require.NoError(t, err, "the plugin requires commit %s, which is not in the history of HEAD: %s", commit, remedy)
 
 			app := newModule(t, program)
 			for _, args := range [][]string{{"get", module + "/plugin/" + plugin}, {"run", "."}} {
 				out, err := tryRun(t, app, "go", args...)
-				require.NoError(t, err, "%s\nIf commit %s lacks what the plugin uses, %s", out, pin[2], remedy)
+				require.NoError(t, err, "%s\nIf commit %s lacks what the plugin uses, %s", out, commit, remedy)
 			}
 			// "go get" uses the latest version if the required one lacks a package.
 			require.Equal(t, module+" "+pin[1], goCommand(t, app, "list", "-m", module), "the required commit lacks a package that the plugin uses: %s", remedy)
@@ -90,12 +91,13 @@ func main() {
 }`
 }
 
-// serveHEAD makes the go command fetch this module from a clone whose default branch is HEAD.
-func serveHEAD(t *testing.T) {
+// serveHEAD makes the go command fetch this module from a clone whose default branch is HEAD. The clone has no tags,
+// so HEAD is also the latest version.
+func serveHEAD(t *testing.T) (clone string) {
 	t.Helper()
 	checkout, err := os.Getwd()
 	require.NoError(t, err)
-	clone := t.TempDir()
+	clone = t.TempDir()
 	run(t, clone, "git", "init", "--quiet", "--bare", "--initial-branch=main")
 	run(t, clone, "git", "fetch", "--quiet", "--no-tags", "--update-shallow", checkout, "HEAD:refs/heads/main")
 
@@ -109,6 +111,23 @@ func serveHEAD(t *testing.T) {
 	t.Setenv("GIT_CONFIG_COUNT", "1")
 	t.Setenv("GIT_CONFIG_KEY_0", "url.file://"+filepath.ToSlash(clone)+".insteadOf")
 	t.Setenv("GIT_CONFIG_VALUE_0", "https://"+module)
+	return clone
+}
+
+// serveVersion gives the clone the tags that a version of the root module needs, and returns its revision.
+// A release that has no tag yet is being prepared at HEAD.
+func serveVersion(t *testing.T, clone, version string) (revision string) {
+	t.Helper()
+	for tag := range strings.FieldsSeq(run(t, ".", "git", "tag", "--list", "--merged=HEAD", "v*")) {
+		run(t, clone, "git", "tag", "--force", tag, run(t, ".", "git", "rev-parse", tag+"^{commit}"))
+	}
+	if pseudo := regexp.MustCompile(`\d{14}-([0-9a-f]{12})$`).FindStringSubmatch(version); pseudo != nil {
+		return pseudo[1]
+	}
+	if run(t, clone, "git", "tag", "--list", version) == "" {
+		run(t, clone, "git", "tag", version, "main")
+	}
+	return version
 }
 
 // newModule returns the directory of a new module with one file in package main.
