@@ -47,8 +47,9 @@ const formatVersion = 1
 
 // line is a row as it is stored.
 type line struct {
-	Version int `json:"version"`
 	Row
+
+	Version int `json:"version"`
 }
 
 // Origin says what a row has measured, and where.
@@ -120,7 +121,7 @@ func save(path string, mode int, rows []Row) (err error) {
 	}
 	lines := json.NewEncoder(f)
 	for _, r := range rows {
-		err = errors.Join(err, lines.Encode(line{formatVersion, r}))
+		err = errors.Join(err, lines.Encode(line{r, formatVersion}))
 	}
 	return errors.Join(err, f.Close())
 }

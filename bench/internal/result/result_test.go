@@ -90,7 +90,7 @@ func TestReadAcceptsOnlyKnownVersions(t *testing.T) {
 	path := save(t, result.Row{Name: "a", Metric: result.Printed, Markdown: "| a |"})
 	saved, err := os.ReadFile(path)
 	require.NoError(t, err)
-	const current = `"version":1,`
+	const current = `,"version":1`
 	require.Contains(t, string(saved), current)
 	readWith := func(version string) error {
 		require.NoError(t, os.WriteFile(path, []byte(strings.Replace(string(saved), current, version, 1)), 0o600))
@@ -98,7 +98,7 @@ func TestReadAcceptsOnlyKnownVersions(t *testing.T) {
 		return err
 	}
 	require.NoError(t, readWith(""))
-	require.ErrorContains(t, readWith(`"version":2,`), "format version 2")
+	require.ErrorContains(t, readWith(`,"version":2`), "format version 2")
 }
 
 func TestPlotLabelsEachRatio(t *testing.T) {
