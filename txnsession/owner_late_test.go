@@ -54,6 +54,10 @@ func (k *kit) endThenReopen(end func(*kit, *txnsession.Session) []string) (_ *tx
 	late := k.inject(kmsg.AddPartitionsToTxn, faultnet.CutLate, 1, 0)
 	s, _ := k.open("id", "first")
 	committed = end(k, s)
+	// An EndTxn that is still on its way would end the reopened transaction too.
+	require.NoError(k, k.Net.Wait(k.Ctx(), func(log []faultnet.Request) bool {
+		return !slices.ContainsFunc(log, func(r faultnet.Request) bool { return r.Action == faultnet.CutAfter && !r.Served })
+	}))
 	require.Eventually(k, func() bool {
 		return slices.Contains([]string{"CompleteCommit", "CompleteAbort", "Empty"}, k.describe("id").State)
 	}, time.Minute, 5*time.Millisecond)
