@@ -51,8 +51,8 @@ func ExpireAfter(d time.Duration) Opt {
 // fail with [ErrMismatch]. Records may then be missing from the values, or be applied twice. It also adopts a changelog
 // that another library has written.
 //
-// The loop logs each mismatch that it accepts. Remove the option once "ktxn check --changelog" finds no mismatch, or it
-// will hide the next mistake.
+// The loop logs each mismatch that it accepts. Remove the option once "ktxn check --group GROUP --changelog TOPIC" shows
+// every partition as ok, or it will hide the next mistake.
 func AcceptOffsets() Opt { return opt(func(s *changelog.Spec) { s.AcceptsOffsets = true }) }
 
 // NewTable describes a table that is stored in the topic changelog. It does no I/O. If an argument is invalid,
