@@ -96,8 +96,8 @@ type outageLoop struct {
 	other *kgo.Client
 	loop  *txnloop.Loop
 
-	isCalled, hasFailed atomic.Bool
-	first               atomic.Pointer[txnsession.Txn] // set once it has written what precedes the outage
+	isCalled, hasFirstIDAborted atomic.Bool
+	first                       atomic.Pointer[txnsession.Txn] // set once it has written what precedes the outage
 }
 
 func (l *outageLoop) input() string { return l.name + "-input" }
@@ -161,11 +161,13 @@ func (l *outageLoop) handle(ctx context.Context, tx *txnloop.Tx, input string) e
 			return err
 		}
 		outputs = outputs[early:]
-	case input == "c" && !l.timesOut && !l.hasFailed.Load():
-		if _, err := l.writeNow(ctx, tx, []string{"aborted"}); err != nil {
+	case !l.timesOut && !l.hasFirstIDAborted.Load():
+		// The input does not tell which ID has its turn, because a refresh of the offsets takes one too.
+		txn, err := l.writeNow(ctx, tx, []string{"aborted"})
+		if err != nil {
 			return err
 		}
-		l.hasFailed.Store(true)
+		l.hasFirstIDAborted.Store(txn.ProducerID() == l.first.Load().ProducerID())
 		return errors.New("injected handler failure")
 	}
 	for _, value := range outputs {
