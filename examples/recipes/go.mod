@@ -7,7 +7,7 @@ require (
 	github.com/ktxn/ktxn v0.0.0
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/avro v1.11.0
-	github.com/twmb/franz-go v1.22.4
+	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kmsg v1.15.3
 	github.com/twmb/franz-go/pkg/sr v1.9.0
 	golang.org/x/sync v0.25.0

@@ -6,7 +6,7 @@ require (
 	github.com/ktxn/ktxn v0.0.0-20261230000133-f8ecdb2122ea
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
-	github.com/twmb/franz-go v1.22.4
+	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/plugin/kprom v1.5.0
 	go.uber.org/goleak v1.3.0
 )
