@@ -1,7 +1,7 @@
 // Package changelog stores a loop's table in a compacted topic, and restores it from there. The topic has the input's
 // keys and partition numbers. Package store has the table's memory.
 //
-// Each rule has a test that fails without it: e2e/databases/internal/mutant/table.go lists them.
+// Each rule has a test that fails without it: internal/testkit/mutant/table.go lists them.
 //
 // # Writing
 //

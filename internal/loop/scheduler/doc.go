@@ -42,7 +42,7 @@
 // a consumer reads.
 //
 // What differs between consumer groups and share groups is in policy.go. Each rule of flow control has a test that fails
-// without it: e2e/databases/internal/mutant/flow.go lists them.
+// without it: internal/testkit/mutant/flow.go lists them.
 //
 // # Order
 //

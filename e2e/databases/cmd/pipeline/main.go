@@ -27,11 +27,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ktxn/ktxn/e2e/databases/internal/mutant"
 	"github.com/ktxn/ktxn/e2e/databases/pipeline"
 	"github.com/ktxn/ktxn/e2e/once"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/mutant"
 	"github.com/ktxn/ktxn/internal/testkit/released"
 )
 

@@ -1,7 +1,7 @@
 package mutant
 
 func inboxMutant(name, test string, edits ...Edit) Mutant {
-	return Mutant{Name: "inbox-" + name, Edits: edits, Package: "./inboxtest", Test: test}
+	return Mutant{Name: "inbox-" + name, Edits: edits, Package: "e2e/databases/inboxtest", Test: test}
 }
 
 // The numbers are those of the inbox's rules in inbox/call.go.

@@ -1,7 +1,7 @@
 // Command mutants breaks each rule of the outbox, the inbox, the marker repair, txnloop's flow control and a table in
 // turn, and fails unless the rule's test does.
 //
-//	go run ./cmd/mutants [-v] [regexp]
+//	go run ./internal/testkit/mutant/cmd/mutants [-v] [regexp]
 //
 // The expression selects mutants by name. With -v, it prints how each test has failed.
 package main
@@ -18,7 +18,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/ktxn/ktxn/e2e/databases/internal/mutant"
+	"github.com/ktxn/ktxn/internal/testkit/mutant"
 )
 
 func main() {
@@ -80,10 +80,9 @@ func test(ctx context.Context, m mutant.Mutant, dir string) (output []byte, _ er
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-run", m.Test, m.Package)
-	if cmd.Dir = root; !m.InRoot {
-		cmd.Dir = filepath.Join(root, "e2e", "databases")
-	}
+	cmd := exec.CommandContext(ctx, "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-run", m.Test, ".")
+	// The package may be in another module than the root's, so go test runs in its directory.
+	cmd.Dir = filepath.Join(root, filepath.FromSlash(m.Package))
 	cmd.Env = append(os.Environ(), "CI=true") // a missing database must not look like a surviving mutant
 	output, err = cmd.CombinedOutput()
 	switch {

@@ -1,12 +1,14 @@
 package mutant_test
 
 import (
+	"io/fs"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ktxn/ktxn/e2e/databases/internal/mutant"
+	"github.com/ktxn/ktxn/internal/testkit/mutant"
 )
 
 func TestEveryMutantAppliesToTheLibrary(t *testing.T) {
@@ -18,6 +20,16 @@ func TestEveryMutantAppliesToTheLibrary(t *testing.T) {
 		assert.NotEmpty(t, m.Edits, m.Name)
 		_, err := mutant.WriteOverlay(m.Name, t.TempDir())
 		assert.NoError(t, err)
+	}
+}
+
+func TestEveryMutantNamesADirectoryWithTests(t *testing.T) {
+	root, err := mutant.Root()
+	require.NoError(t, err)
+	for _, m := range mutant.All() {
+		tests, err := fs.Glob(os.DirFS(root), m.Package+"/*_test.go")
+		require.NoError(t, err)
+		assert.NotEmpty(t, tests, "%s names the package %s", m.Name, m.Package)
 	}
 }
 

@@ -18,12 +18,10 @@ import (
 
 // Mutant is a defect, and the test that must fail with it.
 type Mutant struct {
-	Name  string
-	Edits []Edit
-	// Package is relative to e2e/databases, such as "./relaytest". Test is a pattern for go test's -run.
-	Package, Test string
-	// InRoot makes Package relative to the repository's root instead.
-	InRoot bool
+	Name    string
+	Edits   []Edit
+	Package string // the test's directory, relative to the repository's root, with slashes
+	Test    string // a pattern for go test's -run
 }
 
 // Edit replaces text that occurs exactly once in a file.
@@ -99,7 +97,7 @@ func (m Mutant) apply() (map[string]string, error) {
 			sources[file] = string(text)
 		}
 		if n := strings.Count(sources[file], e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %s: %s has %d occurrences of %q instead of one; update the mutant in e2e/databases/internal/mutant", m.Name, e.File, n, e.Old)
+			return nil, fmt.Errorf("mutant %s: %s has %d occurrences of %q instead of one; update the mutant in internal/testkit/mutant", m.Name, e.File, n, e.Old)
 		}
 		sources[file] = strings.Replace(sources[file], e.Old, e.New, 1)
 	}

@@ -2,7 +2,7 @@ package mutant
 
 // tableMutant removes one rule of state.Table. The test is one of package state's.
 func tableMutant(name, test, file, old, replacement string) Mutant {
-	return Mutant{Name: "table-" + name, Edits: []Edit{{file, old, replacement}}, Package: "./state", Test: "^" + test + "$", InRoot: true}
+	return Mutant{Name: "table-" + name, Edits: []Edit{{file, old, replacement}}, Package: "state", Test: "^" + test + "$"}
 }
 
 const (
@@ -13,7 +13,7 @@ const (
 // The layers, and what a commit writes.
 func init() {
 	const (
-		simulation, scheduler = "TestSimulation", "./internal/loop/scheduler"
+		simulation, scheduler = "TestSimulation", "internal/loop/scheduler"
 		optsTest              = "TestTheChangelogIgnoresProducerOptsAndKeepsEmptyValues"
 		commit                = "internal/loop/member/commit.go"
 	)
@@ -31,7 +31,7 @@ func init() {
 		tableMutant("trial-writes", "TestAChangelogThatRejectsEverythingCausesNoDeadLetters", commit, "if table != nil {", "if table != nil && !c.Trial {"),
 		tableMutant("digest-of-a-write-ahead", simulation, storeDir+"txn.go", "if t.before != nil &&", "if false &&").in(scheduler),
 		tableMutant("late-commit", "TestALateCommitDoesNotReachTheNextAssignment", storeDir+"store.go",
-			"= &Base{digests: newDigests(s.lifetime, 0)}, true", "= base, true").in("./internal/loop/store"),
+			"= &Base{digests: newDigests(s.lifetime, 0)}, true", "= base, true").in("internal/loop/store"),
 		tableMutant("inputs-partition", optsTest, "internal/loop/looptxn/changelog.go", "kgo.ManualPartitioner()", "kgo.RoundRobinPartitioner()"),
 		tableMutant("empty-is-no-tombstone", optsTest, "state/table.go", "if data == nil {", "if false {"),
 		tableMutant("generation-guards-the-writes", "TestAFormerOwnerCannotOverwriteItsSuccessor", groupDir+"acknowledge.go",
@@ -52,8 +52,8 @@ func init() {
 		eagerTest, trimTest    = "TestAMemberKeepsItsValuesThroughAnEagerRebalance", "TestOnlyRetentionMayDeleteValuesThatHadNotExpiredAtTheLastCommit"
 	)
 	register(
-		tableMutant("no-call-while-restoring", "TestSimulation", schedulerDir+"call.go", "case p.isRestoring, ", "case ").in("./internal/loop/scheduler"),
-		tableMutant("no-commit-while-restoring", "TestSimulation", schedulerDir+"commit.go", "if p.isRestoring {", "if false {").in("./internal/loop/scheduler"),
+		tableMutant("no-call-while-restoring", "TestSimulation", schedulerDir+"call.go", "case p.isRestoring, ", "case ").in("internal/loop/scheduler"),
+		tableMutant("no-commit-while-restoring", "TestSimulation", schedulerDir+"commit.go", "if p.isRestoring {", "if false {").in("internal/loop/scheduler"),
 		tableMutant("high-watermark", "TestARestoreWaitsForValuesBehindAnOpenTransactionWhileOtherPartitionsContinue", "internal/kafka/query/reader.go",
 			"request.Latest, request.ReadUncommitted", "request.Latest, request.ReadCommitted"),
 		tableMutant("restore-ends-with-its-assignment", "TestARestoreEndsWithItsAssignmentAndDelaysNeitherARebalanceNorAStop", table, "p.cancel()", ""),

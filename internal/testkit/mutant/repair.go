@@ -1,12 +1,12 @@
 package mutant
 
 func repairMutant(name, test string, edits ...Edit) Mutant {
-	return Mutant{Name: "repair-" + name, Edits: edits, Package: "./txnsession", Test: "^" + test + "$", InRoot: true}
+	return Mutant{Name: "repair-" + name, Edits: edits, Package: "txnsession", Test: "^" + test + "$"}
 }
 
 func wideMutant(name, test string, edits ...Edit) Mutant {
 	m := repairMutant(name, test, edits...)
-	m.Package = "./producer"
+	m.Package = "producer"
 	return m
 }
 

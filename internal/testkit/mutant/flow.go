@@ -3,7 +3,7 @@ package mutant
 // flowMutant removes one rule of txnloop's flow control. The test is one of the scheduler's.
 func flowMutant(name, test, file, old, replacement string) Mutant {
 	const dir = "internal/loop/scheduler"
-	return Mutant{Name: "flow-" + name, Edits: []Edit{{dir + "/" + file, old, replacement}}, Package: "./" + dir, Test: "^" + test + "$", InRoot: true}
+	return Mutant{Name: "flow-" + name, Edits: []Edit{{dir + "/" + file, old, replacement}}, Package: dir, Test: "^" + test + "$"}
 }
 
 func (m Mutant) in(pkg string) Mutant {
@@ -17,7 +17,7 @@ func init() {
 		congestion, admission, quota, policy = "congestion.go", "admission.go", "bufferquota.go", "consumerpolicy.go"
 		turns, slowCalls, keyLead            = "turns.go", "slowcalls.go", "keylead.go"
 
-		loop, scorecard = "./txnloop", "./txnloop/internal/scorecard"
+		loop, scorecard = "txnloop", "txnloop/internal/scorecard"
 
 		onceTest, yieldTest = "TestBacklogsAreFetchedOnceAndInTurn", "TestFailingAndHotPartitionsGiveUpTheirPlace"
 		burstsTest          = "TestBurstsOnManyPartitionsTakeBoundedMemory"

@@ -5,7 +5,7 @@ package mutant
 const NoReceipts = "no-receipts"
 
 func relayMutant(name, test string, edits ...Edit) Mutant {
-	return Mutant{Name: name, Edits: edits, Package: "./relaytest", Test: test}
+	return Mutant{Name: name, Edits: edits, Package: "e2e/databases/relaytest", Test: test}
 }
 
 // The numbers are those of the relay's rules in outbox/relay.go.
@@ -40,7 +40,7 @@ func init() {
 			Edit{"outbox/holds.go", "return held.rows, true", "return idRange{min(held.rows.last, 200), held.rows.last}, true"}),
 		relayMutant("relay-01-strays-in-margin", "^TestReusedIDsAreSentInOrder$/past/sqlite", Edit{"outbox/poll.go", "isStray); i >= 0", "isStray); i < -1"}),
 		relayMutant("relay-01-strays-uncounted", "^TestReusedIDsAreSentInOrder$/below/sqlite", Edit{review, "firsts != nil", "false"}),
-		Mutant{Name: "relay-01-gaps-never-close", Package: "./plantest", Test: plans, Edits: []Edit{{writers, "return w.top", "return 0"}}},
+		Mutant{Name: "relay-01-gaps-never-close", Package: "e2e/databases/plantest", Test: plans, Edits: []Edit{{writers, "return w.top", "return 0"}}},
 
 		relayMutant("relay-02-delete-before-commit", crash+"before_EndTxn_of_rows",
 			Edit{batch, "var next progress", "var next progress\n_ = s.store.deleteSent(ctx, idsOf(rows), s.deleteLimit, s.at, s.at)"}),
@@ -123,7 +123,7 @@ func init() {
 
 		relayMutant("relay-15-keep-read-only", "^TestReadOnlyConnectionIsDiscarded$/postgres", Edit{store, "sqltext.IsReadOnly(err)", "false"}),
 
-		Mutant{Name: "relay-16-no-pages", Package: "./plantest", Test: plans, Edits: []Edit{{"outbox/pages.go", "10_000", "1_000_000"}}},
+		Mutant{Name: "relay-16-no-pages", Package: "e2e/databases/plantest", Test: plans, Edits: []Edit{{"outbox/pages.go", "10_000", "1_000_000"}}},
 		relayMutant("relay-16-whole-gap", "^TestQueryThatTheDatabaseCancelsIsDivided$/gap", Edit{gapCheck, "g.last-g.first < 4*margin", "true"}),
 		relayMutant("relay-16-no-stride", "^TestQueryThatTheDatabaseCancelsIsDivided$/poll", Edit{"outbox/pages.go", "width < 4*margin", "true"}),
 
