@@ -3,12 +3,7 @@ package mutant
 // flowMutant removes one rule of txnloop's flow control. The test is one of the scheduler's.
 func flowMutant(name, test, file, old, replacement string) Mutant {
 	const dir = "internal/loop/scheduler"
-	return Mutant{Name: "flow-" + name, Edits: []Edit{{dir + "/" + file, old, replacement}}, Package: dir, Test: "^" + test + "$"}
-}
-
-func (m Mutant) in(pkg string) Mutant {
-	m.Package = pkg
-	return m
+	return Mutant{Name: name, Edits: []Edit{{dir + "/" + file, old, replacement}}, Package: dir, Test: "^" + test + "$"}
 }
 
 // This is the list of all rules. One that no test needs must be deleted.
@@ -26,50 +21,76 @@ func init() {
 		fastTest            = "TestFastMemberStopsRationingAfterOneSlowCall"
 	)
 	register(
-		flowMutant("congestion-records-wait", slowTopicTest, congestion, "|| s.hasWaitedSince(s.checkedSeq)", ""),
-		flowMutant("congestion-source-is-stale", onceTest, congestion, "s.isCongested = s.isSourceStale() ||", "s.isCongested ="),
-		flowMutant("congestion-fast-member-waits-longer", fastTest, congestion, "&& !s.isFast()", ""),
+		// When a member is congested: congestion.go.
+		flowMutant("flow/never-congested-by-waiting-records", slowTopicTest, congestion, "|| s.hasWaitedSince(s.checkedSeq)", ""),
+		flowMutant("flow/never-congested-by-a-backlog-in-the-source", onceTest,
+			congestion, "s.isCongested = s.isSourceStale() ||", "s.isCongested ="),
+		flowMutant("flow/fast-member-is-congested-as-early-as-a-slow-one", fastTest, congestion, "&& !s.isFast()", ""),
 
-		flowMutant("admission-arrivals-close-the-gate", "TestSmallBacklogsDoNotWaitForLargeOnes", admission, "case len(p.arrivals) > 0:", "case false:"),
-		flowMutant("admission-keeping-up-opens-it", burstsTest, admission, "|| a.lagBytes(p) <= s.quota.equalShare()", ""),
-		flowMutant("admission-smallest-backlogs-first", "TestSmallBacklogsDoNotWaitForLargeOnes", admission, "for len(backlogs) > 0 &&", "for false &&"),
-		flowMutant("admission-only-what-fits", onceTest, admission, "room -= need; room >= 0", "room -= need; true"),
-		flowMutant("admission-turn-is-timed", "TestQuickBacklogKeepsItsPlaceAmongSlowOnes", admission, "(p.turnRecords) > turn", "(p.turnRecords) > 0*turn"),
-		flowMutant("admission-turn-ends-in-silence", "TestBacklogsThatGetNoRecordsGiveUpTheirPlace", admission, "isSilent := p.gate", "isSilent := false && p.gate"),
-		flowMutant("admission-failing-partition-yields", yieldTest, admission, "isStuck := p.failing > 0 ||", "isStuck :="),
-		flowMutant("admission-hot-partition-yields", yieldTest, admission, "a.s.idleChecks >= starvedChecks", "false"),
-		flowMutant("admission-excess-is-dropped", burstsTest, admission, "for arrivals.bytes > a.limit()", "for false && arrivals.bytes > a.limit()"),
-		flowMutant("admission-dropped-copies-are-freed", freedTest, admission, "\tp.detachAgain()\n", ""),
-		flowMutant("admission-dropped-records-are-freed", freedTest, "arrivals.go", "clear(b.Records)", ""),
-		flowMutant("admission-ends-are-listed", onceTest, admission, "must := a.unlistedBytes", "must := false && a.unlistedBytes"),
+		// Which partitions are fetched: admission.go.
+		flowMutant("flow/keeps-fetching-a-partition-whose-fetched-records-wait", "TestSmallBacklogsDoNotWaitForLargeOnes",
+			admission, "case len(p.arrivals) > 0:", "case false:"),
+		flowMutant("flow/partition-that-keeps-up-competes-with-backlogs-for-fetches", burstsTest,
+			admission, "|| a.lagBytes(p) <= s.quota.equalShare()", ""),
+		flowMutant("flow/small-backlogs-wait-behind-large-ones-to-be-fetched", "TestSmallBacklogsDoNotWaitForLargeOnes",
+			admission, "for len(backlogs) > 0 &&", "for false &&"),
+		flowMutant("flow/fetches-backlogs-for-which-there-is-no-room", onceTest, admission, "room -= need; room >= 0", "room -= need; true"),
+		flowMutant("flow/backlog-loses-its-turn-to-fetch-after-any-record", "TestQuickBacklogKeepsItsPlaceAmongSlowOnes",
+			admission, "(p.turnRecords) > turn", "(p.turnRecords) > 0*turn"),
+		flowMutant("flow/backlog-that-gets-no-records-keeps-its-turn-to-fetch", "TestBacklogsThatGetNoRecordsGiveUpTheirPlace",
+			admission, "isSilent := p.gate", "isSilent := false && p.gate"),
+		flowMutant("flow/failing-partition-never-gives-up-fetched-records", yieldTest, admission, "isStuck := p.failing > 0 ||", "isStuck :="),
+		flowMutant("flow/partition-stuck-on-a-hot-key-never-gives-up-fetched-records", yieldTest,
+			admission, "a.s.idleChecks >= starvedChecks", "false"),
+		flowMutant("flow/keeps-fetched-bursts-beyond-the-memory-limit", burstsTest,
+			admission, "for arrivals.bytes > a.limit()", "for false && arrivals.bytes > a.limit()"),
+		flowMutant("flow/shared-copies-keep-dropped-records-in-memory", freedTest, admission, "\tp.detachAgain()\n", ""),
+		flowMutant("flow/batch-array-keeps-dropped-records-in-memory", freedTest, "arrivals.go", "clear(b.Records)", ""),
+		flowMutant("flow/never-lists-end-offsets-to-find-unfetched-backlogs", onceTest,
+			admission, "must := a.unlistedBytes", "must := false && a.unlistedBytes"),
 
-		flowMutant("quota-portion", "TestBusyPartitionKeepsUpBesideABacklogAndManyIdleOnes", quota, "hasPortion := q", "hasPortion := false && q"),
-		flowMutant("quota-equal-share-when-tight", "TestScripts", quota, "overShare && isTight ||", ""),
-		flowMutant("quota-trim", "TestTenants", quota, "if overShare && isOver", "if false && isOver"),
-		flowMutant("quota-half-for-a-slow-key", "TestScripts", quota, "return s.cfg.Ordering == ByKey", "return false"),
-		flowMutant("quota-polls-are-small", "TestScorecard", policy, "s.cfg.MaxBytes/256", "s.cfg.MaxBytes").in(scorecard),
+		// How the buffer is divided: bufferquota.go.
+		flowMutant("flow/partition-with-enough-work-keeps-filling-the-buffer", "TestBusyPartitionKeepsUpBesideABacklogAndManyIdleOnes",
+			quota, "hasPortion := q", "hasPortion := false && q"),
+		flowMutant("flow/blocked-partitions-exceed-their-share-of-a-tight-buffer", "TestScripts", quota, "overShare && isTight ||", ""),
+		flowMutant("flow/never-trims-a-blocked-partition-to-its-share", "TestTenants", quota, "if overShare && isOver", "if false && isOver"),
+		flowMutant("flow/slow-key-takes-more-than-half-of-the-buffer", "TestScripts", quota, "return s.cfg.Ordering == ByKey", "return false"),
+		flowMutant("flow/polls-a-whole-buffer-of-records-while-congested", "TestScorecard",
+			policy, "s.cfg.MaxBytes/256", "s.cfg.MaxBytes").in(scorecard),
 
-		flowMutant("turns-least-work-first", slowTopicTest, turns, "+ int64(t.workOf(p))", ""),
-		flowMutant("turns-full-quota-is-a-backlog", "TestBacklogOutsideTheBufferDoesNotKeepUp", turns, "p.hasFailed || p.exceedsQuota()", "p.hasFailed"),
-		flowMutant("turns-unknown-speed-before-backlogs", slowTopicTest, turns, "case isUnknown:", "case isUnknown && false:"),
-		flowMutant("turns-trickle-first", "TestPartitionWhoseRecordsTrickleInGoesBeforeBursts", turns, "p.queued/max(1, p.batches)", "p.queued"),
-		flowMutant("turns-slow-topic-is-doubted", slowTopicTest, turns, "t.doubtTopic(p, partitions)", ""),
-		flowMutant("turns-are-timed", "TestBacklogsShareTimeRatherThanCalls", turns, "p.used >= turnTime", "true"),
-		flowMutant("turns-fewest-calls-first", "TestBacklogsShareTheConcurrentCalls", turns, "*perCall", "*perCall*0"),
-		flowMutant("turns-none-starves", "TestBacklogGetsCallsBesidePartitionsThatTakeAllTime", turns, "now.Sub(t.rotatedAt) <= SlowCall", "true"),
-		flowMutant("turns-rejected-output-ends-one", "TestScripts", turns, "p.hasFailed = true\n\tt.end(p)", ""),
-		flowMutant("turns-mixed-call-blames-the-unfinished", "TestSlowCallOfOthersMakesNoBacklogOfAQuickPartition", turns, "isBlamed := !c", "isBlamed := true || !c"),
-		flowMutant("turns-short-call", slowTopicTest, slowCalls, "return isQuick", "return false && isQuick"),
-		flowMutant("turns-fixed-cost-keeps-calls-full", "TestCallsOfAFixedCostStayFull", slowCalls, "s.misjudged >= maxMisjudged", "false"),
-		flowMutant("turns-backlog-waits-for-bisection", "TestScripts", slowCalls, "return t.slow.took > 0", "return false"),
-		flowMutant("turns-no-two-slow-failures", "TestFailingSharePartitionDelaysNoOther", slowCalls, "wasUndone && took >= SlowCall", "false").in(loop),
+		// Which partition the next call serves: turns.go and slowcalls.go.
+		flowMutant("flow/partition-with-the-least-work-does-not-go-first", slowTopicTest, turns, "+ int64(t.workOf(p))", ""),
+		flowMutant("flow/partition-over-its-quota-counts-as-keeping-up", "TestBacklogOutsideTheBufferDoesNotKeepUp",
+			turns, "p.hasFailed || p.exceedsQuota()", "p.hasFailed"),
+		flowMutant("flow/partition-of-unknown-speed-waits-among-the-backlogs", slowTopicTest, turns, "case isUnknown:", "case isUnknown && false:"),
+		flowMutant("flow/trickling-partition-does-not-go-before-bursts", "TestPartitionWhoseRecordsTrickleInGoesBeforeBursts",
+			turns, "p.queued/max(1, p.batches)", "p.queued"),
+		flowMutant("flow/trusts-the-other-partitions-of-a-topic-that-turns-slow", slowTopicTest, turns, "t.doubtTopic(p, partitions)", ""),
+		flowMutant("flow/backlog-loses-its-turn-after-every-call", "TestBacklogsShareTimeRatherThanCalls", turns, "p.used >= turnTime", "true"),
+		flowMutant("flow/slow-backlog-can-take-all-concurrent-calls", "TestBacklogsShareTheConcurrentCalls", turns, "*perCall", "*perCall*0"),
+		flowMutant("flow/backlog-starves-behind-partitions-that-keep-up", "TestBacklogGetsCallsBesidePartitionsThatTakeAllTime",
+			turns, "now.Sub(t.rotatedAt) <= SlowCall", "true"),
+		flowMutant("flow/partition-with-rejected-output-keeps-its-turn", "TestScripts", turns, "p.hasFailed = true\n\tt.end(p)", ""),
+		flowMutant("flow/blames-a-slow-call-on-every-partition-in-it", "TestSlowCallOfOthersMakesNoBacklogOfAQuickPartition",
+			turns, "isBlamed := !c", "isBlamed := true || !c"),
+		flowMutant("flow/fills-up-a-quick-call-from-a-slow-backlog", slowTopicTest, slowCalls, "return isQuick", "return false && isQuick"),
+		flowMutant("flow/keeps-shortening-calls-that-have-a-fixed-cost", "TestCallsOfAFixedCostStayFull",
+			slowCalls, "s.misjudged >= maxMisjudged", "false"),
+		flowMutant("flow/backlog-delays-the-bisection-of-a-failed-batch", "TestScripts", slowCalls, "return t.slow.took > 0", "return false"),
+		flowMutant("flow/healthy-partition-waits-for-two-slow-failures-in-a-row", "TestFailingSharePartitionDelaysNoOther",
+			slowCalls, "wasUndone && took >= SlowCall", "false").in(loop),
 
-		flowMutant("lead-is-limited", "TestOneSlowCallDoesNotEndADrain", keyLead, "if bottleneck == nil", "if true"),
-		flowMutant("lead-passes-a-short-chain", "TestKeyThatOccursTwiceDelaysNoNewRecord", keyLead, "before >= minChain &&", ""),
-		flowMutant("lead-passes-a-failing-key", "TestFailingKeyHoldsUpNoOther", keyLead, "k.failing == 0 &&", ""),
-		flowMutant("lead-passes-an-ended-key", "TestKeyThatHasEndedHoldsUpNoOther", keyLead, "hasEnded := p", "hasEnded := false && p"),
-		flowMutant("lead-passes-a-key-that-catches-up", "TestKeyThatCatchesUpHoldsUpNoOther", keyLead, "catchesUp := othersTake", "catchesUp := false && othersTake"),
-		flowMutant("lead-holds-no-rival", "TestBottlenecksDoNotWaitForEachOther", keyLead, "return k != nil", "return false"),
-		flowMutant("lead-times-a-first-call", "TestOtherKeysDoNotRunAwayFromASlowOne", keyLead, "if isLeftBehind", "if false && isLeftBehind").in(loop),
+		// How far calls run ahead of a slow key: keylead.go.
+		flowMutant("flow/other-keys-run-ahead-of-a-bottleneck-key-without-limit", "TestOneSlowCallDoesNotEndADrain",
+			keyLead, "if bottleneck == nil", "if true"),
+		flowMutant("flow/key-with-few-records-holds-up-other-keys", "TestKeyThatOccursTwiceDelaysNoNewRecord", keyLead, "before >= minChain &&", ""),
+		flowMutant("flow/failing-key-holds-up-other-keys", "TestFailingKeyHoldsUpNoOther", keyLead, "k.failing == 0 &&", ""),
+		flowMutant("flow/key-that-has-ended-holds-up-other-keys", "TestKeyThatHasEndedHoldsUpNoOther",
+			keyLead, "hasEnded := p", "hasEnded := false && p"),
+		flowMutant("flow/key-that-catches-up-holds-up-other-keys", "TestKeyThatCatchesUpHoldsUpNoOther",
+			keyLead, "catchesUp := othersTake", "catchesUp := false && othersTake"),
+		flowMutant("flow/bottleneck-keys-wait-for-each-other", "TestBottlenecksDoNotWaitForEachOther", keyLead, "return k != nil", "return false"),
+		flowMutant("flow/other-keys-run-ahead-while-a-slow-key-is-in-its-first-call", "TestOtherKeysDoNotRunAwayFromASlowOne",
+			keyLead, "if isLeftBehind", "if false && isLeftBehind").in(loop),
 	)
 }

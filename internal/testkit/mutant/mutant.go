@@ -18,6 +18,8 @@ import (
 
 // Mutant is a defect, and the test that must fail with it.
 type Mutant struct {
+	// Name states the defect as subject/defect, such as "relay/deletes-rows-before-the-commit". The subject is
+	// also the name of the file that lists the mutant. Write the name whole, so that grep finds it.
 	Name    string
 	Edits   []Edit
 	Package string // the test's directory, relative to the repository's root, with slashes
@@ -30,9 +32,15 @@ type Edit struct {
 	Old, New string
 }
 
+// in returns m with its test in another package.
+func (m Mutant) in(pkg string) Mutant {
+	m.Package = pkg
+	return m
+}
+
 var all []Mutant
 
-// register is called by the init function of each table's file.
+// register is called by the init function of each subject's file.
 func register(mutants ...Mutant) { all = append(all, mutants...) }
 
 // All returns every mutant.
@@ -52,7 +60,7 @@ func Root() (string, error) {
 	return "", errors.New("mutant: the working directory is not in a checkout of ktxn")
 }
 
-// WriteOverlay writes the named mutant's files to dir, and returns the argument for the go command's -overlay.
+// WriteOverlay writes the named mutant's files below dir, and returns the argument for the go command's -overlay.
 func WriteOverlay(name, dir string) (path string, _ error) {
 	i := slices.IndexFunc(all, func(m Mutant) bool { return m.Name == name })
 	if i < 0 {
@@ -62,12 +70,15 @@ func WriteOverlay(name, dir string) (path string, _ error) {
 	if err != nil {
 		return "", err
 	}
-	if dir, err = filepath.Abs(dir); err != nil {
+	if dir, err = filepath.Abs(filepath.Join(dir, filepath.FromSlash(name))); err != nil {
+		return "", err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
 	replace := make(map[string]string)
 	for file, text := range sources {
-		replace[file] = filepath.Join(dir, name+"-"+strconv.Itoa(len(replace))+".go.txt")
+		replace[file] = filepath.Join(dir, strconv.Itoa(len(replace))+".go.txt")
 		if err := os.WriteFile(replace[file], []byte(text), 0o600); err != nil {
 			return "", err
 		}
@@ -76,7 +87,7 @@ func WriteOverlay(name, dir string) (path string, _ error) {
 	if err != nil {
 		return "", err
 	}
-	path = filepath.Join(dir, name+".json")
+	path = filepath.Join(dir, "overlay.json")
 	return path, os.WriteFile(path, overlay, 0o600)
 }
 
@@ -97,7 +108,8 @@ func (m Mutant) apply() (map[string]string, error) {
 			sources[file] = string(text)
 		}
 		if n := strings.Count(sources[file], e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %s: %s has %d occurrences of %q instead of one; update the mutant in internal/testkit/mutant", m.Name, e.File, n, e.Old)
+			return nil, fmt.Errorf("mutant %s: %s has %d occurrences of %q instead of one; update the mutant in internal/testkit/mutant",
+				m.Name, e.File, n, e.Old)
 		}
 		sources[file] = strings.Replace(sources[file], e.Old, e.New, 1)
 	}

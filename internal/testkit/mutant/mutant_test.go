@@ -1,8 +1,11 @@
 package mutant_test
 
 import (
+	"bytes"
 	"io/fs"
 	"os"
+	"path"
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -20,6 +23,17 @@ func TestEveryMutantAppliesToTheLibrary(t *testing.T) {
 		assert.NotEmpty(t, m.Edits, m.Name)
 		_, err := mutant.WriteOverlay(m.Name, t.TempDir())
 		assert.NoError(t, err)
+	}
+}
+
+func TestEveryNameIsWrittenWholeInTheFileOfItsSubject(t *testing.T) {
+	for _, m := range mutant.All() {
+		require.Regexp(t, `^[a-z]+/[a-z][a-z0-9-]+$`, m.Name)
+		file := path.Dir(m.Name) + ".go"
+		source, err := os.ReadFile(file)
+		require.NoError(t, err)
+		isWhole := bytes.Contains(source, []byte(strconv.Quote(m.Name)))
+		assert.True(t, isWhole, "%s does not contain the name %s", file, m.Name)
 	}
 }
 

@@ -3,7 +3,8 @@
 //
 //	go run ./internal/testkit/mutant/cmd/mutants [-v] [regexp]
 //
-// The expression selects mutants by name. With -v, it prints how each test has failed.
+// The expression selects mutants by name. A name is subject/defect, so ^relay/ selects all mutants of the
+// outbox's relay. With -v, the command prints how each test has failed.
 package main
 
 import (
@@ -81,7 +82,7 @@ func test(ctx context.Context, m mutant.Mutant, dir string) (output []byte, _ er
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-run", m.Test, ".")
-	// The package may be in another module than the root's, so go test runs in its directory.
+	// The package may be in a nested module, so go test runs in its directory.
 	cmd.Dir = filepath.Join(root, filepath.FromSlash(m.Package))
 	cmd.Env = append(os.Environ(), "CI=true") // a missing database must not look like a surviving mutant
 	output, err = cmd.CombinedOutput()
