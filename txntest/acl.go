@@ -28,12 +28,12 @@ func (c *conn) coordinate(id string) (*transaction, int16) {
 // may return the transaction from its snapshot.
 func (c *conn) takeHere(id string) (*transaction, int16) {
 	co := c.cluster.txns
-	t := co.take(id, c.done)
+	t := co.take(id)
 	if t == nil || co.nodeOf(t) == c.node.id {
 		return t, 0
 	}
 	t.release()
-	if t = c.node.fromSnapshot(id, c.done); t == nil {
+	if t = c.node.fromSnapshot(id); t == nil {
 		return nil, kerr.NotCoordinator.Code
 	}
 	return t, 0

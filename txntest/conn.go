@@ -2,10 +2,9 @@ package txntest
 
 import (
 	"bufio"
+	"context"
 	"net"
 	"slices"
-	"sync"
-	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -14,6 +13,16 @@ import (
 //
 // One goroutine runs the handlers. A second one reads, so that a client
 // disconnect is detected while a request is being served.
+//
+// A disconnect does not interrupt a handler, and the connections to kfake stay
+// open until the handler has returned. kfake applies every request that it has
+// read, and the handler needs the response to record the effect. Suppose a
+// client is killed right after the first Produce of a transaction. kfake appends
+// the batch, and a handler that missed the response would start no timeout, so
+// the transaction would stay open forever.
+//
+// A disconnect ends only the waits for other clients or for time to pass; see
+// isLongPoll.
 type conn struct {
 	login
 
@@ -23,33 +32,18 @@ type conn struct {
 	client net.Conn // to faultnet, which relays it to the client
 	remote net.Addr // the client's address
 
-	// writing holds a token from when a frame is read until kfake has received it.
-	// A client may send a Produce with acks=0 and disconnect, and the connection
-	// to kfake must stay open until that frame is delivered
-	// (TestProduceWithoutAcksArrives).
-	writing  chan struct{}
-	hasToken bool // the handler must release its frame's token
+	connected context.Context // done once the client's connection is closed
+	cancel    context.CancelFunc
 
-	// pinned holds a token while a handler is partway through a sequence of
-	// requests and needs the connections to kfake to stay open; see pin.
-	pinned chan struct{}
-
-	done  chan struct{} // closed when the connection closes
-	ended atomic.Bool
-
-	mu     sync.Mutex
+	// Only the handler goroutine uses the remaining fields.
 	ups    map[int32]*upstream // by kfake node ID
 	onEnds []func()
 }
 
 func newConn(n *node, client net.Conn, remote net.Addr) *conn {
-	return &conn{
-		cluster: n.c, node: n, client: client, remote: remote,
-		writing: make(chan struct{}, 1),
-		pinned:  make(chan struct{}, 1),
-		done:    make(chan struct{}),
-		ups:     make(map[int32]*upstream),
-	}
+	c := &conn{cluster: n.c, node: n, client: client, remote: remote, ups: make(map[int32]*upstream)}
+	c.connected, c.cancel = context.WithCancel(context.Background())
+	return c
 }
 
 // onEnd registers fn to run on the handler goroutine after the connection
@@ -65,76 +59,48 @@ func (c *conn) serve() {
 		c.read(frames)
 	}()
 	for frame := range frames {
-		ok := c.handle(frame)
-		c.delivered()
-		if !ok {
+		if !c.handle(frame) {
 			break
 		}
 	}
-	c.end()
-	for range frames { // the reader may be sending one
-		<-c.writing
-	}
+	c.disconnect()
 	<-read
+	for _, up := range c.ups {
+		up.close()
+	}
 	for _, fn := range slices.Backward(c.onEnds) {
 		fn()
 	}
 }
 
-// read sends the client's frames to serve until the client closes the connection.
+// read sends the client's frames to serve until the connection closes.
 func (c *conn) read(frames chan<- []byte) {
 	defer close(frames)
+	defer c.disconnect()
 	in := bufio.NewReader(c.client)
 	for {
 		frame, err := readFrame(in, maxRequest)
-		c.writing <- struct{}{} // wait until kfake has the previous frame
 		if err != nil {
-			<-c.writing
-			c.end()
 			return
 		}
 		select {
 		case frames <- frame:
+		case <-c.connected.Done():
+			return
 		case <-c.cluster.closing: // a closed connection cannot be detected while blocked here
-			<-c.writing
-			c.end()
 			return
 		}
 	}
 }
 
-// delivered releases the current frame's token once kfake has received the frame.
-func (c *conn) delivered() {
-	if c.hasToken {
-		c.hasToken = false
-		<-c.writing
-	}
-}
-
-// end closes the connections to the client and to kfake.
-func (c *conn) end() {
-	if c.ended.Swap(true) {
-		return
-	}
-	close(c.done)
+// disconnect closes the connection to the client.
+func (c *conn) disconnect() {
+	c.cancel()
 	_ = c.client.Close()
-	c.pin()
-	defer c.unpin()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, up := range c.ups {
-		up.close()
-	}
 }
-
-// pin keeps the connections to kfake open until unpin. Because end waits for
-// unpin, a handler must not block on anything but kfake in between.
-func (c *conn) pin()   { c.pinned <- struct{}{} }
-func (c *conn) unpin() { <-c.pinned }
 
 // handle serves one request. If it returns false, the connection must be closed.
 func (c *conn) handle(frame []byte) bool {
-	c.hasToken = true
 	if !c.node.awake() {
 		return false
 	}
@@ -182,7 +148,7 @@ func (c *conn) forward(r *request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return up.roundTrip(r.frame, c.delivered)
+	return up.roundTrip(r.frame)
 }
 
 // forwardDecoded is like forward, but decodes the response so that the handler
@@ -212,30 +178,20 @@ func (c *conn) callNode(node int32, req kmsg.Request) (kmsg.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	return up.call(req, c.delivered)
+	return up.call(req)
 }
 
 // upstream returns the client's connection to a kfake broker.
 func (c *conn) upstream(node int32) (*upstream, error) {
-	c.mu.Lock()
-	up := c.ups[node]
-	c.mu.Unlock()
-	if up != nil {
+	if up := c.ups[node]; up != nil {
 		return up, nil
 	}
 	raw, err := c.cluster.nodes[node].kfake.dial(c.remote)
 	if err != nil {
 		return nil, err
 	}
-	up = newUpstream(raw)
-	c.mu.Lock()
+	up := newUpstream(c.connected, raw)
 	c.ups[node] = up
-	ended := c.ended.Load()
-	c.mu.Unlock()
-	if ended {
-		up.close()
-		return nil, net.ErrClosed
-	}
 	if node != c.node.id {
 		if err := c.loginTo(up); err != nil {
 			return nil, err

@@ -36,9 +36,7 @@ type consumerMember struct {
 
 func handleConsumerGroupHeartbeat(c *conn, r *request) (kmsg.Response, action) {
 	req := r.req.(*kmsg.ConsumerGroupHeartbeatRequest)
-	c.pin() // a client may disconnect right after sending its leave
 	kresp, err := c.forwardWithFailover(r)
-	c.unpin()
 	if err != nil {
 		return nil, hangup
 	}

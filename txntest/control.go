@@ -81,7 +81,7 @@ func (c *Cluster) takeTxn(transactionalID string) (*transaction, error) {
 		return nil, errClosed
 	default:
 	}
-	if t := c.txns.take(transactionalID, c.closing); t != nil {
+	if t := c.txns.take(transactionalID); t != nil {
 		return t, nil
 	}
 	return nil, errClosed

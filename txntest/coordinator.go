@@ -33,8 +33,8 @@ func newCoordinator(c *Cluster) *coordinator {
 }
 
 // take returns the transaction for id, held; the caller must release it. It
-// returns nil if done is closed first or the cluster is closing.
-func (co *coordinator) take(id string, done <-chan struct{}) *transaction {
+// returns nil if the cluster is closing.
+func (co *coordinator) take(id string) *transaction {
 	co.mu.Lock()
 	t := co.txns[id]
 	if t == nil {
@@ -42,7 +42,7 @@ func (co *coordinator) take(id string, done <-chan struct{}) *transaction {
 		co.txns[id] = t
 	}
 	co.mu.Unlock()
-	if !t.hold(done) {
+	if !t.hold(co.c.closing) {
 		return nil
 	}
 	if !t.loaded {

@@ -116,7 +116,7 @@ func (c *conn) delayUnknownTopic(resp *kmsg.FetchResponse) {
 	if unknown {
 		select {
 		case <-time.After(unknownTopicDelay):
-		case <-c.done:
+		case <-c.connected.Done():
 		}
 	}
 }

@@ -128,7 +128,7 @@ func handleListTransactions(c *conn, r *request) (kmsg.Response, action) {
 		if s.TransactionalID == ownTransactionalID {
 			continue
 		}
-		t := c.cluster.txns.take(s.TransactionalID, c.done)
+		t := c.cluster.txns.take(s.TransactionalID)
 		if t == nil {
 			return nil, hangup
 		}

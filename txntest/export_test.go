@@ -19,7 +19,7 @@ func (c *Cluster) Clients() (open int) {
 
 // SetRecoveredEpoch sets the epoch of a recovered transaction's owner.
 func (c *Cluster) SetRecoveredEpoch(id string, epoch int16) {
-	t := c.txns.take(id, c.closing)
+	t := c.txns.take(id)
 	defer t.release()
 	t.owner.epoch = epoch
 }

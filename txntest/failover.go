@@ -134,7 +134,7 @@ func (c *conn) redirect(r *request, frame []byte) []byte {
 		if err != nil {
 			break
 		}
-		other, err := up.roundTrip(r.frame, nil)
+		other, err := up.roundTrip(r.frame)
 		if err != nil {
 			break
 		}

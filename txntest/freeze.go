@@ -118,7 +118,7 @@ func (n *node) awake() bool {
 // fromSnapshot returns the transaction for id as of the freeze, held. It
 // returns nil if the snapshot lacks the ID or has served as many requests as
 // WakeNode allowed.
-func (n *node) fromSnapshot(id string, done <-chan struct{}) *transaction {
+func (n *node) fromSnapshot(id string) *transaction {
 	n.mu.Lock()
 	snapshot := n.snapshot
 	n.mu.Unlock()
@@ -133,7 +133,7 @@ func (n *node) fromSnapshot(id string, done <-chan struct{}) *transaction {
 	}
 	snapshot.left = max(snapshot.left-1, -1)
 	snapshot.mu.Unlock()
-	if !t.hold(done) {
+	if !t.hold(n.c.closing) {
 		return nil
 	}
 	return t

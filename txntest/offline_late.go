@@ -91,9 +91,7 @@ func (c *conn) acceptLateBatch(key tp, batch []byte, result *kmsg.ProduceRespons
 	req := kmsg.NewPtrProduceRequest()
 	req.Version, req.Acks = 3, -1
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: key.topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: key.partition, Records: plain}}}}
-	c.pin() // without the response, the batch would stay in the log as a plain one
 	resp, err := c.call(req)
-	c.unpin()
 	if err != nil {
 		return err
 	}

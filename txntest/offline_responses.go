@@ -161,7 +161,7 @@ func (c *conn) hideFromFetch(req *kmsg.FetchRequest, resp *kmsg.FetchResponse) {
 	if had && !has {
 		select {
 		case <-time.After(blockedFetchDelay):
-		case <-c.done:
+		case <-c.connected.Done():
 		}
 	}
 }

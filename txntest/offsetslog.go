@@ -125,7 +125,7 @@ func (c *conn) writeOffsetsMarker(partition int32, m kmsg.WriteTxnMarkersRequest
 	if !has {
 		return 0
 	}
-	t := cl.txns.take(p.transactionalID, c.done)
+	t := cl.txns.take(p.transactionalID)
 	if t == nil {
 		return kerr.UnknownServerError.Code
 	}
@@ -180,7 +180,7 @@ const ownTransactionalID = "txntest.layer"
 // from a group's members. Its requests fail only if the cluster is closing.
 func (c *Cluster) commitOffset(o groupOffset, offset offsetValue) {
 	co := c.txns
-	t := co.take(ownTransactionalID, c.closing)
+	t := co.take(ownTransactionalID)
 	if t == nil {
 		return
 	}

@@ -119,7 +119,7 @@ func handleTxnOffsetCommit(c *conn, r *request) (kmsg.Response, action) {
 		return c.reject(req, kerr.NotCoordinator.Code)
 	}
 	co := c.cluster.txns
-	t := co.take(req.TransactionalID, c.done)
+	t := co.take(req.TransactionalID)
 	if t == nil {
 		return nil, hangup
 	}

@@ -24,7 +24,7 @@ func (co *coordinator) addShareGroup(node int32, reg registration, stage func() 
 	if code := co.nextRejection(); code != 0 {
 		return code
 	}
-	t := co.take(reg.transactionalID, co.c.closing)
+	t := co.take(reg.transactionalID)
 	if t == nil {
 		return kerr.CoordinatorNotAvailable.Code
 	}

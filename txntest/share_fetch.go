@@ -36,8 +36,8 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 		code = checkRenewal(req)
 	}
 	f.g = c.cluster.share.get(group)
-	f.lock()
-	defer f.unlock()
+	f.g.lock()
+	defer f.g.unlock()
 	if code == 0 {
 		f.s, code = f.session(shareSessionKey{member, c.node.id})
 	}
@@ -65,19 +65,6 @@ func handleShareFetch(c *conn, r *request) (kmsg.Response, action) {
 		return f.done()
 	}
 	return f.fetch()
-}
-
-// lock locks the group and keeps the connection to kfake open. The connection could
-// otherwise close between storeFetch and storeReset, and kfake would release what all
-// members have acquired (TestKfakeReleasesRecordsWhenASessionEnds).
-func (f *shareFetch) lock() {
-	f.g.lock()
-	f.c.pin()
-}
-
-func (f *shareFetch) unlock() {
-	f.c.unpin()
-	f.g.unlock()
 }
 
 func (f *shareFetch) renews() bool { return f.req.Version >= 2 && f.req.IsRenewAck }
@@ -164,7 +151,7 @@ func (f *shareFetch) fetch() (kmsg.Response, action) {
 		}
 		timedOut = !f.wait(timeout.C)
 		switch {
-		case f.c.ended.Load():
+		case f.c.connected.Err() != nil:
 			return nil, hangup
 		case f.g.sessions[f.s.shareSessionKey] != f.s: // the session has ended, or another one has replaced it
 			return f.resp, respond
@@ -197,9 +184,8 @@ func (f *shareFetch) poll() (found bool, code int16, err error) {
 // wait unlocks the group until there may be records. It returns false after the timeout.
 func (f *shareFetch) wait(timeout <-chan time.Time) bool {
 	w, fetches := f.s.idle, &f.c.cluster.share.waits.fetches
-	f.c.delivered() // so that the reader notices if the client closes the connection
-	f.unlock()
-	defer f.lock()
+	f.g.unlock()
+	defer f.g.lock()
 	fetches.Add(1)
 	defer fetches.Add(-1)
 	select {
@@ -207,7 +193,7 @@ func (f *shareFetch) wait(timeout <-chan time.Time) bool {
 		w.wake() // put the token back for poll
 		return true
 	case <-timeout:
-	case <-f.c.done:
+	case <-f.c.connected.Done():
 	case <-f.c.cluster.closing:
 	}
 	return false

@@ -18,7 +18,9 @@ var shareAlias = "txntest"
 type callFunc func(kmsg.Request) (kmsg.Response, error)
 
 // storeFetch acquires records for the alias and then resets its session. The
-// fetch limits are copied from like.
+// fetch limits are copied from like. If the connection to kfake closed before the
+// reset, kfake would release what all members have acquired
+// (TestKfakeReleasesRecordsWhenASessionEnds).
 func storeFetch(call callFunc, group string, like *kmsg.ShareFetchRequest, parts []sharePart) (*kmsg.ShareFetchResponse, error) {
 	req := kmsg.NewPtrShareFetchRequest()
 	req.Version, req.GroupID, req.MemberID = like.Version, &group, &shareAlias

@@ -159,7 +159,7 @@ func (sg *shareGroups) produced(c *conn, r *request, noResponse bool) {
 		// kfake serves a connection's requests in order, so a response to a later
 		// request proves that it has processed this one.
 		if _, err := c.call(kmsg.NewPtrApiVersionsRequest()); err != nil {
-			return // the connection is closed
+			return // kfake has closed the connection
 		}
 	}
 	if !ok {

@@ -2,6 +2,7 @@ package txntest
 
 import (
 	"bufio"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -22,10 +23,12 @@ type upstream struct {
 	in   *bufio.Reader
 	corr int32
 	out  []byte
+
+	longPolls context.Context // once it is done, a long poll closes the connection instead of waiting
 }
 
-func newUpstream(conn net.Conn) *upstream {
-	return &upstream{conn: conn, in: bufio.NewReader(conn)}
+func newUpstream(longPolls context.Context, conn net.Conn) *upstream {
+	return &upstream{conn: conn, in: bufio.NewReader(conn), longPolls: longPolls}
 }
 
 func (u *upstream) close() { _ = u.conn.Close() }
@@ -36,15 +39,21 @@ func (u *upstream) send(frame []byte) error {
 	return err
 }
 
-// roundTrip writes a request frame and returns the response frame. written is
-// called once the request is written.
-func (u *upstream) roundTrip(frame []byte, written func()) ([]byte, error) {
-	_, err := u.conn.Write(frame)
-	if written != nil {
-		written()
-	}
-	if err != nil {
+// isLongPoll reports whether kfake may delay a response until records arrive or other
+// group members act. A client that has disconnected must not seem to be waiting: its group
+// would keep it as a member, and Cluster.Close would block. ShareFetch waits in the proxy.
+func isLongPoll(key kmsg.Key) bool {
+	return key == kmsg.Fetch || key == kmsg.JoinGroup || key == kmsg.SyncGroup
+}
+
+// roundTrip writes a request frame and returns the response frame.
+func (u *upstream) roundTrip(frame []byte) ([]byte, error) {
+	if err := u.send(frame); err != nil {
 		return nil, err
+	}
+	if key := kmsg.Key(binary.BigEndian.Uint16(frame[4:])); isLongPoll(key) {
+		stop := context.AfterFunc(u.longPolls, u.close)
+		defer stop()
 	}
 	resp, err := readFrame(u.in, maxResponse)
 	if err != nil {
@@ -56,12 +65,11 @@ func (u *upstream) roundTrip(frame []byte, written func()) ([]byte, error) {
 	return resp, nil
 }
 
-// call sends a request built by the proxy, at the version already set. See
-// roundTrip for written.
-func (u *upstream) call(req kmsg.Request, written func()) (kmsg.Response, error) {
+// call sends a request built by the proxy, at the version already set.
+func (u *upstream) call(req kmsg.Request) (kmsg.Response, error) {
 	u.corr++
 	u.out = kmsg.NewRequestFormatter(kmsg.FormatterClientID("txntest")).AppendRequest(u.out[:0], req, u.corr)
-	resp, err := u.roundTrip(u.out, written)
+	resp, err := u.roundTrip(u.out)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +80,7 @@ func (u *upstream) call(req kmsg.Request, written func()) (kmsg.Response, error)
 func (u *upstream) plainLogin(token []byte) error {
 	shake := kmsg.NewPtrSASLHandshakeRequest()
 	shake.Version, shake.Mechanism = 1, "PLAIN"
-	resp, err := u.call(shake, nil)
+	resp, err := u.call(shake)
 	if err != nil {
 		return err
 	}
@@ -81,7 +89,7 @@ func (u *upstream) plainLogin(token []byte) error {
 	}
 	auth := kmsg.NewPtrSASLAuthenticateRequest()
 	auth.SASLAuthBytes = token
-	resp, err = u.call(auth, nil)
+	resp, err = u.call(auth)
 	if err != nil {
 		return err
 	}
@@ -140,7 +148,7 @@ func (i *adminConn) call(req kmsg.Request) (kmsg.Response, error) {
 		}
 		i.up = up
 	}
-	resp, err := i.up.call(req, nil)
+	resp, err := i.up.call(req)
 	if err != nil {
 		i.up.close()
 		i.up = nil
@@ -158,7 +166,7 @@ func (i *adminConn) connect() (*upstream, error) {
 	if err != nil {
 		return nil, err
 	}
-	up := newUpstream(conn)
+	up := newUpstream(context.Background(), conn)
 	i.live.Store(up)
 	if i.dead.Load() {
 		up.close()
