@@ -46,6 +46,7 @@ type Cluster struct {
 	offline     offline
 	offsets     offsetsLog
 	assignments assignments
+	cleaner     cleaner
 
 	featureUpdates atomic.Uint64 // counts UpdateFeatures requests
 
@@ -137,6 +138,7 @@ func (c *Cluster) boot() error {
 	}
 	c.txns = newCoordinator(c)
 	c.share = newShareGroups(c)
+	c.startCleaner()
 	for _, n := range c.nodes {
 		n.start()
 	}

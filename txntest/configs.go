@@ -10,26 +10,31 @@ import (
 )
 
 const (
-	maxTimeoutConfig    = "transaction.max.timeout.ms"
-	deliveryLimitConfig = "group.share.delivery.count.limit"
-	lockSweepConfig     = "share.record.lock.sweep.interval.ms"
+	maxTimeoutConfig     = "transaction.max.timeout.ms"
+	deliveryLimitConfig  = "group.share.delivery.count.limit"
+	lockSweepConfig      = "share.record.lock.sweep.interval.ms"
+	cleanerBackoffConfig = "log.cleaner.backoff.ms"
 )
+
+// neverMillis is an interval of 100 years, which even a simulated clock does not reach.
+const neverMillis int64 = 100 * 365 * 24 * 60 * 60 * 1000
 
 // ownConfigs are the broker configs that the proxy enforces instead of kfake.
 // Given the user's values, kfake would expire transactions and locks that are
-// still valid by the proxy's clock, and archive records that the proxy must
-// redeliver. kfake therefore gets values that disable this. standard is Kafka's
-// default.
-var ownConfigs = map[string]struct{ kfake, standard int32 }{
-	maxTimeoutConfig:    {math.MaxInt32 - 1, 900_000},
-	deliveryLimitConfig: {math.MaxInt32 - 1, 5},
-	lockSweepConfig:     {0, 5000},
+// still valid by the proxy's clock, archive records that the proxy must
+// redeliver, and lose committed records in compaction. kfake therefore gets values
+// that disable this. standard is the default: Kafka's, or kfake's for the cleaner.
+var ownConfigs = map[string]struct{ kfake, standard int64 }{
+	maxTimeoutConfig:     {math.MaxInt32 - 1, 900_000},
+	deliveryLimitConfig:  {math.MaxInt32 - 1, 5},
+	lockSweepConfig:      {0, 5000},
+	cleanerBackoffConfig: {neverMillis, 3_600_000},
 }
 
-// config returns the user's value of one of ownConfigs, or Kafka's default.
-func (c *Cluster) config(name string) int32 {
+// config returns the user's value of one of ownConfigs, or its default.
+func (c *Cluster) config(name string) int64 {
 	if value, ok := c.configs.Load(name); ok {
-		return value.(int32)
+		return value.(int64)
 	}
 	return ownConfigs[name].standard
 }
@@ -52,8 +57,8 @@ func (c *Cluster) takeConfigs() error {
 		if !ok || cfg.Value == nil {
 			continue
 		}
-		if value, err := strconv.ParseInt(*cfg.Value, 10, 32); err == nil && int32(value) != mine.kfake {
-			c.configs.Store(cfg.Name, int32(value))
+		if value, err := strconv.ParseInt(*cfg.Value, 10, 64); err == nil && value != mine.kfake {
+			c.configs.Store(cfg.Name, value)
 			found = true
 		}
 	}
@@ -65,7 +70,7 @@ func (c *Cluster) takeConfigs() error {
 	to.ResourceType = kmsg.ConfigResourceTypeBroker
 	for name, mine := range ownConfigs {
 		cfg := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-		cfg.Name, cfg.Value = name, kmsg.StringPtr(strconv.Itoa(int(mine.kfake)))
+		cfg.Name, cfg.Value = name, kmsg.StringPtr(strconv.FormatInt(mine.kfake, 10))
 		to.Configs = append(to.Configs, cfg)
 	}
 	alter.Resources = append(alter.Resources, to)
@@ -106,6 +111,7 @@ func handleAlterConfigs(c *conn, r *request) (kmsg.Response, action) {
 	if err != nil || c.cluster.takeConfigs() != nil {
 		return nil, hangup
 	}
+	c.cluster.cleaner.schedule(c.cluster.config(cleanerBackoffConfig))
 	if resp, ok := resp.(*kmsg.IncrementalAlterConfigsResponse); ok {
 		apply(resp)
 	}
@@ -122,7 +128,7 @@ func handleDescribeConfigs(c *conn, r *request) (kmsg.Response, action) {
 	for _, res := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 		for i, cfg := range res.Configs {
 			if _, ok := ownConfigs[cfg.Name]; ok && res.ResourceType == kmsg.ConfigResourceTypeBroker && cfg.Value != nil {
-				res.Configs[i].Value = kmsg.StringPtr(strconv.Itoa(int(c.cluster.config(cfg.Name))))
+				res.Configs[i].Value = kmsg.StringPtr(strconv.FormatInt(c.cluster.config(cfg.Name), 10))
 			}
 		}
 	}

@@ -16,8 +16,8 @@ import (
 // The proxy exists because no released broker implements all of KIP-939, KIP-1289 and KIP-1309, or
 // drops a response on demand. kfake alone is not enough either: its transactions end instantly, it lets
 // zombies recover, and it releases share group records that a transaction may need locked. So kfake
-// stores records, groups and ACLs, the proxy implements the transaction coordinator and share group
-// locks, and faultnet injects faults.
+// stores records, groups and ACLs, the proxy implements the transaction coordinator, share group
+// locks and compaction (see cleaner.go), and faultnet injects faults.
 //
 //   - Each client connection has its own connection to kfake. Handlers use it where the client's ACLs
 //     apply, and a superuser connection otherwise.

@@ -62,6 +62,13 @@
 // partition rejects records, and its transactions stay in PrepareCommit or
 // PrepareAbort.
 //
+// A node serves each request that it has begun to its end, even if the client
+// disconnects. The transaction of a killed writer therefore times out, as in Kafka.
+//
+// txntest compacts topics every log.cleaner.backoff.ms, by default once an hour.
+// As in Kafka, it stops at a partition's first open transaction, and a marker
+// outlasts the records of its transaction by delete.retention.ms.
+//
 // kfake handles everything else: records, groups, ACLs, SASL, storage.
 //
 // txntest's own state is in memory only. A cluster restarted on the same
@@ -69,6 +76,8 @@
 // transactions. It loses the outcomes of the last transactions (a repeated
 // EndTxn is fenced, whereas Kafka repeats its response), the new owner of a
 // prepared transaction, sessions, timeouts and staged acknowledgements.
+// Records that compaction has removed are back until the next cleaning, and
+// log.cleaner.backoff.ms has its default until you alter it.
 //
 // # Control
 //

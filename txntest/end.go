@@ -186,9 +186,9 @@ func (co *coordinator) realign(t *transaction) int16 {
 func (co *coordinator) initKfake(t *transaction, who identity) (identity, int16) {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.Version = co.c.kfakeKeys[req.Key()].MaxVersion
-	req.TransactionalID, req.TransactionTimeoutMillis = &t.id, ownConfigs[maxTimeoutConfig].kfake
+	req.TransactionalID, req.TransactionTimeoutMillis = &t.id, int32(ownConfigs[maxTimeoutConfig].kfake)
 	if !co.c.canAlterConfigs() {
-		req.TransactionTimeoutMillis = co.c.config(maxTimeoutConfig) // the most that kfake accepts
+		req.TransactionTimeoutMillis = int32(min(co.c.config(maxTimeoutConfig), math.MaxInt32)) // the most that kfake accepts
 	}
 	req.ProducerID, req.ProducerEpoch = who.id, who.epoch
 	kresp, err := co.adminAt(t).call(req)

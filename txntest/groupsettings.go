@@ -139,7 +139,7 @@ func (c *Cluster) describeGroups(req *kmsg.DescribeConfigsRequest, resp *kmsg.De
 		})
 		for j := range res.Configs {
 			if cfg := &res.Configs[j]; cfg.Name == deliveryLimitSetting && cfg.Value == nil {
-				cfg.Value = kmsg.StringPtr(strconv.Itoa(int(c.config(deliveryLimitConfig))))
+				cfg.Value = kmsg.StringPtr(strconv.FormatInt(c.config(deliveryLimitConfig), 10))
 			}
 		}
 		for name, setting := range newGroupSettings {

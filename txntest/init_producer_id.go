@@ -82,7 +82,7 @@ func (co *coordinator) initProducerID(t *transaction, req *wire.InitProducerIDRe
 		return kerr.InvalidRequest.Code
 	case req.KeepPreparedTxn && !co.c.cfg.kip939:
 		return kerr.UnsupportedVersion.Code
-	case !req.Enable2Pc && (timeout <= 0 || timeout > time.Duration(co.c.config(maxTimeoutConfig))*time.Millisecond):
+	case !req.Enable2Pc && (timeout <= 0 || timeout.Milliseconds() > co.c.config(maxTimeoutConfig)):
 		return kerr.InvalidTransactionTimeout.Code
 	case t.poisoned || t.preparing():
 		return kerr.ConcurrentTransactions.Code

@@ -120,6 +120,13 @@ func (o *offline) hasLostMarker(offset groupOffset) bool {
 	})
 }
 
+// hasEverLostMarker reports whether a partition has lost a marker, even one that is decided by now.
+func (o *offline) hasEverLostMarker(key tp) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.ContainsFunc(o.lost, func(m *lostMarker) bool { return m.tp == key })
+}
+
 // markUnstable fails the offsets in a response that are pending. group is that of a request before v8.
 func (c *Cluster) markUnstable(group string, resp *kmsg.OffsetFetchResponse, isPending func(groupOffset) bool) {
 	mark := func(o groupOffset, code *int16, offset *int64) {
@@ -201,7 +208,6 @@ func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, read
 // correctAborted lists the transactions with lost markers by the outcome that they have got. first is the offset of
 // the response's first batch, or -1.
 func correctAborted(rp *kmsg.FetchResponseTopicPartition, lost []*lostMarker, readCommitted bool, first int64) {
-	type abortedTxn = kmsg.FetchResponseTopicPartitionAbortedTransaction
 	for _, m := range slices.Backward(lost) { // so that the earliest of several with one marker remains
 		aborted := abortedTxn{ProducerID: m.producer.ProducerID, FirstOffset: m.producer.CurrentTxnStartOffset}
 		isAborted := m.decidedAt >= 0 && !m.decider.Commit

@@ -61,7 +61,7 @@ func newConfig(opts []Opt) (config, error) {
 func (cfg *config) kfakeOpts(admin credentials) []kfake.Opt {
 	configs := make(map[string]string)
 	for name, mine := range ownConfigs {
-		configs[name] = strconv.Itoa(int(mine.kfake))
+		configs[name] = strconv.FormatInt(mine.kfake, 10)
 	}
 	opts := []kfake.Opt{
 		kfake.ClusterID(rand.Text()), // clients use it to distinguish clusters

@@ -3,12 +3,12 @@ package txntest
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -144,10 +144,12 @@ func batchSum(batch []byte) uint32 {
 
 // handleFetch marks the batches of topics with LogAppendTime, which kfake does not do.
 // Readers then use the time of the batch, set by applyTopicRules, instead of that of
-// each record. It also delays the errors for deleted topics, and enforces quotas.
+// each record. It also shows compaction, delays the errors for deleted topics, and
+// enforces quotas.
 func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 	quota := c.fetchQuota(r)
-	if quota == nil && !c.cluster.logAppendTime.Load() && !c.cluster.topicDeleted.Load() {
+	needsCorrection := c.cluster.logAppendTime.Load() || c.cluster.topicDeleted.Load() || c.cluster.cleaner.hasCompacted()
+	if quota == nil && !needsCorrection {
 		return nil, pass
 	}
 	if r.decode() != nil {
@@ -160,6 +162,7 @@ func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.FetchResponse)
+	c.cluster.showCompaction(resp)
 	c.delayUnknownTopic(resp)
 	if millis := quota.charge(c.cluster.clock.now(), resp); millis > 0 {
 		resp.ThrottleMillis, resp.Topics = millis, nil
@@ -196,7 +199,7 @@ func (c *Cluster) markLogAppendTime(topic string, batches []byte) error {
 			return nil // the last batch in the response is truncated
 		}
 		batch := batches[:size]
-		if batch[batchAttrs+1]&0x20 == 0 { // not a control batch
+		if !isMarker(batch) {
 			batch[batchAttrs+1] |= 0x08
 			binary.BigEndian.PutUint32(batch[batchCRC:], batchSum(batch))
 		}
@@ -207,27 +210,6 @@ func (c *Cluster) markLogAppendTime(topic string, batches []byte) error {
 
 // lacksKey reports whether a batch has a record without a key.
 func lacksKey(batch []byte) bool {
-	var b kmsg.RecordBatch
-	if b.ReadFrom(batch) != nil {
-		return false
-	}
-	records, err := kgo.DefaultDecompressor().Decompress(b.Records, kgo.CompressionCodecType(b.Attributes&7))
-	if err != nil {
-		return false
-	}
-	for range b.NumRecords {
-		size, n := binary.Varint(records)
-		if n <= 0 || size < 0 || int64(len(records)-n) < size {
-			return false
-		}
-		var r kmsg.Record
-		if r.ReadFrom(records[:n+int(size)]) != nil {
-			return false
-		}
-		if r.Key == nil {
-			return true
-		}
-		records = records[n+int(size):]
-	}
-	return false
+	b, _ := decodeBatch(batch)
+	return slices.ContainsFunc(b.records, func(r kmsg.Record) bool { return r.Key == nil })
 }

@@ -234,7 +234,8 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 			}
 			p := f.resultFor(part)
 			p.ErrorCode, p.ErrorMessage = got.ErrorCode, got.ErrorMessage
-			p.Records, p.AcquiredRecords = got.Records, got.AcquiredRecords
+			p.Records = f.c.cluster.cleaner.logOf(part).substitute(got.Records)
+			p.AcquiredRecords = got.AcquiredRecords
 			if name, ok := f.g.all.topicName(part.topic); ok {
 				if err := f.c.cluster.markLogAppendTime(name, p.Records); err != nil {
 					return false, 0, err
