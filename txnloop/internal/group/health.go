@@ -29,6 +29,31 @@ type health struct {
 
 	problem       error
 	isUnreachable bool
+
+	notice      error // the last that a poll has returned
+	noticeUntil time.Time
+}
+
+// noticeLinger covers kgo's longest default backoff, by which the next notice may be late.
+const noticeLinger = 5 * time.Second
+
+// reportNotice reports a failure that kgo keeps retrying. It does not fail the poll, whose backoff would delay
+// the records that still arrive. kgo announces no recovery, but repeats the notice after each MetadataMinAge.
+func (ms *membership) reportNotice(err error) {
+	interval, _ := ms.cl.OptValue(kgo.MetadataMinAge).(time.Duration)
+	ms.mu.Lock()
+	ms.notice = err
+	ms.noticeUntil = time.Now().Add(interval + noticeLinger)
+	ms.mu.Unlock()
+	ms.report(scheduler.Failure{Op: "poll", Err: err})
+}
+
+// currentNotice returns nil once kgo has stopped repeating the notice.
+func (h *health) currentNotice() error {
+	if time.Now().After(h.noticeUntil) {
+		return nil
+	}
+	return h.notice
 }
 
 // watch checks the member's health until the membership is abandoned.

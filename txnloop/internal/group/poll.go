@@ -74,12 +74,17 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (result scheduler.
 		if errors.Is(f.Err, kerr.UnknownTopicID) {
 			ms.abandon() // kgo never fetches a recreated topic again
 		}
-		switch f.Err = ms.tc.RetryLogin(f.Err); {
+		notice, isNotice := errors.AsType[noticeError](f.Err)
+		switch {
 		case f.Op != "poll":
 			ms.report(f)
 		case ms.isStale(pollCtx, f.Err):
-		case err == nil || member.IsPermanent(f.Err):
-			err = f.Err
+		case isNotice:
+			ms.reportNotice(notice.error)
+		default:
+			if cause := ms.tc.RetryLogin(f.Err); err == nil || member.IsPermanent(cause) {
+				err = cause
+			}
 		}
 	}
 	return result, err
@@ -176,8 +181,16 @@ func batchOf(a *assignment, polled []*kgo.Record) (_ scheduler.Batch[*kgo.Record
 	return scheduler.Batch[*kgo.Record]{Partition: a.id, Records: recs[:n], Next: scheduler.Position{Offset: a.next, LeaderEpoch: last.LeaderEpoch}, Rewinds: a.rewinds}, size
 }
 
+// noticeError marks an error for which [transport.IsPollNotice] is true.
+type noticeError struct{ error }
+
+func (e noticeError) Unwrap() error { return e.error }
+
 func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
 	err := f.Err
+	if transport.IsPollNotice(topic, err) {
+		return scheduler.Failure{Op: "poll", Err: noticeError{err}}
+	}
 	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok && a != nil && loss.ResetTo != a.next {
 		if a.rewindTo != nil && loss.ResetTo < a.rewindTo.Offset { // SetOffsets would skip the new leader's records
 			a.rewindTo = &scheduler.Position{Offset: loss.ResetTo, LeaderEpoch: -1}

@@ -191,7 +191,7 @@ func (s *Source) Health() member.Health {
 		}
 		return member.Health{}
 	}
-	h := member.Health{Joined: ms.isJoined && !ms.isUnreachable, Err: cmp.Or(ms.problem, ms.groupErr), Ends: make(map[scheduler.PartitionID]int64)}
+	h := member.Health{Joined: ms.isJoined && !ms.isUnreachable, Err: cmp.Or(ms.problem, ms.groupErr, ms.currentNotice()), Ends: make(map[scheduler.PartitionID]int64)}
 	for key, a := range ms.owned.partitions {
 		h.Ends[scheduler.PartitionID{Topic: key.topic, Index: key.index}] = a.high
 	}
