@@ -17,6 +17,7 @@ import (
 // own, because a fetch that waits for records holds up everything else on its connection.
 type follower struct {
 	partitions int
+	onNotice   func(error) // gets the failures that kgo keeps retrying
 	startedAt  time.Time
 	cancel     context.CancelFunc
 	applied    chan struct{} // gets a value after each poll, unless it has one
@@ -24,10 +25,13 @@ type follower struct {
 	err        error // why it has ended; read it after done
 }
 
-func startFollower(ctx context.Context, opts []kgo.Opt, topic string, c *contents) *follower {
+func startFollower(ctx context.Context, opts []kgo.Opt, topic string, c *contents, onNotice func(error)) *follower {
 	ctx, cancel := context.WithCancel(ctx)
 	offsets := c.consumerOffsets()
-	f := &follower{partitions: len(offsets), startedAt: time.Now(), cancel: cancel, applied: make(chan struct{}, 1), done: make(chan struct{})}
+	f := &follower{
+		partitions: len(offsets), onNotice: onNotice, startedAt: time.Now(), cancel: cancel,
+		applied: make(chan struct{}, 1), done: make(chan struct{}),
+	}
 	go func() {
 		defer close(f.done)
 		f.err = f.follow(ctx, append(slices.Clip(opts), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: offsets})), c)
@@ -44,7 +48,13 @@ func (f *follower) follow(ctx context.Context, opts []kgo.Opt, c *contents) erro
 	for {
 		fetches := cl.PollFetches(ctx)
 		var errs []error
-		fetches.EachError(func(_ string, _ int32, err error) { errs = append(errs, err) })
+		fetches.EachError(func(topic string, _ int32, err error) {
+			if ctx.Err() == nil && transport.IsPollNotice(topic, err) {
+				f.onNotice(err) // a restart would give up the connections that still work
+				return
+			}
+			errs = append(errs, err)
+		})
 		if len(errs) > 0 {
 			return errors.Join(errs...)
 		}

@@ -293,7 +293,9 @@ func (l *loader) startOver(reason error) error {
 
 func (l *loader) restartFollower(ctx context.Context) {
 	l.follower.stop()
-	l.follower = startFollower(ctx, l.consumerOpts, l.topic, l.contents)
+	l.follower = startFollower(ctx, l.consumerOpts, l.topic, l.contents, func(err error) {
+		l.log("the view's consumer is retrying a request", "err", err)
+	})
 }
 
 // firstBehind returns a partition that has not reached the goal, or -1.
