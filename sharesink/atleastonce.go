@@ -21,7 +21,7 @@ import (
 // input afterward.
 type atLeastOnce struct {
 	source       shareSource
-	cl           *kgo.Client
+	producer     *patientProducer
 	log          kgo.Logger
 	deadLettered deadLetterSet
 
@@ -48,7 +48,8 @@ func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*
 	if err != nil {
 		return nil, err
 	}
-	return &atLeastOnce{source: source, cl: cl, log: log, writes: newWrites()}, nil
+	producer := &patientProducer{cl: cl, log: log, group: source.Group()}
+	return &atLeastOnce{source: source, producer: producer, log: log, writes: newWrites()}, nil
 }
 
 func (*atLeastOnce) Begin(context.Context) error { return nil }
@@ -74,7 +75,7 @@ func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func
 	writes := a.writes
 	writes.inFlight++
 	a.mu.Unlock()
-	a.cl.Produce(ctx, rec, func(rec *kgo.Record, err error) {
+	a.producer.produce(ctx, rec, func(rec *kgo.Record, err error) {
 		if promise != nil {
 			promise(rec, err)
 		}

@@ -162,7 +162,7 @@ func (r *runner) openDestination() (closeDestination func(), err error) {
 			return func() {}, err
 		}
 		r.destination = r.direct
-		return r.direct.cl.Close, nil
+		return r.direct.producer.cl.Close, nil
 	}
 	ids := &sources.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
 	opts := []txnsession.Opt{txnsession.TransactionSessionTimeout(r.cfg.TransactionSessionTimeout)}
