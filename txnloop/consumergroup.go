@@ -25,12 +25,13 @@ import (
 // killed, others take over its partitions after kgo.SessionTimeout.
 //
 // Each member has a kgo client with the netclient's settings and hooks, and with opts: balancers,
-// timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Four defaults differ from kgo's:
+// timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Five defaults differ from kgo's:
 //
 //   - The isolation level is read_committed.
 //   - FetchMaxWait is 500 ms.
 //   - HeartbeatInterval is 1 s.
 //   - MetadataMaxAge is at most 15 s, so new partitions and topics are found within that time.
+//   - RetryTimeout is at most 1 s for ListOffsets, which the loop repeats itself.
 //
 // If you set kgo.InstanceID and run several [Members], each member but the first appends its number to
 // the ID. Without [Concurrency], a member's OnPartitions callbacks never run during one of its handler
@@ -65,6 +66,24 @@ type consumerGroup struct {
 
 const metadataMaxAge = 15 * time.Second
 
+// listRetryTimeout is well below the time limit of a member's health check. kgo retries ListOffsets while a leader
+// refuses connections. If that took the whole check, Status would show a deadline instead of the cause, and the
+// check would have no time left for the partitions of other leaders.
+const listRetryTimeout = time.Second
+
+// retryTimeouts returns the netclient's kgo.RetryTimeoutFn, with at most listRetryTimeout for ListOffsets.
+func (g *consumerGroup) retryTimeouts() func(key int16) time.Duration {
+	timeoutOf, _ := g.l.tc.OptValue(kgo.RetryTimeoutFn).(func(int16) time.Duration)
+	return func(key int16) time.Duration {
+		timeout := timeoutOf(key)
+		isUnlimited := timeout == 0
+		if key == int16(kmsg.ListOffsets) && (isUnlimited || timeout > listRetryTimeout) {
+			return listRetryTimeout
+		}
+		return timeout
+	}
+}
+
 func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	if err := g.readOptions(opts); err != nil {
 		return err
@@ -78,6 +97,7 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.FetchMaxWait(500*time.Millisecond), // a partition that is new or resumed waits for the fetch in flight
 		kgo.HeartbeatInterval(time.Second),     // a member learns of a rebalance by its heartbeat
+		kgo.RetryTimeoutFn(g.retryTimeouts()),
 	)
 	own := []kgo.Opt{kgo.ConsumerGroup(l.group), kgo.ConsumeTopics(g.cfg.Topics...), kgo.RebalanceTimeout(g.rebalanceTimeout())}
 	if g.cfg.IsRegex && l.cfg.deadLetters != "" {

@@ -1,6 +1,7 @@
 package txnloop_test
 
 import (
+	"syscall"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // kgo serves one partition for a long time while the others wait, which is not a stuck fetch.
@@ -37,5 +39,21 @@ func TestMissingIDACLEndsAnIdleLoop(t *testing.T) {
 		require.Less(k, time.Since(began), reportLimit, "not only at the first commit")
 		require.ErrorIs(k, err, kerr.TransactionalIDAuthorizationFailed)
 		require.ErrorContains(k, err, "missing WRITE ACL")
+	})
+}
+
+// The leader is still in the cluster, but this member cannot connect to it.
+func TestStatusSaysThatALeaderRefusesConnections(t *testing.T) {
+	two := cooperative
+	two.cluster = []txntest.Opt{txntest.NumBrokers(2)}
+	on(t, []setup{two}, 1, func(k *kit) {
+		leader := 1 - k.admin.FindGroupCoordinators(k.Context(), k.group)[k.group].NodeID
+		require.NoError(k, k.embedded.MoveLeader(k.in, 0, leader))
+		p := k.run(k.mirror)
+		p.awaitPartitions(1)
+		p.net.Down(k.embedded.ListenAddrs()[leader])
+		k.pass(reportLimit)
+		require.ErrorIs(k, p.Status().Err, syscall.ECONNREFUSED)
+		require.ErrorContains(k, p.Status().Err, `partition 0 of topic "in"`)
 	})
 }
