@@ -20,8 +20,9 @@ const (
 	retryWithin = 15 * time.Second
 )
 
-// Retry repeats a read-only query about groups or transactional IDs if a connection fails. kgo retries the
-// request itself, but not the FindCoordinator before it, so one failed connection would end the command.
+// Retry repeats a read-only query about groups or transactional IDs if a connection fails. kgo retries most
+// such failures, but few while its client has heard only from seed brokers. One failed connection for the
+// command's first FindCoordinator would then end the command.
 func Retry[T any](ctx context.Context, query func() (T, error)) (T, error) {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -37,6 +38,7 @@ func isConnectionFailure(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return true // the next lookup goes to another broker
 	}
-	// kgo takes an EOF on a new connection for a missing SASL setting, but the command has connected before.
+	// Until a broker other than a seed has responded to it, a kgo client takes an EOF on a new connection for a
+	// missing SASL setting. But the command has connected before, with another client.
 	return kgo.IsRetryableBrokerErr(err) || errors.Is(err, io.EOF)
 }
