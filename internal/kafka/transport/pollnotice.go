@@ -2,6 +2,7 @@ package transport
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -17,5 +18,12 @@ import (
 //
 // Do not pass a notice to [Client.RetryLogin]: it would use up the retries of those connections.
 func IsPollNotice(topic string, err error) bool {
-	return topic == "" && !errors.Is(err, kgo.ErrClientClosed)
+	return topic == "" && !errors.Is(err, kgo.ErrClientClosed) && !isOversized(err)
+}
+
+// isOversized reports whether a request or its response is over kgo's size limit. kgo repeats such a fetch forever,
+// and gets no records from that broker meanwhile. It exports neither error, so only the text identifies them.
+func isOversized(err error) bool {
+	text := err.Error()
+	return strings.Contains(text, "exceeds BrokerMaxReadBytes") || strings.Contains(text, "exceeds BrokerMaxWriteBytes")
 }
