@@ -48,7 +48,7 @@ func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*
 	if err != nil {
 		return nil, err
 	}
-	producer := &patientProducer{cl: cl, log: log, group: source.Group()}
+	producer := newPatientProducer(cl, log, source.Group())
 	return &atLeastOnce{source: source, producer: producer, log: log, writes: newWrites()}, nil
 }
 

@@ -26,12 +26,39 @@ type patientProducer struct {
 	group    string
 	warnings transport.Warnings
 
+	// waiting has a value for each record of a new topic until its final result, and is as large as kgo's buffer.
+	// That buffer empties whenever kgo fails the records. Without this limit, a Produce that is blocked on it would
+	// then overtake them, and each failure would admit another buffer of records.
+	waiting chan struct{}
+
 	// lastRetry is closed when the record that failed last is buffered again. Only promises use the field, and
 	// kgo calls them one at a time.
 	lastRetry chan struct{}
 }
 
+func newPatientProducer(cl *kgo.Client, log kgo.Logger, group string) *patientProducer {
+	limit, _ := cl.OptValue(kgo.MaxBufferedRecords).(int64)
+	return &patientProducer{cl: cl, log: log, group: group, waiting: make(chan struct{}, limit)}
+}
+
 func (p *patientProducer) produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
+	if !p.isNewTopic(rec.Topic) {
+		p.cl.Produce(ctx, rec, promise)
+		return
+	}
+	select {
+	case p.waiting <- struct{}{}:
+		p.attempt(ctx, rec, func(rec *kgo.Record, err error) {
+			<-p.waiting
+			promise(rec, err)
+		})
+	case <-ctx.Done():
+		p.cl.Produce(ctx, rec, promise) // kgo fails the record, and calls the promise in turn with the others
+	}
+}
+
+// attempt produces rec, and retries it if its topic is still new and the lookup fails.
+func (p *patientProducer) attempt(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	if !p.isNewTopic(rec.Topic) {
 		p.cl.Produce(ctx, rec, promise)
 		return
@@ -73,6 +100,6 @@ func (p *patientProducer) retry(ctx context.Context, rec *kgo.Record, promise fu
 		if previous != nil {
 			<-previous
 		}
-		p.produce(ctx, rec, promise)
+		p.attempt(ctx, rec, promise)
 	}()
 }

@@ -103,6 +103,38 @@ func TestFirstOutputWaitsWhileLoginsFail(t *testing.T) {
 	}
 }
 
+// Each time kgo fails the waiting records, its buffer has room. Later records must not take that room.
+func TestProduceBlocksWhileAFullBufferOfFirstOutputWaits(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		l := &login{failure: oldPassword}
+		nc := l.client(k)
+		limit := nc.KgoClient().OptValue(kgo.MaxBufferedRecords).(int64)
+		outputs := limit + 10
+		var produced atomic.Int64
+		k.produce(1)
+		w := k.run(nc, k.atLeastOnce(), only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, _ []*shareconsumer.Record) error {
+			l.isFailing.Store(true)
+			for i := range outputs {
+				tc.Produce(ctx, &kgo.Record{Topic: k.out, Value: fmt.Append(nil, i)}, nil)
+				produced.Add(1)
+			}
+			return nil
+		}}))
+		k.eventually(func() bool { return l.cause.Load() != nil }, "the output waits")
+		time.Sleep(time.Second)
+		require.Equal(k, limit, produced.Load())
+
+		l.isFailing.Store(false)
+		k.eventually(func() bool { return produced.Load() == outputs }, "Put continues")
+		require.NoError(k, w.stop())
+		written := k.records(k.out)
+		require.Len(k, written, int(outputs))
+		for i, r := range written {
+			require.Equal(k, fmt.Sprint(i), string(r.Value))
+		}
+	}, requireSASL)
+}
+
 func TestWorkerStopsWhileItsFirstOutputWaits(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
 		l := &login{failure: oldPassword}
