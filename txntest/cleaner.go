@@ -70,6 +70,17 @@ func (cl *cleaner) logOf(part sharePart) *cleanedLog {
 	return new(cleanedLog)
 }
 
+// parkKfakeCleaner has kfake start its cleaner's timer while the interval is neverMillis. kfake reads the interval
+// only once, in the first request that alters configs or topics while some topic is compacted. If a kfake.DataDir
+// has such a topic, that request could otherwise be the one in which the user lowers log.cleaner.backoff.ms.
+func (c *Cluster) parkKfakeCleaner() error {
+	if !c.kfakeSupports(kmsg.AlterConfigs) {
+		return nil
+	}
+	_, err := c.callKfake(kmsg.NewPtrAlterConfigsRequest()) // it alters nothing
+	return err
+}
+
 // startCleaner cleans until the cluster closes.
 func (c *Cluster) startCleaner() {
 	due := c.cleaner.schedule(c.config(cleanerBackoffConfig))

@@ -136,6 +136,9 @@ func (c *Cluster) boot() error {
 	if err := c.takeConfigs(); err != nil {
 		return err
 	}
+	if err := c.parkKfakeCleaner(); err != nil {
+		return err
+	}
 	c.txns = newCoordinator(c)
 	c.share = newShareGroups(c)
 	c.startCleaner()

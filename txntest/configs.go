@@ -42,17 +42,17 @@ func (c *Cluster) config(name string) int64 {
 // takeConfigs checks whether the user has set any of ownConfigs in kfake. It
 // saves those values and resets kfake's.
 func (c *Cluster) takeConfigs() error {
-	admin := c.nodes[0].admin
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceTypeBroker, ""
 	req.Resources = append(req.Resources, res)
-	kresp, err := admin.call(req)
+	kresp, err := c.callKfake(req)
 	if err != nil {
 		return err
 	}
+	described := kresp.(*kmsg.DescribeConfigsResponse).Resources[0].Configs
 	found := false
-	for _, cfg := range kresp.(*kmsg.DescribeConfigsResponse).Resources[0].Configs {
+	for _, cfg := range described {
 		mine, ok := ownConfigs[cfg.Name]
 		if !ok || cfg.Value == nil {
 			continue
@@ -62,10 +62,19 @@ func (c *Cluster) takeConfigs() error {
 			found = true
 		}
 	}
-	if !found || !c.canAlterConfigs() {
+	switch {
+	case !found:
 		return nil
+	case c.kfakeSupports(kmsg.IncrementalAlterConfigs):
+		return c.resetConfigs()
+	case c.kfakeSupports(kmsg.AlterConfigs):
+		return c.replaceConfigs(described)
 	}
-	alter := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	return nil
+}
+
+// resetConfigs gives kfake its values of ownConfigs.
+func (c *Cluster) resetConfigs() error {
 	to := kmsg.NewIncrementalAlterConfigsRequestResource()
 	to.ResourceType = kmsg.ConfigResourceTypeBroker
 	for name, mine := range ownConfigs {
@@ -73,20 +82,57 @@ func (c *Cluster) takeConfigs() error {
 		cfg.Name, cfg.Value = name, kmsg.StringPtr(strconv.FormatInt(mine.kfake, 10))
 		to.Configs = append(to.Configs, cfg)
 	}
-	alter.Resources = append(alter.Resources, to)
-	if kresp, err = admin.call(alter); err != nil {
+	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	req.Resources = append(req.Resources, to)
+	resp, err := c.callKfake(req)
+	if err != nil {
 		return err
 	}
-	if code := kresp.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode; code != 0 {
+	return resetError(resp.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode)
+}
+
+// replaceConfigs is resetConfigs for versions before Kafka 2.3. AlterConfigs deletes the
+// configs that a request omits, so it repeats the user's other ones.
+func (c *Cluster) replaceConfigs(current []kmsg.DescribeConfigsResponseResourceConfig) error {
+	values := make(map[string]*string)
+	for _, cfg := range current {
+		if !cfg.IsDefault {
+			values[cfg.Name] = cfg.Value
+		}
+	}
+	for name, mine := range ownConfigs {
+		values[name] = kmsg.StringPtr(strconv.FormatInt(mine.kfake, 10))
+	}
+	to := kmsg.NewAlterConfigsRequestResource()
+	to.ResourceType = kmsg.ConfigResourceTypeBroker
+	for name, value := range values {
+		to.Configs = append(to.Configs, kmsg.AlterConfigsRequestResourceConfig{Name: name, Value: value})
+	}
+	req := kmsg.NewPtrAlterConfigsRequest()
+	req.Resources = append(req.Resources, to)
+	resp, err := c.callKfake(req)
+	if err != nil {
+		return err
+	}
+	return resetError(resp.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode)
+}
+
+func resetError(code int16) error {
+	if code != 0 {
 		return fmt.Errorf("txntest: resetting kfake's broker configs: %w", kerr.ErrorForCode(code))
 	}
 	return nil
 }
 
-// canAlterConfigs reports whether kfake.MaxVersions allows IncrementalAlterConfigs.
-func (c *Cluster) canAlterConfigs() bool {
-	_, ok := c.kfakeKeys[int16(kmsg.IncrementalAlterConfigs)]
+// kfakeSupports reports whether kfake.MaxVersions allows a request.
+func (c *Cluster) kfakeSupports(key kmsg.Key) bool {
+	_, ok := c.kfakeKeys[int16(key)]
 	return ok
+}
+
+// canAlterConfigs reports whether takeConfigs can reset kfake's values.
+func (c *Cluster) canAlterConfigs() bool {
+	return c.kfakeSupports(kmsg.IncrementalAlterConfigs) || c.kfakeSupports(kmsg.AlterConfigs)
 }
 
 // handleAlterConfigs serves AlterConfigs and IncrementalAlterConfigs.

@@ -77,7 +77,7 @@
 // EndTxn is fenced, whereas Kafka repeats its response), the new owner of a
 // prepared transaction, sessions, timeouts and staged acknowledgements.
 // Records that compaction has removed are back until the next cleaning, and
-// log.cleaner.backoff.ms has its default until you alter it.
+// log.cleaner.backoff.ms has the value from [KfakeOpts], or else its default.
 //
 // # Control
 //
