@@ -144,26 +144,33 @@ func batchSum(batch []byte) uint32 {
 
 // handleFetch marks the batches of topics with LogAppendTime, which kfake does not do.
 // Readers then use the time of the batch, set by applyTopicRules, instead of that of
-// each record. It also shows compaction, delays the errors for deleted topics, and
-// enforces quotas.
+// each record. It also restores aborted transactions, shows compaction, delays the
+// errors for deleted topics, and enforces quotas.
 func handleFetch(c *conn, r *request) (kmsg.Response, action) {
-	quota := c.fetchQuota(r)
-	needsCorrection := c.cluster.logAppendTime.Load() || c.cluster.topicDeleted.Load() || c.cluster.cleaner.hasCompacted()
-	if quota == nil && !needsCorrection {
-		return nil, pass
-	}
 	if r.decode() != nil {
 		return nil, hangup
 	}
 	req := r.req.(*kmsg.FetchRequest)
+	quota := c.fetchQuota(r)
+	isReadCommitted := req.IsolationLevel == 1
+	hasDeletedTopic := c.cluster.topicDeleted.Load()
+	needsCorrection := isReadCommitted || hasDeletedTopic || c.cluster.logAppendTime.Load() || c.cluster.cleaner.hasCompacted()
+	if quota == nil && !needsCorrection {
+		return nil, pass
+	}
 	req.MaxBytes = quota.maxBytes(req.MaxBytes)
 	kresp, err := c.call(req)
 	if err != nil {
 		return nil, hangup
 	}
 	resp := kresp.(*kmsg.FetchResponse)
+	if isReadCommitted && c.restoreAborted(resp) != nil {
+		return nil, hangup
+	}
 	c.cluster.showCompaction(resp)
-	c.delayUnknownTopic(resp)
+	if hasDeletedTopic {
+		c.delayUnknownTopic(resp)
+	}
 	if millis := quota.charge(c.cluster.clock.now(), resp); millis > 0 {
 		resp.ThrottleMillis, resp.Topics = millis, nil
 	}
