@@ -169,7 +169,7 @@ func TestLoadEndsIfTheLogShrinksBelowItsGoal(t *testing.T) {
 // Rule 5.
 func TestLoadThatOutlastsATombstoneStartsOver(t *testing.T) {
 	inBubble(t, func(k *kit) {
-		k.write(0, "first=1", "a=1") // kfake's cleaner would move the log's start
+		k.write(0, "a=1")
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second})
 		v := k.newView()
 		k.run(v)
@@ -178,8 +178,8 @@ func TestLoadThatOutlastsATombstoneStartsOver(t *testing.T) {
 		k.write(0, "b=1")
 		pass(time.Minute)
 		require.NoError(k, v.Sync(k.Ctx()))
-		k.requireContents(k.loadedView(), "first=1", "b=1")
-		k.requireContents(v, "first=1", "b=1")
+		k.requireContents(k.loadedView(), "b=1")
+		k.requireContents(v, "b=1")
 	}, "cleanup.policy=compact", "delete.retention.ms=4000")
 }
 

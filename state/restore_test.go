@@ -132,18 +132,18 @@ func TestAKeptBaseReadsOnlyWhatAnotherOwnerHasWritten(t *testing.T) {
 func TestAKeptBaseThatHasMissedATombstoneIsReadAgain(t *testing.T) {
 	withCompactedTable(t, func(k *kit) {
 		k.configure(changelog, "delete.retention.ms", "1000")
-		k.write(0, "stays", "a", "b") // or kfake would move the log's start past the base
+		k.write(0, "a", "b")
 		first, net := k.startOnOwnNet(k.source(kgo.SessionTimeout(6 * time.Second)))
-		first.commits(3)
+		first.commits(2)
 		cut := net.Inject(faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Times: -1, Action: faultnet.CutBefore})
 		k.process(newTable(), "a=delete")
 		k.process(newTable(), "b")
 		pass(20 * time.Second)
-		require.Equal(k, []string{"0:stays=1", "0:b=2"}, k.logged())
+		require.Equal(k, []string{"0:b=2"}, k.logged())
 		cut.Remove()
 		k.write(0, "a", "b")
-		first.commits(5).stop()
-		require.Equal(k, []string{"stays=1", "a=1", "b=1", "b=2", "a=1", "b=3"}, k.outputs())
+		first.commits(4).stop()
+		require.Equal(k, []string{"a=1", "b=1", "b=2", "a=1", "b=3"}, k.outputs())
 	})
 }
 

@@ -28,9 +28,8 @@ type table = state.Table[int]
 
 func newTable(opts ...state.Opt) *table { return state.NewTable(changelog, state.JSON[int](), opts...) }
 
-// withTable runs a test in a bubble, with all of the topics, and without compaction. Unlike Kafka, kfake compacts the
-// records of open transactions, and removes abort markers that its fetch responses still announce. Either loses
-// committed records, so the tests with both aborts and compaction need a real broker.
+// withTable runs a test in a bubble, with all of the topics. The first compaction is an hour away, so that the test can
+// check every record that was written to the changelog, including the superseded ones.
 func withTable(t *testing.T, test func(*kit), opts ...state.Opt) {
 	t.Helper()
 	withTopics(t, time.Hour, test, opts...)

@@ -55,8 +55,7 @@ type world struct {
 func newWorld(t *testing.T, s *scenario) *world {
 	w := &world{scenario: s, t: t, began: time.Now(), callsByTx: make(map[*txnloop.Tx]*call), dead: make(map[*process]bool)}
 	t.Cleanup(w.printLog)
-	// kfake's compaction loses committed records if a log has aborted or open transactions.
-	timing := map[string]string{"log.cleaner.backoff.ms": fmt.Sprint((24 * time.Hour).Milliseconds())}
+	timing := make(map[string]string)
 	for _, kind := range []string{"group.consumer", "group.share"} {
 		timing[kind+".heartbeat.interval.ms"], timing[kind+".session.timeout.ms"] = "1000", fmt.Sprint(sessionTimeout.Milliseconds())
 	}
