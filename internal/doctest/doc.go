@@ -1,3 +1,3 @@
 // Package doctest tests the pages in docs. It runs their Go snippets, and checks that their links, errors
-// and file names exist.
+// and file names exist. It also holds the code's imports against the layers in docs/design.md.
 package doctest
