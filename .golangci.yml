@@ -1,5 +1,6 @@
 # golangci-lint v2; .ci/lint has the version. Everything is on but what is listed
-# here, each with its reason.
+# here, each with its reason. govet has all of go vet's analyzers. staticcheck and
+# unused have all of the staticcheck command's.
 version: "2"
 
 linters:
@@ -53,7 +54,7 @@ linters:
     # UnmarshalText and Scan need a pointer where the other methods take values.
     - recvcheck
   settings:
-    depguard:
+    depguard: # internal/doctest checks the layers of docs/design.md
       rules:
         library:
           # The library's packages depend on little, whoever imports them.
@@ -77,171 +78,6 @@ linters:
             - github.com/twmb/franz-go/pkg/kversion
             - github.com/twmb/franz-go/pkg/sasl
             - golang.org/x/sync
-        # The layers of docs/design.md, from the bottom up. Each may import only the
-        # packages of this module that it lists.
-        layer-1-protocol:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/kafka/wire/*.go", "**/internal/writer/*.go", "**/internal/kafka/request/*.go", "**/internal/kafka/keymap/*.go", "**/internal/loop/replaytag/*.go", "**/internal/txn/statemachine/*.go", "**/internal/loop/scheduler/*.go", "**/internal/wait/*.go", "**/heartbeat/*.go"]
-          deny: &module
-            - pkg: github.com/ktxn/ktxn
-              desc: a package imports only the layers below it
-          allow:
-            - github.com/ktxn/ktxn/internal/wait
-        layer-2-transport:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/kafka/transport/*.go", "**/internal/kafka/query/*.go", "**/internal/kafka/logtopic/*.go", "**/internal/share/shareack/*.go", "**/internal/kafka/coordinator/*.go", "**/internal/txn/markerrepair/*.go", "**/internal/loop/loopcall/*.go", "**/internal/door/*.go", "**/internal/loop/member/*.go", "**/internal/loop/store/*.go", "**/internal/loop/changelog/*.go", "**/internal/loop/offsetmeta/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/changelog
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/store
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/txn/statemachine
-            - github.com/ktxn/ktxn/internal/wait
-        layer-3-netclient:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/netclient/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/txn/statemachine
-            - github.com/ktxn/ktxn/internal/wait
-        layer-4-session:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/txnsession/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/txn/statemachine
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/netclient
-        layer-5-participants:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/internal/loop/sources/*.go", "**/internal/sqltext/*.go", "**/internal/txn/writer/*.go", "**/internal/share/claimlog/*.go", "**/producer/*.go", "**/shareconsumer/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/sources
-            - github.com/ktxn/ktxn/internal/share/claimlog
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/txn/statemachine
-            - github.com/ktxn/ktxn/internal/txn/writer
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/internal/writer
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/txnsession
-        layer-6-loops:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/txnloop/internal/**", "**/internal/loop/looptxn/*.go", "**/txnloop/*.go", "**/sharesink/*.go", "**/outbox/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/heartbeat
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/changelog
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/looptxn
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/offsetmeta
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/loop/scheduler
-            - github.com/ktxn/ktxn/internal/loop/sources
-            - github.com/ktxn/ktxn/internal/loop/store
-            - github.com/ktxn/ktxn/internal/share/shareack
-            - github.com/ktxn/ktxn/internal/sqltext
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/txn/statemachine
-            - github.com/ktxn/ktxn/internal/txn/writer
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/producer
-            - github.com/ktxn/ktxn/shareconsumer
-            - github.com/ktxn/ktxn/txnloop/internal
-            - github.com/ktxn/ktxn/txnsession
-        layer-7-inbox:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "**/inbox/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/loop/member
-            - github.com/ktxn/ktxn/internal/loop/offsetmeta
-            - github.com/ktxn/ktxn/internal/loop/replaytag
-            - github.com/ktxn/ktxn/internal/sqltext
-            - github.com/ktxn/ktxn/internal/txn/markerrepair
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/outbox
-            - github.com/ktxn/ktxn/txnloop
-        layer-7-state:
-          list-mode: lax
-          files: ["!$test", "!**/examples/**", "!**/bench/**", "**/state/*.go"]
-          deny: *module
-          allow:
-            - github.com/ktxn/ktxn/internal/door
-            - github.com/ktxn/ktxn/internal/kafka
-            - github.com/ktxn/ktxn/internal/loop/changelog
-            - github.com/ktxn/ktxn/internal/loop/loopcall
-            - github.com/ktxn/ktxn/internal/wait
-            - github.com/ktxn/ktxn/netclient
-            - github.com/ktxn/ktxn/txnloop
-        # The subjects under internal.
-        subject-kafka:
-          list-mode: lax
-          files: ["!$test", "**/internal/kafka/**"]
-          deny:
-            - {pkg: github.com/ktxn/ktxn/internal/txn, desc: see the subjects in docs/design.md}
-            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
-            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
-        subject-txn:
-          list-mode: lax
-          files: ["!$test", "**/internal/txn/**"]
-          deny:
-            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
-            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
-        subject-share:
-          list-mode: lax
-          files: ["!$test", "**/internal/share/**"]
-          deny:
-            - {pkg: github.com/ktxn/ktxn/internal/txn, desc: see the subjects in docs/design.md}
-            - {pkg: github.com/ktxn/ktxn/internal/loop, desc: see the subjects in docs/design.md}
-        subject-loop:
-          list-mode: lax
-          files: ["!$test", "**/internal/loop/**"]
-          deny:
-            - {pkg: github.com/ktxn/ktxn/internal/share, desc: see the subjects in docs/design.md}
         plugins:
           # They are modules of their own, and work with any later release of this one.
           list-mode: lax
@@ -357,7 +193,7 @@ linters:
         - require-error # an assert that lets the test say more is a choice
         - useless-assert # comparing two identical calls tests idempotence
   exclusions:
-    generated: strict
+    generated: disable # vet and staticcheck read generated code too
     presets:
       - std-error-handling # Close and Fprint, whose errors nobody is left to tell
     rules:
@@ -370,6 +206,10 @@ linters:
       - path: _test\.go$
         text: panic
         linters: [forbidigo]
+      # sqlc chooses the style of what it generates.
+      - path: e2e/databases/snippets/store/
+        text: "ST1000|can be replaced by any"
+        linters: [modernize, staticcheck]
       # The snippets of the manual omit error checks that would distract.
       - path: (internal/doctest/.*_test\.go$|e2e/databases/snippets/)
         linters: [errcheck, forbidigo, nilerr]

@@ -1,4 +1,4 @@
-# Sourced by the scripts in this directory, which run in the repository's root.
+# Sourced by ./test and the scripts in this directory, which run in the repository's root.
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 tmp=$(mktemp -d)
@@ -6,6 +6,27 @@ trap 'rm -rf "$tmp"' EXIT
 
 step() { printf '\n== %s (at %d s)\n' "$*" "$SECONDS"; }
 fail() { printf '%s: %s\n' "$0" "$*" >&2; exit 1; }
+
+# modules prints the directory of each Go module, such as . or ./bench.
+modules() { find . -name go.mod -not -path '*/testdata/*' -not -path './.*' | sed 's,/go\.mod$,,' | sort; }
+
+# in_each_module runs a command in the directory of each module.
+in_each_module() {
+  local dir
+  for dir in $(modules); do
+    (cd "$dir" && "$@")
+  done
+}
+
+# use_workspace makes later go commands treat all modules as one workspace.
+use_workspace() {
+  local dir
+  export GOWORK=$tmp/go.work
+  go work init
+  for dir in $(modules); do
+    go work use "$PWD/$dir"
+  done
+}
 
 # update_apt fetches package lists of its own, and sets apt to the command that uses them. The
 # system's may be missing or outdated, and only root can update them.

@@ -121,7 +121,7 @@ func TestProduceBlocksWhileAFullBufferOfFirstOutputWaits(t *testing.T) {
 			return nil
 		}}))
 		k.eventually(func() bool { return l.cause.Load() != nil }, "the output waits")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // the bubble's clock
 		require.Equal(k, limit, produced.Load())
 
 		l.isFailing.Store(false)

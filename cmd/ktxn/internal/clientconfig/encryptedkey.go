@@ -37,8 +37,7 @@ func decryptKey(block *pem.Block, password storePassword) (der []byte, err error
 	case block.Type == "ENCRYPTED PRIVATE KEY":
 		der, err = decryptPKCS8(block.Bytes, password.value)
 	case block.Headers != nil:
-		//lint:ignore SA1019 such keys exist, and a local file is no padding oracle
-		der, err = x509.DecryptPEMBlock(block, []byte(password.value)) //nolint:staticcheck // a local file is no padding oracle
+		der, err = x509.DecryptPEMBlock(block, []byte(password.value)) //nolint:staticcheck // such keys exist, and a local file is no padding oracle
 	default:
 		return block.Bytes, nil
 	}
