@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/metrics"
 )
 
-// Dashboards and alerts depend on what c6012ed3 and 1baca300 exported. The plugins derive their names from these.
+// Dashboards and alerts depend on what the releases up to 7562c095 exported. The plugins derive their names from these.
 func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	kinds := map[metrics.Kind]string{metrics.Counter: "counter", metrics.Gauge: "gauge", metrics.Histogram: "histogram"}
 	var got []string
@@ -55,5 +55,16 @@ func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 		"gauge ktxn.oldest_record.age (s) [group topic]",
 		"gauge ktxn.last_commit.timestamp (s) [group]",
 		"histogram ktxn.handler.duration (s) [group]",
+		"counter ktxn.passed_over_records ({record}) [group]",
+		"gauge ktxn.loop.postponed () [group topic partition]",
+		"gauge ktxn.table.restoring () [group topic partition]",
+		"gauge ktxn.table.restore.remaining ({offset}) [group topic partition]",
+		"gauge ktxn.table.keys ({key}) [group topic partition]",
+		"gauge ktxn.table.size (By) [group topic partition]",
+		"gauge ktxn.view.loaded () [topic]",
+		"gauge ktxn.view.failing () [topic]",
+		"gauge ktxn.view.staleness (s) [topic]",
+		"gauge ktxn.view.keys ({key}) [topic]",
+		"gauge ktxn.view.size (By) [topic]",
 	})
 }

@@ -1,7 +1,7 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that c6012ed3 and 1baca300 exported, except for those that need
-// a database.
+// released has the names and sorted labels that the releases up to 7562c095 exported, except for those that need
+// a database or a postponed record.
 var released = []string{
 	"ktxn_commit_duration_seconds",
 	"ktxn_transactions_total outcome",
@@ -38,4 +38,14 @@ var released = []string{
 	"ktxn_oldest_record_age_seconds group topic",
 	"ktxn_last_commit_timestamp_seconds group",
 	"ktxn_handler_duration_seconds group",
+	"ktxn_passed_over_records_total group",
+	"ktxn_table_restoring group partition topic",
+	"ktxn_table_restore_remaining group partition topic",
+	"ktxn_table_keys group partition topic",
+	"ktxn_table_size_bytes group partition topic",
+	"ktxn_view_loaded topic",
+	"ktxn_view_failing topic",
+	"ktxn_view_staleness_seconds topic",
+	"ktxn_view_keys topic",
+	"ktxn_view_size_bytes topic",
 }
