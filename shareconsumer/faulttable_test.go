@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 
 	"github.com/ktxn/ktxn/internal/testkit/faulttable"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -44,14 +45,15 @@ func TestFaultTableOnKafka(t *testing.T) {
 // closed, and then keeps the old session's records locked.
 func embeddedTable(t *testing.T, of []*scenario, only func(fault) bool, opts ...txntest.Opt) {
 	t.Helper()
-	faulttable.Run(t, 2, cellsOf(of, only, func(t *testing.T, sc *scenario, f fault) {
+	cells := cellsOf(of, only, func(t *testing.T, sc *scenario, f fault) {
 		synctest.Test(t, func(t *testing.T) {
 			b := embeddedCluster(t, opts...)
 			b.topics(t, 1)
 			newCell(t, b, sc, f).run()
 			b.validate(t)
 		})
-	}))
+	})
+	faulttable.Run(t, 2, tier.Cells(cells))
 }
 
 // cellsOf returns a cell for each scenario and each of its faults that only selects.

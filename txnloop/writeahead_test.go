@@ -3,6 +3,7 @@ package txnloop_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -109,12 +111,12 @@ func TestFailuresAroundOutputThatWasWrittenAhead(t *testing.T) {
 		"output cut off":      {Key: int16(kmsg.Produce), Action: faultnet.CutAfter},
 		"output arrives late": {Key: int16(kmsg.Produce), Action: faultnet.CutLate, Delay: time.Second},
 	}
-	for name, fault := range faults {
+	for _, name := range tier.Cells(slices.Sorted(maps.Keys(faults))) {
 		for _, concurrency := range []int{1, 4} {
 			t.Run(fmt.Sprint(name, ", concurrency ", concurrency), func(t *testing.T) {
 				on(t, embeddedGroups, 2, func(k *kit) {
 					k.produce(400)
-					p, fault := k.process(), fault
+					p, fault := k.process(), faults[name]
 					fault.Node, fault.Skip, fault.Delay = faultnet.Any, 9, max(fault.Delay, 20*time.Millisecond)
 					injected := p.net.Inject(fault)
 					var promises promiseLog

@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faulttable"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
 // TestFaultTable is the table of request by fault, under TV0 and TV2: what the call
@@ -121,6 +122,9 @@ func table(t *testing.T, txnVersion int16, newBench func() *bench, only func(*sc
 				})
 			}
 		}
+	}
+	if !b.real {
+		cells = tier.Cells(cells)
 	}
 	faulttable.Run(t, 8, cells)
 	if !t.Failed() {

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -147,7 +148,11 @@ func pick[T any](condition bool, ifTrue, ifFalse T) T {
 func atEachStep(t *testing.T, test func(s *shop, at step, isAfter bool)) {
 	t.Parallel()
 	run := func(k dbtest.Kind, version int16) {
-		for _, at := range steps {
+		table := steps
+		if k == dbtest.SQLite {
+			table = tier.Cells(steps)
+		}
+		for _, at := range table {
 			for _, isAfter := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/TV%d/%s %s", k, version, pick(isAfter, "after", "before"), at.name), func(t *testing.T) {
 					s := newShop(t, k, txntest.TransactionVersion(version))

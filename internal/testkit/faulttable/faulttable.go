@@ -14,7 +14,6 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
-	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
 // Cell is one test of a table.
@@ -25,12 +24,12 @@ type Cell struct {
 	Run      func(*testing.T)
 }
 
-// Run runs the tier's cells as subtests, up to concurrency at a time, because they mostly wait.
+// Run runs the cells as subtests, up to concurrency at a time, because they mostly wait.
 func Run(t *testing.T, concurrency int, cells []Cell) {
 	t.Helper()
 	slots := make(chan struct{}, concurrency)
 	var running sync.WaitGroup
-	for _, c := range tier.Cells(cells) {
+	for _, c := range cells {
 		slots <- struct{}{}
 		running.Go(func() {
 			defer func() { <-slots }()

@@ -45,20 +45,43 @@ var mainFeatures = list{
 var longScenarios = list{
 	"txnloop": {
 		"TestAllBrokersAreDownForMinutes",
+		"TestBacklogBesideALivePartitionIsFetchedOnce",
+		"TestBacklogThatWaitsForItsFirstTurnIsNotReset",
 		"TestFailingSharePartitionDelaysNoOther",
+		"TestFetchQuotaDropsNoRecords",
+		"TestIdleLoopTransfersLittle",
+		"TestLogNamesCommitPastGapsOnlyIfGapsKeepCallsIdle",
 		"TestManyFailingSharePartitionsDelayNoOther",
 		"TestOutageCausesNoDeadLetters",
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
 		"TestSlowProgressOnABacklogIsHealthy",
+		"TestTwentyPausesCostARecordAtMostOneDelivery",
 	},
 	"txnloop/internal/scorecard": {"TestScorecard"},
-	"txnsession":                 {"TestTransactionAtEpoch32767"},
-	"shareconsumer":              {"TestTrimmedLogRetainsCommittedClaims"},
+	"txnsession": {
+		"TestCommitAtTheLastEpoch",
+		"TestTakeoverAtTheLastEpochIsAFence",
+		"TestTransactionAtEpoch32767",
+	},
+	"txntest":       {"TestLastEpochs"},
+	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {
 		"TestEachRuleIsNeeded",
 		"TestHeldFloorCommitsNoRecordTwice",
 		"TestOneRecordIsCommittedOnceInEveryOrder",
 	},
+}
+
+// longWaits run in every tier but Short. A test belongs here if it waits on the real clock for five seconds or more.
+var longWaits = list{
+	"cmd/ktxn": {
+		"TestHangingExaminesTheTopicsAndOffsetsOfAGroup",
+		"TestReassignStopsAtATransactionThatMayHideALaterCopy",
+		"TestRerunLeavesALaterTransactionOpen",
+	},
+	"internal/kafka/transport": {"TestLongRetries"},
+	"shareconsumer":            {"TestExactlyOnce"},
+	"txntest":                  {"TestFetchOverQuota"},
 }
 
 // isListed reports whether l has the function of a test or subtest of this package.

@@ -1,10 +1,12 @@
 // Package tier decides which tests run, and how many of their cases.
 //
-//	tier      command        servers                     long scenarios  seeds    fault tables
+//	tier      command        servers                     long scenarios  seeds    embedded fault tables
 //	Short     ./test -short  none                        no              a tenth  a sample
 //	Standard  ./test         one Kafka node, for a few   yes             all      complete
-//	Gate      ./test -gate   all but the third backend   no              a tenth  complete
+//	Gate      ./test -gate   all but the third backend   no              a tenth  a sample
 //	All       ./test -all    every one                   yes             all      complete
+//
+// Short also leaves out the few tests that wait long on the real clock.
 //
 // Gate and All have the race detector. .ci/run runs Standard and Gate, and the nightly run All. Plain go test
 // is Standard, unless it has -short or KTXN_TIER is "gate" or "all".
@@ -29,6 +31,7 @@ const env = "KTXN_TIER"
 type rules struct {
 	servers      reach
 	skipsLong    bool
+	skipsWaits   bool
 	hasFewSeeds  bool
 	samplesCells bool
 }
@@ -44,10 +47,10 @@ const (
 )
 
 var (
-	short  = rules{servers: noServer, skipsLong: true, hasFewSeeds: true, samplesCells: true}
+	short  = rules{servers: noServer, skipsLong: true, skipsWaits: true, hasFewSeeds: true, samplesCells: true}
 	byName = map[string]rules{
 		"":     {servers: oneNode},
-		"gate": {servers: twoBackends, skipsLong: true, hasFewSeeds: true},
+		"gate": {servers: twoBackends, skipsLong: true, hasFewSeeds: true, samplesCells: true},
 		"all":  {servers: allServers},
 	}
 )
@@ -110,8 +113,9 @@ func Seeds(all uint64) uint64 {
 	return all
 }
 
-// Cells returns the cells of a table that run. The sample has every seventh, so that its faults vary from
-// one scenario to the next.
+// Cells returns the cells that run of a large table on the embedded cluster. The sample has every seventh, so that
+// its faults vary from one scenario to the next. Do not pass it a table on a real server: the Standard tier skips
+// those, so the gate must run all of their cells.
 func Cells[T any](all []T) []T {
 	if !current().samplesCells {
 		return all
@@ -123,19 +127,25 @@ func Cells[T any](all []T) []T {
 	return sample
 }
 
-// Main leaves out the package's long scenarios if the tier has none. kafkatest.Main calls it, and
-// another package that has such scenarios does so in TestMain:
+// Main leaves out the package's long scenarios and long waits if the tier has none. kafkatest.Main calls it, and
+// another package that has such tests does so in TestMain:
 //
 //	func TestMain(m *testing.M) { goleak.VerifyTestMain(tier.Main(m)) }
 func Main(m *testing.M) *testing.M {
 	flag.Parse()
-	skipLongScenarios()
+	skipLongTests()
 	return m
 }
 
-func skipLongScenarios() {
-	long := longScenarios[thisPackage()]
-	if !current().skipsLong || len(long) == 0 {
+func skipLongTests() {
+	var long []string
+	if current().skipsLong {
+		long = append(long, longScenarios[thisPackage()]...)
+	}
+	if current().skipsWaits {
+		long = append(long, longWaits[thisPackage()]...)
+	}
+	if len(long) == 0 {
 		return
 	}
 	skip, pattern := flag.Lookup("test.skip").Value, "^("+strings.Join(long, "|")+")$"

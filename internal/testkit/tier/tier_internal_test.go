@@ -48,8 +48,8 @@ func setFlag(t *testing.T, name, value string) {
 func TestWhatEachTierRuns(t *testing.T) {
 	const here = "internal/testkit/tier"
 	mainFeatures[here], longScenarios[here] = []string{"TestMainFeature"}, []string{"TestLong", "TestLonger"}
-	t.Cleanup(func() { delete(mainFeatures, here); delete(longScenarios, here) })
-	const withoutLong = "^(TestLong|TestLonger)$|Mine"
+	longWaits[here] = []string{"TestWait"}
+	t.Cleanup(func() { delete(mainFeatures, here); delete(longScenarios, here); delete(longWaits, here) })
 	for name, want := range map[string]struct {
 		tier, short, run string
 		// a main feature on the node and elsewhere, another test on the node, and the third backend
@@ -58,9 +58,9 @@ func TestWhatEachTierRuns(t *testing.T) {
 		cells   int
 		skip    string
 	}{
-		"short":        {"", "true", "", "skip,skip,skip,skip", 20, 10, withoutLong},
+		"short":        {"", "true", "", "skip,skip,skip,skip", 20, 10, "^(TestLong|TestLonger|TestWait)$|Mine"},
 		"standard":     {"", "false", "", "run,skip,skip,skip", 200, 70, "Mine"},
-		"gate":         {"gate", "false", "", "run,run,run,skip", 20, 70, withoutLong},
+		"gate":         {"gate", "false", "", "run,run,run,skip", 20, 10, "^(TestLong|TestLonger)$|Mine"},
 		"all":          {"all", "false", "", "run,run,run,run", 200, 70, "Mine"},
 		"named":        {"gate", "false", "Test", "run,run,run,run", 200, 70, "Mine"},
 		"named, short": {"", "true", "Test", "skip,skip,skip,skip", 200, 70, "Mine"},
@@ -77,7 +77,7 @@ func TestWhatEachTierRuns(t *testing.T) {
 			assert.Equal(t, "fail", resultOf(t, NeedsTheNode, "TestLong/kafka"))
 			assert.Equal(t, want.seeds, Seeds(200))
 			assert.Len(t, Cells(make([]int, 70)), want.cells)
-			skipLongScenarios()
+			skipLongTests()
 			assert.Equal(t, want.skip, flag.Lookup("test.skip").Value.String())
 		})
 	}
@@ -92,7 +92,7 @@ func TestUnknownTierRunsNothing(t *testing.T) {
 
 // After a test is renamed, its feature would silently lose the real broker.
 func TestListedTestsExist(t *testing.T) {
-	for _, l := range []list{mainFeatures, longScenarios} {
+	for _, l := range []list{mainFeatures, longScenarios, longWaits} {
 		require.NotEmpty(t, l)
 		for dir, functions := range l {
 			files, err := filepath.Glob(filepath.Join("../../..", dir, "*_test.go"))
