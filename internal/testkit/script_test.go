@@ -3,16 +3,18 @@ package testkit_test
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// script runs ./test with arguments that end it before it builds anything.
+// script runs ./test. Either the arguments or [fakeGo] must keep it from building anything.
 func script(t *testing.T, args ...string) (string, int) {
 	t.Helper()
 	_, err := os.Stat("../../test") // so that go test does not take a cached result after a change
@@ -45,6 +47,44 @@ func TestScriptShowsItsUsage(t *testing.T) {
 		require.Zero(t, code)
 		require.Regexp(t, `^The tests of all modules, .*\n\n  \./test -short  +no server`, out)
 		require.NotContains(t, out, "set -euo")
+	}
+}
+
+// fakeGo stands for the go command. It prints the arguments of go test, and builds tools that only pass them on.
+const fakeGo = `#!/bin/sh
+case $1 in
+  test) echo "go $*" ;;
+  install) printf '#!/bin/sh\ncat' >"$GOBIN/gotestsum"; chmod +x "$GOBIN/gotestsum" ;;
+  build) printf '#!/bin/sh\necho supervised; shift 2; "$@"' >"$4/kafkatest"; chmod +x "$4/kafkatest" ;;
+  list) printf 'github.com/ktxn/ktxn/%s\n' state examples/totals bench/report e2e ;;
+esac`
+
+func TestScriptRunsLessOnlyWithShort(t *testing.T) {
+	bin := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(bin, "go"), []byte(fakeGo), 0o700))
+	t.Setenv("PATH", bin+string(filepath.ListSeparator)+os.Getenv("PATH"))
+	t.Setenv("COVERPROFILE", "")
+	for _, want := range []struct {
+		args, seed, seeds       string
+		isSupervised, usesCache bool
+		lastPackage             string
+	}{
+		{args: "", isSupervised: true, lastPackage: "work"},
+		{args: "-gate", isSupervised: true, lastPackage: "work"},
+		{args: "-short", usesCache: true, lastPackage: "github.com/ktxn/ktxn/state"},
+		{args: "-short", seed: "17", usesCache: true, lastPackage: "github.com/ktxn/ktxn/state"},
+		{args: "-short", seed: "fresh", lastPackage: "github.com/ktxn/ktxn/state"},
+		{args: "-short", seeds: "500", lastPackage: "github.com/ktxn/ktxn/state"},
+		{args: "-short -run Embedded", usesCache: true, lastPackage: "work"},
+		{args: "-short ./e2e", usesCache: true, lastPackage: "./e2e"},
+	} {
+		t.Setenv("KTXN_SEED", want.seed)
+		t.Setenv("KTXN_SEEDS", want.seeds)
+		out, code := script(t, strings.Fields(want.args)...)
+		require.Zero(t, code, out)
+		assert.Equal(t, want.isSupervised, strings.Contains(out, "supervised"), out)
+		assert.Equal(t, want.usesCache, !strings.Contains(out, "-count=1"), out)
+		assert.Contains(t, out, " "+want.lastPackage+"\n")
 	}
 }
 
