@@ -3,6 +3,7 @@ package install_test
 import (
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 )
 
-// These tests install the last commit, not the working tree.
+// These tests install the last commit, not the working tree. If it is a release, they install it by its tags.
 func TestInstallFromGit(t *testing.T) {
 	testkit.Recompiles(t)
 	t.Chdir(root)
@@ -30,7 +31,7 @@ func TestInstallFromGit(t *testing.T) {
 		ktxn, err := exec.LookPath(filepath.Join(bin, "ktxn"))
 		require.NoError(t, err)
 		require.Contains(t, run(t, bin, ktxn, "dlq", "--help"), "replay")
-		require.Contains(t, goCommand(t, bin, "version", "-m", ktxn), run(t, ".", "git", "rev-parse", "HEAD")[:12])
+		requireVersionOfHEAD(t, "", goCommand(t, bin, "version", "-m", ktxn))
 	})
 
 	t.Run("ktxn-aws", func(t *testing.T) {
@@ -41,6 +42,7 @@ func TestInstallFromGit(t *testing.T) {
 		t.Setenv("AWS_ACCESS_KEY_ID", "made-up")
 		t.Setenv("AWS_SECRET_ACCESS_KEY", "made-up")
 		require.Contains(t, run(t, bin, filepath.Join(bin, "ktxn-aws")), `"AccessKeyId":"made-up"`)
+		requireVersionOfHEAD(t, "cmd/ktxn-aws", goCommand(t, bin, "version", "-m", filepath.Join(bin, "ktxn-aws")))
 	})
 
 	t.Run("library", func(t *testing.T) {
@@ -66,6 +68,7 @@ func TestInstallFromGit(t *testing.T) {
 				out, err := tryRun(t, app, "go", args...)
 				require.NoError(t, err, "%s\nIf commit %s lacks what the plugin uses, %s", out, commit, remedy)
 			}
+			requireVersionOfHEAD(t, "plugin/"+plugin, goCommand(t, app, "list", "-m", module+"/plugin/"+plugin))
 			// "go get" uses the latest version if the required one lacks a package.
 			require.Equal(t, module+" "+pin[1], goCommand(t, app, "list", "-m", module), "the required commit lacks a package that the plugin uses: %s", remedy)
 		})
@@ -91,8 +94,18 @@ func main() {
 }`
 }
 
-// serveHEAD makes the go command fetch this module from a clone whose default branch is HEAD. The clone has no tags,
-// so HEAD is also the latest version.
+// requireVersionOfHEAD fails unless output has the module in dir at HEAD's tag for it, or else at HEAD's pseudo-version.
+func requireVersionOfHEAD(t *testing.T, dir, output string) {
+	t.Helper()
+	version := `v\S+-` + run(t, ".", "git", "rev-parse", "HEAD")[:12]
+	if tags := strings.Fields(run(t, ".", "git", "tag", "--points-at=HEAD", "--sort=-version:refname", "--list", path.Join(dir, "v*"))); len(tags) > 0 {
+		version = regexp.QuoteMeta(path.Base(tags[0]))
+	}
+	require.Regexp(t, regexp.QuoteMeta(path.Join(module, dir))+`\s`+version, output)
+}
+
+// serveHEAD makes the go command fetch this module from a clone whose default branch is HEAD. The clone has only
+// HEAD's own tags, so HEAD is also the latest version.
 func serveHEAD(t *testing.T) (clone string) {
 	t.Helper()
 	checkout, err := os.Getwd()
@@ -100,6 +113,9 @@ func serveHEAD(t *testing.T) (clone string) {
 	clone = t.TempDir()
 	run(t, clone, "git", "init", "--quiet", "--bare", "--initial-branch=main")
 	run(t, clone, "git", "fetch", "--quiet", "--no-tags", "--update-shallow", checkout, "HEAD:refs/heads/main")
+	for tag := range strings.FieldsSeq(run(t, ".", "git", "tag", "--points-at=HEAD")) {
+		run(t, clone, "git", "tag", tag, "main")
+	}
 
 	// Only the dependencies that the download cache lacks come from the configured proxy.
 	proxies := strings.FieldsFunc(goCommand(t, ".", "env", "GOPROXY"), func(r rune) bool { return r == ',' || r == '|' })
