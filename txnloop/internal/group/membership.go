@@ -29,7 +29,7 @@ type membership struct {
 	health
 
 	cl          *kgo.Client
-	ready       chan struct{} // closed when cl is set
+	ready       chan struct{} // closed when cl is set and the membership is current
 	closeClient context.CancelFunc
 	// ctx is canceled when the membership is abandoned. Nothing is committed under it from then on.
 	ctx     context.Context
@@ -48,6 +48,9 @@ type membership struct {
 	mustLeave chan struct{}
 }
 
+// newMembership starts a kgo client, and makes it the current membership before its callbacks may run. Otherwise a
+// quick join could assign a partition first. The ResumeFetch after its table's restore would then find no
+// membership, and the partition would stay paused.
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	ms := &membership{Source: s, ready: make(chan struct{}), mustLeave: make(chan struct{}), knownIDs: make(map[string][16]byte)}
 	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
@@ -72,10 +75,12 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	responseBytes, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
 	partBytes, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
 	ms.partsPerResponse = int(responseBytes / max(1, partBytes))
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	ms.cl, ms.closeClient, ms.owned.isStatic = cl, closeClient, instanceID != ""
-	ms.owned.hasEagerBalancer = slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() })
+	s.update(func() {
+		ms.cl, ms.closeClient = cl, closeClient
+		ms.owned.isStatic = instanceID != ""
+		ms.owned.hasEagerBalancer = slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() })
+		s.current = ms
+	})
 	return ms, nil
 }
 

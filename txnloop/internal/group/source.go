@@ -105,7 +105,6 @@ func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
 			post(scheduler.Failed{Failure: *scheduler.Ending("join", 0, err)})
 			return
 		}
-		s.update(func() { s.current = ms })
 		ms.watch()
 		s.update(func() { s.current = nil })
 		ms.close()
