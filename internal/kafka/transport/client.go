@@ -58,6 +58,7 @@ type Client struct {
 
 	opts        Options
 	log         kgo.Logger
+	warnings    Warnings
 	drafts      drafts
 	userCaps    *kversion.Versions // the user's version caps; nil: none
 	laneCaps    *kversion.Versions // the highest versions that lanes may send; nil: no caps

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -52,21 +53,37 @@ func (c *Client) LoggerOf(pkg string) kgo.Logger {
 // Warnings limits the warnings of each kind to one a minute. The zero value is ready for concurrent use.
 type Warnings struct {
 	mu sync.Mutex
-	at map[string]time.Time
+	at map[string]time.Time // when each kind was last logged
 }
 
-// Level returns WARN if no line of this kind has had that level in the last minute, and otherwise DEBUG.
-func (w *Warnings) Level(kind string) kgo.LogLevel {
+// Warnings returns the limits that all sessions and producers of the client share.
+func (c *Client) Warnings() *Warnings { return &c.warnings }
+
+// IsDue reports whether no line of this kind was due in the last minute. If so, the caller logs one.
+func (w *Warnings) IsDue(kind string) bool { return w.isDueAfter(kind, time.Minute) }
+
+// IsFirst reports whether no line of this kind has ever been due. If so, the caller logs one.
+func (w *Warnings) IsFirst(kind string) bool { return w.isDueAfter(kind, math.MaxInt64) }
+
+func (w *Warnings) isDueAfter(kind string, pause time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if time.Since(w.at[kind]) <= time.Minute {
-		return kgo.LogLevelDebug
+	if last, ok := w.at[kind]; ok && time.Since(last) < pause {
+		return false
 	}
 	if w.at == nil {
 		w.at = make(map[string]time.Time)
 	}
 	w.at[kind] = time.Now()
-	return kgo.LogLevelWarn
+	return true
+}
+
+// Level returns WARN if a line of this kind is due, and otherwise DEBUG.
+func (w *Warnings) Level(kind string) kgo.LogLevel {
+	if w.IsDue(kind) {
+		return kgo.LogLevelWarn
+	}
+	return kgo.LogLevelDebug
 }
 
 const (
