@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/txn/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
@@ -25,11 +27,41 @@ const closeGrace = 100 * time.Millisecond
 // canceled ctx. An error means that the abort failed (the coordinator aborts the
 // transaction when it times out) or that the wait was interrupted. The session is
 // closed in any case.
+//
+// Close logs a warning if it aborts records although nothing has failed and no
+// context is done, since a call of Commit is then probably missing.
 func (s *Session) Close(ctx context.Context) error {
+	s.warnIfCommitIsMissing(ctx)
 	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	return s.closeWithin(ctx)
 }
+
+// recordHolder is the participant that writes the records of a session's producers.
+type recordHolder interface{ HasLiveRecords() bool }
+
+// warnIfCommitIsMissing warns if Close(ctx) is about to abort records that the application has shown no sign of
+// giving up. kgo's producers outside a transaction need only Flush and Close, so it is easy to omit Commit.
+func (s *Session) warnIfCommitIsMissing(ctx context.Context) {
+	s.mu.Lock()
+	t := s.txn
+	isOpen := t != nil && t.stage == stageWorking && !s.closeBegun
+	hasFailed := s.err != nil && !errors.Is(s.err, ErrClosed) // closing a producer fails its unsent records
+	if !isOpen || hasFailed || t.interruptedLocked() != nil || ctx.Err() != nil {
+		s.mu.Unlock()
+		return
+	}
+	parts := t.parts
+	s.mu.Unlock()
+
+	for _, p := range parts {
+		if holder, ok := p.p.(recordHolder); ok && holder.HasLiveRecords() && s.tc.Warnings().IsDue(commitIsMissing) {
+			s.tc.Logger().Log(kgo.LogLevelWarn, commitIsMissing, "transactional_id", s.id)
+		}
+	}
+}
+
+const commitIsMissing = "Close aborts a transaction with records; call Commit first to keep them, or Abort to discard them without this warning"
 
 // closeWithin is Close with ctx as its only time limit.
 func (s *Session) closeWithin(ctx context.Context) error {

@@ -366,6 +366,10 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 	t.closeGateLocked()
 	t.stage, t.verdict, t.evidence = stageEnded, out.Verdict, out.Evidence
 	t.cancel(ErrState)
+	if out.Verdict == Committed {
+		s.commits++
+	}
+	t.reportEndToPollsLocked()
 	s.heartbeats.stop()
 	parts := t.parts
 	t.parts, t.adding = nil, nil

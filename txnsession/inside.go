@@ -49,6 +49,16 @@ func (s *inside) Enlist(ctx context.Context, p Participant) (*Txn, error) {
 	return (*Session)(s).enlist(ctx, "produce", p, PhaseSend)
 }
 
+// HasFailedTxn reports whether the open transaction has failed, and no call has begun to end it.
+func (s *inside) HasFailedTxn() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state == StateAbortableError && s.txn.stage == stageWorking
+}
+
+// IsFromEndedDo reports whether ctx comes from a [Pool.Do] that has used the session and has returned. It takes no lock.
+func (s *inside) IsFromEndedDo(ctx context.Context) bool { return (*Session)(s).isFromEndedDo(ctx) }
+
 // SendOffsets is [Session.SendOffsets] with metadata for some of the offsets. The caller must not modify
 // the metadata afterward, and repeats an interrupted call with the same.
 func (s *inside) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {

@@ -123,6 +123,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 	}
 	t.consumesLocked(offsets)
 	s.mu.Unlock()
+	t.warnOfSkippedPolls(group, offsets)
 
 	call.offsets = make(map[string]map[int32]kgo.EpochOffset, len(offsets))
 	for topic, parts := range offsets {

@@ -73,6 +73,9 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 		}
 		p.Offsets[f.Topic][f.Partition] = kgo.EpochOffset{Epoch: last.LeaderEpoch, Offset: last.Offset + 1}
 	})
+	if cl != nil {
+		pollLogOf(cl).add(p)
+	}
 	if p.Group.Group == "" {
 		return p // directly assigned partitions
 	}
@@ -114,11 +117,15 @@ func fetchedIDs(fetches kgo.Fetches) topicIDs {
 // another member may have processed the records. It also skips records that SendOffsets
 // found to be committed. If a transaction has the records of several polls, rewind the
 // latest first.
+//
+// Unlike kgo's GroupTransactSession, a session does not rewind the consumer when it aborts.
+// SendOffsets logs a warning if it finds that aborted records were skipped.
 func (p Polled) Rewind() {
 	cl := p.Group.consumer
 	if cl == nil {
 		return
 	}
+	pollLogOf(cl).forget(p)
 	if p.Group.Group == "" {
 		cl.SetOffsets(p.first)
 		return

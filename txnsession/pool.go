@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -91,11 +92,13 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		return nil, &Error{Op: op, Err: fmt.Errorf("the number of sessions is %d; it must be at least 1", n), flags: isNeverSent}
 	}
 	ids := make([]*poolID, n)
+	lastAbort := new(pollTime)
 	for i := range slices.Backward(ids) { // If the longest ID is accepted, all are.
 		s, err := newSession(op, nc, prefix+"-"+strconv.Itoa(i), opts)
 		if err != nil {
 			return nil, err
 		}
+		s.lastAbort = lastAbort
 		ids[i] = &poolID{session: s}
 	}
 	p := &Pool{
@@ -178,7 +181,13 @@ func (p *Pool) Initialize(ctx context.Context) error {
 //   - [IsFatal] without IsFenced, if the pool cannot tell a takeover from a timeout
 //     (as before Kafka 3.0) or from a request of its own that arrived late. Create a
 //     new pool only if no other process can be using the prefix.
-func (p *Pool) Acquire(ctx context.Context) (*Session, error) { return p.acquire(ctx, true) }
+func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
+	s, err := p.acquire(ctx, true)
+	if err == nil {
+		s.continueRequest(ctx)
+	}
+	return s, err
+}
 
 // acquire confirms the session's markers only if asked to. Otherwise its first write waits for them, as in any session.
 func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
@@ -204,16 +213,8 @@ func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
 
 // lendNext waits for an idle session. It returns nil if checkAcquire has an error by now.
 func (p *Pool) lendNext(ctx context.Context) (*poolID, *Session) {
-	p.waiting.Add(1)
-	defer p.waiting.Add(-1)
-	var id *poolID
-	select {
-	case id = <-p.idle:
-	case <-ctx.Done():
-		return nil, nil
-	case <-p.lending.Done():
-		return nil, nil
-	case <-p.tc.Done():
+	id := p.awaitIdle(ctx)
+	if id == nil {
 		return nil, nil
 	}
 	p.mu.Lock()
@@ -301,6 +302,9 @@ func (p *Pool) release(s *Session, confirms bool) {
 	defer p.mu.Unlock()
 	id := p.lent[s]
 	delete(p.lent, s)
+	if id != nil {
+		s.endRequest()
+	}
 	switch {
 	case id == nil, p.closeBegun:
 	case s.isIdle():
@@ -348,6 +352,9 @@ func (p *Pool) stopLocked(s *Session, fenced bool, cause error) {
 // ctx limits the wait as for Session.Close. An error means that a transaction may
 // stay open until it times out. The pool is closed in any case.
 func (p *Pool) Close(ctx context.Context) error {
+	for _, s := range p.lentSessions() {
+		s.warnIfCommitIsMissing(ctx)
+	}
 	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	p.mu.Lock()
@@ -374,6 +381,12 @@ func (p *Pool) Close(ctx context.Context) error {
 	}
 	wg.Wait()
 	return errors.Join(errs...)
+}
+
+func (p *Pool) lentSessions() []*Session {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Collect(maps.Keys(p.lent))
 }
 
 // closeID closes the session of id after restore has returned. Otherwise Close could

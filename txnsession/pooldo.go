@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // endGrace is how long Do waits for a commit after its context is done, and for an abort.
@@ -12,13 +14,20 @@ const endGrace = 10 * time.Second
 
 // Do runs fn in a transaction of its own. It acquires a session, begins, calls fn once,
 // commits and releases the session. If fn returns an error or panics, Do aborts the
-// transaction, and then returns that error or continues to panic. fn must not end the
-// transaction, or keep the session for later use. To write records in fn, get the
-// session's producer with producer.For.
+// transaction, and then returns that error or continues to panic. To write records in fn,
+// get the session's producer with producer.For.
+//
+// fn must not keep the session for later use. Once Do has returned, the session rejects
+// records and offsets that come with fn's context, or one derived from it. So a goroutine
+// that outlives fn cannot write into the transaction of another request.
 //
 // A nil error means committed. After [IsOutcomeUnknown] the pool keeps trying to
 // commit, so the records may still appear. After any other error they never do,
 // and the caller may retry. The errors of [Pool.Acquire] apply.
+//
+// fn need not end the transaction. If it has committed and returns nil, so does Do. If it
+// returns an error although records are or may be committed, Do's error wraps fn's and is
+// [IsOutcomeUnknown], because a retry is not safe.
 //
 // If ctx is done before fn returns, the transaction is aborted. Once the commit
 // has started, Do waits for it for up to 10 s after ctx is done, so that a request
@@ -33,19 +42,77 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 		return err
 	}
 	defer p.release(s, false)
+	ctx = s.beginRequest(ctx)
 	if err := s.Begin(ctx); err != nil {
 		return err
 	}
 	defer s.abortIfOpen(ctx)
-	if err := fn(ctx, s); err != nil {
-		return err
+	commitsBefore := s.commitCount()
+	err = fn(ctx, s)
+	if err == nil {
+		err = s.commitRequest(ctx)
 	}
-	err = s.commitDespiteCancel(ctx)
-	if e, ok := errors.AsType[*Error](err); ok && s.State() == StateInTransaction {
-		// No commit was sent, and the caller cannot send one any more.
-		return &Error{Op: e.Op, TransactionalID: s.id, State: e.State, Err: e.Err, flags: isNotCommitted | isNeverSent}
+	invitesRetry := err != nil && (!IsOutcomeUnknown(err) || IsNotCommitted(err))
+	if invitesRetry && s.mayHaveCommitted(commitsBefore) {
+		return s.unsafeToRetry(err)
 	}
 	return err
+}
+
+// commitRequest commits the transaction of a Do whose function has returned nil. If the function has ended the
+// transaction itself, the result is that of its outcome.
+func (s *Session) commitRequest(ctx context.Context) error {
+	err := s.commitDespiteCancel(ctx)
+	e, ok := errors.AsType[*Error](err)
+	if !ok {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch t := s.txn; {
+	case t.hasEndedAsLocked(true) && NeverSent(err):
+		return nil
+	case s.state == StateInTransaction:
+		// No commit was sent, and the caller cannot send one any more.
+		return &Error{Op: e.Op, TransactionalID: s.id, State: e.State, Err: e.Err, flags: isNotCommitted | isNeverSent}
+	case s.state == StateReady && t.hasEndedAsLocked(false) && NeverSent(err):
+		return &Error{Op: "do", TransactionalID: s.id, State: e.State, Err: errAbortedInDo, flags: isNotCommitted | isNeverSent}
+	}
+	return err
+}
+
+var errAbortedInDo = &messageError{"the function has aborted the transaction, and returned nil", []error{ErrState}}
+
+// commitCount returns how many transactions with work the session has committed.
+func (s *Session) commitCount() uint32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.commits
+}
+
+// mayHaveCommitted reports whether a transaction is or may yet be committed, since commitCount returned before.
+func (s *Session) mayHaveCommitted(before uint32) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.txn
+	switch {
+	case s.commits != before:
+		return true
+	case s.busy && s.running == statemachine.CallCommit:
+		return true
+	case !t.worked, s.state == StateAbortableError:
+		return false
+	}
+	return t.mayBeCommittedLocked()
+}
+
+// unsafeToRetry returns the error of a Do that has failed with cause, although its function has committed or
+// prepared a transaction, or has sent a commit that the pool will repeat.
+func (s *Session) unsafeToRetry(cause error) error {
+	text := fmt.Sprintf("txnsession: do: do not retry, because records of %q are or may yet be committed: %v", s.id, cause)
+	f := isUnknown | isClassified | flagsOf(cause)&(isFatal|isFenced)
+	flagged := &Error{Op: "do", TransactionalID: s.id, State: s.State(), Err: cause, flags: f}
+	return &messageError{text, []error{flagged}}
 }
 
 // commitDespiteCancel commits unless ctx is already done. It is interrupted only endGrace

@@ -135,6 +135,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if err != nil {
 		return err
 	}
+	s.lastAbort = old.lastAbort
 	old.mu.Lock()
 	s.ident, s.tenure = ident, old.tenure
 	old.mu.Unlock()

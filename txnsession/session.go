@@ -53,6 +53,8 @@ type Session struct {
 	ledger            markerrepair.Handle // for the markers that Kafka may lose
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
+	requests          requests
+	lastAbort         *pollTime // a pool's sessions share one
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
@@ -70,6 +72,7 @@ type Session struct {
 	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
 
 	txn              *transaction       // the open one, or the last
+	commits          uint32             // counts the transactions that are known to be committed
 	markers          *transport.Markers // of the last transaction; nil: there is nothing to wait for
 	confirmation     confirmation       // of those markers
 	registerFailures registerFailures
@@ -123,8 +126,8 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		nc: nc, tc: door.Of(nc), id: transactionalID, cfg: cfg,
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
 		op:     make(slot, 1),
-		closed: make(chan struct{}),
-		ident:  coordinator.NoIdentity, tenure: newTenure(),
+		closed: make(chan struct{}), lastAbort: new(pollTime),
+		ident: coordinator.NoIdentity, tenure: newTenure(),
 	}
 	s.ledger.Session = repairer{s}
 	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())

@@ -55,6 +55,7 @@ type transaction struct {
 	offsets      []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
 	groups       []string            // whose offsets are part of it
 	consumed     map[string]bool     // topics of those offsets
+	fate         *offsetsFate        // nil unless those offsets come from PolledBy
 	shareAcks    []*shareack.Request // interrupted, likewise
 	staged       bool                // share acknowledgements are or may be part of it
 }

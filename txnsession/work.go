@@ -29,6 +29,9 @@ type work struct {
 func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, repeats func(*transaction) bool) (*transaction, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.isFromEndedDo(ctx) {
+		return nil, s.errorLocked(op, isNeverSent, false, errRequestEnded)
+	}
 	t := s.txn
 	passesGate := func() bool { return t.acceptsLocked(ctx) || t.stage < stageSealed && repeats(t) }
 	if !s.legalLocked(call) || t == nil || !passesGate() {

@@ -1,0 +1,54 @@
+package txnsession
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// fullPoolAge is how long a caller may wait for a session before that is logged, and the time between further lines.
+const fullPoolAge = time.Minute
+
+// awaitIdle takes the ID that has been idle longest. It returns nil if ctx is done first, or the pool stops lending.
+func (p *Pool) awaitIdle(ctx context.Context) *poolID {
+	select {
+	case id := <-p.idle:
+		return id
+	default:
+	}
+	p.waiting.Add(1)
+	defer p.waiting.Add(-1)
+
+	// The timer is not a case of the select, which must not be left: the caller would lose its place in the queue.
+	served := make(chan struct{})
+	defer close(served)
+	defer time.AfterFunc(fullPoolAge, func() { p.logFullUntil(served) }).Stop()
+	select {
+	case id := <-p.idle:
+		return id
+	case <-ctx.Done():
+	case <-p.lending.Done():
+	case <-p.tc.Done():
+	}
+	return nil
+}
+
+// logFullUntil warns that callers are waiting, until served is closed.
+func (p *Pool) logFullUntil(served <-chan struct{}) {
+	const text = "no session of the pool has been free for a minute; " +
+		"release each session that you acquire, do not call Do inside Do, or make the pool larger"
+	for {
+		if p.tc.Warnings().IsDue(text + p.prefix) {
+			p.mu.Lock()
+			usage := p.usageLocked()
+			p.mu.Unlock()
+			p.tc.Logger().Log(kgo.LogLevelWarn, text, "usage", usage, "waiting", p.waiting.Load())
+		}
+		select {
+		case <-served:
+			return
+		case <-time.After(fullPoolAge):
+		}
+	}
+}

@@ -1,0 +1,177 @@
+package txnsession
+
+import (
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"weak"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// kgo's GroupTransactSession rewinds its consumer after an abort. A program that comes from there may omit
+// Polled.Rewind, with this result:
+//
+//  1. It polls offsets 10 to 19, and aborts their transaction.
+//  2. It polls 20 to 29, and commits offset 30. Records 10 to 19 never get their output.
+//
+// This file detects step 2. It only warns, because a program may skip records on purpose, or keep them in memory
+// and process them along with the next poll.
+
+// pollClock orders polls and aborts.
+var pollClock atomic.Uint64
+
+// pollTime holds a reading of pollClock.
+type pollTime = atomic.Uint64
+
+// offsetsFate is the outcome of a transaction with polled offsets. A pollLog must not refer to the transaction
+// itself: that leads to the kgo client, which could then never be collected.
+type offsetsFate struct{ isCommitted, isAborted atomic.Bool }
+
+// polledRange is the records of one poll in one partition.
+type polledRange struct {
+	first, next int64
+	polledAt    uint64       // by pollClock
+	sentIn      *offsetsFate // the last transaction whose offsets have included them; nil if none has
+}
+
+// maxRanges limits the ranges of a partition whose offsets are never sent.
+const maxRanges = 64
+
+// pollLog holds the recent polls of one consumer that are not known to be committed.
+type pollLog struct {
+	mu         sync.Mutex
+	member     string
+	generation int32
+	ranges     map[partition][]polledRange // oldest first
+}
+
+// pollLogs maps a weak.Pointer[kgo.Client] to its *pollLog. A consumer may be used with several sessions.
+var pollLogs sync.Map
+
+func pollLogOf(cl *kgo.Client) *pollLog {
+	key := weak.Make(cl)
+	log, ok := pollLogs.Load(key)
+	if !ok {
+		if log, ok = pollLogs.LoadOrStore(key, new(pollLog)); !ok {
+			runtime.AddCleanup(cl, func(key weak.Pointer[kgo.Client]) { pollLogs.Delete(key) }, key)
+		}
+	}
+	return log.(*pollLog)
+}
+
+// add records a poll. After a rebalance the log starts over, since other members may have processed earlier polls.
+func (l *pollLog) add(p Polled) {
+	now := pollClock.Add(1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ranges == nil || l.member != p.Group.MemberID || l.generation != p.Group.Generation {
+		l.member, l.generation = p.Group.MemberID, p.Group.Generation
+		l.ranges = make(map[partition][]polledRange)
+	}
+	for topic, parts := range p.first {
+		for part, first := range parts {
+			key := partition{Topic: topic, Index: part}
+			l.dropFromLocked(key, first.Offset) // the consumer reads those again
+			ranges := l.ranges[key]
+			if len(ranges) == maxRanges {
+				ranges = slices.Delete(ranges, 0, 1)
+			}
+			l.ranges[key] = append(ranges, polledRange{first: first.Offset, next: p.Offsets[topic][part].Offset, polledAt: now})
+		}
+	}
+}
+
+// forget removes a poll that is being rewound, and those after it.
+func (l *pollLog) forget(p Polled) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for topic, parts := range p.first {
+		for part, first := range parts {
+			l.dropFromLocked(partition{Topic: topic, Index: part}, first.Offset)
+		}
+	}
+}
+
+// dropFromLocked removes the ranges that have records at or after offset. l.mu is held.
+func (l *pollLog) dropFromLocked(key partition, offset int64) {
+	if ranges, ok := l.ranges[key]; ok {
+		l.ranges[key] = slices.DeleteFunc(ranges, func(r polledRange) bool { return r.next > offset })
+	}
+}
+
+// send records that a transaction includes offset. It returns the oldest range that this offset skips, if any.
+func (l *pollLog) send(key partition, offset int64, in *offsetsFate, lastAbort uint64) (skipped polledRange, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ranges := l.ranges[key]
+	at := slices.IndexFunc(ranges, func(r polledRange) bool { return r.first < offset && offset <= r.next })
+	if at < 0 {
+		return polledRange{}, false
+	}
+	var kept []polledRange
+	for _, r := range ranges[:at] {
+		switch {
+		case r.sentIn != nil && r.sentIn.isCommitted.Load():
+		case r.isSkippedBy(ranges[at], lastAbort):
+			if !ok {
+				skipped, ok = r, true
+			}
+		default:
+			r.sentIn = in
+			kept = append(kept, r)
+		}
+	}
+	ranges[at].sentIn = in
+	l.ranges[key] = slices.Replace(ranges, 0, at, kept...)
+	return skipped, ok
+}
+
+// isSkippedBy reports whether r was aborted, and the program has continued with a later poll instead of repeating r.
+func (r polledRange) isSkippedBy(later polledRange, lastAbort uint64) bool {
+	if r.sentIn == nil { // its transaction may have been aborted before SendOffsets
+		return r.polledAt <= lastAbort && lastAbort < later.polledAt
+	}
+	areRetriedTogether := r.sentIn == later.sentIn
+	return r.sentIn.isAborted.Load() && !areRetriedTogether
+}
+
+// warnOfSkippedPolls warns if offsets pass records that were polled, aborted and not rewound.
+func (t *transaction) warnOfSkippedPolls(group GroupMetadata, offsets offsetMap) {
+	if group.consumer == nil {
+		return
+	}
+	s := t.s
+	s.mu.Lock()
+	if t.fate == nil {
+		t.fate = new(offsetsFate)
+	}
+	fate := t.fate
+	s.mu.Unlock()
+
+	const text = "the offsets skip records whose transaction was aborted; call Polled.Rewind after each abort, or those records are never processed"
+	log := pollLogOf(group.consumer)
+	for topic, parts := range offsets {
+		for part, next := range parts {
+			skipped, ok := log.send(partition{Topic: topic, Index: part}, next.Offset, fate, s.lastAbort.Load())
+			if ok && s.tc.Warnings().IsDue(text+group.Group) {
+				s.tc.Logger().Log(kgo.LogLevelWarn, text, "transactional_id", s.id, "group", group.Group,
+					"topic", topic, "partition", part, "first_offset", skipped.first, "last_offset", skipped.next-1)
+			}
+		}
+	}
+}
+
+// reportEndToPollsLocked makes the verdict on t known to the pollLogs. s.mu is held.
+func (t *transaction) reportEndToPollsLocked() {
+	isCommitted := t.hasEndedAsLocked(true)
+	isAborted := !isCommitted && t.verdict != Unknown
+	if isAborted {
+		t.s.lastAbort.Store(pollClock.Load())
+	}
+	if t.fate != nil {
+		t.fate.isCommitted.Store(isCommitted)
+		t.fate.isAborted.Store(isAborted)
+	}
+}
