@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
@@ -30,12 +31,14 @@ import (
 // so a hook that wraps a Collector should embed it.
 type Collector struct {
 	memberHook
+	dropHook
 
 	observe func(Sample)
 
 	mu       sync.Mutex // guards what follows; never held while a session, pool, loop, member, relay or view is called
 	counts   counts
 	retries  map[int16]float64                // by API key
+	dropped  map[string]float64               // records, by cause
 	sessions map[*txnsession.Session]struct{} // those in a transaction
 	pools    map[*txnsession.Pool]struct{}
 	loops    map[*txnloop.Loop]struct{}
@@ -50,6 +53,7 @@ type Collector struct {
 func New(observe func(Sample)) *Collector {
 	c := &Collector{observe: observe}
 	c.memberHook = member.HookFor(observer{c})
+	c.dropHook = writer.DropHookFor(c.countDroppedRecord)
 	return c
 }
 

@@ -45,6 +45,7 @@ const (
 	requestRetries   = "ktxn.request.retries"
 	repairedMarkers  = "ktxn.repaired_markers"
 	lostLocks        = "ktxn.lost_locks"
+	droppedRecords   = "ktxn.dropped_records"
 
 	poolSessions = "ktxn.pool.sessions"
 	poolWaiters  = "ktxn.pool.waiters"
@@ -116,6 +117,7 @@ func Descs() []Desc {
 		counter(requestRetries, "{retry}", "Failed requests that were retried, by the name of the request.", "request"),
 		counter(repairedMarkers, "{marker}", "Transaction markers that were written again because Kafka lost them, or may have."),
 		counter(lostLocks, "{record}", "Share group records whose lock was lost before they were acknowledged."),
+		counter(droppedRecords, "{record}", "Records without a promise that Produce has rejected and no Commit reports, by likely cause.", "cause"),
 
 		gauge(poolSessions, "{session}", "Sessions of a pool, by state: idle, acquired or restoring.", "pool", "state"),
 		gauge(poolWaiters, "{caller}", "Callers that wait for a session of a pool.", "pool"),

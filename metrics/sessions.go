@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -20,6 +21,9 @@ var (
 	_ txnsession.HookSessionChange = (*Collector)(nil)
 	_ txnsession.HookTxnEnd        = (*Collector)(nil)
 )
+
+// dropHook is an alias, so that the embedded field is unexported.
+type dropHook = writer.DropHook
 
 // counts holds the counters that last as long as the collector.
 type counts struct {
@@ -39,6 +43,9 @@ func (c *Collector) gatherCounts(all series) {
 	all.add(fences, c.counts.fences)
 	all.add(repairedMarkers, c.counts.repairedMarkers)
 	all.add(lostLocks, c.counts.lostLocks)
+	for _, cause := range writer.DropCauses() {
+		all.add(droppedRecords, c.dropped[cause], cause)
+	}
 	for _, key := range commonRequests {
 		all.add(requestRetries, 0, key.Name())
 	}
@@ -115,6 +122,12 @@ func (c *Collector) OnRetry(r netclient.Retry) {
 		return
 	}
 	put(&c.retries, r.Key, c.retries[r.Key]+1)
+}
+
+func (c *Collector) countDroppedRecord(cause string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	put(&c.dropped, cause, c.dropped[cause]+1)
 }
 
 // OnLocksLost implements [shareconsumer.HookLocksLost].

@@ -27,8 +27,26 @@ func TestCountersStartAtZero(t *testing.T) {
 			"build.info (devel)":     1,
 			"transactions committed": 0, "transactions aborted": 0, "transactions empty": 0, "transactions unknown": 0,
 			"open_transactions": 0, "oldest_transaction.age": 0, "fences": 0, "repaired_markers": 0, "lost_locks": 0,
+			"dropped_records no_transaction": 0, "dropped_records transaction_ending": 0, "dropped_records session_ended": 0,
+			"dropped_records producer_closed": 0, "dropped_records request_ended": 0, "dropped_records buffer_full": 0,
 			"request.retries InitProducerID": 0, "request.retries Produce": 0, "request.retries TxnOffsetCommit": 0, "request.retries EndTxn": 0,
 		}, k.gather())
+	})
+}
+
+func TestEachUnreportedDropIsCounted(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		s := k.session(k.nc, "a")
+		p, err := producer.New(s, kgo.DefaultProduceTopic("out"))
+		require.NoError(k, err)
+		for range 3 {
+			p.Produce(k.Context(), new(kgo.Record), nil)
+			require.Error(k, p.ProduceSync(k.Context(), new(kgo.Record)).FirstErr())
+		}
+		require.NoError(k, s.Close(k.Context()))
+		p.Produce(k.Context(), new(kgo.Record), nil)
+		require.NoError(k, p.Close(k.Context()))
+		k.requireValues(values{"dropped_records no_transaction": 3, "dropped_records session_ended": 1})
 	})
 }
 

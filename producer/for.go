@@ -13,7 +13,9 @@ import (
 // as those from a [txnsession.Pool]. The first call creates the producer as
 // [New] does. Later calls return the same producer and ignore opts. Pass the
 // same options to every call, since any call may be the first for a pooled
-// session.
+// session. If you write to several topics, set the Topic of each record: For
+// ignores a different DefaultProduceTopic too, and logs a warning if it notices
+// one.
 //
 // Closing s closes the producer, and For then fails with [txnsession.ErrClosed].
 // You need not close the producer; if you do, the next For creates another one.
@@ -29,22 +31,33 @@ func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 		if p, err = New(s, opts...); err != nil {
 			return nil, err
 		}
+		p.attachment = &attached{producer: p}
 		// If another call won the race, p is dropped. It has nothing to close yet.
-		current, err = door.Of(s).SwapProducer(nil, attached{p})
+		current, err = door.Of(s).SwapProducer(nil, p.attachment)
+		if current == p.attachment {
+			return p, nil
+		}
 	}
 	if err != nil {
 		return nil, newError(op, s, err)
 	}
-	return current.(attached).producer, nil
+	existing := current.(*attached)
+	existing.warnOfOtherTopic(opts)
+	return existing.producer, nil
 }
 
 // attached wraps a producer for storage in its session.
-type attached struct{ producer *Producer }
+type attached struct {
+	producer *Producer
+	sampler  optionSampler
+}
 
 // Close closes the producer within the deadline of the session's Close.
-func (a attached) Close(ctx context.Context) error { return a.producer.src.Close(ctx) }
+func (a *attached) Close(ctx context.Context) error { return a.producer.src.Close(ctx) }
 
 // detach keeps For from returning p again.
 func (p *Producer) detach() {
-	_, _ = door.Of(p.session).SwapProducer(attached{p}, nil) // It fails only if the session is closed, and then For fails too.
+	if p.attachment != nil {
+		_, _ = door.Of(p.session).SwapProducer(p.attachment, nil) // It fails only if the session is closed, and then For fails too.
+	}
 }

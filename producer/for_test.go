@@ -71,3 +71,37 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 		require.ErrorIs(t, err, txnsession.ErrClosed)
 	})
 }
+
+func TestForWarnsOnceOfAnotherTopic(t *testing.T) {
+	// Each pair of calls comes from one place in the program.
+	for name, pause := range map[string]time.Duration{"immediately": 0, "after many calls": time.Minute} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				log := k.logging()
+				for _, id := range []string{"a", "b"} {
+					s := k.Session(k.nc, id)
+					forTopic := func(topic string) {
+						_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
+						require.NoError(t, err)
+					}
+					for range 1 + pause/time.Second {
+						forTopic("orders")
+					}
+					_, err := producer.For(s, kgo.ProducerLinger(0))
+					require.NoError(t, err)
+					require.Len(t, log.Lines("ignored_topic=orders"), 0)
+					pass(pause)
+					forTopic("audit")
+				}
+				require.Len(t, log.Lines(""), 1)
+				require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
+			})
+		})
+	}
+}
+
+func TestForRarelyReadsTheUsualOptions(t *testing.T) {
+	s := offline(t)
+	allocs := testing.AllocsPerRun(2000, func() { _, _ = producer.For(s, kgo.DefaultProduceTopic("orders")) })
+	require.LessOrEqual(t, allocs, 2.0, "only the option itself; reading it takes a kgo client")
+}

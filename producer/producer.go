@@ -18,7 +18,8 @@ import (
 type Producer struct {
 	session       *txnsession.Session
 	src           *writer.Source
-	hasOwnSession bool // created by NewTransactional
+	attachment    *attached // nil unless For has created the producer
+	hasOwnSession bool      // created by NewTransactional
 }
 
 var errNilSession = errors.New("the session is nil")

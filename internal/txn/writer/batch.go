@@ -3,6 +3,7 @@ package writer
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"hash/crc32"
 	"math"
 	"slices"
@@ -88,17 +89,17 @@ func (b *batch) fits(r *kgo.Record, millis int64, limit int) (encodedSize, bool)
 }
 
 // add encodes a record. size is the value that fits returned for it.
-func (b *batch) add(rec promisedRecord, millis int64, size encodedSize) {
+func (b *batch) add(rec plainRecord, millis int64, size encodedSize) {
 	if len(b.recs) == 0 {
 		b.firstMillis, b.maxMillis = millis, millis
 	}
 	b.maxMillis = max(b.maxMillis, millis)
 	b.buf = buffers.grow(b.buf, len(b.buf)+size.total)
-	b.buf = appendRecord(b.buf, rec.r, size.body, millis-b.firstMillis, int64(len(b.recs)))
+	b.buf = appendRecord(b.buf, rec.content, size.body, millis-b.firstMillis, int64(len(b.recs)))
 	if len(b.recs) == cap(b.recs) {
 		b.recs = records.grow(b.recs, len(b.recs)+1)
 	}
-	b.recs = append(b.recs, rec)
+	b.recs = append(b.recs, rec.promisedRecord)
 }
 
 // watchContext arranges for the batch to be dropped if ctx is done before the batch is
@@ -167,12 +168,17 @@ func (b *batch) writeHeader(producerID int64, epoch int16, seq int32) {
 }
 
 // divide replaces a rejected batch with its parts, preserving its sequence numbers. cuts are the ascending
-// indexes at which a new part begins. The records are re-encoded, since buf may be compressed.
+// indexes at which a new part begins.
 func (b *batch) divide(cuts ...int) {
+	recs, err := b.decode()
+	if err != nil {
+		b.failTransaction(fmt.Errorf("%w, and the batch cannot be divided: %w", responseError(b.response), err))
+		return
+	}
 	p, from := b.p, 0
 	parts := make([]*batch, 0, len(cuts)+1)
 	for _, to := range append(cuts, len(b.recs)) {
-		parts, from = append(parts, b.part(b.recs[from:to], addSequence(b.seq, from))), to
+		parts, from = append(parts, b.part(recs[from:to], addSequence(b.seq, from))), to
 	}
 	b.freeBuf()
 	records.put(b.recs)
@@ -187,14 +193,14 @@ func (b *batch) divide(cuts ...int) {
 	}
 }
 
-func (b *batch) part(recs []promisedRecord, seq int32) *batch {
+func (b *batch) part(recs []plainRecord, seq int32) *batch {
 	part := &batch{
 		p: b.p, state: batchClosed, since: b.since, ctxs: slices.Clone(b.ctxs), seq: seq, numbered: true,
 		retries: b.retries, uncounted: b.uncounted, maybeSent: b.maybeSent, baseOffset: -1, appendMillis: -1,
 	}
 	for _, rec := range recs {
-		millis := rec.r.Timestamp.UnixMilli()
-		size, _ := part.fits(rec.r, millis, math.MaxInt)
+		millis := rec.content.Timestamp.UnixMilli()
+		size, _ := part.fits(rec.content, millis, math.MaxInt)
 		part.add(rec, millis, size)
 	}
 	part.numRecords, part.plainLen = len(part.recs), len(part.buf)

@@ -34,6 +34,9 @@ func toInt32(n int) int32 { return int32(min(n, 1<<31-1)) }
 // ErrNoTopic is returned for a record without a topic.
 var ErrNoTopic = errors.New("the record has no topic and the producer has no kgo.DefaultProduceTopic")
 
+// errPanicked is returned for a record whose partitioner or hook has panicked.
+var errPanicked = errors.New("the partitioner or a hook has panicked")
+
 // noPartitionError is returned for a record whose partition does not exist.
 type noPartitionError struct{ index, partitions int }
 

@@ -17,6 +17,7 @@ import (
 
 // fakeCluster has the metadata, the hooks and the log of a netclient.
 type fakeCluster struct {
+	warnings  transport.Warnings
 	mu        sync.Mutex
 	topics    map[string]*transport.Topic
 	refreshes map[string]int // by topic
@@ -119,6 +120,8 @@ func (c *fakeCluster) EachHook(fn func(kgo.Hook)) {
 func (*fakeCluster) BrokerMetadata(node int32) kgo.BrokerMetadata {
 	return kgo.BrokerMetadata{NodeID: node, Host: fmt.Sprintf("host%d", node)}
 }
+
+func (c *fakeCluster) Warnings() *transport.Warnings { return &c.warnings }
 
 func (c *fakeCluster) NoteRetry(transport.Retry) { c.notedRetries.Add(1) }
 

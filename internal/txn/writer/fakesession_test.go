@@ -58,6 +58,10 @@ func (s *fakeSession) State() txnsession.State {
 	return s.state
 }
 
+func (s *fakeSession) HasFailedTxn() bool { return s.State() == txnsession.StateAbortableError }
+
+func (*fakeSession) IsFromEndedDo(context.Context) bool { return false }
+
 func (s *fakeSession) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

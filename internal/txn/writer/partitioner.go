@@ -1,9 +1,6 @@
 package writer
 
 import (
-	"context"
-	"time"
-
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -86,85 +83,4 @@ func (i *backupIter) Next() (int, int64) {
 		return i.left, p.buffered
 	}
 	return i.left, 0
-}
-
-// partitionRecord chooses a partition for a record that has buffer space, and encodes the
-// record into the partition's open batch.
-func (w *Writer) partitionRecord(ctx context.Context, tx *transaction, t *topic, rec promisedRecord) {
-	if w.sieve != nil && w.sieve.rejected.has(rec.r) {
-		w.dropRecord(tx, rec, errHeldBack)
-		return
-	}
-	tp := rec.src.partitioner(t)
-	millis := rec.r.Timestamp.UnixMilli()
-	for first := true; ; first = false {
-		i, missing := tp.choose(tx, rec.r)
-		if missing != nil && missing.index >= len(t.metadata.Partitions) && !t.rejectsMissing { // it may have been added recently
-			w.awaitTopic(t, tx, waitingRecord{rec, ctx, time.Now()}, missing)
-			return
-		}
-		if missing != nil {
-			w.rejectRecord(tx, rec, t.errorf(missing))
-			return
-		}
-		p := t.partitionIn(tx, i)
-		b := p.openBatch()
-		var size encodedSize
-		fits := false
-		if b != nil {
-			size, fits = b.fits(rec.r, millis, t.maxBytes)
-		}
-		if !fits && first && tp.onNewBatch != nil {
-			// As in kgo, the partitioner is notified of the new batch and may choose again.
-			tp.onNewBatch.OnNewBatch()
-			continue
-		}
-		if !fits {
-			if size, fits = new(batch).fits(rec.r, millis, t.maxBytes); !fits {
-				w.rejectRecord(tx, rec, w.tooLarge(t, headerLen+size.total))
-				return
-			}
-			if b != nil {
-				p.close(b)
-			}
-			if b = p.newBatch(); b == nil {
-				w.dropRecord(tx, rec, tx.err)
-				return
-			}
-		}
-		p.buffer(ctx, b, rec, millis, size)
-		return
-	}
-}
-
-// buffer encodes a record into p's open batch, and sends the batch if it is due.
-func (p *partition) buffer(ctx context.Context, b *batch, rec promisedRecord, millis int64, size encodedSize) {
-	w := p.tx.w
-	rec.r.Partition = p.id
-	b.add(rec, millis, size)
-	b.watchContext(ctx)
-	if rec.r.Context != ctx {
-		b.watchContext(rec.r.Context)
-	}
-	p.buffered++
-	if len(w.hooks.onPartitioned) > 0 {
-		leader := int32(-1)
-		if p.sink != nil {
-			leader = p.sink.node
-		}
-		w.hooks.partitioned(rec.r, leader)
-	}
-	full := b.len() >= p.topic.maxBytes
-	if full {
-		p.close(b)
-	}
-	if full || len(b.recs) == 1 {
-		p.sendIfDue()
-	}
-}
-
-// dropRecord fails a record that has buffer space.
-func (w *Writer) dropRecord(tx *transaction, rec promisedRecord, err error) {
-	w.queueFailure(tx, rec, err)
-	w.freeSpace([]promisedRecord{rec})
 }

@@ -30,7 +30,6 @@ type Source struct {
 
 	// Writer.mu guards what follows.
 	closed       bool
-	warnedOfLoss bool
 	partitioners map[*topic]*topicPartitioner // nil until there is a second topic
 	last         *topicPartitioner            // of the last record
 }
@@ -51,32 +50,41 @@ func (w *Writer) Source(o SourceOptions) *Source {
 	return &Source{w: w, o: o}
 }
 
+// Topic returns the topic for records without one.
+func (s *Source) Topic() string { return s.o.Topic }
+
 // Records returns the number of records whose promise has not returned.
 func (s *Source) Records() int64 { return s.records.Load() }
 
 // Bytes returns the bytes of keys, values and headers of those records.
 func (s *Source) Bytes() int64 { return s.bytes.Load() }
 
-// Produce buffers a record. If the record is rejected, its promise receives the error. If
-// the buffer is full, Produce waits when block is set, and otherwise fails the record
+// produceCall holds the arguments of Produce, apart from the record.
+type produceCall struct {
+	ctx     context.Context
+	promise func(*kgo.Record, error) // may be nil
+	blocks  bool                     // false for TryProduce
+
+	hookErr error // set if a hook has panicked
+}
+
+// Produce buffers a record. If the record is rejected, its promise receives the error; without a promise, see
+// tellOfRejection. If the buffer is full, Produce waits when block is set, and otherwise fails the record
 // with kgo.ErrMaxBuffered. ctx limits that wait; if it is done before the record's batch
 // is first written, the record is dropped.
 func (s *Source) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error), block bool) {
-	s.produce(ctx, r, promise, block)
-}
-
-// produce implements Produce. It returns r's transaction, or nil if r was rejected.
-func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error), block bool) *transaction {
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	unwatched := promise == nil
-	if unwatched {
-		promise = noPromise
-	}
+	s.produce(produceCall{ctx: ctx, promise: promise, blocks: block}, r)
+}
+
+// produce implements Produce. It returns r's transaction, or nil if r was rejected.
+func (s *Source) produce(call produceCall, r *kgo.Record) *transaction {
 	w := s.w
-	if r.Context == nil {
-		r.Context = ctx
+	suppliesContext := needsContext(r)
+	if suppliesContext {
+		r.Context = call.ctx
 	}
 	if r.Topic == "" || s.o.TopicAlways {
 		r.Topic = s.o.Topic
@@ -87,72 +95,85 @@ func (s *Source) produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 		r.Timestamp = r.Timestamp.Truncate(time.Millisecond)
 	}
 	if len(w.hooks.onBuffered) > 0 {
-		w.hooks.buffered(r)
+		s.runBufferedHooks(call, r, suppliesContext)
 	}
-	rec := promisedRecord{r: r, promise: promise, src: s, size: userSize(r)}
+	return s.enqueue(call, r, suppliesContext)
+}
+
+// runBufferedHooks passes r to the hooks. If one panics, r fails, and the panic continues.
+func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record, suppliesContext bool) {
+	call.hookErr = errPanicked
+	defer func() {
+		if call.hookErr != nil {
+			s.enqueue(call, r, suppliesContext)
+		}
+	}()
+	s.w.hooks.buffered(r)
+	call.hookErr = nil
+}
+
+// enqueue adds r to the open transaction, or rejects it. From here on, r's promise is certain to run.
+func (s *Source) enqueue(call produceCall, r *kgo.Record, suppliesContext bool) *transaction {
+	w := s.w
+	if suppliesContext {
+		r.Context = w.markSupplied(r.Context) // after the hooks, which may have derived another
+	}
+	r.LeaderEpoch = producedLeaderEpoch
+	rec := promisedRecord{r: r, promise: call.promise, src: s, size: userSize(r)}
+	if rec.promise == nil {
+		rec.promise = noPromise
+	}
 	s.records.Add(1)
 	s.bytes.Add(rec.size)
 
 	w.mu.Lock()
 	w.unfinished++
 	w.countGathered()
-	tx, err := s.admit(ctx, rec, block)
+	tx, err := s.admit(call, rec)
 	if err != nil {
-		if unwatched && tx == nil {
-			s.warnOfLoss(r, err)
-		}
+		s.tellOfRejection(call, tx, r, err)
 		if w.tx != nil {
 			w.tx.reportDropped(r.Topic)
 		}
 		w.queueFailure(tx, rec, err)
-		w.unlockAndSlowDown(ctx, block)
+		w.unlockAndSlowDown(call.ctx, call.blocks)
 		return nil
 	}
 	defer w.unlockAndSend() // deferred, because the user's partitioner or hook may panic
-	if t := s.topic(r.Topic); t.waitingTx != nil || t.metadata == nil && !t.useCachedMetadata(w) {
-		w.awaitTopic(t, tx, waitingRecord{rec, ctx, time.Now()}, nil)
-	} else {
-		w.partitionRecord(ctx, tx, t, rec)
-	}
+	tx.lastContext = call.ctx
+	w.place(call.ctx, tx, plainRecord{rec, r})
 	return tx
 }
 
 func noPromise(*kgo.Record, error) {}
 
-// warnOfLoss logs, once per source, that a record without a promise was rejected outside
-// a transaction. No Commit fails for it, so the loss would otherwise be silent. Writer.mu
-// is held.
-func (s *Source) warnOfLoss(r *kgo.Record, err error) {
-	if s.warnedOfLoss || s.w.session.State() != txnsession.StateReady {
-		return
-	}
-	s.warnedOfLoss = true
-	s.w.log.Log(kgo.LogLevelWarn, "a record without a promise was dropped; call Produce between Begin and Commit",
-		"transactional_id", s.w.transactionalID, "topic", r.Topic, "err", err)
-}
+var errProducerClosed error = &rewordedError{"the producer is closed", txnsession.ErrClosed}
 
 // admit joins the open transaction and takes buffer space for a record. Once the
 // record has joined, the transaction fails if the record does, except for
-// kgo.ErrMaxBuffered. The transaction is nil if the record could not join one. mu is
+// kgo.ErrMaxBuffered and a closed producer. The transaction is nil if the record has joined none. mu is
 // released while admit waits.
-func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*transaction, error) {
+func (s *Source) admit(call produceCall, rec promisedRecord) (*transaction, error) {
 	w := s.w
-	if s.closed {
-		return nil, &rewordedError{"the producer is closed", txnsession.ErrClosed}
+	if s.closed && !call.failsIfRejected() {
+		return nil, errProducerClosed
 	}
-	tx, err := w.join(ctx)
-	if err != nil {
+	tx, err := w.joinAs(call.ctx)
+	switch {
+	case s.closed && !errors.Is(err, errRequestEnded):
+		return tx, errProducerClosed
+	case err != nil:
 		return nil, err
-	}
-	if tx.state.Load() == txFailed {
+	case tx.state.Load() == txFailed:
 		return tx, &droppedError{"the transaction has failed: ", &rewordedError{tx.err.Error(), errors.Join(txnsession.ErrState, tx.err)}}
-	}
-	if tx.err != nil {
+	case tx.err != nil:
 		return tx, tx.err
 	}
-	err = contextError(ctx)
+	err = contextError(call.ctx)
 	switch {
 	case err != nil: // reject, as kgo does: otherwise timing would decide whether r is written
+	case call.hookErr != nil:
+		err = call.hookErr
 	case rec.r.Topic == "":
 		err = ErrNoTopic
 	case w.sieve != nil && w.sieve.unbuffered.has(rec.r):
@@ -164,7 +185,7 @@ func (s *Source) admit(ctx context.Context, rec promisedRecord, block bool) (*tr
 			return tx, err
 		}
 	default:
-		err = w.takeSpace(ctx, tx, rec, block)
+		err = w.takeSpace(call.ctx, tx, rec, call.blocks)
 		if err == kgo.ErrMaxBuffered { //nolint:errorlint // identity comparison
 			return tx, err
 		}

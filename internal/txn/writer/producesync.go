@@ -42,15 +42,7 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 			w.finishedSyncs = append(w.finishedSyncs, c.done)
 		}
 	}
-	txs := make(map[*transaction]bool, 1)
-	release := func() {}
-	if len(rs) > 1 {
-		release = w.Gather()
-	}
-	for _, r := range rs {
-		txs[s.produce(ctx, r, promise, true)] = true
-	}
-	release()
+	txs := s.produceAll(produceCall{ctx: ctx, promise: promise, blocks: true}, rs)
 	if w.opts.Linger > 0 || w.opts.ManualFlushing {
 		w.mu.Lock()
 		w.syncProduces++
@@ -69,7 +61,7 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 	}
 	w.mu.Lock()
 	err := contextError(ctx)
-	if tx := w.tx; tx != nil && txs[tx] {
+	if tx := w.tx; tx != nil && slices.Contains(txs, tx) {
 		err = withWaitReason(err, tx.waitReason())
 		tx.failAs(err, false, err)
 		tx.abandonInFlight(err)
@@ -77,6 +69,20 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 	running := w.promisesBegun.Load()
 	w.unlockAndSend()
 	return c.awaitInterrupted(w, running, rs, err)
+}
+
+// produceAll produces records that may share requests. It returns the transactions that they have joined.
+func (s *Source) produceAll(call produceCall, rs []*kgo.Record) []*transaction {
+	if len(rs) > 1 {
+		defer s.w.Gather()()
+	}
+	var txs []*transaction
+	for _, r := range rs {
+		if tx := s.produce(call, r); !slices.Contains(txs, tx) {
+			txs = append(txs, tx)
+		}
+	}
+	return txs
 }
 
 // add stores the result of a record. The first error should identify the record that

@@ -14,7 +14,8 @@ import (
 // other error still fails the transaction.
 //
 // Call Sift while nothing is buffered, produce from one goroutine, and flush before stop. The promises of
-// records that are left out may run before those of earlier ones.
+// records that are left out may run before those of earlier ones. A writer that sifts reads a record's key,
+// value and headers until its promise runs, so do not reuse their memory before.
 func (w *Writer) Sift() (stop func()) {
 	set := func(s *sieve) {
 		w.mu.Lock()
@@ -122,13 +123,13 @@ func (b *batch) withoutKey(key []byte) *batch {
 		return b
 	}
 	b.fail(errHeldBack)
-	var others []promisedRecord
+	var others []plainRecord
 	for _, rec := range b.recs {
 		if hasKey(rec) {
 			b.p.buffered--
 			b.p.tx.w.dropRecord(b.p.tx, rec, errHeldBack)
 		} else {
-			others = append(others, rec)
+			others = append(others, plainRecord{rec, rec.r})
 		}
 	}
 	if len(others) == 0 {

@@ -28,12 +28,13 @@ func (w *Writer) checkDeadlines() {
 	w.mu.Lock()
 	defer w.unlockAndSend()
 	w.deadlineTimerSet = false
+	now := time.Now()
+	w.logBlockedPromise(now)
 	tx := w.tx
 	if tx == nil {
 		w.shrink()
 		return
 	}
-	now := time.Now()
 	tx.logWait(now)
 	if tx.err != nil { // in-flight requests still have to complete
 		if tx.unfinished > 0 {
@@ -71,7 +72,7 @@ func (w *Writer) checkDeadlines() {
 // overdueWaiting returns an error if a record waiting for its topic has timed out or been
 // canceled.
 func (w *Writer) overdueWaiting(rec *waitingRecord, now time.Time) error {
-	for _, ctx := range []context.Context{rec.ctx, rec.r.Context} {
+	for _, ctx := range []context.Context{rec.ctx, rec.content.Context} {
 		if err := contextError(ctx); err != nil {
 			return err
 		}

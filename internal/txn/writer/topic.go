@@ -39,8 +39,9 @@ type topic struct {
 	refreshing bool
 }
 
+// waitingRecord is a record that waits for metadata, with a copy of its content.
 type waitingRecord struct {
-	promisedRecord
+	plainRecord
 	ctx   context.Context // of Produce
 	since time.Time
 }
@@ -113,12 +114,12 @@ func (t *topic) partitionIn(tx *transaction, i int) *partition {
 // awaitTopic queues a record to wait for its topic's metadata. missing identifies the
 // record's partition if the topic does not have it yet, and is nil if the topic itself is
 // unknown.
-func (w *Writer) awaitTopic(t *topic, tx *transaction, rec waitingRecord, missing *noPartitionError) {
+func (w *Writer) awaitTopic(ctx context.Context, t *topic, tx *transaction, rec plainRecord, missing *noPartitionError) {
 	if t.waitingTx == nil {
 		t.waitingTx = tx
 		go w.lookUpTopic(t, tx, missing)
 	}
-	t.waiting = append(t.waiting, rec)
+	t.waiting = append(t.waiting, waitingRecord{rec.copied(), ctx, time.Now()})
 	w.watchDeadlines()
 }
 
@@ -202,7 +203,7 @@ func (w *Writer) placeWaiting(t *topic, tx *transaction) {
 		case w.sieve != nil && t.waitingTx != nil: // an earlier record waits again, and may be rejected
 			t.waiting = append(t.waiting, rec)
 		default:
-			w.partitionRecord(rec.ctx, tx, t, rec.promisedRecord)
+			w.placeAfterWait(tx, t, rec)
 		}
 	}
 }

@@ -43,7 +43,8 @@ type transaction struct {
 	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 	news         newPartitions
-	expected     string // see Writer.Expect
+	expected     string          // see Writer.Expect
+	lastContext  context.Context // of the last Produce that was accepted; nil if there is none
 }
 
 // States of a transaction. The order matters: the state only increases.
@@ -63,6 +64,24 @@ func newTransaction(w *Writer) *transaction {
 	return tx
 }
 
+var errRequestEnded error = &rewordedError{"the context is from a Pool.Do that has returned", txnsession.ErrState}
+
+// joinAs is join for a record that may come from a Pool.Do. It rejects the record if that Do has returned, because
+// the open transaction is then another request's. The transaction is nil after an error.
+//
+// The check follows the join. In the other order, the session could be lent again between the two.
+func (w *Writer) joinAs(ctx context.Context) (*transaction, error) {
+	tx, err := w.join(ctx)
+	if !w.session.IsFromEndedDo(ctx) {
+		return tx, err
+	}
+	if tx != nil {
+		tx.unfinished--
+		w.wakePromiseWaiters()
+	}
+	return nil, errRequestEnded
+}
+
 // join counts a record in the open transaction and returns the transaction. mu is
 // released during the call to the session.
 func (w *Writer) join(ctx context.Context) (*transaction, error) {
@@ -77,11 +96,14 @@ func (w *Writer) join(ctx context.Context) (*transaction, error) {
 	w.unlockAndSend()
 	tx, err := w.enlist(ctx)
 	w.mu.Lock()
-	if err == nil && tx.state.Load() == txSettled {
-		err = errEnded
-		tx.unfinished--
+	if err != nil {
+		return nil, err
 	}
-	return tx, err
+	if tx.state.Load() == txSettled {
+		tx.unfinished--
+		return nil, errEnded
+	}
+	return tx, nil
 }
 
 // enlist checks with the session that a call with ctx may still use the open transaction,
@@ -211,6 +233,15 @@ func (tx *transaction) failIfSessionDead() {
 	tx.fail(shortSessionError(err), false)
 }
 
+// HasLiveRecords reports whether tx has records, and nothing suggests that the application has given them up:
+// the context of the last Produce is not done, and no record has failed, unless its producer was closed.
+func (tx *transaction) HasLiveRecords() bool {
+	tx.w.mu.Lock()
+	defer tx.w.mu.Unlock()
+	hasFailed := tx.err != nil && !errors.Is(tx.err, txnsession.ErrClosed)
+	return !hasFailed && tx.lastContext != nil && tx.lastContext.Err() == nil
+}
+
 // Flush sends what is buffered and waits until all promises of the transaction have
 // returned. The session calls it before a commit.
 func (tx *transaction) Flush(ctx context.Context) error {
@@ -278,11 +309,12 @@ func (tx *transaction) Settle(txnsession.Verdict) {
 			all[p.id] = nil // otherwise the topic would retain the transaction
 		}
 	}
-	tx.partitions = nil
+	tx.partitions, tx.lastContext = nil, nil
 	for _, s := range w.sinks {
 		s.forget(tx)
 	}
 	if w.tx == tx {
 		w.tx = nil
+		w.lastSupplied.Store(nil)
 	}
 }

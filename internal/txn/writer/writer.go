@@ -21,6 +21,7 @@ type cluster interface {
 	topicCache
 	EachHook(fn func(kgo.Hook))
 	Logger() kgo.Logger
+	Warnings() *transport.Warnings
 	BrokerMetadata(node int32) kgo.BrokerMetadata
 	NoteRetry(r transport.Retry)
 	ReportRetry(r transport.Retry)
@@ -46,6 +47,8 @@ type txnSession interface {
 	Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration
 	State() txnsession.State
 	Err() error
+	HasFailedTxn() bool
+	IsFromEndedDo(ctx context.Context) bool
 	TransactionalID() string
 }
 
@@ -74,6 +77,12 @@ func (s realSession) Enlist(ctx context.Context, p txnsession.Participant) (sess
 	return t, nil
 }
 
+func (s realSession) HasFailedTxn() bool { return door.Of(s.Session).HasFailedTxn() }
+
+func (s realSession) IsFromEndedDo(ctx context.Context) bool {
+	return door.Of(s.Session).IsFromEndedDo(ctx)
+}
+
 // Register takes a transaction that Enlist has returned.
 func (realSession) Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration {
 	return door.Of(t.(*txnsession.Txn)).Register(ctx, queued)
@@ -94,6 +103,7 @@ type Writer struct {
 	maxRequest      int
 	clock           clock
 	promisesBegun   atomic.Uint64 // counts promises, to tell whether one still runs: see stillRuns
+	lastSupplied    atomic.Pointer[suppliedContext]
 
 	enlisting sync.Mutex // held during session.Enlist; locked before mu
 
@@ -122,6 +132,7 @@ type Writer struct {
 	runningPromises  bool          // there is a goroutine that runs them
 	promisesCaughtUp chan struct{} // closed when tooManyPromises becomes false; nil if no call is waiting
 	promiseWaiters   []*promiseWaiter
+	promiseWatch     promiseWatch
 	finishedSyncs    []chan struct{} // calls of ProduceSync whose last promise has returned; used only by runPromises
 
 	unfinishedBatches []*batch // waiting to be compressed or checksummed
@@ -205,7 +216,10 @@ func (w *Writer) unlockAndSend() {
 
 // shrink frees the state that is only needed during a transaction.
 func (w *Writer) shrink() {
-	w.deadlineTimer = nil
+	if !w.deadlineTimerSet {
+		w.deadlineTimer = nil
+	}
+	w.lastSupplied.Store(nil) // an idle writer must not retain a request's context
 	if !slices.ContainsFunc(w.sinks, func(s *sink) bool { return len(s.inflight) > 0 }) {
 		w.sinks = nil
 	}

@@ -1,0 +1,126 @@
+package writer
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// tellOfRejection makes sure that someone learns of a record that Produce has rejected with err. tx is the
+// transaction that the record has joined, or nil. Writer.mu is held.
+//
+// Programs pass a nil promise because they rely on Commit, so the open transaction fails. If none is open to the
+// record, failing the next one would punish another request, and the record would still be lost. Only the log and
+// a metric can report that.
+func (s *Source) tellOfRejection(call produceCall, tx *transaction, r *kgo.Record, err error) {
+	switch {
+	case call.promise != nil:
+		// The promise gets err.
+	case tx != nil && tx.err != nil:
+		// The transaction has failed or is being aborted, so none of its records is committed.
+	case tx != nil && call.failsIfRejected():
+		tx.fail(explainRejection(r, err), false)
+	case isOfFailedTransaction(err) && s.w.session.HasFailedTxn():
+		// Commit reports the failure.
+	default:
+		s.w.reportDrop(s.dropCause(err), r, err)
+	}
+}
+
+// failsIfRejected reports whether only a failure of the transaction can tell the caller of a rejection.
+// TryProduce is exempt, since programs shed load with it.
+func (c produceCall) failsIfRejected() bool { return c.promise == nil && c.blocks }
+
+// explainRejection returns the error with which a rejected record fails its transaction.
+func explainRejection(r *kgo.Record, err error) error {
+	text := fmt.Sprintf("a record for topic %q was rejected, and has no promise: %v", r.Topic, err)
+	if errors.Is(err, kgo.ErrMaxBuffered) {
+		text += "; with ManualFlushing, call Flush before the buffer is full"
+	}
+	return &rewordedError{text, err}
+}
+
+// isOfFailedTransaction reports whether the session has rejected a record because its transaction had failed.
+func isOfFailedTransaction(err error) bool {
+	e, ok := errors.AsType[*txnsession.Error](err)
+	return ok && e.State == txnsession.StateAbortableError
+}
+
+// dropCause is the likely reason why a record without a promise was dropped.
+type dropCause struct {
+	label  string // of the metric
+	advice string // for the log
+}
+
+var (
+	dropNoTransaction = dropCause{"no_transaction", "no transaction is open; call Produce between Begin and Commit"}
+	dropEnding        = dropCause{"transaction_ending", "Commit, Abort or Prepare has begun; " +
+		"stop producing before you call it, in promises and other goroutines too"}
+	dropSessionEnded = dropCause{"session_ended", "the producer's session is closed or has failed; " +
+		"if you replace a session, create its producers again"}
+	dropProducerClosed = dropCause{"producer_closed", "the producer is closed; close it only after its last transaction"}
+	dropRequestEnded   = dropCause{"request_ended", "its context is from a Pool.Do that has returned; " +
+		"wait for your goroutines before Do's function returns"}
+	dropBufferFull = dropCause{"buffer_full", "TryProduce found the buffer full; pass a promise if you shed load on purpose, or call Produce"}
+)
+
+// DropCauses returns the labels that a [DropHook] may be passed.
+func DropCauses() []string {
+	return []string{
+		dropNoTransaction.label, dropEnding.label, dropSessionEnded.label,
+		dropProducerClosed.label, dropRequestEnded.label, dropBufferFull.label,
+	}
+}
+
+// dropCause returns the likely cause of a rejection with err. Writer.mu is held.
+func (s *Source) dropCause(err error) dropCause {
+	switch {
+	case errors.Is(err, errRequestEnded):
+		return dropRequestEnded
+	case errors.Is(err, kgo.ErrMaxBuffered):
+		return dropBufferFull
+	}
+	state := s.w.session.State()
+	if e, ok := errors.AsType[*txnsession.Error](err); ok {
+		state = e.State // at the time of the rejection
+	}
+	switch {
+	case state == txnsession.StateClosed, state == txnsession.StateFatalError:
+		return dropSessionEnded
+	case s.closed:
+		return dropProducerClosed
+	case state == txnsession.StateUninitialized, state == txnsession.StateInitializing, state == txnsession.StateReady:
+		return dropNoTransaction
+	}
+	return dropEnding
+}
+
+// reportDrop counts a dropped record. It logs one of each cause per minute for the whole netclient, which may
+// have thousands of sessions that make the same mistake.
+func (w *Writer) reportDrop(cause dropCause, r *kgo.Record, err error) {
+	w.cluster.EachHook(func(h kgo.Hook) {
+		if h, ok := h.(interface{ countDrop(cause string) }); ok {
+			h.countDrop(cause.label)
+		}
+	})
+	if w.cluster.Warnings().IsDue(cause.advice) {
+		w.log.Log(kgo.LogLevelError, "a record without a promise was dropped: "+cause.advice,
+			"transactional_id", w.transactionalID, "topic", r.Topic, "err", err)
+	}
+}
+
+// DropHook makes a netclient's hook that embeds it count dropped records, without an exported method.
+type DropHook struct{ count func(cause string) }
+
+// DropHookFor returns a hook that calls count for each dropped record that neither a promise nor a Commit
+// reports. count runs under a lock of the writer.
+func DropHookFor(count func(cause string)) DropHook { return DropHook{count} }
+
+func (h DropHook) countDrop(cause string) {
+	if h.count != nil {
+		h.count(cause)
+	}
+}

@@ -1,0 +1,155 @@
+package producer_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/producer"
+)
+
+// produceFromOneBuffer writes each value as the key, value and header of a record, and then overwrites their memory.
+// It returns a function that checks the committed records.
+func (k *kit) produceFromOneBuffer(p *producer.Producer, partition int, values []string) (requireIntact func()) {
+	buf := make([]byte, 0, 1000)
+	headers := make([]kgo.RecordHeader, 3)
+	start := time.Now().Truncate(time.Millisecond)
+	timestamp := func(i int) time.Time { return start.Add(-time.Duration(i%7) * time.Second) }
+	for i, v := range values {
+		buf = append(buf[:0], v...)
+		copy(headers, []kgo.RecordHeader{{Key: "same", Value: buf}, {Key: "null"}, {Key: "empty", Value: []byte{}}})
+		p.Produce(k.Ctx(), &kgo.Record{Topic: k.Topic, Partition: int32(partition), Key: buf, Value: buf, Headers: headers, Timestamp: timestamp(i)}, nil)
+		clear(buf)
+		clear(headers)
+	}
+	return func() {
+		k.Helper()
+		got := k.Committed()
+		got = got[max(len(got)-len(values), 0):]
+		require.Len(k, got, len(values))
+		for i, r := range got {
+			want := []byte(values[i])
+			require.Equal(k, want, r.Key)
+			require.Equal(k, want, r.Value)
+			require.Equal(k, []kgo.RecordHeader{{Key: "same", Value: want}, {Key: "null"}, {Key: "empty", Value: []byte{}}}, r.Headers)
+			require.True(k, timestamp(i).Equal(r.Timestamp), "record %d", i)
+		}
+	}
+}
+
+func TestRecordThatWaitsForItsTopicIsCopied(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		s, p := k.start()
+		slow := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.Delay, Delay: time.Second, Times: 1})
+		require.NoError(t, s.Begin(k.Ctx()))
+		requireIntact := k.produceFromOneBuffer(p, 0, numbered("order ", 100))
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, 1, slow.Hits())
+		requireIntact()
+	})
+}
+
+func TestRecordThatWaitsForItsPartitionIsCopied(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		s, p := k.start()
+		k.write(p, k.rec(0, "the topic is known"))
+		require.NoError(t, s.Begin(k.Ctx()))
+		requireIntact := k.produceFromOneBuffer(p, parts, numbered("order ", 100))
+		_, err := kadm.NewClient(k.raw).CreatePartitions(k.Ctx(), 1, k.Topic)
+		require.NoError(t, err)
+		require.NoError(t, s.Commit(k.Ctx()))
+		requireIntact()
+	})
+}
+
+func TestDividedBatchDoesNotReadTheCallersMemory(t *testing.T) {
+	for name, codec := range map[string]kgo.CompressionCodec{
+		"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(),
+		"lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newKit(t, testkit.Embedded)
+			s, p := k.start(kgo.ProducerBatchCompression(codec), kgo.ManualFlushing())
+			k.write(p, k.rec(0, "the topic is known"))
+			tooLarge := k.Net.Inject(faultnet.Fault{
+				Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.MessageTooLarge.Code, Times: 3,
+			})
+			require.NoError(t, s.Begin(k.Ctx()))
+			requireIntact := k.produceFromOneBuffer(p, 0, numbered(strings.Repeat("x", 100), 100))
+			require.NoError(t, s.Commit(k.Ctx()))
+			require.Equal(t, 3, tooLarge.Hits())
+			requireIntact()
+		})
+	}
+}
+
+type attemptKey struct{}
+
+// deriveContext is a hook that replaces Record.Context, as a tracer does.
+type deriveContext struct{}
+
+func (deriveContext) OnProduceRecordBuffered(r *kgo.Record) {
+	r.Context = context.WithValue(r.Context, deriveContext{}, true)
+}
+
+// attempt produces r in a transaction whose first response is slow, with a context that is canceled afterward.
+func (k *kit) attempt(p *producer.Producer, r *kgo.Record, number int) error {
+	ctx, cancel := context.WithCancel(context.WithValue(k.Ctx(), attemptKey{}, number))
+	defer cancel()
+	s := p.TransactionSession()
+	require.NoError(k, s.Begin(ctx))
+	p.Produce(ctx, r, nil)
+	pass(time.Second) // with ManualFlushing, the record is still unsent when its contexts are checked
+	err := p.Flush(ctx)
+	if err == nil {
+		err = s.Err()
+	}
+	require.NoError(k, s.Abort(k.Ctx()))
+	return err
+}
+
+func TestSuppliedContextCountsForOneCall(t *testing.T) {
+	for name, opts := range map[string][]kgo.Opt{"plain": nil, "with a hook": {kgo.WithHooks(deriveContext{})}} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				k.nc = k.client(opts...)
+				_, p := k.start(kgo.ManualFlushing())
+				r := k.rec(0, "order")
+				for number := range 3 {
+					require.NoError(t, k.attempt(p, r, number))
+					require.Equal(t, number, r.Context.Value(attemptKey{}))
+				}
+			})
+		})
+	}
+}
+
+func TestCallersOwnRecordContextIsKept(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		_, p := k.start(kgo.ManualFlushing())
+		own, cancel := context.WithCancel(t.Context())
+		r := k.rec(0, "order")
+		r.Context = own
+		require.NoError(t, k.attempt(p, r, 1))
+		require.Same(t, own, r.Context)
+		cancel()
+		require.ErrorIs(t, k.attempt(p, r, 2), context.Canceled)
+
+		first, second := k.rec(0, "first"), k.rec(0, "second")
+		require.NoError(t, k.attempt(p, first, 3))
+		second.Context = first.Context
+		require.ErrorIs(t, k.attempt(p, second, 4), context.Canceled)
+		synctest.Wait()
+		require.Equal(t, 3, second.Context.Value(attemptKey{}))
+	})
+}

@@ -1,0 +1,201 @@
+package txnsession_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// withLog gives k a netclient with a log.
+func (k *kit) withLog() *testkit.Log {
+	log := new(testkit.Log)
+	k.nc = k.client(kgo.WithLogger(log))
+	return log
+}
+
+// produceTo writes a record to partition 0 without a promise.
+func (k *kit) produceTo(ctx context.Context, s *txnsession.Session, value string) {
+	k.Helper()
+	out, err := producer.For(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(k, err)
+	out.Produce(ctx, &kgo.Record{Topic: k.Topic, Value: []byte(value)}, nil)
+}
+
+var errDeclined = errors.New("the card was declined")
+
+// failedRequest returns the context of a Do that has failed.
+func (k *kit) failedRequest(ctx context.Context, p *txnsession.Pool) (late context.Context) {
+	k.Helper()
+	err := p.Do(ctx, func(ctx context.Context, _ *txnsession.Session) error {
+		late = context.WithoutCancel(ctx) //nolint:fatcontext // it outlives Do on purpose
+		return errDeclined
+	})
+	require.ErrorIs(k, err, errDeclined)
+	return late
+}
+
+func TestLateWorkStaysOutOfTheNextRequest(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		p := k.pool(1)
+		late := k.failedRequest(k.Ctx(), p)
+		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+			k.produceTo(late, s, "late, and first")
+			k.produceTo(ctx, s, "a")
+			k.produceTo(late, s, "late")
+			require.ErrorIs(t, k.producing("late, with a result")(late, s), txnsession.ErrState)
+			require.ErrorIs(t, k.sendOffsets(late, s), txnsession.ErrState)
+			k.produceTo(t.Context(), s, "b") // a context from no Do is accepted
+			return nil
+		}))
+
+		s := k.acquire(p)
+		require.NoError(t, s.Begin(k.Ctx()))
+		k.produceTo(late, s, "late, after Acquire")
+		require.NoError(t, s.Commit(k.Ctx()))
+
+		require.Equal(t, []string{"a", "b"}, k.committed())
+		require.Len(t, log.Lines("ERROR a record without a promise was dropped: its context is from a Pool.Do that has returned"), 1)
+	})
+}
+
+// flushFunc is a participant that produces during Commit.
+type flushFunc struct{ flush func(context.Context) }
+
+func (f *flushFunc) Flush(ctx context.Context) error { f.flush(ctx); return nil }
+func (*flushFunc) Discard(context.Context) error     { return nil }
+func (*flushFunc) Settle(txnsession.Verdict)         {}
+
+// Work that follows a request may borrow a session with that request's context.
+func TestContextOfEndedDoMayBorrowAgain(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		p := k.pool(1)
+		late := k.failedRequest(k.Ctx(), p)
+		require.NoError(t, p.Do(late, func(ctx context.Context, s *txnsession.Session) error {
+			k.produceTo(ctx, s, "do")
+			_, err := s.Enlist(&flushFunc{func(ctx context.Context) { k.produceTo(ctx, s, "flush") }}, txnsession.PhaseWork)
+			return err
+		}))
+
+		s, err := p.Acquire(late)
+		require.NoError(t, err)
+		require.NoError(t, s.Begin(late))
+		k.produceTo(late, s, "acquire")
+		require.NoError(t, s.Commit(late))
+
+		plain := k.begun("plain")
+		k.produceTo(late, plain, "another session")
+		require.NoError(t, plain.Commit(late))
+
+		require.Equal(t, []string{"do", "flush", "acquire", "another session"}, k.committed())
+		require.Empty(t, log.Lines(""))
+	})
+}
+
+func TestNestedDoKeepsTheOuterRequest(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(2)
+		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, outer *txnsession.Session) error {
+			k.produceTo(k.failedRequest(ctx, p), outer, "outer")
+			return nil
+		}))
+		require.Equal(t, []string{"outer"}, k.committed())
+	})
+}
+
+func TestDoReportsTheOutcomeOfFunctionThatEndsTheTransaction(t *testing.T) {
+	type function = func(context.Context, *kit, *txnsession.Session) error
+	commit := func(ctx context.Context, _ *kit, s *txnsession.Session) error { return s.Commit(ctx) }
+	abort := func(ctx context.Context, _ *kit, s *txnsession.Session) error { return s.Abort(ctx) }
+	begin := func(ctx context.Context, _ *kit, s *txnsession.Session) error { return s.Begin(ctx) }
+	closeSession := func(ctx context.Context, _ *kit, s *txnsession.Session) error { return s.Close(ctx) }
+	fail := func(context.Context, *kit, *txnsession.Session) error { return errDeclined }
+	commitInDoubt := func(_ context.Context, k *kit, s *txnsession.Session) error {
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Delay, Delay: 2 * time.Second, Times: 1})
+		require.True(k, txnsession.IsOutcomeUnknown(s.Commit(k.Within(time.Second))))
+		return nil
+	}
+	isNil := func(err error) bool { return err == nil }
+	isPlain := func(err error) bool { return err == errDeclined } //nolint:errorlint // Do returns the function's own error
+	forbidsRetry := func(err error) bool {
+		return errors.Is(err, errDeclined) && txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err) && !txnsession.IsNotCommitted(err)
+	}
+	for name, tc := range map[string]struct {
+		steps       []function
+		isRight     func(error) bool
+		isCommitted bool
+	}{
+		"commit":                   {[]function{commit}, isNil, true},
+		"commit and close":         {[]function{commit, closeSession}, isNil, true},
+		"commit and fail":          {[]function{commit, fail}, forbidsRetry, true},
+		"commit, begin and fail":   {[]function{commit, begin, fail}, forbidsRetry, true},
+		"commit in doubt":          {[]function{commitInDoubt}, isNil, true},
+		"commit in doubt and fail": {[]function{commitInDoubt, fail}, forbidsRetry, true},
+		"abort":                    {[]function{abort}, txnsession.IsNotCommitted, false},
+		"abort and fail":           {[]function{abort, fail}, isPlain, false},
+		"close and fail":           {[]function{closeSession, fail}, isPlain, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				p := k.pool(1)
+				err := p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+					err := k.producing("order")(ctx, s)
+					for i := 0; i < len(tc.steps) && err == nil; i++ {
+						err = tc.steps[i](ctx, k, s)
+					}
+					return err
+				})
+				require.True(t, tc.isRight(err), "%v", err)
+
+				require.NoError(t, p.Do(k.Ctx(), k.producing("next")))
+				require.Same(t, errDeclined, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error { return fail(ctx, k, s) }))
+				want := []string{"next"}
+				if tc.isCommitted {
+					want = []string{"order", "next"}
+				}
+				require.Equal(t, want, k.committed())
+			})
+		})
+	}
+}
+
+func TestFullPoolIsLoggedEachMinute(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		p := k.pool(1)
+		s := k.acquire(p)
+		_, err := p.Acquire(k.Within(59 * time.Second))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Empty(t, log.Lines(""))
+
+		served := make(chan int, 3)
+		for i := range cap(served) {
+			go func() {
+				s, _ := p.Acquire(t.Context())
+				served <- i
+				p.Release(s)
+			}()
+			time.Sleep(25 * time.Second) // the bubble's clock
+		}
+		time.Sleep(55 * time.Second) // the bubble's clock
+		synctest.Wait()
+		require.Len(t, log.Lines("1 of 1 sessions are acquired and not released"), 2)
+
+		p.Release(s)
+		require.Equal(t, []int{0, 1, 2}, []int{<-served, <-served, <-served}, "the callers keep their places")
+		time.Sleep(5 * time.Minute) // the bubble's clock
+		require.Len(t, log.Lines(""), 2)
+	})
+}

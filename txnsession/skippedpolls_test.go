@@ -1,0 +1,89 @@
+package txnsession_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// TestSkippedPollsAreLogged runs scripts against a partition, two records per poll. "poll" polls, and "send 1" or
+// "rewind 1" names a poll by its number from 0. Transactions alternate between the two sessions of a pool.
+func TestSkippedPollsAreLogged(t *testing.T) {
+	const none = ""
+	for script, skipped := range map[string]string{
+		"poll, send 0, abort, poll, send 1, commit":                           "first_offset=0 last_offset=1",
+		"poll, send 0, commit, poll, abort, poll, send 2, commit":             "first_offset=2 last_offset=3",
+		"poll, poll, send 0, abort, send 1, commit":                           "first_offset=0 last_offset=1",
+		"poll, poll, send 0, send 1, abort, rewind 1, poll, send 2, commit":   "first_offset=0 last_offset=1",
+		"poll, send 0, commit, poll, send 1, commit":                          none,
+		"poll, send 0, abort, rewind 0, poll, send 1, commit, poll, send 2":   none,
+		"poll, abort, rewind 0, poll, send 1, commit, poll, send 2":           none,
+		"poll, send 0, abort, seek, poll, send 1, commit, poll, send 2":       none,
+		"poll, send 0, abort, send 0, commit, poll, send 1":                   none, // retried from memory
+		"poll, poll, send 1, abort, send 1, commit, poll, send 2":             none,
+		"poll, send 0, abort, poll, send 0, send 1, commit":                   none,
+		"poll, poll, poll, send 2, commit":                                    none, // some polls have no output
+		"abort, poll, poll, send 1, commit":                                   none,
+		"poll, poll, send 0, commit, abort, rewind 1, poll, send 2, commit":   none,
+		"poll, poll, send 1, abort, rewind 1, rewind 0, poll, send 2, commit": none,
+	} {
+		t.Run(script, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				log := k.withLog()
+				k.runPollScript(script)
+				lines := log.Lines("call Polled.Rewind")
+				if skipped == none {
+					require.Empty(t, lines)
+					return
+				}
+				require.Len(t, lines, 1)
+				require.Contains(t, lines[0], skipped)
+			})
+		})
+	}
+}
+
+func (k *kit) runPollScript(script string) {
+	for range 10 {
+		k.produceOutside(k.Topic, 0, "order")
+	}
+	consumer, pool := k.member(), k.pool(2)
+	s := k.acquire(pool)
+	require.NoError(k, s.Begin(k.Ctx()))
+	beginNext := func() {
+		pool.Release(s)
+		s = k.acquire(pool)
+		require.NoError(k, s.Begin(k.Ctx()))
+	}
+	var polls []txnsession.Polled
+	for step := range strings.SplitSeq(script, ", ") {
+		var verb string
+		var n int
+		_, _ = fmt.Sscan(step, &verb, &n) // most steps have no number
+		switch verb {
+		case "poll":
+			fetches := consumer.PollRecords(k.Ctx(), 2)
+			require.Equal(k, 2, fetches.NumRecords())
+			polls = append(polls, txnsession.PolledBy(consumer, fetches))
+		case "send":
+			require.NoError(k, s.SendOffsets(k.Ctx(), polls[n].Offsets, polls[n].Group))
+		case "rewind":
+			polls[n].Rewind()
+		case "seek":
+			consumer.SetOffsets(map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: 0}}})
+		case "commit":
+			require.NoError(k, s.Commit(k.Ctx()))
+			beginNext()
+		case "abort":
+			require.NoError(k, s.Abort(k.Ctx()))
+			beginNext()
+		default:
+			k.Fatalf("unknown step %q", step)
+		}
+	}
+}
