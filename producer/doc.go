@@ -25,9 +25,12 @@
 //
 // If a record is accepted and then fails, its transaction can only be aborted,
 // so a commit never misses a record, even if you ignore its promise. This
-// includes records that are too large and records whose context is done. A
-// record rejected with kgo.ErrMaxBuffered, by TryProduce or by Produce with
-// ManualFlushing, does not count as accepted.
+// includes records that are too large and records whose context is done.
+//
+// A record is rejected instead if no transaction is open to it, if the producer
+// is closed, or with kgo.ErrMaxBuffered. Its promise gets the error. If it has
+// no promise, the open transaction fails. If there is none, or the record comes
+// from TryProduce, it is logged as an error and counted in a metric.
 //
 // # Limits
 //
@@ -56,7 +59,9 @@
 // A promise may call Produce, even if the buffer is full. It must not call
 // Commit, Abort, Flush, Close or ProduceSync. Those methods wait for the
 // running promise, so they would block until their context is done, and
-// deadlock if it is never canceled.
+// deadlock if it is never canceled. A promise that blocks for a minute is
+// logged. A record that a promise produces is rejected if Commit has begun, so
+// call Flush before Commit.
 //
 // # Defaults
 //

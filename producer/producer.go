@@ -88,7 +88,8 @@ func newProducer(s *txnsession.Session, set *settings, ownSession bool) (*Produc
 // brokers acknowledged r, whose Partition, Offset, ProducerID, ProducerEpoch
 // and Attrs are then set. Otherwise the error explains why r was not written;
 // it is or wraps a *[txnsession.Error]. Do not modify r before promise is
-// called.
+// called. You may reuse the memory of its key, value and headers as soon as
+// Produce returns.
 //
 // r belongs to the transaction that is open when you call Produce. If there is
 // none, or it is already ending, the error is [txnsession.ErrState]; only the
@@ -97,6 +98,14 @@ func newProducer(s *txnsession.Session, set *settings, ownSession bool) (*Produc
 // is aborted (kgo.ErrAborting). With ManualFlushing it does not block, and the
 // error is kgo.ErrMaxBuffered. If ctx is done before r's batch is first
 // written, r is dropped. After that ctx has no effect.
+//
+// If r is rejected and promise is nil, the open transaction fails, so that
+// Commit reports the loss. If no transaction is open to r, it is logged. That
+// includes a record whose ctx comes from a [txnsession.Pool.Do] that has returned.
+//
+// If r has no Context, it gets one that wraps ctx. That counts for this call
+// only, so you may produce r again with another ctx. If a partitioner or hook
+// panics, r and its transaction fail, and the panic continues.
 //
 // If r has no Topic, it goes to the DefaultProduceTopic. If it has no
 // Timestamp, it gets the current time. If the error has MaybeSent set, a broker
@@ -107,6 +116,7 @@ func (p *Producer) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo
 
 // TryProduce is like Produce, but does not wait for buffer space: if the buffer
 // is full, r fails with kgo.ErrMaxBuffered and the transaction is unaffected.
+// If promise is nil, a rejected record is logged as an error.
 // If MaxBufferedRecords promises are already waiting to run, a rejected call
 // takes up to 50 ms, so that a loop cannot queue promises without bound.
 func (p *Producer) TryProduce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) {

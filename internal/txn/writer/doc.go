@@ -12,8 +12,8 @@
 //
 //  1. produce.go: [Source.Produce] joins the session's open transaction
 //     (transaction.go) and takes space in the buffer (space.go). A record whose
-//     topic is unknown waits for metadata (topic.go).
-//  2. partitioner.go: the partitioner chooses a partition, and the record is
+//     topic is unknown is copied (content.go), and waits for metadata (topic.go).
+//  2. place.go: the partitioner chooses a partition (partitioner.go), and the record is
 //     encoded into the partition's open batch (batch.go, encode.go).
 //  3. own.go, leader.go: with the first batch of a partition, the session adds the
 //     partition to the transaction, and its leader is looked up. The partitions of
@@ -25,8 +25,8 @@
 //  6. response.go: each batch is accepted, retried or failed.
 //  7. promise.go: one goroutine runs the promises.
 //
-// Meanwhile timers.go enforces deadlines, and waitreason.go reports why records are
-// waiting.
+// Meanwhile timers.go enforces deadlines, waitreason.go reports why records are
+// waiting, and promisewatch.go reports a promise that does not return.
 //
 // ProducerLinger defaults to 0 instead of kgo's 10 ms. A partial batch is sent as soon as nothing is in
 // flight to its broker. A transaction of one record thus does not wait, and under load batches fill
@@ -55,11 +55,12 @@
 //
 // The Java client does the same. Suppose that only the promise reported the failure: a promise may be
 // nil, or its result may be read only after Commit, so Commit would return nil with a record missing.
-// The transaction therefore becomes abortable before the promise runs. The exceptions are
-// kgo.ErrMaxBuffered, where the caller chose not to wait, and the state error of a record that never
-// joined a transaction. To skip oversized records, an application must check their size itself, or
-// abort and start over. Only the outbox, which checks each promise before it commits, turns this off:
-// see skiprejected.go.
+// The transaction therefore becomes abortable before the promise runs. To skip oversized records, an
+// application must check their size itself, or abort and start over. Only the outbox, which checks each
+// promise before it commits, turns this off: see skiprejected.go.
+//
+// A record that is not accepted, because the buffer is full, its producer is closed or no transaction is
+// open to it, fails the transaction only if nothing else can report it: see rejected.go.
 //
 // # Locks
 //
