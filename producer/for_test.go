@@ -72,26 +72,35 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 	})
 }
 
+// forTopic is one place in a program that passes different topics.
+//
+//go:noinline
+func forTopic(t *testing.T, s *txnsession.Session, topic string) {
+	t.Helper()
+	_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
+	require.NoError(t, err)
+}
+
 func TestForWarnsOnceOfAnotherTopic(t *testing.T) {
-	// Each pair of calls comes from one place in the program.
-	for name, pause := range map[string]time.Duration{"immediately": 0, "after many calls": time.Minute} {
+	for name, tc := range map[string]struct {
+		usualCalls int
+		pause      time.Duration
+	}{
+		"in the second call": {usualCalls: 1},
+		"after many calls":   {usualCalls: 100, pause: 10 * time.Second},
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
 				log := k.logging()
 				for _, id := range []string{"a", "b"} {
 					s := k.Session(k.nc, id)
-					forTopic := func(topic string) {
-						_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
-						require.NoError(t, err)
-					}
-					for range 1 + pause/time.Second {
-						forTopic("orders")
+					for range tc.usualCalls {
+						forTopic(t, s, "orders")
 					}
 					_, err := producer.For(s, kgo.ProducerLinger(0))
 					require.NoError(t, err)
-					require.Len(t, log.Lines("ignored_topic=orders"), 0)
-					pass(pause)
-					forTopic("audit")
+					pass(tc.pause)
+					forTopic(t, s, "audit")
 				}
 				require.Len(t, log.Lines(""), 1)
 				require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
