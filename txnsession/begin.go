@@ -37,9 +37,21 @@ import (
 // marker. If AddPartitionsToTxn noticed it, the partition would already be in the transaction.
 const preTV2VersionAge = 2 * time.Second
 
-// Begin opens a transaction. Legal in StateReady.
+// Begin opens a transaction. Legal in StateReady, and after an Abort that has failed.
 //
-// It usually does no I/O, because the coordinator learns of the transaction with
+// If an Abort has left the last transaction open or unresolved, Begin first finishes
+// that abort, and can fail like Abort. Call Begin again then, unless the error is
+// [IsFatal]. Begin is rejected while an Abort is running, and if Commit or Prepare
+// has followed the Abort. It never resolves a commit, and never aborts a failed
+// transaction for which Abort was not called.
+//
+// If the coordinator has aborted the last transaction before its timeout, another
+// process is probably taking over the transactional ID, and an open transaction would
+// block it. Begin then logs a warning, waits until 2 s after the session found the
+// abort, and fails with [IsFenced] if the ID has a new owner. If ctx is done first,
+// the error is [NeverSent] and you may call Begin again.
+//
+// Begin usually does no I/O, because the coordinator learns of the transaction with
 // its first work. The cluster's transaction version is cached, and refreshed in
 // the background while transactions are being begun. Begin waits for it only after
 // a pause or a new connection, and uses transaction version 2 (TV2) within 2 s of
@@ -49,6 +61,9 @@ const preTV2VersionAge = 2 * time.Second
 // checks for lost markers and repairs them: see [ErrLostMarker].
 func (s *Session) Begin(ctx context.Context) error {
 	const op = "begin"
+	if err := s.finishRequestedAbort(ctx, op); err != nil {
+		return err
+	}
 	if err := s.take(ctx, statemachine.CallBegin, op); err != nil {
 		return err
 	}
@@ -56,8 +71,13 @@ func (s *Session) Begin(ctx context.Context) error {
 	ctx = s.bound(ctx)
 
 	s.mu.Lock()
-	preTV2 := s.txnVersion < 2
+	preTV2, yields := s.txnVersion < 2, s.yield.isDue()
 	s.mu.Unlock()
+	if yields {
+		if err := s.awaitSuccessor(ctx); err != nil {
+			return s.fail(op, isNeverSent, false, err)
+		}
+	}
 	age := transport.VersionsAge
 	if preTV2 {
 		age = preTV2VersionAge
@@ -72,10 +92,14 @@ func (s *Session) Begin(ctx context.Context) error {
 	s.mu.Lock()
 	mustInit := s.mustInit || (version < 2) != preTV2 || s.ident.Epoch > coordinator.LastEpoch
 	s.mu.Unlock()
-	if mustInit {
-		if err := s.initialize(ctx, op, false, nil); err != nil {
-			return err
-		}
+	switch {
+	case mustInit:
+		err = s.initialize(ctx, op, false, nil) // it queries the owner too
+	case yields:
+		err = s.failIfTakenOver(ctx, op)
+	}
+	if err != nil {
+		return err
 	}
 
 	s.mu.Lock()
@@ -85,7 +109,7 @@ func (s *Session) Begin(ctx context.Context) error {
 	}
 	t := s.newTransaction(s.ident, s.txnVersion)
 	t.trackWrites()
-	s.txn = t
+	s.txn, s.yield = t, yield{}
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked()
 	s.startHeartbeatsLocked(t)

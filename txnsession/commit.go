@@ -74,6 +74,10 @@ func (s *Session) Commit(ctx context.Context) error {
 // commit. If the error is also [IsOutcomeUnknown], call Abort again. ctx limits
 // the wait. If it is canceled before the request is sent, the session is in
 // StateAbortableError, because the participants may have dropped work.
+//
+// If Abort fails without being rejected, the next Begin finishes the abort. So you may
+// defer Abort with a context that could be done by then. Until that Begin, consumers
+// wait for the transaction, at most for its timeout.
 func (s *Session) Abort(ctx context.Context) error {
 	return s.end(ctx, "abort", statemachine.CallAbort, false)
 }
@@ -91,6 +95,9 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 		return s.stateErrorLocked(op)
 	}
 	if !s.trySlotLocked(call) {
+		if !commit {
+			t.requestAbortLocked() // the wait may fail
+		}
 		s.mu.Unlock()
 		if err := s.awaitSlot(ctx, call, op); err != nil {
 			return s.joinFailed(op, t, joins, commit, err)
@@ -101,6 +108,9 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	if done, err := s.endedMeanwhileLocked(op, t, call, commit); done {
 		s.mu.Unlock()
 		return err
+	}
+	if !commit {
+		t.requestAbortLocked()
 	}
 	d, err := s.beginEndLocked(op, commit)
 	s.mu.Unlock()
@@ -256,6 +266,9 @@ const (
 // something to do before it is committed or aborted. s.mu is held.
 func (s *Session) beginEndLocked(op string, commit bool) (drain, error) {
 	t := s.txn
+	if commit {
+		t.abortRequest = abortRequest{}
+	}
 	switch {
 	case t.stage >= stageSealed && s.state != StateAbortableError:
 	case commit && s.state == StateInTransaction:

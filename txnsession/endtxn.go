@@ -217,6 +217,9 @@ func (s *Session) finish(op string, t *transaction, commit bool, r reply, last b
 	s.mu.Lock()
 	facts := endFacts{commit, s.kind.Resumed, t.isPrepared(), t.endInDoubt}
 	c := decide(facts, r.result, r.found, last)
+	if t.isUnaskedAbortLocked(r.found) {
+		s.noteUnaskedAbortLocked(t)
+	}
 	switch c.next {
 	case sendAgain:
 		s.mu.Unlock()

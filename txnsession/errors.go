@@ -232,7 +232,7 @@ func IsNotCommitted(err error) bool { return flagsOf(err)&isNotCommitted != 0 }
 
 // IsOutcomeUnknown reports whether err means that the outcome is unknown: a commit or
 // abort was sent and got no conclusive response. The session stays in StateCommitting or
-// StateAborting. Retry the same call, or call Outcome.
+// StateAborting. Retry the same call, or call Outcome. Begin retries an abort, but never a commit.
 func IsOutcomeUnknown(err error) bool { return flagsOf(err)&isUnknown != 0 }
 
 // IsAbortable reports whether the session can continue after Abort, then Begin.
@@ -272,7 +272,7 @@ func (s *Session) kindLocked() statemachine.Kind {
 	}
 	kind.OffsetsInDoubt, kind.AcksInDoubt = len(t.offsets) > 0, len(t.shareAcks) > 0
 	kind.GateClosed, kind.AcksStaged, kind.Open = t.stage > stageWorking, t.staged, t.stage != stageEnded
-	kind.WasPrepared = t.isPrepared()
+	kind.WasPrepared, kind.AbortRequested = t.isPrepared(), t.isAbortRequestedLocked()
 	if s.state == StateClosed { // after Close, the outcome may be unknown
 		kind.WasPrepared = kind.Resumed && t.stage == stageEnded && t.verdict != Unknown
 	}

@@ -44,7 +44,10 @@ func (s *Session) ownerAfter(ctx context.Context, t *transaction, err error) own
 	if !mayBeFence(err) {
 		return ownerUnclear
 	}
-	who, _, _ := s.whoOwns(ctx, t.ident)
+	who, ours, _ := s.whoOwns(ctx, t.ident)
+	if who == ownerUs && ours != t.ident {
+		s.noteEpochBump(t)
+	}
 	return who
 }
 

@@ -40,7 +40,8 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 			}
 			require.NoError(c, c.commit(ctx, s))
 		case txnsession.StatePrepared:
-			c.rejects(s, "Initialize", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Initialize", "SendOffsets", "Prepare")
+			c.beginsOnlyAfterAbort(s, err)
 			if err != nil && !errors.Is(err, txnsession.ErrOutcomeLost) {
 				err = c.sc.call(c, ctx)
 				require.NoError(c, err, "the same call again")
@@ -51,10 +52,12 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 			c.rejects(s, "Abort", "Begin", "SendOffsets", "Prepare")
 			require.NoError(c, c.commit(ctx, s), "an unresolved commit, called again")
 		case txnsession.StateAborting:
-			c.rejects(s, "Commit", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Commit", "SendOffsets", "Prepare")
+			c.beginsOnlyAfterAbort(s, err)
 			require.NoError(c, c.abort(ctx, s), "an unresolved abort, called again")
 		case txnsession.StateAbortableError:
-			c.rejects(s, "Commit", "Begin", "SendOffsets", "Prepare")
+			c.rejects(s, "Commit", "SendOffsets", "Prepare")
+			c.beginsOnlyAfterAbort(s, err)
 			require.NoError(c, c.abort(ctx, s))
 			c.mustInit = true
 		case txnsession.StateReady:
@@ -79,6 +82,18 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 	}
 	require.Fail(c, "no end", "%s", s.State())
 	return nil
+}
+
+// beginsOnlyAfterAbort asserts that Begin is allowed if err is from an Abort of a session that is not
+// resumed, and that it is rejected otherwise.
+func (c *cell) beginsOnlyAfterAbort(s *txnsession.Session, err error) {
+	c.Helper()
+	e, ok := errors.AsType[*txnsession.Error](err)
+	if isResumed := c.owner != nil; ok && e.Op == "abort" && !isResumed {
+		require.Contains(c, e.Allowed, "Begin", "%v", err)
+		return
+	}
+	c.rejects(s, "Begin")
 }
 
 // endPrepared has the session that prepared the transaction commit it if another one has done

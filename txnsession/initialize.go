@@ -111,6 +111,9 @@ func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transa
 		return s.fail(op, isUnknown, false, err)
 	}
 	s.mu.Lock()
+	if t.isUnaskedAbortLocked(found) {
+		s.noteUnaskedAbortLocked(t)
+	}
 	if found.Verdict != Open && found.Verdict != Unknown {
 		// Record the outcome now, in case initialization fails.
 		_ = s.finishAndUnlock(op, t, conclusion{next: proceed, verdict: found.Verdict}, 0, reply{found: found})

@@ -80,6 +80,10 @@ func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWor
 // It also does not warn about a long timeout, because other members abort its transaction if it dies.
 func (s *inside) UseForLoop() { s.cfg.ofLoop, s.cfg.hasExactTimeout = true, true }
 
+// NeverYield keeps Begin from waiting for a successor: see yield.go. It must precede Initialize. It is for
+// loops and sinks, whose records would wait too. A relay needs no call, since it replaces its session after any failure.
+func (s *inside) NeverYield() { s.cfg.neverYields = true }
+
 // WatchMarkers makes the next transaction of a loop's session wait for the markers of its last one.
 func (s *inside) WatchMarkers() {
 	s.mu.Lock()

@@ -137,7 +137,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	}
 	s.lastAbort = old.lastAbort
 	old.mu.Lock()
-	s.ident, s.tenure = ident, old.tenure
+	s.ident, s.tenure, s.yield = ident, old.tenure, old.yield
 	old.mu.Unlock()
 	p.mu.Lock()
 	if err = p.stoppedLocked("release"); err == nil {

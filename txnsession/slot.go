@@ -26,7 +26,7 @@ func (sl slot) release() { <-sl }
 func (s *Session) take(ctx context.Context, c statemachine.Call, op string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.legalLocked(c) {
+	if !s.mayTakeLocked(c) {
 		return s.stateErrorLocked(op)
 	}
 	if s.trySlotLocked(c) {
@@ -35,12 +35,21 @@ func (s *Session) take(ctx context.Context, c statemachine.Call, op string) erro
 	s.mu.Unlock()
 	err := s.awaitSlot(ctx, c, op)
 	s.mu.Lock()
-	if err == nil && !s.legalLocked(c) {
+	if err == nil && !s.mayTakeLocked(c) {
 		err = s.stateErrorLocked(op)
 		s.busy = false
 		s.op.release()
 	}
 	return err
+}
+
+// mayTakeLocked reports whether c may run now. Begin is legal before it has finished an abort, but
+// takes the slot only afterward. s.mu is held.
+func (s *Session) mayTakeLocked(c statemachine.Call) bool {
+	if c == statemachine.CallBegin && s.state != StateReady {
+		return false
+	}
+	return s.legalLocked(c)
 }
 
 // trySlotLocked takes the slot for c if it is free. s.mu is held.

@@ -34,6 +34,8 @@ type transaction struct {
 	stored   PreparedTxn // what Prepare has returned, or what the session was resumed from
 	witness  Witness
 
+	abortRequest abortRequest
+
 	calls int           // the number of callers and requests currently adding work
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn

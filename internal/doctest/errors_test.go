@@ -82,6 +82,57 @@ func TestCommitReportsAnOutcomeThatStaysUnknown(t *testing.T) {
 	})
 }
 
+func begin(ctx context.Context, session *txnsession.Session, report func(committed bool)) error {
+	switch session.State() {
+	case txnsession.StateCommitting:
+		err := session.Commit(ctx)
+		if err != nil && !txnsession.IsNotCommitted(err) {
+			return err // the earlier outcome is still unknown
+		}
+		report(err == nil)
+		if err != nil {
+			_ = session.Abort(ctx) // if it fails, Begin finishes it or says why it cannot
+		}
+	case txnsession.StateUninitialized:
+		if err := session.Initialize(ctx); err != nil {
+			return err
+		}
+	}
+	return session.Begin(ctx)
+}
+
+func TestBeginReportsTheEarlierOutcome(t *testing.T) {
+	for outage, want := range map[time.Duration][]string{20 * time.Second: {"tea"}, 2 * time.Minute: nil} {
+		withCluster(t, func(t *testing.T, e *env) {
+			var reported []bool
+			report := func(committed bool) { reported = append(reported, committed) }
+			session := e.initialized("orders-0")
+			e.begin(session, "tea")
+			lost := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+			require.True(t, txnsession.IsOutcomeUnknown(commit(e.timeout(time.Second), session)))
+			require.True(t, txnsession.IsOutcomeUnknown(begin(e.timeout(outage), session, report)))
+			require.Empty(t, reported)
+
+			lost.Remove()
+			require.NoError(t, begin(t.Context(), session, report))
+			require.Equal(t, []bool{want != nil}, reported)
+			e.requireCommitted("orders", want...)
+		})
+	}
+}
+
+func TestBeginInitializesAgain(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		session := e.initialized("orders-0")
+		lost := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		require.Error(t, session.Initialize(e.timeout(time.Second)))
+		require.Equal(t, txnsession.StateUninitialized, session.State())
+
+		lost.Remove()
+		require.NoError(t, begin(t.Context(), session, nil))
+	})
+}
+
 func TestCommitAbortsAFailedTransaction(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
 		session := e.initialized("orders-0")

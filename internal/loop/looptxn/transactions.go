@@ -136,8 +136,10 @@ func (t *Transactions) takeID(ctx context.Context, turn int) (err error) {
 		if t.producers[t.turn], err = producer.NewTransactional(t.cfg.Client, t.ids.Names[t.turn], t.opts...); err != nil {
 			return err
 		}
+		session := door.Of(t.producers[t.turn].TransactionSession())
+		session.NeverYield()
 		if t.cfg.ForLoop {
-			door.Of(t.producers[t.turn].TransactionSession()).UseForLoop()
+			session.UseForLoop()
 		}
 	}
 	t.current.Store(t.producers[t.turn])

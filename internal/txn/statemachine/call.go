@@ -57,18 +57,21 @@ type Kind struct {
 	// Open: the session has an open transaction, which InitializeKeepPrepared would mistake
 	// for a prepared one.
 	Open bool
+	// AbortRequested: an Abort of the transaction was accepted, and no Commit or Prepare has
+	// followed. Begin then finishes the abort.
+	AbortRequested bool
 }
 
-// legal lists the calls of each state for an ordinary session.
+// legal lists the calls that each state can allow. A Kind forbids some of them.
 var legal = [numStates][]Call{
 	Uninitialized:  {CallInitialize, CallInitializeKeepPrepared, CallOutcome, CallClose},
 	Initializing:   {CallClose},
 	Ready:          {CallInitialize, CallBegin, CallComplete, CallOutcome, CallClose},
-	InTransaction:  {CallAddPartitions, CallSendOffsets, CallAddShareAcks, CallPrepare, CallCommit, CallAbort, CallHeartbeat, CallOutcome, CallClose},
-	Prepared:       {CallComplete, CallCommit, CallAbort, CallHeartbeat, CallOutcome, CallClose},
+	InTransaction:  {CallBegin, CallAddPartitions, CallSendOffsets, CallAddShareAcks, CallPrepare, CallCommit, CallAbort, CallHeartbeat, CallOutcome, CallClose},
+	Prepared:       {CallBegin, CallComplete, CallCommit, CallAbort, CallHeartbeat, CallOutcome, CallClose},
 	Committing:     {CallInitialize, CallComplete, CallCommit, CallOutcome, CallClose},
-	Aborting:       {CallInitialize, CallComplete, CallAbort, CallOutcome, CallClose},
-	AbortableError: {CallInitialize, CallAbort, CallOutcome, CallClose},
+	Aborting:       {CallInitialize, CallBegin, CallComplete, CallAbort, CallOutcome, CallClose},
+	AbortableError: {CallInitialize, CallBegin, CallAbort, CallOutcome, CallClose},
 	FatalError:     {CallOutcome, CallClose},
 	Closed:         {CallComplete, CallOutcome, CallClose},
 }
@@ -87,11 +90,14 @@ func Allowed(s State, k Kind) []Call {
 	return out
 }
 
-// forbids reports whether k rules out c, which is legal in s for an ordinary session.
+// forbids reports whether k rules out c, which legal lists for s.
 func (k Kind) forbids(s State, c Call) bool {
 	switch c {
-	case CallInitialize, CallBegin:
+	case CallInitialize:
 		return k.Resumed || k.TwoPhase && (s == Committing || s == Aborting)
+	case CallBegin:
+		isUndecided := s != Ready && s != Aborting && !k.AbortRequested
+		return k.Resumed || isUndecided
 	case CallInitializeKeepPrepared:
 		return k.Resumed || k.Open
 	case CallAddPartitions:

@@ -158,6 +158,17 @@ func TestAllowed(t *testing.T) {
 	require.Nil(t, sm.Allowed(sm.State(99), sm.Kind{}))
 }
 
+func TestBeginFollowsOnlyARequestedAbort(t *testing.T) {
+	statesOf := func(k sm.Kind) []sm.State {
+		return slices.DeleteFunc(sm.States(), func(s sm.State) bool { return !sm.May(s, k, sm.CallBegin) })
+	}
+	requested := []sm.State{sm.Ready, sm.InTransaction, sm.Prepared, sm.Aborting, sm.AbortableError}
+	require.Equal(t, []sm.State{sm.Ready, sm.Aborting}, statesOf(sm.Kind{}))
+	require.Equal(t, requested, statesOf(sm.Kind{AbortRequested: true}))
+	require.Equal(t, requested, statesOf(sm.Kind{AbortRequested: true, TwoPhase: true}))
+	require.Empty(t, statesOf(sm.Kind{AbortRequested: true, Resumed: true}))
+}
+
 func TestNames(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, s := range sm.States() {
@@ -214,6 +225,7 @@ func render() string {
 	}
 	b.WriteString("\nAny other call sends nothing and returns an error (`ErrState`) that names the calls above. " +
 		"The table is for an ordinary session. The exceptions are:\n\n" +
+		"- After an Abort that failed before it sent its request, Begin is also allowed in `in_transaction`, `prepared` and `abortable_error`, unless Commit or Prepare has followed. There and in `aborting`, Begin first finishes the abort. It is rejected while another call is running.\n" +
 		"- A resumed session never allows Initialize or Begin.\n" +
 		"- A session with `TwoPhaseCommit` does not allow Initialize while a commit or abort is unresolved.\n" +
 		"- After an Initialize that got no identity while a transaction was open, InitializeKeepPrepared is not allowed.\n" +

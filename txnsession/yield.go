@@ -1,0 +1,102 @@
+package txnsession
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// An InitProducerId that finds a transaction open only aborts it. Its retry takes the ID, provided that no
+// transaction is open by then. A busy owner can prevent that forever:
+//
+//  1. The successor's request aborts the owner's transaction.
+//  2. The coordinator reports the same as after a timeout, so the owner recovers and begins again.
+//  3. The successor's retry finds that transaction open, and only aborts it.
+//
+// Neither process commits. So if the coordinator has aborted a transaction that cannot have timed out, the
+// session yields: its next Begin waits, and then queries the owner.
+//
+// Failing the session instead would be wrong, since the successor may have died after its first request, or an
+// operator may have aborted the transaction. An abort that could be a timeout or the session's own causes no
+// wait. If it was a successor's after all, the retry aborts the next transaction, and the session yields then.
+
+// yieldTime is far above a successor's backoff, which is 20 ms by default, and the time to write the markers.
+const yieldTime = 2 * time.Second
+
+// yield is a session's pause for a successor. It is zero unless the next Begin must yield. The session's mu guards it.
+type yield struct {
+	until    time.Time
+	isLogged bool
+}
+
+func (y yield) isDue() bool { return !y.until.IsZero() }
+
+// noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. s.mu is held.
+func (s *Session) noteUnaskedAbortLocked(t *transaction) {
+	mayHaveTimedOut := !s.cfg.twoPhase && t.isOverdueLocked()
+	if mayHaveTimedOut || s.cfg.neverYields || s.yield.isDue() {
+		return
+	}
+	s.yield.until = time.Now().Add(yieldTime)
+}
+
+// noteEpochBump records that the coordinator has bumped the epoch of t, although the ID is still the session's.
+func (s *Session) noteEpochBump(t *transaction) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// A heartbeat can be rejected because of the session's own EndTxn or InitProducerId, or a committer's EndTxn.
+	isOpen := !t.isOverLocked() && (s.state == StateInTransaction || s.state == StateAbortableError)
+	if isOpen && !t.isPrepared() {
+		s.noteUnaskedAbortLocked(t)
+	}
+}
+
+// isUnaskedAbortLocked reports whether found, which an EndTxn of t has led to, shows an abort that the session has
+// not caused. s.mu is held.
+func (t *transaction) isUnaskedAbortLocked(found finding) bool {
+	// Before TV2, only the coordinator's own abort bumps the epoch.
+	mayBeAsked := t.ending == aborting && (t.tv2() || found.now == t.ident)
+	return found.Verdict == Aborted && !mayBeAsked
+}
+
+// awaitSuccessor waits until the session's yield is over. The caller holds the slot, and ctx is from bound.
+func (s *Session) awaitSuccessor(ctx context.Context) error {
+	s.mu.Lock()
+	left := time.Until(s.yield.until)
+	mustLog := left > 0 && !s.yield.isLogged
+	s.yield.isLogged = true
+	s.mu.Unlock()
+	if mustLog {
+		s.tc.Logger().Log(kgo.LogLevelWarn, "the coordinator aborted a transaction before its timeout; "+
+			"Begin waits, because another process may be taking over the transactional ID",
+			"transactional_id", s.id, "wait", left)
+	}
+	err := wait.SleepUnlessClosed(ctx, left, s.tc.Done())
+	if errors.Is(err, wait.ErrClosed) {
+		return kgo.ErrClientClosed
+	}
+	return err
+}
+
+// failIfTakenOver fences the session if a successor has its ID. Any other result is left to the first request of
+// the next transaction. The caller holds the slot, and no marker repair is unfinished, since that bumps the epoch too.
+func (s *Session) failIfTakenOver(ctx context.Context, op string) error {
+	s.mu.Lock()
+	held := s.ident
+	s.mu.Unlock()
+	who, _, _ := s.whoOwns(ctx, held)
+	s.mu.Lock()
+	defer s.unlockAndNotify()
+	switch {
+	case who == ownerOther:
+		return s.killLocked(op, isFenced|isNeverSent, kerr.ProducerFenced)
+	case ctx.Err() != nil:
+		return s.errorLocked(op, isNeverSent, false, context.Cause(ctx))
+	}
+	return nil
+}
