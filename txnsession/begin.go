@@ -71,7 +71,7 @@ func (s *Session) Begin(ctx context.Context) error {
 	ctx = s.bound(ctx)
 
 	s.mu.Lock()
-	preTV2, yields := s.txnVersion < 2, s.yield.isDue()
+	preTV2, yields := s.txnVersion < 2, s.yield != nil
 	s.mu.Unlock()
 	if yields {
 		if err := s.awaitSuccessor(ctx); err != nil {
@@ -109,7 +109,7 @@ func (s *Session) Begin(ctx context.Context) error {
 	}
 	t := s.newTransaction(s.ident, s.txnVersion)
 	t.trackWrites()
-	s.txn, s.yield = t, yield{}
+	s.txn, s.yield = t, nil
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked()
 	s.startHeartbeatsLocked(t)

@@ -70,7 +70,8 @@ type Session struct {
 	tenure     tenure
 	txnVersion int16 // transaction.version at the last Initialize or Begin
 	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
-	yield      yield
+
+	yield *yield // nil unless the next Begin must wait for a successor
 
 	txn              *transaction       // the open one, or the last
 	commits          uint32             // counts the transactions that are known to be committed

@@ -28,21 +28,19 @@ import (
 // yieldTime is far above a successor's backoff, which is 20 ms by default, and the time to write the markers.
 const yieldTime = 2 * time.Second
 
-// yield is a session's pause for a successor. It is zero unless the next Begin must yield. The session's mu guards it.
+// yield is a session's pause for a successor. The session's mu guards it.
 type yield struct {
 	until    time.Time
 	isLogged bool
 }
 
-func (y yield) isDue() bool { return !y.until.IsZero() }
-
 // noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. s.mu is held.
 func (s *Session) noteUnaskedAbortLocked(t *transaction) {
 	mayHaveTimedOut := !s.cfg.twoPhase && t.isOverdueLocked()
-	if mayHaveTimedOut || s.cfg.neverYields || s.yield.isDue() {
+	if mayHaveTimedOut || s.cfg.neverYields || s.yield != nil {
 		return
 	}
-	s.yield.until = time.Now().Add(yieldTime)
+	s.yield = &yield{until: time.Now().Add(yieldTime)}
 }
 
 // noteEpochBump records that the coordinator has bumped the epoch of t, although the ID is still the session's.
