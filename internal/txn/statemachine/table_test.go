@@ -225,7 +225,8 @@ func render() string {
 	}
 	b.WriteString("\nAny other call sends nothing and returns an error (`ErrState`) that names the calls above. " +
 		"The table is for an ordinary session. The exceptions are:\n\n" +
-		"- After an Abort that failed before it sent its request, Begin is also allowed in `in_transaction`, `prepared` and `abortable_error`, unless Commit or Prepare has followed. There and in `aborting`, Begin first finishes the abort. It is rejected while another call is running.\n" +
+		"- After an Abort that failed before it sent its request, Begin is also allowed in `in_transaction`, `prepared` and `abortable_error`, unless Commit or Prepare has followed. " +
+		"There and in `aborting`, Begin first finishes the abort. It is rejected while another call is running.\n" +
 		"- A resumed session never allows Initialize or Begin.\n" +
 		"- A session with `TwoPhaseCommit` does not allow Initialize while a commit or abort is unresolved.\n" +
 		"- After an Initialize that got no identity while a transaction was open, InitializeKeepPrepared is not allowed.\n" +
