@@ -49,6 +49,7 @@ type Cluster struct {
 	cleaner     cleaner
 
 	featureUpdates atomic.Uint64 // counts UpdateFeatures requests
+	abortSkips     atomic.Bool   // see SkipEpochOnAbort
 
 	classic   sync.Map // *classicGroup by name
 	consumers consumerMembers

@@ -119,11 +119,18 @@ func (co *coordinator) writeMarkers(t *transaction, bump bool) int16 {
 	if err != nil {
 		return kerr.UnknownServerError.Code
 	}
-	bumped := bump && !outcome.commit && co.c.txnVersion.Load() < 2 && co.bumpBeforeAbort(t)
+	writer, hasSkipped := outcome.producer, t.hasSkipped
+	if hasSkipped {
+		t.hasSkipped = false
+		co.bumpBeforeAbort(t) // without records, realign does it
+		writer.epoch++
+	}
+	needsBumpedMarker := bump && !outcome.commit && (co.c.txnVersion.Load() < 2 || hasSkipped)
+	bumped := needsBumpedMarker && co.bumpBeforeAbort(t)
 	if code := co.endWithoutStaleOffsets(t, outcome.commit, bump && !bumped); code != 0 {
 		return code
 	}
-	co.c.producers.add(t, outcome.producer, bump, began)
+	co.c.producers.add(t, writer, bump, began)
 	t.owner = t.inKfake
 	t.state = stateCompleteAbort
 	if outcome.commit {

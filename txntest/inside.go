@@ -17,6 +17,11 @@ var _ = new(Cluster).backDoor // linters do not see that other packages use a do
 
 func (opener) Open(c *Cluster) *inside { return (*inside)(c) }
 
+// SkipEpochOnAbort makes the coordinator bump the epoch twice when it aborts a transaction itself on a TV2 cluster,
+// as Kafka 4.0.0 does (KAFKA-19367). It bumps the last two epochs only once. The release that the brokers report is
+// still that of kfake.MaxVersions.
+func (c *inside) SkipEpochOnAbort() { c.abortSkips.Store(true) }
+
 // LostMarkers returns the transactions that have stayed open in a partition, in the order of their ends.
 func (c *inside) LostMarkers() (all []markerloss.Loss) {
 	c.offline.mu.Lock()

@@ -64,6 +64,8 @@ type transaction struct {
 	last *endTxnCall
 	// pending is set while the markers are stalled.
 	pending *txnOutcome
+	// hasSkipped is set until the markers are written for an abort that has skipped an epoch.
+	hasSkipped bool
 	// poisoned is set by a TV2 request at transaction version 0.
 	poisoned bool
 
