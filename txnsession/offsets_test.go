@@ -210,7 +210,9 @@ func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 			}, time.Minute, time.Millisecond, "the member's epoch is bumped")
 		}
 		one := member()
-		awaitEpochAfter(0, one)
+		// The epoch of a new member is bumped again when it gets its partitions.
+		k.produceOutside(k.Topic, 0, "input")
+		require.NoError(t, one.PollFetches(k.Ctx()).Err())
 		s := k.begun("id")
 		stale := txnsession.GroupOf(one)
 		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), stale))
