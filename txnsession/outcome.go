@@ -160,6 +160,12 @@ func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q 
 		return found, nil
 	case ctx.Err() != nil:
 		return found, err
+	case q.abortMaySkip && (view.cannotBeCommitted() || q.facts().hasOurStart()):
+		found.Verdict, found.Evidence.Source = Aborted, "describe"
+		return found, nil
+	case q.abortMaySkip:
+		found.mayBeLater = view.isAnyClient()
+		found.Evidence.Text += ", but that may be a later transaction"
 	case found.Verdict != Unknown && !errors.Is(err, errNoMarker):
 		return found, nil // the markers cannot be read: rely on the coordinator
 	}
@@ -219,6 +225,9 @@ func (t *transaction) view() view {
 	}
 }
 
+// cannotBeCommitted reports whether the transaction was open, and no commit of it can have been applied.
+func (v view) cannotBeCommitted() bool { return v.registered && !v.commitInDoubt && !v.isPrepared() }
+
 // outcome derives the transaction's outcome from a coordinator's response.
 func (v view) outcome(st txnState) Outcome {
 	ev := Evidence{
@@ -235,7 +244,8 @@ func (v view) outcome(st txnState) Outcome {
 	return Outcome{verdict, ev}
 }
 
-// verdictTV2 goes by the epoch, which each end of a transaction bumps by one.
+// verdictTV2 goes by the epoch, which each end of a transaction bumps by one. For the exception on Kafka 4.0.0,
+// findOutcome needs further evidence.
 func (v view) verdictTV2(st txnState) Verdict {
 	isSameEpoch := st.Identity() == v.ident
 	// A prepared transaction may be ended by a client that uses the pre-TV2 protocol

@@ -41,6 +41,8 @@ type ownerInquiry struct {
 	marker     marker // of t; its verdict is Unknown unless a search has found it
 	isSearched bool
 	bumpsTwice bool
+
+	abortMaySkip bool // st has the epoch after the next, and an abort by its coordinator may explain that
 }
 
 // whoOwns queries the coordinator for the owner of the transactional ID. held is an identity of this session, and
@@ -64,8 +66,22 @@ func (s *Session) newOwnerInquiry(held identity) *ownerInquiry {
 	return q
 }
 
-// describe gets the coordinator's state, and polls while that may be about to change to an abort.
+// describe gets the coordinator's state, and its release if that is needed to interpret the state.
+//
+// Kafka 4.0.0 aborts a transaction of epoch 3 at epoch 5, after a timeout or for an InitProducerId. Its markers have
+// epoch 5 too, and the timeout and start time stay the same. But every release also reports an abort at epoch 5 if
+// a successor has got epoch 4 and has aborted a transaction of its own. So the release only makes the first
+// explanation possible, and ownerRules require evidence for it.
 func (q *ownerInquiry) describe(ctx context.Context) {
+	q.pollState(ctx)
+	isAbortAfterNext := q.err == nil && q.st.IsAbort() && q.held.SkipsTo(q.st.Identity())
+	if isAbortAfterNext && q.facts().mayBeOurTxn() {
+		q.abortMaySkip, q.err = q.s.tc.AbortMaySkipEpoch(ctx, q.s.id)
+	}
+}
+
+// pollState gets the coordinator's state, and polls while that may be about to change to an abort.
+func (q *ownerInquiry) pollState(ctx context.Context) {
 	s := q.s
 	for began := time.Now(); ; {
 		q.st, q.err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
@@ -96,18 +112,31 @@ func (q *ownerInquiry) findMarker(ctx context.Context, t *transaction) (marker, 
 // interrupts that, the owner is unclear and q.err is set.
 func (q *ownerInquiry) conclude(ctx context.Context) owner {
 	isUndecided := func() bool { return q.t != nil && !q.t.view().isResumed() && q.facts().isUnexplainedAbort() }
-	if isUndecided() {
+	switch {
+	case q.t != nil && q.abortMaySkip: // a marker can also disprove what the other facts suggest
+		q.addMarker(ctx)
+	case isUndecided():
 		q.bumpsTwice = q.s.takeoverBumpsTwice(ctx)
-		if isUndecided() && !q.isSearched {
-			bounded, cancel := context.WithTimeout(ctx, markerLimit)
-			defer cancel()
-			_, _ = q.findMarker(bounded, q.t) // without a marker, the other facts decide
+		if isUndecided() {
+			q.addMarker(ctx)
 		}
-		if ctx.Err() != nil {
-			q.err = context.Cause(ctx)
-		}
+	default:
+		return judgeOwner(q.facts()).owner
+	}
+	if ctx.Err() != nil {
+		q.err = context.Cause(ctx)
 	}
 	return judgeOwner(q.facts()).owner
+}
+
+// addMarker searches for the marker of q.t, unless that has been done.
+func (q *ownerInquiry) addMarker(ctx context.Context) {
+	if q.isSearched {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, markerLimit)
+	defer cancel()
+	_, _ = q.findMarker(ctx, q.t) // without a marker, the other facts decide
 }
 
 // facts reduces what is known by now.
@@ -124,6 +153,7 @@ func (q *ownerInquiry) facts() ownerFacts {
 	f := ownerFacts{
 		epoch: compareEpochs(q.held, q.st.Identity()), state: reportedState(q.st), lastInit: s.tenure.lastInit(q.held, q.st),
 		bumpsTwice: q.bumpsTwice, mayHaveOpened: s.tenure.mayHaveOpened(q.held),
+		hasTakeoverTag: s.tagsTimeout(takeover) && s.tenure.hasTakeoverTag(q.st), mayHaveSentAbort: s.tenure.hasFailedInit(),
 	}
 	f.cannotBeAborting = s.cfg.twoPhase && !s.heartbeats.enabled && !s.tenure.renewal.isLost
 	// After the last epoch, the end of a transaction and a takeover both lead to a new producer ID.
@@ -144,7 +174,27 @@ func (q *ownerInquiry) facts() ownerFacts {
 	if s.tenure.sawOpen(q.held, q.st) {
 		f.start = startSeen
 	}
+	if q.abortMaySkip && !q.markerDisprovesSkipLocked(f.mayHaveOpened) {
+		f.epoch = epochSkipped
+	}
 	return f
+}
+
+// markerDisprovesSkipLocked reports whether the session's transaction has ended before the abort that the coordinator
+// reports, and no later one of the session can have been open. s.mu is held.
+func (q *ownerInquiry) markerDisprovesSkipLocked(mayHaveOpened bool) bool {
+	if q.t == nil {
+		return false
+	}
+	m := q.t.knownMarkerLocked(q.marker)
+	switch epoch := m.Evidence.ProducerEpoch; {
+	case m.Verdict == Unknown:
+		return false
+	case epoch == q.held.Epoch:
+		return !mayHaveOpened
+	default:
+		return epoch != q.st.ProducerEpoch
+	}
 }
 
 func compareEpochs(held, now identity) epochReport {
@@ -171,12 +221,18 @@ func reportedState(st txnState) stateReport {
 	return stateOngoing
 }
 
+// knownMarkerLocked returns found, or else the marker that an earlier search has found. s.mu is held.
+func (t *transaction) knownMarkerLocked(found marker) marker {
+	if found.Verdict == Unknown && t.stage == stageEnded && t.evidence.Source == "marker" {
+		found.Outcome = Outcome{t.verdict, t.evidence}
+	}
+	return found
+}
+
 // standingLocked returns what t may have done to the epoch. m is its marker, if that has just been found. s.mu is held.
 func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 	hasEnded := t.stage == stageEnded
-	if m.Verdict == Unknown && hasEnded && t.evidence.Source == "marker" {
-		m.Outcome = Outcome{t.verdict, t.evidence}
-	}
+	m = t.knownMarkerLocked(m)
 	hasBumped := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
 	wasSeenAtItsEpoch := t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
 	endedInPlace := m.Verdict == Committed || hasEnded && wasSeenAtItsEpoch

@@ -19,6 +19,8 @@ type ownerFacts struct {
 	lastInit initSender
 	start    startReport
 
+	hasTakeoverTag bool // the timeout is that of the session's takeover, and has a tag
+
 	// About the last transaction with the session's epoch:
 	txn           txnStanding
 	tv2           bool
@@ -26,6 +28,7 @@ type ownerFacts struct {
 	mayHaveOpened bool // before TV2, a request without a response may have opened a transaction, even after that one's end
 
 	cannotBeAborting bool // it has no timeout, and no InitProducerId of the session is on its way
+	mayHaveSentAbort bool // an InitProducerId of the session that has not succeeded may have aborted it
 	bumpsTwice       bool // a takeover that finds a transaction open is known to skip the next epoch, as on Kafka
 }
 
@@ -38,7 +41,8 @@ const (
 	epochEarlier
 	epochHeld
 	epochNext
-	epochLater // or another producer ID
+	epochSkipped // the one after the next, in an abort on Kafka 4.0 that may be that of the session's transaction
+	epochLater   // or another producer ID
 )
 
 // stateReport is the state of the coordinator's last transaction.
@@ -85,7 +89,7 @@ const (
 	txnEndInDoubt                        // an EndTxn may have ended it; before TV2, it was open
 	txnPrepared                          // under TV2, without two-phase commit: an older client may have ended it without a bump
 	txnAbortedInPlace                    // before TV2, its abort marker has its own epoch, as after an Abort or a timeout on Redpanda
-	txnBumped                            // its marker has the next epoch
+	txnBumped                            // its marker has a later epoch
 	txnTimedOut                          // it is a resumed one under TV2, and was aborted just when its timeout had passed
 )
 
@@ -141,9 +145,24 @@ var ownerRules = []ownerRule{
 		"The session repeats the renewal, which the coordinator accepts only if the epoch came from the first.",
 	},
 	{
-		ownerOther, func(f ownerFacts) bool { return f.epoch == epochLater },
+		ownerUs, func(f ownerFacts) bool { return f.epoch == epochSkipped && f.isOurAbort() },
+		"The epoch [may have been skipped](#kafka-400). The marker of the session's transaction has the coordinator's epoch, or the start time is that transaction's, or the timeout has the tag of the session's renewal.",
+		"Kafka 4.0.0 has aborted the session's transaction, and has bumped the epoch twice.",
+	},
+	{
+		ownerUs, func(f ownerFacts) bool { return f.epoch == epochSkipped && f.wasOpenUnderTV2() && f.hasTakeoverTag },
+		"The epoch may have been skipped. Under TV2, the session's transaction was open or prepared, and the timeout has the tag of the session's takeover.",
+		"Its end, a takeover and the successor's abort would have bumped the epoch three times, unless a client is older.",
+	},
+	{
+		ownerUnknowable, func(f ownerFacts) bool { return f.epoch == epochSkipped && f.mayHaveCausedAbort() },
+		"The epoch may have been skipped, and the session's timeout has passed, or one of its own requests may have caused the abort.",
+		"A successor with the same timeout that has aborted its first transaction looks the same.",
+	},
+	{
+		ownerOther, func(f ownerFacts) bool { return f.epoch == epochSkipped || f.epoch == epochLater },
 		"The epoch is beyond the next. Or the producer ID is another, and no transaction at the last epoch explains that.",
-		"Nothing that the session does bumps the epoch twice. **In all further rows, the epoch is the next.**",
+		"Nothing else of the session bumps the epoch twice. **In all further rows, the epoch is the next.**",
 	},
 	{
 		ownerUnclear, ownerFacts.mayBeTimingOut,
@@ -161,7 +180,7 @@ var ownerRules = []ownerRule{
 		"A successor would have set the timeout of a takeover.",
 	},
 	{
-		ownerUs, func(f ownerFacts) bool { return f.txn == txnBumped || f.txn == txnTimedOut },
+		ownerUs, ownerFacts.hasBumpedMarker,
 		"The marker of the session's transaction has this epoch.",
 		"A successor would have a later one.",
 	},
@@ -236,12 +255,33 @@ var ownerRules = []ownerRule{
 
 func (f ownerFacts) mayHaveTxn() bool { return f.txn != txnNone || f.mayHaveOpened }
 
+// mayBeOurTxn reports whether the coordinator's last transaction may be the session's.
+func (f ownerFacts) mayBeOurTxn() bool { return f.mayHaveTxn() && f.lastInit != initForeign }
+
+func (f ownerFacts) hasBumpedMarker() bool { return f.txn == txnBumped || f.txn == txnTimedOut }
+
+func (f ownerFacts) wasOpenUnderTV2() bool {
+	return f.tv2 && (f.txn == txnOpen || f.txn == txnPrepared)
+}
+
+// hasOurStart reports whether the start time identifies the coordinator's last transaction as the session's.
+func (f ownerFacts) hasOurStart() bool { return f.start == startSeen || f.hasConfirmedStart() }
+
+// isOurAbort reports whether there is evidence that the transaction that was aborted at a skipped epoch is the session's.
+func (f ownerFacts) isOurAbort() bool {
+	return f.hasBumpedMarker() || f.hasOurStart() || f.lastInit == initOurRenewal
+}
+
+// mayHaveCausedAbort reports whether the coordinator may have aborted a transaction of the session without a successor.
+func (f ownerFacts) mayHaveCausedAbort() bool {
+	return f.isOverdue || f.mayHaveOpened || f.mayHaveSentAbort
+}
+
 // mayBeTimingOut reports whether the coordinator may have bumped the epoch for a timeout, and still be waiting for its
 // replicas. A successor that has found no transaction open, and has begun one, looks the same until that one ends.
 func (f ownerFacts) mayBeTimingOut() bool {
 	isOpenAtNext := f.epoch == epochNext && f.state == stateOngoing
-	mayBeOurs := f.mayHaveTxn() && f.lastInit != initForeign
-	return isOpenAtNext && mayBeOurs && !f.cannotBeAborting
+	return isOpenAtNext && f.mayBeOurTxn() && !f.cannotBeAborting
 }
 
 func (f ownerFacts) hasConfirmedStart() bool {
@@ -260,7 +300,6 @@ func (f ownerFacts) startsAfterRegistration() bool {
 // isUnexplainedAbort reports whether the transaction's marker or the kind of broker could change the owner.
 func (f ownerFacts) isUnexplainedAbort() bool {
 	isAbortAtNext := f.state == stateAborted && f.epoch == epochNext
-	mayBeOurs := f.mayHaveTxn() && f.lastInit != initForeign
 	f.isOverdue = false // a marker is better evidence than the clocks
-	return isAbortAtNext && mayBeOurs && judgeOwner(f).owner != ownerUs
+	return isAbortAtNext && f.mayBeOurTxn() && judgeOwner(f).owner != ownerUs
 }

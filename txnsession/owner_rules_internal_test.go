@@ -29,6 +29,7 @@ func allOwnerFacts() iter.Seq[ownerFacts] {
 				lastInit: initSender(next(int(initLateTakeover) + 1)), start: startReport(next(int(startLater) + 1)),
 				txn: txnStanding(next(int(txnTimedOut) + 1)),
 				tv2: next(2) == 1, isOverdue: next(2) == 1, mayHaveOpened: next(2) == 1, bumpsTwice: next(2) == 1, cannotBeAborting: next(2) == 1,
+				hasTakeoverTag: next(2) == 1, mayHaveSentAbort: next(2) == 1,
 			}
 			if rest > 0 || !yield(f) {
 				return
@@ -50,6 +51,16 @@ func TestJudgeOwner(t *testing.T) {
 			}
 		}
 		check((who == ownerNobody) == (f.epoch == epochForgotten), "expiry is the coordinator's word")
+		if f.epoch == epochSkipped {
+			mayBeOwnInit := f.lastInit == initLostRenewal || f.lastInit == initLateTakeover
+			isIdentified := f.txn == txnBumped || f.txn == txnTimedOut || f.start == startSeen || f.hasConfirmedStart()
+			leavesNoRoom := f.tv2 && (f.txn == txnOpen || f.txn == txnPrepared) && f.hasTakeoverTag
+			hasEvidence := isIdentified || leavesNoRoom || f.lastInit == initOurRenewal
+			needsNoSuccessor := f.isOverdue || f.mayHaveOpened || f.mayHaveSentAbort
+			check((who == ownerOther) == (!mayBeOwnInit && !hasEvidence && !needsNoSuccessor), "a false fence, or a missed one")
+			check(mayBeOwnInit || (who == ownerUs) == hasEvidence, "adopts a skipped epoch without evidence, or stops despite it")
+			continue
+		}
 		if f.epoch != epochNext && f.epoch != epochLater {
 			check(who != ownerOther && who != ownerUnknowable, "a stop although the epoch was not bumped")
 			check((who == ownerUs) == (f.epoch == epochHeld), "continues without its epoch, or stops with it")
@@ -90,7 +101,7 @@ func TestJudgeOwner(t *testing.T) {
 		with.bumpsTwice = true
 		check(judgeOwner(with).owner == who || f.isUnexplainedAbort(), "the kind of broker is not queried")
 	}
-	require.Equal(t, 6*4*6*6*8*32, cases)
+	require.Equal(t, 7*4*6*6*8*128, cases)
 	require.Len(t, used, len(ownerRules), "a rule is unreachable")
 }
 

@@ -51,8 +51,10 @@ type tenure struct {
 
 	// Before TV2:
 	lostWorkOf identity // a request with it that adds work got no response, and may still open a transaction
-	openOf     identity // the coordinator has reported an open transaction with it,
-	openStart  int64    // and this start time in milliseconds
+
+	// At every transaction version:
+	openOf    identity // the coordinator has reported an open transaction with it,
+	openStart int64    // and this start time in milliseconds
 }
 
 // pendingRenewal is the last renewal of an Initialize that has not succeeded yet.
@@ -140,6 +142,16 @@ func (tn *tenure) lastInit(held identity, st txnState) initSender {
 		return initPerhapsOurs
 	}
 	return initForeign
+}
+
+// hasTakeoverTag reports whether st has the timeout of the session's takeover, and that had room for a tag.
+func (tn *tenure) hasTakeoverTag(st txnState) bool {
+	return st.TimeoutMillis == tn.takeoverMillis && coordinator.MaxTag(tn.takeoverMillis) > 0
+}
+
+// hasFailedInit reports whether an InitProducerId may have reached the coordinator, although it has not succeeded.
+func (tn *tenure) hasFailedInit() bool {
+	return tn.renewal.isLost || tn.renewal.isRejected || len(tn.late.Timeouts()) > 0
 }
 
 // observe records the start time of an open transaction of held.

@@ -78,8 +78,8 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 			kind = revival
 		}
 		// If this request aborts our transaction and bumps the epoch to the last one, the
-		// broker fails every retry with UNKNOWN_SERVER_ERROR.
-		isNearEnd := !isRepeat && sent.Epoch >= coordinator.LastEpoch-1
+		// broker fails every retry with UNKNOWN_SERVER_ERROR. Kafka 4.0.0 bumps it by two.
+		isNearEnd := !isRepeat && sent.Epoch >= coordinator.LastEpoch-2
 		call, timeout := s.initCall(kind, sent, keep)
 		if isNearEnd {
 			call.StopIf = func(r transport.Result) bool { return errors.Is(r.Err, kerr.UnknownServerError) }

@@ -23,3 +23,8 @@ func (id Identity) LeadsTo(now Identity) bool {
 	}
 	return now.Epoch == id.Epoch+1
 }
+
+// SkipsTo reports whether now has the same producer ID, and the epoch after the next.
+func (id Identity) SkipsTo(now Identity) bool {
+	return now.ID == id.ID && int(now.Epoch) == int(id.Epoch)+2
+}

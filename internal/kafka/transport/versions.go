@@ -22,6 +22,7 @@ type NodeVersions struct {
 	max      map[int16]int16
 	caps     *kversion.Versions // nil: none
 	features map[string]int16
+	release  int16 // the highest metadata.version of the broker's binary; 0: not reported
 }
 
 // MaxVersion returns the highest version of a request that the broker has and the user's
@@ -278,6 +279,11 @@ func (vc *versionCache) parse(versions *kmsg.ApiVersionsResponse) *NodeVersions 
 	for _, f := range versions.FinalizedFeatures {
 		v.features[f.Name] = f.MaxVersionLevel
 	}
+	for _, f := range versions.SupportedFeatures {
+		if f.Name == featureMetadataVersion {
+			v.release = f.MaxVersion
+		}
+	}
 	return v
 }
 
@@ -320,33 +326,58 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 	if !c.capsAllowTV2() {
 		return 0, nil
 	}
+	v, err := c.coordinatorVersions(ctx, id, age)
+	if err != nil {
+		return 0, err
+	}
+	return v.Feature(featureTransactionVersion), nil
+}
+
+// kafka41 is the highest metadata.version that Kafka 4.1 supports.
+const kafka41 = 27
+
+// AbortMaySkipEpoch reports whether the transactional ID's coordinator may bump the epoch twice when it aborts a
+// transaction itself. Kafka 4.0.0 does that on a TV2 cluster, whichever protocol the client uses (KAFKA-19367). A broker
+// does not report its patch release, so the result is true for all of 4.0. It retries as TransactionVersion does.
+func (c *Client) AbortMaySkipEpoch(ctx context.Context, id string) (bool, error) {
+	v, err := c.coordinatorVersions(ctx, id, VersionsAge)
+	if err != nil {
+		return false, err
+	}
+	isBefore41 := 0 < v.release && v.release < kafka41
+	return isBefore41 && v.Feature(featureTransactionVersion) >= 2, nil
+}
+
+// coordinatorVersions returns the versions of the transactional ID's coordinator, or of any broker if the ID is
+// empty. They are at most age old.
+func (c *Client) coordinatorVersions(ctx context.Context, id string, age time.Duration) (*NodeVersions, error) {
 	retry := c.newRetrier(keyAPIVersions, "a broker's API versions")
 	for {
 		node := anyNode
 		if id != "" {
 			var err error
 			if node, err = c.coordinators.txn.find(ctx, id); err != nil {
-				return 0, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
+				return nil, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
 			}
 		}
 		v, err := c.versions.get(ctx, node, age)
 		if err == nil {
 			retry.wait.Over()
-			return v.Feature(featureTransactionVersion), nil
+			return v, nil
 		}
 		c.doubtAfterTimeout(ctx, TxnCoordinator(id), node, err)
 		if ctx.Err() != nil {
-			return 0, newContextError(ctx, retry.last)
+			return nil, newContextError(ctx, retry.last)
 		}
 		if again, err := c.canRetryLookup(err); !again {
-			return 0, err
+			return nil, err
 		}
 		if id != "" {
 			c.coordinators.txn.forget(id, node)
 		}
 		c.lookup.lazy.refreshBrokers()
 		if err := retry.backOff(ctx, node, true, err, "broker", node); err != nil {
-			return 0, err
+			return nil, err
 		}
 	}
 }

@@ -60,6 +60,7 @@ var longScenarios = list{
 	"txnloop/internal/scorecard": {"TestScorecard"},
 	"txnsession": {
 		"TestCommitAtTheLastEpoch",
+		"TestInitializeSkipsToTheLastEpoch",
 		"TestTakeoverAtTheLastEpochIsAFence",
 		"TestTransactionAtEpoch32767",
 	},

@@ -19,12 +19,12 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // eachSeed runs the seeds one after another, so that the sessions of two processes get different tags.
-func eachSeed(t *testing.T, all uint64, mayExpire bool, test func(*world)) {
+func eachSeed(t *testing.T, all uint64, kind clusterKind, test func(*world)) {
 	t.Helper()
 	first, count := testkit.Seeds(t, all)
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(newWorld(t, seed, mayExpire)) })
+			synctest.Test(t, func(t *testing.T) { test(newWorld(t, seed, kind)) })
 		})
 	}
 }
@@ -48,7 +48,7 @@ func (w *world) suffer(faults []faultnet.Action, meanwhile func()) *process {
 }
 
 func TestPoolWithoutARivalNeverStops(t *testing.T) {
-	eachSeed(t, 150, true, func(w *world) {
+	eachSeed(t, 150, clusterKind{mayExpire: true}, func(w *world) {
 		p := w.suffer(losses, func() {})
 		require.NoError(w, p.useEveryID())
 		p.requireReportedOutcomes()
@@ -58,7 +58,7 @@ func TestPoolWithoutARivalNeverStops(t *testing.T) {
 // A request that arrives after its retry can look like a successor: see docs/reference/ownership.md.
 func TestLateRequestsAreNoFence(t *testing.T) {
 	stopped := 0
-	eachSeed(t, 50, false, func(w *world) {
+	eachSeed(t, 50, clusterKind{}, func(w *world) {
 		p := w.suffer([]faultnet.Action{faultnet.CutAfter, faultnet.CutLate}, func() {})
 		if err := p.useEveryID(); err != nil {
 			stopped++
@@ -70,8 +70,31 @@ func TestLateRequestsAreNoFence(t *testing.T) {
 	t.Logf("%d pools have stopped", stopped)
 }
 
-func TestOlderPoolNeverTakesAnIDBack(t *testing.T) {
-	eachSeed(t, 100, false, func(w *world) {
+// A transaction that times out before any response has confirmed it can look like a successor's there: see
+// docs/reference/ownership.md.
+func TestSkippedEpochIsNoFence(t *testing.T) {
+	stopped := 0
+	eachSeed(t, 50, clusterKind{isKafka400: true}, func(w *world) {
+		p := w.suffer(losses, func() {})
+		if err := p.useEveryID(); err != nil {
+			stopped++
+			require.False(w, txnsession.IsFenced(err), "%v", err)
+			require.ErrorContains(w, err, "cannot tell")
+		}
+		p.requireReportedOutcomes()
+	})
+	t.Logf("%d pools have stopped", stopped)
+}
+
+func TestOlderPoolNeverTakesAnIDBack(t *testing.T) { testTakeover(t, 100, clusterKind{}) }
+
+func TestOlderPoolNeverTakesAnIDBackIfAbortsSkipAnEpoch(t *testing.T) {
+	testTakeover(t, 50, clusterKind{isKafka400: true})
+}
+
+func testTakeover(t *testing.T, seeds uint64, kind clusterKind) {
+	t.Helper()
+	eachSeed(t, seeds, kind, func(w *world) {
 		rival := w.newProcess()
 		older := w.suffer(losses, func() {
 			pause(w.upTo(2 * w.timeout))

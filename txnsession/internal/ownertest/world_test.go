@@ -14,7 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
@@ -38,19 +40,31 @@ type world struct {
 	want   map[string]bool // whether a value must be committed, for those whose outcome was reported
 }
 
-func newWorld(t *testing.T, seed uint64, mayExpire bool) *world {
+// clusterKind is what a test requires of its clusters.
+type clusterKind struct {
+	mayExpire  bool
+	isKafka400 bool // with TV2, so that the coordinator's aborts skip an epoch
+}
+
+func newWorld(t *testing.T, seed uint64, kind clusterKind) *world {
 	t.Helper()
 	w := &world{T: t, rng: rand.New(rand.NewPCG(seed, 0)), want: make(map[string]bool)}
 	w.brokers, w.size = pick(w, 1, 1, 3), pick(w, 1, 2, 4)
 	w.timeout = pick(w, 2*time.Second, 5*time.Second, 15*time.Second)
 	version, expiration := pick[int16](w, 0, 2), "604800000"
-	if mayExpire {
+	if kind.mayExpire {
 		expiration = pick(w, expiration, expiration, "20000")
+	}
+	opts := []kfake.Opt{kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": expiration})}
+	if kind.isKafka400 {
+		version, opts = 2, append(opts, kfake.MaxVersions(kversion.V4_0_0()))
 	}
 	t.Logf("%d brokers, TV%d, %d sessions, timeout %v, expiration %s ms", w.brokers, version, w.size, w.timeout, expiration)
 	w.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(w.brokers), txntest.SeedTopics(3, topic),
-		txntest.TransactionVersion(version),
-		txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": expiration})))
+		txntest.TransactionVersion(version), txntest.KfakeOpts(opts...))
+	if kind.isKafka400 {
+		door.Of(w.cluster).SkipEpochOnAbort()
+	}
 	return w
 }
 
