@@ -105,7 +105,11 @@ func testTakeover(t *testing.T, seeds uint64, kind clusterKind) {
 			}
 		})
 		err := older.useEveryID()
-		require.True(w, txnsession.IsFenced(err), "%v", err)
+		if kind.isKafka400 && !txnsession.IsFenced(err) { // it has stopped before the takeover, as in TestSkippedEpochIsNoFence
+			require.ErrorContains(w, err, "cannot tell")
+		} else {
+			require.True(w, txnsession.IsFenced(err), "%v", err)
+		}
 		require.NoError(w, rival.useEveryID())
 		rival.requireReportedOutcomes()
 	})
