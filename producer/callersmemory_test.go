@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -149,7 +148,6 @@ func TestCallersOwnRecordContextIsKept(t *testing.T) {
 		require.NoError(t, k.attempt(p, first, 3))
 		second.Context = first.Context
 		require.ErrorIs(t, k.attempt(p, second, 4), context.Canceled)
-		synctest.Wait()
 		require.Equal(t, 3, second.Context.Value(attemptKey{}))
 	})
 }

@@ -103,7 +103,7 @@ func newProducer(s *txnsession.Session, set *settings, ownSession bool) (*Produc
 // Commit reports the loss. If no transaction is open to r, it is logged. That
 // includes a record whose ctx comes from a [txnsession.Pool.Do] that has returned.
 //
-// If r has no Context, it gets one that wraps ctx. That counts for this call
+// If r has no Context, it gets ctx. As in kgo, that counts for this call
 // only, so you may produce r again with another ctx. If a partitioner or hook
 // panics, r and its transaction fail, and the panic continues.
 //

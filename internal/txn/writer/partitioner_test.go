@@ -1,11 +1,9 @@
 package writer_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -131,19 +129,19 @@ func TestPartitionerReturnsNoPartition(t *testing.T) {
 	})
 }
 
-// A panic of the partitioner is one of Produce, and the writer still works. But the
-// record has no result, so the transaction cannot be committed.
+// A panic of the partitioner is one of Produce. It fails the transaction, and the writer still works.
 func TestPartitionerPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		src := r.w.Source(writer.SourceOptions{Partitioner: &fakePartitioner{choose: func() int { panic("of the user's") }}})
 		r.begin()
 		require.PanicsWithValue(t, "of the user's", func() { src.Produce(bg, &kgo.Record{Topic: "t"}, nil, true) })
+		require.ErrorContains(t, r.session.commit(bg), "has panicked")
+		r.abort()
+
+		r.begin()
 		p := r.produce(0, "a")
-		synctest.Wait()
+		r.commit()
 		p.require(1, nil)
-		ctx, cancel := context.WithTimeout(bg, time.Second)
-		defer cancel()
-		require.ErrorIs(t, r.session.commit(ctx), context.DeadlineExceeded)
 	})
 }

@@ -114,7 +114,7 @@ func (p *partition) buffer(pl *placement, b *batch, millis int64, size encodedSi
 	b.add(pl.plainRecord, millis, size)
 	pl.isInBatch = true
 	b.watchContext(pl.ctx)
-	if own := contextOf(pl.content); own != pl.ctx {
+	if own := pl.content.Context; own != pl.ctx {
 		b.watchContext(own)
 	}
 	p.buffered++

@@ -82,10 +82,7 @@ func (s *Source) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 // produce implements Produce. It returns r's transaction, or nil if r was rejected.
 func (s *Source) produce(call produceCall, r *kgo.Record) *transaction {
 	w := s.w
-	suppliesContext := needsContext(r)
-	if suppliesContext {
-		r.Context = call.ctx
-	}
+	supplyContext(call.ctx, r)
 	if r.Topic == "" || s.o.TopicAlways {
 		r.Topic = s.o.Topic
 	}
@@ -95,17 +92,17 @@ func (s *Source) produce(call produceCall, r *kgo.Record) *transaction {
 		r.Timestamp = r.Timestamp.Truncate(time.Millisecond)
 	}
 	if len(w.hooks.onBuffered) > 0 {
-		s.runBufferedHooks(call, r, suppliesContext)
+		s.runBufferedHooks(call, r)
 	}
-	return s.enqueue(call, r, suppliesContext)
+	return s.enqueue(call, r)
 }
 
 // runBufferedHooks passes r to the hooks. If one panics, r fails, and the panic continues.
-func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record, suppliesContext bool) {
+func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record) {
 	call.hookErr = errPanicked
 	defer func() {
 		if call.hookErr != nil {
-			s.enqueue(call, r, suppliesContext)
+			s.enqueue(call, r)
 		}
 	}()
 	s.w.hooks.buffered(r)
@@ -113,12 +110,8 @@ func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record, suppliesConte
 }
 
 // enqueue adds r to the open transaction, or rejects it. From here on, r's promise is certain to run.
-func (s *Source) enqueue(call produceCall, r *kgo.Record, suppliesContext bool) *transaction {
+func (s *Source) enqueue(call produceCall, r *kgo.Record) *transaction {
 	w := s.w
-	if suppliesContext {
-		r.Context = w.markSupplied(r.Context) // after the hooks, which may have derived another
-	}
-	r.LeaderEpoch = producedLeaderEpoch
 	rec := promisedRecord{r: r, promise: call.promise, src: s, size: userSize(r)}
 	if rec.promise == nil {
 		rec.promise = noPromise

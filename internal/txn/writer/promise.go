@@ -116,6 +116,7 @@ func (w *Writer) runBatchPromise(bp *batchPromise) {
 // setResult sets the fields of a record that say where it was written, if it was.
 func (bp *batchPromise) setResult(i int) {
 	r := bp.recs[i].r
+	r.LeaderEpoch = -1 // not part of a Produce response
 	if bp.err != nil {
 		r.Offset, r.ProducerID, r.ProducerEpoch = -1, -1, -1
 		return

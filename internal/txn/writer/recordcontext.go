@@ -2,41 +2,41 @@ package writer
 
 import (
 	"context"
+	"reflect"
+	"unsafe"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// suppliedContext is a Record.Context that Produce has set, because the record had none.
+// A context that Produce has supplied counts for that call only. Otherwise a record that is retried with a new
+// context would keep the expired one of its first attempt, and fail on a healthy cluster.
 //
-// Such a context counts for that call only. Otherwise a record that is retried with a new context would keep the
-// expired one of its first attempt, and fail on a healthy cluster. kgo has an unexported flag in the record for this.
-// Clearing the field after the promise is no alternative, since the record is the caller's again by then.
-type suppliedContext struct{ context.Context }
+// That takes one bit in the record, which kgo has for the same purpose but does not export. The writer uses kgo's
+// field, so a record also behaves the same if a program moves it between the two producers. Each alternative
+// changes what programs see:
+//
+//   - Wrapping the context in a type of ours breaks a promise that compares Record.Context, or asserts its type.
+//   - Clearing the context after the promise races with a promise that has passed the record on.
+//   - Ignoring a context that is done would also ignore one that the caller has set.
 
-// producedLeaderEpoch is the LeaderEpoch of a record that has been produced. Produce responses have none.
-const producedLeaderEpoch = -1
+// suppliedFlagOffset is the place of that field in kgo.Record. If a release of kgo lacks it, a record keeps its first context, and
+// TestSuppliedContextCountsForOneCall fails.
+var suppliedFlagOffset, hasSuppliedFlag = findSuppliedFlag()
 
-// needsContext reports whether Produce must supply the context of r. A caller who has copied a supplied context
-// to a new record has chosen it, as any other.
-func needsContext(r *kgo.Record) bool {
-	_, isSupplied := r.Context.(*suppliedContext)
-	return r.Context == nil || isSupplied && r.LeaderEpoch == producedLeaderEpoch
+func findSuppliedFlag() (offset uintptr, ok bool) {
+	field, ok := reflect.TypeFor[kgo.Record]().FieldByName("contextFromProduce")
+	isOwnBool := ok && len(field.Index) == 1 && field.Type.Kind() == reflect.Bool
+	return field.Offset, isOwnBool
 }
 
-// markSupplied returns ctx as a suppliedContext. Consecutive records with the same context share one.
-func (w *Writer) markSupplied(ctx context.Context) context.Context {
-	last := w.lastSupplied.Load()
-	if last == nil || last.Context != ctx {
-		last = &suppliedContext{ctx}
-		w.lastSupplied.Store(last)
+// supplyContext sets r.Context to ctx, unless the caller has set it.
+func supplyContext(ctx context.Context, r *kgo.Record) {
+	isSupplied := new(bool)
+	if hasSuppliedFlag {
+		isSupplied = (*bool)(unsafe.Add(unsafe.Pointer(r), suppliedFlagOffset)) //nolint:gosec // findSuppliedFlag has checked the field
 	}
-	return last
-}
-
-// contextOf returns r.Context without the mark of markSupplied.
-func contextOf(r *kgo.Record) context.Context {
-	if supplied, ok := r.Context.(*suppliedContext); ok {
-		return supplied.Context
+	if r.Context == nil || *isSupplied {
+		r.Context = ctx
+		*isSupplied = true
 	}
-	return r.Context
 }

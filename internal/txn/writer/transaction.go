@@ -315,6 +315,5 @@ func (tx *transaction) Settle(txnsession.Verdict) {
 	}
 	if w.tx == tx {
 		w.tx = nil
-		w.lastSupplied.Store(nil)
 	}
 }

@@ -103,7 +103,6 @@ type Writer struct {
 	maxRequest      int
 	clock           clock
 	promisesBegun   atomic.Uint64 // counts promises, to tell whether one still runs: see stillRuns
-	lastSupplied    atomic.Pointer[suppliedContext]
 
 	enlisting sync.Mutex // held during session.Enlist; locked before mu
 
@@ -219,7 +218,6 @@ func (w *Writer) shrink() {
 	if !w.deadlineTimerSet {
 		w.deadlineTimer = nil
 	}
-	w.lastSupplied.Store(nil) // an idle writer must not retain a request's context
 	if !slices.ContainsFunc(w.sinks, func(s *sink) bool { return len(s.inflight) > 0 }) {
 		w.sinks = nil
 	}
