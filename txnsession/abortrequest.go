@@ -20,8 +20,10 @@ type abortRequest struct {
 	wasPrepared bool // the transaction, at that time
 }
 
-// requestAbortLocked records that an Abort of t was accepted. s.mu is held.
+// requestAbortLocked records that an Abort of t was accepted. It closes the gate, or the next Begin would abort
+// later records without a report. s.mu is held.
 func (t *transaction) requestAbortLocked() {
+	t.closeGateLocked()
 	t.abortRequest = abortRequest{isMade: true, wasPrepared: t.isPrepared()}
 }
 
@@ -34,7 +36,10 @@ func (t *transaction) isAbortRequestedLocked() bool {
 
 // hasUnfinishedAbortLocked reports whether Begin is legal, but must first finish an abort. s.mu is held.
 func (s *Session) hasUnfinishedAbortLocked() bool {
-	return s.state != StateReady && statemachine.May(statemachine.State(s.state), s.kindLocked(), statemachine.CallBegin)
+	if s.state == StateReady || s.state == StateUninitialized {
+		return false
+	}
+	return statemachine.May(statemachine.State(s.state), s.kindLocked(), statemachine.CallBegin)
 }
 
 // finishRequestedAbort does for Begin what a further Abort would do, if one has failed. It holds the slot

@@ -57,8 +57,8 @@ const preTV2VersionAge = 2 * time.Second
 // a pause or a new connection, and uses transaction version 2 (TV2) within 2 s of
 // an upgrade. If the version has changed, or a request of an earlier transaction
 // may still be in flight, Begin reinitializes the session. It can then fail like
-// Initialize and leave the session in StateUninitialized. After a broker outage it
-// checks for lost markers and repairs them: see [ErrLostMarker].
+// Initialize and leave the session in StateUninitialized; the next Begin tries again.
+// After a broker outage it checks for lost markers and repairs them: see [ErrLostMarker].
 func (s *Session) Begin(ctx context.Context) error {
 	const op = "begin"
 	if err := s.finishRequestedAbort(ctx, op); err != nil {
@@ -70,35 +70,7 @@ func (s *Session) Begin(ctx context.Context) error {
 	defer s.releaseSlot()
 	ctx = s.bound(ctx)
 
-	s.mu.Lock()
-	preTV2, yields := s.txnVersion < 2, s.yield != nil
-	s.mu.Unlock()
-	if yields {
-		if err := s.awaitSuccessor(ctx); err != nil {
-			return s.fail(op, isNeverSent, false, err)
-		}
-	}
-	age := transport.VersionsAge
-	if preTV2 {
-		age = preTV2VersionAge
-	}
-	version, err := s.tc.RecentTransactionVersion(ctx, s.id, age)
-	if err == nil && (version < 2) == preTV2 {
-		err = s.ledger.BeforeBegin(ctx)
-	}
-	if err != nil {
-		return s.fail(op, isNeverSent, false, err)
-	}
-	s.mu.Lock()
-	mustInit := s.mustInit || (version < 2) != preTV2 || s.ident.Epoch > coordinator.LastEpoch
-	s.mu.Unlock()
-	switch {
-	case mustInit:
-		err = s.initialize(ctx, op, false, nil) // it queries the owner too
-	case yields:
-		err = s.failIfTakenOver(ctx, op)
-	}
-	if err != nil {
+	if err := s.getReady(ctx, op); err != nil {
 		return err
 	}
 
@@ -114,4 +86,63 @@ func (s *Session) Begin(ctx context.Context) error {
 	s.watchMarkersLocked()
 	s.startHeartbeatsLocked(t)
 	return nil
+}
+
+// getReady does the waiting and the I/O that the next transaction needs, if any. The caller holds the slot.
+func (s *Session) getReady(ctx context.Context, op string) error {
+	s.mu.Lock()
+	isUninitialized := s.state == StateUninitialized
+	s.mu.Unlock()
+	if isUninitialized { // by an earlier Begin
+		if err := s.initialize(ctx, op, false, nil); err != nil {
+			return err
+		}
+	}
+
+	s.mu.Lock()
+	preTV2, yields := s.txnVersion < 2, s.yield != nil
+	s.mu.Unlock()
+	if yields {
+		if err := s.awaitSuccessor(ctx); err != nil {
+			return s.fail(op, isNeverSent, false, err)
+		}
+	}
+	age := transport.VersionsAge
+	if preTV2 {
+		age = preTV2VersionAge
+	}
+	version, err := s.tc.RecentTransactionVersion(ctx, s.id, age)
+	hasVersionChanged := (version < 2) != preTV2
+	if err == nil && !hasVersionChanged {
+		err = s.ledger.BeforeBegin(ctx)
+	}
+	if err != nil {
+		return s.fail(op, isNeverSent, false, err)
+	}
+
+	s.mu.Lock()
+	mustInit, epoch := s.mustInit || hasVersionChanged, s.ident.Epoch
+	s.mu.Unlock()
+	isExhausted, err := s.isEpochExhausted(ctx, epoch)
+	switch {
+	case err != nil:
+		return s.fail(op, isNeverSent, false, err)
+	case mustInit, isExhausted:
+		s.mu.Lock()
+		s.beginInitializes = true
+		s.mu.Unlock()
+		return s.initialize(ctx, op, false, nil) // it queries the owner too
+	case yields:
+		return s.failIfTakenOver(ctx, op)
+	}
+	return nil
+}
+
+// isEpochExhausted reports whether the coordinator could not abort a transaction of this epoch, which would then stay
+// open forever. An abort needs the next epoch, and on Kafka 4.0.0 the one after that.
+func (s *Session) isEpochExhausted(ctx context.Context, epoch int16) (bool, error) {
+	if epoch == coordinator.LastEpoch {
+		return s.tc.AbortMaySkipEpoch(ctx, s.id)
+	}
+	return epoch > coordinator.LastEpoch, nil
 }

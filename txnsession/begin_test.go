@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -98,5 +99,34 @@ func TestBeginNoticesAnUpgrade(t *testing.T) {
 				require.Len(t, k.committed(), 3)
 			})
 		})
+	}
+}
+
+// Before TV2, Begin reinitializes after a failed transaction. An outage at that time must not stop the session for good.
+func TestBeginRepeatsItsOwnInitialization(t *testing.T) {
+	for _, isTakenOver := range []bool{false, true} {
+		onTV2(t, func(t *testing.T, k *kit) {
+			s, w := k.open("id", "failed")
+			w.txn.Fail(errors.New("out of stock"))
+			require.NoError(t, s.Abort(k.Ctx()))
+			cut := k.inject(kmsg.InitProducerID, faultnet.CutBefore, forever, 0)
+			err := s.Begin(k.until(cut, 2))
+			cut.Remove()
+			require.Equal(t, txnsession.StateUninitialized, s.State())
+			require.Contains(t, allowedAfter(t, err), "Begin")
+
+			if isTakenOver {
+				successor := k.takeOver("id")
+				require.True(t, txnsession.IsFenced(s.Begin(k.Ctx())))
+				s = successor
+			}
+			k.commitNext(s, "next")
+			require.Equal(t, []string{"next"}, k.committed())
+
+			cut = k.inject(kmsg.InitProducerID, faultnet.CutBefore, forever, 0)
+			require.Error(t, s.Initialize(k.until(cut, 2)))
+			cut.Remove()
+			require.ErrorIs(t, s.Begin(k.Ctx()), txnsession.ErrState, "the application repeats its own Initialize")
+		}, txntest.TransactionVersion(0))
 	}
 }

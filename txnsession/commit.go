@@ -86,6 +86,10 @@ func (s *Session) Abort(ctx context.Context) error {
 // EndTxn until decide reaches a conclusion.
 func (s *Session) end(ctx context.Context, op string, call statemachine.Call, commit bool) error {
 	s.mu.Lock()
+	if s.isFromEndedDo(ctx) {
+		defer s.mu.Unlock()
+		return s.errorLocked(op, isNeverSent, false, errRequestEnded)
+	}
 	t := s.txn
 	joins := s.busy && s.running == call
 	isEnding := s.busy && (s.running == statemachine.CallCommit || s.running == statemachine.CallAbort)

@@ -316,9 +316,7 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 			reported = killed
 		}
 	}
-	s.unlockAndNotify()
-	settle(reported)
-	return s.readyOrClose(op, f, err)
+	return s.unlockAndSettle(op, f, err, func() { settle(reported) })
 }
 
 // evidence says what the verdict on t is based on.
@@ -401,9 +399,16 @@ func (s *Session) endWithoutWork(op string, t *transaction, commit bool) error {
 	s.mu.Lock()
 	s.moveToEndLocked(t, commit)
 	settle := s.recordOutcomeLocked(t, Outcome{Nothing, Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch, Text: "nothing was ever written"}})
+	return s.unlockAndSettle(op, 0, nil, func() { settle(nil) })
+}
+
+// unlockAndSettle releases s.mu, calls settle, and returns the result of readyOrClose. Each step runs even if a hook
+// has panicked in an earlier one. Otherwise a server that recovers would keep a session that can never get ready.
+func (s *Session) unlockAndSettle(op string, f flags, cause error, settle func()) (err error) {
+	defer func() { err = s.readyOrClose(op, f, cause) }()
+	defer settle()
 	s.unlockAndNotify()
-	settle(nil)
-	return s.readyOrClose(op, 0, nil)
+	return nil
 }
 
 // readyOrClose makes the session ready for the next transaction, or closes it if it was

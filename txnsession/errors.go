@@ -267,6 +267,7 @@ func (s *Session) errorLocked(op string, f flags, maybeSent bool, err error) *Er
 // held.
 func (s *Session) kindLocked() statemachine.Kind {
 	kind, t := s.kind, s.txn
+	kind.BeginInitializes = s.beginInitializes
 	if t == nil {
 		return kind
 	}

@@ -25,7 +25,8 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 	for range 8 {
 		switch s.State() {
 		case txnsession.StateUninitialized:
-			c.rejects(s, "Begin", "Commit", "Abort", "SendOffsets", "Prepare")
+			c.rejects(s, "Commit", "Abort", "SendOffsets", "Prepare")
+			c.beginsOnlyAfter("begin", s, err)
 			require.NoError(c, s.Initialize(ctx))
 			c.ended(false)
 			c.mustInit = false
@@ -41,7 +42,7 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 			require.NoError(c, c.commit(ctx, s))
 		case txnsession.StatePrepared:
 			c.rejects(s, "Initialize", "SendOffsets", "Prepare")
-			c.beginsOnlyAfterAbort(s, err)
+			c.beginsOnlyAfter("abort", s, err)
 			if err != nil && !errors.Is(err, txnsession.ErrOutcomeLost) {
 				err = c.sc.call(c, ctx)
 				require.NoError(c, err, "the same call again")
@@ -53,11 +54,11 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 			require.NoError(c, c.commit(ctx, s), "an unresolved commit, called again")
 		case txnsession.StateAborting:
 			c.rejects(s, "Commit", "SendOffsets", "Prepare")
-			c.beginsOnlyAfterAbort(s, err)
+			c.beginsOnlyAfter("abort", s, err)
 			require.NoError(c, c.abort(ctx, s), "an unresolved abort, called again")
 		case txnsession.StateAbortableError:
 			c.rejects(s, "Commit", "SendOffsets", "Prepare")
-			c.beginsOnlyAfterAbort(s, err)
+			c.beginsOnlyAfter("abort", s, err)
 			require.NoError(c, c.abort(ctx, s))
 			c.mustInit = true
 		case txnsession.StateReady:
@@ -84,12 +85,12 @@ func (c *cell) proceed(ctx context.Context, err error, want want) *txnsession.Se
 	return nil
 }
 
-// beginsOnlyAfterAbort asserts that Begin is allowed if err is from an Abort of a session that is not
+// beginsOnlyAfter asserts that Begin is allowed if err is from the call op of a session that is not
 // resumed, and that it is rejected otherwise.
-func (c *cell) beginsOnlyAfterAbort(s *txnsession.Session, err error) {
+func (c *cell) beginsOnlyAfter(op string, s *txnsession.Session, err error) {
 	c.Helper()
 	e, ok := errors.AsType[*txnsession.Error](err)
-	if isResumed := c.owner != nil; ok && e.Op == "abort" && !isResumed {
+	if isResumed := c.owner != nil; ok && e.Op == op && !isResumed {
 		require.Contains(c, e.Allowed, "Begin", "%v", err)
 		return
 	}

@@ -191,7 +191,8 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 		return s.stateErrorLocked(op) // closed concurrently
 	}
 	s.adoptLocked(next)
-	s.txnVersion, s.mustInit, s.markers = version, false, nil
+	s.txnVersion, s.markers = version, nil
+	s.mustInit, s.beginInitializes = false, false
 	if keep && ongoing != coordinator.NoIdentity {
 		t := s.newTransaction(next, version)
 		t.closeGateLocked()

@@ -286,3 +286,21 @@ func TestInitializeSkipsToTheLastEpoch(t *testing.T) {
 		require.Len(t, k.initsOf("id"), 4, "the takeover, the abort, its one retry, and the renewal")
 	})
 }
+
+// Kafka 4.0.0 could not abort that transaction. Later releases use the epoch: see TestCommitAtTheLastEpoch.
+func TestBeginAvoidsTheLastEpochOnKafka40(t *testing.T) {
+	onKafka400(t, func(t *testing.T, k *kit) {
+		require.NoError(t, k.cluster.SetEpoch("id", 32764))
+		s := k.ready("id")
+		before := s.ProducerID()
+		k.commitNext(s, "a")
+		require.Equal(t, int16(32766), s.ProducerEpoch())
+		require.Len(t, k.initsOf("id"), 1)
+
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NotEqual(t, before, s.ProducerID())
+		require.NoError(t, k.writer(s).write(0, "b"))
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, []string{"a", "b"}, k.committed())
+	})
+}

@@ -98,7 +98,7 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		if err != nil {
 			return nil, err
 		}
-		s.lastAbort = lastAbort
+		s.joinPool(lastAbort)
 		ids[i] = &poolID{session: s}
 	}
 	p := &Pool{
@@ -109,6 +109,12 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 	p.lending, p.stopLending = context.WithCancel(context.Background())
 	p.ending, p.stopEnding = context.WithCancel(context.Background()) //nolint:gosec // Close cancels it
 	return p, nil
+}
+
+// joinPool makes a new session one of a pool's. Any of them may abort the records of a poll.
+func (s *Session) joinPool(lastAbort *pollTime) {
+	s.requests = new(requests)
+	s.lastAbort = lastAbort
 }
 
 // initConcurrency is how many sessions of a pool are initialized concurrently.

@@ -32,7 +32,7 @@ var errRequestEnded error = &messageError{"the context is from a Pool.Do that ha
 
 // requestOf returns the innermost Do of s that ctx comes from, or noRequest.
 func (s *Session) requestOf(ctx context.Context) requestID {
-	if requestID(s.requests.last.Load()) == noRequest {
+	if s.requests == nil {
 		return noRequest // saves the search through ctx for every record of a plain session
 	}
 	id, _ := ctx.Value(requestKey{s}).(requestID)

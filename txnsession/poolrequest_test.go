@@ -3,6 +3,7 @@ package txnsession_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -56,6 +58,9 @@ func TestLateWorkStaysOutOfTheNextRequest(t *testing.T) {
 			k.produceTo(late, s, "late")
 			require.ErrorIs(t, k.producing("late, with a result")(late, s), txnsession.ErrState)
 			require.ErrorIs(t, k.sendOffsets(late, s), txnsession.ErrState)
+			require.ErrorIs(t, s.Commit(late), txnsession.ErrState)
+			require.ErrorIs(t, s.Abort(late), txnsession.ErrState)
+			require.ErrorIs(t, preparing(s)(late), txnsession.ErrState)
 			k.produceTo(t.Context(), s, "b") // a context from no Do is accepted
 			return nil
 		}))
@@ -108,6 +113,7 @@ func TestNestedDoKeepsTheOuterRequest(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)
 		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, outer *txnsession.Session) error {
+			k.failedRequest(ctx, p) // so that the two sessions are at different requests
 			k.produceTo(k.failedRequest(ctx, p), outer, "outer")
 			return nil
 		}))
@@ -169,6 +175,33 @@ func TestDoReportsTheOutcomeOfFunctionThatEndsTheTransaction(t *testing.T) {
 			})
 		})
 	}
+}
+
+// panicOnce is a hook that panics once, at the event that it names.
+type panicOnce struct{ at atomic.Pointer[string] }
+
+func (h *panicOnce) check(event string) {
+	if at := h.at.Load(); at != nil && *at == event && h.at.CompareAndSwap(at, nil) {
+		panic("bug")
+	}
+}
+
+func (h *panicOnce) OnStateChange(c txnsession.StateChange)                    { h.check(c.To.String()) }
+func (h *panicOnce) OnTxnEnd(string, txnsession.Verdict, time.Duration, error) { h.check("end") }
+func (h *panicOnce) OnCommit(string, time.Duration, error)                     { h.check("commit") }
+
+func TestPoolKeepsItsSessionAfterHookHasPanicked(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		hook := new(panicOnce)
+		k.nc = k.client(netclient.WithHooks(hook))
+		p := k.pool(1)
+		for _, event := range []string{"in_transaction", "end", "ready", "commit"} {
+			hook.at.Store(&event)
+			require.PanicsWithValue(t, "bug", func() { _ = p.Do(k.Ctx(), k.producing(event)) }, event)
+			require.NoError(t, p.Do(k.Ctx(), k.producing("next")), event)
+		}
+		require.Equal(t, []string{"next", "end", "next", "ready", "next", "commit", "next"}, k.committed())
+	})
 }
 
 func TestFullPoolIsLoggedEachMinute(t *testing.T) {

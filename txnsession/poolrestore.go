@@ -135,7 +135,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if err != nil {
 		return err
 	}
-	s.lastAbort = old.lastAbort
+	s.joinPool(old.lastAbort)
 	old.mu.Lock()
 	s.ident, s.tenure, s.yield = ident, old.tenure, old.yield
 	old.mu.Unlock()

@@ -53,28 +53,29 @@ type Session struct {
 	ledger            markerrepair.Handle // for the markers that Kafka may lose
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
-	requests          requests
-	lastAbort         *pollTime // a pool's sessions share one
+	requests          *requests   // nil unless the session is a pool's
+	lastAbort         *pollTime   // a pool's sessions share one
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
 	mu    sync.Mutex
-	state State
 	err   error // why state is an error state, or a commit or abort unresolved
+	state State
 
 	running statemachine.Call // the call that has put its value into op, while busy
 	busy    bool
 
-	ident      identity
-	seqs       map[partition]int32 // the next sequence numbers of ident
-	tenure     tenure
-	txnVersion int16 // transaction.version at the last Initialize or Begin
-	mustInit   bool  // Begin must bump the epoch first: a late request could join the next transaction
+	ident            identity
+	seqs             map[partition]int32 // the next sequence numbers of ident
+	tenure           tenure
+	txnVersion       int16  // transaction.version at the last Initialize or Begin
+	mustInit         bool   // Begin must bump the epoch first: a late request could join the next transaction
+	beginInitializes bool   // a Begin has tried to bump the epoch, and has not succeeded yet
+	commits          uint32 // counts the transactions that are known to be committed
 
 	yield *yield // nil unless the next Begin must wait for a successor
 
 	txn              *transaction       // the open one, or the last
-	commits          uint32             // counts the transactions that are known to be committed
 	markers          *transport.Markers // of the last transaction; nil: there is nothing to wait for
 	confirmation     confirmation       // of those markers
 	registerFailures registerFailures

@@ -26,6 +26,9 @@ func (sl slot) release() { <-sl }
 func (s *Session) take(ctx context.Context, c statemachine.Call, op string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.isFromEndedDo(ctx) {
+		return s.errorLocked(op, isNeverSent, false, errRequestEnded)
+	}
 	if !s.mayTakeLocked(c) {
 		return s.stateErrorLocked(op)
 	}
@@ -47,7 +50,7 @@ func (s *Session) take(ctx context.Context, c statemachine.Call, op string) erro
 // takes the slot only afterward. s.mu is held.
 func (s *Session) mayTakeLocked(c statemachine.Call) bool {
 	if c == statemachine.CallBegin && s.state != StateReady {
-		return false
+		return s.state == StateUninitialized && s.beginInitializes
 	}
 	return s.legalLocked(c)
 }
@@ -77,11 +80,11 @@ func (s *Session) awaitSlot(ctx context.Context, c statemachine.Call, op string)
 }
 
 func (s *Session) releaseSlot() {
+	defer s.op.release() // even if a hook panics
 	s.cancelCall(nil)
 	s.mu.Lock()
 	s.busy = false
 	s.unlockAndNotify()
-	s.op.release()
 }
 
 // bound returns a context for the call that holds the slot. It is also canceled when

@@ -115,14 +115,28 @@ func (s *Session) unlockAndNotify() {
 		changes := s.changes
 		s.changes = nil
 		s.mu.Unlock()
-		for _, c := range changes {
-			s.notify(c)
-			transport.CallHooks(s.tc, func(h HookSessionChange) { h.OnSessionChange(s, c) })
-		}
+		s.notifyAll(changes)
 		s.mu.Lock()
 	}
 	s.notifying = false
 	s.mu.Unlock()
+}
+
+// notifyAll passes changes to the hooks. If one panics and the application recovers, later changes are still delivered.
+func (s *Session) notifyAll(changes []StateChange) {
+	hasReturned := false
+	defer func() {
+		if !hasReturned {
+			s.mu.Lock()
+			s.notifying = false
+			s.mu.Unlock()
+		}
+	}()
+	for _, c := range changes {
+		s.notify(c)
+		transport.CallHooks(s.tc, func(h HookSessionChange) { h.OnSessionChange(s, c) })
+	}
+	hasReturned = true
 }
 
 func (s *Session) notify(c StateChange) {

@@ -11,8 +11,6 @@ import (
 // transaction is one transaction of a session, from Begin or Resume until its outcome is
 // decided. The session keeps the last one, for Outcome.
 type transaction struct {
-	custody // who else may end it; guarded by the session's mu
-
 	s          *Session
 	ident      identity
 	began      time.Time
@@ -26,15 +24,16 @@ type transaction struct {
 
 	// The session's mu guards the fields below.
 
-	version  int16       // the transaction version; -1: see ranUnder
-	stage    stage       // who may still add work
-	ending   ending      // whether a commit or abort has begun
-	verdict  Verdict     // Open until the outcome is decided
-	evidence Evidence    // for the verdict
-	stored   PreparedTxn // what Prepare has returned, or what the session was resumed from
-	witness  Witness
+	custody // who else may end it
 
-	abortRequest abortRequest
+	stage        stage        // who may still add work
+	ending       ending       // whether a commit or abort has begun
+	verdict      Verdict      // Open until the outcome is decided
+	abortRequest abortRequest // for Begin, if an Abort fails
+	version      int16        // the transaction version; -1: see ranUnder
+	evidence     Evidence     // for the verdict
+	stored       PreparedTxn  // what Prepare has returned, or what the session was resumed from
+	witness      Witness
 
 	calls int           // the number of callers and requests currently adding work
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
@@ -52,6 +51,7 @@ type transaction struct {
 	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
 	foundAborted bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
 	checked      bool                    // checkResumed need not look again
+	staged       bool                    // share acknowledgements are or may be part of it
 	owners       map[partition]ownership // nil once it has ended
 	adding       *adding
 	offsets      []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
@@ -59,7 +59,6 @@ type transaction struct {
 	consumed     map[string]bool     // topics of those offsets
 	fate         *offsetsFate        // nil unless those offsets come from PolledBy
 	shareAcks    []*shareack.Request // interrupted, likewise
-	staged       bool                // share acknowledgements are or may be part of it
 }
 
 // stage says who may still add work to a transaction.

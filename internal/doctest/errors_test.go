@@ -83,8 +83,7 @@ func TestCommitReportsAnOutcomeThatStaysUnknown(t *testing.T) {
 }
 
 func begin(ctx context.Context, session *txnsession.Session, report func(committed bool)) error {
-	switch session.State() {
-	case txnsession.StateCommitting:
+	if session.State() == txnsession.StateCommitting {
 		err := session.Commit(ctx)
 		if err != nil && !txnsession.IsNotCommitted(err) {
 			return err // the earlier outcome is still unknown
@@ -92,10 +91,6 @@ func begin(ctx context.Context, session *txnsession.Session, report func(committ
 		report(err == nil)
 		if err != nil {
 			_ = session.Abort(ctx) // if it fails, Begin finishes it or says why it cannot
-		}
-	case txnsession.StateUninitialized:
-		if err := session.Initialize(ctx); err != nil {
-			return err
 		}
 	}
 	return session.Begin(ctx)
@@ -119,18 +114,6 @@ func TestBeginReportsTheEarlierOutcome(t *testing.T) {
 			e.requireCommitted("orders", want...)
 		})
 	}
-}
-
-func TestBeginInitializesAgain(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		session := e.initialized("orders-0")
-		lost := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		require.Error(t, session.Initialize(e.timeout(time.Second)))
-		require.Equal(t, txnsession.StateUninitialized, session.State())
-
-		lost.Remove()
-		require.NoError(t, begin(t.Context(), session, nil))
-	})
 }
 
 func TestCommitAbortsAFailedTransaction(t *testing.T) {

@@ -59,6 +59,7 @@ var longScenarios = list{
 	},
 	"txnloop/internal/scorecard": {"TestScorecard"},
 	"txnsession": {
+		"TestBeginAvoidsTheLastEpochOnKafka40",
 		"TestCommitAtTheLastEpoch",
 		"TestInitializeSkipsToTheLastEpoch",
 		"TestTakeoverAtTheLastEpochIsAFence",

@@ -60,11 +60,14 @@ type Kind struct {
 	// AbortRequested: an Abort of the transaction was accepted, and no Commit or Prepare has
 	// followed. Begin then finishes the abort.
 	AbortRequested bool
+	// BeginInitializes: a Begin has failed while it reinitialized the session. The next Begin
+	// tries again.
+	BeginInitializes bool
 }
 
 // legal lists the calls that each state can allow. A Kind forbids some of them.
 var legal = [numStates][]Call{
-	Uninitialized:  {CallInitialize, CallInitializeKeepPrepared, CallOutcome, CallClose},
+	Uninitialized:  {CallInitialize, CallInitializeKeepPrepared, CallBegin, CallOutcome, CallClose},
 	Initializing:   {CallClose},
 	Ready:          {CallInitialize, CallBegin, CallComplete, CallOutcome, CallClose},
 	InTransaction:  {CallBegin, CallAddPartitions, CallSendOffsets, CallAddShareAcks, CallPrepare, CallCommit, CallAbort, CallHeartbeat, CallOutcome, CallClose},
@@ -96,8 +99,7 @@ func (k Kind) forbids(s State, c Call) bool {
 	case CallInitialize:
 		return k.Resumed || k.TwoPhase && (s == Committing || s == Aborting)
 	case CallBegin:
-		isUndecided := s != Ready && s != Aborting && !k.AbortRequested
-		return k.Resumed || isUndecided
+		return k.Resumed || !k.canGetReady(s)
 	case CallInitializeKeepPrepared:
 		return k.Resumed || k.Open
 	case CallAddPartitions:
@@ -114,6 +116,17 @@ func (k Kind) forbids(s State, c Call) bool {
 		return (k.OffsetsInDoubt || k.AcksInDoubt) && s == InTransaction
 	}
 	return false
+}
+
+// canGetReady reports whether Begin can get from s to Ready without a decision that is the application's.
+func (k Kind) canGetReady(s State) bool {
+	switch s {
+	case Ready, Aborting:
+		return true
+	case Uninitialized:
+		return k.BeginInitializes
+	}
+	return k.AbortRequested
 }
 
 // May reports whether c is legal in s.

@@ -166,6 +166,7 @@ func TestBeginFollowsOnlyARequestedAbort(t *testing.T) {
 	require.Equal(t, []sm.State{sm.Ready, sm.Aborting}, statesOf(sm.Kind{}))
 	require.Equal(t, requested, statesOf(sm.Kind{AbortRequested: true}))
 	require.Equal(t, requested, statesOf(sm.Kind{AbortRequested: true, TwoPhase: true}))
+	require.Equal(t, []sm.State{sm.Uninitialized, sm.Ready, sm.Aborting}, statesOf(sm.Kind{BeginInitializes: true}))
 	require.Empty(t, statesOf(sm.Kind{AbortRequested: true, Resumed: true}))
 }
 
@@ -225,6 +226,7 @@ func render() string {
 	}
 	b.WriteString("\nAny other call sends nothing and returns an error (`ErrState`) that names the calls above. " +
 		"The table is for an ordinary session. The exceptions are:\n\n" +
+		"- After a Begin that failed while it reinitialized the session, Begin is also allowed in `uninitialized`, and tries again.\n" +
 		"- After an Abort that failed before it sent its request, Begin is also allowed in `in_transaction`, `prepared` and `abortable_error`, unless Commit or Prepare has followed. " +
 		"There and in `aborting`, Begin first finishes the abort. It is rejected while another call is running.\n" +
 		"- A resumed session never allows Initialize or Begin.\n" +
