@@ -1,0 +1,57 @@
+package calltest_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/goleak"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const defaultSeeds = 150
+
+// The seeds run one after another, so that two sessions with the same ID get different tags.
+func TestRandomCalls(t *testing.T) {
+	first, count := testkit.Seeds(t, defaultSeeds)
+	seen := newCoverage()
+	for seed := first; seed < first+count; seed++ {
+		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
+			defer reportLeak(t)
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, seed, seen)
+				w.makeCalls()
+				w.checkRecovery()
+				w.check(w.shutDown())
+			})
+		})
+	}
+	if count >= defaultSeeds {
+		seen.check(t)
+	}
+}
+
+// reportLeak must be deferred. synctest.Test panics if a goroutine outlives its seed, which would end the other seeds
+// too. TestMain prints the goroutine.
+func reportLeak(t *testing.T) {
+	if cause := recover(); cause != nil {
+		t.Errorf("leak: %v", cause)
+	}
+}
+
+func (w *world) check(committed []*kgo.Record) {
+	m := newModel(w, committed)
+	for _, r := range m.records {
+		m.checkReport(r)
+		m.checkCommitted(r)
+		m.checkMissing(r)
+	}
+	m.checkDropsAreCounted()
+	m.checkDropsAreLogged()
+	m.checkFailuresHaveACause()
+	m.checkWaitsAreLogged()
+}

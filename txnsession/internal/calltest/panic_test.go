@@ -1,0 +1,86 @@
+package calltest_test
+
+import (
+	"errors"
+	"runtime"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+var errPanic = errors.New("the program has panicked")
+
+// catch returns errPanic if fn panics with it, as a server's middleware recovers a handler.
+func catch(fn func() error) (err error) {
+	defer func() {
+		switch cause := recover(); cause {
+		case nil:
+		case errPanic:
+			err = errPanic
+		default:
+			panic(cause)
+		}
+	}()
+	return fn()
+}
+
+// The callbacks that may panic.
+const (
+	inPartitioner     = "partitioner"
+	inBufferedHook    = "buffered hook"
+	inPartitionedHook = "partitioned hook"
+)
+
+// trap makes a callback panic for one record.
+type trap struct {
+	place     string // empty if there is no trap
+	goroutine string // the caller's. Nobody could recover a panic on one of the library's.
+	hasSprung bool
+}
+
+func (c caller) drawTrap() trap {
+	if !c.errs("panic in a callback", 25) {
+		return trap{}
+	}
+	return trap{place: pick(c.dice, inPartitioner, inBufferedHook, inPartitionedHook), goroutine: thisGoroutine()}
+}
+
+func thisGoroutine() string {
+	stack := make([]byte, 32)
+	name, _, _ := strings.Cut(string(stack[:runtime.Stack(stack, false)]), "[")
+	return name
+}
+
+func (w *world) springTrap(place string, r *record) {
+	if r == nil || r.trap.place != place {
+		return
+	}
+	if w.seen.note("panic in the "+place, r.trap.goroutine == thisGoroutine() && r.call.end == never) {
+		r.trap.hasSprung = true
+		panic(errPanic)
+	}
+}
+
+// partitioner reads the key, so a record lands in the wrong partition if its key was overwritten first.
+func (w *world) partitioner() kgo.Partitioner {
+	return kgo.BasicConsistentPartitioner(func(string) func(*kgo.Record, int) int {
+		return func(object *kgo.Record, partitions int) int {
+			r := w.recordOf(object.Key)
+			if r == nil {
+				return 0
+			}
+			w.springTrap(inPartitioner, r)
+			return r.id % partitions
+		}
+	})
+}
+
+type panickyHooks struct{ w *world }
+
+func (h panickyHooks) OnProduceRecordBuffered(object *kgo.Record) {
+	h.w.springTrap(inBufferedHook, h.w.recordOf(object.Key))
+}
+
+func (h panickyHooks) OnProduceRecordPartitioned(object *kgo.Record, _ int32) {
+	h.w.springTrap(inPartitionedHook, h.w.recordOf(object.Key))
+}
