@@ -1,7 +1,6 @@
 package calltest_test
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/ktxn/ktxn/txnsession"
@@ -11,7 +10,7 @@ import (
 // while it was open. So neither an earlier drop nor a retried record's first context may fail it.
 func (m *model) checkFailuresHaveACause() {
 	for _, c := range m.calls {
-		if !c.op.commits() || errors.Is(c.err, errRollback) || errors.Is(c.err, errPanic) {
+		if !c.op.commits() || isFunctionsOwn(c.err) {
 			continue
 		}
 		t := m.subjectOf(c)

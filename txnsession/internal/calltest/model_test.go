@@ -154,8 +154,9 @@ func deniesCommit(c *call) bool {
 		return txnsession.IsNotCommitted(c.err)
 	case opAbort:
 		return c.err == nil || txnsession.IsNotCommitted(c.err)
-	case opLeaveDo: // Do's NeverSent is about the whole transaction
-		return txnsession.IsNotCommitted(c.err) || txnsession.NeverSent(c.err)
+	case opLeaveDo: // each error of Do invites a retry, except for an unknown outcome and the function's own
+		invitesRetry := !mayHaveSentCommit(c) && !isFunctionsOwn(c.err)
+		return invitesRetry || txnsession.IsNotCommitted(c.err) || txnsession.NeverSent(c.err)
 	default:
 		return false
 	}

@@ -17,6 +17,9 @@ type loan struct {
 
 var errRollback = errors.New("the caller has changed its mind")
 
+// isFunctionsOwn reports whether Do has passed on the error or panic of its function.
+func isFunctionsOwn(err error) bool { return errors.Is(err, errRollback) || errors.Is(err, errPanic) }
+
 func (c caller) initializePool() { _ = c.withoutSession().record(opInitializePool, c.pool.Initialize) }
 func (c caller) closePool()      { _ = c.withoutSession().record(opClosePool, c.pool.Close) }
 
