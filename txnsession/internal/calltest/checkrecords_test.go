@@ -34,7 +34,7 @@ func (r *record) wasWritten() bool { return len(r.reports) > 0 && r.reports[0] =
 // checkReport requires one result for each record that has a promise or was passed to ProduceSync.
 func (m *model) checkReport(r *record) {
 	panicked := errors.Is(r.call.err, errPanic)
-	if r.trap.hasSprung && !panicked {
+	if r.trap.hasSprung && !r.trap.isAfterCall && !panicked {
 		m.Errorf("swallowed panic: %v", r)
 	}
 	if r.trap.hasSprung && r.wasWritten() {

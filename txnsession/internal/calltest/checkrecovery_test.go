@@ -1,7 +1,6 @@
 package calltest_test
 
 import (
-	"errors"
 	"slices"
 	"time"
 
@@ -53,8 +52,8 @@ func (c caller) wasAbortInterrupted() bool {
 		}
 	}
 	return slices.ContainsFunc(c.calls, func(made *call) bool {
-		isOfLatest := made.session == c.session && made.op == opAbort && made.start > lastBegin
-		return isOfLatest && !errors.Is(made.err, txnsession.ErrState) && made.stateAfter == txnsession.StateAbortableError
+		isOfLatest := made.session == c.session && made.start > lastBegin
+		return isOfLatest && made.isAcceptedAbort() && made.stateAfter == txnsession.StateAbortableError
 	})
 }
 

@@ -1,6 +1,7 @@
 package calltest_test
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -81,10 +82,22 @@ func (t *txn) narrow(c *call) {
 	if isSuccessor {
 		t.replaced = min(t.replaced, c.end)
 	}
-	sawItEnded := c.start > t.begin.end && c.stateAfter != txnsession.StateInTransaction
-	if isSuccessor || sawItEnded {
+	if isSuccessor || c.start > t.begin.end && c.leftNothingOpen() {
 		t.latestEnd = min(t.latestEnd, c.end)
 	}
+}
+
+// leftNothingOpen reports whether the session had no transaction for new records when c returned. A failed transaction
+// counts as open until Abort, because its Commit reports the records that it turns away.
+func (c *call) leftNothingOpen() bool {
+	if c.stateAfter == txnsession.StateAbortableError {
+		return c.isAcceptedAbort()
+	}
+	return c.stateAfter != txnsession.StateInTransaction
+}
+
+func (c *call) isAcceptedAbort() bool {
+	return c.op == opAbort && !errors.Is(c.err, txnsession.ErrState)
 }
 
 // mayHaveMet reports whether t may have been its session's latest transaction during c.

@@ -34,8 +34,10 @@ const (
 // trap makes a callback panic for one record.
 type trap struct {
 	place     string // empty if there is no trap
-	goroutine string // the caller's. Nobody could recover a panic on one of the library's.
-	hasSprung bool
+	goroutine string // the caller's
+
+	hasSprung   bool
+	isAfterCall bool // it has sprung on a goroutine of the library, where no caller can recover
 }
 
 func (c caller) drawTrap() trap {
@@ -55,10 +57,13 @@ func (w *world) springTrap(place string, r *record) {
 	if r == nil || r.trap.place != place {
 		return
 	}
-	if w.seen.note("panic in the "+place, r.trap.goroutine == thisGoroutine() && r.call.end == never) {
-		r.trap.hasSprung = true
-		panic(errPanic)
+	isAfterCall := r.trap.goroutine != thisGoroutine()
+	if isAfterCall && !w.sometimes("panic for a record that has waited", 1) {
+		return
 	}
+	w.seen.note("panic in the "+place, true)
+	r.trap.hasSprung, r.trap.isAfterCall = true, isAfterCall
+	panic(errPanic)
 }
 
 // partitioner reads the key, so a record lands in the wrong partition if its key was overwritten first.
@@ -75,12 +80,13 @@ func (w *world) partitioner() kgo.Partitioner {
 	})
 }
 
+// panickyHooks get the caller's object, whose key may have been overwritten.
 type panickyHooks struct{ w *world }
 
 func (h panickyHooks) OnProduceRecordBuffered(object *kgo.Record) {
-	h.w.springTrap(inBufferedHook, h.w.recordOf(object.Key))
+	h.w.springTrap(inBufferedHook, h.w.recordIn(object))
 }
 
 func (h panickyHooks) OnProduceRecordPartitioned(object *kgo.Record, _ int32) {
-	h.w.springTrap(inPartitionedHook, h.w.recordOf(object.Key))
+	h.w.springTrap(inPartitionedHook, h.w.recordIn(object))
 }

@@ -13,6 +13,7 @@ import (
 type record struct {
 	id         int
 	call       *call
+	object     *kgo.Record
 	do         *loan // the innermost Do of the call's session that its context comes from, or nil
 	topic      string
 	size       int
@@ -64,6 +65,7 @@ func (c caller) newRecord(made *call) (*record, *kgo.Record) {
 	if r.isRetry = object != nil; !r.isRetry {
 		object = new(kgo.Record)
 	}
+	r.object = object
 	c.add(r)
 	object.Topic, object.Key, object.Value, object.Headers = r.topic, r.key(), r.value(), r.headers()
 	return r, object
@@ -85,6 +87,18 @@ func (h *history) recordOf(key []byte) *record {
 		return nil
 	}
 	return h.records[id]
+}
+
+// recordIn returns the latest record of an object.
+func (h *history) recordIn(object *kgo.Record) *record {
+	h.writing.Lock()
+	defer h.writing.Unlock()
+	for _, r := range slices.Backward(h.records) {
+		if r.object == object {
+			return r
+		}
+	}
+	return nil
 }
 
 func (h *history) report(r *record, err error) {
