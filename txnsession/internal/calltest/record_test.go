@@ -3,6 +3,7 @@ package calltest_test
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 
@@ -31,7 +32,15 @@ const (
 
 func (r *record) key() []byte { return strconv.AppendInt(nil, int64(r.id), 10) }
 
-func (r *record) value() []byte { return bytes.Repeat([]byte{byte('a' + r.id%26)}, r.size) }
+// value can be compressed by about a quarter, so that compressed batches become too large too.
+func (r *record) value() []byte {
+	value := bytes.Repeat([]byte{'.'}, r.size)
+	letters := rand.NewPCG(uint64(r.id), 0)
+	for i := range r.size * 3 / 4 {
+		value[i] = 'a' + byte(letters.Uint64()%26)
+	}
+	return value
+}
 
 func (r *record) headers() []kgo.RecordHeader { return []kgo.RecordHeader{{Key: "id", Value: r.key()}} }
 

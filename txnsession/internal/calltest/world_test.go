@@ -65,6 +65,7 @@ type settings struct {
 	maxBuffered    int // 0 for the default
 	manualFlushing bool
 	linger         time.Duration
+	compression    kgo.CompressionCodec
 }
 
 func drawSettings(d *dice) settings {
@@ -80,6 +81,7 @@ func drawSettings(d *dice) settings {
 		maxBuffered:    pick(d, 0, 0, 2, 5),
 		manualFlushing: d.oneIn(4),
 		linger:         pick(d, 0, 0, 20*time.Millisecond),
+		compression:    pick(d, kgo.NoCompression(), kgo.SnappyCompression()),
 	}
 }
 
@@ -129,7 +131,7 @@ func (w *world) newProducer(s *txnsession.Session) *producer.Producer {
 func (w *world) producerOpts() []kgo.ProducerOpt {
 	opts := []kgo.ProducerOpt{
 		kgo.RecordPartitioner(w.partitioner()),
-		kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerBatchCompression(w.compression),
 		kgo.ProducerLinger(w.linger),
 	}
 	if w.maxBuffered > 0 {
