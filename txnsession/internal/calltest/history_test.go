@@ -126,7 +126,11 @@ func (h *history) unfinishedCalls() []*call {
 }
 
 func (w *world) printHistory() {
-	if !w.Failed() || !testkit.IsRepeated() {
+	if !w.Failed() {
+		return
+	}
+	w.Logf("%+v", w.settings)
+	if !testkit.IsRepeated() {
 		return
 	}
 	for _, c := range w.calls {

@@ -140,6 +140,11 @@ func (m *model) applyResult(c *call) {
 			t.mayBeCommitted = true
 		}
 	}
+	if invitesRetry(c) {
+		for _, t := range m.txnsWhere(func(t *txn) bool { return t.begin.loan == c.loan }) {
+			t.denial = c // also of a transaction that the function has ended itself
+		}
+	}
 	t := m.subjectOf(c)
 	switch {
 	case t == nil:
@@ -161,15 +166,20 @@ func mayHaveSentCommit(c *call) bool {
 	}
 }
 
+// invitesRetry reports whether c is a Do whose error says that none of its records will appear.
+func invitesRetry(c *call) bool {
+	if c.op != opLeaveDo || c.err == nil || errors.Is(c.err, errPanic) {
+		return false
+	}
+	return !txnsession.IsOutcomeUnknown(c.err) || txnsession.IsNotCommitted(c.err) || txnsession.NeverSent(c.err)
+}
+
 func deniesCommit(c *call) bool {
 	switch c.op {
 	case opCommit:
 		return txnsession.IsNotCommitted(c.err)
 	case opAbort:
 		return c.err == nil || txnsession.IsNotCommitted(c.err)
-	case opLeaveDo: // each error of Do invites a retry, except for an unknown outcome and the function's own
-		invitesRetry := !mayHaveSentCommit(c) && !isFunctionsOwn(c.err)
-		return invitesRetry || txnsession.IsNotCommitted(c.err) || txnsession.NeverSent(c.err)
 	default:
 		return false
 	}

@@ -89,7 +89,6 @@ func newWorld(t *testing.T, seed uint64, seen *coverage) *world {
 	t.Helper()
 	w := &world{T: t, dice: newDice(seed, seen), history: new(history), log: new(logbook), metrics: metrics.New(nil)}
 	w.settings = drawSettings(w.dice)
-	t.Logf("%+v", w.settings)
 	t.Cleanup(w.printHistory)
 
 	w.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(w.brokers),
