@@ -30,7 +30,7 @@ func TestRandomCalls(t *testing.T) {
 			})
 		})
 	}
-	if count >= defaultSeeds {
+	if count >= defaultSeeds && !t.Failed() {
 		seen.check(t)
 	}
 }

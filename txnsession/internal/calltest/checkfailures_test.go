@@ -7,7 +7,7 @@ import (
 )
 
 // checkFailuresHaveACause requires that on a healthy cluster, a transaction fails only for something that happened
-// while it was open. So neither an earlier drop nor a retried record's first context may fail it.
+// while it was open. So an earlier drop may not fail it, nor a record of another request.
 func (m *model) checkFailuresHaveACause() {
 	for _, c := range m.calls {
 		if !c.op.commits() || isFunctionsOwn(c.err) {

@@ -31,6 +31,14 @@ func (r *record) hasFailed() bool {
 }
 func (r *record) wasWritten() bool { return len(r.reports) > 0 && r.reports[0] == nil }
 
+// checkContext requires, during its call, that a retried record has lost the context of its first attempt. That context
+// would fail the record only if it had to wait for seconds, which few do.
+func (w *world) checkContext(r *record) {
+	if deadline, _ := r.object.Context.Deadline(); !deadline.Equal(r.call.deadline) {
+		w.Errorf("stale context: record %d has the deadline %v, and its call has %v", r.id, deadline, r.call.deadline)
+	}
+}
+
 // checkReport requires one result for each record that has a promise or was passed to ProduceSync.
 func (m *model) checkReport(r *record) {
 	panicked := errors.Is(r.call.err, errPanic)

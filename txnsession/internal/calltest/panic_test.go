@@ -80,13 +80,15 @@ func (w *world) partitioner() kgo.Partitioner {
 	})
 }
 
-// panickyHooks get the caller's object, whose key may have been overwritten.
-type panickyHooks struct{ w *world }
+// recordHooks get the caller's object, whose key may have been overwritten.
+type recordHooks struct{ w *world }
 
-func (h panickyHooks) OnProduceRecordBuffered(object *kgo.Record) {
-	h.w.springTrap(inBufferedHook, h.w.recordIn(object))
+func (h recordHooks) OnProduceRecordBuffered(object *kgo.Record) {
+	r := h.w.recordIn(object)
+	h.w.checkContext(r)
+	h.w.springTrap(inBufferedHook, r)
 }
 
-func (h panickyHooks) OnProduceRecordPartitioned(object *kgo.Record, _ int32) {
+func (h recordHooks) OnProduceRecordPartitioned(object *kgo.Record, _ int32) {
 	h.w.springTrap(inPartitionedHook, h.w.recordIn(object))
 }

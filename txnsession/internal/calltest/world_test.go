@@ -97,7 +97,7 @@ func newWorld(t *testing.T, seed uint64, seen *coverage) *world {
 	w.kit = &testkit.Kit{T: t, Seeds: w.cluster.ListenAddrs(), Dial: testkit.DialerOf(t, w.cluster.Opts())}
 	w.kit.NewNet()
 	w.shapeNetwork()
-	w.client = w.kit.Client(kgo.WithLogger(w.log), netclient.WithHooks(w.metrics, panickyHooks{w}))
+	w.client = w.kit.Client(kgo.WithLogger(w.log), netclient.WithHooks(w.metrics, recordHooks{w}))
 
 	var err error
 	w.pool, err = txnsession.NewPool(w.client, "pool", w.poolSize, txnsession.TransactionTimeout(w.timeout))
