@@ -21,7 +21,7 @@ func topCalls() []kind {
 	return []kind{
 		{12, "", caller.transact},
 		{12, "", caller.do},
-		{4, "Acquire", caller.borrow},
+		{4, "", caller.borrow},
 		{3, "Initialize at any time", caller.initialize},
 		{6, "Begin at any time", caller.begin},
 		{6, "Commit at any time", caller.commit},
@@ -103,6 +103,9 @@ func (c caller) run() {
 	for range 4 + c.intN(12) {
 		c.newCaller().draw(topCalls())
 		c.think()
+	}
+	if c.errs("give up the last transaction", 2) {
+		c.newCaller().giveUp()
 	}
 	if c.errs("close the pool", 8) {
 		c.closePool()

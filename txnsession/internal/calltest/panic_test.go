@@ -41,7 +41,11 @@ type trap struct {
 }
 
 func (c caller) drawTrap() trap {
-	if !c.errs("panic in a callback", 25) {
+	oneIn := 25
+	if isEarly := c.recordCount() < 8; isEarly { // only the first records wait for metadata
+		oneIn = 3
+	}
+	if !c.errs("panic in a callback", oneIn) {
 		return trap{}
 	}
 	return trap{place: pick(c.dice, inPartitioner, inBufferedHook, inPartitionedHook), goroutine: thisGoroutine()}
@@ -58,9 +62,7 @@ func (w *world) springTrap(place string, r *record) {
 		return
 	}
 	isAfterCall := r.trap.goroutine != thisGoroutine()
-	if isAfterCall && !w.sometimes("panic for a record that has waited", 1) {
-		return
-	}
+	w.seen.note("panic for a record that has waited", isAfterCall)
 	w.seen.note("panic in the "+place, true)
 	r.trap.hasSprung, r.trap.isAfterCall = true, isAfterCall
 	panic(errPanic)

@@ -104,7 +104,7 @@ func (c caller) borrow() {
 		return
 	}
 	defer c.release()
-	if !c.errs("forget Begin", 6) {
+	if !c.errs("forget Begin", 4) {
 		c.begin()
 	}
 	c.work()

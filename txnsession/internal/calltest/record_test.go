@@ -87,6 +87,12 @@ func (h *history) add(r *record) {
 	h.records = append(h.records, r)
 }
 
+func (h *history) recordCount() int {
+	h.writing.Lock()
+	defer h.writing.Unlock()
+	return len(h.records)
+}
+
 // recordOf returns nil if the key is no record's.
 func (h *history) recordOf(key []byte) *record {
 	h.writing.Lock()

@@ -1,6 +1,9 @@
 package calltest_test
 
 import (
+	"context"
+	"time"
+
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -33,6 +36,17 @@ func (c caller) transact() {
 	if err := c.record(opCommit, c.session.Commit); txnsession.IsAbortable(err) {
 		c.abort()
 	}
+}
+
+// giveUp leaves a transaction as a request does whose context has ended before its deferred Abort.
+func (c caller) giveUp() {
+	c = c.mend()
+	c.begin()
+	c.work()
+	ctx, cancel := context.WithTimeout(c.ctx, pick(c.dice, 0, time.Millisecond))
+	defer cancel()
+	c.ctx = ctx
+	c.abort()
 }
 
 // mend does what the session's state asks for. It leaves an unresolved abort to Begin.
