@@ -105,7 +105,7 @@ func newProducer(s *txnsession.Session, set *settings, ownSession bool) (*Produc
 //
 // If r has no Context, it gets ctx. As in kgo, that counts for this call
 // only, so you may produce r again with another ctx. If a partitioner or hook
-// panics, r and its transaction fail, and the panic continues.
+// panics during the call, r and its transaction fail, and the panic continues.
 //
 // If r has no Topic, it goes to the DefaultProduceTopic. If it has no
 // Timestamp, it gets the current time. If the error has MaybeSent set, a broker

@@ -88,7 +88,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	s.mu.Lock()
 	if s.isFromEndedDo(ctx) {
 		defer s.mu.Unlock()
-		return s.errorLocked(op, isNeverSent, false, errRequestEnded)
+		return s.endedDoErrorLocked(op)
 	}
 	t := s.txn
 	joins := s.busy && s.running == call

@@ -92,13 +92,13 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		return nil, &Error{Op: op, Err: fmt.Errorf("the number of sessions is %d; it must be at least 1", n), flags: isNeverSent}
 	}
 	ids := make([]*poolID, n)
-	lastAbort := new(pollTime)
+	aborts := new(abortLog)
 	for i := range slices.Backward(ids) { // If the longest ID is accepted, all are.
 		s, err := newSession(op, nc, prefix+"-"+strconv.Itoa(i), opts)
 		if err != nil {
 			return nil, err
 		}
-		s.joinPool(lastAbort)
+		s.joinPool(aborts)
 		ids[i] = &poolID{session: s}
 	}
 	p := &Pool{
@@ -112,9 +112,9 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 }
 
 // joinPool makes a new session one of a pool's. Any of them may abort the records of a poll.
-func (s *Session) joinPool(lastAbort *pollTime) {
+func (s *Session) joinPool(aborts *abortLog) {
 	s.requests = new(requests)
-	s.lastAbort = lastAbort
+	s.aborts = aborts
 }
 
 // initConcurrency is how many sessions of a pool are initialized concurrently.
@@ -322,6 +322,9 @@ func (p *Pool) release(s *Session, confirms bool) {
 	case mayHaveSuccessor(s.Err()):
 		p.stopLocked(s, IsFenced(s.Err()), s.Err())
 	default:
+		if s.isUndecided() {
+			s.aborts.add() // restore aborts it, perhaps after the caller's next poll
+		}
 		id.restored = make(chan struct{})
 		go p.restore(id)
 	}

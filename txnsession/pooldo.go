@@ -137,9 +137,15 @@ func (s *Session) commitDespiteCancel(ctx context.Context) error {
 // abortIfOpen aborts a transaction that no commit was sent for. Release completes an abort
 // that fails here.
 func (s *Session) abortIfOpen(ctx context.Context) {
-	if state := s.State(); ctx.Err() == nil && (state == StateInTransaction || state == StateAbortableError) {
+	if ctx.Err() == nil && s.isUndecided() {
 		ctx, cancel := context.WithTimeout(ctx, endGrace)
 		defer cancel()
 		_ = s.Abort(ctx)
 	}
+}
+
+// isUndecided reports whether s has a transaction that is neither prepared nor being ended.
+func (s *Session) isUndecided() bool {
+	state := s.State()
+	return state == StateInTransaction || state == StateAbortableError
 }

@@ -30,6 +30,11 @@ type requestKey struct{ s *Session }
 
 var errRequestEnded error = &messageError{"the context is from a Pool.Do that has returned", []error{ErrState}}
 
+// endedDoErrorLocked returns the error for a call with such a context. It allows no further call. s.mu is held.
+func (s *Session) endedDoErrorLocked(op string) *Error {
+	return &Error{Op: op, TransactionalID: s.id, State: s.state, Err: errRequestEnded, flags: isNeverSent | isClassified}
+}
+
 // requestOf returns the innermost Do of s that ctx comes from, or noRequest.
 func (s *Session) requestOf(ctx context.Context) requestID {
 	if s.requests == nil {

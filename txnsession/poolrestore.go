@@ -135,7 +135,7 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if err != nil {
 		return err
 	}
-	s.joinPool(old.lastAbort)
+	s.joinPool(old.aborts)
 	old.mu.Lock()
 	s.ident, s.tenure, s.yield = ident, old.tenure, old.yield
 	old.mu.Unlock()

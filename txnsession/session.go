@@ -54,7 +54,7 @@ type Session struct {
 	attached          attachments
 	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
 	requests          *requests   // nil unless the session is a pool's
-	lastAbort         *pollTime   // a pool's sessions share one
+	aborts            *abortLog   // a pool's sessions share one
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
@@ -129,7 +129,7 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		nc: nc, tc: door.Of(nc), id: transactionalID, cfg: cfg,
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
 		op:     make(slot, 1),
-		closed: make(chan struct{}), lastAbort: new(pollTime),
+		closed: make(chan struct{}), aborts: new(abortLog),
 		ident: coordinator.NoIdentity, tenure: newTenure(),
 	}
 	s.ledger.Session = repairer{s}

@@ -22,8 +22,37 @@ import (
 // pollClock orders polls and aborts.
 var pollClock atomic.Uint64
 
-// pollTime holds a reading of pollClock.
-type pollTime = atomic.Uint64
+// maxAborts limits an abortLog.
+const maxAborts = 16
+
+// abortLog holds the times, by pollClock, at which a session or pool has recently given up a transaction. It is the
+// only evidence for a poll whose transaction has failed before SendOffsets.
+type abortLog struct {
+	mu    sync.Mutex
+	times []uint64
+}
+
+// add records an abort now. It is called as soon as the abort is decided, since it may finish only after the next poll.
+func (l *abortLog) add() {
+	now := pollClock.Load()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasNeverPolled := now == 0
+	if hasNeverPolled || slices.Contains(l.times, now) {
+		return
+	}
+	if len(l.times) == maxAborts {
+		l.times = slices.Delete(l.times, 0, 1)
+	}
+	l.times = append(l.times, now)
+}
+
+// hasAbortBetween reports whether an abort came after one poll and before another.
+func (l *abortLog) hasAbortBetween(earlier, later polledRange) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.times, func(at uint64) bool { return earlier.polledAt <= at && at < later.polledAt })
+}
 
 // offsetsFate is the outcome of a transaction with polled offsets. A pollLog must not refer to the transaction
 // itself: that leads to the kgo client, which could then never be collected.
@@ -102,7 +131,7 @@ func (l *pollLog) dropFromLocked(key partition, offset int64) {
 }
 
 // send records that a transaction includes offset. It returns the oldest range that this offset skips, if any.
-func (l *pollLog) send(key partition, offset int64, in *offsetsFate, lastAbort uint64) (skipped polledRange, ok bool) {
+func (l *pollLog) send(key partition, offset int64, in *offsetsFate, aborts *abortLog) (skipped polledRange, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ranges := l.ranges[key]
@@ -114,7 +143,7 @@ func (l *pollLog) send(key partition, offset int64, in *offsetsFate, lastAbort u
 	for _, r := range ranges[:at] {
 		switch {
 		case r.sentIn != nil && r.sentIn.isCommitted.Load():
-		case r.isSkippedBy(ranges[at], lastAbort):
+		case r.isSkippedBy(ranges[at], aborts):
 			if !ok {
 				skipped, ok = r, true
 			}
@@ -129,9 +158,9 @@ func (l *pollLog) send(key partition, offset int64, in *offsetsFate, lastAbort u
 }
 
 // isSkippedBy reports whether r was aborted, and the program has continued with a later poll instead of repeating r.
-func (r polledRange) isSkippedBy(later polledRange, lastAbort uint64) bool {
+func (r polledRange) isSkippedBy(later polledRange, aborts *abortLog) bool {
 	if r.sentIn == nil { // its transaction may have been aborted before SendOffsets
-		return r.polledAt <= lastAbort && lastAbort < later.polledAt
+		return aborts.hasAbortBetween(r, later)
 	}
 	areRetriedTogether := r.sentIn == later.sentIn
 	return r.sentIn.isAborted.Load() && !areRetriedTogether
@@ -150,11 +179,12 @@ func (t *transaction) warnOfSkippedPolls(group GroupMetadata, offsets offsetMap)
 	fate := t.fate
 	s.mu.Unlock()
 
-	const text = "the offsets skip records whose transaction was aborted; call Polled.Rewind after each abort, or those records are never processed"
+	const text = "the offsets pass records that were polled before an abort and not rewound; " +
+		"if the aborted transaction had their output, it is lost: call Polled.Rewind after each abort"
 	log := pollLogOf(group.consumer)
 	for topic, parts := range offsets {
 		for part, next := range parts {
-			skipped, ok := log.send(partition{Topic: topic, Index: part}, next.Offset, fate, s.lastAbort.Load())
+			skipped, ok := log.send(partition{Topic: topic, Index: part}, next.Offset, fate, s.aborts)
 			if ok && s.tc.Warnings().IsDue(text+group.Group) {
 				s.tc.Logger().Log(kgo.LogLevelWarn, text, "transactional_id", s.id, "group", group.Group,
 					"topic", topic, "partition", part, "first_offset", skipped.first, "last_offset", skipped.next-1)
@@ -168,7 +198,7 @@ func (t *transaction) reportEndToPollsLocked() {
 	isCommitted := t.hasEndedAsLocked(true)
 	isAborted := !isCommitted && t.verdict != Unknown
 	if isAborted {
-		t.s.lastAbort.Store(pollClock.Load())
+		t.s.aborts.add()
 	}
 	if t.fate != nil {
 		t.fate.isCommitted.Store(isCommitted)

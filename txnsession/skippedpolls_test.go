@@ -4,10 +4,13 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -20,6 +23,9 @@ func TestSkippedPollsAreLogged(t *testing.T) {
 		"poll, send 0, commit, poll, abort, poll, send 2, commit":             "first_offset=2 last_offset=3",
 		"poll, poll, send 0, abort, send 1, commit":                           "first_offset=0 last_offset=1",
 		"poll, poll, send 0, send 1, abort, rewind 1, poll, send 2, commit":   "first_offset=0 last_offset=1",
+		"poll, abort, poll, abort, send 1, commit":                            "first_offset=0 last_offset=1",
+		"poll, write, interrupt, poll, begin, send 1":                         "first_offset=0 last_offset=1",
+		"poll, write, release, poll, acquire, send 1":                         "first_offset=0 last_offset=1",
 		"poll, send 0, commit, poll, send 1, commit":                          none,
 		"poll, send 0, abort, rewind 0, poll, send 1, commit, poll, send 2":   none,
 		"poll, abort, rewind 0, poll, send 1, commit, poll, send 2":           none,
@@ -82,6 +88,18 @@ func (k *kit) runPollScript(script string) {
 		case "abort":
 			require.NoError(k, s.Abort(k.Ctx()))
 			beginNext()
+		case "write":
+			require.NoError(k, k.writer(s).write(0, "output")) // behind the records that the script polls
+		case "interrupt":
+			require.Error(k, s.Abort(k.Within(0)))
+		case "begin":
+			require.NoError(k, s.Begin(k.Ctx()))
+		case "release":
+			k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Delay, Delay: 3 * time.Second, Times: 1})
+			pool.Release(s)
+		case "acquire":
+			s = k.acquire(pool)
+			require.NoError(k, s.Begin(k.Ctx()))
 		default:
 			k.Fatalf("unknown step %q", step)
 		}

@@ -27,7 +27,7 @@ func (s *Session) take(ctx context.Context, c statemachine.Call, op string) erro
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isFromEndedDo(ctx) {
-		return s.errorLocked(op, isNeverSent, false, errRequestEnded)
+		return s.endedDoErrorLocked(op)
 	}
 	if !s.mayTakeLocked(c) {
 		return s.stateErrorLocked(op)

@@ -30,7 +30,7 @@ func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isFromEndedDo(ctx) {
-		return nil, s.errorLocked(op, isNeverSent, false, errRequestEnded)
+		return nil, s.endedDoErrorLocked(op)
 	}
 	t := s.txn
 	passesGate := func() bool { return t.acceptsLocked(ctx) || t.stage < stageSealed && repeats(t) }
