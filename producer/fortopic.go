@@ -1,6 +1,7 @@
 package producer
 
 import (
+	"fmt"
 	"reflect"
 	"sync"
 	"time"
@@ -8,11 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // For ignores the options of later calls, so a second DefaultProduceTopic sends records to the first topic. To
 // notice that, For has to read the options, which takes a kgo client and costs more than a small transaction.
-// So it reads a sample: the first few calls from each place in the program, and then one every few seconds.
+// So it reads a sample of the calls from each place in the program: the first few for each session, and then one
+// every few seconds for the whole netclient.
 const (
 	firstReads   = 4
 	readInterval = 10 * time.Second
@@ -44,7 +47,7 @@ func callSiteOf(opts []kgo.ProducerOpt) callSite {
 }
 
 // isDue reports whether opts should be read.
-func (s *optionSampler) isDue(opts []kgo.ProducerOpt) bool {
+func (s *optionSampler) isDue(tc *transport.Client, opts []kgo.ProducerOpt) bool {
 	site := callSiteOf(opts)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,12 +59,15 @@ func (s *optionSampler) isDue(opts []kgo.ProducerOpt) bool {
 		s.sites = make(map[callSite]siteReads)
 	}
 	s.sites[site] = siteReads{count: reads.count + 1, last: time.Now()}
-	return true
+	// In a large pool, every call may be its session's first for a while.
+	return reads.count < firstReads || tc.Warnings().IsDueAfter(fmt.Sprint("options of For at ", site), readInterval)
 }
 
 // warnOfOtherTopic warns, once for each netclient, if opts have a default topic that the producer does not have.
 func (a *attached) warnOfOtherTopic(opts []kgo.ProducerOpt) {
-	if len(opts) == 0 || !a.sampler.isDue(opts) {
+	s := a.producer.session
+	tc := door.Of(s.Client())
+	if len(opts) == 0 || !a.sampler.isDue(tc, opts) {
 		return
 	}
 	set, err := readOptions(opts)
@@ -73,8 +79,7 @@ func (a *attached) warnOfOtherTopic(opts []kgo.ProducerOpt) {
 		return
 	}
 	const text = "producer.For ignores a second DefaultProduceTopic, and records go to the first; set the Topic of each record"
-	s := a.producer.session
-	if tc := door.Of(s.Client()); tc.Warnings().IsFirst(text) {
+	if tc.Warnings().IsFirst(text) {
 		tc.Logger().Log(kgo.LogLevelWarn, text, "transactional_id", s.TransactionalID(), "topic", used, "ignored_topic", ignored)
 	}
 }

@@ -49,11 +49,13 @@ func (s *inside) Enlist(ctx context.Context, p Participant) (*Txn, error) {
 	return (*Session)(s).enlist(ctx, "produce", p, PhaseSend)
 }
 
-// HasFailedTxn reports whether the open transaction has failed, and no call has begun to end it.
-func (s *inside) HasFailedTxn() bool {
+// ReportsLostWork reports whether the application will learn of a record that is rejected now, without a log line.
+// That is so if the transaction has failed and no call has begun to end it, or if a loop or sink manages the session.
+func (s *inside) ReportsLostWork() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.state == StateAbortableError && s.txn.stage == stageWorking
+	hasFailedTxn := s.state == StateAbortableError && s.txn.stage == stageWorking
+	return hasFailedTxn || s.cfg.isManaged
 }
 
 // IsFromEndedDo reports whether ctx comes from a [Pool.Do] that has used the session and has returned. It takes no lock.
@@ -80,9 +82,13 @@ func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWor
 // It also does not warn about a long timeout, because other members abort its transaction if it dies.
 func (s *inside) UseForLoop() { s.cfg.ofLoop, s.cfg.hasExactTimeout = true, true }
 
-// NeverYield keeps Begin from waiting for a successor: see yield.go. It must precede Initialize. It is for
-// loops and sinks, whose records would wait too. A relay needs no call, since it replaces its session after any failure.
-func (s *inside) NeverYield() { s.cfg.neverYields = true }
+// SetManaged marks the session of a loop or sink, which repeats the work of a failed transaction itself. It must
+// precede Initialize.
+//
+// Begin then does not wait for a successor (yield.go), since the member's records would wait too. Nor are the records
+// of a fenced transaction logged as dropped. A relay needs no call: it replaces its session after any failure, and
+// has a promise for each record.
+func (s *inside) SetManaged() { s.cfg.isManaged = true }
 
 // WatchMarkers makes the next transaction of a loop's session wait for the markers of its last one.
 func (s *inside) WatchMarkers() {

@@ -25,7 +25,7 @@ type config struct {
 	ownConnection    bool
 	hasExactTimeout  bool // InitProducerId carries no tag: the marker repair has its own use for the timeout
 	ofLoop           bool // see inside.UseForLoop
-	neverYields      bool // see inside.NeverYield
+	isManaged        bool // see inside.SetManaged
 }
 
 // TransactionTimeout sets how long a transaction may stay open before the

@@ -77,9 +77,8 @@ func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 		s.mu.Unlock()
 		return Outcome{Nothing, Evidence{Source: "none", Text: "the session has had no transaction"}}, nil
 	}
-	known := Outcome{t.verdict, t.evidence}
-	switch {
-	case t.stage == stageEnded && t.verdict != Unknown && t.verdict != Open:
+	switch known, isKnown := t.knownOutcomeLocked(); {
+	case isKnown:
 		s.mu.Unlock()
 		return known, nil
 	case t.stage != stageEnded && !t.worked && s.kind.Resumed:
@@ -94,7 +93,18 @@ func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, s.fail(op, 0, false, err)
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if known, isKnown := t.knownOutcomeLocked(); isKnown {
+		return known, nil // t has ended meanwhile, so the coordinator may have described a later transaction
+	}
 	return found.Outcome, nil
+}
+
+// knownOutcomeLocked returns the outcome that the session has recorded for t, if that is conclusive. s.mu is held.
+func (t *transaction) knownOutcomeLocked() (Outcome, bool) {
+	isKnown := t.stage == stageEnded && t.verdict != Unknown && t.verdict != Open
+	return Outcome{t.verdict, t.evidence}, isKnown
 }
 
 // finding is the result of looking up a transaction's outcome and the owner of its ID.

@@ -62,6 +62,12 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 // commitRequest commits the transaction of a Do whose function has returned nil. If the function has ended the
 // transaction itself, the result is that of its outcome.
 func (s *Session) commitRequest(ctx context.Context) error {
+	s.mu.Lock()
+	isCommitted := s.txn.hasEndedAsLocked(true)
+	s.mu.Unlock()
+	if isCommitted {
+		return nil
+	}
 	err := s.commitDespiteCancel(ctx)
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
@@ -70,8 +76,6 @@ func (s *Session) commitRequest(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch t := s.txn; {
-	case t.hasEndedAsLocked(true) && NeverSent(err):
-		return nil
 	case s.state == StateInTransaction:
 		// No commit was sent, and the caller cannot send one any more.
 		return &Error{Op: e.Op, TransactionalID: s.id, State: e.State, Err: e.Err, flags: isNotCommitted | isNeverSent}

@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"context"
+	"math"
 	"sync/atomic"
 )
 
@@ -23,6 +24,8 @@ const noRequest requestID = 0
 type requests struct {
 	last    atomic.Uint64 // the latest requestID
 	current atomic.Uint64 // that of the session's borrower, or noRequest
+
+	beganAt atomic.Uint64 // when the current Do began, by pollClock; the maximum after Acquire
 }
 
 // requestKey is the context key for a requestID. It names the session, so that nested calls of Do each keep their own.
@@ -48,6 +51,7 @@ func (s *Session) requestOf(ctx context.Context) requestID {
 func (s *Session) beginRequest(ctx context.Context) context.Context {
 	id := s.requests.last.Add(1)
 	s.requests.current.Store(id)
+	s.requests.beganAt.Store(pollClock.Load())
 	return context.WithValue(ctx, requestKey{s}, requestID(id))
 }
 
@@ -55,6 +59,7 @@ func (s *Session) beginRequest(ctx context.Context) context.Context {
 // Acquire gives its caller no other context.
 func (s *Session) continueRequest(ctx context.Context) {
 	s.requests.current.Store(uint64(s.requestOf(ctx)))
+	s.requests.beganAt.Store(math.MaxUint64)
 }
 
 // endRequest is called when s is released.

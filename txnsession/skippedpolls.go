@@ -47,8 +47,12 @@ func (l *abortLog) add() {
 	l.times = append(l.times, now)
 }
 
-// hasAbortBetween reports whether an abort came after one poll and before another.
-func (l *abortLog) hasAbortBetween(earlier, later polledRange) bool {
+// hasAbortBetween reports whether an abort that may concern one poll came before another poll.
+func (s *Session) hasAbortBetween(earlier, later polledRange) bool {
+	if s.requests != nil && earlier.polledAt > s.requests.beganAt.Load() {
+		return false // both polls belong to the running Do, so the abort was another request's
+	}
+	l := s.aborts
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.ContainsFunc(l.times, func(at uint64) bool { return earlier.polledAt <= at && at < later.polledAt })
@@ -131,7 +135,7 @@ func (l *pollLog) dropFromLocked(key partition, offset int64) {
 }
 
 // send records that a transaction includes offset. It returns the oldest range that this offset skips, if any.
-func (l *pollLog) send(key partition, offset int64, in *offsetsFate, aborts *abortLog) (skipped polledRange, ok bool) {
+func (l *pollLog) send(key partition, offset int64, in *offsetsFate, s *Session) (skipped polledRange, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ranges := l.ranges[key]
@@ -143,7 +147,7 @@ func (l *pollLog) send(key partition, offset int64, in *offsetsFate, aborts *abo
 	for _, r := range ranges[:at] {
 		switch {
 		case r.sentIn != nil && r.sentIn.isCommitted.Load():
-		case r.isSkippedBy(ranges[at], aborts):
+		case r.isSkippedBy(ranges[at], s):
 			if !ok {
 				skipped, ok = r, true
 			}
@@ -158,9 +162,9 @@ func (l *pollLog) send(key partition, offset int64, in *offsetsFate, aborts *abo
 }
 
 // isSkippedBy reports whether r was aborted, and the program has continued with a later poll instead of repeating r.
-func (r polledRange) isSkippedBy(later polledRange, aborts *abortLog) bool {
+func (r polledRange) isSkippedBy(later polledRange, s *Session) bool {
 	if r.sentIn == nil { // its transaction may have been aborted before SendOffsets
-		return aborts.hasAbortBetween(r, later)
+		return s.hasAbortBetween(r, later)
 	}
 	areRetriedTogether := r.sentIn == later.sentIn
 	return r.sentIn.isAborted.Load() && !areRetriedTogether
@@ -184,7 +188,7 @@ func (t *transaction) warnOfSkippedPolls(group GroupMetadata, offsets offsetMap)
 	log := pollLogOf(group.consumer)
 	for topic, parts := range offsets {
 		for part, next := range parts {
-			skipped, ok := log.send(partition{Topic: topic, Index: part}, next.Offset, fate, s.aborts)
+			skipped, ok := log.send(partition{Topic: topic, Index: part}, next.Offset, fate, s)
 			if ok && s.tc.Warnings().IsDue(text+group.Group) {
 				s.tc.Logger().Log(kgo.LogLevelWarn, text, "transactional_id", s.id, "group", group.Group,
 					"topic", topic, "partition", part, "first_offset", skipped.first, "last_offset", skipped.next-1)

@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -104,4 +105,20 @@ func (k *kit) runPollScript(script string) {
 			k.Fatalf("unknown step %q", step)
 		}
 	}
+}
+
+func TestAnotherRequestsAbortSkipsNoPoll(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		k.produceOutside(k.Topic, 0, "first")
+		k.produceOutside(k.Topic, 0, "second")
+		consumer, pool := k.member(), k.pool(2)
+		require.NoError(t, pool.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+			txnsession.PolledBy(consumer, consumer.PollRecords(ctx, 1))
+			k.failedRequest(k.Ctx(), pool)
+			last := txnsession.PolledBy(consumer, consumer.PollRecords(ctx, 1))
+			return s.SendOffsets(ctx, last.Offsets, last.Group)
+		}))
+		require.Empty(t, log.Lines(""))
+	})
 }

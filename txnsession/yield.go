@@ -37,7 +37,7 @@ type yield struct {
 // noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. s.mu is held.
 func (s *Session) noteUnaskedAbortLocked(t *transaction) {
 	mayHaveTimedOut := !s.cfg.twoPhase && t.isOverdueLocked()
-	if mayHaveTimedOut || s.cfg.neverYields || s.yield != nil {
+	if mayHaveTimedOut || s.cfg.isManaged || s.yield != nil {
 		return
 	}
 	s.yield = &yield{until: time.Now().Add(yieldTime)}
@@ -59,7 +59,8 @@ func (s *Session) noteEpochBump(t *transaction) {
 func (t *transaction) isUnaskedAbortLocked(found finding) bool {
 	// Before TV2, only the coordinator's own abort bumps the epoch.
 	mayBeAsked := t.ending == aborting && (t.tv2() || found.now == t.ident)
-	return found.Verdict == Aborted && !mayBeAsked
+	mayBeCommitters := t.isPrepared()
+	return found.Verdict == Aborted && !mayBeAsked && !mayBeCommitters
 }
 
 // awaitSuccessor waits until the session's yield is over. The caller holds the slot, and ctx is from bound.

@@ -302,3 +302,15 @@ func TestBusyPoolLetsItsSuccessorTakeOver(t *testing.T) {
 		}
 	})
 }
+
+func TestBeginDoesNotYieldAfterACommittersAbort(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		s, prepared := k.prepared("id", "order")
+		require.NoError(t, k.resume(prepared).Abort(k.Ctx()))
+		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.Empty(t, log.Lines("before its timeout"))
+	})
+}

@@ -60,12 +60,13 @@ type Warnings struct {
 func (c *Client) Warnings() *Warnings { return &c.warnings }
 
 // IsDue reports whether no line of this kind was due in the last minute. If so, the caller logs one.
-func (w *Warnings) IsDue(kind string) bool { return w.isDueAfter(kind, time.Minute) }
+func (w *Warnings) IsDue(kind string) bool { return w.IsDueAfter(kind, time.Minute) }
 
 // IsFirst reports whether no line of this kind has ever been due. If so, the caller logs one.
-func (w *Warnings) IsFirst(kind string) bool { return w.isDueAfter(kind, math.MaxInt64) }
+func (w *Warnings) IsFirst(kind string) bool { return w.IsDueAfter(kind, math.MaxInt64) }
 
-func (w *Warnings) isDueAfter(kind string, pause time.Duration) bool {
+// IsDueAfter is IsDue with another pause than a minute.
+func (w *Warnings) IsDueAfter(kind string, pause time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if last, ok := w.at[kind]; ok && time.Since(last) < pause {

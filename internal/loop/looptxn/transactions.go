@@ -137,7 +137,7 @@ func (t *Transactions) takeID(ctx context.Context, turn int) (err error) {
 			return err
 		}
 		session := door.Of(t.producers[t.turn].TransactionSession())
-		session.NeverYield()
+		session.SetManaged()
 		if t.cfg.ForLoop {
 			session.UseForLoop()
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/loop/looptxn"
 	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -48,6 +49,31 @@ func TestBeginDoesNotWaitAfterAnEarlyAbort(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The loop repeats the work, so the rest of a fenced transaction's output is not lost.
+func TestOutputOfFencedTransactionIsNotLoggedAsDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, log := t.Context(), new(testkit.Log)
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "out"))
+		nc, err := cluster.NewClient(kgo.WithLogger(log))
+		require.NoError(t, err)
+		defer nc.Close()
+		ids := &sources.IDs{Names: []string{"id"}}
+		txns := looptxn.New(looptxn.Config{Client: nc, ForLoop: true, IDs: func() (*sources.IDs, error) { return ids, nil }})
+		defer txns.Close(ctx)
+		require.NoError(t, txns.Begin(ctx))
+
+		successor, err := txnsession.New(nc, "id")
+		require.NoError(t, err)
+		defer successor.Close(ctx)
+		require.NoError(t, successor.Initialize(ctx))
+		for range 2 {
+			txns.Produce(ctx, &kgo.Record{Topic: "out"}, nil)
+			require.True(t, txnsession.IsFenced(txns.Flush(ctx)))
+		}
+		require.Empty(t, log.Lines("dropped"))
+	})
 }
 
 // startTakeover sends a successor's first InitProducerId, which only aborts the open transaction.

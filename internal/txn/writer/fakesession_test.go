@@ -58,7 +58,7 @@ func (s *fakeSession) State() txnsession.State {
 	return s.state
 }
 
-func (s *fakeSession) HasFailedTxn() bool { return s.State() == txnsession.StateAbortableError }
+func (s *fakeSession) ReportsLostWork() bool { return s.State() == txnsession.StateAbortableError }
 
 func (*fakeSession) IsFromEndedDo(context.Context) bool { return false }
 

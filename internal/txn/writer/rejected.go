@@ -23,7 +23,7 @@ func (s *Source) tellOfRejection(call produceCall, tx *transaction, r *kgo.Recor
 		// The transaction has failed or is being aborted, so none of its records is committed.
 	case tx != nil && call.failsIfRejected():
 		tx.fail(explainRejection(r, err), false)
-	case isOfFailedTransaction(err) && s.w.session.HasFailedTxn():
+	case tx == nil && !errors.Is(err, errRequestEnded) && s.w.session.ReportsLostWork():
 		// Commit reports the failure.
 	default:
 		s.w.reportDrop(s.dropCause(err), r, err)
@@ -41,12 +41,6 @@ func explainRejection(r *kgo.Record, err error) error {
 		text += "; with ManualFlushing, call Flush before the buffer is full"
 	}
 	return &rewordedError{text, err}
-}
-
-// isOfFailedTransaction reports whether the session has rejected a record because its transaction had failed.
-func isOfFailedTransaction(err error) bool {
-	e, ok := errors.AsType[*txnsession.Error](err)
-	return ok && e.State == txnsession.StateAbortableError
 }
 
 // dropCause is the likely reason why a record without a promise was dropped.

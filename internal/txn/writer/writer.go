@@ -47,7 +47,7 @@ type txnSession interface {
 	Register(ctx context.Context, t sessionTxn, queued func() coordinator.Leaders) coordinator.Registration
 	State() txnsession.State
 	Err() error
-	HasFailedTxn() bool
+	ReportsLostWork() bool
 	IsFromEndedDo(ctx context.Context) bool
 	TransactionalID() string
 }
@@ -77,7 +77,7 @@ func (s realSession) Enlist(ctx context.Context, p txnsession.Participant) (sess
 	return t, nil
 }
 
-func (s realSession) HasFailedTxn() bool { return door.Of(s.Session).HasFailedTxn() }
+func (s realSession) ReportsLostWork() bool { return door.Of(s.Session).ReportsLostWork() }
 
 func (s realSession) IsFromEndedDo(ctx context.Context) bool {
 	return door.Of(s.Session).IsFromEndedDo(ctx)
