@@ -17,6 +17,8 @@ import (
 
 // TestSkippedPollsAreLogged runs scripts against a partition, two records per poll. "poll" polls, and "send 1" or
 // "rewind 1" names a poll by its number from 0. Transactions alternate between the two sessions of a pool.
+//
+//nolint:dupword // a script may poll twice
 func TestSkippedPollsAreLogged(t *testing.T) {
 	const none = ""
 	for script, skipped := range map[string]string{

@@ -24,7 +24,8 @@ type transaction struct {
 
 	// The session's mu guards the fields below.
 
-	custody // who else may end it
+	// Who else may end it. It is here to share a word with the next fields.
+	custody //nolint:embeddedstructfieldcheck // an idle session keeps its last transaction
 
 	stage        stage        // who may still add work
 	ending       ending       // whether a commit or abort has begun

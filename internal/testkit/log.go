@@ -22,13 +22,13 @@ func (l *Log) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 	if level > kgo.LogLevelWarn {
 		return
 	}
-	line := level.String() + " " + msg
+	words := []string{level.String(), msg}
 	for i := 0; i+1 < len(keyvals); i += 2 {
-		line += fmt.Sprintf(" %v=%v", keyvals[i], keyvals[i+1])
+		words = append(words, fmt.Sprintf("%v=%v", keyvals[i], keyvals[i+1]))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lines = append(l.lines, line)
+	l.lines = append(l.lines, strings.Join(words, " "))
 }
 
 // Lines returns the lines that contain text, each in the form "WARN message key=value".
