@@ -127,6 +127,8 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 		return staysUnresolved
 	case found.Verdict == Open && !last && !isCommitForbidden:
 		return conclusion{next: sendAgain, verdict: Open}
+	case f.commit && found.followsCommit:
+		return conclusion{next: proceed, verdict: Nothing}
 	case found.Verdict == Committed:
 		return decideCommitted(f, a, found.owner)
 	case found.Verdict == Aborted:

@@ -34,8 +34,11 @@ func findings() []finding {
 			found = append(found, finding{Outcome: Outcome{Verdict: v}, owner: o})
 		}
 	}
-	return append(found, finding{owner: ownerUnclear, blind: true})
+	return append(found, finding{owner: ownerUnclear, blind: true}, afterCommit)
 }
+
+// afterCommit is the finding for a hand-off without records that follows a committed transaction.
+var afterCommit = finding{Outcome: Outcome{Verdict: Nothing}, owner: ownerUs, followsCommit: true}
 
 // situations returns every possible endFacts.
 func situations() (all []endFacts) {
@@ -67,7 +70,8 @@ func TestDecide(t *testing.T) {
 
 					// Another process or an earlier request may have committed it.
 					maybe := f.prepared || f.commit && f.endInDoubt
-					proven := found.Verdict == Committed || a.result == resultDone ||
+					hasNothingToCommit := found.followsCommit && c.verdict == Nothing
+					proven := found.Verdict == Committed || a.result == resultDone || hasNothingToCommit ||
 						a.result == resultInDoubt && found.blind // no more evidence is available
 					if f.commit && !c.failed && c.next != sendAgain {
 						require.True(t, proven, "nil without a commit: %s", at)
@@ -152,7 +156,7 @@ func rejectedRows(f endFacts) (rows []string) {
 		var results []string
 		owners := make(map[string][]string)
 		for _, found := range findings() {
-			if found.Verdict != v || found.blind {
+			if found.Verdict != v || found.blind || found.followsCommit {
 				continue
 			}
 			result := resultText(f, decide(f, resultRejected, found, true))
@@ -168,6 +172,9 @@ func rejectedRows(f endFacts) (rows []string) {
 			}
 			rows = append(rows, fmt.Sprintf("%s | %s | %s", [...]string{"none", "still open", "committed", "aborted", "never open"}[v], who, result))
 		}
+	}
+	if f.commit && f.resumed {
+		rows = append(rows, "never open, and the previous transaction is committed | | "+resultText(f, decide(f, resultRejected, afterCommit, true)))
 	}
 	if c := decide(f, resultRejected, finding{blind: true}, true); c != decide(f, resultRejected, finding{}, true) {
 		rows = append(rows, "none, before Kafka 3.0 | unclear | "+resultText(f, c))

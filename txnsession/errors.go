@@ -108,7 +108,8 @@ func (e *Error) Error() string {
 		b.WriteString(m + ": ")
 	}
 	cause := strings.ReplaceAll(causeText(e.Err), "\n", "; ") // also errors joined further in
-	if len(e.Allowed) == 0 {                                  // not a session's error
+	isOfSession := len(e.Allowed) > 0
+	if !isOfSession || e.Err == errNothingToComplete { //nolint:errorlint // only the unwrapped error has its own advice
 		return b.String() + cause
 	}
 	b.WriteString(strings.TrimSuffix(cause, ".")) // kerr messages end with a period

@@ -21,6 +21,17 @@ import (
 )
 
 // Leftover is an open transaction that [Committer.Leftovers] found.
+//
+// Its PreparedTxn is never equal to the one that Prepare returned, by == or as text: it has
+// no witness, and always has a start time. To keep saved transactions out of a cleanup,
+// compare transactional IDs. List the leftovers first, and read the store afterward:
+//
+//	left = slices.DeleteFunc(left, func(l txnsession.Leftover) bool {
+//		return slices.ContainsFunc(saved, func(p txnsession.PreparedTxn) bool {
+//			return p.TransactionalID == l.TransactionalID
+//		})
+//	})
+//	err = committer.AbortLeftovers(ctx, left).FirstErr()
 type Leftover struct {
 	PreparedTxn
 	// State is the coordinator's name for the transaction's state,
@@ -148,6 +159,8 @@ func (c *Committer) leftoversAt(ctx context.Context, node int32, prefix string) 
 // Use it only if their writers have stopped. Before transaction version 2 an abort keeps the
 // epoch, so a running writer would not notice, and could commit the rest of its work. To stop
 // such a writer, initialize a Session with its ID.
+//
+// It also aborts transactions that are prepared and saved. [Leftover] shows how to leave those out.
 func (c *Committer) AbortLeftovers(ctx context.Context, left []Leftover) CommitResults {
 	results := make(CommitResults, len(left))
 	all := func(yield func(int, PreparedTxn) bool) {

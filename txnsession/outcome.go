@@ -119,6 +119,9 @@ type finding struct {
 	// mayBeLater is true if the coordinator's state may be that of a later transaction, which
 	// an EndTxn would take for this one: see ruleOutLater.
 	mayBeLater bool
+	// followsCommit is true if the verdict is Nothing, and the coordinator reports the commit of the
+	// previous transaction: see emptyepoch.go.
+	followsCommit bool
 }
 
 // inquire looks up the outcome of t and the owner of its transactional ID. It queries the
@@ -148,7 +151,11 @@ func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q 
 		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(q.st)); err != nil {
 			return found, err
 		}
-		if found.Outcome, found.mayBeLater, err = s.ruleOutLater(ctx, view, q.st, found.Outcome); err != nil {
+		proof := s.newOutcomeProof(view, q.st, found.Verdict)
+		if view.mayReportPrevious(q.st) && proof.showsEmptyEpoch(ctx) {
+			return s.emptyEpochFinding(q.st), nil
+		}
+		if found.Outcome, found.mayBeLater, err = proof.ruleOutLater(ctx, view, found.Outcome); err != nil {
 			return found, err
 		}
 	case ctx.Err() != nil || !coordinator.IsKafkaErr(q.err):

@@ -54,26 +54,27 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return &reply{err: err}
 	case found.Verdict == Committed && (!commit || found.mayBeLater):
 		return &reply{result: resultNotNeeded, found: found}
+	case found.followsCommit && commit: // an EndTxn could commit the first of the writer's lingering records
+		return &reply{result: resultNotNeeded, found: found}
 	case found.mayBeLater, found.Verdict == Unknown && t.ident.LeadsTo(found.now): // a later one may end at any moment
 		return &reply{result: resultNotNeeded, found: found, err: errors.New(found.Evidence.Text)}
 	}
 	return nil
 }
 
-// ruleOutLater returns reported, the outcome that st implies under TV2, unless st may describe a later
+// ruleOutLater returns reported, the outcome that the coordinator's state implies under TV2, unless that may be a later
 // transaction than that of v. It fails only if ctx or the client interrupts it.
-func (s *Session) ruleOutLater(ctx context.Context, v view, st txnState, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
+func (o *outcomeProof) ruleOutLater(ctx context.Context, v view, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
 	mayShareEpoch := v.isAnyClient() && v.tv2
 	if !mayShareEpoch || reported.Verdict == Unknown || reported.Verdict == Nothing {
 		return reported, false, nil
 	}
 	var doubt error
 	switch {
-	case v.startMillis != 0 && v.startMillis != st.StartTimestamp:
+	case v.startMillis != 0 && v.startMillis != o.startMillis:
 		doubt = errors.New("that is a later transaction")
 	case v.startMillis == 0 && reported.Verdict != Open:
-		proof := outcomeProof{tc: s.tc, writer: v.ident, now: st.Identity(), startMillis: st.StartTimestamp, verdict: reported.Verdict}
-		doubt = proof.prove(ctx)
+		doubt = o.prove(ctx)
 	}
 	switch {
 	case doubt == nil:
@@ -104,6 +105,26 @@ type outcomeProof struct {
 	now         identity
 	startMillis int64
 	verdict     Verdict
+
+	// The result of producerStates:
+	isListed bool
+	states   []transport.ProducerState
+	listErr  error
+}
+
+func (s *Session) newOutcomeProof(v view, st txnState, reported Verdict) *outcomeProof {
+	return &outcomeProof{tc: s.tc, writer: v.ident, now: st.Identity(), startMillis: st.StartTimestamp, verdict: reported}
+}
+
+// producerStates returns the writer's state in each partition of the cluster. Only the first call sends requests.
+func (o *outcomeProof) producerStates(ctx context.Context) ([]transport.ProducerState, error) {
+	if !o.isListed {
+		ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
+		defer cancel()
+		o.states, o.listErr = o.tc.ProducerStates(ctx, o.writer.ID, o.now.ID)
+		o.isListed = true
+	}
+	return o.states, o.listErr
 }
 
 // epochUse is what the partitions show about a writer's epoch.
@@ -116,10 +137,10 @@ const (
 )
 
 // prove returns nil if there is such proof, and otherwise the reason for doubt.
-func (o outcomeProof) prove(ctx context.Context) error {
+func (o *outcomeProof) prove(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
 	defer cancel()
-	states, listErr := o.tc.ProducerStates(ctx, o.writer.ID, o.now.ID)
+	states, listErr := o.producerStates(ctx)
 	use, readErr := o.useOfEpoch(ctx, states)
 	if ctx.Err() != nil {
 		use = epochUnclear
@@ -140,7 +161,7 @@ func (o outcomeProof) prove(ctx context.Context) error {
 	return errNoBump
 }
 
-func (o outcomeProof) allHaveOneTransaction(ctx context.Context, states []transport.ProducerState) bool {
+func (o *outcomeProof) allHaveOneTransaction(ctx context.Context, states []transport.ProducerState) bool {
 	for _, p := range states {
 		wrote := isStateOf(p, o.writer) && (p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0)
 		if wrote && !o.hasOneTransaction(ctx, p) {
@@ -153,7 +174,7 @@ func (o outcomeProof) allHaveOneTransaction(ctx context.Context, states []transp
 // hasOneTransaction reports whether all the records of p's epoch belong to one transaction, which has the
 // reported start time and verdict. Sequence numbers count an epoch's records, so that is the case if
 // all of them come between that time and the producer's next marker.
-func (o outcomeProof) hasOneTransaction(ctx context.Context, p transport.ProducerState) bool {
+func (o *outcomeProof) hasOneTransaction(ctx context.Context, p transport.ProducerState) bool {
 	if p.Topic == coordinator.OffsetsTopic { // it has no sequence numbers
 		return false
 	}
@@ -180,7 +201,7 @@ func (o outcomeProof) hasOneTransaction(ctx context.Context, p transport.Produce
 // useOfEpoch returns epochBumped if the partitions show that the coordinator got its identity, now, by ending a
 // transaction, and that nothing was written with it since. A marker that bumps the epoch resets the
 // producer's sequence number, whereas the marker of an older client leaves it.
-func (o outcomeProof) useOfEpoch(ctx context.Context, states []transport.ProducerState) (epochUse, error) {
+func (o *outcomeProof) useOfEpoch(ctx context.Context, states []transport.ProducerState) (epochUse, error) {
 	markerEpoch := int32(o.writer.Epoch)
 	if o.now != o.writer {
 		markerEpoch++ // even if now has a new producer ID
@@ -213,7 +234,7 @@ func (o outcomeProof) useOfEpoch(ctx context.Context, states []transport.Produce
 //
 // The marker alone proves nothing. An older client that has committed at epoch 3 leaves the same marker
 // if its next transaction times out, or if it restarts, adds the partition and aborts before it writes.
-func (o outcomeProof) abortedFirstOfEpoch(ctx context.Context, partitions []transport.ProducerState) (epochUse, error) {
+func (o *outcomeProof) abortedFirstOfEpoch(ctx context.Context, partitions []transport.ProducerState) (epochUse, error) {
 	use := epochUnclear
 	for _, p := range partitions {
 		at := transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: p.CurrentTxnStartOffset}
@@ -238,7 +259,7 @@ func (o outcomeProof) abortedFirstOfEpoch(ctx context.Context, partitions []tran
 
 // lastAbortedStart returns the first offset of the transaction that the producer's last marker has
 // aborted, or -1 if the leader does not report it.
-func (o outcomeProof) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
+func (o *outcomeProof) lastAbortedStart(ctx context.Context, p transport.ProducerState) int64 {
 	marker := o.positionAt(ctx, p, p.LastTimestamp)
 	if marker.Offset < 0 {
 		return -1
@@ -258,7 +279,7 @@ func (o outcomeProof) lastAbortedStart(ctx context.Context, p transport.Producer
 
 // positionAt returns the first record of p's partition that is no older than millis. Its offset is -1 if the
 // leader reports none.
-func (o outcomeProof) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
+func (o *outcomeProof) positionAt(ctx context.Context, p transport.ProducerState, millis int64) transport.Position {
 	offset, _ := query.Offset(ctx, o.tc, p.Leader, p.Topic, p.Partition, millis, request.ReadUncommitted)
 	return transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: offset}
 }

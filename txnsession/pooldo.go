@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
@@ -27,7 +29,9 @@ const endGrace = 10 * time.Second
 //
 // fn need not end the transaction. If it has committed and returns nil, so does Do. If it
 // returns an error although records are or may be committed, Do's error wraps fn's and is
-// [IsOutcomeUnknown], because a retry is not safe.
+// [IsOutcomeUnknown], because a retry is not safe. That includes any error after Prepare: fn
+// may have saved the transaction, so Do leaves it open for a committer or its timeout, and
+// logs a warning. If you know that nothing was saved, call Abort before you return the error.
 //
 // If ctx is done before fn returns, the transaction is aborted. Once the commit
 // has started, Do waits for it for up to 10 s after ctx is done, so that a request
@@ -47,6 +51,7 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 		return err
 	}
 	defer s.abortIfOpen(ctx)
+	defer s.warnIfLeftPrepared()
 	commitsBefore := s.commitCount()
 	err = fn(ctx, s)
 	if err == nil {
@@ -104,6 +109,8 @@ func (s *Session) mayHaveCommitted(before uint32) bool {
 		return true
 	case s.busy && s.running == statemachine.CallCommit:
 		return true
+	case s.state == StatePrepared:
+		return true
 	case !t.worked, s.state == StateAbortableError:
 		return false
 	}
@@ -145,6 +152,18 @@ func (s *Session) abortIfOpen(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, endGrace)
 		defer cancel()
 		_ = s.Abort(ctx)
+	}
+}
+
+// warnIfLeftPrepared logs a transaction that a failed Do can neither commit nor abort.
+func (s *Session) warnIfLeftPrepared() {
+	s.mu.Lock()
+	staysOpen := s.state == StatePrepared && s.txn.worked
+	s.mu.Unlock()
+	if staysOpen {
+		s.tc.Logger().Log(kgo.LogLevelWarn, "Do has failed after Prepare; the transaction may have been saved, so it stays open "+
+			"and blocks consumers until a committer or its timeout ends it; call Abort in Do's function if nothing was saved",
+			"transactional_id", s.id)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/txn/statemachine"
@@ -24,6 +25,9 @@ import (
 // errors are [IsAbortable]. A transaction with share acknowledgements cannot be
 // prepared ([ErrState]). It stays open, but accepts no more work if they were
 // added while Prepare flushed.
+//
+// Under transaction version 2, the producer ID and epoch in the result never name a later
+// transaction. If the transaction is empty, the next Begin reinitializes the session for that.
 func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	const op = "prepare"
 	if err := s.take(ctx, statemachine.CallPrepare, op); err != nil {
@@ -117,13 +121,20 @@ func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) 
 // Complete is also legal when no transaction is open: in StateReady, and in a resumed
 // session whose transaction has ended. That is not an error, because the transaction
 // may have been completed earlier. Complete then looks up the verdict as
-// [Session.Outcome] does.
+// [Session.Outcome] does. Check that verdict: unless it is Committed or Nothing, the stored
+// transaction is not known to be committed, and Complete logs a warning.
+//
+// A new session has nothing to complete, and its Initialize aborts the stored transaction.
+// To recover, use [ResumePrepared] or [Session.InitializeKeepPrepared].
 func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, error) {
 	const op = "complete"
 	none := stored == PreparedTxn{}
 	s.mu.Lock()
 	t, state := s.txn, s.state
 	switch {
+	case state == StateUninitialized && t == nil && !none:
+		defer s.mu.Unlock()
+		return Unknown, s.errorLocked(op, isNeverSent, false, errNothingToComplete)
 	case !statemachine.May(statemachine.State(state), s.kindLocked(), statemachine.CallComplete):
 		defer s.mu.Unlock()
 		return Unknown, s.stateErrorLocked(op)
@@ -131,12 +142,8 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 		defer s.mu.Unlock()
 		return Unknown, s.errorLocked(op, isNeverSent, false, fmt.Errorf("the stored transaction belongs to transactional ID %q, not to %q", stored.TransactionalID, s.id))
 	case state == StateReady, state == StateClosed:
-		if t != nil && t.is(stored) {
-			defer s.mu.Unlock()
-			return t.verdict, nil
-		}
 		s.mu.Unlock()
-		return s.endedBefore(ctx, stored), nil
+		return s.completeEnded(ctx, t, stored), nil
 	}
 	commit := t.is(stored)
 	if commit && t.stored.Witness.Topic == "" {
@@ -147,12 +154,39 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 		if err := s.Commit(ctx); err != nil {
 			return Unknown, err
 		}
+		if isUnwritten := !stored.Empty && s.known().Verdict == Nothing && s.kind.Resumed; isUnwritten {
+			return Nothing, nil
+		}
 		return Committed, nil
 	}
 	if err := s.Abort(ctx); err != nil {
 		return Unknown, err
 	}
 	return Aborted, nil
+}
+
+// errNothingToComplete is for a program that recovers. Its Error does not list Initialize as the next call.
+var errNothingToComplete error = &messageError{"a new session has no prepared transaction; " +
+	"end the stored one with ResumePrepared or a Committer before the ID is initialized, which would abort it", []error{ErrState}}
+
+// completeEnded is Complete while no transaction is open. last is the session's last transaction, or nil.
+func (s *Session) completeEnded(ctx context.Context, last *transaction, stored PreparedTxn) Verdict {
+	s.mu.Lock()
+	isLast := last != nil && last.is(stored)
+	var verdict Verdict
+	if isLast {
+		verdict = last.verdict
+	}
+	s.mu.Unlock()
+	if !isLast {
+		verdict = s.endedBefore(ctx, stored)
+	}
+	if verdict != Committed && verdict != Nothing {
+		s.tc.Logger().Log(kgo.LogLevelWarn, "Complete has no transaction to end, and the stored one is not known to be committed; "+
+			"check the verdict, and end a stored transaction with ResumePrepared before you call Initialize",
+			"transactional_id", s.id, "stored", stored.PreparedState(), "verdict", verdict.String())
+	}
+	return verdict
 }
 
 // endedBefore looks up the verdict on a transaction that ended before this session took
@@ -171,7 +205,7 @@ func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 }
 
 // is reports whether t is the transaction that was stored. Consecutive transactions share an
-// epoch before TV2 and after an empty one, so whatever else both sides record must match too.
+// epoch before TV2, as they did after an empty one in earlier releases, so whatever else both sides record must match too.
 func (t *transaction) is(stored PreparedTxn) bool {
 	own := t.stored
 	switch {

@@ -14,6 +14,11 @@ import (
 // writer may abort what it has prepared. The session then stays in
 // StateCommitting.
 //
+// The writer must have called Prepare, or records may be missing from the transaction. If
+// the partitions show that the epoch has no records at all, and the ID's previous
+// transaction was committed, Commit logs a warning and returns nil. The verdict is then
+// [Nothing].
+//
 // Under transaction version 0 or 1 these values do not identify a single
 // transaction. Ending it fails with [ErrTransactionVersion] unless
 // [AllowResumeOldRules] is set; prefer ResumePrepared.

@@ -148,7 +148,8 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 	return s, nil
 }
 
-// TransactionalID returns the session's transactional ID.
+// TransactionalID returns the session's transactional ID. To hand a transaction to another
+// process, call Prepare first: see [Session.ProducerEpoch].
 func (s *Session) TransactionalID() string { return s.id }
 
 // Client returns the netclient that the session uses.
@@ -186,7 +187,8 @@ func (s *Session) Reusable() bool {
 	return false
 }
 
-// ProducerID returns the producer ID, or -1 before Initialize.
+// ProducerID returns the producer ID, or -1 before Initialize. To hand a transaction to
+// another process, call Prepare first: see [Session.ProducerEpoch].
 func (s *Session) ProducerID() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -196,6 +198,11 @@ func (s *Session) ProducerID() int64 {
 // ProducerEpoch returns the producer epoch, or -1 before Initialize. It changes
 // with Initialize and, from transaction.version 2 on, at the end of each
 // transaction.
+//
+// Call [Session.Prepare] before you hand the transactional ID, producer ID and epoch to
+// [Resume]. Only Prepare waits for all records, fails if one has failed, and keeps the
+// session from adding more. Without it, the other process may commit a part of the
+// transaction, or none of it, and get no error.
 func (s *Session) ProducerEpoch() int16 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -73,7 +73,7 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 	if w.Topic == "" {
 		return marker{}, errNoWitness
 	}
-	log := &witnessLog{tc: s.tc, witness: w, began: time.Now()}
+	log := &witnessLog{tc: s.tc, id: s.id, witness: w, began: time.Now()}
 	var witness *kgo.Record // once it was read
 	for r, err := range scan(ctx, log, w.Offset) {
 		if err != nil {
@@ -167,6 +167,7 @@ func scan(ctx context.Context, log partitionLog, offset int64) iter.Seq2[*kgo.Re
 // witnessLog is a witness's partition, at whichever broker leads it.
 type witnessLog struct {
 	tc      *transport.Client
+	id      string // the transactional ID
 	witness Witness
 	began   time.Time
 }
@@ -179,9 +180,11 @@ func (l *witnessLog) continues(ctx context.Context, progressed, atEnd bool) bool
 
 func (l *witnessLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {
 	w := l.witness
+	waiting := transport.NewWaitLog(l.tc.Logger(), "the leader of a partition that has a transaction's outcome")
 	for {
 		fetched, next, err := l.fetchOnce(ctx, offset)
 		if errors.Is(err, transport.ErrLeaderMoved) {
+			waiting.Failed(err, "transactional_id", l.id, "topic", w.Topic, "partition", w.Partition)
 			select {
 			case <-l.tc.RefreshTopics(w.Topic):
 				continue
@@ -191,8 +194,10 @@ func (l *witnessLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartitio
 		}
 		if err != nil {
 			err = fmt.Errorf("reading the markers in partition %d of topic %q from offset %d: %w", w.Partition, w.Topic, offset, err)
+			return fetched, next, err
 		}
-		return fetched, next, err
+		waiting.Over()
+		return fetched, next, nil
 	}
 }
 
@@ -217,6 +222,7 @@ func (l *witnessLog) fetchOnce(ctx context.Context, offset int64) (kgo.FetchPart
 // topic counts as deleted after a short wait for a lagging broker.
 func (l *witnessLog) topic(ctx context.Context) (*transport.Topic, error) {
 	name := l.witness.Topic
+	waiting := transport.NewWaitLog(l.tc.Logger(), "the metadata of a topic that has a transaction's outcome")
 	for began := time.Now(); ; {
 		info, err := l.tc.Topic(ctx, name)
 		if err != nil || info.Err == nil {
@@ -230,5 +236,6 @@ func (l *witnessLog) topic(ctx context.Context) (*transport.Topic, error) {
 		if missing && time.Since(began) > markerPatience {
 			return nil, info.Err
 		}
+		waiting.Failed(info.Err, "transactional_id", l.id, "topic", name)
 	}
 }

@@ -66,6 +66,8 @@ func (c *Client) BatchAt(ctx context.Context, leader int32, at Position) (batch 
 	return batch, err
 }
 
+var errThrottled = errors.New("the broker has throttled the Fetch, and returned no data")
+
 type fetchOpts struct {
 	wait           time.Duration
 	maxBytes       int32
@@ -73,6 +75,7 @@ type fetchOpts struct {
 }
 
 func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fetchOpts) (*kmsg.FetchResponseTopicPartition, error) {
+	waiting := NewWaitLog(c.log, "the fetch quota to allow a read")
 	// A throttled response does not count toward the quota, so one that exceeds it alone must shrink.
 	for ; ; opts.maxBytes = max(1, opts.maxBytes/4) {
 		res := c.lookup.Do(ctx, fetchCall(leader, from, opts))
@@ -85,12 +88,14 @@ func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fe
 		resp := res.Resp.(*kmsg.FetchResponse)
 		for _, rt := range resp.Topics {
 			for i := range rt.Partitions {
+				waiting.Over()
 				return &rt.Partitions[i], nil
 			}
 		}
 		if resp.ThrottleMillis <= 0 {
 			return nil, errors.New("the Fetch response does not include the partition")
 		}
+		waiting.Failed(errThrottled, "broker", leader, "topic", from.Topic, "partition", from.Partition)
 		// kgo would wait too, but in the goroutine that writes all of the lane's requests to the broker.
 		if err := sleepBeforeRetry(ctx, time.Duration(resp.ThrottleMillis)*time.Millisecond, c.Done()); err != nil {
 			if ctx.Err() != nil {

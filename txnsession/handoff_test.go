@@ -1,0 +1,221 @@
+package txnsession_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// bare returns what a writer hands off if it stores only a producer ID and an epoch.
+func bare(s *txnsession.Session) txnsession.PreparedTxn {
+	return txnsession.PreparedTxn{
+		TransactionalID: s.TransactionalID(), ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch(), TransactionVersion: -1,
+	}
+}
+
+// prepareEmpty prepares an empty transaction, and ends it with end.
+func (k *kit) prepareEmpty(s *txnsession.Session, end func(context.Context) error) txnsession.PreparedTxn {
+	k.Helper()
+	require.NoError(k, s.Begin(k.Ctx()))
+	_, err := s.Prepare(k.Ctx())
+	require.NoError(k, err)
+	saved := bare(s)
+	require.NoError(k, end(k.Ctx()))
+	return saved
+}
+
+func TestIdentityOfEmptyPreparedTransactionNamesNoLaterOne(t *testing.T) {
+	for _, commits := range []bool{true, false} {
+		onTV2(t, func(t *testing.T, k *kit) {
+			s := k.ready("id")
+			k.commitNext(s, "debit 1")
+			end := s.Abort
+			if commits {
+				end = s.Commit
+			}
+			saved := k.prepareEmpty(s, end)
+			require.NoError(t, s.Begin(k.Ctx()))
+			require.NoError(t, k.writer(s).write(0, "debit 2"))
+
+			require.Error(t, k.resume(saved).Commit(k.Ctx()))
+			k.takeOver("id")
+			require.Equal(t, []string{"debit 1"}, k.committed())
+		})
+	}
+}
+
+func TestBeginAfterEmptyPreparedTransactionLeavesTheIDToASuccessor(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		k.prepareEmpty(s, s.Commit)
+		successor := k.takeOver("id")
+		require.NoError(t, successor.Begin(k.Ctx()))
+		require.NoError(t, k.writer(successor).write(0, "successor"))
+
+		require.True(t, txnsession.IsFenced(s.Begin(k.Ctx())))
+		require.NoError(t, successor.Commit(k.Ctx()))
+	})
+}
+
+func TestOnlyEmptyPreparedTransactionsCostAnInitialization(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.prepared("id", "order")
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, s.Commit(k.Ctx()))
+		k.commitNext(s, "next")
+		require.Equal(t, 1, k.Requests(kmsg.InitProducerID))
+	})
+}
+
+const hasNoRecords = "WARN a resumed transaction has no records"
+
+func TestResumeDoesNotReportThePreviousTransaction(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		s := k.ready("id")
+		before := s.ProducerEpoch()
+		k.commitNext(s, "first")
+		if s.ProducerEpoch() == before {
+			t.Skip("before TV2, an identity alone cannot be resumed")
+		}
+		k.AwaitMarkers()
+		require.NoError(t, s.Begin(k.Ctx()))
+
+		for _, version := range []int16{-1, 2} {
+			handed := bare(s)
+			handed.TransactionVersion = version
+			resumed := k.resume(handed)
+			verdict, _ := k.outcome(resumed)
+			require.Equal(t, txnsession.Nothing, verdict)
+			require.NoError(t, resumed.Commit(k.Ctx()))
+			verdict, _ = k.outcome(resumed)
+			require.Equal(t, txnsession.Nothing, verdict)
+
+			verdict, err := k.resume(handed).Complete(k.Ctx(), handed)
+			require.NoError(t, err)
+			require.Equal(t, txnsession.Nothing, verdict)
+		}
+		require.NotEmpty(t, log.Lines(hasNoRecords))
+		require.NoError(t, k.resume(bare(s)).Abort(k.Ctx()), "nothing of this epoch is committed")
+	})
+}
+
+// An older client leaves the coordinator in the same state as the previous transaction did.
+func TestResumeReportsACommitOfAnOlderClient(t *testing.T) {
+	for name, work := range map[string]func(*kit, *txnsession.Session) error{
+		"records":      func(k *kit, s *txnsession.Session) error { return k.writer(s).write(1, "second") },
+		"only offsets": func(k *kit, s *txnsession.Session) error { return k.sendOffsets(k.Ctx(), s) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				log := k.withLog()
+				s := k.ready("id")
+				k.commitNext(s, "first")
+				pass(time.Second)
+				require.NoError(t, s.Begin(k.Ctx()))
+				require.NoError(t, work(k, s))
+				handed := bare(s)
+
+				end := kmsg.NewPtrEndTxnRequest()
+				end.TransactionalID, end.ProducerID, end.ProducerEpoch, end.Commit = handed.TransactionalID, handed.ProducerID, handed.ProducerEpoch, true
+				resp, err := end.RequestWith(k.Ctx(), k.kgo(kgo.MaxVersions(kversion.V3_7_0())))
+				require.NoError(t, err)
+				require.Zero(t, resp.ErrorCode)
+
+				verdict, _ := k.outcome(k.resume(handed))
+				require.Equal(t, txnsession.Committed, verdict)
+				require.Empty(t, log.Lines(hasNoRecords))
+			})
+		})
+	}
+}
+
+func TestCompleteWarnsOfATransactionThatIsNotCommitted(t *testing.T) {
+	const warning = "WARN Complete has no transaction to end"
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		_, committed := k.prepared("id", "committed")
+		require.NoError(t, k.resume(committed).Commit(k.Ctx()))
+		_, lost := k.prepared("id", "lost")
+
+		s := k.session("id")
+		_, err := s.Complete(k.Ctx(), lost)
+		require.ErrorIs(t, err, txnsession.ErrState)
+		require.ErrorContains(t, err, "ResumePrepared")
+		require.NotContains(t, err.Error(), "Initialize")
+
+		require.NoError(t, s.Initialize(k.Ctx()))
+		for stored, want := range map[txnsession.PreparedTxn]txnsession.Verdict{committed: txnsession.Committed, {}: txnsession.Nothing} {
+			verdict, err := s.Complete(k.Ctx(), stored)
+			require.NoError(t, err)
+			require.Equal(t, want, verdict)
+		}
+		require.Empty(t, log.Lines(warning))
+
+		resumed := k.resume(lost)
+		require.Error(t, resumed.Commit(k.Ctx()))
+		for _, s := range []*txnsession.Session{s, resumed} {
+			verdict, err := s.Complete(k.Ctx(), lost)
+			require.NoError(t, err)
+			require.Equal(t, txnsession.Aborted, verdict)
+		}
+		require.Len(t, log.Lines(warning), 2)
+	})
+}
+
+func TestDoLeavesAPreparedTransactionToItsCommitter(t *testing.T) {
+	const warning = "WARN Do has failed after Prepare"
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		p := k.pool(2)
+		var saved txnsession.PreparedTxn
+		prepareThen := func(value string, last func(context.Context, *txnsession.Session) error) error {
+			return p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) (err error) {
+				k.produceTo(ctx, s, value)
+				saved, err = s.Prepare(ctx)
+				require.NoError(t, err)
+				return last(ctx, s)
+			})
+		}
+		require.NoError(t, prepareThen("committed by Do", func(context.Context, *txnsession.Session) error { return nil }))
+		require.Same(t, errDeclined, prepareThen("aborted", func(ctx context.Context, s *txnsession.Session) error {
+			require.NoError(t, s.Abort(ctx))
+			return errDeclined
+		}))
+		require.Empty(t, log.Lines(warning))
+
+		err := prepareThen("saved", func(context.Context, *txnsession.Session) error { return errDeclined })
+		require.ErrorIs(t, err, errDeclined)
+		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+		require.Len(t, log.Lines(warning), 1)
+
+		pass(10 * time.Second)
+		require.NoError(t, k.resume(saved).Commit(k.Ctx()))
+		require.Equal(t, []string{"committed by Do", "saved"}, k.committed())
+	})
+}
+
+func TestRecoveryLogsItsWaitForTheWitness(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
+		_, saved := k.prepared("id", "order")
+		require.NoError(t, k.resume(saved).Commit(k.Ctx()))
+		k.commitNext(k.takeOver("id"), "later")
+		leaderless := k.inject(kmsg.Fetch, faultnet.Answer, forever, kerr.NotLeaderForPartition.Code)
+		time.AfterFunc(30*time.Second, leaderless.Remove)
+
+		require.NoError(t, k.resume(saved).Commit(k.Ctx()))
+		require.Len(t, log.Lines("still waiting for the leader of a partition that has a transaction's outcome"), 1)
+	})
+}
