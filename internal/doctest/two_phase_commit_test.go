@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -86,11 +86,31 @@ func recoverKeeping(ctx context.Context, session *txnsession.Session, stored txn
 	if err := session.InitializeKeepPrepared(ctx); err != nil {
 		return err // after ErrTwoPhaseCommitUnsupported, use recoverBoth
 	}
-	verdict, err := session.Complete(ctx, stored) // commits if stored identifies it, else aborts
-	if err == nil {
-		slog.Info("recovered", "verdict", verdict.String())
+	if session.State() == txnsession.StatePrepared {
+		if _, err := session.Complete(ctx, stored); err != nil { // commits if stored identifies it, else aborts
+			return err
+		}
+	}
+	verdict, err := session.Complete(ctx, stored) // nothing is open, so this is the verdict on stored
+	if err == nil && verdict != txnsession.Committed && verdict != txnsession.Nothing {
+		return fmt.Errorf("the saved transaction is %s: check its output, and produce what is missing", verdict)
 	}
 	return err
+}
+
+func abortUnsaved(ctx context.Context, committer *txnsession.Committer, db store, prefix string) error {
+	left, err := committer.Leftovers(ctx, prefix)
+	if err != nil {
+		return err
+	}
+	pending, err := db.Pending(ctx) // after Leftovers, to see a Save that came in between
+	if err != nil {
+		return err
+	}
+	isSaved := func(l txnsession.Leftover) bool {
+		return slices.ContainsFunc(pending, func(p txnsession.PreparedTxn) bool { return p.TransactionalID == l.TransactionalID })
+	}
+	return committer.AbortLeftovers(ctx, slices.DeleteFunc(left, isSaved)).FirstErr()
 }
 
 func commitWhenDecided(ctx context.Context, held *txnsession.Session, decided <-chan struct{}) error {
@@ -125,6 +145,43 @@ func TestKeepPreparedCommitsOnlyTheStoredTransaction(t *testing.T) {
 		require.NoError(t, recoverKeeping(t.Context(), e.newSession("decided", twoPhase), stored))
 		e.requireCommitted("orders", "decided")
 	}, txntest.KIP939())
+}
+
+func TestKeepPreparedReportsALostTransaction(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		twoPhase := txnsession.TwoPhaseCommit()
+		lost := e.crashAfterPrepare("lost", twoPhase)
+		e.initialized("lost", twoPhase)
+		require.ErrorContains(t, recoverKeeping(t.Context(), e.newSession("lost", twoPhase), lost), "the saved transaction is aborted")
+
+		// The stored transaction is committed, and the writer has died in the next one.
+		stored := e.crashAfterPrepare("continued", twoPhase)
+		require.NoError(t, resume(t.Context(), e.nc, stored))
+		e.crashAfterPrepare("continued", twoPhase)
+		require.NoError(t, recoverKeeping(t.Context(), e.newSession("continued", twoPhase), stored))
+		e.requireCommitted("orders", "continued")
+	}, txntest.KIP939())
+}
+
+// pendingOnly is a store that only lists its transactions.
+type pendingOnly struct {
+	store
+
+	txns []txnsession.PreparedTxn
+}
+
+func (p pendingOnly) Pending(context.Context) ([]txnsession.PreparedTxn, error) { return p.txns, nil }
+
+func TestCleanUpSparesSavedTransactions(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		e.crashAfterPrepare("sink-unsaved")
+		saved := e.crashAfterPrepare("sink-saved")
+		committer, err := txnsession.NewCommitter(e.nc)
+		require.NoError(t, err)
+		require.NoError(t, abortUnsaved(t.Context(), committer, pendingOnly{txns: []txnsession.PreparedTxn{saved}}, "sink-"))
+		require.NoError(t, resume(t.Context(), e.nc, saved))
+		e.requireCommitted("orders", "sink-saved")
+	})
 }
 
 func TestHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
