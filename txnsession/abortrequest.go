@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // A service usually calls Abort once, with the context of a request, and ignores the error. If that

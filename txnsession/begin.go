@@ -6,7 +6,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // With TV2 (KIP-890), every EndTxn bumps the epoch, so brokers reject a delayed request of an earlier

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // Commit and Abort take the same path, through three files:

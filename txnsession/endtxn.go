@@ -12,7 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // sendEnd sends EndTxn until a response is conclusive or ctx is done. The session moves

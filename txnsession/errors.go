@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // Errors to use with errors.Is.

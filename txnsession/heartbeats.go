@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/heartbeat"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 

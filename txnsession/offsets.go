@@ -14,8 +14,8 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/statemachine"
 	"github.com/ktxn/ktxn/internal/txn/markerrepair"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
 )
 
 // errOffsetsOpen rejects a commit after an interrupted SendOffsets, which may or may not have been

@@ -3,7 +3,7 @@ package txnsession
 import (
 	"context"
 
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // slot holds one value for the duration of a state-changing call (Begin, Commit, Close and so on), including

@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // State is the state of a session. The [state reference] has the table of transitions, and

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 
-	sm "github.com/ktxn/ktxn/internal/txn/statemachine"
+	sm "github.com/ktxn/ktxn/internal/statemachine"
 )
 
 var update = flag.Bool("update", false, "write docs/reference/state-machine.md instead of comparing it")
@@ -189,14 +189,14 @@ func TestNames(t *testing.T) {
 }
 
 func TestPage(t *testing.T) {
-	path := filepath.Join("..", "..", "..", "docs", "reference", "state-machine.md")
+	path := filepath.Join("..", "..", "docs", "reference", "state-machine.md")
 	page := render()
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(page), 0o644))
 	}
 	have, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, page, string(have), "docs/reference/state-machine.md is out of date: run go test ./internal/txn/statemachine -update")
+	require.Equal(t, page, string(have), "docs/reference/state-machine.md is out of date: run go test ./internal/statemachine -update")
 }
 
 // meaning describes each state for users.
@@ -215,7 +215,7 @@ var meaning = map[sm.State]string{
 
 func render() string {
 	var b strings.Builder
-	b.WriteString("# Session state machine\n\nThis page is generated from the table in `internal/txn/statemachine` (`go test ./internal/txn/statemachine -update`).\n\n")
+	b.WriteString("# Session state machine\n\nThis page is generated from the table in `internal/statemachine` (`go test ./internal/statemachine -update`).\n\n")
 	b.WriteString("## States\n\n| state | meaning | calls |\n|---|---|---|\n")
 	for _, s := range sm.States() {
 		names := []string{}

@@ -3,7 +3,7 @@ package statemachine_test
 import (
 	"testing"
 
-	"github.com/ktxn/ktxn/internal/txn/statemachine"
+	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
 // BenchmarkTransaction measures the table lookups of one Begin and Commit.
