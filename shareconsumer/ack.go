@@ -3,6 +3,7 @@ package shareconsumer
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -21,8 +22,9 @@ type AckResult struct {
 	// done, but was not necessarily still held: brokers also accept a late
 	// acknowledgement of a record that another member has finished, if all earlier
 	// records are finished too. (In a transaction, that is an error.) Otherwise
-	// Err is the reason for the failure, and the records are redelivered, to any
-	// member, no later than when their locks expire. If Err is a connection error,
+	// Err is the reason for the failure. The records are then redelivered, to any
+	// member, no later than when their locks expire, unless a transaction commits
+	// them or they are at the group's delivery limit. If Err is a connection error,
 	// the acknowledgement may have taken effect.
 	Err error
 }
@@ -54,6 +56,7 @@ func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 	send := len(pr.flushing) > 0 || pr.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
 	for _, r := range rs {
 		if l := pr.lockOf(r); l != nil {
+			pr.fates.hasAcknowledged = pr.fates.hasAcknowledged || status != kgo.AckRenew
 			earlier := pr.markOne(now, status, l)
 			// There may be no next fetch from a paused partition.
 			send = send || earlier || !l.from.partition.isFetchable(now)
@@ -85,17 +88,21 @@ func (pr *protocol) markOne(now time.Time, status kgo.AckStatus, r *lockedRecord
 	p := r.from.partition
 	switch {
 	case r.stage == marked, r.stage == sending, r.stage == done && r.acked:
-		// Only the first mark counts.
+		pr.fates.ignoredMark(r, status) // only the first mark counts
+	case r.stage == staged: // even without a lock, since a claim can still commit it
+		pr.fates.ignoredMark(r, status)
+		pr.failMark(r, status, errStaged)
 	case r.from.lost():
 		r.finish()
 		pr.failMark(r, status, errSessionLost)
 	case r.stage == done: // dropped without a mark
 		pr.failMark(r, status, ErrNotHeld)
-	case r.stage == staged:
-		pr.failMark(r, status, fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld))
 	case status == kgo.AckRenew:
 		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: pr.countMark()})
 	default:
+		if status == kgo.AckRelease {
+			pr.fates.returnedToGroup(r)
+		}
 		r.status, r.stage, r.round, r.acked = status, marked, pr.countMark(), true
 		p.marked = append(p.marked, r)
 		return p.scheduleAcks(now, r.deadline, r.from.lockDuration)
@@ -106,6 +113,9 @@ func (pr *protocol) markOne(now time.Time, status kgo.AckStatus, r *lockedRecord
 // failMark fails a mark without sending a request.
 func (pr *protocol) failMark(r *lockedRecord, status kgo.AckStatus, err error) {
 	r.acked = r.stage == done && status != kgo.AckRenew
+	if r.acked {
+		r.status = status
+	}
 	pr.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: pr.countMark()}, err)
 }
 
@@ -163,9 +173,17 @@ func (pr *protocol) reportResult(p *sharePartition, a ackRange, err error) {
 		if len(pr.failedAcks) < maxFailedAcks {
 			pr.failedAcks = append(pr.failedAcks, res)
 		}
-		pr.log.Log(pr.warnings.Level("acknowledge"), "acknowledgement failed; the records will be redelivered", "group", pr.group,
-			"topic", p.topic, "partition", p.key.partition, "first", a.first, "last", a.last, "status", a.status.String(), "err", err)
+		pr.logFailedAck(res)
 	}
+}
+
+func (pr *protocol) logFailedAck(res AckResult) {
+	msg := "acknowledgement failed; the group redelivers the records " + unlessFinished
+	if errors.Is(res.Err, errStaged) && pr.fates.isOn() {
+		msg = warnStaged
+	}
+	pr.log.Log(pr.warnings.Level(msg), msg, "group", pr.group,
+		"topic", res.Topic, "partition", res.Partition, "first", res.First, "last", res.Last, "status", res.Status.String(), "err", res.Err)
 }
 
 // flush is a FlushAcks call waiting for the marks of its round and earlier rounds.

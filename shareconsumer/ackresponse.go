@@ -43,7 +43,7 @@ func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, 
 		pr.failRenewals(p, acks, err)
 	case invalid && acks[0].justReturned():
 		pr.resendLater(p, acks, err)
-	case invalid && len(acks) == 1 && acks[0].isRenewal() && !allUnacked(acks[0].recs):
+	case invalid && len(acks) == 1 && acks[0].isRenewal() && !allRenewable(acks[0].recs):
 		// Some of the records were acknowledged after the renewal was sent. takeAcks omits them
 		// from the retry.
 		p.resendFirst(acks)
@@ -56,8 +56,8 @@ func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, 
 	}
 }
 
-func allUnacked(recs []*lockedRecord) bool {
-	return !slices.ContainsFunc(recs, func(r *lockedRecord) bool { return !r.isUnacked() })
+func allRenewable(recs []*lockedRecord) bool {
+	return !slices.ContainsFunc(recs, func(r *lockedRecord) bool { return !r.isRenewable() })
 }
 
 // splitRejected isolates the acknowledgement that caused a rejection. A leader rejects all of

@@ -7,6 +7,10 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/shareack"
 )
 
@@ -119,6 +123,9 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 	if err := cl.log.Open(ctx); err != nil {
 		return err
 	}
+	if !pr.cfg.isSource {
+		cl.settingsCheck.Do(func() { pr.work.Go(cl.checkSettings) })
+	}
 	waiting := func(why error) {
 		pr.mu.Lock()
 		defer pr.mu.Unlock()
@@ -133,6 +140,26 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 		}
 	}
 	return cl.txns.joinSiblings(ctx)
+}
+
+// checkSettings warns if nobody has chosen the group's isolation level. The same request reads the delivery
+// limit. Poll does not wait for it, and an error such as a missing ACL only skips the check.
+func (cl *claims) checkSettings() {
+	pr := cl.proto
+	settings, err := query.DescribeConfigs(pr.closing, pr.tc, transport.AnyNode(), groupResource, pr.group, isolationLevel.name, deliveryLimitSetting)
+	if err != nil {
+		pr.log.Log(kgo.LogLevelDebug, "unable to read the share group's settings", "group", pr.group, "err", err)
+		return
+	}
+	if !isolationLevel.isChosen(settings) {
+		pr.log.Log(kgo.LogLevelWarn, "the share group has no share.isolation.level, so it delivers the records of aborted transactions; "+
+			"call SetGroupConfig with "+isolationLevel.name+"="+isolationLevel.advice, "group", pr.group)
+	}
+	if limit, _ := settings.Int(deliveryLimitSetting); limit > 0 {
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
+		pr.fates.deliveryLimit = limit
+	}
 }
 
 // siblings maps each consumer in this process that uses a claim log to its cluster ID. A

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -37,7 +38,8 @@ var (
 	// ErrDuplicate means that a commit was not sent because another transaction
 	// has already committed some of its records. Call Abort; the next Poll returns
 	// the remaining records. It occurs only with a [ClaimLog]. A record that is in the transaction twice
-	// causes it too. If the error is frequent, use [AutoRenew] or lower [MaxRecords].
+	// causes it too. If the error is frequent, locks expire before the commit: lower [MaxRecords], or use
+	// [AutoRenew], which keeps a transaction's records locked until it ends or times out.
 	ErrDuplicate = errors.New("another transaction has already committed the same records")
 	// ErrClaimLogLost means that the [ClaimLog] topic was deleted or recreated, or
 	// has lost records. It is no longer known which records were processed since
@@ -68,7 +70,10 @@ var errOutdated = errors.New("BumpGeneration was called after the records were d
 // records.
 //
 // The first Poll reads the log and fails with [ErrClaimLogConfig] if it finds a
-// misconfiguration.
+// misconfiguration. It also logs a warning if the group has no
+// share.isolation.level, because Kafka's default delivers the records of aborted
+// transactions. That check is skipped without the DESCRIBE_CONFIGS ACL on the
+// group.
 func ClaimLog(topic string) Opt {
 	return opt{func(c *config) { c.claimLog, c.claims = topic, true }}
 }
@@ -132,13 +137,15 @@ func MarkSkipped(ctx context.Context, nc *netclient.Client, claimTopic, group, t
 	return nil
 }
 
-// claims holds a consumer's claim log state. protocol.mu guards all fields except log and
-// finder.
+// claims holds a consumer's claim log state. protocol.mu guards all fields except log,
+// finder and settingsCheck.
 type claims struct {
 	proto  *protocol
 	txns   *transactions
 	log    *claimlog.Log
 	finder *finder // nil unless a loop or sink looks for dropped records
+
+	settingsCheck sync.Once // starts checkSettings
 
 	check     *claimCheck     // running, or failed with an error that no call has returned yet
 	opened    bool            // the log was read

@@ -79,6 +79,7 @@ func (pr *protocol) close(ctx context.Context) error {
 func (pr *protocol) leaveAll(ctx context.Context) error {
 	pr.mu.Lock()
 	pr.phase = max(pr.phase, phaseLeaving)
+	pr.fates.closing()
 	pr.unbuffer(func(*lockedRecord) bool { return true })
 	pr.txns.dropInDoubt()
 	for _, n := range pr.nodes {

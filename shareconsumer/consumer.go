@@ -34,11 +34,13 @@ import (
 //	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
 //	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
 //	hooks.go                            calls to the application
+//	fates.go                            warnings about records that end otherwise than the application expects
 //
 // The transactions tie records to the open transaction of a session:
 //
 //	transactions.go                     their state, and what the protocol calls
 //	staging.go                          adding records to a transaction, and settling them
+//	stagedlocks.go                      renewing their locks meanwhile
 //	precommit.go                        the pre-commit check without a claim log (KIP-1289)
 //	claims.go, claimcheck.go            writing and validating claims; the checks before Poll
 //	indoubt.go, lastdelivery.go         records that may be committed, or will not be redelivered
@@ -177,7 +179,8 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 // Only the first mark of a record counts, as in kgo. Later marks are ignored,
 // and so are other statuses, nil, and records of another consumer. If a record
 // is known to be no longer held, or belongs to a transaction, its result is
-// [ErrNotHeld].
+// [ErrNotHeld]. A mark that contradicts the record's first mark or its
+// transaction is logged as a warning.
 func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
 	if isMark(status) { // even a nil Consumer ignores other statuses
 		c.proto.markAcks(status, rs...)
@@ -223,6 +226,10 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 // them to the consumer. You can also end the transaction after
 // [Consumer.Close]; Abort then releases the records to the group.
 //
+// Call it after the work, and only for the records that succeeded: a record in
+// the transaction cannot be released, so the commit finishes it even without
+// output. If you abort before this call, release the records yourself.
+//
 // A transaction must be open. These errors mean that nothing was sent and the
 // transaction can continue: [ErrNotHeld] if a record is not held,
 // [ErrLockExpired] if its lock has expired, and INVALID_RECORD_STATE for any
@@ -259,6 +266,10 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 // expire. It never accepts an unmarked record. Calls in progress fail with
 // [ErrClosed]. Close is idempotent, and every call waits for the first to
 // finish.
+//
+// You may stop in the middle of a batch and leave the rest to Close. It logs a
+// warning if an unacknowledged record is from an earlier Poll, or if you have
+// never acknowledged a record.
 //
 // Records that are acknowledged in a transaction stay with it, and you can still
 // commit or abort it. Until then, and for a few seconds after a commit, the

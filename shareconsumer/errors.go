@@ -14,7 +14,7 @@ import (
 // Errors to use with errors.Is.
 var (
 	// ErrClosed means that the consumer is closed or Close interrupted the call. Unacknowledged records
-	// are redelivered.
+	// are redelivered, up to the group's delivery limit.
 	ErrClosed = errors.New("the share consumer is closed")
 	// ErrNotHeld is the result of acknowledging or renewing a record that the
 	// consumer does not hold: its lock is known to be lost, it was already
@@ -34,6 +34,9 @@ var errRenewForbidden = errors.New("the group's settings forbid renewals (share.
 // errSessionLost is the result of an acknowledgement for a leader that has dropped the share
 // session and its locks.
 var errSessionLost = fmt.Errorf("%w: the share session with the partition's leader is lost", ErrNotHeld)
+
+// errStaged is the result of a mark for a record that is acknowledged in an open transaction.
+var errStaged = fmt.Errorf("%w: it belongs to a transaction", ErrNotHeld)
 
 // errRedelivered is the result of a mark that was still unsent when the record was
 // redelivered to this member.

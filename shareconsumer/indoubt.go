@@ -80,6 +80,7 @@ func (cl *claims) resolve() {
 		topic := r.from.partition.topic
 		switch {
 		case len(done) > 0 && cl.checked[topic]:
+			r.wasSkipped = true
 			committed = append(committed, r)
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)

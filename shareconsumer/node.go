@@ -242,6 +242,7 @@ func (n *node) releaseHeld() {
 			acq.partition.queued = append(acq.partition.queued, ackRange{first: a.first, last: a.last, status: kgo.AckRelease})
 		}
 		for _, r := range held {
+			n.proto.fates.returnedToGroup(r)
 			r.finish()
 		}
 	}

@@ -90,6 +90,14 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 // (share.renew.acknowledge.enable), that is logged once. It is off by default,
 // because a record that is held forever is never delivered to another member.
 //
+// Acknowledge every record that Poll returns: one that you forget stays locked,
+// and eventually stops its partition. A Poll that waits logs a warning if a
+// record has been unacknowledged for two minutes. The renewals continue.
+//
+// With a [ClaimLog], the records in a transaction are renewed too, until the
+// transaction ends or fails, its timeout has passed since Begin, or the consumer
+// is closed. Under KIP-1289 they are not.
+//
 // A record that a transaction could not acknowledge (INVALID_RECORD_STATE) is
 // not renewed, since its lock may be lost already.
 func AutoRenew() Opt { return opt{func(c *config) { c.autoRenew = true }} }

@@ -193,7 +193,7 @@ func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 			pr.failAcks(p, []ackRange{a}, ErrClosed)
 			continue
 		}
-		held, settled := split(a.recs, (*lockedRecord).isUnacked)
+		held, settled := split(a.recs, (*lockedRecord).isRenewable)
 		if len(settled) == 0 {
 			remaining = append(remaining, a)
 			continue

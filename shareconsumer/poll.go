@@ -37,6 +37,9 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	if pr.cfg.implicit {
 		pr.acceptPolled()
 	}
+	if ctx.Err() == nil {
+		pr.fates.polls++
+	}
 	pr.pace.polledAgain(pr.now())
 	b := pr.takeBuffered(maxRecords)
 	pr.flushedSincePoll, pr.standingBy = false, false
@@ -53,6 +56,9 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 		}
 		ended = err != nil
 		b = pr.takeBuffered(maxRecords)
+		if isEmpty() {
+			pr.fates.pollIsWaiting()
+		}
 		if ended && isEmpty() {
 			pr.pollErr = pr.withWaitReason(err)
 		}
@@ -95,6 +101,7 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 			continue
 		}
 		r.stage, r.withMember = delivered, pr.cfg.isSource
+		pr.fates.polled(r, now)
 		recs = append(recs, r.forApplication(r.record))
 		b.Records = append(b.Records, &recs[len(recs)-1])
 		fetchAhead = fetchAhead || r.from.partition.node.buffered == 0 && r.deadline.Sub(now) > r.from.lockDuration*3/4
@@ -102,7 +109,7 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 	pr.pace.taken += len(b.Records)
 	if expired > 0 {
 		pr.pace.expired()
-		pr.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; they will be redelivered, up to the group's delivery limit", "group", pr.group, "records", expired)
+		pr.log.Log(kgo.LogLevelWarn, "locks expired while records waited for a Poll; the group redelivers them "+unlessFinished, "group", pr.group, "records", expired)
 	}
 	if n := len(b.Records); n > 0 && pr.buffer.len() == 0 {
 		pr.pace.emptied(b.Records[n-1].lock)

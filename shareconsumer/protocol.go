@@ -98,6 +98,8 @@ type protocol struct {
 	flushedSincePoll bool       // disables fetching ahead; see takeBuffered
 	failedAcks       AckResults // for the next FlushAcks
 
+	fates fates
+
 	// Pending notifications for the application.
 	notifying          bool // notify is running
 	results            AckResults
@@ -116,6 +118,7 @@ func (pr *protocol) init(tc *transport.Client, group string, cfg config, txns *t
 		skipped:    make(map[scheduler.PartitionID]bool),
 		unresolved: make(map[int]int),
 	}
+	pr.fates = fates{proto: pr, deliveryLimit: defaultDeliveryLimit}
 	tc.EachHook(pr.hooks.add)
 	lane, closeLane := tc.ShareLane()
 	pr.shareLane, pr.closeLane = lane, sync.OnceFunc(closeLane)
@@ -189,7 +192,9 @@ func (pr *protocol) setTimer(now time.Time) {
 func (pr *protocol) onTimer() {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	pr.autoRenew(pr.now())
+	now := pr.now()
+	pr.txns.stopDoomedRenewals(now)
+	pr.autoRenew(now)
 	pr.sendPending()
 }
 

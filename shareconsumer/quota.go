@@ -113,6 +113,6 @@ func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 		return
 	}
 	n.quota.throttled(now, time.Duration(resp.ThrottleMillis)*time.Millisecond, lock)
-	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota; its records will be redelivered when their locks expire, and fetching slows down",
+	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so fetching slows down; the group redelivers its records when their locks expire, "+unlessFinished,
 		"group", pr.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
 }

@@ -36,21 +36,25 @@ type lockedRecord struct {
 	from   *acquisition
 
 	// Guarded by protocol.mu.
-	deadline      time.Time // when the lock expires
-	deliveryCount int16
-	stage         stage
-	status        kgo.AckStatus       // how it was acknowledged
-	round         int                 // round of its mark; see protocol.unresolved
-	acked         bool                // already marked or committed; later marks are ignored
-	txn           *txnsession.Session // whose transaction has staged it
-	unconfirmed   bool                // the call that staged it failed and may be retried
-	rejected      bool                // the leader rejected the last attempt to stage it
-	redelivered   bool                // redelivered while staged; must not be committed
-	claim         claimStage          // always claimNone without a claim log
-	committed     bool                // committed in the claim log, even if its acknowledgement fails
-	withMember    bool                // a loop or sink has it, and may finish it even without the lock
-	checked       uint32              // transactions.checks when stageable last saw it
-	returnedAt    time.Time           // when its transaction ended without a commit
+	deadline         time.Time // when the lock expires
+	deliveryCount    int16
+	stage            stage
+	status           kgo.AckStatus       // how it was acknowledged
+	poll             uint32              // fates.polls when Poll last returned it
+	round            int                 // round of its mark; see protocol.unresolved
+	acked            bool                // already marked or committed; later marks are ignored
+	wasSkipped       bool                // withheld from Poll because the claim log lists it as committed
+	isExpiryReported bool                // see fates.expired
+	polledAt         uint32              // when Poll last returned it, in Unix seconds, which fit in the struct's padding
+	txn              *txnsession.Session // whose transaction has staged it
+	unconfirmed      bool                // the call that staged it failed and may be retried
+	rejected         bool                // the leader rejected the last attempt to stage it
+	redelivered      bool                // redelivered while staged; must not be committed
+	claim            claimStage          // always claimNone without a claim log
+	committed        bool                // committed in the claim log, even if its acknowledgement fails
+	withMember       bool                // a loop or sink has it, and may finish it even without the lock
+	checked          uint32              // transactions.checks when stageable last saw it
+	returnedAt       time.Time           // when its transaction ended without a commit
 }
 
 type stage uint8
@@ -87,6 +91,9 @@ func (r *lockedRecord) place() place { return place{r.from.partition.key, r.offs
 // isUnacked reports whether the record has neither been marked nor staged.
 func (r *lockedRecord) isUnacked() bool { return r.stage <= delivered }
 
+// isRenewable reports whether a renewal may be sent for the record. mu is held.
+func (r *lockedRecord) isRenewable() bool { return r.isUnacked() || r.isRenewedInTransaction() }
+
 // isUntouched reports whether the record is in its first delivery, and no transaction has returned it.
 // mu is held.
 func (r *lockedRecord) isUntouched() bool { return r.deliveryCount == 1 && r.returnedAt.IsZero() }
@@ -117,6 +124,7 @@ func (r *lockedRecord) finishLost() {
 	if r.stage != done && !r.from.lost() {
 		r.from.proto.countLostLocks(1)
 	}
+	r.from.proto.fates.lostLock(r)
 	r.finish()
 }
 

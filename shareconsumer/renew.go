@@ -31,11 +31,18 @@ func (pr *protocol) renew(ctx context.Context, rs ...*Record) error {
 		return pr.fail(op, ErrClosed)
 	}
 	call := &renewal{}
-	locked := make([]*lockedRecord, len(rs))
-	for i, r := range rs {
-		locked[i] = pr.lockOf(r)
+	held := make([]*lockedRecord, 0, len(rs))
+	for _, r := range rs {
+		switch l := pr.lockOf(r); {
+		case l == nil:
+			call.failed(ErrNotHeld)
+		case !l.isUnacked() || l.from.lost():
+			call.failed(l.notHeld())
+		default:
+			held = append(held, l)
+		}
 	}
-	pr.queueRenewals(call, locked)
+	pr.queueRenewals(call, held)
 	pr.sendPending()
 	for call.left > 0 {
 		if err := pr.wait(ctx); err != nil {
@@ -48,18 +55,11 @@ func (pr *protocol) renew(ctx context.Context, rs ...*Record) error {
 	return nil
 }
 
-// queueRenewals queues the renewals of records. mu is held.
+// queueRenewals queues the renewals of records that are held. mu is held.
 func (pr *protocol) queueRenewals(call *renewal, rs []*lockedRecord) {
 	byPartition := make(map[*sharePartition][]*lockedRecord)
 	for _, r := range rs {
-		switch {
-		case r == nil:
-			call.failed(ErrNotHeld)
-		case !r.isUnacked() || r.from.lost():
-			call.failed(r.notHeld())
-		default:
-			byPartition[r.from.partition] = append(byPartition[r.from.partition], r)
-		}
+		byPartition[r.from.partition] = append(byPartition[r.from.partition], r)
 	}
 	for p, recs := range byPartition {
 		ranges := ackRange{status: kgo.AckRenew, renewal: call}.only(recs)
@@ -103,7 +103,7 @@ func (n *node) autoRenews() bool {
 // after each abort and fail the next transaction, forever. mu is held.
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
 	isWanted := r.from.proto.cfg.autoRenew || r.claim == claimInDoubt
-	isHeld := r.isUnacked() && r.deadline.After(now)
+	isHeld := r.isRenewable() && r.deadline.After(now)
 	return isWanted && isHeld && !r.rejected
 }
 
@@ -114,7 +114,7 @@ func (pr *protocol) autoRenew(now time.Time) {
 			continue
 		}
 		for acq := range n.session.acquisitions {
-			if at, ok := acq.renewAt(now); !ok || now.Before(at) {
+			if !acq.isDueForRenewal(now) {
 				continue
 			}
 			var due []*lockedRecord
@@ -127,6 +127,11 @@ func (pr *protocol) autoRenew(now time.Time) {
 			pr.queueRenewals(acq.autoRenewal, due)
 		}
 	}
+}
+
+func (acq *acquisition) isDueForRenewal(now time.Time) bool {
+	at, ok := acq.renewAt(now)
+	return ok && !now.Before(at)
 }
 
 // renewAt returns when AutoRenew renews the locks: two thirds of the way through the earliest
@@ -176,7 +181,7 @@ func (pr *protocol) reportNoRenewals(why error) {
 		pr.cfg.onNoRenewals(why)
 		return
 	}
-	pr.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; records that are held too long will be redelivered", "group", pr.group, "err", why)
+	pr.log.Log(kgo.LogLevelWarn, "locks cannot be renewed; the group redelivers records that are held too long, "+unlessFinished, "group", pr.group, "err", why)
 }
 
 // forbidsRenewal reports whether a broker rejected a renewal because of the group's settings.

@@ -93,7 +93,7 @@ func (pr *protocol) handleNoResponse(f *flight, res transport.Result) {
 func (pr *protocol) logLostConnection(n *node, hadLocks bool, err error) {
 	level, msg := kgo.LogLevelDebug, "connection to a broker lost"
 	if hadLocks {
-		level, msg = pr.warnings.Level("connection"), msg+" along with its record locks; the records will be redelivered"
+		level, msg = pr.warnings.Level("connection"), msg+" along with its record locks; the group redelivers the records "+unlessFinished
 	}
 	pr.log.Log(level, msg, "group", pr.group, "broker", n.id, "err", err)
 }
@@ -263,6 +263,9 @@ func (pr *protocol) fetchFailed(p *sharePartition, rp *kmsg.ShareFetchResponseTo
 func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartition, lock time.Duration) {
 	p.queued = append(p.queued, got.gaps...)
 	pr.partitionErrs = append(pr.partitionErrs, got.errs...)
+	for _, e := range got.errs {
+		pr.fates.rejectedUnreadable(e)
+	}
 	if len(got.markers) > 0 {
 		pr.txns.sawMarkers(p, got.markers)
 	}

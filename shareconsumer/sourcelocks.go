@@ -43,6 +43,8 @@ func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
 // minDeliveryLimit is the lowest limit that brokers allow.
 const minDeliveryLimit = 2
 
+const deliveryLimitSetting = "share.delivery.count.limit"
+
 // defaultDeliveryLimit is Kafka's default.
 const defaultDeliveryLimit = 5
 
@@ -108,7 +110,7 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if limit, responded := s.groupSetting(ctx, "share.delivery.count.limit"); responded {
+	if limit, responded := s.groupSetting(ctx, deliveryLimitSetting); responded {
 		limit = cmp.Or(limit, defaultDeliveryLimit)
 		s.deliveryLimit.Store(limit)
 		s.proto.keepFrom(limit)

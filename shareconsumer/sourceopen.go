@@ -114,10 +114,11 @@ func (d riskyDefault) isChosen(settings query.Settings) bool {
 	return is.Value != nil && (*is.Value != d.standard || is.Source == kmsg.ConfigSourceGroupConfig)
 }
 
-var riskyDefaults = []riskyDefault{
-	{"share.auto.offset.reset", "latest", "earliest (or latest, to skip what the topics have now)"},
-	{"share.isolation.level", "read_uncommitted", "read_committed (or read_uncommitted, to process aborted records too)"},
-}
+var (
+	offsetReset    = riskyDefault{"share.auto.offset.reset", "latest", "earliest (or latest, to skip what the topics have now)"}
+	isolationLevel = riskyDefault{"share.isolation.level", "read_uncommitted", "read_committed (or read_uncommitted, to process aborted records too)"}
+	riskyDefaults  = []riskyDefault{offsetReset, isolationLevel}
+)
 
 // settingsDelay is how long a broker may take to learn of a setting.
 const settingsDelay = 2 * time.Second

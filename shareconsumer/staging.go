@@ -217,6 +217,8 @@ func (t *transactions) stage(s *txnsession.Session, acks []lockedAck) (taken []*
 	}
 	if len(taken) > 0 {
 		t.staged[s] = append(t.staged[s], taken...)
+		t.proto.fates.hasAcknowledged = true
+		t.startRenewing(s)
 	}
 	return taken, nil
 }
@@ -229,6 +231,7 @@ func (t *transactions) unstage(s *txnsession.Session, taken []*lockedRecord) {
 	left := slices.DeleteFunc(t.staged[s], func(r *lockedRecord) bool { return slices.Contains(taken, r) })
 	if t.staged[s] = left; len(left) == 0 {
 		delete(t.staged, s)
+		delete(t.renewing, s)
 	}
 	for _, r := range taken {
 		if r.stage == staged && r.txn == s {
@@ -308,6 +311,7 @@ func (st stager) Settle(v txnsession.Verdict) {
 func (t *transactions) takeStaged(s *txnsession.Session) []*lockedRecord {
 	recs := t.staged[s]
 	delete(t.staged, s)
+	delete(t.renewing, s)
 	for _, r := range recs {
 		r.txn, r.unconfirmed, r.from.firstExpiryKnown = nil, false, false
 	}

@@ -16,19 +16,21 @@ type transactions struct {
 
 	// Guarded by protocol.mu.
 	staged         map[*txnsession.Session][]*lockedRecord
-	checks         uint32    // number of stageable calls, used to detect a record listed twice
-	commitsKnownAt time.Time // when brokers have the markers of all commits
+	renewing       map[*txnsession.Session]uint32 // whose staged records AutoRenew covers, with checks at their last staging
+	checks         uint32                         // number of stageable calls, used to detect a record listed twice
+	commitsKnownAt time.Time                      // when brokers have the markers of all commits
 }
 
 func (t *transactions) init(pr *protocol) {
 	t.proto, t.staged = pr, make(map[*txnsession.Session][]*lockedRecord)
+	t.renewing = make(map[*txnsession.Session]uint32)
 	if pr.cfg.claimLog != "" {
 		t.claims = newClaims(t)
 	}
 }
 
 // The protocol calls the methods below and no others: first those for Poll, then those for a fetch
-// response, and last those for closing.
+// response, those for renewals, and last those for closing.
 
 // prepare returns nil once Poll may fetch. It checks the claim log or, without one, that no member of
 // the group in this process uses one.
@@ -75,6 +77,17 @@ func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*loc
 func (t *transactions) withholdInDoubt(acq *acquisition) {
 	if t.claims != nil && !t.proto.isLeaving() {
 		t.claims.withholdInDoubt(acq)
+	}
+}
+
+// isRenewing reports whether AutoRenew covers the records that s has staged. mu is held.
+func (t *transactions) isRenewing(s *txnsession.Session) bool { return t.renewing[s] != 0 }
+
+// stopDoomedRenewals precedes the automatic renewals, and excludes the transactions that can no longer
+// commit. mu is held, but may be released meanwhile.
+func (t *transactions) stopDoomedRenewals(now time.Time) {
+	for _, s := range t.dueForRenewal(now) {
+		t.stopIfDoomed(s)
 	}
 }
 

@@ -144,7 +144,7 @@ func TestNoRenewalsAreReportedOnce(t *testing.T) {
 		require.NoError(k, w.stop())
 		require.Len(k, h.of("renew"), 1)
 		require.ErrorIs(k, h.of("renew")[0].Err, shareconsumer.ErrRenewUnsupported)
-		require.Zero(k, l.count("locks cannot be renewed; records that are held too long will be redelivered"), "the consumers leave it to the worker")
+		require.Zero(k, l.count("locks cannot be renewed; the group redelivers records that are held too long, unless they are finished or at its delivery limit"), "the consumers leave it to the worker")
 		k.nothingLeft()
 	})
 }

@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"context"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -74,6 +75,22 @@ type shareWork = shareack.Work[Participant]
 // pre-commit check.
 func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWork) error {
 	return (*Session)(s).addShareAcks(ctx, p, acks)
+}
+
+// TransactionStatus reports whether the session has a transaction that has neither ended nor failed, and whether
+// that transaction's timeout has passed since Begin.
+func (s *inside) TransactionStatus() (isOpen, hasTimedOut bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state != StateInTransaction && s.state != StateCommitting {
+		return false, false
+	}
+	// A claim lowers the timeout only for later transactions, so the one that the coordinator has counts.
+	timeout := time.Duration(s.tenure.acknowledged.millis) * time.Millisecond
+	if timeout == 0 {
+		timeout = s.cfg.txnTimeout
+	}
+	return s.txn.ctx.Err() == nil, time.Since(s.txn.began) >= timeout
 }
 
 // UseForLoop makes a new session one of txnloop's. It must precede Initialize.

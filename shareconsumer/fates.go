@@ -1,0 +1,206 @@
+package shareconsumer
+
+import (
+	"iter"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// fates warns when a record's fate differs from what the application asked for or would assume. It only
+// observes: it sends nothing, and changes no record's stage. Loops and sinks have reports of their own,
+// and get none of these. protocol.mu guards it, and is held in every method but onExpiry.
+type fates struct {
+	proto *protocol
+
+	polls           uint32      // how many Polls have begun with a live context
+	hasAcknowledged bool        // the application has marked or staged some record
+	deliveryLimit   int64       // the group's if it was read, or else Kafka's default
+	expiry          *time.Timer // calls onExpiry
+	expiryAt        time.Time   // no polled record's lock expires earlier; zero if expiry is not set
+	nextSearchAt    time.Time   // see pollIsWaiting
+}
+
+// Each of these is logged at most once a minute, for the first record that it applies to.
+const (
+	warnExpired = "a polled record's lock expired before it was acknowledged, so it may be processed again, or dropped at the delivery limit; " +
+		"acknowledge every record, since only with ImplicitAcks does the next Poll accept it, and use AutoRenew for slow work"
+	warnForgotten = "a polled record is still unacknowledged after minutes, and AutoRenew keeps it locked, which eventually stops its partition; " +
+		"unless it is still being processed, accept, release or reject it, also after an Abort that precedes AcknowledgeTransactionally"
+	warnStaged = "a mark has no effect on a record in a transaction, and the record is finished if the transaction commits; " +
+		"call AcknowledgeTransactionally after the work and only for the records that succeeded, or call Abort before marking"
+	warnSecondMark = "a mark has no effect on a record that is already acknowledged with another status; " +
+		"acknowledge each record once, after its work"
+	warnLeftAtClose = "Close is releasing a polled record that was never acknowledged, so it may be processed again; " +
+		"accept, release or reject every record before Close, or with ImplicitAcks call FlushAcks"
+	warnLastDelivery = "a record is unfinished in what may be its last delivery, and the group drops it if so; " +
+		"retry while holding the record with AutoRenew, save it to a dead-letter topic, or raise share.delivery.count.limit"
+	warnUnreadable = "rejecting records that cannot be read, so no member of the group will receive them; " +
+		"check WithDecompressor, and recover the records from the topic by their offsets"
+	warnTimedOut = "no longer renewing the locks of a transaction that has been open for longer than its timeout, so other members may process its records; " +
+		"do slow work before Begin, or raise TransactionTimeout"
+)
+
+// unlessFinished qualifies every log line that mentions a redelivery.
+const unlessFinished = "unless they are finished or at its delivery limit"
+
+func (f *fates) isOn() bool { return !f.proto.cfg.isSource }
+
+func (f *fates) isDue(warning string) bool { return f.isOn() && f.proto.warnings.IsDue(warning) }
+
+func (f *fates) warn(warning string, r *lockedRecord) {
+	if !f.isDue(warning) {
+		return
+	}
+	p := r.from.partition
+	f.proto.log.Log(kgo.LogLevelWarn, warning, "group", f.proto.group,
+		"topic", p.topic, "partition", p.key.partition, "offset", r.offset, "delivery_count", r.deliveryCount)
+}
+
+// unacknowledged yields the records that Poll has returned, and that are neither marked nor staged.
+func (f *fates) unacknowledged() iter.Seq[*lockedRecord] {
+	return func(yield func(*lockedRecord) bool) {
+		for _, n := range f.proto.nodes {
+			for acq := range n.session.acquisitions {
+				for i := range acq.recs {
+					if r := &acq.recs[i]; r.stage == delivered && !yield(r) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// polled is called for each record that Poll returns.
+func (f *fates) polled(r *lockedRecord, now time.Time) {
+	if f.isOn() {
+		r.poll, r.polledAt = f.polls, uint32(now.Unix())
+		f.watchExpiry(r, now)
+	}
+}
+
+// watchExpiry makes onExpiry run no later than when the record's lock expires. Without a timer, a
+// consumer would notice only if it kept fetching.
+func (f *fates) watchExpiry(r *lockedRecord, now time.Time) {
+	if !f.expiryAt.IsZero() && !r.deadline.Before(f.expiryAt) {
+		return
+	}
+	f.expiryAt = r.deadline
+	if f.expiry == nil {
+		f.expiry = time.AfterFunc(r.deadline.Sub(now), f.onExpiry)
+	} else {
+		f.expiry.Reset(r.deadline.Sub(now))
+	}
+}
+
+func (f *fates) onExpiry() {
+	pr := f.proto
+	select {
+	case <-pr.tc.Done():
+		return
+	default:
+	}
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if pr.isClosing() {
+		return
+	}
+	now := pr.now()
+	f.expiryAt = time.Time{}
+	for r := range f.unacknowledged() {
+		if now.Before(r.deadline) {
+			f.watchExpiry(r, now)
+		} else {
+			f.expired(r)
+		}
+	}
+}
+
+func (f *fates) expired(r *lockedRecord) {
+	if !r.isExpiryReported {
+		r.isExpiryReported = true
+		f.warn(warnExpired, r)
+	}
+}
+
+// lostLock is called before a record that is no longer held moves to the done stage. A marked record
+// needs no warning here, because its mark has a result.
+func (f *fates) lostLock(r *lockedRecord) {
+	switch {
+	case r.committed:
+	case r.stage == buffered, r.stage == staged:
+		f.returnedToGroup(r)
+	case r.stage == delivered && !f.proto.now().Before(r.deadline):
+		f.expired(r) // a redelivery may precede onExpiry
+	}
+}
+
+// returnedToGroup is called for a record that goes back to the group unfinished.
+func (f *fates) returnedToGroup(r *lockedRecord) {
+	if int64(r.deliveryCount) >= f.deliveryLimit {
+		f.warn(warnLastDelivery, r)
+	}
+}
+
+const (
+	// forgottenAfter is how long AutoRenew may keep a polled record before a waiting Poll reports it.
+	forgottenAfter = 2 * time.Minute
+	// forgottenInterval is the time between two searches for such records.
+	forgottenInterval = 10 * time.Second
+)
+
+// pollIsWaiting looks for records that the application has forgotten, and AutoRenew would keep forever.
+// A long job looks the same, except that a program which is busy with it usually does not poll.
+func (f *fates) pollIsWaiting() {
+	if !f.isOn() || !f.proto.cfg.autoRenew {
+		return
+	}
+	now := f.proto.now()
+	if now.Before(f.nextSearchAt) {
+		return
+	}
+	f.nextSearchAt = now.Add(forgottenInterval)
+	for r := range f.unacknowledged() {
+		heldFor := time.Duration(uint32(now.Unix())-r.polledAt) * time.Second
+		if heldFor >= forgottenAfter && r.needsRenewal(now) {
+			f.warn(warnForgotten, r)
+			return
+		}
+	}
+}
+
+// ignoredMark is called for a mark of a record that is already marked, staged or committed.
+func (f *fates) ignoredMark(r *lockedRecord, status kgo.AckStatus) {
+	switch {
+	case status == r.status, status == kgo.AckRenew:
+	case r.wasSkipped: // after ErrDuplicate, an application releases its whole batch
+	case r.stage == staged:
+		f.warn(warnStaged, r)
+	default:
+		f.warn(warnSecondMark, r)
+	}
+}
+
+// rejectedUnreadable is called for offsets that the consumer rejects because it cannot decode them.
+func (f *fates) rejectedUnreadable(e PartitionError) {
+	if f.isDue(warnUnreadable) {
+		f.proto.log.Log(kgo.LogLevelWarn, warnUnreadable, "group", f.proto.group, "topic", e.Topic, "partition", e.Partition, "err", e.Err)
+	}
+}
+
+// closing is called before Close releases the unacknowledged records. An application may stop in the
+// middle of a batch, and leave the rest to Close. If it has polled again since, or has never acknowledged
+// anything, it probably takes the records for finished.
+func (f *fates) closing() {
+	if f.expiry != nil {
+		f.expiry.Stop()
+	}
+	for r := range f.unacknowledged() {
+		isInterruptedBatch := f.hasAcknowledged && r.poll == f.polls
+		if !isInterruptedBatch && !r.isExpiryReported {
+			f.warn(warnLeftAtClose, r)
+			return
+		}
+	}
+}
