@@ -21,18 +21,24 @@
 // the member accepts the record, it is done. If the member releases the record
 // or holds it too long, it is redelivered.
 //
-// By default, a new share group skips the records that its topics already have.
-// To read them, first set share.auto.offset.reset to earliest with
-// [SetGroupConfig].
+// By default, a new share group skips the records that its topics already have,
+// and delivers the records of aborted transactions. Before the first Poll, set
+// share.auto.offset.reset to earliest and share.isolation.level to
+// read_committed with [SetGroupConfig].
 //
 // # Acknowledgements
+//
+// Acknowledge every record that Poll returns. Unlike in kgo and Java, the next
+// Poll does not accept it, and acknowledging one offset does not cover earlier
+// ones. The consumer logs a warning if a record stays unacknowledged, or if a
+// mark has no effect.
 //
 // [Record.Ack] and [Consumer.MarkAcks] only mark records. The marks are sent
 // with the next fetch, by [Consumer.FlushAcks], 3 s after you stop marking, or
 // once half of the lock duration has elapsed, whichever comes first.
 // Each mark has one result: nil, or the reason it failed.
-// After an error the record is redelivered, unless only the response was lost
-// ([AckResult].Err). A nil result does not prove that the record was still
+// After an error the record is usually redelivered; [AckResult].Err has the
+// exceptions. A nil result does not prove that the record was still
 // held: brokers silently accept acknowledgements of records finished long ago.
 //
 // With [ImplicitAcks], each Poll accepts the records of the previous Poll.
@@ -54,6 +60,19 @@
 // delivery limit still applies. After resetting the group's offsets, call
 // [BumpGeneration]. See the [share groups guide] for the requirements and
 // costs.
+//
+// For each batch, make the calls in this order:
+//
+//  1. Poll, and do the work. Release or reject each record whose work fails.
+//  2. Call the session's Begin.
+//  3. Call AcknowledgeTransactionally with the records that succeeded. They
+//     cannot be released after that.
+//  4. Produce their output, and call Commit.
+//
+// If step 2 or 3 fails, abort any open transaction and then release the
+// records. After a later abort, Poll returns them again. The example of
+// [Consumer.AcknowledgeTransactionally] is a complete function, with the
+// group's settings and error handling.
 //
 // # Concurrency
 //

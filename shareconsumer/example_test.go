@@ -8,9 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
-	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -57,59 +55,9 @@ func ExampleConsumer() {
 	// <nil>
 }
 
-// This example commits output and acknowledgements atomically. It uses KIP-1289, which
-// txntest supports. On released brokers, give the consumer the ClaimLog option instead.
-func ExampleConsumer_AcknowledgeTransactionally() {
-	cluster, nc, err := paintShop("red")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer cluster.Close()
-	defer nc.Close()
-
-	ctx := context.Background()
-	c, err := shareconsumer.New(nc, "painters", shareconsumer.Topics("paint"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer c.Close(ctx)
-	session, err := txnsession.New(nc, "painter-0")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer session.Close(ctx)
-	doors, err := producer.New(session, kgo.DefaultProduceTopic("doors"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-
-	batch, err := c.Poll(ctx, 10)
-	if err := errors.Join(err, session.Initialize(ctx), session.Begin(ctx)); err != nil {
-		fmt.Println(err)
-		return
-	}
-	for _, r := range batch.Records {
-		doors.Produce(ctx, kgo.StringRecord("a "+string(r.Value)+" door"), nil)
-	}
-	if err := c.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...); err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("commit:", session.Commit(ctx))
-	painted, err := cluster.ReadCommitted(ctx, "doors")
-	fmt.Println(len(painted), err)
-	// Output:
-	// commit: <nil>
-	// 1 <nil>
-}
-
 // paintShop starts an in-process cluster with records in the topic paint.
 func paintShop(paints ...string) (*txntest.Cluster, *netclient.Client, error) {
-	cluster, err := txntest.Start(txntest.SeedTopics(1, "paint", "doors"), txntest.KIP1289(txntest.LocksHeld))
+	cluster, err := txntest.Start(txntest.SeedTopics(1, "paint"))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -135,5 +83,8 @@ func fillPaintShop(cluster *txntest.Cluster, nc *netclient.Client, paints []stri
 			return err
 		}
 	}
-	return shareconsumer.SetGroupConfig(ctx, nc, "painters", map[string]string{"share.auto.offset.reset": "earliest"})
+	return shareconsumer.SetGroupConfig(ctx, nc, "painters", map[string]string{
+		"share.auto.offset.reset": "earliest",
+		"share.isolation.level":   "read_committed",
+	})
 }

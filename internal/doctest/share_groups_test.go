@@ -31,14 +31,6 @@ func consumeShared(ctx context.Context, nc *netclient.Client, handle func(*share
 	return consumer.Close(context.WithoutCancel(ctx)) // sends acknowledgements, releases the rest
 }
 
-func joinWithClaims(ctx context.Context, nc *netclient.Client) (*shareconsumer.Consumer, error) {
-	// Every process may call this: an existing topic is only validated.
-	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
-		return nil, err
-	}
-	return shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
-}
-
 type invoices struct{ tc sharesink.TaskContext }
 
 func (t *invoices) Start(_ context.Context, tc sharesink.TaskContext) error {
@@ -139,9 +131,10 @@ func TestClaimLogCommitsARedeliveredRecordOnce(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
 		ctx := e.timeout(time.Minute)
 		e.startAtEarliest("billing")
+		require.NoError(t, shareconsumer.CreateClaimLog(ctx, e.nc, "ktxn-claims", nil))
 		e.write("tea")
 		process := func(id string) *txnsession.Session {
-			consumer, err := joinWithClaims(ctx, e.nc)
+			consumer, err := shareconsumer.New(e.nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report the lost lock
 			batch, err := consumer.Poll(ctx, 1)
