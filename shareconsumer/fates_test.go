@@ -81,6 +81,11 @@ func (p *program) commit() { require.NoError(p, p.s.Commit(p.Ctx())) }
 func (p *program) abort()  { require.NoError(p, p.s.Abort(p.Ctx())) }
 func (p *program) close()  { require.NoError(p, p.c.Close(p.Ctx())) }
 
+// work lets time pass without a call. The program must be in a synctest bubble.
+func (*program) work(d time.Duration) {
+	time.Sleep(d) // the bubble's clock
+}
+
 // pollInVain polls for a while, and expects no record.
 func (p *program) pollInVain(d time.Duration) {
 	p.Helper()
@@ -127,22 +132,22 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 		"its lock expires without a further call": func(p *program) {
 			_, b := p.receive()
 			b.Ack(kgo.AckAccept)
-			time.Sleep(31 * time.Second)
+			p.work(31 * time.Second)
 			p.close()
 			p.logged(saysExpired)
 		},
 		"its lock expires after a renewal": func(p *program) {
 			a, b := p.receive()
-			time.Sleep(20 * time.Second)
+			p.work(20 * time.Second)
 			require.NoError(p, p.c.Renew(p.Ctx(), a, b))
-			time.Sleep(20 * time.Second)
+			p.work(20 * time.Second)
 			p.logged()
-			time.Sleep(20 * time.Second)
+			p.work(20 * time.Second)
 			p.logged(saysExpired)
 		},
 		"not if it is acknowledged in time": func(p *program) {
 			a, b := p.receive()
-			time.Sleep(28 * time.Second)
+			p.work(28 * time.Second)
 			a.Ack(kgo.AckAccept)
 			p.begin(b)
 			p.commit()
@@ -160,7 +165,7 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 		},
 		"not during a long job": func(p *program) {
 			a, b := p.receive(shareconsumer.AutoRenew())
-			time.Sleep(10 * time.Minute)
+			p.work(10 * time.Minute)
 			p.begin(a, b)
 			p.commit()
 			p.pollInVain(time.Minute)
@@ -319,13 +324,13 @@ func TestUnfinishedLastDeliveryIsReported(t *testing.T) {
 		},
 		"aborted after its lock expired": func(p *program) {
 			p.begin(p.inDelivery(5))
-			time.Sleep(31 * time.Second)
+			p.work(31 * time.Second)
 			p.abort()
 			p.logged(saysLastDelivery)
 		},
 		"not if it is committed after its lock expired": func(p *program) {
 			p.begin(p.inDelivery(5))
-			time.Sleep(31 * time.Second)
+			p.work(31 * time.Second)
 			p.commit()
 			p.close()
 			p.logged()

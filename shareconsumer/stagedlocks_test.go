@@ -47,7 +47,7 @@ func TestRenewalOfStagedRecordsStops(t *testing.T) {
 		warnings []string
 	}{
 		"at the commit":  {event: (*program).commit},
-		"at the timeout": {event: func(*program) { time.Sleep(10 * time.Second) }, warnings: []string{saysTimedOut}},
+		"at the timeout": {event: func(p *program) { p.work(10 * time.Second) }, warnings: []string{saysTimedOut}},
 		"when the transaction fails": {event: func(p *program) {
 			out, err := producer.New(p.s)
 			require.NoError(p, err)
@@ -63,13 +63,13 @@ func TestRenewalOfStagedRecordsStops(t *testing.T) {
 				a, b := p.receive(shareconsumer.AutoRenew())
 				p.begin(a, b)
 				if c.warnings != nil {
-					time.Sleep(20 * time.Second) // the timeout of a first transaction is a minute
+					p.work(20 * time.Second) // the timeout of a first transaction is a minute
 				}
-				time.Sleep(25 * time.Second)
+				p.work(25 * time.Second)
 				deadline := a.AcquisitionDeadline()
 				require.Greater(p, time.Until(deadline), 20*time.Second, "it has just been renewed")
 				c.event(p)
-				time.Sleep(2 * time.Minute)
+				p.work(2 * time.Minute)
 				require.Equal(p, deadline, a.AcquisitionDeadline())
 				p.logged(c.warnings...)
 			})
@@ -82,13 +82,13 @@ func TestRenewalResumesInTheNextTransaction(t *testing.T) {
 		p := newProgram(k, true)
 		a, b := p.receive(shareconsumer.AutoRenew())
 		p.begin(a, b)
-		time.Sleep(65 * time.Second)
+		p.work(65 * time.Second)
 		p.logged(saysTimedOut)
 		p.abort()
 		again := p.poll(p.c, 2)
 		require.EqualValues(p, 1, again[0].DeliveryCount())
 		p.begin(again...)
-		time.Sleep(25 * time.Second)
+		p.work(25 * time.Second)
 		require.Greater(p, time.Until(again[0].AcquisitionDeadline()), 20*time.Second)
 		p.commit()
 	})
@@ -111,7 +111,7 @@ func TestStagedRecordIsNotRenewedOtherwise(t *testing.T) {
 				a, b := p.receive(c.opts...)
 				p.begin(a, b)
 				require.ErrorIs(p, p.c.Renew(p.Ctx(), a), shareconsumer.ErrNotHeld)
-				time.Sleep(c.work)
+				p.work(c.work)
 				require.Zero(p, p.Requests(kmsg.ShareAcknowledge))
 				p.commit()
 				p.logged()
@@ -132,7 +132,7 @@ func TestRenewedRecordIsCommittedOnce(t *testing.T) {
 		p.stage(other, s, p.poll(other, 2)...)
 		require.NoError(p, s.Commit(p.Ctx()))
 		p.flush(other)
-		time.Sleep(45 * time.Second)
+		p.work(45 * time.Second)
 		require.Less(p, p.Requests(kmsg.ShareAcknowledge), 10, "a failed renewal is retried with a backoff")
 		require.ErrorIs(p, p.s.Commit(p.Ctx()), shareconsumer.ErrDuplicate)
 		p.abort()
@@ -148,7 +148,7 @@ func TestRedeliveredStagedRecordIsNotRenewed(t *testing.T) {
 		deadline := a.AcquisitionDeadline()
 		p.emb.LoseShareState(p.group)
 		again := p.poll(p.c, 2)
-		time.Sleep(45 * time.Second)
+		p.work(45 * time.Second)
 		require.Equal(p, deadline, a.AcquisitionDeadline())
 		require.True(p, again[0].Held())
 	})
