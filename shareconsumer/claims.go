@@ -343,9 +343,12 @@ func (cv claimValidator) Settle(v txnsession.Verdict) {
 		cl.acknowledge(recs)
 	} else {
 		cl.requeue(recs, copies)
-		if v == txnsession.Unknown {
+		switch {
+		case v == txnsession.Unknown:
 			cl.arrived = true // the outcome must be read from the log
-		} else {
+		case cl.unresolved && !pr.isClosing():
+			// Other records wait for a read of the log. The current view could free one that is committed.
+		default:
 			cl.resolve()
 		}
 		cl.startResolving()
