@@ -15,19 +15,25 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const defaultSeeds = 150
 
-// The seeds run one after another, so that two sessions with the same ID get different tags.
 func TestRandomCalls(t *testing.T) {
+	runSeeds(t, func(t *testing.T, seed uint64, seen *coverage) {
+		t.Helper()
+		w := newWorld(t, seed, seen)
+		w.makeCalls()
+		w.checkRecovery()
+		w.check(w.shutDown())
+	})
+}
+
+// runSeeds runs the seeds one after another, so that two sessions with the same ID get different tags.
+func runSeeds(t *testing.T, run func(t *testing.T, seed uint64, seen *coverage)) {
+	t.Helper()
 	first, count := testkit.Seeds(t, defaultSeeds)
 	seen := newCoverage()
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
 			defer reportLeak(t)
-			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, seed, seen)
-				w.makeCalls()
-				w.checkRecovery()
-				w.check(w.shutDown())
-			})
+			synctest.Test(t, func(t *testing.T) { run(t, seed, seen) })
 		})
 	}
 	if count >= defaultSeeds && !t.Failed() {

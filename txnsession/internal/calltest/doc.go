@@ -1,18 +1,43 @@
 // Package calltest checks that no sequence of calls loses a record in silence. It uses only the public API, on
-// txntest inside testing/synctest.
+// txntest inside testing/synctest. Each of its three tests runs every seed. The checks are in the files that begin
+// with "check".
 //
-// A seed draws a cluster, the producers' options, and which mistakes its program makes. It runs in three phases:
+// # Sessions and pools
+//
+// TestRandomCalls draws a cluster, the producers' options, and which mistakes its program makes. It has three phases:
 //
 //  1. Several goroutines make random calls, legal or not, of one shared session, its producers and a pool. In some
 //     seeds the network fails meanwhile. Each call and its result go into a history.
 //  2. The calls and faults end. The session must commit again, and so must each session of the pool.
 //  3. Everything is closed, and the history is compared with the log, the metrics and what another client reads.
 //
-// The checks are in the files that begin with "check". Concurrent calls have no known order, so model_test.go works
-// out which transactions a call may have met, and a check fails only if no order explains the result.
+// Concurrent calls have no known order, so model_test.go works out which transactions a call may have met, and a
+// check fails only if no order explains the result.
 //
 // To add a kind of call, write a method of caller that makes it through caller.record, and list the method in a table
 // of caller_test.go. If the call ends or fails a transaction, also list its op in history_test.go.
+//
+// # Hand-offs
+//
+// In TestRandomHandOffs, writers with one transactional ID follow one another. Each has a session or a pool, and may
+// die between two calls or in any request. A writer saves a transaction, empty or not, as a PreparedTxn, its text, its
+// PreparedState or the session's three accessors, which it may also read without Prepare. Other processes recover the
+// transaction in time, late or repeatedly, with a resumed session, a Committer, Complete or a Leftover.
+//
+// Every verdict that a process gets is compared with what a consumer finally reads. A prepared transaction must be
+// committed wholly or not at all, only if somebody decided so, and always if it was recovered in time. A nil error
+// that hides a loss must come with a warning.
+//
+// # Share consumers
+//
+// In TestRandomShares, the members of a share group write a bill for each order, with a claim log or KIP-1289, and
+// with or without AutoRenew. They mark records or acknowledge them in transactions. Some omit that, abort, release
+// what they have accepted, work slowly or close early. A careful member then finishes what is left.
+//
+// Each order must be finished once, and a member must be warned of each record whose fate it did not ask for. A member
+// that makes no mistake must get no such warning.
+//
+// # Running it
 //
 // A seed repeats the choices, but not the scheduling of goroutines, so a failure may need several runs:
 //

@@ -15,6 +15,16 @@ const (
 	droppedMessage        = "a record without a promise was dropped"
 	blockedPromiseMessage = "a promise has not returned"
 	fullPoolMessage       = "no session of the pool"
+
+	preparedInDoMessage = "Do has failed after Prepare"
+	nothingToEndMessage = "Complete has no transaction to end"
+	noRecordsMessage    = "a resumed transaction has no records"
+
+	expiredMessage      = "a polled record's lock expired"
+	renewedMessage      = "a polled record is still unacknowledged"
+	closeReleaseMessage = "Close is releasing a polled record"
+	noEffectMessage     = "a mark has no effect"
+	lastDeliveryMessage = "a record is unfinished in what may be its last delivery"
 )
 
 // logbook keeps the library's warnings and errors.
@@ -51,6 +61,17 @@ func (b *logbook) find(level kgo.LogLevel, prefix string) []logLine {
 	return slices.DeleteFunc(slices.Clone(b.lines), func(l logLine) bool {
 		return l.level != level || !strings.HasPrefix(l.message, prefix)
 	})
+}
+
+// containing returns the lines whose message contains text.
+func (b *logbook) containing(text string) []logLine {
+	return slices.DeleteFunc(b.all(), func(l logLine) bool { return !strings.Contains(l.message, text) })
+}
+
+func (b *logbook) all() []logLine {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Clone(b.lines)
 }
 
 func hasLineBetween(lines []logLine, from, to time.Time) bool {

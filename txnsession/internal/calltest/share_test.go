@@ -1,0 +1,135 @@
+package calltest_test
+
+import (
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func TestRandomShares(t *testing.T) {
+	runSeeds(t, func(t *testing.T, seed uint64, seen *coverage) {
+		t.Helper()
+		g := newShareGroup(t, newDice(seed, seen))
+		var running sync.WaitGroup
+		for range 1 + g.intN(3) {
+			running.Go(g.newMember().run)
+		}
+		running.Go(g.placeOrders)
+		running.Wait()
+		g.newMember().sweep()
+		g.check(g.committedValues(billsTopic))
+	})
+}
+
+const (
+	ordersTopic = "orders"
+	billsTopic  = "bills"
+	claimsTopic = "claims"
+	groupName   = "billing"
+
+	lockDuration  = 15 * time.Second
+	deliveryLimit = 10
+	shareTimeout  = 2 * time.Minute // of a transaction and of a call; it outlasts the slowest work
+)
+
+// ackMechanism is how an acknowledgement becomes part of a transaction.
+type ackMechanism string
+
+const (
+	claimLog    ackMechanism = "a claim log"
+	locksHeld   ackMechanism = "KIP-1289, whose locks are held"
+	locksExpire ackMechanism = "KIP-1289, whose locks expire"
+)
+
+// shareGroup is a seed in which the members of a share group concurrently write a bill for each order.
+type shareGroup struct {
+	*scene
+	mechanism  ackMechanism
+	autoRenews bool
+	partitions int32
+	orders     int
+
+	members []*member
+}
+
+// delivery is a record that one Poll has returned, and what the member did with it.
+type delivery struct {
+	*shareconsumer.Record
+	member *member
+	poll   int // its number in the member
+	order  int
+	bill   string // the value of its output
+
+	polled      time.Time
+	lockExpires time.Time // unless it is renewed
+	left        time.Time // when the member last did something with it
+
+	isBilled         bool          // in a transaction whose Commit returned nil
+	isInTransaction  bool          // it was acknowledged in a transaction, whatever the outcome
+	isAckCommitted   bool          // that transaction's Commit returned nil
+	mark             kgo.AckStatus // the first one outside a transaction, or 0
+	contradicted     time.Time     // when it was released or rejected after it had been accepted, or zero
+	hasFailedWithErr bool          // a call about it has returned an error
+}
+
+func (d *delivery) String() string {
+	return fmt.Sprint("order ", d.order, ", polled by ", d.member.name, " at ", d.polled.UTC().Format(clockFormat))
+}
+
+func newShareGroup(t *testing.T, d *dice) *shareGroup {
+	t.Helper()
+	g := &shareGroup{
+		mechanism: pick(d, claimLog, claimLog, locksHeld, locksExpire), autoRenews: d.oneIn(2),
+		partitions: pick[int32](d, 1, 2), orders: 4 + d.intN(16),
+	}
+	opts := []txntest.Opt{txntest.NumBrokers(pick(d, 1, 1, 2)), txntest.SeedTopics(g.partitions, ordersTopic, billsTopic)}
+	switch g.mechanism {
+	case locksHeld:
+		opts = append(opts, txntest.KIP1289(txntest.LocksHeld))
+	case locksExpire:
+		opts = append(opts, txntest.KIP1289(txntest.LocksExpire))
+	}
+	g.scene = newScene(t, d, opts...)
+	g.tell(fmt.Sprint(g.orders, " orders, ", g.mechanism, ", AutoRenew ", g.autoRenews))
+
+	admin := g.newProcess("admin")
+	defer admin.kill()
+	if g.mechanism == claimLog {
+		require.NoError(t, shareconsumer.CreateClaimLog(admin.ctx(), admin.client, claimsTopic, nil))
+	}
+	require.NoError(t, shareconsumer.SetGroupConfig(admin.ctx(), admin.client, groupName, map[string]string{
+		"share.auto.offset.reset":       "earliest",
+		"share.isolation.level":         "read_committed",
+		"share.record.lock.duration.ms": strconv.FormatInt(lockDuration.Milliseconds(), 10),
+		"share.delivery.count.limit":    strconv.Itoa(deliveryLimit),
+	}))
+	return g
+}
+
+// placeOrders writes the input, whose values are the orders' numbers.
+func (g *shareGroup) placeOrders() {
+	cl, err := kgo.NewClient(append(g.cluster.Opts(), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	if err != nil {
+		g.Error(err)
+		return
+	}
+	defer cl.Close()
+	for order := range g.orders {
+		r := &kgo.Record{Topic: ordersTopic, Partition: int32(g.intN(int(g.partitions))), Value: []byte(strconv.Itoa(order))}
+		cl.Produce(g.Context(), r, nil)
+		if g.oneIn(4) {
+			pause(time.Second)
+		}
+	}
+	if err := cl.Flush(g.Context()); err != nil {
+		g.Error(err)
+	}
+}
