@@ -1,6 +1,8 @@
 package calltest_test
 
 import (
+	"time"
+
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -17,6 +19,7 @@ func (h *handOffs) check(committed map[string]int) {
 			visible += min(1, committed[value])
 		}
 		h.checkAllOrNothing(b, visible)
+		h.checkNeverReopens(b)
 		for _, c := range b.conclusions {
 			h.checkConclusion(b, c, visible)
 		}
@@ -30,12 +33,13 @@ func (h *handOffs) checkAllOrNothing(b *batch, visible int) {
 	isWhole := visible == len(b.values)
 	h.seen.note("a batch had to commit", b.mustCommit)
 	h.seen.note("a saved batch was lost", b.isPrepared && b.isSaved && visible == 0)
-	switch {
-	case visible > 0 && !b.mayCommit:
+	if visible > 0 && !b.mayCommit {
 		h.Errorf("committed unasked: %d records of %s, which was neither saved nor committed by its writer", visible, b.name)
-	case visible > 0 && !isWhole && !b.wasHandedOffUnprepared():
+	}
+	if visible > 0 && !isWhole && !b.wasHandedOffUnprepared() {
 		h.Errorf("committed in part: %d of %d records of %s", visible, len(b.values), b.name)
-	case b.mustCommit && !isWhole:
+	}
+	if b.mustCommit && !isWhole {
 		h.Errorf("lost: %s was saved, and recovered in time", b.name)
 	}
 }
@@ -44,17 +48,38 @@ func (h *handOffs) checkConclusion(b *batch, c conclusion, visible int) {
 	isRight := true
 	switch c.verdict {
 	case txnsession.Committed:
-		// Such a commit cannot be told from that of an empty transaction, so it succeeds with a warning.
-		isEmptyCommit := h.seen.note("a commit found no records", visible == 0 && b.wasHandedOffUnprepared() && !c.isOutcome)
-		isRight = visible > 0 || isEmptyCommit && c.hadWarned
+		// Without Prepare, an open transaction may lack any of its records. If none was opened, the hand-off cannot
+		// be told from an empty one, so its commit succeeds with a warning.
+		mayLackAll := b.wasHandedOffUnprepared() && (b.wasLeftover || c.hadWarned && !c.isOutcome)
+		h.seen.note("a commit found no records", visible == 0 && c.hadWarned)
+		isRight = visible > 0 || mayLackAll
 	case txnsession.Aborted:
 		isRight = visible == 0
 	case txnsession.Nothing:
 		isRight = visible == 0 && !b.isPrepared
 	}
+	if c.hadWarned && visible > 0 {
+		h.Errorf("false alarm: %s has records, but was logged to have none; %s", b.name, c.source)
+	}
 	if !isRight {
 		h.Errorf("wrong verdict: %v, but %d of %d records of %s are committed (prepared %v, warned %v); %s",
 			c.verdict, visible, len(b.values), b.name, b.isPrepared, c.hadWarned, c.source)
+	}
+}
+
+func (h *handOffs) checkNeverReopens(b *batch) {
+	isCommitted := false
+	for _, c := range b.conclusions {
+		if isCommitted && c.verdict == txnsession.Open {
+			h.Errorf("wrong verdict: %s is open after its commit; %s", b.name, c.source)
+		}
+		isCommitted = isCommitted || c.verdict == txnsession.Committed
+	}
+}
+
+func (h *handOffs) checkWaitIsLogged(p *process, t ticket, took time.Duration) {
+	if h.seen.note("a recovery had to wait", took >= handOffPatience) && !p.hasLogged(waitingMessage) {
+		h.Errorf("silent wait: %s spent %v on %v", p.name, took, t)
 	}
 }
 

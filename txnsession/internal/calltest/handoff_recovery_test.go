@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -39,13 +41,32 @@ func (h *handOffs) recoverTicket(t ticket) {
 		h.completeInNewSession(p, "bystander", t)
 	case mayTakeID && h.canKeepPrepared && h.sometimes("Complete after InitializeKeepPrepared", 2):
 		h.completeKept(p, t)
-	case h.oneIn(3):
+	default:
+		h.commitFromAfar(p, t)
+	}
+}
+
+// commitFromAfar commits without taking the transactional ID, and may meet a fault.
+func (h *handOffs) commitFromAfar(p *process, t ticket) {
+	switch {
+	case h.sometimes("a committer dies", 8):
+		p.dieAtRequest(1+h.intN(8), pick(h.dice, faultnet.CutBefore, faultnet.CutAfter))
+	case h.sometimes("a committer loses a response", 5):
+		p.net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutAfter})
 		h.expectCommit(t)
-		h.commitInCommitter(p, t)
+	case h.sometimes("the markers are late", 5):
+		defer h.cluster.StallMarkers()()
+		h.expectCommit(t)
 	default:
 		h.expectCommit(t)
+	}
+	started := time.Now()
+	if h.oneIn(3) {
+		h.commitInCommitter(p, t)
+	} else {
 		h.commitInResumedSession(p, t)
 	}
+	h.checkWaitIsLogged(p, t, time.Since(started))
 }
 
 // expectCommit notes that the ticket is about to be recovered properly.
@@ -130,6 +151,7 @@ func (h *handOffs) cleanUp() {
 	require.NoError(h, err)
 	for _, l := range leftovers {
 		b := h.batchOf(l)
+		b.wasLeftover = true
 		if h.seen.note("a leftover was saved", b.isSaved) {
 			t := ticket{batch: b, form: "Leftover", txn: l.PreparedTxn}
 			h.store(t)

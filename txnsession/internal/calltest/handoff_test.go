@@ -54,6 +54,7 @@ type batch struct {
 
 	isPrepared  bool
 	isSaved     bool
+	wasLeftover bool // the coordinator has listed it as open
 	mayCommit   bool // it was saved, or its writer has asked to commit it
 	mayBeLost   bool // a call was made that aborts it if it is still open
 	mustCommit  bool // it was recovered properly and in time

@@ -19,6 +19,7 @@ const (
 	preparedInDoMessage = "Do has failed after Prepare"
 	nothingToEndMessage = "Complete has no transaction to end"
 	noRecordsMessage    = "a resumed transaction has no records"
+	waitingMessage      = "waiting for"
 
 	expiredMessage      = "a polled record's lock expired"
 	renewedMessage      = "a polled record is still unacknowledged"

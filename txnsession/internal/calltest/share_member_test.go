@@ -169,8 +169,12 @@ func (m *member) markOne(d *delivery, status kgo.AckStatus) {
 }
 
 func (m *member) contradict(d *delivery) {
+	status := kgo.AckRelease
+	if !d.isRejected && m.g.oneIn(2) {
+		status = kgo.AckReject
+	}
 	d.contradicted = time.Now()
-	m.consumer.MarkAcks(pick(m.g.dice, kgo.AckRelease, kgo.AckReject), d.Record)
+	m.consumer.MarkAcks(status, d.Record)
 }
 
 // transact bills the orders. After an error it does what the documentation says: it aborts, and releases them.
@@ -185,6 +189,9 @@ func (m *member) transact(ds []*delivery) {
 	if m.did("the transaction is over", err) {
 		for _, d := range ds {
 			d.isBilled, d.isAckCommitted = true, d.isInTransaction
+			if d.isAckCommitted && d.contradicted.IsZero() && m.closed.IsZero() && m.errs("release after the commit", 12) {
+				m.contradict(d)
+			}
 		}
 		return
 	}
@@ -233,7 +240,11 @@ func (m *member) acknowledge(ds []*delivery) error {
 	ds = slices.DeleteFunc(slices.Clone(ds), func(*delivery) bool { return m.errs("omit an acknowledgement", 8) })
 	var acks []shareconsumer.Ack
 	for _, d := range ds {
-		acks = append(acks, shareconsumer.Ack{Record: d.Record, Status: kgo.AckAccept})
+		if d.isRejected = m.g.sometimes("reject in a transaction", 6); d.isRejected {
+			acks = append(acks, shareconsumer.Reject(d.Record)...)
+		} else {
+			acks = append(acks, shareconsumer.Accept(d.Record)...)
+		}
 	}
 	err := m.consumer.AcknowledgeTransactionally(m.patiently(), m.session, acks...)
 	for _, d := range ds {

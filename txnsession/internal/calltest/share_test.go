@@ -74,6 +74,7 @@ type delivery struct {
 
 	isBilled         bool          // in a transaction whose Commit returned nil
 	isInTransaction  bool          // it was acknowledged in a transaction, whatever the outcome
+	isRejected       bool          // that acknowledgement was a reject
 	isAckCommitted   bool          // that transaction's Commit returned nil
 	mark             kgo.AckStatus // the first one outside a transaction, or 0
 	contradicted     time.Time     // when it was released or rejected after it had been accepted, or zero
