@@ -51,14 +51,13 @@ func (h *handOffs) checkConclusion(b *batch, c conclusion, visible int) {
 		// Without Prepare, an open transaction may lack any of its records. If none was opened, the hand-off cannot
 		// be told from an empty one, so its commit succeeds with a warning.
 		mayLackAll := b.wasHandedOffUnprepared() && (b.wasLeftover || c.hadWarned && !c.isOutcome)
-		h.seen.note("a commit found no records", visible == 0 && c.hadWarned)
 		isRight = visible > 0 || mayLackAll
 	case txnsession.Aborted:
 		isRight = visible == 0
 	case txnsession.Nothing:
 		isRight = visible == 0 && !b.isPrepared
 	}
-	if c.hadWarned && visible > 0 {
+	if h.seen.note("a committer was warned of missing records", c.hadWarned) && visible > 0 {
 		h.Errorf("false alarm: %s has records, but was logged to have none; %s", b.name, c.source)
 	}
 	if !isRight {

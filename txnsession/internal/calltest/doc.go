@@ -23,7 +23,7 @@
 // die between two calls or in any request. A writer saves a transaction, empty or not, as a PreparedTxn, its text, its
 // PreparedState or the session's three accessors, which it may also read without Prepare. Other processes recover the
 // transaction in time, late or repeatedly, with a resumed session, a Committer, Complete or a Leftover. They too may
-// die, lose a response, or have to wait for markers.
+// die, lose a response, or have to wait.
 //
 // Every verdict that a process gets is compared with what a consumer finally reads. A prepared transaction must be
 // committed wholly or not at all, only if somebody decided so, and always if it was recovered in time. A nil error

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
@@ -39,7 +40,7 @@ func (h *handOffs) recoverTicket(t ticket) {
 		h.completeInNewSession(p, writerID, t)
 	case h.sometimes("Complete in a session with another ID", 10):
 		h.completeInNewSession(p, "bystander", t)
-	case mayTakeID && h.canKeepPrepared && h.sometimes("Complete after InitializeKeepPrepared", 2):
+	case mayTakeID && h.canKeepPrepared && h.sometimes("Complete after InitializeKeepPrepared", 1):
 		h.completeKept(p, t)
 	default:
 		h.commitFromAfar(p, t)
@@ -54,6 +55,11 @@ func (h *handOffs) commitFromAfar(p *process, t ticket) {
 	case h.sometimes("a committer loses a response", 5):
 		p.net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutAfter})
 		h.expectCommit(t)
+	case h.sometimes("a committer is told to retry forever", 4):
+		p.net.Inject(pick(h.dice, retryForever(kmsg.EndTxn, kerr.ConcurrentTransactions),
+			retryForever(kmsg.DescribeTransactions, kerr.CoordinatorLoadInProgress),
+			retryForever(kmsg.DescribeProducers, kerr.NotLeaderForPartition),
+			retryForever(kmsg.Fetch, kerr.NotLeaderForPartition)))
 	case h.sometimes("the markers are late", 5):
 		defer h.cluster.StallMarkers()()
 		h.expectCommit(t)
@@ -67,6 +73,10 @@ func (h *handOffs) commitFromAfar(p *process, t ticket) {
 		h.commitInResumedSession(p, t)
 	}
 	h.checkWaitIsLogged(p, t, time.Since(started))
+}
+
+func retryForever(key kmsg.Key, err *kerr.Error) faultnet.Fault {
+	return faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: err.Code}
 }
 
 // expectCommit notes that the ticket is about to be recovered properly.

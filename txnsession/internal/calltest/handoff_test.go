@@ -90,7 +90,7 @@ type stray struct {
 func newHandOffs(t *testing.T, d *dice) *handOffs {
 	t.Helper()
 	version := pick[int16](d, 0, 2, 2)
-	h := &handOffs{isTV2: version == 2, canKeepPrepared: version == 2 && d.oneIn(3)}
+	h := &handOffs{isTV2: version == 2, canKeepPrepared: version == 2 && d.oneIn(2)}
 	opts := []txntest.Opt{
 		txntest.NumBrokers(pick(d, 1, 1, 3)), txntest.SeedTopics(pick[int32](d, 1, 2), topics...), txntest.TransactionVersion(version),
 	}
@@ -135,11 +135,11 @@ func (h *handOffs) meanwhile() {
 
 // restart follows the death of a writer.
 func (h *handOffs) restart() {
+	if h.sometimes("clean up leftovers", 1) {
+		h.cleanUp()
+	}
 	if !h.sometimes("Initialize before the recovery", 3) {
 		h.recoverLatest()
-	}
-	if h.sometimes("clean up leftovers", 2) {
-		h.cleanUp()
 	}
 	h.startWriter()
 }

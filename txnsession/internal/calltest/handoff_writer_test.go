@@ -22,6 +22,8 @@ type writer struct {
 	session *txnsession.Session
 	pool    *txnsession.Pool
 	linger  time.Duration
+
+	followsCommit bool // its last batch had records, and it has asked to commit them
 }
 
 var errDied = errors.New("the writer has died")
@@ -70,7 +72,9 @@ func (w *writer) transact() {
 	if w.pool != nil {
 		run = w.transactInDo
 	}
-	if !w.did(b.name+" is over", run(b)) || w.isDead() {
+	err := run(b)
+	w.followsCommit = b.mayCommit && !b.isEmpty()
+	if !w.did(b.name+" is over", err) || w.isDead() {
 		w.kill()
 		pause(time.Millisecond) // for its last request
 	}
@@ -172,6 +176,11 @@ func (w *writer) fill(ctx context.Context, s *txnsession.Session, b *batch) erro
 	if err != nil {
 		return err
 	}
+	skipsPrepare := h.sometimes("hand off without Prepare", w.skipsPrepareOneIn())
+	flushesOneIn := 2
+	if skipsPrepare {
+		flushesOneIn = 5
+	}
 	for i := range pick(h.dice, 0, 0, 1, 2, 3) {
 		value := fmt.Sprint(b.name, " record ", i)
 		b.values = append(b.values, value)
@@ -179,7 +188,7 @@ func (w *writer) fill(ctx context.Context, s *txnsession.Session, b *batch) erro
 			value = strings.Repeat("x", 1<<20)
 		}
 		p.Produce(ctx, &kgo.Record{Topic: pick(h.dice, topics...), Value: []byte(value)}, func(*kgo.Record, error) {})
-		if h.oneIn(2) {
+		if h.oneIn(flushesOneIn) {
 			w.did("Flush of "+b.values[i], p.Flush(ctx))
 		}
 		if i == 0 {
@@ -189,13 +198,21 @@ func (w *writer) fill(ctx context.Context, s *txnsession.Session, b *batch) erro
 			return errDied
 		}
 	}
-	if h.sometimes("hand off without Prepare", 6) {
+	if skipsPrepare {
 		_, accessors := observe(s)
 		h.store(bareTicket(b, accessors))
 		w.die()
 		return errDied
 	}
 	return nil
+}
+
+// skipsPrepareOneIn favors the hand-offs that follow a commit, whose outcome a committer could mistake for theirs.
+func (w *writer) skipsPrepareOneIn() int {
+	if w.followsCommit {
+		return 2
+	}
+	return 10
 }
 
 func (w *writer) prepare(s *txnsession.Session, b *batch) (txnsession.PreparedTxn, error) {
