@@ -192,7 +192,7 @@ func (w *writer) fill(ctx context.Context, s *txnsession.Session, b *batch) erro
 			w.did("Flush of "+b.values[i], p.Flush(ctx))
 		}
 		if i == 0 {
-			h.meanwhile()
+			w.pauseHalfway(ctx, p)
 		}
 		if !w.survives() {
 			return errDied
@@ -205,6 +205,16 @@ func (w *writer) fill(ctx context.Context, s *txnsession.Session, b *batch) erro
 		return errDied
 	}
 	return nil
+}
+
+// pauseHalfway lets others act on a half-written batch. A recovery of the previous batch must not end this one.
+func (w *writer) pauseHalfway(ctx context.Context, p *producer.Producer) {
+	t, ok := w.h.latestTicket()
+	if ok && t.isBare && t.batch.isEmpty() && w.h.sometimes("recover an empty batch during the next", 1) {
+		w.did("Flush", p.Flush(ctx))
+		w.h.recoverTicket(t)
+	}
+	w.h.meanwhile()
 }
 
 // skipsPrepareOneIn favors the hand-offs that follow a commit, whose outcome a committer could mistake for theirs.
