@@ -20,6 +20,9 @@ func (h *handOffs) check(committed map[string]int) {
 		}
 		h.checkAllOrNothing(b, visible)
 		h.checkNeverReopens(b)
+		if b.isLate && (b.isPrepared || visible > 0) {
+			h.Errorf("ID taken back: a replaced writer has written %s", b.name)
+		}
 		for _, c := range b.conclusions {
 			h.checkConclusion(b, c, visible)
 		}

@@ -52,6 +52,7 @@ type batch struct {
 	began    time.Time
 	values   []string // of the records that were passed to Produce
 
+	isLate      bool // its writer had been replaced before it began
 	isPrepared  bool
 	isSaved     bool
 	wasLeftover bool // the coordinator has listed it as open

@@ -66,7 +66,7 @@ func (w *writer) survives() bool {
 }
 
 func (w *writer) transact() {
-	b := &batch{name: fmt.Sprint("batch ", len(w.h.batches))}
+	b := &batch{name: fmt.Sprint("batch ", len(w.h.batches)), isLate: w != w.h.writer}
 	w.h.batches = append(w.h.batches, b)
 	run := w.transactInSession
 	if w.pool != nil {
