@@ -142,11 +142,11 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 	return cl.txns.joinSiblings(ctx)
 }
 
-// checkSettings warns if nobody has chosen the group's isolation level. The same request reads the delivery
-// limit. Poll does not wait for it, and an error such as a missing ACL only skips the check.
+// checkSettings warns if nobody has chosen the group's isolation level. Poll does
+// not wait for it, and an error such as a missing ACL only skips the check.
 func (cl *claims) checkSettings() {
 	pr := cl.proto
-	settings, err := query.DescribeConfigs(pr.closing, pr.tc, transport.AnyNode(), groupResource, pr.group, isolationLevel.name, deliveryLimitSetting)
+	settings, err := query.DescribeConfigs(pr.closing, pr.tc, transport.AnyNode(), groupResource, pr.group, isolationLevel.name)
 	if err != nil {
 		pr.log.Log(kgo.LogLevelDebug, "unable to read the share group's settings", "group", pr.group, "err", err)
 		return
@@ -154,11 +154,6 @@ func (cl *claims) checkSettings() {
 	if !isolationLevel.isChosen(settings) {
 		pr.log.Log(kgo.LogLevelWarn, "the share group has no share.isolation.level, so it delivers the records of aborted transactions; "+
 			"call SetGroupConfig with "+isolationLevel.name+"="+isolationLevel.advice, "group", pr.group)
-	}
-	if limit, _ := settings.Int(deliveryLimitSetting); limit > 0 {
-		pr.mu.Lock()
-		defer pr.mu.Unlock()
-		pr.fates.deliveryLimit = limit
 	}
 }
 

@@ -34,7 +34,7 @@ import (
 //	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
 //	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
 //	hooks.go                            calls to the application
-//	fates.go                            warnings about records that end otherwise than the application expects
+//	fates.go, fateslimit.go             warnings about records that end otherwise than the application expects
 //
 // The transactions tie records to the open transaction of a session:
 //

@@ -8,23 +8,26 @@ import (
 )
 
 // fates warns when a record's fate differs from what the application asked for or would assume. It only
-// observes: it sends nothing, and changes no record's stage. Loops and sinks have reports of their own,
+// observes, and changes no record's stage. Loops and sinks have reports of their own,
 // and get none of these. protocol.mu guards it, and is held in every method but onExpiry.
 type fates struct {
 	proto *protocol
 
 	polls           uint32      // how many Polls have begun with a live context
 	hasAcknowledged bool        // the application has marked or staged some record
-	deliveryLimit   int64       // the group's if it was read, or else Kafka's default
 	expiry          *time.Timer // calls onExpiry
 	expiryAt        time.Time   // no polled record's lock expires earlier; zero if expiry is not set
 	nextSearchAt    time.Time   // see pollIsWaiting
+
+	limit deliveryLimit
 }
 
 // Each of these is logged at most once a minute, for the first record that it applies to.
 const (
 	warnExpired = "a polled record's lock expired before it was acknowledged, so it may be processed again, or dropped at the delivery limit; " +
 		"acknowledge every record, since only with ImplicitAcks does the next Poll accept it, and use AutoRenew for slow work"
+	warnLostUnacknowledged = "a record from an earlier Poll has lost its lock before it was acknowledged, so it may be processed again; " +
+		"acknowledge every record, since only with ImplicitAcks does the next Poll accept it"
 	warnForgotten = "a polled record is still unacknowledged after minutes, and AutoRenew keeps it locked, which eventually stops its partition; " +
 		"unless it is still being processed, accept, release or reject it, also after an Abort that precedes AcknowledgeTransactionally"
 	warnStaged = "a mark has no effect on a record in a transaction, and the record is finished if the transaction commits; " +
@@ -77,6 +80,7 @@ func (f *fates) polled(r *lockedRecord, now time.Time) {
 	if f.isOn() {
 		r.poll, r.polledAt = f.polls, uint32(now.Unix())
 		f.watchExpiry(r, now)
+		f.learnLimitFor(r)
 	}
 }
 
@@ -133,13 +137,22 @@ func (f *fates) lostLock(r *lockedRecord) {
 		f.returnedToGroup(r)
 	case r.stage == delivered && !f.proto.now().Before(r.deadline):
 		f.expired(r) // a redelivery may precede onExpiry
+	case r.stage == delivered && r.poll != f.polls: // a record of the latest Poll will get a mark, whose result reports the loss
+		f.warn(warnLostUnacknowledged, r)
 	}
 }
 
-// returnedToGroup is called for a record that goes back to the group unfinished.
-func (f *fates) returnedToGroup(r *lockedRecord) {
-	if int64(r.deliveryCount) >= f.deliveryLimit {
-		f.warn(warnLastDelivery, r)
+// losingSession is called before a share session is lost along with its locks.
+func (f *fates) losingSession(s *shareSession) {
+	if f.proto.isClosing() {
+		return
+	}
+	for acq := range s.acquisitions {
+		for i := range acq.recs {
+			if r := &acq.recs[i]; r.stage == delivered {
+				f.lostLock(r)
+			}
+		}
 	}
 }
 
@@ -191,13 +204,13 @@ func (f *fates) rejectedUnreadable(e PartitionError) {
 
 // closing is called before Close releases the unacknowledged records. An application may stop in the
 // middle of a batch, and leave the rest to Close. If it has polled again since, or has never acknowledged
-// anything, it probably takes the records for finished.
+// anything, it probably takes the records for finished. With ImplicitAcks, marks say nothing about the others.
 func (f *fates) closing() {
 	if f.expiry != nil {
 		f.expiry.Stop()
 	}
 	for r := range f.unacknowledged() {
-		isInterruptedBatch := f.hasAcknowledged && r.poll == f.polls
+		isInterruptedBatch := f.hasAcknowledged && r.poll == f.polls && !f.proto.cfg.implicit
 		if !isInterruptedBatch && !r.isExpiryReported {
 			f.warn(warnLeftAtClose, r)
 			return

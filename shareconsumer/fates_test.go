@@ -2,6 +2,8 @@ package shareconsumer_test
 
 import (
 	"context"
+	"fmt"
+	"strconv"
 	"testing"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -183,6 +186,19 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 			p.close()
 			p.logged(saysLeftAtClose)
 		},
+		"Close with ImplicitAcks after a mark": func(p *program) {
+			a, _ := p.receive(shareconsumer.ImplicitAcks())
+			a.Ack(kgo.AckReject)
+			p.close()
+			p.logged(saysLeftAtClose)
+		},
+		"its lock is lost with the share session": func(p *program) {
+			p.receive()
+			p.inject(kmsg.ShareFetch, faultnet.Answer, 1, kerr.ShareSessionNotFound.Code)
+			p.pollInVain(time.Second)
+			p.work(time.Minute)
+			require.Len(p, p.said.Lines("a record from an earlier Poll has lost its lock"), 1)
+		},
 		"not if Close interrupts a batch": func(p *program) {
 			a, _ := p.receive()
 			a.Ack(kgo.AckAccept)
@@ -338,13 +354,20 @@ func TestUnfinishedLastDeliveryIsReported(t *testing.T) {
 	})
 }
 
-func TestClaimLogConsumerKnowsTheDeliveryLimit(t *testing.T) {
-	on(t, testkit.Embedded, func(k *kit) {
-		p := newProgram(k, true)
-		p.config("share.delivery.count.limit", "7")
-		p.inDelivery(7).Ack(kgo.AckRelease)
-		p.logged(saysLastDelivery)
-	})
+func TestConsumerLearnsTheDeliveryLimit(t *testing.T) {
+	for _, hasClaimLog := range []bool{false, true} {
+		for _, limit := range []int{2, 7} {
+			t.Run(fmt.Sprintf("limit %d, claim log %t", limit, hasClaimLog), func(t *testing.T) {
+				on(t, testkit.Embedded, func(k *kit) {
+					p := newProgram(k, hasClaimLog)
+					p.config("share.delivery.count.limit", strconv.Itoa(limit))
+					p.inDelivery(int32(limit)).Ack(kgo.AckRelease)
+					p.work(time.Second)
+					p.logged(saysLastDelivery)
+				})
+			})
+		}
+	}
 }
 
 func TestUnreadableRecordsAreReported(t *testing.T) {

@@ -199,6 +199,7 @@ func newShareSession() *shareSession {
 // loseSession marks the share session as lost, because the broker dropped it or the
 // connection broke. No record acquired in it is held any longer.
 func (n *node) loseSession() {
+	n.proto.fates.losingSession(n.session)
 	n.session.lost = true
 	for acq := range n.session.acquisitions {
 		n.proto.countLostLocks(acq.unfinished)

@@ -118,7 +118,7 @@ func (pr *protocol) init(tc *transport.Client, group string, cfg config, txns *t
 		skipped:    make(map[scheduler.PartitionID]bool),
 		unresolved: make(map[int]int),
 	}
-	pr.fates = fates{proto: pr, deliveryLimit: defaultDeliveryLimit}
+	pr.fates = fates{proto: pr}
 	tc.EachHook(pr.hooks.add)
 	lane, closeLane := tc.ShareLane()
 	pr.shareLane, pr.closeLane = lane, sync.OnceFunc(closeLane)

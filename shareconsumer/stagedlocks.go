@@ -19,8 +19,8 @@ import (
 
 // startRenewing makes AutoRenew cover the records that s has staged. mu is held.
 func (t *transactions) startRenewing(s *txnsession.Session) {
-	if cfg := &t.proto.cfg; cfg.autoRenew && t.claims != nil && !cfg.isSource {
-		t.renewing[s] = t.checks
+	if cfg := &t.proto.cfg; cfg.autoRenew && t.claims != nil && !cfg.isSource && !t.isRenewing(s) {
+		t.renewing[s] = time.Now()
 	}
 }
 
@@ -32,13 +32,16 @@ func (r *lockedRecord) isRenewedInTransaction() bool {
 
 // stopIfDoomed stops the renewals for the transaction of s if it has failed or timed out. mu is held, but
 // is released for the call to the session.
+//
+// The timeout counts from the first staged record. Begin may come long before, as when Poll waits in between, and
+// the coordinator's clock starts only with the first request.
 func (t *transactions) stopIfDoomed(s *txnsession.Session) {
-	staging := t.renewing[s]
+	since := t.renewing[s]
 	t.proto.mu.Unlock()
-	isOpen, hasTimedOut := door.Of(s).TransactionStatus()
+	isOpen, timeout := door.Of(s).TransactionStatus()
 	t.proto.mu.Lock()
-	mayCommit := isOpen && !hasTimedOut
-	mayBeAnotherTransaction := t.renewing[s] != staging
+	mayCommit := isOpen && time.Since(since) < timeout
+	mayBeAnotherTransaction := !t.renewing[s].Equal(since)
 	if mayCommit || mayBeAnotherTransaction || !t.isRenewing(s) {
 		return
 	}

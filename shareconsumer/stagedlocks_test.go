@@ -77,6 +77,20 @@ func TestRenewalOfStagedRecordsStops(t *testing.T) {
 	}
 }
 
+func TestRenewalIgnoresTheWaitBetweenBeginAndPoll(t *testing.T) {
+	on(t, testkit.Embedded, func(k *kit) {
+		p := newProgram(k, true)
+		a, b := p.receive(shareconsumer.AutoRenew())
+		require.NoError(p, p.s.Begin(p.Ctx()))
+		p.work(2 * time.Minute)
+		require.NoError(p, p.c.AcknowledgeTransactionally(p.Ctx(), p.s, shareconsumer.Accept(a, b)...))
+		p.work(55 * time.Second)
+		require.Positive(p, time.Until(a.AcquisitionDeadline()))
+		p.commit()
+		p.logged()
+	})
+}
+
 func TestRenewalResumesInTheNextTransaction(t *testing.T) {
 	on(t, testkit.Embedded, func(k *kit) {
 		p := newProgram(k, true)

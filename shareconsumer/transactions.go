@@ -16,14 +16,14 @@ type transactions struct {
 
 	// Guarded by protocol.mu.
 	staged         map[*txnsession.Session][]*lockedRecord
-	renewing       map[*txnsession.Session]uint32 // whose staged records AutoRenew covers, with checks at their last staging
-	checks         uint32                         // number of stageable calls, used to detect a record listed twice
-	commitsKnownAt time.Time                      // when brokers have the markers of all commits
+	renewing       map[*txnsession.Session]time.Time // whose staged records AutoRenew covers, and since when
+	checks         uint32                            // number of stageable calls, used to detect a record listed twice
+	commitsKnownAt time.Time                         // when brokers have the markers of all commits
 }
 
 func (t *transactions) init(pr *protocol) {
 	t.proto, t.staged = pr, make(map[*txnsession.Session][]*lockedRecord)
-	t.renewing = make(map[*txnsession.Session]uint32)
+	t.renewing = make(map[*txnsession.Session]time.Time)
 	if pr.cfg.claimLog != "" {
 		t.claims = newClaims(t)
 	}
@@ -81,7 +81,7 @@ func (t *transactions) withholdInDoubt(acq *acquisition) {
 }
 
 // isRenewing reports whether AutoRenew covers the records that s has staged. mu is held.
-func (t *transactions) isRenewing(s *txnsession.Session) bool { return t.renewing[s] != 0 }
+func (t *transactions) isRenewing(s *txnsession.Session) bool { return !t.renewing[s].IsZero() }
 
 // stopDoomedRenewals precedes the automatic renewals, and excludes the transactions that can no longer
 // commit. mu is held, but may be released meanwhile.

@@ -77,20 +77,20 @@ func (s *inside) AddShareAcks(ctx context.Context, p Participant, acks *shareWor
 	return (*Session)(s).addShareAcks(ctx, p, acks)
 }
 
-// TransactionStatus reports whether the session has a transaction that has neither ended nor failed, and whether
-// that transaction's timeout has passed since Begin.
-func (s *inside) TransactionStatus() (isOpen, hasTimedOut bool) {
+// TransactionStatus reports whether the session has a transaction that has neither ended nor failed, and
+// that transaction's timeout.
+func (s *inside) TransactionStatus() (isOpen bool, timeout time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.state != StateInTransaction && s.state != StateCommitting {
-		return false, false
+		return false, 0
 	}
 	// A claim lowers the timeout only for later transactions, so the one that the coordinator has counts.
-	timeout := time.Duration(s.tenure.acknowledged.millis) * time.Millisecond
+	timeout = time.Duration(s.tenure.acknowledged.millis) * time.Millisecond
 	if timeout == 0 {
 		timeout = s.cfg.txnTimeout
 	}
-	return s.txn.ctx.Err() == nil, time.Since(s.txn.began) >= timeout
+	return s.txn.ctx.Err() == nil, timeout
 }
 
 // UseForLoop makes a new session one of txnloop's. It must precede Initialize.
