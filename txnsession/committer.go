@@ -92,7 +92,8 @@ type CommitStatus uint8
 // The statuses.
 const (
 	// WasCommitted: committed, by this call or an earlier one. The coordinator returns
-	// the same response in both cases.
+	// the same response in both cases. A transaction without records counts too; its
+	// CommitResult.Outcome has the verdict Nothing.
 	WasCommitted CommitStatus = iota + 1
 	// WasAborted: the transaction is certainly not committed and never will
 	// be.

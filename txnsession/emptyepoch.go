@@ -25,27 +25,27 @@ func (v view) mayReportPrevious(st txnState) bool {
 	return v.tv2 && hasEndedAtItsEpoch && isBareIdentity
 }
 
-// showsEmptyEpoch reports whether the writer's epoch has no records, and a marker of the coordinator's last
-// transaction has bumped the epoch to it. An older marker proves nothing: a later transaction may have had only
-// offsets, or records in a topic that the session may not read.
-func (o *outcomeProof) showsEmptyEpoch(ctx context.Context) bool {
+// showsEmptyEpoch reports whether the writer's epoch has no records, and the coordinator's last transaction, which
+// st describes, has had the epoch before. A marker from before that transaction's start proves nothing: the
+// transaction may have had only offsets, or records in a topic that the session may not read.
+func (o *outcomeProof) showsEmptyEpoch(ctx context.Context, st txnState) bool {
 	states, err := o.producerStates(ctx)
 	if err != nil {
 		return false
 	}
-	hasMarker := false
+	previous := identity{ID: o.writer.ID, Epoch: o.writer.Epoch - 1}
+	isOfPreviousEpoch := false
 	for _, p := range states {
-		hasRecords := p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0
-		switch {
-		case !isStateOf(p, o.writer):
-		case hasRecords:
+		isOpen := p.CurrentTxnStartOffset >= 0
+		hasRecords := p.LastSequence >= 0 || isOpen
+		awaitsMarker := isStateOf(p, previous) && isOpen && st.IsWritingMarkers()
+		hasMarker := isStateOf(p, o.writer) && p.Topic != coordinator.OffsetsTopic && p.LastTimestamp >= o.startMillis
+		if isStateOf(p, o.writer) && hasRecords {
 			return false
-		case p.Topic == coordinator.OffsetsTopic: // it has no sequence numbers, so its offsets leave no trace
-		case p.LastTimestamp >= o.startMillis:
-			hasMarker = true
 		}
+		isOfPreviousEpoch = isOfPreviousEpoch || awaitsMarker || hasMarker
 	}
-	return hasMarker
+	return isOfPreviousEpoch
 }
 
 // emptyEpochFinding returns the finding for a transaction that has never reached the coordinator, and warns of it.

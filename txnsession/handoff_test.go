@@ -66,6 +66,21 @@ func TestBeginAfterEmptyPreparedTransactionLeavesTheIDToASuccessor(t *testing.T)
 	})
 }
 
+func TestWriterContinuesAfterAnotherProcessHasAbortedItsEmptyHandOff(t *testing.T) {
+	for _, hasCommitted := range []bool{false, true} {
+		onTV2(t, func(t *testing.T, k *kit) {
+			s := k.ready("id")
+			if hasCommitted {
+				k.commitNext(s, "first")
+			}
+			saved := k.prepareEmpty(s, s.Abort)
+			require.NoError(t, k.resume(saved).Abort(k.Ctx()))
+			k.commitNext(s, "next")
+			require.Contains(t, k.committed(), "next")
+		})
+	}
+}
+
 func TestOnlyEmptyPreparedTransactionsCostAnInitialization(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		s, _ := k.prepared("id", "order")
@@ -89,7 +104,6 @@ func TestResumeDoesNotReportThePreviousTransaction(t *testing.T) {
 		if s.ProducerEpoch() == before {
 			t.Skip("before TV2, an identity alone cannot be resumed")
 		}
-		k.AwaitMarkers()
 		require.NoError(t, s.Begin(k.Ctx()))
 
 		for _, version := range []int16{-1, 2} {

@@ -152,7 +152,7 @@ func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q 
 			return found, err
 		}
 		proof := s.newOutcomeProof(view, q.st, found.Verdict)
-		if view.mayReportPrevious(q.st) && proof.showsEmptyEpoch(ctx) {
+		if view.mayReportPrevious(q.st) && proof.showsEmptyEpoch(ctx, q.st) {
 			return s.emptyEpochFinding(q.st), nil
 		}
 		if found.Outcome, found.mayBeLater, err = proof.ruleOutLater(ctx, view, found.Outcome); err != nil {

@@ -236,12 +236,15 @@ func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 	hasBumped := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
 	wasSeenAtItsEpoch := t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
 	endedInPlace := m.Verdict == Committed || hasEnded && wasSeenAtItsEpoch
+	isEmptyHandOff := t.tv2() && t.isPrepared() && !t.worked
 	mayHaveEnded := hasEnded || t.endInDoubt || t.isPrepared()
 	switch {
 	case t.tv2() && t.isResumed() && m.isTimeout(st):
 		return txnTimedOut
 	case hasBumped:
 		return txnBumped
+	case isEmptyHandOff && st.IsAbort(): // a committer that has only its identity aborts it with a request
+		return txnPending
 	case !t.worked:
 		return txnNone
 	case t.tv2() && t.isPrepared() && !t.s.cfg.twoPhase:

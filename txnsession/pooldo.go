@@ -23,15 +23,15 @@ const endGrace = 10 * time.Second
 // records and offsets that come with fn's context, or one derived from it. So a goroutine
 // that outlives fn cannot write into the transaction of another request.
 //
-// A nil error means committed. After [IsOutcomeUnknown] the pool keeps trying to
-// commit, so the records may still appear. After any other error they never do,
+// A nil error means committed. After [IsOutcomeUnknown] the records may still appear,
+// usually because the pool keeps trying to commit. After any other error they never do,
 // and the caller may retry. The errors of [Pool.Acquire] apply.
 //
 // fn need not end the transaction. If it has committed and returns nil, so does Do. If it
 // returns an error although records are or may be committed, Do's error wraps fn's and is
 // [IsOutcomeUnknown], because a retry is not safe. That includes any error after Prepare: fn
 // may have saved the transaction, so Do leaves it open for a committer or its timeout, and
-// logs a warning. If you know that nothing was saved, call Abort before you return the error.
+// logs a warning unless it is empty. If you know that nothing was saved, call Abort before you return the error.
 //
 // If ctx is done before fn returns, the transaction is aborted. Once the commit
 // has started, Do waits for it for up to 10 s after ctx is done, so that a request

@@ -29,7 +29,7 @@ import (
 // reports could belong to a later transaction. The session searches the partitions to
 // rule that out, which needs READ on one of the transaction's topics. Without such
 // proof, the outcome is unknown. If you know that the writer uses version 2, you
-// can skip the query and the search: pass a PreparedTxn with TransactionVersion 2
+// can usually skip the query and the search: pass a PreparedTxn with TransactionVersion 2
 // to ResumePrepared.
 func Resume(nc *netclient.Client, transactionalID string, producerID int64, producerEpoch int16, opts ...Opt) (*Session, error) {
 	return ResumePrepared(nc, PreparedTxn{
