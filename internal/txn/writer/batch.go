@@ -89,7 +89,7 @@ func (b *batch) fits(r *kgo.Record, millis int64, limit int) (encodedSize, bool)
 }
 
 // add encodes a record. size is the value that fits returned for it.
-func (b *batch) add(rec plainRecord, millis int64, size encodedSize) {
+func (b *batch) add(rec *plainRecord, millis int64, size encodedSize) {
 	if len(b.recs) == 0 {
 		b.firstMillis, b.maxMillis = millis, millis
 	}
@@ -201,7 +201,7 @@ func (b *batch) part(recs []plainRecord, seq int32) *batch {
 	for _, rec := range recs {
 		millis := rec.content.Timestamp.UnixMilli()
 		size, _ := part.fits(rec.content, millis, math.MaxInt)
-		part.add(rec, millis, size)
+		part.add(&rec, millis, size)
 	}
 	part.numRecords, part.plainLen = len(part.recs), len(part.buf)
 	return part

@@ -18,15 +18,14 @@ type placement struct {
 }
 
 // place puts a record that has buffer space into a batch, or has it wait for its topic's metadata.
-func (w *Writer) place(ctx context.Context, tx *transaction, rec plainRecord) {
-	pl := placement{plainRecord: rec, ctx: ctx, tx: tx}
-	defer w.failUnlessDone(&pl)
-	t := rec.src.topic(rec.r.Topic)
+func (w *Writer) place(pl *placement) {
+	defer w.failUnlessDone(pl)
+	t := pl.src.topic(pl.r.Topic)
 	mustWait := t.waitingTx != nil || t.metadata == nil && !t.useCachedMetadata(w)
 	if mustWait {
-		w.awaitTopic(ctx, t, tx, rec, nil)
+		w.awaitTopic(pl.ctx, t, pl.tx, pl.plainRecord, nil)
 	} else {
-		w.partitionRecord(&pl, t)
+		w.partitionRecord(pl, t)
 	}
 	pl.isDone = true
 }
@@ -60,12 +59,12 @@ func (w *Writer) failUnlessDone(pl *placement) {
 
 // partitionRecord chooses a partition for a record, and encodes the record into the partition's open batch.
 func (w *Writer) partitionRecord(pl *placement, t *topic) {
-	tx, rec, content := pl.tx, pl.promisedRecord, pl.content
+	tx, content := pl.tx, pl.content
 	if w.sieve != nil && w.sieve.rejected.has(content) {
-		w.dropRecord(tx, rec, errHeldBack)
+		w.dropRecord(tx, pl.promisedRecord, errHeldBack)
 		return
 	}
-	tp := rec.src.partitioner(t)
+	tp := pl.src.partitioner(t)
 	millis := content.Timestamp.UnixMilli()
 	for first := true; ; first = false {
 		i, missing := tp.choose(tx, content)
@@ -74,7 +73,7 @@ func (w *Writer) partitionRecord(pl *placement, t *topic) {
 			return
 		}
 		if missing != nil {
-			w.rejectRecord(tx, rec, t.errorf(missing))
+			w.rejectRecord(tx, pl.promisedRecord, t.errorf(missing))
 			return
 		}
 		p := t.partitionIn(tx, i)
@@ -91,14 +90,14 @@ func (w *Writer) partitionRecord(pl *placement, t *topic) {
 		}
 		if !fits {
 			if size, fits = new(batch).fits(content, millis, t.maxBytes); !fits {
-				w.rejectRecord(tx, rec, w.tooLarge(t, headerLen+size.total))
+				w.rejectRecord(tx, pl.promisedRecord, w.tooLarge(t, headerLen+size.total))
 				return
 			}
 			if b != nil {
 				p.close(b)
 			}
 			if b = p.newBatch(); b == nil {
-				w.dropRecord(tx, rec, tx.err)
+				w.dropRecord(tx, pl.promisedRecord, tx.err)
 				return
 			}
 		}
@@ -111,7 +110,7 @@ func (w *Writer) partitionRecord(pl *placement, t *topic) {
 func (p *partition) buffer(pl *placement, b *batch, millis int64, size encodedSize) {
 	w := p.tx.w
 	pl.r.Partition = p.id
-	b.add(pl.plainRecord, millis, size)
+	b.add(&pl.plainRecord, millis, size)
 	pl.isInBatch = true
 	b.watchContext(pl.ctx)
 	if own := pl.content.Context; own != pl.ctx {

@@ -76,11 +76,11 @@ func (s *Source) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.R
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	s.produce(produceCall{ctx: ctx, promise: promise, blocks: block}, r)
+	s.produce(&produceCall{ctx: ctx, promise: promise, blocks: block}, r)
 }
 
 // produce implements Produce. It returns r's transaction, or nil if r was rejected.
-func (s *Source) produce(call produceCall, r *kgo.Record) *transaction {
+func (s *Source) produce(call *produceCall, r *kgo.Record) *transaction {
 	w := s.w
 	supplyContext(call.ctx, r)
 	if r.Topic == "" || s.o.TopicAlways {
@@ -98,7 +98,7 @@ func (s *Source) produce(call produceCall, r *kgo.Record) *transaction {
 }
 
 // runBufferedHooks passes r to the hooks. If one panics, r fails, and the panic continues.
-func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record) {
+func (s *Source) runBufferedHooks(call *produceCall, r *kgo.Record) {
 	call.hookErr = errPanicked
 	defer func() {
 		if call.hookErr != nil {
@@ -110,9 +110,14 @@ func (s *Source) runBufferedHooks(call produceCall, r *kgo.Record) {
 }
 
 // enqueue adds r to the open transaction, or rejects it. From here on, r's promise is certain to run.
-func (s *Source) enqueue(call produceCall, r *kgo.Record) *transaction {
+func (s *Source) enqueue(call *produceCall, r *kgo.Record) *transaction {
 	w := s.w
-	rec := promisedRecord{r: r, promise: call.promise, src: s, size: userSize(r)}
+	// The fields are set in place, and passed by pointer: copying these structs took a tenth of a record's time.
+	var pl placement
+	pl.ctx, pl.content = call.ctx, r
+	rec := &pl.promisedRecord
+	rec.r, rec.src, rec.size = r, s, userSize(r)
+	rec.promise = call.promise
 	if rec.promise == nil {
 		rec.promise = noPromise
 	}
@@ -128,13 +133,14 @@ func (s *Source) enqueue(call produceCall, r *kgo.Record) *transaction {
 		if w.tx != nil {
 			w.tx.reportDropped(r.Topic)
 		}
-		w.queueFailure(tx, rec, err)
+		w.queueFailure(tx, *rec, err)
 		w.unlockAndSlowDown(call.ctx, call.blocks)
 		return nil
 	}
 	defer w.unlockAndSend() // deferred, because the user's partitioner or hook may panic
 	tx.lastContext = call.ctx
-	w.place(call.ctx, tx, plainRecord{rec, r})
+	pl.tx = tx
+	w.place(&pl)
 	return tx
 }
 
@@ -146,7 +152,7 @@ var errProducerClosed error = &rewordedError{"the producer is closed", txnsessio
 // record has joined, the transaction fails if the record does, except for
 // kgo.ErrMaxBuffered and a closed producer. The transaction is nil if the record has joined none. mu is
 // released while admit waits.
-func (s *Source) admit(call produceCall, rec promisedRecord) (*transaction, error) {
+func (s *Source) admit(call *produceCall, rec *promisedRecord) (*transaction, error) {
 	w := s.w
 	if s.closed && !call.failsIfRejected() {
 		return nil, errProducerClosed
@@ -183,7 +189,7 @@ func (s *Source) admit(call produceCall, rec promisedRecord) (*transaction, erro
 			return tx, err
 		}
 		if err == nil && tx.err != nil { // it has ended or failed during the wait
-			w.freeSpace([]promisedRecord{rec})
+			w.freeSpace([]promisedRecord{*rec})
 			return tx, tx.dropped
 		}
 	}

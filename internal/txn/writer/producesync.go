@@ -42,7 +42,7 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 			w.finishedSyncs = append(w.finishedSyncs, c.done)
 		}
 	}
-	txs := s.produceAll(produceCall{ctx: ctx, promise: promise, blocks: true}, rs)
+	txs := s.produceAll(&produceCall{ctx: ctx, promise: promise, blocks: true}, rs)
 	if w.opts.Linger > 0 || w.opts.ManualFlushing {
 		w.mu.Lock()
 		w.syncProduces++
@@ -72,7 +72,7 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 }
 
 // produceAll produces records that may share requests. It returns the transactions that they have joined.
-func (s *Source) produceAll(call produceCall, rs []*kgo.Record) []*transaction {
+func (s *Source) produceAll(call *produceCall, rs []*kgo.Record) []*transaction {
 	if len(rs) > 1 {
 		defer s.w.Gather()()
 	}

@@ -15,7 +15,7 @@ import (
 // Programs pass a nil promise because they rely on Commit, so the open transaction fails. If none is open to the
 // record, failing the next one would punish another request, and the record would still be lost. Only the log and
 // a metric can report that.
-func (s *Source) tellOfRejection(call produceCall, tx *transaction, r *kgo.Record, err error) {
+func (s *Source) tellOfRejection(call *produceCall, tx *transaction, r *kgo.Record, err error) {
 	switch {
 	case call.promise != nil:
 		// The promise gets err.
@@ -32,7 +32,7 @@ func (s *Source) tellOfRejection(call produceCall, tx *transaction, r *kgo.Recor
 
 // failsIfRejected reports whether only a failure of the transaction can tell the caller of a rejection.
 // TryProduce is exempt, since programs shed load with it.
-func (c produceCall) failsIfRejected() bool { return c.promise == nil && c.blocks }
+func (c *produceCall) failsIfRejected() bool { return c.promise == nil && c.blocks }
 
 // explainRejection returns the error with which a rejected record fails its transaction.
 func explainRejection(r *kgo.Record, err error) error {

@@ -47,7 +47,7 @@ func (w *Writer) tooManyPromises() bool { return w.space.promisesDue >= w.opts.M
 
 // takeSpace takes space for a record. If it has to wait, mu is released meanwhile, and
 // the transaction may have ended when takeSpace returns.
-func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec promisedRecord, block bool) error {
+func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec *promisedRecord, block bool) error {
 	if rec.src.o.NeverWaits || len(w.space.waiters) == 0 && !w.tooManyPromises() && w.fits(rec.size) {
 		w.space.records++
 		w.space.bytes += rec.size
@@ -56,7 +56,7 @@ func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec promisedRec
 	if !block || w.opts.ManualFlushing {
 		return kgo.ErrMaxBuffered
 	}
-	wt := &waiter{tx: tx, rec: rec, promise: w.promisesBegun.Load(), done: make(chan struct{})}
+	wt := &waiter{tx: tx, rec: *rec, promise: w.promisesBegun.Load(), done: make(chan struct{})}
 	w.space.waiters = append(w.space.waiters, wt)
 	w.waitingProduces++
 	w.endGathering()
