@@ -59,6 +59,9 @@ func (s *inside) ReportsLostWork() bool {
 	return hasFailedTxn || s.cfg.isManaged
 }
 
+// IsPooled reports whether the session is a pool's. That never changes.
+func (s *inside) IsPooled() bool { return s.requests != nil }
+
 // IsFromEndedDo reports whether ctx comes from a [Pool.Do] that has used the session and has returned. It takes no lock.
 func (s *inside) IsFromEndedDo(ctx context.Context) bool { return (*Session)(s).isFromEndedDo(ctx) }
 

@@ -72,7 +72,7 @@ var errRequestEnded error = &rewordedError{"the context is from a Pool.Do that h
 // The check follows the join. In the other order, the session could be lent again between the two.
 func (w *Writer) joinAs(ctx context.Context) (*transaction, error) {
 	tx, err := w.join(ctx)
-	if !w.session.IsFromEndedDo(ctx) {
+	if !w.isPooled || !w.session.IsFromEndedDo(ctx) {
 		return tx, err
 	}
 	if tx != nil {

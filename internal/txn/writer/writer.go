@@ -102,7 +102,7 @@ type Writer struct {
 	maxBatch        int // the largest batch that fits in a request of the user's client
 	maxRequest      int
 	clock           clock
-	promisesBegun   atomic.Uint64 // counts promises, to tell whether one still runs: see stillRuns
+	isPooled        bool // the session is a pool's, so a record may come from a Do that has returned
 
 	enlisting sync.Mutex // held during session.Enlist; locked before mu
 
@@ -131,8 +131,12 @@ type Writer struct {
 	runningPromises  bool          // there is a goroutine that runs them
 	promisesCaughtUp chan struct{} // closed when tooManyPromises becomes false; nil if no call is waiting
 	promiseWaiters   []*promiseWaiter
-	promiseWatch     promiseWatch
-	finishedSyncs    []chan struct{} // calls of ProduceSync whose last promise has returned; used only by runPromises
+
+	// promisesBegun counts promises, to tell whether one still runs: see stillRuns. It needs no lock, and is kept off
+	// the cache lines that Produce uses, since another goroutine writes it for every record.
+	promisesBegun atomic.Uint64
+	promiseWatch  promiseWatch
+	finishedSyncs []chan struct{} // calls of ProduceSync whose last promise has returned; used only by runPromises
 
 	unfinishedBatches []*batch // waiting to be compressed or checksummed
 	finishers         int      // goroutines running finishBatches
@@ -151,6 +155,7 @@ func For(s *txnsession.Session, o *Options) (*Writer, error) {
 	w := door.Get(door.Of(s).Writer(), func() *Writer {
 		t := door.Of(s.Client())
 		w := newWriter(realSession{s}, t, t.ProduceLane())
+		w.isPooled = door.Of(s).IsPooled()
 		if len(w.hooks.onTxnRecord) > 0 {
 			w.hooks.session = s
 		}
