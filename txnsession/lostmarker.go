@@ -262,3 +262,15 @@ func (r repairer) RequireInit() {
 		r.s.tenure.lostWorkOf = r.s.ident
 	}
 }
+
+func (r repairer) RecordOpening(held identity, opening coordinator.Opening) {
+	r.s.mu.Lock()
+	defer r.s.mu.Unlock()
+	r.s.tenure.repair = &unendedRepair{of: held, opening: opening}
+}
+
+func (r repairer) RecordEnd() {
+	r.s.mu.Lock()
+	defer r.s.mu.Unlock()
+	r.s.tenure.repair = nil
+}

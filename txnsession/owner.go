@@ -32,8 +32,11 @@ const (
 // ownerInquiry collects the facts about the owner of a transactional ID.
 type ownerInquiry struct {
 	s    *Session
-	held identity     // the latest identity that is known to be the session's
-	t    *transaction // the last transaction of held, or nil
+	held identity // the latest identity that is known to be the session's
+
+	// The last transaction of held is the application's or the marker repair's, so at most one of these is set.
+	t      *transaction
+	repair *unendedRepair
 
 	st  txnState
 	err error // why st is missing
@@ -60,7 +63,10 @@ func (s *Session) newOwnerInquiry(held identity) *ownerInquiry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	q := &ownerInquiry{s: s, held: s.tenure.latest(held)}
-	if s.txn != nil && s.txn.ident == q.held {
+	switch repair := s.tenure.repair; {
+	case repair != nil && repair.of == q.held:
+		q.repair = repair
+	case s.txn != nil && s.txn.ident == q.held:
 		q.t = s.txn
 	}
 	return q
@@ -166,10 +172,16 @@ func (q *ownerInquiry) facts() ownerFacts {
 	}
 	if t := q.t; t != nil {
 		f.tv2, f.txn = t.tv2(), t.standingLocked(q.marker, q.st)
-		f.start, f.isOverdue = t.compareStartLocked(q.st.StartTimestamp), t.isOverdueLocked()
+		f.start = t.compareStartLocked(q.st.StartTimestamp)
+		f.isOverdue = s.isOverdueLocked(t.began)
 		isPartlyStaged := t.staged && !t.registered // its registration may have succeeded
 		// A late request would have joined a transaction that is open.
 		f.mayHaveOpened = (f.mayHaveOpened || isPartlyStaged) && f.txn != txnOpen
+	}
+	if q.repair != nil {
+		f.start = compareStart(q.st.StartTimestamp, q.repair.opening)
+		f.isOverdue = s.isOverdueLocked(q.repair.opening.From)
+		f.mayHaveOpened = true
 	}
 	if s.tenure.sawOpen(q.held, q.st) {
 		f.start = startSeen
@@ -271,32 +283,38 @@ func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
 
 // compareStartLocked compares a start time that the coordinator reports with the time at which t was opened. s.mu is held.
 func (t *transaction) compareStartLocked(millis int64) startReport {
+	if t.stored.StartMillis != 0 && t.stored.StartMillis == millis {
+		return startSeen
+	}
+	return compareStart(millis, t.opening)
+}
+
+// compareStart compares a start time that the coordinator reports with the opening of a transaction of the session.
+func compareStart(millis int64, opening coordinator.Opening) startReport {
 	start := time.UnixMilli(millis)
 	switch {
-	case t.stored.StartMillis != 0 && t.stored.StartMillis == millis:
-		return startSeen
-	case t.openedBy.IsZero(), start.Before(t.openedFrom.Add(-maxClockSkew)):
+	case opening.By.IsZero(), start.Before(opening.From.Add(-maxClockSkew)):
 		return startUnusable
-	case millis < t.openedFrom.UnixMilli():
+	case millis < opening.From.UnixMilli():
 		return startSoonBefore
-	case !start.After(t.openedBy):
+	case !start.After(opening.By):
 		return startDuringRegistration
 	case start.After(time.Now()):
 		return startUnusable
-	case !start.After(t.openedBy.Add(maxClockSkew)):
+	case !start.After(opening.By.Add(maxClockSkew)):
 		return startSoonAfter
 	}
 	return startLater
 }
 
-// isOverdueLocked reports whether the coordinator may have aborted t for its age. s.mu is held.
-func (t *transaction) isOverdueLocked() bool {
-	timeout := t.s.taggedTimeoutLocked()
-	if t.s.heartbeats.enabled {
-		timeout = min(timeout, t.s.cfg.sessionTimeout)
+// isOverdueLocked reports whether the coordinator may have aborted a transaction for its age. s.mu is held.
+func (s *Session) isOverdueLocked(began time.Time) bool {
+	timeout := s.taggedTimeoutLocked()
+	if s.heartbeats.enabled {
+		timeout = min(timeout, s.cfg.sessionTimeout)
 	}
 	// The monotonic clock may stop while the machine is suspended.
-	return max(time.Since(t.began), time.Since(t.began.Round(0))) >= timeout
+	return max(time.Since(began), time.Since(began.Round(0))) >= timeout
 }
 
 // takeoverBumpsTwice reports whether the coordinator is Kafka's: unlike Redpanda's, its broker has WriteTxnMarkers.

@@ -50,11 +50,19 @@ type tenure struct {
 	late           transport.LateTakeovers
 
 	// Before TV2:
-	lostWorkOf identity // a request with it that adds work got no response, and may still open a transaction
+	lostWorkOf identity       // a request with it that adds work got no response, and may still open a transaction
+	repair     *unendedRepair // nil if the last empty transaction has ended, or there was none
 
 	// At every transaction version:
 	openOf    identity // the coordinator has reported an open transaction with it,
 	openStart int64    // and this start time in milliseconds
+}
+
+// unendedRepair is an empty transaction of the marker repair whose EndTxn has not succeeded. The session bumps its
+// epoch before it begins another transaction, so this is the last one of its identity.
+type unendedRepair struct {
+	of      identity
+	opening coordinator.Opening
 }
 
 // pendingRenewal is the last renewal of an Initialize that has not succeeded yet.

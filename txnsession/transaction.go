@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/share/shareack"
 	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 )
@@ -40,8 +41,7 @@ type transaction struct {
 	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
 	parts []*Txn
 
-	openedFrom   time.Time               // before TV2, when its first registration began,
-	openedBy     time.Time               // and when a response first confirmed one, or else the last was lost
+	opening      coordinator.Opening     // set only before TV2
 	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
 	worked       bool                    // a request may have registered it with the coordinator
 	registered   bool                    // a response confirmed the registration
@@ -132,7 +132,7 @@ func (t *transaction) isUnsealedLocked() bool {
 // setRegisteredLocked records that the coordinator has t. s.mu is held.
 func (t *transaction) setRegisteredLocked() {
 	if !t.registered && !t.tv2() {
-		t.openedBy = time.Now()
+		t.opening.By = time.Now()
 	}
 	t.registered = true
 }

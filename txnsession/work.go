@@ -48,8 +48,8 @@ func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
 	defer done()
 	s.mu.Lock()
 	t.worked = true
-	if !t.tv2() && t.openedFrom.IsZero() {
-		t.openedFrom = time.Now()
+	if !t.tv2() && t.opening.From.IsZero() {
+		t.opening.From = time.Now()
 	}
 	markers := s.markers
 	s.mu.Unlock()
@@ -115,8 +115,8 @@ func (t *transaction) recordWorkInDoubt(res transport.Result) {
 		return
 	}
 	t.setWorkInDoubtLocked()
-	if !t.registered && res.LostAt.After(t.openedBy) {
-		t.openedBy = res.LostAt
+	if !t.registered && res.LostAt.After(t.opening.By) {
+		t.opening.By = res.LostAt
 	}
 }
 

@@ -36,7 +36,7 @@ type yield struct {
 
 // noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. s.mu is held.
 func (s *Session) noteUnaskedAbortLocked(t *transaction) {
-	mayHaveTimedOut := !s.cfg.twoPhase && t.isOverdueLocked()
+	mayHaveTimedOut := !s.cfg.twoPhase && s.isOverdueLocked(t.began)
 	if mayHaveTimedOut || s.cfg.isManaged || s.yield != nil {
 		return
 	}

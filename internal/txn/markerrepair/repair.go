@@ -157,8 +157,18 @@ func (l *ledger) bump(ctx context.Context, s Session, held identity) bool {
 // Kafka accepts both requests under TV2 as well.
 func (e *emptyTxn) add(ctx context.Context, lane *transport.Lane, id string, lost map[partition]expected) (opened bool) {
 	began := time.Now()
+	opening := coordinator.Opening{From: began}
+	isConfirmed := false
 	send := func(call transport.Call, keys ...partition) {
 		res := lane.Do(ctx, call)
+		switch {
+		case isConfirmed:
+		case res.Err == nil:
+			isConfirmed = true
+			opening.By = time.Now()
+		case res.NoResponse:
+			opening.By = res.LostAt
+		}
 		opened = opened || res.Err == nil || res.NoResponse
 		if res.NoResponse && !e.tv2 {
 			e.s.RequireInit()
@@ -181,6 +191,9 @@ func (e *emptyTxn) add(ctx context.Context, lane *transport.Lane, id string, los
 	}
 	if len(keys) > 0 {
 		send(coordinator.AddPartitions(id, e.ident, keys, began), keys...)
+	}
+	if opened && !e.tv2 {
+		e.s.RecordOpening(e.ident, opening)
 	}
 	return opened
 }
@@ -220,6 +233,7 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 		if resp := res.Resp.(*kmsg.EndTxnResponse); resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
 			next = identity{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
 		}
+		e.s.RecordEnd()
 		l.repaired(e)
 	default:
 		st, err := coordinator.DescribeConfirmed(ctx, l.w.tc, l.id)

@@ -25,6 +25,11 @@ type Session interface {
 	Advance(held, next coordinator.Identity)
 	// RequireInit makes the session bump its epoch before its next transaction.
 	RequireInit()
+	// RecordOpening tells the session that an empty transaction may be open. If that one times out, the coordinator
+	// bumps the epoch, and the session must not take this for a takeover. It is called only before TV2.
+	RecordOpening(coordinator.Identity, coordinator.Opening)
+	// RecordEnd tells the session that the coordinator has accepted the EndTxn of the empty transaction.
+	RecordEnd()
 }
 
 // Status is a snapshot of a session.
