@@ -23,6 +23,10 @@ type pageAhead struct {
 	err   error
 }
 
+// readAheadBytes returns the size of the largest batch during which the next one is read. Beside a larger batch, the
+// next one might not fit, and a query that is cut short costs its connection.
+func readAheadBytes(batchBytes int) int { return batchBytes / 4 }
+
 // readAhead starts to read the rows above a batch, if that is worthwhile. Until wait has returned, the caller must
 // leave the survey and the sizer alone.
 func (s *sendingWorker) readAhead(ctx context.Context, batch []row) (wait func()) {
@@ -30,8 +34,8 @@ func (s *sendingWorker) readAhead(ctx context.Context, batch []row) (wait func()
 	for i := range batch {
 		size += batch[i].size
 	}
-	isSmall := len(batch) < fewRows      // reading it takes no longer than the extra statement of takeAhead
-	isLarge := size > s.cfg.batchBytes/4 // the next one might not fit beside it, and a query that is cut short costs its connection
+	isSmall := len(batch) < fewRows // reading it takes no longer than the extra statement of takeAhead
+	isLarge := size > readAheadBytes(s.cfg.batchBytes)
 	if isSmall || isLarge || s.readsOnlyHeads() {
 		return func() {}
 	}

@@ -39,6 +39,7 @@ func (s *sendingWorker) relay(ctx context.Context) error {
 		default:
 			batchesInARow++
 			if err := s.sendAndDelete(ctx, rows, hasMore); err != nil {
+				s.sizer.growth.failed(len(rows))
 				return s.handleFailure(rows, err)
 			}
 			err = s.setAsideRejected(ctx, rows)
@@ -47,6 +48,7 @@ func (s *sendingWorker) relay(ctx context.Context) error {
 			return err
 		}
 		s.progressed()
+		s.sizer.growth.finished(len(rows), time.Since(polledAt), hasMore)
 		if rest := delay - time.Since(began); !hasMore && rest > 0 {
 			wait.Sleep(ctx, rest)
 		}

@@ -17,6 +17,7 @@ func (o relayOpt) apply(c *relayConfig) { o(c) }
 
 type relayConfig struct {
 	batchSize, batchBytes     int
+	grownBatchSize            int // during a backlog
 	pollEvery, lease, timeout time.Duration
 	producerOpts              []kgo.ProducerOpt
 }
@@ -24,9 +25,11 @@ type relayConfig struct {
 // maxBatchSize keeps a receipt below the 1 MB that brokers accept by default.
 const maxBatchSize = 50_000
 
-// BatchSize sets the maximum number of rows in a Kafka transaction, up to 50,000. The default is 5,000.
-// The relay never waits for a batch to fill.
-func BatchSize(rows int) RelayOpt { return relayOpt(func(c *relayConfig) { c.batchSize = rows }) }
+// BatchSize sets the maximum number of rows in a Kafka transaction, up to 50,000. By default, the maximum
+// is 5,000, and grows to 20,000 during a backlog if batches are fast. The relay never waits for a batch to fill.
+func BatchSize(rows int) RelayOpt {
+	return relayOpt(func(c *relayConfig) { c.batchSize, c.grownBatchSize = rows, rows })
+}
 
 // BatchBytes limits the total size of the keys, values and headers in a Kafka transaction, and so the
 // relay's memory. A larger row is sent alone. The default is 16 MiB.
@@ -56,7 +59,8 @@ func ProducerOpts(opts ...kgo.ProducerOpt) RelayOpt {
 
 func readRelayOpts(opts []RelayOpt) (relayConfig, error) {
 	c := relayConfig{
-		batchSize: 5000, batchBytes: 16 << 20, pollEvery: 20 * time.Millisecond, lease: 10 * time.Second, timeout: 30 * time.Second,
+		batchSize: 5000, grownBatchSize: 20_000, batchBytes: 16 << 20,
+		pollEvery: 20 * time.Millisecond, lease: 10 * time.Second, timeout: 30 * time.Second,
 		// Without a linger, the first record of a batch would leave in a request of its own.
 		producerOpts: []kgo.ProducerOpt{kgo.ProducerLinger(10 * time.Millisecond)},
 	}

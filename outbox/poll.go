@@ -126,6 +126,9 @@ func (s *sendingWorker) selectRows(ctx context.Context, condition sqltext.Statem
 	if s.sizer.selected(len(sel.rows), sel.size); sqltext.IsTimeout(err) {
 		s.sizer.shrink(limit)
 	}
+	if err != nil {
+		s.sizer.growth.failed(limit)
+	}
 	return sel, err
 }
 

@@ -73,7 +73,7 @@ func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 // start takes over the transactional ID, and returns the offset of the start record.
 func (s *sendingWorker) start(ctx context.Context) (offset int64, _ error) {
 	var pending []string
-	depth := s.cfg.batchSize
+	depth := s.cfg.grownBatchSize
 	if s.isTakeover { // the predecessor may have passed over many rows that wait
 		depth = 1_000_000
 	}

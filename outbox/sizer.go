@@ -9,6 +9,7 @@ type sizer struct {
 	fitting  int // how many rows of the recent size fit into maxBytes
 	timely   int // lowered by a timeout, as under a quota
 	siftable int // lowered by rejected rows
+	growth   growth
 
 	rejectedAt time.Time // of the last row
 }
@@ -22,11 +23,12 @@ const (
 	siftFor = time.Minute
 )
 
-func newSizer(maxRows, maxBytes int) sizer {
-	return sizer{maxRows: maxRows, maxBytes: maxBytes, fitting: maxRows, timely: maxRows, siftable: maxRows}
+func newSizer(cfg relayConfig) sizer {
+	maxRows := cfg.grownBatchSize
+	return sizer{maxRows: maxRows, maxBytes: cfg.batchBytes, fitting: maxRows, timely: maxRows, siftable: maxRows, growth: newGrowth(cfg)}
 }
 
-func (s *sizer) next() int { return min(s.fitting, s.timely, s.siftable) }
+func (s *sizer) next() int { return min(s.fitting, s.timely, s.siftable, s.growth.limit()) }
 
 func (s *sizer) shouldSift() bool { return time.Since(s.rejectedAt) < siftFor }
 
@@ -34,6 +36,7 @@ func (s *sizer) shouldSift() bool { return time.Since(s.rejectedAt) < siftFor }
 func (s *sizer) selected(rows, bytes int) {
 	if rows > 0 {
 		s.fitting = max(1, min(s.maxRows, (s.maxBytes-s.maxBytes/5)/(bytes/rows+1)))
+		s.growth.rowSize = max(1, bytes/rows)
 	}
 }
 

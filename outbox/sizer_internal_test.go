@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,8 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+func sizerWith(t *testing.T, opts ...RelayOpt) sizer {
+	cfg, err := readRelayOpts(opts)
+	require.NoError(t, err)
+	return newSizer(cfg)
+}
+
 func TestBatchFollowsTheShareOfRejectedRows(t *testing.T) {
-	s := newSizer(5000, math.MaxInt)
+	s := sizerWith(t, BatchSize(5000))
 	s.aborted()
 	var sizes []int
 	for _, rejected := range []int{50, 500, 1, 0, 0, 0, 0, 0, 0, 0} {
@@ -25,7 +30,7 @@ func TestBatchFollowsTheShareOfRejectedRows(t *testing.T) {
 
 func TestBatchesAreSiftedOnlyAfterARejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSizer(100, math.MaxInt)
+		s := sizerWith(t, BatchSize(100))
 		s.sent(100, true)
 		require.False(t, s.shouldSift())
 		s.aborted()
@@ -37,7 +42,7 @@ func TestBatchesAreSiftedOnlyAfterARejection(t *testing.T) {
 }
 
 func TestTimeoutHalvesTheBatchUntilOneIsFast(t *testing.T) {
-	s := newSizer(100, math.MaxInt)
+	s := sizerWith(t, BatchSize(100))
 	var sizes []int
 	for range 7 {
 		s.shrink(s.next())
@@ -52,7 +57,7 @@ func TestTimeoutHalvesTheBatchUntilOneIsFast(t *testing.T) {
 }
 
 func TestBatchFollowsTheSizeOfRows(t *testing.T) {
-	s := newSizer(100, 10_000)
+	s := sizerWith(t, BatchSize(100), BatchBytes(10_000))
 	for _, step := range []struct{ rows, bytes, want int }{{10, 9990, 8}, {0, 0, 8}, {1, 1 << 30, 1}, {1, 0, 100}} {
 		s.selected(step.rows, step.bytes)
 		require.Equal(t, step.want, s.next(), "%+v", step)

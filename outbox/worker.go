@@ -43,7 +43,7 @@ func newWorker(r *Relay) *worker {
 	host, _ := os.Hostname() // only for people who read the table
 	return &worker{
 		Relay: r, owner: fmt.Sprintf("%.200s/%d/%.16s", host, os.Getpid(), rand.Text()),
-		sizer: newSizer(r.cfg.batchSize, r.cfg.batchBytes), deleteLimit: math.MaxInt,
+		sizer: newSizer(r.cfg), deleteLimit: math.MaxInt,
 		skipped: skippedTopics{byName: make(map[string]*skippedTopic), failures: make(map[string]int)},
 	}
 }

@@ -24,7 +24,7 @@ func init() {
 		receipt     = "^TestReceiptIsNeverSiftedOut$"
 
 		batch, deletion, recovery, rows = "outbox/batch.go", "outbox/delete.go", "outbox/recover.go", "outbox/rows.go"
-		ahead, gapCheck                 = "outbox/ahead.go", "outbox/gapcheck.go"
+		ahead, gapCheck, growth         = "outbox/ahead.go", "outbox/gapcheck.go", "outbox/growth.go"
 		review, store, writers          = "outbox/review.go", "outbox/store.go", "outbox/writers.go"
 		sender, state, worker           = "outbox/sender.go", "outbox/state.go", "outbox/worker.go"
 		rejected, sieve                 = "outbox/rejected.go", "internal/txn/writer/skiprejected.go"
@@ -196,6 +196,23 @@ func init() {
 			Edit{batch, "stopReading()\n\t\tawaitAhead()", "awaitAhead()"}),
 		relayMutant("relay/grows-the-batch-although-the-read-ahead-timed-out", "^TestTimeoutOfTheReadAheadShrinksTheBatch$",
 			Edit{batch, "s.sizer.timely < limit", "limit < 0"}),
+
+		// Growth during a backlog.
+		relayMutant("relay/never-grows-a-batch", "^TestBatchesGrowDuringABacklog$", Edit{growth, "return max(g.usual, rows)", "return g.usual"}),
+		relayMutant("relay/grows-batches-without-a-backlog", "^TestBatchesGrowOnlyDuringABacklog$",
+			Edit{batch, "time.Since(polledAt), hasMore)", "time.Since(polledAt), true)"}),
+		relayMutant("relay/grows-an-explicit-batch-size", "^TestExplicitBatchSizeDoesNotGrow$",
+			Edit{"outbox/options.go", "c.batchSize, c.grownBatchSize = rows, rows", "c.batchSize = rows"}),
+		relayMutant("relay/grows-slow-batches", "^TestBatchGrowsAsFarAsTimeAndBytesAllow$",
+			Edit{growth, "max(took, time.Millisecond)", "time.Millisecond"}).in("outbox"),
+		relayMutant("relay/outgrows-the-read-ahead", "^TestGrowthCostsNoRowSizeItsReadAhead$",
+			Edit{growth, "; isUsuallyReadAhead {", "; isUsuallyReadAhead && false {"}).in("outbox"),
+		relayMutant("relay/grows-again-after-a-failed-batch", "^TestBatchesDoNotGrowAgainAfterTheirReceiptWasTooLarge$",
+			Edit{batch, "s.sizer.growth.failed(len(rows))", ""}),
+		relayMutant("relay/grows-again-after-a-failed-query", "^TestBatchesDoNotGrowAgainAfterTheirQueryTimedOut$",
+			Edit{"outbox/poll.go", "s.sizer.growth.failed(limit)", ""}),
+		relayMutant("relay/recovery-misses-the-topics-of-a-grown-batch", "^TestRecoveryLooksForTheTopicsOfAGrownBatch$",
+			Edit{recovery, "depth := s.cfg.grownBatchSize", "depth := s.cfg.batchSize"}),
 
 		// These break no numbered rule.
 		relayMutant("relay/polls-before-the-last-markers-are-written", "^TestSteadyRelayPollsOnceTheLastMarkersAreWritten$",

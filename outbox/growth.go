@@ -1,0 +1,63 @@
+package outbox
+
+import "time"
+
+// growth lets batches exceed their usual size during a backlog. A Kafka transaction waits for replication several
+// times, whatever its size, so fewer transactions drain a backlog faster. Whatever works with batches of the usual
+// size must keep working, and be no slower.
+type growth struct {
+	usual, most int           // in rows; equal if the user has set BatchSize
+	maxBytes    int           // of a batch
+	maxTime     time.Duration // of a grown batch, from its poll to its deletion
+
+	timely   int       // how many rows would take maxTime at the pace of the last batch; 0 without a backlog
+	rowSize  int       // the recent average
+	failedAt time.Time // of the last grown batch
+}
+
+const (
+	// grownBatchTime keeps batches from growing on a slow link or under a quota. They would gain little there,
+	// while consumers would wait longer for each commit.
+	grownBatchTime = 500 * time.Millisecond
+	// growthPause is how long batches keep their usual size after a grown one has failed. The cause may be a limit
+	// that each grown batch would meet, such as a statement timeout or a maximum size of the receipt.
+	growthPause = time.Hour
+)
+
+func newGrowth(cfg relayConfig) growth {
+	return growth{
+		usual: cfg.batchSize, most: cfg.grownBatchSize, maxBytes: cfg.batchBytes,
+		maxTime: min(grownBatchTime, cfg.timeout/4), rowSize: 1,
+	}
+}
+
+// limit returns the most rows that the next batch may have.
+func (g *growth) limit() int {
+	if time.Since(g.failedAt) < growthPause {
+		return g.usual
+	}
+	rows := min(g.most, g.timely)
+	// A batch that outgrew the read-ahead could lose more time than it gains.
+	room := readAheadBytes(g.maxBytes)
+	if isUsuallyReadAhead := g.usual <= room/g.rowSize; isUsuallyReadAhead {
+		margin := room / 20 // the next rows may be slightly larger
+		rows = min(rows, (room-margin)/g.rowSize)
+	}
+	return max(g.usual, rows)
+}
+
+// finished notes how long a poll and its batch took. It assumes that all of that time grows with the rows.
+func (g *growth) finished(rows int, took time.Duration, hasMore bool) {
+	g.timely = 0
+	if hasMore {
+		g.timely = int(time.Duration(rows) * g.maxTime / max(took, time.Millisecond))
+	}
+}
+
+// failed notes that a query for some rows, or their batch, has failed.
+func (g *growth) failed(rows int) {
+	g.timely = 0
+	if wasGrown := rows > g.usual; wasGrown {
+		g.failedAt = time.Now()
+	}
+}
