@@ -25,10 +25,11 @@ import (
 type shop struct {
 	*testing.T
 
-	database dbtest.Database
-	db       *sql.DB // without faults
-	box      *outbox.Box
-	table    sqltext.Table
+	database  dbtest.Database
+	db        *sql.DB // without faults
+	box       *outbox.Box
+	table     sqltext.Table
+	tableName string
 
 	cluster     *txntest.Cluster // nil on a real Kafka
 	clientOpts  []kgo.Opt
@@ -81,7 +82,7 @@ func shopIn(t *testing.T, d dbtest.Database) *shop {
 	table, err := sqltext.ParseTable(sqltext.Dialect(d.Dialect()), name)
 	require.NoError(t, err)
 	return &shop{
-		T: t, database: d, db: d.Open(t), box: outbox.New(d.Dialect(), outbox.Table(name)), table: table,
+		T: t, database: d, db: d.Open(t), box: outbox.New(d.Dialect(), outbox.Table(name)), table: table, tableName: name,
 		name: "relay", topic: "orders", want: make(map[string]map[string][]string),
 	}
 }
