@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 
 	"github.com/ktxn/ktxn/bench/internal/result"
@@ -16,7 +17,8 @@ import (
 
 // guest is a run of another benchmark program, whose results are published with this program's.
 type guest struct {
-	name    string // of its only row, or the prefix of its rows
+	name    string // for -rows; also that of its only row, if it is printed
+	prefix  string // of the rows in its results file
 	command string // the directory in cmd
 	args    []string
 	// label precedes the titles of the rows in its results file.
@@ -27,10 +29,13 @@ type guest struct {
 
 func guests(against string) []guest {
 	outbox := func(name string, on setting, args ...string) guest {
-		return guest{name: "outbox/" + name, command: "outbox", args: args, label: on.label}
+		return guest{name: "outbox/" + name, prefix: "outbox/" + path.Base(name), command: "outbox", args: args, label: on.label}
 	}
+	const defaultDrains, fixedDrains = "^drain/(default|1kB)$", "^drain/[0-9]+$"
 	return []guest{
-		outbox("tv2", oneNode, "-rows", "^(drain/|watermill|backlog|latency|inbox/|idle)"),
+		outbox("drain/tv2", oneNode, "-rows", defaultDrains),
+		outbox("drain/2ms", near, "-replicated", "-scale", "0.5", "-rows", defaultDrains),
+		outbox("tv2", oneNode, "-rows", fixedDrains+"|^(watermill|backlog|latency|inbox/|idle)"),
 		outbox("2ms", near, "-replicated", "-scale", "0.5", "-rows", "^(drain/(5000|20000)|latency)$"),
 		outbox("earlier", oneNode, "-against", against, "-rows", "^(drain/|backlog|latency|inbox|idle)"),
 		{name: "outbox/crowded", command: "outbox", args: []string{"-crowded"}, isPrinted: true},
@@ -66,7 +71,7 @@ func (g guest) measure(ctx context.Context, module string) (rows []result.Row, e
 	failed := cmd.Run()
 	rows, err = result.Read(results)
 	for i, r := range rows {
-		rows[i].Name, rows[i].Title = g.name+"/"+r.Name, g.label+": "+r.Title
+		rows[i].Name, rows[i].Title = g.prefix+"/"+r.Name, g.label+": "+r.Title
 	}
 	return rows, errors.Join(failed, err)
 }

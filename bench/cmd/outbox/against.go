@@ -42,7 +42,7 @@ func replacePeers(ctx context.Context, rows []row, cfg config, dir string) error
 		return err
 	}
 	for i, r := range rows {
-		rows[i].peer, rows[i].idleFor = cfg.against, 0
+		rows[i].peer, rows[i].otherPeer, rows[i].idleFor = cfg.against, nil, 0
 		rows[i].trials = [2]side{childTrial{self, r.name, cfg.scale}, childTrial{earlier, r.name, cfg.scale}}
 	}
 	return nil

@@ -33,7 +33,7 @@ func (t outboxTable) create(ctx context.Context) error {
 func (t outboxTable) fill(ctx context.Context, rows int) error {
 	_, err := t.db.ExecContext(ctx, `INSERT INTO outbox (nonce, key_hash, topic, key, value, partition)
 		SELECT hashint8extended(n, 1), hashint8extended(n, 2), $1, n::text::bytea, substr($2::bytea, (n * $3::int % length($2::bytea))::int + 1, $3::int), 0
-		FROM generate_series(0, $4::bigint - 1) AS n`, t.topic.Name, t.payload, valueSize, rows)
+		FROM generate_series(0, $4::bigint - 1) AS n`, t.topic.Name, t.payload, t.valueSize, rows)
 	return err
 }
 
@@ -49,6 +49,9 @@ func (st *stage) table(kind relayKind) table {
 }
 
 func (st *stage) spec(kind relayKind, batch int) relaySpec {
+	if kind == plainRelay && batch == defaultBatch {
+		batch = usualBatch
+	}
 	return relaySpec{Kind: kind, Batch: batch, Name: st.name, Database: st.database, Brokers: st.brokers}
 }
 
@@ -112,9 +115,17 @@ func drain(kind relayKind, batch, rows int) trial {
 	}
 }
 
+// withValues gives a trial's records values of another size.
+func (t trial) withValues(size int) trial {
+	return func(ctx context.Context, st *stage) (worker.Sample, error) {
+		st.valueSize = size
+		return t(ctx, st)
+	}
+}
+
 // read returns when each of the records with the keys from 0 to count-1 arrived. It fails at a duplicate or
 // a wrong value, or if nothing arrives for a long time.
-func (s *servers) read(ctx context.Context, reader *kgo.Client, count int) ([]time.Time, error) {
+func (st *stage) read(ctx context.Context, reader *kgo.Client, count int) ([]time.Time, error) {
 	arrivals := make([]time.Time, count)
 	for found := 0; found < count; {
 		bounded, cancel := context.WithTimeout(ctx, 30*time.Second)
@@ -126,7 +137,7 @@ func (s *servers) read(ctx context.Context, reader *kgo.Client, count int) ([]ti
 		}
 		for r := range fetches.RecordsAll() {
 			switch n, err := strconv.Atoi(string(r.Key)); {
-			case err != nil || n < 0 || n >= count || !bytes.Equal(r.Value, s.value(n)):
+			case err != nil || n < 0 || n >= count || !bytes.Equal(r.Value, st.value(n)):
 				return nil, fmt.Errorf("the record with the key %q was not written like this", r.Key)
 			case !arrivals[n].IsZero():
 				return nil, fmt.Errorf("record %d has arrived twice", n)

@@ -10,11 +10,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/bench/internal/result"
 	"github.com/ktxn/ktxn/bench/internal/setup"
+	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
+func TestTheFasterPeerCounts(t *testing.T) {
+	side := func(units int) result.Side {
+		return result.Side{Samples: []worker.Sample{{Units: units, Wall: time.Second}}}
+	}
+	ours, slow, fast := side(30), side(10), side(20)
+	for _, sides := range [][]result.Side{{ours, slow, fast}, {ours, fast, slow}, {ours, fast}} {
+		require.Equal(t, []result.Side{ours, fast}, withFastestPeer(result.Row{Metric: result.Rate, Sides: sides}).Sides)
+	}
+}
+
 func TestReadAcceptsOnlyEachRecordOnce(t *testing.T) {
-	s := &servers{payload: setup.Payload()}
+	s := &stage{servers: &servers{payload: setup.Payload()}, valueSize: valueSize}
 	record := func(key string, value int) *kgo.Record { return &kgo.Record{Key: []byte(key), Value: s.value(value)} }
 	for name, c := range map[string]struct {
 		records []*kgo.Record

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -195,18 +196,33 @@ func (r row) measure(ctx context.Context, s *servers, profiles string) (result.R
 		}
 		defer s.close()
 	}
+	trials := r.trials[:]
+	if r.otherPeer != nil {
+		trials = append(trials, r.otherPeer)
+		measured.Sides = append(measured.Sides, result.Side{Name: r.peer})
+	}
 	for round := range r.rounds {
-		for turn := range r.trials {
-			side, profile := (round+turn)%len(r.trials), ""
+		for turn := range trials {
+			side, profile := (round+turn)%len(trials), ""
 			if side == 0 && profiles != "" {
 				profile = filepath.Join(profiles, fmt.Sprintf("%s.%d", strings.ReplaceAll(r.name, "/", "-"), round+1))
 			}
-			sample, err := r.trials[side].run(ctx, s, profile)
+			sample, err := trials[side].run(ctx, s, profile)
 			if err != nil {
 				return measured, fmt.Errorf("%s, round %d: %w", measured.Sides[side].Name, round+1, err)
 			}
 			measured.Sides[side].Samples = append(measured.Sides[side].Samples, sample)
 		}
 	}
-	return measured, measured.Validate()
+	if err := measured.Validate(); err != nil {
+		return measured, err
+	}
+	return withFastestPeer(measured), nil
+}
+
+// withFastestPeer keeps only the peer with the highest median rate.
+func withFastestPeer(r result.Row) result.Row {
+	fastest := slices.MaxFunc(r.Sides[1:], func(a, b result.Side) int { return cmp.Compare(r.Rate(a), r.Rate(b)) })
+	r.Sides = []result.Side{r.Sides[0], fastest}
+	return r
 }

@@ -8,9 +8,13 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 )
 
+// defaultBatch gives ktxn's relay no BatchSize, and the plain relay usualBatch.
+const defaultBatch = 0
+
 // The relay's defaults, which its peers get too.
 const (
-	defaultBatch = 5000
+	usualBatch   = 5000
+	grownBatch   = 20_000
 	pollInterval = 20 * time.Millisecond
 )
 
@@ -25,6 +29,7 @@ type row struct {
 	metric            result.Metric
 	rounds            int
 	trials            [2]side // of ktxn and of the peer
+	otherPeer         side    // if set, the peer with other settings; the faster of the two counts
 	idleFor           time.Duration
 	crowd             *crowd
 	database          dbtest.Kind // if set, the row starts its own server
@@ -40,6 +45,13 @@ func allRows(scale float64) []row {
 		return rate(fmt.Sprint("drain/", batch), fmt.Sprintf("drain %s rows, batches of %s", count(rows), count(batch)), "plain relay",
 			drain(ktxnRelay, batch, rows), drain(plainRelay, batch, rows))
 	}
+	defaults := func(name string, rows, size int) row {
+		title := fmt.Sprintf("drain %s rows of %s bytes, default settings", count(rows), count(size))
+		r := rate("drain/"+name, title, "plain relay",
+			drain(ktxnRelay, defaultBatch, rows).withValues(size), drain(plainRelay, usualBatch, rows).withValues(size))
+		r.otherPeer = drain(plainRelay, grownBatch, rows).withValues(size)
+		return r
+	}
 	handler := func(name, title string, c consumer) row {
 		marked := c
 		marked.hasInbox = true
@@ -48,8 +60,10 @@ func allRows(scale float64) []row {
 	backlog := rate("backlog", "drain "+count(large)+" rows", "ktxn, "+count(usual)+" rows", drain(ktxnRelay, defaultBatch, large), drain(ktxnRelay, defaultBatch, usual))
 	idleFor := time.Duration(scaled(10_000)) * time.Millisecond
 	return append([]row{
-		batches(defaultBatch, usual),
-		batches(20_000, scaled(200_000)),
+		defaults("default", scaled(200_000), valueSize),
+		defaults("1kB", usual, 1000),
+		batches(usualBatch, usual),
+		batches(grownBatch, scaled(200_000)),
 		batches(1000, scaled(30_000)),
 		batches(100, scaled(5000)),
 		rate("watermill", "drain "+count(usual)+" rows", "watermill, "+count(scaled(2000))+" rows",

@@ -92,15 +92,19 @@ func (s *servers) close() {
 	s.server.Close()
 }
 
-// value returns that of the nth record.
-func (s *servers) value(n int) []byte { return s.payload[n*valueSize%len(s.payload):][:valueSize] }
-
 // stage is what one trial has to itself: an empty schema, a topic and a name.
 type stage struct {
 	*servers
 	topic   *topic.Topic
 	name    string // of the relay or the group
 	profile string // a file for the CPU profile of the timed part, or empty
+
+	valueSize int // divides the payload's size
+}
+
+// value returns that of the nth record.
+func (st *stage) value(n int) []byte {
+	return st.payload[n*st.valueSize%len(st.payload):][:st.valueSize]
 }
 
 func (st *stage) record(n int) *kgo.Record {
@@ -128,7 +132,7 @@ func (t trial) run(ctx context.Context, s *servers, profile string) (worker.Samp
 func (t trial) runFor(ctx context.Context, s *servers, profile string, timeout time.Duration) (_ worker.Sample, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	st := &stage{servers: s, name: "bench-" + rand.Text()[:8], profile: profile}
+	st := &stage{servers: s, name: "bench-" + rand.Text()[:8], profile: profile, valueSize: valueSize}
 	if st.topic, err = topic.Create(ctx, s.brokers, partitions); err != nil {
 		return worker.Sample{}, err
 	}
