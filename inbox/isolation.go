@@ -103,8 +103,17 @@ func (c *call) setLevel(level int32, cause error) {
 	})
 }
 
+// trialTime leaves the call half of its remaining time. A trial that ends with its call proves nothing, so the next call
+// repeats it. At SERIALIZABLE, every call with a short HandlerTimeout would then time out.
+func trialTime(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(trialTimeout, time.Until(deadline)/2)
+	}
+	return trialTimeout
+}
+
 func (h *handler) tryIsolation(ctx context.Context) (level int32, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, trialTime(ctx))
 	defer cancel()
 	tx, err := h.beginOwn(ctx)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -126,6 +127,48 @@ func TestUnknownIsolationLevelMeansNoBatches(t *testing.T) {
 		s, h := k.snapshotsAt(sql.LevelDefault)
 		k.callWith(h, records(upTo(30)...)...)
 		require.Len(k, s.transactions, 30)
+	})
+}
+
+func TestTrialThatCannotFinishEndsBeforeItsCall(t *testing.T) {
+	on(t, innoDB, func(k *kit) {
+		k.withDefaults()
+		k.db.SetMaxOpenConns(1)
+		var trialEnds []time.Time
+		h := inbox.Handler(k.box, func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
+			if deadline, ok := ctx.Deadline(); ok && k.db.Stats().InUse == 1 { // the trial asks for its second connection
+				trialEnds = append(trialEnds, deadline)
+				return nil, nil, context.DeadlineExceeded
+			}
+			return inbox.SQL(k.db)(ctx)
+		}, apply)
+		k.callWith(h, records(0)...) // a handler's first transaction needs no trial
+
+		const trialTimeout = 2 * time.Second
+		callEnd := time.Now().Add(trialTimeout)
+		ctx, cancel := context.WithDeadline(k.Context(), callEnd)
+		defer cancel()
+		_, _ = txnlooptest.Call(ctx, h, records(1, 2)...) // a slow machine may miss the deadline
+		k.callWith(h, records(upTo(30)...)...)
+		require.Equal(k, upTo(30), k.effects())
+		require.Len(k, trialEnds, 1)
+		require.Less(k, trialEnds[0], callEnd)
+	})
+}
+
+func TestTrialIsRepeatedAfterItsCallWasCanceled(t *testing.T) {
+	on(t, innoDB, func(k *kit) {
+		k.withDefaults()
+		s, h := k.snapshotsAt(sql.LevelReadCommitted)
+		ctx, cancel := context.WithCancel(k.Context())
+		defer cancel()
+		trial := k.faults.Inject(sqlfault.Fault{Match: "isolation v1", Action: sqlfault.FailBefore, OnHit: cancel})
+		_, err := txnlooptest.Call(ctx, h, records(upTo(30)...)...)
+		require.Error(k, err)
+		require.Equal(k, 1, trial.Hits())
+		k.callWith(h, records(upTo(30)...)...)
+		require.Less(k, len(s.transactions), 30)
+		require.Equal(k, upTo(30), k.effects())
 	})
 }
 

@@ -157,6 +157,10 @@ func init() {
 			Edit{isolation, "case weak == 0:", "case weak >= 0:"}),
 		inboxMutant("inbox/batches-records-at-an-unknown-isolation-level", "^TestUnknownIsolationLevelMeansNoBatches$/mariadb",
 			Edit{isolation, "return h.isolation.level.Load() >= levelWeakByBegin", "return h.isolation.level.Load() != levelStrict"}),
+		inboxMutant("inbox/isolation-trial-uses-up-its-call", "^TestTrialThatCannotFinishEndsBeforeItsCall$/mariadb",
+			Edit{isolation, "WithTimeout(ctx, trialTime(ctx))", "WithTimeout(ctx, trialTimeout)"}),
+		inboxMutant("inbox/takes-a-canceled-isolation-trial-for-a-result", "^TestTrialIsRepeatedAfterItsCallWasCanceled$/mariadb",
+			Edit{isolation, "h.tryIsolation(ctx); ctx.Err() == nil", "h.tryIsolation(ctx); true"}),
 
 		// Rule 17, in inbox/origins.go: give a replayed dead letter the mark of its original too.
 		inboxMutant("inbox/applies-both-a-replayed-record-and-its-original", "^TestReplayRestoreAndRewindInEveryOrder$",
