@@ -66,17 +66,10 @@ func TestSQLForMySQLKeepsBalancesExactly(t *testing.T) {
 	}
 }
 
-// openAsInTheGuide connects with the parameters of the guide's DSN, and creates all tables.
+// openAsInTheGuide connects without parameters, like the guide's DSN, and creates all tables.
 func openAsInTheGuide(t *testing.T, d dbtest.Database) *sql.DB {
-	_, params, _ := strings.Cut(strings.TrimSpace(snippets.Block(t, "@tcp(")), "?")
-	if d.Kind == dbtest.MariaDB {
-		params = strings.Replace(params, "transaction_isolation", "tx_isolation", 1)
-	}
-	d.DSN += "?" + params
+	require.NotContains(t, snippets.Block(t, "@tcp("), "?")
 	db := d.Open(t)
-	var level string
-	require.NoError(t, db.QueryRow("SHOW VARIABLES LIKE 't%\\_isolation'").Scan(new(string), &level))
-	require.Equal(t, "READ-COMMITTED", level)
 	for statement := range strings.Lines(snippets.Block(t, "customer varbinary")) {
 		_, err := db.Exec(statement)
 		require.NoError(t, err)
