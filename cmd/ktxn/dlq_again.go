@@ -29,6 +29,16 @@ func (r *replay) sendStrandedAgain(ctx context.Context) error {
 	if len(stopped) > 1 {
 		return replayChoicef("records were replayed for several groups that have stopped: %s; add --from with the one that %q has replaced", replayGroupList(stopped), r.opts.group)
 	}
+	if isInferred := len(stopped) == 1 && r.opts.from == ""; isInferred {
+		others, err := r.otherPredecessors(ctx, &search, stopped[0])
+		if err != nil {
+			return err
+		}
+		if len(others) > 0 {
+			r.noteLeftStranded(topics, stopped[0], others)
+			return nil
+		}
+	}
 	for _, t := range topics {
 		if err := r.checkSuccessor(ctx, t.Name); err != nil {
 			return fmt.Errorf("cannot send the records of group %q again: %w", stopped[0], err)
@@ -76,7 +86,9 @@ func (r *replay) sendCopies(ctx context.Context, t strandedTopic) error {
 			if r.opts.skip[left[0].Letter] {
 				r.notef("Not sending dead letter %s again: %v.", left[0].Letter, errListedInSkip)
 			} else {
-				steps = append(steps, r.stepAgain(left[0], records[at]))
+				step := r.stepAgain(left[0], records[at])
+				r.sent.AddCopy(step.again, step.Place())
+				steps = append(steps, step)
 			}
 		}
 		if err := r.commitAgain(ctx, steps); err != nil {

@@ -23,8 +23,8 @@ import (
 func (k *loopKit) strand(values ...string) (blue, green string) {
 	k.Helper()
 	blue, green = k.replayReader("blue", k.input), k.replayReader("green", k.input)
-	for _, value := range values {
-		k.produce(k.letterFor(blue, value))
+	for offset, value := range values {
+		k.produce(k.letterFor(blue, value, "offset", strconv.Itoa(offset)))
 	}
 	k.replay(exitOK)
 	return blue, green

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -171,6 +172,10 @@ func (r *replay) produce(ctx context.Context, steps []replayStep) error {
 		} else if step.skipReason == nil {
 			records = append(records, step.Restore(step.to, r.opts.keepTimestamps))
 		}
+	}
+	producerID := r.out.TransactionSession().ProducerID() // it can change between transactions
+	for _, record := range records {
+		record.Headers = append(slices.Clip(record.Headers), replaytag.ProducerHeaderFor(record, producerID))
 	}
 	err := r.out.ProduceSync(ctx, records...).FirstErr()
 	if isRecordRejection(err) {

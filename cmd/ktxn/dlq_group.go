@@ -99,6 +99,9 @@ func (r *replay) announce(ctx context.Context, d *replayDestination, group strin
 	case r.groups.MayBeHidden || r.opts.to != "":
 		r.notef("Records for every group go to %s, which no group is known to read.", d.name)
 	}
+	if keepsOriginals := r.opts.to == "" && d.policy != replayPolicyCompact; group == "" && keepsOriginals {
+		r.notef("The records for %s get no tag, so a group that later reads it from the beginning gets both the originals and the copies. --group NAME tags them for one group.", d.name)
+	}
 	if d.readers.IsIdle(group) {
 		return r.confirmStoppedGroup(ctx, group)
 	}
@@ -108,7 +111,7 @@ func (r *replay) announce(ctx context.Context, d *replayDestination, group strin
 // confirmStoppedGroup warns of a tag for a group without members, and prompts at a terminal.
 func (r *replay) confirmStoppedGroup(ctx context.Context, group string) error {
 	r.notef("Warning: group %s has no members, so the records wait until it runs again. If a group NAME replaces it, that group gets them only with this command, which also works after the replay:", group)
-	fmt.Fprint(r.a.stderr, pasteLine(r.a.suggestReassign(r.state.letters.Name, group, r.opts.to)))
+	fmt.Fprint(r.a.stderr, pasteLine(r.a.suggestReassign(r.state.letters.Name, "NAME", group, r.opts.to)))
 	if r.opts.dryRun || !r.a.isInteractive {
 		return nil
 	}
@@ -119,10 +122,12 @@ func (r *replay) confirmStoppedGroup(ctx context.Context, group string) error {
 	return err
 }
 
+// replayListLimit is the most names that a message lists.
+const replayListLimit = 100
+
 func replayGroupList(names []string) string {
-	const limit = 100
-	if len(names) > limit {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
+	if len(names) > replayListLimit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:replayListLimit], ", "), len(names)-replayListLimit)
 	}
 	return cmp.Or(strings.Join(names, ", "), "none")
 }

@@ -72,7 +72,7 @@ func TestDLQEndsBeforeAbortedAndOpenTransactions(t *testing.T) {
 
 		endOpen(kgo.TryCommit)
 		_, notes = k.replay(exitOK)
-		require.Empty(t, notes)
+		require.NotContains(t, notes, "open transaction")
 		require.Equal(t, []string{"committed", "open"}, k.replayedValues())
 	})
 }

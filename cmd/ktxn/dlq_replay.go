@@ -44,9 +44,9 @@ Each record is tagged with the group that failed to process it. The ktxn loops
 and sinks of other groups pass over it, but any other client gets it again.
 --dry-run lists the groups that read the topic.
 
-If a new group has replaced that group, add --group NEW --reassign. That also
-sends again what earlier replays have tagged for the old group, if its offsets
-prove that it has not consumed those records.
+If a new group has replaced that group, add --group NEW --reassign --from OLD.
+That also sends again what earlier replays have tagged for the old group, if its
+offsets prove that it has not consumed those records.
 
 The replay ends where TOPIC ended when it began, and commits its position with
 the records, so it is safe to rerun. The position is stored in a topic and a
@@ -134,9 +134,11 @@ type replay struct {
 	groups       *dlq.Groups // nil until they are needed
 	destinations map[string]*replayDestination
 	chunk        int // counts the calls of plan
+	sent         dlq.Sent
+	sources      sourceRecords
 	result       replayResult
 
-	hasWarnedOfHeaders bool
+	hasWarnedOfHeaders, hasWarnedOfOrigins bool
 }
 
 func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, opts replayOptions) error {
@@ -159,6 +161,9 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 		}
 	}
 	a.noteUnreachableLetters(r.state)
+	if err := r.warnOfUnknownFrom(ctx); err != nil {
+		return err
+	}
 	if r.sendsAgain() { // first, since these letters are older than the pending ones
 		err = r.sendStrandedAgain(ctx)
 	}
@@ -286,12 +291,13 @@ func (r *replay) plan(ctx context.Context, records []*kgo.Record) (steps []repla
 		isListed := r.opts.skip[step.Place()]
 		err := errListedInSkip
 		if !isListed {
-			step.to, err = r.route(ctx, step.Letter)
+			err = r.prepare(ctx, &step)
 		}
+		isNeedless := errors.As(err, new(dlq.OutdatedError)) || errors.As(err, new(dlq.RepeatError))
 		switch {
 		case err == nil:
 			replayed++
-		case isListed, errors.As(err, new(dlq.OutdatedError)), r.opts.skipUnroutable && errors.As(err, new(unroutableError)):
+		case isListed, isNeedless, r.opts.skipUnroutable && errors.As(err, new(unroutableError)):
 			step.skipReason = err
 		default:
 			return steps, r.explainStop(step, err)
@@ -299,6 +305,21 @@ func (r *replay) plan(ctx context.Context, records []*kgo.Record) (steps []repla
 		steps = append(steps, step)
 	}
 	return steps, nil
+}
+
+// prepare makes a step ready to be sent, or returns the reason why it is not sent.
+func (r *replay) prepare(ctx context.Context, step *replayStep) (err error) {
+	if step.to, err = r.route(ctx, step.Letter); err != nil {
+		return err
+	}
+	if step.Letter, err = r.verifyOrigin(ctx, step.Letter); err != nil {
+		return err
+	}
+	owner := r.groups.OwnerOf(step.Letter)
+	if owner == "" { // two letters of one record may then be those of two groups
+		return nil
+	}
+	return r.sent.Add(step.Letter, cmp.Or(step.to.Group, owner))
 }
 
 // explainStop adds what the operator can do to the reason why a step is not replayed.

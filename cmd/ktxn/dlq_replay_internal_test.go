@@ -44,8 +44,9 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		tag := fmt.Sprintf("%s=%s", replaytag.Header, replaytag.For(again, "billing-"+k.input).Value)
 		first := replaytag.Origin{Topic: k.input, Partition: 1, Offset: traced.Offset, UnixMilli: traced.Timestamp.UnixMilli()}
 		origin := fmt.Sprintf("%s=%s", replaytag.OriginHeader, first.HeaderFor(again).Value)
+		producerOf := func(r *kgo.Record) string { return fmt.Sprintf("%s=1:%d:0", replaytag.ProducerHeader, r.ProducerID) }
 		require.Equal(t, "ann", string(again.Key))
-		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli()), origin, tag), headerTexts(again))
+		require.Equal(t, append(headerTexts(traced), fmt.Sprint("__ktxn.errors.timestamp=", traced.Timestamp.UnixMilli()), origin, tag, producerOf(again)), headerTexts(again))
 		require.NotEqual(t, traced.Timestamp.UnixMilli(), again.Timestamp.UnixMilli())
 
 		result, _ = k.replay(exitOK)
@@ -57,7 +58,7 @@ func TestReplayRestoresALoopsRecords(t *testing.T) {
 		require.Equal(t, uint64(3), result.Replayed)
 		records = k.committed(k.input)
 		require.Len(t, records, 10)
-		require.Equal(t, append(headerTexts(traced), origin, tag), headerTexts(records[8]))
+		require.Equal(t, append(headerTexts(traced), origin, tag, producerOf(records[8])), headerTexts(records[8]))
 		require.Equal(t, traced.Timestamp.UnixMilli(), records[8].Timestamp.UnixMilli())
 	})
 }
@@ -134,7 +135,7 @@ func TestReplayLimitLeavesTheRestPending(t *testing.T) {
 	require.Contains(t, notes, "more dead letters are pending")
 	require.Equal(t, values[:2], k.replayedValues())
 	_, notes = k.replay(exitOK, "--limit", "3")
-	require.Empty(t, notes)
+	require.NotContains(t, notes, "Stopped at --limit")
 	require.Equal(t, values, k.replayedValues())
 }
 
@@ -191,7 +192,7 @@ func TestReplayReportsLettersThatRetentionHasDeleted(t *testing.T) {
 	_, err := k.adm.DeleteRecords(k.Ctx(), kadm.Offsets{k.letters: {0: {Topic: k.letters, At: 3}}})
 	require.NoError(t, err)
 	_, notes := k.replay(exitOK)
-	require.Equal(t, "Partition 0: offsets 1 to 2 were deleted before they were replayed.\n", notes)
+	require.Contains(t, notes, "Partition 0: offsets 1 to 2 were deleted before they were replayed.\n")
 	require.Equal(t, []string{"0", "3", "4"}, k.replayedValues())
 }
 

@@ -42,8 +42,8 @@ func (k *loopKit) replayTopic(suffix string, partitions int32, policy string) st
 	return name
 }
 
-func (k *loopKit) letterFor(group, value string) *kgo.Record {
-	r := k.letter(value)
+func (k *loopKit) letterFor(group, value string, headers ...string) *kgo.Record {
+	r := k.letter(value, headers...)
 	r.Headers = append(r.Headers, kgo.RecordHeader{Key: replaytag.GroupHeader, Value: []byte(group)})
 	return r
 }

@@ -26,6 +26,9 @@ type strandedSearch struct {
 	successor string // the group that would get the letters, if it is known
 	// skipsUnreadable makes a topic without the READ ACL a warning instead of an error.
 	skipsUnreadable bool
+
+	// predecessors are the groups whose letters earlier replays have given to successor. run sets them.
+	predecessors map[string]bool
 }
 
 // strandedTopic holds stranded copies that their groups have provably not consumed, in log order.
@@ -86,12 +89,16 @@ func (s *strandedSearch) findCopies(ctx context.Context) (map[string]*dlq.Copies
 func (s *strandedSearch) addLetters(ctx context.Context, byTopic map[string]*dlq.Copies) error {
 	const maxNotes = 20
 	noted := make(map[string]bool)
+	s.predecessors = make(map[string]bool)
 	return s.state.scanReplayed(ctx, func(l dlq.Letter) {
 		copies, owner := byTopic[cmp.Or(s.to, l.SourceTopic)], s.groups.OwnerOf(l)
 		if copies == nil {
 			return
 		}
 		copies.AddLetter(l, owner)
+		if s.successor != "" {
+			s.predecessors[copies.TakenFrom(l, owner, s.successor)] = true
+		}
 		isSought := owner != "" && owner != s.successor && (s.from == "" || s.from == owner)
 		if isSought && s.to == "" && !noted[owner] && len(noted) < maxNotes && !copies.HasOffset(owner, l.SourcePartition) {
 			noted[owner] = true
@@ -150,14 +157,14 @@ func (a *app) findStrandedLetters(ctx context.Context, c *cluster, state *replay
 	}
 	for _, group := range strandedGroups(topics) {
 		a.notef("Group %s has stopped before records that were replayed for it. If a group NAME has replaced it, run", group)
-		fmt.Fprint(a.stderr, pasteLine(a.suggestReassign(state.letters.Name, group, "")))
+		fmt.Fprint(a.stderr, pasteLine(a.suggestReassign(state.letters.Name, "NAME", group, "")))
 	}
 	return places, nil
 }
 
-// suggestReassign returns the command that sends a stopped group's records again.
-func (a *app) suggestReassign(topic, stopped, to string) string {
-	words := []string{"dlq", "replay", topic, "--group", "NAME", "--reassign", "--from=" + stopped}
+// suggestReassign returns the command that sends a stopped group's records again, for its successor.
+func (a *app) suggestReassign(topic, successor, stopped, to string) string {
+	words := []string{"dlq", "replay", topic, "--group", successor, "--reassign", "--from=" + stopped}
 	if to != "" {
 		words = append(words, "--to="+to)
 	}

@@ -101,8 +101,15 @@ func RecordsOf[R comparable](rejected []scheduler.Rejection[R]) []R {
 // letterOf returns a copy of a record with Kafka Connect's headers for its origin and its error.
 // They replace those of an earlier failure, which a replayed dead letter has.
 func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
+	isForwarded := hasForwardedOrigin(r)
 	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		return strings.HasPrefix(h.Key, connectHeaders) || h.Key == replaytag.GroupHeader || h.Key == replaytag.Header
+		switch h.Key {
+		case replaytag.GroupHeader, replaytag.Header, replaytag.ProducerHeader:
+			return true
+		case replaytag.OriginHeader: // the letter lacks the record's producer ID, so a replay could not tell
+			return isForwarded
+		}
+		return strings.HasPrefix(h.Key, connectHeaders)
 	})
 	add := func(key, value string) { headers = append(headers, kgo.RecordHeader{Key: key, Value: []byte(value)}) }
 	add(connectHeaders+"topic", r.Topic)
@@ -119,7 +126,7 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	timestamp := r.Timestamp
 	if age := time.Since(timestamp); age > d.MaxAge || age < -maxClockSkew {
 		isTimestamp := func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }
-		if hasForwardedOrigin(r) {
+		if isForwarded {
 			headers = slices.DeleteFunc(headers, isTimestamp)
 		}
 		if !slices.ContainsFunc(headers, isTimestamp) {

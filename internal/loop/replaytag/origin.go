@@ -26,10 +26,11 @@ func (o Origin) HeaderFor(r *kgo.Record) kgo.RecordHeader {
 	return kgo.RecordHeader{Key: OriginHeader, Value: fmt.Appendf(prefix(r), "%s:%d:%d:%d", o.Topic, o.Partition, o.Offset, o.UnixMilli)}
 }
 
-// OriginOf returns false unless the last such header of r is valid, and applies to r.
+// OriginOf returns false unless the last such header of r is valid, and applies to r. It does not apply to a
+// record that an application has forwarded: see [ProducerHeader].
 func OriginOf(r *kgo.Record) (_ Origin, ok bool) {
 	fields := strings.SplitN(boundValue(r, OriginHeader), ":", 4)
-	if len(fields) < 4 || fields[0] == "" {
+	if len(fields) < 4 || fields[0] == "" || isForwarded(r) {
 		return Origin{}, false
 	}
 	partition, badPartition := strconv.ParseUint(fields[1], 10, 31)

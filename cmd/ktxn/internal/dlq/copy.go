@@ -18,7 +18,7 @@ import (
 // This header is the only record that a copy was sent again. It is committed with the new copy, and retention
 // deletes it only after the earlier ones. Storing that fact in the position topic was rejected, because
 // earlier releases stop at a record there that is not a position.
-const earlierHeader = "__ktxn.replay.earlier"
+const earlierHeader = replaytag.EarlierHeader
 
 // delivery is where a copy is in its partition, and whom it is for.
 type delivery struct {
@@ -93,7 +93,11 @@ func originalMillis(copied *kgo.Record) int64 {
 // Readdress returns a new copy of a tagged record for another group. Its timestamp is as in [Letter.Restore].
 func Readdress(copied *kgo.Record, group string, keepTimestamp bool) *kgo.Record {
 	r := &kgo.Record{Topic: copied.Topic, Partition: copied.Partition, Key: copied.Key, Value: copied.Value}
-	r.Headers = slices.DeleteFunc(slices.Clone(copied.Headers), func(h kgo.RecordHeader) bool { return h.Key == timestampHeader || h.Key == replaytag.Header })
+	_, hasOrigin := replaytag.OriginOf(copied)
+	r.Headers = slices.DeleteFunc(slices.Clone(copied.Headers), func(h kgo.RecordHeader) bool {
+		isForwardedOrigin := h.Key == replaytag.OriginHeader && !hasOrigin // the new producer header would make it count
+		return isForwardedOrigin || slices.Contains([]string{timestampHeader, replaytag.Header, replaytag.ProducerHeader}, h.Key)
+	})
 	setTimestamp(r, originalMillis(copied), keepTimestamp)
 	earlier := kgo.RecordHeader{Key: earlierHeader, Value: fmt.Appendf(nil, "1:%d:%s", copied.Offset, replaytag.AddresseeOf(copied))}
 	r.Headers = append(r.Headers, earlier, replaytag.For(r, group))

@@ -53,6 +53,16 @@ type Readers struct {
 // ReadersOf returns a topic's readers.
 func (gs *Groups) ReadersOf(topic string) Readers { return Readers{topic, gs.byTopic[topic]} }
 
+// IsReader reports whether a group has offsets in any topic, or subscribes to one.
+func (gs *Groups) IsReader(name string) bool {
+	for _, readers := range gs.byTopic {
+		if slices.ContainsFunc(readers, func(g group) bool { return g.name == name }) {
+			return true
+		}
+	}
+	return false
+}
+
 // Has reports whether a group is known to read the topic. Old offsets do not count if the group's members
 // now subscribe to other topics only.
 func (rs Readers) Has(name string) bool {

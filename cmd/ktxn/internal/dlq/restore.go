@@ -48,9 +48,40 @@ func setTimestamp(r *kgo.Record, millis int64, keepTimestamp bool) {
 // origin identifies the record that became a dead letter. If that was a copy itself, it is the first original, so that all
 // copies name the same.
 func (l Letter) origin() (_ replaytag.Origin, ok bool) {
-	if first, ok := replaytag.OriginOf(&kgo.Record{Topic: l.SourceTopic, Key: l.SourceKey(), Value: l.Value, Headers: l.Headers}); ok {
+	if first, ok := l.firstOriginal(); ok {
 		return first, true
 	}
+	return l.source()
+}
+
+// firstOriginal returns the origin that the failed record had. It ignores the producer header, which is not
+// about the letter's own producer.
+func (l Letter) firstOriginal() (_ replaytag.Origin, ok bool) {
+	return replaytag.OriginOf(&kgo.Record{Topic: l.SourceTopic, Key: l.SourceKey(), Value: l.Value, Headers: without(l.Headers, replaytag.ProducerHeader)})
+}
+
+// HasUnverifiedOrigin reports whether the letter's writer has kept an origin without checking its producer header.
+func (l Letter) HasUnverifiedOrigin() bool {
+	if l.header(replaytag.ProducerHeader) == "" {
+		return false
+	}
+	_, hasOrigin := l.firstOriginal()
+	return hasOrigin
+}
+
+// WithoutOrigin returns a letter whose copy names the record that has failed, and not an earlier original.
+func (l Letter) WithoutOrigin() Letter {
+	l.Record = new(*l.Record)
+	l.Headers = without(l.Headers, replaytag.OriginHeader)
+	return l
+}
+
+func without(headers []kgo.RecordHeader, key string) []kgo.RecordHeader {
+	return slices.DeleteFunc(slices.Clone(headers), func(h kgo.RecordHeader) bool { return h.Key == key })
+}
+
+// source identifies the record that has failed.
+func (l Letter) source() (_ replaytag.Origin, ok bool) {
 	millis, hasTime := l.failedMillis()
 	return replaytag.Origin{Topic: l.SourceTopic, Partition: l.SourcePartition, Offset: l.SourceOffset, UnixMilli: millis},
 		hasTime && l.SourcePartition >= 0 && l.SourceOffset >= 0

@@ -28,6 +28,14 @@ type Copies struct {
 	// lacksTimestamps reports that brokers have overwritten timestamps that --keep-timestamps had restored.
 	lacksTimestamps bool
 	letters         map[fingerprint]*candidates // has an entry for each stranded copy
+	addressed       map[addressedRecord]*Copy   // the latest copies
+}
+
+// addressedRecord identifies the copies of a record that are tagged for one group.
+type addressedRecord struct {
+	fingerprint
+
+	group string
 }
 
 // firstCopy identifies a copy and those that were made from it.
@@ -73,7 +81,9 @@ func FindCopies(ctx context.Context, cl *kgo.Client, tc *transport.Client, reade
 			return nil, err
 		}
 	}
+	cs.addressed = make(map[addressedRecord]*Copy)
 	for _, c := range cs.latest {
+		cs.addressed[addressedRecord{cs.keyOf(c.fingerprint), c.Group()}] = c
 		if cs.assess(c); c.isStranded && (only == "" || only == c.Group()) {
 			cs.letters[cs.keyOf(c.fingerprint)] = new(candidates)
 		}
@@ -117,6 +127,20 @@ func (cs *Copies) keyOf(f fingerprint) fingerprint {
 func (cs *Copies) HasOffset(group string, partition int32) bool {
 	_, ok := cs.progress[group][partition]
 	return ok || cs.readers.isReading(group)
+}
+
+// TakenFrom returns the group from which an earlier replay has reassigned a letter to successor, or "".
+func (cs *Copies) TakenFrom(l Letter, owner, successor string) string {
+	record := cs.keyOf(fingerprintOf(l.SourceKey(), l.Value, l.SourceMillis()))
+	switch c := cs.addressed[addressedRecord{record, successor}]; {
+	case c == nil:
+		return ""
+	case len(c.history) > 1:
+		return c.history[len(c.history)-2].group
+	case cs.addressed[addressedRecord{record, owner}] != nil: // both groups have rejected the record
+		return ""
+	}
+	return owner
 }
 
 // candidates are the dead letters with one fingerprint, oldest first.
