@@ -53,7 +53,7 @@ import (
 //     then roll back, and use smaller transactions for a while. The first record waits as usual. If its
 //     call times out, retry with a lock timeout, which tells a locked row from a record that hangs.
 //
-// Rules 12 to 17 are in lastmark.go, floor.go, trim.go, owntx.go, isolation.go and origins.go.
+// Rules 12 to 18 are in lastmark.go, floor.go, trim.go, owntx.go, isolation.go, origins.go and twins.go.
 //
 // These alternatives were rejected:
 //

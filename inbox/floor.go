@@ -44,7 +44,7 @@ func (b *Box) checkFloor(ctx context.Context, begin beginFunc, p partition, offs
 			return err
 		}
 		return fmt.Errorf("%w: the record at offset %d may have taken effect already. The offsets of group %q have probably expired or been reset. "+
-			"Stop its loops, and reset this partition to offset %d or later, and any other to at least its lowest row in table %q. "+
+			"Stop its loops, and reset this partition to offset %d or later, and any other to at least its lowest row in table %q that has no twin (the inbox reference has the query). "+
 			"To process the records again, delete the group's marks instead", ErrTrimmed, offset, b.group, floor, b.tableName)
 	})
 }

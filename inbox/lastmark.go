@@ -78,14 +78,14 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 func (t ownTx) rewindTo(ctx context.Context, m lastMark, hash floorHash) (int64, error) {
 	if m.isInOrder {
 		// If the highest row is older than the lowest ones, it may be left from a deleted topic.
-		next, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT "offset" + 1 FROM (SELECT "offset", hash_v1, created FROM {}`).Join(t.between(0, m.offset-1)).
+		next, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT "offset" + 1 FROM (`).Join(t.visited(0, m.offset-1)).
 			Add(` ORDER BY "offset" DESC LIMIT 1) highest WHERE hash_v1 <> ? AND created >= (SELECT max(created) FROM `, int64(hash)).
-			Join(t.lowest(0, m.offset)).Add(`)`))
+			Join(t.lowestVisited(m.offset)).Add(`)`))
 		if err != nil || next != none {
 			return next, err
 		}
 	}
-	return t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(0, m.offset)))
+	return t.firstVisited(ctx, m.offset)
 }
 
 // audit compares the database with the positions of a loop's group.
@@ -140,7 +140,7 @@ func (a audit) report(ctx context.Context, known map[partition]position) error {
 		}))
 	}
 	if a.loop.IsShareGroup || group.err != nil {
-		remedies = append(remedies, "any other partition to its lowest mark")
+		remedies = append(remedies, "any other partition to its lowest mark that has no twin (the inbox reference has the query)")
 	}
 	return errors.Join(fmt.Errorf("%w: it has lost committed effects, as after a restore or a failover to a lagging replica. "+
 		"Stop the loops of group %q, and rewind %s", ErrDatabaseBehind, a.box.group, strings.Join(remedies, ", ")), group.err)

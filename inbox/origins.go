@@ -141,6 +141,9 @@ func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64,
 		return int64(n), nil
 	}
 	inserted, err := c.handler.box.insert(ctx, tx, originals, 0)
+	if areAllNew := err == nil && inserted == int64(len(originals)); areAllNew { // otherwise tx commits none of them
+		_, err = c.handler.box.insert(ctx, tx, twinsOf(originals), 0) // rule 18
+	}
 	return int64(n-len(originals)) + inserted, err
 }
 
@@ -149,5 +152,6 @@ func (c *call) removeMarks(ctx context.Context, tx outbox.Tx, unfinished []mark)
 	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil || c.IsProbe() {
 		return err
 	}
-	return c.handler.box.remove(ctx, tx, c.origins.of(unfinished))
+	originals := c.origins.of(unfinished)
+	return c.handler.box.remove(ctx, tx, slices.Concat(originals, twinsOf(originals)))
 }

@@ -86,6 +86,15 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 	if err != nil || last == none {
 		return 0, floor, err
 	}
+	if floor == 0 { // rule 18
+		switch first, err := t.firstVisited(ctx, last); {
+		case err != nil:
+			return 0, 0, err
+		case first == none:
+			deleted, err = t.trimOrigins(ctx, last)
+			return deleted, 0, err
+		}
+	}
 	if deleted, err = t.raiseFloor(ctx, floor, last, at.floorHash); err != nil || deleted == 0 {
 		return 0, floor, err
 	}

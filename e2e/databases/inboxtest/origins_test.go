@@ -58,10 +58,26 @@ func TestOneOfAnOriginalAndItsCopiesTakesEffect(t *testing.T) {
 					k.callWith(h, input...)
 				}
 				require.ElementsMatch(k, upTo(8), k.effects())
-				require.Equal(k, 8+8+3, k.marks())
+				require.Equal(k, []int{8 + 8 + 3}, k.ints("SELECT count(DISTINCT inbox.offset) FROM inbox"))
 			})
 		})
 	}
+}
+
+func TestCopyIsSkippedButItsRequeuedRecordTakesEffect(t *testing.T) {
+	onGroups(t, sqlite, 1, func(k *loopKit) {
+		originals := k.produce(2)
+		send := func(original *kgo.Record, producerID int64) {
+			c := copyOf(original, k.in)
+			c.Headers = append(c.Headers, replaytag.ProducerHeaderFor(c, producerID))
+			require.NoError(k, k.raw.ProduceSync(k.Context(), c).FirstErr())
+		}
+		writer := originals[0].ProducerID
+		send(originals[0], writer)
+		send(originals[1], writer+1)
+		k.process(4, k.handler(apply))
+		require.ElementsMatch(k, []int{0, 1, 1}, k.effects())
+	})
 }
 
 func TestOtherRecordAtTheOriginalsOffsetSkipsNoCopy(t *testing.T) {
@@ -115,7 +131,7 @@ func TestOriginalBelowTheFloorGetsNoMark(t *testing.T) {
 		k.replay(originals[15])
 		k.process(2, k.handler(apply))
 		require.ElementsMatch(k, upTo(20), k.effects())
-		require.Equal(k, []int{15}, k.ints("SELECT inbox.offset FROM inbox WHERE inbox.offset IN (3, 15)"))
+		require.Equal(k, []int{15}, k.ints("SELECT DISTINCT inbox.offset FROM inbox WHERE inbox.offset IN (3, 15)"))
 	})
 }
 
@@ -149,7 +165,7 @@ func TestOriginalInAnotherTopicGetsAMarkOnlyIfTheGroupReadsThat(t *testing.T) {
 		}
 		k.process(3, k.handler(apply))
 		require.Equal(k, []int{1, 2, 3}, k.effects())
-		require.ElementsMatch(k, []int{0, 1}, k.ints("SELECT inbox.offset FROM inbox WHERE topic <> 'orders'"))
+		require.ElementsMatch(k, []int{0, 1}, k.ints("SELECT DISTINCT inbox.offset FROM inbox WHERE topic <> 'orders'"))
 	})
 }
 

@@ -14,14 +14,21 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 )
 
+// buildCommand returns the path of the ktxn command.
+func buildCommand(t *testing.T) string {
+	t.Helper()
+	ktxn := filepath.Join(t.TempDir(), "ktxn")
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-C", "../../..", "-o", ktxn, "./cmd/ktxn").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return ktxn
+}
+
 // A replayed record has a new offset, so an inbox alone would apply it again.
 func TestReplayForOneServiceHasEachEffectOnceInBoth(t *testing.T) {
 	t.Parallel()
 	kafkatest.Needs(t, kafkatest.ShareGroups)
 	c := kafkatest.Shared(t, kafkatest.Latest())
-	ktxn := filepath.Join(t.TempDir(), "ktxn")
-	out, err := exec.CommandContext(t.Context(), "go", "build", "-C", "../../..", "-o", ktxn, "./cmd/ktxn").CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	ktxn := buildCommand(t)
 
 	for name, billingShares := range map[string]bool{"for a consumer group": false, "for a share group": true} {
 		t.Run(name, func(t *testing.T) {

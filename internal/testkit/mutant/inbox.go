@@ -172,11 +172,23 @@ func init() {
 		inboxMutant("inbox/accepts-a-replay-origin-with-an-invalid-topic", "^TestOriginWithAnInvalidTopicIsIgnored$/sqlite",
 			Edit{origins, "!request.IsValidTopic(o.Topic)", "!request.IsValidTopic(own.topic)"}),
 		inboxMutant("inbox/marks-the-original-of-an-unfinished-replay", "^TestUnfinishedCopyLeavesItsOriginalUnmarked$/sqlite",
-			Edit{origins, "c.origins.of(unfinished)", "nil"}),
+			Edit{origins, "c.origins.of(unfinished)", "[]mark(nil)"}),
 		inboxMutant("inbox/marks-a-replayed-original-among-trimmed-offsets", "^TestOriginalBelowTheFloorGetsNoMark$/sqlite",
 			Edit{origins, "o.offset < first", "first < -1"}),
 		inboxMutant("inbox/marks-a-replayed-original-in-a-topic-that-the-group-does-not-read",
 			"^TestOriginalInAnotherTopicGetsAMarkOnlyIfTheGroupReadsThat$/sqlite",
 			Edit{origins, "if !isRead {", "if false {"}),
+		inboxMutant("inbox/skips-a-replayed-record-that-was-requeued", "^TestCopyIsSkippedButItsRequeuedRecordTakesEffect$",
+			Edit{"internal/loop/replaytag/origin.go", " || isForwarded(r)", ""}),
+
+		// Rule 18, in inbox/twins.go: never take an origin's mark for a place where the group has been.
+		inboxMutant("inbox/advises-a-rewind-to-the-mark-of-an-origin", "^TestRewindStaysOutOfThePredecessorsWork$/sqlite",
+			Edit{"inbox/twins.go", ") IS NULL`", ") IS NOT FALSE`"}),
+		inboxMutant("inbox/gives-a-twin-to-the-mark-of-a-record-that-was-read", "^TestMarkOfARecordThatTheGroupHasReadGetsNoTwin$/sqlite",
+			Edit{origins, "inserted == int64(len(originals))", "true"}),
+		inboxMutant("inbox/leaves-a-floor-before-the-group-began", "^TestTrimmedOriginLeavesNoFloorBeforeTheGroupBegan$/sqlite",
+			Edit{trim, "case first == none:", "case first < none:"}),
+		inboxMutant("inbox/trims-an-origin-above-the-floor-without-raising-it", "^TestTrimmedOriginAmongTheGroupsMarksRaisesTheFloor$/sqlite",
+			Edit{trim, "case first == none:", "case first == none || first == last:"}),
 	)
 }

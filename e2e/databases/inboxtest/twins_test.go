@@ -1,0 +1,103 @@
+package inboxtest_test
+
+import (
+	"database/sql"
+	"errors"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/inbox"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// documentedOffsets runs the reference's query for a group with one partition. It returns false if there is no row.
+func (k *kit) documentedOffsets() (lowest, highest int64, hasMarks bool) {
+	k.Helper()
+	page, err := os.ReadFile("../../../docs/reference/inbox.md")
+	require.NoError(k, err)
+	query := regexp.MustCompile("(?s)### Finding the offsets yourself.*?```sql\n(.*?);").FindStringSubmatch(string(page))[1]
+	query = strings.Replace(query, "'billing'", "'"+k.group+"'", 1)
+	if k.d.Kind == dbtest.SQLite {
+		query = strings.ReplaceAll(query, ".group", `."group"`)
+	}
+	err = k.plain.QueryRowContext(k.Context(), query).Scan(new(string), new(int), &lowest, &highest)
+	if errors.Is(err, sql.ErrNoRows) {
+		return 0, 0, false
+	}
+	require.NoError(k, err)
+	return lowest, highest, true
+}
+
+// takeOver begins the group at offset 20, with a copy of offset 7. It then has marks from 20 to 25.
+func (k *loopKit) takeOver(opts ...txnloop.Opt) {
+	k.Helper()
+	originals := k.produce(20)
+	k.commitOffset(0, 20)
+	k.replay(originals[7])
+	k.process(1, k.handler(apply), opts...)
+	k.processNew(5, opts...)
+}
+
+func TestRewindStaysOutOfThePredecessorsWork(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		k.takeOver(txnloop.Concurrency(4))
+		lowest, highest, _ := k.documentedOffsets()
+		require.Equal(k, []int64{20, 25}, []int64{lowest, highest})
+
+		k.loseFrom(21)
+		k.produce(1)
+		for _, h := range []txnloop.Handler{k.handler(apply), k.execOnly(apply)} {
+			require.ErrorContains(k, k.start(h, txnloop.Concurrency(4)).outcome(1), "to offset 20 ")
+		}
+	})
+}
+
+// An origin can be in another partition than its copy, so its mark can be the only one that a restore leaves there.
+func TestOriginsMarkAloneNamesNoOffset(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		k.takeOver()
+		k.loseFrom(20)
+		_, _, hasMarks := k.documentedOffsets()
+		require.False(k, hasMarks)
+		k.produce(1)
+		require.ErrorContains(k, k.start(k.handler(apply)).outcome(1), "to where the group began")
+	})
+}
+
+func TestMarkOfARecordThatTheGroupHasReadGetsNoTwin(t *testing.T) {
+	onEach(t, func(k *kit) {
+		k.call(apply, records(0, 1)...)
+		k.call(apply, copiesOf(2, records(0)...)...)
+		lowest, _, _ := k.documentedOffsets()
+		require.Zero(k, lowest)
+	})
+}
+
+func TestTrimmedOriginLeavesNoFloorBeforeTheGroupBegan(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		k.takeOver()
+		k.age(48, 20)
+		require.Equal(k, 2, k.trim())
+		require.Equal(k, []int{20}, k.ints("SELECT min(inbox.offset) FROM inbox"))
+	})
+}
+
+func TestTrimmedOriginAmongTheGroupsMarksRaisesTheFloor(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		originals := k.produce(10)
+		k.process(10, k.handler(failing(inbox.Reject(errBad), 7)))
+		k.age(48, 7)
+		require.Equal(k, 7, k.trim())
+		k.replay(originals[7])
+		k.process(1, k.handler(apply))
+		k.age(48, 8)
+		require.Equal(k, 2, k.trim())
+		k.commitOffset(0, 7)
+		require.ErrorIs(k, k.start(k.handler(apply)).outcome(1), inbox.ErrTrimmed)
+	})
+}

@@ -1,0 +1,54 @@
+package inbox
+
+import (
+	"context"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/sqltext"
+)
+
+// Rule 18: give a mark that is written for an origin a twin, and never take such a mark for a place where the
+// group has been.
+//
+// Suppose that green replaces blue at offset 300, and gets a copy of offset 7, which blue has rejected. Green's
+// lowest mark is then 7. A rewind to that mark would repeat blue's work from 8 to 299.
+//
+// A twin is a stored format: a second row at the mark's offset, with the complement of its hash. It needs no
+// migration, and earlier releases renew and trim it like a mark. Leaving out the origin's mark below the
+// group's lowest row was rejected, because the group itself may have rejected its first record.
+
+func twinsOf(marks []mark) []mark {
+	twins := slices.Clone(marks)
+	for i := range twins {
+		twins[i].hash = ^twins[i].hash
+	}
+	return twins
+}
+
+// visited selects the partition's rows that have no twin, from one offset to another. Those are the floor and
+// the marks of records that the group has read. With NOT EXISTS, a planner could read the whole partition for a join.
+func (t ownTx) visited(from, to int64) sqltext.Statement {
+	return sqltext.Of(`SELECT "offset", hash_v1, created FROM {} m`).Join(t.between(from, to)).
+		Add(` AND (SELECT 1 FROM {} twin WHERE twin."group" = m."group" AND twin.topic = m.topic AND twin."partition" = m."partition"` +
+			` AND twin."offset" = m."offset" AND twin.hash_v1 = -1 - m.hash_v1) IS NULL`)
+}
+
+// lowestVisited is a derived table with the first few of those rows, up to an offset.
+func (t ownTx) lowestVisited(to int64) sqltext.Statement {
+	return sqltext.Of(`(`).Join(t.visited(0, to)).Add(` ORDER BY "offset" LIMIT 16) lowest`)
+}
+
+// firstVisited returns the offset of the lowest of those rows, or none if there is none up to an offset.
+func (t ownTx) firstVisited(ctx context.Context, to int64) (int64, error) {
+	return t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowestVisited(to)))
+}
+
+// trimOrigins commits a batch that has only origins' marks and their twins, and returns the number of its rows.
+// It leaves no floor, which would be the group's lowest row, at an offset where the group may never have been.
+func (t ownTx) trimOrigins(ctx context.Context, last int64) (int64, error) {
+	deleted, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(0, last)).Add(` AND `).Join(t.box.isOld()))
+	if err != nil {
+		return 0, err
+	}
+	return deleted, t.Commit()
+}
