@@ -43,7 +43,7 @@ func TestEveryOrderOfReplaysHasEachEffectOnce(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			s := newStory(t, ktxn, seed)
-			events := []func(){s.serve, s.serve, s.replay, s.replay, s.requeue, s.backUp, s.restore, s.rewind, s.trimAll, s.replaceGroup, s.ship}
+			events := []func(){s.serve, s.serve, s.replay, s.replay, s.requeue, s.backUp, s.restore, s.failOver, s.rewind, s.trimAll, s.replaceGroup, s.ship}
 			s.serve()
 			for range 12 {
 				events[s.rand.IntN(len(events))]()
@@ -241,6 +241,14 @@ func (s *story) restore() {
 		}
 	}
 	s.rewindTo(to)
+}
+
+// failOver loses only the latest run, so the restored database has the marks of recent copies.
+func (s *story) failOver() {
+	s.serve()
+	s.backUp()
+	s.serve()
+	s.restore()
 }
 
 func (s *story) rewind() { s.rewindTo(s.lowestMark()) }
