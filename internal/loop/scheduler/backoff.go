@@ -67,17 +67,27 @@ func (s *Scheduler[R]) brake(recs []*Record[R], id queueID, began uint64) time.D
 }
 
 // easeBrakes lets a record whose clock runs retry after only its own backoff. The brakes admit one serial
-// call a second, and no clock counts that wait, so eight poison records would take eight times RetryFor.
-// A partition with many failing records keeps its brake, or they would flood the service that fails them.
+// call a second, so eight poison records would get few attempts. A partition with many failing records keeps
+// a brake, or they would flood the service that fails them: see pace.
 func (s *Scheduler[R]) easeBrakes(p *partition[R], g *retry[R], hadClock bool) {
 	hasJustStarted := g.clockStarted && !hadClock
-	isRunning := g.clockStarted && !g.retriable && s.unexplained == 0 && g.clock < s.cfg.RetryFor
+	isRunning := g.clockStarted && !g.retriable && s.unexplained == 0 && !g.hasFailedFor(s.cfg.RetryFor)
 	if hasJustStarted || isRunning {
 		s.delayedBackoff = throttle{}
 	}
-	if hasJustStarted || isRunning && p.failing-p.postponed <= fewRecords {
+	switch {
+	case hasJustStarted || isRunning && p.failing-p.postponed <= fewRecords:
 		p.delayedBackoff = throttle{}
+	case isRunning:
+		s.pace(p, &p.delayedBackoff)
 	}
+}
+
+// pace shortens a backoff, so that each of a partition's failing records gets the attempts within RetryFor that
+// [lineWait] requires.
+func (s *Scheduler[R]) pace(p *partition[R], t *throttle) {
+	attempts := minTriesInLine * max(1, p.failing-p.postponed)
+	t.until = sooner(t.until, s.now.Add(s.cfg.RetryFor/time.Duration(attempts)))
 }
 
 func (s *Scheduler[R]) isBraked(p *partition[R], id queueID) bool {

@@ -12,9 +12,8 @@ import (
 // First, the record's clock has reached RetryFor. Suppose that the database returns after an hour,
 // another record succeeds, and this one fails once more by chance. It has then failed for an hour, but
 // has had only one real attempt. So the clock starts only when another record succeeds. It counts the
-// record's calls and its own backoffs, except while the loop is paused or an outage is possible. No other
-// wait counts. Inferring from a free call that the record could have run was rejected: a record that a full
-// buffer had parked for a minute was dead-lettered at its third attempt.
+// record's calls and its own backoffs, except while the loop is paused or an outage is possible. Its wait
+// behind other retries counts once it has failed a few times: see [lineWait].
 //
 // Second, no outage is possible now. Suppose that the clock has nearly run out when the database goes
 // down. The record's next failure then says nothing about the record. An outage counts as possible from
@@ -62,9 +61,11 @@ type history struct {
 	backoff   time.Duration // after the last of them
 	failedFor time.Duration // decides when to probe; unlike clock, it includes waits beside a free call
 
-	inherited    time.Duration // of its key's clock
-	clockStarted bool
-	clock        time.Duration
+	inherited     time.Duration // of its key's clock
+	clockStarted  bool
+	clock         time.Duration
+	clockWithLine time.Duration // clock, and the waits behind other retries
+	line          lineWait      // since the last failure alone
 
 	// The evidence at the last failure alone.
 	active, idle, healthy time.Duration
@@ -133,66 +134,81 @@ func (s *Scheduler[R]) noteFailure(h *history) {
 	h.lastFailure = seq
 }
 
-// weigh updates the clock of a record that has just failed alone in a call of the given duration.
-// previous is the seq of its failure before that.
-func (s *Scheduler[R]) weigh(h *history, previous uint64, call time.Duration, retriable bool) need {
+// noteFailureAlone updates the clock of a record that has just failed alone in a call of the given duration.
+// It reports whether other records succeed.
+func (s *Scheduler[R]) noteFailureAlone(h *history, call time.Duration, retriable bool) (isHealthy bool) {
 	isOnlyFailure := s.unexplained == h.lastFailure && !s.widespread
-	isHealthy := s.lastSuccess > h.firstFailure && (s.unexplained == 0 || isOnlyFailure)
+	isHealthy = s.lastSuccess > h.firstFailure && (s.unexplained == 0 || isOnlyFailure)
 	if !h.isAlone() {
 		h.firstAlone = h.lastFailure
 	} else if !retriable && !h.wasRetriable {
-		tried := min(s.active-h.active, h.backoff+call)
-		waited := s.idle - h.idle
-		if h.wasPostponed {
-			waited = 0
-		}
-		h.failedFor += min(s.active-h.active, tried+waited)
-		if !isOnlyFailure {
-			tried = min(tried, s.healthy-h.healthy)
-		}
-		if h.clockStarted {
-			h.clock += tried
-		}
+		s.addTime(h, call, isOnlyFailure)
 	}
 	if h.resets != s.resets {
-		h.clockStarted, h.clock = false, 0
+		h.clockStarted, h.clock, h.clockWithLine = false, 0, 0
 	}
 	if isHealthy && !h.clockStarted {
 		h.clockStarted, h.tries = true, 0
 	}
 	h.tries++
-	h.wasRetriable, h.wasPostponed = retriable, false
+	h.wasRetriable, h.wasPostponed, h.line = retriable, false, lineWait{}
 	h.active, h.idle, h.healthy, h.resets = s.active, s.idle, s.healthy, s.resets
+	return isHealthy
+}
 
+// addTime counts the time between a record's last two failures.
+func (s *Scheduler[R]) addTime(h *history, call time.Duration, isOnlyFailure bool) {
+	elapsed := s.active - h.active
+	tried, waited, inLine := min(elapsed, h.backoff+call), s.idle-h.idle, h.line.total
+	if h.wasPostponed {
+		waited, inLine = 0, 0
+	}
+	h.failedFor += min(elapsed, max(tried+waited, inLine+call))
+	if !h.clockStarted {
+		return
+	}
+	withoutOutage := elapsed
+	if !isOnlyFailure {
+		withoutOutage = s.healthy - h.healthy
+	}
+	h.clock += min(tried, withoutOutage)
+	h.clockWithLine += min(max(tried, inLine+call), withoutOutage)
+}
+
+// weigh returns what is missing before a record that has just failed alone can be dead-lettered. previous is the
+// seq of its failure before that.
+func (s *Scheduler[R]) weigh(r *Record[R], h *history, previous uint64, isHealthy bool) need {
 	_, hasToken := s.tokens.firstAfter(h.tokensBefore)
+	hasOwnTime := h.hasFailedFor(s.cfg.RetryFor)
+	hasInheritedTime := h.tries >= minInheritedTries && h.hasFailedFor(s.cfg.RetryFor-h.inherited)
+	hasRecentSuccess := s.lastSuccess >= previous
 	switch {
-	case retriable || h.failedFor+h.inherited < s.cfg.RetryFor:
+	case h.wasRetriable || h.failedFor+h.inherited < s.cfg.RetryFor:
 		return needTime
 	case !hasToken:
 		return needToken
 	case !isHealthy:
 		return needSuccess
-	case h.tries < minTries || h.clock+h.inherited < s.cfg.RetryFor || h.clock < s.cfg.RetryFor && h.tries < minInheritedTries:
+	case !hasOwnTime && !hasInheritedTime:
 		return needTime
-	case h.clock < s.cfg.RetryFor && s.lastSuccess < previous:
+	case !hasOwnTime && !hasRecentSuccess:
 		return needSuccess
-	case !s.cfg.isOrdered() && s.lastSuccess < previous:
+	case !s.cfg.isOrdered() && !hasRecentSuccess:
 		// A share group has finished its other records, so an outage since then would not show.
+		return needSuccess
+	case s.cfg.isOrdered() && s.lastSuccess <= h.firstAlone && s.probeBehind(r) != nil:
+		// Suppose that a batch fails because of a poison record, which is found and dead-lettered. Then the database
+		// goes down, and the batch's next record fails. It has failed before and after a success, but its first
+		// failure was not its own. Only a probe shows the outage. Without a record to probe with, the older success
+		// has to do, or a poison record at the end of the input would stay there.
 		return needSuccess
 	}
 	return needNothing
 }
 
-// canGetNewerEvidence reports whether all successes precede a record's first failure alone, and a probe could provide a
-// later one.
-//
-// Suppose that a batch fails because of a poison record, which is found and dead-lettered. Then the database goes down,
-// and the batch's next record fails. It has failed before and after a success, but its first failure was not its own.
-// Only a probe shows the outage. Without a record to probe with, the older success has to do, or a poison record at
-// the end of the input would stay there.
-func (s *Scheduler[R]) canGetNewerEvidence(r *Record[R], h *history) bool {
-	hasNewerSuccess := s.lastSuccess > h.firstAlone
-	return !hasNewerSuccess && s.cfg.isOrdered() && s.probeBehind(r) != nil
+// hasFailedFor reports whether the record's clock has reached d, with enough failures on the way.
+func (h *history) hasFailedFor(d time.Duration) bool {
+	return h.tries >= minTries && h.clock >= d || h.tries >= minTriesInLine && h.clockWithLine >= d
 }
 
 const (

@@ -121,6 +121,7 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 		r.queue = split
 	default:
 		r.queue = delayed
+		g.line.enter(s.active)
 	}
 	p := r.partition
 	p.lead.hasNoRival = false
@@ -132,6 +133,9 @@ func (s *Scheduler[R]) list(r *Record[R]) {
 
 func (s *Scheduler[R]) unlist(r *Record[R]) {
 	if p, id := r.partition, r.queue; r.isListed() {
+		if id == delayed {
+			r.retry.line.leave(s.active)
+		}
 		if heap.Remove(&p.queues[id], int(r.index)); len(p.queues[id]) == 0 {
 			s.turns.leave(id, p)
 		}

@@ -223,10 +223,8 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	}
 	hadClock := g.clockStarted
 	g.inherited = s.inheritedClock(r)
-	need := s.weigh(&g.history, previous, s.now.Sub(c.Began)-c.roomWait.total, g.retriable)
-	if need == needNothing && s.canGetNewerEvidence(r, &g.history) {
-		need = needSuccess
-	}
+	isHealthy := s.noteFailureAlone(&g.history, s.now.Sub(c.Began)-c.roomWait.total, g.retriable)
+	need := s.weigh(r, &g.history, previous, isHealthy)
 	s.easeBrakes(r.partition, &g, hadClock)
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need != needNothing {
@@ -248,7 +246,7 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previous uint64, c 
 	}
 	s.tokens.spendAfter(g.tokensBefore)
 	s.noteDeadKey(r)
-	s.probeBackoff = throttle{}
+	s.probeBackoff, s.delayedBackoff, r.partition.delayedBackoff = throttle{}, throttle{}, throttle{}
 	s.condemn([]*Record[R]{r}, &Failure{Op: OpDeadLettered, Records: 1, Fatal: true, Err: err})
 }
 
