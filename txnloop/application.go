@@ -137,7 +137,21 @@ func (a *application[R]) Committed(c member.Commit) {
 	}, c.PassedOver)
 }
 
-func (a *application[R]) Failed(f scheduler.Failure) { a.l.reportFailure(a.number, f) }
+func (a *application[R]) Failed(f scheduler.Failure) {
+	a.l.reportFailure(a.number, f)
+	if f.Op == scheduler.OpDeadLettered && !a.l.isShareGroup {
+		a.adviseReject()
+	}
+}
+
+// adviseReject logs once, because nothing else says why a consumer group with a few bad records is slow.
+func (a *application[R]) adviseReject() {
+	if a.l.hasAdvisedReject.Swap(true) {
+		return
+	}
+	a.l.log(kgo.LogLevelWarn, a.number, "each bad record holds up the records behind it for RetryFor; if the handler can tell that a record is bad, Tx.Reject avoids the wait",
+		"retry_for", a.l.cfg.retryFor)
+}
 
 func (a *application[R]) Error(op string, err error) error {
 	base := a.l.cfg.idPrefix + a.l.group

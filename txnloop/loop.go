@@ -52,6 +52,7 @@ type Loop struct {
 	members  members
 
 	hasWarnedOfOldInput atomic.Bool
+	hasAdvisedReject    atomic.Bool
 }
 
 // New returns a loop. It does no I/O. The error is an [*Error] that names each option that is invalid

@@ -1,0 +1,58 @@
+package txnloop_test
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/txnloop"
+)
+
+// slowlyFailing takes a quarter of a second for each failure, so 40 failing records wait ten seconds for each other.
+func (k *kit) slowlyFailing(fails func(n int) bool) txnloop.Handler {
+	return oneByOne(k.failing(func(n int) bool {
+		if !fails(n) {
+			return false
+		}
+		k.pass(250 * time.Millisecond)
+		return true
+	}))
+}
+
+func TestClocksOfAShareGroupsBadRecordsRunSideBySide(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		const bad = 40
+		k.produce(4 * bad)
+		p := k.run(k.slowlyFailing(func(n int) bool { return n%4 == 0 }), txnloop.DeadLetters(k.letters))
+		k.pass(4 * time.Minute)
+		require.EqualValues(k, bad, p.Stats().DeadLetters)
+		require.Empty(k, p.said("Reject avoids the wait"))
+	})
+}
+
+// Each record waits longer than RetryFor for its retries, while others succeed.
+func TestWaitBehindOtherRetriesDoesNotReplaceAttempts(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		const flaky = 40
+		var tries [flaky]atomic.Int32
+		k.produce(flaky)
+		fails := func(n int) bool { return n < flaky && tries[n].Add(1) <= 7 }
+		k.run(k.slowlyFailing(fails), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		for range 100 {
+			k.produce(1)
+			k.pass(time.Second)
+		}
+		k.finished()
+	})
+}
+
+func TestConsumerGroupLogsOnceThatRejectAvoidsTheWait(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(10)
+		p := k.run(k.failing(oneOf(2, 5)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(5*time.Second))
+		k.finished(2, 5)
+		require.Len(k, p.said("Reject avoids the wait"), 1)
+	})
+}
