@@ -25,8 +25,15 @@ func (c Config) searchesForPoison() bool {
 // because Flush or the output may still fail.
 func (r *runner) configureSearch(cfg *scheduler.Config[*shareconsumer.Record]) {
 	cfg.Retry, cfg.RetryFor, cfg.SucceedsAtCommit = scheduler.Search, r.cfg.RetryFor, true
+	cfg.CannotUndoCalls = true
 	cfg.DeadLetters = true // without a topic, the record is only rejected
 	cfg.Describe = describe
+}
+
+func (r *runner) warnOfFullWindow(w scheduler.WindowIsFull) {
+	r.w.log.Log(r.warnings.Level("window"), "sink cannot tell bad records from an outage, because the broker's window has no good record left to compare them with; "+
+		"if the destination is up, make Put name the bad records in RecordErrors, or raise share.partition.max.record.locks",
+		"worker", r.cfg.Name, "task", r.id, "topic", w.Partition.Topic, "partition", w.Partition.Index, "offset", w.Offset)
 }
 
 // describe adds a record's position to its error.

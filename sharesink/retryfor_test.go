@@ -60,11 +60,16 @@ func (db *bulkStore) write(_ context.Context, _ sharesink.TaskContext, rs []*sha
 type discardLog struct {
 	mu      sync.Mutex
 	records []string // partition:offset
+
+	namedRecordErrors atomic.Int32 // lines
 }
 
-func (*discardLog) Level() kgo.LogLevel { return kgo.LogLevelError }
+func (*discardLog) Level() kgo.LogLevel { return kgo.LogLevelWarn }
 
 func (l *discardLog) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
+	if strings.Contains(msg, "RecordErrors") {
+		l.namedRecordErrors.Add(1)
+	}
 	if strings.HasPrefix(msg, "sink discards records") {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -90,6 +95,12 @@ type tolerant struct {
 	worker  *running
 }
 
+// newTolerant returns a sink whose task writes in op, which is put or flush.
+func newTolerant(k *kit, cfg sharesink.Config, op string) *tolerant {
+	cfg.OnFatal, cfg.RetryFor, cfg.MaxBackoff, cfg.Consumer = sharesink.RejectAndContinue, time.Minute, 0, nil
+	return &tolerant{kit: k, cfg: cfg, inFlush: op == "flush"}
+}
+
 // eachTolerant runs a test in both modes, with a task that writes in Put and one that writes in Flush.
 func eachTolerant(t *testing.T, partitions int, test func(*tolerant)) {
 	t.Helper()
@@ -99,11 +110,7 @@ func eachTolerant(t *testing.T, partitions int, test func(*tolerant)) {
 	} {
 		for _, op := range []string{"put", "flush"} {
 			t.Run(mode+", "+op, func(t *testing.T) {
-				runOn(t, embedded, partitions, func(k *kit) {
-					cfg := config(k)
-					cfg.OnFatal, cfg.RetryFor, cfg.MaxBackoff, cfg.Consumer = sharesink.RejectAndContinue, time.Minute, 0, nil
-					test(&tolerant{kit: k, cfg: cfg, inFlush: op == "flush"})
-				})
+				runOn(t, embedded, partitions, func(k *kit) { test(newTolerant(k, config(k), op)) })
 			})
 		}
 	}
@@ -111,11 +118,13 @@ func eachTolerant(t *testing.T, partitions int, test func(*tolerant)) {
 
 func (s *tolerant) start(write putFunc) {
 	s.Helper()
-	var tk sharesink.Task = &task{put: write}
-	if s.inFlush {
-		tk = &bufferingTask{task: new(task), flush: write}
+	newTask := func() sharesink.Task {
+		if s.inFlush {
+			return &bufferingTask{task: new(task), flush: write}
+		}
+		return &task{put: write}
 	}
-	s.worker = s.run(s.client(netclient.WithHooks(&s.hooks), kgo.WithLogger(&s.log)), s.cfg, only(tk))
+	s.worker = s.run(s.client(netclient.WithHooks(&s.hooks), kgo.WithLogger(&s.log)), s.cfg, newTask)
 }
 
 // requireAfter waits, and then requires the totals of accepted and discarded records.
@@ -294,7 +303,7 @@ func TestProbeThatTheTaskNamesIsNotDiscarded(t *testing.T) {
 			}
 			return naming(func(int) error { return errPoison })(ctx, tc, rs)
 		})
-		time.Sleep(time.Minute) // the bubble's clock
+		time.Sleep(3 * time.Minute) // the bubble's clock; the task rejects the spares first
 		require.NoError(s, s.worker.stop())
 		require.Positive(s, probes.Load())
 		require.Empty(s, s.hooks.of("give up"), "nothing has succeeded")

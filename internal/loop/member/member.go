@@ -33,6 +33,8 @@ type Config[R comparable] struct {
 	IsPaused func() bool
 	// OnGapsLimitSpeed is required with scheduler.ByKey.
 	OnGapsLimitSpeed func(scheduler.PartitionID)
+	// OnWindowIsFull is required with Scheduler.CannotUndoCalls.
+	OnWindowIsFull func(scheduler.WindowIsFull)
 }
 
 // Member is one member of a group.
@@ -259,6 +261,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		m.report(a.Failure)
 	case scheduler.GapsLimitSpeed:
 		m.cfg.OnGapsLimitSpeed(a.Partition)
+	case scheduler.WindowIsFull:
+		m.cfg.OnWindowIsFull(a)
 	case scheduler.Stopping:
 		m.cfg.Contexts.stop()
 	}

@@ -179,6 +179,16 @@ type GapsLimitSpeed struct {
 	Partition PartitionID
 }
 
+// WindowIsFull tells the application that the broker delivers no more of a partition, and that nothing shows whether its
+// failing records are bad. It requires [Config.CannotUndoCalls].
+type WindowIsFull struct {
+	isAction
+
+	Partition PartitionID
+	// Offset is that of the member's oldest record in the partition.
+	Offset int64
+}
+
 // Stopping starts the time limits of a shutdown.
 type Stopping struct{ isAction }
 

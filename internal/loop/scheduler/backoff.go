@@ -66,6 +66,21 @@ func (s *Scheduler[R]) brake(recs []*Record[R], id queueID, began uint64) time.D
 	return delay
 }
 
+// brakeSearch is brake, except that it paces a sink's bisection of a batch that has failed both before and after a
+// success. A run of a thousand poison records takes two thousand calls to bisect, and no success ends the backoff meanwhile.
+// A loop needs no such rule, because its backoff is short and its handler can name the record in a plain error.
+func (s *Scheduler[R]) brakeSearch(recs []*Record[R], g *retry[R], id queueID, c *Call[R]) time.Duration {
+	delay := s.brake(recs, id, c.seq)
+	hasPoison := !g.retriable && s.lastSuccess > g.firstFailure
+	if id != split || !hasPoison || !s.cfg.CannotUndoCalls {
+		return delay
+	}
+	p := recs[0].partition
+	s.pace(p, &s.backoff)
+	s.pace(p, &p.backoff)
+	return p.backoff.until.Sub(s.now)
+}
+
 // easeBrakes lets a record whose clock runs retry after only its own backoff. The brakes admit one serial
 // call a second, so eight poison records would get few attempts. A partition with many failing records keeps
 // a brake, or they would flood the service that fails them: see pace.

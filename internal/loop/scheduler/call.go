@@ -32,18 +32,20 @@ type Call[R comparable] struct {
 	// LastDelivery means that a share group will not deliver the records again, locked or not.
 	LastDelivery bool
 
-	seq        uint64
-	state      callState
-	records    []*Record[R]
-	bytes      int64     // of the input
-	output     int64     // bytes held
-	wanted     int64     // bytes of its last request for room
-	isRotation bool      // see rotate
-	isShort    bool      // see leavesOutBacklog
-	wasBatched bool      // its records have waited for BatchWait
-	tag        *retry[R] // only calls with the same tag share a transaction
-	written    bool      // the open transaction has some of its output
-	counted    bool      // as evidence of success
+	seq              uint64
+	state            callState
+	records          []*Record[R]
+	bytes            int64     // of the input
+	output           int64     // bytes held
+	wanted           int64     // bytes of its last request for room
+	isRotation       bool      // see rotate
+	isShort          bool      // see leavesOutBacklog
+	wasBatched       bool      // its records have waited for BatchWait
+	tag              *retry[R] // only calls with the same tag share a transaction
+	written          bool      // the open transaction has some of its output
+	counted          bool      // as evidence of success
+	hasSpare         bool      // see spares
+	repeatsCommitted bool      // see repeats
 
 	hasTableWrites bool // it is processed, and no transaction has taken the values that it has written
 

@@ -68,6 +68,9 @@ type Config[R comparable] struct {
 	Retry RetryPolicy
 	// SucceedsAtCommit means that only the commit of a call shows [Search] that its records have succeeded.
 	SucceedsAtCommit bool
+	// CannotUndoCalls means that the effects of a call stay, so [Search] avoids repeating one that has succeeded: see
+	// [spares]. It requires Unordered, SucceedsAtCommit and a Concurrency of 1.
+	CannotUndoCalls bool
 	// IsolateRetries gives each retry a transaction of its own, so that another failure does not
 	// abort the calls before it. It requires a Concurrency of 1.
 	IsolateRetries bool

@@ -35,7 +35,7 @@ import (
 // would then dead-letter them all. They inherit three quarters of the clock, and nothing once the dead
 // letter is older than RetryFor.
 //
-// If no other record runs that could succeed, probe.go tries one. The limits that remain are in
+// If no other record runs that could succeed, probe.go tries one, or spares.go for a sink. The limits that remain are in
 // docs/reference/txnloop-failures.md.
 type evidence struct {
 	active  time.Duration // the time in which the loop was not paused

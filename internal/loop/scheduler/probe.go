@@ -21,6 +21,7 @@ type probes[R comparable] struct {
 	reservedAt time.Time
 
 	peeking      bool
+	peekedBehind recordID
 	peeked       R
 	peekedOffset int64
 	peekTokens   map[int64]uint64 // by offset, since a record may be peeked at again
@@ -31,8 +32,8 @@ const maxProbeDistance = 1000
 
 // seekEvidence follows the failure of a single record.
 func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
-	isQuiet := s.active-s.activeAtSuccess >= max(s.cfg.RetryFor-r.retry.inherited, s.cfg.MaxBackoff)
-	if n != needTime && isQuiet && !s.probeBackoff.until.After(s.now) {
+	mayUseSpare := s.cfg.CannotUndoCalls && s.active-s.activeAtSuccess >= s.cfg.RetryFor/sparesPerRetryFor
+	if n != needTime && (s.isQuiet(r) || mayUseSpare) && !s.probeBackoff.until.After(s.now) {
 		s.probeFor, s.probeNeed = r, n
 	}
 	if len(s.done) > 0 && s.reserve == nil { // concurrent calls may all have returned before this one
@@ -43,7 +44,12 @@ func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
 	}
 }
 
-// isPeeked reports whether c probes a record that the share group has not delivered.
+// isQuiet reports whether nothing has succeeded for so long that a failing record gets a probe.
+func (s *Scheduler[R]) isQuiet(failing *Record[R]) bool {
+	return s.active-s.activeAtSuccess >= max(s.cfg.RetryFor-failing.retry.inherited, s.cfg.MaxBackoff)
+}
+
+// isPeeked reports whether c probes a record that the member does not hold.
 func (c *Call[R]) isPeeked() bool { return c.Probe && len(c.records) == 0 }
 
 // startProbe reports whether it has started a probe.
@@ -64,6 +70,9 @@ func (s *Scheduler[R]) startProbe() bool {
 		return false // rule 1; the probe follows those calls unless one succeeds
 	}
 	s.probeFor = nil
+	if s.cfg.CannotUndoCalls {
+		return s.startSpareOrRepeat(failing)
+	}
 	r := s.policy.chooseProbe(failing)
 	if r == nil {
 		return false
@@ -97,11 +106,15 @@ func (s *Scheduler[R]) reserveOrPeek(failing *Record[R]) *Record[R] {
 	if s.reserve != nil && s.lacksToken(s.reserve) {
 		s.releaseReserve() // it would wait until this member gets another record
 	}
-	if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
-		s.peeking = true
-		s.emit(Peek[R]{Behind: failing.Value})
-	}
+	s.peekBehind(failing)
 	return nil
+}
+
+func (s *Scheduler[R]) peekBehind(r *Record[R]) {
+	if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
+		s.peeking, s.peekedBehind = true, r.id()
+		s.emit(Peek[R]{Behind: r.Value})
+	}
 }
 
 // probeBehind chooses a consumer group's probe.
@@ -190,8 +203,12 @@ func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 
 func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 	s.noteSuccess(c.seq)
-	if c.isPeeked() {
+	switch {
+	case c.repeatsCommitted:
+		s.repeatSucceeded()
+	case c.isPeeked():
 		s.peekTokens[c.peekedOffset] = s.tokens.renew(s.peekTokens[c.peekedOffset])
+		s.rememberWritten(c.Records[0], s.peekTokens[c.peekedOffset])
 	}
 	for _, r := range c.records {
 		r.token, r.failedProbes = s.tokens.renew(r.token), 0
@@ -203,12 +220,16 @@ func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 }
 
 func (s *Scheduler[R]) probeFailed(c *Call[R], err error, res *Result[R]) {
-	s.noteFailure(new(history))
+	if c.repeatsCommitted {
+		s.repeatFailed()
+	} else {
+		s.noteFailure(new(history))
+	}
 	for _, r := range c.records {
 		if r.token != 0 && r.failedProbes == 0 {
 			s.resets++ // it has succeeded before, so an outage has begun at some unknown time
 		}
-		r.failedProbes = min(r.failedProbes, math.MaxUint8-1) + 1
+		r.noteFailedProbe()
 	}
 	s.undo(c)
 	f := Failure{Op: s.cfg.CallOp, Records: 1, Backoff: s.probeBackoff.until.Sub(s.now), Err: s.cfg.describe(c.Records[0], err)}
@@ -217,6 +238,8 @@ func (s *Scheduler[R]) probeFailed(c *Call[R], err error, res *Result[R]) {
 	}
 	s.report(f)
 }
+
+func (r *Record[R]) noteFailedProbe() { r.failedProbes = min(r.failedProbes, math.MaxUint8-1) + 1 }
 
 var errOvertaken = errors.New("the record has succeeded after a probe of a later one: " +
 	"a handler that skips records up to the highest offset it has stored must check Tx.IsProbe or return Retriable errors")
@@ -282,6 +305,7 @@ func (s *Scheduler[R]) setReserve(r *Record[R]) {
 func (s *Scheduler[R]) releaseReserveIfUnneeded() {
 	if s.searched == 0 {
 		clear(s.peekTokens)
+		s.repeats = repeats[R]{}
 	}
 	if !s.policy.needsReserve() {
 		s.releaseReserve()

@@ -26,6 +26,7 @@ type Record[R comparable] struct {
 	waits        bool // its predecessor is not processed
 	bulk         bulk
 	isDetached   bool
+	isSpare      bool
 	failedProbes uint8 // since it last succeeded
 
 	// Untouched means that a share group's record is in its first delivery and has not run.
@@ -107,7 +108,7 @@ func (q *queue[R]) Pop() any {
 
 // list makes a record available to calls, if it is queued and its turn has come.
 func (s *Scheduler[R]) list(r *Record[R]) {
-	if r.state != queued || r.waits || r.queue != unlisted || r == s.reserve {
+	if r.state != queued || r.waits || r.queue != unlisted || r == s.reserve || r.isSpare {
 		return
 	}
 	switch g := r.retry; {

@@ -108,6 +108,10 @@ func (s *Scheduler[R]) condemn(recs []*Record[R], notice *Failure) *retry[R] {
 // retry applies the RetryPolicy to records that have failed in call c, and reports the failure. all
 // is true if no record of the call had another verdict.
 func (s *Scheduler[R]) retry(recs []*Record[R], all bool, res *Result[R], c *Call[R]) {
+	if c.hasSpare {
+		s.spareFailed(recs[0], *res.Failure)
+		return
+	}
 	var g retry[R]
 	if old := recs[0].retry; old != nil && old == recs[len(recs)-1].retry {
 		g = *old
@@ -156,14 +160,14 @@ func (s *Scheduler[R]) search(recs []*Record[R], g retry[R], culprit R, c *Call[
 	}
 	s.noteFailure(&g.history)
 	if i := slices.IndexFunc(recs, func(r *Record[R]) bool { return len(recs) == 1 || r.Value == culprit }); i >= 0 {
-		f.Backoff = s.brake(recs[i:i+1], from, c.seq)
+		f.Backoff = s.brakeSearch(recs[i:i+1], &g, from, c)
 		if len(recs) > 1 {
 			s.clearBystanders(recs, i, g)
 		}
 		s.failedAlone(recs[i], g, previous, c, f)
 		return
 	}
-	g.due, f.Backoff = g.notBefore, max(s.brake(recs, from, c.seq), g.notBefore.Sub(s.now))
+	g.due, f.Backoff = g.notBefore, max(s.brakeSearch(recs, &g, from, c), g.notBefore.Sub(s.now))
 	s.groupAt(g.cuts(recs), recs, g)
 	s.report(f)
 }
@@ -299,6 +303,9 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	if len(c.Accepted) == len(c.skipped) {
 		return // a handler may reject or skip a record without calling the service that is down
 	}
+	if c.hasSpare {
+		s.spareSucceeded(c.records[0])
+	}
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.brakes, s.newlyFailing = brakes{}, 0
@@ -312,6 +319,7 @@ func (s *Scheduler[R]) recordSucceeded(r *Record[R]) {
 	if s.failing > 0 && r.token == 0 {
 		r.token = s.tokens.issue()
 	}
+	s.rememberWritten(r.Value, r.token)
 	if !p.backoff.until.IsZero() || !p.delayedBackoff.until.IsZero() {
 		p.brakes = brakes{}
 	}

@@ -24,6 +24,8 @@ type Scheduler[R comparable] struct {
 	turns     turns[R]
 
 	deliveries deliveries[R]
+	spares     spares[R]
+	repeats    repeats[R]
 	attempts   attempts
 	batch      batchWait
 	spacing    spacing[R]
@@ -112,6 +114,7 @@ func (s *Scheduler[R]) apply(e Event) {
 		s.noteLocksLeft(e.Least)
 	case Peeked[R]:
 		s.peeking, s.peeked, s.peekedOffset = false, e.Record, e.Offset
+		s.reportFullWindow()
 	case Failed:
 		s.report(e.Failure)
 	case Pause:

@@ -60,10 +60,12 @@ func (sp sharePolicy[R]) receive(e Fetched[R]) {
 		}
 	}
 	s.noteDeliveries(e.Batches)
+	s.noteFetchForSpares(e.Batches)
 }
 
 func (sp sharePolicy[R]) beforeCalls() {
 	sp.s.regulateSolo()
+	sp.s.regulateSpares()
 	sp.s.releaseIfPaused()
 }
 
@@ -111,7 +113,11 @@ func (sp sharePolicy[R]) chooseProbe(failing *Record[R]) *Record[R] {
 }
 
 func (sp sharePolicy[R]) needsReserve() bool {
-	s := sp.s
+	return sp.s.needsEvidence() && !sp.s.cfg.CannotUndoCalls
+}
+
+// needsEvidence reports whether a share group must keep a record that can show whether others succeed.
+func (s *Scheduler[R]) needsEvidence() bool {
 	isSearching := s.searched > 0 && s.cfg.Retry == Search
 	return isSearching && !s.paused && !s.stopping
 }

@@ -1,0 +1,82 @@
+package scheduler
+
+// repeats is a sink's probe when it has no good record among its [spares], as on a quiet topic. The sink gets the record
+// again that it has written last. That record is committed, so a failure of the repeated call costs it nothing.
+//
+// The success of a repeated call shows that there is no outage. Its failure alone proves nothing, because the table may
+// have a primary key. It was an outage only if another repeated call succeeds.
+//
+// The last resort is a record from beyond the broker's window. The sink will get that record again when the group
+// delivers it, and with a primary key it then looks like one more poison record. See mayProbeAhead.
+type repeats[R comparable] struct {
+	record R      // zero if none has succeeded during the search
+	token  uint64 // of record
+
+	hasSucceeded  bool // some repeated call has, during the search
+	hasLastFailed bool
+}
+
+func (r *repeats[R]) hasRecord() bool { return r.record != *new(R) }
+
+func (s *Scheduler[R]) rememberWritten(record R, token uint64) {
+	if s.cfg.CannotUndoCalls && s.searched > 0 {
+		s.repeats.record, s.repeats.token = record, token
+	}
+}
+
+// isRepeatUsedUp reports whether a distinct record is needed, and the sink is known to accept repeated ones.
+func (s *Scheduler[R]) isRepeatUsedUp() bool {
+	return s.probeNeed == needToken && s.tokens.isSpent(s.repeats.token) && s.repeats.hasSucceeded
+}
+
+// startRepeat reports whether it has started a call.
+func (s *Scheduler[R]) startRepeat() bool {
+	if !s.repeats.hasRecord() || s.isRepeatUsedUp() {
+		return false
+	}
+	s.run(&Call[R]{Records: []R{s.repeats.record}, Began: s.now, Probe: true, Repeat: true, seq: s.nextSeq(), repeatsCommitted: true})
+	return true
+}
+
+func (s *Scheduler[R]) repeatSucceeded() {
+	r := &s.repeats
+	if r.hasLastFailed {
+		s.resets++ // an outage has begun at some unknown time
+	}
+	r.token, r.hasSucceeded, r.hasLastFailed = s.tokens.renew(r.token), true, false
+}
+
+func (s *Scheduler[R]) repeatFailed() {
+	if s.repeats.hasLastFailed = true; s.repeats.hasSucceeded {
+		s.noteFailure(new(history))
+		s.resets++
+	}
+}
+
+func (s *Scheduler[R]) peekIfRepeatIsNoHelp(failing *Record[R]) {
+	if !s.repeats.hasRecord() || s.repeats.hasLastFailed || s.isRepeatUsedUp() {
+		s.peekBehind(failing.partition.head)
+	}
+}
+
+// mayProbeAhead reports whether the sink gets a record from beyond the window.
+//
+// A sink that accepts repeated records does. Any other gets one only if other members have taken the rest of the window,
+// since it would never have a spare then. It gets none just to justify one more discard, because each would cause another.
+func (s *Scheduler[R]) mayProbeAhead() bool {
+	if s.repeats.hasSucceeded {
+		return true
+	}
+	isForFurtherToken := s.probeNeed == needToken && s.repeats.hasRecord()
+	return len(s.spares.records) == 0 && !isForFurtherToken
+}
+
+// reportFullWindow follows a peek. If that has found a record, the partition reaches beyond the window.
+func (s *Scheduler[R]) reportFullWindow() {
+	var none R
+	if !s.cfg.CannotUndoCalls || s.peeked == none || s.mayProbeAhead() {
+		return
+	}
+	s.peeked = none
+	s.emit(WindowIsFull{Partition: s.peekedBehind.partition, Offset: s.peekedBehind.offset})
+}

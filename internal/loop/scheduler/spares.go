@@ -1,0 +1,174 @@
+package scheduler
+
+import (
+	"cmp"
+	"slices"
+)
+
+// spares are records that a sink has locked and holds back, so that their success can be [evidence] later.
+//
+// Suppose that one record fails. The broker's window fills within seconds, and when RetryFor has passed, no record is left
+// that could succeed. A loop then repeats the call of a good record. A sink cannot undo a call: the repeated one would
+// write a duplicate, or fail on a primary key. So while a search goes on, a sink holds back its newest records, and runs
+// one of them whenever a failing record needs a success. That call is an ordinary one, and is committed.
+//
+// A spare that fails stays a spare. If it were retried with the others, the end of an outage would use up all spares at
+// once, and none would be left when the clocks have run out again.
+//
+// The spares may be poison records too, as in a long run of them. A member that needs a success therefore also fetches
+// more of the partition, beyond the limits of [skips]. It cannot tell that run from an outage, in which a restart costs
+// those records a delivery. So it fetches no more once records arrive that are near the delivery limit.
+type spares[R comparable] struct {
+	records    []*Record[R]
+	mustChoose bool          // the search has begun, or records have arrived, since the last choice
+	wantedFrom *partition[R] // is fetched beyond the usual limits
+
+	startedFor     *Record[R] // the failing record that needed the last spare
+	haveJustFailed bool       // all of them, so [repeats] is next
+}
+
+const (
+	maxSpares = 16
+	// spareDistance is how far a spare must be behind its partition's oldest record. No record of a quiet topic is
+	// held back, and the smallest window that Kafka allows, of 100 records, still has room for all spares.
+	spareDistance = 50
+	// sparesPerRetryFor limits how fast spares are used up. Each success ends the backoffs, so the next failure, which
+	// may need another success, follows within milliseconds.
+	sparesPerRetryFor = 4
+)
+
+func (s *Scheduler[R]) noteFetchForSpares(batches []Batch[R]) {
+	for _, b := range batches {
+		s.spares.mustChoose = true
+		if s.byID[b.Partition] == s.spares.wantedFrom {
+			s.spares.wantedFrom = nil
+		}
+	}
+}
+
+// regulateSpares replaces the spares with newer records, and lets them all run when the search is over.
+func (s *Scheduler[R]) regulateSpares() {
+	if !s.cfg.CannotUndoCalls {
+		return
+	}
+	if p := s.spares.wantedFrom; p != nil && p.failing == 0 {
+		s.spares.wantedFrom = nil
+	}
+	s.spares.records = slices.DeleteFunc(s.spares.records, func(r *Record[R]) bool {
+		r.isSpare = r.state == queued && r.retry == nil // otherwise its lock has expired
+		if !r.isSpare {
+			s.list(r)
+		}
+		return !r.isSpare
+	})
+	if s.spares.mustChoose && s.needsEvidence() {
+		s.spares.mustChoose = false
+		s.setSpares(s.newestCandidates())
+	}
+	if !s.needsEvidence() {
+		s.setSpares(nil)
+		s.spares = spares[R]{mustChoose: true}
+	}
+}
+
+func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
+	if len(s.deliveries.nearLimit) > 0 { // those run alone, and before all others
+		return s.spares.records
+	}
+	for _, p := range s.partitions {
+		if p.failing == 0 {
+			continue
+		}
+		for r := p.head; r != nil; r = r.next {
+			if r.Offset-p.head.Offset >= spareDistance && s.mayBeSpare(r) {
+				recs = append(recs, r)
+			}
+		}
+	}
+	slices.SortFunc(recs, func(a, b *Record[R]) int { return cmp.Compare(a.seq, b.seq) })
+	return slices.Clone(recs[max(0, len(recs)-maxSpares):])
+}
+
+func (s *Scheduler[R]) mayBeSpare(r *Record[R]) bool {
+	isUnjudged := r.retry == nil || r.retry.notice == nil && !r.retry.isAlone()
+	return r.state == queued && isUnjudged && !s.cfg.isForOther(r.Value)
+}
+
+func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
+	for _, r := range s.spares.records {
+		if !slices.Contains(recs, r) {
+			r.isSpare = false
+			s.list(r)
+		}
+	}
+	for _, r := range recs {
+		r.isSpare = true
+		s.setRetry(r, nil) // or the spares alone would keep the search going
+	}
+	s.spares.records = recs
+}
+
+// startSpareOrRepeat seeks a success for a failing record, and reports whether it has started a call.
+func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
+	expectsRecords := s.deliveries.sawEarly && s.spares.wantedFrom == nil
+	if expectsRecords {
+		s.spares.wantedFrom = failing.partition
+	}
+	followsLastSpare := s.spares.haveJustFailed
+	s.spares.haveJustFailed = false
+	if spare := s.bestSpare(); spare != nil && !followsLastSpare {
+		s.startSpare(spare, failing)
+		return true
+	}
+	if !s.isQuiet(failing) {
+		return false
+	}
+	if !expectsRecords {
+		s.peekIfRepeatIsNoHelp(failing)
+	}
+	return s.startRepeat()
+}
+
+// bestSpare returns the newest of the spares that have failed least often, or nil.
+func (s *Scheduler[R]) bestSpare() (best *Record[R]) {
+	for _, r := range s.spares.records {
+		if best == nil || r.failedProbes <= best.failedProbes {
+			best = r
+		}
+	}
+	return best
+}
+
+func (s *Scheduler[R]) startSpare(r, failing *Record[R]) {
+	s.spares.startedFor = failing
+	r.isSpare, s.spares.records = false, without(s.spares.records, r)
+	s.setState(r, running)
+	c := s.newCall([]*Record[R]{r})
+	c.hasSpare, c.tag = true, new(retry[R]) // a failed Flush must concern only the spare
+	s.run(c)
+}
+
+// spareSucceeded restarts the clocks if the spare has failed before, because an outage has then begun at some unknown time.
+func (s *Scheduler[R]) spareSucceeded(r *Record[R]) {
+	if r.failedProbes == 0 {
+		return
+	}
+	s.resets++
+	for _, other := range s.spares.records { // or each of them would restart the clocks for the same outage
+		other.failedProbes = 0
+	}
+}
+
+// spareFailed turns to [repeats] once all spares have failed. It does so without a backoff. Otherwise an outage could end
+// in between, and the sink would write a record twice although a spare would have succeeded.
+func (s *Scheduler[R]) spareFailed(r *Record[R], f Failure) {
+	s.noteFailure(new(history))
+	r.noteFailedProbe()
+	s.setSpares(append(slices.Clone(s.spares.records), r))
+	if s.bestSpare().failedProbes > 0 {
+		s.probeFor, s.spares.haveJustFailed = s.spares.startedFor, true
+	}
+	f.Records, f.Err = 1, s.cfg.describe(r.Value, f.Err)
+	f.Backoff = s.backOff(&s.probeBackoff, searchBackoff, s.seq)
+	s.report(f)
+}

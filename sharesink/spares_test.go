@@ -1,0 +1,180 @@
+package sharesink_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/sharesink"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+var errDuplicateKey = errors.New("duplicate key")
+
+// insert is write for a table with a primary key.
+func (db *bulkStore) insert(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+	db.mu.Lock()
+	hasDuplicate := slices.ContainsFunc(rs, func(r *shareconsumer.Record) bool { return db.stored[string(r.Value)] > 0 })
+	db.mu.Unlock()
+	if hasDuplicate && !db.isDown.Load() {
+		return errDuplicateKey
+	}
+	return db.write(ctx, tc, rs)
+}
+
+func between(from, to int) func(int) bool { return func(n int) bool { return n >= from && n < to } }
+
+// withSmallWindow runs a test in at-least-once mode, with a window of 200 records.
+func withSmallWindow(t *testing.T, test func(*tolerant)) {
+	t.Helper()
+	t.Parallel()
+	for _, op := range []string{"put", "flush"} {
+		t.Run(op, func(t *testing.T) {
+			runOn(t, embedded, 1, func(k *kit) { test(newTolerant(k, k.atLeastOnce(), op)) },
+				txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.partition.max.record.locks": "200"})))
+		})
+	}
+}
+
+// produceInBatches keeps the batches small, because a broker locks a whole one even beyond its window.
+func (s *tolerant) produceInBatches(n int) {
+	for range n / 20 {
+		s.produce(20)
+	}
+}
+
+func TestSinkGetsPastABadRecordWithoutRepeatingAPut(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produceInBatches(400)
+		s.start(db.write)
+		s.requireAfter(100*time.Second, 399, 1)
+		s.stop()
+		want := once("", 0, 400)
+		delete(want, "3")
+		require.Equal(s, want, db.stored)
+	})
+}
+
+func TestOutageAfterTheWindowHasFilledLosesNothing(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		var isRepaired atomic.Bool
+		db := &bulkStore{isPoison: func(n int) bool { return n == 3 || n == 5 && !isRepaired.Load() }}
+		s.produceInBatches(400)
+		s.start(db.insert)
+		time.Sleep(20 * time.Second) // the bubble's clock
+		db.isDown.Store(true)
+		time.Sleep(10 * time.Minute) // the bubble's clock
+		db.isDown.Store(false)
+		time.Sleep(40 * time.Second) // record 5 has now failed for RetryFor, but mostly in the outage
+		require.Empty(s, s.log.records)
+		isRepaired.Store(true)
+		s.requireAfter(3*time.Minute, 399, 1)
+		s.stop()
+		require.Equal(s, []string{"0:3"}, s.log.records)
+	})
+}
+
+func TestSinkGetsPastAThousandBadRecordsInARow(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		s, db := newTolerant(k, k.atLeastOnce(), "put"), &bulkStore{isPoison: between(100, 1100)}
+		s.produceInBatches(3000)
+		s.start(db.insert)
+		s.requireAfter(10*time.Minute, 2000, 1000)
+		s.stop()
+		require.Len(s, db.stored, 2000)
+	})
+}
+
+func TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(0, 200)}
+		s.produceInBatches(400)
+		s.start(db.insert)
+		s.requireAfter(10*time.Minute, 0, 0)
+		require.NoError(s, s.worker.stop())
+		require.Positive(s, s.log.namedRecordErrors.Load())
+		require.Empty(s, db.stored, "a record from beyond the window would later fail on its primary key")
+	})
+}
+
+func TestIdempotentSinkGetsPastABadRecordIfItsSparesAreBadToo(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: func(n int) bool { return n == 0 || n >= 180 && n < 200 }}
+		s.produceInBatches(400)
+		s.start(db.write)
+		s.requireAfter(10*time.Minute, 379, 21)
+		s.stop()
+	})
+}
+
+// The repeated Put fails, so only later records can show that record 3 is bad.
+func TestQuietSinkWithAPrimaryKeyHoldsBackAndDiscardsNoGoodRecord(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produce(10)
+		s.start(db.insert)
+		s.requireAfter(20*time.Second, 9, 0)
+		s.requireAfter(5*time.Minute, 9, 0)
+		s.produce(1)
+		s.requireAfter(30*time.Second, 10, 1)
+		s.stop()
+		require.Equal(s, []string{"0:3"}, s.log.records)
+		require.Zero(s, s.log.namedRecordErrors.Load(), "the window is not full")
+	})
+}
+
+func TestQuietIdempotentSinkDoesNotCountAnOutageAgainstARecord(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produce(10)
+		s.start(db.write)
+		s.requireAfter(20*time.Second, 9, 0)
+		db.isDown.Store(true)
+		s.requireAfter(5*time.Minute, 9, 0)
+		db.isDown.Store(false)
+		s.requireAfter(50*time.Second, 9, 0)
+		s.requireAfter(time.Minute, 9, 1)
+		s.stop()
+	})
+}
+
+func TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		random := testkit.Rand(s)
+		db := &bulkStore{isPoison: func(n int) bool { return n%197 == 196 }}
+		s.cfg.Tasks = 3
+		s.start(db.insert)
+		for range 3 {
+			for _, isDown := range []bool{false, true} {
+				db.isDown.Store(isDown)
+				for range 1 + random.IntN(6) {
+					s.produceInBatches(20 + random.IntN(100))
+					time.Sleep(time.Duration(random.IntN(30_000)) * time.Millisecond) // the bubble's clock
+				}
+			}
+		}
+		db.isDown.Store(false)
+		for range 60 { // each task needs good records after its bad ones
+			s.produce(1)
+			time.Sleep(20 * time.Second) // the bubble's clock
+		}
+		require.NoError(s, s.worker.stop())
+		require.NotEmpty(s, s.log.records)
+		for _, discarded := range s.log.records {
+			n, _ := strconv.Atoi(strings.TrimPrefix(discarded, "0:"))
+			require.True(s, db.isPoison(n), "record %d is good", n)
+		}
+		require.Len(s, db.stored, s.sent-s.sent/197)
+	})
+}
