@@ -126,10 +126,11 @@ type Config struct {
 	// RetryFor keeps RejectAndContinue from discarding records during an outage.
 	// After a fatal error, the worker retries the batch and splits it. It rejects
 	// a record only once that has failed alone for RetryFor while others
-	// succeeded, and may repeat the Put of good records to find that out. Records
-	// that the task names in [RecordErrors] are still rejected immediately, as the
-	// whole batch is by default. It has no effect with a DeadLetterTopic or with
-	// StopWorker. ParseConfig sets it to 1 minute for errors.tolerance=all.
+	// succeeded. To find that out, it holds back a few good records, or else repeats
+	// the Put of one. Records that the task names in [RecordErrors] are still rejected
+	// immediately, as the whole batch is by default. It has no effect with a
+	// DeadLetterTopic or with StopWorker. ParseConfig sets it to 1 minute for
+	// errors.tolerance=all.
 	RetryFor time.Duration
 	// MaxBackoff limits the time between two tries after retriable errors,
 	// which starts at 100 ms (10 ms with RetryFor) and doubles. The default is 10 s.

@@ -28,6 +28,9 @@ type put struct {
 
 // NewInvocation implements member.Application.
 func (r *runner) NewInvocation(call member.Call[*shareconsumer.Record]) member.Invocation[*shareconsumer.Record] {
+	if r.isWrittenAhead(call) {
+		return skippedPut{}
+	}
 	return &put{r, call}
 }
 

@@ -78,7 +78,8 @@ func (r *runner) run(stop context.Context) error {
 	}
 	err = member.New(member.Config[*shareconsumer.Record]{
 		Scheduler: r.schedulerConfig(), Contexts: r.contexts, Source: r.source, Destination: r.destination, Application: r,
-		DeadLetters: r.deadLetters, FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker, OnWindowIsFull: r.warnOfFullWindow,
+		DeadLetters: r.deadLetters, FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker,
+		OnWindowIsFull: r.warnOfFullWindow, OnProbedAhead: r.noteProbedAhead,
 		Record: func(rec *shareconsumer.Record) *kgo.Record { return rec.Record },
 	}).Run()
 	if !r.stuck.Load() {

@@ -67,22 +67,27 @@ func TestSinkGetsPastABadRecordWithoutRepeatingAPut(t *testing.T) {
 }
 
 func TestOutageAfterTheWindowHasFilledLosesNothing(t *testing.T) {
-	withSmallWindow(t, func(s *tolerant) {
-		var isRepaired atomic.Bool
-		db := &bulkStore{isPoison: func(n int) bool { return n == 3 || n == 5 && !isRepaired.Load() }}
-		s.produceInBatches(400)
-		s.start(db.insert)
-		time.Sleep(20 * time.Second) // the bubble's clock
-		db.isDown.Store(true)
-		time.Sleep(10 * time.Minute) // the bubble's clock
-		db.isDown.Store(false)
-		time.Sleep(40 * time.Second) // record 5 has now failed for RetryFor, but mostly in the outage
-		require.Empty(s, s.log.records)
-		isRepaired.Store(true)
-		s.requireAfter(3*time.Minute, 399, 1)
-		s.stop()
-		require.Equal(s, []string{"0:3"}, s.log.records)
-	})
+	// Only some of the spares fail in the shorter outage.
+	for _, outage := range []time.Duration{70 * time.Second, 10 * time.Minute} {
+		t.Run(outage.String(), func(t *testing.T) {
+			withSmallWindow(t, func(s *tolerant) {
+				var isRepaired atomic.Bool
+				db := &bulkStore{isPoison: func(n int) bool { return n == 3 || n == 5 && !isRepaired.Load() }}
+				s.produceInBatches(400)
+				s.start(db.insert)
+				time.Sleep(20 * time.Second) // the bubble's clock
+				db.isDown.Store(true)
+				time.Sleep(outage) // the bubble's clock
+				db.isDown.Store(false)
+				time.Sleep(40 * time.Second) // record 5 has now failed for RetryFor, but mostly in the outage
+				require.Empty(s, s.log.records)
+				isRepaired.Store(true)
+				s.requireAfter(3*time.Minute, 399, 1)
+				s.stop()
+				require.Equal(s, []string{"0:3"}, s.log.records)
+			})
+		})
+	}
 }
 
 func TestSinkGetsPastAThousandBadRecordsInARow(t *testing.T) {

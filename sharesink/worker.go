@@ -25,6 +25,8 @@ type Worker struct {
 
 	hasTimeout bool // the user has given a TransactionTimeout
 
+	writtenAhead writtenAhead
+
 	noRenewals sync.Once // reports that locks cannot be renewed, which each task finds out
 	newTaskMu  sync.Mutex
 	newTask    func() Task

@@ -33,8 +33,9 @@ type Config[R comparable] struct {
 	IsPaused func() bool
 	// OnGapsLimitSpeed is required with scheduler.ByKey.
 	OnGapsLimitSpeed func(scheduler.PartitionID)
-	// OnWindowIsFull is required with Scheduler.CannotUndoCalls.
+	// OnWindowIsFull and OnProbedAhead are required with Scheduler.CannotUndoCalls.
 	OnWindowIsFull func(scheduler.WindowIsFull)
+	OnProbedAhead  func(scheduler.ProbedAhead[R])
 }
 
 // Member is one member of a group.
@@ -263,6 +264,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		m.cfg.OnGapsLimitSpeed(a.Partition)
 	case scheduler.WindowIsFull:
 		m.cfg.OnWindowIsFull(a)
+	case scheduler.ProbedAhead[R]:
+		m.cfg.OnProbedAhead(a)
 	case scheduler.Stopping:
 		m.cfg.Contexts.stop()
 	}

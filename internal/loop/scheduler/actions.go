@@ -189,6 +189,16 @@ type WindowIsFull struct {
 	Offset int64
 }
 
+// ProbedAhead tells the application that it has succeeded with a record from beyond the broker's window, which the group will
+// still deliver. It requires [Config.CannotUndoCalls].
+type ProbedAhead[R comparable] struct {
+	isAction
+
+	// Behind is a fetched record of the same partition.
+	Behind R
+	Offset int64
+}
+
 // Stopping starts the time limits of a shutdown.
 type Stopping struct{ isAction }
 

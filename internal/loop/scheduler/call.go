@@ -52,6 +52,7 @@ type Call[R comparable] struct {
 	roomWait     roomWait
 	skipped      map[R]bool // of Accepted
 	peekedOffset int64
+	peekedBehind R
 
 	overdue, expelled bool
 	sawRebalance      bool

@@ -20,11 +20,12 @@ type probes[R comparable] struct {
 	reserve    *Record[R]
 	reservedAt time.Time
 
-	peeking      bool
-	peekedBehind recordID
-	peeked       R
-	peekedOffset int64
-	peekTokens   map[int64]uint64 // by offset, since a record may be peeked at again
+	peeking        bool
+	peekedBehind   R
+	peekedBehindID recordID
+	peeked         R
+	peekedOffset   int64
+	peekTokens     map[int64]uint64 // by offset, since a record may be peeked at again
 }
 
 // maxProbeDistance is how far behind a failing record a probe may be.
@@ -57,7 +58,7 @@ func (s *Scheduler[R]) startProbe() bool {
 	var none R
 	if s.peeked != none && !s.stopping {
 		c := &Call[R]{Records: []R{s.peeked}, Began: s.now, Probe: true, seq: s.nextSeq(), peekedOffset: s.peekedOffset}
-		s.peeked = none
+		c.peekedBehind, s.peeked = s.peekedBehind, none
 		s.run(c)
 		return true
 	}
@@ -112,7 +113,7 @@ func (s *Scheduler[R]) reserveOrPeek(failing *Record[R]) *Record[R] {
 
 func (s *Scheduler[R]) peekBehind(r *Record[R]) {
 	if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
-		s.peeking, s.peekedBehind = true, r.id()
+		s.peeking, s.peekedBehind, s.peekedBehindID = true, r.Value, r.id()
 		s.emit(Peek[R]{Behind: r.Value})
 	}
 }
@@ -208,7 +209,7 @@ func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 		s.repeatSucceeded()
 	case c.isPeeked():
 		s.peekTokens[c.peekedOffset] = s.tokens.renew(s.peekTokens[c.peekedOffset])
-		s.rememberWritten(c.Records[0], s.peekTokens[c.peekedOffset])
+		s.noteProbedAhead(c)
 	}
 	for _, r := range c.records {
 		r.token, r.failedProbes = s.tokens.renew(r.token), 0

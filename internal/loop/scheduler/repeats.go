@@ -6,8 +6,8 @@ package scheduler
 // The success of a repeated call shows that there is no outage. Its failure alone proves nothing, because the table may
 // have a primary key. It was an outage only if another repeated call succeeds.
 //
-// The last resort is a record from beyond the broker's window. The sink will get that record again when the group
-// delivers it, and with a primary key it then looks like one more poison record. See mayProbeAhead.
+// The last resort is a record from beyond the broker's window. The group will still deliver that record, and with a
+// primary key it then looks like one more poison record, except to the worker that got [ProbedAhead]. See mayProbeAhead.
 type repeats[R comparable] struct {
 	record R      // zero if none has succeeded during the search
 	token  uint64 // of record
@@ -21,6 +21,13 @@ func (r *repeats[R]) hasRecord() bool { return r.record != *new(R) }
 func (s *Scheduler[R]) rememberWritten(record R, token uint64) {
 	if s.cfg.CannotUndoCalls && s.searched > 0 {
 		s.repeats.record, s.repeats.token = record, token
+	}
+}
+
+func (s *Scheduler[R]) noteProbedAhead(c *Call[R]) {
+	if s.cfg.CannotUndoCalls {
+		s.rememberWritten(c.Records[0], s.peekTokens[c.peekedOffset])
+		s.emit(ProbedAhead[R]{Behind: c.peekedBehind, Offset: c.peekedOffset})
 	}
 }
 
@@ -61,8 +68,8 @@ func (s *Scheduler[R]) peekIfRepeatIsNoHelp(failing *Record[R]) {
 
 // mayProbeAhead reports whether the sink gets a record from beyond the window.
 //
-// A sink that accepts repeated records does. Any other gets one only if other members have taken the rest of the window,
-// since it would never have a spare then. It gets none just to justify one more discard, because each would cause another.
+// A sink that accepts repeated records does. Any other gets one only if it has no spare, as when other members have taken
+// the rest of the window. It gets none just to justify one more discard, because each may cause another.
 func (s *Scheduler[R]) mayProbeAhead() bool {
 	if s.repeats.hasSucceeded {
 		return true
@@ -78,5 +85,5 @@ func (s *Scheduler[R]) reportFullWindow() {
 		return
 	}
 	s.peeked = none
-	s.emit(WindowIsFull{Partition: s.peekedBehind.partition, Offset: s.peekedBehind.offset})
+	s.emit(WindowIsFull{Partition: s.peekedBehindID.partition, Offset: s.peekedBehindID.offset})
 }

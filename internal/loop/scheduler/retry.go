@@ -304,7 +304,7 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 		return // a handler may reject or skip a record without calling the service that is down
 	}
 	if c.hasSpare {
-		s.spareSucceeded(c.records[0])
+		s.spareSucceeded()
 	}
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil

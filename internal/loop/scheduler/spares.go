@@ -23,8 +23,9 @@ type spares[R comparable] struct {
 	mustChoose bool          // the search has begun, or records have arrived, since the last choice
 	wantedFrom *partition[R] // is fetched beyond the usual limits
 
-	startedFor     *Record[R] // the failing record that needed the last spare
-	haveJustFailed bool       // all of them, so [repeats] is next
+	startedFor    *Record[R] // the failing record that needed the last spare
+	hasLastFailed bool       // the last spare that ran
+	isRepeatNext  bool       // see spareFailed
 }
 
 const (
@@ -114,8 +115,8 @@ func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
 	if expectsRecords {
 		s.spares.wantedFrom = failing.partition
 	}
-	followsLastSpare := s.spares.haveJustFailed
-	s.spares.haveJustFailed = false
+	followsLastSpare := s.spares.isRepeatNext
+	s.spares.isRepeatNext = false
 	if spare := s.bestSpare(); spare != nil && !followsLastSpare {
 		s.startSpare(spare, failing)
 		return true
@@ -148,15 +149,13 @@ func (s *Scheduler[R]) startSpare(r, failing *Record[R]) {
 	s.run(c)
 }
 
-// spareSucceeded restarts the clocks if the spare has failed before, because an outage has then begun at some unknown time.
-func (s *Scheduler[R]) spareSucceeded(r *Record[R]) {
-	if r.failedProbes == 0 {
-		return
+// spareSucceeded restarts the clocks if the spare before it has failed, because an outage may have begun at some unknown
+// time. The failure alone must not do that: a sink whose spares are all poison records would never finish its search.
+func (s *Scheduler[R]) spareSucceeded() {
+	if s.spares.hasLastFailed {
+		s.resets++
 	}
-	s.resets++
-	for _, other := range s.spares.records { // or each of them would restart the clocks for the same outage
-		other.failedProbes = 0
-	}
+	s.spares.hasLastFailed = false
 }
 
 // spareFailed turns to [repeats] once all spares have failed. It does so without a backoff. Otherwise an outage could end
@@ -164,9 +163,10 @@ func (s *Scheduler[R]) spareSucceeded(r *Record[R]) {
 func (s *Scheduler[R]) spareFailed(r *Record[R], f Failure) {
 	s.noteFailure(new(history))
 	r.noteFailedProbe()
+	s.spares.hasLastFailed = true
 	s.setSpares(append(slices.Clone(s.spares.records), r))
 	if s.bestSpare().failedProbes > 0 {
-		s.probeFor, s.spares.haveJustFailed = s.spares.startedFor, true
+		s.probeFor, s.spares.isRepeatNext = s.spares.startedFor, true
 	}
 	f.Records, f.Err = 1, s.cfg.describe(r.Value, f.Err)
 	f.Backoff = s.backOff(&s.probeBackoff, searchBackoff, s.seq)
