@@ -1,11 +1,13 @@
 package txnloop_test
 
 import (
+	"context"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -54,5 +56,30 @@ func TestConsumerGroupLogsOnceThatRejectAvoidsTheWait(t *testing.T) {
 		p := k.run(k.failing(oneOf(2, 5)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(5*time.Second))
 		k.finished(2, 5)
 		require.Len(k, p.said("Reject avoids the wait"), 1)
+	})
+}
+
+// Record 1 has failed often when the output behind the gap at record 0 fills the buffer. It then cannot run for a minute.
+func TestTimeParkedDoesNotCountHoweverOftenARecordFails(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.produce(3)
+		until := time.Now().Add(80 * time.Second)
+		k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			switch n := number(recs[0]); {
+			case n == 0 && time.Now().Before(until):
+				return txnloop.Retriable(errBad)
+			case n == 1 && time.Now().Before(until.Add(5*time.Second)):
+				return errBad
+			}
+			tx.Produce(ctx, &kgo.Record{Topic: k.out, Key: make([]byte, 4<<10), Value: recs[0].Value}, nil)
+			return nil
+		}), txnloop.Concurrency(8), txnloop.MaxBufferedBytes(1<<20), txnloop.DeadLetters(k.letters), txnloop.RetryFor(40*time.Second))
+		for range 15 {
+			k.pass(time.Second)
+			k.produce(1)
+		}
+		k.produce(200)
+		k.pass(80 * time.Second)
+		k.finished()
 	})
 }

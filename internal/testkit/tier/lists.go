@@ -57,7 +57,8 @@ var longScenarios = list{
 		"TestSlowProgressOnABacklogIsHealthy",
 		"TestTwentyPausesCostARecordAtMostOneDelivery",
 	},
-	"txnloop/internal/scorecard": {"TestScorecard"},
+	"sharesink":                  {"TestSinkGetsPastAThousandBadRecordsInARow"},
+	"txnloop/internal/scorecard": {"TestBadRecords", "TestScorecard"},
 	"internal/doctest":           {"TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",

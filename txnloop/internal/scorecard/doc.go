@@ -29,6 +29,19 @@
 //     buffer. It leaves out output, and a record that is fetched again counts only from its last poll.
 //   - requests is the number of requests that the loop's clients complete until the last commit.
 //
+// # Bad records
+//
+// TestBadRecords has workloads of its own, in testdata/badrecords.txt. For 30 s, 100 records a second arrive in one
+// partition. One is bad, or 1%, or a run of 200 with the same key, and each fails with a plain error. In half of the
+// workloads, the database is also down for three minutes, from when the broker's window has filled. They run on loops of both
+// kinds of group, and on two sinks with errors.tolerance=all whose Put cannot be repeated: sink-unique fails on a
+// primary key, and sink-append stores a duplicate. All settings are the defaults.
+//
+//   - seconds is the time until all good records are written.
+//   - bad-dropped is how many bad records were dead-lettered or discarded.
+//   - good-dropped is the same for good records, and must be 0.
+//   - twice is how many records a sink has stored more than once.
+//
 // # Scale
 //
 // To save CPU, the workloads divide the default sizes by 16: the buffer of 64 MiB, the batches and partition

@@ -1,0 +1,40 @@
+package mutant
+
+// These break the rules that tell a poison record from an outage.
+func init() {
+	const (
+		loop, sink = "txnloop", "sharesink"
+
+		evidence, spares, repeats = "evidence.go", "spares.go", "repeats.go"
+
+		outageTest, runTest = "TestOutageAfterTheWindowHasFilledLosesNothing", "TestSinkGetsPastAThousandBadRecordsInARow"
+		quietTest           = "TestQuietSinkWithAPrimaryKeyHoldsBackAndDiscardsNoGoodRecord"
+		tasksTest           = "TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages"
+	)
+	register(
+		flowMutant("poison/wait-in-line-does-not-count", "TestClocksOfAShareGroupsBadRecordsRunSideBySide",
+			evidence, "h.clockWithLine >= d", "false").in(loop),
+		flowMutant("poison/wait-in-line-replaces-attempts", "TestWaitBehindOtherRetriesDoesNotReplaceAttempts",
+			evidence, "h.tries >= minTriesInLine", "h.tries >= minTries").in(loop),
+		flowMutant("poison/parked-record-is-in-line", "TestTimeParkedDoesNotCountHoweverOftenARecordFails",
+			evidence, "s.idle-h.idle, h.line.total", "s.idle-h.idle, elapsed").in(loop),
+		flowMutant("poison/trusts-a-success-before-the-records-own-failure", "TestAnOutageRightAfterAPoisonRecordDeadLettersNoOtherOfItsBatch",
+			evidence, "s.lastSuccess <= h.firstAlone", "false").in(loop),
+		flowMutant("poison/many-bad-records-get-one-retry-a-second", runTest, "backoff.go", "s.pace(p, &p.delayedBackoff)", "").in(sink),
+		flowMutant("poison/sink-bisects-a-run-as-slowly-as-in-an-outage", runTest, "backoff.go", "!hasPoison ||", "!hasPoison || true ||").in(sink),
+		flowMutant("poison/sink-fetches-nothing-behind-a-run", runTest, spares, "s.spares.wantedFrom = failing.partition", "").in(sink),
+		flowMutant("poison/sink-keeps-no-spares", "TestSinkGetsPastABadRecordWithoutRepeatingAPut",
+			spares, "s.setSpares(s.newestCandidates())", "").in(sink),
+		flowMutant("poison/quiet-sink-holds-records-back", quietTest, spares, "spareDistance = 50", "spareDistance = 1").in(sink),
+		flowMutant("poison/outage-of-a-spare-counts-against-a-record", outageTest, spares, "s.resets++", "").in(sink),
+		flowMutant("poison/each-spare-restarts-the-clocks", outageTest, spares, "s.spares.hasLastFailed = false", "").in(sink),
+		flowMutant("poison/bad-spares-stop-an-idempotent-sink", "TestIdempotentSinkGetsPastABadRecordIfItsSparesAreBadToo",
+			spares, "s.bestSpare().failedProbes > 0", "false").in(sink),
+		flowMutant("poison/outage-of-a-repeat-counts-against-a-record", "TestQuietIdempotentSinkDoesNotCountAnOutageAgainstARecord",
+			repeats, "if r.hasLastFailed {", "if false {").in(sink),
+		flowMutant("poison/sink-with-spares-probes-beyond-the-window", "TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords",
+			repeats, "len(s.spares.records) == 0 &&", "").in(sink),
+		flowMutant("poison/sink-discards-a-record-that-a-probe-has-written", tasksTest,
+			"probe.go", "s.noteProbedAhead(c)", "").in(sink),
+	)
+}
