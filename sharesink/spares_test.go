@@ -183,3 +183,30 @@ func TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages(t *testing.T) {
 		require.Len(s, db.stored, s.sent-s.sent/197)
 	})
 }
+
+// An outage looks like a run of bad records, and each restart costs the locked records a delivery.
+func TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.config("share.delivery.count.limit", "3")
+		s, db := newTolerant(k, k.atLeastOnce(), "put"), new(bulkStore)
+		s.cfg.RetryFor, s.cfg.MaxBackoff = 5*time.Second, 100*time.Millisecond
+		db.isDown.Store(true)
+		s.produceInBatches(1000)
+		for _, outage := range []time.Duration{20 * time.Second, 4 * time.Minute} {
+			s.start(db.write)
+			time.Sleep(outage) // the bubble's clock
+			require.NoError(s, s.worker.stop())
+		}
+		var inLastDelivery atomic.Int32
+		s.start(func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			for _, r := range rs {
+				if r.DeliveryCount() == 3 {
+					inLastDelivery.Add(1)
+				}
+			}
+			return nil
+		})
+		s.requireAfter(5*time.Minute, 1000, 0)
+		require.Less(s, inLastDelivery.Load(), int32(600))
+	})
+}

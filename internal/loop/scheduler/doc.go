@@ -74,7 +74,7 @@
 //
 // The file evidence.go explains when a record is dead-lettered, bufferquota.go how memory stays bounded
 // until then, locks.go why a share group's records stay locked, and unwritable.go what happens if the
-// broker rejects a dead letter. A sink finds its evidence as spares.go and repeats.go explain. A record that the application postpones waits like a failing one, but is
-// no failure: see postpone.go. The file attempts.go counts a record's attempts, and gaps.go explains
-// commits past gaps.
+// broker rejects a dead letter. A sink finds its evidence as spares.go and repeats.go explain. A record that
+// the application postpones waits like a failing one, but is no failure: see postpone.go. The file attempts.go
+// counts a record's attempts, and gaps.go explains commits past gaps.
 package scheduler

@@ -54,7 +54,8 @@ func (s *Scheduler[R]) repeatSucceeded() {
 }
 
 func (s *Scheduler[R]) repeatFailed() {
-	if s.repeats.hasLastFailed = true; s.repeats.hasSucceeded {
+	s.repeats.hasLastFailed = true
+	if isOutage := s.repeats.hasSucceeded; isOutage {
 		s.noteFailure(new(history))
 		s.resets++
 	}

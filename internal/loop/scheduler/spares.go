@@ -21,7 +21,7 @@ import (
 type spares[R comparable] struct {
 	records    []*Record[R]
 	mustChoose bool          // the search has begun, or records have arrived, since the last choice
-	wantedFrom *partition[R] // is fetched beyond the usual limits
+	wantedFrom *partition[R] // the next fetch includes it, and is of full size
 
 	startedFor    *Record[R] // the failing record that needed the last spare
 	hasLastFailed bool       // the last spare that ran
@@ -31,7 +31,7 @@ type spares[R comparable] struct {
 const (
 	maxSpares = 16
 	// spareDistance is how far a spare must be behind its partition's oldest record. No record of a quiet topic is
-	// held back, and the smallest window that Kafka allows, of 100 records, still has room for all spares.
+	// held back, and even a window of 100 records has room for all spares.
 	spareDistance = 50
 	// sparesPerRetryFor limits how fast spares are used up. Each success ends the backoffs, so the next failure, which
 	// may need another success, follows within milliseconds.
@@ -39,11 +39,8 @@ const (
 )
 
 func (s *Scheduler[R]) noteFetchForSpares(batches []Batch[R]) {
-	for _, b := range batches {
-		s.spares.mustChoose = true
-		if s.byID[b.Partition] == s.spares.wantedFrom {
-			s.spares.wantedFrom = nil
-		}
+	if len(batches) > 0 {
+		s.spares.mustChoose, s.spares.wantedFrom = true, nil
 	}
 }
 
@@ -55,13 +52,10 @@ func (s *Scheduler[R]) regulateSpares() {
 	if p := s.spares.wantedFrom; p != nil && p.failing == 0 {
 		s.spares.wantedFrom = nil
 	}
-	s.spares.records = slices.DeleteFunc(s.spares.records, func(r *Record[R]) bool {
-		r.isSpare = r.state == queued && r.retry == nil // otherwise its lock has expired
-		if !r.isSpare {
-			s.list(r)
-		}
-		return !r.isSpare
-	})
+	hasLostLock := func(r *Record[R]) bool { return r.state != queued || r.retry != nil }
+	if slices.ContainsFunc(s.spares.records, hasLostLock) {
+		s.setSpares(slices.DeleteFunc(slices.Clone(s.spares.records), hasLostLock))
+	}
 	if s.spares.mustChoose && s.needsEvidence() {
 		s.spares.mustChoose = false
 		s.setSpares(s.newestCandidates())

@@ -57,7 +57,7 @@ var longScenarios = list{
 		"TestSlowProgressOnABacklogIsHealthy",
 		"TestTwentyPausesCostARecordAtMostOneDelivery",
 	},
-	"sharesink":                  {"TestSinkGetsPastAThousandBadRecordsInARow"},
+	"sharesink":                  {"TestSinkGetsPastAThousandBadRecordsInARow", "TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit"},
 	"txnloop/internal/scorecard": {"TestBadRecords", "TestScorecard"},
 	"internal/doctest":           {"TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
