@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 
@@ -66,9 +67,11 @@ func (s *sourceRecords) find(ctx context.Context, c *cluster, l dlq.Letter) (_ *
 	return s.lookUp(l), err
 }
 
+// lookUp searches the last fetch. It compares the content too, because a recreated topic has other records at the same offsets.
 func (s *sourceRecords) lookUp(l dlq.Letter) *kgo.Record {
 	for _, r := range s.fetched {
-		if r.Offset == l.SourceOffset && r.Partition == l.SourcePartition && r.Topic == l.SourceTopic {
+		isAtSource := r.Offset == l.SourceOffset && r.Partition == l.SourcePartition && r.Topic == l.SourceTopic
+		if isAtSource && bytes.Equal(r.Key, l.SourceKey()) && bytes.Equal(r.Value, l.Value) {
 			return r
 		}
 	}

@@ -84,6 +84,22 @@ func TestUnverifiableOriginIsReplacedWithAWarning(t *testing.T) {
 	require.Equal(t, copied.Offset, originOffset(k.lastInput()))
 }
 
+// After the source topic was recreated, a copy of another record can have the offset that a letter names.
+func TestOtherRecordAtTheSourceOffsetVerifiesNoOrigin(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	k.produce(k.letter("requeued"))
+	k.replay(exitOK)
+	requeued := k.requeue(k.lastInput())
+	k.produce(k.letter("other"))
+	k.replay(exitOK)
+
+	requeued.Offset = k.lastInput().Offset
+	k.rejectAsReleased(requeued)
+	_, notes := k.replay(exitOK)
+	require.Equal(t, requeued.Offset, originOffset(k.lastInput()))
+	require.Contains(t, notes, "cannot read the records of some dead letters, such as 0:2")
+}
+
 func TestReassignKeepsTheOriginOfACopyButNotOfARequeuedRecord(t *testing.T) {
 	t.Run("copy", func(t *testing.T) {
 		k := newEmbeddedLoopKit(t)
