@@ -43,9 +43,17 @@ func (t ownTx) firstVisited(ctx context.Context, to int64) (int64, error) {
 	return t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowestVisited(to)))
 }
 
-// trimOrigins commits a batch that has only origins' marks and their twins, and returns the number of its rows.
-// It leaves no floor, which would be the group's lowest row, at an offset where the group may never have been.
+// trimOrigins handles a batch that has only origins' marks and their twins, and returns the number of deleted rows.
+//
+// Such a batch must leave no floor, which would be the group's lowest row, at an offset where the group may never
+// have been. But the group may also have rejected its own first records. With neither their marks nor a floor, a
+// rewind would apply those records again. So the rows stay until a batch also has a visited mark, unless they fill
+// the batch and would block trimming forever.
 func (t ownTx) trimOrigins(ctx context.Context, last int64) (int64, error) {
+	isFull, err := t.holds(ctx, sqltext.Of(`(SELECT count(*) FROM {}`).Join(t.between(0, last)).Add(`) >= ?`, trimBatch))
+	if err != nil || !isFull {
+		return 0, err
+	}
 	deleted, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(0, last)).Add(` AND `).Join(t.box.isOld()))
 	if err != nil {
 		return 0, err

@@ -78,12 +78,37 @@ func TestMarkOfARecordThatTheGroupHasReadGetsNoTwin(t *testing.T) {
 	})
 }
 
+// The origins' marks and their twins fill one batch, and a part of the next.
 func TestTrimmedOriginLeavesNoFloorBeforeTheGroupBegan(t *testing.T) {
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
-		k.takeOver()
-		k.age(48, 20)
-		require.Equal(k, 2, k.trim())
-		require.Equal(k, []int{20}, k.ints("SELECT min(inbox.offset) FROM inbox"))
+		k.call(ignore, copiesOf(1000, records(upTo(510)...)...)...)
+		k.commitOffset(0, 1510)
+		k.age(48, 1000)
+		require.Equal(k, 1000, k.trim())
+		lowest, _, _ := k.documentedOffsets()
+		require.EqualValues(k, 1000, lowest)
+
+		k.age(48, 1001)
+		require.Equal(k, 21, k.trim())
+		require.Equal(k, []int{1001}, k.ints("SELECT min(inbox.offset) FROM inbox"))
+	})
+}
+
+// The group has rejected its first two records, and the second was replayed a day after the first.
+func TestOriginOfTheGroupsFirstRecordIsNotTrimmedWithoutAFloor(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		originals := k.produce(3)
+		k.process(3, k.handler(failing(inbox.Reject(errBad), 0, 1)))
+		k.replay(originals[0])
+		k.process(1, k.handler(apply))
+		k.age(48, 4)
+		k.replay(originals[1])
+		k.process(1, k.handler(apply))
+		k.trim()
+
+		k.commitOffset(0, 0)
+		k.process(5, k.handler(apply))
+		require.ElementsMatch(k, upTo(3), k.effects())
 	})
 }
 

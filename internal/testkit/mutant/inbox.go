@@ -188,6 +188,8 @@ func init() {
 			Edit{origins, "inserted == int64(len(originals))", "true"}),
 		inboxMutant("inbox/leaves-a-floor-before-the-group-began", "^TestTrimmedOriginLeavesNoFloorBeforeTheGroupBegan$/sqlite",
 			Edit{trim, "case first == none:", "case first < none:"}),
+		inboxMutant("inbox/trims-the-origin-of-the-first-record-without-a-floor", "^TestOriginOfTheGroupsFirstRecordIsNotTrimmedWithoutAFloor$/sqlite",
+			Edit{"inbox/twins.go", "`) >= ?`, trimBatch)", "`) >= ?`, 0)"}),
 		inboxMutant("inbox/trims-an-origin-above-the-floor-without-raising-it", "^TestTrimmedOriginAmongTheGroupsMarksRaisesTheFloor$/sqlite",
 			Edit{trim, "case first == none:", "case first == none || first == last:"}),
 	)
