@@ -141,8 +141,9 @@ func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64,
 		return int64(n), nil
 	}
 	inserted, err := c.handler.box.insert(ctx, tx, originals, 0)
-	if areAllNew := err == nil && inserted == int64(len(originals)); areAllNew { // otherwise tx commits none of them
-		_, err = c.handler.box.insert(ctx, tx, twinsOf(originals), 0) // rule 18
+	// Rule 18: a mark that existed must not get a twin. If only some existed, the caller rolls tx back.
+	if areAllNew := err == nil && inserted == int64(len(originals)); areAllNew {
+		_, err = c.handler.box.insert(ctx, tx, twinsOf(originals), 0)
 	}
 	return int64(n-len(originals)) + inserted, err
 }

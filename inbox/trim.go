@@ -17,8 +17,8 @@ const trimBatch = 1000
 
 // Trim deletes the marks that are both older than [KeepFor] and below the group's committed offsets. For a
 // share group, it uses the start offsets. It returns the number of deleted marks, even with an error. A
-// [Handler] trims automatically, so you need Trim only with TrimEvery(0) or for a group that has stopped.
-// It may run at any time.
+// replayed dead letter counts for up to three. A [Handler] trims automatically, so you need Trim only with
+// TrimEvery(0) or for a group that has stopped. It may run at any time.
 //
 // In each partition, Trim stops at the first mark that it must keep, and leaves one row that says how far it got.
 //
@@ -86,7 +86,7 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 	if err != nil || last == none {
 		return 0, floor, err
 	}
-	if floor == 0 { // rule 18
+	if floor == 0 { // rule 18: without a known floor, the batch may be below the offset at which the group began
 		switch first, err := t.firstVisited(ctx, last); {
 		case err != nil:
 			return 0, 0, err

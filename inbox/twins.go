@@ -14,8 +14,10 @@ import (
 // lowest mark is then 7. A rewind to that mark would repeat blue's work from 8 to 299.
 //
 // A twin is a stored format: a second row at the mark's offset, with the complement of its hash. It needs no
-// migration, and earlier releases renew and trim it like a mark. Leaving out the origin's mark below the
-// group's lowest row was rejected, because the group itself may have rejected its first record.
+// migration, and earlier releases renew and trim it like a mark.
+//
+// It would be simpler to write no mark for an origin that is below the group's lowest row. But a group that has
+// dead-lettered its own first record needs that mark after a rewind.
 
 func twinsOf(marks []mark) []mark {
 	twins := slices.Clone(marks)
@@ -26,7 +28,10 @@ func twinsOf(marks []mark) []mark {
 }
 
 // visited selects the partition's rows that have no twin, from one offset to another. Those are the floor and
-// the marks of records that the group has read. With NOT EXISTS, a planner could read the whole partition for a join.
+// the marks of records that the group has read.
+//
+// The condition is a scalar subquery, because a planner could turn NOT EXISTS into a join that reads the whole
+// partition. In SQL, -1 - hash is the complement of hash, and cannot overflow.
 func (t ownTx) visited(from, to int64) sqltext.Statement {
 	return sqltext.Of(`SELECT "offset", hash_v1, created FROM {} m`).Join(t.between(from, to)).
 		Add(` AND (SELECT 1 FROM {} twin WHERE twin."group" = m."group" AND twin.topic = m.topic AND twin."partition" = m."partition"` +

@@ -14,7 +14,8 @@ import (
 // group with stranded letters, but billing-v2 must not get them: billing has processed those records.
 
 // otherPredecessors returns the groups other than stopped that --group may have replaced. Those are the groups
-// whose letters it gets in this run, or got in an earlier one. Without the latter, a rerun would guess wrong.
+// whose letters it gets in this run, or got in an earlier one. The earlier runs count because a rerun has no
+// pending letters left, and would otherwise send the stranded letters that the first run has held back.
 func (r *replay) otherPredecessors(ctx context.Context, search *strandedSearch, stopped string) ([]string, error) {
 	names := maps.Clone(search.predecessors)
 	if err := r.state.scan(ctx, dlq.Place{}, func(l dlq.Letter) bool {

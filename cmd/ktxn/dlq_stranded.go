@@ -27,7 +27,7 @@ type strandedSearch struct {
 	// skipsUnreadable makes a topic without the READ ACL a warning instead of an error.
 	skipsUnreadable bool
 
-	// predecessors are the groups whose letters earlier replays have given to successor. run sets them.
+	// predecessors are the groups whose letters earlier replays have given to successor. The method run finds them.
 	predecessors map[string]bool
 }
 

@@ -106,7 +106,8 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 		switch h.Key {
 		case replaytag.GroupHeader, replaytag.Header, replaytag.ProducerHeader:
 			return true
-		case replaytag.OriginHeader: // the letter lacks the record's producer ID, so a replay could not tell
+		case replaytag.OriginHeader:
+			// Only the producer ID of r shows whether the origin applies, and the letter gets another producer ID.
 			return isForwarded
 		}
 		return strings.HasPrefix(h.Key, connectHeaders)

@@ -38,10 +38,11 @@ func (s *Sent) Add(l Letter, group string) error {
 	return s.add(sentKey(group, source, l.SourceKey(), l.Value), l.Place())
 }
 
-// AddCopy remembers that a stranded letter is sent again, as the given record.
+// AddCopy remembers that a stranded letter is sent again, as the given record. It reports no repeat, because
+// a copy that is not sent again would stay stranded.
 func (s *Sent) AddCopy(again *kgo.Record, letter Place) {
 	if origin, ok := replaytag.OriginOf(again); ok {
-		_ = s.add(sentKey(replaytag.AddresseeOf(again), origin, again.Key, again.Value), letter) // a skipped copy would stay stranded
+		_ = s.add(sentKey(replaytag.AddresseeOf(again), origin, again.Key, again.Value), letter)
 	}
 }
 
