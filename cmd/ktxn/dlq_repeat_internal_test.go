@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 // letterOfRecord returns a group's dead letter for one and the same record, unless headers change its source.
@@ -45,6 +47,29 @@ func TestReplaySendsEveryLetterThatMayBeOfAnotherRecordOrGroup(t *testing.T) {
 	k.produce(letters...)
 	result, _ := k.replay(exitOK, "--all-groups", "--keep-partitions")
 	require.EqualValues(t, len(letters), result.Replayed)
+}
+
+func TestSkippedRepeatsLeaveEachKeyAtItsLatestValue(t *testing.T) {
+	for name, c := range map[string]struct {
+		letters, want []string // each is a key and a source offset
+	}{
+		"both twice":             {letters: []string{"a1", "a2", "a1", "a2"}, want: []string{"a1", "a2"}},
+		"an older value between": {letters: []string{"a2", "a1", "a2", "a2"}, want: []string{"a2", "a1", "a2"}},
+		"another key between":    {letters: []string{"a2", "b1", "a2"}, want: []string{"a2", "b1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newEmbeddedLoopKit(t)
+			billing := k.replayReader("billing", k.input)
+			for _, value := range c.letters {
+				letter := k.letterOfRecord(billing, "offset", value[1:])
+				letter.Key = []byte(value[:1])
+				letter.Value = []byte(value)
+				k.produce(letter)
+			}
+			k.replay(exitOK, "--keep-partitions")
+			require.Equal(t, c.want, testkit.Values(k.committed(k.input)))
+		})
+	}
 }
 
 func TestReassignSkipsAPendingLetterOfARecordThatItSendsAgain(t *testing.T) {
