@@ -16,8 +16,8 @@ type growth struct {
 }
 
 const (
-	// grownBatchTime keeps batches from growing on a slow link or under a quota. They would gain little there,
-	// while consumers would wait longer for each commit.
+	// grownBatchTime keeps batches from growing where bandwidth or a quota limits the rate. They would gain little
+	// there, while consumers would wait longer for each commit.
 	grownBatchTime = 500 * time.Millisecond
 	// growthPause is how long batches keep their usual size after a grown one has failed. The cause may be a limit
 	// that each grown batch would meet, such as a statement timeout or a maximum size of the receipt.
