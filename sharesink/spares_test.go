@@ -210,3 +210,36 @@ func TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit(t *testing.T) {
 		require.Less(s, inLastDelivery.Load(), int32(600))
 	})
 }
+
+// The records that arrive after the outage replace the spares, so the first success is not that of a spare.
+func TestOutageThatOnlyASpareHasMetDoesNotCountAgainstARecord(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produceInBatches(100)
+		s.start(db.insert)
+		s.requireAfter(20*time.Second, 83, 0)
+		db.isDown.Store(true)
+		s.requireAfter(5*time.Minute, 83, 0)
+		db.isDown.Store(false)
+		s.produce(20)
+		time.Sleep(40 * time.Second) // record 3 has now failed for RetryFor, but mostly in the outage
+		require.Empty(s, s.log.records)
+		s.requireAfter(2*time.Minute, 119, 1)
+		s.stop()
+	})
+}
+
+// Record 50 is the only spare, and fails between any two good records.
+func TestBadSpareDoesNotRestartTheClocksForever(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: func(n int) bool { return n == 0 || n == 50 }}
+		s.produce(51)
+		s.start(db.insert)
+		for range 4 {
+			time.Sleep(2 * time.Minute) // the bubble's clock
+			s.produce(1)
+		}
+		s.requireAfter(time.Minute, 53, 2)
+		s.stop()
+	})
+}

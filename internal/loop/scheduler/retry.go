@@ -303,9 +303,7 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	if len(c.Accepted) == len(c.skipped) {
 		return // a handler may reject or skip a record without calling the service that is down
 	}
-	if c.hasSpare {
-		s.spareSucceeded()
-	}
+	s.settleFailedSpare()
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.brakes, s.newlyFailing = brakes{}, 0

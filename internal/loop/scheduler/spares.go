@@ -23,9 +23,9 @@ type spares[R comparable] struct {
 	mustChoose bool          // the search has begun, or records have arrived, since the last choice
 	wantedFrom *partition[R] // the next fetch includes it, and is of full size
 
-	startedFor    *Record[R] // the failing record that needed the last spare
-	hasLastFailed bool       // the last spare that ran
-	isRepeatNext  bool       // see spareFailed
+	startedFor   *Record[R] // the failing record that needed the last spare
+	lastFailed   *Record[R] // nil if no spare has failed since the last success
+	isRepeatNext bool       // see spareFailed
 }
 
 const (
@@ -143,13 +143,19 @@ func (s *Scheduler[R]) startSpare(r, failing *Record[R]) {
 	s.run(c)
 }
 
-// spareSucceeded restarts the clocks if the spare before it has failed, because an outage may have begun at some unknown
-// time. The failure alone must not do that: a sink whose spares are all poison records would never finish its search.
-func (s *Scheduler[R]) spareSucceeded() {
-	if s.spares.hasLastFailed {
-		s.resets++
+// settleFailedSpare follows the success of any record. It restarts the clocks if a spare has failed since the success
+// before, because an outage may have begun at some unknown time. The failure alone must not restart them: a sink whose
+// spares are all poison records would never finish its search.
+//
+// The spare becomes an ordinary record. If it is a poison record, it would otherwise restart the clocks again and again.
+func (s *Scheduler[R]) settleFailedSpare() {
+	failed := s.spares.lastFailed
+	if failed == nil {
+		return
 	}
-	s.spares.hasLastFailed = false
+	s.resets++
+	s.spares.lastFailed = nil
+	s.setSpares(without(slices.Clone(s.spares.records), failed))
 }
 
 // spareFailed turns to [repeats] once all spares have failed. It does so without a backoff. Otherwise an outage could end
@@ -157,7 +163,7 @@ func (s *Scheduler[R]) spareSucceeded() {
 func (s *Scheduler[R]) spareFailed(r *Record[R], f Failure) {
 	s.noteFailure(new(history))
 	r.noteFailedProbe()
-	s.spares.hasLastFailed = true
+	s.spares.lastFailed = r
 	s.setSpares(append(slices.Clone(s.spares.records), r))
 	if s.bestSpare().failedProbes > 0 {
 		s.probeFor, s.spares.isRepeatNext = s.spares.startedFor, true
