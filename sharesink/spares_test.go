@@ -243,3 +243,19 @@ func TestBadSpareDoesNotRestartTheClocksForever(t *testing.T) {
 		s.stop()
 	})
 }
+
+func TestQuietIdempotentSinkDoesNotCountAnOutageThatEndsWithANewRecord(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produce(10)
+		s.start(db.write)
+		s.requireAfter(20*time.Second, 9, 0)
+		db.isDown.Store(true)
+		s.requireAfter(2*time.Minute, 9, 0)
+		db.isDown.Store(false)
+		s.produce(1)
+		s.requireAfter(40*time.Second, 10, 0)
+		s.requireAfter(time.Minute, 10, 1)
+		s.stop()
+	})
+}

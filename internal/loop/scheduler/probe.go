@@ -62,6 +62,9 @@ func (s *Scheduler[R]) startProbe() bool {
 		s.run(c)
 		return true
 	}
+	if s.repeats.isRecheckDue && !s.stopping {
+		return s.startRepeat()
+	}
 	failing := s.probeFor
 	if failing == nil || failing.state != queued || failing.retry == nil || !failing.retry.isSearched() || s.isDraining(failing.partition) {
 		s.probeFor = nil

@@ -12,8 +12,9 @@ type repeats[R comparable] struct {
 	record R      // zero if none has succeeded during the search
 	token  uint64 // of record
 
-	hasSucceeded  bool // some repeated call has, during the search
-	hasLastFailed bool
+	hasSucceeded  bool // some repeated call has succeeded during the search
+	hasLastFailed bool // the last repeated call has failed, perhaps in an outage
+	isRecheckDue  bool // see recheckFailedRepeat
 }
 
 func (r *repeats[R]) hasRecord() bool { return r.record != *new(R) }
@@ -45,16 +46,26 @@ func (s *Scheduler[R]) startRepeat() bool {
 	return true
 }
 
+// recheckFailedRepeat follows the success of an ordinary call. Suppose that a repeated call has failed in an outage, and
+// a new record is the first to succeed. The outage would count against the failing records. Restarting their clocks here
+// would never let a quiet sink with a primary key discard a record. So the next call is a repeated one again: its success
+// reveals the outage, and its failure means a primary key.
+func (s *Scheduler[R]) recheckFailedRepeat() {
+	s.repeats.isRecheckDue = s.repeats.hasLastFailed && !s.repeats.hasSucceeded
+}
+
 func (s *Scheduler[R]) repeatSucceeded() {
 	r := &s.repeats
 	if r.hasLastFailed {
 		s.resets++ // an outage has begun at some unknown time
 	}
-	r.token, r.hasSucceeded, r.hasLastFailed = s.tokens.renew(r.token), true, false
+	r.token = s.tokens.renew(r.token)
+	r.hasSucceeded, r.hasLastFailed, r.isRecheckDue = true, false, false
 }
 
 func (s *Scheduler[R]) repeatFailed() {
-	s.repeats.hasLastFailed = true
+	isPrimaryKey := s.repeats.isRecheckDue
+	s.repeats.hasLastFailed, s.repeats.isRecheckDue = !isPrimaryKey, false
 	if isOutage := s.repeats.hasSucceeded; isOutage {
 		s.noteFailure(new(history))
 		s.resets++

@@ -304,6 +304,7 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 		return // a handler may reject or skip a record without calling the service that is down
 	}
 	s.settleFailedSpare()
+	s.recheckFailedRepeat()
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.brakes, s.newlyFailing = brakes{}, 0

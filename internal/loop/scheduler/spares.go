@@ -155,6 +155,7 @@ func (s *Scheduler[R]) settleFailedSpare() {
 	}
 	s.resets++
 	s.spares.lastFailed = nil
+	s.repeats.hasLastFailed = false // a recheck could only restart the clocks too, and would write a record twice
 	s.setSpares(without(slices.Clone(s.spares.records), failed))
 }
 

@@ -36,6 +36,8 @@ func init() {
 			spares, "s.bestSpare().failedProbes > 0", "false").in(sink),
 		flowMutant("poison/outage-of-a-repeat-counts-against-a-record", "TestQuietIdempotentSinkDoesNotCountAnOutageAgainstARecord",
 			repeats, "if r.hasLastFailed {", "if false {").in(sink),
+		flowMutant("poison/new-record-hides-the-outage-of-a-repeat", "TestQuietIdempotentSinkDoesNotCountAnOutageThatEndsWithANewRecord",
+			"retry.go", "s.recheckFailedRepeat()", "").in(sink),
 		flowMutant("poison/duplicate-key-counts-as-an-outage", quietTest, repeats, "isOutage := s.repeats.hasSucceeded", "isOutage := true").in(sink),
 		flowMutant("poison/sink-with-spares-probes-beyond-the-window", "TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords",
 			repeats, "len(s.spares.records) == 0 &&", "").in(sink),
