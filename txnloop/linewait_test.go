@@ -83,3 +83,19 @@ func TestTimeParkedDoesNotCountHoweverOftenARecordFails(t *testing.T) {
 		k.finished()
 	})
 }
+
+// The good records are behind more failing ones than a member normally locks.
+func TestShareLoopGetsPastAThousandBadRecordsInARow(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		for range 150 {
+			k.produce(20) // a broker locks a whole batch even beyond its window
+		}
+		var bad []int
+		for n := 100; n < 1100; n++ {
+			bad = append(bad, n)
+		}
+		k.run(k.failing(oneOf(bad...)), txnloop.DeadLetters(k.letters))
+		k.pass(25 * time.Minute)
+		k.finished(bad...)
+	})
+}

@@ -154,7 +154,7 @@ func (s *Scheduler[R]) limitLocks(f Fetch) Fetch {
 	if s.isIsolating && s.newlyFailing > 0 {
 		n = min(n, firstFetch) // it may be an outage, which would lock a full fetch in every partition
 	}
-	if n < s.cfg.MaxRecords && s.spares.wantedFrom == nil {
+	if n < s.cfg.MaxRecords && s.extraFetch.from == nil {
 		f.Records, f.Locks = min(f.Records, n), n
 	}
 	f.OneFirst = !s.deliveries.sawEarly

@@ -37,6 +37,7 @@ func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
 	if n != needTime && (s.isQuiet(r) || mayUseSpare) && !s.probeBackoff.until.After(s.now) {
 		s.probeFor, s.probeNeed = r, n
 	}
+	s.fetchIfOutnumbered(r, n)
 	if len(s.done) > 0 && s.reserve == nil { // concurrent calls may all have returned before this one
 		if c := s.done[len(s.done)-1]; s.takeAsReserve(c) {
 			s.done = without(s.done, c)

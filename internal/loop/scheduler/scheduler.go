@@ -26,6 +26,7 @@ type Scheduler[R comparable] struct {
 	deliveries deliveries[R]
 	spares     spares[R]
 	repeats    repeats[R]
+	extraFetch extraFetch[R]
 	attempts   attempts
 	batch      batchWait
 	spacing    spacing[R]

@@ -60,11 +60,14 @@ func (sp sharePolicy[R]) receive(e Fetched[R]) {
 		}
 	}
 	s.noteDeliveries(e.Batches)
-	s.noteFetchForSpares(e.Batches)
+	if len(e.Batches) > 0 {
+		s.spares.mustChoose, s.extraFetch.from = true, nil
+	}
 }
 
 func (sp sharePolicy[R]) beforeCalls() {
 	sp.s.regulateSolo()
+	sp.s.cancelUnneededExtraFetch()
 	sp.s.regulateSpares()
 	sp.s.releaseIfPaused()
 }

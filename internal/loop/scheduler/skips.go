@@ -44,7 +44,7 @@ func (s *Scheduler[R]) chooseSkips() {
 
 func (s *Scheduler[R]) isSkipped(p *partition[R]) bool {
 	switch {
-	case !s.isIsolating, s.spares.wantedFrom == p:
+	case !s.isIsolating, s.extraFetch.from == p:
 		return false
 	case p.failing >= manyFailing && s.hasManyLocks(), s.isFullOfPostponed(p):
 		return true

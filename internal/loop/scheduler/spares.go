@@ -15,13 +15,11 @@ import (
 // A spare that fails stays a spare. If it were retried with the others, the end of an outage would use up all spares at
 // once, and none would be left when the clocks have run out again.
 //
-// The spares may be poison records too, as in a long run of them. A member that needs a success therefore also fetches
-// more of the partition, beyond the limits of [skips]. It cannot tell that run from an outage, in which a restart costs
-// those records a delivery. So it fetches no more once records arrive that are near the delivery limit.
+// The spares may be poison records too, as in a long run of them. A sink that needs a success therefore also makes an
+// [extraFetch].
 type spares[R comparable] struct {
 	records    []*Record[R]
-	mustChoose bool          // the search has begun, or records have arrived, since the last choice
-	wantedFrom *partition[R] // the next fetch includes it, and is of full size
+	mustChoose bool // the search has begun, or records have arrived, since the last choice
 
 	startedFor   *Record[R] // the failing record that needed the last spare
 	lastFailed   *Record[R] // nil if no spare has failed since the last success
@@ -38,19 +36,10 @@ const (
 	sparesPerRetryFor = 4
 )
 
-func (s *Scheduler[R]) noteFetchForSpares(batches []Batch[R]) {
-	if len(batches) > 0 {
-		s.spares.mustChoose, s.spares.wantedFrom = true, nil
-	}
-}
-
 // regulateSpares replaces the spares with newer records, and lets them all run when the search is over.
 func (s *Scheduler[R]) regulateSpares() {
 	if !s.cfg.CannotUndoCalls {
 		return
-	}
-	if p := s.spares.wantedFrom; p != nil && p.failing == 0 {
-		s.spares.wantedFrom = nil
 	}
 	hasLostLock := func(r *Record[R]) bool { return r.state != queued || r.retry != nil }
 	if slices.ContainsFunc(s.spares.records, hasLostLock) {
@@ -105,10 +94,7 @@ func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
 
 // startSpareOrRepeat seeks a success for a failing record, and reports whether it has started a call.
 func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
-	expectsRecords := s.deliveries.sawEarly && s.spares.wantedFrom == nil
-	if expectsRecords {
-		s.spares.wantedFrom = failing.partition
-	}
+	expectsRecords := s.requestExtraFetch(failing.partition)
 	followsLastSpare := s.spares.isRepeatNext
 	s.spares.isRepeatNext = false
 	if spare := s.bestSpare(); spare != nil && !followsLastSpare {

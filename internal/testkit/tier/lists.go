@@ -54,6 +54,7 @@ var longScenarios = list{
 		"TestManyFailingSharePartitionsDelayNoOther",
 		"TestOutageCausesNoDeadLetters",
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
+		"TestShareLoopGetsPastAThousandBadRecordsInARow",
 		"TestSlowProgressOnABacklogIsHealthy",
 		"TestTwentyPausesCostARecordAtMostOneDelivery",
 	},
