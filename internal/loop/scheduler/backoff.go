@@ -66,8 +66,9 @@ func (s *Scheduler[R]) brake(recs []*Record[R], id queueID, began uint64) time.D
 	return delay
 }
 
-// brakeSearch is brake, except that it paces a sink's bisection of a batch that has failed both before and after a
-// success. A run of a thousand poison records takes two thousand calls to bisect, and no success ends the backoff meanwhile.
+// brakeSearch follows a failure like brake, but shortens the backoff while a sink bisects a batch that has failed both before
+// and after a success. Such a batch has a poison record. A run of a thousand takes two thousand calls to bisect, and no
+// success ends the backoff meanwhile, so each of those calls would wait for MaxBackoff.
 // A loop needs no such rule, because its backoff is short and its handler can name the record in a plain error.
 func (s *Scheduler[R]) brakeSearch(recs []*Record[R], g *retry[R], id queueID, c *Call[R]) time.Duration {
 	delay := s.brake(recs, id, c.seq)

@@ -32,7 +32,8 @@ func (s *Scheduler[R]) noteProbedAhead(c *Call[R]) {
 	}
 }
 
-// isRepeatUsedUp reports whether a distinct record is needed, and the sink is known to accept repeated ones.
+// isRepeatUsedUp reports whether a repeated call has nothing left to show. The sink is known to accept such calls, and the
+// next discard needs a record whose success has not justified one yet.
 func (s *Scheduler[R]) isRepeatUsedUp() bool {
 	return s.probeNeed == needToken && s.tokens.isSpent(s.repeats.token) && s.repeats.hasSucceeded
 }
@@ -80,8 +81,9 @@ func (s *Scheduler[R]) peekIfRepeatIsNoHelp(failing *Record[R]) {
 
 // mayProbeAhead reports whether the sink gets a record from beyond the window.
 //
-// A sink that accepts repeated records does. Any other gets one only if it has no spare, as when other members have taken
-// the rest of the window. It gets none just to justify one more discard, because each may cause another.
+// Such a record is written twice, which is harmless only if the sink accepts repeated records. Any other sink gets it only
+// if it has no spare, as when other members have taken the rest of the window. It does not get it just to justify one more
+// discard: the record later fails on its primary key, and may then need a discard of its own.
 func (s *Scheduler[R]) mayProbeAhead() bool {
 	if s.repeats.hasSucceeded {
 		return true
@@ -90,8 +92,9 @@ func (s *Scheduler[R]) mayProbeAhead() bool {
 	return len(s.spares.records) == 0 && !isForFurtherToken
 }
 
-// reportFullWindow follows a peek. If that has found a record, the partition reaches beyond the window.
-func (s *Scheduler[R]) reportFullWindow() {
+// dropForbiddenPeek drops a peeked record that the sink must not get, and reports [WindowIsFull] instead. The record shows
+// that the partition reaches beyond the window.
+func (s *Scheduler[R]) dropForbiddenPeek() {
 	var none R
 	if !s.cfg.CannotUndoCalls || s.peeked == none || s.mayProbeAhead() {
 		return

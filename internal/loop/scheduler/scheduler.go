@@ -115,7 +115,7 @@ func (s *Scheduler[R]) apply(e Event) {
 		s.noteLocksLeft(e.Least)
 	case Peeked[R]:
 		s.peeking, s.peeked, s.peekedOffset = false, e.Record, e.Offset
-		s.reportFullWindow()
+		s.dropForbiddenPeek()
 	case Failed:
 		s.report(e.Failure)
 	case Pause:

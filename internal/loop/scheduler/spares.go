@@ -28,11 +28,11 @@ type spares[R comparable] struct {
 
 const (
 	maxSpares = 16
-	// spareDistance is how far a spare must be behind its partition's oldest record. No record of a quiet topic is
-	// held back, and even a window of 100 records has room for all spares.
+	// spareDistance is how many offsets a spare must be past its partition's oldest record. So no record of a quiet topic
+	// is held back, and even a window of 100 records has room for all spares.
 	spareDistance = 50
-	// sparesPerRetryFor limits how fast spares are used up. Each success ends the backoffs, so the next failure, which
-	// may need another success, follows within milliseconds.
+	// sparesPerRetryFor is how many spares may succeed within RetryFor. Each success ends the backoffs, so the next failure
+	// follows within milliseconds. If each failure could start a spare, all spares would be gone within a second.
 	sparesPerRetryFor = 4
 )
 
@@ -74,8 +74,8 @@ func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
 }
 
 func (s *Scheduler[R]) mayBeSpare(r *Record[R]) bool {
-	isUnjudged := r.retry == nil || r.retry.notice == nil && !r.retry.isAlone()
-	return r.state == queued && isUnjudged && !s.cfg.isForOther(r.Value)
+	mayBeGood := r.retry == nil || r.retry.notice == nil && !r.retry.isAlone()
+	return r.state == queued && mayBeGood && !s.cfg.isForOther(r.Value)
 }
 
 func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
@@ -95,9 +95,9 @@ func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
 // startSpareOrRepeat seeks a success for a failing record, and reports whether it has started a call.
 func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
 	expectsRecords := s.requestExtraFetch(failing.partition)
-	followsLastSpare := s.spares.isRepeatNext
+	haveAllSparesFailed := s.spares.isRepeatNext
 	s.spares.isRepeatNext = false
-	if spare := s.bestSpare(); spare != nil && !followsLastSpare {
+	if spare := s.bestSpare(); spare != nil && !haveAllSparesFailed {
 		s.startSpare(spare, failing)
 		return true
 	}
