@@ -44,7 +44,8 @@ type retries[R comparable] struct {
 	// These count records. failing includes postponed.
 	failing, postponed, searched, outputRejected int
 
-	newlyFailing int // partitions that have begun to fail since the last success
+	newlyFailing   int       // partitions that have begun to fail since the last success
+	retriedEarlyAt time.Time // see retryEarly
 }
 
 func (s *Scheduler[R]) setRetry(r *Record[R], g *retry[R]) {
@@ -280,7 +281,8 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 		}
 		return
 	}
-	recovered, rejected := false, c.Rejected
+	var recovered, recoveredLate bool
+	rejected := c.Rejected
 	for _, r := range c.records {
 		isAccepted := len(rejected) == 0 || rejected[0].Record != r.Value
 		if !isAccepted {
@@ -290,7 +292,10 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 			continue
 		}
 		if r.retry != nil {
-			recovered = recovered || isAccepted && r.retry.isAlone()
+			if isAccepted && r.retry.isAlone() {
+				recovered = true
+				recoveredLate = recoveredLate || r.retry.tries >= minTriesInLine
+			}
 			s.setRetry(r, nil)
 		}
 		if isAccepted && !c.skipped[r.Value] {
@@ -308,6 +313,9 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	s.noteSuccess(c.seq)
 	s.activeAtSuccess, s.probeFor = s.active, nil
 	s.brakes, s.newlyFailing = brakes{}, 0
+	if recoveredLate {
+		s.retryEarly()
+	}
 	if recovered && s.cfg.isSerial() && s.failing-s.postponed > fewRecords {
 		s.endSearches()
 	}
