@@ -79,7 +79,8 @@ func TestOutageAfterTheWindowHasFilledLosesNothing(t *testing.T) {
 				db.isDown.Store(true)
 				time.Sleep(outage) // the bubble's clock
 				db.isDown.Store(false)
-				time.Sleep(40 * time.Second) // record 5 has now failed for RetryFor, but mostly in the outage
+				// Record 5 will then have failed for RetryFor, but mostly in the outage.
+				time.Sleep(40 * time.Second) // the bubble's clock
 				require.Empty(s, s.log.records)
 				isRepaired.Store(true)
 				s.requireAfter(3*time.Minute, 399, 1)

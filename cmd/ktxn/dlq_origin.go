@@ -30,11 +30,11 @@ func (r *replay) verifyOrigin(ctx context.Context, l dlq.Letter) (dlq.Letter, er
 		return l, nil
 	}
 	failed, err := r.sources.find(ctx, r.c, l)
-	isUnreadable := isDLQDenial(err) || errors.Is(err, query.ErrTopicMissing)
+	isUnreadable := isDLQDenial(err) || errors.Is(err, query.ErrTopicMissing) || errors.Is(err, errSourceGone)
 	if err != nil && !isUnreadable {
 		return l, err
 	}
-	if failed == nil {
+	if isUnreadable {
 		if !r.hasWarnedOfOrigins {
 			r.notef("Warning: cannot read the records of some dead letters, such as %s, in their source topic. They were replayed before, so after a rewind an inbox may apply both the first original and the new copy.", l.Place())
 		}
@@ -47,24 +47,38 @@ func (r *replay) verifyOrigin(ctx context.Context, l dlq.Letter) (dlq.Letter, er
 	return l, nil
 }
 
-// find returns the record that became l, or nil if the source topic no longer has it.
-func (s *sourceRecords) find(ctx context.Context, c *cluster, l dlq.Letter) (_ *kgo.Record, err error) {
+// errSourceGone says that the source topic no longer has the record of a dead letter.
+var errSourceGone = errors.New("the record is no longer in its source topic")
+
+// find returns the record that became l.
+func (s *sourceRecords) find(ctx context.Context, c *cluster, l dlq.Letter) (*kgo.Record, error) {
 	if found := s.lookUp(l); found != nil {
 		return found, nil
 	}
+	if err := s.fetch(ctx, c, l); err != nil {
+		return nil, err
+	}
+	if found := s.lookUp(l); found != nil {
+		return found, nil
+	}
+	return nil, errSourceGone
+}
+
+// fetch reads the source partition of l from its source offset.
+func (s *sourceRecords) fetch(ctx context.Context, c *cluster, l dlq.Letter) (err error) {
 	if s.topic == nil || s.topic.Name != l.SourceTopic {
 		if s.topic, err = query.TakeSnapshot(ctx, door.Of(c.nc), l.SourceTopic); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if int(l.SourcePartition) >= len(s.topic.Partitions) {
-		return nil, nil
+		return errSourceGone
 	}
 	if p := s.topic.Partitions[l.SourcePartition]; l.SourceOffset < p.Start || l.SourceOffset >= p.End {
-		return nil, nil
+		return errSourceGone
 	}
 	s.fetched, _, err = s.topic.Fetch(ctx, l.SourcePartition, l.SourceOffset)
-	return s.lookUp(l), err
+	return err
 }
 
 // lookUp searches the last fetch. It compares the content too, because a recreated topic has other records at the same offsets.

@@ -208,7 +208,7 @@ func (s *story) requeue() {
 		effect := 1000 + 10*len(s.requeues) + s.rand.IntN(3)
 		s.Logf("offset %d is requeued as effect %d", r.Offset, effect)
 		s.requeues = append(s.requeues, effect)
-		headers := append(r.Headers, kgo.RecordHeader{Key: "requeue", Value: []byte(strconv.Itoa(effect))})
+		headers := append(slices.Clone(r.Headers), kgo.RecordHeader{Key: "requeue", Value: []byte(strconv.Itoa(effect))})
 		require.NoError(s, s.raw.ProduceSync(s.Context(), &kgo.Record{Topic: s.in, Key: r.Key, Value: r.Value, Headers: headers}).FirstErr())
 		s.serve()
 		return
@@ -218,7 +218,7 @@ func (s *story) requeue() {
 func (s *story) backUp() {
 	s.Logf("the database is backed up")
 	for _, table := range []string{"inbox", "effects"} {
-		s.exec("DROP TABLE IF EXISTS saved_"+table, "CREATE TABLE saved_"+table+" AS SELECT * FROM "+table)
+		s.exec("DROP TABLE IF EXISTS saved_"+table, "CREATE TABLE saved_"+table+" AS SELECT * FROM "+table) //nolint:unqueryvet // a backup has every column
 	}
 }
 
@@ -229,7 +229,7 @@ func (s *story) restore() {
 	s.Logf("the database is restored")
 	before := s.marks()
 	for _, table := range []string{"inbox", "effects"} {
-		s.exec("DELETE FROM "+table, "INSERT INTO "+table+" SELECT * FROM saved_"+table)
+		s.exec("DELETE FROM "+table, "INSERT INTO "+table+" SELECT * FROM saved_"+table) //nolint:unqueryvet // a backup has every column
 	}
 	to := s.lowestMark()
 	if isShorter := s.marks() < before; isShorter {

@@ -258,6 +258,16 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		m.work.Go(func() { m.surrender(a.Records) })
 	case scheduler.Peek[R]:
 		m.work.Go(func() { m.post(m.locks.Peek(m.cfg.Contexts.Run, a.Behind)) })
+	case scheduler.Stopping:
+		m.cfg.Contexts.stop()
+	default:
+		m.tellApplication(a)
+	}
+}
+
+// tellApplication carries out the actions that only report something.
+func (m *Member[R]) tellApplication(a scheduler.Action) {
+	switch a := a.(type) {
 	case scheduler.Report:
 		m.report(a.Failure)
 	case scheduler.GapsLimitSpeed:
@@ -266,8 +276,6 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 		m.cfg.OnWindowIsFull(a)
 	case scheduler.ProbedAhead[R]:
 		m.cfg.OnProbedAhead(a)
-	case scheduler.Stopping:
-		m.cfg.Contexts.stop()
 	}
 }
 

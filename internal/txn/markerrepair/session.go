@@ -27,7 +27,7 @@ type Session interface {
 	RequireInit()
 	// RecordOpening tells the session that an empty transaction may be open. If that one times out, the coordinator
 	// bumps the epoch, and the session must not take this for a takeover. It is called only before TV2.
-	RecordOpening(coordinator.Identity, coordinator.Opening)
+	RecordOpening(held coordinator.Identity, opening coordinator.Opening)
 	// RecordEnd tells the session that the coordinator has accepted the EndTxn of the empty transaction.
 	RecordEnd()
 }
