@@ -9,6 +9,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // contact knows whether compaction may have removed a tombstone that a view has not read (rule 5). A tombstone that
@@ -33,8 +34,7 @@ func (c *contact) interval() time.Duration { return min(c.retention/3, longestIn
 func (c *contact) untilNextGoal() time.Duration { return c.interval() - c.age() }
 
 func (c *contact) age() time.Duration {
-	// The monotonic clock may stop while the machine is suspended.
-	return max(time.Since(c.renewedAt), time.Since(c.renewedAt.Round(0)))
+	return wait.Age(c.renewedAt)
 }
 
 func (c *contact) mayHaveMissedTombstones() bool { return c.age() > c.retention }

@@ -313,8 +313,7 @@ func (s *Session) isOverdueLocked(began time.Time) bool {
 	if s.heartbeats.enabled {
 		timeout = min(timeout, s.cfg.sessionTimeout)
 	}
-	// The monotonic clock may stop while the machine is suspended.
-	return max(time.Since(began), time.Since(began.Round(0))) >= timeout
+	return wait.Age(began) >= timeout
 }
 
 // takeoverBumpsTwice reports whether the coordinator is Kafka's: unlike Redpanda's, its broker has WriteTxnMarkers.

@@ -1,5 +1,5 @@
-// Package wait sleeps without outlasting a context, computes the pauses between retries, and limits
-// how long a Close method waits.
+// Package wait sleeps without outlasting a context, computes the pauses between retries, limits
+// how long a Close method waits, and measures ages across a suspension of the machine.
 //
 // It imports only the standard library, because internal/loop/scheduler must not depend on kgo.
 package wait
