@@ -16,8 +16,8 @@ import (
 
 // abortRequest records that an Abort was accepted for a transaction. A later Commit or Prepare withdraws it.
 type abortRequest struct {
-	isMade      bool
-	wasPrepared bool // the transaction, at that time
+	isMade      bool // an Abort was accepted, and has not been withdrawn
+	wasPrepared bool // the transaction was already prepared when the Abort was accepted
 }
 
 // requestAbortLocked records that an Abort of t was accepted. It closes the gate, or the next Begin would abort
@@ -59,22 +59,15 @@ func (s *Session) finishRequestedAbort(ctx context.Context, op string) error {
 		return e
 	}
 	if !s.trySlotLocked(statemachine.CallAbort) {
-		s.mu.Unlock()
-		if err := s.awaitSlot(ctx, statemachine.CallAbort, op); err != nil {
+		if err := s.awaitSlotLocked(ctx, statemachine.CallAbort, op); err != nil {
+			s.mu.Unlock()
 			return err
 		}
-		s.mu.Lock()
 	}
 	defer s.releaseSlot()
 	if !s.hasUnfinishedAbortLocked() { // another call had the slot first
 		s.mu.Unlock()
 		return nil
 	}
-	t := s.txn
-	d, err := s.beginEndLocked(op, false)
-	s.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	return s.endWithSlot(s.bound(ctx), op, t, false, d)
+	return s.endAndUnlock(ctx, op, false)
 }

@@ -91,7 +91,7 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 		return s.endedDoErrorLocked(op)
 	}
 	t := s.txn
-	joins := s.busy && s.running == call
+	joins := s.busy && s.running == call // this call waits for the running one, and shares its result
 	isEnding := s.busy && (s.running == statemachine.CallCommit || s.running == statemachine.CallAbort)
 	isAllowed := joins || !isEnding && s.legalLocked(call) // a commit and an abort exclude each other
 	if !isAllowed || t == nil {
@@ -102,11 +102,10 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 		if !commit {
 			t.requestAbortLocked() // the wait may fail
 		}
-		s.mu.Unlock()
-		if err := s.awaitSlot(ctx, call, op); err != nil {
-			return s.joinFailed(op, t, joins, commit, err)
+		if err := s.awaitSlotLocked(ctx, call, op); err != nil {
+			defer s.mu.Unlock()
+			return s.waitErrorLocked(op, t, joins, commit, err)
 		}
-		s.mu.Lock()
 	}
 	defer s.releaseSlot()
 	if done, err := s.endedMeanwhileLocked(op, t, call, commit); done {
@@ -116,6 +115,13 @@ func (s *Session) end(ctx context.Context, op string, call statemachine.Call, co
 	if !commit {
 		t.requestAbortLocked()
 	}
+	return s.endAndUnlock(ctx, op, commit)
+}
+
+// endAndUnlock commits or aborts the session's open transaction. The caller holds the slot. It is called with
+// s.mu held and releases it.
+func (s *Session) endAndUnlock(ctx context.Context, op string, commit bool) error {
+	t := s.txn
 	d, err := s.beginEndLocked(op, commit)
 	s.mu.Unlock()
 	if err != nil {
@@ -154,18 +160,17 @@ func (t *transaction) hasEndedAsLocked(commit bool) bool {
 	return false
 }
 
-// joinFailed returns the error for a call that was canceled while waiting for another. If
-// both commit or both abort, the other's request counts as sent by this call too.
-func (s *Session) joinFailed(op string, t *transaction, joins, commit bool, err error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// waitErrorLocked returns the error for a Commit or Abort whose wait for the slot has failed with err. If
+// the call that holds the slot ends t in the same way, its request counts as sent by this call too. s.mu is held.
+func (s *Session) waitErrorLocked(op string, t *transaction, joins, commit bool, err error) error {
 	wanted := aborting
 	if commit {
 		wanted = committing
 	}
 	sent := t.worked && t.ending == wanted
+	sharesResult := joins || sent
 	var e *Error
-	if !joins && !sent || !errors.As(err, &e) {
+	if !sharesResult || !errors.As(err, &e) {
 		return err
 	}
 	f := e.flags

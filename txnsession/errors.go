@@ -51,13 +51,14 @@ var (
 type flags uint8
 
 const (
-	isNotCommitted flags = 1 << iota
-	isUnknown
-	isAbortable
-	isFatal
-	isFenced
-	isNeverSent
-	isClassified // classified by this package: an unset flag means false
+	isNotCommitted flags = 1 << iota // see IsNotCommitted
+	isUnknown                        // see IsOutcomeUnknown
+	isAbortable                      // see IsAbortable
+	isFatal                          // see IsFatal
+	isFenced                         // see IsFenced
+	isNeverSent                      // see NeverSent
+	isClassified                     // this package has classified the error, so an unset flag means false
+	hasOwnAdvice                     // the cause says what to do next, so the text omits the state and the allowed calls
 )
 
 // ErrLostMarker means that Kafka may have lost the marker of an earlier transaction with this
@@ -109,7 +110,7 @@ func (e *Error) Error() string {
 	}
 	cause := strings.ReplaceAll(causeText(e.Err), "\n", "; ") // also errors joined further in
 	isOfSession := len(e.Allowed) > 0
-	if !isOfSession || e.Err == errNothingToComplete { //nolint:errorlint // only the unwrapped error has its own advice
+	if !isOfSession || e.flags&hasOwnAdvice != 0 {
 		return b.String() + cause
 	}
 	b.WriteString(strings.TrimSuffix(cause, ".")) // kerr messages end with a period

@@ -134,7 +134,7 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 	switch {
 	case state == StateUninitialized && t == nil && !none:
 		defer s.mu.Unlock()
-		return Unknown, s.errorLocked(op, isNeverSent, false, errNothingToComplete)
+		return Unknown, s.errorLocked(op, isNeverSent|hasOwnAdvice, false, errNothingToComplete)
 	case !statemachine.May(statemachine.State(state), s.kindLocked(), statemachine.CallComplete):
 		defer s.mu.Unlock()
 		return Unknown, s.stateErrorLocked(op)
@@ -165,7 +165,8 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 	return Aborted, nil
 }
 
-// errNothingToComplete is for a program that recovers. Its Error does not list Initialize as the next call.
+// errNothingToComplete rejects Complete on a new session, which a program may try after a crash. It is reported
+// with hasOwnAdvice: the list of allowed calls would suggest Initialize, which aborts the stored transaction.
 var errNothingToComplete error = &messageError{"a new session has no prepared transaction; " +
 	"end the stored one with ResumePrepared or a Committer before the ID is initialized, which would abort it", []error{ErrState}}
 

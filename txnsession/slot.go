@@ -10,6 +10,7 @@ import (
 // while that call waits for a broker. It is a channel so that a context can end the wait for it.
 type slot chan struct{}
 
+// tryTake takes the slot if it is free, and reports whether it was.
 func (sl slot) tryTake() bool {
 	select {
 	case sl <- struct{}{}:
@@ -35,15 +36,16 @@ func (s *Session) take(ctx context.Context, c statemachine.Call, op string) erro
 	if s.trySlotLocked(c) {
 		return nil
 	}
-	s.mu.Unlock()
-	err := s.awaitSlot(ctx, c, op)
-	s.mu.Lock()
-	if err == nil && !s.mayTakeLocked(c) {
-		err = s.stateErrorLocked(op)
+	if err := s.awaitSlotLocked(ctx, c, op); err != nil {
+		return err
+	}
+	if !s.mayTakeLocked(c) {
+		err := s.stateErrorLocked(op)
 		s.busy = false
 		s.op.release()
+		return err
 	}
-	return err
+	return nil
 }
 
 // mayTakeLocked reports whether c may run now. Begin is legal before it has finished an abort, but
@@ -60,25 +62,34 @@ func (s *Session) trySlotLocked(c statemachine.Call) bool {
 	if !s.op.tryTake() {
 		return false
 	}
-	s.running, s.busy = c, true
+	s.running = c
+	s.busy = true
 	return true
 }
 
-// awaitSlot waits for the slot.
-func (s *Session) awaitSlot(ctx context.Context, c statemachine.Call, op string) error {
+// awaitSlotLocked waits for the slot and takes it for c. It fails if ctx is done or Close begins first.
+// s.mu is held, but released during the wait.
+func (s *Session) awaitSlotLocked(ctx context.Context, c statemachine.Call, op string) error {
+	s.mu.Unlock()
+	var interruption error
 	select {
 	case s.op <- struct{}{}:
 	case <-ctx.Done():
-		return s.fail(op, isNeverSent, false, context.Cause(ctx))
+		interruption = context.Cause(ctx)
 	case <-s.closing.Done():
-		return s.fail(op, isNeverSent, false, ErrClosed)
+		interruption = ErrClosed
 	}
 	s.mu.Lock()
-	s.running, s.busy = c, true
-	s.mu.Unlock()
+	if interruption != nil {
+		return s.errorLocked(op, isNeverSent, false, interruption)
+	}
+	s.running = c
+	s.busy = true
 	return nil
 }
 
+// releaseSlot ends the call that holds the slot. It cancels that call's context, delivers the pending state
+// changes to the hooks, and frees the slot.
 func (s *Session) releaseSlot() {
 	defer s.op.release() // even if a hook panics
 	s.cancelCall(nil)
@@ -94,7 +105,7 @@ func (s *Session) bound(ctx context.Context) context.Context {
 		return ctx
 	}
 	if ctx == context.Background() && !s.hasAppParticipant.Load() {
-		return s.closing
+		return s.closing // only Close can cancel the call, so it needs no context of its own
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	s.callCancel.Store(cancel)
@@ -104,10 +115,11 @@ func (s *Session) bound(ctx context.Context) context.Context {
 	return ctx
 }
 
-// cancelCall cancels the context that bound last returned.
+// cancelCall cancels the context that callContext last created.
 func (s *Session) cancelCall(cause error) {
 	var none context.CancelCauseFunc
-	if cancel, _ := s.callCancel.Swap(none).(context.CancelCauseFunc); cancel != nil {
+	cancel, _ := s.callCancel.Swap(none).(context.CancelCauseFunc)
+	if cancel != nil {
 		cancel(cause)
 	}
 }
