@@ -18,9 +18,9 @@ import (
 //  3. The delayed EndTxn arrives, and commits that half.
 //
 // Likewise, a delayed Produce could arrive after its transaction's abort marker. Before TV2, Begin
-// therefore reinitializes, which bumps the epoch, after any request that got no response and after a
-// failed transaction is aborted. The shared epoch needs two more safeguards: mayBeStale and
-// resume_check.go.
+// therefore reinitializes, which bumps the epoch, after any request that got no response, after a
+// failed transaction is aborted, and after a prepared one, for which another process may send an EndTxn.
+// The shared epoch needs two more safeguards: mayBeStale and resume_check.go.
 //
 // One limit remains. A delayed AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction
 // after a commit. The next Begin normally ends it by reinitializing. If it times out first, the owner
@@ -55,20 +55,23 @@ const preTV2VersionAge = 2 * time.Second
 // its first work. The cluster's transaction version is cached, and refreshed in
 // the background while transactions are being begun. Begin waits for it only after
 // a pause or a new connection, and uses transaction version 2 (TV2) within 2 s of
-// an upgrade. If the version has changed, or a request of an earlier transaction
-// may still be in flight, Begin reinitializes the session. It can then fail like
-// Initialize and leave the session in StateUninitialized; the next Begin tries again.
-// After a broker outage it checks for lost markers and repairs them: see [ErrLostMarker].
+// an upgrade.
+//
+// Begin reinitializes the session if the next transaction needs a new epoch: for example,
+// if the version has changed, or a request of an earlier transaction may still be in
+// flight. It can then fail like Initialize and leave the session in StateUninitialized,
+// where Begin is legal and tries again. After a broker outage it checks for lost markers
+// and repairs them: see [ErrLostMarker].
 func (s *Session) Begin(ctx context.Context) error {
 	const op = "begin"
 	if err := s.finishRequestedAbort(ctx, op); err != nil {
 		return err
 	}
-	if err := s.take(ctx, statemachine.CallBegin, op); err != nil {
+	if err := s.takeSlot(ctx, statemachine.CallBegin, op); err != nil {
 		return err
 	}
 	defer s.releaseSlot()
-	ctx = s.bound(ctx)
+	ctx = s.callContext(ctx)
 
 	if err := s.getReady(ctx, op); err != nil {
 		return err
@@ -81,7 +84,8 @@ func (s *Session) Begin(ctx context.Context) error {
 	}
 	t := s.newTransaction(s.ident, s.txnVersion)
 	t.trackWrites()
-	s.txn, s.yield = t, nil
+	s.txn = t
+	s.yield = nil
 	s.setState(statemachine.Begin, nil)
 	s.watchMarkersLocked()
 	s.startHeartbeatsLocked(t)
@@ -93,18 +97,19 @@ func (s *Session) getReady(ctx context.Context, op string) error {
 	s.mu.Lock()
 	isUninitialized := s.state == StateUninitialized
 	s.mu.Unlock()
-	if isUninitialized { // by an earlier Begin
+	if isUninitialized { // an earlier Begin has failed to reinitialize the session
 		if err := s.initialize(ctx, op, false, nil); err != nil {
 			return err
 		}
 	}
 
 	s.mu.Lock()
-	preTV2, yields := s.txnVersion < 2, s.yield != nil
+	preTV2 := s.txnVersion < 2
+	yields := s.yield != nil
 	s.mu.Unlock()
 	if yields {
 		if err := s.awaitSuccessor(ctx); err != nil {
-			return s.fail(op, isNeverSent, false, err)
+			return s.newError(op, isNeverSent, false, err)
 		}
 	}
 	age := transport.VersionsAge
@@ -117,16 +122,17 @@ func (s *Session) getReady(ctx context.Context, op string) error {
 		err = s.ledger.BeforeBegin(ctx)
 	}
 	if err != nil {
-		return s.fail(op, isNeverSent, false, err)
+		return s.newError(op, isNeverSent, false, err)
 	}
 
 	s.mu.Lock()
-	mustInit, epoch := s.mustInit || hasVersionChanged, s.ident.Epoch
+	mustInit := s.mustInit || hasVersionChanged
+	epoch := s.ident.Epoch
 	s.mu.Unlock()
 	isExhausted, err := s.isEpochExhausted(ctx, epoch)
 	switch {
 	case err != nil:
-		return s.fail(op, isNeverSent, false, err)
+		return s.newError(op, isNeverSent, false, err)
 	case mustInit, isExhausted:
 		s.mu.Lock()
 		s.beginInitializes = true

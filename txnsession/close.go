@@ -51,11 +51,13 @@ func (s *Session) warnIfCommitIsMissing(ctx context.Context) {
 		s.mu.Unlock()
 		return
 	}
-	parts := t.parts
+	participants := t.participants
 	s.mu.Unlock()
 
-	for _, p := range parts {
-		if holder, ok := p.p.(recordHolder); ok && holder.HasLiveRecords() && s.tc.Warnings().IsDue(commitIsMissing) {
+	for _, p := range participants {
+		holder, ok := p.p.(recordHolder)
+		hasRecords := ok && holder.HasLiveRecords()
+		if hasRecords && s.tc.Warnings().IsDue(commitIsMissing) {
 			s.tc.Logger().Log(kgo.LogLevelWarn, commitIsMissing, "transactional_id", s.id)
 		}
 	}
@@ -72,7 +74,7 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	s.mu.Unlock()
 	if !first {
 		if err := awaitClose(ctx, s.closed); err != nil {
-			return s.fail(op, 0, false, err)
+			return s.newError(op, 0, false, err)
 		}
 		return nil
 	}
@@ -96,12 +98,13 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	t := s.txn
 	s.setState(statemachine.Close, nil)
 	s.mu.Unlock()
-	aborted := err
+	abortResult := err
 	s.work.Go(func() { // a hook or Settle may block
 		s.mu.Lock()
 		s.unlockAndNotify()
 		if t != nil {
-			s.recordOutcome(t, Outcome{t.verdictAtClose(aborted), Evidence{Source: "none", Text: "the session was closed"}}, ErrClosed)
+			verdict := t.verdictAtClose(abortResult)
+			s.recordOutcome(t, Outcome{verdict, Evidence{Source: "none", Text: "the session was closed"}}, ErrClosed)
 		}
 	})
 	joined := make(chan struct{})
@@ -109,12 +112,14 @@ func (s *Session) closeWithin(ctx context.Context) error {
 		s.work.Wait()
 		close(joined)
 	}()
-	err = errors.Join(err, awaitClose(ctx, joined), s.closeProducer(ctx))
+	joinErr := awaitClose(ctx, joined)
+	producerErr := s.closeProducer(ctx)
+	err = errors.Join(err, joinErr, producerErr)
 	if s.closeLane != nil {
 		s.closeLane()
 	}
 	if err != nil {
-		return s.fail(op, 0, false, err)
+		return s.newError(op, 0, false, err)
 	}
 	return nil
 }
@@ -137,14 +142,14 @@ func awaitClose(ctx context.Context, done <-chan struct{}) error {
 // abortOpen waits for the running state-changing call, then tries once to abort the open
 // transaction.
 func (s *Session) abortOpen(ctx context.Context) error {
-	if !s.op.tryTake() {
+	if !s.slot.tryTake() {
 		select {
-		case s.op <- struct{}{}:
+		case s.slot <- struct{}{}:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
-	defer s.op.release()
+	defer s.slot.release()
 	const op = "close"
 	s.mu.Lock()
 	t := s.txn
@@ -161,7 +166,8 @@ func (s *Session) abortOpen(ctx context.Context) error {
 		}
 		return s.endWithSlot(ctx, op, t, false, d)
 	case StateUninitialized:
-		if t.worked && t.ending < committing && !t.isPrepared() {
+		needsEndTxn := t.hasWork && t.ending < committing
+		if needsEndTxn && !t.isPrepared() {
 			s.mu.Unlock()
 			return s.abortAfterFailedInit(ctx, t)
 		}
@@ -191,7 +197,7 @@ func (t *transaction) verdictAtClose(err error) Verdict {
 	switch {
 	case t.isPrepared(), t.ending == commitQueued, t.commitUnresolvedLocked():
 		return Unknown
-	case !t.worked && err == nil:
+	case !t.hasWork && err == nil:
 		return Nothing
 	}
 	return Aborted

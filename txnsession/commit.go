@@ -11,11 +11,13 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// Commit and Abort take the same path, through three files:
+// Commit and Abort take the same path, through five files:
 //
-//	commit.go   closes the gate, and has the participants flush or discard their work
-//	endtxn.go   sends EndTxn, reads the response, and applies the conclusion to the session
-//	decide.go   draws that conclusion, without I/O
+//	commit.go   admits the call, and runs the steps below
+//	drain.go    closes the gate, and has the participants flush or discard their work
+//	endtxn.go   sends EndTxn, and reads the response
+//	decide.go   draws a conclusion from the response, without I/O
+//	finish.go   applies that conclusion to the session
 //
 // If the epoch may be another transaction's by now, resume_check.go first queries the coordinator.
 
@@ -127,7 +129,7 @@ func (s *Session) endAndUnlock(ctx context.Context, op string, commit bool) erro
 	if err != nil {
 		return err
 	}
-	return s.endWithSlot(s.bound(ctx), op, t, commit, d)
+	return s.endWithSlot(s.callContext(ctx), op, t, commit, d)
 }
 
 // endedMeanwhileLocked reports whether the call that held the slot left nothing to do,
@@ -167,7 +169,7 @@ func (s *Session) waitErrorLocked(op string, t *transaction, joins, commit bool,
 	if commit {
 		wanted = committing
 	}
-	sent := t.worked && t.ending == wanted
+	sent := t.hasWork && t.ending == wanted
 	sharesResult := joins || sent
 	var e *Error
 	if !sharesResult || !errors.As(err, &e) {
@@ -180,14 +182,15 @@ func (s *Session) waitErrorLocked(op string, t *transaction, joins, commit bool,
 	if !commit && !t.isPrepared() {
 		f |= isNotCommitted
 	}
-	return s.errorLocked(op, f, sent, e.Err)
+	return s.newErrorLocked(op, f, sent, e.Err)
 }
 
 // endWithSlot commits or aborts t; the caller holds the slot and has called beginEndLocked.
 func (s *Session) endWithSlot(ctx context.Context, op string, t *transaction, commit bool, d drain) (err error) {
 	switch d.how {
 	case needFlush:
-		if d, err = s.flush(ctx, op, t, d); err != nil {
+		d, err = s.flush(ctx, op, t, d)
+		if err != nil {
 			return err
 		}
 	case needDiscard:
@@ -202,20 +205,21 @@ func (s *Session) endWithSlot(ctx context.Context, op string, t *transaction, co
 		d = t.drainLocked(drained)
 		s.mu.Unlock()
 	}
-	if !d.worked {
+	if !d.hasWork {
 		if commit {
-			if err := s.preCommitCheck(ctx, t, d.parts); err != nil {
+			if err := s.preCommitCheck(ctx, t, d.participants); err != nil {
 				return s.flushFailed(ctx, op, err)
 			}
 		}
 		return s.endWithoutWork(op, t, commit)
 	}
 	for attempt := 1; ; attempt++ {
-		r, err := s.tryEnd(ctx, op, t, commit, d.parts)
+		r, err := s.tryEnd(ctx, op, t, commit, d.participants)
 		if err != nil {
 			return err
 		}
-		if again, err := s.finish(op, t, commit, r, attempt == maxAttempts); !again {
+		again, err := s.finish(op, t, commit, r, attempt == maxAttempts)
+		if !again {
 			return err
 		}
 	}
@@ -240,11 +244,11 @@ func (s *Session) discardFailed(op string, err error) error {
 
 // tryEnd sends EndTxn and, if the response is inconclusive, looks up the outcome. An
 // error means that nothing was sent, because of a participant or of Close.
-func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (reply, error) {
+func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit bool, participants []*Txn) (reply, error) {
 	if r := s.checkBeforeEnd(ctx, t, commit); r != nil {
 		return *r, nil
 	}
-	res, r, err := s.sendEnd(ctx, op, t, commit, parts)
+	res, r, err := s.sendEnd(ctx, op, t, commit, participants)
 	switch {
 	case err != nil:
 		return reply{}, err
@@ -257,16 +261,17 @@ func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit 
 // drain describes what must happen before EndTxn may be sent, along with a snapshot of
 // the transaction.
 type drain struct {
-	how    drainKind
-	idle   <-chan struct{} // callers are adding work; see idleLocked
-	parts  []*Txn
-	worked bool // it may be registered with the coordinator; otherwise no EndTxn is needed
+	how          drainKind
+	idle         <-chan struct{} // closed once no call is adding work; nil if none is
+	participants []*Txn
+	hasWork      bool // the transaction may be registered with the coordinator; otherwise no EndTxn is needed
 }
 
+// drainKind says what the participants must do before EndTxn.
 type drainKind uint8
 
 const (
-	drained     drainKind = iota // nothing: it was flushed, prepared or dropped before
+	drained     drainKind = iota // nothing: their work was flushed or dropped before
 	needFlush                    // participants send buffered work and wait for the responses
 	needDiscard                  // participants drop unsent work and wait for in-flight requests
 )
@@ -276,13 +281,13 @@ const (
 func (s *Session) beginEndLocked(op string, commit bool) (drain, error) {
 	t := s.txn
 	if commit {
-		t.abortRequest = abortRequest{}
+		t.abortRequest = abortRequest{} // a Commit or Prepare withdraws an earlier Abort
 	}
 	switch {
-	case t.stage >= stageSealed && s.state != StateAbortableError:
+	case t.stage >= stageSealed && s.state != StateAbortableError: // an earlier call has drained the participants
 	case commit && s.state == StateInTransaction:
 		if err := t.interruptedLocked(); err != nil {
-			return drain{}, s.errorLocked(op, isNeverSent, false, err)
+			return drain{}, s.newErrorLocked(op, isNeverSent, false, err)
 		}
 		t.closeGateLocked()
 		return t.drainLocked(needFlush), nil
@@ -294,18 +299,21 @@ func (s *Session) beginEndLocked(op string, commit bool) (drain, error) {
 	return t.drainLocked(drained), nil
 }
 
+// drainLocked returns a drain with a snapshot of t. s.mu is held.
 func (t *transaction) drainLocked(how drainKind) drain {
-	return drain{how, t.idleLocked(), t.parts, t.worked}
+	return drain{how: how, idle: t.idleLocked(), participants: t.participants, hasWork: t.hasWork}
 }
 
 // flush flushes every participant. Afterward no work can be added, and the transaction
 // may be prepared or committed if the pre-commit check passes.
 func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain) (drain, error) {
 	err := await(ctx, d.idle)
-	if err == nil && slices.ContainsFunc(d.parts, func(p *Txn) bool { return p.phase == PhaseWork || p.phase == phaseClaim }) {
-		d.parts, err = s.flushApplications(ctx, t)
+	if err == nil && slices.ContainsFunc(d.participants, addsWorkInFlush) {
+		d.participants, err = s.flushApplications(ctx, t)
 	}
-	err = t.flushParts(ctx, d.parts, PhaseSend, err)
+	if err == nil {
+		err = t.flushPhase(ctx, d.participants, PhaseSend)
+	}
 	for err == nil {
 		s.mu.Lock()
 		idle := t.idleLocked() // participants may have begun work and not have waited for it
@@ -320,55 +328,70 @@ func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain)
 	return d, s.flushFailed(ctx, op, err)
 }
 
-// flushParts flushes the participants of one phase, unless err is set or the transaction
+// addsWorkInFlush reports whether a participant's Flush may add work, and so must precede PhaseSend.
+func addsWorkInFlush(p *Txn) bool { return p.phase == PhaseWork || p.phase == phaseClaim }
+
+// flushPhase flushes the participants of one phase, until one fails or the transaction
 // is canceled. A Close that stopped waiting has already settled the participants.
-func (t *transaction) flushParts(ctx context.Context, parts []*Txn, phase Phase, err error) error {
-	for _, p := range parts {
-		if p.phase != phase || err != nil {
+func (t *transaction) flushPhase(ctx context.Context, participants []*Txn, phase Phase) error {
+	for _, p := range participants {
+		if p.phase != phase {
 			continue
 		}
 		if t.ctx.Err() != nil {
 			return context.Cause(t.ctx)
 		}
-		err = p.p.Flush(ctx)
+		if err := p.p.Flush(ctx); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // flushApplications flushes the participants of PhaseWork. They may still add work and
 // enlist others, with the context that they are given. Those of phaseClaim are flushed
 // next. It returns all participants.
-func (s *Session) flushApplications(ctx context.Context, t *transaction) (parts []*Txn, err error) {
+func (s *Session) flushApplications(ctx context.Context, t *transaction) (participants []*Txn, err error) {
 	ctx = context.WithValue(ctx, flushKey{}, t)
-	parts = t.moveGate(stageFlush, stageAppFlush)
-	for i := 0; i < len(parts) && err == nil; i++ {
-		if parts[i].phase == PhaseWork {
-			err = parts[i].p.Flush(ctx)
-			parts = t.moveGate(stageAppFlush, stageAppFlush)
+	participants = t.moveStage(stageFlush, stageAppFlush)
+	for i := 0; i < len(participants) && err == nil; i++ {
+		if participants[i].phase == PhaseWork {
+			err = participants[i].p.Flush(ctx)
+			participants = t.enlisted() // Flush may have enlisted more
 		}
 	}
-	err = t.flushParts(ctx, parts, phaseClaim, err)
-	return t.moveGate(stageAppFlush, stageFlush), err
+	if err == nil {
+		err = t.flushPhase(ctx, participants, phaseClaim)
+	}
+	participants = t.moveStage(stageAppFlush, stageFlush)
+	return participants, err
 }
 
-// moveGate moves t from one stage to another, unless Close has ended it, and returns its
+// enlisted returns the participants that t has by now.
+func (t *transaction) enlisted() []*Txn {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	return t.participants
+}
+
+// moveStage moves t from one stage to another, unless Close has ended it, and returns its
 // participants.
-func (t *transaction) moveGate(from, to stage) []*Txn {
+func (t *transaction) moveStage(from, to stage) []*Txn {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	if t.stage == from {
 		t.stage = to
 	}
-	return t.parts
+	return t.participants
 }
 
 // sealLocked blocks further work on t before it is committed. s.mu is held.
 func (s *Session) sealLocked(op string, t *transaction) (drain, error) {
 	if s.state != StateInTransaction {
-		return drain{}, s.failedLocked(op)
+		return drain{}, s.failedMeanwhileErrorLocked(op)
 	}
 	if err := t.interruptedLocked(); err != nil {
-		return drain{}, s.errorLocked(op, isNeverSent, false, err)
+		return drain{}, s.newErrorLocked(op, isNeverSent, false, err)
 	}
 	t.stage = stageSealed
 	return t.drainLocked(drained), nil
@@ -378,10 +401,10 @@ func (s *Session) sealLocked(op string, t *transaction) (drain, error) {
 // has not been retried, which blocks a commit. s.mu is held.
 func (t *transaction) interruptedLocked() error {
 	switch {
-	case len(t.offsets) > 0:
-		return errOffsetsOpen
-	case len(t.shareAcks) > 0:
-		return errAcksOpen
+	case len(t.interruptedOffsets) > 0:
+		return errOffsetsInterrupted
+	case len(t.interruptedAcks) > 0:
+		return errAcksInterrupted
 	}
 	return nil
 }
@@ -392,20 +415,21 @@ func (s *Session) flushFailed(ctx context.Context, op string, err error) error {
 	s.mu.Lock()
 	defer s.unlockAndNotify()
 	if s.state != StateInTransaction {
-		return s.failedLocked(op)
+		return s.failedMeanwhileErrorLocked(op)
 	}
-	if ctx.Err() != nil && (errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))) {
+	isInterrupted := ctx.Err() != nil && (errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx)))
+	if isInterrupted {
 		if cause := context.Cause(ctx); !errors.Is(err, cause) {
 			err = fmt.Errorf("%w: %w", cause, err)
 		}
-		return s.errorLocked(op, isNeverSent, false, err)
+		return s.newErrorLocked(op, isNeverSent, false, err)
 	}
 	return s.moveLocked(statemachine.Fail, op, isAbortable|isNotCommitted|isNeverSent, false, err)
 }
 
-// failedLocked returns the error for a call that was legal when it began, but whose
+// failedMeanwhileErrorLocked returns the error for a call that was legal when it began, but whose
 // transaction has since failed because of a participant or a late response. s.mu is held.
-func (s *Session) failedLocked(op string) error {
+func (s *Session) failedMeanwhileErrorLocked(op string) error {
 	if s.state == StateClosed || s.err == nil {
 		return s.stateErrorLocked(op)
 	}
@@ -417,24 +441,24 @@ func (s *Session) discard(ctx context.Context, t *transaction, d drain) error {
 	if err := await(ctx, d.idle); err != nil {
 		return err
 	}
-	for _, p := range d.parts {
+	for _, p := range d.participants {
 		if err := p.p.Discard(ctx); err != nil {
 			return err
 		}
 	}
-	t.moveGate(stageFlush, stageSealed)
+	t.moveStage(stageFlush, stageSealed)
 	return nil
 }
 
-func hasPreCommitCheck(parts []*Txn) bool {
-	return slices.ContainsFunc(parts, func(p *Txn) bool { return p.phase == PhaseVerify })
+func hasPreCommitCheck(participants []*Txn) bool {
+	return slices.ContainsFunc(participants, func(p *Txn) bool { return p.phase == PhaseVerify })
 }
 
 // preCommitCheck calls the PhaseVerify participants before each attempt to send a commit,
 // because coordinator lookups and failed connections can outlast an earlier check. It
 // does nothing once a commit may have been sent.
-func (s *Session) preCommitCheck(ctx context.Context, t *transaction, parts []*Txn) error {
-	if !hasPreCommitCheck(parts) {
+func (s *Session) preCommitCheck(ctx context.Context, t *transaction, participants []*Txn) error {
+	if !hasPreCommitCheck(participants) {
 		return nil
 	}
 	s.mu.Lock()
@@ -444,7 +468,7 @@ func (s *Session) preCommitCheck(ctx context.Context, t *transaction, parts []*T
 	}
 	t.stage = stagePreCommit
 	s.mu.Unlock()
-	err := t.flushParts(ctx, parts, PhaseVerify, nil)
+	err := t.flushPhase(ctx, participants, PhaseVerify)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.stage == stagePreCommit {

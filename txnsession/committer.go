@@ -26,9 +26,9 @@ type Committer struct {
 }
 
 type committerConfig struct {
-	inFlight int
-	progress func(done, failed int)
-	session  []Opt
+	inFlight int                    // see MaxInFlight
+	progress func(done, failed int) // see OnProgress; may be nil
+	session  []Opt                  // see SessionOpts
 }
 
 // CommitterOpt is an option for [NewCommitter].
@@ -107,7 +107,8 @@ const (
 
 // String returns the status's name, such as "committed".
 func (s CommitStatus) String() string {
-	if names := [...]string{"invalid", "committed", "aborted", "unknown", "not tried"}; int(s) < len(names) {
+	names := [...]string{"invalid", "committed", "aborted", "unknown", "not tried"}
+	if int(s) < len(names) {
 		return names[s]
 	}
 	return "invalid"
@@ -142,19 +143,20 @@ func (rs CommitResults) FirstErr() error {
 func (c *Committer) Commit(ctx context.Context, txns []PreparedTxn) CommitResults {
 	received := time.Now()
 	ids := make([]string, 0, len(txns))
-	topics := make(map[string]bool) // that isOpen needs and that are not cached
+	topics := make(map[string]bool) // the uncached topics of witnesses, which isPreparedOpen needs
 	for _, p := range txns {
 		if p.Empty || p.TransactionalID == "" {
 			continue
 		}
 		ids = append(ids, p.TransactionalID)
-		if name := p.Witness.Topic; p.TransactionVersion < 2 && name != "" && c.tc.CachedTopic(name) == nil {
-			topics[name] = true
+		checksWitness := p.TransactionVersion < 2 && p.Witness.Topic != ""
+		if checksWitness && c.tc.CachedTopic(p.Witness.Topic) == nil {
+			topics[p.Witness.Topic] = true
 		}
 	}
 	c.lookUp(ctx, ids, slices.Collect(maps.Keys(topics))...)
 	results := make(CommitResults, len(txns))
-	first := make(map[PreparedTxn]int, len(txns))
+	first := make(map[PreparedTxn]int, len(txns)) // the index at which each transaction is first listed
 	unique := func(yield func(int, PreparedTxn) bool) {
 		for i, p := range txns {
 			if _, dup := first[p]; dup {
@@ -167,7 +169,8 @@ func (c *Committer) Commit(ctx context.Context, txns []PreparedTxn) CommitResult
 		}
 	}
 	count := c.counter(WasCommitted)
-	for r := range c.run(ctx, unique, true, c.survey(ctx, txns, received)) {
+	surveyed := c.survey(ctx, txns, received)
+	for r := range c.run(ctx, unique, true, surveyed) {
 		count(r.Status)
 		results[r.index] = r.CommitResult
 	}
@@ -248,6 +251,7 @@ func (c *Committer) counter(requested CommitStatus) func(CommitStatus) {
 	}
 }
 
+// indexedResult is a result, along with the position of its transaction in the caller's list or sequence.
 type indexedResult struct {
 	CommitResult
 	index int
@@ -263,7 +267,8 @@ func (c *Committer) run(ctx context.Context, txns iter.Seq2[int, PreparedTxn], c
 		}
 		jobs := make(chan job)
 		results := make(chan indexedResult)
-		stopped, finished := make(chan struct{}), make(chan struct{})
+		stopped := make(chan struct{})  // closed when the caller takes no more results
+		finished := make(chan struct{}) // closed when the goroutine below and its workers have returned
 		defer func() {
 			close(stopped)
 			cancel()
@@ -283,7 +288,8 @@ func (c *Committer) run(ctx context.Context, txns iter.Seq2[int, PreparedTxn], c
 					started++
 					workers.Go(func() {
 						for j := range jobs {
-							r := indexedResult{c.one(ctx, j.txn, commit, surveyed != nil && surveyed[j.index]), j.index}
+							isSurveyed := surveyed != nil && surveyed[j.index]
+							r := indexedResult{c.endOne(ctx, j.txn, commit, isSurveyed), j.index}
 							select {
 							case results <- r:
 							case <-stopped:
@@ -308,8 +314,8 @@ func (c *Committer) run(ctx context.Context, txns iter.Seq2[int, PreparedTxn], c
 	}
 }
 
-// one ends one transaction.
-func (c *Committer) one(ctx context.Context, p PreparedTxn, commit, surveyed bool) CommitResult {
+// endOne commits or aborts p in a resumed session of its own. surveyed is true if survey has found p open.
+func (c *Committer) endOne(ctx context.Context, p PreparedTxn, commit, surveyed bool) CommitResult {
 	r := CommitResult{Txn: p, Status: NotTried}
 	if err := ctx.Err(); err != nil {
 		op := "abort"
@@ -324,7 +330,8 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit, surveyed boo
 		r.Err = err
 		return r
 	}
-	s.ofCommitter, s.surveyed = true, surveyed
+	s.ofCommitter = true
+	s.surveyed = surveyed
 	defer func() {
 		if s.State() != StateClosed || s.closeLane != nil { // else nothing is left to close
 			_ = s.Close(context.WithoutCancel(ctx))
@@ -335,7 +342,7 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit, surveyed boo
 	} else {
 		r.Err = s.Abort(ctx)
 	}
-	r.Outcome = s.known()
+	r.Outcome = s.recordedOutcome()
 	switch v := r.Outcome.Verdict; {
 	case v == Committed, v == Nothing && commit:
 		r.Status = WasCommitted
@@ -349,8 +356,9 @@ func (c *Committer) one(ctx context.Context, p PreparedTxn, commit, surveyed boo
 	return r
 }
 
-// known returns the recorded outcome of the last transaction, without I/O.
-func (s *Session) known() Outcome {
+// recordedOutcome returns the outcome of the last transaction, without I/O. Its verdict is Unknown until that
+// transaction has ended.
+func (s *Session) recordedOutcome() Outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.txn == nil || s.txn.stage != stageEnded {

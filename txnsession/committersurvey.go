@@ -21,10 +21,11 @@ const (
 )
 
 // survey reports which transactions from before TV2 are open in the partitions of their witnesses,
-// with one look at each partition. They were all prepared before received.
+// with one query of each partition. received is when the committer got them, so all were prepared before then.
+// The result has one element for each of txns, or is nil if there are too few for a survey.
 //
 // A transaction that is still open after surveyDelay has no successor with the same start time. Its
-// start time then identifies it, and isOpen need not list the partition's producers for every batch.
+// start time then identifies it, and isPreparedOpen need not list the partition's producers for every batch.
 func (c *Committer) survey(ctx context.Context, txns []PreparedTxn, received time.Time) (open []bool) {
 	type source struct {
 		leader int32
@@ -37,14 +38,17 @@ func (c *Committer) survey(ctx context.Context, txns []PreparedTxn, received tim
 		if p.TransactionVersion >= 2 || w.Topic == "" {
 			continue
 		}
-		if info := c.tc.CachedTopic(w.Topic); info != nil && w.Partition >= 0 && int(w.Partition) < len(info.Partitions) {
-			at := source{info.Partitions[w.Partition].Leader, w.Topic}
-			if witnessed[at] == nil {
-				witnessed[at] = make(map[int32][]int)
-			}
-			witnessed[at][w.Partition] = append(witnessed[at][w.Partition], i)
-			count++
+		info := c.tc.CachedTopic(w.Topic)
+		isCached := info != nil && w.Partition >= 0 && int(w.Partition) < len(info.Partitions)
+		if !isCached {
+			continue
 		}
+		at := source{info.Partitions[w.Partition].Leader, w.Topic}
+		if witnessed[at] == nil {
+			witnessed[at] = make(map[int32][]int)
+		}
+		witnessed[at][w.Partition] = append(witnessed[at][w.Partition], i)
+		count++
 	}
 	if count < minSurvey {
 		return nil
@@ -62,7 +66,7 @@ func (c *Committer) survey(ctx context.Context, txns []PreparedTxn, received tim
 					return
 				}
 				for partition, producers := range found {
-					starts := make(map[int64]int64, len(producers))
+					starts := make(map[int64]int64, len(producers)) // the first offset of each open transaction, by producer ID
 					for _, p := range producers {
 						starts[p.ProducerID] = p.CurrentTxnStartOffset
 					}

@@ -22,7 +22,7 @@ type GroupMetadata struct {
 	InstanceID *string
 
 	consumer *kgo.Client // nil unless the metadata came from GroupOf
-	topicIDs *topicIDs   // a pointer keeps the struct comparable
+	topicIDs *topicIDs   // set by WithTopicIDs; a pointer keeps the struct comparable
 	runs     *pollRuns   // nil unless PolledBy needs SendOffsets to verify ownership
 	rejected error       // why SendOffsets must not use the metadata
 }
@@ -55,6 +55,7 @@ func GroupOf(cl *kgo.Client) GroupMetadata {
 // partitions in another way.
 func Unfenced(group string) GroupMetadata { return GroupMetadata{Group: group, Generation: -1} }
 
+// valid returns an error if SendOffsets must not send offsets with g.
 func (g GroupMetadata) valid() error {
 	switch {
 	case g.rejected != nil:
@@ -88,7 +89,7 @@ func (s *Session) checkConsumer(ctx context.Context, cl *kgo.Client) error {
 	if checked {
 		return nil
 	}
-	if off, ok := cl.OptValue(kgo.DisableAutoCommit).(bool); ok && !off {
+	if isDisabled, ok := cl.OptValue(kgo.DisableAutoCommit).(bool); ok && !isDisabled {
 		return ErrAutoCommit
 	}
 	resp, err := request.Metadata().RequestWith(ctx, cl)
@@ -131,8 +132,8 @@ func (t *transaction) warnOfOwnOutputLocked(topic string) {
 	}
 }
 
-// consumesLocked records the topics of consumed offsets. s.mu is held.
-func (t *transaction) consumesLocked(offsets map[string]map[int32]kgo.EpochOffset) {
+// recordConsumedLocked records the topics of consumed offsets, and warns if t also writes to one. s.mu is held.
+func (t *transaction) recordConsumedLocked(offsets map[string]map[int32]kgo.EpochOffset) {
 	if t.s.warnedOwnOutput {
 		return
 	}

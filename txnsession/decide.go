@@ -75,7 +75,7 @@ func (n next) String() string {
 // conclusion is what follows from an attempt to end a transaction.
 type conclusion struct {
 	next    next
-	verdict Verdict // Open while undecided
+	verdict Verdict // Open while the outcome is undecided
 	applied bool    // this request ended the transaction; its response has the next identity
 	failed  bool    // the call returns an error
 	fenced  bool    // another session has taken over
@@ -96,8 +96,10 @@ func (c conclusion) flags(f endFacts) flags {
 }
 
 var (
+	// staysUnresolved fails the call, which the application may repeat.
 	staysUnresolved = conclusion{next: unresolved, verdict: Open, failed: true}
-	commitRejected  = conclusion{next: mustAbort, verdict: Open, failed: true}
+	// commitRejected fails a Commit that certainly had no effect. The application must abort.
+	commitRejected = conclusion{next: mustAbort, verdict: Open, failed: true}
 )
 
 // decide draws a conclusion from an EndTxn result and the evidence gathered afterward.
@@ -114,7 +116,7 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	// A rejection says nothing about an earlier commit by this session or another
 	// process.
 	maybeCommitted := f.commit && f.endInDoubt || f.prepared
-	isUnverifiable := found.Verdict == Unknown && found.blind
+	isUnverifiable := found.Verdict == Unknown && found.cannotDescribe
 	isDoubtResolved := a == resultInDoubt && (found.Verdict == wanted || isUnverifiable)
 	isCommitForbidden := f.commit && a == resultAbortable
 
@@ -135,15 +137,17 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 		return decideAborted(f, found.owner)
 	}
 
-	// The outcome is unknown, or the transaction is still open.
+	// The outcome is unknown, or the transaction is still open or has never had records.
+	isEmptyCommit := f.commit && found.Verdict == Nothing
+	hasLostID := found.owner == ownerOther || found.owner == ownerNobody || found.owner == ownerUnknowable
 	switch {
 	case a == resultNotNeeded:
 		return conclusion{next: unresolved, verdict: Unknown, failed: true}
 	case maybeCommitted && found.owner == ownerNobody:
 		return conclusion{next: failSession, verdict: Unknown, failed: true}
-	case maybeCommitted && !(f.commit && found.Verdict == Nothing):
+	case maybeCommitted && !isEmptyCommit:
 		return staysUnresolved
-	case found.owner == ownerOther, found.owner == ownerNobody, found.owner == ownerUnknowable:
+	case hasLostID:
 		return conclusion{next: failSession, verdict: Aborted, failed: true, fenced: found.owner == ownerOther}
 	case f.commit && f.resumed:
 		return conclusion{next: proceed, verdict: Aborted, failed: true}
@@ -152,7 +156,7 @@ func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	case found.owner == ownerUs && found.Verdict != Open:
 		// No commit of it was ever sent, and the coordinator has nothing to abort.
 		return conclusion{next: proceed, verdict: Aborted}
-	case found.blind:
+	case found.cannotDescribe:
 		// A retry would find no evidence either. Begin reinitializes, which aborts
 		// whatever is open or fails.
 		return conclusion{next: proceed, verdict: Aborted}

@@ -34,7 +34,7 @@ func findings() []finding {
 			found = append(found, finding{Outcome: Outcome{Verdict: v}, owner: o})
 		}
 	}
-	return append(found, finding{owner: ownerUnclear, blind: true}, afterCommit)
+	return append(found, finding{owner: ownerUnclear, cannotDescribe: true}, afterCommit)
 }
 
 // afterCommit is the finding for a hand-off without records that follows a committed transaction.
@@ -72,7 +72,7 @@ func TestDecide(t *testing.T) {
 					maybe := f.prepared || f.commit && f.endInDoubt
 					hasNothingToCommit := found.followsCommit && c.verdict == Nothing
 					proven := found.Verdict == Committed || a.result == resultDone || hasNothingToCommit ||
-						a.result == resultInDoubt && found.blind // no more evidence is available
+						a.result == resultInDoubt && found.cannotDescribe // no more evidence is available
 					if f.commit && !c.failed && c.next != sendAgain {
 						require.True(t, proven, "nil without a commit: %s", at)
 					}
@@ -156,7 +156,7 @@ func rejectedRows(f endFacts) (rows []string) {
 		var results []string
 		owners := make(map[string][]string)
 		for _, found := range findings() {
-			if found.Verdict != v || found.blind || found.followsCommit {
+			if found.Verdict != v || found.cannotDescribe || found.followsCommit {
 				continue
 			}
 			result := resultText(f, decide(f, resultRejected, found, true))
@@ -176,7 +176,7 @@ func rejectedRows(f endFacts) (rows []string) {
 	if f.commit && f.resumed {
 		rows = append(rows, "never open, and the previous transaction is committed | | "+resultText(f, decide(f, resultRejected, afterCommit, true)))
 	}
-	if c := decide(f, resultRejected, finding{blind: true}, true); c != decide(f, resultRejected, finding{}, true) {
+	if c := decide(f, resultRejected, finding{cannotDescribe: true}, true); c != decide(f, resultRejected, finding{}, true) {
 		rows = append(rows, "none, before Kafka 3.0 | unclear | "+resultText(f, c))
 	}
 	return rows

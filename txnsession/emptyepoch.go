@@ -18,7 +18,7 @@ import (
 // The partitions tell the two apart. Commit still returns nil, since a hand-off may be empty on purpose.
 
 // mayReportPrevious reports whether the outcome in st may be that of the transaction before v, and no record or start
-// time of v is known that could tell.
+// time of v is known that could tell the two apart.
 func (v view) mayReportPrevious(st txnState) bool {
 	hasEndedAtItsEpoch := st.Identity() == v.ident && endOf(st) != Unknown
 	isBareIdentity := v.isResumed() && v.witness.Topic == "" && v.startMillis == 0
@@ -34,7 +34,7 @@ func (o *outcomeProof) showsEmptyEpoch(ctx context.Context, st txnState) bool {
 		return false
 	}
 	previous := identity{ID: o.writer.ID, Epoch: o.writer.Epoch - 1}
-	isOfPreviousEpoch := false
+	isOfPreviousEpoch := false // a partition shows that the coordinator's last transaction had the previous epoch
 	for _, p := range states {
 		isOpen := p.CurrentTxnStartOffset >= 0
 		hasRecords := p.LastSequence >= 0 || isOpen

@@ -19,8 +19,8 @@ import (
 // to StateCommitting or StateAborting when the first request is written. A non-nil reply
 // comes from the check between two attempts: the transaction has ended, or another
 // attempt could end a later one.
-func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit bool, parts []*Txn) (transport.Result, *reply, error) {
-	var stopped struct {
+func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit bool, participants []*Txn) (transport.Result, *reply, error) {
+	var stopped struct { // why a callback has stopped the lane's attempts
 		rejected error  // by the pre-commit check
 		found    *reply // by checkBeforeEnd
 	}
@@ -28,15 +28,16 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 		Target: transport.TxnCoordinator(s.id),
 		New: func() kmsg.Request {
 			req := &writtenEnd{kmsg.NewEndTxnRequest(), t}
-			req.TransactionalID, req.Commit = s.id, commit
+			req.TransactionalID = s.id
+			req.Commit = commit
 			req.ProducerID, req.ProducerEpoch = t.ident.ID, t.ident.Epoch
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
 	}
-	if commit && hasPreCommitCheck(parts) {
+	if commit && hasPreCommitCheck(participants) {
 		call.Before = func(ctx context.Context) error {
-			stopped.rejected = s.preCommitCheck(ctx, t, parts)
+			stopped.rejected = s.preCommitCheck(ctx, t, participants)
 			return stopped.rejected
 		}
 	}
@@ -109,6 +110,7 @@ func (s *Session) endWritten(t *transaction, commit bool) {
 	}
 }
 
+// moveToEndLocked moves the session to StateCommitting or StateAborting. s.mu is held.
 func (s *Session) moveToEndLocked(t *transaction, commit bool) {
 	if commit {
 		t.ending = committing
@@ -150,16 +152,19 @@ type reply struct {
 // a successful one get the same code, and a coordinator that was frozen and replaced
 // rejects requests based on stale state.
 func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Result) reply {
-	r := reply{result: resultOfClass[coordinator.ClassifyEnd(res, ctx.Err() != nil)], err: res.Err}
+	class := coordinator.ClassifyEnd(res, ctx.Err() != nil)
+	r := reply{result: resultOfClass[class], err: res.Err}
 	if t.ident.Epoch > coordinator.LastEpoch && errors.Is(res.Err, kerr.UnknownServerError) {
 		r.err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 	}
 	if r.result == resultDone {
-		r.resp, r.node = res.Resp.(*kmsg.EndTxnResponse), res.Node
+		r.resp = res.Resp.(*kmsg.EndTxnResponse)
+		r.node = res.Node
 		if t.tv2() || !t.mayBeStale(res.Node) {
 			return r
 		}
-		r.result, r.err = resultInDoubt, errStaleCoordinator
+		r.result = resultInDoubt
+		r.err = errStaleCoordinator
 	}
 	switch r.result {
 	case resultInDoubt, resultRejected, resultAbortable:
@@ -169,11 +174,11 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 		} else if found.Verdict == Unknown { // the error code alone would hide a missing ACL
 			r.err = fmt.Errorf("%w (%s)", r.err, found.Evidence.Text)
 		}
-		if found.blind && res.Class == transport.ClassFenced {
+		if found.cannotDescribe && res.Class == transport.ClassFenced {
 			found.owner = ownerUnknowable // before Kafka 3.0, a timeout gets the same code as a takeover
 		}
 		if err != nil { // the search was interrupted: the next one may find the marker
-			found.blind = false
+			found.cannotDescribe = false
 			if found.owner == ownerNobody {
 				found.owner = ownerUnclear
 			}
@@ -199,14 +204,18 @@ var errStaleCoordinator = errors.New("the broker that responded may no longer be
 // coordinator that was frozen and replaced before this transaction began treats its
 // commit as a retry of the previous one and reports success.
 //
-// A success is therefore verified, unless it comes from the node that registered the transaction.
+// A success is therefore verified, unless it comes from the node that registered the transaction. If the
+// result is true, mayBeStale also sets t.endInDoubt.
 func (t *transaction) mayBeStale(node int32) bool {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
-	nobodyKnows := t.s.kind.Resumed && t.stored.StartMillis == 0 // AllowResumeOldRules
-	perhaps := !nobodyKnows && t.registrar != node
-	t.endInDoubt = t.endInDoubt || perhaps
-	return perhaps
+	// With AllowResumeOldRules there is no start time, so no query could recognize the transaction.
+	isUnverifiable := t.s.kind.Resumed && t.stored.StartMillis == 0
+	if isUnverifiable || t.registrar == node {
+		return false
+	}
+	t.endInDoubt = true
+	return true
 }
 
 var errElsewhere = errors.New("another process has committed the transaction")
@@ -215,7 +224,7 @@ var errElsewhere = errors.New("another process has committed the transaction")
 // must be sent once more; otherwise err is the result of the Commit or Abort.
 func (s *Session) finish(op string, t *transaction, commit bool, r reply, last bool) (again bool, err error) {
 	s.mu.Lock()
-	facts := endFacts{commit, s.kind.Resumed, t.isPrepared(), t.endInDoubt}
+	facts := endFacts{commit: commit, resumed: s.kind.Resumed, prepared: t.isPrepared(), endInDoubt: t.endInDoubt}
 	c := decide(facts, r.result, r.found, last)
 	if t.isUnaskedAbortLocked(r.found) {
 		s.noteUnaskedAbortLocked(t)
@@ -257,7 +266,7 @@ func (s *Session) unresolvedLocked(op string, t *transaction, c conclusion, f fl
 	if s.state == StateAbortableError { // an earlier call may have found out that it is not committed
 		f |= isAbortable | flagsOf(s.err)&isNotCommitted
 	}
-	e := s.errorLocked(op, f, t.endInDoubt, err)
+	e := s.newErrorLocked(op, f, t.endInDoubt, err)
 	if sent && (s.state == StateCommitting || s.state == StateAborting) {
 		s.err = e
 	}
@@ -271,7 +280,9 @@ func (s *Session) rejectedLocked(op string, t *transaction, c conclusion, f flag
 		err = fmt.Errorf("it was aborted, possibly by the coordinator after TransactionTimeout (%v): %w", s.timeoutLocked(), err)
 	}
 	t.foundAborted = t.foundAborted || c.verdict == Aborted
-	t.ending, t.endInDoubt = notEnding, false // the abort that follows is the next EndTxn
+	// The commit is resolved. The abort that follows starts afresh.
+	t.ending = notEnding
+	t.endInDoubt = false
 	return s.moveLocked(statemachine.Rejected, op, f, false, err)
 }
 
@@ -287,36 +298,47 @@ func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f fla
 		}
 		s.mustInit = true // a copy of the EndTxn may still arrive
 	}
-	t.foundAborted = t.foundAborted || !c.applied && c.verdict == Aborted
-	cause, err := r.err, r.err
+	if !c.applied && c.verdict == Aborted {
+		t.foundAborted = true
+	}
+	callErr, fatalCause := s.explainConclusion(c, r)
+	settle := s.recordOutcomeLocked(t, Outcome{c.verdict, c.evidence(t, r)})
+	hookErr := callErr
+	if c.next == failSession {
+		killed := s.killLocked(op, f|flagIf(c.fenced, isFenced), fatalCause)
+		if c.verdict != Committed {
+			hookErr = killed
+		}
+	}
+	return s.unlockAndSettle(op, f, callErr, func() { settle(hookErr) })
+}
+
+// explainConclusion returns the cause of the call's error, or nil if the call succeeds. fatalCause is what the
+// session reports from now on if c.next is failSession.
+func (s *Session) explainConclusion(c conclusion, r reply) (callErr, fatalCause error) {
+	callErr = r.err
+	fatalCause = r.err
 	switch {
 	case !c.failed:
-		err = nil
+		callErr = nil
 	case c.verdict == Committed:
-		err = errors.Join(errElsewhere, r.err)
+		callErr = errors.Join(errElsewhere, r.err)
 	case c.verdict == Unknown:
-		err = fmt.Errorf("%w: %w", unknownIDError(s.id), r.err)
-		cause = err
+		callErr = fmt.Errorf("%w: %w", unknownIDError(s.id), r.err)
+		fatalCause = callErr
 	case s.kind.Resumed && r.found.hasTimedOut && !c.fenced: // the error code speaks of a newer producer
-		err = &messageError{"the transaction has timed out, and the coordinator has aborted it", []error{r.err}}
+		callErr = &messageError{"the transaction has timed out, and the coordinator has aborted it", []error{r.err}}
 	case c.next == failSession && r.found.owner == ownerUnclear:
-		err = explained(errEpochRejected, r.err)
-		cause = err
+		callErr = explained(errEpochRejected, r.err)
+		fatalCause = callErr
 	}
 	if c.next == failSession && r.found.owner == ownerUnknowable {
-		cause = explained(errOwnerUnknown, r.err)
+		fatalCause = explained(errOwnerUnknown, r.err)
 		if c.verdict != Committed {
-			err = cause
+			callErr = fatalCause
 		}
 	}
-	settle := s.recordOutcomeLocked(t, Outcome{c.verdict, c.evidence(t, r)})
-	reported := err
-	if c.next == failSession {
-		if killed := s.killLocked(op, f|flagIf(c.fenced, isFenced), cause); c.verdict != Committed {
-			reported = killed
-		}
-	}
-	return s.unlockAndSettle(op, f, err, func() { settle(reported) })
+	return callErr, fatalCause
 }
 
 // evidence says what the verdict on t is based on.
@@ -341,7 +363,7 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 // s.mu is held.
 func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, node int32) {
 	if s.kind.Resumed {
-		return // it belongs to the writer
+		return // the next identity belongs to the writer
 	}
 	s.markers = s.tc.NewMarkers(node, s.id, t.began, s.markers)
 	s.confirmation = confirmation{of: t.ident}
@@ -365,19 +387,22 @@ func (s *Session) recordOutcomeLocked(t *transaction, out Outcome) (settle func(
 		return func(error) {}
 	}
 	t.closeGateLocked()
-	t.stage, t.verdict, t.evidence = stageEnded, out.Verdict, out.Evidence
+	t.stage = stageEnded
+	t.verdict = out.Verdict
+	t.evidence = out.Evidence
 	t.cancel(ErrState)
 	if out.Verdict == Committed {
 		s.commits++
 	}
 	t.reportEndToPollsLocked()
 	s.heartbeats.stop()
-	parts := t.parts
-	t.parts, t.adding = nil, nil
+	participants := t.participants
+	t.participants = nil
+	t.adding = nil
 	ownerMaps.Free(&t.owners)
 	t.expectMarkersLocked()
 	return func(err error) {
-		for _, p := range parts {
+		for _, p := range participants {
 			p.p.Settle(out.Verdict)
 		}
 		age := time.Since(t.began)
@@ -422,11 +447,12 @@ func (s *Session) unlockAndSettle(op string, f flags, cause error, settle func()
 func (s *Session) readyOrClose(op string, f flags, err error) error {
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if s.setState(statemachine.Ended, nil) && s.kind.Resumed {
+	isReady := s.setState(statemachine.Ended, nil)
+	if isReady && s.kind.Resumed {
 		s.setState(statemachine.Close, nil)
 	}
 	if err == nil {
 		return nil
 	}
-	return s.errorLocked(op, f, false, err)
+	return s.newErrorLocked(op, f, false, err)
 }

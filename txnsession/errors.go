@@ -61,6 +61,14 @@ const (
 	hasOwnAdvice                     // the cause says what to do next, so the text omits the state and the allowed calls
 )
 
+// flagIf returns f if ok is true, and otherwise no flag.
+func flagIf(ok bool, f flags) flags {
+	if ok {
+		return f
+	}
+	return 0
+}
+
 // ErrLostMarker means that Kafka may have lost the marker of an earlier transaction with this
 // transactional ID. A marker is the record that commits or aborts a transaction in a
 // partition. Kafka 4.3 and 4.4 can lose it while the partition has no leader. The error does
@@ -124,9 +132,10 @@ func (e *Error) Error() string {
 
 // meaning says what is certain about the transaction, and names its ID.
 func (e *Error) meaning() string {
-	f := e.known()
+	f := e.effectiveFlags()
 	id := e.TransactionalID
-	if id != strings.Trim(strconv.Quote(id), `"`) || strings.Contains(id, " ") {
+	needsEscapes := id != strings.Trim(strconv.Quote(id), `"`)
+	if needsEscapes || strings.Contains(id, " ") {
 		id = strconv.Quote(id)
 	}
 	of := ""
@@ -187,15 +196,17 @@ type messageError struct {
 func (e *messageError) Error() string   { return e.text }
 func (e *messageError) Unwrap() []error { return e.errs }
 
-// known returns the flags. For an Error built by another package, they are derived from
+// effectiveFlags returns the flags. For an Error built by another package, they are derived from
 // the Kafka error code, or else from the state.
-func (e *Error) known() flags {
+func (e *Error) effectiveFlags() flags {
 	if e.flags != 0 {
 		return e.flags
 	}
 	// A record in flight fails with the error of another partition's AddPartitionsToTxn. After a timeout
 	// that is PRODUCER_FENCED, and only the session has checked whether there is a successor.
-	if cause, ok := errors.AsType[*Error](e.Err); ok && cause != nil && cause.flags&isClassified != 0 && mayBeFence(cause) {
+	cause, ok := errors.AsType[*Error](e.Err)
+	isFromSession := ok && cause != nil && cause.flags&isClassified != 0
+	if isFromSession && mayBeFence(cause) {
 		return cause.flags & (isAbortable | isFatal | isFenced)
 	}
 	if ke, ok := errors.AsType[*kerr.Error](e.Err); ok {
@@ -221,9 +232,10 @@ func (e *Error) known() flags {
 	return 0
 }
 
+// flagsOf returns the flags of the first Error in err's tree, or 0 if there is none.
 func flagsOf(err error) flags {
 	if e, ok := errors.AsType[*Error](err); ok && e != nil {
-		return e.known()
+		return e.effectiveFlags()
 	}
 	return 0
 }
@@ -255,8 +267,8 @@ func IsFenced(err error) bool { return flagsOf(err)&isFenced != 0 }
 // call had no effect. The other predicates and Error.Allowed indicate whether to retry.
 func NeverSent(err error) bool { return flagsOf(err)&isNeverSent != 0 }
 
-// errorLocked builds the error of op from the present state; s.mu is held.
-func (s *Session) errorLocked(op string, f flags, maybeSent bool, err error) *Error {
+// newErrorLocked builds the error of op from the present state; s.mu is held.
+func (s *Session) newErrorLocked(op string, f flags, maybeSent bool, err error) *Error {
 	calls := statemachine.Allowed(statemachine.State(s.state), s.kindLocked())
 	names := make([]string, len(calls))
 	for i, c := range calls {
@@ -268,14 +280,19 @@ func (s *Session) errorLocked(op string, f flags, maybeSent bool, err error) *Er
 // kindLocked returns the session's kind, including the state of its transaction. s.mu is
 // held.
 func (s *Session) kindLocked() statemachine.Kind {
-	kind, t := s.kind, s.txn
+	kind := s.kind
 	kind.BeginInitializes = s.beginInitializes
+	t := s.txn
 	if t == nil {
 		return kind
 	}
-	kind.OffsetsInDoubt, kind.AcksInDoubt = len(t.offsets) > 0, len(t.shareAcks) > 0
-	kind.GateClosed, kind.AcksStaged, kind.Open = t.stage > stageWorking, t.staged, t.stage != stageEnded
-	kind.WasPrepared, kind.AbortRequested = t.isPrepared(), t.isAbortRequestedLocked()
+	kind.OffsetsInDoubt = len(t.interruptedOffsets) > 0
+	kind.AcksInDoubt = len(t.interruptedAcks) > 0
+	kind.GateClosed = t.stage > stageWorking
+	kind.AcksStaged = t.staged
+	kind.Open = t.stage != stageEnded
+	kind.WasPrepared = t.isPrepared()
+	kind.AbortRequested = t.isAbortRequestedLocked()
 	if s.state == StateClosed { // after Close, the outcome may be unknown
 		kind.WasPrepared = kind.Resumed && t.stage == stageEnded && t.verdict != Unknown
 	}
@@ -285,11 +302,12 @@ func (s *Session) kindLocked() statemachine.Kind {
 // moveLocked applies event e with cause err and returns the error to report. Both it and
 // the stored cause carry the new state. s.mu is held.
 func (s *Session) moveLocked(e statemachine.Event, op string, f flags, maybeSent bool, err error) *Error {
-	cause := s.errorLocked(op, f, maybeSent, err)
+	cause := s.newErrorLocked(op, f, maybeSent, err)
 	s.setState(e, cause)
-	now := s.errorLocked(op, f, maybeSent, err)
-	cause.State, cause.Allowed = now.State, now.Allowed
-	return now
+	reported := s.newErrorLocked(op, f, maybeSent, err)
+	cause.State = reported.State
+	cause.Allowed = reported.Allowed
+	return reported
 }
 
 // stateErrorLocked returns the error for a call that the state does not allow. It carries
@@ -299,12 +317,12 @@ func (s *Session) stateErrorLocked(op string) *Error {
 	if s.state == StateClosed {
 		if flagsOf(s.err)&isUnknown != 0 { // Close has not resolved it
 			cause := plainCause(op, s.err)
-			return s.errorLocked(op, isUnknown|isNeverSent, false, &messageError{cause.Error(), []error{ErrClosed, cause}})
+			return s.newErrorLocked(op, isUnknown|isNeverSent, false, &messageError{cause.Error(), []error{ErrClosed, cause}})
 		}
-		return s.errorLocked(op, isNeverSent, false, ErrClosed)
+		return s.newErrorLocked(op, isNeverSent, false, ErrClosed)
 	}
 	if s.err == nil {
-		return s.errorLocked(op, isNeverSent, false, ErrState)
+		return s.newErrorLocked(op, isNeverSent, false, ErrState)
 	}
 	e := s.causeErrorLocked(op)
 	e.Err = &messageError{e.Err.Error(), []error{ErrState, e.Err}}
@@ -323,7 +341,7 @@ func (s *Session) causeErrorLocked(op string) *Error {
 	case StateCommitting, StateAborting:
 		f = isUnknown
 	}
-	return s.errorLocked(op, f|isNeverSent, false, plainCause(op, s.err))
+	return s.newErrorLocked(op, f|isNeverSent, false, plainCause(op, s.err))
 }
 
 // plainCause strips the Error wrappers from err, since op's own error reports the meaning

@@ -21,7 +21,7 @@ func mayBeFence(err error) bool {
 		errors.Is(err, kerr.InvalidProducerIDMapping)
 }
 
-// These errors have the same advice, and both match PRODUCER_FENCED, by which docs/errors.md has programs recognize them.
+// These errors have the same advice. Both match PRODUCER_FENCED, because docs/errors.md tells programs to test for that.
 var (
 	// errOwnerUnknown is the cause for ownerUnknowable. It stops a pool.
 	errOwnerUnknown = &messageError{"cannot tell whether the transaction has timed out or another session has taken over, " +
@@ -81,12 +81,13 @@ func (s *Session) failLocked(op string, key int16, err error, who owner) *Error 
 		s.txn.foundAborted = true
 	}
 	ke, hasCode := errors.AsType[*kerr.Error](err)
+	hasFatalCode := hasCode && !mayBeFence(err) && transport.Classify(key, ke.Code) == transport.ClassFatal
 	switch {
 	case who == ownerOther:
 		return s.killLocked(op, isFenced, err)
 	case who == ownerUnknowable:
 		return s.killLocked(op, 0, explained(errOwnerUnknown, err))
-	case who == ownerNobody, hasCode && !mayBeFence(err) && transport.Classify(key, ke.Code) == transport.ClassFatal:
+	case who == ownerNobody, hasFatalCode:
 		return s.killLocked(op, 0, err)
 	}
 	return s.moveLocked(statemachine.Fail, op, isAbortable|isNotCommitted, false, err)
@@ -109,7 +110,7 @@ func (s *Session) killLocked(op string, f flags, err error) *Error {
 	return e
 }
 
-// mayBeCommittedLocked reports whether t is committed, or may still be without its session. s.mu is held.
+// mayBeCommittedLocked reports whether t is or may be committed, even if its session sends nothing more. s.mu is held.
 func (t *transaction) mayBeCommittedLocked() bool {
 	if t.stage == stageEnded {
 		return t.verdict != Aborted

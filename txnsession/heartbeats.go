@@ -53,9 +53,9 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 	ok, err := s.tc.SupportsSince(ctx, transport.CapTxnHeartbeat, math.MaxInt64)
 	switch {
 	case err != nil:
-		return s.fail(op, isNeverSent, false, err)
+		return s.newError(op, isNeverSent, false, err)
 	case !ok:
-		return s.fail(op, isNeverSent, false, ErrHeartbeatUnsupported)
+		return s.newError(op, isNeverSent, false, ErrHeartbeatUnsupported)
 	}
 	res := s.sendHeartbeat(ctx, t)
 	if res.Err == nil {
@@ -64,13 +64,14 @@ func (s *Session) Heartbeat(ctx context.Context) error {
 	who := s.ownerAfter(ctx, t, res.Err)
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	var ke *kerr.Error
+	hasFailed := s.state == StateAbortableError || s.state == StateFatalError
+	_, hasCode := errors.AsType[*kerr.Error](res.Err)
+	isConclusive := endsHeartbeats(res) && hasCode
 	switch {
-	case t.isOverLocked() || s.state == StateAbortableError || s.state == StateFatalError:
+	case t.isOverLocked(), hasFailed:
 		return s.stateErrorLocked(op)
-	case !endsHeartbeats(res) || t.stage >= stageSealed || !errors.As(res.Err, &ke):
-		// The error is inconclusive, or Commit or Abort will handle it.
-		return s.errorLocked(op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
+	case !isConclusive, t.stage >= stageSealed: // Commit or Abort detects the failure of a sealed transaction
+		return s.newErrorLocked(op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
 	s.heartbeats.stop()
 	return s.failLocked(op, wire.TxnHeartbeatKey, res.Err, who)
@@ -89,7 +90,7 @@ func endsHeartbeats(res transport.Result) bool {
 // sendHeartbeat sends one TxnHeartbeat.
 func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.Result {
 	s.mu.Lock()
-	registered := t.registered || t.worked && t.isPrepared()
+	registered := t.registered || t.hasWork && t.isPrepared()
 	s.mu.Unlock()
 	res := s.lane.Do(ctx, transport.Call{
 		Target: transport.TxnCoordinator(s.id),
@@ -116,9 +117,9 @@ func (s *Session) sendHeartbeat(ctx context.Context, t *transaction) transport.R
 
 // heartbeats is the state of a session's automatic heartbeats. The session's mu guards it.
 type heartbeats struct {
-	cancel  context.CancelFunc // nil unless they are running
-	enabled bool               // they are sent while a transaction is open
-	warned  bool               // that the cluster does not support them
+	cancel  context.CancelFunc // stops the heartbeats; nil unless they are running
+	enabled bool               // the session sends heartbeats while a transaction is open
+	warned  bool               // the session has logged that the cluster does not support heartbeats
 }
 
 // stop stops the heartbeats without waiting; Close waits for them.
@@ -131,16 +132,18 @@ func (h *heartbeats) stop() {
 
 // setSendsHeartbeats records whether the session sends heartbeats automatically, and
 // warns once if the cluster does not support them.
-func (s *Session) setSendsHeartbeats(ok bool) error {
-	if !ok && s.cfg.requireHeartbeat {
+func (s *Session) setSendsHeartbeats(isSupported bool) error {
+	if !isSupported && s.cfg.requireHeartbeat {
 		return ErrHeartbeatUnsupported
 	}
 	s.mu.Lock()
-	warned := s.heartbeats.warned
-	s.heartbeats.enabled = ok && s.cfg.sessionTimeout > 0
-	s.heartbeats.warned = warned || !ok
+	s.heartbeats.enabled = isSupported && s.cfg.sessionTimeout > 0
+	mustWarn := !isSupported && !s.heartbeats.warned
+	if mustWarn {
+		s.heartbeats.warned = true
+	}
 	s.mu.Unlock()
-	if !ok && !warned {
+	if mustWarn {
 		s.tc.Logger().Log(kgo.LogLevelWarn, "the cluster does not support transaction heartbeats (KIP-1309); continuing without them",
 			"transactional_id", s.id, "transaction_session_timeout", s.cfg.sessionTimeout)
 	}
@@ -173,7 +176,9 @@ func (s *Session) startHeartbeatsLocked(t *transaction) {
 		<-loop.Done()
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		s.heartbeatsEnded(t, loop.Err(), s.ownerAfter(ctx, t, loop.Err()))
+		reason := loop.Err()
+		who := s.ownerAfter(ctx, t, reason)
+		s.heartbeatsEnded(t, reason, who)
 	})
 }
 

@@ -44,11 +44,11 @@ import (
 // one.
 func (s *Session) Initialize(ctx context.Context) error {
 	const op = "initialize"
-	if err := s.take(ctx, statemachine.CallInitialize, op); err != nil {
+	if err := s.takeSlot(ctx, statemachine.CallInitialize, op); err != nil {
 		return err
 	}
 	defer s.releaseSlot()
-	ctx = s.bound(ctx)
+	ctx = s.callContext(ctx)
 
 	s.mu.Lock()
 	t := s.txn
@@ -63,7 +63,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 			err = s.discard(ctx, t, d)
 		}
 		if err != nil {
-			return s.fail(op, isNeverSent, false, err)
+			return s.newError(op, isNeverSent, false, err)
 		}
 		s.mu.Lock()
 		if s.state != StateAbortableError {
@@ -89,7 +89,7 @@ func (s *Session) Initialize(ctx context.Context) error {
 // works.
 func (s *Session) InitializeKeepPrepared(ctx context.Context) error {
 	const op = "initialize keeping the prepared transaction"
-	if err := s.take(ctx, statemachine.CallInitializeKeepPrepared, op); err != nil {
+	if err := s.takeSlot(ctx, statemachine.CallInitializeKeepPrepared, op); err != nil {
 		return err
 	}
 	defer s.releaseSlot()
@@ -99,7 +99,7 @@ func (s *Session) InitializeKeepPrepared(ctx context.Context) error {
 		return s.stateErrorLocked(op)
 	}
 	s.mu.Unlock()
-	ctx = s.bound(ctx)
+	ctx = s.callContext(ctx)
 	return s.initialize(ctx, op, true, nil)
 }
 
@@ -108,7 +108,7 @@ func (s *Session) InitializeKeepPrepared(ctx context.Context) error {
 func (s *Session) initializeUnresolved(ctx context.Context, op string, t *transaction) error {
 	found, err := s.inquire(ctx, t)
 	if err != nil {
-		return s.fail(op, isUnknown, false, err)
+		return s.newError(op, isUnknown, false, err)
 	}
 	s.mu.Lock()
 	if t.isUnaskedAbortLocked(found) {
@@ -130,19 +130,21 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 		return
 	}
 	s.mu.Lock()
-	ended, open := t.stage == stageEnded, t.commitUnresolvedLocked() || t.isPrepared()
+	hasEnded := t.stage == stageEnded
+	mayBeCommitted := t.commitUnresolvedLocked() || t.isPrepared()
 	s.mu.Unlock()
 	var out Outcome
 	switch {
-	case ended:
+	case hasEnded:
 		return
-	case !open:
+	case !mayBeCommitted:
 		out = Outcome{Aborted, Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch, Text: "Initialize aborted it"}}
 	default:
 		// Either InitProducerId has aborted it, or a late copy of the EndTxn arrived
 		// first. Only a marker shows which.
 		var err error
-		if out, err = s.findMarker(ctx, t); err != nil {
+		out, err = s.findMarker(ctx, t)
+		if err != nil {
 			out = Outcome{Unknown, Evidence{Source: "none", Text: err.Error()}}
 		}
 	}
@@ -150,8 +152,8 @@ func (s *Session) recordAfterInitialize(ctx context.Context, t *transaction) {
 }
 
 // initialize sends InitProducerId. After the response it calls settle, unless that is nil, to
-// conclude the last transaction; only then is the session ready for the next. The caller
-// holds the slot.
+// conclude the last transaction; only then is the session ready for the next. keep is true for
+// InitializeKeepPrepared. The caller holds the slot.
 func (s *Session) initialize(ctx context.Context, op string, keep bool, settle func()) error {
 	if ctx.Err() == nil {
 		s.tc.LaneOf(s.id).Connect(s.id) // the lane of InitProducerId, even with OwnConnection
@@ -161,11 +163,12 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 		err = s.openLedger(ctx, version, keep)
 	}
 	if err != nil {
-		return s.fail(op, isNeverSent, false, err)
+		return s.newError(op, isNeverSent, false, err)
 	}
 	s.mu.Lock()
 	held := s.ident
-	if !s.setState(statemachine.Initialize, nil) { // closed concurrently
+	isInitializing := s.setState(statemachine.Initialize, nil)
+	if !isInitializing { // closed concurrently
 		defer s.mu.Unlock()
 		return s.stateErrorLocked(op)
 	}
@@ -180,7 +183,7 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 	next, ongoing := readInit(res.Resp)
 	if next.ID < 0 || next.Epoch < 0 {
 		s.setState(statemachine.InitFailed, nil)
-		return s.errorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.ID, next.Epoch))
+		return s.newErrorLocked(op, 0, false, fmt.Errorf("invalid InitProducerId response: producer ID %d, epoch %d", next.ID, next.Epoch))
 	}
 	if settle != nil {
 		s.unlockAndNotify()
@@ -191,38 +194,47 @@ func (s *Session) initialize(ctx context.Context, op string, keep bool, settle f
 		return s.stateErrorLocked(op) // closed concurrently
 	}
 	s.adoptLocked(next)
-	s.txnVersion, s.markers = version, nil
-	s.mustInit, s.beginInitializes = false, false
+	s.txnVersion = version
+	s.markers = nil
+	s.mustInit = false
+	s.beginInitializes = false
 	if keep && ongoing != coordinator.NoIdentity {
-		t := s.newTransaction(next, version)
-		t.closeGateLocked()
-		t.registrar = res.Node
-		t.stage, t.worked, t.custody, t.stored = stageSealed, true, custodyPrepared, PreparedTxn{
-			TransactionalID: s.id, ProducerID: ongoing.ID, ProducerEpoch: ongoing.Epoch, TransactionVersion: version,
-		}
-		s.txn = t
-		s.setState(statemachine.KeptPrepared, nil)
-		s.startHeartbeatsLocked(t)
+		s.adoptKeptLocked(ongoing, res.Node)
 		return nil
 	}
 	s.setState(statemachine.Initialized, nil)
 	return nil
 }
 
+// adoptKeptLocked makes the prepared transaction that InitProducerId has kept open the session's own, and moves
+// the session to StatePrepared. ongoing is the identity with which the previous owner has written it, and node
+// is the coordinator. s.mu is held.
+func (s *Session) adoptKeptLocked(ongoing identity, node int32) {
+	t := s.newTransaction(s.ident, s.txnVersion)
+	t.closeGateLocked()
+	t.registrar = node
+	t.stage = stageSealed
+	t.hasWork = true
+	t.custody = custodyPrepared
+	t.stored = PreparedTxn{
+		TransactionalID: s.id, ProducerID: ongoing.ID, ProducerEpoch: ongoing.Epoch, TransactionVersion: s.txnVersion,
+	}
+	s.txn = t
+	s.setState(statemachine.KeptPrepared, nil)
+	s.startHeartbeatsLocked(t)
+}
+
 // beforeInit checks the cluster's capabilities and transaction version before any request
 // that could abort a transaction is sent.
 func (s *Session) beforeInit(ctx context.Context, keep bool) (version int16, err error) {
-	for _, need := range []struct {
-		wanted bool
-		what   netclient.Capability
-	}{{s.cfg.twoPhase, netclient.TwoPhaseCommit}, {keep, netclient.KeepPrepared}} {
-		if !need.wanted {
-			continue
-		}
-		if ok, err := s.tc.Supports(ctx, string(need.what)); err != nil {
+	if s.cfg.twoPhase {
+		if err := s.requireTwoPhase(ctx, netclient.TwoPhaseCommit); err != nil {
 			return 0, err
-		} else if !ok {
-			return 0, ErrTwoPhaseCommitUnsupported
+		}
+	}
+	if keep {
+		if err := s.requireTwoPhase(ctx, netclient.KeepPrepared); err != nil {
+			return 0, err
 		}
 	}
 	if s.cfg.sessionTimeout > 0 || s.cfg.requireHeartbeat {
@@ -237,7 +249,19 @@ func (s *Session) beforeInit(ctx context.Context, keep bool) (version int16, err
 	return s.tc.TransactionVersion(ctx, s.id, true)
 }
 
-// adoptLocked switches the session to a new identity and resets the sequence numbers.
+// requireTwoPhase returns ErrTwoPhaseCommitUnsupported if the cluster lacks a capability of KIP-939.
+func (s *Session) requireTwoPhase(ctx context.Context, capability netclient.Capability) error {
+	ok, err := s.tc.Supports(ctx, string(capability))
+	if err != nil {
+		return err
+	}
+	if !ok {
+		return ErrTwoPhaseCommitUnsupported
+	}
+	return nil
+}
+
+// adoptLocked switches the session to a new identity and resets the sequence numbers. s.mu is held.
 func (s *Session) adoptLocked(id identity) {
 	if id != s.ident {
 		sequenceMaps.Free(&s.seqs)
@@ -246,13 +270,18 @@ func (s *Session) adoptLocked(id identity) {
 	s.ledger.Hold(id)
 }
 
+// initFailedLocked returns the error for a failed InitProducerId. It moves the session to StateFatalError, or to
+// StateUninitialized if the call may be repeated. s.mu is held.
 func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) error {
 	err := res.Err
 	if errors.Is(err, kerr.InvalidTransactionTimeout) {
 		err = fmt.Errorf("TransactionTimeout of %v is above the broker's transaction.max.timeout.ms: %w", s.timeoutLocked(), err)
 	}
-	if res.Class == transport.ClassFenced || res.Class == transport.ClassFatal && !errors.Is(err, kgo.ErrClientClosed) {
-		e := s.killLocked(op, flagIf(res.Class == transport.ClassFenced, isFenced)|flagIf(!res.Sent, isNeverSent), err)
+	f := flagIf(!res.Sent, isNeverSent)
+	hasSuccessor := res.Class == transport.ClassFenced
+	isPermanent := res.Class == transport.ClassFatal && !errors.Is(err, kgo.ErrClientClosed)
+	if hasSuccessor || isPermanent {
+		e := s.killLocked(op, f|flagIf(hasSuccessor, isFenced), err)
 		e.MaybeSent = res.NoResponse
 		return e
 	}
@@ -264,19 +293,8 @@ func (s *Session) initFailedLocked(op string, keep bool, res transport.Result) e
 	case res.Class == transport.ClassUnsupported && (keep || s.cfg.twoPhase):
 		err = fmt.Errorf("%w: %w", ErrTwoPhaseCommitUnsupported, err)
 	}
-	f := flags(0)
-	if !res.Sent {
-		f = isNeverSent
-	}
 	s.setState(statemachine.InitFailed, nil)
-	e := s.errorLocked(op, f, res.NoResponse, err)
+	e := s.newErrorLocked(op, f, res.NoResponse, err)
 	s.err = e
 	return e
-}
-
-func flagIf(ok bool, f flags) flags {
-	if ok {
-		return f
-	}
-	return 0
 }

@@ -100,7 +100,10 @@ func (s *inside) TransactionStatus() (isOpen bool, timeout time.Duration) {
 //
 // Such a session alternates with another, so it need not poll for the markers of its previous transaction.
 // It also does not warn about a long timeout, because other members abort its transaction if it dies.
-func (s *inside) UseForLoop() { s.cfg.ofLoop, s.cfg.hasExactTimeout = true, true }
+func (s *inside) UseForLoop() {
+	s.cfg.ofLoop = true
+	s.cfg.hasExactTimeout = true
+}
 
 // SetManaged marks the session of a loop or sink, which repeats the work of a failed transaction itself. It must
 // precede Initialize.

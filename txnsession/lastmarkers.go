@@ -39,8 +39,9 @@ func (s *Session) watchMarkersLocked() {
 	s.markers.DropUnlessWatched()
 }
 
-// pollsForMarkersLocked is false before TV2, where AddPartitionsToTxn fails immediately while markers
-// are pending. Retrying it is cheaper than a DescribeTransactions request for this session alone.
+// pollsForMarkersLocked reports whether polling for the last transaction's markers is worth a request. Before
+// TV2, AddPartitionsToTxn fails immediately while markers are pending, and retrying it is cheaper than a
+// DescribeTransactions request for this session alone. s.mu is held.
 func (s *Session) pollsForMarkersLocked() bool {
 	return s.txnVersion >= 2 || s.markers.SharesDescribe()
 }
@@ -50,6 +51,7 @@ func (s *Session) awaitMarkers(ctx context.Context) error {
 	return s.lastMarkers().Confirm(ctx, s.closing)
 }
 
+// lastMarkers returns the markers of the last transaction, or nil if there is nothing to wait for.
 func (s *Session) lastMarkers() *transport.Markers {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -117,17 +117,20 @@ func (c *Committer) Leftovers(ctx context.Context, prefix string) ([]Leftover, e
 	if err != nil {
 		return nil, &Error{Op: op, Err: err, flags: isClassified}
 	}
-	found, errs := make([][]Leftover, len(nodes)), make([]error, len(nodes))
+	found := make([][]Leftover, len(nodes))
+	errs := make([]error, len(nodes))
 	var all sync.WaitGroup
 	for i, node := range nodes {
 		all.Go(func() {
-			if found[i], errs[i] = c.leftoversAt(ctx, node, prefix); errs[i] != nil {
+			found[i], errs[i] = c.leftoversAt(ctx, node, prefix)
+			if errs[i] != nil {
 				errs[i] = fmt.Errorf("broker %d: %w", node, errs[i])
 			}
 		})
 	}
 	all.Wait()
-	if err = errors.Join(errs...); err != nil {
+	err = errors.Join(errs...)
+	if err != nil {
 		err = &Error{Op: op, Err: err, flags: isClassified}
 	}
 	left := slices.Concat(found...)
@@ -136,6 +139,7 @@ func (c *Committer) Leftovers(ctx context.Context, prefix string) ([]Leftover, e
 	return slices.CompactFunc(left, func(a, b Leftover) bool { return a.TransactionalID == b.TransactionalID }), err
 }
 
+// leftoversAt returns the open transactions that node coordinates and whose IDs begin with prefix.
 func (c *Committer) leftoversAt(ctx context.Context, node int32, prefix string) (left []Leftover, _ error) {
 	ids, err := c.openIDs(ctx, node, prefix)
 	if err != nil {
@@ -215,7 +219,7 @@ func (c *Committer) query(ctx context.Context, node int32, call transport.Call) 
 		if res.Class != transport.ClassRefresh || ctx.Err() != nil {
 			return res
 		}
-		// It could not be reached, or is starting.
+		// The broker could not be reached, or is starting.
 		waiting.Failed(res.Err, "broker", node)
 		if !wait.Sleep(ctx, queryBackoff) {
 			res.Err = fmt.Errorf("%w: %w", context.Cause(ctx), res.Err)
@@ -227,8 +231,10 @@ func (c *Committer) query(ctx context.Context, node int32, call transport.Call) 
 	}
 }
 
+// queryBackoff is the pause between the attempts of query.
 const queryBackoff = 20 * time.Millisecond
 
+// describeAll describes the transactions of ids at node, and returns those that are still open.
 func (c *Committer) describeAll(ctx context.Context, node int32, ids []string) ([]Leftover, error) {
 	res := c.query(ctx, node, transport.Call{
 		New: func() kmsg.Request { return request.DescribeTransactions(ids...) },

@@ -37,6 +37,7 @@ func (s *Session) openLedger(ctx context.Context, version int16, keep bool) erro
 	return nil
 }
 
+// ledgerEnv returns what package markerrepair needs from this package, which it cannot import.
 func ledgerEnv(nc *netclient.Client) markerrepair.Env {
 	return markerrepair.Env{
 		Client:        door.Of(nc),
@@ -46,7 +47,9 @@ func ledgerEnv(nc *netclient.Client) markerrepair.Env {
 			if err != nil {
 				return nil, nil
 			}
-			s.ident, s.txnVersion, s.cfg.hasExactTimeout = held, version, true
+			s.ident = held
+			s.txnVersion = version
+			s.cfg.hasExactTimeout = true
 			return &s.ledger, func() { s.cancelClosing(ErrClosed) }
 		},
 	}
@@ -76,7 +79,7 @@ func (t *transaction) admitPartition(ctx context.Context, op string, key partiti
 	case errors.Is(err, ErrLostMarker):
 		return s.failLocked(op, 0, err, ownerUnclear)
 	}
-	return s.errorLocked(op, isNeverSent, false, err)
+	return s.newErrorLocked(op, isNeverSent, false, err)
 }
 
 // admit waits until the transaction may send offsets to the group.
@@ -91,7 +94,8 @@ func (o *offsetsSender) admit(ctx context.Context, attempt markerrepair.Attempt,
 // outage. The keys are therefore admitted again before a retry: once they are added, t's marker
 // would replace a lost one.
 func (t *transaction) admitAndAdd(ctx context.Context, call transport.Call, offsets markerrepair.Offsets, keys ...partition) transport.Result {
-	stopped := t.ledger.Admit(ctx, t.ctx, markerrepair.FirstAttempt, offsets, keys...) // they may have been withdrawn while they waited for the turn
+	// The keys were admitted before, but the ledger may have withdrawn that while the caller waited for the turn.
+	stopped := t.ledger.Admit(ctx, t.ctx, markerrepair.FirstAttempt, offsets, keys...)
 	if stopped != nil {
 		return failedCheck(ctx, transport.Result{}, stopped)
 	}
@@ -120,7 +124,7 @@ func (t *transaction) retryOfAdd() markerrepair.Attempt {
 	return markerrepair.RetryOfOpening
 }
 
-// ledgerOffsets returns the offsets of the call.
+// ledgerOffsets returns the offsets of the call in the ledger's form.
 func (c *offsetsCall) ledgerOffsets() markerrepair.Offsets {
 	all := make(markerrepair.Offsets, c.size())
 	for topic, parts := range c.offsets {
@@ -132,15 +136,20 @@ func (c *offsetsCall) ledgerOffsets() markerrepair.Offsets {
 	return all
 }
 
+// ledgerVerdicts has the ledger's verdict for each Verdict.
 var ledgerVerdicts = [...]markerrepair.Verdict{
-	Unknown: markerrepair.Unknown, Open: markerrepair.Open, Committed: markerrepair.Committed, Aborted: markerrepair.Aborted, Nothing: markerrepair.Nothing,
+	Unknown:   markerrepair.Unknown,
+	Open:      markerrepair.Open,
+	Committed: markerrepair.Committed,
+	Aborted:   markerrepair.Aborted,
+	Nothing:   markerrepair.Nothing,
 }
 
-// expectMarkersLocked enters the markers of t, which has ended. s.mu is held.
+// expectMarkersLocked tells the ledger that t has ended, so that it expects t's markers. s.mu is held.
 func (t *transaction) expectMarkersLocked() {
 	how := markerrepair.Ending{Verdict: ledgerVerdicts[t.verdict], StartMillis: t.stored.StartMillis, IsUntimed: t.isUntimedLocked()}
 	t.ledger.End(how, t.s.seqs)
-	if t.isWide { // the next one probably is too
+	if t.isWide { // the next transaction is probably wide too, and needs the confirmation to register its partitions
 		t.s.startConfirmationLocked()
 	}
 }
@@ -161,16 +170,19 @@ const confirmLimit = 2 * time.Second
 
 // confirmation is the one call of [markerrepair.Handle.Confirm] for a transaction's markers.
 type confirmation struct {
-	of   identity
-	done chan struct{} // nil until it starts
+	of   identity      // the identity of that transaction
+	done chan struct{} // closed when the call has returned; nil until it starts
 }
 
-// startConfirmationLocked returns a channel that is closed when the confirmation of the last transaction is over, or
-// nil if there is none.
+// startConfirmationLocked starts to confirm the last transaction's markers, unless that has been started before. It
+// returns a channel that is closed when the confirmation is over, or nil if there is none. s.mu is held.
 func (s *Session) startConfirmationLocked() <-chan struct{} {
-	if c := &s.confirmation; c.done == nil && s.markers != nil && !s.closeBegun {
-		c.done = make(chan struct{})
-		c, markers := *c, s.markers
+	isStarted := s.confirmation.done != nil
+	if !isStarted && s.markers != nil && !s.closeBegun {
+		s.confirmation.done = make(chan struct{})
+		// The end of the next transaction replaces both fields, so the goroutine gets copies.
+		c := s.confirmation
+		markers := s.markers
 		s.work.Go(func() {
 			defer close(c.done)
 			ctx, cancel := context.WithTimeout(s.closing, confirmLimit)
@@ -189,7 +201,8 @@ func (t *transaction) confirmMarkers(ctx context.Context, in coordinator.Leaders
 		expected, _ := t.ledger.Expects(key)
 		return expected
 	}
-	if !slices.ContainsFunc(slices.Collect(maps.Keys(in)), isExpected) || !s.tc.Repairs(ctx, s.id) {
+	expectsAny := slices.ContainsFunc(slices.Collect(maps.Keys(in)), isExpected)
+	if !expectsAny || !s.tc.Repairs(ctx, s.id) {
 		return func(keys []partition) []partition { return keys }
 	}
 	s.mu.Lock()
@@ -201,6 +214,7 @@ func (t *transaction) confirmMarkers(ctx context.Context, in coordinator.Leaders
 	}
 }
 
+// suspectsMarker reports whether the ledger suspects that an earlier marker in a partition was lost.
 func (t *transaction) suspectsMarker(key partition) bool {
 	_, isSuspect := t.ledger.Expects(key)
 	return isSuspect
@@ -221,10 +235,10 @@ func (r repairer) Status() markerrepair.Status {
 
 func (r repairer) IfIdle(ctx context.Context, repair func(context.Context)) {
 	s := r.s
-	if !s.op.tryTake() {
+	if !s.slot.tryTake() {
 		return
 	}
-	defer s.op.release()
+	defer s.slot.release()
 	ctx, done := wait.JoinContext(ctx, s.closing)
 	defer done()
 	if s.State() == StateReady && s.closing.Err() == nil {

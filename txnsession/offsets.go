@@ -18,19 +18,19 @@ import (
 	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 )
 
-// errOffsetsOpen rejects a commit after an interrupted SendOffsets, which may or may not have been
+// errOffsetsInterrupted rejects a commit after an interrupted SendOffsets, which may or may not have been
 // applied. If the output were committed without the offsets, their records would be processed twice.
 // The caller may repeat the call: forcing an abort would discard a transaction over a slow coordinator.
 //
 // A loop's session treats ILLEGAL_GENERATION and STALE_MEMBER_EPOCH as such an interruption, so that a
 // member that keeps its partitions in a rebalance need not abort.
-var errOffsetsOpen error = &messageError{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
+var errOffsetsInterrupted error = &messageError{"SendOffsets was interrupted: repeat it with the same offsets or later ones, or Abort", []error{ErrState}}
 
 // offsetsCall holds the arguments of a SendOffsets. The transaction keeps those of an interrupted one.
 type offsetsCall struct {
 	offsets  map[string]map[int32]kgo.EpochOffset
 	group    string
-	metadata map[partition]string // only a loop has any
+	metadata map[partition]string // committed along with the offsets; only a loop has any
 }
 
 // covers reports whether c has the offset of o, or a later one, for every partition of o.
@@ -49,10 +49,10 @@ func (c *offsetsCall) covers(o *offsetsCall) bool {
 	return true
 }
 
-// offsetsTakenLocked records that call's offsets were added to t, by removing the offsets
+// offsetsAddedLocked records that call's offsets were added to t, by removing the offsets
 // it covers from the interrupted calls. s.mu is held.
-func (t *transaction) offsetsTakenLocked(call *offsetsCall) {
-	t.offsets = slices.DeleteFunc(t.offsets, func(o *offsetsCall) bool {
+func (t *transaction) offsetsAddedLocked(call *offsetsCall) {
+	t.interruptedOffsets = slices.DeleteFunc(t.interruptedOffsets, func(o *offsetsCall) bool {
 		if o.group != call.group {
 			return false
 		}
@@ -89,9 +89,10 @@ func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]
 	return s.enterAndSendOffsets(ctx, offsets, nil, group)
 }
 
+// enterAndSendOffsets is SendOffsets with optional metadata. It passes the closed gate if it retries an interrupted call.
 func (s *Session) enterAndSendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
 	t, err := s.enter(ctx, opOffsets, statemachine.CallSendOffsets, func(t *transaction) bool {
-		return slices.ContainsFunc(t.offsets, (&offsetsCall{offsets, group.Group, metadata}).covers)
+		return slices.ContainsFunc(t.interruptedOffsets, (&offsetsCall{offsets, group.Group, metadata}).covers)
 	})
 	if err != nil {
 		return err
@@ -108,7 +109,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 	call := &sender.call
 	s.mu.Lock()
 	switch err := group.valid(); {
-	case t.stage >= stageSealed || s.txn != t || s.state != StateInTransaction:
+	case !t.isUnsealedLocked():
 		defer s.mu.Unlock()
 		return s.stateErrorLocked(opOffsets)
 	case call.size() == 0:
@@ -121,7 +122,7 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		e.flags |= isNeverSent
 		return e
 	}
-	t.consumesLocked(offsets)
+	t.recordConsumedLocked(offsets)
 	s.mu.Unlock()
 	t.warnOfSkippedPolls(group, offsets)
 
@@ -130,31 +131,34 @@ func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[s
 		call.offsets[topic] = maps.Clone(parts)
 	}
 	w := &work{
-		op: opOffsets, key: int16(kmsg.TxnOffsetCommit),
+		op:      opOffsets,
+		key:     int16(kmsg.TxnOffsetCommit),
 		explain: func(res transport.Result) error { return offsetsError(group.Group, res) },
 		interrupted: func(_ context.Context, res transport.Result) bool {
-			if s.cfg.ofLoop && (res.Code == kerr.IllegalGeneration.Code || res.Code == kerr.StaleMemberEpoch.Code) {
+			hasRebalanced := res.Code == kerr.IllegalGeneration.Code || res.Code == kerr.StaleMemberEpoch.Code
+			if s.cfg.ofLoop && hasRebalanced {
 				// The loop tracks its partitions, and repeats the call under the new
 				// generation if it still owns them. An abort would repeat the work.
 				return true
 			}
 			isInDoubt := res.Class == transport.ClassUnknown && res.NoResponse
-			cut := res.Class.Retries() || isInDoubt || res.Class == transport.ClassNone
-			return cut && (res.Code == 0 || res.NoResponse)
+			isInconclusive := res.Class.Retries() || isInDoubt || res.Class == transport.ClassNone
+			isRejected := res.Code != 0 && !res.NoResponse
+			return isInconclusive && !isRejected
 		},
 		remember: func(t *transaction) {
-			if !slices.ContainsFunc(t.offsets, func(o *offsetsCall) bool { return o.covers(call) }) {
-				t.offsets = append(t.offsets, call)
+			if !slices.ContainsFunc(t.interruptedOffsets, func(o *offsetsCall) bool { return o.covers(call) }) {
+				t.interruptedOffsets = append(t.interruptedOffsets, call)
 			}
 		},
 		forget: func(t *transaction) {
 			t.groups = append(t.groups, group.Group)
 			t.ledger.Accepted(coordinator.OffsetsOf(group.Group))
-			t.offsetsTakenLocked(call)
+			t.offsetsAddedLocked(call)
 		},
 	}
 	w.send = func(ctx context.Context) transport.Result { return sender.send(ctx, w) }
-	return s.do(ctx, t, w)
+	return s.sendWork(ctx, t, w)
 }
 
 // offsetsSender sends the requests of one SendOffsets. Its checks are in verifyruns.go and topicids.go.
@@ -180,7 +184,8 @@ func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 	if err := o.admit(ctx, markerrepair.FirstAttempt, set); err != nil {
 		return failedCheck(ctx, transport.Result{}, err)
 	}
-	defer o.holdNewPartitions(ctx)()
+	release := o.holdNewPartitions(ctx)
+	defer release()
 	sent := false
 	if !o.t.tv2() {
 		res := o.addGroup(ctx, set)
@@ -219,12 +224,12 @@ func (o *offsetsSender) addGroup(ctx context.Context, offsets markerrepair.Offse
 // until release is called, if the group is new as well: see transport.NewPartitionsHolder.
 func (o *offsetsSender) holdNewPartitions(ctx context.Context) (release func()) {
 	o.s.mu.Lock()
-	known := !o.t.tv2() || slices.Contains(o.t.groups, o.group.Group)
-	parts := slices.Clone(o.t.parts)
+	registersGroup := o.t.tv2() && !slices.Contains(o.t.groups, o.group.Group)
+	participants := slices.Clone(o.t.participants)
 	o.s.mu.Unlock()
 	var held []func()
-	for _, p := range parts {
-		if h, ok := p.p.(transport.NewPartitionsHolder); ok && !known {
+	for _, p := range participants {
+		if h, ok := p.p.(transport.NewPartitionsHolder); ok && registersGroup {
 			held = append(held, h.HoldNewPartitions(ctx))
 		}
 	}
@@ -245,7 +250,8 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 	var ids topicIDs
 	if o.t.tv2() {
 		c.MinVersion = 5
-		if ids = o.requestIDs(ctx); ids == nil {
+		ids = o.requestIDs(ctx)
+		if ids == nil {
 			c.MaxVersion = 5
 		}
 	} else {
@@ -272,29 +278,7 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 		}
 		return stopped == nil
 	}
-	c.New = func() kmsg.Request {
-		req := kmsg.NewPtrTxnOffsetCommitRequest()
-		req.TransactionalID, req.Group = o.s.id, o.group.Group
-		req.ProducerID, req.ProducerEpoch = o.t.ident.ID, o.t.ident.Epoch
-		req.MemberID, req.Generation, req.InstanceID = o.group.MemberID, o.group.Generation, o.group.InstanceID
-		for topic, parts := range o.call.offsets {
-			rt := kmsg.NewTxnOffsetCommitRequestTopic()
-			rt.Topic, rt.TopicID = topic, ids[topic]
-			if ids != nil && o.group.pinnedID(topic) == noTopicID {
-				if now := o.s.tc.CachedTopic(topic); now != nil && now.ID != noTopicID {
-					rt.TopicID = now.ID
-				}
-			}
-			for p, at := range parts {
-				rp := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-				rp.Partition, rp.Offset, rp.LeaderEpoch = p, at.Offset, at.Epoch
-				rp.Metadata = kmsg.StringPtr(o.call.metadata[partition{Topic: topic, Index: p}])
-				rt.Partitions = append(rt.Partitions, rp)
-			}
-			req.Topics = append(req.Topics, rt)
-		}
-		return req
-	}
+	c.New = func() kmsg.Request { return o.newCommitRequest(ids) }
 	res := o.s.lane.Do(ctx, c)
 	if stopped != nil {
 		return failedCheck(ctx, res, stopped)
@@ -309,6 +293,39 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 	return res
 }
 
+// newCommitRequest builds one attempt's TxnOffsetCommit. ids is nil if the request names its topics by name.
+func (o *offsetsSender) newCommitRequest(ids topicIDs) *kmsg.TxnOffsetCommitRequest {
+	req := kmsg.NewPtrTxnOffsetCommitRequest()
+	req.TransactionalID = o.s.id
+	req.ProducerID, req.ProducerEpoch = o.t.ident.ID, o.t.ident.Epoch
+	req.Group = o.group.Group
+	req.MemberID = o.group.MemberID
+	req.Generation = o.group.Generation
+	req.InstanceID = o.group.InstanceID
+	for topic, parts := range o.call.offsets {
+		rt := kmsg.NewTxnOffsetCommitRequestTopic()
+		rt.Topic = topic
+		rt.TopicID = ids[topic]
+		if ids != nil && o.group.pinnedID(topic) == noTopicID { // the offsets go to whichever topic has the name by now
+			if cached := o.s.tc.CachedTopic(topic); cached != nil && cached.ID != noTopicID {
+				rt.TopicID = cached.ID
+			}
+		}
+		for p, at := range parts {
+			rp := kmsg.NewTxnOffsetCommitRequestTopicPartition()
+			rp.Partition = p
+			rp.Offset = at.Offset
+			rp.LeaderEpoch = at.Epoch
+			rp.Metadata = kmsg.StringPtr(o.call.metadata[partition{Topic: topic, Index: p}])
+			rt.Partitions = append(rt.Partitions, rp)
+		}
+		req.Topics = append(req.Topics, rt)
+	}
+	return req
+}
+
+// offsetsCode returns the worst error code in a TxnOffsetCommit response. It also reports an error if the
+// response omits some of the requested partitions.
 func offsetsCode(r kmsg.Response, requested int) (int16, string) {
 	var worst int16
 	returned := 0

@@ -15,17 +15,18 @@ type sessionOpt struct{ set func(*config) }
 
 func (sessionOpt) sessionOpt() {}
 
+// config holds a session's options.
 type config struct {
-	txnTimeout       time.Duration
-	txnTimeoutSet    bool
-	sessionTimeout   time.Duration
-	requireHeartbeat bool
-	twoPhase         bool
-	resumePreTV2     bool
-	ownConnection    bool
-	hasExactTimeout  bool // InitProducerId carries no tag: the marker repair has its own use for the timeout
-	ofLoop           bool // see inside.UseForLoop
-	isManaged        bool // see inside.SetManaged
+	txnTimeout       time.Duration // see TransactionTimeout
+	txnTimeoutSet    bool          // txnTimeout is the application's choice, not the default
+	sessionTimeout   time.Duration // see TransactionSessionTimeout
+	requireHeartbeat bool          // see RequireHeartbeat
+	twoPhase         bool          // see TwoPhaseCommit
+	resumePreTV2     bool          // see AllowResumeOldRules
+	ownConnection    bool          // see OwnConnection
+	hasExactTimeout  bool          // InitProducerId carries no tag: the marker repair has its own use for the timeout
+	ofLoop           bool          // see inside.UseForLoop
+	isManaged        bool          // see inside.SetManaged
 }
 
 // TransactionTimeout sets how long a transaction may stay open before the
@@ -36,7 +37,10 @@ type config struct {
 // The coordinator gets a timeout that is up to 100 ms and 5% shorter. By that
 // difference, the session tells its own requests from those of a successor.
 func TransactionTimeout(d time.Duration) Opt {
-	return sessionOpt{func(c *config) { c.txnTimeout, c.txnTimeoutSet = d, true }}
+	return sessionOpt{func(c *config) {
+		c.txnTimeout = d
+		c.txnTimeoutSet = true
+	}}
 }
 
 // TransactionSessionTimeout sets how long the coordinator waits for a heartbeat
@@ -90,8 +94,10 @@ func OwnConnection() Opt {
 
 var errNilOption = errors.New("an option is nil")
 
+// maxTimeout is the longest timeout that a request can carry.
 const maxTimeout = time.Duration(math.MaxInt32) * time.Millisecond
 
+// newConfig applies opts to the defaults, and checks the result.
 func newConfig(opts []Opt) (config, error) {
 	c := config{txnTimeout: time.Minute}
 	for _, o := range opts {
@@ -111,7 +117,8 @@ func newConfig(opts []Opt) (config, error) {
 		name string
 		d    time.Duration
 	}{{"TransactionTimeout", c.txnTimeout}, {"TransactionSessionTimeout", c.sessionTimeout}} {
-		if t.d < 0 || t.d > maxTimeout || t.d > 0 && t.d < time.Millisecond {
+		isInRange := time.Millisecond <= t.d && t.d <= maxTimeout
+		if t.d != 0 && !isInRange {
 			return c, fmt.Errorf("%s is %v; it must be between 1ms and %v", t.name, t.d, maxTimeout)
 		}
 	}

@@ -26,7 +26,8 @@ const (
 
 // String returns the verdict's name, such as "committed".
 func (v Verdict) String() string {
-	if names := [...]string{"unknown", "open", "committed", "aborted", "nothing"}; int(v) < len(names) {
+	names := [...]string{"unknown", "open", "committed", "aborted", "nothing"}
+	if int(v) < len(names) {
 		return names[v]
 	}
 	return "invalid"
@@ -77,21 +78,23 @@ func (s *Session) Outcome(ctx context.Context) (Outcome, error) {
 		s.mu.Unlock()
 		return Outcome{Nothing, Evidence{Source: "none", Text: "the session has had no transaction"}}, nil
 	}
-	switch known, isKnown := t.knownOutcomeLocked(); {
+	known, isKnown := t.knownOutcomeLocked()
+	isOpenAndEmpty := t.stage != stageEnded && !t.hasWork
+	switch {
 	case isKnown:
 		s.mu.Unlock()
 		return known, nil
-	case t.stage != stageEnded && !t.worked && s.kind.Resumed:
+	case isOpenAndEmpty && s.kind.Resumed:
 		s.mu.Unlock()
 		return Outcome{Nothing, Evidence{Source: "none", ProducerEpoch: t.ident.Epoch, Text: "nothing was written before it was prepared"}}, nil
-	case t.stage != stageEnded && !t.worked:
+	case isOpenAndEmpty:
 		s.mu.Unlock()
 		return Outcome{Open, Evidence{Source: "none", ProducerEpoch: t.ident.Epoch, Text: "nothing was written yet"}}, nil
 	}
 	s.mu.Unlock()
 	found, err := s.inquire(ctx, t)
 	if err != nil {
-		return Outcome{}, s.fail(op, 0, false, err)
+		return Outcome{}, s.newError(op, 0, false, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,9 +113,9 @@ func (t *transaction) knownOutcomeLocked() (Outcome, bool) {
 // finding is the result of looking up a transaction's outcome and the owner of its ID.
 type finding struct {
 	Outcome
-	owner owner
-	now   identity // the coordinator's current identity for the transactional ID
-	blind bool     // DescribeTransactions is unsupported (before Kafka 3.0)
+	owner          owner
+	now            identity // the coordinator's current identity for the transactional ID
+	cannotDescribe bool     // DescribeTransactions is unsupported (before Kafka 3.0)
 
 	// hasTimedOut is true if the marker shows that the coordinator has aborted the transaction for its age.
 	hasTimedOut bool
@@ -139,7 +142,8 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	view := t.view() // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	found, err := s.findOutcome(ctx, t, view, q)
-	found.now, found.blind = q.st.Identity(), errors.Is(q.err, kerr.UnsupportedVersion)
+	found.now = q.st.Identity()
+	found.cannotDescribe = errors.Is(q.err, kerr.UnsupportedVersion)
 	found.owner = q.conclude(ctx)
 	return found, err
 }
@@ -148,14 +152,16 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q *ownerInquiry) (found finding, err error) {
 	switch {
 	case q.err == nil:
-		if found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(q.st)); err != nil {
+		found.Outcome, err = s.confirmByMarker(ctx, t, view.outcome(q.st))
+		if err != nil {
 			return found, err
 		}
 		proof := s.newOutcomeProof(view, q.st, found.Verdict)
 		if view.mayReportPrevious(q.st) && proof.showsEmptyEpoch(ctx, q.st) {
 			return s.emptyEpochFinding(q.st), nil
 		}
-		if found.Outcome, found.mayBeLater, err = proof.ruleOutLater(ctx, view, found.Outcome); err != nil {
+		found.Outcome, found.mayBeLater, err = proof.ruleOutLater(ctx, view, found.Outcome)
+		if err != nil {
 			return found, err
 		}
 	case ctx.Err() != nil || !coordinator.IsKafkaErr(q.err):
@@ -170,15 +176,26 @@ func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q 
 	if found.Verdict != Unknown && !mayBePrevious {
 		return found, nil
 	}
+	return q.refineByMarker(ctx, t, view, found)
+}
+
+// refineByMarker replaces found, an outcome of t that the coordinator's state leaves in doubt, with the one that
+// the marker of t shows. Without a marker the verdict becomes Unknown, unless other evidence is enough. It fails
+// only if ctx interrupts the search.
+func (q *ownerInquiry) refineByMarker(ctx context.Context, t *transaction, view view, found finding) (finding, error) {
 	m, err := q.findMarker(ctx, t)
 	switch {
 	case err == nil:
-		found.Outcome, found.hasTimedOut = m.Outcome, q.err == nil && m.isTimeout(q.st)
+		found.Outcome = m.Outcome
+		found.hasTimedOut = q.err == nil && m.isTimeout(q.st)
 		return found, nil
 	case ctx.Err() != nil:
 		return found, err
 	case q.abortMaySkip && (view.cannotBeCommitted() || q.facts().hasOurStart()):
-		found.Verdict, found.Evidence.Source = Aborted, "describe"
+		// The coordinator reports an abort at a skipped epoch. Either that is the abort of t, or t has ended
+		// earlier, without a commit.
+		found.Verdict = Aborted
+		found.Evidence.Source = "describe"
 		return found, nil
 	case q.abortMaySkip:
 		found.mayBeLater = view.isAnyClient()
@@ -186,11 +203,14 @@ func (s *Session) findOutcome(ctx context.Context, t *transaction, view view, q 
 	case found.Verdict != Unknown && !errors.Is(err, errNoMarker):
 		return found, nil // the markers cannot be read: rely on the coordinator
 	}
-	found.Verdict, found.Evidence.Source = Unknown, "none"
+	found.Verdict = Unknown
 	ev := &found.Evidence
+	ev.Source = "none"
 	ev.Text += "; " + err.Error()
 	if w := view.witness; w.Topic != "" {
-		ev.Topic, ev.Partition, ev.Offset = w.Topic, w.Partition, w.Offset
+		ev.Topic = w.Topic
+		ev.Partition = w.Partition
+		ev.Offset = w.Offset
 	}
 	return found, nil
 }
@@ -205,14 +225,14 @@ func (s *Session) learnVersion(ctx context.Context, t *transaction) error {
 	}
 	cluster, err := s.tc.TransactionVersion(ctx, s.id, false)
 	if err == nil {
-		t.ranUnder(cluster)
+		t.resolveVersion(cluster)
 	}
 	return err
 }
 
-// ranUnder returns the transaction.version that t ran under: the cluster's, unless t has
-// one. It is set once, so callers may read it without the lock afterward.
-func (t *transaction) ranUnder(cluster int16) int16 {
+// resolveVersion returns the transaction.version that t ran under. If t has none, it first gives t the
+// cluster's. That happens once, so callers may read t.version without the lock afterward.
+func (t *transaction) resolveVersion(cluster int16) int16 {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	if t.version < 0 {
@@ -228,17 +248,22 @@ type view struct {
 	tv2           bool
 	registered    bool  // it was registered with the coordinator before the request
 	commitInDoubt bool  // a commit of it was sent and has no response
-	startMillis   int64 // start time of a prepared transaction, if known
+	startMillis   int64 // the start time of a prepared transaction; 0 if it is not known
 	witness       Witness
 }
 
+// view returns a snapshot of t. It locks s.mu.
 func (t *transaction) view() view {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	return view{
-		ident: t.ident, tv2: t.tv2(), custody: t.custody, registered: t.registered,
+		custody:       t.custody,
+		ident:         t.ident,
+		tv2:           t.tv2(),
+		registered:    t.registered,
 		commitInDoubt: t.endInDoubt && t.ending == committing,
-		startMillis:   cmp.Or(t.stored.StartMillis, t.seenStart), witness: t.witnessLocked(),
+		startMillis:   cmp.Or(t.stored.StartMillis, t.seenStart),
+		witness:       t.witnessLocked(),
 	}
 }
 
@@ -261,8 +286,8 @@ func (v view) outcome(st txnState) Outcome {
 	return Outcome{verdict, ev}
 }
 
-// verdictTV2 goes by the epoch, which each end of a transaction bumps by one. For the exception on Kafka 4.0.0,
-// findOutcome needs further evidence.
+// verdictTV2 recognizes the transaction in st by the epoch, which each end of a transaction bumps by one. For
+// the exception on Kafka 4.0.0, findOutcome needs further evidence.
 func (v view) verdictTV2(st txnState) Verdict {
 	isSameEpoch := st.Identity() == v.ident
 	// A prepared transaction may be ended by a client that uses the pre-TV2 protocol
@@ -281,7 +306,7 @@ func (v view) verdictTV2(st txnState) Verdict {
 	return Unknown
 }
 
-// verdictPreTV2 goes by the start time if the transaction is prepared. Otherwise the coordinator describes it
+// verdictPreTV2 recognizes a prepared transaction in st by its start time. Any other transaction is the one in st
 // from its registration on, since the session has begun no later one.
 func (v view) verdictPreTV2(st txnState) Verdict {
 	isSameEpoch := st.Identity() == v.ident

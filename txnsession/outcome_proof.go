@@ -49,6 +49,7 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return nil
 	}
 	found, err := s.inquire(ctx, t)
+	mayHaveContinued := found.Verdict == Unknown && t.ident.LeadsTo(found.now) // the writer has the next epoch
 	switch {
 	case err != nil:
 		return &reply{err: err}
@@ -56,14 +57,14 @@ func (s *Session) checkUnshared(ctx context.Context, t *transaction, commit bool
 		return &reply{result: resultNotNeeded, found: found}
 	case found.followsCommit && commit: // an EndTxn could commit the first of the writer's lingering records
 		return &reply{result: resultNotNeeded, found: found}
-	case found.mayBeLater, found.Verdict == Unknown && t.ident.LeadsTo(found.now): // a later one may end at any moment
+	case found.mayBeLater, mayHaveContinued: // a later transaction may end at any moment
 		return &reply{result: resultNotNeeded, found: found, err: errors.New(found.Evidence.Text)}
 	}
 	return nil
 }
 
 // ruleOutLater returns reported, the outcome that the coordinator's state implies under TV2, unless that may be a later
-// transaction than that of v. It fails only if ctx or the client interrupts it.
+// transaction than that of v. The verdict is then Unknown. It fails only if ctx or the client interrupts it.
 func (o *outcomeProof) ruleOutLater(ctx context.Context, v view, reported Outcome) (_ Outcome, mayBeLater bool, _ error) {
 	mayShareEpoch := v.isAnyClient() && v.tv2
 	if !mayShareEpoch || reported.Verdict == Unknown || reported.Verdict == Nothing {
@@ -84,7 +85,8 @@ func (o *outcomeProof) ruleOutLater(ctx context.Context, v view, reported Outcom
 	case errors.Is(doubt, kgo.ErrClientClosed):
 		return Outcome{}, false, doubt
 	}
-	reported.Verdict, reported.Evidence.Source = Unknown, "none"
+	reported.Verdict = Unknown
+	reported.Evidence.Source = "none"
 	reported.Evidence.Text += ", but " + doubt.Error()
 	return reported, true, nil
 }
@@ -99,7 +101,7 @@ var (
 // only one that writer has had.
 type outcomeProof struct {
 	tc     *transport.Client
-	writer identity
+	writer identity // the identity of the resumed transaction
 
 	// What the coordinator reports:
 	now         identity
@@ -136,7 +138,8 @@ const (
 	epochKept             // the writer may have had further transactions
 )
 
-// prove returns nil if there is such proof, and otherwise the reason for doubt.
+// prove returns nil if the partitions show that the reported transaction is the only one of the writer's epoch.
+// Otherwise it returns the reason for doubt.
 func (o *outcomeProof) prove(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
 	defer cancel()
@@ -161,6 +164,7 @@ func (o *outcomeProof) prove(ctx context.Context) error {
 	return errNoBump
 }
 
+// allHaveOneTransaction reports whether hasOneTransaction holds in each partition in which the writer's epoch has records.
 func (o *outcomeProof) allHaveOneTransaction(ctx context.Context, states []transport.ProducerState) bool {
 	for _, p := range states {
 		wrote := isStateOf(p, o.writer) && (p.LastSequence >= 0 || p.CurrentTxnStartOffset >= 0)
@@ -183,16 +187,22 @@ func (o *outcomeProof) hasOneTransaction(ctx context.Context, p transport.Produc
 		return false
 	}
 	var records int32
-	for r, err := range scan(ctx, &producerLog{tc: o.tc, state: p, progressedAt: time.Now()}, at.Offset) {
+	log := &producerLog{tc: o.tc, state: p, progressedAt: time.Now()}
+	for r, err := range scan(ctx, log, at.Offset) {
 		if err != nil {
 			return false
 		}
-		switch committed, isMarker := transport.TxnMarker(r); {
-		case !isStateOf(p, identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}):
+		if !isStateOf(p, identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}) {
+			continue
+		}
+		committed, isMarker := transport.TxnMarker(r)
+		switch {
 		case !isMarker:
 			records++
 		case records > 0:
-			return records == p.LastSequence+1 && committed == (o.verdict == Committed)
+			hasAllRecords := records == p.LastSequence+1
+			hasSameVerdict := committed == (o.verdict == Committed)
+			return hasAllRecords && hasSameVerdict
 		}
 	}
 	return false
@@ -208,7 +218,8 @@ func (o *outcomeProof) useOfEpoch(ctx context.Context, states []transport.Produc
 	}
 	var bumped []transport.ProducerState
 	for _, p := range states {
-		hasRecords, isOpen := p.LastSequence >= 0, p.CurrentTxnStartOffset >= 0
+		hasRecords := p.LastSequence >= 0
+		isOpen := p.CurrentTxnStartOffset >= 0
 		switch {
 		case isStateOf(p, o.now) && (hasRecords || isOpen):
 			return epochKept, nil
@@ -244,10 +255,11 @@ func (o *outcomeProof) abortedFirstOfEpoch(ctx context.Context, partitions []tra
 		if at.Offset < 0 {
 			continue
 		}
-		switch batch, err := o.tc.BatchAt(ctx, p.Leader, at); {
+		batch, err := o.tc.BatchAt(ctx, p.Leader, at)
+		switch {
 		case err != nil:
 			return epochUnclear, err
-		case o.writer != identity{ID: batch.ProducerID, Epoch: batch.ProducerEpoch}:
+		case o.writer != identity{ID: batch.ProducerID, Epoch: batch.ProducerEpoch}: // the batch proves nothing
 		case batch.FirstSequence > 0:
 			return epochKept, nil
 		default:
@@ -284,6 +296,7 @@ func (o *outcomeProof) positionAt(ctx context.Context, p transport.ProducerState
 	return transport.Position{Topic: p.Topic, Partition: p.Partition, Offset: offset}
 }
 
+// isStateOf reports whether p has the producer ID and epoch of id.
 func isStateOf(p transport.ProducerState, id identity) bool {
 	return p.ProducerID == id.ID && p.ProducerEpoch == int32(id.Epoch)
 }
@@ -292,7 +305,7 @@ func isStateOf(p transport.ProducerState, id identity) bool {
 type producerLog struct {
 	tc           *transport.Client
 	state        transport.ProducerState
-	progressedAt time.Time
+	progressedAt time.Time // when the scan began, or a fetch last advanced it
 }
 
 func (l *producerLog) fetch(ctx context.Context, offset int64) (kgo.FetchPartition, int64, error) {

@@ -14,10 +14,11 @@ import (
 )
 
 // A broker rejects a session's epoch after a takeover, but also after the session's transaction has timed out, and
-// after one of its own requests has taken effect unnoticed. Three files tell these apart:
+// after one of its own requests has taken effect unnoticed. Four files tell these apart:
 //
 //	owner_tenure.go  what a session remembers of its own requests
-//	owner.go         queries the coordinator, and reduces everything known to ownerFacts
+//	owner.go         queries the coordinator, and searches for a marker if that can help
+//	owner_facts.go   reduces everything known to ownerFacts
 //	owner_rules.go   judges those facts, without I/O
 
 const (
@@ -25,8 +26,6 @@ const (
 	abortLimit = 2 * time.Second
 	// markerLimit bounds a marker search that serves only to find the owner. The partition may have no leader.
 	markerLimit = 1500 * time.Millisecond
-	// maxClockSkew is how far a coordinator's clock may differ from ours for start times to be compared.
-	maxClockSkew = 2 * time.Second
 )
 
 // ownerInquiry collects the facts about the owner of a transactional ID.
@@ -38,12 +37,12 @@ type ownerInquiry struct {
 	t      *transaction
 	repair *unendedRepair
 
-	st  txnState
-	err error // why st is missing
+	st  txnState // the coordinator's state of the ID
+	err error    // why st is missing
 
-	marker     marker // of t; its verdict is Unknown unless a search has found it
-	isSearched bool
-	bumpsTwice bool
+	marker     marker // the marker of t; its verdict is Unknown unless a search has found it
+	isSearched bool   // a search for that marker has run, with or without success
+	bumpsTwice bool   // the result of takeoverBumpsTwice; false unless conclude has needed it
 
 	abortMaySkip bool // st has the epoch after the next, and an abort by its coordinator may explain that
 }
@@ -53,12 +52,14 @@ type ownerInquiry struct {
 func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, ours identity, err error) {
 	q := s.newOwnerInquiry(held)
 	q.describe(ctx)
-	if who = q.conclude(ctx); who == ownerUs {
+	who = q.conclude(ctx)
+	if who == ownerUs {
 		return who, q.st.Identity(), nil
 	}
 	return who, q.held, q.err
 }
 
+// newOwnerInquiry returns an inquiry about the latest identity that is known to follow from held. It does no I/O.
 func (s *Session) newOwnerInquiry(held identity) *ownerInquiry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,7 +73,7 @@ func (s *Session) newOwnerInquiry(held identity) *ownerInquiry {
 	return q
 }
 
-// describe gets the coordinator's state, and its release if that is needed to interpret the state.
+// describe gets the coordinator's state, and also its Kafka release if that is needed to interpret the state.
 //
 // Kafka 4.0.0 aborts a transaction of epoch 3 at epoch 5, after a timeout or for an InitProducerId. Its markers have
 // epoch 5 too, and the timeout and start time stay the same. But every release also reports an abort at epoch 5 if
@@ -89,7 +90,8 @@ func (q *ownerInquiry) describe(ctx context.Context) {
 // pollState gets the coordinator's state, and polls while that may be about to change to an abort.
 func (q *ownerInquiry) pollState(ctx context.Context) {
 	s := q.s
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		q.st, q.err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
 		s.ledger.Observe(q.st)
 		s.mu.Lock()
@@ -99,17 +101,19 @@ func (q *ownerInquiry) pollState(ctx context.Context) {
 			return
 		}
 		if !wait.Sleep(ctx, 50*time.Millisecond) {
-			q.st, q.err = txnState{}, context.Cause(ctx)
+			q.st = txnState{}
+			q.err = context.Cause(ctx)
 			return
 		}
 	}
 }
 
-// findMarker searches for the marker of t, and keeps it as a fact.
+// findMarker searches for the marker of t. If t is the inquiry's transaction, it keeps the result as a fact.
 func (q *ownerInquiry) findMarker(ctx context.Context, t *transaction) (marker, error) {
 	m, err := q.s.searchMarker(ctx, t)
 	if t == q.t {
-		q.marker, q.isSearched = m, true
+		q.marker = m
+		q.isSearched = true
 	}
 	return m, err
 }
@@ -145,7 +149,10 @@ func (q *ownerInquiry) addMarker(ctx context.Context) {
 	_, _ = q.findMarker(ctx, q.t) // without a marker, the other facts decide
 }
 
-// facts reduces what is known by now.
+// maxClockSkew is how far a coordinator's clock may differ from ours for start times to be compared.
+const maxClockSkew = 2 * time.Second
+
+// facts returns what the inquiry knows by now, in the form that judgeOwner needs. It does no I/O.
 func (q *ownerInquiry) facts() ownerFacts {
 	switch {
 	case errors.Is(q.err, kerr.TransactionalIDNotFound):
@@ -157,11 +164,15 @@ func (q *ownerInquiry) facts() ownerFacts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := ownerFacts{
-		epoch: compareEpochs(q.held, q.st.Identity()), state: reportedState(q.st), lastInit: s.tenure.lastInit(q.held, q.st),
-		bumpsTwice: q.bumpsTwice, mayHaveOpened: s.tenure.mayHaveOpened(q.held),
-		hasTakeoverTag: s.tagsTimeout(takeover) && s.tenure.hasTakeoverTag(q.st), mayHaveSentAbort: s.tenure.hasFailedInit(),
+		epoch:            compareEpochs(q.held, q.st.Identity()),
+		state:            reportedState(q.st),
+		lastInit:         s.tenure.lastInit(q.held, q.st),
+		hasTakeoverTag:   s.tagsTimeout(takeover) && s.tenure.hasTakeoverTag(q.st),
+		mayHaveOpened:    s.tenure.mayHaveOpened(q.held),
+		cannotBeAborting: s.cfg.twoPhase && !s.heartbeats.enabled && !s.tenure.renewal.isLost,
+		mayHaveSentAbort: s.tenure.hasFailedInit(),
+		bumpsTwice:       q.bumpsTwice,
 	}
-	f.cannotBeAborting = s.cfg.twoPhase && !s.heartbeats.enabled && !s.tenure.renewal.isLost
 	// After the last epoch, the end of a transaction and a takeover both lead to a new producer ID.
 	followsInit := f.state == stateEmpty || f.lastInit == initForeign
 	switch {
@@ -171,7 +182,8 @@ func (q *ownerInquiry) facts() ownerFacts {
 		f.epoch = epochLater
 	}
 	if t := q.t; t != nil {
-		f.tv2, f.txn = t.tv2(), t.standingLocked(q.marker, q.st)
+		f.tv2 = t.tv2()
+		f.txn = t.standingLocked(q.marker, q.st)
 		f.start = t.compareStartLocked(q.st.StartTimestamp)
 		f.isOverdue = s.isOverdueLocked(t.began)
 		isPartlyStaged := t.staged && !t.registered // its registration may have succeeded
@@ -209,6 +221,7 @@ func (q *ownerInquiry) markerDisprovesSkipLocked(mayHaveOpened bool) bool {
 	}
 }
 
+// compareEpochs says how now, the coordinator's identity, relates to held, the session's.
 func compareEpochs(held, now identity) epochReport {
 	switch {
 	case now == held:
@@ -241,44 +254,73 @@ func (t *transaction) knownMarkerLocked(found marker) marker {
 	return found
 }
 
-// standingLocked returns what t may have done to the epoch. m is its marker, if that has just been found. s.mu is held.
-func (t *transaction) standingLocked(m marker, st txnState) txnStanding {
-	hasEnded := t.stage == stageEnded
-	m = t.knownMarkerLocked(m)
-	hasBumped := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
-	wasSeenAtItsEpoch := t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
-	endedInPlace := m.Verdict == Committed || hasEnded && wasSeenAtItsEpoch
-	isEmptyHandOff := t.tv2() && t.isPrepared() && !t.worked
-	mayHaveEnded := hasEnded || t.endInDoubt || t.isPrepared()
+// standingLocked returns what t may have done to the epoch. found is its marker, if a search has just found that,
+// and st is the coordinator's state. s.mu is held.
+func (t *transaction) standingLocked(found marker, st txnState) txnStanding {
+	m := t.knownMarkerLocked(found)
+	hasTimedOut := t.tv2() && t.isResumed() && m.isTimeout(st)
+	markerHasOtherEpoch := m.Verdict != Unknown && m.Evidence.ProducerEpoch != t.ident.Epoch
+	// A committer that has only the identity of an empty transaction cannot know that it is empty. It sends an
+	// abort, which bumps the epoch.
+	isEmptyHandOff := t.tv2() && t.isPrepared() && !t.hasWork
 	switch {
-	case t.tv2() && t.isResumed() && m.isTimeout(st):
+	case hasTimedOut:
 		return txnTimedOut
-	case hasBumped:
+	case markerHasOtherEpoch:
 		return txnBumped
-	case isEmptyHandOff && st.IsAbort(): // a committer that has only its identity aborts it with a request
+	case isEmptyHandOff && st.IsAbort():
 		return txnPending
-	case !t.worked:
+	case !t.hasWork: // it has sent nothing that could open it
 		return txnNone
-	case t.tv2() && t.isPrepared() && !t.s.cfg.twoPhase:
+	case t.tv2():
+		return t.standingTV2Locked()
+	}
+	return t.standingPreTV2Locked(m)
+}
+
+// standingTV2Locked is standingLocked for a TV2 transaction that has work, and whose marker shows no bump. Every
+// end of such a transaction bumps the epoch, unless an older client sends the EndTxn. s.mu is held.
+func (t *transaction) standingTV2Locked() txnStanding {
+	olderClientMayEnd := t.isPrepared() && !t.s.cfg.twoPhase
+	onlyEndsWithBump := t.registered && !t.isPrepared()
+	switch {
+	case olderClientMayEnd:
 		return txnPrepared
-	case t.tv2() && t.registered && !t.isPrepared():
+	case onlyEndsWithBump:
 		return txnOpen
-	case t.tv2() && mayHaveEnded:
+	case t.mayHaveEndedLocked():
 		return txnEndInDoubt
-	case t.tv2(): // even a rejected request may have registered it
-		return txnPending
-	case endedInPlace:
+	}
+	return txnPending // no response has confirmed it, but even a rejected request may have registered it
+}
+
+// standingPreTV2Locked is standingLocked for a pre-TV2 transaction that has work, and whose marker m shows no bump.
+// An EndTxn keeps the epoch there, so t can explain a later epoch only if it has stayed open until the coordinator
+// aborted it. s.mu is held.
+func (t *transaction) standingPreTV2Locked(m marker) txnStanding {
+	wasSeenAtItsEpoch := t.evidence.Source != "none" && t.evidence.ProducerEpoch == t.ident.Epoch
+	endedWithoutBump := m.Verdict == Committed || t.stage == stageEnded && wasSeenAtItsEpoch
+	wasOpen := t.registered || t.isPrepared()
+	mayBeRegistering := t.stage < stageSealed // a request that opens it may be in flight
+	switch {
+	case endedWithoutBump:
 		return txnNone
 	case m.Verdict == Aborted:
 		return txnAbortedInPlace
-	case t.isPrepared(), t.registered && mayHaveEnded:
+	case wasOpen && t.mayHaveEndedLocked():
 		return txnEndInDoubt
-	case t.registered:
+	case wasOpen:
 		return txnOpen
-	case t.stage < stageSealed: // a request may be in flight
+	case mayBeRegistering:
 		return txnPending
 	}
-	return txnNone
+	return txnNone // no registration was confirmed; tenure.mayHaveOpened covers one that got no response
+}
+
+// mayHaveEndedLocked reports whether t has ended, or an EndTxn may have ended it unnoticed: one of this session
+// that is in doubt, or one of another process. s.mu is held.
+func (t *transaction) mayHaveEndedLocked() bool {
+	return t.stage == stageEnded || t.endInDoubt || t.isPrepared()
 }
 
 // compareStartLocked compares a start time that the coordinator reports with the time at which t was opened. s.mu is held.

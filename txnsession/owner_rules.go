@@ -11,7 +11,7 @@ const (
 	ownerUnknowable              // no query can tell: fatal, but not fenced
 )
 
-// ownerFacts is all that judgeOwner goes by.
+// ownerFacts is everything on which judgeOwner bases its result.
 type ownerFacts struct {
 	// From the coordinator's state:
 	epoch    epochReport
@@ -27,8 +27,8 @@ type ownerFacts struct {
 	isOverdue     bool // its timeout has passed
 	mayHaveOpened bool // before TV2, a request without a response may have opened a transaction, even after that one's end
 
-	cannotBeAborting bool // it has no timeout, and no InitProducerId of the session is on its way
-	mayHaveSentAbort bool // an InitProducerId of the session that has not succeeded may have aborted it
+	cannotBeAborting bool // that transaction has no timeout, and no InitProducerId of the session is on its way
+	mayHaveSentAbort bool // an InitProducerId of the session that has not succeeded may have aborted that transaction
 	bumpsTwice       bool // a takeover that finds a transaction open is known to skip the next epoch, as on Kafka
 }
 
@@ -36,13 +36,13 @@ type ownerFacts struct {
 type epochReport uint8
 
 const (
-	epochUnreported epochReport = iota
-	epochForgotten
-	epochEarlier
-	epochHeld
-	epochNext
-	epochSkipped // the one after the next, in an abort on Kafka 4.0 that may be that of the session's transaction
-	epochLater   // or another producer ID
+	epochUnreported epochReport = iota // the query has failed
+	epochForgotten                     // the coordinator does not know the transactional ID
+	epochEarlier                       // an epoch before the session's
+	epochHeld                          // the session's own epoch
+	epochNext                          // the epoch that follows the session's
+	epochSkipped                       // the one after the next, in an abort on Kafka 4.0 that may be that of the session's transaction
+	epochLater                         // any other later epoch, or another producer ID
 )
 
 // stateReport is the state of the coordinator's last transaction.
@@ -61,8 +61,8 @@ type initSender uint8
 const (
 	initPerhapsOurs  initSender = iota // the timeout is not known, or a successor's could be the same
 	initForeign                        // the session has never sent that timeout
-	initOurRenewal                     // no takeover has that timeout
-	initOurRevival                     // likewise, and it has given the expired ID a new producer ID
+	initOurRenewal                     // the timeout has the tag of the session's renewal, which no takeover has
+	initOurRevival                     // likewise, and that renewal has given the expired ID a new producer ID
 	initLostRenewal                    // perhaps a renewal of the session that got no response, although no tag shows it
 	initLateTakeover                   // perhaps a takeover of this client that arrived after its retry
 )
@@ -73,10 +73,10 @@ type startReport uint8
 const (
 	startUnusable           startReport = iota // there is nothing to compare, or the clocks disagree
 	startSeen                                  // the coordinator has reported it for the session's epoch
-	startDuringRegistration                    // before the response to it, or its loss
-	startSoonBefore                            // by no more than clocks may differ
-	startSoonAfter                             // likewise
-	startLater
+	startDuringRegistration                    // after the session's first registration began, and before its response or loss
+	startSoonBefore                            // before that period, by no more than clocks may differ
+	startSoonAfter                             // after that period, by no more than clocks may differ
+	startLater                                 // after that period, by more than clocks may differ
 )
 
 // txnStanding says what a transaction may have done to the epoch.
@@ -97,8 +97,8 @@ const (
 type ownerRule struct {
 	owner   owner
 	applies func(ownerFacts) bool
-	when    string
-	why     string
+	when    string // the condition in words, for the generated page
+	why     string // the reason, for the same page
 }
 
 // judgeOwner returns the first rule that applies. In order of precedence, the rules report every takeover, never
@@ -253,6 +253,7 @@ var ownerRules = []ownerRule{
 	},
 }
 
+// mayHaveTxn reports whether the session may have had a transaction whose end could bump the epoch.
 func (f ownerFacts) mayHaveTxn() bool { return f.txn != txnNone || f.mayHaveOpened }
 
 // mayBeOurTxn reports whether the coordinator's last transaction may be the session's.
@@ -284,6 +285,8 @@ func (f ownerFacts) mayBeTimingOut() bool {
 	return isOpenAtNext && f.mayBeOurTxn() && !f.cannotBeAborting
 }
 
+// hasConfirmedStart reports whether, before TV2, the coordinator's start time is one that the session has seen for
+// its own epoch, or lies within a registration that a response has confirmed.
 func (f ownerFacts) hasConfirmedStart() bool {
 	isConfirmed := f.txn == txnOpen || f.txn == txnEndInDoubt || f.txn == txnAbortedInPlace
 	return !f.tv2 && (f.start == startSeen || isConfirmed && f.start == startDuringRegistration)

@@ -117,8 +117,8 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 		return s
 	}
 	idle := func(*Session, *transaction) {}
-	open := func(_ *Session, t *transaction) { t.worked, t.registered = true, true }
-	ending := func(_ *Session, t *transaction) { t.worked, t.registered, t.endInDoubt = true, true, true }
+	open := func(_ *Session, t *transaction) { t.hasWork, t.registered = true, true }
+	ending := func(_ *Session, t *transaction) { t.hasWork, t.registered, t.endInDoubt = true, true, true }
 	lostInit := func(s *Session, _ *transaction) {
 		s.tenure.recordRenewal(s.ident, s.ident, initTimeout{}, transport.Result{Err: os.ErrClosed, NoResponse: true})
 	}

@@ -37,41 +37,41 @@ const (
 // initTimeout is the timeout that the coordinator reports after an InitProducerId.
 type initTimeout struct {
 	millis        int32 // 0: not known
-	hasRenewalTag bool
+	hasRenewalTag bool  // millis was shortened by an odd tag, so no takeover has the same timeout
 }
 
 // tenure is what a session remembers of its own requests, to tell their effects from a successor's. The session's mu
 // guards it. A pool passes it on when it replaces a session.
 type tenure struct {
-	tag            uint32      // drawn at the first use
-	takeoverMillis int32       // the timeout of the takeover, which some brokers keep
-	acknowledged   initTimeout // of the last InitProducerId that succeeded
-	renewal        pendingRenewal
-	late           transport.LateTakeovers
+	tag            uint32                  // the number from which tagged derives the session's tags; 0 until its first use
+	takeoverMillis int32                   // the timeout of the takeover, which some brokers keep
+	acknowledged   initTimeout             // the timeout of the last renewal that succeeded, or else of the takeover
+	renewal        pendingRenewal          // noRenewal if none is pending
+	late           transport.LateTakeovers // this client's takeovers of the ID that may still arrive
 
 	// Before TV2:
-	lostWorkOf identity       // a request with it that adds work got no response, and may still open a transaction
+	lostWorkOf identity       // the identity of the last request that adds work and got no response; that may still open a transaction
 	repair     *unendedRepair // nil if the last empty transaction has ended, or there was none
 
 	// At every transaction version:
-	openOf    identity // the coordinator has reported an open transaction with it,
-	openStart int64    // and this start time in milliseconds
+	openOf    identity // the session's last identity for which the coordinator has reported an open transaction
+	openStart int64    // the start time of that transaction, in milliseconds
 }
 
 // unendedRepair is an empty transaction of the marker repair whose EndTxn has not succeeded. The session bumps its
 // epoch before it begins another transaction, so this is the last one of its identity.
 type unendedRepair struct {
-	of      identity
-	opening coordinator.Opening
+	of      identity            // the identity of the empty transaction
+	opening coordinator.Opening // the period in which the coordinator has opened it
 }
 
 // pendingRenewal is the last renewal of an Initialize that has not succeeded yet.
 type pendingRenewal struct {
-	of         identity // the session's
-	sent       identity // a later one if the end of a transaction has bumped the epoch, or a revival has succeeded
-	timeout    initTimeout
-	isLost     bool // an attempt got no response
-	isRejected bool // and a later one was rejected
+	of         identity    // the identity that the session holds
+	sent       identity    // the one in the request: a later one if the end of a transaction has bumped the epoch, or a revival has succeeded
+	timeout    initTimeout // what the coordinator reports if it has applied the renewal
+	isLost     bool        // an attempt got no response
+	isRejected bool        // the coordinator has rejected the identity in an attempt, after any that got no response
 }
 
 var noRenewal = pendingRenewal{of: coordinator.NoIdentity, sent: coordinator.NoIdentity}
@@ -83,7 +83,7 @@ func newTenure() tenure {
 // tagged returns the timeout with the tag for a kind of request. One below 40 ms has no room for a tag.
 func (tn *tenure) tagged(timeout time.Duration, kind initKind) initTimeout {
 	millis := int32(timeout / time.Millisecond)
-	count := coordinator.MaxTag(millis) / 2
+	count := coordinator.MaxTag(millis) / 2 // how many pairs of an odd and an even tag there are
 	if count == 0 {
 		return initTimeout{millis: millis}
 	}
@@ -94,7 +94,7 @@ func (tn *tenure) tagged(timeout time.Duration, kind initKind) initTimeout {
 	if kind == takeover {
 		return initTimeout{millis: millis - odd - 1}
 	}
-	return initTimeout{millis - odd, true}
+	return initTimeout{millis: millis - odd, hasRenewalTag: true}
 }
 
 // taggedTimeoutLocked returns the session's timeout, less its tag. s.mu is held.
@@ -108,7 +108,8 @@ func (s *Session) taggedTimeoutLocked() time.Duration {
 // recordRenewal records the result of a renewal that named sent, while the session held another or the same identity.
 func (tn *tenure) recordRenewal(held, sent identity, timeout initTimeout, res transport.Result) {
 	if res.Err == nil {
-		tn.acknowledged, tn.renewal = timeout, noRenewal
+		tn.acknowledged = timeout
+		tn.renewal = noRenewal
 		return
 	}
 	if res.NoResponse {
@@ -127,9 +128,12 @@ func (tn *tenure) latest(held identity) identity {
 
 // lastInit determines from the timeout in st who has initialized the ID last. held is the result of latest.
 func (tn *tenure) lastInit(held identity, st txnState) initSender {
-	now, reported, lost := st.Identity(), st.TimeoutMillis, tn.renewal
+	now := st.Identity()
+	reported := st.TimeoutMillis
+	asRenewal := initTimeout{millis: reported, hasRenewalTag: true}
+	lost := tn.renewal
 	isLost := lost.isLost && lost.sent == held
-	hasLostTag := isLost && lost.timeout == initTimeout{reported, true}
+	hasLostTag := isLost && lost.timeout == asRenewal
 	isRevived := st.IsEmpty() && now.ID != held.ID && now.Epoch == 0
 	// A coordinator that has restarted rejects the repeat of a renewal that it has applied. Only a missing tag rules that out.
 	isDisproved := lost.isRejected && lost.timeout.hasRenewalTag
@@ -138,7 +142,7 @@ func (tn *tenure) lastInit(held identity, st txnState) initSender {
 	switch {
 	case hasLostTag && isRevived:
 		return initOurRevival
-	case hasLostTag, tn.acknowledged == initTimeout{reported, true}:
+	case hasLostTag, tn.acknowledged == asRenewal:
 		return initOurRenewal
 	case st.IsEmpty() && now.ID == held.ID && slices.Contains(tn.late.Timeouts(), reported):
 		return initLateTakeover
@@ -165,7 +169,8 @@ func (tn *tenure) hasFailedInit() bool {
 // observe records the start time of an open transaction of held.
 func (tn *tenure) observe(held identity, st txnState) {
 	if st.IsOngoing() && st.Identity() == held {
-		tn.openOf, tn.openStart = held, st.StartTimestamp
+		tn.openOf = held
+		tn.openStart = st.StartTimestamp
 	}
 }
 
@@ -174,4 +179,5 @@ func (tn *tenure) sawOpen(held identity, st txnState) bool {
 	return tn.openOf == held && tn.openStart > 0 && tn.openStart == st.StartTimestamp
 }
 
+// mayHaveOpened reports whether a pre-TV2 request of held that got no response may have opened a transaction.
 func (tn *tenure) mayHaveOpened(held identity) bool { return tn.lostWorkOf == held }

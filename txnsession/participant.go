@@ -69,8 +69,8 @@ func (s *Session) Enlist(p Participant, phase Phase) (*Txn, error) {
 func (s *Session) enlist(ctx context.Context, op string, p Participant, phase Phase) (*Txn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := enlistable(p, phase); err != nil {
-		return nil, s.errorLocked(op, isNeverSent, false, err)
+	if err := checkEnlistable(p, phase); err != nil {
+		return nil, s.newErrorLocked(op, isNeverSent, false, err)
 	}
 	t := s.txn
 	hasOwnTxn := s.state == StateInTransaction && !s.kind.Resumed && t != nil
@@ -80,8 +80,8 @@ func (s *Session) enlist(ctx context.Context, op string, p Participant, phase Ph
 	return t.joinLocked(p, phase), nil
 }
 
-// enlistable validates a participant and its phase.
-func enlistable(p Participant, phase Phase) error {
+// checkEnlistable returns an error if p or phase is not valid for Enlist.
+func checkEnlistable(p Participant, phase Phase) error {
 	switch {
 	case p == nil:
 		return errors.New("the participant is nil")
@@ -95,13 +95,13 @@ func enlistable(p Participant, phase Phase) error {
 
 // joinLocked returns p's view of t, creating it on the first call. s.mu is held.
 func (t *transaction) joinLocked(p Participant, phase Phase) *Txn {
-	for _, e := range t.parts {
+	for _, e := range t.participants {
 		if e.p == p {
 			return e
 		}
 	}
 	e := &Txn{t: t, p: p, phase: phase}
-	t.parts = append(t.parts, e)
+	t.participants = append(t.participants, e)
 	return e
 }
 
@@ -159,18 +159,18 @@ func (t *Txn) Own(ctx context.Context, topic string, topicID [16]byte, part int3
 	switch {
 	case owned && o.by != t && mayBeSameTopic:
 		defer s.mu.Unlock()
-		return 0, s.errorLocked("own", isNeverSent, false, fmt.Errorf("partition %d of topic %q: %w", part, topic, ErrPartitionOwned))
-	case !owned || o.id != topicID: // the topic was deleted and recreated
+		return 0, s.newErrorLocked("own", isNeverSent, false, fmt.Errorf("partition %d of topic %q: %w", part, topic, ErrPartitionOwned))
+	case !owned || o.id != topicID: // the partition is new to the transaction, or its topic was recreated
 		o = ownership{by: t, id: topicID}
 		ownerMaps.Set(&tx.owners, key, o)
-		tx.worked = true
+		tx.hasWork = true
 		tx.warnOfOwnOutputLocked(topic)
 	}
 	markers := s.markers
 	s.mu.Unlock()
 
 	if err := markers.Wait(ctx, tx.ctx); err != nil {
-		return 0, s.fail("own", isNeverSent, false, err)
+		return 0, s.newError("own", isNeverSent, false, err)
 	}
 	if err := tx.admitPartition(ctx, "own", key, o.registered); err != nil {
 		return 0, err
@@ -205,8 +205,8 @@ func (t *Txn) Advance(topic string, _ [16]byte, part, records int32) {
 	}
 	tx.setRegisteredLocked()
 	tx.ledger.Accepted(key)
-	// Sequence numbers wrap from MaxInt32 to 0.
-	sequenceMaps.Set(&s.seqs, key, int32((int64(s.seqs[key])+int64(records))%(math.MaxInt32+1)))
+	next := (int64(s.seqs[key]) + int64(records)) % (math.MaxInt32 + 1) // sequence numbers wrap from MaxInt32 to 0
+	sequenceMaps.Set(&s.seqs, key, int32(next))
 }
 
 // Wrote reports an acknowledged record of this transaction. The first one becomes the
@@ -260,26 +260,42 @@ func (t *Txn) Fail(err error) {
 		return
 	}
 	var e *Error
-	if errors.As(err, &e) && e != nil && e.MaybeSent {
+	hasError := errors.As(err, &e) && e != nil
+	if hasError && e.MaybeSent {
 		tx.setWorkInDoubtLocked()
 	}
 	if tx.stage == stageSealed {
 		return
 	}
 	who := ownerUnclear
-	if e != nil && e.flags&isClassified != 0 { // by the session itself
+	if hasError && e.flags&isClassified != 0 { // the error is the session's own, so the owner was already checked
 		if e.flags&isFenced != 0 {
 			who = ownerOther
 		}
-	} else if who = s.ownerAfterProduceLocked(tx, err); tx.stage == stageEnded { // by a Close meanwhile
-		return
+	} else {
+		who = s.ownerAfterProduceLocked(tx, err)
+		if tx.stage == stageEnded { // Close has ended it during the lookup
+			return
+		}
 	}
-	if e, ok := err.(*Error); ok && e != nil && e.Err != nil && (e.flags&isClassified == 0 || e.Op == "produce") { //nolint:errorlint // only the outermost error
-		err = e.Err // failLocked wraps it again
-	}
-	_ = s.failLocked("produce", int16(kmsg.Produce), err, who) // the next call returns it
+	_ = s.failLocked("produce", int16(kmsg.Produce), unwrapProduceError(err), who) // the next call returns it
 }
 
+// unwrapProduceError returns the cause of an Error that a producer has built, or that names "produce" as its
+// call. failLocked wraps that cause again, and the text would otherwise say everything twice. Any other error
+// is returned as it is.
+func unwrapProduceError(err error) error {
+	e, ok := err.(*Error) //nolint:errorlint // only the outermost error
+	if !ok || e == nil || e.Err == nil {
+		return err
+	}
+	if e.flags&isClassified == 0 || e.Op == "produce" {
+		return e.Err
+	}
+	return err
+}
+
+// ownerMaps and sequenceMaps recycle the maps in transaction.owners and Session.seqs.
 var (
 	ownerMaps    coordinator.PartitionMaps[ownership]
 	sequenceMaps coordinator.PartitionMaps[int32]

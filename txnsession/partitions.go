@@ -22,9 +22,9 @@ const opPartitions = "add partitions"
 // share one AddPartitionsToTxn. The session's mu guards it.
 type adding struct {
 	t       *transaction
-	known   map[partition]bool         // added successfully
-	waiting map[partition][]chan error // not sent yet
-	running bool
+	known   map[partition]bool         // the partitions that the coordinator has added
+	waiting map[partition][]chan error // the partitions of the next request, with a result channel for each caller
+	running bool                       // a goroutine is in run
 }
 
 // AddPartitions adds partitions to the open transaction. This module's producers
@@ -53,11 +53,11 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 		return nil
 	}
 	s.mu.Lock()
-	t.worked = true
+	t.hasWork = true
 	markers := s.markers
 	s.mu.Unlock()
 	if err := markers.Wait(ctx, t.ctx); err != nil {
-		return s.fail(opPartitions, isNeverSent, false, err)
+		return s.newError(opPartitions, isNeverSent, false, err)
 	}
 	all := make([]partition, 0, n)
 	for topic, parts := range partitions {
@@ -76,15 +76,16 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	if t.tv2() {
 		return nil
 	}
-	for i, w := range t.enqueue(all...) {
+	results := t.enqueue(all...)
+	for i, result := range results {
 		select {
-		case err := <-w:
+		case err := <-result:
 			if err != nil {
 				return err
 			}
 			t.ledger.Accepted(all[i])
 		case <-ctx.Done():
-			return s.fail(opPartitions, 0, true, context.Cause(ctx))
+			return s.newError(opPartitions, 0, true, context.Cause(ctx))
 		}
 	}
 	return nil
@@ -93,11 +94,12 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 // register adds one partition to a pre-TV2 transaction. It also returns if the
 // transaction ends.
 func (t *transaction) register(ctx context.Context, key partition) error {
+	results := t.enqueue(key)
 	select {
-	case err := <-t.enqueue(key)[0]:
+	case err := <-results[0]:
 		return err
 	case <-ctx.Done():
-		return t.s.fail("own", 0, true, context.Cause(ctx))
+		return t.s.newError("own", 0, true, context.Cause(ctx))
 	}
 }
 
@@ -167,8 +169,9 @@ func (a *adding) send(batch map[partition][]chan error) map[partition]error {
 	t, s := a.t, a.t.s
 	var rejected map[partition]error
 	began := time.Now()
-	err := s.do(t.ctx, t, &work{
-		op: opPartitions, key: int16(kmsg.AddPartitionsToTxn),
+	err := s.sendWork(t.ctx, t, &work{
+		op:  opPartitions,
+		key: int16(kmsg.AddPartitionsToTxn),
 		send: func(ctx context.Context) transport.Result {
 			if err := t.takeTurn(ctx); err != nil {
 				return transport.Result{Err: err}
@@ -205,7 +208,8 @@ func (a *adding) send(batch map[partition][]chan error) map[partition]error {
 // rejectedPartitions returns the error of each rejected partition, and the error to report
 // for the other partitions in the request.
 func rejectedPartitions(res transport.Result) (rejected map[partition]error, why error) {
-	rejected, why = make(map[partition]error), res.Err
+	rejected = make(map[partition]error)
+	why = res.Err
 	resp, ok := res.Resp.(*kmsg.AddPartitionsToTxnResponse)
 	if !ok {
 		return rejected, why

@@ -11,6 +11,7 @@ import (
 var errNotPolled = errors.New("the consumer has lost the partitions of these records, or has polled again before PolledBy: " +
 	"another member may process them; abort, and poll again")
 
+// offsetMap holds offsets by topic and partition, as kgo does.
 type offsetMap = map[string]map[int32]kgo.EpochOffset
 
 // Polled is what a transaction needs to know about the records of one poll:
@@ -66,7 +67,8 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 		}
 		first, last := f.Records[0], f.Records[len(f.Records)-1]
 		if p.Offsets[f.Topic] == nil {
-			p.Offsets[f.Topic], p.first[f.Topic] = make(map[int32]kgo.EpochOffset), make(map[int32]kgo.EpochOffset)
+			p.Offsets[f.Topic] = make(map[int32]kgo.EpochOffset)
+			p.first[f.Topic] = make(map[int32]kgo.EpochOffset)
 		}
 		if _, ok := p.first[f.Topic][f.Partition]; !ok {
 			p.first[f.Topic][f.Partition] = kgo.EpochOffset{Epoch: first.LeaderEpoch, Offset: first.Offset}
@@ -131,31 +133,37 @@ func (p Polled) Rewind() {
 		return
 	}
 	member, generation := cl.GroupMetadata()
-	same := member == p.Group.MemberID && generation == p.Group.Generation
+	isSameGeneration := member == p.Group.MemberID && generation == p.Group.Generation
 	at := positionsOf(cl)
 	back := make(offsetMap)
 	for topic, parts := range p.first {
 		for part, first := range parts {
+			now, moved := at.of(topic, part)
 			// In another generation, a position that hasn't moved is that of a new assignment.
-			if now, moved := at.of(topic, part); now > first.Offset && (moved || same) {
-				if back[topic] == nil {
-					back[topic] = make(map[int32]kgo.EpochOffset)
-				}
-				if p.Group.runs != nil {
-					first = p.Group.runs.rewind(partition{Topic: topic, Index: part}, first, at)
-				}
-				back[topic][part] = first
+			isReassigned := !isSameGeneration && !moved
+			if now <= first.Offset || isReassigned {
+				continue
 			}
+			if back[topic] == nil {
+				back[topic] = make(map[int32]kgo.EpochOffset)
+			}
+			if p.Group.runs != nil {
+				first = p.Group.runs.rewind(partition{Topic: topic, Index: part}, first, at)
+			}
+			back[topic][part] = first
 		}
 	}
 	cl.SetOffsets(back)
 }
 
 // positions are the offsets that a kgo client reads next.
-type positions struct{ moved, committed offsetMap }
+type positions struct {
+	moved     offsetMap // kgo's uncommitted offsets: the positions that differ from the committed ones
+	committed offsetMap // the offsets that the client has fetched or committed for the group
+}
 
 func positionsOf(cl *kgo.Client) positions {
-	return positions{cl.UncommittedOffsets(), cl.CommittedOffsets()}
+	return positions{moved: cl.UncommittedOffsets(), committed: cl.CommittedOffsets()}
 }
 
 // of returns the position in a partition, and whether it differs from the offset that

@@ -37,12 +37,12 @@ type Pool struct {
 	nc     *netclient.Client
 	tc     *transport.Client
 	prefix string
-	opts   []Opt
+	opts   []Opt // the options of every session, including replacements
 	ids    []*poolID
 
-	idle         chan *poolID  // has room for all IDs, so that a send never blocks
+	idle         chan *poolID  // the IDs that may be lent; has room for all, so that a send never blocks
 	initializing chan struct{} // holds one value while Initialize runs
-	waiting      atomic.Int64  // callers that wait for an idle session
+	waiting      atomic.Int64  // the number of callers that wait for an idle session
 
 	lending     context.Context // canceled when the pool is fenced or Close begins
 	stopLending context.CancelFunc
@@ -50,23 +50,23 @@ type Pool struct {
 	stopEnding  context.CancelFunc
 	closed      chan struct{} // closed when Close has done its work
 
-	mu          sync.Mutex // guards what follows, and the fields of each poolID; locked before Session.mu
-	lent        map[*Session]*poolID
-	initialized bool
-	announced   bool // OnPoolOpen has returned
-	closeBegun  bool
-	lostID      *Error // what Acquire returns once another owner has or may have taken over an ID
+	mu          sync.Mutex           // guards what follows, and the fields of each poolID; locked before Session.mu
+	lent        map[*Session]*poolID // the sessions that are acquired and not released
+	initialized bool                 // Initialize has succeeded
+	announced   bool                 // OnPoolOpen has returned
+	closeBegun  bool                 // Close has been called
+	lostID      *Error               // what Acquire returns once another owner has or may have taken over an ID
 }
 
 // poolID is one transactional ID of a pool. It is idle, lent, or being restored.
 type poolID struct {
-	session  *Session
+	session  *Session      // the ID's current session; only replace changes it
 	restored chan struct{} // closed when restore returns; nil if restore does not run
 	err      error         // why the last step of restore failed
-	used     time.Time     // the coordinator has updated the ID since then
+	used     time.Time     // when the last request began that made the coordinator postpone the ID's expiration
 	checked  time.Time     // when Acquire last described the ID
 
-	isRenewing bool // it counts as lent, but Acquire has not returned it
+	isRenewing bool // renew is reinitializing the session, which is in Pool.lent although Acquire has not returned it
 }
 
 var (
@@ -102,16 +102,23 @@ func NewPool(nc *netclient.Client, prefix string, n int, opts ...Opt) (*Pool, er
 		ids[i] = &poolID{session: s}
 	}
 	p := &Pool{
-		nc: nc, tc: door.Of(nc), prefix: prefix, opts: slices.Clone(opts), ids: ids,
-		idle: make(chan *poolID, n), initializing: make(chan struct{}, 1),
-		closed: make(chan struct{}), lent: make(map[*Session]*poolID),
+		nc:           nc,
+		tc:           door.Of(nc),
+		prefix:       prefix,
+		opts:         slices.Clone(opts),
+		ids:          ids,
+		idle:         make(chan *poolID, n),
+		initializing: make(chan struct{}, 1),
+		closed:       make(chan struct{}),
+		lent:         make(map[*Session]*poolID),
 	}
 	p.lending, p.stopLending = context.WithCancel(context.Background())
 	p.ending, p.stopEnding = context.WithCancel(context.Background()) //nolint:gosec // Close cancels it
 	return p, nil
 }
 
-// joinPool makes a new session one of a pool's. Any of them may abort the records of a poll.
+// joinPool makes a new session one of a pool's. The pool's sessions share the log aborts, because any of them may
+// abort the records of a poll.
 func (s *Session) joinPool(aborts *abortLog) {
 	s.requests = new(requests)
 	s.aborts = aborts
@@ -137,7 +144,8 @@ func (p *Pool) Initialize(ctx context.Context) error {
 	}
 	defer func() { <-p.initializing }()
 	p.mu.Lock()
-	done, err := p.initialized, p.stoppedLocked(op)
+	done := p.initialized
+	err := p.stoppedLocked(op)
 	p.mu.Unlock()
 	if done || err != nil {
 		return err
@@ -195,7 +203,8 @@ func (p *Pool) Acquire(ctx context.Context) (*Session, error) {
 	return s, err
 }
 
-// acquire confirms the session's markers only if asked to. Otherwise its first write waits for them, as in any session.
+// acquire lends the next session that is ready. If confirms is true, it first waits for the markers of the session's
+// last transaction. Otherwise the first write waits for them, as in any session.
 func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
 	for {
 		if err := p.checkAcquire(ctx); err != nil {
@@ -205,19 +214,26 @@ func (p *Pool) acquire(ctx context.Context, confirms bool) (*Session, error) {
 		if s == nil {
 			continue
 		}
-		if p.needsRenewal(ctx, id, s) && !p.renew(ctx, id, s) {
-			continue
+		if p.needsRenewal(ctx, id, s) {
+			stillLent := p.renew(ctx, id, s)
+			if !stillLent {
+				continue
+			}
 		}
-		hasWaited := ctx.Err() == nil && (!confirms || s.awaitMarkers(ctx) == nil)
+		err := ctx.Err()
+		if err == nil && confirms {
+			err = s.awaitMarkers(ctx)
+		}
 		// The last user may have closed the session after releasing it.
-		if hasWaited && s.isIdle() && p.lending.Err() == nil {
+		if err == nil && s.isIdle() && p.lending.Err() == nil {
 			return s, nil
 		}
 		p.release(s, confirms)
 	}
 }
 
-// lendNext waits for an idle session. It returns nil if checkAcquire has an error by now.
+// lendNext waits for an idle session, and records it as lent. It returns nil if the wait is interrupted;
+// checkAcquire then returns the reason.
 func (p *Pool) lendNext(ctx context.Context) (*poolID, *Session) {
 	id := p.awaitIdle(ctx)
 	if id == nil {
@@ -302,17 +318,19 @@ func (p *Pool) usageLocked() string {
 // whoever has acquired it in between.
 func (p *Pool) Release(s *Session) { p.release(s, true) }
 
-// release takes whether the session's next user is likely to confirm its markers.
+// release implements Release. confirms is true if the session's next user will probably wait for its markers, as
+// Acquire does and Do does not.
 func (p *Pool) release(s *Session, confirms bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	id := p.lent[s]
-	delete(p.lent, s)
-	if id != nil {
-		s.endRequest()
+	if id == nil {
+		return
 	}
+	delete(p.lent, s)
+	s.endRequest()
 	switch {
-	case id == nil, p.closeBegun:
+	case p.closeBegun: // Close closes the session
 	case s.isIdle():
 		s.lastMarkers().AddToNextDescribe() // one Acquire's DescribeTransactions then serves later ones too
 		if confirms && len(p.lent) > 0 {
@@ -343,7 +361,8 @@ func mayHaveSuccessor(err error) bool {
 	return IsFenced(err) || errors.Is(err, errOwnerUnknown)
 }
 
-// stopLocked stops the whole pool, because a successor takes over all of its IDs.
+// stopLocked stops the pool from lending, after s has or may have lost its ID. The whole pool stops because a
+// successor takes over all of its IDs. fenced is true if there certainly is a successor. p.mu is held.
 func (p *Pool) stopLocked(s *Session, fenced bool, cause error) {
 	fenced = fenced || s.cfg.twoPhase // without a tag, a successor is as likely as any other cause
 	if p.lostID == nil {
@@ -367,7 +386,8 @@ func (p *Pool) Close(ctx context.Context) error {
 	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	p.mu.Lock()
-	first, announced := !p.closeBegun, p.announced
+	first := !p.closeBegun
+	announced := p.announced
 	p.closeBegun = true
 	p.mu.Unlock()
 	if !first {
@@ -403,13 +423,14 @@ func (p *Pool) lentSessions() []*Session {
 // timeout.
 func (p *Pool) closeID(ctx context.Context, id *poolID) error {
 	p.mu.Lock()
-	s, restored := id.session, id.restored
+	s := id.session
+	restored := id.restored
 	p.mu.Unlock()
 	if restored != nil {
 		if cutShort := awaitClose(ctx, restored); cutShort != nil {
 			err := s.closeWithin(ctx)
 			_ = awaitClose(ctx, restored) // Closing the session interrupted the call that restore waited for.
-			return cmp.Or(err, s.fail("close", 0, true, cutShort))
+			return cmp.Or(err, s.newError("close", 0, true, cutShort))
 		}
 	}
 	err := s.closeWithin(ctx)

@@ -99,7 +99,8 @@ func (s *Session) commitCount() uint32 {
 	return s.commits
 }
 
-// mayHaveCommitted reports whether a transaction is or may yet be committed, since commitCount returned before.
+// mayHaveCommitted reports whether the session has committed a transaction since commitCount returned before, or
+// its last transaction may yet be committed.
 func (s *Session) mayHaveCommitted(before uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,7 +112,7 @@ func (s *Session) mayHaveCommitted(before uint32) bool {
 		return true
 	case s.state == StatePrepared:
 		return true
-	case !t.worked, s.state == StateAbortableError:
+	case !t.hasWork, s.state == StateAbortableError:
 		return false
 	}
 	return t.mayBeCommittedLocked()
@@ -130,7 +131,7 @@ func (s *Session) unsafeToRetry(cause error) error {
 // after ctx is.
 func (s *Session) commitDespiteCancel(ctx context.Context) error {
 	if ctx.Err() != nil && s.State() == StateInTransaction {
-		return s.fail("commit", isNotCommitted|isNeverSent, false, context.Cause(ctx))
+		return s.newError("commit", isNotCommitted|isNeverSent, false, context.Cause(ctx))
 	}
 	graceful, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
@@ -158,7 +159,7 @@ func (s *Session) abortIfOpen(ctx context.Context) {
 // warnIfLeftPrepared logs a transaction that a failed Do can neither commit nor abort.
 func (s *Session) warnIfLeftPrepared() {
 	s.mu.Lock()
-	staysOpen := s.state == StatePrepared && s.txn.worked
+	staysOpen := s.state == StatePrepared && s.txn.hasWork
 	s.mu.Unlock()
 	if staysOpen {
 		s.tc.Logger().Log(kgo.LogLevelWarn, "Do has failed after Prepare; the transaction may have been saved, so it stays open "+

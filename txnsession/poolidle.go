@@ -54,22 +54,24 @@ func (id *poolID) unusedForLocked() time.Duration {
 func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 	p.mu.Lock()
 	unused := id.unusedForLocked()
-	// Without a renewal, a busy pool whose transactions are empty would check every time.
-	overdue := unused > checkAfter && (unused > renewAfter || time.Since(id.checked) < checkAfter)
-	if unused > checkAfter {
-		id.checked = time.Now()
-	}
-	p.mu.Unlock()
 	if unused <= checkAfter {
+		p.mu.Unlock()
 		return false
 	}
+	// Without a renewal, a busy pool whose transactions are empty would check every time.
+	wasJustChecked := time.Since(id.checked) < checkAfter
+	overdue := unused > renewAfter || wasJustChecked
+	id.checked = time.Now()
+	p.mu.Unlock()
+
 	ctx, cancel := wait.JoinContext(ctx, p.lending)
 	defer cancel()
 	st, err := s.describe(ctx)
 	if err != nil {
 		return errors.Is(err, kerr.TransactionalIDNotFound)
 	}
-	return overdue || st.Identity() != identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
+	held := identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
+	return overdue || st.Identity() != held
 }
 
 // renew reinitializes the lent session s, which fences s instead if its ID has another owner.
@@ -122,7 +124,8 @@ func (p *Pool) watchForSuccessor() {
 	id := p.ids[0]
 	for wait.SleepUnlessClosed(p.lending, checkAfter, p.tc.Done()) == nil {
 		p.mu.Lock()
-		s, idle := id.session, id.unusedForLocked() >= checkAfter
+		s := id.session
+		idle := id.unusedForLocked() >= checkAfter
 		p.mu.Unlock()
 		if !idle {
 			continue
@@ -142,10 +145,10 @@ func (p *Pool) watchForSuccessor() {
 // ownerIfIdle returns the owner of the ID if s is in StateReady and the epoch has changed, and otherwise
 // ownerUnclear. It holds the slot, because a transaction of s would bump the epoch as a takeover does.
 func (s *Session) ownerIfIdle(ctx context.Context) owner {
-	if !s.op.tryTake() {
+	if !s.slot.tryTake() {
 		return ownerUnclear
 	}
-	defer s.op.release()
+	defer s.slot.release()
 	if !s.isIdle() || s.ledger.Repairing() { // an unfinished repair may have bumped it too
 		return ownerUnclear
 	}

@@ -23,7 +23,7 @@ const noRequest requestID = 0
 // requests tracks the calls of Do that use a session.
 type requests struct {
 	last    atomic.Uint64 // the latest requestID
-	current atomic.Uint64 // that of the session's borrower, or noRequest
+	current atomic.Uint64 // the requestID of whoever has acquired the session, or noRequest
 
 	beganAt atomic.Uint64 // when the current Do began, by pollClock; the maximum after Acquire
 }
@@ -33,7 +33,8 @@ type requestKey struct{ s *Session }
 
 var errRequestEnded error = &messageError{"the context is from a Pool.Do that has returned", []error{ErrState}}
 
-// endedDoErrorLocked returns the error for a call with such a context. It allows no further call. s.mu is held.
+// endedDoErrorLocked returns the error for a call whose context is from a Do that has returned. The error lists no
+// allowed calls, since the session is no longer the caller's. s.mu is held.
 func (s *Session) endedDoErrorLocked(op string) *Error {
 	return &Error{Op: op, TransactionalID: s.id, State: s.state, Err: errRequestEnded, flags: isNeverSent | isClassified}
 }
@@ -62,7 +63,7 @@ func (s *Session) continueRequest(ctx context.Context) {
 	s.requests.beganAt.Store(math.MaxUint64)
 }
 
-// endRequest is called when s is released.
+// endRequest makes s reject the context of the Do that has had it. The pool calls it when s is released.
 func (s *Session) endRequest() { s.requests.current.Store(uint64(noRequest)) }
 
 // isFromEndedDo reports whether ctx comes from a Do that no longer has s.

@@ -12,6 +12,7 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
+// longestRestorePause limits the pause between the failed steps of restore.
 const longestRestorePause = time.Second
 
 var restoreBackoff = wait.Doubling(5*time.Millisecond, longestRestorePause)
@@ -26,9 +27,11 @@ var (
 func (p *Pool) restore(id *poolID) {
 	released := time.Now()
 	warned := false
-	for failures := 0; ; {
+	failures := 0
+	for {
 		err := p.restoreStep(id, released)
-		if p.finishRestore(id, err) {
+		isFinished := p.finishRestore(id, err)
+		if isFinished {
 			return
 		}
 		if err == nil {
@@ -55,11 +58,11 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 		p.stopLocked(id.session, IsFenced(err), err)
 	case id.session.isIdle():
 		p.idle <- id
-	case p.stoppedLocked("release") == nil:
+	case p.stoppedLocked("release") == nil: // the pool still lends, so the ID is needed
 		id.err = err
 		return false
 	case id.session.leftOpen().mustEnd() && !errors.Is(err, errNotSeenEnded) && !errors.Is(err, errPoolClosed):
-		id.err = err // for Close
+		id.err = err // Close reports that the transaction may stay open
 	}
 	close(id.restored)
 	id.restored = nil
@@ -69,7 +72,8 @@ func (p *Pool) finishRestore(id *poolID, err error) bool {
 // restoreStep makes the one call that the session's state requires.
 func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	s := id.session
-	state, left := s.stateAfterCall(), s.leftOpen()
+	state := s.stateAfterCall()
+	left := s.leftOpen()
 	end := s.Abort
 	switch {
 	case state == StateReady:
@@ -87,7 +91,8 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 	if IsOutcomeUnknown(err) {
 		// Retrying cannot resolve a transaction that ended without evidence of its
 		// outcome.
-		if found, _ := s.inquire(p.lending, left.txn); found.Verdict == Unknown && found.owner != ownerUnclear {
+		found, _ := s.inquire(p.lending, left.txn)
+		if found.Verdict == Unknown && found.owner != ownerUnclear {
 			return p.replace(id, released)
 		}
 	}
@@ -99,8 +104,8 @@ func (p *Pool) restoreStep(id *poolID, released time.Time) error {
 // return.
 func (s *Session) stateAfterCall() State {
 	select {
-	case s.op <- struct{}{}:
-		s.op.release()
+	case s.slot <- struct{}{}:
+		s.slot.release()
 	case <-s.closing.Done():
 	}
 	s.mu.Lock()
@@ -137,17 +142,25 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	}
 	s.joinPool(old.aborts)
 	old.mu.Lock()
-	s.ident, s.tenure, s.yield = ident, old.tenure, old.yield
+	s.ident = ident
+	s.tenure = old.tenure
+	s.yield = old.yield
 	old.mu.Unlock()
-	p.mu.Lock()
-	if err = p.stoppedLocked("release"); err == nil {
-		id.session = s
-	}
-	p.mu.Unlock()
-	if err != nil {
+	if err := p.install(id, s); err != nil {
 		return errors.Join(err, s.closeWithin(ctx))
 	}
 	return p.initializeID(p.lending, id, s)
+}
+
+// install makes s the session of id. It fails if the pool has stopped lending, since Close might then miss s.
+func (p *Pool) install(id *poolID, s *Session) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err := p.stoppedLocked("release"); err != nil {
+		return err
+	}
+	id.session = s
+	return nil
 }
 
 // identityToPassOn returns the identity that the replacement of s initializes with. It
@@ -168,17 +181,18 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	} else {
 		found.owner, found.now, err = s.whoOwns(ctx, held)
 	}
+	cannotDescribe := errors.Is(err, kerr.UnsupportedVersion)
 	switch {
 	case found.owner == ownerOther:
-		return coordinator.NoIdentity, s.fail("release", isFenced|isFatal, false, kerr.ProducerFenced)
+		return coordinator.NoIdentity, s.newError("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == ownerUnknowable,
-		errors.Is(err, kerr.UnsupportedVersion) && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
-		return coordinator.NoIdentity, s.fail("release", isFatal, false, errOwnerUnknown)
+		cannotDescribe && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
+		return coordinator.NoIdentity, s.newError("release", isFatal, false, errOwnerUnknown)
 	case found.owner == ownerNobody:
 		// A coordinator accepts any identity for an ID that it does not know. Without
 		// one, a retry would take the ID from a successor that took over meanwhile.
 		return held, nil
-	case err != nil && !errors.Is(err, kerr.UnsupportedVersion):
+	case err != nil && !cannotDescribe:
 		return coordinator.NoIdentity, err
 	case found.owner == ownerUs:
 		return found.now, nil
@@ -190,16 +204,17 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 
 // leftTransaction is the last transaction of a released session.
 type leftTransaction struct {
-	txn              *transaction
-	mayBeOpen        bool
-	commitUnresolved bool
-	prepared         bool // and this session has not begun to end it
-	timeout          time.Duration
+	txn              *transaction  // nil if the session has had none
+	mayBeOpen        bool          // the coordinator may have it, and nothing shows that it has ended
+	commitUnresolved bool          // it may be open, and a commit of it may have been sent
+	prepared         bool          // it is prepared, and this session has not begun to end it
+	timeout          time.Duration // the session's transaction timeout
 }
 
 // mustEnd reports whether the pool must commit or abort the transaction.
 func (l leftTransaction) mustEnd() bool { return l.mayBeOpen && !l.prepared }
 
+// leftOpen returns a snapshot of the session's last transaction, which need not be open.
 func (s *Session) leftOpen() leftTransaction {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -208,7 +223,7 @@ func (s *Session) leftOpen() leftTransaction {
 		return leftTransaction{}
 	}
 	seenEnded := t.stage == stageEnded && t.evidence.Source != "none" // Close ends it without evidence
-	mayBeOpen := t.worked && t.ident == s.ident && !seenEnded
+	mayBeOpen := t.hasWork && t.ident == s.ident && !seenEnded
 	return leftTransaction{
 		txn:              t,
 		mayBeOpen:        mayBeOpen,

@@ -6,7 +6,7 @@ import (
 
 // PoolStats is the usage of a pool.
 type PoolStats struct {
-	// Prefix is that of the pool's transactional IDs.
+	// Prefix is the prefix of the pool's transactional IDs.
 	Prefix string
 	// Idle, Acquired and Restoring are numbers of sessions. A session is restoring from its
 	// [Pool.Release] until it is in StateReady.
@@ -21,7 +21,13 @@ type PoolStats struct {
 func (p *Pool) Stats() PoolStats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	st := PoolStats{Prefix: p.prefix, Idle: len(p.idle), Acquired: len(p.lent), Waiting: int(p.waiting.Load()), Fenced: p.lostID != nil && IsFenced(p.lostID)}
+	st := PoolStats{
+		Prefix:   p.prefix,
+		Idle:     len(p.idle),
+		Acquired: len(p.lent),
+		Waiting:  int(p.waiting.Load()),
+		Fenced:   p.lostID != nil && IsFenced(p.lostID),
+	}
 	for _, id := range p.ids {
 		if id.restored != nil {
 			st.Restoring++
@@ -39,7 +45,8 @@ type HookPool interface {
 	OnPoolClose(*Pool)
 }
 
-// reportOpen also reports a concurrent Close, which cannot do that until OnPoolOpen has returned.
+// reportOpen calls OnPoolOpen. If Close has begun meanwhile, it also calls OnPoolClose, which Close must not call
+// before OnPoolOpen has returned.
 func (p *Pool) reportOpen() {
 	transport.CallHooks(p.tc, func(h HookPool) { h.OnPoolOpen(p) })
 	p.mu.Lock()

@@ -23,7 +23,8 @@ func (p *Pool) awaitIdle(ctx context.Context) *poolID {
 	// The timer is not a case of the select, which must not be left: the caller would lose its place in the queue.
 	served := make(chan struct{})
 	defer close(served)
-	defer time.AfterFunc(fullPoolAge, func() { p.logFullUntil(served) }).Stop()
+	timer := time.AfterFunc(fullPoolAge, func() { p.logFullUntil(served) })
+	defer timer.Stop()
 	select {
 	case id := <-p.idle:
 		return id

@@ -30,16 +30,16 @@ import (
 // transaction. If the transaction is empty, the next Begin reinitializes the session for that.
 func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	const op = "prepare"
-	if err := s.take(ctx, statemachine.CallPrepare, op); err != nil {
+	if err := s.takeSlot(ctx, statemachine.CallPrepare, op); err != nil {
 		return PreparedTxn{}, err
 	}
 	defer s.releaseSlot()
-	ctx = s.bound(ctx)
+	ctx = s.callContext(ctx)
 	s.mu.Lock()
 	t := s.txn
 	if t.staged {
 		defer s.mu.Unlock()
-		return PreparedTxn{}, s.errorLocked(op, isNeverSent, false, errPrepareShareAcks)
+		return PreparedTxn{}, s.newErrorLocked(op, isNeverSent, false, errPrepareShareAcks)
 	}
 	d, err := s.beginEndLocked(op, true)
 	s.mu.Unlock()
@@ -49,44 +49,55 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 	if err != nil {
 		return PreparedTxn{}, err
 	}
-	if err := s.preCommitCheck(ctx, t, d.parts); err != nil {
+	if err := s.preCommitCheck(ctx, t, d.participants); err != nil {
 		return PreparedTxn{}, s.flushFailed(ctx, op, err)
 	}
 	s.mu.Lock()
 	if t.staged { // added concurrently, or during the flush
 		defer s.mu.Unlock()
-		return PreparedTxn{}, s.errorLocked(op, isNeverSent, false, errPrepareShareAcks)
+		return PreparedTxn{}, s.newErrorLocked(op, isNeverSent, false, errPrepareShareAcks)
 	}
 	p := PreparedTxn{
 		TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch,
-		TransactionVersion: t.version, Empty: !t.worked, Witness: t.witness,
+		TransactionVersion: t.version, Empty: !t.hasWork, Witness: t.witness,
 	}
 	s.mu.Unlock()
 	if !t.tv2() && !p.Empty {
-		open := func(st txnState) bool {
-			return st.IsOngoing() && st.Identity() == t.ident
-		}
-		st, err := s.describe(ctx)
-		if err == nil && !open(st) { // the node may be a stale coordinator
-			st, err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
-		}
-		switch {
-		case errors.Is(err, kerr.UnsupportedVersion): // the start time is unavailable before Kafka 3.0
-		case err != nil:
-			return PreparedTxn{}, s.fail(op, isNeverSent, false, err)
-		case !open(st):
-			return PreparedTxn{}, s.prepareFailed(ctx, op, t)
-		default:
-			p.StartMillis = st.StartTimestamp
+		p.StartMillis, err = s.queryStart(ctx, op, t)
+		if err != nil {
+			return PreparedTxn{}, err
 		}
 	}
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if !s.setState(statemachine.Prepare, nil) {
+	isPrepared := s.setState(statemachine.Prepare, nil)
+	if !isPrepared { // the session has failed or was closed meanwhile
 		return PreparedTxn{}, s.stateErrorLocked(op)
 	}
-	t.custody, t.stored = custodyPrepared, p
+	t.custody = custodyPrepared
+	t.stored = p
 	return p, nil
+}
+
+// queryStart returns the coordinator's start time of t in milliseconds, which identifies t before TV2. It returns 0
+// before Kafka 3.0, and an error for Prepare if t is no longer open.
+func (s *Session) queryStart(ctx context.Context, op string, t *transaction) (int64, error) {
+	isOpen := func(st txnState) bool {
+		return st.IsOngoing() && st.Identity() == t.ident
+	}
+	st, err := s.describe(ctx)
+	if err == nil && !isOpen(st) { // the node may be a stale coordinator
+		st, err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
+	}
+	switch {
+	case errors.Is(err, kerr.UnsupportedVersion):
+		return 0, nil
+	case err != nil:
+		return 0, s.newError(op, isNeverSent, false, err)
+	case !isOpen(st):
+		return 0, s.prepareFailed(ctx, op, t)
+	}
+	return st.StartTimestamp, nil
 }
 
 // prepareFailed handles a Prepare that found the transaction no longer open: the
@@ -94,7 +105,7 @@ func (s *Session) Prepare(ctx context.Context) (PreparedTxn, error) {
 func (s *Session) prepareFailed(ctx context.Context, op string, t *transaction) error {
 	found, err := s.inquire(ctx, t)
 	if err != nil {
-		return s.fail(op, isNeverSent, false, err)
+		return s.newError(op, isNeverSent, false, err)
 	}
 	err = errors.New("the transaction is no longer open: " + found.Evidence.Text)
 	s.mu.Lock()
@@ -130,22 +141,23 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 	const op = "complete"
 	none := stored == PreparedTxn{}
 	s.mu.Lock()
-	t, state := s.txn, s.state
+	t := s.txn
+	state := s.state
 	switch {
 	case state == StateUninitialized && t == nil && !none:
 		defer s.mu.Unlock()
-		return Unknown, s.errorLocked(op, isNeverSent|hasOwnAdvice, false, errNothingToComplete)
+		return Unknown, s.newErrorLocked(op, isNeverSent|hasOwnAdvice, false, errNothingToComplete)
 	case !statemachine.May(statemachine.State(state), s.kindLocked(), statemachine.CallComplete):
 		defer s.mu.Unlock()
 		return Unknown, s.stateErrorLocked(op)
 	case !none && stored.TransactionalID != s.id:
 		defer s.mu.Unlock()
-		return Unknown, s.errorLocked(op, isNeverSent, false, fmt.Errorf("the stored transaction belongs to transactional ID %q, not to %q", stored.TransactionalID, s.id))
+		return Unknown, s.newErrorLocked(op, isNeverSent, false, fmt.Errorf("the stored transaction belongs to transactional ID %q, not to %q", stored.TransactionalID, s.id))
 	case state == StateReady, state == StateClosed:
 		s.mu.Unlock()
 		return s.completeEnded(ctx, t, stored), nil
 	}
-	commit := t.is(stored)
+	commit := t.matches(stored)
 	if commit && t.stored.Witness.Topic == "" {
 		t.stored.Witness = stored.Witness // the coordinator does not know it
 	}
@@ -154,7 +166,8 @@ func (s *Session) Complete(ctx context.Context, stored PreparedTxn) (Verdict, er
 		if err := s.Commit(ctx); err != nil {
 			return Unknown, err
 		}
-		if isUnwritten := !stored.Empty && s.known().Verdict == Nothing && s.kind.Resumed; isUnwritten {
+		isUnwritten := !stored.Empty && s.recordedOutcome().Verdict == Nothing && s.kind.Resumed // see emptyepoch.go
+		if isUnwritten {
 			return Nothing, nil
 		}
 		return Committed, nil
@@ -173,7 +186,7 @@ var errNothingToComplete error = &messageError{"a new session has no prepared tr
 // completeEnded is Complete while no transaction is open. last is the session's last transaction, or nil.
 func (s *Session) completeEnded(ctx context.Context, last *transaction, stored PreparedTxn) Verdict {
 	s.mu.Lock()
-	isLast := last != nil && last.is(stored)
+	isLast := last != nil && last.matches(stored)
 	var verdict Verdict
 	if isLast {
 		verdict = last.verdict
@@ -205,9 +218,10 @@ func (s *Session) endedBefore(ctx context.Context, stored PreparedTxn) Verdict {
 	return out.Verdict
 }
 
-// is reports whether t is the transaction that was stored. Consecutive transactions share an
-// epoch before TV2, as they did after an empty one in earlier releases, so whatever else both sides record must match too.
-func (t *transaction) is(stored PreparedTxn) bool {
+// matches reports whether t is the transaction that was stored. The identity is not enough: consecutive transactions
+// share an epoch before TV2, as they did after an empty one in earlier releases of this library. So the witness or
+// the start time must match too, if both sides have one.
+func (t *transaction) matches(stored PreparedTxn) bool {
 	own := t.stored
 	switch {
 	case stored.TransactionalID == "", own.TransactionalID != stored.TransactionalID,

@@ -48,6 +48,7 @@ type Witness struct {
 	Offset    int64
 }
 
+// preparedPrefix is the first field of the text form, and names its version.
 const preparedPrefix = "ktxn1"
 
 var (
@@ -135,6 +136,7 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 	return p, nil
 }
 
+// parseWitness reads the witness field of the text form, and appends any errors to errs.
 func parseWitness(s string, errs *[]error) (w Witness) {
 	fields := strings.Split(s, ",")
 	if len(fields) != 4 {
@@ -156,6 +158,7 @@ func parseWitness(s string, errs *[]error) (w Witness) {
 	return w
 }
 
+// parseInt reads a decimal integer, and appends an error to errs if s is none or needs more than bits.
 func parseInt(s string, bits int, errs *[]error) int64 {
 	n, err := strconv.ParseInt(s, 10, bits)
 	if err != nil {
@@ -164,7 +167,7 @@ func parseInt(s string, bits int, errs *[]error) int64 {
 	return n
 }
 
-// valid reports whether p could be ended.
+// valid returns an error if p cannot name a transaction.
 func (p PreparedTxn) valid() error {
 	switch {
 	case p == PreparedTxn{}:

@@ -51,7 +51,7 @@ var registerBackoff = wait.Doubling(15*time.Second, 5*time.Minute)
 // registerFailures counts a session's consecutive failed registrations. The session's mu guards it.
 type registerFailures struct {
 	count   int
-	retryAt time.Time
+	retryAt time.Time // the session attempts no registration before this time
 }
 
 // registration is one call of txnInside.Register.
@@ -59,13 +59,16 @@ type registration struct {
 	coordinator.Registration
 
 	t    *transaction
-	safe []partition // those that have passed screen
+	safe []partition // the partitions that have passed screen, and go into the request
 }
 
+// registerWide implements txnInside.Register. It screens the queued partitions, registers the safe ones in one
+// request, and returns the standing of each.
 func (t *transaction) registerWide(ctx context.Context, queued func() coordinator.Leaders) coordinator.Registration {
 	r := registration{t: t}
 	r.Partitions = make(map[partition]coordinator.Standing)
-	if !t.enterRegistration() {
+	hasEntered := t.enterRegistration()
+	if !hasEntered {
 		for key := range queued() {
 			r.Partitions[key] = coordinator.LeftOut
 		}
@@ -79,7 +82,7 @@ func (t *transaction) registerWide(ctx context.Context, queued func() coordinato
 	defer cancel()
 	r.screen(screening, queued())
 	if screening.Err() == nil {
-		r.screen(screening, queued()) // those that got a record meanwhile
+		r.screen(screening, queued()) // the partitions that got a record during the first screening
 	}
 	if len(r.safe) > 0 {
 		r.send(ctx)
@@ -116,7 +119,8 @@ func (r *registration) screen(ctx context.Context, leaders coordinator.Leaders) 
 		return isScreened || !isReplicated(tc, key)
 	})
 	confirmed := r.t.confirmMarkers(ctx, leaders)
-	r.safe = append(r.safe, confirmed(withLiveLeaders(ctx, tc, leaders))...)
+	live := withLiveLeaders(ctx, tc, leaders) // runs concurrently with the confirmation
+	r.safe = append(r.safe, confirmed(live)...)
 }
 
 // isReplicated reports whether the cache shows a leader and a majority of replicas in sync.
@@ -135,7 +139,7 @@ func isReplicated(tc *transport.Client, key partition) bool {
 // withLiveLeaders returns the partitions whose leaders are alive. It queries, concurrently, those that
 // have not responded recently.
 func withLiveLeaders(ctx context.Context, tc *transport.Client, leaders coordinator.Leaders) (live []partition) {
-	unheard := make(map[int32]map[string][]int32)
+	unheard := make(map[int32]map[string][]int32) // the partitions of the leaders that must be queried, by leader
 	for key, node := range leaders {
 		switch {
 		case unheard[node] != nil:
@@ -171,7 +175,8 @@ func (r *registration) send(ctx context.Context) {
 	t, s := r.t, r.t.s
 	res := r.request(ctx)
 	t.recordWorkInDoubt(res)
-	switch rejected, _ := rejectedPartitions(res); {
+	rejected, _ := rejectedPartitions(res)
+	switch {
 	case res.Err == nil:
 		for _, key := range r.safe {
 			r.Partitions[key] = coordinator.Registered
@@ -180,10 +185,12 @@ func (r *registration) send(ctx context.Context) {
 		defer s.mu.Unlock()
 		t.setRegisteredLocked()
 		s.registerFailures = registerFailures{}
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // an interruption does not count as a failure
 	case res.Code == kerr.TopicAuthorizationFailed.Code, res.Code == kerr.UnknownTopicOrPartition.Code:
-		if innocent := slices.DeleteFunc(slices.Clone(r.safe), func(key partition) bool { return rejected[key] != nil }); len(innocent) < len(r.safe) {
-			for _, key := range innocent {
+		// One rejected partition fails the whole request. The others may be registered without it.
+		others := slices.DeleteFunc(slices.Clone(r.safe), func(key partition) bool { return rejected[key] != nil })
+		if len(others) < len(r.safe) {
+			for _, key := range others {
 				r.Partitions[key] = coordinator.NotAttempted
 			}
 		}
@@ -192,12 +199,14 @@ func (r *registration) send(ctx context.Context) {
 	}
 }
 
-// request retries only while the coordinator is busy with this ID. Any other failure may be the first sign of an
-// outage, after which the partitions are no longer known to be safe.
+// request sends AddPartitionsToTxn for r.safe, and sets r.Took. It retries only while the coordinator is busy with
+// this ID. Any other failure may be the first sign of an outage, after which the partitions are no longer known to
+// be safe.
 func (r *registration) request(ctx context.Context) transport.Result {
 	ctx, cancel := context.WithTimeout(ctx, registerLimit)
 	defer cancel()
-	s, sentAt := r.t.s, time.Now()
+	s := r.t.s
+	sentAt := time.Now()
 	call := coordinator.AddPartitions(s.id, r.t.ident, r.safe, sentAt)
 	call.WriteOnce = true
 	call.StopIf = func(res transport.Result) bool { return !errors.Is(res.Err, kerr.ConcurrentTransactions) }
@@ -213,13 +222,15 @@ func (r *registration) request(ctx context.Context) transport.Result {
 	return res
 }
 
-// registrationFailed backs off from the second failure on. The first is usually a coordinator that has moved.
+// registrationFailed logs and counts a failed registration. From the second consecutive failure on, it suspends
+// registrations for a while. The first is usually a coordinator that has moved.
 func (s *Session) registrationFailed(err error) {
 	s.tc.Logger().Log(kgo.LogLevelInfo, "could not register partitions in one request; writing to one leader at a time", "transactional_id", s.id, "err", err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := &s.registerFailures
-	if f.count++; f.count > 1 {
+	f.count++
+	if f.count > 1 {
 		f.retryAt = time.Now().Add(registerBackoff.After(f.count - 1))
 	}
 }

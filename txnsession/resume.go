@@ -65,7 +65,11 @@ func (s *Session) storedTransaction(p PreparedTxn) *transaction {
 	}
 	t := s.newTransaction(identity{ID: p.ProducerID, Epoch: p.ProducerEpoch}, p.TransactionVersion)
 	t.closeGateLocked()
-	t.stage, t.custody, t.stored, t.witness, t.worked = stageSealed, custodyResumed, p, p.Witness, !p.Empty
+	t.stage = stageSealed
+	t.custody = custodyResumed
+	t.stored = p
+	t.witness = p.Witness
+	t.hasWork = !p.Empty
 	if p.TransactionVersion < 0 || p.StartMillis != 0 { // under TV2, Prepare returns neither
 		t.custody = custodyAnyClient
 	}

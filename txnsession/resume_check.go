@@ -21,7 +21,7 @@ import (
 //
 // A resumed session therefore first compares PreparedTxn.StartMillis with the coordinator's start time.
 // Without a start time it fails, unless AllowResumeOldRules is set. A and B can even start in the same
-// millisecond: isOpen rules that out for one transaction, and committersurvey.go for many at a time.
+// millisecond: isPreparedOpen rules that out for one transaction, and committersurvey.go for many at a time.
 
 // checkBeforeEnd checks whether an EndTxn could end a transaction other than t, or
 // whether t has ended already. It returns nil if the EndTxn may be sent.
@@ -44,16 +44,16 @@ func (s *Session) checkBeforeEnd(ctx context.Context, t *transaction, commit boo
 // its EndTxn identifies a single transaction.
 func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	s.mu.Lock()
-	checked := t.checked
+	hasPassed := t.passedResumeCheck
 	s.mu.Unlock()
-	if checked {
+	if hasPassed {
 		return nil
 	}
 	cluster, err := s.tc.TransactionVersion(ctx, s.id, false)
 	if err != nil {
 		return &reply{err: err}
 	}
-	version := t.ranUnder(cluster)
+	version := t.resolveVersion(cluster)
 	switch {
 	case version >= 2 && cluster < 2:
 		return &reply{err: fmt.Errorf("%w: the transaction ran under version %d, the cluster now has %d", ErrTransactionVersion, version, cluster)}
@@ -64,7 +64,7 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t.checked = version >= 2
+	t.passedResumeCheck = version >= 2
 	return nil
 }
 
@@ -74,9 +74,9 @@ func (s *Session) checkResumed(ctx context.Context, t *transaction) *reply {
 // success.
 func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 	s.mu.Lock()
-	check := t.isPrepared() && t.tv2()
+	needsCheck := t.isPrepared() && t.tv2()
 	s.mu.Unlock()
-	if !check {
+	if !needsCheck {
 		return nil
 	}
 	found, err := s.inquire(ctx, t)
@@ -90,16 +90,19 @@ func (s *Session) checkAbort(ctx context.Context, t *transaction) *reply {
 }
 
 // checkStart compares the transaction that is open under the ID with the one that was
-// prepared, by their start times.
+// prepared, by their start times. It returns nil if they are the same, and otherwise what is known
+// of the prepared one's outcome.
 func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 	before := t.view()
 	var st txnState
-	// Trust any node that reports it open: a stale coordinator cannot end it.
+	// The first pass trusts any node that reports the transaction open, since a stale coordinator cannot end it.
+	// Any other report needs the second pass, in which the other brokers confirm the coordinator.
 	for _, confirmed := range []bool{false, true} {
 		var res transport.Result
 		var err error
 		st, res, err = s.describeBeforeEnd(ctx, confirmed)
-		switch forgotten := errors.Is(err, kerr.TransactionalIDNotFound); {
+		forgotten := errors.Is(err, kerr.TransactionalIDNotFound)
+		switch {
 		case forgotten && confirmed:
 			r := s.readEnd(ctx, t, res)
 			return &r
@@ -108,7 +111,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 		case err != nil:
 			return &reply{err: err}
 		}
-		same, err := s.isOpen(ctx, t, st)
+		same, err := s.isPreparedOpen(ctx, t, st)
 		if err != nil {
 			return &reply{err: err}
 		}
@@ -118,7 +121,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 		}
 	}
 	if st.IsOngoing() {
-		st.State = "" // it says nothing about the prepared one
+		st.State = "" // another transaction is open, which says nothing about the prepared one
 	}
 	out, err := s.confirmByMarker(ctx, t, before.outcome(st))
 	if err != nil {
@@ -142,7 +145,7 @@ func (s *Session) checkStart(ctx context.Context, t *transaction) *reply {
 	return r
 }
 
-// describeBeforeEnd returns the state of the ID for checkStart, and the result of the request.
+// describeBeforeEnd returns the coordinator's state of the ID, and the result of the request.
 // A committer's sessions share their requests, unless the coordinator has to be confirmed.
 func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnState, transport.Result, error) {
 	to := transport.TxnCoordinator(s.id)
@@ -158,15 +161,16 @@ func (s *Session) describeBeforeEnd(ctx context.Context, confirmed bool) (txnSta
 	return st, res, err
 }
 
-// isOpen reports whether st describes the prepared transaction as open. Two transactions
+// isPreparedOpen reports whether st describes the prepared transaction as open. Two transactions
 // can start in the same millisecond, so it also checks the partitions and queries the
 // witness's leader for the first offset of the open transaction. If that is not possible
 // (no witness, no DESCRIBE or READ ACL on the topic, an old broker), it relies on the
 // start time.
-func (s *Session) isOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
+func (s *Session) isPreparedOpen(ctx context.Context, t *transaction, st txnState) (bool, error) {
 	w := t.view().witness
+	looksSame := st.IsOngoing() && st.Identity() == t.ident && st.StartTimestamp == t.stored.StartMillis
 	switch {
-	case !st.IsOngoing() || st.Identity() != t.ident || st.StartTimestamp != t.stored.StartMillis:
+	case !looksSame:
 		return false, nil
 	case w.Topic == "", s.surveyed:
 		return true, nil

@@ -42,9 +42,9 @@ type runTracker struct {
 	mayRestart bool // the consumer has an eager balancer
 
 	mu         sync.Mutex
-	member     string
-	generation int32
-	runs       map[partition]*run
+	member     string              // the consumer's member ID at its last poll
+	generation int32               // its generation at that poll
+	runs       map[partition]*run  // the current run of each partition, in that generation
 	skippedTo  map[partition]int64 // the committed offset that Rewind last skipped to
 }
 
@@ -57,17 +57,23 @@ var trackers sync.Map
 func trackerOf(cl *kgo.Client, static bool) *runTracker {
 	var cooperative, eager bool
 	for _, b := range balancersOf(cl) {
-		cooperative, eager = cooperative || b.IsCooperative(), eager || !b.IsCooperative()
+		if b.IsCooperative() {
+			cooperative = true
+		} else {
+			eager = true
+		}
 	}
-	if !cooperative || !static && !eager {
+	mayKeepLostPartitions := cooperative && (static || eager)
+	if !mayKeepLostPartitions {
 		return nil
 	}
 	key := weak.Make(cl)
-	tr, ok := trackers.Load(key)
-	if !ok {
-		if tr, ok = trackers.LoadOrStore(key, &runTracker{mayRestart: eager}); !ok {
-			runtime.AddCleanup(cl, func(key any) { trackers.Delete(key) }, any(key))
-		}
+	if tr, ok := trackers.Load(key); ok {
+		return tr.(*runTracker)
+	}
+	tr, existed := trackers.LoadOrStore(key, &runTracker{mayRestart: eager})
+	if !existed {
+		runtime.AddCleanup(cl, func(key any) { trackers.Delete(key) }, any(key))
 	}
 	return tr.(*runTracker)
 }
@@ -80,15 +86,18 @@ func balancersOf(cl *kgo.Client) []kgo.GroupBalancer {
 // pollRuns are the runs that the records of one poll belong to.
 type pollRuns struct {
 	*runTracker
-	of map[partition]*run
+	of map[partition]*run // the run of each partition in the poll
 }
 
 // add assigns each partition of p to its current run, or to a new one.
 func (tr *runTracker) add(p Polled, at positions) *pollRuns {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if tr.member != p.Group.MemberID || tr.generation != p.Group.Generation || tr.runs == nil {
-		tr.member, tr.generation, tr.runs = p.Group.MemberID, p.Group.Generation, make(map[partition]*run)
+	hasRebalanced := tr.member != p.Group.MemberID || tr.generation != p.Group.Generation
+	if hasRebalanced || tr.runs == nil {
+		tr.member = p.Group.MemberID
+		tr.generation = p.Group.Generation
+		tr.runs = make(map[partition]*run)
 	}
 	poll := &pollRuns{tr, make(map[partition]*run)}
 	for topic, parts := range p.first {
@@ -96,7 +105,8 @@ func (tr *runTracker) add(p Polled, at positions) *pollRuns {
 			key := partition{Topic: topic, Index: part}
 			r := tr.runs[key]
 			if r != nil && tr.mayRestart && first.Offset < r.next {
-				r.restarted, r = true, nil
+				r.restarted = true
+				r = nil
 			}
 			if r == nil {
 				r = &run{start: first.Offset, expected: -1}
@@ -106,7 +116,8 @@ func (tr *runTracker) add(p Polled, at positions) *pollRuns {
 				}
 				tr.runs[key] = r
 			}
-			r.next, poll.of[key] = p.Offsets[topic][part].Offset, r
+			r.next = p.Offsets[topic][part].Offset
+			poll.of[key] = r
 		}
 	}
 	return poll
@@ -122,7 +133,8 @@ func (p *pollRuns) unverified(call *offsetsCall) (map[partition]*run, error) {
 	defer p.mu.Unlock()
 	runs := make(map[partition]*run)
 	for key, r := range p.of {
-		switch _, sent := call.offsets[key.Topic][key.Index]; {
+		_, sent := call.offsets[key.Topic][key.Index]
+		switch {
 		case sent && r.restarted:
 			return nil, errRestarted
 		case sent && !r.verified:
@@ -133,13 +145,16 @@ func (p *pollRuns) unverified(call *offsetsCall) (map[partition]*run, error) {
 }
 
 // verify marks r as verified unless the group's offset shows that some of its records have
-// been processed.
+// been processed. It reports whether r is verified.
 func (tr *runTracker) verify(key partition, r *run, committed kgo.EpochOffset) bool {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	// A consumer that falls behind again after skipping there was reset, as when the
-	// offset is out of range. Another skip would repeat that forever.
-	if committed.Offset > r.start && committed.Offset != r.expected && committed.Offset != tr.skippedTo[key] {
+	isBehind := committed.Offset > r.start
+	isDeliberate := committed.Offset == r.expected
+	// If the consumer is behind an offset to which Rewind has already skipped, kgo has reset its position, as
+	// when the offset is out of range. Another skip would repeat that forever.
+	wasReset := committed.Offset == tr.skippedTo[key]
+	if isBehind && !isDeliberate && !wasReset {
 		r.committed = committed
 		return false
 	}
@@ -152,10 +167,11 @@ func (tr *runTracker) verify(key partition, r *run, committed kgo.EpochOffset) b
 func (p *pollRuns) rewind(key partition, first kgo.EpochOffset, at positions) kgo.EpochOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r, to := p.of[key], first
+	r := p.of[key]
 	if r == nil {
 		return first // the caller has replaced Polled.Group
 	}
+	to := first
 	if r.committed.Offset > to.Offset {
 		to = r.committed
 		if p.skippedTo == nil {
@@ -168,7 +184,8 @@ func (p *pollRuns) rewind(key partition, first kgo.EpochOffset, at positions) kg
 	if now := at.committedOffset(key.Topic, key.Index); now.Offset != r.expected && now.Offset > to.Offset {
 		to = now
 	}
-	if r.next = to.Offset; !r.verified && p.runs[key] == r {
+	r.next = to.Offset
+	if !r.verified && p.runs[key] == r { // the next poll begins a new run
 		delete(p.runs, key)
 	}
 	return to

@@ -31,30 +31,30 @@ type Session struct {
 	backDoor
 
 	nc           *netclient.Client
-	tc           *transport.Client
-	lane         *transport.Lane
-	closeLane    func() // nil: the lane is shared
-	hasStateHook bool
-	ofCommitter  bool // private to a Committer, so Close never runs concurrently with another call
-	surveyed     bool // its start time identifies the transaction: see Committer.survey
-	id           string
+	tc           *transport.Client // the internal side of nc
+	lane         *transport.Lane   // carries the session's requests to coordinators
+	closeLane    func()            // closes the lane of OwnConnection; nil if the lane is shared
+	hasStateHook bool              // the netclient has a HookStateChange or a HookSessionChange
+	ofCommitter  bool              // the session is private to a Committer, so Close never runs concurrently with another call
+	surveyed     bool              // Committer.survey has shown that the start time alone identifies the resumed transaction
+	id           string            // the transactional ID
 	cfg          config
-	kind         statemachine.Kind
+	kind         statemachine.Kind // only Resumed and TwoPhase are set; kindLocked adds the facts that change
 
-	op         slot         // held by the running state-changing call
-	callCancel atomic.Value // the context.CancelCauseFunc of that call; see bound
+	slot       slot         // held by the running state-changing call
+	callCancel atomic.Value // the context.CancelCauseFunc of that call; see callContext
 
 	closing       context.Context // canceled when Close begins, with ErrClosed
 	cancelClosing context.CancelCauseFunc
 	closed        chan struct{} // closed when Close has done its work
 
-	work sync.WaitGroup // every goroutine of the session
+	work sync.WaitGroup // counts the session's goroutines, for which Close waits
 
-	ledger            markerrepair.Handle // for the markers that Kafka may lose
+	ledger            markerrepair.Handle // tracks the markers that the ID expects, since Kafka may lose them
 	attached          attachments
-	hasAppParticipant atomic.Bool // Enlist was called, in any transaction
-	requests          *requests   // nil unless the session is a pool's
-	aborts            *abortLog   // a pool's sessions share one
+	hasAppParticipant atomic.Bool // the application has called Enlist, in any transaction
+	requests          *requests   // the calls of Pool.Do that use the session; nil unless it is a pool's
+	aborts            *abortLog   // the times of recent aborts, for skippedpolls.go; a pool's sessions share one log
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
@@ -62,40 +62,52 @@ type Session struct {
 	err   error // why state is an error state, or a commit or abort unresolved
 	state State
 
-	running statemachine.Call // the call that has put its value into op, while busy
+	// busy is true while one of the application's calls holds the slot, and running is that call.
+	// Close and the background checks take the slot without setting them.
+	running statemachine.Call
 	busy    bool
 
-	ident            identity
-	seqs             map[partition]int32 // the next sequence numbers of ident
-	tenure           tenure
-	txnVersion       int16  // transaction.version at the last Initialize or Begin
-	mustInit         bool   // Begin must bump the epoch first: a late request could join the next transaction
-	beginInitializes bool   // a Begin has tried to bump the epoch, and has not succeeded yet
+	ident      identity            // the session's current identity; NoIdentity before Initialize
+	seqs       map[partition]int32 // the next sequence number of ident in each partition
+	tenure     tenure
+	txnVersion int16 // the cluster's transaction.version when the session was last initialized
+
+	// mustInit is true if the next Begin must reinitialize the session, which bumps the epoch. The reasons are:
+	//
+	//   - A late request of the last transaction could affect the next one (begin.go).
+	//   - The session has not learned the identity that follows its last transaction.
+	//   - Prepare has handed out the identity of an empty transaction (endWithoutWork).
+	//   - The coordinator must learn a shorter timeout (limitTimeout).
+	//   - The marker repair requires it (lostmarker.go).
+	mustInit bool
+	// beginInitializes is true from when a Begin starts to reinitialize the session until an initialization
+	// succeeds. It makes Begin legal in StateUninitialized.
+	beginInitializes bool
 	commits          uint32 // counts the transactions that are known to be committed
 
 	yield *yield // nil unless the next Begin must wait for a successor
 
-	txn              *transaction       // the open one, or the last
-	markers          *transport.Markers // of the last transaction; nil: there is nothing to wait for
-	confirmation     confirmation       // of those markers
+	txn              *transaction       // the open transaction, or else the last one; nil before the first
+	markers          *transport.Markers // the last transaction's markers, for which new work waits; nil if there is no need
+	confirmation     confirmation       // the check that those markers were not lost
 	registerFailures registerFailures
 	heartbeats       heartbeats
 
 	claimTimeout time.Duration // overrides TransactionTimeout once the session uses claims; 0: no override
-	consumer     *kgo.Client   // the last one that checkConsumer has accepted
+	consumer     *kgo.Client   // the last consumer that checkConsumer has accepted
 
-	changes   []StateChange // not yet delivered to hooks
+	changes   []StateChange // the state changes that are not yet delivered to hooks
 	notifying bool          // a goroutine is delivering changes
 
-	closeBegun      bool
-	warnedTimeout   bool
-	warnedOwnOutput bool
+	closeBegun      bool // Close has been called
+	warnedTimeout   bool // limitTimeout has logged its warning
+	warnedOwnOutput bool // warnOfOwnOutputLocked has logged its warning
 }
 
 // attachments holds the per-session state of other packages in this module.
 type attachments struct {
-	writer   door.Slot // shared by the session's producers
-	producer closer    // the one that producer.For returns; guarded by Session.mu
+	writer   door.Slot // holds the writer that the session's producers share
+	producer closer    // the producer that producer.For returns; guarded by Session.mu
 }
 
 // New returns a session for transactionalID in StateUninitialized. It does no
@@ -107,6 +119,7 @@ func New(nc *netclient.Client, transactionalID string, opts ...Opt) (*Session, e
 
 var errNoClient = errors.New("the netclient is nil or was not created with netclient.New")
 
+// newSession is New as part of the call op, which its errors name.
 func newSession(op string, nc *netclient.Client, transactionalID string, opts []Opt) (*Session, error) {
 	bad := func(err error) (*Session, error) {
 		return nil, &Error{Op: op, Err: err, flags: isNeverSent}
@@ -126,11 +139,16 @@ func newSession(op string, nc *netclient.Client, transactionalID string, opts []
 		return bad(err)
 	}
 	s := &Session{
-		nc: nc, tc: door.Of(nc), id: transactionalID, cfg: cfg,
+		nc:     nc,
+		tc:     door.Of(nc),
+		id:     transactionalID,
+		cfg:    cfg,
 		kind:   statemachine.Kind{TwoPhase: cfg.twoPhase},
-		op:     make(slot, 1),
-		closed: make(chan struct{}), aborts: new(abortLog),
-		ident: coordinator.NoIdentity, tenure: newTenure(),
+		slot:   make(slot, 1),
+		closed: make(chan struct{}),
+		aborts: new(abortLog),
+		ident:  coordinator.NoIdentity,
+		tenure: newTenure(),
 	}
 	s.ledger.Session = repairer{s}
 	s.closing, s.cancelClosing = context.WithCancelCause(context.Background())
@@ -209,13 +227,15 @@ func (s *Session) ProducerEpoch() int16 {
 	return s.ident.Epoch
 }
 
+// legalLocked reports whether the session's state allows c. Unlike kindLocked, it ignores the state of the
+// transaction, which the callers check themselves. s.mu is held.
 func (s *Session) legalLocked(c statemachine.Call) bool {
 	return statemachine.May(statemachine.State(s.state), s.kind, c)
 }
 
-// fail builds the error of op from the present state.
-func (s *Session) fail(op string, f flags, maybeSent bool, err error) error {
+// newError builds the error of op from the present state, which it does not change.
+func (s *Session) newError(op string, f flags, maybeSent bool, err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.errorLocked(op, f, maybeSent, err)
+	return s.newErrorLocked(op, f, maybeSent, err)
 }

@@ -21,9 +21,9 @@ import (
 // KIP-1289. Abort, and use a claim log instead.
 var ErrShareAcksUnsupported = fmt.Errorf("not every broker of the cluster supports share acknowledgements in transactions (KIP-1289): %w", kerr.UnsupportedVersion)
 
-// errAcksOpen rejects a commit that might leave out acknowledgements which the
+// errAcksInterrupted rejects a commit that might leave out acknowledgements which the
 // caller wanted in the transaction.
-var errAcksOpen error = &messageError{"AddShareAcks was interrupted: repeat it with the same acknowledgements, or Abort", []error{ErrState}}
+var errAcksInterrupted error = &messageError{"AddShareAcks was interrupted: repeat it with the same acknowledgements, or Abort", []error{ErrState}}
 
 // errPrepareShareAcks rejects Prepare: the transaction could stay open indefinitely while
 // the locks expire and other members wait for the records.
@@ -82,7 +82,8 @@ func (s *Session) AddShareAcks(ctx context.Context, group ShareGroupMetadata, ac
 				return registered
 			}
 			res := r.Send(ctx, t)
-			res.Sent, res.NoResponse = res.Sent || registered.Sent, res.NoResponse || registered.NoResponse
+			res.Sent = res.Sent || registered.Sent
+			res.NoResponse = res.NoResponse || registered.NoResponse
 			return res
 		},
 	})
@@ -93,7 +94,7 @@ const opShareAcks = "add share acknowledgements"
 // addShareAcks adds acknowledgements, which belong to p unless that is nil.
 func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWork) error {
 	t, err := s.enter(ctx, opShareAcks, statemachine.CallAddShareAcks, func(t *transaction) bool {
-		return slices.ContainsFunc(t.shareAcks, acks.Same)
+		return slices.ContainsFunc(t.interruptedAcks, acks.Same)
 	})
 	if err != nil {
 		return err
@@ -103,13 +104,14 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWo
 		return s.addClaims(t, p, acks)
 	}
 	if err := acks.Validate(); err != nil {
-		return s.fail(opShareAcks, isNeverSent, false, err)
+		return s.newError(opShareAcks, isNeverSent, false, err)
 	}
 	if len(acks.Acks) == 0 {
 		return nil
 	}
 	w := &work{
-		op: opShareAcks, key: wire.TxnShareAcknowledgeKey,
+		op:  opShareAcks,
+		key: wire.TxnShareAcknowledgeKey,
 		send: func(ctx context.Context) transport.Result {
 			return acks.Send(ctx, shareack.Txn{
 				TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch, Client: s.tc, Lane: s.lane,
@@ -121,13 +123,14 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWo
 			return isUnsent || isInconclusive && ctx.Err() != nil
 		},
 		remember: func(t *transaction) {
-			if !slices.ContainsFunc(t.shareAcks, acks.Same) {
-				t.shareAcks = append(t.shareAcks, acks.Request)
+			if !slices.ContainsFunc(t.interruptedAcks, acks.Same) {
+				t.interruptedAcks = append(t.interruptedAcks, acks.Request)
 			}
 		},
-		forget: func(t *transaction) { t.shareAcks = slices.DeleteFunc(t.shareAcks, acks.Same) },
+		forget: func(t *transaction) { t.interruptedAcks = slices.DeleteFunc(t.interruptedAcks, acks.Same) },
 	}
-	switch ok, err := s.tc.SupportsSince(ctx, acks.Capability, capabilityAge); {
+	ok, err := s.tc.SupportsSince(ctx, acks.Capability, capabilityAge)
+	switch {
 	case err != nil:
 		return s.workFailed(ctx, t, w, transport.Result{Err: err})
 	case !ok:
@@ -136,7 +139,7 @@ func (s *Session) addShareAcks(ctx context.Context, p Participant, acks *shareWo
 	if err := s.beginShareAcks(t, p, acks); err != nil {
 		return err
 	}
-	return s.do(ctx, t, w)
+	return s.sendWork(ctx, t, w)
 }
 
 // beginShareAcks adds the records to t and enlists p for their pre-commit check. Commit
@@ -175,7 +178,7 @@ var errClaimsTwoPhase = errors.New("transactions of a TwoPhaseCommit session nev
 // then the claim log tracks them: the participants write and validate their claim.
 func (s *Session) addClaims(t *transaction, p Participant, acks *shareWork) error {
 	reject := func(why error) error {
-		return s.fail(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Rejected, why))
+		return s.newError(opShareAcks, isNeverSent, false, fmt.Errorf("%w: %w", acks.Claims.Rejected, why))
 	}
 	switch {
 	case !t.tv2():
@@ -189,7 +192,7 @@ func (s *Session) addClaims(t *transaction, p Participant, acks *shareWork) erro
 
 // limitTimeout caps the timeout of future transactions at the record lock duration. If
 // this process dies after it has written a claim, other members wait for that transaction
-// to time out.
+// to time out. If the application has chosen a timeout, limitTimeout keeps it, and at most warns once.
 func (s *Session) limitTimeout(lock time.Duration) {
 	s.mu.Lock()
 	long := s.timeoutLocked() > lock && lock > 0
@@ -197,7 +200,8 @@ func (s *Session) limitTimeout(lock time.Duration) {
 	warn := long && isUsersChoice && !s.warnedTimeout
 	s.warnedTimeout = s.warnedTimeout || warn
 	if long && !s.cfg.txnTimeoutSet {
-		s.claimTimeout, s.mustInit = lock, true // InitProducerId carries it
+		s.claimTimeout = lock
+		s.mustInit = true // only InitProducerId tells the coordinator the timeout
 	}
 	s.mu.Unlock()
 	if warn {

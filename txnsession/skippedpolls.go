@@ -19,10 +19,10 @@ import (
 // This file detects step 2. It only warns, because a program may skip records on purpose, or keep them in memory
 // and process them along with the next poll.
 
-// pollClock orders polls and aborts.
+// pollClock counts the polls of all consumers in the process. Its value serves as a time that orders polls and aborts.
 var pollClock atomic.Uint64
 
-// maxAborts limits an abortLog.
+// maxAborts is how many times an abortLog keeps.
 const maxAborts = 16
 
 // abortLog holds the times, by pollClock, at which a session or pool has recently given up a transaction. It is the
@@ -47,7 +47,8 @@ func (l *abortLog) add() {
 	l.times = append(l.times, now)
 }
 
-// hasAbortBetween reports whether an abort that may concern one poll came before another poll.
+// hasAbortBetween reports whether s or its pool has aborted a transaction between two polls, and that transaction
+// may have had the records of the earlier poll.
 func (s *Session) hasAbortBetween(earlier, later polledRange) bool {
 	if s.requests != nil && earlier.polledAt > s.requests.beganAt.Load() {
 		return false // both polls belong to the running Do, so the abort was another request's
@@ -64,7 +65,7 @@ type offsetsFate struct{ isCommitted, isAborted atomic.Bool }
 
 // polledRange is the records of one poll in one partition.
 type polledRange struct {
-	first, next int64
+	first, next int64        // the offset of the first record, and the offset after the last
 	polledAt    uint64       // by pollClock
 	sentIn      *offsetsFate // the last transaction whose offsets have included them; nil if none has
 }
@@ -75,21 +76,23 @@ const maxRanges = 64
 // pollLog holds the recent polls of one consumer that are not known to be committed.
 type pollLog struct {
 	mu         sync.Mutex
-	member     string
-	generation int32
+	member     string                      // the consumer's member ID at its last poll
+	generation int32                       // its generation at that poll
 	ranges     map[partition][]polledRange // oldest first
 }
 
 // pollLogs maps a weak.Pointer[kgo.Client] to its *pollLog. A consumer may be used with several sessions.
 var pollLogs sync.Map
 
+// pollLogOf returns the log of cl, which it creates on first use. The log is dropped when cl is collected.
 func pollLogOf(cl *kgo.Client) *pollLog {
 	key := weak.Make(cl)
-	log, ok := pollLogs.Load(key)
-	if !ok {
-		if log, ok = pollLogs.LoadOrStore(key, new(pollLog)); !ok {
-			runtime.AddCleanup(cl, func(key weak.Pointer[kgo.Client]) { pollLogs.Delete(key) }, key)
-		}
+	if log, ok := pollLogs.Load(key); ok {
+		return log.(*pollLog)
+	}
+	log, existed := pollLogs.LoadOrStore(key, new(pollLog))
+	if !existed {
+		runtime.AddCleanup(cl, func(key weak.Pointer[kgo.Client]) { pollLogs.Delete(key) }, key)
 	}
 	return log.(*pollLog)
 }
@@ -99,8 +102,10 @@ func (l *pollLog) add(p Polled) {
 	now := pollClock.Add(1)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ranges == nil || l.member != p.Group.MemberID || l.generation != p.Group.Generation {
-		l.member, l.generation = p.Group.MemberID, p.Group.Generation
+	hasRebalanced := l.member != p.Group.MemberID || l.generation != p.Group.Generation
+	if hasRebalanced || l.ranges == nil {
+		l.member = p.Group.MemberID
+		l.generation = p.Group.Generation
 		l.ranges = make(map[partition][]polledRange)
 	}
 	for topic, parts := range p.first {
@@ -146,8 +151,8 @@ func (l *pollLog) send(key partition, offset int64, in *offsetsFate, s *Session)
 	var kept []polledRange
 	for _, r := range ranges[:at] {
 		switch {
-		case r.sentIn != nil && r.sentIn.isCommitted.Load():
-		case r.isSkippedBy(ranges[at], s):
+		case r.sentIn != nil && r.sentIn.isCommitted.Load(): // it is done, and leaves the log
+		case r.isSkippedBy(ranges[at], s): // it leaves the log too, so that it is reported only once
 			if !ok {
 				skipped, ok = r, true
 			}

@@ -22,9 +22,9 @@ func (sl slot) tryTake() bool {
 
 func (sl slot) release() { <-sl }
 
-// take acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
+// takeSlot acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
 // is not legal, and checks again after waiting, since the state may have changed.
-func (s *Session) take(ctx context.Context, c statemachine.Call, op string) error {
+func (s *Session) takeSlot(ctx context.Context, c statemachine.Call, op string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isFromEndedDo(ctx) {
@@ -42,7 +42,7 @@ func (s *Session) take(ctx context.Context, c statemachine.Call, op string) erro
 	if !s.mayTakeLocked(c) {
 		err := s.stateErrorLocked(op)
 		s.busy = false
-		s.op.release()
+		s.slot.release()
 		return err
 	}
 	return nil
@@ -59,7 +59,7 @@ func (s *Session) mayTakeLocked(c statemachine.Call) bool {
 
 // trySlotLocked takes the slot for c if it is free. s.mu is held.
 func (s *Session) trySlotLocked(c statemachine.Call) bool {
-	if !s.op.tryTake() {
+	if !s.slot.tryTake() {
 		return false
 	}
 	s.running = c
@@ -73,7 +73,7 @@ func (s *Session) awaitSlotLocked(ctx context.Context, c statemachine.Call, op s
 	s.mu.Unlock()
 	var interruption error
 	select {
-	case s.op <- struct{}{}:
+	case s.slot <- struct{}{}:
 	case <-ctx.Done():
 		interruption = context.Cause(ctx)
 	case <-s.closing.Done():
@@ -81,7 +81,7 @@ func (s *Session) awaitSlotLocked(ctx context.Context, c statemachine.Call, op s
 	}
 	s.mu.Lock()
 	if interruption != nil {
-		return s.errorLocked(op, isNeverSent, false, interruption)
+		return s.newErrorLocked(op, isNeverSent, false, interruption)
 	}
 	s.running = c
 	s.busy = true
@@ -91,16 +91,16 @@ func (s *Session) awaitSlotLocked(ctx context.Context, c statemachine.Call, op s
 // releaseSlot ends the call that holds the slot. It cancels that call's context, delivers the pending state
 // changes to the hooks, and frees the slot.
 func (s *Session) releaseSlot() {
-	defer s.op.release() // even if a hook panics
+	defer s.slot.release() // even if a hook panics
 	s.cancelCall(nil)
 	s.mu.Lock()
 	s.busy = false
 	s.unlockAndNotify()
 }
 
-// bound returns a context for the call that holds the slot. It is also canceled when
+// callContext returns a context for the call that holds the slot. It is also canceled when
 // Close begins, and by releaseSlot if an application's participant may see it.
-func (s *Session) bound(ctx context.Context) context.Context {
+func (s *Session) callContext(ctx context.Context) context.Context {
 	if s.ofCommitter {
 		return ctx
 	}

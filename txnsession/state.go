@@ -64,15 +64,16 @@ func (s *Session) OpenSince() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.txn
-	isOpen := t != nil && t.worked && t.stage != stageEnded
+	isOpen := t != nil && t.hasWork && t.stage != stageEnded
 	if !isOpen || s.state == StateFatalError || s.state == StateClosed {
 		return time.Time{}
 	}
 	return t.began
 }
 
-// setState applies e; the caller holds s.mu. An event missing from the transition table
-// is a bug in this package and leaves the state as it is.
+// setState applies the event e, and queues the change for unlockAndNotify. err is the cause if e is a failure.
+// If the transition table does not have e in the present state, as after a concurrent Close, setState changes
+// nothing and returns false. s.mu is held.
 func (s *Session) setState(e statemachine.Event, err error) bool {
 	from := s.state
 	to, ok := statemachine.Next(statemachine.State(from), e)
@@ -85,16 +86,17 @@ func (s *Session) setState(e statemachine.Event, err error) bool {
 	}
 	switch e {
 	case statemachine.Fail:
-		if s.err == nil || from != StateAbortableError {
+		if s.err == nil || from != StateAbortableError { // keep the transaction's first failure
 			s.err = err
 		}
 	case statemachine.Kill, statemachine.Rejected, statemachine.InitFailed:
 		s.err = err
-	case statemachine.Close:
+	case statemachine.Close: // later calls still report an unknown outcome
 	default:
 		s.err = nil
 	}
-	if listened := s.hasStateHook || s.tc.Logger().Level() >= kgo.LogLevelDebug; listened && from != s.state {
+	hasListener := s.hasStateHook || s.tc.Logger().Level() >= kgo.LogLevelDebug
+	if hasListener && from != s.state {
 		s.changes = append(s.changes, StateChange{
 			TransactionalID: s.id, From: from, To: s.state,
 			ProducerID: s.ident.ID, ProducerEpoch: s.ident.Epoch, Err: s.err,
@@ -139,6 +141,7 @@ func (s *Session) notifyAll(changes []StateChange) {
 	hasReturned = true
 }
 
+// notify passes c to each HookStateChange, and logs it.
 func (s *Session) notify(c StateChange) {
 	transport.CallHooks(s.tc, func(h HookStateChange) { h.OnStateChange(c) })
 	s.tc.Logger().Log(kgo.LogLevelDebug, "transaction session changed state",

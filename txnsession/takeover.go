@@ -45,13 +45,17 @@ func (s *Session) takeOver(ctx context.Context, lane *transport.Lane, keep bool)
 	res := lane.Do(ctx, call)
 	late := s.tc.LateTakeovers(s.id)
 	s.mu.Lock()
-	s.tenure.takeoverMillis, s.tenure.acknowledged, s.tenure.late = timeout.millis, timeout, late
+	s.tenure.takeoverMillis = timeout.millis
+	s.tenure.acknowledged = timeout
+	s.tenure.late = late
 	s.mu.Unlock()
 	if res.Class == transport.ClassFenced {
 		res.Class = transport.ClassUnknown // the request had no epoch that could be stale
 	}
 	if errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil {
-		if st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id); err == nil && st.IsOngoing() && st.ProducerEpoch > coordinator.LastEpoch {
+		st, err := coordinator.DescribeConfirmed(ctx, s.tc, s.id)
+		isStuck := err == nil && st.IsOngoing() && st.ProducerEpoch > coordinator.LastEpoch
+		if isStuck {
 			res.Err = fmt.Errorf("%w: %w", errStuckOpen, res.Err)
 		}
 	}
@@ -72,8 +76,10 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 	case who == ownerUnknowable:
 		return notSent(transport.ClassFatal, errOwnerUnknown)
 	}
-	for isRepeat := false; ; {
-		sent, kind := ours, renewal
+	isRepeat := false // an attempt near the last epoch has failed with a server error, and the identity is unchanged
+	for {
+		sent := ours
+		kind := renewal
 		if who == ownerNobody {
 			kind = revival
 		}
@@ -86,17 +92,14 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		}
 		earlier := res
 		res = lane.Do(ctx, call)
-		s.mu.Lock()
-		s.tenure.recordRenewal(held, sent, timeout, res)
-		if res.Err == nil && kind == revival && s.cfg.twoPhase { // see initCall
+		revived, needsRenewal := s.recordRenewal(kind, held, sent, timeout, res)
+		if needsRenewal {
 			who = ownerUs
-			ours, _ = readInit(res.Resp)
-			s.tenure.renewal = pendingRenewal{of: held, sent: ours}
-			s.mu.Unlock()
+			ours = revived
 			continue
 		}
-		s.mu.Unlock()
-		res.Sent, res.NoResponse = res.Sent || earlier.Sent, res.NoResponse || earlier.NoResponse
+		res.Sent = res.Sent || earlier.Sent
+		res.NoResponse = res.NoResponse || earlier.NoResponse
 		isRejected := mayBeFence(res.Err)
 		isServerError := errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil
 		if !isRejected && !isServerError {
@@ -111,17 +114,35 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		case who == ownerOther:
 			res.Class = transport.ClassFenced
 		case ctx.Err() != nil:
-			res.Class, res.Err = transport.ClassUnknown, errors.Join(err, res.Err)
+			res.Class = transport.ClassUnknown
+			res.Err = errors.Join(err, res.Err)
 		case isServerError && isNearEnd && who != ownerUnknowable:
 			isRepeat = true // the error may be transient, as with any other request
 			continue
 		case who == ownerUnknowable, who == ownerUnclear && (isRejected || err == nil): // a retry would fail the same way
-			res.Class, res.Err = transport.ClassFatal, explained(errOwnerUnknown, res.Err)
+			res.Class = transport.ClassFatal
+			res.Err = explained(errOwnerUnknown, res.Err)
 		case isRejected:
-			res.Class, res.Err = transport.ClassFatal, explained(errEpochRejected, res.Err)
+			res.Class = transport.ClassFatal
+			res.Err = explained(errEpochRejected, res.Err)
 		}
 		return res
 	}
+}
+
+// recordRenewal records the result of a renewal or revival in the session's tenure. needsRenewal is true after the
+// revival of a two-phase session's ID: a renewal of the identity revived must then send Enable2Pc (see initCall).
+func (s *Session) recordRenewal(kind initKind, held, sent identity, timeout initTimeout, res transport.Result) (revived identity, needsRenewal bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.tenure.recordRenewal(held, sent, timeout, res)
+	isRevived := kind == revival && res.Err == nil
+	if !isRevived || !s.cfg.twoPhase {
+		return coordinator.NoIdentity, false
+	}
+	revived, _ = readInit(res.Resp)
+	s.tenure.renewal = pendingRenewal{of: held, sent: revived}
+	return revived, true
 }
 
 // notSent is the result of a request that was not worth sending.
@@ -142,7 +163,8 @@ func (s *Session) tagsTimeout(kind initKind) bool {
 // Enable2Pc erases the tag, so a revival leaves it to a renewal that follows.
 func (s *Session) initCall(kind initKind, held identity, keep bool) (transport.Call, initTimeout) {
 	s.mu.Lock()
-	heartbeats, timeout := s.heartbeats.enabled, initTimeout{millis: int32(s.timeoutLocked() / time.Millisecond)}
+	heartbeats := s.heartbeats.enabled
+	timeout := initTimeout{millis: int32(s.timeoutLocked() / time.Millisecond)}
 	if s.tagsTimeout(kind) {
 		timeout = s.tenure.tagged(s.timeoutLocked(), kind)
 	}
@@ -173,7 +195,8 @@ func (s *Session) initCall(kind initKind, held identity, keep bool) (transport.C
 	c.New = func() kmsg.Request {
 		req := wire.NewInitProducerIDRequest()
 		req.InitProducerIDRequest = plain
-		req.Enable2Pc, req.KeepPreparedTxn = twoPhase, keep
+		req.Enable2Pc = twoPhase
+		req.KeepPreparedTxn = keep
 		if heartbeats {
 			req.TransactionSessionTimeoutMillis = int32(s.cfg.sessionTimeout / time.Millisecond)
 		}

@@ -49,7 +49,8 @@ func (g GroupMetadata) pinnedID(topic string) [16]byte {
 func (o *offsetsSender) requestIDs(ctx context.Context) topicIDs {
 	ids := make(topicIDs, len(o.call.offsets))
 	for topic := range o.call.offsets {
-		if ids[topic] = o.group.pinnedID(topic); ids[topic] != noTopicID {
+		if pinned := o.group.pinnedID(topic); pinned != noTopicID {
+			ids[topic] = pinned
 			continue
 		}
 		info, err := o.s.tc.Topic(ctx, topic)
@@ -117,7 +118,9 @@ func topicIDsCode(resp *kmsg.MetadataResponse, requested int) (int16, string) {
 // failedCheck returns res as the result of a call that a read-only check has failed with
 // err. If ctx interrupted the check, the call may be repeated.
 func failedCheck(ctx context.Context, res transport.Result, err error) transport.Result {
-	res.Err, res.Code, res.Class = err, 0, transport.ClassAbortable
+	res.Err = err
+	res.Code = 0
+	res.Class = transport.ClassAbortable
 	if ctx.Err() != nil && errors.Is(err, context.Cause(ctx)) {
 		res.Class = transport.ClassRetriable
 	}

@@ -13,53 +13,53 @@ import (
 // decided. The session keeps the last one, for Outcome.
 type transaction struct {
 	s          *Session
-	ident      identity
-	began      time.Time
+	ident      identity        // the identity that its requests carry
+	began      time.Time       // when it was begun or resumed
 	ctx        context.Context // canceled when the transaction ends or is being aborted: ErrState, or ErrClosed
 	cancel     context.CancelCauseFunc
-	gateClosed chan struct{}
+	gateClosed chan struct{} // closed when the transaction leaves stageWorking
 
-	turn chan struct{} // held by takeTurn's caller; nil under TV2
+	turn chan struct{} // holds one value while takeTurn's caller sends its request; nil under TV2
 
-	ledger markerrepair.Txn // zero unless Begin has opened the transaction
+	ledger markerrepair.Txn // its side of the session's ledger; zero unless Begin has opened the transaction
 
 	// The session's mu guards the fields below.
 
-	// Who else may end it. It is here to share a word with the next fields.
+	// custody says who else may end the transaction. It is here to share a word with the next fields.
 	custody //nolint:embeddedstructfieldcheck // an idle session keeps its last transaction
 
 	stage        stage        // who may still add work
 	ending       ending       // whether a commit or abort has begun
 	verdict      Verdict      // Open until the outcome is decided
-	abortRequest abortRequest // for Begin, if an Abort fails
-	version      int16        // the transaction version; -1: see ranUnder
-	evidence     Evidence     // for the verdict
+	abortRequest abortRequest // tells Begin to finish an Abort that has failed
+	version      int16        // the transaction version; -1 in a resumed transaction until resolveVersion sets it
+	evidence     Evidence     // what the verdict is based on
 	stored       PreparedTxn  // what Prepare has returned, or what the session was resumed from
-	witness      Witness
+	witness      Witness      // the first record that a participant has reported, or the resumed one's witness
 
-	calls int           // the number of callers and requests currently adding work
-	idle  chan struct{} // closed when calls falls to 0, if somebody waits for that
-	parts []*Txn
+	calls        int           // the number of callers and requests currently adding work
+	idle         chan struct{} // closed when calls falls to 0; nil unless somebody waits for that
+	participants []*Txn        // in the order of their enlistment; nil once the transaction has ended
 
-	opening      coordinator.Opening     // set only before TV2
-	seenStart    int64                   // its start time in milliseconds, if checkUnshared has found it open
-	worked       bool                    // a request may have registered it with the coordinator
-	registered   bool                    // a response confirmed the registration
-	registrar    int32                   // the node that confirmed it, before TV2; -1: none
-	isWide       bool                    // it has tried to register the partitions of several leaders, under TV2
-	failed       bool                    // it has been in an abortable error state
-	endInDoubt   bool                    // an EndTxn of this session got no response
-	workInDoubt  bool                    // a request that adds work got no response, and may still arrive
-	foundAborted bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
-	checked      bool                    // checkResumed need not look again
-	staged       bool                    // share acknowledgements are or may be part of it
-	owners       map[partition]ownership // nil once it has ended
-	adding       *adding
-	offsets      []*offsetsCall      // interrupted calls; Commit is rejected until they are retried
-	groups       []string            // whose offsets are part of it
-	consumed     map[string]bool     // topics of those offsets
-	fate         *offsetsFate        // nil unless those offsets come from PolledBy
-	shareAcks    []*shareack.Request // interrupted, likewise
+	opening            coordinator.Opening     // the period in which the coordinator has opened it; used only before TV2
+	seenStart          int64                   // its start time in milliseconds, if checkUnshared has found it open
+	hasWork            bool                    // a request may have registered it with the coordinator, so it needs an EndTxn
+	registered         bool                    // a response has confirmed that the coordinator has it
+	registrar          int32                   // the node that sent that response, before TV2; -1: none
+	isWide             bool                    // it has tried to register the partitions of several leaders, under TV2
+	failed             bool                    // it has been in an abortable error state
+	endInDoubt         bool                    // an EndTxn of this session got no response, or a response that may be stale
+	workInDoubt        bool                    // a request that adds work got no response, and may still arrive
+	foundAborted       bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
+	passedResumeCheck  bool                    // checkResumed has found that it ran under TV2, and need not check again
+	staged             bool                    // share acknowledgements are or may be part of it
+	owners             map[partition]ownership // which participant writes each partition; nil once the transaction has ended
+	adding             *adding                 // batches its AddPartitionsToTxn requests before TV2; nil until the first
+	interruptedOffsets []*offsetsCall          // the calls of SendOffsets that must be retried before Commit is accepted
+	groups             []string                // the consumer groups whose offsets are part of it
+	consumed           map[string]bool         // the topics of those offsets, for warnOfOwnOutputLocked
+	fate               *offsetsFate            // tells the consumers' poll logs how it has ended; nil unless its offsets name a consumer
+	interruptedAcks    []*shareack.Request     // the calls of AddShareAcks that must be retried before Commit is accepted
 }
 
 // stage says who may still add work to a transaction.
@@ -78,10 +78,10 @@ const (
 type ending uint8
 
 const (
-	notEnding    ending = iota
-	commitQueued        // the lane may write EndTxn(commit) at any moment
-	committing          // EndTxn(commit) was written, or was not needed
-	aborting            // EndTxn(abort) was written, or was not needed
+	notEnding    ending = iota // no EndTxn is on its way, or a commit was rejected
+	commitQueued               // the lane may write EndTxn(commit) at any moment
+	committing                 // EndTxn(commit) was written, or was not needed
+	aborting                   // EndTxn(abort) was written, or was not needed
 )
 
 // custody says who else may end a transaction, or begin another with its identity. Each value implies those before it.
@@ -101,15 +101,20 @@ func (c custody) isAnyClient() bool { return c == custodyAnyClient }
 // ownership records the writer of a partition in a transaction. A deleted and recreated
 // topic counts as a different topic.
 type ownership struct {
-	by         *Txn
+	by         *Txn     // the participant that writes the partition
 	id         [16]byte // the topic ID; zero if only the name is known
-	registered bool
+	registered bool     // a call of Own has succeeded, so a further call precedes a retry
 }
 
 func (s *Session) newTransaction(id identity, version int16) *transaction {
 	t := &transaction{
-		s: s, ident: id, version: version, began: time.Now(),
-		gateClosed: make(chan struct{}), registrar: -1, verdict: Open,
+		s:          s,
+		ident:      id,
+		version:    version,
+		began:      time.Now(),
+		gateClosed: make(chan struct{}),
+		registrar:  -1,
+		verdict:    Open,
 	}
 	if !t.tv2() {
 		t.turn = make(chan struct{}, 1)
@@ -172,8 +177,10 @@ func (t *transaction) leave() {
 	t.leaveLocked()
 }
 
+// leaveLocked is leave for a caller that holds s.mu.
 func (t *transaction) leaveLocked() {
-	if t.calls--; t.calls == 0 && t.idle != nil {
+	t.calls--
+	if t.calls == 0 && t.idle != nil {
 		close(t.idle)
 		t.idle = nil
 	}
@@ -188,13 +195,13 @@ func (t *transaction) idleLocked() <-chan struct{} {
 	return t.idle
 }
 
-// await waits for a channel of idleLocked.
-func await(ctx context.Context, idle <-chan struct{}) error {
-	if idle == nil {
+// await waits until done is closed or ctx is done. A nil channel, as from idleLocked, needs no wait.
+func await(ctx context.Context, done <-chan struct{}) error {
+	if done == nil {
 		return nil
 	}
 	select {
-	case <-idle:
+	case <-done:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)

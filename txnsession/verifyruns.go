@@ -40,14 +40,18 @@ func (o *offsetsSender) verifyRuns(ctx context.Context) error {
 	}
 	var committed map[partition]kgo.EpochOffset
 	if classic {
-		if committed, err = o.stableOffsets(ctx, runs); err != nil {
+		committed, err = o.stableOffsets(ctx, runs)
+		if err != nil {
 			return fmt.Errorf("unable to check the committed offsets: %w", err)
 		}
 	}
 	for key, r := range runs { // all of them, so that one Rewind is enough
 		if classic && !slices.Contains(assigned[key.Topic], key.Index) {
 			err = errNotAssigned
-		} else if !o.group.runs.verify(key, r, committed[key]) {
+			continue
+		}
+		isVerified := o.group.runs.verify(key, r, committed[key])
+		if !isVerified {
 			err = errProcessed
 		}
 	}
@@ -85,7 +89,8 @@ func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][
 		// Do not wait: with BlockRebalanceOnPoll, the rebalance waits for the caller.
 		return nil, true, errNotAssigned
 	}
-	if assigned, err = balancers[b].ParseSyncAssignment(g.Members[m].MemberAssignment); err != nil {
+	assigned, err = balancers[b].ParseSyncAssignment(g.Members[m].MemberAssignment)
+	if err != nil {
 		return nil, true, fmt.Errorf("unable to check the assignment: %w", err)
 	}
 	return assigned, true, nil
@@ -95,7 +100,7 @@ func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][
 // transaction has any pending.
 func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*run) (map[partition]kgo.EpochOffset, error) {
 	o.s.mu.Lock()
-	mayBeOurs := slices.Contains(o.t.groups, o.group.Group) // then they would stay pending
+	mayBeOurs := slices.Contains(o.t.groups, o.group.Group) // this transaction's own offsets stay pending until it ends
 	o.s.mu.Unlock()
 	byTopic := make(map[string][]int32)
 	for key := range runs {
@@ -108,7 +113,8 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 		New:        func() kmsg.Request { return request.StableOffsetFetch(o.group.Group, request.Topics(byTopic)...) },
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
-			worst, returned := resp.ErrorCode, 0
+			worst := resp.ErrorCode
+			returned := 0
 			for _, rt := range resp.Topics {
 				returned += len(rt.Partitions)
 				for _, rp := range rt.Partitions {
@@ -118,8 +124,9 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 			return transport.CheckComplete(worst, "", returned, len(runs))
 		},
 		StopIf: func(r transport.Result) bool {
-			unstable := r.Code == kerr.UnstableOffsetCommit.Code && (mayBeOurs || time.Since(began) > unstableBound)
-			return unstable || r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > coordinator.TopicBound
+			staysPending := r.Code == kerr.UnstableOffsetCommit.Code && (mayBeOurs || time.Since(began) > unstableBound)
+			staysMissing := r.Code == kerr.UnknownTopicOrPartition.Code && time.Since(began) > coordinator.TopicBound
+			return staysPending || staysMissing
 		},
 	})
 	if res.Err != nil {

@@ -24,11 +24,13 @@ var (
 )
 
 const (
+	// markerFetchWait is how long one fetch waits at the end of a partition.
 	markerFetchWait = 100 * time.Millisecond
-	markerPatience  = time.Second
+	// markerPatience is how long a search waits for a marker that is not written yet, or for a missing topic.
+	markerPatience = time.Second
 )
 
-// marker is the marker of a transaction.
+// marker is what a transaction's commit or abort marker shows. The zero value means that none was found.
 type marker struct {
 	Outcome
 	age time.Duration // from the witness's timestamp to the marker's
@@ -67,14 +69,15 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 	if t.stored.TransactionalID != "" {
 		id, epoch = t.stored.ProducerID, t.stored.ProducerEpoch
 	}
-	highest := int(max(epoch, t.ident.Epoch)) + 1 // they differ if a new owner has kept it prepared
+	// The epochs of the records and of t differ if a new owner has kept the transaction prepared.
+	highest := int(max(epoch, t.ident.Epoch)) + 1 // the latest epoch that its marker normally has
 	commitBumps := t.version < 0 || t.tv2() || epoch != t.ident.Epoch
 	s.mu.Unlock()
 	if w.Topic == "" {
 		return marker{}, errNoWitness
 	}
 	log := &witnessLog{tc: s.tc, id: s.id, witness: w, began: time.Now()}
-	var witness *kgo.Record // once it was read
+	var witness *kgo.Record // nil until the scan has read it
 	for r, err := range scan(ctx, log, w.Offset) {
 		if err != nil {
 			return marker{}, err
@@ -88,12 +91,15 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 		}
 		committed, isMarker := transport.TxnMarker(r)
 		isBumpedCommit := committed && r.ProducerEpoch > epoch
+		mayBeOwnRecord := !isMarker && r.ProducerEpoch <= epoch
 		switch {
-		case r.ProducerID != id, r.Offset < w.Offset, !isMarker && r.ProducerEpoch <= epoch:
+		case r.ProducerID != id, r.Offset < w.Offset, mayBeOwnRecord:
 			continue
 		case witness == nil:
 			return marker{}, errWitnessGone
-		case !isMarker, int(r.ProducerEpoch) > highest && mayFollowLoss(), isBumpedCommit && !commitBumps:
+		case !isMarker: // a record of a later epoch
+			return marker{}, errLaterMarker
+		case int(r.ProducerEpoch) > highest && mayFollowLoss(), isBumpedCommit && !commitBumps: // a later transaction's marker
 			return marker{}, errLaterMarker
 		case !commitBumps && mayFollowLoss():
 			return marker{}, errMarkerAfterOutage
@@ -103,7 +109,8 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 			ProducerEpoch: r.ProducerEpoch, Text: "the partition has an abort marker after the transaction's record",
 		}}
 		if committed {
-			out.Verdict, out.Evidence.Text = Committed, "the partition has a commit marker after the transaction's record"
+			out.Verdict = Committed
+			out.Evidence.Text = "the partition has a commit marker after the transaction's record"
 		}
 		return marker{out, r.Timestamp.Sub(witness.Timestamp)}, nil
 	}
@@ -118,7 +125,9 @@ func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, err
 // leader, and fails only if ctx or the client interrupts the search.
 func (s *Session) confirmByMarker(ctx context.Context, t *transaction, reported Outcome) (Outcome, error) {
 	ended := reported.Verdict == Committed || reported.Verdict == Aborted
-	if v := t.view(); !ended || !v.isResumed() || v.tv2 {
+	v := t.view()
+	isResumedPreTV2 := v.isResumed() && !v.tv2
+	if !ended || !isResumedPreTV2 {
 		return reported, nil
 	}
 	marked, err := s.findMarker(ctx, t)
@@ -156,7 +165,9 @@ func scan(ctx context.Context, log partitionLog, offset int64) iter.Seq2[*kgo.Re
 					return
 				}
 			}
-			if !log.continues(ctx, next > offset, next >= fetched.HighWatermark) {
+			progressed := next > offset
+			atEnd := next >= fetched.HighWatermark
+			if !log.continues(ctx, progressed, atEnd) {
 				return
 			}
 			offset = max(offset, next)
@@ -169,7 +180,7 @@ type witnessLog struct {
 	tc      *transport.Client
 	id      string // the transactional ID
 	witness Witness
-	began   time.Time
+	began   time.Time // when the search began
 }
 
 func (l *witnessLog) continues(ctx context.Context, progressed, atEnd bool) bool {
@@ -211,7 +222,7 @@ func (l *witnessLog) fetchOnce(ctx context.Context, offset int64) (kgo.FetchPart
 		return none, 0, err
 	case int(w.Partition) >= len(info.Partitions) || w.Partition < 0:
 		return none, 0, kerr.UnknownTopicOrPartition
-	case w.TopicID != [16]byte{} && info.ID != [16]byte{} && w.TopicID != info.ID:
+	case w.TopicID != noTopicID && info.ID != noTopicID && w.TopicID != info.ID:
 		return none, 0, fmt.Errorf("the topic was deleted and recreated: %w", kerr.InconsistentTopicID)
 	}
 	from := transport.Position{Topic: w.Topic, Partition: w.Partition, Offset: offset}
@@ -223,7 +234,8 @@ func (l *witnessLog) fetchOnce(ctx context.Context, offset int64) (kgo.FetchPart
 func (l *witnessLog) topic(ctx context.Context) (*transport.Topic, error) {
 	name := l.witness.Topic
 	waiting := transport.NewWaitLog(l.tc.Logger(), "the metadata of a topic that has a transaction's outcome")
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		info, err := l.tc.Topic(ctx, name)
 		if err != nil || info.Err == nil {
 			return info, err

@@ -9,12 +9,12 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// work is what a call adds to the open transaction: offsets or acknowledgements.
+// work is what a call adds to the open transaction: partitions, offsets or acknowledgements.
 type work struct {
-	op      string
-	key     int16 // the API key under which the retry table classifies errors
-	send    func(ctx context.Context) transport.Result
-	explain func(transport.Result) error // adds context to the error; nil if none is needed
+	op      string                                     // the call's name, for errors
+	key     int16                                      // the API key under which the retry table classifies errors
+	send    func(ctx context.Context) transport.Result // sends the requests, with their retries
+	explain func(transport.Result) error               // adds context to the error; nil if none is needed
 
 	// interrupted reports whether the caller must retry after this failure. Until then
 	// Commit is rejected, since it would omit the work.
@@ -23,9 +23,9 @@ type work struct {
 	forget      func(*transaction) // removes the interrupted calls that this one covers, with mu held
 }
 
-// enter registers a call that adds work to the open transaction; Commit and Abort wait
+// enter counts a call that adds work to the open transaction; Commit and Abort wait
 // until it calls leave. The retry of an interrupted call passes the closed gate, since
-// the Commit that closed it depends on that retry.
+// the Commit that closed it depends on that retry. repeats reports whether the call is such a retry.
 func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, repeats func(*transaction) bool) (*transaction, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,13 +41,13 @@ func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, 
 	return t, nil
 }
 
-// do sends work, once the markers of the last transaction are written. The caller is
+// sendWork sends w, once the markers of the last transaction are written. The caller is
 // counted in t.calls.
-func (s *Session) do(ctx context.Context, t *transaction, w *work) error {
+func (s *Session) sendWork(ctx context.Context, t *transaction, w *work) error {
 	ctx, done := wait.JoinContext(ctx, t.ctx)
 	defer done()
 	s.mu.Lock()
-	t.worked = true
+	t.hasWork = true
 	if !t.tv2() && t.opening.From.IsZero() {
 		t.opening.From = time.Now()
 	}
@@ -79,7 +79,9 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 	}
 	s.mu.Lock()
 	defer s.unlockAndNotify()
-	if t.isOverLocked() || s.state != StateInTransaction && who != ownerOther {
+	hasFailedOrIsEnding := s.state != StateInTransaction
+	isTakenOver := who == ownerOther // the session must be fenced, whatever its state
+	if t.isOverLocked() || hasFailedOrIsEnding && !isTakenOver {
 		e := s.stateErrorLocked(w.op)
 		e.MaybeSent = res.NoResponse
 		if res.Sent {
@@ -91,7 +93,7 @@ func (s *Session) workFailed(ctx context.Context, t *transaction, w *work, res t
 		if w.remember != nil {
 			w.remember(t)
 		}
-		return s.errorLocked(w.op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
+		return s.newErrorLocked(w.op, flagIf(!res.Sent, isNeverSent), res.NoResponse, res.Err)
 	}
 	e := s.failLocked(w.op, w.key, res.Err, who)
 	e.MaybeSent = res.NoResponse
@@ -120,6 +122,7 @@ func (t *transaction) recordWorkInDoubt(res transport.Result) {
 	}
 }
 
+// setWorkInDoubtLocked records that a request that adds work to t got no response. s.mu is held.
 func (t *transaction) setWorkInDoubtLocked() {
 	t.workInDoubt = true
 	if !t.tv2() {

@@ -30,11 +30,12 @@ const yieldTime = 2 * time.Second
 
 // yield is a session's pause for a successor. The session's mu guards it.
 type yield struct {
-	until    time.Time
-	isLogged bool
+	until    time.Time // when the next Begin may stop waiting
+	isLogged bool      // a Begin has already waited, so no further warning is logged
 }
 
-// noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. s.mu is held.
+// noteUnaskedAbortLocked records that the coordinator has aborted t without a request of the session. The next
+// Begin then yields, unless t may have timed out or a loop or sink manages the session. s.mu is held.
 func (s *Session) noteUnaskedAbortLocked(t *transaction) {
 	mayHaveTimedOut := !s.cfg.twoPhase && s.isOverdueLocked(t.began)
 	if mayHaveTimedOut || s.cfg.isManaged || s.yield != nil {
@@ -59,11 +60,11 @@ func (s *Session) noteEpochBump(t *transaction) {
 func (t *transaction) isUnaskedAbortLocked(found finding) bool {
 	// Before TV2, only the coordinator's own abort bumps the epoch.
 	mayBeAsked := t.ending == aborting && (t.tv2() || found.now == t.ident)
-	mayBeCommitters := t.isPrepared()
-	return found.Verdict == Aborted && !mayBeAsked && !mayBeCommitters
+	mayBeAskedByCommitter := t.isPrepared()
+	return found.Verdict == Aborted && !mayBeAsked && !mayBeAskedByCommitter
 }
 
-// awaitSuccessor waits until the session's yield is over. The caller holds the slot, and ctx is from bound.
+// awaitSuccessor waits until the session's yield is over. The caller holds the slot, and ctx is from callContext.
 func (s *Session) awaitSuccessor(ctx context.Context) error {
 	s.mu.Lock()
 	left := time.Until(s.yield.until)
@@ -95,7 +96,7 @@ func (s *Session) failIfTakenOver(ctx context.Context, op string) error {
 	case who == ownerOther:
 		return s.killLocked(op, isFenced|isNeverSent, kerr.ProducerFenced)
 	case ctx.Err() != nil:
-		return s.errorLocked(op, isNeverSent, false, context.Cause(ctx))
+		return s.newErrorLocked(op, isNeverSent, false, context.Cause(ctx))
 	}
 	return nil
 }
