@@ -26,7 +26,7 @@ func init() {
 		repairMutant("markerrepair/admits-a-retried-write-without-a-check", "TestRetriedWriteWaitsForTheRepair",
 			Edit{admit, "!again || retry {", "!again {"}),
 		repairMutant("markerrepair/misses-an-abort-that-a-rejected-commit-reveals", lateWriteTest,
-			Edit{"txnsession/endtxn.go", "t.foundAborted || c.verdict == Aborted", "false"}),
+			Edit{"txnsession/finish.go", "t.foundAborted || c.verdict == Aborted", "false"}),
 		repairMutant("markerrepair/misses-an-abort-that-a-rejected-write-reveals", lateWriteTest,
 			Edit{"txnsession/fail.go", "s.txn.foundAborted = true", ""}),
 		repairMutant("markerrepair/assumes-no-timeout-if-a-tv2-abort-succeeds", lateWriteTest,

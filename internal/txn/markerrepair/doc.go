@@ -167,7 +167,7 @@
 //	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/register.go      confirmMarkers, suspectsMarker
-//	txnsession/endtxn.go        expectMarkersLocked, confirmation
+//	txnsession/finish.go        expectMarkersLocked, confirmation
 //	txnsession/poolidle.go      Repairing
 //	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
 //	outbox                      PredecessorWrote
