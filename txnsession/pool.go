@@ -60,7 +60,7 @@ type poolID struct {
 	session  *Session      // the ID's current session; only replace changes it
 	restored chan struct{} // closed when restore returns; nil if restore does not run
 	err      error         // why the last step of restore failed
-	used     time.Time     // when the last request began that made the coordinator postpone the ID's expiration
+	used     time.Time     // when the last Initialize or transaction began that has postponed the ID's expiration
 	checked  time.Time     // when Acquire last described the ID
 
 	isRenewing bool // renew is reinitializing the session, which is in Pool.lent although Acquire has not returned it
