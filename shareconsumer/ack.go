@@ -43,6 +43,7 @@ func (rs AckResults) FirstErr() error {
 	return nil
 }
 
+// isMark reports whether status is accept, release, reject or renew.
 func isMark(status kgo.AckStatus) bool { return status >= kgo.AckAccept && status <= kgo.AckRenew }
 
 // markAcks implements [Consumer.MarkAcks].
@@ -53,16 +54,20 @@ func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
 	now := pr.now()
-	send := len(pr.flushing) > 0 || pr.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
+	mustSend := len(pr.flushing) > 0 || pr.pollsWaiting > 0 || status == kgo.AckRenew // otherwise the next fetch carries the marks
 	for _, r := range rs {
-		if l := pr.lockOf(r); l != nil {
-			pr.fates.hasAcknowledged = pr.fates.hasAcknowledged || status != kgo.AckRenew
-			earlier := pr.markOne(now, status, l)
-			// There may be no next fetch from a paused partition.
-			send = send || earlier || !l.from.partition.isFetchable(now)
+		l := pr.lockOf(r)
+		if l == nil {
+			continue
 		}
+		if status != kgo.AckRenew {
+			pr.fates.hasAcknowledged = true
+		}
+		earlier := pr.markOne(now, status, l)
+		// There may be no next fetch from a paused partition.
+		mustSend = mustSend || earlier || !l.from.partition.isFetchable(now)
 	}
-	if send {
+	if mustSend {
 		pr.sendPending()
 	}
 }
@@ -73,11 +78,13 @@ func (pr *protocol) mark(status kgo.AckStatus, rs []*lockedRecord) {
 	if len(rs) == 0 {
 		return
 	}
-	now, earlier := pr.now(), false
+	now := pr.now()
+	anyEarlier := false
 	for _, r := range rs {
-		earlier = pr.markOne(now, status, r) || earlier
+		earlier := pr.markOne(now, status, r)
+		anyEarlier = anyEarlier || earlier
 	}
-	if earlier {
+	if anyEarlier {
 		pr.sendPending() // sets the timer
 	}
 }
@@ -98,12 +105,16 @@ func (pr *protocol) markOne(now time.Time, status kgo.AckStatus, r *lockedRecord
 	case r.stage == done: // dropped without a mark
 		pr.failMark(r, status, ErrNotHeld)
 	case status == kgo.AckRenew:
-		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: pr.countMark()})
+		round := pr.countMark()
+		p.queued = append(p.queued, ackRange{first: r.offset, last: r.offset, status: status, recs: []*lockedRecord{r}, round: round})
 	default:
 		if status == kgo.AckRelease {
 			pr.fates.returnedToGroup(r)
 		}
-		r.status, r.stage, r.round, r.acked = status, marked, pr.countMark(), true
+		r.status = status
+		r.stage = marked
+		r.round = pr.countMark()
+		r.acked = true
 		p.marked = append(p.marked, r)
 		return p.scheduleAcks(now, r.deadline, r.from.lockDuration)
 	}
@@ -116,12 +127,13 @@ func (pr *protocol) failMark(r *lockedRecord, status kgo.AckStatus, err error) {
 	if r.acked {
 		r.status = status
 	}
-	pr.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: pr.countMark()}, err)
+	round := pr.countMark()
+	pr.reportResult(r.from.partition, ackRange{first: r.offset, last: r.offset, status: status, round: round}, err)
 }
 
 // countMark counts a mark in the current round, which it returns.
 func (pr *protocol) countMark() int {
-	pr.unresolved[pr.round]++
+	pr.pendingMarks[pr.round]++
 	return pr.round
 }
 
@@ -151,8 +163,9 @@ const maxFailedAcks = 1000
 // there is neither, a failure is logged and saved for the next FlushAcks.
 func (pr *protocol) reportResult(p *sharePartition, a ackRange, err error) {
 	res := AckResult{Range: p.rangeOf(a), Status: a.status, Err: err}
-	if pr.unresolved[a.round] -= max(1, len(a.recs)); pr.unresolved[a.round] == 0 {
-		delete(pr.unresolved, a.round)
+	pr.pendingMarks[a.round] -= max(1, len(a.recs))
+	if pr.pendingMarks[a.round] == 0 {
+		delete(pr.pendingMarks, a.round)
 	}
 	if len(a.recs) > 0 && a.recs[0].committed { // if redelivered, the record is skipped
 		if err != nil {
@@ -212,7 +225,7 @@ func (pr *protocol) flushAcks(ctx context.Context) (AckResults, error) {
 	}()
 	pr.flushedSincePoll = true
 	pr.sendPending()
-	for pr.hasUnresolved(f.round) || pr.notifying || len(pr.results) > 0 { // until OnAcks has returned, too
+	for pr.hasPendingMarks(f.round) || pr.notifying || len(pr.results) > 0 { // until OnAcks has returned, too
 		if err := pr.wait(ctx); err != nil {
 			return f.results, pr.fail(op, err)
 		}
@@ -220,9 +233,9 @@ func (pr *protocol) flushAcks(ctx context.Context) (AckResults, error) {
 	return f.results, nil
 }
 
-// hasUnresolved reports whether any mark up to and including round still has no result.
-func (pr *protocol) hasUnresolved(round int) bool {
-	for r := range pr.unresolved {
+// hasPendingMarks reports whether any mark up to and including round still has no result.
+func (pr *protocol) hasPendingMarks(round int) bool {
+	for r := range pr.pendingMarks {
 		if r <= round {
 			return true
 		}
@@ -236,8 +249,8 @@ type ackRange struct {
 	first, last int64
 	status      kgo.AckStatus   // 0 marks a gap
 	recs        []*lockedRecord // nil if the consumer has no records at these offsets
-	round       int             // see protocol.unresolved
-	renewal     *renewal        // the Renew that waits for it, or nil
+	round       int             // the round of its marks; see protocol.round
+	renewal     *renewal        // the Renew call or automatic renewal that it is part of; nil for a mark
 }
 
 func (a ackRange) isRenewal() bool { return a.status == kgo.AckRenew }
@@ -246,7 +259,9 @@ func (a ackRange) isRenewal() bool { return a.status == kgo.AckRenew }
 func (a ackRange) only(recs []*lockedRecord) []ackRange {
 	ranges := ackRanges(recs)
 	for i := range ranges {
-		ranges[i].status, ranges[i].round, ranges[i].renewal = a.status, a.round, a.renewal
+		ranges[i].status = a.status
+		ranges[i].round = a.round
+		ranges[i].renewal = a.renewal
 	}
 	return ranges
 }
@@ -255,7 +270,9 @@ func (a ackRange) only(recs []*lockedRecord) []ackRange {
 // fields.
 func (a ackRange) batch() kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch {
 	b := kmsg.NewShareAcknowledgeRequestTopicPartitionAcknowledgementBatch()
-	b.FirstOffset, b.LastOffset, b.AcknowledgeTypes = a.first, a.last, []int8{int8(a.status)}
+	b.FirstOffset = a.first
+	b.LastOffset = a.last
+	b.AcknowledgeTypes = []int8{int8(a.status)}
 	return b
 }
 

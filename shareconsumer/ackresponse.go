@@ -36,6 +36,7 @@ func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, 
 	}
 	err := transport.DeniedTopic(codeError(code, message), kmsg.ACLOperationRead, p.topic)
 	invalid := code == kerr.InvalidRecordState.Code
+	isSingleRenewal := len(acks) == 1 && acks[0].isRenewal()
 	switch {
 	case forbidsRenewal(err):
 		err = fmt.Errorf("%w: %w", errRenewForbidden, err)
@@ -43,7 +44,7 @@ func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, 
 		pr.failRenewals(p, acks, err)
 	case invalid && acks[0].justReturned():
 		pr.resendLater(p, acks, err)
-	case invalid && len(acks) == 1 && acks[0].isRenewal() && !allRenewable(acks[0].recs):
+	case invalid && isSingleRenewal && !allRenewable(acks[0].recs):
 		// Some of the records were acknowledged after the renewal was sent. takeAcks omits them
 		// from the retry.
 		p.resendFirst(acks)
@@ -68,14 +69,16 @@ func (pr *protocol) splitRejected(p *sharePartition, acks []ackRange, err error)
 	now := pr.now()
 	late, others := split(acks, func(a ackRange) bool { return len(a.recs) > 0 && now.After(a.recs[0].deadline) })
 	pr.failAcks(p, late, err)
-	switch half := len(others) / 2; {
+	switch {
 	case len(late) == 0:
+		half := len(others) / 2
 		p.resendFirst(others[:half:half], others[half:])
 	case len(others) > 0:
 		p.resendFirst(others)
 	}
 }
 
+// resendFirst queues groups of acknowledgements for retry, ahead of those that are already queued.
 func (p *sharePartition) resendFirst(rejected ...[]ackRange) {
 	p.resend = slices.Insert(p.resend, 0, rejected...)
 }
@@ -87,7 +90,11 @@ const markerDelay = 5 * time.Second
 // justReturned reports whether the records were in a recently aborted transaction. The leader
 // rejects their acknowledgements until it receives the marker.
 func (a ackRange) justReturned() bool {
-	return len(a.recs) > 0 && !a.recs[0].returnedAt.IsZero() && a.recs[0].from.proto.now().Sub(a.recs[0].returnedAt) < markerDelay
+	if len(a.recs) == 0 {
+		return false
+	}
+	r := a.recs[0]
+	return !r.returnedAt.IsZero() && r.from.proto.now().Sub(r.returnedAt) < markerDelay
 }
 
 // resendLater queues acknowledgements for retry after a backoff if their locks are still
@@ -105,6 +112,7 @@ func (pr *protocol) resendLater(p *sharePartition, acks []ackRange, err error) {
 	}
 }
 
+// resendAcks calls resendLater for every acknowledgement in the request that has no result yet.
 func (f *flight) resendAcks(err error) {
 	for p, acks := range f.acks {
 		f.n.proto.resendLater(p, acks, err)
@@ -118,6 +126,7 @@ func (f *flight) failAcks(err error) {
 	}
 }
 
+// failAcks completes a partition's acknowledgements and renewals with the result err. mu is held.
 func (pr *protocol) failAcks(p *sharePartition, acks []ackRange, err error) {
 	for _, a := range acks {
 		if a.isRenewal() {
@@ -128,6 +137,7 @@ func (pr *protocol) failAcks(p *sharePartition, acks []ackRange, err error) {
 	}
 }
 
+// codeError returns the error for a response's code, with the broker's message if there is one.
 func codeError(code int16, message *string) error {
 	err := kerr.ErrorForCode(code)
 	if err != nil && message != nil && *message != "" {

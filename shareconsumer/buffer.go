@@ -11,7 +11,7 @@ import (
 // recordBuffer queues fetched records until Poll returns them.
 type recordBuffer struct {
 	recs []*lockedRecord
-	head int
+	head int // index in recs of the next record to pop
 }
 
 func (b *recordBuffer) len() int { return len(b.recs) - b.head }
@@ -25,8 +25,10 @@ func (b *recordBuffer) pop() *lockedRecord {
 	r := b.recs[b.head]
 	r.from.partition.node.buffered--
 	b.recs[b.head] = nil
-	if b.head++; b.head == len(b.recs) {
-		b.recs, b.head = b.recs[:0], 0
+	b.head++
+	if b.head == len(b.recs) {
+		b.recs = b.recs[:0]
+		b.head = 0
 	}
 	return r
 }
@@ -36,12 +38,14 @@ func (b *recordBuffer) pop() *lockedRecord {
 // transactions.
 func (b *recordBuffer) returnedFirst() {
 	slices.SortStableFunc(b.recs[b.head:], func(x, y *lockedRecord) int {
-		switch fetchedX, fetchedY := x.returnedAt.IsZero(), y.returnedAt.IsZero(); {
-		case fetchedX && fetchedY:
+		xReturned := !x.returnedAt.IsZero()
+		yReturned := !y.returnedAt.IsZero()
+		switch {
+		case !xReturned && !yReturned:
 			return 0
-		case fetchedX:
+		case !xReturned:
 			return 1
-		case fetchedY:
+		case !yReturned:
 			return -1
 		}
 		p, q := x.from.partition, y.from.partition
@@ -60,7 +64,8 @@ func (b *recordBuffer) sortPartitions() {
 	}
 	for i, r := range recs {
 		key := r.from.partition.key
-		recs[i], sorted[key] = sorted[key][0], sorted[key][1:]
+		recs[i] = sorted[key][0]
+		sorted[key] = sorted[key][1:]
 	}
 }
 
@@ -103,7 +108,8 @@ func (pr *protocol) unbuffer(which func(*lockedRecord) bool) {
 		remaining = append(remaining, r)
 	}
 	clear(pr.buffer.recs[len(remaining):])
-	pr.buffer.recs, pr.buffer.head = remaining, 0
+	pr.buffer.recs = remaining
+	pr.buffer.head = 0
 }
 
 // pace limits how many records a fetch requests. Records are locked while buffered. If the
@@ -112,19 +118,23 @@ func (pr *protocol) unbuffer(which func(*lockedRecord) bool) {
 // drops when locks expire in the buffer, and rises again while the application keeps up.
 // protocol.mu guards it.
 type pace struct {
-	most   int32         // MaxRecords
-	limit  int32         // record limit of the next fetch
-	locks  int32         // a further limit, if set; see limitLocks
-	taken  int           // records polled since the buffer was last refilled from empty
-	slowed bool          // the limit has dropped since then
-	last   *lockedRecord // last record polled, if the last Poll emptied the buffer after a full fetch
+	maxRecords int32         // the MaxRecords option, which limit never exceeds
+	limit      int32         // record limit of the next fetch
+	lockLimit  int32         // a further limit that a loop or sink has set, or 0; see limitLocks
+	taken      int           // records polled since the buffer was last refilled from empty
+	slowed     bool          // the limit has dropped since that refill
+	last       *lockedRecord // last record polled, if the last Poll emptied the buffer after a full fetch
 }
 
-// refilled is called when records arrive in an empty buffer.
-func (p *pace) refilled() { p.taken, p.slowed = 0, false }
+// refilled starts a new measurement. It is called when records arrive in an empty buffer.
+func (p *pace) refilled() {
+	p.taken = 0
+	p.slowed = false
+}
 
-// expired is called when locks have expired in the buffer. The application polls about
-// p.taken records per lock duration; half of that leaves it time to process the last of them.
+// expired lowers the limit, at most once per refill, after locks have expired in the buffer. The
+// application polls about p.taken records per lock duration; half of that leaves it time to process
+// the last of them.
 func (p *pace) expired() {
 	if !p.slowed {
 		p.slowed = true
@@ -132,21 +142,23 @@ func (p *pace) expired() {
 	}
 }
 
-// emptied is called when Poll empties the buffer. last is the last record it returned.
+// emptied remembers the record with which a Poll has emptied the buffer, if the application has polled a
+// full fetch and no lock has expired. polledAgain then decides whether the limit may rise.
 func (p *pace) emptied(last *lockedRecord) {
 	if !p.slowed && p.taken >= int(p.limit) {
 		p.last = last
 	}
 }
 
-// polledAgain is called when the application has processed its records. If that took less
-// than half of the lock duration, the limit doubles.
+// polledAgain doubles the limit, up to maxRecords, if the application has processed a full fetch in
+// less than half of the lock duration. It is called at the start of each Poll.
 func (p *pace) polledAgain(now time.Time) {
 	if r := p.last; r != nil && r.deadline.Sub(now) > r.from.lockDuration/2 {
-		p.limit += min(p.limit, p.most-p.limit)
+		p.limit += min(p.limit, p.maxRecords-p.limit)
 	}
 	p.last = nil
 }
 
-// isSlow reports whether fetches request fewer than MaxRecords.
-func (p *pace) isSlow() bool { return p.limit < p.most || p.locks > 0 }
+// isSlow reports whether the limit has dropped below MaxRecords, or a loop or sink limits the locks.
+// Fetches then do not request whole batches, and Poll does not fetch ahead.
+func (p *pace) isSlow() bool { return p.limit < p.maxRecords || p.lockLimit > 0 }

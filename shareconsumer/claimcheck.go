@@ -5,12 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/shareack"
 )
 
@@ -18,10 +15,10 @@ var errChecking = errors.New("the claim log is still being read and compared wit
 
 // claimCheck is one attempt to read the claim log and to compare it with the group's offsets.
 type claimCheck struct {
-	done chan struct{}
-	err  error // set before done is closed
+	done chan struct{} // closed when the attempt has ended
+	err  error         // set before done is closed
 
-	waitReason error // why the brokers could not tell at the last attempt; mu guards it
+	waitReason error // why the brokers could not report the group's start offsets when last queried; mu guards it
 }
 
 // prepare waits until the log has been read and compared with the group's offsets in the
@@ -80,12 +77,14 @@ func (cl *claims) startCheck() *claimCheck {
 	cl.check = check
 	pr.work.Go(func() {
 		defer close(check.done)
-		if check.err = cl.runCheck(pr.closing, check, topics); check.err != nil {
+		check.err = cl.runCheck(pr.closing, check, topics)
+		if check.err != nil {
 			return
 		}
 		pr.mu.Lock()
 		defer pr.mu.Unlock()
-		cl.opened, cl.check = true, nil
+		cl.opened = true
+		cl.check = nil
 		cl.setChecked(topics)
 	})
 	return check
@@ -112,12 +111,15 @@ func (cl *claims) checkAhead(ctx context.Context, topics []string) error {
 	return nil
 }
 
+// runCheck verifies that the cluster has transaction version 2, that the log can be read, that the group's
+// offsets in topics were not reset, and that no member in this process uses another log. mu is not held.
 func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []string) error {
 	pr := cl.proto
-	switch version, err := pr.tc.TransactionVersion(ctx, "", true); {
-	case err != nil:
+	version, err := pr.tc.TransactionVersion(ctx, "", true)
+	if err != nil {
 		return err
-	case version < 2:
+	}
+	if version < 2 {
 		return fmt.Errorf("%w: %w", ErrClaimLogConfig, shareack.ErrClaimsNeedTV2)
 	}
 	if err := cl.log.Open(ctx); err != nil {
@@ -146,7 +148,7 @@ func (cl *claims) runCheck(ctx context.Context, check *claimCheck, topics []stri
 // not wait for it, and an error such as a missing ACL only skips the check.
 func (cl *claims) checkSettings() {
 	pr := cl.proto
-	settings, err := query.DescribeConfigs(pr.closing, pr.tc, transport.AnyNode(), groupResource, pr.group, isolationLevel.name)
+	settings, err := pr.describeSettings(pr.closing, isolationLevel.name)
 	if err != nil {
 		pr.log.Log(kgo.LogLevelDebug, "unable to read the share group's settings", "group", pr.group, "err", err)
 		return
@@ -155,75 +157,4 @@ func (cl *claims) checkSettings() {
 		pr.log.Log(kgo.LogLevelWarn, "the share group has no share.isolation.level, so it delivers the records of aborted transactions; "+
 			"call SetGroupConfig with "+isolationLevel.name+"="+isolationLevel.advice, "group", pr.group)
 	}
-}
-
-// siblings maps each consumer in this process that uses a claim log to its cluster ID. A
-// consumer of the same group with a different claim log, or none, is rejected, because some
-// records would be processed twice. Members in other processes cannot be detected.
-//
-// No consumer uses a sibling's client: its cluster may be down, or in another synctest bubble.
-var siblings = struct {
-	sync.RWMutex
-
-	clusters map[*transactions]string
-}{clusters: make(map[*transactions]string)}
-
-// joinSiblings adds a consumer with a claim log, until it or its client is closed. It runs as part
-// of protocol.work.
-func (t *transactions) joinSiblings(ctx context.Context) error {
-	cluster, err := t.proto.tc.ClusterID(ctx)
-	if err != nil {
-		return err
-	}
-	siblings.Lock()
-	defer siblings.Unlock()
-	if _, joined := siblings.clusters[t]; joined {
-		return nil
-	}
-	if err := t.siblingConflict(cluster); err != nil {
-		return err
-	}
-	siblings.clusters[t] = cluster
-	t.proto.work.Go(func() {
-		select {
-		case <-t.proto.closing.Done():
-		case <-t.proto.tc.Done():
-		}
-		siblings.Lock()
-		defer siblings.Unlock()
-		delete(siblings.clusters, t)
-	})
-	return nil
-}
-
-// checkSiblings rejects a consumer without a claim log while a member of its group uses one,
-// regardless of which started first.
-func (t *transactions) checkSiblings(ctx context.Context) error {
-	sameName := false
-	siblings.RLock()
-	for other := range siblings.clusters {
-		sameName = sameName || other.proto.group == t.proto.group
-	}
-	siblings.RUnlock()
-	if !sameName || t.proto.closing.Err() != nil {
-		return nil
-	}
-	cluster, err := t.proto.tc.ClusterID(ctx)
-	if err != nil {
-		return err
-	}
-	siblings.RLock()
-	defer siblings.RUnlock()
-	return t.siblingConflict(cluster)
-}
-
-// siblingConflict returns an error if a member of the group has another claim log. siblings
-// is locked.
-func (t *transactions) siblingConflict(cluster string) error {
-	for other, theirs := range siblings.clusters {
-		if theirs == cluster && other.proto.group == t.proto.group && other.proto.cfg.claimLog != t.proto.cfg.claimLog {
-			return fmt.Errorf("%w: this consumer uses claim log %q, but another member of group %q in this process uses %q; all members must use the same claim log", ErrClaimLogConfig, t.proto.cfg.claimLog, t.proto.group, other.proto.cfg.claimLog)
-		}
-	}
-	return nil
 }

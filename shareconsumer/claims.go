@@ -75,7 +75,10 @@ var errOutdated = errors.New("BumpGeneration was called after the records were d
 // transactions. That check is skipped without the DESCRIBE_CONFIGS ACL on the
 // group.
 func ClaimLog(topic string) Opt {
-	return opt{func(c *config) { c.claimLog, c.claims = topic, true }}
+	return opt{func(c *config) {
+		c.claimLog = topic
+		c.claims = true
+	}}
 }
 
 // CreateClaimLog creates the topic for a [ClaimLog], with one partition,
@@ -147,26 +150,29 @@ type claims struct {
 
 	settingsCheck sync.Once // starts checkSettings
 
-	check     *claimCheck     // running, or failed with an error that no call has returned yet
-	opened    bool            // the log was read
-	checked   map[string]bool // topics whose group offsets are known not to have been rewound
-	written   map[*txnsession.Session][]*writtenClaim
-	committed bool // the consumer has committed a transaction
+	check     *claimCheck                             // running, or failed with an error that no call has returned yet
+	opened    bool                                    // the log was read
+	checked   map[string]bool                         // topics whose group offsets are known not to have been rewound
+	written   map[*txnsession.Session][]*writtenClaim // the claims in each session's transaction
+	committed bool                                    // the consumer has committed a transaction
 
-	inDoubt    []*lockedRecord // may already be committed; see addInDoubt
-	resolving  bool            // resolveLoop is running
-	arrived    bool            // some of inDoubt arrived after the log was last read
-	unresolved bool            // records have arrived since the last resolve
-	followed   []*lockedRecord // see follow; followLoop runs while there are any
-	skipped    []Range         // for the next Poll
-	warnedAt   time.Time       // see warnOfFirstDelivery
+	inDoubt   []*lockedRecord // records that may already be committed; see addInDoubt
+	resolving bool            // resolveLoop is running
+	// mustReadToEnd means that the unread part of the log may concern records in inDoubt, so resolveLoop
+	// must read to the end before it resolves them.
+	mustReadToEnd bool
+	// hasNewInDoubt means that a fetch has added records to inDoubt since the last call of resolve.
+	hasNewInDoubt bool
+	followed      []*lockedRecord // records in their last delivery; followLoop runs while there are any
+	skipped       []Range         // committed records that were withheld, for the next Batch.Skipped
+	warnedAt      time.Time       // when warnOfFirstDelivery last logged
 }
 
-// writtenClaim is a claim that was produced.
+// writtenClaim is a claim that was produced, and its place in the log.
 type writtenClaim struct {
 	claim      *claimlog.Claim
 	producerID int64
-	offset     int64
+	offset     int64 // -1 until the broker has acknowledged the claim
 }
 
 // useClaimLog gives a claim log to a consumer that was created without one, before its first Poll.
@@ -178,8 +184,11 @@ func (t *transactions) useClaimLog(topic string) {
 func newClaims(t *transactions) *claims {
 	pr := t.proto
 	return &claims{
-		proto: pr, txns: t, log: claimlog.New(pr.tc, pr.cfg.claimLog, pr.group),
-		checked: make(map[string]bool), written: make(map[*txnsession.Session][]*writtenClaim),
+		proto:   pr,
+		txns:    t,
+		log:     claimlog.New(pr.tc, pr.cfg.claimLog, pr.group),
+		checked: make(map[string]bool),
+		written: make(map[*txnsession.Session][]*writtenClaim),
 	}
 }
 
@@ -209,8 +218,9 @@ func (cl *claims) participants(s *txnsession.Session) (txnsession.Participant, *
 // output would be written twice. mu is held.
 func (cl *claims) deliveredOnce(staged []*lockedRecord, acks []lockedAck) error {
 	now := cl.proto.now()
-	if !slices.ContainsFunc(staged, func(r *lockedRecord) bool { return r.isGone(now) }) &&
-		!slices.ContainsFunc(acks, func(a lockedAck) bool { return a.rec.isGone(now) }) {
+	anyGone := slices.ContainsFunc(staged, func(r *lockedRecord) bool { return r.isGone(now) }) ||
+		slices.ContainsFunc(acks, func(a lockedAck) bool { return a.rec.isGone(now) })
+	if !anyGone {
 		return nil
 	}
 	recs := slices.Clone(staged)
@@ -258,7 +268,8 @@ func (w claimWriter) Flush(ctx context.Context) error {
 		}
 		pr.mu.Lock()
 		defer pr.mu.Unlock()
-		written.producerID, written.offset = r.ProducerID, r.Offset
+		written.producerID = r.ProducerID
+		written.offset = r.Offset
 	}, true)
 	out.Expect(cl.log.Topic()) // the next transaction may register its output before it acknowledges anything
 	return nil
@@ -269,19 +280,32 @@ func (w claimWriter) Flush(ctx context.Context) error {
 func claimNew(recs []*lockedRecord) map[claimlog.Partition]claimlog.Ranges {
 	offsets := make(map[claimlog.Partition]claimlog.Ranges)
 	for len(recs) > 0 {
-		first, n := recs[0], 0
-		for ; n < len(recs) && recs[n].claim != claimIncluded && recs[n].from == first.from && recs[n].offset == first.offset+int64(n); n++ {
-			recs[n].claim = claimIncluded
+		n := claimRun(recs)
+		if n == 0 {
+			recs = recs[1:]
+			continue
 		}
-		if n > 0 {
-			p := first.from.partition.logKey()
-			ranges := offsets[p]
-			ranges.Add(claimlog.Range{First: first.offset, Last: recs[n-1].offset})
-			offsets[p] = ranges
-		}
-		recs = recs[max(n, 1):]
+		p := recs[0].from.partition.logKey()
+		ranges := offsets[p]
+		ranges.Add(claimlog.Range{First: recs[0].offset, Last: recs[n-1].offset})
+		offsets[p] = ranges
+		recs = recs[n:]
 	}
 	return offsets
+}
+
+// claimRun marks the leading records of recs as claimed, as long as they are unclaimed and have consecutive
+// offsets in one acquisition. It returns how many it has marked. mu is held.
+func claimRun(recs []*lockedRecord) int {
+	first := recs[0]
+	for i, r := range recs {
+		continuesRun := r.from == first.from && r.offset == first.offset+int64(i)
+		if r.claim == claimIncluded || !continuesRun {
+			return i
+		}
+		r.claim = claimIncluded
+	}
+	return len(recs)
 }
 
 // failPollIfLost makes the next Poll report a lost log too. Commit's error is abortable, so a
@@ -330,7 +354,10 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 // Poll must return again.
 func (cv claimValidator) Settle(v txnsession.Verdict) {
 	pr, cl := cv.txns.proto, cv.txns.claims
-	copies := cv.copiesToReturn(v != txnsession.Committed)
+	var copies map[*lockedRecord]*kgo.Record
+	if v != txnsession.Committed {
+		copies = cv.copiesToReturn()
+	}
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
 	recs := cv.txns.takeStaged(cv.s)
@@ -345,8 +372,8 @@ func (cv claimValidator) Settle(v txnsession.Verdict) {
 		cl.requeue(recs, copies)
 		switch {
 		case v == txnsession.Unknown:
-			cl.arrived = true // the outcome must be read from the log
-		case cl.unresolved && !pr.isClosing():
+			cl.mustReadToEnd = true // the outcome must be read from the log
+		case cl.hasNewInDoubt && !pr.isClosing():
 			// Other records wait for a read of the log. The current view could free one that is committed.
 		default:
 			cl.resolve()

@@ -31,13 +31,14 @@ func (pr *protocol) close(ctx context.Context) error {
 	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	pr.mu.Lock()
-	first := !pr.isClosing()
-	if first {
-		pr.phase, pr.failedAcks = phaseClosing, nil // Close reports only marks that fail from now on
+	isFirstCall := !pr.isClosing()
+	if isFirstCall {
+		pr.phase = phaseClosing
+		pr.failedAcks = nil // Close reports only marks that fail from now on
 	}
 	pr.wakeWaiters()
 	pr.unlockAndNotify()
-	if !first {
+	if !isFirstCall {
 		select {
 		case <-pr.closed:
 			return nil
@@ -124,7 +125,10 @@ func (pr *protocol) leaveAll(ctx context.Context) error {
 // is held.
 func (pr *protocol) hasSessions() bool {
 	for _, n := range pr.nodes {
-		if n.flight != nil || n.session.epoch > 0 && !n.neededByTransaction() {
+		if n.flight != nil {
+			return true
+		}
+		if n.session.epoch > 0 && !n.neededByTransaction() {
 			return true
 		}
 	}

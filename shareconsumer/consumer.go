@@ -32,6 +32,7 @@ import (
 //	node.go, partition.go, quota.go     what to send to each leader, and when
 //	request.go, response.go, decode.go  one ShareFetch or ShareAcknowledge
 //	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
+//	waitreason.go                       why a Poll has nothing to return
 //	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
 //	hooks.go                            calls to the application
 //	fates.go, fateslimit.go             warnings about records that end otherwise than the application expects
@@ -39,16 +40,18 @@ import (
 // The transactions tie records to the open transaction of a session:
 //
 //	transactions.go                     their state, and what the protocol calls
-//	staging.go                          adding records to a transaction, and settling them
+//	staging.go, settle.go               adding records to a transaction, and settling them
 //	stagedlocks.go                      renewing their locks meanwhile
 //	precommit.go                        the pre-commit check without a claim log (KIP-1289)
 //	claims.go, claimcheck.go            writing and validating claims; the checks before Poll
+//	siblings.go                         the check that the members in a process use the same claim log
 //	indoubt.go, lastdelivery.go         records that may be committed, or will not be redelivered
 //	dropped.go, gapreader.go            finding the records that the group has dropped
 //
 // The source adapts both to internal/loop/member:
 //
 //	source.go, sourcelocks.go           polls and commits; locks and the delivery limit
+//	sourcefetch.go, sourceobserved.go   limits on what a fetch locks; the backlog, for metrics
 //	sourceopen.go, sourcewatch.go       checks at startup; watching topics, members and health
 
 // Consumer is a member of a share group. Create one with New. It is safe for
@@ -158,11 +161,13 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 					return
 				}
 			}
-			switch {
-			case err == nil:
-			case ctx.Err() != nil, errors.Is(err, ErrClosed):
+			if err == nil {
+				continue
+			}
+			if ctx.Err() != nil || errors.Is(err, ErrClosed) {
 				return
-			case !yield(nil, err):
+			}
+			if !yield(nil, err) {
 				return
 			}
 		}
@@ -269,7 +274,8 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 //
 // You may stop in the middle of a batch and leave the rest to Close. It logs a
 // warning if an unacknowledged record is from an earlier Poll, or if you have
-// never acknowledged a record.
+// never acknowledged a record. With [ImplicitAcks], it logs a warning for any
+// unacknowledged record: call FlushAcks first to accept the last batch.
 //
 // Records that are acknowledged in a transaction stay with it, and you can still
 // commit or abort it. Until then, and for a few seconds after a commit, the

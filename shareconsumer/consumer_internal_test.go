@@ -60,7 +60,7 @@ func TestRenewAt(t *testing.T) {
 // back soon enough.
 func TestPace(t *testing.T) {
 	const lock = time.Second
-	p := pace{most: 500, limit: 500}
+	p := pace{maxRecords: 500, limit: 500}
 	now := time.Now()
 	drained := func(left time.Duration) {
 		p.emptied(&lockedRecord{from: &acquisition{lockDuration: lock}, deadline: now.Add(left)})

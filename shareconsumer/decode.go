@@ -16,10 +16,10 @@ import (
 type decodedPartition struct {
 	recs []lockedRecord
 	raw  rawRecords
-	gaps []ackRange // acquired offsets without a record, and those that cannot be read
-	errs []PartitionError
+	gaps []ackRange       // acquired offsets without a record, and those that cannot be read
+	errs []PartitionError // one for each range of offsets that cannot be read
 
-	markers []int64 // their offsets, only for a finder
+	markers []int64 // offsets of the fetched transaction markers; collected only with DeadLetterDropped
 }
 
 // decodeFetch decodes the records of a response and calls the hooks for them. mu is not
@@ -34,7 +34,9 @@ func (pr *protocol) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 		for i := range rt.Partitions {
 			rp := &rt.Partitions[i]
 			key := partitionKey{rt.TopicID, rp.Partition}
-			if p := f.before[key].partition; p != nil && rp.ErrorCode == 0 && len(rp.AcquiredRecords) > 0 {
+			p := f.before[key].partition
+			hasRecords := rp.ErrorCode == 0 && len(rp.AcquiredRecords) > 0
+			if p != nil && hasRecords {
 				f.decoded[key] = pr.decodePartition(p, rp, f.locksFrom.Add(lock))
 			}
 		}
@@ -58,7 +60,7 @@ func (pr *protocol) decodePartition(p *sharePartition, rp *kmsg.ShareFetchRespon
 	got := &decodedPartition{recs: make([]lockedRecord, 0, len(recs)), raw: raw}
 	i := 0
 	for _, a := range rp.AcquiredRecords {
-		next := a.FirstOffset
+		next := a.FirstOffset // the first acquired offset that is neither a record nor a gap yet
 		for ; i < len(recs) && recs[i].Offset <= a.LastOffset; i++ {
 			r := recs[i]
 			if r.Attrs.IsControl() && pr.txns.wantMarkers() {
@@ -116,6 +118,8 @@ type decoder struct {
 	callHooks bool
 }
 
+// decode returns the records from raw.first on, including control records, and the ranges of offsets
+// that cannot be read.
 func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
 	from := raw.first
 	batches, complete := splitBatches(raw.bytes)
@@ -208,7 +212,7 @@ type rawRecords struct {
 	contexts map[int64]context.Context
 }
 
-// keepContext follows the hooks for a fetched record.
+// keepContext saves the context that the fetch hooks have set on r, if any, for later copies of r.
 func (raw *rawRecords) keepContext(r *kgo.Record) {
 	if r.Context == nil {
 		return
@@ -246,7 +250,8 @@ func (pr *protocol) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecor
 	return copies
 }
 
-// asRead returns recs with each of pr's records as it was fetched, with the same lock.
+// asRead returns a copy of recs in which each record of this consumer is replaced by a fresh copy of
+// what was fetched. The fresh record shares the lock of the one that it replaces.
 func (pr *protocol) asRead(recs []*Record) []*Record {
 	var locked []*lockedRecord
 	for _, r := range recs {
@@ -254,7 +259,8 @@ func (pr *protocol) asRead(recs []*Record) []*Record {
 			locked = append(locked, r.lock)
 		}
 	}
-	result, copies := slices.Clone(recs), pr.reread(locked, false)
+	result := slices.Clone(recs)
+	copies := pr.reread(locked, false)
 	for i, r := range recs {
 		if r != nil && copies[r.lock] != nil {
 			rec := r.lock.forApplication(copies[r.lock])

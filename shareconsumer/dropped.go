@@ -10,10 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/share/claimlog"
 	"github.com/ktxn/ktxn/internal/wait"
@@ -23,12 +19,15 @@ const (
 	// searchInterval is the shortest time between two searches that find nothing. It is jittered up to
 	// twice that, so that each member reads only what has arrived since another one searched.
 	searchInterval = 5 * time.Second
-	// quickInterval follows a search while dropped records are being dead-lettered.
+	// quickInterval is the time before the first search, and between searches while dropped records are
+	// being dead-lettered.
 	quickInterval = 500 * time.Millisecond
+	// searchTimeout limits the reads of a search, and then again the write of its result.
 	searchTimeout = 20 * time.Second
 	// offerAgainAfter is when records that were found but are still not committed are offered again.
 	offerAgainAfter = time.Minute
-	// maxSkipped is more than a group locks in a partition at once, whatever its settings.
+	// maxSkipped is the longest run of unclaimed records that can have been dropped. It is more than a group
+	// locks in a partition at once, whatever its settings, so a longer run means an offset reset.
 	maxSkipped = 10_000
 
 	opFindDropped = "find dropped records"
@@ -56,20 +55,20 @@ type finder struct {
 	claims *claims
 	report func(scheduler.Failure)
 
-	// mu guards these.
-	found   []*Record                              // for the source's next Poll
-	markers map[claimlog.Partition]claimlog.Ranges // that share fetches have returned, and that may be in a gap
+	// protocol.mu guards these.
+	found   []*Record                              // dropped records for the source's next Poll
+	markers map[claimlog.Partition]claimlog.Ranges // offsets of transaction markers that share fetches have returned
 
 	// These belong to the goroutine of run.
-	survey    *claimlog.Survey
-	offered   map[claimlog.Partition]claimlog.Ranges
-	offeredAt time.Time
+	survey    *claimlog.Survey                       // the latest search's list of offsets without a claim
+	offered   map[claimlog.Partition]claimlog.Ranges // offsets of the records last found, until a partition's are all committed
+	offeredAt time.Time                              // when records were last found
 }
 
 // prepare stores the baselines of topics before their first record is fetched. It fails if the group
 // was moved far ahead, since everything that it skipped would be dead-lettered.
 func (f *finder) prepare(ctx context.Context, topics []string) error {
-	survey, err := f.claims.log.Survey(ctx, topics, f.startsAtEarliest, nil)
+	survey, err := f.claims.log.Survey(ctx, topics, f.proto.startsAtEarliest, nil)
 	if err != nil {
 		return err
 	}
@@ -78,7 +77,9 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 			continue
 		}
 		last := at.Gaps[len(at.Gaps)-1]
-		if last.Last+1 < at.End || last.Last-last.First < maxSkipped {
+		reachesEnd := last.Last+1 >= at.End
+		isLong := last.Last-last.First >= maxSkipped
+		if !reachesEnd || !isLong {
 			continue
 		}
 		records := 0
@@ -98,15 +99,10 @@ func (f *finder) prepare(ctx context.Context, topics []string) error {
 	return nil
 }
 
-// startsAtEarliest is false without the DESCRIBE_CONFIGS ACL.
-func (f *finder) startsAtEarliest(ctx context.Context) bool {
-	const key = "share.auto.offset.reset"
-	settings, _ := query.DescribeConfigs(ctx, f.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, f.proto.group, key)
-	return settings[key].Value != nil && *settings[key].Value == "earliest"
-}
-
+// run searches the subscribed topics that have passed the claim log's check, until ctx is done.
 func (f *finder) run(ctx context.Context) {
-	for delay := quickInterval; wait.Sleep(ctx, delay); {
+	delay := quickInterval
+	for wait.Sleep(ctx, delay) {
 		f.proto.mu.Lock()
 		topics := slices.DeleteFunc(slices.Clone(f.proto.topics), func(t string) bool { return !f.claims.checked[t] })
 		f.proto.mu.Unlock()
@@ -116,17 +112,20 @@ func (f *finder) run(ctx context.Context) {
 		if err := f.search(ctx, topics); err != nil && ctx.Err() == nil {
 			f.report(scheduler.Failure{Op: opFindDropped, Err: err})
 		}
-		if delay = searchInterval + rand.N(searchInterval); len(f.offered) > 0 && time.Since(f.offeredAt) < searchInterval {
+		delay = searchInterval + rand.N(searchInterval)
+		hasJustFound := len(f.offered) > 0 && time.Since(f.offeredAt) < searchInterval
+		if hasJustFound {
 			delay = quickInterval
 		}
 	}
 }
 
+// search takes the three steps in the comment of finder once.
 func (f *finder) search(ctx context.Context, topics []string) error {
 	log := f.claims.log
 	surveying, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	survey, err := log.Survey(surveying, topics, f.startsAtEarliest, f.survey)
+	survey, err := log.Survey(surveying, topics, f.proto.startsAtEarliest, f.survey)
 	if err != nil {
 		return err
 	}
@@ -137,6 +136,7 @@ func (f *finder) search(ctx context.Context, topics []string) error {
 		}
 	}
 	var empty map[claimlog.Partition]claimlog.Ranges
+	f.forgetCommitted()
 	if !f.isWaiting() {
 		empty, err = f.readGaps(surveying)
 	}
@@ -145,19 +145,25 @@ func (f *finder) search(ctx context.Context, topics []string) error {
 	return errors.Join(err, log.Verify(storing, survey, empty))
 }
 
-// isWaiting reports whether the member is still busy with the last records that were found. Finding
-// them again meanwhile would fill its buffer with copies.
-func (f *finder) isWaiting() bool {
+// forgetCommitted removes the partitions from f.offered whose offered records are all committed.
+func (f *finder) forgetCommitted() {
 	maps.DeleteFunc(f.offered, func(p claimlog.Partition, offsets claimlog.Ranges) bool {
 		done, _ := f.claims.log.Known(p, offsets)
 		return len(offsets.Without(done)) == 0
 	})
-	f.proto.mu.Lock()
-	defer f.proto.mu.Unlock()
-	return len(f.found) > 0 || len(f.offered) > 0 && time.Since(f.offeredAt) < offerAgainAfter
 }
 
-// maxFound ends a search, as does the eighth fetch that has found records.
+// isWaiting reports whether the member is still busy with the last records that were found. Finding
+// them again meanwhile would fill its buffer with copies.
+func (f *finder) isWaiting() bool {
+	f.proto.mu.Lock()
+	defer f.proto.mu.Unlock()
+	isNotTaken := len(f.found) > 0
+	awaitsCommit := len(f.offered) > 0 && time.Since(f.offeredAt) < offerAgainAfter
+	return isNotTaken || awaitsCommit
+}
+
+// A search stops fetching once it has found maxFound records, or maxFoundFetches fetches have found any.
 const (
 	maxFound        = 500
 	maxFoundFetches = 8
@@ -165,7 +171,8 @@ const (
 
 // readGaps offers the records in the survey's gaps, and returns the offsets that have none.
 func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]claimlog.Ranges, firstErr error) {
-	empty, f.offered = make(map[claimlog.Partition]claimlog.Ranges), make(map[claimlog.Partition]claimlog.Ranges)
+	empty = make(map[claimlog.Partition]claimlog.Ranges)
+	f.offered = make(map[claimlog.Partition]claimlog.Ranges)
 	var found []*Record
 	fetches := 0
 	for p, at := range f.survey.Partitions {
@@ -191,7 +198,9 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 			for _, r := range recs {
 				offsets.Add(claimlog.Range{First: r.Offset, Last: r.Offset})
 			}
-			f.offered[p], found, fetches = offsets, append(found, recs...), fetches+1
+			f.offered[p] = offsets
+			found = append(found, recs...)
+			fetches++
 		}
 		empty[p] = read.empty
 	}
@@ -209,7 +218,7 @@ func (f *finder) readGaps(ctx context.Context) (empty map[claimlog.Partition]cla
 // maxMarkers limits the markers remembered per partition while searches fail.
 const maxMarkers = 100_000
 
-// sawMarkers saves a search from fetching markers again. mu is held.
+// sawMarkers remembers the offsets of transaction markers, so that a search need not fetch them. mu is held.
 func (f *finder) sawMarkers(p claimlog.Partition, offsets []int64) {
 	markers := f.markers[p]
 	for _, offset := range offsets {
@@ -222,7 +231,8 @@ func (f *finder) sawMarkers(p claimlog.Partition, offsets []int64) {
 	}
 }
 
-// markersIn returns the known markers in a partition's gaps, and forgets those that are verified.
+// markersIn returns the known markers in a partition's gaps, and whether the partition is assigned to this
+// member. It forgets the markers below the first gap, which no search needs again.
 func (f *finder) markersIn(p claimlog.Partition, at claimlog.Surveyed) (markers claimlog.Ranges, isAssigned bool) {
 	f.proto.mu.Lock()
 	defer f.proto.mu.Unlock()
@@ -263,7 +273,8 @@ func (t *transactions) finder() *finder {
 	return t.claims.finder
 }
 
-// takeFound returns the dropped records that were found, as batches that no call gets.
+// takeFound returns the dropped records that were found. Their batches are flagged as dropped, so the
+// member dead-letters them without calling the application.
 func (t *transactions) takeFound() []scheduler.Batch[*Record] {
 	f := t.finder()
 	if f == nil {

@@ -85,6 +85,7 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
+// fail wraps the error of a call in an [Error], and names the group's ACL if that is missing.
 func (pr *protocol) fail(op string, err error) error {
 	return &Error{Op: op, Group: pr.group, Err: transport.DeniedGroup(err, kmsg.ACLOperationRead, pr.group)}
 }

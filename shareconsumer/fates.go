@@ -9,7 +9,7 @@ import (
 
 // fates warns when a record's fate differs from what the application asked for or would assume. It only
 // observes, and changes no record's stage. Loops and sinks have reports of their own,
-// and get none of these. protocol.mu guards it, and is held in every method but onExpiry.
+// and get none of these. protocol.mu guards it, and is held in every method but onExpiry and readLimit.
 type fates struct {
 	proto *protocol
 
@@ -17,7 +17,7 @@ type fates struct {
 	hasAcknowledged bool        // the application has marked or staged some record
 	expiry          *time.Timer // calls onExpiry
 	expiryAt        time.Time   // no polled record's lock expires earlier; zero if expiry is not set
-	nextSearchAt    time.Time   // see pollIsWaiting
+	nextSearchAt    time.Time   // when pollIsWaiting may next look for forgotten records
 
 	limit deliveryLimit
 }
@@ -47,10 +47,13 @@ const (
 // unlessFinished qualifies every log line that mentions a redelivery.
 const unlessFinished = "unless they are finished or at its delivery limit"
 
+// isOn reports whether the application polls the consumer itself, and so gets these warnings.
 func (f *fates) isOn() bool { return !f.proto.cfg.isSource }
 
+// isDue reports whether to log a warning now. If so, it is not due again for a minute.
 func (f *fates) isDue(warning string) bool { return f.isOn() && f.proto.warnings.IsDue(warning) }
 
+// warn logs a warning about a record, if the warning is due.
 func (f *fates) warn(warning string, r *lockedRecord) {
 	if !f.isDue(warning) {
 		return
@@ -60,28 +63,45 @@ func (f *fates) warn(warning string, r *lockedRecord) {
 		"topic", p.topic, "partition", p.key.partition, "offset", r.offset, "delivery_count", r.deliveryCount)
 }
 
-// unacknowledged yields the records that Poll has returned, and that are neither marked nor staged.
+// unacknowledged yields the unacknowledged records of all share sessions.
 func (f *fates) unacknowledged() iter.Seq[*lockedRecord] {
 	return func(yield func(*lockedRecord) bool) {
 		for _, n := range f.proto.nodes {
-			for acq := range n.session.acquisitions {
-				for i := range acq.recs {
-					if r := &acq.recs[i]; r.stage == delivered && !yield(r) {
-						return
-					}
+			for r := range n.session.unacknowledged() {
+				if !yield(r) {
+					return
 				}
 			}
 		}
 	}
 }
 
-// polled is called for each record that Poll returns.
-func (f *fates) polled(r *lockedRecord, now time.Time) {
-	if f.isOn() {
-		r.poll, r.polledAt = f.polls, uint32(now.Unix())
-		f.watchExpiry(r, now)
-		f.learnLimitFor(r)
+// unacknowledged yields the session's records that Poll has returned, and that are neither marked nor staged.
+func (s *shareSession) unacknowledged() iter.Seq[*lockedRecord] {
+	return func(yield func(*lockedRecord) bool) {
+		for acq := range s.acquisitions {
+			for i := range acq.recs {
+				r := &acq.recs[i]
+				if r.stage != delivered {
+					continue
+				}
+				if !yield(r) {
+					return
+				}
+			}
+		}
 	}
+}
+
+// polled notes when Poll returns a record, and starts to watch its lock.
+func (f *fates) polled(r *lockedRecord, now time.Time) {
+	if !f.isOn() {
+		return
+	}
+	r.poll = f.polls
+	r.polledAt = uint32(now.Unix())
+	f.watchExpiry(r, now)
+	f.learnLimitFor(r)
 }
 
 // watchExpiry makes onExpiry run no later than when the record's lock expires. Without a timer, a
@@ -98,6 +118,7 @@ func (f *fates) watchExpiry(r *lockedRecord, now time.Time) {
 	}
 }
 
+// onExpiry warns of the unacknowledged records whose locks have expired, and sets the timer for the others.
 func (f *fates) onExpiry() {
 	pr := f.proto
 	select {
@@ -121,6 +142,7 @@ func (f *fates) onExpiry() {
 	}
 }
 
+// expired warns that a polled record's lock has expired, at most once for each record.
 func (f *fates) expired(r *lockedRecord) {
 	if !r.isExpiryReported {
 		r.isExpiryReported = true
@@ -128,8 +150,9 @@ func (f *fates) expired(r *lockedRecord) {
 	}
 }
 
-// lostLock is called before a record that is no longer held moves to the done stage. A marked record
-// needs no warning here, because its mark has a result.
+// lostLock warns of a record that is no longer held, if the application would not notice otherwise. It must
+// be called before the record moves to the done stage. A marked record needs no warning, because its mark
+// has a result.
 func (f *fates) lostLock(r *lockedRecord) {
 	switch {
 	case r.committed:
@@ -142,17 +165,13 @@ func (f *fates) lostLock(r *lockedRecord) {
 	}
 }
 
-// losingSession is called before a share session is lost along with its locks.
+// losingSession calls lostLock for the unacknowledged records of a share session that is about to be lost.
 func (f *fates) losingSession(s *shareSession) {
 	if f.proto.isClosing() {
 		return
 	}
-	for acq := range s.acquisitions {
-		for i := range acq.recs {
-			if r := &acq.recs[i]; r.stage == delivered {
-				f.lostLock(r)
-			}
-		}
+	for r := range s.unacknowledged() {
+		f.lostLock(r)
 	}
 }
 
@@ -183,7 +202,8 @@ func (f *fates) pollIsWaiting() {
 	}
 }
 
-// ignoredMark is called for a mark of a record that is already marked, staged or committed.
+// ignoredMark warns of a mark for a record that is already marked, staged or committed, unless the mark
+// is harmless.
 func (f *fates) ignoredMark(r *lockedRecord, status kgo.AckStatus) {
 	switch {
 	case status == r.status, status == kgo.AckRenew:
@@ -195,16 +215,18 @@ func (f *fates) ignoredMark(r *lockedRecord, status kgo.AckStatus) {
 	}
 }
 
-// rejectedUnreadable is called for offsets that the consumer rejects because it cannot decode them.
+// rejectedUnreadable warns of offsets that the consumer rejects because it cannot decode them.
 func (f *fates) rejectedUnreadable(e PartitionError) {
 	if f.isDue(warnUnreadable) {
 		f.proto.log.Log(kgo.LogLevelWarn, warnUnreadable, "group", f.proto.group, "topic", e.Topic, "partition", e.Partition, "err", e.Err)
 	}
 }
 
-// closing is called before Close releases the unacknowledged records. An application may stop in the
-// middle of a batch, and leave the rest to Close. If it has polled again since, or has never acknowledged
-// anything, it probably takes the records for finished. With ImplicitAcks, marks say nothing about the others.
+// closing warns if Close is about to release a record that the application seems to have forgotten.
+//
+// An application may stop in the middle of a batch, and leave the rest to Close. But if it has polled again
+// since, or has never acknowledged anything, it probably takes the records for finished. With ImplicitAcks,
+// marking some records says nothing about the others.
 func (f *fates) closing() {
 	if f.expiry != nil {
 		f.expiry.Stop()

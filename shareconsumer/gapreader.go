@@ -25,15 +25,15 @@ type gapReader struct {
 	// report is called for offsets that can never be read. They count as empty afterward.
 	report func(offsets claimlog.Ranges, why error)
 
-	unread claimlog.Ranges
-	empty  claimlog.Ranges
+	unread claimlog.Ranges // offsets that are still to be fetched
+	empty  claimlog.Ranges // offsets that are known to have no record
 }
 
 const (
 	// gapTimeout keeps a leader that does not respond from using up a search.
 	gapTimeout = 10 * time.Second
-	// farApart is from how many offsets between two markers a fetch for each is cheaper than reading
-	// the records in between.
+	// farApart is the distance between two single offsets above which a fetch for each is cheaper than
+	// reading the records in between.
 	farApart = 100
 )
 
@@ -50,12 +50,14 @@ func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	if t.ID != g.partition.TopicID || int(g.partition.Index) >= len(t.Partitions) {
 		return nil, kerr.UnknownTopicID
 	}
-	leader, first := t.Partitions[g.partition.Index].Leader, g.unread[0]
+	leader := t.Partitions[g.partition.Index].Leader
 	if leader < 0 {
 		g.proto.tc.RefreshTopics(g.topic)
 		return nil, kerr.LeaderNotAvailable
 	}
-	oneBatch := first.First == first.Last && (len(g.unread) == 1 || g.unread[1].First-first.Last > farApart)
+	first := g.unread[0]
+	isFarFromNext := len(g.unread) == 1 || g.unread[1].First-first.Last > farApart
+	oneBatch := first.First == first.Last && isFarFromNext
 	from := transport.Position{Topic: g.topic, TopicID: t.ID, Partition: g.partition.Index, Offset: first.First}
 	rp, err := g.proto.tc.FetchCommitted(ctx, leader, from, oneBatch)
 	switch {
@@ -68,6 +70,8 @@ func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	return g.decode(rp), nil
 }
 
+// decode removes the offsets that a fetch has covered from g.unread, and returns the records among them.
+// It adds the other offsets to g.empty.
 func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	from := g.unread[0].First
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
@@ -88,8 +92,11 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	}
 	read := g.takeBelow(next)
 	acq := &acquisition{
-		proto: g.proto, session: &shareSession{lost: true}, raw: rawRecords{bytes: rp.RecordBatches, first: from}, wasDropped: true,
-		partition: &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
+		proto:      g.proto,
+		session:    &shareSession{lost: true},
+		raw:        rawRecords{bytes: rp.RecordBatches, first: from},
+		wasDropped: true,
+		partition:  &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
 	}
 	var recs []*Record
 	var offsets claimlog.Ranges
@@ -118,6 +125,7 @@ func (g *gapReader) skipDeleted(ctx context.Context, leader int32) error {
 	return nil
 }
 
+// giveUp reports the unread offsets below an offset as unreadable, and counts them as empty.
 func (g *gapReader) giveUp(below int64, why error) {
 	offsets := g.takeBelow(below)
 	g.report(offsets, why)
@@ -138,7 +146,8 @@ func (g *gapReader) takeBelow(end int64) (taken claimlog.Ranges) {
 			g.unread = append(claimlog.Ranges{{First: end, Last: r.Last}}, g.unread[1:]...)
 			return append(taken, claimlog.Range{First: r.First, Last: end - 1})
 		}
-		taken, g.unread = append(taken, r), g.unread[1:]
+		taken = append(taken, r)
+		g.unread = g.unread[1:]
 	}
 	return taken
 }

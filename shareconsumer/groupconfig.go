@@ -19,6 +19,20 @@ import (
 // groupResource is the resource type of a group's configuration.
 const groupResource kmsg.ConfigResourceType = 32
 
+// describeSettings returns the named settings of the consumer's group, or all if there are no keys.
+// They are nil only if no broker has responded.
+func (pr *protocol) describeSettings(ctx context.Context, keys ...string) (query.Settings, error) {
+	return query.DescribeConfigs(ctx, pr.tc, transport.AnyNode(), groupResource, pr.group, keys...)
+}
+
+// startsAtEarliest reports whether the group's share.auto.offset.reset is earliest. It returns false if
+// the setting cannot be read, for example without the DESCRIBE_CONFIGS ACL.
+func (pr *protocol) startsAtEarliest(ctx context.Context) bool {
+	settings, _ := pr.describeSettings(ctx, offsetReset.name)
+	value := settings[offsetReset.name].Value
+	return value != nil && *value == "earliest"
+}
+
 // SetGroupConfig changes settings of a share group, such as
 // share.auto.offset.reset=earliest, share.isolation.level=read_committed,
 // share.record.lock.duration.ms and, from Kafka 4.3 on,
@@ -68,16 +82,19 @@ func someBrokerLags(ctx context.Context, tc *transport.Client, group string, con
 	})
 }
 
+// alterGroupConfig stores settings of a group with IncrementalAlterConfigs.
 func alterGroupConfig(ctx context.Context, tc *transport.Client, group string, configs map[string]string) error {
 	res := tc.Lookup().Do(ctx, transport.Call{
 		Target: transport.AnyNode(),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 			r := kmsg.NewIncrementalAlterConfigsRequestResource()
-			r.ResourceType, r.ResourceName = groupResource, group
+			r.ResourceType = groupResource
+			r.ResourceName = group
 			for _, name := range slices.Sorted(maps.Keys(configs)) {
 				cfg := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-				cfg.Name, cfg.Value = name, kmsg.StringPtr(configs[name])
+				cfg.Name = name
+				cfg.Value = kmsg.StringPtr(configs[name])
 				r.Configs = append(r.Configs, cfg)
 			}
 			req.Resources = append(req.Resources, r)

@@ -85,6 +85,7 @@ func (pr *protocol) unlockAndNotify() {
 	pr.mu.Unlock()
 }
 
+// hasNotices reports whether notify has anything to report. mu is held.
 func (pr *protocol) hasNotices() bool {
 	return len(pr.results) > 0 || len(pr.unbuffered) > 0 || pr.noRenewalsErr != nil || pr.lostLocks > 0
 }
@@ -95,8 +96,14 @@ func (pr *protocol) notify() {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
 	for pr.hasNotices() {
-		results, unbuffered, noRenewals, lostLocks := pr.results, pr.unbuffered, pr.noRenewalsErr, pr.lostLocks
-		pr.results, pr.unbuffered, pr.noRenewalsErr, pr.lostLocks = nil, nil, nil, 0
+		results := pr.results
+		unbuffered := pr.unbuffered
+		noRenewals := pr.noRenewalsErr
+		lostLocks := pr.lostLocks
+		pr.results = nil
+		pr.unbuffered = nil
+		pr.noRenewalsErr = nil
+		pr.lostLocks = 0
 		pr.mu.Unlock()
 		if noRenewals != nil {
 			pr.reportNoRenewals(noRenewals)
@@ -120,7 +127,7 @@ func (pr *protocol) notify() {
 	}
 }
 
-// countLostLocks queues a notification. mu is held.
+// countLostLocks adds n locks to the next call of HookLocksLost. mu is held.
 func (pr *protocol) countLostLocks(n int) {
 	if pr.hooks.hasLocksLost && !pr.isClosing() {
 		pr.lostLocks += n

@@ -39,7 +39,8 @@ func (cl *claims) withholdInDoubt(acq *acquisition) {
 func (cl *claims) addInDoubt(r *lockedRecord) {
 	r.claim = claimInDoubt
 	cl.inDoubt = append(cl.inDoubt, r)
-	cl.arrived, cl.unresolved = true, true
+	cl.mustReadToEnd = true
+	cl.hasNewInDoubt = true
 	cl.startResolving()
 	cl.follow(r)
 }
@@ -57,7 +58,10 @@ func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Re
 			}
 			continue
 		}
-		r.stage, r.returnedAt, r.record, r.claim = buffered, now, fresh, claimInDoubt
+		r.stage = buffered
+		r.returnedAt = now
+		r.record = fresh
+		r.claim = claimInDoubt
 		cl.inDoubt = append(cl.inDoubt, r)
 	}
 }
@@ -65,8 +69,9 @@ func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Re
 // resolve uses the current view of the log to skip the in-doubt records that are committed
 // and to buffer those that are unclaimed. mu is held.
 func (cl *claims) resolve() {
-	pr, now := cl.proto, cl.proto.now()
-	var open, committed, free, release []*lockedRecord
+	pr := cl.proto
+	now := pr.now()
+	var stillInDoubt, committed, free, release []*lockedRecord
 	for _, r := range cl.inDoubt {
 		r.claim = claimNone
 		if r.stage == buffered && r.isGone(now) && !r.isKept() {
@@ -78,15 +83,16 @@ func (cl *claims) resolve() {
 		}
 		done, claimed := cl.log.Known(r.from.partition.logKey(), claimlog.Ranges{{First: r.offset, Last: r.offset}})
 		topic := r.from.partition.topic
+		awaitsCheck := pr.subscribed[topic] && !cl.checked[topic]
 		switch {
 		case len(done) > 0 && cl.checked[topic]:
 			r.wasSkipped = true
 			committed = append(committed, r)
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
-		case len(claimed) > 0, pr.subscribed[topic] && !cl.checked[topic]:
+		case len(claimed) > 0, awaitsCheck:
 			r.claim = claimInDoubt
-			open = append(open, r)
+			stillInDoubt = append(stillInDoubt, r)
 		case r.record == nil || !pr.mayBuffer(r):
 			r.stage = delivered
 			release = append(release, r)
@@ -95,7 +101,8 @@ func (cl *claims) resolve() {
 			free = append(free, r)
 		}
 	}
-	cl.inDoubt, cl.unresolved = open, false
+	cl.inDoubt = stillInDoubt
+	cl.hasNewInDoubt = false
 	for _, r := range free {
 		pr.buffer.push(r)
 	}
@@ -114,7 +121,8 @@ func (cl *claims) resolve() {
 // delivery. That is the only sign of an offset reset if no member has recorded the start
 // offsets since the record was committed. mu is held.
 func (cl *claims) warnOfFirstDelivery(r *lockedRecord, now time.Time) {
-	if r.deliveryCount > 1 || !r.returnedAt.IsZero() || now.Sub(cl.warnedAt) < time.Minute {
+	isFirstDelivery := r.deliveryCount <= 1 && r.returnedAt.IsZero()
+	if !isFirstDelivery || now.Sub(cl.warnedAt) < time.Minute {
 		return
 	}
 	cl.warnedAt = now
@@ -141,8 +149,9 @@ func (cl *claims) dropAll() {
 // acknowledge marks committed records for a non-transactional acknowledgement. If that fails,
 // they are redelivered and skipped. mu is held.
 func (cl *claims) acknowledge(recs []*lockedRecord) {
-	pr, now := cl.proto, cl.proto.now()
-	earlier := false
+	pr := cl.proto
+	now := pr.now()
+	anyEarlier := false
 	for _, r := range recs {
 		r.committed = true
 		if r.isGone(now) {
@@ -155,9 +164,10 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 			status = r.status
 		}
 		r.stage = delivered
-		earlier = pr.markOne(now, status, r) || earlier
+		earlier := pr.markOne(now, status, r)
+		anyEarlier = anyEarlier || earlier
 	}
-	if earlier {
+	if anyEarlier {
 		pr.sendPending() // sets the timer
 	}
 }
@@ -173,11 +183,13 @@ func (cl *claims) startResolving() {
 // resolveLoop reads the log until no record is in doubt.
 func (cl *claims) resolveLoop() {
 	pr := cl.proto
-	for failures := 0; ; {
+	failures := 0
+	for {
 		pr.mu.Lock()
 		read := cl.log.ReadMore
-		if cl.arrived {
-			read, cl.arrived = cl.log.ReadToEnd, false
+		if cl.mustReadToEnd {
+			read = cl.log.ReadToEnd
+			cl.mustReadToEnd = false
 		}
 		pr.mu.Unlock()
 
@@ -188,13 +200,13 @@ func (cl *claims) resolveLoop() {
 		pr.mu.Lock()
 		if err == nil {
 			failures = 0
-			if !cl.arrived { // otherwise the unread part of the log may claim some records
+			if !cl.mustReadToEnd { // otherwise the unread part of the log may claim some records
 				cl.resolve()
 			}
 			cl.txns.resume()
 		} else if !pr.isClosing() {
 			failures++
-			cl.arrived = true
+			cl.mustReadToEnd = true
 			pr.pollErr = err
 			pr.wakeWaiters()
 		}

@@ -37,7 +37,8 @@ func (t *transactions) finished(ctx context.Context, recs []*Record) (committed,
 	defer pr.unlockAndNotify()
 	var held []*lockedRecord
 	for _, r := range recs {
-		switch fate := cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset); {
+		fate := cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset)
+		switch {
 		case fate == claimlog.Committed || r.lock.committed:
 			committed = append(committed, r)
 		case fate == claimlog.Forgotten:
@@ -63,20 +64,24 @@ func (t *transactions) finished(ctx context.Context, recs []*Record) (committed,
 // If the member still misses a trimmed entry, its rebuilt view cannot tell an archived record from a
 // committed one, and the member only reports the record.
 
-// follow starts followLoop if a fetched record is in its last delivery. mu is held.
+// follow adds a fetched record to cl.followed if it is in its last delivery, and starts followLoop for
+// the first such record. mu is held.
 func (cl *claims) follow(r *lockedRecord) {
-	if !r.isLast() || cl.proto.isClosing() {
+	if !r.isLastDelivery() || cl.proto.isClosing() {
 		return
 	}
-	if cl.followed = append(cl.followed, r); len(cl.followed) == 1 {
+	cl.followed = append(cl.followed, r)
+	if len(cl.followed) == 1 {
 		cl.proto.work.Go(cl.followLoop)
 	}
 }
 
 // followLoop reads the log until no record is followed.
 func (cl *claims) followLoop() {
-	for failures := 0; cl.holdFollowed(); {
-		if cl.log.ReadMore(cl.proto.closing) == nil { // Poll and Commit report its errors
+	failures := 0
+	for cl.holdFollowed() {
+		err := cl.log.ReadMore(cl.proto.closing) // Poll and Commit report the log's errors
+		if err == nil {
 			failures = 0
 			continue
 		}
@@ -85,8 +90,8 @@ func (cl *claims) followLoop() {
 	}
 }
 
-// holdFollowed holds the floor below the records that the member may still commit, and reports
-// whether there are any.
+// holdFollowed removes the records that the member can no longer commit from cl.followed, and keeps the
+// view's floors from passing the others. It reports whether any are left.
 func (cl *claims) holdFollowed() bool {
 	pr := cl.proto
 	pr.mu.Lock()
@@ -99,7 +104,7 @@ func (cl *claims) holdFollowed() bool {
 		isAbandoned := !r.withMember && r.stage != buffered && r.stage != staged
 		isFinished := fate != claimlog.Unfinished || r.acked
 		mayStillFinish := !isAbandoned && !pr.isClosing()
-		if isFinished || !mayStillFinish || !r.isLast() {
+		if isFinished || !mayStillFinish || !r.isLastDelivery() {
 			return true
 		}
 		if lowest, ok := from[p]; !ok || r.offset < lowest {

@@ -25,18 +25,25 @@ func (pr *protocol) followLeaders() {
 			names[t.ID] = topic
 		}
 	}
-	complete := true
+	allKnown := true
 	partitions := make(map[partitionKey]*sharePartition, len(pr.assignment))
 	for key := range pr.assignment {
-		old, leader := pr.partitions[key], int32(-1)
+		if pr.leaderUnknown[key] != nil {
+			allKnown = false
+			continue
+		}
+		leader := int32(-1)
 		topic, ok := names[key.topicID]
 		if ok {
 			leader = pr.cachedLeader(topic, key.partition)
 		}
-		complete = complete && leader >= 0 && pr.leaderUnknown[key] == nil
+		if leader < 0 {
+			allKnown = false
+		}
+		old := pr.partitions[key]
+		hasNewLeader := leader >= 0 && (old == nil || old.node.id != leader)
 		switch {
-		case pr.leaderUnknown[key] != nil:
-		case leader >= 0 && (old == nil || old.node.id != leader):
+		case hasNewLeader:
 			partitions[key] = pr.node(leader).partition(key, topic)
 		case old != nil:
 			partitions[key] = old
@@ -51,7 +58,7 @@ func (pr *protocol) followLeaders() {
 			}
 		}
 	}
-	if !complete && !pr.findingLeaders && !pr.isClosing() {
+	if !allKnown && !pr.findingLeaders && !pr.isClosing() {
 		pr.findingLeaders = true
 		pr.work.Go(pr.findLeaders)
 	}
@@ -75,6 +82,7 @@ func (pr *protocol) ledElsewhere(p *sharePartition) bool {
 	return current != p && (current != nil || pr.leaderUnknown[p.key] != nil)
 }
 
+// node returns the state for a broker, and creates it if there is none. mu is held.
 func (pr *protocol) node(id int32) *node {
 	n := pr.nodes[id]
 	if n == nil {
@@ -84,6 +92,7 @@ func (pr *protocol) node(id int32) *node {
 	return n
 }
 
+// partition returns the state of a partition at this node, and creates it if there is none.
 func (n *node) partition(key partitionKey, topic string) *sharePartition {
 	p := n.partitions[key]
 	if p == nil {
@@ -101,7 +110,9 @@ func (pr *protocol) leaderMoved(p *sharePartition, leader, epoch int32, err erro
 		return
 	}
 	pr.tc.LeaderHint(p.topic, p.key.partition, leader, epoch)
-	if leader < 0 || leader == p.node.id || pr.cachedLeader(p.topic, p.key.partition) != leader {
+	namesAnotherNode := leader >= 0 && leader != p.node.id
+	isHintUsable := namesAnotherNode && pr.cachedLeader(p.topic, p.key.partition) == leader
+	if !isHintUsable {
 		pr.leaderUnknown[p.key] = &notLeaderError{p.node.id, err}
 	}
 	pr.followLeaders()
@@ -123,7 +134,10 @@ func (e *notLeaderError) Unwrap() error { return e.err }
 func (pr *protocol) restoreLeaderErrors(wereUnknown map[partitionKey]error) {
 	for key, err := range wereUnknown {
 		rejection, ok := errors.AsType[*notLeaderError](err)
-		if p := pr.partitions[key]; ok && p != nil && p.node.id == rejection.node {
+		if !ok {
+			continue
+		}
+		if p := pr.partitions[key]; p != nil && p.node.id == rejection.node {
 			p.err = rejection.err
 		}
 	}

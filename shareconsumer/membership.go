@@ -22,6 +22,9 @@ import (
 // (group.share.heartbeat.interval.ms), and while the member has no partitions.
 const firstInterval = time.Second
 
+// leaveEpoch is the member epoch of a heartbeat that leaves the group.
+const leaveEpoch = -1
+
 // heartbeats joins the group and maintains membership until Close begins. The lane retries
 // transient errors; heartbeats handles the rest.
 func (pr *protocol) heartbeats() {
@@ -29,7 +32,8 @@ func (pr *protocol) heartbeats() {
 	interval := firstInterval
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for rejoins := 0; ; {
+	rejoins := 0 // since the last successful heartbeat
+	for {
 		pr.mu.Lock()
 		pr.logWaitReason()
 		pr.mu.Unlock()
@@ -40,7 +44,9 @@ func (pr *protocol) heartbeats() {
 			return
 		}
 		pr.mu.Lock()
-		topics, version, epoch := slices.Clone(pr.topics), pr.topicsVersion, pr.epoch
+		topics := slices.Clone(pr.topics)
+		version := pr.topicsVersion
+		epoch := pr.epoch
 		sendTopics := epoch == 0 || pr.topicsKnown != version
 		pr.mu.Unlock()
 		if len(topics) == 0 && epoch == 0 {
@@ -78,7 +84,7 @@ func (pr *protocol) heartbeats() {
 			if epoch == 0 && errors.Is(res.Err, kerr.FencedMemberEpoch) {
 				// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
 				// left or its session has timed out.
-				_, _ = pr.heartbeat(pr.closing, -1, nil, false)
+				_, _ = pr.heartbeat(pr.closing, leaveEpoch, nil, false)
 			}
 			pr.forgetMembership()
 			rejoins++
@@ -105,7 +111,9 @@ func (pr *protocol) heartbeat(ctx context.Context, epoch int32, topics []string,
 		},
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrShareGroupHeartbeatRequest()
-			req.GroupID, req.MemberID, req.MemberEpoch = pr.group, pr.memberID, epoch
+			req.GroupID = pr.group
+			req.MemberID = pr.memberID
+			req.MemberEpoch = epoch
 			if sendTopics {
 				req.SubscribedTopicNames = topics
 			}
@@ -132,7 +140,9 @@ func (pr *protocol) heartbeat(ctx context.Context, epoch int32, topics []string,
 func (pr *protocol) heartbeatAccepted(resp *kmsg.ShareGroupHeartbeatResponse, version int) (hasPartitions bool) {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	pr.epoch, pr.topicsKnown, pr.heartbeatErr = resp.MemberEpoch, version, nil
+	pr.epoch = resp.MemberEpoch
+	pr.topicsKnown = version
+	pr.heartbeatErr = nil
 	pr.heartbeatsDone++
 	pr.wakeWaiters()
 	if resp.Assignment != nil {
@@ -155,7 +165,8 @@ func (pr *protocol) heartbeatRejected(err error) {
 	defer pr.unlockAndNotify()
 	pr.heartbeatsDone++
 	pr.topicsKnown = -1
-	pr.heartbeatErr, pr.pollErr = err, err
+	pr.heartbeatErr = err
+	pr.pollErr = err
 	pr.wakeWaiters()
 }
 
@@ -192,7 +203,8 @@ func (pr *protocol) warnOfMissingTopics(topics []string) {
 func (pr *protocol) newerEpoch(ctx context.Context, stale int32) int32 {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	for last := pr.heartbeatsDone + 2; pr.epoch == stale && pr.heartbeatsDone < last && !pr.isClosing(); {
+	giveUpAt := pr.heartbeatsDone + 2
+	for pr.epoch == stale && pr.heartbeatsDone < giveUpAt && !pr.isClosing() {
 		pr.sendHeartbeat()
 		if pr.wait(ctx) != nil {
 			break
@@ -228,7 +240,7 @@ func (pr *protocol) leave(ctx context.Context) error {
 	if !sent {
 		return nil
 	}
-	_, res := pr.heartbeat(ctx, -1, nil, false)
+	_, res := pr.heartbeat(ctx, leaveEpoch, nil, false)
 	if errors.Is(res.Err, kerr.UnknownMemberID) || errors.Is(res.Err, kerr.GroupIDNotFound) {
 		return nil
 	}
@@ -273,7 +285,8 @@ func (pr *protocol) groupMetadata() txnsession.ShareGroupMetadata {
 // own member IDs.
 func newMemberID() string {
 	var id [16]byte
-	_, _ = rand.Read(id[:]) // never fails
-	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80
+	_, _ = rand.Read(id[:])   // never fails
+	id[6] = id[6]&0x0f | 0x40 // version 4
+	id[8] = id[8]&0x3f | 0x80 // the variant of RFC 4122
 	return base64.RawURLEncoding.EncodeToString(id[:])
 }

@@ -17,14 +17,15 @@ type node struct {
 	session    *shareSession
 	flight     *flight // the request in flight, or nil
 
-	fetchedAt time.Time // see nextFetchSize
-	refetches int
+	// These two let fetches grow while a loop or sink limits its locks; see nextFetchSize.
+	fetchedAt time.Time // when the last such fetch was built
+	refetches int       // how many such fetches in a row have quickly followed the one before
 
 	quota     quota
-	buffered  int // its records in the consumer's buffer
-	notBefore time.Time
-	failures  int   // consecutive failed requests
-	err       error // error of the last request, or nil
+	buffered  int       // how many of the node's records are in the consumer's buffer
+	notBefore time.Time // earliest time of the next request after a failure
+	failures  int       // consecutive failed requests
+	err       error     // error of the last request, or nil
 }
 
 // sendNext sends the node's next request, unless there is nothing to send or one is in
@@ -38,10 +39,12 @@ func (n *node) sendNext(now time.Time) {
 		return
 	}
 	ctx, cancel := context.WithCancel(n.proto.life)
-	if len(f.acks) == 0 && f.maxWait > maxWaitHolding {
+	isLongPoll := len(f.acks) == 0 && f.maxWait > maxWaitHolding
+	if isLongPoll {
 		f.cancel = cancel
 	}
-	n.flight, f.startedAt = f, now
+	f.startedAt = now
+	n.flight = f
 	n.proto.work.Go(func() {
 		defer cancel()
 		n.proto.exchange(ctx, f)
@@ -72,22 +75,24 @@ func (n *node) nextFlight(now time.Time) *flight {
 		return nil
 	}
 	f := n.newFlight()
-	fetch := n.wantsFetch(now)
+	wantsFetch := n.wantsFetch(now)
 	acks, renewals, notWithFetch := n.pending()
-	holds := len(n.session.acquisitions) > 0
+	holdsRecords := len(n.session.acquisitions) > 0
+	acksCannotWait := acks && (notWithFetch || len(n.proto.flushing) > 0)
+	hasWork := wantsFetch || acks || holdsRecords
 	switch {
-	case n.session.epoch == 0 && holds:
+	case n.session.epoch == 0 && holdsRecords:
 		return f.fetchNothing(now) // replaces a session
 	case n.session.epoch == 0:
-		// Nothing was acquired in it, so there is nothing to acknowledge.
-	case renewals, acks && (notWithFetch || len(n.proto.flushing) > 0):
+		// Nothing was acquired in the session, so there is nothing to acknowledge.
+	case renewals, acksCannotWait:
 		f.renews = renewals
 		return f.acknowledge()
-	case !fetch && !acks && !holds && n.isIdle() && !n.neededByTransaction():
+	case !hasWork && n.isIdle() && !n.neededByTransaction():
 		f.endsSession = true
 		return f.acknowledge()
 	}
-	if fetch {
+	if wantsFetch {
 		return f.fetchRecords(now)
 	}
 	if at, ok := n.keepAliveAt(); ok && !now.Before(at) {
@@ -151,9 +156,10 @@ func (n *node) isIdle() bool {
 func (n *node) pending() (acks, renewals, notWithFetch bool) {
 	now := n.proto.now()
 	for _, p := range n.partitions {
-		a, r := p.pending()
-		acks, renewals = acks || a, renewals || r
-		if a && !notWithFetch {
+		hasAcks, hasRenewals := p.pending()
+		acks = acks || hasAcks
+		renewals = renewals || hasRenewals
+		if hasAcks && !notWithFetch {
 			isThrottled := now.Before(n.quota.notBefore)
 			notWithFetch = !p.isFetchable(now) || p.acksDue(now) || isThrottled || n.proto.standingBy
 		}
@@ -183,12 +189,12 @@ func (n *node) dropIdlePartitions() {
 // shareSession is a share session with one broker. If it ends before its records are
 // acknowledged, the broker releases them.
 type shareSession struct {
-	epoch        int32 // epoch of the next request; 0 opens the session
-	lost         bool  // the session and all its locks are lost
-	acquisitions map[*acquisition]struct{}
+	epoch        int32                     // epoch of the next request; 0 opens the session
+	lost         bool                      // the session and all its locks are lost
+	acquisitions map[*acquisition]struct{} // those that have unfinished records
 
 	confirmedAt    time.Time // when a response last confirmed the session
-	commitsKnownAt time.Time // when the broker has the markers of commits with its records
+	commitsKnownAt time.Time // when the broker is assumed to have the marker of the last commit of the session's records
 	cannotRenew    bool      // the broker is too old to renew locks
 }
 
@@ -215,7 +221,11 @@ func (n *node) failUnsent() {
 		for _, rejected := range p.resend {
 			n.proto.failAcks(p, rejected, errSessionLost)
 		}
-		p.marked, p.queued, p.resend, p.inSession, p.sendBy = nil, nil, nil, false, time.Time{}
+		p.marked = nil
+		p.queued = nil
+		p.resend = nil
+		p.sendBy = time.Time{}
+		p.inSession = false
 	}
 }
 
@@ -254,7 +264,8 @@ func (n *node) releaseHeld() {
 func (n *node) forgetExpired(now time.Time) {
 	for acq := range n.session.acquisitions {
 		for i := range acq.recs {
-			if r := &acq.recs[i]; r.isUnacked() && now.After(r.deadline.Add(acq.lockDuration)) && !r.isKept() {
+			r := &acq.recs[i]
+			if r.isUnacked() && now.After(r.deadline.Add(acq.lockDuration)) && !r.isKept() {
 				r.finishLost()
 			}
 		}
@@ -297,5 +308,6 @@ func (n *node) replaceSession(err error) {
 	for _, p := range n.partitions {
 		p.inSession = false
 	}
-	n.failures, n.err = 1, err
+	n.failures = 1
+	n.err = err
 }

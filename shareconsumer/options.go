@@ -19,23 +19,23 @@ func (opt) shareOpt() {}
 
 type config struct {
 	topics       []string
-	implicit     bool
+	implicit     bool // ImplicitAcks
 	autoRenew    bool
 	maxRecords   int32
-	strict       bool
+	strict       bool // MaxRecordsStrict
 	maxWait      time.Duration
 	minBytes     int32
 	maxBytes     int32
 	rack         string
 	decompressor kgo.Decompressor
 	onAcks       func(AckResults)
-	onNoRenewals func(why error)
+	onNoRenewals func(why error) // replaces the warning that locks cannot be renewed
 
-	isSource       bool // of a loop or sink
-	prefersStrict  bool
+	isSource       bool // the consumer belongs to a loop or sink
+	prefersStrict  bool // like strict, but a broker that is too old may return whole batches
 	releaseOnAbort bool
-	claims         bool
-	claimLog       string
+	claims         bool   // the ClaimLog option was given, even if with an empty topic
+	claimLog       string // the claim log's topic; empty if there is none
 }
 
 func newConfig(opts []Opt) (config, error) {
@@ -95,8 +95,8 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 // record has been unacknowledged for two minutes. The renewals continue.
 //
 // With a [ClaimLog], the records in a transaction are renewed too, until the
-// transaction ends or fails, its timeout has passed since Begin, or the consumer
-// is closed. Under KIP-1289 they are not.
+// transaction ends or fails, its timeout has passed since it first acknowledged
+// a record, or the consumer is closed. Under KIP-1289 they are not.
 //
 // A record that a transaction could not acknowledge (INVALID_RECORD_STATE) is
 // not renewed, since its lock may be lost already.

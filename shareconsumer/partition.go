@@ -28,15 +28,17 @@ type sharePartition struct {
 	failures  int       // consecutive failed fetches
 	err       error     // error of the last fetch, or nil
 
-	marked []*lockedRecord // their acknowledgements have not been sent
-	queued []ackRange      // gaps, corrupt batches, renewals, and releases by Close
-	sendBy time.Time       // when marks and gaps are sent even if there is no fetch to carry them
+	marked []*lockedRecord // records whose marks have not been sent
+	queued []ackRange      // other unsent acknowledgements: gaps, corrupt batches, renewals, and releases by Close
+	sendBy time.Time       // when marks and gaps are sent even if there is no fetch to carry them; zero if there are none
 
-	halfLockAt time.Time // while sendBy is set, its upper limit
+	// halfLockAt is when half of the earliest lock of those marks and gaps has elapsed. sendBy is never
+	// later. It is meaningful only while sendBy is set.
+	halfLockAt time.Time
 
 	resend         [][]ackRange // groups of rejected acknowledgements; each is resent in its own request
-	resendAt       time.Time
-	resendFailures int // consecutive
+	resendAt       time.Time    // earliest time at which the next group is resent
+	resendFailures int          // consecutive rejections that were followed by a backoff
 }
 
 func (p *sharePartition) rangeOf(a ackRange) Range {
@@ -72,15 +74,19 @@ func (p *sharePartition) loseLocks() {
 // pending reports whether there is anything to acknowledge now, and anything to renew.
 func (p *sharePartition) pending() (acks, renewals bool) {
 	acks = len(p.marked) > 0
-	look := func(ranges []ackRange) {
+	include := func(ranges []ackRange) {
 		for _, a := range ranges {
-			acks, renewals = acks || !a.isRenewal(), renewals || a.isRenewal()
+			if a.isRenewal() {
+				renewals = true
+			} else {
+				acks = true
+			}
 		}
 	}
-	look(p.queued)
+	include(p.queued)
 	if p.canResend() {
 		for _, rejected := range p.resend {
-			look(rejected)
+			include(rejected)
 		}
 	}
 	return acks, renewals
@@ -89,7 +95,11 @@ func (p *sharePartition) pending() (acks, renewals bool) {
 // canResend reports whether rejected acknowledgements can be resent now. Close skips the
 // backoff.
 func (p *sharePartition) canResend() bool {
-	return len(p.resend) > 0 && (p.node.proto.isLeaving() || !p.node.proto.now().Before(p.resendAt))
+	if len(p.resend) == 0 {
+		return false
+	}
+	pr := p.node.proto
+	return pr.isLeaving() || !pr.now().Before(p.resendAt)
 }
 
 // ackDelay is how long acknowledgements wait for a fetch to carry them.
@@ -105,7 +115,8 @@ const ackDelay = 3 * time.Second
 // than halfway through the lock that expires at deadline. It reports whether that is earlier than
 // previously scheduled, in which case the consumer's timer must be reset.
 func (p *sharePartition) scheduleAcks(now, deadline time.Time, lock time.Duration) (earlier bool) {
-	before, halfway := p.sendBy, deadline.Add(-lock/2)
+	before := p.sendBy
+	halfway := deadline.Add(-lock / 2)
 	isFirst := before.IsZero()
 	if isFirst || halfway.Before(p.halfLockAt) {
 		p.halfLockAt = halfway
@@ -135,7 +146,8 @@ func (p *sharePartition) isWorkingThroughFetch() bool {
 // acksDue reports whether acknowledgements must be sent without waiting for a fetch: their
 // scheduled time has come, or they were rejected because of another record's lock.
 func (p *sharePartition) acksDue(now time.Time) bool {
-	return p.canResend() || !p.sendBy.IsZero() && !now.Before(p.sendBy)
+	isScheduledNow := !p.sendBy.IsZero() && !now.Before(p.sendBy)
+	return p.canResend() || isScheduledNow
 }
 
 // takeAcks removes and returns the acknowledgements for the next request. Renewals are
@@ -157,9 +169,11 @@ func (p *sharePartition) takeAcks(forRenewals bool) []ackRange {
 	for _, r := range p.marked {
 		r.stage = sending
 	}
-	p.marked, p.sendBy = nil, time.Time{}
-	later, now := split(p.queued, func(a ackRange) bool { return a.isRenewal() && !forRenewals })
-	p.queued, taken = later, append(taken, now...)
+	p.marked = nil
+	p.sendBy = time.Time{}
+	deferred, sendable := split(p.queued, func(a ackRange) bool { return a.isRenewal() && !forRenewals })
+	p.queued = deferred
+	taken = append(taken, sendable...)
 	slices.SortStableFunc(taken, func(a, b ackRange) int { return cmp.Compare(a.first, b.first) })
 	return p.deferRepeatedRenewals(taken)
 }
@@ -198,9 +212,10 @@ func (p *sharePartition) dropSettledRenewals(ranges []ackRange) []ackRange {
 			remaining = append(remaining, a)
 			continue
 		}
-		renew, drop := a.only(held), a.only(settled)
+		renew := a.only(held)
+		drop := a.only(settled)
 		if a.renewal != nil {
-			a.renewal.left += len(renew) + len(drop) - 1
+			a.renewal.left += len(renew) + len(drop) - 1 // these ranges replace a
 		}
 		pr.failAcks(p, drop, ErrNotHeld)
 		remaining = append(remaining, renew...)
@@ -217,19 +232,20 @@ func (p *sharePartition) withdraw(recs []*lockedRecord) []ackRange {
 	for _, r := range recs {
 		withdrawn[r] = true
 	}
-	is := func(r *lockedRecord) bool { return withdrawn[r] }
-	p.marked = slices.DeleteFunc(p.marked, is)
-	if len(p.marked) == 0 && !slices.ContainsFunc(p.queued, func(a ackRange) bool { return !a.isRenewal() }) {
+	isWithdrawn := func(r *lockedRecord) bool { return withdrawn[r] }
+	p.marked = slices.DeleteFunc(p.marked, isWithdrawn)
+	onlyRenewalsQueued := !slices.ContainsFunc(p.queued, func(a ackRange) bool { return !a.isRenewal() })
+	if len(p.marked) == 0 && onlyRenewalsQueued {
 		p.sendBy = time.Time{} // or scheduleAcks would not set the timer for the next marks
 	}
 	for i, rejected := range p.resend {
 		var remaining []ackRange
 		for _, a := range rejected {
-			if a.isRenewal() || !slices.ContainsFunc(a.recs, is) {
+			if a.isRenewal() || !slices.ContainsFunc(a.recs, isWithdrawn) {
 				remaining = append(remaining, a)
 				continue
 			}
-			_, others := split(a.recs, is)
+			_, others := split(a.recs, isWithdrawn)
 			remaining = append(remaining, ackRanges(others)...)
 		}
 		p.resend[i] = remaining

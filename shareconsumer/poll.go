@@ -2,17 +2,12 @@ package shareconsumer
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
+	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/kafka/transport"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 // poll implements [Consumer.Poll].
@@ -42,25 +37,23 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	}
 	pr.pace.polledAgain(pr.now())
 	b := pr.takeBuffered(maxRecords)
-	pr.flushedSincePoll, pr.standingBy = false, false
+	pr.flushedSincePoll = false
+	pr.standingBy = false
 	pr.pollsWaiting++
-	isEmpty := func() bool {
-		isBatchEmpty := len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0
-		return isBatchEmpty && pr.pollErr == nil && !pr.txns.hasFound()
-	}
-	for ended := false; isEmpty() && !ended; {
+	for pr.hasNothingToReturn(b) {
 		pr.sendPending()
-		err := pr.wait(ctx)
+		waitErr := pr.wait(ctx)
 		if pr.isClosing() {
-			err = ErrClosed
+			waitErr = ErrClosed
 		}
-		ended = err != nil
 		b = pr.takeBuffered(maxRecords)
-		if isEmpty() {
-			pr.fates.pollIsWaiting()
+		if !pr.hasNothingToReturn(b) {
+			break
 		}
-		if ended && isEmpty() {
-			pr.pollErr = pr.withWaitReason(err)
+		pr.fates.pollIsWaiting()
+		if waitErr != nil {
+			pr.pollErr = pr.withWaitReason(waitErr)
+			break
 		}
 	}
 	pr.pollsWaiting--
@@ -79,6 +72,12 @@ func (pr *protocol) poll(ctx context.Context, maxRecords int) (Batch, error) {
 	return b, nil
 }
 
+// hasNothingToReturn reports whether a Poll that has taken b from the buffer must keep waiting. mu is held.
+func (pr *protocol) hasNothingToReturn(b Batch) bool {
+	isBatchEmpty := len(b.Records) == 0 && len(b.Errs) == 0 && len(b.Skipped) == 0
+	return isBatchEmpty && pr.pollErr == nil && !pr.txns.hasFound()
+}
+
 // takeBuffered returns buffered records and partition errors. It drops records whose locks
 // have expired, since another member may have acquired them, but see keepFrom. mu is held.
 func (pr *protocol) takeBuffered(limit int) Batch {
@@ -87,7 +86,8 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 	recs := make([]Record, 0, min(limit, pr.buffer.len())) // one allocation; it never grows, as b.Records points into it
 	b.Records = make([]*Record, 0, cap(recs))
 	now := pr.now()
-	expired, fetchAhead := 0, false
+	expired := 0
+	emptiedNodeEarly := false
 	for pr.buffer.len() > 0 && len(b.Records) < limit {
 		r := pr.buffer.pop()
 		if r.stage == buffered && r.hasLostLock(now) && !r.isKept() {
@@ -100,11 +100,14 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 			pr.unbuffered = append(pr.unbuffered, r.record)
 			continue
 		}
-		r.stage, r.withMember = delivered, pr.cfg.isSource
+		r.stage = delivered
+		r.withMember = pr.cfg.isSource
 		pr.fates.polled(r, now)
 		recs = append(recs, r.forApplication(r.record))
 		b.Records = append(b.Records, &recs[len(recs)-1])
-		fetchAhead = fetchAhead || r.from.partition.node.buffered == 0 && r.deadline.Sub(now) > r.from.lockDuration*3/4
+		if r.from.partition.node.buffered == 0 && r.isLockFresh(now) {
+			emptiedNodeEarly = true
+		}
 	}
 	pr.pace.taken += len(b.Records)
 	if expired > 0 {
@@ -117,13 +120,24 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 	// The application polled a node's last record within a quarter of its lock duration, so the
 	// node's next records will not wait long behind those of other nodes. Do not fetch ahead
 	// right after a FlushAcks, because the next FlushAcks would have to wait for that fetch.
-	keepsUp := fetchAhead && !pr.pace.isSlow()
+	keepsUp := emptiedNodeEarly && !pr.pace.isSlow()
 	if keepsUp && pr.buffer.len() > 0 && !pr.flushedSincePoll {
-		pr.fetchingAhead = true
-		pr.sendPending()
-		pr.fetchingAhead = false
+		pr.fetchAhead()
 	}
 	return b
+}
+
+// isLockFresh reports whether less than a quarter of the record's lock duration has elapsed. mu is held.
+func (r *lockedRecord) isLockFresh(now time.Time) bool {
+	return r.deadline.Sub(now) > r.from.lockDuration*3/4
+}
+
+// fetchAhead is sendPending, but also fetches from each node that has no records in the buffer, although
+// no Poll is waiting. Those fetches do not wait for new records. mu is held.
+func (pr *protocol) fetchAhead() {
+	pr.fetchingAhead = true
+	pr.sendPending()
+	pr.fetchingAhead = false
 }
 
 // acceptPolled accepts the records that Polls have returned, unless they are acknowledged
@@ -134,7 +148,8 @@ func (pr *protocol) acceptPolled() {
 	pr.mark(kgo.AckAccept, unacked)
 }
 
-// endIteration is called when the application has advanced past the last record of [Consumer.Records].
+// endIteration accepts, with ImplicitAcks, the last record that [Consumer.Records] has yielded. It is called
+// when the application has advanced past that record, and no further Poll follows.
 func (pr *protocol) endIteration() {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
@@ -173,11 +188,12 @@ func (pr *protocol) keepFrom(deliveryCount int64) {
 
 // isKept reports whether a record waits for Poll even without a lock. mu is held.
 func (r *lockedRecord) isKept() bool {
-	return r.stage == buffered && r.isLast() && r.record != nil && !r.from.proto.isClosing()
+	return r.stage == buffered && r.isLastDelivery() && r.record != nil && !r.from.proto.isClosing()
 }
 
-// isLast reports whether a loop or sink may have the record in its last delivery. mu is held.
-func (r *lockedRecord) isLast() bool {
+// isLastDelivery reports whether the consumer belongs to a loop or sink, and the group may never deliver
+// the record again. mu is held.
+func (r *lockedRecord) isLastDelivery() bool {
 	pr := r.from.proto
 	return pr.lastDelivery > 0 && int64(r.deliveryCount) >= pr.lastDelivery
 }
@@ -191,9 +207,10 @@ func (pr *protocol) drain(ctx context.Context) []*Record {
 	for _, n := range pr.nodes {
 		n.cancelLongPoll()
 	}
-	mayGetMore := func() bool { return pr.isRequesting() || pr.txns.hasInDoubt() }
-	for waiting := true; waiting && mayGetMore() && !pr.isClosing(); {
-		waiting = pr.wait(ctx) == nil
+	for (pr.isRequesting() || pr.txns.hasInDoubt()) && !pr.isClosing() {
+		if pr.wait(ctx) != nil {
+			break
+		}
 	}
 	recs := pr.takeBuffered(math.MaxInt).Records
 	pr.unlockAndNotify()
@@ -209,110 +226,4 @@ func (pr *protocol) isRequesting() bool {
 		}
 	}
 	return false
-}
-
-var (
-	errNotSubscribed = errors.New("no topics are subscribed to")
-	errNoResponse    = errors.New("no response from the group coordinator")
-	errNotAssigned   = errors.New("the group has assigned no partitions to this member")
-	errInDoubt       = errors.New("waiting for the claim log to show whether fetched records are already committed")
-)
-
-// waitReason returns why no records can be fetched, wrapping the broker's last error. It
-// returns nil if there are simply no new records. mu is held.
-func (pr *protocol) waitReason() error {
-	switch {
-	case len(pr.topics) == 0:
-		return errNotSubscribed
-	case pr.epoch == 0:
-		err := pr.heartbeatErr
-		if err == nil {
-			err = pr.tc.GroupCoordinatorErr(pr.group)
-		}
-		if err == nil {
-			err = errNoResponse
-		}
-		return fmt.Errorf("the consumer has not joined the group yet: %w", err)
-	case len(pr.assignment) == 0:
-		for _, topic := range pr.topics {
-			if t := pr.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
-				return fmt.Errorf("%w: topic %q: %w", errNotAssigned, topic, t.Err)
-			}
-		}
-		return errNotAssigned
-	}
-	for key := range pr.assignment {
-		p := pr.partitions[key]
-		switch {
-		case p == nil:
-			return pr.noLeader(key)
-		case p.node.err != nil:
-			return fmt.Errorf("broker %d, which leads partition %d of topic %q, cannot be used: %w", p.node.id, key.partition, p.topic, p.node.err)
-		case p.err != nil:
-			return errPartition(p.topic, key.partition, p.err)
-		}
-	}
-	return nil
-}
-
-// noLeader returns the error of a partition whose leader is not known. mu is held.
-func (pr *protocol) noLeader(key partitionKey) error {
-	err := pr.leaderUnknown[key]
-	if err == nil {
-		err = kerr.LeaderNotAvailable
-	}
-	for _, topic := range pr.topics {
-		if t := pr.tc.CachedTopic(topic); t != nil && t.Err == nil && t.ID == key.topicID {
-			return errPartition(topic, key.partition, err)
-		}
-	}
-	return fmt.Errorf("the leader of an assigned partition is not known: %w", err)
-}
-
-// withWaitReason adds the reason for a wait to the error that interrupted it. mu is held.
-func (pr *protocol) withWaitReason(err error) error {
-	reason := pr.waitReason()
-	if reason == nil && pr.txns.hasInDoubt() {
-		reason = errInDoubt
-	}
-	if reason != nil && !errors.Is(err, ErrClosed) {
-		return fmt.Errorf("%w: %w", err, reason)
-	}
-	return err
-}
-
-// logWaitReason logs the reason for a prolonged wait. It is called after each heartbeat and
-// each response from a leader; the lane logs requests that get no response. mu is held.
-func (pr *protocol) logWaitReason() {
-	if pr.isClosing() {
-		return
-	}
-	reason := pr.waitReason()
-	if reason == nil || errors.Is(reason, errNotSubscribed) {
-		if pr.longWait != nil {
-			pr.longWait.Over()
-			pr.longWait = nil
-		}
-		return
-	}
-	if pr.longWait == nil {
-		w := transport.NewWaitLog(pr.log, "partitions to read from")
-		pr.longWait = &w
-	}
-	pr.longWait.Failed(reason, "group", pr.group)
-}
-
-// overdueResponse returns an error if a leader is slow to respond. The request itself fails only after
-// more than ten seconds, which is too late for two health checks. mu is held.
-func (pr *protocol) overdueResponse() error {
-	for key := range pr.assignment {
-		p := pr.partitions[key]
-		if p == nil || p.node.flight == nil {
-			continue
-		}
-		if f := p.node.flight; pr.now().Sub(f.startedAt) > f.maxWait+sources.CheckTimeout {
-			return errPartition(p.topic, key.partition, fmt.Errorf("its leader, broker %d, does not respond", p.node.id))
-		}
-	}
-	return nil
 }

@@ -38,7 +38,8 @@ func (st stager) Flush(ctx context.Context) error {
 	nodes, err := st.lostRecords()
 	if err == nil {
 		silent, silentErr := st.confirmSessions(ctx)
-		if nodes, err = st.lostRecords(); err == nil {
+		nodes, err = st.lostRecords() // the responses may have shown a loss
+		if err == nil {
 			nodes, err = silent, silentErr
 		}
 	}
@@ -78,7 +79,8 @@ func (st stager) confirmSessions(ctx context.Context) (silent []int32, err error
 		sessions[r.from.session] = r.from.partition.node
 	}
 	pinged := make(map[*node]bool)
-	for since := pr.now().Add(-confirmedFor); ; {
+	since := pr.now().Add(-confirmedFor)
+	for {
 		for s, n := range sessions {
 			switch {
 			case s.lost || s.confirmedAt.After(since):
@@ -120,11 +122,13 @@ func (n *node) isLongPolling() bool {
 // fetch is still pending, the session is valid: otherwise the node would have rejected the
 // fetch immediately. A frozen or partitioned node does not respond.
 func (n *node) ping(ctx context.Context) {
-	pr, began := n.proto, n.proto.now()
+	pr := n.proto
+	began := pr.now()
 	res := pr.tc.Lookup().Do(ctx, transport.Call{Target: transport.Node(n.id), New: func() kmsg.Request { return request.Metadata() }})
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	if res.Err == nil && n.flight != nil && n.flight.startedAt.Before(began) {
+	isFetchStillPending := n.flight != nil && n.flight.startedAt.Before(began)
+	if res.Err == nil && isFetchStillPending {
 		n.session.confirmedAt = began
 		pr.wakeWaiters()
 	}
@@ -134,7 +138,8 @@ func (n *node) ping(ctx context.Context) {
 // shows whether the share session is still valid. mu is held.
 func (n *node) checkSession() {
 	f := n.newFlight().acknowledge()
-	n.flight, f.startedAt = f, n.proto.now()
+	f.startedAt = n.proto.now()
+	n.flight = f
 	go n.proto.exchange(context.Background(), f) // bounded by the lane, which Close keeps open for the transaction
 }
 
@@ -154,7 +159,8 @@ func (st stager) lostRecords() (nodes []int32, err error) {
 	now := pr.now()
 	for _, r := range st.txns.staged[st.s] {
 		lost := r.from.lost() || disconnected
-		expired := now.After(r.deadline) || r.redelivered && !lost
+		expiredEarly := r.redelivered && !lost // nothing else explains the redelivery
+		expired := now.After(r.deadline) || expiredEarly
 		switch {
 		case r.redelivered:
 			return nil, r.whyLost(expired)

@@ -46,82 +46,100 @@ type protocol struct {
 	beginClosing    context.CancelFunc
 	life            context.Context // canceled when Close stops waiting for responses
 	endLife         context.CancelFunc
-	closed          chan struct{} // closed when Close has finished
-	heartbeatNow    chan struct{} // wakes the heartbeat loop
-	heartbeatsEnded chan struct{} // closed when the heartbeat loop exits
-	work            sync.WaitGroup
+	closed          chan struct{}  // closed when Close has finished
+	heartbeatNow    chan struct{}  // wakes the heartbeat loop
+	heartbeatsEnded chan struct{}  // closed when the heartbeat loop exits
+	work            sync.WaitGroup // counts the goroutines that Close waits for
 
-	mu      sync.Mutex // guards the fields below and those of txns; never held across I/O or callbacks
-	phase   phase
-	changed chan struct{} // closed by wakeWaiters
+	mu      sync.Mutex    // guards the fields below and those of txns; never held across I/O or callbacks
+	phase   phase         // how far Close has progressed
+	changed chan struct{} // closed and replaced by wakeWaiters
 	timer   *time.Timer   // fires at the next deadline; see setTimer
 
 	// Membership.
-	heartbeating   bool // the heartbeat loop was started
-	topics         []string
+	heartbeating   bool            // the heartbeat loop was started
+	topics         []string        // the subscribed topics
 	subscribed     map[string]bool // topics, as a set
 	topicsVersion  int             // incremented when topics changes
-	topicsKnown    int             // the version that the coordinator knows; -1: unknown
-	epoch          int32           // member epoch
-	heartbeatSent  bool            // the coordinator may know the member
-	heartbeatsDone int
-	heartbeatErr   error // error of the last heartbeat or heartbeat attempt
+	topicsKnown    int             // the topicsVersion that the coordinator has, or -1 if that is unknown
+	epoch          int32           // the member epoch; 0 while the member has yet to join or rejoin
+	heartbeatSent  bool            // a heartbeat was sent, so the coordinator may know the member
+	heartbeatsDone int             // how many heartbeats have succeeded or failed; see newerEpoch
+	heartbeatErr   error           // error of the last heartbeat or heartbeat attempt
 
 	// Partitions and their leaders.
-	assignment     map[partitionKey]bool
+	assignment     map[partitionKey]bool            // the partitions that the coordinator has assigned to the member
 	partitions     map[partitionKey]*sharePartition // assigned partitions at their current leaders
-	leaderUnknown  map[partitionKey]error           // why the known leader must not be used
+	leaderUnknown  map[partitionKey]error           // why a partition's cached leader must not be used before a metadata refresh
 	findingLeaders bool                             // findLeaders is running
-	nodes          map[int32]*node
-	lockDuration   time.Duration // from the last fetch response; 0 if unknown
+	nodes          map[int32]*node                  // the brokers that lead or have led assigned partitions, by node ID
+	lockDuration   time.Duration                    // the group's lock duration in the last fetch response; 0 if unknown
 
 	// Records waiting for Poll.
-	buffer        recordBuffer
-	pace          pace
-	paused        map[string]bool                // topics
-	skipped       map[scheduler.PartitionID]bool // see skip
-	lastDelivery  int64                          // the delivery count from which records are kept without a lock; 0 if none is
-	drained       bool                           // no more fetches: see drain
-	standingBy    bool                           // the member is in a long pause: see standBy
-	fetchingAhead bool                           // sendPending also fetches from nodes that have no records in the buffer
-	pollsWaiting  int
-	polled        []*lockedRecord // with ImplicitAcks, the records that the next Poll accepts
-	pollErr       error           // group or node error for the next Poll to return
-	partitionErrs []PartitionError
-	longWait      *transport.WaitLog // non-nil while waiting for usable partitions
+	buffer            recordBuffer
+	pace              pace
+	paused            map[string]bool                // the topics that PauseFetchTopics has paused
+	skippedPartitions map[scheduler.PartitionID]bool // the partitions that a loop or sink leaves out of fetches
+	lastDelivery      int64                          // the delivery count from which records are kept without a lock; 0 if none is
+	drained           bool                           // drain was called, so the consumer fetches no more
+	standingBy        bool                           // a loop or sink is in a long pause, which the next poll ends; see standBy
+	fetchingAhead     bool                           // set only during fetchAhead, whose fetches no Poll waits for
+	pollsWaiting      int                            // how many Polls are blocked
+	polled            []*lockedRecord                // with ImplicitAcks, the records that the next Poll accepts
+	pollErr           error                          // group or node error for the next Poll to return
+	partitionErrs     []PartitionError               // the Errs of the next Batch
+	longWait          *transport.WaitLog             // non-nil while waiting for usable partitions
 
-	// Acknowledgements. Each FlushAcks ends a round of marks, and waits until no mark of
-	// this round or an earlier one is unresolved.
-	round            int
-	unresolved       map[int]int // how many marks of each round have no result
-	flushing         []*flush
-	flushedSincePoll bool       // disables fetching ahead; see takeBuffered
-	failedAcks       AckResults // for the next FlushAcks
+	// Acknowledgements. Each FlushAcks ends a round of marks, and waits until every mark of
+	// this round or an earlier one has a result.
+	round            int         // the round to which new marks belong
+	pendingMarks     map[int]int // how many marks of each round have no result
+	flushing         []*flush    // the FlushAcks calls that are waiting, oldest first
+	flushedSincePoll bool        // FlushAcks was called since the last Poll, which disables fetching ahead
+	failedAcks       AckResults  // failures that nobody has received yet, for the next FlushAcks or Close
 
 	fates fates
 
 	// Pending notifications for the application.
-	notifying          bool // notify is running
-	results            AckResults
-	unbuffered         []*kgo.Record // left the buffer without a Poll
-	lostLocks          int
-	noRenewalsErr      error
-	noRenewalsReported bool
+	notifying          bool          // notify is running
+	results            AckResults    // results to pass to OnAcks
+	unbuffered         []*kgo.Record // records that left the buffer without a Poll, for the hooks
+	lostLocks          int           // how many lost locks to report to HookLocksLost
+	noRenewalsErr      error         // why AutoRenew has no effect, until notify has reported it
+	noRenewalsReported bool          // noRenewalsErr was set once, and is never set again
 }
 
 func (pr *protocol) init(tc *transport.Client, group string, cfg config, txns *transactions) {
 	*pr = protocol{
-		txns: txns, tc: tc, log: tc.Logger(), group: group, memberID: newMemberID(), cfg: cfg, coordinatorLane: tc.Lane(),
-		closed: make(chan struct{}), heartbeatNow: make(chan struct{}, 1), heartbeatsEnded: make(chan struct{}), changed: make(chan struct{}),
-		pace: pace{most: cfg.maxRecords, limit: cfg.maxRecords}, topics: cfg.topics, subscribed: set(cfg.topics), topicsKnown: -1,
-		leaderUnknown: make(map[partitionKey]error), nodes: make(map[int32]*node), paused: make(map[string]bool),
-		skipped:    make(map[scheduler.PartitionID]bool),
-		unresolved: make(map[int]int),
+		txns:            txns,
+		tc:              tc,
+		log:             tc.Logger(),
+		group:           group,
+		memberID:        newMemberID(),
+		cfg:             cfg,
+		coordinatorLane: tc.Lane(),
+
+		closed:          make(chan struct{}),
+		heartbeatNow:    make(chan struct{}, 1),
+		heartbeatsEnded: make(chan struct{}),
+		changed:         make(chan struct{}),
+
+		topics:        cfg.topics,
+		subscribed:    set(cfg.topics),
+		topicsKnown:   -1,
+		leaderUnknown: make(map[partitionKey]error),
+		nodes:         make(map[int32]*node),
+
+		pace:              pace{maxRecords: cfg.maxRecords, limit: cfg.maxRecords},
+		paused:            make(map[string]bool),
+		skippedPartitions: make(map[scheduler.PartitionID]bool),
+		pendingMarks:      make(map[int]int),
 	}
 	pr.fates = fates{proto: pr}
 	tc.EachHook(pr.hooks.add)
 	lane, closeLane := tc.ShareLane()
-	pr.shareLane, pr.closeLane = lane, sync.OnceFunc(closeLane)
+	pr.shareLane = lane
+	pr.closeLane = sync.OnceFunc(closeLane)
 	pr.closing, pr.beginClosing = context.WithCancel(context.Background())
 	pr.life, pr.endLife = context.WithCancel(context.Background())
 }
@@ -143,45 +161,14 @@ func (pr *protocol) sendPending() {
 	pr.setTimer(now)
 }
 
-// setTimer sets the timer to the next deadline: ending a backoff, sending marks that no fetch
-// has carried, renewing locks, sending a keepalive, or closing a session held open for a
-// commit. mu is held.
+// setTimer sets the timer to the next deadline, or stops it if there is none. mu is held.
 func (pr *protocol) setTimer(now time.Time) {
-	var next time.Time
-	at := func(t time.Time) {
-		if t.After(now) && (next.IsZero() || t.Before(next)) {
-			next = t
-		}
-	}
-	for _, n := range pr.nodes {
-		at(n.notBefore)
-		at(n.quota.notBefore)
-		if t, ok := n.keepAliveAt(); ok {
-			at(t)
-		}
-		if n.isIdle() {
-			at(n.session.commitsKnownAt)
-		}
-		for _, p := range n.partitions {
-			at(p.notBefore)
-			at(p.sendBy)
-			at(p.resendAt)
-		}
-		if !n.autoRenews() {
-			continue
-		}
-		for acq := range n.session.acquisitions {
-			if t, ok := acq.renewAt(now); ok && t.After(now) {
-				at(t)
-			} else if ok { // overdue, for example because an abort requeued the records late
-				at(now.Add(1))
-			}
-		}
-	}
+	next := pr.nextDeadline(now)
 	switch {
-	case next.IsZero() && pr.timer != nil:
-		pr.timer.Stop()
 	case next.IsZero():
+		if pr.timer != nil {
+			pr.timer.Stop()
+		}
 	case pr.timer == nil:
 		pr.timer = time.AfterFunc(next.Sub(now), pr.onTimer)
 	default:
@@ -189,6 +176,48 @@ func (pr *protocol) setTimer(now time.Time) {
 	}
 }
 
+// nextDeadline returns the earliest time after now at which the consumer must end a backoff, send
+// marks that no fetch has carried, renew locks, send a keepalive, or close a session held open for a
+// commit. It returns the zero time if there is none. mu is held.
+func (pr *protocol) nextDeadline(now time.Time) time.Time {
+	var next time.Time
+	consider := func(t time.Time) {
+		if t.After(now) && (next.IsZero() || t.Before(next)) {
+			next = t
+		}
+	}
+	for _, n := range pr.nodes {
+		consider(n.notBefore)
+		consider(n.quota.notBefore)
+		if t, ok := n.keepAliveAt(); ok {
+			consider(t)
+		}
+		if n.isIdle() {
+			consider(n.session.commitsKnownAt)
+		}
+		for _, p := range n.partitions {
+			consider(p.notBefore)
+			consider(p.sendBy)
+			consider(p.resendAt)
+		}
+		if !n.autoRenews() {
+			continue
+		}
+		for acq := range n.session.acquisitions {
+			t, ok := acq.renewAt(now)
+			if !ok {
+				continue
+			}
+			if !t.After(now) { // overdue, for example because an abort requeued the records late
+				t = now.Add(1)
+			}
+			consider(t)
+		}
+	}
+	return next
+}
+
+// onTimer queues the renewals that are due, and sends whatever has waited for the deadline.
 func (pr *protocol) onTimer() {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()

@@ -24,27 +24,28 @@ import (
 // The consumer can neither release nor read the records of a throttled fetch, because the response does
 // not name them. Nor can it test the quota with an empty fetch, since throttled bytes are not counted.
 type quota struct {
-	served    [quotaSamples]servedBytes // by the second
+	served    [quotaSamples]servedBytes // the bytes fetched in each recent second, as a ring
 	rate      float64                   // bytes per second at growsAt; 0 if there is no limit
-	growsAt   time.Time
-	doubling  time.Duration // how long the rate takes to double
-	notBefore time.Time     // of the next fetch
+	growsAt   time.Time                 // when the rate begins to grow; zero if no fetch was ever throttled
+	doubling  time.Duration             // how long the rate takes to double
+	notBefore time.Time                 // earliest time of the next fetch
 }
 
+// servedBytes is how many bytes the broker returned in one second of Unix time.
 type servedBytes struct{ second, bytes int64 }
 
 const (
 	// quotaSamples and quotaWindow are Kafka's defaults.
 	quotaSamples = 11
 	quotaWindow  = quotaSamples * time.Second
-	// quotaShare leaves room for the claim log's fetches.
+	// quotaShare is the fraction of the served rate that fetches may use. The rest is for the claim log's fetches.
 	quotaShare = 0.8
-	// minRate applies if other clients have used up the quota.
+	// minRate is the lowest rate, in bytes per second. It applies if other clients have used up the quota.
 	minRate = 8 << 10
 	// maxRate is a rate that limits nothing.
 	maxRate = 1 << 30
-	// slowDoubling follows a rate that the broker has served. fastDoubling follows a first fetch that is
-	// throttled, which says nothing about the quota: the process may have used it up before a restart.
+	// slowDoubling is the doubling time of a rate that the broker has served. fastDoubling applies if the first
+	// fetch is throttled, which says nothing about the quota: the process may have used it up before a restart.
 	slowDoubling = 30 * time.Second
 	fastDoubling = 5 * time.Second
 	// maxRedeliveryWait keeps a long lock duration from freezing the rate.
@@ -56,7 +57,8 @@ func (q *quota) limit(now time.Time) (rate float64, ok bool) {
 	if q.rate == 0 {
 		return 0, false
 	}
-	rate = q.rate * math.Exp2(max(0, now.Sub(q.growsAt).Seconds())/q.doubling.Seconds())
+	doublings := max(0, now.Sub(q.growsAt).Seconds()) / q.doubling.Seconds()
+	rate = q.rate * math.Exp2(doublings)
 	return rate, rate < maxRate
 }
 
@@ -68,7 +70,8 @@ func (q *quota) maxBytes(now time.Time, configured int32) int32 {
 	return configured
 }
 
-// fetched delays the next fetch for as long as the bytes take at the current rate.
+// fetched counts the bytes of a fetch. If there is a limit, it delays the next fetch for as long as
+// those bytes take at the current rate.
 func (q *quota) fetched(now time.Time, bytes int64) {
 	second := now.Unix()
 	sample := &q.served[second%quotaSamples]
@@ -89,7 +92,8 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 			bytes += sample.bytes
 		}
 	}
-	q.rate, q.doubling = quotaShare*float64(bytes)/quotaWindow.Seconds(), slowDoubling
+	q.rate = quotaShare * float64(bytes) / quotaWindow.Seconds()
+	q.doubling = slowDoubling
 	if bytes == 0 && q.growsAt.IsZero() {
 		q.doubling = fastDoubling
 	}
@@ -107,8 +111,10 @@ func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 			bytes += int64(len(rt.Partitions[i].Records))
 		}
 	}
-	pr, now := n.proto, n.proto.now()
-	if resp.ThrottleMillis <= 0 || bytes > 0 {
+	pr := n.proto
+	now := pr.now()
+	wasThrottled := resp.ThrottleMillis > 0 && bytes == 0
+	if !wasThrottled {
 		n.quota.fetched(now, bytes)
 		return
 	}

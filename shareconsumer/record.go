@@ -23,8 +23,8 @@ type Record struct {
 	TopicID [16]byte
 
 	lock *lockedRecord // nil if the record did not come from a consumer
-	// wasStaged is set by a source, under protocol.mu. After an abort, Poll returns the
-	// record again as another Record with the same lock.
+	// wasStaged means that a loop or sink has added this Record to a transaction. After an abort, Poll
+	// returns the record again as another Record with the same lock. protocol.mu guards it.
 	wasStaged bool
 }
 
@@ -32,31 +32,32 @@ type Record struct {
 // on the lockedRecord, so the application is free to modify its Record.
 type lockedRecord struct {
 	offset int64
-	record *kgo.Record // passed to hooks and the application
-	from   *acquisition
+	record *kgo.Record  // passed to hooks and the application
+	from   *acquisition // the fetch and partition that the record came from
 
 	// Guarded by protocol.mu.
 	deadline         time.Time // when the lock expires
 	deliveryCount    int16
 	stage            stage
 	status           kgo.AckStatus       // how it was acknowledged
-	poll             uint32              // fates.polls when Poll last returned it
-	round            int                 // round of its mark; see protocol.unresolved
+	poll             uint32              // the number of the Poll that last returned it; see fates.polls
+	round            int                 // the round of its mark; see protocol.round
 	acked            bool                // already marked or committed; later marks are ignored
 	wasSkipped       bool                // withheld from Poll because the claim log lists it as committed
-	isExpiryReported bool                // see fates.expired
+	isExpiryReported bool                // fates has handled the expiry of its lock
 	polledAt         uint32              // when Poll last returned it, in Unix seconds, which fit in the struct's padding
-	txn              *txnsession.Session // whose transaction has staged it
-	unconfirmed      bool                // the call that staged it failed and may be retried
-	rejected         bool                // the leader rejected the last attempt to stage it
+	txn              *txnsession.Session // the session whose transaction has staged it, or nil
+	stagingFailed    bool                // the call that staged it failed and may be retried
+	stagingRejected  bool                // the leader rejected the last attempt to stage it
 	redelivered      bool                // redelivered while staged; must not be committed
 	claim            claimStage          // always claimNone without a claim log
 	committed        bool                // committed in the claim log, even if its acknowledgement fails
 	withMember       bool                // a loop or sink has it, and may finish it even without the lock
 	checked          uint32              // transactions.checks when stageable last saw it
-	returnedAt       time.Time           // when its transaction ended without a commit
+	returnedAt       time.Time           // when a transaction that had staged it last ended without a known commit; zero if none has
 }
 
+// stage is how far a record has come on its way from a fetch to its acknowledgement.
 type stage uint8
 
 const (
@@ -98,6 +99,15 @@ func (r *lockedRecord) isRenewable() bool { return r.isUnacked() || r.isRenewedI
 // mu is held.
 func (r *lockedRecord) isUntouched() bool { return r.deliveryCount == 1 && r.returnedAt.IsZero() }
 
+// isGone reports whether a record from a transaction can no longer be acknowledged or
+// requeued.
+func (r *lockedRecord) isGone(now time.Time) bool {
+	return r.hasLostLock(now) || r.redelivered || r.from.proto.isClosing()
+}
+
+// hasLostLock reports whether the record's lock has ended with its share session, or has expired.
+func (r *lockedRecord) hasLostLock(now time.Time) bool { return r.from.lost() || now.After(r.deadline) }
+
 // forApplication returns the record for the application, with the fields of rec.
 func (r *lockedRecord) forApplication(rec *kgo.Record) Record {
 	return Record{Record: rec, TopicID: r.from.partition.key.topicID, lock: r}
@@ -113,13 +123,14 @@ func (r *lockedRecord) finish() {
 		return
 	}
 	r.stage = done
-	if r.from.unfinished--; r.from.unfinished == 0 {
+	r.from.unfinished--
+	if r.from.unfinished == 0 {
 		delete(r.from.session.acquisitions, r.from)
 	}
 }
 
-// finishLost finishes a record that is no longer held. If its whole acquisition is lost, it was
-// counted then. mu is held.
+// finishLost finishes a record that is no longer held, and counts its lock for HookLocksLost. If the
+// whole acquisition is lost, the lock was already counted with the others. mu is held.
 func (r *lockedRecord) finishLost() {
 	if r.stage != done && !r.from.lost() {
 		r.from.proto.countLostLocks(1)
@@ -134,15 +145,15 @@ type acquisition struct {
 	proto       *protocol
 	partition   *sharePartition
 	session     *shareSession
-	leaderMoved bool // the new leader does not know the locks
-	wasDropped  bool // no share fetch acquired the records: see finder
+	leaderMoved bool // the partition has a new leader, which does not know the locks
+	wasDropped  bool // the group has dropped the records, and the finder has read them without locks
 	recs        []lockedRecord
 	unfinished  int // how many of them are not done
 	raw         rawRecords
 
-	lockDuration     time.Duration // as of when the locks were granted or last renewed
-	autoRenewal      *renewal      // the last one by AutoRenew
-	renewNotBefore   time.Time     // after a renewal that failed
+	lockDuration     time.Duration // the group's lock duration when the locks were granted or last renewed
+	autoRenewal      *renewal      // the last automatic renewal, or nil
+	renewNotBefore   time.Time     // earliest time of the next automatic renewal, after a renewal has failed
 	firstExpiry      time.Time     // lower bound on the expiry of auto-renewed locks; zero if there are none
 	firstExpiryKnown bool          // false if firstExpiry must be recomputed
 }
@@ -239,7 +250,7 @@ func (r *Record) held() bool {
 	return l.stage == delivered && !l.from.lost() && !pr.now().After(l.deadline)
 }
 
-// fetchedBy returns nil if r is nil or did not come from Poll.
+// fetchedBy returns the consumer that fetched r, or nil if r is nil or did not come from Poll.
 func (r *Record) fetchedBy() *protocol {
 	if r == nil || r.lock == nil {
 		return nil

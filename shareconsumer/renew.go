@@ -12,10 +12,11 @@ import (
 
 // renewal tracks one Renew call or one automatic renewal.
 type renewal struct {
-	left int // acknowledgements without a result
-	err  error
+	left int   // how many of its acknowledgement ranges have no result
+	err  error // the first failure
 }
 
+// failed saves err unless an earlier failure is saved.
 func (r *renewal) failed(err error) {
 	if r.err == nil {
 		r.err = err
@@ -33,7 +34,8 @@ func (pr *protocol) renew(ctx context.Context, rs ...*Record) error {
 	call := &renewal{}
 	held := make([]*lockedRecord, 0, len(rs))
 	for _, r := range rs {
-		switch l := pr.lockOf(r); {
+		l := pr.lockOf(r)
+		switch {
 		case l == nil:
 			call.failed(ErrNotHeld)
 		case !l.isUnacked() || l.from.lost():
@@ -72,7 +74,8 @@ func (pr *protocol) queueRenewals(call *renewal, rs []*lockedRecord) {
 func (pr *protocol) finishRenewal(p *sharePartition, a ackRange, until time.Time, err error) {
 	if err == nil {
 		for _, r := range a.recs {
-			r.deadline, r.from.firstExpiryKnown = until, false
+			r.deadline = until
+			r.from.firstExpiryKnown = false
 		}
 	}
 	if a.renewal == nil { // a mark
@@ -104,7 +107,7 @@ func (n *node) autoRenews() bool {
 func (r *lockedRecord) needsRenewal(now time.Time) bool {
 	isWanted := r.from.proto.cfg.autoRenew || r.claim == claimInDoubt
 	isHeld := r.isRenewable() && r.deadline.After(now)
-	return isWanted && isHeld && !r.rejected
+	return isWanted && isHeld && !r.stagingRejected
 }
 
 // autoRenew queues the renewals that are due. mu is held.
@@ -151,7 +154,10 @@ func (acq *acquisition) renewAt(now time.Time) (at time.Time, ok bool) {
 	acq.firstExpiry, acq.firstExpiryKnown = time.Time{}, true
 	for i := range acq.recs {
 		r := &acq.recs[i]
-		if r.needsRenewal(now) && (acq.firstExpiry.IsZero() || r.deadline.Before(acq.firstExpiry)) {
+		if !r.needsRenewal(now) {
+			continue
+		}
+		if acq.firstExpiry.IsZero() || r.deadline.Before(acq.firstExpiry) {
 			acq.firstExpiry = r.deadline
 		}
 	}
@@ -171,11 +177,12 @@ func (acq *acquisition) renewAtKnown() (at time.Time, ok bool) {
 // held.
 func (pr *protocol) recordNoRenewals(why error) {
 	if pr.cfg.autoRenew && !pr.noRenewalsReported {
-		pr.noRenewalsReported, pr.noRenewalsErr = true, why
+		pr.noRenewalsReported = true
+		pr.noRenewalsErr = why
 	}
 }
 
-// reportNoRenewals is called without mu.
+// reportNoRenewals tells the loop or sink why locks cannot be renewed, or else logs it. mu is not held.
 func (pr *protocol) reportNoRenewals(why error) {
 	if pr.cfg.onNoRenewals != nil {
 		pr.cfg.onNoRenewals(why)

@@ -14,21 +14,21 @@ type flight struct {
 	n   *node
 	req kmsg.Request
 
-	fetch       bool // it is a ShareFetch, not a ShareAcknowledge
-	endsSession bool
-	renews      bool // it contains renewals
-	strict      bool // MaxRecordsStrict
+	fetch       bool // the request is a ShareFetch, not a ShareAcknowledge
+	endsSession bool // the request closes the share session
+	renews      bool // the request may carry renewals, and so needs version 2
+	strict      bool // the request is a fetch with MaxRecordsStrict, and so needs version 2
 
-	acks         map[*sharePartition][]ackRange // in the request, and without a result yet
-	before       map[partitionKey]partitionBefore
-	lockDuration time.Duration // the group's lock duration when the request was built; 0 if unknown
+	acks         map[*sharePartition][]ackRange   // the request's acknowledgements that have no result yet
+	before       map[partitionKey]partitionBefore // for a fetch, the node's partitions when it was built
+	lockDuration time.Duration                    // the group's lock duration when the request was built; 0 if unknown
 
 	startedAt time.Time
 	maxWait   time.Duration // how long the broker may hold the request
 	cancel    func()        // closes the connection; nil if the consumer must wait for the response
 
-	locksFrom time.Time // start time of the locks that the response grants
-	decoded   map[partitionKey]*decodedPartition
+	locksFrom time.Time                          // start time of the locks that the response grants
+	decoded   map[partitionKey]*decodedPartition // the response's records; see decodeFetch
 }
 
 // partitionBefore is a partition, and whether the share session had it before a fetch.
@@ -52,8 +52,10 @@ func (f *flight) take(p *sharePartition) {
 func (f *flight) acknowledge() *flight {
 	n := f.n
 	req := kmsg.NewPtrShareAcknowledgeRequest()
-	req.GroupID, req.MemberID = &n.proto.group, &n.proto.memberID
-	req.ShareSessionEpoch, req.IsRenewAck = n.session.epoch, f.renews
+	req.GroupID = &n.proto.group
+	req.MemberID = &n.proto.memberID
+	req.ShareSessionEpoch = n.session.epoch
+	req.IsRenewAck = f.renews
 	if f.endsSession {
 		req.ShareSessionEpoch = -1
 	}
@@ -96,24 +98,39 @@ func (f *flight) fetchNothing(now time.Time) *flight {
 	return f
 }
 
+// acquireRecordLimit is the acquire mode in which a broker locks at most MaxRecords records (KIP-1206).
+const acquireRecordLimit = 1
+
+// buildFetch makes f a ShareFetch, and sets all of its fields but the max wait.
 func (f *flight) buildFetch(now time.Time) {
-	n, pr := f.n, f.n.proto
+	n := f.n
+	pr := n.proto
 	req := kmsg.NewPtrShareFetchRequest()
-	req.GroupID, req.MemberID, req.ShareSessionEpoch = &pr.group, &pr.memberID, n.session.epoch
-	req.MinBytes, req.MaxBytes = pr.cfg.minBytes, n.quota.maxBytes(now, pr.cfg.maxBytes)
+	req.GroupID = &pr.group
+	req.MemberID = &pr.memberID
+	req.ShareSessionEpoch = n.session.epoch
+	req.MinBytes = pr.cfg.minBytes
+	req.MaxBytes = n.quota.maxBytes(now, pr.cfg.maxBytes)
 	if req.MaxBytes < pr.cfg.maxBytes {
 		req.MinBytes = min(req.MinBytes, req.MaxBytes)
 	}
 	req.MaxRecords = n.nextFetchSize(now)
 	req.BatchSize = req.MaxRecords
-	f.req, f.fetch, f.strict = req, true, pr.cfg.strict
+	f.req = req
+	f.fetch = true
+	f.strict = pr.cfg.strict
 	if f.strict || pr.cfg.prefersStrict || pr.pace.isSlow() { // version 1 lacks the field and returns whole batches
-		req.ShareAcquireMode = 1
+		req.ShareAcquireMode = acquireRecordLimit
 	}
 	n.forgetExpired(now)
+	f.listPartitions(req, now)
+}
 
-	// Share sessions are incremental: a fetch lists only the partitions that are new, have
-	// acknowledgements, or are being removed.
+// listPartitions decides which partitions are in the share session from now on, and adds the changes to
+// req. Share sessions are incremental: a fetch lists only the partitions that are new, have
+// acknowledgements, or are being removed.
+func (f *flight) listPartitions(req *kmsg.ShareFetchRequest, now time.Time) {
+	n := f.n
 	var named, removed []*sharePartition
 	f.before = make(map[partitionKey]partitionBefore, len(n.partitions))
 	for key, p := range n.partitions {
@@ -137,7 +154,8 @@ func (f *flight) buildFetch(now time.Time) {
 		rt.TopicID = topicID
 		for _, p := range partitions {
 			rp := kmsg.NewShareFetchRequestTopicPartition()
-			rp.Partition, rp.PartitionMaxBytes = p.key.partition, req.MaxBytes
+			rp.Partition = p.key.partition
+			rp.PartitionMaxBytes = req.MaxBytes
 			for _, a := range f.acks[p] {
 				rp.AcknowledgementBatches = append(rp.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a.batch()))
 			}

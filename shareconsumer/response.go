@@ -75,11 +75,13 @@ func (pr *protocol) handleNoResponse(f *flight, res transport.Result) {
 		// The broker detects the closed connection only when it responds to the pending fetch. If
 		// the member has opened a new session by then, Kafka 4.4 does not release the old session's
 		// records, and they stay locked until the locks expire.
-		if noticed := now.Add(min(time.Second, f.maxWait+50*time.Millisecond)); noticed.After(n.notBefore) {
-			n.notBefore = noticed
+		noticedAt := now.Add(min(time.Second, f.maxWait+50*time.Millisecond))
+		if noticedAt.After(n.notBefore) {
+			n.notBefore = noticedAt
 		}
 	}
-	if !errors.Is(res.Err, kgo.ErrClientClosed) && pr.life.Err() == nil && !pr.isLeaving() {
+	isShuttingDown := errors.Is(res.Err, kgo.ErrClientClosed) || pr.life.Err() != nil || pr.isLeaving()
+	if !isShuttingDown {
 		pr.logLostConnection(n, hadLocks, res.Err)
 		pr.leadersUnknown(n, res.Err)
 	}
@@ -88,12 +90,14 @@ func (pr *protocol) handleNoResponse(f *flight, res transport.Result) {
 	}
 }
 
-// logLostConnection warns only if records were locked. Brokers close idle connections, and during an outage each
-// attempt to reconnect fails too. logWaitReason reports an outage that lasts.
+// logLostConnection logs a broken connection, as a warning only if records were locked. Brokers close idle
+// connections, and during an outage each attempt to reconnect fails too. logWaitReason reports an outage that lasts.
 func (pr *protocol) logLostConnection(n *node, hadLocks bool, err error) {
-	level, msg := kgo.LogLevelDebug, "connection to a broker lost"
+	level := kgo.LogLevelDebug
+	msg := "connection to a broker lost"
 	if hadLocks {
-		level, msg = pr.warnings.Level("connection"), msg+" along with its record locks; the group redelivers the records "+unlessFinished
+		level = pr.warnings.Level("connection")
+		msg += " along with its record locks; the group redelivers the records " + unlessFinished
 	}
 	pr.log.Log(level, msg, "group", pr.group, "broker", n.id, "err", err)
 }
@@ -116,6 +120,7 @@ func (pr *protocol) handleUnsupported(f *flight, err error) {
 	pr.pollErr = err
 }
 
+// handleAcknowledge handles a ShareAcknowledge response. mu is held.
 func (pr *protocol) handleAcknowledge(f *flight, resp *kmsg.ShareAcknowledgeResponse) {
 	if !pr.acceptResponse(f, keyShareAcknowledge, resp.ErrorCode, resp.ErrorMessage) {
 		return
@@ -169,7 +174,8 @@ func (pr *protocol) acceptResponse(f *flight, key, code int16, message *string) 
 		f.failAcks(errors.Join(errSessionLost, err))
 		n.loseSession()
 		n.err = err
-		if n.failures++; n.failures > 1 { // no backoff after the first lost session
+		n.failures++
+		if n.failures > 1 { // no backoff after the first lost session
 			n.notBefore = now.Add(backoff.After(n.failures - 1))
 		}
 		return false
@@ -245,6 +251,8 @@ func (f *flight) lockGranted(millis int32) time.Duration {
 	return defaultLock
 }
 
+// fetchFailed handles a partition's error code in a ShareFetch response. The partition backs off, and
+// the next Poll reports the error unless it is transient or the leader has moved. mu is held.
 func (pr *protocol) fetchFailed(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition) {
 	err := transport.DeniedTopic(codeError(rp.ErrorCode, rp.ErrorMessage), kmsg.ACLOperationRead, p.topic)
 	p.backOff(pr.now(), err)
@@ -276,7 +284,15 @@ func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartit
 		return
 	}
 	pr.dropRedelivered(p, got.recs)
-	acq := &acquisition{proto: pr, partition: p, session: p.node.session, lockDuration: lock, recs: got.recs, raw: got.raw, unfinished: len(got.recs)}
+	acq := &acquisition{
+		proto:        pr,
+		partition:    p,
+		session:      p.node.session,
+		lockDuration: lock,
+		recs:         got.recs,
+		raw:          got.raw,
+		unfinished:   len(got.recs),
+	}
 	p.node.session.acquisitions[acq] = struct{}{}
 	if pr.buffer.len() == 0 {
 		pr.pace.refilled()
@@ -316,8 +332,13 @@ func (pr *protocol) dropRedelivered(p *sharePartition, recs []lockedRecord) {
 		return i < len(recs) && recs[i].offset == offset
 	}
 	pr.txns.markRedelivered(p.key, isRedelivered)
+	first, last := recs[0].offset, recs[len(recs)-1].offset
 	for old := range p.node.session.acquisitions {
-		if old.partition != p || old.recs[0].offset > recs[len(recs)-1].offset || old.recs[len(old.recs)-1].offset < recs[0].offset {
+		if old.partition != p {
+			continue
+		}
+		overlaps := old.recs[0].offset <= last && old.recs[len(old.recs)-1].offset >= first
+		if !overlaps {
 			continue
 		}
 		var unsent []*lockedRecord
@@ -325,7 +346,7 @@ func (pr *protocol) dropRedelivered(p *sharePartition, recs []lockedRecord) {
 			r := &old.recs[i]
 			switch {
 			case !isRedelivered(r):
-			case r.stage <= delivered:
+			case r.isUnacked():
 				r.finishLost()
 			case r.stage == marked, r.stage == sending: // here, sending means queued for retry
 				unsent = append(unsent, r)

@@ -23,16 +23,16 @@ type source struct {
 	cfg      sources.ShareConfig
 	contexts *member.Contexts
 
-	deliveryLimit atomic.Int64 // of the group, as last read; 0 if unknown
-	peekedAt      time.Time
-	hasPolled     atomic.Bool
-	inDoubt       *lockedRecord // the first at the last health check
+	deliveryLimit atomic.Int64  // the group's delivery limit as last read; 0 if unknown
+	peekedAt      time.Time     // when Peek last looked for a record
+	hasPolled     atomic.Bool   // Poll was called other than to drain, so the member should be joining the group
+	oldestInDoubt *lockedRecord // the oldest record that was in doubt when awaitedClaim last ran, or nil
 
 	lookups backlogLookups
 
 	healthMu    sync.Mutex // guards what follows
-	problem     error
-	unreachable bool
+	problem     error      // the last health check's error, if the check before it failed too
+	unreachable bool       // problem is that the cluster cannot be reached
 }
 
 var (
@@ -40,6 +40,7 @@ var (
 	_ member.LockSource[*Record] = (*source)(nil)
 )
 
+// Run runs the source's background work until ctx is done, and then closes the consumer.
 func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 	var background sync.WaitGroup
 	running := s.contexts.Run
@@ -69,11 +70,14 @@ func (s *source) Close() {
 	}
 }
 
+// Poll returns fetched records and any dropped ones that were found. It reports partition errors
+// instead of returning them.
 func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[*Record], error) {
 	if f.Drain {
 		return scheduler.Fetched[*Record]{Batches: batchesOf(s.proto.drain(ctx))}, nil
 	}
-	if !s.hasPolled.Swap(true) {
+	hadPolled := s.hasPolled.Swap(true)
+	if !hadPolled {
 		s.proto.keepFrom(minDeliveryLimit) // until the limit is known
 	}
 	s.lookups.sawPoll.Store(true)
@@ -84,14 +88,18 @@ func (s *source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	if member.IsCanceled(ctx, err) {
 		err = nil
 	}
+	batches := s.byDelivery(polled.Records)
+	batches = append(batches, s.txns.takeFound()...)
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
-	return scheduler.Fetched[*Record]{Batches: append(s.byDelivery(polled.Records), s.txns.takeFound()...), More: len(polled.Records) >= f.Records}, err
+	isFull := len(polled.Records) >= f.Records
+	return scheduler.Fetched[*Record]{Batches: batches, More: isFull}, err
 }
 
-// byDelivery is batchesOf for records that are going to run.
+// byDelivery splits polled records into batches, each of one partition and one [scheduler.Delivery].
 func (s *source) byDelivery(recs []*Record) (batches []scheduler.Batch[*Record]) {
 	for len(recs) > 0 {
-		delivery, n := s.deliveryOf(recs[0]), 1
+		delivery := s.deliveryOf(recs[0])
+		n := 1
 		for n < len(recs) && s.deliveryOf(recs[n]) == delivery {
 			n++
 		}
@@ -100,11 +108,13 @@ func (s *source) byDelivery(recs []*Record) (batches []scheduler.Batch[*Record])
 			some[i].Delivery = delivery
 			s.noteUntouched(some[i].Records)
 		}
-		batches, recs = append(batches, some...), recs[n:]
+		batches = append(batches, some...)
+		recs = recs[n:]
 	}
 	return batches
 }
 
+// noteUntouched flags the records that are in their first delivery, and that no transaction has returned.
 func (s *source) noteUntouched(recs []scheduler.Record[*Record]) {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()
@@ -113,12 +123,14 @@ func (s *source) noteUntouched(recs []scheduler.Record[*Record]) {
 	}
 }
 
+// batchesOf returns a batch for each run of records from one partition.
 func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
 	all := make([]scheduler.Record[*Record], len(recs))
 	start := 0
 	for i, r := range recs {
 		all[i] = scheduler.Record[*Record]{Value: r, Offset: r.Offset, Size: member.SizeOf(r.Record)}
-		if i+1 == len(recs) || recs[i+1].Partition != r.Partition || recs[i+1].Topic != r.Topic {
+		endsBatch := i+1 == len(recs) || recs[i+1].Partition != r.Partition || recs[i+1].Topic != r.Topic
+		if endsBatch {
 			batches = append(batches, scheduler.Batch[*Record]{Partition: scheduler.PartitionID{Topic: r.Topic, Index: r.Partition}, Records: all[start : i+1]})
 			start = i + 1
 		}
@@ -126,6 +138,7 @@ func batchesOf(recs []*Record) (batches []scheduler.Batch[*Record]) {
 	return batches
 }
 
+// AsRead returns the records as they were fetched, whatever the application has done to them.
 func (s *source) AsRead(recs []*Record) []*kgo.Record {
 	read := make([]*kgo.Record, len(recs))
 	for i, r := range s.proto.asRead(recs) {
@@ -134,17 +147,20 @@ func (s *source) AsRead(recs []*Record) []*kgo.Record {
 	return read
 }
 
+// IsPermanent reports whether err is specific to share groups, and no retry can succeed.
 func (*source) IsPermanent(err error) bool {
 	return member.IsAny(err, ErrTransactionalAcksUnsupported, ErrClaimLogConfig, ErrClaimLogLost, ErrClosed, ErrOtherCluster)
 }
 
 func (s *source) HasClaimLog() bool { return s.txns.claims != nil }
 
-// IDs names a member's transactions after its member ID, by which others see that it is gone.
+// IDs returns the member's two transactional IDs. They contain its member ID, so that other members can
+// tell when their owner has left the group.
 func (s *source) IDs() *sources.IDs {
 	return sources.TwoIDs(s.cfg.IDPrefix + "/" + s.proto.groupMetadata().MemberID)
 }
 
+// Acknowledge adds the accepted and rejected records of a commit to the session's transaction.
 func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, commit scheduler.Commit[*Record]) error {
 	size := 0
 	for _, call := range commit.Calls {
@@ -157,7 +173,8 @@ func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 		}
 		for _, r := range call.Rejected {
 			// KIP-1289 cannot acknowledge a record without a lock, so its dead letter is committed alone.
-			switch l := r.Record.lock; {
+			l := r.Record.lock
+			switch {
 			case !call.LastDelivery || r.Record.held():
 				acks = append(acks, Ack{r.Record, s.AckOfRejected()})
 			case s.HasClaimLog():
@@ -176,8 +193,9 @@ func (s *source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 	return err
 }
 
-// AckOfRejected accepts records that have a dead letter. From Kafka 4.4 on, a group can have a
-// dead-letter topic of its own, to which the broker would write a rejected record too.
+// AckOfRejected returns the status with which to acknowledge a record that the application has rejected.
+// A record that gets a dead letter is accepted: from Kafka 4.4 on, a group can have a dead-letter topic of
+// its own, to which the broker would write a rejected record too.
 func (s *source) AckOfRejected() kgo.AckStatus {
 	if s.cfg.DeadLetterTopic != "" {
 		return kgo.AckAccept
@@ -185,6 +203,7 @@ func (s *source) AckOfRejected() kgo.AckStatus {
 	return kgo.AckReject
 }
 
+// StillLocked returns those of recs that can still be acknowledged.
 func (*source) StillLocked(recs []*Record) []*Record {
 	return slices.DeleteFunc(slices.Clone(recs), func(r *Record) bool { return !r.held() })
 }

@@ -12,15 +12,17 @@ import (
 
 // fetch polls without locking more records than the scheduler allows.
 func (s *source) fetch(ctx context.Context, f scheduler.Fetch) (Batch, error) {
-	pr, locks := s.proto, f.Locks
+	pr := s.proto
+	locks := f.Locks
 	if f.OneFirst {
 		locks = 1
 	}
 	pr.limitLocks(locks)
-	pr.skip(f.Skip)
+	pr.skipPartitions(f.Skip)
 	b, err := pr.poll(ctx, f.Records)
 	add := func(more Batch) {
-		b.Records, b.Errs = append(b.Records, more.Records...), append(b.Errs, more.Errs...)
+		b.Records = append(b.Records, more.Records...)
+		b.Errs = append(b.Errs, more.Errs...)
 	}
 	rest := f.Records - len(b.Records)
 	wantsRest := f.OneFirst && len(b.Records) > 0 && rest > 0
@@ -38,7 +40,9 @@ func (s *source) fetch(ctx context.Context, f scheduler.Fetch) (Batch, error) {
 	return b, err
 }
 
-// hasNearLimit reads the delivery limit at the first redelivery. If that waited until the last delivery
+// hasNearLimit reports whether any of recs is in its last or next-to-last delivery.
+//
+// It reads the delivery limit at the first redelivery that it sees. If that waited until a last delivery
 // ends in an outage, no broker would respond.
 func (s *source) hasNearLimit(ctx context.Context, recs []*Record) bool {
 	if s.deliveryLimit.Load() == 0 {
@@ -47,8 +51,11 @@ func (s *source) hasNearLimit(ctx context.Context, recs []*Record) bool {
 	return slices.ContainsFunc(recs, func(r *Record) bool { return s.deliveryOf(r) != scheduler.Early })
 }
 
+// deliveryOf returns how close a record is to the group's delivery limit.
 func (s *source) deliveryOf(r *Record) scheduler.Delivery {
-	switch count, limit := int64(r.DeliveryCount()), cmp.Or(s.deliveryLimit.Load(), defaultDeliveryLimit); {
+	count := int64(r.DeliveryCount())
+	limit := cmp.Or(s.deliveryLimit.Load(), defaultDeliveryLimit)
+	switch {
 	case count <= 1 || count < limit-1:
 		return scheduler.Early
 	case count < limit:
@@ -62,36 +69,34 @@ func (s *source) deliveryOf(r *Record) scheduler.Delivery {
 func (pr *protocol) limitLocks(n int) {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
-	pr.pace.locks = int32(min(n, math.MaxInt32))
+	pr.pace.lockLimit = int32(min(n, math.MaxInt32))
 	for _, node := range pr.nodes {
 		node.refetches = 0
 	}
 }
 
-// skip leaves partitions out of the next fetches. Unlike pausing a topic, it releases nothing.
+// skipPartitions leaves partitions out of the next fetches. Unlike pausing a topic, it releases nothing.
 //
 // The next fetch removes them from the share session. The broker keeps their locks, and still accepts
 // renewals and acknowledgements. But if the connection breaks, it holds those locks until they expire.
-func (pr *protocol) skip(partitions []scheduler.PartitionID) {
+func (pr *protocol) skipPartitions(partitions []scheduler.PartitionID) {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
-	clear(pr.skipped)
+	clear(pr.skippedPartitions)
 	for _, id := range partitions {
-		pr.skipped[id] = true
+		pr.skippedPartitions[id] = true
 	}
 }
 
 func (p *sharePartition) isSkipped() bool {
-	return p.node.proto.skipped[scheduler.PartitionID{Topic: p.topic, Index: p.key.partition}]
+	return p.node.proto.skippedPartitions[scheduler.PartitionID{Topic: p.topic, Index: p.key.partition}]
 }
 
 // awaitsClaimLog reports whether fetches wait for a read of the claim log. Redelivered records stay out
 // of the buffer until then, so a poll for one record would keep fetching, and lock them all. mu is held.
 func (pr *protocol) awaitsClaimLog() bool {
-	return pr.cfg.isSource && pr.txns.hasUnresolved()
+	return pr.cfg.isSource && pr.txns.hasNewInDoubt()
 }
-
-func (t *transactions) hasUnresolved() bool { return t.claims != nil && t.claims.unresolved }
 
 // refetchesPerDoubling is how many fetches of one poll may return early without a record, before their
 // limit doubles. A large aborted transaction would otherwise take one request per record.
@@ -100,36 +105,40 @@ const refetchesPerDoubling = 8
 // nextFetchSize counts a fetch, and returns its record limit. mu is held.
 func (n *node) nextFetchSize(now time.Time) int32 {
 	p := &n.proto.pace
-	if p.locks == 0 {
+	if p.lockLimit == 0 {
 		return p.limit
 	}
-	if n.refetches++; now.Sub(n.fetchedAt) >= n.proto.cfg.maxWait/2 {
+	isRefetch := now.Sub(n.fetchedAt) < n.proto.cfg.maxWait/2
+	if isRefetch {
+		n.refetches++
+	} else {
 		n.refetches = 0
 	}
 	n.fetchedAt = now
-	return int32(min(int64(p.limit), int64(p.locks)<<min(n.refetches/refetchesPerDoubling, 31)))
+	doublings := min(n.refetches/refetchesPerDoubling, 31)
+	return int32(min(int64(p.limit), int64(p.lockLimit)<<doublings))
 }
 
 // fetchAvailable starts fetches that do not wait for new records.
 func (pr *protocol) fetchAvailable() {
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
-	pr.fetchingAhead = true
-	pr.sendPending()
-	pr.fetchingAhead = false
+	pr.fetchAhead()
 }
 
 const (
 	// responseTime is how long a broker that has records is expected to take. After that, a fetch is
 	// probably waiting for new ones.
-	responseTime   = 100 * time.Millisecond
+	responseTime = 100 * time.Millisecond
+	// collectTimeout is how long collect waits for the claim log, or for a fetch that the broker may not hold.
 	collectTimeout = 500 * time.Millisecond
 )
 
 // collect returns buffered records, after a short wait for those that are on their way.
 func (pr *protocol) collect(ctx context.Context, limit int) Batch {
 	pr.mu.Lock()
-	for began := pr.now(); ctx.Err() == nil && !pr.isClosing(); {
+	began := pr.now()
+	for ctx.Err() == nil && !pr.isClosing() {
 		left := pr.expectedUntil(began).Sub(pr.now())
 		if left <= 0 {
 			break
@@ -144,20 +153,22 @@ func (pr *protocol) collect(ctx context.Context, limit int) Batch {
 	return b
 }
 
-// expectedUntil returns until when records that were requested by a time may still arrive. mu is held.
-func (pr *protocol) expectedUntil(by time.Time) time.Time {
+// expectedUntil returns the time until which collect should wait for the fetches that were sent no later
+// than began, and for the claim log. mu is held.
+func (pr *protocol) expectedUntil(began time.Time) time.Time {
 	var left time.Duration
 	if pr.awaitsClaimLog() {
 		left = collectTimeout
 	}
 	for _, n := range pr.nodes {
-		switch f := n.flight; {
-		case f == nil || !f.fetch || f.startedAt.After(by):
+		f := n.flight
+		switch {
+		case f == nil || !f.fetch || f.startedAt.After(began):
 		case f.maxWait == 0:
-			left = max(left, collectTimeout-by.Sub(f.startedAt))
+			left = max(left, collectTimeout-began.Sub(f.startedAt))
 		default:
-			left = max(left, responseTime-by.Sub(f.startedAt))
+			left = max(left, responseTime-began.Sub(f.startedAt))
 		}
 	}
-	return by.Add(left)
+	return began.Add(left)
 }

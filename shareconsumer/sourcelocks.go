@@ -18,21 +18,22 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// LockOf holds a record until a tenth of its lock duration remains, which never happens while locks
-// are being renewed. The member forgets a record that is Returned.
+// LockOf returns the state of a record's lock and, if it is held, for how much longer. A lock counts as
+// expiring once a tenth of its duration remains, which never happens while locks are being renewed.
+// The member forgets a record for which LockOf returns Returned.
 func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()
-	l, now := r.lock, s.proto.now()
-	left := l.deadline.Sub(now) - l.from.lockDuration/10
+	l := r.lock
+	left := l.deadline.Sub(s.proto.now()) - l.from.lockDuration/10
 	switch {
 	case l.stage == done && !l.acked && !l.redelivered:
 		// Its transaction was aborted after the lock was lost, or a fetch detected the expiry.
 		return scheduler.Expiring, 0
-	case l.stage != delivered || r.wasStaged:
-		if l.stage != delivered { // otherwise the member has polled it again, as another Record
-			l.withMember = false
-		}
+	case l.stage != delivered:
+		l.withMember = false
+		return scheduler.Returned, 0
+	case r.wasStaged: // after an abort, the member has polled the record again, as another Record
 		return scheduler.Returned, 0
 	case left <= 0 || l.from.lost():
 		return scheduler.Expiring, 0
@@ -48,6 +49,8 @@ const deliveryLimitSetting = "share.delivery.count.limit"
 // defaultDeliveryLimit is Kafka's default.
 const defaultDeliveryLimit = 5
 
+// Release releases the records that the group will deliver again. It keeps and returns the others: those
+// in their last delivery, and those that the group has dropped already.
 func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record]) (last []scheduler.Rejection[*Record]) {
 	all := make([]*Record, len(recs))
 	for i, r := range recs {
@@ -58,15 +61,22 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	var released []*Record
 	isLast := make(map[place]bool) // if the limit is higher than assumed, recs may have two deliveries of a record
 	for _, r := range recs {
-		switch lock, _ := s.LockOf(r.Record); {
-		case lock == scheduler.Returned:
-		case int64(r.Record.DeliveryCount()) < limit && !r.Record.lock.from.wasDropped, isLast[r.Record.lock.place()]:
+		state, _ := s.LockOf(r.Record)
+		if state == scheduler.Returned {
+			continue
+		}
+		at := r.Record.lock.place()
+		wasDropped := r.Record.lock.from.wasDropped
+		willBeRedelivered := int64(r.Record.DeliveryCount()) < limit && !wasDropped
+		switch {
+		case willBeRedelivered, isLast[at]:
 			released = append(released, r.Record)
-		case r.Record.lock.from.wasDropped:
-			isLast[r.Record.lock.place()], r.Err = true, errDropped
+		case wasDropped:
+			isLast[at] = true
+			r.Err = errDropped
 			last = append(last, r)
 		default:
-			isLast[r.Record.lock.place()] = true
+			isLast[at] = true
 			r.Err = fmt.Errorf("not taken in %d deliveries: %w", r.Record.DeliveryCount(), r.Err)
 			last = append(last, r)
 		}
@@ -92,6 +102,7 @@ func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgo
 	return s.txns.finished(ctx, recs)
 }
 
+// Drop releases those of recs that are still locked, whatever their delivery count, and waits for the results.
 func (s *source) Drop(ctx context.Context, recs []*Record) {
 	s.proto.mu.Lock()
 	for _, r := range recs {
@@ -117,20 +128,26 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	}
 }
 
-// groupSetting returns a positive setting of the group, or 0 if there is none or an ACL is missing.
+// groupSetting returns a positive setting of the group, or else the brokers' default for all groups. It
+// returns 0 if there is neither, or an ACL is missing.
 func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
-	settings, _ := query.DescribeConfigs(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group, key)
-	if value, _ = settings.Int(key); value > 0 || settings == nil {
-		return value, settings != nil
+	settings, _ := s.proto.describeSettings(ctx, key)
+	if settings == nil {
+		return 0, false
+	}
+	value, _ = settings.Int(key)
+	if value > 0 {
+		return value, true
 	}
 	// Before Kafka 4.3 only the brokers have it, and each describes only itself.
 	brokers, _ := s.proto.tc.Brokers(ctx)
 	if len(brokers) == 0 {
 		return 0, false
 	}
-	key, node := "group."+key, brokers[rand.IntN(len(brokers))]
-	settings, _ = query.DescribeConfigs(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), key)
-	value, _ = settings.Int(key)
+	brokerKey := "group." + key
+	node := brokers[rand.IntN(len(brokers))]
+	settings, _ = query.DescribeConfigs(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), brokerKey)
+	value, _ = settings.Int(brokerKey)
 	return max(value, 0), settings != nil
 }
 
@@ -163,7 +180,8 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 	defer cl.Close()
 	var recs []*kgo.Record
 	for len(recs) == 0 {
-		if recs = cl.PollRecords(ctx, peekRecords).Records(); len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
+		recs = cl.PollRecords(ctx, peekRecords).Records()
+		if len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
 			return peeked
 		}
 		recs = slices.DeleteFunc(recs, func(r *kgo.Record) bool { return replaytag.IsForOther(r, s.proto.group) })

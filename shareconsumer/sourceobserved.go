@@ -24,13 +24,15 @@ func (s *source) Generation() int32 { return s.proto.groupMetadata().MemberEpoch
 
 // backlogLookups is what Unfetched remembers between its calls.
 type backlogLookups struct {
-	sawPoll atomic.Bool // since the last call
+	sawPoll atomic.Bool // the member has polled since the last call of Unfetched
 
-	startsAtEarliest bool
-	readAt           time.Time // of startsAtEarliest
+	startsAtEarliest bool      // the group's share.auto.offset.reset is earliest
+	readAt           time.Time // when startsAtEarliest was read
 }
 
-// Unfetched returns nothing while the member keeps polling, since it then gets the oldest available records
+// Unfetched returns the offsets in each assigned partition that the group has yet to finish.
+//
+// It returns nothing while the member keeps polling, since the member then gets the oldest available records
 // itself. A healthy member thus never queries the lag, for which the coordinator contacts every leader.
 //
 // Brokers store a partition's start offset late, so it may point to a record that was finished long ago.
@@ -39,7 +41,8 @@ type backlogLookups struct {
 func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]member.Span, error) {
 	spans := make(map[scheduler.PartitionID]member.Span)
 	accepted, isPolling := s.acceptedBelow()
-	if s.lookups.sawPoll.Swap(false) || isPolling {
+	hasPolled := s.lookups.sawPoll.Swap(false)
+	if hasPolled || isPolling {
 		return spans, nil
 	}
 	lags, err := s.lags(ctx)
@@ -67,19 +70,21 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	return spans, nil
 }
 
-// startsAtEarliest reads the group's setting at most once a minute. The ACL for that is optional, and
-// brokers log each denial.
+// startsAtEarliest is protocol.startsAtEarliest, but reads the group's setting at most once a minute. The
+// ACL for that is optional, and brokers log each denial.
 func (s *source) startsAtEarliest(ctx context.Context) bool {
 	l := &s.lookups
 	if time.Since(l.readAt) >= time.Minute {
-		if is := (&finder{proto: s.proto}).startsAtEarliest(ctx); ctx.Err() == nil {
-			l.startsAtEarliest, l.readAt = is, time.Now()
+		isEarliest := s.proto.startsAtEarliest(ctx)
+		if ctx.Err() == nil {
+			l.startsAtEarliest = isEarliest
+			l.readAt = time.Now()
 		}
 	}
 	return l.startsAtEarliest
 }
 
-// unknownLag is that of a partition in which the group has never acknowledged a record.
+// unknownLag stands for the lag of a partition in which the group has never acknowledged a record.
 const unknownLag = math.MaxInt64
 
 // lags returns the lag of the assigned partitions that have any. Kafka 4.1 reports none.
@@ -88,12 +93,14 @@ func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, err
 	if res.Err != nil {
 		return nil, res.Err
 	}
-	assigned, lags := s.Health().Ends, make(map[scheduler.PartitionID]int64)
+	assigned := s.Health().Ends
+	lags := make(map[scheduler.PartitionID]int64)
 	for _, t := range res.Resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
 		for _, p := range t.Partitions {
 			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
-			switch _, ok := assigned[id]; {
-			case !ok || p.ErrorCode != 0:
+			_, isAssigned := assigned[id]
+			switch {
+			case !isAssigned || p.ErrorCode != 0:
 			case p.StartOffset < 0:
 				lags[id] = unknownLag
 			case p.Lag > 0:
@@ -106,6 +113,7 @@ func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, err
 
 // acceptedBelow returns the offset after each partition's last record whose acceptance is yet to reach the
 // broker. That waits for a fetch or for ackDelay, so the lag may still include the member's last commit.
+// isPolling reports whether a poll is waiting for records.
 func (s *source) acceptedBelow() (_ map[scheduler.PartitionID]int64, isPolling bool) {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()
@@ -118,10 +126,13 @@ func (s *source) acceptedBelow() (_ map[scheduler.PartitionID]int64, isPolling b
 	return below, s.proto.pollsWaiting > 0
 }
 
+// Heads returns each partition's first record that is locked and not acknowledged, even if Poll has yet to
+// return it. The records are empty, and only for AsRead.
 func (s *source) Heads() map[scheduler.PartitionID]scheduler.Head[*Record] {
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()
-	heads, now := make(map[scheduler.PartitionID]scheduler.Head[*Record]), s.proto.now()
+	heads := make(map[scheduler.PartitionID]scheduler.Head[*Record])
+	now := s.proto.now()
 	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
 		head, ok := heads[id]
 		isLowest := !ok || r.offset < head.Offset

@@ -23,14 +23,18 @@ import (
 // defaultClaimLog is the topic that loops and sinks use if it exists.
 const defaultClaimLog = "ktxn-claims"
 
-// open checks that the group can be read. After an error, the consumer is closed.
+// open configures the consumer for a loop or sink, and checks that the group can be read. After an error,
+// the consumer is closed.
 func (s *source) open(ctx context.Context) (err error) {
 	pr, cfg := s.proto, s.cfg
-	pr.cfg.autoRenew, pr.cfg.prefersStrict, pr.cfg.onNoRenewals = true, cfg.ForLoop, cfg.OnNoRenewals
+	pr.cfg.autoRenew = true
+	pr.cfg.prefersStrict = cfg.ForLoop
+	pr.cfg.onNoRenewals = cfg.OnNoRenewals
 	pr.cfg.isSource = true
 	var hidden error // why it is unknown whether the default claim log exists
 	if cfg.Transactional && !s.HasClaimLog() {
-		switch exists, err := query.TopicExists(ctx, pr.tc, defaultClaimLog); {
+		exists, err := query.TopicExists(ctx, pr.tc, defaultClaimLog)
+		switch {
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			hidden = claimlog.Denied(transport.DeniedTopic(err, kmsg.ACLOperationRead, defaultClaimLog))
 		case err != nil:
@@ -53,7 +57,8 @@ func (s *source) open(ctx context.Context) (err error) {
 	if cfg.FindsDropped {
 		err = errors.Join(err, s.txns.findDropped(cfg.Report))
 	}
-	if err = errors.Join(err, s.checkWrites(ctx)); err != nil {
+	err = errors.Join(err, s.checkWrites(ctx))
+	if err != nil {
 		s.Close()
 		if ok, unknown := cfg.Client.Supports(ctx, netclient.ShareGroups); unknown == nil && !ok {
 			err = fmt.Errorf("the cluster has no share groups, which need Kafka 4.2 or later; after an upgrade, also fix this: %w", err)
@@ -90,6 +95,8 @@ func (s *source) checkWrites(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// checkTransactionalAcks returns an ErrTransactionalAcksUnsupported if the cluster lacks KIP-1289. It
+// retries transient errors until ctx is done.
 func (s *source) checkTransactionalAcks(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		ok, err := s.cfg.Client.Supports(ctx, netclient.TxnShareAcks)
@@ -106,12 +113,21 @@ func (s *source) checkTransactionalAcks(ctx context.Context) error {
 	}
 }
 
-// riskyDefault is a setting that somebody must have chosen.
-type riskyDefault struct{ name, standard, advice string }
+// riskyDefault is a setting of a share group whose default makes the group skip records or deliver aborted
+// ones. Somebody must therefore have chosen its value.
+type riskyDefault struct {
+	name     string
+	standard string // Kafka's default value
+	advice   string // the value to recommend in an error or warning
+}
 
+// isChosen reports whether the setting differs from Kafka's default, or is set on the group itself.
 func (d riskyDefault) isChosen(settings query.Settings) bool {
-	is := settings[d.name]
-	return is.Value != nil && (*is.Value != d.standard || is.Source == kmsg.ConfigSourceGroupConfig)
+	setting := settings[d.name]
+	if setting.Value == nil {
+		return false
+	}
+	return *setting.Value != d.standard || setting.Source == kmsg.ConfigSourceGroupConfig
 }
 
 var (
@@ -128,7 +144,7 @@ const settingsDelay = 2 * time.Second
 func (s *source) checkSettings(ctx context.Context) error {
 	waiting := transport.NewWaitLog(s.proto.log, "the share group's settings")
 	for began := time.Now(); ; wait.Sleep(ctx, 100*time.Millisecond) {
-		settings, err := query.DescribeConfigs(ctx, s.proto.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, s.proto.group)
+		settings, err := s.proto.describeSettings(ctx)
 		if errors.Is(err, kerr.GroupAuthorizationFailed) {
 			s.cfg.Report(scheduler.Failure{Op: "check settings", Err: fmt.Errorf(
 				"cannot verify share.auto.offset.reset and share.isolation.level: %w", transport.DeniedGroup(err, kmsg.ACLOperationDescribeConfigs, s.proto.group))})

@@ -30,17 +30,21 @@ const matchInterval = 30 * time.Second
 // knows topics only by name.
 func (s *source) subscribeMatching(ctx context.Context) {
 	var subscribed []string
-	for delay := time.Duration(0); wait.Sleep(ctx, delay); {
+	var delay time.Duration
+	for wait.Sleep(ctx, delay) {
 		topics, err := s.matchingTopics(ctx)
 		if err == nil {
-			err = s.prepareFinder(ctx, slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return slices.Contains(subscribed, t) }))
+			added := slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return slices.Contains(subscribed, t) })
+			err = s.prepareFinder(ctx, added)
 		}
-		if delay = matchInterval; err != nil {
-			if delay = wait.UpTo(s.cfg.MaxBackoff).After(4); ctx.Err() == nil {
+		if err != nil {
+			delay = wait.UpTo(s.cfg.MaxBackoff).After(4)
+			if ctx.Err() == nil {
 				s.cfg.Report(scheduler.Failure{Op: "list topics", Err: err, Backoff: delay})
 			}
 			continue
 		}
+		delay = matchInterval
 		if !slices.Equal(topics, subscribed) {
 			subscribed = topics
 			s.proto.subscribe(topics...)
@@ -48,6 +52,8 @@ func (s *source) subscribeMatching(ctx context.Context) {
 	}
 }
 
+// matchingTopics returns the sorted topics that match the pattern, except for internal topics, the
+// dead-letter topic and the claim log.
 func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
 	all, err := query.LookUpTopics(ctx, s.proto.tc, nil)
 	maps.DeleteFunc(all, func(name string, t query.Topic) bool {
@@ -73,28 +79,33 @@ func (s *source) prepareFinder(ctx context.Context, topics []string) error {
 }
 
 const (
-	epochInterval = 100 * time.Millisecond // for reading the member's epoch, without I/O
-	sweepInterval = 10 * time.Second       // for querying the brokers although the epoch is the same
-	listTimeout   = 8 * time.Second        // for the brokers to list their open transactions
+	epochInterval = 100 * time.Millisecond // how often watchMembers reads the member's epoch, which needs no I/O
+	sweepInterval = 10 * time.Second       // how often it queries the brokers while the epoch stays the same
+	listTimeout   = 8 * time.Second        // how long the brokers may take to list their open transactions
 )
 
 // watchMembers aborts the open transactions of former members. When one leaves or is expelled, the
 // others get a new epoch.
 func (s *source) watchMembers(ctx context.Context) {
-	var epoch int32
+	var sweptEpoch int32
 	var sweptAt time.Time
 	for wait.Sleep(ctx, epochInterval) {
-		if now := s.proto.groupMetadata().MemberEpoch; now > 0 && (now != epoch || time.Since(sweptAt) > sweepInterval) {
-			if now != epoch {
-				s.adoptOrphans(ctx)
-			}
-			epoch, sweptAt = now, time.Now()
-			s.sweep(ctx)
+		epoch := s.proto.groupMetadata().MemberEpoch
+		isNewEpoch := epoch != sweptEpoch
+		isDue := isNewEpoch || time.Since(sweptAt) > sweepInterval
+		if epoch <= 0 || !isDue {
+			continue
 		}
+		if isNewEpoch {
+			s.adoptOrphans(ctx)
+		}
+		sweptEpoch = epoch
+		sweptAt = time.Now()
+		s.sweep(ctx)
 	}
 }
 
-// adoptOrphans has the markers repaired that Kafka lost for former members. Nobody uses their
+// adoptOrphans starts the repair of markers that Kafka lost for former members. Nobody uses their
 // transactional IDs again, so their output would block readers forever.
 func (s *source) adoptOrphans(ctx context.Context) {
 	sources.AdoptOrphans(ctx, s.cfg.Client, markerrepair.Orphans{
@@ -179,7 +190,7 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 	return members, nil
 }
 
-// watchHealth reports why the member cannot fetch, for as long as that lasts.
+// watchHealth reports why the member cannot fetch, from the second failed check in a row until one passes.
 func (s *source) watchHealth(ctx context.Context) {
 	ticker := time.NewTicker(sources.CheckInterval)
 	defer ticker.Stop()
@@ -194,7 +205,9 @@ func (s *source) watchHealth(ctx context.Context) {
 		persists := hadProblem && err != nil && ctx.Err() == nil
 		hadProblem = err != nil
 		s.healthMu.Lock()
-		if s.problem, s.unreachable = nil, persists && isUnreachable; persists {
+		s.unreachable = persists && isUnreachable
+		s.problem = nil
+		if persists {
 			s.problem = err
 		}
 		s.healthMu.Unlock()
@@ -204,6 +217,8 @@ func (s *source) watchHealth(ctx context.Context) {
 	}
 }
 
+// checkHealth returns why the member cannot fetch, or nil. op names the operation for the report, and
+// isUnreachable means that the topics could not be looked up at all.
 func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
 	defer cancel()
@@ -226,7 +241,8 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 		return "poll", false, err
 	}
 	// A leader's last error is current only while the consumer keeps trying.
-	if s.proto.pollsWaiting > 0 || s.proto.epoch == 0 && s.hasPolled.Load() {
+	isJoining := s.proto.epoch == 0 && s.hasPolled.Load()
+	if s.proto.pollsWaiting > 0 || isJoining {
 		if err := s.proto.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {
 			return "poll", false, err
 		}
@@ -236,11 +252,12 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 
 // awaitedClaim returns an error if a record has been in doubt since the last check. mu is held.
 func (s *source) awaitedClaim() error {
-	last := s.inDoubt
-	if s.inDoubt = nil; s.txns.hasInDoubt() {
-		s.inDoubt = s.txns.claims.inDoubt[0]
+	last := s.oldestInDoubt
+	s.oldestInDoubt = nil
+	if s.txns.hasInDoubt() {
+		s.oldestInDoubt = s.txns.claims.inDoubt[0]
 	}
-	if last == nil || last != s.inDoubt {
+	if last == nil || last != s.oldestInDoubt {
 		return nil
 	}
 	p := last.from.partition
@@ -248,6 +265,8 @@ func (s *source) awaitedClaim() error {
 		"offset %d: %w: a transaction that claims it is still open, as after a member died, or the log cannot be read", last.offset, errInDoubt))
 }
 
+// Health returns the result of the last health checks, and the assigned partitions whose leader is known.
+// Their end offsets are unknown, and given as -1.
 func (s *source) Health() member.Health {
 	s.healthMu.Lock()
 	h := member.Health{Joined: !s.unreachable, Err: s.problem, Ends: make(map[scheduler.PartitionID]int64)}

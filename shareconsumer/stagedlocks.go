@@ -19,7 +19,9 @@ import (
 
 // startRenewing makes AutoRenew cover the records that s has staged. mu is held.
 func (t *transactions) startRenewing(s *txnsession.Session) {
-	if cfg := &t.proto.cfg; cfg.autoRenew && t.claims != nil && !cfg.isSource && !t.isRenewing(s) {
+	cfg := &t.proto.cfg
+	renewsStaged := cfg.autoRenew && t.claims != nil && !cfg.isSource
+	if renewsStaged && !t.isRenewing(s) {
 		t.renewing[s] = time.Now()
 	}
 }

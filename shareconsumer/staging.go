@@ -70,19 +70,19 @@ const opAcknowledge = "acknowledge in a transaction"
 func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, acks []Ack) (isStaged bool, err error) {
 	switch {
 	case t.proto.cfg.implicit:
-		return isStaged, t.proto.fail(opAcknowledge, ErrImplicitAcks)
+		return false, t.proto.fail(opAcknowledge, ErrImplicitAcks)
 	case s == nil:
-		return isStaged, t.proto.fail(opAcknowledge, errNoSession)
+		return false, t.proto.fail(opAcknowledge, errNoSession)
 	}
 	if err := t.sameCluster(ctx, s); err != nil {
-		return isStaged, t.proto.fail(opAcknowledge, err)
+		return false, t.proto.fail(opAcknowledge, err)
 	}
 	staging := t.lockedAcks(acks)
 	t.proto.mu.Lock()
 	err = t.stageable(s, staging) // before anything that may fail the transaction
 	t.proto.mu.Unlock()
 	if err != nil {
-		return isStaged, t.proto.fail(opAcknowledge, err)
+		return false, t.proto.fail(opAcknowledge, err)
 	}
 	if len(acks) == 0 {
 		return false, nil
@@ -91,7 +91,8 @@ func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, a
 	r := &shareack.Request{Group: meta.Group, MemberID: meta.MemberID, MemberEpoch: meta.MemberEpoch, NewerEpoch: t.proto.newerEpoch}
 	var taken []*lockedRecord
 	began := t.proto.now()
-	participant, claims := txnsession.Participant(stager{t, s}), (*shareack.Claims[txnsession.Participant])(nil)
+	var participant txnsession.Participant = stager{t, s}
+	var claims *shareack.Claims[txnsession.Participant]
 	if t.claims != nil {
 		participant, claims = t.claims.participants(s)
 	} else {
@@ -114,14 +115,7 @@ func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, a
 		Send: r.Send,
 	})
 	if isStaged {
-		t.proto.mu.Lock()
-		for _, a := range staging {
-			a.rec.unconfirmed, a.rec.rejected = err != nil, errors.Is(err, kerr.InvalidRecordState)
-			if s := a.rec.from.session; err == nil && began.After(s.confirmedAt) {
-				s.confirmedAt = began // the leader has confirmed the locks since then
-			}
-		}
-		t.proto.mu.Unlock()
+		t.noteStagingResult(staging, began, err)
 		t.reportStaged(s, taken)
 	}
 	if errors.Is(err, ErrTransactionalAcksUnsupported) {
@@ -133,6 +127,22 @@ func (t *transactions) acknowledge(ctx context.Context, s *txnsession.Session, a
 	return true, nil
 }
 
+// noteStagingResult stores in the staged records how the call that staged them has ended. If it has
+// succeeded, their share sessions count as confirmed at the time when the call began.
+func (t *transactions) noteStagingResult(acks []lockedAck, began time.Time, err error) {
+	t.proto.mu.Lock()
+	defer t.proto.mu.Unlock()
+	for _, a := range acks {
+		a.rec.stagingFailed = err != nil
+		a.rec.stagingRejected = errors.Is(err, kerr.InvalidRecordState)
+		session := a.rec.from.session
+		if err == nil && began.After(session.confirmedAt) {
+			session.confirmedAt = began
+		}
+	}
+}
+
+// sameCluster returns ErrOtherCluster if the session and the consumer are on different clusters.
 func (t *transactions) sameCluster(ctx context.Context, s *txnsession.Session) error {
 	other := door.Of(s.Client())
 	if other == t.proto.tc {
@@ -177,6 +187,7 @@ func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error 
 		return ErrClosed
 	}
 	now := t.proto.now()
+	needsLock := t.claims == nil  // a claim can commit a record whose lock is lost
 	t.checks = max(t.checks+1, 1) // 0 is reserved for new records
 	for i, a := range acks {
 		r := a.rec
@@ -186,9 +197,9 @@ func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error 
 		case r == nil:
 			return fmt.Errorf("%w: record %d of %d did not come from this consumer", ErrNotHeld, i+1, len(acks))
 		case r.awaitsRetryBy(s) && r.status == a.status: // a retry
-		case r.stage != delivered || r.from.lost() && t.claims == nil:
+		case r.stage != delivered, needsLock && r.from.lost():
 			return r.notHeld()
-		case now.After(r.deadline) && t.claims == nil:
+		case needsLock && now.After(r.deadline):
 			return fmt.Errorf("%w: offset %d of partition %d of topic %q", ErrLockExpired, r.offset, r.from.partition.key.partition, r.from.partition.topic)
 		case r.checked == t.checks:
 			return fmt.Errorf("%w: offset %d of partition %d of topic %q is listed twice", ErrNotHeld, r.offset, r.from.partition.key.partition, r.from.partition.topic)
@@ -201,6 +212,11 @@ func (t *transactions) stageable(s *txnsession.Session, acks []lockedAck) error 
 	return nil
 }
 
+// awaitsRetryBy reports whether staging the record in the transaction of s has failed, and may be repeated.
+func (r *lockedRecord) awaitsRetryBy(s *txnsession.Session) bool {
+	return r.stage == staged && r.txn == s && r.stagingFailed
+}
+
 // stage moves records into the session's transaction and returns the newly staged ones.
 func (t *transactions) stage(s *txnsession.Session, acks []lockedAck) (taken []*lockedRecord, err error) {
 	t.proto.mu.Lock()
@@ -211,7 +227,10 @@ func (t *transactions) stage(s *txnsession.Session, acks []lockedAck) (taken []*
 	taken = make([]*lockedRecord, 0, len(acks))
 	for _, a := range acks {
 		if r := a.rec; r.stage == delivered {
-			r.stage, r.txn, r.status, r.unconfirmed = staged, s, a.status, false
+			r.stage = staged
+			r.txn = s
+			r.status = a.status
+			r.stagingFailed = false
 			taken = append(taken, r)
 		}
 	}
@@ -228,14 +247,15 @@ func (t *transactions) stage(s *txnsession.Session, acks []lockedAck) (taken []*
 func (t *transactions) unstage(s *txnsession.Session, taken []*lockedRecord) {
 	t.proto.mu.Lock()
 	defer t.proto.unlockAndNotify()
-	left := slices.DeleteFunc(t.staged[s], func(r *lockedRecord) bool { return slices.Contains(taken, r) })
-	if t.staged[s] = left; len(left) == 0 {
+	t.staged[s] = slices.DeleteFunc(t.staged[s], func(r *lockedRecord) bool { return slices.Contains(taken, r) })
+	if len(t.staged[s]) == 0 {
 		delete(t.staged, s)
 		delete(t.renewing, s)
 	}
 	for _, r := range taken {
 		if r.stage == staged && r.txn == s {
-			r.stage, r.txn = delivered, nil
+			r.stage = delivered
+			r.txn = nil
 			if t.proto.isClosing() {
 				r.finish()
 			}
@@ -255,7 +275,8 @@ func stagedRanges(acks []lockedAck) ([]shareack.Ack, map[[16]byte]string) {
 	var out []shareack.Ack
 	topics := make(map[[16]byte]string)
 	for _, a := range sorted {
-		key, offset := a.rec.from.partition.key, a.rec.offset
+		key := a.rec.from.partition.key
+		offset := a.rec.offset
 		topics[key.topicID] = a.rec.from.partition.topic
 		if n := len(out); n > 0 {
 			last := &out[n-1]
@@ -282,120 +303,4 @@ func (t *transactions) reportStaged(s *txnsession.Session, recs []*lockedRecord)
 			})
 		}
 	})
-}
-
-// Discard has nothing to wait for, because the session owns the requests.
-func (stager) Discard(context.Context) error { return nil }
-
-// Settle requeues or finishes the staged records, depending on the verdict.
-func (st stager) Settle(v txnsession.Verdict) {
-	pr := st.txns.proto
-	back := v == txnsession.Aborted || v == txnsession.Nothing
-	copies := st.copiesToReturn(back)
-	pr.mu.Lock()
-	defer pr.unlockAndNotify()
-	recs := st.txns.takeStaged(st.s)
-	if back {
-		st.txns.requeue(recs, copies)
-	} else {
-		st.txns.recordCommit(recs)
-		for _, r := range recs {
-			r.acked = true
-			r.finish()
-		}
-	}
-	st.txns.resume()
-}
-
-// takeStaged takes the records out of the session's transaction. mu is held.
-func (t *transactions) takeStaged(s *txnsession.Session) []*lockedRecord {
-	recs := t.staged[s]
-	delete(t.staged, s)
-	delete(t.renewing, s)
-	for _, r := range recs {
-		r.txn, r.unconfirmed, r.from.firstExpiryKnown = nil, false, false
-	}
-	return recs
-}
-
-// isGone reports whether a record from a transaction can no longer be acknowledged or
-// requeued.
-func (r *lockedRecord) isGone(now time.Time) bool {
-	return r.hasLostLock(now) || r.redelivered || r.from.proto.isClosing()
-}
-
-// hasLostLock reports whether the record's lock has ended with its share session, or has expired.
-func (r *lockedRecord) hasLostLock(now time.Time) bool { return r.from.lost() || now.After(r.deadline) }
-
-// awaitsRetryBy reports whether staging the record in the transaction of s has failed, and may be repeated.
-func (r *lockedRecord) awaitsRetryBy(s *txnsession.Session) bool {
-	return r.stage == staged && r.txn == s && r.unconfirmed
-}
-
-// requeue buffers fresh copies of an uncommitted transaction's records for Poll. Records
-// without a copy are released. mu is held.
-func (t *transactions) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
-	now := t.proto.now()
-	var release []*lockedRecord
-	for _, r := range recs {
-		fresh := copies[r]
-		switch {
-		case r.isGone(now):
-			r.finishLost()
-		case fresh == nil || !t.proto.isWanted(r.from.partition.topic):
-			r.stage, r.returnedAt = delivered, now
-			release = append(release, r)
-		default:
-			r.stage, r.returnedAt, r.record = buffered, now, fresh
-			t.proto.buffer.push(r)
-			continue
-		}
-		if fresh != nil { // the state changed after the record was copied
-			t.proto.unbuffered = append(t.proto.unbuffered, fresh)
-		}
-	}
-	t.proto.buffer.returnedFirst()
-	t.proto.mark(kgo.AckRelease, release)
-}
-
-// resume continues work that was waiting for a transaction to end. mu is held.
-func (t *transactions) resume() {
-	t.proto.sendPending()
-	t.closeWhenSettled()
-	t.proto.wakeWaiters()
-}
-
-// copiesToReturn returns fresh copies of the records that Poll must return again, since the
-// application may have modified the originals. It calls the buffered hooks before Poll can
-// return the copies.
-func (st stager) copiesToReturn(back bool) map[*lockedRecord]*kgo.Record {
-	pr := st.txns.proto
-	if !back || pr.cfg.releaseOnAbort {
-		return nil
-	}
-	var recs []*lockedRecord
-	pr.mu.Lock()
-	for _, r := range st.txns.staged[st.s] {
-		if pr.isWanted(r.from.partition.topic) && !pr.isClosing() {
-			recs = append(recs, r)
-		}
-	}
-	pr.mu.Unlock()
-	copies := pr.reread(recs, true) // the broker redelivers any that cannot be copied
-	for _, rec := range copies {
-		pr.hooks.buffered(rec)
-	}
-	return copies
-}
-
-// recordCommit keeps the share sessions of committed records open until their brokers have
-// the markers; see neededByTransaction. mu is held.
-func (t *transactions) recordCommit(recs []*lockedRecord) {
-	if len(recs) == 0 {
-		return
-	}
-	t.commitsKnownAt = t.proto.now().Add(markerDelay)
-	for _, r := range recs {
-		r.from.session.commitsKnownAt = t.commitsKnownAt
-	}
 }

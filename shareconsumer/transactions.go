@@ -15,14 +15,15 @@ type transactions struct {
 	beforeStaging func()  // lets tests interleave a call with AcknowledgeTransactionally
 
 	// Guarded by protocol.mu.
-	staged         map[*txnsession.Session][]*lockedRecord
-	renewing       map[*txnsession.Session]time.Time // whose staged records AutoRenew covers, and since when
-	checks         uint32                            // number of stageable calls, used to detect a record listed twice
-	commitsKnownAt time.Time                         // when brokers have the markers of all commits
+	staged         map[*txnsession.Session][]*lockedRecord // the records in each session's transaction
+	renewing       map[*txnsession.Session]time.Time       // for each session whose staged records AutoRenew covers, when it staged the first
+	checks         uint32                                  // number of stageable calls, used to detect a record listed twice
+	commitsKnownAt time.Time                               // when the brokers are assumed to have the markers of all commits so far
 }
 
 func (t *transactions) init(pr *protocol) {
-	t.proto, t.staged = pr, make(map[*txnsession.Session][]*lockedRecord)
+	t.proto = pr
+	t.staged = make(map[*txnsession.Session][]*lockedRecord)
 	t.renewing = make(map[*txnsession.Session]time.Time)
 	if pr.cfg.claimLog != "" {
 		t.claims = newClaims(t)
@@ -42,17 +43,24 @@ func (t *transactions) prepare(ctx context.Context) error {
 }
 
 // takeSkipped returns the committed records that were skipped since the last call. mu is held.
-func (t *transactions) takeSkipped() (skipped []Range) {
-	if t.claims != nil {
-		skipped, t.claims.skipped = t.claims.skipped, nil
+func (t *transactions) takeSkipped() []Range {
+	if t.claims == nil {
+		return nil
 	}
+	skipped := t.claims.skipped
+	t.claims.skipped = nil
 	return skipped
 }
 
 // hasInDoubt reports whether any records are waiting for the claim log. mu is held.
 func (t *transactions) hasInDoubt() bool { return t.claims != nil && len(t.claims.inDoubt) > 0 }
 
-// hasFound reports whether a Poll must return, so that the source takes dropped records. mu is held.
+// hasNewInDoubt reports whether fetched records are in doubt that have not been looked up in the claim
+// log yet. mu is held.
+func (t *transactions) hasNewInDoubt() bool { return t.claims != nil && t.claims.hasNewInDoubt }
+
+// hasFound reports whether the finder has dropped records for the source. Poll then returns even without
+// records, so that the source can take them. mu is held.
 func (t *transactions) hasFound() bool { return t.finder() != nil && len(t.finder().found) > 0 }
 
 // wantMarkers reports whether a fetch must pass its transaction markers to sawMarkers.
@@ -67,7 +75,9 @@ func (t *transactions) sawMarkers(p *sharePartition, offsets []int64) {
 func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*lockedRecord) bool) {
 	for _, staged := range t.staged { // also those of an earlier leader or session
 		for _, r := range staged {
-			r.redelivered = r.redelivered || r.from.partition.key == key && isRedelivered(r)
+			if !r.redelivered && r.from.partition.key == key {
+				r.redelivered = isRedelivered(r)
+			}
 		}
 	}
 }
@@ -83,8 +93,8 @@ func (t *transactions) withholdInDoubt(acq *acquisition) {
 // isRenewing reports whether AutoRenew covers the records that s has staged. mu is held.
 func (t *transactions) isRenewing(s *txnsession.Session) bool { return !t.renewing[s].IsZero() }
 
-// stopDoomedRenewals precedes the automatic renewals, and excludes the transactions that can no longer
-// commit. mu is held, but may be released meanwhile.
+// stopDoomedRenewals stops renewing the records of transactions that can no longer commit. It must be
+// called before the automatic renewals are queued. mu is held, but may be released meanwhile.
 func (t *transactions) stopDoomedRenewals(now time.Time) {
 	for _, s := range t.dueForRenewal(now) {
 		t.stopIfDoomed(s)
