@@ -14,12 +14,13 @@ import (
 // check returns an ErrConfig if the topic may lose claims.
 func (l *Log) check(ctx context.Context) error {
 	err := logtopic.Check(ctx, l.tc, l.topic, checkConfigs)
-	switch defect, ok := errors.AsType[*logtopic.DefectError](err); {
+	defect, isDefective := errors.AsType[*logtopic.DefectError](err)
+	switch {
 	case errors.Is(err, logtopic.ErrConfigsHidden):
 		l.tc.Logger().Log(kgo.LogLevelWarn, "cannot verify the claim log's configuration: missing DESCRIBE_CONFIGS ACL on the topic", "topic", l.topic, "err", err)
-	case ok && defect.Partitions > 0:
+	case isDefective && defect.Partitions > 0:
 		return fmt.Errorf("%w: topic %q has %d partitions, but all claims must be in one: call CreateClaimLog with another name", ErrConfig, l.topic, defect.Partitions)
-	case ok:
+	case isDefective:
 		return fmt.Errorf("%w: %w", ErrConfig, err)
 	case err != nil:
 		return l.explain("checking", err)

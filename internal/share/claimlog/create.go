@@ -50,7 +50,9 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 			return fmt.Errorf("creating topic %q: %w", topic, err)
 		}
 		mayBeOurs = mayBeOurs || created
-		if err = l.initialize(ctx, mayBeOurs); !isMissing(err) && !errors.Is(err, ErrLost) {
+		err = l.initialize(ctx, mayBeOurs)
+		isStillUnknown := isMissing(err) || errors.Is(err, ErrLost)
+		if !isStillUnknown {
 			waitLog.Over()
 			return err
 		}
@@ -69,7 +71,9 @@ func (l *Log) initialize(ctx context.Context, mayBeNew bool) error {
 		return l.explain("checking", err)
 	}
 	for _, resp := range responses {
-		if err := query.TopicsOf(resp)[l.topic].Err; isMissing(err) || mayBeNew && errors.Is(err, kerr.TopicAuthorizationFailed) {
+		err := query.TopicsOf(resp)[l.topic].Err
+		cannotInitialize := mayBeNew && errors.Is(err, kerr.TopicAuthorizationFailed)
+		if isMissing(err) || cannotInitialize {
 			return l.explain("writing", err)
 		}
 	}

@@ -23,6 +23,13 @@
 // run them under their own scheduler. A [Log] reads the topic into a view, checks the topic's
 // configuration, and trims it.
 //
+// # Terms
+//
+// An entry is a claim, a checkpoint or a transaction marker in the log. A record of the share group is done
+// once no claim on it can commit. For each partition, the log summarizes the done records as a floor, below
+// which every offset is done, and the committed ranges above it. A view is whole once it has read the entries
+// that existed at its creation, and a checkpoint has covered those that were deleted before.
+//
 // # Trimming
 //
 // A worker writes a checkpoint through a separate kgo client. A few seconds later it deletes the entries

@@ -33,12 +33,12 @@ const unlimited = math.MaxUint8
 type check string
 
 const (
-	committedTwice  check = "a record is committed twice"
-	recordLost      check = "a record is acknowledged and not committed"
-	falselyDone     check = "a view has a record as done that is not committed"
-	viewHasGap      check = "a view has a gap"
-	falselyVerified check = "a view has a record as verified that is not committed"
-	noProgress      check = "steps without faults do not finish the records"
+	committedTwice     check = "a record is committed twice"
+	recordLost         check = "a record is acknowledged and not committed"
+	falselyDone        check = "a view has a record as done that is not committed"
+	viewHasLostEntries check = "a view has lost entries"
+	falselyVerified    check = "a view has a record as verified that is not committed"
+	noProgress         check = "steps without faults do not finish the records"
 )
 
 // driver runs the package's View and Record in a simulated cluster. It has no clock and no
@@ -115,8 +115,8 @@ func (d *driver) checkSafety(w *world) check {
 	for _, v := range w.views {
 		switch {
 		case v == nil:
-		case v.hasGap && d.without != viewHasGap:
-			return viewHasGap
+		case v.hasLostEntries && d.without != viewHasLostEntries:
+			return viewHasLostEntries
 		case v.done&d.all&^w.committed&^d.forgettable(w) != 0 && d.without != falselyDone:
 			return falselyDone
 		case v.verified&d.all&^w.committed != 0 && d.without != falselyVerified:

@@ -60,17 +60,17 @@ func remember[K comparable, V any](known map[K]V, key K, compute func() V) V {
 
 // frozenView is a view that does not change any more. Equal views are the same frozenView.
 type frozenView struct {
-	view        *claimlog.View
-	next        int
-	hasGap      bool
-	done        recordSet
-	hasBaseline bool
-	verified    recordSet
-	after       map[entryID]*frozenView
-	held        map[recordSet]*frozenView
-	skipped     map[int]*frozenView
-	validations map[ownClaim]claimlog.Validation
-	folded      map[startOffsets]foldedView
+	view           *claimlog.View
+	next           int
+	hasLostEntries bool
+	done           recordSet
+	hasBaseline    bool
+	verified       recordSet
+	after          map[entryID]*frozenView
+	held           map[recordSet]*frozenView
+	skipped        map[int]*frozenView
+	validations    map[ownClaim]claimlog.Validation
+	folded         map[startOffsets]foldedView
 }
 
 // ownClaim is a claim as its writer knows it.
@@ -91,7 +91,7 @@ type foldedView struct {
 func (d *driver) freeze(v *claimlog.View) *frozenView {
 	return remember(d.views, v.Fingerprint(), func() *frozenView {
 		f := &frozenView{
-			view: v, next: int(v.Next()), hasGap: v.HasGap(),
+			view: v, next: int(v.Next()), hasLostEntries: v.HasLostEntries(),
 			held:  make(map[recordSet]*frozenView),
 			after: make(map[entryID]*frozenView), skipped: make(map[int]*frozenView),
 			validations: make(map[ownClaim]claimlog.Validation), folded: make(map[startOffsets]foldedView),

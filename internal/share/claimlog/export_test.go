@@ -26,7 +26,7 @@ func (v *View) ValidateWithout(r Rule, claim *Claim, producerID, offset int64) V
 	case r == ReadToClaim && !v.IsNew(): // skipping ahead in a new view would disable ReadToEnd too
 		c.SkipTo(offset + 1)
 	case r == ReadToEnd:
-		c.behind = 0
+		c.initialEnd = 0
 	}
 	res := c.Validate(claim, producerID, offset)
 	if r == WaitForOpen {
@@ -76,7 +76,7 @@ func (v *View) Clone() *View {
 // Fingerprint is the same for two views only if they behave the same from now on.
 func (v *View) Fingerprint() string {
 	rest := *v
-	rest.done, rest.open, rest.behind = nil, nil, max(v.behind, v.next)
+	rest.done, rest.open, rest.initialEnd = nil, nil, max(v.initialEnd, v.next)
 	b := fmt.Append(Record{Checkpoint: v.done}.Encode(), rest)
 	for _, producer := range slices.Sorted(maps.Keys(v.open)) {
 		for _, o := range v.open[producer] {

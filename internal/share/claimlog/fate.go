@@ -18,7 +18,8 @@ func (l *Log) FateOf(p Partition, offset int64) Fate {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	verified, _ := l.view.Verified(l.group, p)
-	switch done := l.view.done[l.group].Partitions[p]; {
+	done := l.view.done[l.group].Partitions[p]
+	switch {
 	case !l.view.isWhole():
 		return Unfinished
 	case offset < done.Floor && offset >= verified:

@@ -6,7 +6,7 @@ package claimlog
 // or see the claim.
 type hold struct {
 	group string
-	from  map[Partition]int64
+	from  map[Partition]int64 // the lowest offset in each partition that the floor must not pass
 }
 
 // limit returns how far the floor may advance toward floor.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -43,16 +42,21 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 	} else if err != nil {
 		return nil, err
 	}
-	status.Start, status.End, status.Records, status.Bytes = l.view.start, l.view.Next(), seen.records, seen.bytes
-	for _, claim := range slices.SortedFunc(maps.Values(seen.open), func(a, b OpenClaim) int { return cmp.Compare(a.Offset, b.Offset) }) {
+	status.Start = l.view.start
+	status.End = l.view.Next()
+	status.Records = seen.records
+	status.Bytes = seen.bytes
+	byOffset := func(a, b OpenClaim) int { return cmp.Compare(a.Offset, b.Offset) }
+	for _, claim := range slices.SortedFunc(maps.Values(seen.open), byOffset) {
 		if ids, _ := tc.TransactionalIDs(ctx, claim.ProducerID); len(ids) == 1 { // best effort
 			claim.TransactionalID = ids[0]
 		}
 		status.Open = append(status.Open, claim)
 	}
-	status.Groups = slices.DeleteFunc(slices.Sorted(maps.Keys(l.view.done)), func(name string) bool { return strings.HasPrefix(name, verifiedName("")) })
+	status.Groups = slices.DeleteFunc(slices.Sorted(maps.Keys(l.view.done)), isVerifiedName)
 	if slices.Contains(status.Groups, group) {
-		if status.Group, err = l.inspectGroup(ctx, seen); err != nil {
+		status.Group, err = l.inspectGroup(ctx, seen)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -61,18 +65,20 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 
 // isDefect reports whether err describes the log rather than this user's access to it.
 func isDefect(err error) bool {
-	return errors.Is(err, ErrLost) || errors.Is(err, ErrConfig) && !errors.Is(err, kerr.TopicAuthorizationFailed)
+	isMisconfigured := errors.Is(err, ErrConfig) && !errors.Is(err, kerr.TopicAuthorizationFailed)
+	return errors.Is(err, ErrLost) || isMisconfigured
 }
 
 // contents summarizes the entries that a view has read.
 type contents struct {
 	group          string
-	view           *View
-	records, bytes int64
-	open           map[int64]OpenClaim // by producer ID
-	checkpoint     *Entry
+	view           *View               // the view that has read the entries
+	records, bytes int64               // the number of claims and checkpoints, and the size of their values
+	open           map[int64]OpenClaim // the first claim of each open transaction, by producer ID
+	checkpoint     *Entry              // the last checkpoint that lists group, or nil
 }
 
+// add counts an entry that v has just applied. rec is the decoded value of r.
 func (c *contents) add(v *View, r *kgo.Record, rec Record) {
 	if c.view != v { // the log was trimmed, and is being read again from its new start
 		*c = contents{group: c.group, view: v, open: make(map[int64]OpenClaim)}
@@ -87,7 +93,9 @@ func (c *contents) add(v *View, r *kgo.Record, rec Record) {
 	if _, ok := rec.Checkpoint[c.group]; ok {
 		c.checkpoint = &entry
 	}
-	if claims := v.open[r.ProducerID]; len(claims) == 1 && claims[0].offset == r.Offset {
+	claims := v.open[r.ProducerID]
+	isFirstOfTransaction := len(claims) == 1 && claims[0].offset == r.Offset
+	if isFirstOfTransaction {
 		c.open[r.ProducerID] = OpenClaim{Entry: entry, Group: rec.Claim.Group, ProducerID: r.ProducerID}
 	}
 }
@@ -98,13 +106,15 @@ func (l *Log) readAll(ctx context.Context, into *contents) error {
 	if err != nil {
 		return err
 	}
-	l.id, l.observe = t.ID, into.add
+	l.id = t.ID
+	l.observe = into.add
 	if err := l.begin(ctx); err != nil {
 		return err
 	}
 	return l.ReadToEnd(ctx)
 }
 
+// inspectGroup returns the group's state in the log, compared with the start offsets that the brokers report.
 func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, error) {
 	res := l.tc.Lookup().Do(ctx, query.MetadataCall()) // the log has only topic IDs
 	if res.Err != nil {
@@ -139,7 +149,8 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 			row.Verified = verified
 		}
 		if at, ok := starts[p]; ok && at.StartOffset >= 0 {
-			row.Start, row.Lag = at.StartOffset, at.Lag
+			row.Start = at.StartOffset
+			row.Lag = at.Lag
 		}
 		if row.Topic != "" && !slices.Contains(topics, row.Topic) {
 			topics = append(topics, row.Topic)
@@ -153,7 +164,8 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 		return g, nil
 	}
 	slices.Sort(topics)
-	switch err := l.compareProgress(ctx, topics); {
+	err = l.compareProgress(ctx, topics)
+	switch {
 	case errors.Is(err, errReset):
 		g.Rewound = err
 	case errors.Is(err, errNoStart), errors.Is(err, errUnavailable):

@@ -40,35 +40,46 @@ type Log struct {
 	keepsGaps bool                             // see KeepGaps
 	observe   func(*View, *kgo.Record, Record) // called with each entry that was applied; see Inspect
 
-	turn    chan struct{} // semaphore, held while reading the topic
+	reading chan struct{} // a semaphore that is held while reading the topic; see lockReading
 	overdue overdue
 
-	noStartSince time.Time // see startTimeout; survives a canceled CheckProgress
+	// noStartSince is since when the brokers have reported no start offset for a partition that had one, or
+	// zero. It survives a canceled CheckProgress. See startTimeout.
+	noStartSince time.Time
 
-	trimming     sync.WaitGroup
-	warnedLongAt time.Time // used only by the trimming goroutine
-	closing      context.Context
+	background   sync.WaitGroup  // counts the goroutines that Close waits for
+	trimWarnedAt time.Time       // when a failed trim was last logged; used only by the trimming goroutine
+	closing      context.Context // canceled by Close
 	close        context.CancelFunc
-	spread       float64 // jitter factor for this member's checkpoints
+	spread       float64 // jitter factor for this member's checkpoints, between 1 and 2
 
-	mu        sync.Mutex // guards what follows
-	id        [16]byte   // of the topic
-	view      *View      // nil until Open has succeeded
-	fetches   int        // number of fetches started
-	lastAtEnd int        // the latest fetch that reached the end of the log
-	growth    growth
-	committed *ownClaim       // the member's last committed claim
-	calmSince uint64          // the client's count of disruptions when the member's last claim was validated
-	topics    map[string]bool // that the group reads
-	writer    *kgo.Client     // of checkpoints
+	mu          sync.Mutex // guards what follows
+	id          [16]byte   // the ID of the log's topic
+	view        *View      // nil until Open has succeeded
+	fetches     int        // number of fetches started
+	lastAtEnd   int        // the number of the latest fetch that reached the end of the log
+	growth      growth
+	committed   *ownClaim       // the member's last committed claim
+	disruptions uint64          // the client's count of disruptions when applyOwn last checked it
+	topics      map[string]bool // the group's input topics that have passed CheckProgress
+	writer      *kgo.Client     // produces checkpoints; nil before the first
 
-	generation      int64 // of the group in earlier views, for claims made before the new one is read
-	warnedUnclaimed bool
+	// generation is the group's highest generation in earlier views. Claims carry it while a new view has
+	// yet to read that far.
+	generation      int64
+	warnedUnclaimed bool // learnProgress has warned of records that were finished without a claim
 }
 
 // New returns the log in a topic for a group. It does no I/O.
 func New(tc *transport.Client, topic, group string) *Log {
-	l := &Log{tc: tc, topic: topic, group: group, turn: make(chan struct{}, 1), spread: 1 + rand.Float64(), topics: make(map[string]bool)}
+	l := &Log{
+		tc:      tc,
+		topic:   topic,
+		group:   group,
+		reading: make(chan struct{}, 1),
+		spread:  1 + rand.Float64(),
+		topics:  make(map[string]bool),
+	}
 	l.observe = func(*View, *kgo.Record, Record) {}
 	l.closing, l.close = context.WithCancel(context.Background())
 	return l
@@ -87,14 +98,14 @@ func (l *Log) Open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := l.take(ctx); err != nil {
+	if err := l.lockReading(ctx); err != nil {
 		return err
 	}
 	l.mu.Lock()
 	l.id = t.ID
 	l.mu.Unlock()
 	err = l.begin(ctx)
-	l.release()
+	l.unlockReading()
 	if err != nil {
 		return err
 	}
@@ -107,16 +118,18 @@ func (l *Log) isOpen() bool {
 	return l.view != nil && l.view.isWhole()
 }
 
-func (l *Log) take(ctx context.Context) error {
+// lockReading waits until no other call reads the topic, or ctx is done. After it has returned nil, the
+// caller must call unlockReading.
+func (l *Log) lockReading(ctx context.Context) error {
 	select {
-	case l.turn <- struct{}{}:
+	case l.reading <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-func (l *Log) release() { <-l.turn }
+func (l *Log) unlockReading() { <-l.reading }
 
 // fetchWait is how long a broker may hold a Fetch at the end of the log. The Fetch returns as
 // soon as the awaited entry is appended. The wait is short because the Fetches of all members on
@@ -125,20 +138,20 @@ const fetchWait = 100 * time.Millisecond
 
 // readUntil reads the log until done returns true. done is called with mu held.
 func (l *Log) readUntil(ctx context.Context, done func() bool) error {
-	holds := func() bool {
+	isDone := func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return !l.view.HasGap() && done() // read reports a gap
+		return !l.view.HasLostEntries() && done() // read returns the error for lost entries
 	}
-	for !holds() {
-		if err := l.take(ctx); err != nil {
+	for !isDone() {
+		if err := l.lockReading(ctx); err != nil {
 			return err
 		}
 		var err error
-		if !holds() { // another call may have read it
+		if !isDone() { // another call may have read the entries meanwhile
 			err = l.read(ctx, fetchWait)
 		}
-		l.release()
+		l.unlockReading()
 		if err != nil {
 			return err
 		}
@@ -152,7 +165,7 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 	before := l.fetches
 	l.mu.Unlock()
 	for {
-		if err := l.take(ctx); err != nil {
+		if err := l.lockReading(ctx); err != nil {
 			return err
 		}
 		l.mu.Lock()
@@ -162,7 +175,7 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 		if !done {
 			err = l.read(ctx, 0)
 		}
-		l.release()
+		l.unlockReading()
 		if done || err != nil {
 			return err
 		}
@@ -171,18 +184,18 @@ func (l *Log) ReadToEnd(ctx context.Context) error {
 
 // ReadMore reads new entries, waiting up to fetchWait for some to arrive.
 func (l *Log) ReadMore(ctx context.Context) error {
-	if err := l.take(ctx); err != nil {
+	if err := l.lockReading(ctx); err != nil {
 		return err
 	}
-	defer l.release()
+	defer l.unlockReading()
 	return l.read(ctx, fetchWait)
 }
 
-// read fetches from the log once. The caller holds l.turn.
+// read fetches from the log once. The caller holds l.reading.
 func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	l.mu.Lock()
 	l.fetches++
-	this := l.fetches
+	fetchNumber := l.fetches
 	from := transport.Position{Topic: l.topic, TopicID: l.id, Offset: l.view.Next()}
 	l.mu.Unlock()
 	var fp kgo.FetchPartition
@@ -197,7 +210,8 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 	case err != nil:
 		return err
 	}
-	if next >= fp.HighWatermark {
+	reachedEnd := next >= fp.HighWatermark
+	if reachedEnd {
 		defer l.resolveOverdue() // after mu is released
 	}
 	l.mu.Lock()
@@ -208,11 +222,11 @@ func (l *Log) read(ctx context.Context, wait time.Duration) error {
 		}
 	}
 	l.view.SkipTo(next)
-	if l.view.HasGap() {
+	if l.view.HasLostEntries() {
 		return fmt.Errorf("%w: records of topic %q that no checkpoint covers were deleted, by retention or manually", ErrLost, l.topic)
 	}
-	if next >= fp.HighWatermark {
-		l.lastAtEnd = this
+	if reachedEnd {
+		l.lastAtEnd = fetchNumber
 	}
 	l.trimIfDue()
 	return nil
@@ -243,7 +257,7 @@ func (l *Log) apply(r *kgo.Record) error {
 }
 
 // begin creates a new view at the start of the log, initially or after unread entries were
-// deleted. The caller holds l.turn.
+// deleted. The caller holds l.reading.
 func (l *Log) begin(ctx context.Context) error {
 	start, err := l.offset(ctx, request.Earliest)
 	if err != nil {
@@ -278,11 +292,12 @@ func (l *Log) Validate(ctx context.Context, claim *Claim, producerID, offset int
 	wait := transport.NewWaitLog(l.tc.Logger(), "another transaction to end")
 	err = l.readUntil(ctx, func() bool {
 		res = l.view.Validate(claim, producerID, offset)
-		open := res.Waiting && len(res.Done) == 0 && !res.Outdated
-		if open {
+		isRejected := len(res.Done) > 0 || res.Outdated
+		mustWait := res.Waiting && !isRejected
+		if mustWait {
 			wait.Failed(errWaiting, "group", l.group)
 		}
-		return !res.Unread && !open
+		return !res.Unread && !mustWait
 	})
 	if err == nil {
 		wait.Over()

@@ -22,9 +22,9 @@ const overdueAfter = 5 * time.Second
 
 // overdue tracks the oldest open claim. Log.mu guards it.
 type overdue struct {
-	offset    int64
-	since     time.Time
-	resolving bool
+	offset    int64     // the claim's offset, or -1 if none is open
+	since     time.Time // when the claim became the oldest, or the last lookup ended
+	resolving bool      // a lookup is running
 }
 
 // resolveOverdue applies the outcome of transactions whose marker Kafka has lost. If their member is
@@ -42,14 +42,15 @@ func (l *Log) resolveOverdue() {
 	}
 	o := &l.overdue
 	if oldest < 0 || oldest != o.offset || o.since.IsZero() {
-		o.offset, o.since = oldest, time.Now()
+		o.offset = oldest
+		o.since = time.Now()
 	}
 	if o.resolving || time.Since(o.since) < overdueAfter || l.closing.Err() != nil {
 		return
 	}
 	o.resolving = true
 	producers := slices.Collect(maps.Keys(l.view.open))
-	l.trimming.Go(func() { // which Close waits for
+	l.background.Go(func() {
 		ctx, cancel := context.WithTimeout(l.closing, overdueAfter)
 		defer cancel()
 		if l.tc.Repairs(ctx, "") {
@@ -60,7 +61,8 @@ func (l *Log) resolveOverdue() {
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		o.since, o.resolving = time.Now(), false
+		o.since = time.Now()
+		o.resolving = false
 	})
 }
 
@@ -87,13 +89,16 @@ func (l *Log) resolveLost(ctx context.Context, id string) {
 	if res.Err != nil || i < 0 {
 		return
 	}
-	p, committed := open[0][i], st.IsCommit()
+	p := open[0][i]
+	committed := st.IsCommit()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// Ending a transaction bumps the epoch by one, and each epoch begins at sequence number 0. Any other
 	// claims are those of an earlier transaction, whose outcome the coordinator no longer knows.
 	claims := l.view.open[p.ProducerID]
-	if p.ProducerEpoch+1 != int32(st.ProducerEpoch) || len(claims) == 0 || len(claims) != int(p.LastSequence)+1 || claims[0].offset != p.CurrentTxnStartOffset {
+	isLastTransaction := p.ProducerEpoch+1 == int32(st.ProducerEpoch)
+	areItsClaims := len(claims) > 0 && len(claims) == int(p.LastSequence)+1 && claims[0].offset == p.CurrentTxnStartOffset
+	if !isLastTransaction || !areItsClaims {
 		return
 	}
 	l.view.Marker(claims[0].offset, p.ProducerID, committed)

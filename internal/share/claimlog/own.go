@@ -10,22 +10,27 @@ func (l *Log) Committed(producerID, offset int64) {
 	l.committed = &ownClaim{producerID, offset}
 }
 
-// applyOwn avoids the Fetch for a claim if no one else has written to the log since the member's
-// last commit. A transaction writes only after the markers of its producer's previous one, so a
-// single entry between two claims of a producer must be that marker. That does not hold after a
-// disruption: if Kafka has lost the marker, the entry may be another member's claim.
+// applyOwn applies the member's claim and the marker before it to the view, without a Fetch, if no one
+// else has written to the log since the member's last commit.
+//
+// A transaction writes only after the markers of its producer's previous one, so a single entry
+// between two claims of a producer must be that marker. That does not hold after a disruption:
+// if Kafka has lost the marker, the entry may be another member's claim.
 func (l *Log) applyOwn(claim *Claim, at ownClaim) {
 	select {
-	case l.turn <- struct{}{}:
-		defer l.release()
+	case l.reading <- struct{}{}:
+		defer l.unlockReading()
 	default:
 		return // an in-flight Fetch may return the same entries
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	before := l.calmSince
-	l.calmSince = l.tc.Disruptions()
-	if l.calmSince != before || l.committed == nil || *l.committed != (ownClaim{at.producerID, at.offset - 2}) || l.view.Next() != at.offset-1 {
+	before := l.disruptions
+	l.disruptions = l.tc.Disruptions()
+	wasDisrupted := l.disruptions != before
+	followsOwnCommit := l.committed != nil && *l.committed == ownClaim{at.producerID, at.offset - 2}
+	isMarkerNext := l.view.Next() == at.offset-1
+	if wasDisrupted || !followsOwnCommit || !isMarkerNext {
 		return
 	}
 	rec := Record{Claim: claim}

@@ -28,7 +28,8 @@ import (
 func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (_ map[Partition]Progress, failed map[Partition]error, err error) {
 	var ends map[Partition]int64
 	if endsFirst {
-		if ends, err = l.ends(ctx, topics); err != nil {
+		ends, err = l.ends(ctx, topics)
+		if err != nil {
 			return nil, nil, err
 		}
 	}
@@ -39,13 +40,16 @@ func (l *Log) progress(ctx context.Context, topics []string, endsFirst bool) (_ 
 	if err != nil {
 		return nil, nil, err
 	}
-	progress, failed := make(map[Partition]Progress), make(map[Partition]error)
+	progress := make(map[Partition]Progress)
+	failed = make(map[Partition]error)
 	for p, at := range starts {
 		if at.ErrorCode != 0 {
 			failed[p] = kerr.ErrorForCode(at.ErrorCode)
 		}
-		now := Progress{at.StartOffset, -1}
-		if end, ok := ends[p]; ok && at.StartOffset >= 0 && at.Lag >= 0 { // Kafka 4.1 reports no lag
+		now := Progress{Start: at.StartOffset, Finished: -1}
+		end, hasEnd := ends[p]
+		hasLag := at.StartOffset >= 0 && at.Lag >= 0 // Kafka 4.1 reports no lag
+		if hasEnd && hasLag {
 			now.Finished = max(now.Start, end-at.Lag)
 		}
 		progress[p] = now
@@ -115,7 +119,8 @@ func (l *Log) listOffsets(ctx context.Context, topics []string, which int64, wan
 // learnProgress records the group's progress in the topics passed to CheckProgress.
 func (l *Log) learnProgress(ctx context.Context) error {
 	l.mu.Lock()
-	topics, generation := slices.Collect(maps.Keys(l.topics)), l.view.Generation(l.group)
+	topics := slices.Collect(maps.Keys(l.topics))
+	generation := l.view.Generation(l.group)
 	l.mu.Unlock()
 	progress, _, err := l.progress(ctx, topics, true)
 	if err == nil {
@@ -132,7 +137,8 @@ func (l *Log) learnProgress(ctx context.Context) error {
 	var passed, unclaimed int64
 	for p, now := range progress {
 		all, missing := l.view.Unclaimed(l.group, p, now.Start)
-		passed, unclaimed = passed+all, unclaimed+missing
+		passed += all
+		unclaimed += missing
 		if l.keepsGaps {
 			l.view.AdvanceVerified(l.group, p, now)
 		} else {
@@ -140,7 +146,8 @@ func (l *Log) learnProgress(ctx context.Context) error {
 		}
 	}
 	// Transaction markers and deleted records need no claim, but are rarely this numerous.
-	if passed >= 1000 && unclaimed > passed*3/4 && !l.warnedUnclaimed && !l.keepsGaps {
+	isMostlyUnclaimed := passed >= 1000 && unclaimed > passed*3/4
+	if isMostlyUnclaimed && !l.warnedUnclaimed && !l.keepsGaps {
 		l.warnedUnclaimed = true
 		l.tc.Logger().Log(kgo.LogLevelWarn, "the share group has finished many records without a claim; if a member reads without ClaimLog, or with another topic, records are processed twice",
 			"group", l.group, "topic", l.topic, "offsets", passed, "without_claim", unclaimed)
@@ -183,8 +190,11 @@ var (
 	errUnavailable = errors.New("waiting for the share group's start offset")
 )
 
-// compareProgress reads the log before it queries the group. In the opposite order, other members
-// could make progress in between, and the group would appear to be behind the log.
+// compareProgress makes one attempt of CheckProgress. It returns an errReset if the group was rewound, and
+// an errNoStart or errUnavailable if the brokers cannot tell.
+//
+// It reads the log before it queries the group. In the opposite order, other members could make progress
+// in between, and the group would appear to be behind the log.
 func (l *Log) compareProgress(ctx context.Context, topics []string) error {
 	if err := l.ReadToEnd(ctx); err != nil { // it may have a new generation
 		return err

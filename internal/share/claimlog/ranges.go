@@ -19,7 +19,8 @@ func (rs *Ranges) Add(r Range) {
 	})
 	j := i
 	for ; j < len(*rs) && !gapBetween(r, (*rs)[j]); j++ {
-		r.First, r.Last = min(r.First, (*rs)[j].First), max(r.Last, (*rs)[j].Last)
+		r.First = min(r.First, (*rs)[j].First)
+		r.Last = max(r.Last, (*rs)[j].Last)
 	}
 	*rs = slices.Replace(*rs, i, j, r)
 }
@@ -46,7 +47,9 @@ func (rs Ranges) Has(offset int64) bool {
 func (rs Ranges) Common(other Ranges) (both Ranges) {
 	for i, j := 0, 0; i < len(rs) && j < len(other); {
 		a, b := rs[i], other[j]
-		if first, last := max(a.First, b.First), min(a.Last, b.Last); first <= last {
+		first := max(a.First, b.First)
+		last := min(a.Last, b.Last)
+		if first <= last {
 			both = append(both, Range{first, last})
 		}
 		if a.Last < b.Last {
@@ -73,7 +76,8 @@ func (rs Ranges) Without(other Ranges) (left Ranges) {
 			if o.First > r.First {
 				left = append(left, Range{r.First, o.First - 1})
 			}
-			if isCovered = o.Last >= r.Last; isCovered {
+			if o.Last >= r.Last {
+				isCovered = true
 				break
 			}
 			r.First = o.Last + 1

@@ -108,20 +108,26 @@ func Decode(value []byte) (Record, error) {
 		d.fail()
 	}
 	if flags&hasClaim != 0 {
-		r.Claim = &Claim{Group: d.text(), Generation: d.number()}
-		r.Claim.Records = make(map[Partition]Ranges)
+		group := d.text()
+		generation := d.number()
+		r.Claim = &Claim{Group: group, Generation: generation, Records: make(map[Partition]Ranges)}
 		for range d.count() {
 			p := d.partition()
 			r.Claim.Records[p] = d.ranges(0)
 		}
 	}
 	if flags&hasCheckpoint != 0 {
-		r.Covers, r.Checkpoint = d.number(), make(map[string]Done)
+		r.Covers = d.number()
+		r.Checkpoint = make(map[string]Done)
 		for range d.count() {
-			group, done := d.text(), Done{Generation: d.number(), Partitions: make(map[Partition]DoneOffsets)}
+			group := d.text()
+			done := Done{Generation: d.number(), Partitions: make(map[Partition]DoneOffsets)}
 			for range d.count() {
-				p, floor, finished := d.partition(), d.number(), d.number()
-				done.Partitions[p] = DoneOffsets{floor, d.ranges(floor), finished}
+				p := d.partition()
+				floor := d.number()
+				finished := d.number()
+				above := d.ranges(floor)
+				done.Partitions[p] = DoneOffsets{Floor: floor, Above: above, Finished: finished}
 			}
 			r.Checkpoint[group] = done
 		}
@@ -215,11 +221,12 @@ func (d *decoder) text() string { return string(d.take(d.count())) }
 
 func (d *decoder) partition() (p Partition) {
 	copy(p.TopicID[:], d.take(len(p.TopicID)))
-	if n := d.number(); n > 1<<31-1 {
+	index := d.number()
+	if index > 1<<31-1 {
 		d.fail()
-	} else {
-		p.Index = int32(n)
+		return p
 	}
+	p.Index = int32(index)
 	return p
 }
 

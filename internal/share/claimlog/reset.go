@@ -14,8 +14,8 @@ type Progress struct {
 
 // Advance records a group's progress in a partition.
 func (v *View) Advance(group string, p Partition, to Progress) {
-	done := v.done[group]
-	v.learn(group, Done{Generation: done.Generation, Partitions: map[Partition]DoneOffsets{p: {Floor: to.Start, Finished: max(to.Start, to.Finished)}}})
+	offsets := DoneOffsets{Floor: to.Start, Finished: max(to.Start, to.Finished)}
+	v.learn(group, Done{Generation: v.Generation(group), Partitions: map[Partition]DoneOffsets{p: offsets}})
 }
 
 // Unclaimed returns how many offsets a group has passed since the last Advance, given its current
@@ -62,5 +62,7 @@ func (had reached) isAheadOf(now Progress) bool {
 	}
 	// After a reset, nothing above the start offset is acknowledged. In any other case, a lower
 	// Finished may be a momentary undercount.
-	return now.Start < had.Start || now.Finished == now.Start && now.Finished < had.Finished
+	hasNothingAboveStart := now.Finished == now.Start
+	hasLostAcks := hasNothingAboveStart && now.Finished < had.Finished
+	return now.Start < had.Start || hasLostAcks
 }

@@ -21,12 +21,14 @@ func MarkSkipped(ctx context.Context, tc *transport.Client, topic, group, input 
 	if err != nil {
 		return err
 	}
-	starts, missing := make(map[Partition]int64), slices.Clone(partitions)
+	starts := make(map[Partition]int64)
+	missing := slices.Clone(partitions) // those for which no start offset is known
 	for p, at := range positions {
 		switch {
 		case len(partitions) > 0 && !slices.Contains(partitions, p.Index):
 		case at.Start >= 0:
-			starts[p], missing = at.Start, slices.DeleteFunc(missing, func(i int32) bool { return i == p.Index })
+			starts[p] = at.Start
+			missing = slices.DeleteFunc(missing, func(i int32) bool { return i == p.Index })
 		default:
 			missing = append(missing, p.Index)
 		}

@@ -8,15 +8,15 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
-// KeepGaps makes this member's checkpoints keep the gaps that are still to be verified. It must
-// precede Open.
+// KeepGaps keeps this member's checkpoints from raising a floor over offsets that have no claim and are
+// not verified yet, since they may be dropped records. It must be called before Open.
 func (l *Log) KeepGaps() { l.keepsGaps = true }
 
 // Survey compares what a group has finished with what it has committed.
 type Survey struct {
-	generation int64
+	generation int64                         // the group's generation when the survey began
 	listed     map[string]map[Partition]bool // the partitions that existed, by topic
-	// Partitions has those with a baseline for which the brokers have reported a start offset.
+	// Partitions has the partitions that have a baseline, and for which the brokers have reported a start offset.
 	Partitions map[Partition]Surveyed
 }
 
@@ -27,7 +27,7 @@ type Surveyed struct {
 	End int64
 	// Gaps are the offsets below End that are neither verified, committed nor claimed.
 	Gaps Ranges
-	// Forgotten are the offsets that a member without KeepGaps has folded before they were verified.
+	// Forgotten are the offsets over which a member without KeepGaps has raised the floor before they were verified.
 	Forgotten Ranges
 
 	idleAt int64 // the partition's end offset if the group had no lag, or else 0
@@ -38,8 +38,8 @@ type position struct {
 	Progress // both -1 if unknown
 
 	topic string
-	end   int64 // of the partition; -1 if unknown
-	isNew bool  // the group has never read it, or not before the previous survey
+	end   int64 // the partition's end offset; -1 if unknown
+	isNew bool  // the group has never read the partition, or it was added since the previous survey
 }
 
 // Survey stores the baselines that are missing in topics and returns the gaps. fromStart reports
@@ -84,7 +84,8 @@ func (l *Log) Survey(ctx context.Context, topics []string, fromStart func(contex
 		gaps := l.view.Gaps(l.group, p, found.End)
 		found.Gaps = gaps.Without(l.view.Claimed(l.group, p, gaps))
 		if floor := l.view.done[l.group].Partitions[p].Floor; floor > verified {
-			found.Forgotten, found.End = Ranges{{verified, floor - 1}}, max(found.End, floor)
+			found.Forgotten = Ranges{{verified, floor - 1}}
+			found.End = max(found.End, floor)
 		}
 		s.Partitions[p] = found
 	}
@@ -113,15 +114,19 @@ func (l *Log) positions(ctx context.Context, topics []string, s, previous *Surve
 		}
 		s.listed[name] = make(map[Partition]bool)
 		for i := range t.Partitions {
-			p, at := Partition{t.ID, int32(i)}, position{Progress: Progress{-1, -1}, topic: name, end: -1}
+			p := Partition{t.ID, int32(i)}
+			at := position{Progress: Progress{Start: -1, Finished: -1}, topic: name, end: -1}
 			if end, ok := ends[p]; ok {
 				at.end = end
 			}
 			start, isInGroup := starts[p]
-			at.isNew = !isInGroup || previous != nil && previous.listed[name] != nil && !previous.listed[name][p]
+			wasTopicListed := previous != nil && previous.listed[name] != nil
+			wasAdded := wasTopicListed && !previous.listed[name][p]
+			at.isNew = !isInGroup || wasAdded
 			s.listed[name][p] = true
 			if isInGroup {
-				at.Start, at.Finished = start.StartOffset, start.StartOffset
+				at.Start = start.StartOffset
+				at.Finished = start.StartOffset
 				if at.Start >= 0 && at.end >= 0 && start.Lag >= 0 {
 					at.Finished = max(at.Start, at.end-start.Lag)
 				}
@@ -136,7 +141,8 @@ func (l *Log) positions(ctx context.Context, topics []string, s, previous *Surve
 // A partition that the group lists without a start offset may be new, or its state may be unreadable
 // for a moment. Taking it for new would make every record that was ever accepted a dropped one.
 func (l *Log) storeBaselines(ctx context.Context, generation int64, positions map[Partition]position, fromStart func(context.Context) bool) error {
-	baselines, unread := make(map[Partition]int64), make(map[Partition]string)
+	baselines := make(map[Partition]int64)
+	unread := make(map[Partition]string) // the topics of the partitions that the group has yet to read
 	l.mu.Lock()
 	if !l.view.isWhole() {
 		positions = nil
@@ -180,7 +186,8 @@ func (l *Log) Verify(ctx context.Context, s *Survey, empty map[Partition]Ranges)
 	l.mu.Lock()
 	for p, found := range s.Partitions {
 		now, hasBaseline := l.view.Verified(l.group, p)
-		if next := l.view.NextVerified(l.group, p, found.End, empty[p]); hasBaseline && next > now {
+		next := l.view.NextVerified(l.group, p, found.End, empty[p])
+		if hasBaseline && next > now {
 			raised[p] = next
 		}
 	}
@@ -188,6 +195,7 @@ func (l *Log) Verify(ctx context.Context, s *Survey, empty map[Partition]Ranges)
 	return l.storeVerified(ctx, s.generation, raised)
 }
 
+// storeVerified writes a record that raises the group's verified offsets, and reads it back into the view.
 func (l *Log) storeVerified(ctx context.Context, generation int64, offsets map[Partition]int64) error {
 	if len(offsets) == 0 {
 		return nil

@@ -30,7 +30,8 @@ func isMissing(err error) bool {
 // hold a deleted topic of the same name.
 func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 	waiting := transport.NewWaitLog(l.tc.Logger(), "the claim log to be created")
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		// Check first: with kgo.AllowAutoTopicCreation, refresh would create a missing topic with the
 		// wrong configuration.
 		err := l.check(ctx)
@@ -53,13 +54,15 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 	}
 }
 
+// missing returns the ErrConfig for a topic that does not exist.
 func (l *Log) missing(cause error) error {
 	return fmt.Errorf("%w: topic %q %w: create it with CreateClaimLog: %w", ErrConfig, l.topic, errMissing, cause)
 }
 
 // existing returns the topic, which must exist.
 func (l *Log) existing(ctx context.Context) (*transport.Topic, error) {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		t, err := l.tc.Topic(ctx, l.topic)
 		switch {
 		case err != nil:
@@ -105,7 +108,8 @@ func (l *Log) atLeader(ctx context.Context, doing string, send func(leader int32
 		if err != nil {
 			return err
 		}
-		moved, err := true, error(kerr.LeaderNotAvailable)
+		moved := true
+		err = kerr.LeaderNotAvailable
 		if leader >= 0 {
 			moved, err = send(leader)
 		}

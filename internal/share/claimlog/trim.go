@@ -15,11 +15,11 @@ import (
 
 // growth tracks how much the log has grown since the last checkpoint by any member.
 type growth struct {
-	since      time.Time // of the last checkpoint, or of the first claim
-	claims     int
-	bytes      int
-	checkpoint int // size of the last one
-	trimming   bool
+	since          time.Time // when the last checkpoint was read, or else the first claim; a failed trim resets it
+	claims         int       // how many records were added since the last checkpoint
+	bytes          int       // the disk space of those records; a failed trim resets it
+	checkpointSize int       // the size of the last checkpoint, in bytes
+	trimming       bool      // this member is trimming the log
 }
 
 const (
@@ -34,15 +34,17 @@ const (
 	// of what is written.
 	checkpointShare = 16
 	trimTimeout     = 10 * time.Second
-	warnEvery       = 10 * time.Minute
+	warnEvery       = 10 * time.Minute // the time between two warnings of a failed trim
 	// deleteDelay is how long other members have to read the entries that a checkpoint covers. It
 	// spans many fetchWaits, since their Fetches may queue on one connection.
 	deleteDelay = 3 * time.Second
 )
 
+// add counts a record whose value has size bytes. A checkpoint restarts the count, unless it only raises
+// verified offsets.
 func (g *growth) add(r Record, size int) {
 	if r.Checkpoint != nil && !r.onlyVerifies() {
-		*g = growth{checkpoint: size, since: time.Now(), trimming: g.trimming}
+		*g = growth{checkpointSize: size, since: time.Now(), trimming: g.trimming}
 		return
 	}
 	if g.since.IsZero() {
@@ -56,24 +58,26 @@ func (g *growth) add(r Record, size int) {
 // since only one member needs to trim. mu is held.
 func (l *Log) trimIfDue() {
 	g := &l.growth
-	due := g.claims > 0 && time.Since(g.since) > time.Duration(l.spread*float64(maxAge)) ||
-		float64(g.bytes) > l.spread*float64(max(minGrowth, checkpointShare*g.checkpoint))
-	if !due || g.trimming || l.closing.Err() != nil {
+	isOld := g.claims > 0 && time.Since(g.since) > time.Duration(l.spread*float64(maxAge))
+	isLarge := float64(g.bytes) > l.spread*float64(max(minGrowth, checkpointShare*g.checkpointSize))
+	isDue := isOld || isLarge
+	if !isDue || g.trimming || l.closing.Err() != nil {
 		return
 	}
 	g.trimming = true
-	l.trimming.Go(func() {
+	l.background.Go(func() {
 		ctx, cancel := context.WithTimeout(l.closing, trimTimeout+deleteDelay)
 		defer cancel()
 		err := l.Trim(ctx)
-		if err != nil && l.closing.Err() == nil && time.Since(l.warnedLongAt) > warnEvery {
-			l.warnedLongAt = time.Now()
+		if err != nil && l.closing.Err() == nil && time.Since(l.trimWarnedAt) > warnEvery {
+			l.trimWarnedAt = time.Now()
 			l.tc.Logger().Log(kgo.LogLevelWarn, "unable to trim the claim log; it will keep growing, and new members must read all of it", "topic", l.topic, "group", l.group, "err", err)
 		}
 		l.mu.Lock()
 		l.growth.trimming = false
-		if err != nil {
-			l.growth.since, l.growth.bytes = time.Now(), 0 // retry later
+		if err != nil { // retry later
+			l.growth.since = time.Now()
+			l.growth.bytes = 0
 		}
 		l.mu.Unlock()
 	})
@@ -105,7 +109,7 @@ func (l *Log) writeCheckpoint(ctx context.Context) (int64, error) {
 	var covers int64
 	var value []byte
 	err := l.readUntil(ctx, func() bool {
-		if l.view.IsNew() { // its checkpoint could hide a gap
+		if l.view.IsNew() { // its checkpoint could hide lost entries
 			return false
 		}
 		var done map[string]Done
@@ -191,7 +195,7 @@ func (l *Log) Close(ctx context.Context, claimed bool) error {
 	l.mu.Lock()
 	l.close() // under the lock, so that trimIfDue starts nothing after the Wait
 	l.mu.Unlock()
-	l.trimming.Wait()
+	l.background.Wait()
 	l.mu.Lock()
 	w := l.writer
 	l.writer = nil

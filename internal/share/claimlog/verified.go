@@ -3,7 +3,7 @@ package claimlog
 import "strings"
 
 // A group drops a record at its delivery limit, and then moves past it. The record is found by its
-// missing claim, unless a checkpoint has folded the gap into the floor. So a group can have a
+// missing claim, unless a checkpoint has raised the floor over it. So a group can have a
 // verified offset in each partition: between its baseline and there, every offset is committed or
 // has no record. Members that look for dropped records keep the floor at or below it.
 
@@ -12,9 +12,12 @@ import "strings"
 // the version of this convention.
 //
 // A new record version was rejected: it would stop every older reader of the topic, including other
-// groups, and rule out a rollback. The price is that a member without DeadLetterDropped still folds
-// gaps into the floor. That shows as a floor above the verified offset, and is reported.
+// groups, and rule out a rollback. The price is that a member without DeadLetterDropped still raises the
+// floor over gaps. That shows as a floor above the verified offset, and is reported.
 func verifiedName(group string) string { return "\x00verified1\x00" + group }
+
+// isVerifiedName reports whether a name in a checkpoint came from verifiedName, and so is not a group's.
+func isVerifiedName(name string) bool { return strings.HasPrefix(name, verifiedName("")) }
 
 // VerifiedRecord returns a record that raises a group's verified offsets. The first for a partition
 // in a generation is its baseline.
@@ -29,7 +32,7 @@ func VerifiedRecord(group string, generation int64, offsets map[Partition]int64)
 // onlyVerifies reports whether r came from VerifiedRecord, and so does nothing to trim the log.
 func (r Record) onlyVerifies() bool {
 	for name := range r.Checkpoint {
-		if !strings.HasPrefix(name, verifiedName("")) {
+		if !isVerifiedName(name) {
 			return false
 		}
 	}

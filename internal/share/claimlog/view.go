@@ -5,13 +5,17 @@ import "math"
 // View is a reader's state of the log. It begins at the log's start and applies every entry in
 // order. It is not safe for concurrent use.
 type View struct {
-	start  int64 // of the log when the view was created
-	next   int64 // offset of the next entry to be read
-	behind int64 // nothing may be validated before the entries below this offset are read
-	gap    int64 // the log's start, until a checkpoint has covered what was deleted below it; then 0
-	done   map[string]Done
-	open   map[int64][]openClaim // by the producer ID of their transaction
-	hold   hold
+	start int64 // the log's start offset when the view was created
+	next  int64 // offset of the next entry to be read
+	// initialEnd is the log's end offset when the view was created. Nothing may be validated before the
+	// entries below it are read.
+	initialEnd int64
+	// uncovered equals start until the view has read a checkpoint that covers the entries that were deleted
+	// below start. It is 0 from then on.
+	uncovered int64
+	done      map[string]Done       // the done records, by group; also the verified offsets, by verifiedName
+	open      map[int64][]openClaim // the open claims in log order, by the producer ID of their transaction
+	hold      hold
 }
 
 // openClaim is a claim whose transaction has no marker yet.
@@ -24,7 +28,14 @@ type openClaim struct {
 // validates nothing until it has read those entries, because a checkpoint among them may cover
 // what was deleted before start.
 func NewView(start, end int64) *View {
-	return &View{start: start, next: start, behind: end, gap: start, done: make(map[string]Done), open: make(map[int64][]openClaim)}
+	return &View{
+		start:      start,
+		next:       start,
+		initialEnd: end,
+		uncovered:  start,
+		done:       make(map[string]Done),
+		open:       make(map[int64][]openClaim),
+	}
 }
 
 // Next returns the offset of the next entry to read. If the log now starts after it, unread
@@ -40,8 +51,8 @@ func (v *View) Record(offset, producerID int64, r Record) {
 	for group, done := range r.Checkpoint {
 		v.learn(group, done)
 	}
-	if r.Covers >= v.gap {
-		v.gap = 0
+	if r.Covers >= v.uncovered {
+		v.uncovered = 0
 	}
 	if r.Claim != nil && producerID >= 0 {
 		v.open[producerID] = append(v.open[producerID], openClaim{offset, r.Claim})
@@ -82,7 +93,8 @@ func (v *View) learn(group string, more Done) {
 		for _, r := range offsets.Above {
 			now.Above.Add(r)
 		}
-		now.Floor, now.Finished = max(now.Floor, v.hold.limit(group, p, offsets.Floor)), max(now.Finished, offsets.Finished)
+		now.Floor = max(now.Floor, v.hold.limit(group, p, offsets.Floor))
+		now.Finished = max(now.Finished, offsets.Finished)
 		now.Above.dropBelow(now.Floor)
 		have.Partitions[p] = now
 	}
@@ -138,7 +150,7 @@ func (res Validation) MayCommit() bool {
 // compared with every earlier claim, including the member's own, since one of those may belong to
 // a commit whose outcome the member does not know.
 func (v *View) Validate(claim *Claim, producerID, offset int64) Validation {
-	if v.next <= offset || v.next < v.behind {
+	if v.next <= offset || v.next < v.initialEnd {
 		return Validation{Unread: true}
 	}
 	res := Validation{Outdated: claim.Generation < v.Generation(claim.Group), Done: make(map[Partition]Ranges)}
@@ -196,11 +208,11 @@ func (v *View) Checkpoint() (done map[string]Done, deleteBelow int64) {
 }
 
 // IsNew reports whether the view has yet to read the entries that existed when it was created.
-func (v *View) IsNew() bool { return v.next < v.behind }
+func (v *View) IsNew() bool { return v.next < v.initialEnd }
 
-// HasGap reports whether entries that no checkpoint covers were deleted, by retention or
+// HasLostEntries reports whether entries that no checkpoint covers were deleted, by retention or
 // manually. The view may then be missing done records.
-func (v *View) HasGap() bool { return v.gap > 0 && !v.IsNew() }
+func (v *View) HasLostEntries() bool { return v.uncovered > 0 && !v.IsNew() }
 
 // isWhole reports whether the view includes every record that was done before its creation.
-func (v *View) isWhole() bool { return !v.IsNew() && !v.HasGap() }
+func (v *View) isWhole() bool { return !v.IsNew() && !v.HasLostEntries() }
