@@ -80,13 +80,7 @@ func (pr *protocol) heartbeats() {
 			pr.heartbeatRejected(fmt.Errorf("the name is in use by a group of another type, such as a consumer group that still has members or offsets: %w", res.Err))
 			timer.Reset(interval)
 		case res.Class == transport.ClassLost:
-			pr.log.Log(pr.warnings.Level("rejoin"), "the group no longer knows the member; rejoining", "group", pr.group, "member_id", pr.memberID, "err", res.Err)
-			if epoch == 0 && errors.Is(res.Err, kerr.FencedMemberEpoch) {
-				// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
-				// left or its session has timed out.
-				_, _ = pr.heartbeat(pr.closing, leaveEpoch, nil, false)
-			}
-			pr.forgetMembership()
+			pr.prepareRejoin(epoch, res.Err)
 			rejoins++
 			timer.Reset(min(interval, backoff.After(rejoins)))
 		default:
@@ -168,6 +162,18 @@ func (pr *protocol) heartbeatRejected(err error) {
 	pr.heartbeatErr = err
 	pr.pollErr = err
 	pr.wakeWaiters()
+}
+
+// prepareRejoin makes the next heartbeat join again after the group has lost the member. epoch and err
+// are those of the heartbeat that failed. mu is not held.
+func (pr *protocol) prepareRejoin(epoch int32, err error) {
+	pr.log.Log(pr.warnings.Level("rejoin"), "the group no longer knows the member; rejoining", "group", pr.group, "member_id", pr.memberID, "err", err)
+	if epoch == 0 && errors.Is(err, kerr.FencedMemberEpoch) {
+		// The response to a join was lost. Kafka 4.1 does not let a member rejoin until it has
+		// left or its session has timed out.
+		_, _ = pr.heartbeat(pr.closing, leaveEpoch, nil, false)
+	}
+	pr.forgetMembership()
 }
 
 // forgetMembership makes the next heartbeat rejoin the group. The member keeps its records,
