@@ -27,12 +27,13 @@ type Source[R comparable] interface {
 	AsRead(recs []R) []*kgo.Record
 	// IsPermanent reports whether err is specific to this kind of group, and no retry can succeed.
 	IsPermanent(err error) bool
-	// Health must not block.
+	// Health returns the source's current state. It must not block.
 	Health() Health
 }
 
 // Health is the state of a source.
 type Health struct {
+	// Joined is true while the member is in its group and reaches the cluster.
 	Joined bool
 	// Err is why some records cannot be fetched.
 	Err error
@@ -84,8 +85,9 @@ type Destination[R comparable] interface {
 	// Flush waits until the output is written. If some is not, the error is an [*OutputError] or a
 	// [*DeadLetterError].
 	Flush(ctx context.Context) error
-	// Commit follows a successful Flush.
+	// Commit makes the output final together with the input. It is called after a successful Flush.
 	Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error)
+	// Abort ends the open transaction, if there is one, without committing it.
 	Abort(ctx context.Context) error
 }
 
@@ -111,14 +113,15 @@ type Application[R comparable] interface {
 type Call[R comparable] struct {
 	*scheduler.Call[R]
 
-	// Records lacks those of the scheduler's call that were replayed for another group.
+	// Records has the records of the scheduler's call, except for those that were replayed for another group.
 	Records []R
 	// Ctx is done when the call is undone or has timed out, or when StopTimeout has passed.
 	Ctx context.Context
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
 	// not use the Destination. It may be called only once.
 	Join func() error
-	// Produced counts the output. The call adds what it gives to the Destination itself.
+	// Produced counts the output records. The application adds those that it gives to the Destination during the
+	// call, and the member adds those that Finish returns.
 	Produced *atomic.Int64
 	// RequestRoom returns a channel that is closed once a concurrent call may hold that many more bytes of
 	// output. It must not be called again before that. If there will be no room, Ctx is canceled.
@@ -141,7 +144,7 @@ type Output struct {
 	Record  *kgo.Record
 	Promise func(*kgo.Record, error)
 
-	isDropped bool
+	isDropped bool // the record will not be written, and only its promise remains to be failed
 }
 
 // DropFrom takes back the output from index i on. Records with a promise stay in the result, because
@@ -164,6 +167,7 @@ func Discard(output []Output) {
 
 // Commit describes a committed transaction.
 type Commit struct {
+	// Accepted and Rejected count its input records.
 	Accepted, Rejected int
 	// PassedOver is how many of the accepted records were replayed for another group.
 	PassedOver int

@@ -36,43 +36,47 @@ const (
 	failureCost  = 5 * lookupBudget // a denied or throttled fetch would only fail again
 )
 
-// searcher looks up unfetched records.
-type searcher struct {
+// backlogSearcher looks up the first unfetched record of partitions.
+type backlogSearcher struct {
 	tc     *transport.Client
-	budget int // in bytes
+	budget int // the bytes that it may still fetch in this interval; negative if it has fetched too much
 }
 
-// dated is the offset of a record, and since when that has been waiting.
+// dated is the offset of a record, and the time since which that record has been waiting.
 type dated struct {
 	offset int64
-	since  time.Time // zero if there is no record
+	since  time.Time // zero if no record is known at the offset
 }
 
-// date counts from now if the timestamp is missing or in the future, so that the age still grows.
+// date returns a record's offset with its timestamp. If that is missing or in the future, it uses the current
+// time, so that the age still grows.
 func date(offset int64, timestamp time.Time) dated {
-	if now := time.Now(); timestamp.UnixMilli() <= 0 || timestamp.After(now) {
+	now := time.Now()
+	if timestamp.UnixMilli() <= 0 || timestamp.After(now) {
 		timestamp = now
 	}
-	return dated{offset, timestamp}
+	return dated{offset: offset, since: timestamp}
 }
 
-// backlog is how far the search for a partition's first unfetched record has come.
+// backlog is the state of the search for a partition's first unfetched record.
 type backlog struct {
-	dated
+	dated // the offset that the search has reached, and the time of the record there
 
-	from    int64
-	isFinal bool // the record is committed, so the search need not be repeated
+	from    int64 // the first unfetched offset when the search began; the search starts over if that changes
+	isFinal bool  // the search has found a committed record, and need not be repeated
 }
 
 // Ages returns the age of the oldest unprocessed record in each of the member's topics, or 0 if there
 // is none. It waits for no I/O.
 func (m *Member[R]) Ages() map[string]time.Duration {
-	ages, assigned := make(map[string]time.Duration), m.cfg.Source.Health().Ends
+	ages := make(map[string]time.Duration)
+	assigned := m.cfg.Source.Health().Ends
 	for id := range assigned {
 		ages[id.Topic] = 0
 	}
 	m.mu.Lock()
-	heads, known := m.sched.Heads(), m.heads
+	heads := m.sched.Heads()
+	previous := m.heads
 	for id, b := range m.backlogs {
 		if _, ok := assigned[id]; ok && !b.since.IsZero() {
 			ages[id.Topic] = max(ages[id.Topic], time.Since(b.since))
@@ -89,11 +93,13 @@ func (m *Member[R]) Ages() map[string]time.Duration {
 	}
 	current := make(map[scheduler.PartitionID]dated, len(heads))
 	for id, head := range heads {
-		d, ok := known[id]
+		// A record keeps its first date, or one without a usable timestamp would never get older.
+		d, ok := previous[id]
 		if !ok || d.offset != head.Offset {
 			d = date(head.Offset, m.cfg.Source.AsRead([]R{head.Record})[0].Timestamp)
 		}
-		current[id], ages[id.Topic] = d, max(ages[id.Topic], time.Since(d.since))
+		current[id] = d
+		ages[id.Topic] = max(ages[id.Topic], time.Since(d.since))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,26 +116,30 @@ func (m *Member[R]) forgetBacklogs(e scheduler.Event) {
 	}
 }
 
+// watchBacklog searches the quiet partitions for unfetched records in each backlogInterval, until ctx is done.
 func (m *Member[R]) watchBacklog(ctx context.Context) {
-	s := &searcher{tc: m.cfg.Source.Transport()}
+	s := &backlogSearcher{tc: m.cfg.Source.Transport()}
 	for wait.Sleep(ctx, backlogInterval) {
-		s.budget = min(s.budget, 0) + lookupBudget
-		if quiet := m.quietPartitions(); len(quiet) > 0 {
+		s.budget = min(s.budget, 0) + lookupBudget // a debt carries over, but unused bytes do not
+		quiet := m.updateBacklogs()
+		if len(quiet) > 0 {
 			m.searchBacklogs(ctx, s, quiet)
 		}
 	}
 }
 
-// quietPartitions returns those of which the member holds no record, and has fetched none since the
-// last call.
-func (m *Member[R]) quietPartitions() map[scheduler.PartitionID]*backlog {
+// updateBacklogs gives m.backlogs an entry for exactly those assigned partitions of which the member holds no
+// record. It returns the entries that were there before. A fetch deletes its partitions' entries, so these
+// partitions are quiet: the member has fetched nothing of them since the last call.
+func (m *Member[R]) updateBacklogs() (quiet map[scheduler.PartitionID]*backlog) {
 	empty := m.cfg.Source.Health().Ends
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id := range m.sched.Heads() {
 		delete(empty, id)
 	}
-	quiet, all := make(map[scheduler.PartitionID]*backlog), make(map[scheduler.PartitionID]*backlog)
+	quiet = make(map[scheduler.PartitionID]*backlog)
+	all := make(map[scheduler.PartitionID]*backlog)
 	for id := range empty {
 		if b := m.backlogs[id]; b != nil {
 			quiet[id] = b
@@ -142,9 +152,9 @@ func (m *Member[R]) quietPartitions() map[scheduler.PartitionID]*backlog {
 	return quiet
 }
 
-// searchBacklogs keeps the last results if the brokers do not respond, so an age grows during an outage.
-// The source reports the outage itself.
-func (m *Member[R]) searchBacklogs(ctx context.Context, s *searcher, quiet map[scheduler.PartitionID]*backlog) {
+// searchBacklogs continues the search in each quiet partition. If the brokers do not respond, it keeps the last
+// results, so an age grows during an outage. The source reports the outage itself.
+func (m *Member[R]) searchBacklogs(ctx context.Context, s *backlogSearcher, quiet map[scheduler.PartitionID]*backlog) {
 	ctx, cancel := context.WithTimeout(ctx, backlogTimeout)
 	defer cancel()
 	unfetched, err := m.cfg.Source.Unfetched(ctx)
@@ -153,7 +163,8 @@ func (m *Member[R]) searchBacklogs(ctx context.Context, s *searcher, quiet map[s
 	}
 	for id, b := range quiet { // in random order, so that no partition always gets the budget
 		next := *b
-		if err := s.search(ctx, &next, id, unfetched[id]); err == nil || b.since.IsZero() {
+		err := s.search(ctx, &next, id, unfetched[id])
+		if err == nil || b.since.IsZero() {
 			m.mu.Lock()
 			*b = next
 			m.mu.Unlock()
@@ -163,14 +174,15 @@ func (m *Member[R]) searchBacklogs(ctx context.Context, s *searcher, quiet map[s
 
 // search finds the first record in span that is neither a marker nor aborted. After an error, or when the
 // budget is spent, the next search continues where this one has stopped.
-func (s *searcher) search(ctx context.Context, b *backlog, id scheduler.PartitionID, span Span) error {
+func (s *backlogSearcher) search(ctx context.Context, b *backlog, id scheduler.PartitionID, span Span) error {
 	if b.from != span.From || span.From >= span.To {
 		*b = backlog{from: span.From, dated: dated{offset: span.From}}
 	}
 	for fetches := 0; !b.isFinal && b.offset < span.To && s.budget > 0; fetches++ {
 		before := b.offset
 		// A marker and then a record is the common case. Only aborted transactions are worth larger fetches.
-		if err := s.advance(ctx, b, id, fetches < 2); err != nil {
+		oneBatch := fetches < 2
+		if err := s.advance(ctx, b, id, oneBatch); err != nil {
 			s.budget -= failureCost
 			s.tc.RefreshTopics(id.Topic)
 			return err
@@ -182,8 +194,8 @@ func (s *searcher) search(ctx context.Context, b *backlog, id scheduler.Partitio
 	return nil
 }
 
-// advance fetches once.
-func (s *searcher) advance(ctx context.Context, b *backlog, id scheduler.PartitionID, oneBatch bool) error {
+// advance fetches once at b.offset, and moves b to the first record or past the offsets without one.
+func (s *backlogSearcher) advance(ctx context.Context, b *backlog, id scheduler.PartitionID, oneBatch bool) error {
 	topic, err := s.tc.Topic(ctx, id.Topic)
 	if err != nil {
 		return err
@@ -191,7 +203,8 @@ func (s *searcher) advance(ctx context.Context, b *backlog, id scheduler.Partiti
 	if int(id.Index) >= len(topic.Partitions) || topic.Partitions[id.Index].Leader < 0 {
 		return kerr.LeaderNotAvailable
 	}
-	leader, at := topic.Partitions[id.Index].Leader, transport.Position{Topic: id.Topic, Partition: id.Index, Offset: b.offset}
+	leader := topic.Partitions[id.Index].Leader
+	at := transport.Position{Topic: id.Topic, Partition: id.Index, Offset: b.offset}
 	resp, err := s.tc.FetchCommitted(ctx, leader, at, oneBatch)
 	if errors.Is(err, kerr.OffsetOutOfRange) {
 		start, res := query.Offset(ctx, s.tc, leader, id.Topic, id.Index, request.Earliest, request.ReadUncommitted)
@@ -209,8 +222,10 @@ func (s *searcher) advance(ctx context.Context, b *backlog, id scheduler.Partiti
 	}, resp, kgo.DefaultDecompressor(), nil)
 	switch {
 	case len(fetched.Records) > 0:
-		b.dated, b.isFinal = date(fetched.Records[0].Offset, fetched.Records[0].Timestamp), true
-	case next > b.offset:
+		first := fetched.Records[0]
+		b.dated = date(first.Offset, first.Timestamp)
+		b.isFinal = true
+	case next > b.offset: // the fetch had only markers and aborted records
 		b.dated = dated{offset: next}
 	case resp.HighWatermark > b.offset && b.since.IsZero(): // an open transaction or a damaged batch blocks the partition
 		batch, err := s.tc.BatchAt(ctx, leader, at)

@@ -13,20 +13,28 @@ import (
 
 // call is the driver's state for a call, from its start until it is committed or discarded.
 type call struct {
-	cancel  context.CancelCauseFunc
-	joined  chan error                    // gets the result of a Write
-	granted atomic.Pointer[chan struct{}] // closed by a GrantRoom
-	output  atomic.Pointer[[]Output]      // set when the call returns, which an abandoned one does late
-	// discarded is set when the scheduler has dropped the call. If that was still running, no one else
-	// will take its output.
+	// cancel cancels the context of the application's call.
+	cancel context.CancelCauseFunc
+	// joined receives the result of the Write for which join waits. It is nil if the call may not join.
+	joined chan error
+	// granted has the channel of the call's latest request for room, which a GrantRoom closes.
+	granted atomic.Pointer[chan struct{}]
+	// output has what the call still held when it returned, until takeOutput. A call that the scheduler
+	// has abandoned may return after it was discarded.
+	output atomic.Pointer[[]Output]
+	// discarded is set when the scheduler has dropped the call. If the call is still running then, its
+	// own goroutine must discard the output.
 	discarded atomic.Bool
-	produced  atomic.Int64 // see Call.Produced
-	writes    *store.Writes
+	// produced counts the call's output records for the observers.
+	produced atomic.Int64
+	// writes has what the call has written to the table. It is nil without a table.
+	writes *store.Writes
 }
 
 // ErrUndone is the cause with which the scheduler cancels a call.
 var ErrUndone = fmt.Errorf("the call cannot be committed, and its records will be processed again: %w", context.Canceled)
 
+// takeOutput returns the output of a call that has returned. Only the first caller gets it.
 func (c *call) takeOutput() []Output {
 	if output := c.output.Swap(nil); output != nil {
 		return *output
@@ -34,45 +42,55 @@ func (c *call) takeOutput() []Output {
 	return nil
 }
 
+// startCall calls the application in a new goroutine.
 func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 	live, cancel := context.WithCancelCause(m.cfg.Contexts.Work)
 	c := &call{cancel: cancel}
-	if m.cfg.Scheduler.Concurrency == 1 || sc.Alone {
+	mayJoin := m.cfg.Scheduler.Concurrency == 1 || sc.Alone
+	if mayJoin {
 		c.joined = make(chan error, 1)
 	}
 	if m.cfg.Table != nil {
 		c.writes = m.cfg.Table.NewWrites(len(sc.Records))
 	}
 	m.calls[sc] = c
-	go func() {
-		ctx := live
-		if timeout := m.cfg.Scheduler.CallTimeout; timeout > 0 {
-			var stop context.CancelFunc
-			ctx, stop = context.WithTimeout(live, timeout)
-			defer stop()
-		}
-		inv := m.newInvocation(Call[R]{
-			Call: sc, Records: sc.Records, Ctx: ctx, Produced: &c.produced, Writes: c.writes,
-			Join:        func() error { return m.join(live, sc, c) },
-			RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
-		})
-		protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
-			result, output := inv.Finish(err)
-			cancel(nil)
-			if len(m.observers) > 0 && !result.Mark.Skipped { // the application got none of a skipped call's records
-				m.noteCall(c, sc.Began, output)
-			}
-			c.output.Store(&output)
-			if c.discarded.Load() {
-				<-m.ended // a commit may still be calling other promises
-				m.discardOutput(c)
-			}
-			m.post(scheduler.CallDone[R]{Call: sc, Result: result})
-		})
-	}()
+	go m.runCall(live, sc, c)
 }
 
-// join waits beyond the call's timeout, because a handler that ignores it may still be committed.
+// runCall calls the application, and posts CallDone. live is the call's context without the CallTimeout.
+func (m *Member[R]) runCall(live context.Context, sc *scheduler.Call[R], c *call) {
+	ctx := live
+	if timeout := m.cfg.Scheduler.CallTimeout; timeout > 0 {
+		var stop context.CancelFunc
+		ctx, stop = context.WithTimeout(live, timeout)
+		defer stop()
+	}
+	inv := m.newInvocation(Call[R]{
+		Call:        sc,
+		Records:     sc.Records,
+		Ctx:         ctx,
+		Join:        func() error { return m.join(live, sc, c) },
+		Produced:    &c.produced,
+		RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
+		Writes:      c.writes,
+	})
+	protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
+		result, output := inv.Finish(err)
+		c.cancel(nil)
+		if len(m.observers) > 0 && !result.Mark.Skipped { // the application got none of a skipped call's records
+			m.observeCall(c, sc.Began, output)
+		}
+		c.output.Store(&output)
+		if c.discarded.Load() {
+			<-m.ended // a commit may still be calling other promises
+			m.discardOutput(c)
+		}
+		m.post(scheduler.CallDone[R]{Call: sc, Result: result})
+	})
+}
+
+// join implements [Call.Join]. It waits beyond the call's timeout, because a handler that ignores the timeout may
+// still be committed.
 func (m *Member[R]) join(live context.Context, sc *scheduler.Call[R], c *call) error {
 	m.post(scheduler.JoinRequested[R]{Call: sc})
 	select {
@@ -83,6 +101,7 @@ func (m *Member[R]) join(live context.Context, sc *scheduler.Call[R], c *call) e
 	}
 }
 
+// requestRoom implements [Call.RequestRoom].
 func (m *Member[R]) requestRoom(sc *scheduler.Call[R], c *call, bytes int64) <-chan struct{} {
 	granted := make(chan struct{})
 	c.granted.Store(&granted)
@@ -90,6 +109,7 @@ func (m *Member[R]) requestRoom(sc *scheduler.Call[R], c *call, bytes int64) <-c
 	return granted
 }
 
+// discard forgets a call that will not be committed, and drops its output and its writes to the table.
 func (m *Member[R]) discard(sc *scheduler.Call[R]) {
 	c := m.calls[sc]
 	if c == nil {
@@ -105,8 +125,9 @@ func (m *Member[R]) discard(sc *scheduler.Call[R]) {
 	}
 }
 
+// discardOutput fails the promises of the output that a call still holds.
 func (m *Member[R]) discardOutput(c *call) {
-	m.promises.Lock()
-	defer m.promises.Unlock()
+	m.promiseMu.Lock()
+	defer m.promiseMu.Unlock()
 	Discard(c.takeOutput())
 }

@@ -2,8 +2,6 @@ package member
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -12,15 +10,18 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// queueCommitJob never blocks. The job is handed over after the step's other actions, because Go first
-// runs the goroutine that was woken last, and commits limit the throughput.
+// queueCommitJob queues a job for the commit worker, and never blocks. The driver hands the job over after
+// the step's other actions, because Go first runs the goroutine that was woken last, and commits limit the
+// throughput.
 func (m *Member[R]) queueCommitJob(job func()) { m.commitJobs = append(m.commitJobs, job) }
 
-func (m *Member[R]) operate(operation func() scheduler.Done[R]) {
+// queueOperation has the commit worker run an operation and post its result.
+func (m *Member[R]) queueOperation(operation func() scheduler.Done[R]) {
 	m.queueCommitJob(func() { m.post(operation()) })
 }
 
-// callsOf leaves out the calls that only dead-letter their records.
+// callsOf returns the driver's state for calls of the scheduler. It leaves out the calls that only dead-letter
+// their records, since those were never started.
 func (m *Member[R]) callsOf(scs []*scheduler.Call[R]) []*call {
 	calls := make([]*call, 0, len(scs))
 	for _, sc := range scs {
@@ -31,11 +32,13 @@ func (m *Member[R]) callsOf(scs []*scheduler.Call[R]) []*call {
 	return calls
 }
 
-// produce hands over the output that the calls hold.
+// produce takes the output that the calls hold, and passes each record to the given function. For a dropped
+// record, it only fails the promise.
 func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *kgo.Record, func(*kgo.Record, error)), calls []*call) {
 	for _, c := range calls {
 		for _, o := range c.takeOutput() {
-			if promise := m.exclusive(o.Promise); o.isDropped {
+			promise := m.exclusive(o.Promise)
+			if o.isDropped {
 				promise(o.Record, kgo.ErrAborting)
 			} else {
 				produce(ctx, o.Record, promise)
@@ -44,8 +47,11 @@ func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *
 	}
 }
 
+// startWrite lets a running call join the transaction. The commit worker begins the transaction, writes the
+// output of earlier calls, and then wakes the call.
 func (m *Member[R]) startWrite(w scheduler.Write[R]) {
-	earlier, joining := m.callsOf(w.Earlier), m.calls[w.Call]
+	earlier := m.callsOf(w.Earlier)
+	joining := m.calls[w.Call]
 	m.queueCommitJob(func() {
 		var done scheduler.Done[R]
 		err := m.cfg.Destination.Begin(m.cfg.Contexts.Commit)
@@ -53,68 +59,53 @@ func (m *Member[R]) startWrite(w scheduler.Write[R]) {
 			m.produce(m.cfg.Contexts.Commit, m.cfg.Destination.Produce, earlier)
 		} else {
 			m.abort()
-			done.Outcome, done.Result = scheduler.Aborted, m.resultOf("begin", len(w.Call.Records), err)
+			done.Outcome = scheduler.Aborted
+			done.Result = m.resultOf("begin", len(w.Call.Records), err)
 		}
-		m.post(done) // before the call can return
+		m.post(done) // the scheduler must get this before the call's CallDone
 		joining.joined <- err
 	})
 }
 
+// startCommit has the commit worker commit calls, in the transaction that was written ahead if there is one.
 func (m *Member[R]) startCommit(c scheduler.Commit[R]) {
-	m.committing, m.commitBegan = &c, time.Now()
-	calls, ahead := m.callsOf(c.Calls), m.takeAhead()
-	table := m.tableTxnOf(c, calls, ahead)
+	m.committing = &c
+	m.commitBegan = time.Now()
+	calls := m.callsOf(c.Calls)
+	ahead := m.takeAhead()
+	table := m.prepareTableTxn(c, calls, ahead)
 	m.tableTxn = table
-	m.operate(func() scheduler.Done[R] {
+	m.queueOperation(func() scheduler.Done[R] {
 		ahead.adopt()
 		defer ahead.stop()
-		ctx, cancel := m.commitContext(c)
-		defer cancel()
-		if res := m.cfg.Application.BeforeCommit(ctx, c.Calls); res != nil {
-			m.abort()
-			return scheduler.Done[R]{Outcome: scheduler.Aborted, Result: *res}
-		}
-		op, outcome, err := m.transact(ctx, c, calls, table)
-		if err != nil || c.Trial {
-			m.abort()
-		}
-		if err == nil {
-			return scheduler.Done[R]{}
-		}
-		if res, ok := m.changelogFailed(table, c.Calls); ok {
-			return scheduler.Done[R]{Outcome: outcome, Result: res}
-		}
-		return scheduler.Done[R]{Outcome: outcome, Result: m.commitFailed(ctx, c, op, err)}
+		return m.commit(c, calls, table)
 	})
 }
 
-// commitFailed returns what becomes of the records of a commit that has failed in the step op.
-func (m *Member[R]) commitFailed(ctx context.Context, c scheduler.Commit[R], op string, err error) (res scheduler.Result[R]) {
-	if len(c.Calls) > 0 && c.Calls[0].LastDelivery {
-		if res, ok := m.withoutFinished(ctx, c.Calls[0]); ok {
-			return res
-		}
+// commit carries out a Commit in the commit worker. It aborts the transaction after a failure or a trial.
+func (m *Member[R]) commit(c scheduler.Commit[R], calls []*call, table *changelog.Txn) scheduler.Done[R] {
+	ctx, cancel := m.commitContext(c)
+	defer cancel()
+	if res := m.cfg.Application.BeforeCommit(ctx, c.Calls); res != nil {
+		m.abort()
+		return scheduler.Done[R]{Outcome: scheduler.Aborted, Result: *res}
 	}
-	accepted, rejected := count(c.Calls)
-	if m.cfg.DeadLetters.Correct(err) {
-		err = fmt.Errorf("%w; the topic is probably compacted, so dead letters without a key now get their origin as the key", err)
-		return scheduler.Result[R]{
-			Mark: scheduler.Mark{Verdict: scheduler.Requeue}, Corrected: true,
-			Failure: &scheduler.Failure{Op: opDeadLetter, Records: accepted + rejected, Err: err},
-		}
+	op, outcome, err := m.transact(ctx, c, calls, table)
+	if err != nil || c.Trial {
+		m.abort()
 	}
-	letterErr, isLetter := errors.AsType[*DeadLetterError](err)
-	isRejected := isLetter && rejected > 0 && IsUnwritable(err)
-	if isRejected {
-		err = &DeadLetterError{Err: fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(RecordsOf(rejectionsOf(c.Calls)))), letterErr.Err)}
+	if err == nil {
+		return scheduler.Done[R]{Outcome: scheduler.Succeeded}
 	}
-	if len(c.Calls) > 0 && c.Calls[0].DeadLetterOnly {
-		res = m.deadLettersFailed(c.Calls[0], err)
-	} else {
-		res = m.resultOf(op, accepted+rejected, err)
+	if res, ok := m.changelogFailed(table, c.Calls); ok {
+		return scheduler.Done[R]{Outcome: outcome, Result: res}
 	}
-	res.LetterRejected = isRejected
-	return res
+	return scheduler.Done[R]{Outcome: outcome, Result: m.commitFailed(ctx, c, op, err)}
+}
+
+// isOfLastDeliveries reports whether a commit dead-letters records that a share group will not deliver again.
+func isOfLastDeliveries[R comparable](c scheduler.Commit[R]) bool {
+	return len(c.Calls) > 0 && c.Calls[0].LastDelivery
 }
 
 func rejectionsOf[R comparable](calls []*scheduler.Call[R]) (rejected []scheduler.Rejection[R]) {
@@ -124,20 +115,33 @@ func rejectionsOf[R comparable](calls []*scheduler.Call[R]) (rejected []schedule
 	return rejected
 }
 
-// commitContext has no deadline before the shutdown, because a deadline would turn a slow commit
-// into an unknown outcome.
+// commitContext returns the context for a commit. That has no deadline before the shutdown, because a deadline
+// would turn a slow commit into an unknown outcome.
 func (m *Member[R]) commitContext(c scheduler.Commit[R]) (context.Context, func()) {
 	contexts := m.cfg.Contexts
+	hasOnlyOffsets := len(c.Calls) == 0
 	switch {
-	case len(c.Calls) == 0 && contexts.Work.Err() == nil: // not worth waiting for StopTimeout
+	case hasOnlyOffsets && contexts.Work.Err() == nil: // such a commit is not worth waiting for StopTimeout
 		return delayed(contexts.Run, commitLimit)
-	case len(c.Calls) > 0 && c.Calls[0].LastDelivery && contexts.Run.Err() != nil:
+	case isOfLastDeliveries(c) && contexts.Run.Err() != nil:
 		return contexts.Cleanup()
 	}
 	return contexts.Commit, func() {}
 }
 
-// transact writes and commits a transaction. If it fails, op is the step that did.
+// startAbort has the commit worker abort the open transaction, or the one that was written ahead.
+func (m *Member[R]) startAbort() {
+	ahead := m.takeAhead()
+	m.queueOperation(func() scheduler.Done[R] {
+		ahead.stop()
+		ahead.adopt()
+		m.abort()
+		return scheduler.Done[R]{}
+	})
+}
+
+// transact writes and commits a transaction, or only writes it for a trial. If it fails, op names the step
+// that has failed.
 func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls []*call, table *changelog.Txn) (op string, _ scheduler.Outcome, _ error) {
 	if err := m.cfg.Destination.Begin(ctx); err != nil {
 		return "begin", scheduler.Aborted, err
@@ -145,13 +149,15 @@ func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls [
 	if err := m.produceAll(ctx, c, calls, table); err != nil {
 		return "commit", scheduler.Aborted, err
 	}
-	// In a share group, rejected output must show while the member still holds the input: once
-	// acknowledgements are staged, an abort returns their records to the consumer.
+	// Only a consumer group sends its offsets while the output is in flight. A share group must learn of
+	// rejected output while the member still holds the input: once acknowledgements are staged, an abort
+	// returns their records to the consumer.
 	overlaps := m.overlapper != nil && m.partitions != nil && !c.Trial
 	if overlaps {
 		m.overlapper.StartOffsets(ctx, c)
 	}
-	if err := m.cfg.Destination.Flush(ctx); err != nil || c.Trial {
+	err := m.cfg.Destination.Flush(ctx)
+	if err != nil || c.Trial {
 		return "commit", scheduler.Aborted, err
 	}
 	if overlaps {
@@ -161,10 +167,11 @@ func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls [
 	return "commit", outcome, err
 }
 
-// produceAll hands over the output, the changelog records and the dead letters of a commit.
+// produceAll passes the output, the changelog records and the dead letters of a commit to the destination.
 func (m *Member[R]) produceAll(ctx context.Context, c scheduler.Commit[R], calls []*call, table *changelog.Txn) error {
 	if m.overlapper != nil {
-		defer m.overlapper.Gather()()
+		release := m.overlapper.Gather()
+		defer release()
 	}
 	m.produce(ctx, m.cfg.Destination.Produce, calls)
 	if table != nil {
@@ -176,6 +183,7 @@ func (m *Member[R]) produceAll(ctx context.Context, c scheduler.Commit[R], calls
 	return Reject(ctx, m.cfg.Destination, m.cfg.Source, &m.cfg.DeadLetters, rejectionsOf(c.Calls))
 }
 
+// abort aborts the destination's open transaction. If that fails, it only reports the failure.
 func (m *Member[R]) abort() {
 	ctx, cancel := m.cfg.Contexts.Cleanup()
 	defer cancel()
@@ -184,47 +192,10 @@ func (m *Member[R]) abort() {
 	}
 }
 
-// resultOf returns what becomes of the records of a failed transaction.
-func (m *Member[R]) resultOf(op string, records int, err error) scheduler.Result[R] {
-	_, isOutput := errors.AsType[*OutputError](err)
-	if _, isLetter := errors.AsType[*DeadLetterError](err); isOutput && !isLetter {
-		if res := m.cfg.Application.OutputFailed(records, err); res != nil {
-			return *res
-		}
-	}
-	f := m.failure(op, records, err)
-	if isOutput {
-		f = OutputFailure(records, err)
-	}
-	return scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue, Err: err}, Failure: f}
-}
-
-// OutputFailure returns the failure for output or dead letters that could not be written.
-func OutputFailure(records int, err error) *scheduler.Failure {
-	op := "produce"
-	if d, ok := errors.AsType[*DeadLetterError](err); ok {
-		op, err = opDeadLetter, d.Err
-	}
-	if IsPermanent(err) || IsUnwritable(err) {
-		return scheduler.Ending(op, records, err)
-	}
-	return &scheduler.Failure{Op: op, Records: records, Err: err}
-}
-
-// deadLettersFailed keeps the cause for which the records were rejected, and adds it to the failure.
-// Records in their last delivery get no further attempt during a shutdown, and are lost.
-func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], err error) scheduler.Result[R] {
-	ends := m.isPermanent(err) || IsUnwritable(err) || c.LastDelivery && m.cfg.Contexts.Run.Err() != nil
-	f := &scheduler.Failure{Op: opDeadLetter, Records: len(c.Rejected), Fatal: ends, Ends: ends}
-	f.Err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
-	if ends && c.Notice.Op != scheduler.OpDeadLettered {
-		f.Op = c.Notice.Op
-	}
-	return scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Requeue}, Failure: f}
-}
-
-// noteResult forgets the calls of a transaction once it is committed, and describes it.
-func (m *Member[R]) noteResult(e scheduler.Event) (_ Commit, isProgress bool) {
+// finishCommit does nothing unless e is the result of the commit in progress. If that has succeeded, it applies
+// the writes to the table and forgets the calls. isProgress reports whether the commit has moved the group
+// forward, and only then is there a description.
+func (m *Member[R]) finishCommit(e scheduler.Event) (_ Commit, isProgress bool) {
 	done, ok := e.(scheduler.Done[R])
 	c := m.committing
 	if !ok || c == nil {
@@ -234,14 +205,15 @@ func (m *Member[R]) noteResult(e scheduler.Event) (_ Commit, isProgress bool) {
 	if isCommitted && m.tableTxn != nil {
 		m.tableTxn.Committed()
 	}
-	m.committing, m.tableTxn = nil, nil
+	m.committing = nil
+	m.tableTxn = nil
 	if !isCommitted || c.Refresh {
 		return Commit{}, false
 	}
 	commit := Commit{Began: m.commitBegan, Took: time.Since(m.commitBegan)}
-	commit.Accepted, commit.Rejected = count(c.Calls)
-	commit.PassedOver = m.notePassedOver(c.Calls)
-	m.noteOutput(c.Calls)
+	commit.Accepted, commit.Rejected = countRecords(c.Calls)
+	commit.PassedOver = m.reportPassedOver(c.Calls)
+	m.observeOutput(c.Calls)
 	for _, call := range c.Calls {
 		delete(m.calls, call)
 		if call.Began.Before(commit.Began) {
@@ -249,6 +221,14 @@ func (m *Member[R]) noteResult(e scheduler.Event) (_ Commit, isProgress bool) {
 		}
 	}
 	return commit, true
+}
+
+func countRecords[R comparable](calls []*scheduler.Call[R]) (accepted, rejected int) {
+	for _, c := range calls {
+		accepted += len(c.Accepted)
+		rejected += len(c.Rejected)
+	}
+	return accepted, rejected
 }
 
 func count[R comparable](calls []*scheduler.Call[R]) (accepted, rejected int) {

@@ -10,20 +10,21 @@ import (
 type Contexts struct {
 	// Run is canceled when the member is told to stop, or has failed permanently.
 	Run context.Context
-	// Work is for the application, and is canceled StopTimeout later.
+	// Work is for the application, and is canceled StopTimeout after Run.
 	Work context.Context
-	// Commit is for committing what the application has finished by then.
-	Commit  context.Context
-	cleanup context.Context // for aborting and releasing the rest
+	// Commit is for committing what the application has finished, and is canceled commitLimit after Work.
+	Commit context.Context
+	// cleanup is for aborting and releasing the rest, and is canceled cleanupLimit after Work.
+	cleanup context.Context
 
-	stop    context.CancelFunc
-	cancels [3]func()
+	stop    context.CancelFunc // cancels Run
+	cancels [3]func()          // cancel Work, Commit and cleanup without their delays
 }
 
 const (
 	// cleanupLimit is how long it may take to abort and release what is left after StopTimeout.
 	cleanupLimit = 5 * time.Second
-	// commitLimit is the part of it for committing what the application has finished.
+	// commitLimit is the part of cleanupLimit for committing what the application has finished.
 	commitLimit = 3 * time.Second
 )
 
@@ -66,7 +67,7 @@ func delayed(ctx context.Context, d time.Duration) (context.Context, func()) {
 }
 
 // WithValues returns a context with the deadline and cancellation of ctx, whose values are those of
-// both. If both have a key, values wins. It may be nil, as a record's Context is without hooks.
+// both. If both have a key, values wins. values may be nil, as a record's Context is without hooks.
 func WithValues(ctx, values context.Context) context.Context {
 	if values == nil {
 		return ctx
@@ -93,10 +94,13 @@ func IsCanceled(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && IsAny(err, ctx.Err(), context.Cause(ctx))
 }
 
-// StoppedAtStart reports whether a member that could not start was told to stop. Its error may be that of the last attempt
-// before the stop, such as a refused connection, which it would have retried.
+// StoppedAtStart reports whether a member could not start only because it was told to stop. The error may then be
+// that of the last attempt before the stop, such as a refused connection, which the member would have retried.
 func StoppedAtStart(run context.Context, err error) bool {
-	return IsCanceled(run, err) || run.Err() != nil && !IsPermanent(err)
+	if IsCanceled(run, err) {
+		return true
+	}
+	return run.Err() != nil && !IsPermanent(err)
 }
 
 // Canceled is a context that is already done.

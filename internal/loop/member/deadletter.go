@@ -18,7 +18,7 @@ import (
 
 // DeadLetters builds the dead letters of a member.
 type DeadLetters struct {
-	// Topic is empty if there are none.
+	// Topic is where the dead letters go. It is empty if the member writes none.
 	Topic string
 	// Group is the group that reads the records.
 	Group string
@@ -31,19 +31,21 @@ type DeadLetters struct {
 	StackOf func(err error) []byte
 
 	sawKeyless bool // the last dead letters included one without a key
-	addsKeys   bool
+	addsKeys   bool // a record without a key gets its origin as the key of its dead letter
 }
 
 const opDeadLetter = "dead letter"
 
-// Correct reports whether err, the error of the last dead letters, is worth another attempt. A
-// compacted topic rejects records without a key, so from then on those get their origin as the key.
+// Correct takes the error of the last dead letters, and reports whether it has removed a likely cause, so that
+// another attempt may succeed. A compacted topic rejects records without a key, so from then on such dead letters
+// get their origin as the key.
 func (d *DeadLetters) Correct(err error) bool {
 	_, isLetter := errors.AsType[*DeadLetterError](err)
 	if !isLetter || !d.sawKeyless || !errors.Is(err, kerr.InvalidRecord) {
 		return false
 	}
-	d.sawKeyless, d.addsKeys = false, true
+	d.sawKeyless = false
+	d.addsKeys = true
 	return true
 }
 
@@ -70,15 +72,16 @@ func Reject[R comparable](ctx context.Context, c Destination[R], source Source[R
 	var own, forOthers []R
 	var letters []*kgo.Record
 	for i, r := range source.AsRead(recs) {
-		// Such a record can reach the delivery limit with its neighbors. A replay of its dead letter would
-		// make this group process it a second time.
+		// A record that was replayed for another group can reach the delivery limit with its neighbors. It gets
+		// no dead letter, because a replay of that would make this group process it a second time.
 		if replaytag.IsForOther(r, d.Group) {
 			forOthers = append(forOthers, recs[i])
 			continue
 		}
 		letter := d.letterOf(r, rejected[i].Err)
 		letter.Context = WithValues(ctx, r.Context) //nolint:fatcontext // each letter has its own, with its record's trace
-		own, letters = append(own, recs[i]), append(letters, letter)
+		own = append(own, recs[i])
+		letters = append(letters, letter)
 	}
 	d.sawKeyless = slices.ContainsFunc(letters, func(r *kgo.Record) bool { return r.Key == nil })
 	if len(forOthers) > 0 {
@@ -125,7 +128,10 @@ func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
 	}
 	add(replaytag.GroupHeader, d.Group)
 	timestamp := r.Timestamp
-	if age := time.Since(timestamp); age > d.MaxAge || age < -maxClockSkew {
+	age := time.Since(timestamp)
+	isTooOld := age > d.MaxAge
+	isTooFarAhead := age < -maxClockSkew
+	if isTooOld || isTooFarAhead {
 		isTimestamp := func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }
 		if isForwarded {
 			headers = slices.DeleteFunc(headers, isTimestamp)
@@ -149,6 +155,7 @@ func hasForwardedOrigin(r *kgo.Record) bool {
 	return !isCopy && slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == replaytag.OriginHeader })
 }
 
+// clip trims a text to maxErrorText bytes, and marks the cut.
 func clip(text string) string {
 	if len(text) <= maxErrorText {
 		return text

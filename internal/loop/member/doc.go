@@ -10,4 +10,12 @@
 // The adapters take arguments and return values, and the scheduler makes every decision. Polls, calls
 // and commits run in other goroutines and report back with events. However long one of them blocks, the
 // member can therefore still pause, report its status and allow a rebalance.
+//
+// The goroutine of [Member.Run] is called the driver. It hands polls to the fetch worker, and everything that
+// writes to the destination or ends a transaction to the commit worker. Each of those two goroutines runs one
+// job at a time. Every call has a goroutine of its own, and so has a transaction that is written ahead.
+//
+// An operation is a Write, Commit, Abort or Release of the scheduler. The commit worker ends each with a Done
+// event. A call joins the transaction if it writes to it while it is still running; other calls hold their
+// output in memory until their commit.
 package member

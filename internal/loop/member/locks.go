@@ -1,15 +1,11 @@
 package member
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
@@ -21,57 +17,71 @@ const (
 	concurrentLockCheckInterval = 100 * time.Millisecond
 )
 
-func (m *Member[R]) mustCheckLocks(now time.Time, e scheduler.Event, hadQueued bool) bool {
-	switch e := e.(type) {
-	case scheduler.Fetched[R]:
-		if !hadQueued {
-			m.checkLocksAt = now.Add(concurrentLockCheckInterval)
-			return false
-		}
-	case scheduler.Done[R]:
-		if e.Outcome != scheduler.Succeeded {
-			return true
-		}
+// hasQueuedLocks reports whether records of a share group are waiting in the scheduler, where their locks may
+// expire. m.mu is held.
+func (m *Member[R]) hasQueuedLocks() bool { return m.locks != nil && m.sched.HasQueued() }
+
+// checkLocksIfDue checks the locks in every step if calls are serial. If they are concurrent, it checks after a
+// failed operation and at checkLocksAt. hadQueued says whether any record was queued before e. m.mu is held.
+func (m *Member[R]) checkLocksIfDue(now time.Time, e scheduler.Event, hadQueued bool) {
+	if _, isFetch := e.(scheduler.Fetched[R]); isFetch && !hadQueued {
+		m.checkLocksAt = now.Add(concurrentLockCheckInterval) // all queued records have only just been fetched
+		return
 	}
-	return m.cfg.Scheduler.Concurrency == 1 || !now.Before(m.checkLocksAt)
+	done, isDone := e.(scheduler.Done[R])
+	hasFailed := isDone && done.Outcome != scheduler.Succeeded
+	isSerial := m.cfg.Scheduler.Concurrency == 1
+	if hasFailed || isSerial || !now.Before(m.checkLocksAt) {
+		m.checkLocks(now)
+	}
 }
 
+// checkLocks has the scheduler drop or release the queued records whose locks are no longer held. It schedules the
+// next check for no later than the time at which the first of the other locks runs out. m.mu is held.
 func (m *Member[R]) checkLocks(now time.Time) {
-	next, least := lockCheckInterval, time.Duration(0)
+	untilNextCheck := lockCheckInterval
 	if m.cfg.Scheduler.Concurrency > 1 {
-		next = concurrentLockCheckInterval
+		untilNextCheck = concurrentLockCheckInterval
 	}
+	var leastLeft time.Duration // the shortest time that a held lock has left; 0 if none is held
 	m.sched.Note(now, scheduler.CheckLocks[R]{LockOf: func(r R) scheduler.Lock {
 		lock, left := m.locks.LockOf(r)
 		if lock == scheduler.Held {
-			next, least = min(next, left), min(cmp.Or(least, left), left)
+			untilNextCheck = min(untilNextCheck, left)
+			if leastLeft == 0 || left < leastLeft {
+				leastLeft = left
+			}
 		}
 		return lock
 	}})
-	m.checkLocksAt = now.Add(next)
-	if m.cfg.Scheduler.BatchWait > 0 && least > 0 {
-		m.sched.Note(now, scheduler.LocksLeft{Least: least})
+	m.checkLocksAt = now.Add(untilNextCheck)
+	if m.cfg.Scheduler.BatchWait > 0 && leastLeft > 0 {
+		m.sched.Note(now, scheduler.LocksLeft{Least: leastLeft})
 	}
 }
 
-// release returns records to the share group. Those that it would drop become dead letters, or are
-// reported with their offsets.
+// release returns records to the share group. Those that the group would not deliver again become dead letters.
+// Without a dead-letter topic, they are dropped and reported with their offsets.
 func (m *Member[R]) release(recs []scheduler.Rejection[R]) scheduler.Result[R] {
 	ctx, cancel := m.cfg.Contexts.Cleanup()
 	defer cancel()
 	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Remove}}
-	last := m.unfinished(ctx, m.locks.Release(ctx, recs))
+	kept := m.locks.Release(ctx, recs)
+	last := m.unfinished(ctx, kept)
 	if len(last) == 0 {
 		return res
 	}
 	lost := RecordsOf(last)
-	f := &scheduler.Failure{Op: opLastDelivery, Records: len(last), Fatal: true, Err: fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(lost)), last[0].Err)}
+	err := fmt.Errorf("%s: %w", listOffsets(m.cfg.Source.AsRead(lost)), last[0].Err)
+	f := &scheduler.Failure{Op: opLastDelivery, Records: len(last), Fatal: true, Err: err}
 	if m.cfg.DeadLetters.Topic == "" {
 		m.locks.Drop(ctx, lost)
-		f.Ends, res.Failure = m.cfg.FailOnDeliveryLimit, f
+		f.Ends = m.cfg.FailOnDeliveryLimit
+		res.Failure = f
 		return res
 	}
-	res.Notice, res.Marks = f, make(map[R]scheduler.Mark, len(last))
+	res.Notice = f
+	res.Marks = make(map[R]scheduler.Mark, len(last))
 	for _, r := range last {
 		res.Marks[r.Record] = scheduler.Mark{Verdict: scheduler.Reject, Err: r.Err}
 	}
@@ -82,12 +92,14 @@ const opLastDelivery = "last delivery"
 
 var errForgotten = errors.New("no dead letter is written, because the claim log no longer shows whether another member has committed the records")
 
-// unfinished returns the records in their last delivery that may still be dead-lettered. It reports
-// those that may not, unless a transaction is known to have committed them.
+// unfinished takes records in their last delivery, and leaves out those that the claim log shows as committed. With
+// a dead-letter topic, it also leaves out and reports those of which the log no longer tells, because they may have
+// been committed too.
 func (m *Member[R]) unfinished(ctx context.Context, last []scheduler.Rejection[R]) []scheduler.Rejection[R] {
 	finished, forgotten := m.locks.Finished(ctx, RecordsOf(last))
 	if len(forgotten) > 0 && m.cfg.DeadLetters.Topic != "" {
-		cause := last[slices.IndexFunc(last, func(r scheduler.Rejection[R]) bool { return r.Record == forgotten[0] })].Err
+		first := slices.IndexFunc(last, func(r scheduler.Rejection[R]) bool { return r.Record == forgotten[0] })
+		cause := last[first].Err
 		m.cfg.Application.Failed(scheduler.Failure{
 			Op: opLastDelivery, Records: len(forgotten), Fatal: true,
 			Err: fmt.Errorf("%s: %w; %w", listOffsets(m.cfg.Source.AsRead(forgotten)), cause, errForgotten),
@@ -97,18 +109,22 @@ func (m *Member[R]) unfinished(ctx context.Context, last []scheduler.Rejection[R
 	return slices.DeleteFunc(slices.Clone(last), func(r scheduler.Rejection[R]) bool { return slices.Contains(finished, r.Record) })
 }
 
-// withoutFinished follows the failed commit of last deliveries. If some of the records are finished,
-// they would fail every further attempt, so it returns a result that removes them.
+// withoutFinished returns the result of a failed commit of last deliveries, if some of its records are finished.
+// Those would fail every further attempt, so the result removes them and queues the others again.
 func (m *Member[R]) withoutFinished(ctx context.Context, c *scheduler.Call[R]) (_ scheduler.Result[R], ok bool) {
 	left := m.unfinished(ctx, c.Rejected)
-	res := scheduler.Result[R]{Mark: scheduler.Mark{Verdict: scheduler.Remove}, Marks: make(map[R]scheduler.Mark, len(left)), Corrected: true}
+	res := scheduler.Result[R]{
+		Mark:      scheduler.Mark{Verdict: scheduler.Remove},
+		Marks:     make(map[R]scheduler.Mark, len(left)),
+		Corrected: true,
+	}
 	for _, r := range left {
 		res.Marks[r.Record] = scheduler.Mark{Verdict: scheduler.Requeue}
 	}
 	return res, len(left) < len(c.Rejected)
 }
 
-// surrender releases the records of a call that does not return. Those in their last delivery stay.
+// surrender releases the records of a call that does not return. The member keeps those in their last delivery.
 func (m *Member[R]) surrender(recs []R) {
 	ctx, cancel := m.cfg.Contexts.Cleanup()
 	defer cancel()
@@ -117,33 +133,4 @@ func (m *Member[R]) surrender(recs []R) {
 		released[i] = scheduler.Rejection[R]{Record: r, Err: ErrUndone}
 	}
 	m.locks.Release(ctx, released)
-}
-
-// CompareRecords orders records by topic, partition and offset.
-func CompareRecords(a, b *kgo.Record) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
-}
-
-// maxOffsetRanges is how many ranges of offsets an error lists.
-const maxOffsetRanges = 10
-
-// listOffsets says where records are, so that they can be read again from there.
-func listOffsets(recs []*kgo.Record) string {
-	recs = slices.SortedFunc(slices.Values(recs), CompareRecords)
-	var ranges []string
-	for i := 0; i < len(recs); {
-		first, last := recs[i], recs[i]
-		for i++; i < len(recs) && recs[i].Topic == last.Topic && recs[i].Partition == last.Partition && recs[i].Offset == last.Offset+1; i++ {
-			last = recs[i]
-		}
-		if len(ranges) == maxOffsetRanges {
-			return strings.Join(ranges, "; ") + "; and more"
-		}
-		offsets := fmt.Sprintf("offset %d", first.Offset)
-		if last != first {
-			offsets = fmt.Sprintf("offsets %d to %d", first.Offset, last.Offset)
-		}
-		ranges = append(ranges, fmt.Sprintf("%s of partition %d of topic %q", offsets, first.Partition, first.Topic))
-	}
-	return strings.Join(ranges, "; ")
 }

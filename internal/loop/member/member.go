@@ -22,7 +22,7 @@ type Config[R comparable] struct {
 	Destination Destination[R]
 	Application Application[R]
 	DeadLetters DeadLetters
-	// Table is nil unless Scheduler.HasTable. The Destination must then be a [ChangelogWriter].
+	// Table is set only with Scheduler.HasTable. The Destination must then be a [ChangelogWriter].
 	Table *changelog.Table
 	// Record returns the kgo record in an R.
 	Record func(R) *kgo.Record
@@ -31,9 +31,10 @@ type Config[R comparable] struct {
 	FailOnDeliveryLimit bool
 	// IsPaused, if set, is checked before each decision. Call Wake when its result changes.
 	IsPaused func() bool
-	// OnGapsLimitSpeed is required with scheduler.ByKey.
+	// OnGapsLimitSpeed receives [scheduler.GapsLimitSpeed]. It is required with scheduler.ByKey.
 	OnGapsLimitSpeed func(scheduler.PartitionID)
-	// OnWindowIsFull and OnProbedAhead are required with Scheduler.CannotUndoCalls.
+	// OnWindowIsFull and OnProbedAhead receive the actions with those names. They are required with
+	// Scheduler.CannotUndoCalls.
 	OnWindowIsFull func(scheduler.WindowIsFull)
 	OnProbedAhead  func(scheduler.ProbedAhead[R])
 }
@@ -41,50 +42,65 @@ type Config[R comparable] struct {
 // Member is one member of a group.
 type Member[R comparable] struct {
 	cfg        Config[R]
-	partitions PartitionSource // one of these two is the source
-	locks      LockSource[R]
-	overlapper Overlapper[R] // the destination, or nil
+	partitions PartitionSource // the source if that is a consumer group, or nil
+	locks      LockSource[R]   // the source if that is a share group, or nil
+	overlapper Overlapper[R]   // the destination if that can overlap transactions, or nil
 
-	events chan scheduler.Event
-	wake   chan struct{}
-	exited chan struct{} // the scheduler has exited
-	ended  chan struct{} // Run has returned
-	fetch  chan func()
-	commit chan func() // one goroutine runs these, so promises never run concurrently
-	work   sync.WaitGroup
+	events       chan scheduler.Event // carries the events of other goroutines to the driver
+	wake         chan struct{}        // makes the driver take a step without an event
+	exited       chan struct{}        // is closed when the scheduler has exited
+	ended        chan struct{}        // is closed when Run returns
+	fetchWorker  chan func()          // takes the jobs of the fetch worker
+	commitWorker chan func()          // takes the jobs of the commit worker
+	work         sync.WaitGroup       // counts the goroutines that Run waits for, which excludes calls
 
-	next     NextTransaction // set by a commit before it posts Flushed
-	promises sync.Mutex      // see exclusive
+	// nextTxn is the transaction for the next WriteAhead. The commit worker sets it before it posts
+	// Flushed, and the driver reads it only after that event.
+	nextTxn NextTransaction
+	// promiseMu is held while a promise runs for output that a call has returned, whether that was written or
+	// discarded, so that no two such promises run concurrently.
+	promiseMu sync.Mutex
 
 	observers  []Observer
-	generation atomic.Int32 // the last that they were told of
+	generation atomic.Int32 // the last generation that was reported to the observers
 
-	mu       sync.Mutex // guards the next three, for Status and Ages
-	sched    *scheduler.Scheduler[R]
-	heads    map[scheduler.PartitionID]dated // as of the last call of Ages, which replaces the map
+	// mu guards the next three fields, which Status, Ages and the search for backlogs use in other goroutines.
+	mu    sync.Mutex
+	sched *scheduler.Scheduler[R]
+	// heads has each partition's oldest record at the last call of Ages. Ages replaces the map, and never changes it.
+	heads map[scheduler.PartitionID]dated
+	// backlogs has a search for each assigned partition of which the member holds no record.
 	backlogs map[scheduler.PartitionID]*backlog
 
-	// These belong to the goroutine of Run.
-	calls        map[*scheduler.Call[R]]*call
-	commitJobs   []func()
-	committing   *scheduler.Commit[R]
-	tableTxn     *changelog.Txn // of committing
-	commitBegan  time.Time
-	ahead        *ahead
-	cancelFetch  context.CancelFunc
-	checkLocksAt time.Time
-	paused       bool
-	errs         []error
+	// Only the driver uses the remaining fields.
+	calls        map[*scheduler.Call[R]]*call // the started calls that are neither committed nor discarded
+	commitJobs   []func()                     // the jobs that wait for the commit worker, oldest first
+	committing   *scheduler.Commit[R]         // the commit in progress, or nil
+	tableTxn     *changelog.Txn               // the table's part of that commit, or nil
+	commitBegan  time.Time                    // when that commit was started
+	ahead        *ahead                       // the WriteAhead that no operation has taken yet, or nil
+	cancelFetch  context.CancelFunc           // ends the latest poll
+	checkLocksAt time.Time                    // when the locks of the queued records are due for a check
+	paused       bool                         // the scheduler has been told to pause
+	errs         []error                      // the errors that Run will return
 
-	loggedAddressees []string // see logFirstPassedOver
+	loggedAddressees []string // the other groups for which a passed-over record has been logged
 }
 
 // New returns a member that has not started.
 func New[R comparable](cfg Config[R]) *Member[R] {
 	m := &Member[R]{
-		cfg: cfg, sched: scheduler.New(cfg.Scheduler), calls: make(map[*scheduler.Call[R]]*call), cancelFetch: func() {},
-		events: make(chan scheduler.Event, 64), wake: make(chan struct{}, 1), exited: make(chan struct{}), ended: make(chan struct{}),
-		fetch: make(chan func(), 1), commit: make(chan func(), 1), observers: ObserversOf(cfg.Source.Transport()),
+		cfg:          cfg,
+		events:       make(chan scheduler.Event, 64),
+		wake:         make(chan struct{}, 1),
+		exited:       make(chan struct{}),
+		ended:        make(chan struct{}),
+		fetchWorker:  make(chan func(), 1),
+		commitWorker: make(chan func(), 1),
+		observers:    ObserversOf(cfg.Source.Transport()),
+		sched:        scheduler.New(cfg.Scheduler),
+		calls:        make(map[*scheduler.Call[R]]*call),
+		cancelFetch:  func() {},
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
 	m.locks, _ = cfg.Source.(LockSource[R])
@@ -104,41 +120,48 @@ func (m *Member[R]) Run() error {
 	if len(m.observers) > 0 {
 		m.work.Go(func() { m.observe(sourceCtx) })
 	}
-	for _, jobs := range []chan func(){m.fetch, m.commit} {
-		m.work.Go(func() {
-			for job := range jobs {
-				job()
-			}
-		})
-	}
+	m.work.Go(func() { runJobs(m.fetchWorker) })
+	m.work.Go(func() { runJobs(m.commitWorker) })
+
 	m.loop()
+
 	close(m.exited)
 	m.cancelFetch()
 	closeSource()
 	for _, job := range m.commitJobs {
-		m.commit <- job
+		m.commitWorker <- job
 	}
-	close(m.fetch)
-	close(m.commit)
+	close(m.fetchWorker)
+	close(m.commitWorker)
 	m.work.Wait()
 	return errors.Join(m.errs...)
 }
 
+// runJobs runs one job after another, until the channel is closed.
+func runJobs(jobs <-chan func()) {
+	for job := range jobs {
+		job()
+	}
+}
+
+// loop takes a step for each event, until the scheduler exits. Between steps, it hands the queued jobs to
+// the commit worker.
 func (m *Member[R]) loop() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	m.Wake() // for the first step
-	var armedFor time.Time
+	var armedFor time.Time // when the timer fires; zero if the scheduler is not waiting for it
 	stop := m.cfg.Contexts.Run.Done()
+	m.Wake() // for the first step
 	for {
-		var commit chan func()
+		var worker chan func() // stays nil without a job, which disables its case
 		var job func()
 		if len(m.commitJobs) > 0 {
-			commit, job = m.commit, m.commitJobs[0]
+			worker = m.commitWorker
+			job = m.commitJobs[0]
 		}
 		var e scheduler.Event = scheduler.Tick{}
 		select {
-		case commit <- job:
+		case worker <- job:
 			m.commitJobs = slices.Delete(m.commitJobs, 0, 1)
 			continue
 		case e = <-m.events:
@@ -146,151 +169,96 @@ func (m *Member[R]) loop() {
 			armedFor = time.Time{}
 		case <-m.wake:
 		case <-stop:
-			stop = nil
+			stop = nil // one step is enough, in which decide sees that the context is done
 		}
 		wakeAt, exit := m.step(e)
 		if exit {
 			return
 		}
 		// A timer that fires too soon costs one Tick, which is less than resetting it for each event.
-		if !wakeAt.IsZero() && (armedFor.IsZero() || wakeAt.Before(armedFor)) {
+		firesTooLate := armedFor.IsZero() || wakeAt.Before(armedFor)
+		if !wakeAt.IsZero() && firesTooLate {
 			armedFor = wakeAt
 			timer.Reset(time.Until(wakeAt))
 		}
 	}
 }
 
+// step passes an event to the scheduler and carries out its actions. wakeAt is when the scheduler needs a
+// Tick, or zero if it needs none.
 func (m *Member[R]) step(e scheduler.Event) (wakeAt time.Time, exit bool) {
 	if _, ok := e.(scheduler.Rejoined); ok && len(m.observers) > 0 {
-		m.noteGeneration()
+		m.observeGeneration()
 	}
-	committed, isCommitted := m.noteResult(e)
+	commit, isProgress := m.finishCommit(e)
 	actions, wakeAt := m.decide(e)
-	if isCommitted {
-		m.cfg.Application.Committed(committed)
+	if isProgress {
+		m.cfg.Application.Committed(commit)
 	}
 	for _, a := range actions {
-		if _, exit = a.(scheduler.Exit); !exit {
+		_, exit = a.(scheduler.Exit)
+		if !exit {
 			m.dispatch(a)
 		}
 	}
 	if m.cfg.Table != nil {
-		m.noteAssignments(e)
+		m.updateTableAssignments(e)
 	}
 	return wakeAt, exit
 }
 
-// decide passes an event to the scheduler, along with what has changed without one. A call that has
-// stopped or paused the loop is thus never followed by another.
+// decide passes an event to the scheduler, and returns its actions and the time for its next Tick.
+//
+// It first tells the scheduler of a stop or a pause, which arrive without an event. If a call stops or
+// pauses the loop, the end of that call therefore never starts another.
 func (m *Member[R]) decide(e scheduler.Event) ([]scheduler.Action, time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now, hadQueued := time.Now(), m.sched.HasQueued()
+	now := time.Now()
+	hadQueued := m.sched.HasQueued()
 	if m.cfg.Contexts.Run.Err() != nil {
 		m.sched.Note(now, scheduler.Stop{})
 	}
-	if m.cfg.IsPaused != nil && m.cfg.IsPaused() != m.paused {
-		if m.paused = !m.paused; m.paused {
-			m.sched.Note(now, scheduler.Pause{})
-		} else {
-			m.sched.Note(now, scheduler.Resume{})
-		}
-	}
+	m.forwardPause(now)
 	m.sched.Note(now, e)
 	m.forgetBacklogs(e)
-	if m.locks != nil && m.sched.HasQueued() && m.mustCheckLocks(now, e, hadQueued) {
-		m.checkLocks(now)
+	if m.hasQueuedLocks() {
+		m.checkLocksIfDue(now, e, hadQueued)
 	}
 	actions, wakeAt := m.sched.Step(now, scheduler.Tick{})
-	if m.locks != nil && m.sched.HasQueued() && (wakeAt.IsZero() || m.checkLocksAt.Before(wakeAt)) {
+	if m.hasQueuedLocks() && (wakeAt.IsZero() || m.checkLocksAt.Before(wakeAt)) {
 		wakeAt = m.checkLocksAt
 	}
 	return actions, wakeAt
 }
 
-func (m *Member[R]) dispatch(a scheduler.Action) {
-	switch a := a.(type) {
-	case scheduler.Fetch:
-		m.startFetch(a)
-	case scheduler.CancelFetch:
-		m.cancelFetch()
-	case scheduler.PauseFetch:
-		m.partitions.PauseFetch(a)
-	case scheduler.ResumeFetch:
-		m.partitions.ResumeFetch(a.Partition)
-	case scheduler.Rewind:
-		m.partitions.Rewind(a.To, a.Serial)
-	case scheduler.AllowRebalance:
-		a.Allow()
-	case scheduler.LeaveGroup:
-		m.partitions.Leave()
-	case scheduler.JoinGroup:
-		m.partitions.Join()
-	case scheduler.StartCall[R]:
-		m.startCall(a.Call)
-	case scheduler.CancelCall[R]:
-		m.calls[a.Call].cancel(ErrUndone)
-	case scheduler.GrantRoom[R]:
-		close(*m.calls[a.Call].granted.Load())
-	case scheduler.Keep[R]:
-		m.calls[a.Call].writes.Keep()
-	case scheduler.Discard[R]:
-		m.discard(a.Call)
-	case scheduler.Write[R]:
-		m.startWrite(a)
-	case scheduler.WriteAhead[R]:
-		m.startWriteAhead(a)
-	case scheduler.Commit[R]:
-		m.startCommit(a)
-	case scheduler.Abort:
-		ahead := m.takeAhead()
-		m.operate(func() scheduler.Done[R] {
-			ahead.stop()
-			ahead.adopt()
-			m.abort()
-			return scheduler.Done[R]{}
-		})
-	case scheduler.Release[R]:
-		m.operate(func() scheduler.Done[R] { return scheduler.Done[R]{Result: m.release(a.Records)} })
-	case scheduler.ReleaseUnpolled:
-		m.locks.ReleaseUnpolled()
-	case scheduler.Surrender[R]:
-		m.work.Go(func() { m.surrender(a.Records) })
-	case scheduler.Peek[R]:
-		m.work.Go(func() { m.post(m.locks.Peek(m.cfg.Contexts.Run, a.Behind)) })
-	case scheduler.Stopping:
-		m.cfg.Contexts.stop()
-	default:
-		m.tellApplication(a)
+// forwardPause tells the scheduler if the result of Config.IsPaused has changed. m.mu is held.
+func (m *Member[R]) forwardPause(now time.Time) {
+	if m.cfg.IsPaused == nil || m.cfg.IsPaused() == m.paused {
+		return
+	}
+	m.paused = !m.paused
+	if m.paused {
+		m.sched.Note(now, scheduler.Pause{})
+	} else {
+		m.sched.Note(now, scheduler.Resume{})
 	}
 }
 
-// tellApplication carries out the actions that only report something.
-func (m *Member[R]) tellApplication(a scheduler.Action) {
-	switch a := a.(type) {
-	case scheduler.Report:
-		m.report(a.Failure)
-	case scheduler.GapsLimitSpeed:
-		m.cfg.OnGapsLimitSpeed(a.Partition)
-	case scheduler.WindowIsFull:
-		m.cfg.OnWindowIsFull(a)
-	case scheduler.ProbedAhead[R]:
-		m.cfg.OnProbedAhead(a)
-	}
-}
-
-// maxErrors limits what Run returns. Hundreds of concurrent calls may end it for the same reason.
+// maxErrors limits how many errors Run returns. Hundreds of concurrent calls may end it for the same reason.
 const maxErrors = 8
 
+// report passes a failure to the application. If the failure ends the member, report keeps its error for Run.
 func (m *Member[R]) report(f scheduler.Failure) {
 	m.cfg.Application.Failed(f)
-	if f.Ends && (len(m.errs) < maxErrors || f.Op == opLastDelivery) {
+	namesLostRecords := f.Op == opLastDelivery
+	if f.Ends && (len(m.errs) < maxErrors || namesLostRecords) {
 		m.errs = append(m.errs, m.cfg.Application.Error(f.Op, f.Err))
 	}
 }
 
-// post sends an event to the scheduler. Once that has exited, only failures
-// are still reported.
+// post sends an event to the driver. Once the scheduler has exited, post passes failures directly to the
+// application, and drops all other events.
 func (m *Member[R]) post(e scheduler.Event) {
 	select {
 	case <-m.exited:
@@ -326,30 +294,12 @@ func (m *Member[R]) Status() (scheduler.Status, Health) {
 	return st, health
 }
 
-// drainLimit bounds the wait for a share group's last fetch, which takes up to fetch.max.wait.ms.
-const drainLimit = 2 * time.Second
-
-func (m *Member[R]) startFetch(f scheduler.Fetch) {
-	ctx, cancel := context.WithCancel(m.cfg.Contexts.cleanup)
-	m.cancelFetch = cancel
-	m.fetch <- func() {
-		defer cancel()
-		if f.Drain {
-			defer time.AfterFunc(drainLimit, cancel).Stop()
-		}
-		fetched, err := m.cfg.Source.Poll(ctx, f)
-		if err != nil {
-			fetched.Failure = m.failure("poll", 0, err)
-		}
-		m.post(fetched)
-	}
-}
-
+// isPermanent reports whether no retry can succeed, in any group or in the source's kind of group.
 func (m *Member[R]) isPermanent(err error) bool {
 	return IsPermanent(err) || m.cfg.Source.IsPermanent(err)
 }
 
-// failure returns a failure that ends the member if it is permanent.
+// failure describes an error for the scheduler. If the error is permanent, the failure ends the member.
 func (m *Member[R]) failure(op string, records int, err error) *scheduler.Failure {
 	if m.isPermanent(err) {
 		return scheduler.Ending(op, records, err)

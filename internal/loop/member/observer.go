@@ -12,10 +12,13 @@ import (
 // Observer gets what package metrics needs of loops and sinks beyond their public hooks. A member
 // without one starts no goroutine and sends no request for it.
 type Observer interface {
+	// Started and Stopped are called when a member begins and ends to run.
 	Started(group string, m Observed)
 	Stopped(m Observed)
-	// Called follows each call of the application. It must not allocate, since a call may have one record.
+	// Called is passed the duration of each call of the application. It must not allocate, since a call may have
+	// only one record.
 	Called(group string, took time.Duration)
+	// Rebalanced is called when the member has a new generation.
 	Rebalanced(group string)
 	// Produced is passed the number of output records in a commit.
 	Produced(group string, records int64)
@@ -28,7 +31,7 @@ type Observed interface {
 	Ages() map[string]time.Duration
 }
 
-// Hook makes a netclient's hook that embeds it provide an [Observer], without an exported method.
+// Hook provides an [Observer]. A netclient's hook embeds it, and so needs no exported method for that.
 type Hook struct{ to Observer }
 
 // HookFor returns the Hook that provides o.
@@ -60,8 +63,8 @@ type ObservedSource interface {
 // Span is the offsets from From up to, but not including, To.
 type Span struct{ From, To int64 }
 
-// generationInterval is well below a share group's heartbeat interval, at which its members learn of a
-// new epoch. A consumer group can rebalance faster, but announces each time with an event.
+// generationInterval is how often observe reads the generation. It is well below a share group's heartbeat interval,
+// at which its members learn of a new epoch. A consumer group can rebalance faster, but announces each time with an event.
 const generationInterval = 250 * time.Millisecond
 
 // observe serves the observers until ctx is done.
@@ -72,21 +75,29 @@ func (m *Member[R]) observe(ctx context.Context) {
 	}
 	m.work.Go(func() { m.watchBacklog(ctx) })
 	for wait.Sleep(ctx, generationInterval) {
-		m.noteGeneration()
+		m.observeGeneration()
 	}
 }
 
-func (m *Member[R]) noteGeneration() {
+// observeGeneration tells the observers of a rebalance if the generation has changed. Both the driver and observe
+// call it, and only one of them reports each change.
+func (m *Member[R]) observeGeneration() {
 	last := m.generation.Load()
-	if now := m.cfg.Source.Generation(); now > 0 && now != last && m.generation.CompareAndSwap(last, now) {
-		for _, o := range m.observers {
-			o.Rebalanced(m.cfg.Source.Group())
-		}
+	current := m.cfg.Source.Generation()
+	if current <= 0 || current == last {
+		return
+	}
+	isFirstToNotice := m.generation.CompareAndSwap(last, current)
+	if !isFirstToNotice {
+		return
+	}
+	for _, o := range m.observers {
+		o.Rebalanced(m.cfg.Source.Group())
 	}
 }
 
-// noteCall follows each call of the application, and counts its output.
-func (m *Member[R]) noteCall(c *call, began time.Time, output []Output) {
+// observeCall counts the output that a call has returned, and tells the observers how long the call took.
+func (m *Member[R]) observeCall(c *call, began time.Time, output []Output) {
 	var records int64
 	for _, o := range output {
 		if !o.isDropped {
@@ -99,8 +110,8 @@ func (m *Member[R]) noteCall(c *call, began time.Time, output []Output) {
 	}
 }
 
-// noteOutput follows the commit of calls.
-func (m *Member[R]) noteOutput(calls []*scheduler.Call[R]) {
+// observeOutput tells the observers how many records the calls of a commit have produced.
+func (m *Member[R]) observeOutput(calls []*scheduler.Call[R]) {
 	for _, o := range m.observers {
 		var records int64
 		for _, c := range m.callsOf(calls) {

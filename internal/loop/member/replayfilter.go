@@ -9,14 +9,15 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// passOver is a call with records that were replayed for another group. The application gets only the rest,
-// but all of them are committed.
+// passOver is the [Invocation] of a call with records that were replayed for another group. The application gets
+// only the other records, but all of them are committed.
 type passOver[R comparable] struct {
 	call *scheduler.Call[R]
-	own  []R
-	app  Invocation[R] // nil if own is empty
+	own  []R           // the records that the application gets, in the order of the call
+	app  Invocation[R] // the application's invocation for own; nil if own is empty
 }
 
+// newInvocation returns the application's invocation for a call, wrapped in a passOver if the call needs one.
 func (m *Member[R]) newInvocation(call Call[R]) Invocation[R] {
 	isForOther := m.cfg.Scheduler.IsForOther
 	if isForOther == nil || !slices.ContainsFunc(call.Records, isForOther) {
@@ -37,6 +38,7 @@ func (p *passOver[R]) Run() error {
 	return p.app.Run()
 }
 
+// Finish adds a mark for each passed-over record to the application's result.
 func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
 	passed := scheduler.Mark{Skipped: true}
 	if p.app == nil {
@@ -51,24 +53,28 @@ func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
 	}
 	own := p.own
 	for _, r := range p.call.Records {
-		if len(own) == 0 || own[0] != r {
+		isOwn := len(own) > 0 && own[0] == r
+		if !isOwn {
 			res.Marks[r] = passed
 			continue
 		}
 		own = own[1:]
-		if v := res.MarkOf(r).Verdict; v == scheduler.Retry || v == scheduler.Requeue || v == scheduler.Postponed {
+		verdict := res.MarkOf(r).Verdict
+		runsAgain := verdict == scheduler.Retry || verdict == scheduler.Requeue || verdict == scheduler.Postponed
+		if runsAgain {
 			passed = scheduler.Mark{Verdict: scheduler.Requeue} // a later offset must not be committed before this one
 		}
 	}
 	return res, output
 }
 
-// maxLoggedAddressees limits the log and the memory, since any producer can write tags.
+// maxLoggedAddressees limits for how many groups a member logs a passed-over record. Any producer can write the
+// header that names the group, so the log and the memory would otherwise have no bound.
 const maxLoggedAddressees = 100
 
-// notePassedOver counts the records of committed calls that were replayed for another group. Counting them
-// when a call starts would count them again in each retry.
-func (m *Member[R]) notePassedOver(calls []*scheduler.Call[R]) (records int) {
+// reportPassedOver returns how many records of committed calls were replayed for another group, and tells the log
+// and the observers. Counting them when a call starts would count them again in each retry.
+func (m *Member[R]) reportPassedOver(calls []*scheduler.Call[R]) (records int) {
 	for _, c := range calls {
 		for _, r := range c.Accepted {
 			if c.IsSkipped(r) && m.cfg.Scheduler.IsForOther(r) {
@@ -85,8 +91,8 @@ func (m *Member[R]) notePassedOver(calls []*scheduler.Call[R]) (records int) {
 	return records
 }
 
-// logFirstPassedOver logs the first record for each group. If that group has been replaced by this one, nobody
-// processes its replays, and an earlier line about a group that still runs must not hide that.
+// logFirstPassedOver logs r if it is the first record that was replayed for its group. If this member's group has
+// replaced that group, nobody processes those replays. An earlier line about a group that still runs must not hide that.
 func (m *Member[R]) logFirstPassedOver(r *kgo.Record) {
 	addressee := replaytag.AddresseeOf(r)
 	if slices.Contains(m.loggedAddressees, addressee) || len(m.loggedAddressees) == maxLoggedAddressees {

@@ -13,8 +13,9 @@ type ChangelogWriter interface {
 	WriteChangelog(ctx context.Context, txn *changelog.Txn)
 }
 
-// noteAssignments follows the actions for an event, so a lost partition's calls are canceled before its store is closed.
-func (m *Member[R]) noteAssignments(e scheduler.Event) {
+// updateTableAssignments tells the table of assigned and lost partitions. It must run after the event's actions, so
+// that a lost partition's calls are canceled before its store is closed.
+func (m *Member[R]) updateTableAssignments(e scheduler.Event) {
 	switch e := e.(type) {
 	case scheduler.Assigned:
 		m.cfg.Table.Assign(e.Partitions)
@@ -31,13 +32,16 @@ func writesOf(calls []*call) []*store.Writes {
 	return writes
 }
 
-// tableTxnOf returns the table's part of a commit, or nil without a table. It adds the checkpoints to the offsets.
-func (m *Member[R]) tableTxnOf(c scheduler.Commit[R], calls []*call, a *ahead) (txn *changelog.Txn) {
-	switch table := m.cfg.Table; {
+// prepareTableTxn returns the table's part of a commit, or nil without a table. Except in a trial, it also stores
+// the table's checkpoints in c.Offsets. a is the transaction that was written ahead for the commit, or nil.
+func (m *Member[R]) prepareTableTxn(c scheduler.Commit[R], calls []*call, a *ahead) (txn *changelog.Txn) {
+	table := m.cfg.Table
+	switch {
 	case table == nil:
 		return nil
 	case c.Trial:
-		return table.BeginTrial(calls[0].writes, m.cfg.Record(c.Calls[0].Records[0]).Partition)
+		first := m.cfg.Record(c.Calls[0].Records[0])
+		return table.BeginTrial(calls[0].writes, first.Partition)
 	case a != nil:
 		txn = a.table
 	default:
@@ -47,11 +51,12 @@ func (m *Member[R]) tableTxnOf(c scheduler.Commit[R], calls []*call, a *ahead) (
 	return txn
 }
 
-// changelogFailed returns a result if the changelog is missing or lacks an ACL. No record is at fault for that.
+// changelogFailed returns the result of a failed commit if the changelog is missing or lacks an ACL. No record is at
+// fault for that.
 func (m *Member[R]) changelogFailed(txn *changelog.Txn, calls []*scheduler.Call[R]) (_ scheduler.Result[R], ok bool) {
 	if txn == nil || !IsTopicFault(txn.Err()) {
 		return scheduler.Result[R]{}, false
 	}
-	accepted, rejected := count(calls)
+	accepted, rejected := countRecords(calls)
 	return m.resultOf("produce", accepted+rejected, txn.Err()), true
 }

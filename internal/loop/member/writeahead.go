@@ -11,13 +11,14 @@ import (
 
 // Overlapper is a [Destination] that can run the steps of its transactions concurrently.
 type Overlapper[R comparable] interface {
-	// Gather follows Begin. It announces records that will be produced without a pause until release, so
-	// that their partitions are added to the transaction together.
+	// Gather announces that records will be produced without a pause until release is called, so that
+	// their partitions are added to the transaction together. It is called after Begin.
 	Gather() (release func())
-	// StartOffsets precedes Flush, and may start to send the offsets. Flush or Commit reports their error,
-	// and Abort stops them.
+	// StartOffsets may start to send the offsets of a commit. It is called before Flush. Flush or Commit
+	// reports the offsets' error, and Abort stops sending them.
 	StartOffsets(ctx context.Context, progress scheduler.Commit[R])
-	// Next follows a successful Flush. It does no I/O, and returns nil if overlapping would not pay.
+	// Next returns the transaction after the open one, or nil if overlapping the two would not pay. It is
+	// called after a successful Flush, and does no I/O.
 	Next() NextTransaction
 }
 
@@ -35,25 +36,28 @@ type NextTransaction interface {
 	Adopt()
 }
 
-// ahead is a WriteAhead.
+// ahead is a transaction that is written ahead: it gets the output of finished calls while the previous
+// transaction is still being committed.
 type ahead struct {
 	txn      NextTransaction
-	table    *changelog.Txn // nil without a table
-	cancel   context.CancelFunc
-	produced chan struct{} // the producer has all the output
-	done     chan struct{} // Flush has returned
+	table    *changelog.Txn     // the table's part of txn; nil without a table
+	cancel   context.CancelFunc // stops the writing
+	produced chan struct{}      // is closed when txn has been given all the output, or could not begin
+	done     chan struct{}      // is closed when the goroutine that writes txn has ended
 }
 
 // offerNext lets the scheduler write ahead, now that the open transaction's output is written.
 func (m *Member[R]) offerNext() {
-	if m.next = m.overlapper.Next(); m.next != nil {
+	m.nextTxn = m.overlapper.Next()
+	if m.nextTxn != nil {
 		m.post(scheduler.Flushed{})
 	}
 }
 
+// startWriteAhead begins the next transaction in a new goroutine, and writes the output of calls to it.
 func (m *Member[R]) startWriteAhead(w scheduler.WriteAhead[R]) {
 	ctx, cancel := context.WithCancel(m.cfg.Contexts.Commit)
-	a := &ahead{txn: m.next, cancel: cancel, produced: make(chan struct{}), done: make(chan struct{})}
+	a := &ahead{txn: m.nextTxn, cancel: cancel, produced: make(chan struct{}), done: make(chan struct{})}
 	m.ahead = a
 	calls := m.callsOf(w.Calls)
 	if m.cfg.Table != nil {
@@ -61,7 +65,7 @@ func (m *Member[R]) startWriteAhead(w scheduler.WriteAhead[R]) {
 	}
 	m.work.Go(func() {
 		defer close(a.done)
-		if a.txn.Begin(ctx) != nil {
+		if err := a.txn.Begin(ctx); err != nil {
 			close(a.produced)
 			return // the calls keep their output, and the commit tries again
 		}
@@ -76,14 +80,15 @@ func (m *Member[R]) startWriteAhead(w scheduler.WriteAhead[R]) {
 	})
 }
 
-// exclusive keeps a promise from running concurrently with those of discarded output.
+// exclusive returns a promise that holds promiseMu while it runs, so that it does not run concurrently with the
+// promises of discarded output.
 func (m *Member[R]) exclusive(promise func(*kgo.Record, error)) func(*kgo.Record, error) {
 	if promise == nil {
 		return nil
 	}
 	return func(r *kgo.Record, err error) {
-		m.promises.Lock()
-		defer m.promises.Unlock()
+		m.promiseMu.Lock()
+		defer m.promiseMu.Unlock()
 		promise(r, err)
 	}
 }
@@ -95,7 +100,8 @@ func (m *Member[R]) takeAhead() *ahead {
 	return a
 }
 
-// adopt hands the transaction to the destination. Its output may still be in flight, so the offsets can overlap it.
+// adopt makes the transaction the destination's open one. It does not wait for output in flight, so the offsets can
+// be sent meanwhile. a may be nil.
 func (a *ahead) adopt() {
 	if a != nil {
 		<-a.produced
@@ -103,7 +109,7 @@ func (a *ahead) adopt() {
 	}
 }
 
-// stop drops the output that has not been sent, and waits for the goroutine that writes it.
+// stop drops the output that has not been sent, and waits for the goroutine that writes it. a may be nil.
 func (a *ahead) stop() {
 	if a != nil {
 		a.cancel()
