@@ -43,9 +43,12 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 
 // offsetsRequest is the content of one TxnOffsetCommit.
 type offsetsRequest struct {
-	offsets                       map[string]map[int32]kgo.EpochOffset
-	metadata                      map[coordinator.Partition]string
-	count, bytes, longestMetadata int
+	offsets  map[string]map[int32]kgo.EpochOffset
+	metadata map[coordinator.Partition]string // nil if no offset has any
+
+	count           int // the number of offsets
+	bytes           int // the estimated size of the batch that the coordinator will write
+	longestMetadata int // the size of the longest metadata
 }
 
 // nextRequest takes as many of the offsets as the coordinator can write in one batch, and at least one.
@@ -59,12 +62,15 @@ func (ms *membership) nextRequest(offsets []scheduler.Offset) (offsetsRequest, e
 		if a == nil {
 			return req, errRevoked
 		}
-		topic, text := o.Partition.Topic, a.metadataFor(o, ms.limits.metadataBytes)
+		topic := o.Partition.Topic
+		text := a.metadataFor(o, ms.limits.metadataBytes)
 		bytes := req.bytes + recordOverhead + len(ms.cfg.Group) + len(topic) + len(text)
 		if req.count > 0 && bytes > ms.limits.requestBytes {
 			break
 		}
-		req.count, req.bytes, req.longestMetadata = req.count+1, bytes, max(req.longestMetadata, len(text))
+		req.count++
+		req.bytes = bytes
+		req.longestMetadata = max(req.longestMetadata, len(text))
 		if req.offsets[topic] == nil {
 			req.offsets[topic] = make(map[int32]kgo.EpochOffset)
 		}
@@ -80,6 +86,7 @@ func (ms *membership) nextRequest(offsets []scheduler.Offset) (offsetsRequest, e
 	return req, nil
 }
 
+// send adds the offsets in req to the transaction, provided that the member still owns their partitions.
 func (ms *membership) send(ctx context.Context, session *txnsession.Session, req offsetsRequest, offsets []scheduler.Offset) error {
 	for {
 		group := txnsession.GroupOf(ms.cl)
@@ -89,10 +96,16 @@ func (ms *membership) send(ctx context.Context, session *txnsession.Session, req
 			return err
 		}
 		err = door.Of(session).SendOffsets(ctx, req.offsets, req.metadata, group.WithTopicIDs(topicIDs))
+		if errors.Is(err, txnsession.ErrState) { // the output has failed, and the error code is not about the offsets
+			return err
+		}
+		if member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) {
+			hasNext := ms.awaitNextGeneration(ctx, g)
+			if hasNext {
+				continue // an abort would repeat the work, although the partitions may have stayed
+			}
+		}
 		switch {
-		case errors.Is(err, txnsession.ErrState): // the output has failed, and the error code is not about the offsets
-		case member.IsAny(err, kerr.IllegalGeneration, kerr.StaleMemberEpoch) && ms.awaitNextGeneration(ctx, g):
-			continue // an abort would repeat the work, although the partitions may have stayed
 		case errors.Is(err, kerr.FencedInstanceID):
 			// A static member that was expelled rejoins under a new member ID, and so fences its own late
 			// request. If another process has the instance ID, the heartbeat's error ends Run.
@@ -106,9 +119,9 @@ func (ms *membership) send(ctx context.Context, session *txnsession.Session, req
 			// kgo keeps the partitions of a deleted topic, whose records would fail each transaction.
 			ms.abandon()
 		case errors.Is(err, kerr.OffsetMetadataTooLarge):
-			return ms.metadataRejected(req.longestMetadata, err)
+			return ms.lowerMetadataLimit(req.longestMetadata, err)
 		case member.IsAny(err, kerr.InvalidCommitOffsetSize, kerr.UnknownServerError): // Kafka 4 has no better code
-			ms.requestRejected(req.bytes)
+			ms.lowerRequestLimit(req.bytes)
 		}
 		return err
 	}
@@ -127,6 +140,7 @@ func (s *Source) reportInput(session *txnsession.Session, calls []*scheduler.Cal
 	})
 }
 
+// topicIDsIfOwned returns the IDs of the offsets' topics, or errRevoked if the offsets may not be committed under g.
 func (ms *membership) topicIDsIfOwned(g generation, offsets []scheduler.Offset) (map[string][16]byte, error) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -146,10 +160,15 @@ func (ms *membership) topicIDsIfOwned(g generation, offsets []scheduler.Offset) 
 // generationDelay is how long the member may learn of a generation after the broker has begun it.
 const generationDelay = 2 * time.Second
 
-// awaitNextGeneration polls, because kgo announces neither a JoinGroup response nor a new epoch.
+// awaitNextGeneration waits up to generationDelay for kgo to have another generation than stale, and reports whether
+// it has. It polls, because kgo announces neither a JoinGroup response nor a new epoch.
 func (ms *membership) awaitNextGeneration(ctx context.Context, stale generation) bool {
-	for began := time.Now(); ms.generation() == stale; {
-		if time.Since(began) > generationDelay || !wait.Sleep(ctx, 5*time.Millisecond) {
+	began := time.Now()
+	for ms.generation() == stale {
+		if time.Since(began) > generationDelay {
+			return false
+		}
+		if !wait.Sleep(ctx, 5*time.Millisecond) {
 			return false
 		}
 	}

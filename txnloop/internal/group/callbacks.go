@@ -28,28 +28,32 @@ func (ms *membership) callback(ours func(map[string][]int32), users Callback, is
 		<-ms.ready
 		ms.setInCallback(true)
 		defer ms.setInCallback(false)
-		if ms.cfg.OnBlocked != nil && len(ms.cfg.Turn) > 0 {
+		isCallRunning := len(ms.cfg.Turn) > 0
+		if ms.cfg.OnBlocked != nil && isCallRunning {
 			go ms.cfg.OnBlocked(ctx, cl) // as kgo does when a rebalance waits for the application
 		}
 		ours(partitions)
-		ms.postponedMu.Lock()
-		defer ms.postponedMu.Unlock()
+		ms.callbacksMu.Lock()
+		defer ms.callbacksMu.Unlock()
 		if users != nil {
-			ms.postponed = append(ms.postponed, func() { users(ctx, cl, partitions) })
+			ms.pendingCallbacks = append(ms.pendingCallbacks, func() { users(ctx, cl, partitions) })
 		}
-		// The call before a join takes nothing away. Waiting for the handler there would delay the whole
-		// group, and stop a KIP-848 member's heartbeats, so the user's callback runs with the next.
-		if ms.cfg.Turn == nil || !isRevoke || len(partitions) > 0 || ms.ctx.Err() != nil {
-			ms.runPostponed(ms.mustLeave)
+		// The revocation before a join takes nothing away. Waiting for the handler there would delay the whole
+		// group, and stop a KIP-848 member's heartbeats, so the user's callback stays pending until the next one.
+		revokesNothing := isRevoke && len(partitions) == 0
+		staysPending := revokesNothing && ms.cfg.Turn != nil && ms.ctx.Err() == nil
+		if !staysPending {
+			ms.runPendingCallbacks(ms.mustLeave)
 		}
 	}
 }
 
-// runPostponed runs the user's callbacks. With a Turn, it waits until no call is running and those for
-// lost partitions have been canceled. A stuck call may never return, so a shutdown runs them anyway,
-// and giveUp leaves them postponed.
-func (ms *membership) runPostponed(giveUp <-chan struct{}) {
-	if len(ms.postponed) > 0 && ms.cfg.Turn != nil {
+// runPendingCallbacks runs the user's callbacks. With a Turn, it first waits until the calls for lost partitions have
+// been canceled and no call is running. A stuck call may never return, so two things end that wait: at a shutdown the
+// callbacks run anyway, and if stopWaiting is closed they stay pending. callbacksMu is held.
+func (ms *membership) runPendingCallbacks(stopWaiting <-chan struct{}) {
+	if len(ms.pendingCallbacks) > 0 && ms.cfg.Turn != nil {
+		// Once the scheduler allows this empty revocation, it has handled all earlier events, including Lost.
 		noted := make(chan struct{})
 		ms.post(scheduler.Revoking{Allow: func() { close(noted) }})
 		select {
@@ -60,12 +64,12 @@ func (ms *membership) runPostponed(giveUp <-chan struct{}) {
 		case ms.cfg.Turn <- struct{}{}:
 			defer func() { <-ms.cfg.Turn }()
 		case <-ms.stopped:
-		case <-giveUp:
+		case <-stopWaiting:
 			return
 		}
 	}
-	for _, callback := range ms.postponed {
+	for _, callback := range ms.pendingCallbacks {
 		callback()
 	}
-	ms.postponed = nil
+	ms.pendingCallbacks = nil
 }

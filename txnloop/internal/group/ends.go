@@ -9,26 +9,30 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
-// endsListing finds the backlogs of partitions that no response has had room for, before the next fetch brings them.
+// endsListing is a lookup of where the owned partitions end. It lets the scheduler see the backlog of a partition
+// for which no fetch response has had room yet.
 type endsListing struct {
-	beganAt time.Time
-	result  chan map[partitionKey]listed // nil unless a listing is running, or has not been taken
+	beganAt time.Time                    // when the last listing began
+	result  chan map[partitionKey]listed // nil unless a listing is running, or its result has not been taken
 }
 
 const (
+	// listInterval is the least time between the starts of two listings.
 	listInterval = time.Second
 	// listPatience is how long a poll waits for a listing. No partition of a broker is fetched meanwhile.
 	listPatience = 100 * time.Millisecond
 )
 
-// listEnds starts a listing, unless the last is recent or still running.
+// listEnds starts a listing and waits briefly for it, unless the last one is recent or its result has not been taken.
 func (ms *membership) listEnds(ctx context.Context) {
 	l := &ms.listing
 	if l.result != nil || time.Since(l.beganAt) < listInterval {
 		return
 	}
-	result, done := make(chan map[partitionKey]listed, 1), make(chan struct{})
-	l.beganAt, l.result = time.Now(), result
+	result := make(chan map[partitionKey]listed, 1)
+	done := make(chan struct{})
+	l.beganAt = time.Now()
+	l.result = result
 	go func() {
 		defer close(done)
 		ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)

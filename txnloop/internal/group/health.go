@@ -18,23 +18,26 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
-// health is what keeps a member from fetching. kgo retries most of it without a word.
+// health is what a membership knows about why it cannot fetch. kgo retries most failures without reporting them, so
+// the membership also runs checks of its own.
 type health struct {
-	isJoined     bool
-	joiningSince time.Time // zero unless the member can do nothing until it has joined
-	groupErr     error     // the last since it had the offsets of all its partitions
-	// starting has the assigned partitions that wait for their offsets, which may take several sessions.
+	isJoined     bool      // kgo has called OnPartitionsAssigned, and has not called OnPartitionsLost since
+	joiningSince time.Time // since when the member can do nothing until it has joined; otherwise zero
+	groupErr     error     // kgo's last group error since the member had the offsets of all its partitions
+	// starting has the assigned partitions that wait for their offsets, and when each was assigned. Getting the
+	// offsets may take several sessions.
 	starting   map[partitionKey]time.Time
-	assignedAt time.Time
+	assignedAt time.Time // when the last session began, after the delay of paceRestarts
 
-	problem       error
-	isUnreachable bool
+	problem       error // what the last check has found, if that persists
+	isUnreachable bool  // the problem is that no broker responds
 
-	notice      error // the last that a poll has returned
-	noticeUntil time.Time
+	notice      error     // the last notice that a poll has returned: see reportNotice
+	noticeUntil time.Time // when the notice counts as over, unless kgo repeats it
 }
 
-// noticeLinger covers kgo's longest default backoff, by which the next notice may be late.
+// noticeLinger is how long a notice stays after it should have been repeated. That covers kgo's longest default
+// backoff, by which the next notice may be late.
 const noticeLinger = 5 * time.Second
 
 // reportNotice reports a failure that kgo keeps retrying. It does not fail the poll, whose backoff would delay
@@ -48,7 +51,7 @@ func (ms *membership) reportNotice(err error) {
 	ms.report(scheduler.Failure{Op: "poll", Err: err})
 }
 
-// currentNotice returns nil once kgo has stopped repeating the notice.
+// currentNotice returns the last notice, or nil once kgo has stopped repeating it.
 func (h *health) currentNotice() error {
 	if time.Now().After(h.noticeUntil) {
 		return nil
@@ -56,29 +59,35 @@ func (h *health) currentNotice() error {
 	return h.notice
 }
 
-// watch checks the member's health until the membership is abandoned.
+// watch checks the member's health until the membership is abandoned. It reports a problem only if the previous check
+// has found one too, except that it reports a missing topic in the first check.
 func (ms *membership) watch() {
 	ticker := time.NewTicker(sources.CheckInterval)
 	defer ticker.Stop()
-	hadProblem, hasCheckedTimeout, needsLimit := false, false, ms.cfg.WritesGaps
+	hadProblem := false
+	hasCheckedTimeout := false
+	needsMetadataLimit := ms.cfg.WritesGaps
 	for isFirst := true; ; isFirst = false {
 		f, isUnreachable := ms.check()
 		if ms.ctx.Err() != nil {
 			return
 		}
-		persists := f.Err != nil && (hadProblem || isFirst && f.Op == opMissingTopics && !ms.cfg.IsRegex)
+		lacksTopicAtStart := isFirst && f.Op == opMissingTopics && !ms.cfg.IsRegex
+		persists := f.Err != nil && (hadProblem || lacksTopicAtStart)
 		hadProblem = f.Err != nil
 		ms.mu.Lock()
-		if ms.problem, ms.isUnreachable = nil, persists && isUnreachable; persists {
+		ms.problem = nil
+		if persists {
 			ms.problem = f.Err
 		}
+		ms.isUnreachable = persists && isUnreachable
 		isKIP848 := ms.isJoined && !ms.owned.isClassic
 		ms.mu.Unlock()
 		if persists {
 			ms.report(f)
 		}
-		if needsLimit && !isUnreachable {
-			needsLimit = false
+		if needsMetadataLimit && !isUnreachable {
+			needsMetadataLimit = false
 			ms.describeMetadataLimit()
 		}
 		if isKIP848 && !hasCheckedTimeout {
@@ -93,7 +102,7 @@ func (ms *membership) watch() {
 
 const opMissingTopics = "find topics"
 
-// check returns the most fundamental problem. Its Err is nil if there is none.
+// check runs one health check, and returns the most fundamental problem. The failure's Err is nil if there is none.
 func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
@@ -106,7 +115,7 @@ func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	if err != nil {
 		return scheduler.Failure{Op: "poll", Err: sources.Unreachable(err)}, true
 	}
-	ms.noteTopicIDs(topics)
+	ms.checkTopicIDs(topics)
 	fetchErr := ms.checkPartitions(ctx)
 	if err := sources.MissingTopics(topics); err != nil && !ms.cfg.IsRegex {
 		ms.restartJoinClock()
@@ -122,7 +131,8 @@ func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	return scheduler.Failure{Op: "poll", Err: fetchErr}, false
 }
 
-// restartJoinClock leaves out the time without topics, in which kgo does not try to join.
+// restartJoinClock makes the time of a join count from the next check. While there are no topics, kgo does not try to
+// join, and checkGroup must not report that as a slow join.
 func (ms *membership) restartJoinClock() {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -133,6 +143,7 @@ func (ms *membership) restartJoinClock() {
 
 var errRebalancing = errors.New("the group is waiting for a slow or dead member, or its coordinator does not respond")
 
+// checkGroup returns an error if the member has waited too long to join its group, or for the offsets of new partitions.
 func (ms *membership) checkGroup() error {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -151,19 +162,24 @@ func (ms *membership) checkGroup() error {
 func (ms *membership) checkPartitions(ctx context.Context) error {
 	all := func(*assignment) bool { return true }
 	var highs map[partitionKey]listed
-	var listing sync.WaitGroup // one leader that does not respond takes all of ctx
+	var listing sync.WaitGroup // the lookups run concurrently, because a leader that does not respond uses up ctx
 	listing.Go(func() { highs, _ = ms.listOwned(ctx, request.ReadUncommitted, request.Latest, all) })
 	ends, err := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, all)
 	listing.Wait()
 	var heldErr error
 	patience := ms.longestFetchWait()
 	ms.mu.Lock()
-	isStarved := ms.interruptPoll != nil && !ms.inCallback && time.Since(ms.pollSince) >= max(sources.CheckTimeout, patience)
-	waiting := make(map[*assignment]bool)
+	isPolling := ms.interruptPoll != nil && !ms.inCallback
+	isStarved := isPolling && time.Since(ms.pollSince) >= max(sources.CheckTimeout, patience)
+	waiting := make(map[*assignment]bool) // see checkLogStarts
 	for key, a := range ms.owned.partitions {
-		// It is overdue if records were there at the last check, and the member has been waiting for any.
-		if hasRecords := a.next >= 0 && a.next < a.end; hasRecords && a.pause == notPaused && a.next == a.checked {
-			waiting[a] = isStarved && time.Since(a.waitingSince) >= patience
+		// A partition is waiting if it had records to fetch at the last check, and no poll has returned any since.
+		// Its records are overdue if the member has also been polling in vain for longer than a fetch may take.
+		hasUnfetched := a.next >= 0 && a.next < a.end
+		hasMoved := a.next != a.nextAtCheck
+		if hasUnfetched && !hasMoved && a.pause == notPaused {
+			isOverdue := isStarved && time.Since(a.waitingSince) >= patience
+			waiting[a] = isOverdue
 		} else {
 			a.waitingSince = time.Now()
 		}
@@ -174,7 +190,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 			a.high = high.offset
 		}
 		heldErr = cmp.Or(a.checkHeld(), heldErr)
-		a.checked = a.next
+		a.nextAtCheck = a.next
 	}
 	ms.mu.Unlock()
 	return cmp.Or(err, ms.checkLogStarts(ctx, waiting), heldErr)
@@ -198,13 +214,17 @@ func (ms *membership) fetchMaxWait() time.Duration {
 // reported. It is well above the other limits, because some producers commit only now and then.
 const heldLimit = 30 * time.Second
 
-// checkHeld returns an error if an open transaction has kept records from the member for too long.
+// checkHeld tracks whether an open transaction keeps records from the member, and returns an error if one has done
+// so for heldLimit.
 func (a *assignment) checkHeld() error {
+	hasReadToEnd := a.end >= 0 && a.next >= a.end
+	hasUnstableRecords := a.high > max(a.end, a.next)
 	switch {
-	case a.end < 0 || a.next < a.end || a.high <= max(a.end, a.next):
+	case !hasReadToEnd || !hasUnstableRecords:
 		a.heldSince = time.Time{}
 	case a.heldSince.IsZero() || a.heldAt != a.end:
-		a.heldAt, a.heldSince = a.end, time.Now()
+		a.heldAt = a.end
+		a.heldSince = time.Now()
 	case time.Since(a.heldSince) >= heldLimit:
 		return partitionErr(a.id.Topic, a.id.Index, fmt.Errorf(
 			"a producer's open transaction at offset %d has held back the fetches for %v; \"ktxn hanging\" shows whose it is", a.end, time.Since(a.heldSince).Round(time.Second)))
@@ -212,30 +232,19 @@ func (a *assignment) checkHeld() error {
 	return nil
 }
 
-func (ms *membership) listOwned(ctx context.Context, isolationLevel int8, timestamp int64, include func(*assignment) bool) (map[partitionKey]listed, error) {
-	timestamps := make(map[partitionKey]int64)
-	ms.mu.Lock()
-	for key, a := range ms.owned.partitions {
-		if include(a) {
-			timestamps[key] = timestamp
-		}
-	}
-	ms.mu.Unlock()
-	if len(timestamps) == 0 {
-		return map[partitionKey]listed{}, nil
-	}
-	return ms.list(ctx, isolationLevel, timestamps)
-}
-
 // checkSessionTimeout warns if a call may outlast the session of a KIP-848 member. kgo sends
 // heartbeats while the member finishes a call for one reassignment, but not once a second has begun.
 func (ms *membership) checkSessionTimeout() {
 	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
-	const key, kafkaDefault = "consumer.session.timeout.ms", 45_000
+	const (
+		key          = "consumer.session.timeout.ms"
+		kafkaDefault = 45_000
+	)
 	settings, _ := query.DescribeConfigs(ctx, ms.tc, transport.AnyNode(), kmsg.ConfigResourceTypeGroupConfig, ms.cfg.Group, key)
 	millis, _ := settings.Int(key)
-	if session := time.Duration(cmp.Or(millis, kafkaDefault)) * time.Millisecond; ms.cfg.HandlerTimeout > session && ms.ctx.Err() == nil {
+	session := time.Duration(cmp.Or(millis, kafkaDefault)) * time.Millisecond
+	if ms.cfg.HandlerTimeout > session && ms.ctx.Err() == nil {
 		ms.cfg.Warn("HandlerTimeout exceeds the session timeout of the KIP-848 group; a call that spans two reassignments may be repeated: raise "+key,
 			"handler_timeout", ms.cfg.HandlerTimeout, "session_timeout", session)
 	}

@@ -24,15 +24,16 @@ import (
 // leaves the fetches successful, and would be reported late.
 type fetchWatch struct {
 	mu        sync.Mutex
-	maxWait   time.Duration
+	maxWait   time.Duration           // kgo's FetchMaxWait; 0 before the first check
 	brokers   map[int32]brokerFetches // the leaders at the last check, and any others that kgo fetches from
-	changedAt time.Time               // of the last response that was not empty
-	checkedAt time.Time
+	changedAt time.Time               // when the last response arrived that was not empty
+	checkedAt time.Time               // when the last check began
 }
 
+// brokerFetches is the state of the fetches from one broker.
 type brokerFetches struct {
-	isInFlight bool
-	emptyAt    time.Time
+	isInFlight bool      // a fetch has been sent, and has no response yet
+	emptyAt    time.Time // when the last response arrived, if it was empty; otherwise zero
 }
 
 const (
@@ -42,12 +43,15 @@ const (
 	// maxSilence is how old a broker's last empty response may be. Up to three check intervals then pass
 	// until a problem is reported, which must take less than 15 s in all.
 	maxSilence = 2 * time.Second
-	// settleTime outlasts kgo's backoff for a failing partition, during which it fetches only the others.
+	// settleTime is how long after a change checks are never skipped. It outlasts kgo's backoff for a failing
+	// partition, during which kgo fetches only the others.
 	settleTime = 2 * sources.CheckInterval
-	// idleCheckInterval finds what no fetch shows, such as the deletion of a topic that others read.
+	// idleCheckInterval is how often even an idle member is checked. That finds what no fetch shows, such as the
+	// deletion of a topic that only other members read.
 	idleCheckInterval = 5 * time.Minute
 )
 
+// noteRequest adds a broker to which kgo has sent a Fetch or ListOffsets.
 func (w *fetchWatch) noteRequest(node int32, key kmsg.Key) {
 	if key != kmsg.Fetch && key != kmsg.ListOffsets {
 		return
@@ -55,22 +59,28 @@ func (w *fetchWatch) noteRequest(node int32, key kmsg.Key) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	b := w.brokers[node]
-	b.isInFlight = b.isInFlight || key == kmsg.Fetch
+	if key == kmsg.Fetch {
+		b.isInFlight = true
+	}
 	w.brokers[node] = b
 }
 
+// noteResponse records whether a broker's response was an empty fetch, or shows that something has changed.
 func (w *fetchWatch) noteResponse(node int32, key kmsg.Key, e2e kgo.BrokerE2E) {
 	if key != kmsg.Fetch && key != kmsg.OffsetForLeaderEpoch { // kgo does not fetch a partition that it is validating
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	isShortFetch := key == kmsg.Fetch && e2e.Err() == nil && e2e.BytesRead <= maxEmptyBytes
 	// A response that is throttled, or has an error for the whole request, is as short but comes immediately.
-	if key == kmsg.Fetch && e2e.Err() == nil && e2e.BytesRead <= maxEmptyBytes && e2e.DurationE2E() >= w.maxWait/2 {
+	hasWaited := e2e.DurationE2E() >= w.maxWait/2
+	if isShortFetch && hasWaited {
 		w.brokers[node] = brokerFetches{emptyAt: time.Now()}
 		return
 	}
-	if w.changedAt = time.Now(); key == kmsg.Fetch {
+	w.changedAt = time.Now()
+	if key == kmsg.Fetch {
 		w.brokers[node] = brokerFetches{}
 	}
 }
@@ -79,7 +89,8 @@ func (w *fetchWatch) noteResponse(node int32, key kmsg.Key, e2e kgo.BrokerE2E) {
 func (w *fetchWatch) beginCheck(maxWait time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.maxWait, w.checkedAt = maxWait, time.Now()
+	w.maxWait = maxWait
+	w.checkedAt = time.Now()
 	maps.DeleteFunc(w.brokers, func(_ int32, b brokerFetches) bool { return !b.isInFlight })
 }
 
@@ -92,12 +103,20 @@ func (w *fetchWatch) isQuiet() bool {
 			return false
 		}
 	}
-	return len(w.brokers) > 0 && w.changedAt.Before(w.checkedAt) && time.Since(w.changedAt) >= settleTime && time.Since(w.checkedAt) < idleCheckInterval
+	isUnchanged := w.changedAt.Before(w.checkedAt)
+	hasSettled := time.Since(w.changedAt) >= settleTime
+	isCheckRecent := time.Since(w.checkedAt) < idleCheckInterval
+	return len(w.brokers) > 0 && isUnchanged && hasSettled && isCheckRecent
 }
 
 // isIdle reports whether the member has read all of its partitions to the end, and nothing has happened since.
 func (ms *membership) isIdle() bool {
-	if !ms.fetchWatch.isQuiet() || ms.checkGroup() != nil || len(ms.cl.PauseFetchPartitions(nil)) > 0 || len(ms.cl.PauseFetchTopics()) > 0 {
+	if !ms.fetchWatch.isQuiet() || ms.checkGroup() != nil {
+		return false
+	}
+	// Without arguments, these two pause nothing and only return what is paused. Fetches show nothing about that.
+	hasPaused := len(ms.cl.PauseFetchPartitions(nil)) > 0 || len(ms.cl.PauseFetchTopics()) > 0
+	if hasPaused {
 		return false
 	}
 	ms.mu.Lock()

@@ -10,25 +10,29 @@ import (
 )
 
 // checkPosition compares where a partition's polled records begin with where they should. If that leaves
-// a rewind pending, they must be dropped. s.mu is held.
+// a rewind pending, the caller must drop the records. s.mu is held.
 func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failures []scheduler.Failure) {
 	ms.verifySeek(a, f.Records[0])
-	switch first := f.Records[0].Offset; {
-	case a.next < 0 || a.rewindTo != nil:
+	first := f.Records[0].Offset
+	switch {
+	case a.next < 0 || a.rewindTo != nil: // the position is unknown, or the seek was undone
 	case first < a.next && ms.cfg.Changelog != "":
+		// The table already has the effects of these offsets, so they must not be processed again.
 		a.rewindTo = &scheduler.Position{Offset: a.next, LeaderEpoch: -1}
-		failures = append(failures, *scheduler.Ending(OpReset, 0, partitionErr(a.id.Topic, a.id.Index, changelog.WentBack(a.next, first))))
+		err := partitionErr(a.id.Topic, a.id.Index, changelog.WentBack(a.next, first))
+		failures = append(failures, *scheduler.Ending(OpReset, 0, err))
 	case first < a.next:
-		failures = append(failures, jumped(a, first))
+		failures = append(failures, a.jumpTo(first))
 	case first > a.next && f.LogStartOffset > a.next:
 		failures = append(failures, ms.fellBehind(a, f.LogStartOffset, first))
 	}
-	a.noResetUpTo, a.hasRecords = -1, true
+	a.noResetUpTo = -1
+	a.hasRecords = true
 	return failures
 }
 
-// jumped describes how kgo has reset a partition's position, and records the new one.
-func jumped(a *assignment, to int64) scheduler.Failure {
+// jumpTo moves the position to where the log has forced it, and returns a failure that describes the jump.
+func (a *assignment) jumpTo(to int64) scheduler.Failure {
 	from := a.next
 	a.next = to
 	var finished int64
@@ -51,23 +55,29 @@ func jumped(a *assignment, to int64) scheduler.Failure {
 // skip is a jump over deleted records that no record has followed. Unless the scheduler learns of it, the
 // group keeps their gaps, and each new owner reports them again.
 type skip struct {
-	a              *assignment
-	next, logStart int64
+	a        *assignment
+	next     int64 // a's position after the jump; the skip is obsolete once that changes
+	logStart int64 // the position that the scheduler is told of
 }
 
-// noteSkip makes a poll return the skip. s.mu is held.
-func (ms *membership) noteSkip(a *assignment, logStart int64) {
-	if ms.skips = append(ms.skips, skip{a, a.next, logStart}); ms.interruptPoll != nil {
-		ms.interruptPoll()
-	}
+// queueSkip makes the running poll, or else the next, return a skip. s.mu is held.
+func (ms *membership) queueSkip(a *assignment, logStart int64) {
+	ms.skips = append(ms.skips, skip{a: a, next: a.next, logStart: logStart})
+	ms.interrupt()
 }
 
 // takeSkips returns an empty batch for each skip after which nothing was fetched. s.mu is held.
 func (ms *membership) takeSkips() (batches []scheduler.Batch[*kgo.Record]) {
 	for _, s := range ms.skips {
-		if a := s.a; ms.owned.of(a.id) != nil && a.next == s.next && a.rewindTo == nil {
-			batches = append(batches, scheduler.Batch[*kgo.Record]{Partition: a.id, Next: scheduler.Position{Offset: s.logStart, LeaderEpoch: -1}, Rewinds: a.rewinds})
+		a := s.a
+		hasEnded := ms.owned.of(a.id) == nil
+		hasMoved := a.next != s.next || a.rewindTo != nil
+		if hasEnded || hasMoved {
+			continue
 		}
+		batches = append(batches, scheduler.Batch[*kgo.Record]{
+			Partition: a.id, Next: scheduler.Position{Offset: s.logStart, LeaderEpoch: -1}, Rewinds: a.rewinds,
+		})
 	}
 	ms.skips = nil
 	return batches

@@ -24,17 +24,17 @@ import (
 //
 // In all cases the loop continues at the log's start, as kgo does for a partition that it is reading.
 
-// listEnd returns the offset after the last finished one, or -1 if there is none.
-func listEnd(f scheduler.Finished) int64 {
+// finishedEnd returns the offset after the last finished one, or -1 if there is none.
+func finishedEnd(f scheduler.Finished) int64 {
 	if len(f.Ranges) == 0 {
 		return -1
 	}
 	return f.Ranges[len(f.Ranges)-1].To
 }
 
-// logStartsInLists returns the log start of each partition where that lies beyond the committed offset,
-// but not beyond the stored list. If a leader does not respond, overridesReset corrects kgo later.
-func (ms *membership) logStartsInLists(ctx context.Context, metadata map[partitionKey]offsetmeta.Metadata) map[partitionKey]int64 {
+// logStartsAmongGaps returns the log start of each partition where that lies beyond the committed offset, but not
+// beyond the finished ranges. If a leader does not respond, overridesReset corrects kgo later.
+func (ms *membership) logStartsAmongGaps(ctx context.Context, metadata map[partitionKey]offsetmeta.Metadata) map[partitionKey]int64 {
 	timestamps := make(map[partitionKey]int64)
 	for key, m := range metadata {
 		if len(m.Finished.Ranges) > 0 {
@@ -46,17 +46,18 @@ func (ms *membership) logStartsInLists(ctx context.Context, metadata map[partiti
 	}
 	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
 	defer cancel()
-	found, _ := ms.list(ctx, request.ReadUncommitted, timestamps)
+	found, _ := ms.listOffsets(ctx, request.ReadUncommitted, timestamps)
 	starts := make(map[partitionKey]int64)
 	for key, start := range found {
-		if m := metadata[key]; m.Offset < start.offset && start.offset <= listEnd(m.Finished) {
+		if m := metadata[key]; m.Offset < start.offset && start.offset <= finishedEnd(m.Finished) {
 			starts[key] = start.offset
 		}
 	}
 	return starts
 }
 
-// hasNoResetOffset reads a flag of kgo.Offset that has no accessor. AtCommitted sets it, and At keeps it.
+// hasNoResetOffset reports whether the user has set kgo.NoResetOffset. That is a flag of kgo.Offset without an
+// accessor. AtCommitted sets the flag and At keeps it, so the two offsets below are equal only if o has it.
 func (ms *membership) hasNoResetOffset() bool {
 	o, _ := ms.cl.OptValue(kgo.ConsumeResetOffset).(kgo.Offset)
 	return o.At(0) == o.AtCommitted().At(0)
@@ -68,8 +69,8 @@ func (ms *membership) skipToLogStarts(starts map[partitionKey]int64) {
 	ms.mu.Lock()
 	for key, start := range starts {
 		if a := ms.owned.partitions[key]; a != nil && a.next < start {
-			failures = append(failures, jumped(a, start))
-			ms.noteSkip(a, start)
+			failures = append(failures, a.jumpTo(start))
+			ms.queueSkip(a, start)
 		}
 	}
 	ms.mu.Unlock()
@@ -86,21 +87,15 @@ func (a *assignment) overridesReset(logStart, to int64) bool {
 // fellBehind handles a position that retention has deleted, after which kgo has jumped to an offset. It
 // may leave a rewind pending. s.mu is held.
 func (ms *membership) fellBehind(a *assignment, logStart, to int64) scheduler.Failure {
-	f := jumped(a, min(logStart, to))
+	f := a.jumpTo(min(logStart, to))
 	switch {
 	case a.overridesReset(logStart, to):
 		ms.rewindSoon(a, scheduler.Position{Offset: logStart, LeaderEpoch: -1})
 	case logStart < to:
-		a.next, f.Err = to, fmt.Errorf("%w; the loop continues at offset %d", f.Err, to)
+		a.next = to
+		f.Err = fmt.Errorf("%w; the loop continues at offset %d", f.Err, to)
 	}
 	return f
-}
-
-// rewindSoon makes the next poll begin with SetOffsets. s.mu is held.
-func (ms *membership) rewindSoon(a *assignment, to scheduler.Position) {
-	if a.rewindTo, ms.mustRewind = &to, true; ms.interruptPoll != nil {
-		ms.interruptPoll()
-	}
 }
 
 // awaitsFirstTurn reports whether the loop has paused a partition before kgo has returned any of its records, and has
@@ -113,27 +108,33 @@ func (a *assignment) awaitsFirstTurn() bool {
 func (a *assignment) mayHideReset() bool { return a.noResetUpTo >= 0 && !a.isInKgo() }
 
 // checkLogStarts finds the positions that retention has deleted while kgo returned nothing. waiting has the partitions
-// that have had records to fetch since the last check, and whether they are overdue. It returns an error for one that
-// is overdue for another reason.
+// that have had records to fetch since the last check, and says for each whether its records are overdue. If those of
+// a partition are overdue although its position is not known to be deleted, checkLogStarts returns an error.
 func (ms *membership) checkLogStarts(ctx context.Context, waiting map[*assignment]bool) (err error) {
 	mayOverride := !ms.hasNoResetOffset()
 	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Earliest, func(a *assignment) bool {
 		isOverdue, isWaiting := waiting[a]
-		return isOverdue || mayOverride && (isWaiting && a.mayHideReset() || a.awaitsFirstTurn())
+		mayBeReset := isWaiting && a.mayHideReset()
+		mayNeedOverride := mayBeReset || a.awaitsFirstTurn()
+		return isOverdue || mayOverride && mayNeedOverride
 	})
 	var resets []scheduler.Failure
 	ms.mu.Lock()
 	for key, a := range ms.owned.partitions {
+		hasMoved := a.next != a.nextAtCheck || a.rewindTo != nil
+		if hasMoved {
+			continue
+		}
 		isOverdue, isWaiting := waiting[a]
 		start, isListed := starts[key]
 		isDeleted := isListed && start.offset > a.next
-		switch hasMoved := a.next != a.checked || a.rewindTo != nil; {
-		case hasMoved:
+		needsOverride := isWaiting && a.mayHideReset() && start.offset <= a.noResetUpTo
+		switch {
 		case isListed && !isDeleted && a.awaitsFirstTurn():
-			a.noResetUpTo = math.MaxInt64
-		case isDeleted && (isOverdue || isWaiting && a.mayHideReset() && start.offset <= a.noResetUpTo):
+			a.noResetUpTo = math.MaxInt64 // the position is in the log, so the loop overrides any later reset
+		case isDeleted && (isOverdue || needsOverride):
 			resets = append(resets, ms.fellBehind(a, start.offset, max(a.end, start.offset)))
-			ms.noteSkip(a, start.offset)
+			ms.queueSkip(a, start.offset)
 		case isOverdue && err == nil:
 			err = partitionErr(key.topic, key.index, fmt.Errorf("fetches return nothing from offset %d, although the partition ends at %d", a.next, a.end))
 		}

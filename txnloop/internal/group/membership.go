@@ -13,15 +13,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/kafka/coordinator"
-	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// membership is a kgo client in the group. Source.mu guards its state.
+// membership is one kgo client in the group. Source.mu guards its state, unless a comment says otherwise.
 type membership struct {
 	*Source
 	polling
@@ -29,22 +27,25 @@ type membership struct {
 	health
 
 	cl          *kgo.Client
-	ready       chan struct{} // closed when cl is set and the membership is current
-	closeClient context.CancelFunc
+	ready       chan struct{}      // is closed when cl is set and the membership is current
+	closeClient context.CancelFunc // cancels the context of cl
 	// ctx is canceled when the membership is abandoned. Nothing is committed under it from then on.
 	ctx     context.Context
 	abandon context.CancelFunc
 
 	fetchWatch fetchWatch // has a lock of its own
 
-	owned    ownership
-	knownIDs map[string][16]byte // the topic IDs that cl has seen; kgo keeps to the first
-	// stored is from the last OffsetFetch. Only the goroutine in which kgo fetches offsets uses it.
+	owned ownership
+	// knownIDs has the topic IDs that cl has seen. kgo keeps using a topic's first ID after it is recreated.
+	knownIDs map[string][16]byte
+	// stored has the committed offsets from kgo's last OffsetFetch. Only the goroutine in which kgo fetches
+	// offsets uses it.
 	stored map[partitionKey]storedOffset
 
-	postponedMu sync.Mutex // guards postponed, and is held while they run
-	postponed   []func()   // callbacks of the user
-	// mustLeave is closed when callbacks may no longer wait for a call, because kgo leaves only after them.
+	callbacksMu      sync.Mutex // guards pendingCallbacks, and is held while they run
+	pendingCallbacks []func()   // the calls of the user's callbacks that have not run yet, oldest first
+	// mustLeave is closed when the user's callbacks may no longer wait for a call of the handler, because kgo
+	// leaves the group only after they have returned.
 	mustLeave chan struct{}
 }
 
@@ -52,17 +53,29 @@ type membership struct {
 // quick join could assign a partition first. The ResumeFetch after its table's restore would then find no
 // membership, and the partition would stay paused.
 func (s *Source) newMembership(ctx context.Context) (*membership, error) {
-	ms := &membership{Source: s, ready: make(chan struct{}), mustLeave: make(chan struct{}), knownIDs: make(map[string][16]byte)}
-	ms.owned.partitions, ms.starting, ms.joiningSince = make(map[partitionKey]*assignment), make(map[partitionKey]time.Time), time.Now()
-	ms.seeks, ms.fetchWatch.brokers = make(map[*assignment]seek), make(map[int32]brokerFetches)
+	ms := &membership{
+		Source:     s,
+		seeking:    seeking{seeks: make(map[*assignment]seek)},
+		health:     health{joiningSince: time.Now(), starting: make(map[partitionKey]time.Time)},
+		ready:      make(chan struct{}),
+		fetchWatch: fetchWatch{brokers: make(map[int32]brokerFetches)},
+		owned:      ownership{partitions: make(map[partitionKey]*assignment)},
+		knownIDs:   make(map[string][16]byte),
+		mustLeave:  make(chan struct{}),
+	}
 	ms.ctx, ms.abandon = context.WithCancel(ctx)
 	clientCtx, closeClient := context.WithCancel(context.WithoutCancel(s.cfg.Values))
 	cl, err := kgo.NewClient(append(slices.Clip(s.cfg.Opts),
-		kgo.WithContext(clientCtx), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.KeepControlRecords(), kgo.WithHooks(hooks{ms}),
+		kgo.WithContext(clientCtx),
+		kgo.DisableAutoCommit(),
+		kgo.BlockRebalanceOnPoll(),
+		kgo.KeepControlRecords(),
+		kgo.WithHooks(hooks{ms}),
 		kgo.OnPartitionsAssigned(ms.callback(ms.assigned, s.cfg.OnAssigned, false)),
 		kgo.OnPartitionsRevoked(ms.callback(ms.revoked, s.cfg.OnRevoked, true)),
 		kgo.OnPartitionsLost(ms.callback(ms.lost, s.cfg.OnLost, false)),
-		kgo.OnOffsetsFetched(ms.offsetsFetched), kgo.AdjustFetchOffsetsFn(ms.start),
+		kgo.OnOffsetsFetched(ms.offsetsFetched),
+		kgo.AdjustFetchOffsetsFn(ms.start),
 	)...)
 	if err != nil {
 		ms.abandon()
@@ -76,7 +89,8 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	partBytes, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
 	ms.partsPerResponse = int(responseBytes / max(1, partBytes))
 	s.update(func() {
-		ms.cl, ms.closeClient = cl, closeClient
+		ms.cl = cl
+		ms.closeClient = closeClient
 		ms.owned.isStatic = instanceID != ""
 		ms.owned.hasEagerBalancer = slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() })
 		s.current = ms
@@ -122,12 +136,11 @@ func (h hooks) OnGroupManageError(err error) {
 	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()
-	f := scheduler.Failure{Op: "poll", Err: &kgo.ErrGroupSession{Err: err}}
-	f.Ends = member.IsPermanent(err) || ms.IsPermanent(err)
-	f.Fatal = f.Ends
-	ms.report(f)
+	ends := member.IsPermanent(err) || ms.IsPermanent(err)
+	ms.report(scheduler.Failure{Op: "poll", Fatal: ends, Ends: ends, Err: &kgo.ErrGroupSession{Err: err}})
 }
 
+// generation returns the member ID and the generation that kgo has now.
 func (ms *membership) generation() (g generation) {
 	g.memberID, g.number = ms.cl.GroupMetadata()
 	return g
@@ -135,11 +148,12 @@ func (ms *membership) generation() (g generation) {
 
 var errInterrupted = errors.New("the member has missed a rebalance, so it restarts at the group's committed offsets")
 
-// assigned ends a rebalance, and aborts what the last owner of the new partitions has left open. kgo
-// fetches their offsets afterward, which it cannot while such a transaction has some.
+// assigned is kgo's OnPartitionsAssigned. It ends a rebalance, and aborts the transactions that the last owner of
+// the new partitions has left open. kgo fetches their offsets afterward, which it cannot do while such a
+// transaction has pending offsets for them.
 func (ms *membership) assigned(added map[string][]int32) {
 	ms.paceRestarts()
-	ms.forget(added) // kgo assigns a recreated topic again
+	ms.endAssignments(added) // kgo assigns a recreated topic again
 	g := ms.generation()
 	var ids []string
 	ms.mu.Lock()
@@ -147,14 +161,15 @@ func (ms *membership) assigned(added map[string][]int32) {
 	if !isContinuous {
 		ms.abandon()
 	}
-	ms.isJoined, ms.joiningSince = true, time.Time{}
+	ms.isJoined = true
+	ms.joiningSince = time.Time{}
 	if len(ms.starting) == 0 { // otherwise kgo has only restarted the session
 		ms.problem = nil
 	}
 	for topic, indexes := range added {
 		for _, i := range indexes {
 			ms.starting[partitionKey{topic, i}] = time.Now()
-			ids = append(ids, ms.idsOf(topic, i).Names...)
+			ids = append(ids, ms.transactionalIDsOf(topic, i).Names...)
 		}
 	}
 	if len(ms.starting) == 0 { // otherwise the same error may end this session too
@@ -170,20 +185,15 @@ func (ms *membership) assigned(added map[string][]int32) {
 	ms.post(scheduler.Rejoined{})
 	if len(ids) > 0 {
 		ms.adoptOrphans(added)
-		sources.TakeOver(ms.ctx, ms.cfg.Client, func(ctx context.Context) ([]string, error) { return ms.mayBeOpen(ctx, ids), nil }, func(f scheduler.Failure) {
-			if errors.Is(f.Err, kerr.TransactionalIDAuthorizationFailed) { // the first commit would fail too
-				f = *scheduler.Ending(f.Op, 0, sources.NameIDsACL(f.Err, ms.cfg.IDPrefix))
-			}
-			ms.report(f)
-		})
+		ms.takeOver(ids)
 	}
 }
 
 // restartInterval is the least time between two sessions that do not get their offsets.
 const restartInterval = 250 * time.Millisecond
 
-// paceRestarts prevents a busy loop: if kgo cannot connect to fetch the offsets, it restarts a KIP-848
-// session without a backoff.
+// paceRestarts delays a session if the last one began less than restartInterval ago and did not get its offsets. That
+// prevents a busy loop: if kgo cannot connect to fetch the offsets, it restarts a KIP-848 session without a backoff.
 func (ms *membership) paceRestarts() {
 	var delay time.Duration
 	ms.mu.Lock()
@@ -197,36 +207,11 @@ func (ms *membership) paceRestarts() {
 	}
 }
 
-// idsOf returns a partition's transactional IDs. They are distinct because no topic name has a slash.
-func (s *Source) idsOf(topic string, index int32) *sources.IDs {
-	return sources.TwoIDs(fmt.Sprintf("%s/%s/%d", s.cfg.IDPrefix, topic, index))
-}
-
-// mayBeOpen leaves out the IDs that are known to have no open transaction, at the cost of one request
-// for each coordinator. Brokers before Kafka 3.0 cannot tell. IDs that are known to have one come first,
-// so that they do not queue behind those of an unreachable coordinator.
-func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
-	defer cancel()
-	req := request.DescribeTransactions(ids...)
-	ended, open := make(map[string]bool, len(ids)), []string{}
-	for _, shard := range s.cfg.Client.KgoClient().RequestSharded(ctx, req) {
-		if resp, ok := shard.Resp.(*kmsg.DescribeTransactionsResponse); ok && resp != nil {
-			for _, t := range resp.TransactionStates {
-				isOngoing := coordinator.Description(t).IsOngoing()
-				ended[t.TransactionalID] = t.ErrorCode == kerr.TransactionalIDNotFound.Code || t.ErrorCode == 0 && !isOngoing
-				if t.ErrorCode == 0 && isOngoing {
-					open = append(open, t.TransactionalID)
-				}
-			}
-		}
-	}
-	return append(open, slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return ended[id] || slices.Contains(open, id) })...)
-}
-
-// revoked waits until the work on the partitions is committed. kgo also calls it before each join,
-// without partitions if the group is cooperative. Only a cautious member waits then: others keep
-// working during the join, and with KIP-848 kgo sends no heartbeat until that call returns.
+// revoked is kgo's OnPartitionsRevoked. It waits until the work on the partitions is committed.
+//
+// kgo also calls it before each join, without partitions if the group is cooperative. Only a cautious member
+// waits then. Other members keep working during the join, and with KIP-848, kgo sends no heartbeat until
+// the callback returns.
 func (ms *membership) revoked(partitions map[string][]int32) {
 	allowed := make(chan struct{})
 	ms.mu.Lock()
@@ -234,18 +219,19 @@ func (ms *membership) revoked(partitions map[string][]int32) {
 	for _, a := range owned {
 		a.revoking = true
 	}
-	e := scheduler.Revoking{Partitions: idsOf(owned), Suspend: ms.owned.isCautious(), Allow: func() { close(allowed) }}
+	e := scheduler.Revoking{Partitions: partitionIDsOf(owned), Suspend: ms.owned.isCautious(), Allow: func() { close(allowed) }}
 	ms.mu.Unlock()
 	if ms.ctx.Err() != nil {
 		return
 	}
-	if ms.post(e); len(owned) > 0 || e.Suspend {
+	ms.post(e)
+	if len(owned) > 0 || e.Suspend {
 		select {
 		case <-allowed:
 		case <-ms.ctx.Done():
 		}
 	}
-	ms.forget(partitions)
+	ms.endAssignments(partitions)
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if e.Suspend && ms.joiningSince.IsZero() {
@@ -253,12 +239,13 @@ func (ms *membership) revoked(partitions map[string][]int32) {
 	}
 }
 
-// lost drops everything. kgo names what the group has assigned last, which leaves out a revocation
-// that had not begun.
+// lost is kgo's OnPartitionsLost. It ends all assignments, and ignores kgo's list. That has what the group assigned
+// last, so it lacks the partitions whose revocation had not begun.
 func (ms *membership) lost(map[string][]int32) {
 	all := make(map[string][]int32)
 	ms.mu.Lock()
-	if ms.isJoined = false; ms.joiningSince.IsZero() {
+	ms.isJoined = false
+	if ms.joiningSince.IsZero() {
 		ms.joiningSince = time.Now()
 	}
 	for key := range ms.owned.partitions {
@@ -266,11 +253,12 @@ func (ms *membership) lost(map[string][]int32) {
 	}
 	clear(ms.starting)
 	ms.mu.Unlock()
-	ms.forget(all)
+	ms.endAssignments(all)
 }
 
-// forget ends the assignments of partitions. Those of an abandoned membership end in close.
-func (ms *membership) forget(partitions map[string][]int32) {
+// endAssignments ends the assignments of partitions, and tells the scheduler. Those of an abandoned membership end in
+// close instead.
+func (ms *membership) endAssignments(partitions map[string][]int32) {
 	ms.mu.Lock()
 	var owned []*assignment
 	if ms.ctx.Err() == nil {
@@ -288,7 +276,7 @@ func (ms *membership) forget(partitions map[string][]int32) {
 	}
 	ms.mu.Unlock()
 	if len(owned) > 0 {
-		ms.post(scheduler.Lost{Partitions: idsOf(owned)})
+		ms.post(scheduler.Lost{Partitions: partitionIDsOf(owned)})
 	}
 }
 
@@ -298,20 +286,22 @@ const leaveLimit = 3 * time.Second
 // close leaves the group and closes the client.
 func (ms *membership) close() {
 	ms.mu.Lock()
-	lost := scheduler.Lost{Partitions: idsOf(slices.Collect(maps.Values(ms.owned.partitions)))}
+	lost := scheduler.Lost{Partitions: partitionIDsOf(slices.Collect(maps.Values(ms.owned.partitions)))}
 	ms.mu.Unlock()
 	ms.post(lost)
 	ctx, cancel := context.WithTimeout(context.Background(), leaveLimit)
 	defer cancel()
-	defer time.AfterFunc(leaveLimit/3, func() { close(ms.mustLeave) }).Stop()
+	callbacksTimer := time.AfterFunc(leaveLimit/3, func() { close(ms.mustLeave) })
+	defer callbacksTimer.Stop()
 	if err := ms.cl.LeaveGroupContext(ctx); err != nil {
 		ms.report(scheduler.Failure{Op: "leave", Err: fmt.Errorf("the group may wait for this member until its session timeout: %w", err)})
 	}
-	if ms.postponedMu.TryLock() { // otherwise a callback of the user has not returned
-		ms.runPostponed(nil)
-		ms.postponedMu.Unlock()
+	isLocked := ms.callbacksMu.TryLock()
+	if isLocked { // otherwise a callback of the user has not returned
+		ms.runPendingCallbacks(nil)
+		ms.callbacksMu.Unlock()
 	}
 	ms.closeClient() // otherwise Close would wait for the group too
 	ms.cl.Close()
-	ms.post(lost) // a callback may have been about to announce them
+	ms.post(lost) // a callback may have posted Assigned for these partitions since the first time
 }

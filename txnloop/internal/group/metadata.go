@@ -26,8 +26,8 @@ type storedOffset struct {
 	metadata string
 }
 
-// offsetsFetched keeps kgo's response for start, which kgo calls next. A request of our own could return
-// the metadata of another commit than the one whose offset kgo uses.
+// offsetsFetched is kgo's OnOffsetsFetched. It keeps the response for start, which kgo calls next. A request of our own
+// could return the metadata of another commit than the one whose offset kgo uses.
 func (ms *membership) offsetsFetched(ctx context.Context, cl *kgo.Client, resp *kmsg.OffsetFetchResponse) error {
 	stored := make(map[partitionKey]storedOffset)
 	for _, g := range resp.Groups {
@@ -50,12 +50,14 @@ func (ms *membership) offsetsFetched(ctx context.Context, cl *kgo.Client, resp *
 func (ms *membership) readMetadata(positions map[partitionKey]scheduler.Position, topics map[string]query.Topic) (map[partitionKey]offsetmeta.Metadata, error) {
 	valid := make(map[partitionKey]offsetmeta.Metadata)
 	for key, at := range positions {
-		stored, topic := ms.stored[key], topics[key.topic]
+		stored := ms.stored[key]
+		topic := topics[key.topic]
 		discard := func(reason string) {
 			ms.cfg.Warn("discarding the metadata of a committed offset, because "+reason+"; any records committed beyond it are processed again",
 				"topic", key.topic, "partition", key.index, "offset", stored.offset)
 		}
-		switch m, err := offsetmeta.Decode(stored.metadata); {
+		m, err := offsetmeta.Decode(stored.metadata)
+		switch {
 		case err != nil:
 			return nil, unreadable(key, stored.offset, err)
 		case m.IsEmpty():
@@ -74,6 +76,7 @@ func (ms *membership) readMetadata(positions map[partitionKey]scheduler.Position
 	return valid, nil
 }
 
+// unreadable returns the permanent error for metadata that cannot be decoded, with advice for the operator.
 func unreadable(key partitionKey, offset int64, err error) error {
 	remedy := fmt.Sprintf("reset the group's offset to %d, which repeats any records that were committed beyond it", offset)
 	if errors.Is(err, offsetmeta.ErrVersion) {
@@ -82,8 +85,8 @@ func unreadable(key partitionKey, offset int64, err error) error {
 	return member.Permanent(partitionErr(key.topic, key.index, fmt.Errorf("%w; %s", err, remedy)))
 }
 
-// logEndTimeout is short because all new partitions wait. Without a response, the scheduler still
-// detects a truncation by the leader epoch of the new records.
+// logEndTimeout limits the lookups that compare finished ranges with a log. It is short because all new partitions
+// wait. Without a response, the scheduler still detects a truncation by the leader epoch of the new records.
 const logEndTimeout = time.Second
 
 // cutAtLogEnd drops the finished offsets that a log no longer has, since new records will get them.
@@ -99,7 +102,7 @@ func (ms *membership) cutAtLogEnd(ctx context.Context, metadata map[partitionKey
 	}
 	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
 	defer cancel()
-	ends, _ := ms.list(ctx, request.ReadUncommitted, timestamps)
+	ends, _ := ms.listOffsets(ctx, request.ReadUncommitted, timestamps)
 	for key := range timestamps {
 		m := metadata[key]
 		end, ok := ends[key]
@@ -107,7 +110,8 @@ func (ms *membership) cutAtLogEnd(ctx context.Context, metadata map[partitionKey
 		// A leader that has not yet learned of its successor returns an old end. Without topic IDs, a
 		// lower epoch more likely means that the topic was recreated.
 		isFormerLeader := end.leaderEpoch >= 0 && end.leaderEpoch < m.Finished.LeaderEpoch && m.TopicID != [16]byte{}
-		if !ok || end.offset < 0 || end.offset > last || isFormerLeader {
+		isEndKnown := ok && end.offset >= 0 && !isFormerLeader
+		if !isEndKnown || end.offset > last {
 			continue
 		}
 		m.Finished = m.Finished.Within(0, end.offset)
@@ -117,8 +121,8 @@ func (ms *membership) cutAtLogEnd(ctx context.Context, metadata map[partitionKey
 	}
 }
 
-// metadataFor returns the text to commit with an offset. It leaves out a note that would exceed the limit,
-// since that only serves a check.
+// metadataFor returns the metadata to commit with an offset. That includes a linked handler's note on the records that
+// the offset covers, unless the text would then exceed limit. The note only serves a check, so it may be left out.
 func (a *assignment) metadataFor(o scheduler.Offset, limit int) string {
 	note := a.linked.TakeCovered(func(offset int64) bool {
 		return offset < o.Position.Offset || len(o.Finished.Within(offset, offset+1).Ranges) > 0
@@ -129,6 +133,7 @@ func (a *assignment) metadataFor(o scheduler.Offset, limit int) string {
 	return a.encode(o, "")
 }
 
+// encode returns the metadata of an offset: its finished ranges, the inherited sections, the note and the checkpoint.
 func (a *assignment) encode(o scheduler.Offset, note string) string {
 	sections := a.sections
 	if note != "" || o.Checkpoint != "" {
@@ -144,7 +149,7 @@ func (a *assignment) encode(o scheduler.Offset, note string) string {
 	return offsetmeta.Metadata{TopicID: a.topicID, Offset: o.Position.Offset, Finished: o.Finished, Sections: sections}.Encode()
 }
 
-// Assignment returns that of a partition, or nil if the member does not own it.
+// Assignment returns what a linked handler sees of a partition's assignment, or nil if the member does not own it.
 func (s *Source) Assignment(topic string, index int32) *loopcall.Assignment {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -14,7 +14,7 @@ func (s *Source) Group() string { return s.cfg.Group }
 // Transport returns the client for lookups.
 func (s *Source) Transport() *transport.Client { return s.tc }
 
-// Generation returns that of the member's last assignment.
+// Generation returns the generation of the member's last assignment, or 0 if there is no active membership.
 func (s *Source) Generation() int32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -24,7 +24,8 @@ func (s *Source) Generation() int32 {
 	return 0
 }
 
-// Unfetched uses the high watermarks of the last health check, and sends no request.
+// Unfetched returns the offsets from each partition's position to its high watermark. It uses the high watermarks
+// that it knows, and sends no request.
 func (s *Source) Unfetched(context.Context) (map[scheduler.PartitionID]member.Span, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,7 +19,7 @@ func (ms *membership) adoptOrphans(added map[string][]int32) {
 				for _, i := range indexes {
 					key := partitionKey{topic, i}
 					if _, isStarting := ms.starting[key]; isStarting || ms.owned.partitions[key] != nil {
-						ids = append(ids, ms.idsOf(topic, i).Names...)
+						ids = append(ids, ms.transactionalIDsOf(topic, i).Names...)
 					}
 				}
 			}

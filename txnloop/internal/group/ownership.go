@@ -12,6 +12,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
+// partitionKey identifies a partition. Unlike a scheduler.PartitionID, it is the same in each assignment.
 type partitionKey struct {
 	topic string
 	index int32
@@ -19,40 +20,40 @@ type partitionKey struct {
 
 func keyOf(id scheduler.PartitionID) partitionKey { return partitionKey{id.Topic, id.Index} }
 
-// assignment is the time for which a member owns a partition.
+// assignment is the state of a partition for as long as the member owns it. Source.mu guards it.
 type assignment struct {
 	pausing
 
 	id       scheduler.PartitionID
 	topicID  [16]byte
-	ids      *sources.IDs
-	revoking bool
+	ids      *sources.IDs // the partition's transactional IDs
+	revoking bool         // the group is taking the partition away, and waits for the work on it
 
-	began     storedOffset       // what the group had at the beginning
-	inherited scheduler.Finished // what earlier owners have committed past gaps
-	sections  map[string]string  // of the metadata, which each commit repeats
-	linked    *loopcall.Assignment
+	began     storedOffset         // what the group had committed when the assignment began
+	inherited scheduler.Finished   // what earlier owners have committed past gaps
+	sections  map[string]string    // the sections of the inherited metadata that each commit repeats
+	linked    *loopcall.Assignment // what a linked handler, such as the inbox's, sees of the assignment
 
-	next    int64 // after everything polled; -1 if unknown
-	end     int64 // the last stable offset; -1 if unknown
-	checked int64 // next at the last health check
-	high    int64 // the high watermark; -1 if unknown
+	next        int64 // the position, which follows everything that was polled; -1 if unknown
+	end         int64 // the last stable offset; -1 if unknown
+	nextAtCheck int64 // the value of next at the last health check; -1 before the first
+	high        int64 // the high watermark; -1 if unknown
 
-	// noResetUpTo is the highest log start at which the loop overrides kgo's reset offset. It is -1 once kgo
-	// has returned records, because kgo then continues at the log start itself.
+	// noResetUpTo is the highest log start at which the loop overrides kgo's reset offset: see logstart.go. It
+	// is -1 once kgo has returned records, because kgo then continues at the log start itself.
 	noResetUpTo int64
-	hasRecords  bool // kgo has returned some
+	hasRecords  bool // kgo has returned records of this assignment
 
-	unverified *seek // the last seek, until a record has followed it
-	noSeekUpTo int64 // the target of the last seek that was undone
+	unverified *seek // the last seek, until a record has followed it; otherwise nil
+	noSeekUpTo int64 // the target of the last seek that was undone, up to which no other is tried
 
 	waitingSince time.Time // the last health check at which no records were known to wait for a fetch
 
-	heldAt    int64     // where an open transaction holds back the fetches
-	heldSince time.Time // zero if none does
+	heldAt    int64     // the offset at which an open transaction holds back the fetches
+	heldSince time.Time // when a health check first saw that; zero if no transaction holds them back
 
-	rewinds  int
-	rewindTo *scheduler.Position // nil unless a rewind is pending
+	rewinds  int                 // the serial of the scheduler's last Rewind, which each batch repeats
+	rewindTo *scheduler.Position // the target of the pending rewind, or nil
 }
 
 // generation identifies a member in one generation of its group. With KIP-848, the number is the
@@ -77,11 +78,13 @@ type generation struct {
 // generation of its last assignment. Making every member cautious was rejected, because the whole group
 // would stop working while a rebalance waits for one dead member.
 type ownership struct {
-	isClassic, isStatic, hasEagerBalancer bool
+	isClassic        bool // kgo has sent a JoinGroup, so the group does not use KIP-848
+	isStatic         bool // the member has an instance ID
+	hasEagerBalancer bool // one of the member's balancers is not cooperative
 
-	assignedIn generation
+	assignedIn generation // the generation at the last call of OnPartitionsAssigned
 	partitions map[partitionKey]*assignment
-	inUse      *assignment // whose transactional IDs the member uses
+	inUse      *assignment // the assignment whose transactional IDs the member last chose, or nil
 }
 
 var errRevoked = errors.New("the group has taken the partitions away, and another member may process their records")
@@ -93,13 +96,18 @@ func (o *ownership) isCautious() bool { return o.isClassic && (o.isStatic || o.h
 func (o *ownership) enter(g generation) bool {
 	last := o.assignedIn
 	o.assignedIn = g
+	if len(o.partitions) == 0 {
+		return true
+	}
 	missedOne := o.isClassic && o.isStatic && g.number > last.number+1
-	return len(o.partitions) == 0 || g.memberID == last.memberID && !missedOne
+	return g.memberID == last.memberID && !missedOne
 }
 
 // check returns nil if offsets may be committed under g, which must have been read before the call.
 func (o *ownership) check(g generation, offsets []scheduler.Offset) error {
-	if g.memberID != o.assignedIn.memberID || o.isCautious() && g != o.assignedIn {
+	isOtherMember := g.memberID != o.assignedIn.memberID
+	mayBeReassigned := o.isCautious() && g != o.assignedIn
+	if isOtherMember || mayBeReassigned {
 		return errRevoked
 	}
 	for _, offset := range offsets {
@@ -130,9 +138,9 @@ func (o *ownership) among(partitions map[string][]int32) (owned []*assignment) {
 	return owned
 }
 
-// ids returns the transactional IDs of the member's lowest partition, and keeps to them while it has
-// that. The partition's next owner knows by them where to look for an open transaction, so those of a
-// partition that is being revoked are the last choice.
+// ids returns the transactional IDs of the member's lowest partition, and keeps returning those for as long as
+// the member has that partition. A partition's next owner looks for an open transaction under its IDs, so the IDs
+// of a partition that is being revoked are the last choice.
 func (o *ownership) ids() (*sources.IDs, error) {
 	if len(o.partitions) == 0 {
 		return nil, errRevoked
@@ -155,7 +163,7 @@ func (o *ownership) ids() (*sources.IDs, error) {
 	return o.inUse.ids, nil
 }
 
-func idsOf(assignments []*assignment) []scheduler.PartitionID {
+func partitionIDsOf(assignments []*assignment) []scheduler.PartitionID {
 	ids := make([]scheduler.PartitionID, len(assignments))
 	for i, a := range assignments {
 		ids[i] = a.id

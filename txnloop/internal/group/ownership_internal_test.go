@@ -20,7 +20,7 @@ func assign(o *ownership, topic string, index int32, epoch int64) *assignment {
 }
 
 func offsetsOf(assignments ...*assignment) (offsets []scheduler.Offset) {
-	for _, id := range idsOf(assignments) {
+	for _, id := range partitionIDsOf(assignments) {
 		offsets = append(offsets, scheduler.Offset{Partition: id})
 	}
 	return offsets

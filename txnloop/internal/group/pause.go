@@ -15,24 +15,25 @@ import (
 // For the last partition of a response, that races with the next fetch. If the fetch wins, the partition is resumed when
 // its records arrive, and paused again after them.
 
-// pauseState is what the scheduler has asked for.
+// pauseState is the kind of pause that the scheduler has requested for a partition.
 type pauseState uint8
 
 const (
-	notPaused pauseState = iota
-	pausedKeeping
-	pausedDropping
+	notPaused      pauseState = iota
+	pausedKeeping             // polls still return the records that kgo has fetched
+	pausedDropping            // kgo drops the records that it has fetched
 )
 
-// maxLateParts responses are kept for a partition after its pause. The next is dropped, which ends the races.
+// maxLateParts is how many parts are kept for a partition after its pause. The next is dropped, which ends the races.
 const maxLateParts = 8
 
-// pausing is an assignment's state. Source.mu guards it, and the atomic fields are also read without.
+// pausing is the pause state of an assignment. Source.mu guards it, but OnFetchRecordBuffered also uses the atomic
+// fields without that lock.
 type pausing struct {
 	pause         pauseState
-	lateParts     int
-	isPausedInKgo atomic.Bool
-	bufferedTo    atomic.Int64 // after the last record that kgo has fetched
+	lateParts     int          // how many parts have arrived while kgo had the partition paused, since setPause
+	isPausedInKgo atomic.Bool  // the partition is paused with PauseFetchPartitions
+	bufferedTo    atomic.Int64 // the offset after the last record that kgo has fetched; 0 after a rewind
 }
 
 // PauseFetch leaves a partition out of fetches.
@@ -46,42 +47,50 @@ func (s *Source) PauseFetch(p scheduler.PauseFetch) {
 	})
 }
 
-// setPause is called with s.mu held.
+// setPause changes the kind of a's pause, and applies it. s.mu is held.
 func (ms *membership) setPause(a *assignment, to pauseState) {
-	a.pause, a.lateParts = to, 0
+	a.pause = to
+	a.lateParts = 0
 	ms.applyPause(a)
 }
 
-// applyPause is called with s.mu held, whenever a's records may have left kgo.
+// applyPause pauses or resumes a partition in kgo to match a.pause. It must be called again whenever a's records may
+// have left kgo. s.mu is held.
 func (ms *membership) applyPause(a *assignment) {
-	ms.setPausedInKgo(a, a.pause == pausedDropping || a.pause == pausedKeeping && !a.isInKgo())
+	hasNothingToKeep := a.pause == pausedKeeping && !a.isInKgo()
+	ms.setPausedInKgo(a, a.pause == pausedDropping || hasNothingToKeep)
 }
 
 // isInKgo reports whether kgo holds records of the partition that no poll has taken.
 func (a *assignment) isInKgo() bool { return a.bufferedTo.Load() > max(0, a.next) }
 
 func (ms *membership) setPausedInKgo(a *assignment, paused bool) {
-	if paused == a.isPausedInKgo.Swap(paused) {
+	wasPaused := a.isPausedInKgo.Swap(paused)
+	if paused == wasPaused {
 		return
 	}
-	if partition := map[string][]int32{a.id.Topic: {a.id.Index}}; paused {
+	partition := map[string][]int32{a.id.Topic: {a.id.Index}}
+	if paused {
 		ms.cl.PauseFetchPartitions(partition)
 	} else {
 		ms.cl.ResumeFetchPartitions(partition)
 	}
 }
 
-// OnFetchRecordBuffered notes what kgo holds, before a poll can take it.
+// OnFetchRecordBuffered records how far kgo has fetched a partition, before a poll can take the record. It resumes a
+// partition whose late part must be kept.
 func (h hooks) OnFetchRecordBuffered(r *kgo.Record) {
 	ms := h.ms
 	a := ms.lastBuffered.Load()
-	if a != nil && a.id.Index == r.Partition && a.id.Topic == r.Topic && !a.isPausedInKgo.Load() {
+	isSamePartition := a != nil && a.id.Index == r.Partition && a.id.Topic == r.Topic
+	if isSamePartition && !a.isPausedInKgo.Load() {
 		a.bufferedTo.Store(r.Offset + 1)
 		return
 	}
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if a = ms.owned.partitions[partitionKey{r.Topic, r.Partition}]; a == nil {
+	a = ms.owned.partitions[partitionKey{r.Topic, r.Partition}]
+	if a == nil {
 		return
 	}
 	if a.isPausedInKgo.Load() {
@@ -93,4 +102,15 @@ func (h hooks) OnFetchRecordBuffered(r *kgo.Record) {
 	}
 	a.bufferedTo.Store(r.Offset + 1)
 	ms.lastBuffered.Store(a)
+}
+
+// ResumeFetch undoes PauseFetch.
+func (s *Source) ResumeFetch(id scheduler.PartitionID) {
+	s.withAssignment(id, func(ms *membership, a *assignment) {
+		ms.setPause(a, notPaused)
+		if a.rewindTo != nil {
+			ms.mustRewind = true
+			ms.interrupt()
+		}
+	})
 }

@@ -4,19 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 var (
@@ -26,19 +21,20 @@ var (
 	errNoCommittedOffset = errors.New("the group has no committed offset, and the start offset is AtCommitted: commit one, or choose another kgo.ConsumeStartOffset")
 )
 
-// wanted is the content of a kgo.Offset.
-type wanted struct {
-	at, relative int64
-	epoch        int32
-	isTime       bool // at is in Unix milliseconds, or atLookback or kgo's rewind
-	lookback     time.Duration
+// startOffset is the content of a kgo.Offset.
+type startOffset struct {
+	at       int64         // an offset, a time, or a special value such as request.Earliest or atLookback
+	relative int64         // how many offsets to add to at
+	epoch    int32         // the leader epoch that goes with an exact offset
+	isTime   bool          // at is in Unix milliseconds, or is atLookback or kgo's rewind
+	lookback time.Duration // with atLookback, how long before the newest record to start
 }
 
 // hasStartTime reports whether the position has to be looked up by time.
-func (w wanted) hasStartTime() bool { return w.at == atLookback || w.isTime && w.at >= 0 }
+func (o startOffset) hasStartTime() bool { return o.at == atLookback || o.isTime && o.at >= 0 }
 
-// read uses the JSON form, in which kgo exposes the fields that have no accessor.
-func read(o kgo.Offset) wanted {
+// startOffsetOf returns the content of o. It uses the JSON form, in which kgo exposes the fields that have no accessor.
+func startOffsetOf(o kgo.Offset) startOffset {
 	var fields struct {
 		Relative int64
 		Lookback string
@@ -47,155 +43,98 @@ func read(o kgo.Offset) wanted {
 		_ = json.Unmarshal(text, &fields)
 	}
 	at := o.EpochOffset()
-	w := wanted{at: at.Offset, relative: fields.Relative, epoch: at.Epoch, isTime: o != o.Relative(fields.Relative)}
-	w.lookback, _ = time.ParseDuration(fields.Lookback)
-	return w
+	lookback, _ := time.ParseDuration(fields.Lookback)
+	return startOffset{
+		at:       at.Offset,
+		relative: fields.Relative,
+		epoch:    at.Epoch,
+		isTime:   o != o.Relative(fields.Relative), // Relative clears the flag for a time
+		lookback: lookback,
+	}
 }
 
 // unresolved is the position of a partition whose leader does not respond. Waiting for it would hold up
 // all others, so kgo resolves it later, and the scheduler commits the offset of its first record.
 var unresolved = scheduler.Position{Offset: -1, LeaderEpoch: -1}
 
-// resolve returns the positions at which kgo would start.
+// resolve returns the exact positions at which kgo would start.
 func (ms *membership) resolve(ctx context.Context, offsets Offsets, topics map[string]query.Topic) (map[partitionKey]scheduler.Position, error) {
-	positions, open := make(map[partitionKey]scheduler.Position), make(map[partitionKey]wanted)
-	var err error
-	eachOffset(offsets, func(key partitionKey, o kgo.Offset) {
-		switch w := read(o); {
-		case w.at == atCommitted:
-			err = member.Permanent(partitionErr(key.topic, key.index, errNoCommittedOffset))
-		case w.at >= 0 && !w.isTime:
-			positions[key] = scheduler.Position{Offset: max(0, w.at+w.relative), LeaderEpoch: w.epoch}
-		default:
-			open[key] = w
-		}
-	})
-	if err != nil || len(open) == 0 {
-		return positions, err
+	r := &resolver{
+		ms:        ms,
+		positions: make(map[partitionKey]scheduler.Position),
+		pending:   make(map[partitionKey]startOffset),
 	}
-	// Each step lists a timestamp for the partitions that need it.
-	list := func(timestampOf func(partitionKey, wanted) (int64, bool)) map[partitionKey]listed {
-		timestamps := make(map[partitionKey]int64)
-		for key, w := range open {
-			if t, ok := timestampOf(key, w); ok && err == nil {
-				timestamps[key] = t
-			}
-		}
-		result, listErr := ms.listUntilKnown(ctx, timestamps)
-		for key := range timestamps { // those that are left
-			positions[key] = unresolved
-			delete(open, key)
-		}
-		err = errors.Join(err, listErr)
-		return result
+	eachOffset(offsets, r.add)
+	if r.err != nil || len(r.pending) == 0 {
+		return r.positions, r.err
 	}
-	starts := list(func(partitionKey, wanted) (int64, bool) { return request.Earliest, true })
-	ends := list(func(_ partitionKey, w wanted) (int64, bool) {
-		return request.Latest, w.at != request.Earliest || w.relative != 0
-	})
-	newest := list(func(_ partitionKey, w wanted) (int64, bool) { return request.MaxTimestamp, w.hasStartTime() })
-	now := time.Now()
-	startTime := func(key partitionKey, w wanted) (int64, bool) {
-		if w.at != atLookback {
-			return w.at, w.hasStartTime()
-		}
-		from := newest[key].timestamp
-		if from <= 0 {
-			from = now.UnixMilli()
-		}
-		return max(1, from-w.lookback.Milliseconds()), true
-	}
-	byTime := list(startTime)
-	endOf := func(key partitionKey) int64 { return max(starts[key].offset, ends[key].offset) }
-	var searches []*timeSearch
-	for key, found := range byTime {
-		if found.offset >= 0 {
-			continue
-		}
-		s := &timeSearch{key: key, log: query.NewReader(ms.tc, key.topic, topics[key.topic].ID), start: starts[key].offset, end: endOf(key), newest: -1}
-		s.millis, _ = startTime(key, open[key])
-		if record, isListed := newest[key]; isListed && record.offset >= s.start {
-			s.newest = record.timestamp
-		}
-		searches = append(searches, s)
-	}
-	if err == nil {
-		err = ms.searchByTime(ctx, searches)
-	}
-	for _, s := range searches {
-		byTime[s.key] = listed{offset: s.offset}
-	}
-	for key, w := range open {
-		at, end := starts[key].offset, endOf(key)
+	r.listBounds(ctx)
+	byTime := r.offsetsByTime(ctx, topics)
+	for key, o := range r.pending {
+		start, end := r.boundsOf(key)
+		at := start
 		if found, ok := byTime[key]; ok {
-			at = found.offset
-		} else if w.at == request.Latest {
+			at = found
+		} else if o.at == request.Latest {
 			at = end
 		}
-		positions[key] = scheduler.Position{Offset: max(starts[key].offset, min(end, at+w.relative)), LeaderEpoch: -1}
+		r.positions[key] = scheduler.Position{Offset: max(start, min(end, at+o.relative)), LeaderEpoch: -1}
 	}
-	return positions, err
+	return r.positions, r.err
 }
 
-type listed struct {
-	offset, timestamp int64
-	leaderEpoch       int32
+// resolver is the state of one call of resolve.
+type resolver struct {
+	ms        *membership
+	positions map[partitionKey]scheduler.Position // the results so far
+	pending   map[partitionKey]startOffset        // the partitions whose positions depend on their logs
+	starts    map[partitionKey]listed             // the log starts of the pending partitions
+	ends      map[partitionKey]listed             // the log ends of those that need one
+	err       error                               // once it is set, the remaining steps send no request
 }
 
-// listUntilKnown retries for a few seconds, and deletes from timestamps what it has found.
-func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
-	bounded, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
-	defer cancel()
-	all := make(map[partitionKey]listed)
-	for failures := 1; len(timestamps) > 0; failures++ {
-		found, err := ms.list(bounded, ms.isolationLevel(), timestamps)
-		maps.Copy(all, found)
-		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
-			_, ok := found[key]
-			return ok || t == request.MaxTimestamp // brokers before Kafka 3.0 reject it
-		})
-		switch {
-		case len(timestamps) == 0:
-		case member.IsPermanent(ms.tc.RetryLogin(err)):
-			return nil, err
-		case !wait.UpTo(time.Second).Sleep(bounded, failures):
-			return all, ctx.Err()
+// add takes an exact offset as the partition's position, and leaves any other pending.
+func (r *resolver) add(key partitionKey, offset kgo.Offset) {
+	o := startOffsetOf(offset)
+	switch {
+	case o.at == atCommitted:
+		r.err = member.Permanent(partitionErr(key.topic, key.index, errNoCommittedOffset))
+	case o.at >= 0 && !o.isTime:
+		r.positions[key] = scheduler.Position{Offset: max(0, o.at+o.relative), LeaderEpoch: o.epoch}
+	default:
+		r.pending[key] = o
+	}
+}
+
+// listBounds looks up where the logs of the pending partitions start and end.
+func (r *resolver) listBounds(ctx context.Context) {
+	r.starts = r.list(ctx, func(partitionKey, startOffset) (int64, bool) { return request.Earliest, true })
+	r.ends = r.list(ctx, func(_ partitionKey, o startOffset) (int64, bool) {
+		isAtLogStart := o.at == request.Earliest && o.relative == 0
+		return request.Latest, !isAtLogStart
+	})
+}
+
+// boundsOf returns where a partition's log starts and ends. If the end was not listed, it equals the start.
+func (r *resolver) boundsOf(key partitionKey) (start, end int64) {
+	start = r.starts[key].offset
+	return start, max(start, r.ends[key].offset)
+}
+
+// list looks up a timestamp in each pending partition for which timestampOf returns true. A partition whose leader
+// does not respond becomes unresolved, and is no longer pending.
+func (r *resolver) list(ctx context.Context, timestampOf func(partitionKey, startOffset) (int64, bool)) map[partitionKey]listed {
+	timestamps := make(map[partitionKey]int64)
+	for key, o := range r.pending {
+		if t, ok := timestampOf(key, o); ok && r.err == nil {
+			timestamps[key] = t
 		}
 	}
-	return all, nil
-}
-
-func (ms *membership) isolationLevel() int8 {
-	level, _ := ms.cl.OptValue(kgo.FetchIsolationLevel).(int8)
-	return level
-}
-
-// list sends ListOffsets to the leaders. It returns what it has found, and one of the errors.
-func (ms *membership) list(ctx context.Context, isolationLevel int8, timestamps map[partitionKey]int64) (found map[partitionKey]listed, err error) {
-	byTopic := make(map[string][]int32)
-	for key := range timestamps {
-		byTopic[key.topic] = append(byTopic[key.topic], key.index)
+	found, err := r.ms.listUntilKnown(ctx, timestamps)
+	for key := range timestamps { // listUntilKnown has left only those without a result
+		r.positions[key] = unresolved
+		delete(r.pending, key)
 	}
-	timestamp := func(topic string, index int32) int64 { return timestamps[partitionKey{topic, index}] }
-	req := request.ListOffsetsFunc(timestamp, isolationLevel, request.Topics(byTopic)...)
-	found = make(map[partitionKey]listed)
-	for _, shard := range ms.cl.RequestSharded(ctx, req) {
-		if shard.Err != nil {
-			err = shard.Err
-			if sent, ok := shard.Req.(*kmsg.ListOffsetsRequest); ok && len(sent.Topics) > 0 && len(sent.Topics[0].Partitions) > 0 {
-				err = partitionErr(sent.Topics[0].Topic, sent.Topics[0].Partitions[0].Partition, err)
-			}
-			continue
-		}
-		for _, t := range shard.Resp.(*kmsg.ListOffsetsResponse).Topics {
-			for _, p := range t.Partitions {
-				if p.ErrorCode != 0 {
-					err = partitionErr(t.Topic, p.Partition, kerr.ErrorForCode(p.ErrorCode))
-				} else {
-					found[partitionKey{t.Topic, p.Partition}] = listed{p.Offset, p.Timestamp, p.LeaderEpoch}
-				}
-			}
-		}
-	}
-	return found, err
+	r.err = errors.Join(r.err, err)
+	return found
 }

@@ -13,28 +13,28 @@ import (
 //
 // A seek must not hide a truncation, which the scheduler detects by the leader epoch of the records (see
 // [scheduler.Finished]). So it goes to the last offset of a range, not past it. Leader epochs never decrease
-// within a log. If the first record there is no newer than the list, neither is any that was skipped.
-// If it is newer, the member goes back and reads every record. Asking the leader with OffsetForLeaderEpoch
-// was rejected, because the log could be truncated between the response and the seek.
+// within a log. If the first record there has no higher epoch than the finished ranges, neither has any record
+// that was skipped. If its epoch is higher, the member goes back and reads every record. Querying the leader with
+// OffsetForLeaderEpoch was rejected, because the log could be truncated between the response and the seek.
 //
-// SetOffsets drops what kgo has buffered or requested for all partitions. The member therefore seeks only
-// after it has polled all that kgo held, for all partitions together, and if that saves more bytes than
-// kgo held.
+// SetOffsets drops what kgo has buffered or requested for all partitions. The member therefore works in rounds,
+// each of which lasts until it has polled all that kgo held at the start. It seeks only at the end of a round, in
+// all partitions together, and only if that saves more bytes than kgo held.
 //
-// Only Poll uses the fields, except for hasLists.
+// Only Poll uses the fields, except for hasInheritedRanges.
 type seeking struct {
-	hasLists bool // some assignment has inherited finished ranges
+	hasInheritedRanges bool // some assignment has inherited finished ranges
 
-	seeks       map[*assignment]seek
-	roundBytes  int64 // the most that kgo has held in this round
-	roundRemain int64 // records to poll until the round ends
+	seeks       map[*assignment]seek // the seeks that are planned for the end of this round
+	roundBytes  int64                // the most bytes that kgo has held in this round
+	roundRemain int64                // how many records must be polled until the round ends
 }
 
-// seek is a possible jump from within a finished range to its last offset.
+// seek is a possible move from within a finished range to its last offset.
 type seek struct {
-	from  scheduler.Position
-	to    int64
-	bytes int64 // an estimate of what lies between
+	from  scheduler.Position // the position before the seek
+	to    int64              // the last offset of the range
+	bytes int64              // the estimated size of the records between the two
 }
 
 const (
@@ -45,20 +45,28 @@ const (
 	wireOverhead = 8
 )
 
-// seekOverFinished follows each poll, while that still blocks rebalances.
+// seekOverFinished plans seeks after a poll, and carries them out at the end of a round. The poll must still be
+// blocking rebalances.
 func (ms *membership) seekOverFinished(fetches kgo.Fetches) {
+	mustSeek := false
 	ms.mu.Lock()
-	isDue := ms.hasLists && ms.planSeeks(fetches) && ms.startSeeks()
+	if ms.hasInheritedRanges {
+		endsRound := ms.planSeeks(fetches)
+		if endsRound {
+			mustSeek = ms.startSeeks()
+		}
+	}
 	ms.mu.Unlock()
-	if isDue {
+	if mustSeek {
 		ms.rewind()
 	}
 }
 
-// planSeeks notes the partitions that a poll has left in a long range, and reports whether it has ended a
-// round. s.mu is held.
+// planSeeks plans a seek for each partition that a poll has left in a long finished range. It reports whether the
+// poll has ended a round. s.mu is held.
 func (ms *membership) planSeeks(fetches kgo.Fetches) (endsRound bool) {
-	heldBytes, heldRecords := ms.cl.BufferedFetchBytes(), ms.cl.BufferedFetchRecords()
+	heldBytes := ms.cl.BufferedFetchBytes()
+	heldRecords := ms.cl.BufferedFetchRecords()
 	fetches.EachPartition(func(f kgo.FetchTopicPartition) {
 		bytes := wireSize(f.Records)
 		heldBytes += bytes
@@ -77,6 +85,7 @@ func (ms *membership) planSeeks(fetches kgo.Fetches) (endsRound bool) {
 	return ms.roundRemain == 0
 }
 
+// wireSize estimates how many bytes records take in an uncompressed batch.
 func wireSize(recs []*kgo.Record) (bytes int64) {
 	for _, r := range recs {
 		bytes += int64(wireOverhead + len(r.Key) + len(r.Value))
@@ -99,25 +108,35 @@ func (a *assignment) possibleSeek(f *kgo.FetchPartition, bytes int64) seek {
 	if to >= f.HighWatermark || to <= a.noSeekUpTo { // beyond the log, kgo would apply its reset offset
 		return seek{}
 	}
-	return seek{scheduler.Position{Offset: next, LeaderEpoch: last.LeaderEpoch}, to, (to - next) * max(1, bytes/(next-first.Offset))}
+	bytesPerOffset := max(1, bytes/(next-first.Offset))
+	return seek{
+		from:  scheduler.Position{Offset: next, LeaderEpoch: last.LeaderEpoch},
+		to:    to,
+		bytes: (to - next) * bytesPerOffset,
+	}
 }
 
-// startSeeks ends a round, and leaves its seeks pending if they are worth it. s.mu is held.
+// startSeeks ends a round. If its seeks save more bytes than kgo would drop, it makes them pending rewinds. s.mu is held.
 func (ms *membership) startSeeks() (isWorthIt bool) {
 	defer clear(ms.seeks)
 	var saved int64
 	for a, s := range ms.seeks {
-		if ms.owned.of(a.id) == nil || a.next != s.from.Offset || a.rewindTo != nil {
+		hasEnded := ms.owned.of(a.id) == nil
+		hasMoved := a.next != s.from.Offset || a.rewindTo != nil
+		if hasEnded || hasMoved {
 			delete(ms.seeks, a)
 		} else {
 			saved += s.bytes
 		}
 	}
-	if isWorthIt, ms.roundBytes = saved > ms.roundBytes, 0; !isWorthIt {
+	isWorthIt = saved > ms.roundBytes
+	ms.roundBytes = 0
+	if !isWorthIt {
 		return false
 	}
 	for a, s := range ms.seeks {
-		a.unverified, a.rewindTo = &s, &scheduler.Position{Offset: s.to, LeaderEpoch: a.inherited.LeaderEpoch}
+		a.unverified = &s
+		a.rewindTo = &scheduler.Position{Offset: s.to, LeaderEpoch: a.inherited.LeaderEpoch}
 	}
 	return true
 }

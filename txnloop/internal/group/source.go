@@ -1,5 +1,3 @@
-// Package group is a consumer group as the source of a loop. It tracks which partitions the member
-// owns, and commits offsets only under a generation in which that is known.
 package group
 
 import (
@@ -37,19 +35,21 @@ type Config struct {
 
 	Client *netclient.Client
 	Group  string
-	// Topics are regular expressions if IsRegex is set.
+	// Topics has the names of the input topics, or regular expressions if IsRegex is set.
 	Topics  []string
 	IsRegex bool
-	// Opts are those of the kgo client, with the group and its topics.
+	// Opts has the options of each kgo client, including the group and its topics.
 	Opts []kgo.Opt
 	// Values has the values for the client's context.
 	Values context.Context
 	// IDPrefix is what the transactional IDs begin with.
-	IDPrefix       string
+	IDPrefix string
+	// HandlerTimeout is how long a call may run. The source only warns if that exceeds the session timeout.
 	HandlerTimeout time.Duration
 	// WritesGaps is set if the scheduler uses [Source.FitsGaps].
 	WritesGaps bool
-	// Changelog is set if the loop has a table. Partitions then begin paused, and their offsets have checkpoints.
+	// Changelog is the topic of the loop's table, or empty. With a table, partitions begin paused, and their
+	// offsets have checkpoints.
 	Changelog string
 	// Warn logs a warning that is not a failure.
 	Warn func(msg string, keyvals ...any)
@@ -70,34 +70,40 @@ type Source struct {
 	cfg Config
 	tc  *transport.Client
 
-	// These are set before the first membership.
-	post    func(scheduler.Event)
-	stopped <-chan struct{}
+	// Run sets these before the first membership.
+	post    func(scheduler.Event) // sends an event to the member's scheduler
+	stopped <-chan struct{}       // is closed when the member shuts the source down
 
-	mu        sync.Mutex // guards what follows, and the state of the memberships
-	current   *membership
-	changed   chan struct{} // closed when current or hasLeft changes
-	hasLeft   bool
-	epochs    int64
-	topicIDs  map[string][16]byte // as last seen
-	recreated map[string]bool
+	mu        sync.Mutex          // guards what follows, and the state of the memberships
+	current   *membership         // nil between two memberships; it may be abandoned already
+	changed   chan struct{}       // is closed and replaced when current or hasLeft changes
+	hasLeft   bool                // true between Leave and Join
+	lastEpoch int64               // the PartitionID.Epoch of the latest assignment; 0 before the first
+	topicIDs  map[string][16]byte // the last ID that any membership has seen for each topic
+	recreated map[string]bool     // the topics whose IDs have ever changed
 	limits    limits
 }
 
-// New does no I/O.
+// New returns a source that has not joined its group. It does no I/O.
 func New(cfg Config) *Source {
 	return &Source{
-		cfg: cfg, tc: door.Of(cfg.Client), changed: make(chan struct{}), topicIDs: make(map[string][16]byte), recreated: make(map[string]bool),
-		limits: limits{metadataBytes: defaultMetadataBytes, requestBytes: maxRequestBytes},
+		cfg:       cfg,
+		tc:        door.Of(cfg.Client),
+		changed:   make(chan struct{}),
+		topicIDs:  make(map[string][16]byte),
+		recreated: make(map[string]bool),
+		limits:    limits{metadataBytes: defaultMetadataBytes, requestBytes: maxRequestBytes},
 	}
 }
 
-// rejoinInterval keeps a persistent problem from making the group rebalance continuously.
+// rejoinInterval is the least time between the starts of two memberships. It keeps a persistent problem from
+// making the group rebalance continuously.
 const rejoinInterval = time.Second
 
-// Run stays in the group until ctx is done.
+// Run stays in the group until ctx is done. Whenever a membership is abandoned, it starts another.
 func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
-	s.post, s.stopped = post, ctx.Done()
+	s.post = post
+	s.stopped = ctx.Done()
 	for s.await(ctx, func() bool { return !s.hasLeft }) {
 		began := time.Now()
 		ms, err := s.newMembership(ctx)
@@ -112,6 +118,7 @@ func (s *Source) Run(ctx context.Context, post func(scheduler.Event)) {
 	}
 }
 
+// update calls change under s.mu, and wakes the goroutines in await.
 func (s *Source) update(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +131,8 @@ func (s *Source) update(change func()) {
 func (s *Source) await(ctx context.Context, holds func() bool) bool {
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		ok, changed := holds(), s.changed
+		ok := holds()
+		changed := s.changed
 		s.mu.Unlock()
 		if ok {
 			return true
@@ -137,7 +145,7 @@ func (s *Source) await(ctx context.Context, holds func() bool) bool {
 	return false
 }
 
-// active returns the current membership, or nil if it is abandoned. s.mu is held.
+// active returns the current membership, or nil if there is none or it is abandoned. s.mu is held.
 func (s *Source) active() *membership {
 	if s.current == nil || s.current.ctx.Err() != nil {
 		return nil
@@ -148,7 +156,8 @@ func (s *Source) active() *membership {
 // Leave leaves the group until Join.
 func (s *Source) Leave() {
 	s.update(func() {
-		if s.hasLeft = true; s.current != nil {
+		s.hasLeft = true
+		if s.current != nil {
 			s.current.abandon()
 		}
 	})
@@ -179,20 +188,43 @@ func (s *Source) report(f scheduler.Failure) { s.post(scheduler.Failed{Failure: 
 
 var errRejoining = errors.New("the member is rejoining its group")
 
-// Health returns the result of the last check.
+// Health returns the result of the last health check.
 func (s *Source) Health() member.Health {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ms := s.active()
 	if ms == nil {
-		if s.epochs > 0 {
+		hadPartitions := s.lastEpoch > 0
+		if hadPartitions {
 			return member.Health{Err: errRejoining}
 		}
 		return member.Health{}
 	}
-	h := member.Health{Joined: ms.isJoined && !ms.isUnreachable, Err: cmp.Or(ms.problem, ms.groupErr, ms.currentNotice()), Ends: make(map[scheduler.PartitionID]int64)}
+	h := member.Health{
+		Joined: ms.isJoined && !ms.isUnreachable,
+		Err:    cmp.Or(ms.problem, ms.groupErr, ms.currentNotice()),
+		Ends:   make(map[scheduler.PartitionID]int64),
+	}
 	for key, a := range ms.owned.partitions {
 		h.Ends[scheduler.PartitionID{Topic: key.topic, Index: key.index}] = a.high
 	}
 	return h
+}
+
+// awaitActive waits for a membership that is not abandoned. It returns nil if ctx is done.
+func (s *Source) awaitActive(ctx context.Context) (ms *membership) {
+	s.await(ctx, func() bool {
+		ms = s.active()
+		return ms != nil
+	})
+	return ms
+}
+
+// withAssignment calls fn under s.mu, unless the assignment has ended.
+func (s *Source) withAssignment(id scheduler.PartitionID, fn func(*membership, *assignment)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ms := s.active(); ms != nil && ms.owned.of(id) != nil {
+		fn(ms, ms.owned.of(id))
+	}
 }

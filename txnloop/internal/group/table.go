@@ -15,16 +15,21 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
-// anyCheckpoint takes the room of one that is not known yet.
+// anyCheckpoint is a placeholder with the size of a checkpoint, for measuring metadata before the real one is known.
 var anyCheckpoint = strings.Repeat("0", changelog.Width)
 
 var errMovedOn = errors.New("another member has committed since, so this one restarts at the group's committed offsets")
 
-// ConfirmStart implements changelog.Config.ConfirmStart. Until a partition is restored, this member commits nothing for it.
+// ConfirmStart implements changelog.Config.ConfirmStart. It returns nil if the group still has the offset at which the
+// assignment began. This member commits nothing for a partition until that is restored, so any other offset is another
+// member's, and the membership is abandoned.
 func (s *Source) ConfirmStart(ctx context.Context, id scheduler.PartitionID) error {
 	var ms *membership
 	var began storedOffset
-	s.withAssignment(id, func(current *membership, a *assignment) { ms, began = current, a.began })
+	s.withAssignment(id, func(current *membership, a *assignment) {
+		ms = current
+		began = a.began
+	})
 	if ms == nil {
 		return errRevoked
 	}
@@ -41,6 +46,7 @@ func (s *Source) ConfirmStart(ctx context.Context, id scheduler.PartitionID) err
 	return nil
 }
 
+// fetchStored returns what the group has committed for a partition now.
 func (ms *membership) fetchStored(ctx context.Context, key partitionKey) (storedOffset, error) {
 	topic := request.Topic{Name: key.topic, Partitions: []int32{key.index}}
 	resp, err := request.StableOffsetFetch(ms.cfg.Group, topic).RequestWith(ctx, ms.cl)
