@@ -22,17 +22,18 @@ import (
 
 // application is the handler as the member.Application of one member, whose records are of type R.
 type application[R comparable] struct {
-	l             *Loop
-	number        int
-	contexts      *member.Contexts
-	record        func(R) *kgo.Record
-	deadLetters   member.DeadLetters
-	group         *group.Source    // nil in a share group
-	table         *changelog.Table // nil if the loop has none
-	txns          *looptxn.Transactions
-	turn          chan struct{} // if set, each call holds it: see group.Config.Turn
-	handlerTime   atomic.Int64  // nanoseconds since the last commit
-	deniedCommits atomic.Int64
+	l           *Loop
+	number      int // the member's number in the loop, from 0
+	contexts    *member.Contexts
+	record      func(R) *kgo.Record // returns the kgo record in an R
+	deadLetters member.DeadLetters
+	group       *group.Source    // nil in a share group
+	table       *changelog.Table // nil if the loop has none
+	txns        *looptxn.Transactions
+	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
+
+	handlerTime   atomic.Int64 // the nanoseconds spent in the handler since the last commit
+	deniedCommits atomic.Int64 // how many commits lacked an ACL for their output, since the last that accepted a record
 }
 
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
@@ -58,7 +59,7 @@ func (a *application[R]) startFailed(err error) error {
 // stallAfter is how long a commit may take before it is reported.
 const stallAfter = 10 * time.Second
 
-// openTransactions does no I/O. It must precede run.
+// openTransactions sets a.txns, which run needs. It does no I/O.
 func (a *application[R]) openTransactions(ids func() (*sources.IDs, error)) (closeTransactions func()) {
 	cfg := &a.l.cfg
 	a.txns = looptxn.New(looptxn.Config{
@@ -74,25 +75,51 @@ func (a *application[R]) openTransactions(ids func() (*sources.IDs, error)) (clo
 	}
 }
 
-// run runs the member. sched has the settings that depend on the kind of group.
+// run runs the member until it ends. sched has the settings that depend on the kind of group, and run adds the others.
 func (a *application[R]) run(
 	sched scheduler.Config[R], src member.Source[R], acknowledge func(context.Context, *txnsession.Session, scheduler.Commit[R]) error,
 ) error {
-	cfg := &a.l.cfg
-	sched.Describe = func(r R, err error) error { return errorOf(a.record(r), err) }
-	sched.IsForOther = func(r R) bool { return replaytag.IsForOther(a.record(r), a.l.group) }
-	sched.Concurrency, sched.MaxRecords, sched.MaxBytes, sched.CommitWhenIdle = cfg.concurrency, cfg.maxRecords, cfg.maxBufferedBytes, true
-	sched.Retry, sched.IsolateRetries, sched.RetryFor = scheduler.Search, cfg.concurrency == 1, cfg.retryFor
-	sched.DeadLetters, sched.MaxBackoff = cfg.deadLetters != "", maxBackoff
-	sched.CallTimeout, sched.StallAfter, sched.StopTimeout = cfg.handlerTimeout, stallAfter, cfg.stopTimeout
-	sched.ErrStuck, sched.CallOp, sched.BatchWait = ErrStuck, opHandle, cfg.batchWait
+	a.configureScheduler(&sched)
 	m := member.New(member.Config[R]{
-		Scheduler: sched, Contexts: a.contexts, Source: src, Destination: looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
-		Application: a, DeadLetters: a.deadLetters, FailOnDeliveryLimit: true, IsPaused: a.l.paused.Load,
-		OnGapsLimitSpeed: a.adviseCommitPastGaps, Record: a.record, Table: a.table,
+		Scheduler:           sched,
+		Contexts:            a.contexts,
+		Source:              src,
+		Destination:         looptxn.Destination[R]{Transactions: a.txns, Acknowledge: acknowledge},
+		Application:         a,
+		DeadLetters:         a.deadLetters,
+		Table:               a.table,
+		Record:              a.record,
+		FailOnDeliveryLimit: true,
+		IsPaused:            a.l.paused.Load,
+		OnGapsLimitSpeed:    a.adviseCommitPastGaps,
 	})
 	a.l.members.add(m)
 	return m.Run()
+}
+
+// configureScheduler adds the settings that are the same for both kinds of group.
+func (a *application[R]) configureScheduler(sched *scheduler.Config[R]) {
+	cfg := &a.l.cfg
+	sched.Describe = func(r R, err error) error { return errorOf(a.record(r), err) }
+	sched.IsForOther = func(r R) bool { return replaytag.IsForOther(a.record(r), a.l.group) }
+
+	sched.Concurrency = cfg.concurrency
+	sched.MaxRecords = cfg.maxRecords
+	sched.MaxBytes = cfg.maxBufferedBytes
+	sched.BatchWait = cfg.batchWait
+	sched.CommitWhenIdle = true
+
+	sched.Retry = scheduler.Search
+	sched.IsolateRetries = cfg.concurrency == 1
+	sched.RetryFor = cfg.retryFor
+	sched.DeadLetters = cfg.deadLetters != ""
+	sched.MaxBackoff = maxBackoff
+
+	sched.CallTimeout = cfg.handlerTimeout
+	sched.StallAfter = stallAfter
+	sched.StopTimeout = cfg.stopTimeout
+	sched.ErrStuck = ErrStuck
+	sched.CallOp = opHandle
 }
 
 func (a *application[R]) adviseCommitPastGaps(p scheduler.PartitionID) {
@@ -108,22 +135,28 @@ func (*application[R]) BeforeCommit(context.Context, []*scheduler.Call[R]) *sche
 	return nil
 }
 
-// maxDeniedCommits in a row end a consumer group's Run. Only brokers whose metadata does not show the
-// missing ACL get that far.
+// maxDeniedCommits is how many commits in a row may lack an ACL for their output before a consumer group's Run ends.
+// Only brokers whose metadata does not show the missing ACL get that far.
 const maxDeniedCommits = 16
 
-// OutputFailed treats output that is rejected for what it is as an error of the handler.
+// OutputFailed treats it as an error of the handler if a broker has rejected the output because of its topic or its
+// content. For any other error it returns nil, and the member decides.
 func (a *application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
-	switch {
-	case errors.Is(err, kerr.TopicAuthorizationFailed) && !a.l.isShareGroup && a.deniedCommits.Add(1) >= maxDeniedCommits:
-		return nil
-	case member.IsTopicFault(err):
+	if errors.Is(err, kerr.TopicAuthorizationFailed) && !a.l.isShareGroup {
+		denied := a.deniedCommits.Add(1)
+		if denied >= maxDeniedCommits {
+			return nil
+		}
+	}
+	if member.IsTopicFault(err) {
 		a.l.outputs.forget()
-	case !member.IsUnwritable(err):
+	} else if !member.IsUnwritable(err) {
 		return nil
 	}
 	return &scheduler.Result[R]{
-		Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err}, OutputRejected: true, Failure: &scheduler.Failure{Op: opProduce, Err: err},
+		Mark:           scheduler.Mark{Verdict: scheduler.Retry, Err: err},
+		OutputRejected: true,
+		Failure:        &scheduler.Failure{Op: opProduce, Err: err},
 	}
 }
 
@@ -144,18 +177,24 @@ func (a *application[R]) Failed(f scheduler.Failure) {
 	}
 }
 
-// adviseReject logs once, because nothing else says why a consumer group with a few bad records is slow.
+// adviseReject recommends Tx.Reject in the log, once for the loop. Nothing else says why a consumer group with a few
+// bad records is slow.
 func (a *application[R]) adviseReject() {
-	if a.l.hasAdvisedReject.Swap(true) {
+	hasAdvised := a.l.hasAdvisedReject.Swap(true)
+	if hasAdvised {
 		return
 	}
 	a.l.log(kgo.LogLevelWarn, a.number, "each bad record holds up the records behind it for RetryFor; if the handler can tell that a record is bad, Tx.Reject avoids the wait",
 		"retry_for", a.l.cfg.retryFor)
 }
 
+// Error returns the error with which Run ends. If one of the loop's transactional IDs could not be initialized, it
+// names the ACL that may be missing.
 func (a *application[R]) Error(op string, err error) error {
 	base := a.l.cfg.idPrefix + a.l.group
-	if e, ok := errors.AsType[*txnsession.Error](err); ok && e != nil && e.Op == "initialize" && strings.HasPrefix(e.TransactionalID, base+"/") {
+	e, _ := errors.AsType[*txnsession.Error](err)
+	isOfOwnID := e != nil && strings.HasPrefix(e.TransactionalID, base+"/")
+	if isOfOwnID && e.Op == "initialize" {
 		err = sources.NameIDsACL(err, base)
 	}
 	return a.l.fail(op, err)

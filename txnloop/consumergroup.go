@@ -43,27 +43,32 @@ import (
 // not call those two methods again.
 func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
-	return source{group, false, func(l *Loop) (runFunc, error) {
+	return source{group: group, check: func(l *Loop) (runFunc, error) {
 		if err := errors.Join(l.cfg.checkTopics(topics), rejectOwnOptions(opts)); err != nil {
 			return nil, err
 		}
 		g := &consumerGroup{l: l}
-		g.cfg.Client, g.cfg.Group, g.cfg.Topics, g.cfg.HandlerTimeout = l.nc, l.group, topics, l.cfg.handlerTimeout
+		g.cfg.Client = l.nc
+		g.cfg.Group = l.group
+		g.cfg.Topics = topics
+		g.cfg.HandlerTimeout = l.cfg.handlerTimeout
 		if l.cfg.table != nil {
 			g.cfg.Changelog = l.cfg.table.Changelog
 		}
-		err := g.configure(opts) // it reads IsRegex
+		err := g.configure(opts) // this sets g.cfg.IsRegex
 		return g.run, errors.Join(err, l.cfg.checkTableInput(topics, g.cfg.IsRegex))
 	}}
 }
 
+// consumerGroup is the source of a loop that reads with ConsumerGroup.
 type consumerGroup struct {
 	l              *Loop
-	instanceID     string
-	sessionTimeout time.Duration
-	cfg            group.Config
+	instanceID     string        // the user's kgo.InstanceID, or empty
+	sessionTimeout time.Duration // the members' kgo.SessionTimeout
+	cfg            group.Config  // what all members have in common; each completes a copy
 }
 
+// metadataMaxAge is the upper limit for the default of the members' kgo.MetadataMaxAge.
 const metadataMaxAge = 15 * time.Second
 
 // listRetryTimeout is well below the time limit of a member's health check. kgo retries ListOffsets while a leader
@@ -84,6 +89,8 @@ func (g *consumerGroup) retryTimeouts() func(key int16) time.Duration {
 	}
 }
 
+// configure builds and validates the options of the members' kgo clients. The user's options override the defaults,
+// and the loop's own come last.
 func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	if err := g.readOptions(opts); err != nil {
 		return err
@@ -103,17 +110,21 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	if g.cfg.IsRegex && l.cfg.deadLetters != "" {
 		own = append(own, kgo.ConsumeExcludeTopics("^"+regexp.QuoteMeta(l.cfg.deadLetters)+"$"))
 	}
-	g.cfg.IDPrefix, g.cfg.Opts = l.cfg.idPrefix+l.group, slices.Concat(defaults, opts, own)
-	sooner := slices.Concat(defaults, []kgo.Opt{kgo.MetadataMaxAge(metadataMaxAge)}, opts, own)
-	if age, _ := l.tc.OptValue(kgo.MetadataMaxAge).(time.Duration); age > metadataMaxAge && kgo.ValidateOpts(sooner...) == nil { // MetadataMinAge may be longer
-		g.cfg.Opts = sooner
+	g.cfg.IDPrefix = l.cfg.idPrefix + l.group
+	g.cfg.Opts = slices.Concat(defaults, opts, own)
+	if age, _ := l.tc.OptValue(kgo.MetadataMaxAge).(time.Duration); age > metadataMaxAge {
+		sooner := slices.Concat(defaults, []kgo.Opt{kgo.MetadataMaxAge(metadataMaxAge)}, opts, own)
+		if kgo.ValidateOpts(sooner...) == nil { // kgo rejects an age below the user's MetadataMinAge
+			g.cfg.Opts = sooner
+		}
 	}
 	return kgo.ValidateOpts(g.cfg.Opts...)
 }
 
-// rebalanceTimeout outlasts the session of a static member. Suppose that such a member dies, and its
-// replacement has another instance ID. If the rebalance timed out first, the coordinator would keep the
-// dead member, assign it partitions and restart its session. A dynamic member is removed at either timeout.
+// rebalanceTimeout returns the members' kgo.RebalanceTimeout. For a static member, that outlasts the session. Suppose
+// that such a member dies, and its replacement has another instance ID. If the rebalance timed out first, the
+// coordinator would keep the dead member, assign it partitions and restart its session. A dynamic member is removed
+// at either timeout.
 func (g *consumerGroup) rebalanceTimeout() time.Duration {
 	if g.instanceID == "" {
 		return g.l.cfg.rebalanceTimeout()
@@ -132,7 +143,8 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 		case kgo.GroupOpt:
 			read = append(read, o)
 		default:
-			if name := transport.OptionName(o); name == "kgo.WithContext" || name == "kgo.ConsumeRegex" || name == "kgo.ConsumeExcludeTopics" {
+			switch transport.OptionName(o) {
+			case "kgo.WithContext", "kgo.ConsumeRegex", "kgo.ConsumeExcludeTopics":
 				read = append(read, o)
 			}
 		}
@@ -159,7 +171,8 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
 	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
 	g.sessionTimeout, _ = cl.OptValue(kgo.SessionTimeout).(time.Duration)
-	if excluded, _ := cl.OptValue(kgo.ConsumeExcludeTopics).([]string); g.cfg.IsRegex {
+	if g.cfg.IsRegex {
+		excluded, _ := cl.OptValue(kgo.ConsumeExcludeTopics).([]string)
 		g.l.readsTopic = func(topic string) bool { return matchesAny(g.cfg.Topics, topic) && !matchesAny(excluded, topic) }
 	}
 	return nil
@@ -187,6 +200,7 @@ func (g *consumerGroup) checkBroker(ctx context.Context) error {
 	return nil
 }
 
+// run runs one member.
 func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	app := newApplication(g.l, contexts, number, func(r *kgo.Record) *kgo.Record { return r })
 	err := g.checkBroker(contexts.Run)
@@ -196,25 +210,21 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	if err != nil {
 		return app.startFailed(err)
 	}
-	cfg := g.cfg
-	if g.instanceID != "" && number > 0 {
-		cfg.Opts = append(slices.Clip(cfg.Opts), kgo.InstanceID(fmt.Sprintf("%s-%d", g.instanceID, number)))
-	}
-	cfg.Warn = func(msg string, keyvals ...any) { g.l.log(g.l.warnings.Level(msg), number, msg, keyvals...) }
-	if cfg.IsSet() && g.l.cfg.concurrency == 1 {
-		cfg.Turn = make(chan struct{}, 1)
-		app.turn = cfg.Turn
-	}
-	cfg.WritesGaps = g.l.cfg.commitsPastGaps && g.l.cfg.concurrency > 1
+	cfg := g.memberConfig(number)
 	src := group.New(cfg)
+	app.turn = cfg.Turn
 	app.group = src
-	if app.table, err = app.openTable(src, cfg.Topics[0]); err != nil {
+	app.table, err = app.openTable(src, cfg.Topics[0])
+	if err != nil {
 		return app.startFailed(err)
 	}
 	seed := maphash.MakeSeed()
 	sched := scheduler.Config[*kgo.Record]{
-		Ordering: scheduler.ByPartition, Detach: detach, HasTable: app.table != nil, TableSpacing: g.l.cfg.tableSpacing(),
-		Key: func(r *kgo.Record) (uint64, bool) { return maphash.Bytes(seed, r.Key), r.Key != nil },
+		Ordering:     scheduler.ByPartition,
+		Key:          func(r *kgo.Record) (uint64, bool) { return maphash.Bytes(seed, r.Key), r.Key != nil },
+		Detach:       detach,
+		HasTable:     app.table != nil,
+		TableSpacing: g.l.cfg.tableSpacing(),
 	}
 	if g.l.cfg.concurrency > 1 {
 		sched.Ordering = scheduler.ByKey
@@ -222,6 +232,21 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	if cfg.WritesGaps {
 		sched.FitsGaps = src.FitsGaps
 	}
-	defer app.openTransactions(src.IDs)()
+	closeTransactions := app.openTransactions(src.IDs)
+	defer closeTransactions()
 	return app.run(sched, src, src.Acknowledge)
+}
+
+// memberConfig returns the configuration for the source of one member.
+func (g *consumerGroup) memberConfig(number int) group.Config {
+	cfg := g.cfg
+	if g.instanceID != "" && number > 0 {
+		cfg.Opts = append(slices.Clip(cfg.Opts), kgo.InstanceID(fmt.Sprintf("%s-%d", g.instanceID, number)))
+	}
+	cfg.Warn = func(msg string, keyvals ...any) { g.l.log(g.l.warnings.Level(msg), number, msg, keyvals...) }
+	if cfg.Callbacks.IsSet() && g.l.cfg.concurrency == 1 {
+		cfg.Turn = make(chan struct{}, 1)
+	}
+	cfg.WritesGaps = g.l.cfg.commitsPastGaps && g.l.cfg.concurrency > 1
+	return cfg
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// copyInput returns the records for the handler.
+// copyInput returns the copies of the input that the handler gets. It also collects their topics in t.topics.
 func (t *Tx) copyInput() []*kgo.Record {
 	t.copies = copyRecords(t.read)
 	given := make([]*kgo.Record, len(t.copies))
@@ -27,16 +27,21 @@ func copyRecords(recs []*kgo.Record) []kgo.Record {
 		size += bytesOf(r)
 		headerCount += len(r.Headers)
 	}
-	copies, bytes, headers := make([]kgo.Record, len(recs)), make([]byte, size), make([]kgo.RecordHeader, headerCount)
+	copies := make([]kgo.Record, len(recs))
+	bytes := make([]byte, size)
+	headers := make([]kgo.RecordHeader, headerCount)
 	for i, r := range recs {
 		copyRecord(&copies[i], r, &bytes, &headers)
 	}
 	return copies
 }
 
+// copyRecord copies r to another record. It takes the memory from the starts of bytes and headers, which must have room.
 func copyRecord(to, r *kgo.Record, bytes *[]byte, headers *[]kgo.RecordHeader) {
 	*to = *r
-	to.Key, to.Value, to.Headers = copyInto(bytes, r.Key), copyInto(bytes, r.Value), copyInto(headers, r.Headers)
+	to.Key = copyInto(bytes, r.Key)
+	to.Value = copyInto(bytes, r.Value)
+	to.Headers = copyInto(headers, r.Headers)
 	for i, h := range r.Headers {
 		to.Headers[i].Value = copyInto(bytes, h.Value)
 	}
@@ -55,17 +60,19 @@ func detach(recs []*kgo.Record) []*kgo.Record {
 	return detached
 }
 
-// copyInto copies s to the beginning of free, and takes that off. An append to the copy does not touch
-// what follows it. nil stays nil: a value that is nil deletes its key.
+// copyInto copies s to the start of free, and removes that part from free. An append to the copy does not touch
+// what follows it. nil stays nil, because a nil value deletes its key.
 func copyInto[T any](free *[]T, s []T) []T {
 	if s == nil {
 		return nil
 	}
 	n := copy(*free, s)
-	s, *free = (*free)[:n:n], (*free)[n:]
-	return s
+	copied := (*free)[:n:n]
+	*free = (*free)[n:]
+	return copied
 }
 
+// bytesOf returns how many bytes copyRecord needs for r.
 func bytesOf(r *kgo.Record) int {
 	n := len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
@@ -74,7 +81,8 @@ func bytesOf(r *kgo.Record) int {
 	return n
 }
 
-// snapshots copies the records that a call produces. It allocates for several at a time.
+// snapshots copies the records that a call produces. It allocates for several records at a time, and its fields hold
+// the memory that is still unused.
 type snapshots struct {
 	records []kgo.Record
 	headers []kgo.RecordHeader
@@ -96,7 +104,8 @@ func (s *snapshots) take(r *kgo.Record, n int) *kgo.Record {
 		s.headers = make([]kgo.RecordHeader, n*len(r.Headers))
 	}
 	if size := bytesOf(r); s.bytes == nil || len(s.bytes) < size {
-		s.bytes = make([]byte, size*max(1, min(n, maxSnapshotBytes/max(1, size))))
+		fitting := maxSnapshotBytes / max(1, size) // how many records of this size fit in one allocation
+		s.bytes = make([]byte, size*max(1, min(n, fitting)))
 	}
 	c := &s.records[0]
 	s.records = s.records[1:]
@@ -104,15 +113,24 @@ func (s *snapshots) take(r *kgo.Record, n int) *kgo.Record {
 	return c
 }
 
-// promiseFor returns the promise for a snapshot of r. It gives r what the producer has set.
+// promiseFor returns the promise for a snapshot of r. That copies to r the fields that the producer has set in the
+// snapshot, and then calls the handler's promise with r.
 func promiseFor(r *kgo.Record, promise func(*kgo.Record, error)) func(*kgo.Record, error) {
 	if promise == nil {
 		return nil
 	}
 	return func(written *kgo.Record, err error) {
-		r.Topic, r.Partition, r.Offset, r.Timestamp = written.Topic, written.Partition, written.Offset, written.Timestamp
-		r.Attrs, r.ProducerID, r.ProducerEpoch, r.LeaderEpoch = written.Attrs, written.ProducerID, written.ProducerEpoch, written.LeaderEpoch
-		r.Headers, r.Context = slices.Clone(written.Headers), written.Context // hooks may have added a trace
+		r.Topic = written.Topic
+		r.Partition = written.Partition
+		r.Offset = written.Offset
+		r.Timestamp = written.Timestamp
+		r.Attrs = written.Attrs
+		r.ProducerID = written.ProducerID
+		r.ProducerEpoch = written.ProducerEpoch
+		r.LeaderEpoch = written.LeaderEpoch
+		// Hooks may have added a trace to these two.
+		r.Headers = slices.Clone(written.Headers)
+		r.Context = written.Context
 		promise(r, err)
 	}
 }

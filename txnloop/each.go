@@ -35,24 +35,29 @@ func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler
 	return each(handle).call
 }
 
+// each is the function that was passed to Each. Its method call is the handler, so that mayLeave can recognize that.
 type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
 
-// mayLeave reports whether Each or loopcall.MayLeave has created the handler. One that only calls such a
-// handler may have done something for all its records, and must not get some of them again.
+// mayLeave reports whether a handler may leave records for the next call, which it may if Each or loopcall.MayLeave
+// has created it. A handler that only wraps such a handler may have done something for all its records, and must not
+// get some of them again.
 func mayLeave(h Handler) bool {
-	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer() || isLinked(h)
+	isEach := reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer()
+	return isEach || isLinked(h)
 }
 
-// isLinked reports whether loopcall.MayLeave has created the handler.
+// isLinked reports whether loopcall.MayLeave has created the handler, as it does for the inbox. Such a handler is called
+// linked, because it also uses the loop through package loopcall.
 func isLinked(h Handler) bool {
 	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(loopcall.MayLeave[Tx](nil, nil)).Pointer()
 }
 
-// timeLimit returns how long a handler that may leave records takes new ones.
+// timeLimit returns for how long a handler that may leave records begins new ones in a call.
 func (c *config) timeLimit() time.Duration { return min(scheduler.SlowCall, c.handlerTimeout/4) }
 
 func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) error {
-	began, limit := time.Now(), tx.takeTimeLimit()
+	began := time.Now()
+	limit := tx.takeTimeLimit() // 0 if this handler is wrapped in another
 	for i, r := range records {
 		mayEnd := i > 0 && limit > 0
 		if mayEnd && (time.Since(began) > limit || ctx.Err() != nil || tx.hasWrittenEnough()) {
@@ -76,19 +81,26 @@ func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) erro
 
 // progress is the part of a call that is committed even if a later record fails.
 type progress struct {
-	records, output int
-	bytes           int64
+	records int   // how many records at the start of the input have succeeded
+	output  int   // how many of the held output records belong to them
+	bytes   int64 // the size of that output
 }
 
-// keep notes that the first records have succeeded, unless their output cannot be written.
-func (t *Tx) keep(records int) error {
+// keep records that the first n records have succeeded. If their output cannot be written, it returns an error instead.
+func (t *Tx) keep(n int) error {
 	if err := t.checkOutput(); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.kept = progress{records, len(t.held), t.heldBytes}
+	t.kept = progress{records: n, output: len(t.held), bytes: t.heldBytes}
 	return nil
+}
+
+// canCommitKept reports whether a call that has failed can still commit the records that Each has kept. Once the call
+// has joined the transaction, what it has written for the failing record cannot be taken back. The call has ended.
+func (t *Tx) canCommitKept() bool {
+	return t.kept.records > 0 && t.txn != nil && !t.txn.joined
 }
 
 // hasWrittenEnough reports whether the values that the call has written to its table take all of its room.
@@ -96,14 +108,16 @@ func (t *Tx) hasWrittenEnough() bool {
 	return t.writes != nil && t.writes.Size() >= t.maxWrites
 }
 
-// takeTimeLimit returns after how long Each may end the call, or 0. Another Each within it gets 0.
+// takeTimeLimit returns after how long the handler may leave its remaining records, or 0 if it may not. Only the first
+// caller gets the limit, so an Each inside another gets 0.
 func (t *Tx) takeTimeLimit() (limit time.Duration) {
 	if t == nil {
 		return 0
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	limit, t.timeLimit = t.timeLimit, 0
+	limit = t.timeLimit
+	t.timeLimit = 0
 	return limit
 }
 
@@ -112,6 +126,6 @@ func (t *Tx) leave(n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.running {
-		t.left = n
+		t.leftRecords = n
 	}
 }

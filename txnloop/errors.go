@@ -67,12 +67,12 @@ func (e *RecordError) Error() string {
 // Unwrap returns the cause.
 func (e *RecordError) Unwrap() error { return e.Err }
 
-// names reports whether the error, which may be nil, is of the record.
+// names reports whether the error is about r. e may be nil.
 func (e *RecordError) names(r *kgo.Record) bool {
 	return e != nil && e.Offset == r.Offset && e.Partition == r.Partition && e.Topic == r.Topic
 }
 
-// errorOf returns err as an error that names the record once.
+// errorOf wraps err in a RecordError for r, unless it has one already.
 func errorOf(r *kgo.Record, err error) error {
 	if e, _ := errors.AsType[*RecordError](err); e.names(r) {
 		return err
@@ -104,6 +104,7 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
+// stackOf returns the stack of the handler's panic in err, or nil if err is not a panic.
 func stackOf(err error) []byte {
 	if p, ok := errors.AsType[*PanicError](err); ok {
 		return p.Stack
@@ -138,14 +139,16 @@ type retriableError struct {
 	delay time.Duration
 }
 
-// delayOf returns the longest delay in err, since middleware may have made it Retriable again.
+// delayOf returns the longest delay that RetryAfter has put in err, or 0 for a panic. There may be several, since
+// middleware may have made the error Retriable again.
 func delayOf(err error) (delay time.Duration) {
 	for stackOf(err) == nil {
 		e, ok := errors.AsType[*retriableError](err)
 		if !ok {
 			break
 		}
-		delay, err = max(delay, e.delay), e.error
+		delay = max(delay, e.delay)
+		err = e.error
 	}
 	return delay
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -41,7 +40,9 @@ var errNoTransaction = errors.New("Enlist needs a transaction: test this handler
 func (t *inside) RunAlone(ctx context.Context, handle Handler, input []*kgo.Record, writes *store.Writes) (loopcall.Result, error) {
 	tx := (*Tx)(t)
 	tx.begin(ctx, input)
-	tx.maxHeld, tx.cannotEnlist, tx.writes = math.MaxInt64, errNoTransaction, writes
+	tx.maxHeld = math.MaxInt64
+	tx.cannotEnlist = errNoTransaction
+	tx.writes = writes
 	done := make(chan error, 1)
 	member.Go(func() error { return handle(ctx, tx, tx.copyInput()) }, panicked, func(err error) { done <- err })
 	var err error
@@ -58,13 +59,14 @@ func (t *inside) RunAlone(ctx context.Context, handle Handler, input []*kgo.Reco
 // belongs to a handler inside another.
 func (t *inside) TakeCall() loopcall.Call {
 	tx := (*Tx)(t)
-	return linkedCall{tx, tx.takeTimeLimit() > 0}
+	limit := tx.takeTimeLimit()
+	return linkedCall{Tx: tx, mayLeave: limit > 0}
 }
 
 // linkedCall implements loopcall.Call.
 type linkedCall struct {
 	*Tx
-	mayLeave bool
+	mayLeave bool // the handler is not wrapped in another, so it may leave records for the next call
 }
 
 func (c linkedCall) Loop() *loopcall.Loop { return c.loop }
@@ -112,42 +114,4 @@ func (c linkedCall) Misused(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.misused(err)
-}
-
-// link describes a Run to linked handlers. stop ends the tasks that they have started, whose errors go to failed.
-func (l *Loop) link(ctx context.Context, failed chan<- error) (_ *loopcall.Loop, stop func()) {
-	if ctx.Value(loopcall.MadeUpGroup{}) != nil {
-		return nil, func() {}
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	var (
-		mu      sync.Mutex // keeps a call that outlives Run from starting a task
-		started = map[any]bool{}
-		tasks   sync.WaitGroup
-	)
-	loop := &loopcall.Loop{
-		Transport: l.tc, Group: l.group, IsShareGroup: l.isShareGroup, IsInOrder: !l.isShareGroup && l.cfg.concurrency == 1,
-		RetryFor: l.cfg.retryFor, HandlerTimeout: l.cfg.handlerTimeout, TimeLimit: l.cfg.timeLimit(),
-		Go: func(key any, task func(context.Context) error) {
-			mu.Lock()
-			defer mu.Unlock()
-			if !started[key] && ctx.Err() == nil {
-				started[key] = true
-				tasks.Go(func() {
-					if err := task(ctx); err != nil {
-						select {
-						case failed <- err:
-						case <-ctx.Done():
-						}
-					}
-				})
-			}
-		},
-	}
-	return loop, func() {
-		mu.Lock()
-		cancel()
-		mu.Unlock()
-		tasks.Wait()
-	}
 }

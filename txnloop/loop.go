@@ -32,27 +32,27 @@ type Handler func(ctx context.Context, tx *Tx, records []*kgo.Record) error
 // Loop runs a handler on the records of a group. Create one with New.
 type Loop struct {
 	nc           *netclient.Client
-	tc           *transport.Client
+	tc           *transport.Client // the implementation of nc
 	group        string
 	handle       Handler
 	isShareGroup bool
 	mayLeave     bool // the handler may leave records for the next call
 	cfg          config
-	runMember    runFunc
+	runMember    runFunc // runs a member of the source's kind of group
 
 	outputs       outputTopics
-	readsTopic    func(string) bool // nil unless a pattern selects the topics
+	readsTopic    func(string) bool // reports whether the source's pattern matches a topic; nil without a pattern
 	checkedTopics sync.Map          // the output topics that were passed to readsTopic
 
-	running  atomic.Bool
-	linked   atomic.Pointer[loopcall.Loop] // of the latest Run
-	paused   atomic.Bool
-	warnings transport.Warnings
+	running  atomic.Bool                   // Run is in progress
+	linked   atomic.Pointer[loopcall.Loop] // the latest Run, as a linked handler sees it
+	paused   atomic.Bool                   // true between Pause and Resume
+	warnings transport.Warnings            // chooses the log level of messages that repeat
 	metrics  metrics
 	members  members
 
-	hasWarnedOfOldInput atomic.Bool
-	hasAdvisedReject    atomic.Bool
+	hasWarnedOfOldInput atomic.Bool // warnOfOldInput has logged in this Run
+	hasAdvisedReject    atomic.Bool // adviseReject has logged
 }
 
 // New returns a loop. It does no I/O. The error is an [*Error] that names each option that is invalid
@@ -79,7 +79,8 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 	if err != nil {
 		return nil, l.fail("new", err)
 	}
-	l.outputs.tc, l.outputs.cfg = l.tc, &l.cfg
+	l.outputs.tc = l.tc
+	l.outputs.cfg = &l.cfg
 	return l, nil
 }
 
@@ -98,7 +99,8 @@ func New(nc *netclient.Client, in Source, handle Handler, opts ...Opt) (*Loop, e
 // If one member fails in this way, all members of the loop stop. You can call Run again, but not while
 // it is running ([ErrRunning]).
 func (l *Loop) Run(ctx context.Context) error {
-	if !l.running.CompareAndSwap(false, true) {
+	wasRunning := l.running.Swap(true)
+	if wasRunning {
 		return l.fail("run", ErrRunning)
 	}
 	defer l.running.Store(false)
@@ -111,24 +113,14 @@ func (l *Loop) Run(ctx context.Context) error {
 	linked, stopTasks := l.link(ctx, taskFailed)
 	l.linked.Store(linked)
 	if linked != nil && isLinked(l.handle) {
+		// With this context, the handler only learns that a Run begins.
 		_ = l.handle(loopcall.Starting{Context: ctx, Loop: linked}, nil, nil)
 	}
 	all.Go(func() error {
 		l.watchStart(ctx)
 		return nil
 	})
-	all.Go(func() error { // a consumer group has its own clients, which would continue
-		select {
-		case <-ctx.Done():
-		case <-l.tc.Done():
-		case err := <-taskFailed:
-			return l.fail("run", err)
-		}
-		if ctx.Err() == nil {
-			return l.fail("run", kgo.ErrClientClosed)
-		}
-		return nil
-	})
+	all.Go(func() error { return l.awaitOutsideFailure(ctx, taskFailed) })
 	for number := range l.cfg.members {
 		all.Go(func() error {
 			contexts := member.NewContexts(ctx, l.cfg.stopTimeout)
@@ -143,6 +135,21 @@ func (l *Loop) Run(ctx context.Context) error {
 	return err
 }
 
+// awaitOutsideFailure returns an error when a linked handler's task fails or the netclient is closed, and nil when ctx
+// is done. The members of a consumer group have kgo clients of their own, and would continue without the netclient.
+func (l *Loop) awaitOutsideFailure(ctx context.Context, taskFailed <-chan error) error {
+	select {
+	case <-ctx.Done():
+	case <-l.tc.Done():
+	case err := <-taskFailed:
+		return l.fail("run", err)
+	}
+	if ctx.Err() == nil {
+		return l.fail("run", kgo.ErrClientClosed)
+	}
+	return nil
+}
+
 // Group returns the name of the loop's group.
 func (l *Loop) Group() string { return l.group }
 
@@ -152,10 +159,12 @@ const maxBackoff = time.Second
 // Source is where a loop reads: a [ConsumerGroup] or a [ShareGroup].
 type Source interface{ source() }
 
+// source implements Source.
 type source struct {
 	group        string
 	isShareGroup bool
-	check        func(*Loop) (runFunc, error) // is called by New
+	// check validates the source for a loop whose options are set, and returns what runs a member. New calls it.
+	check func(*Loop) (runFunc, error)
 }
 
 func (source) source() {}

@@ -24,8 +24,9 @@ type opt func(*config)
 
 func (opt) loopOpt() {}
 
+// config holds a loop's options. A field without a comment has the value of the option with its name.
 type config struct {
-	idPrefix         string
+	idPrefix         string // the value of TransactionalIDs
 	members          int
 	concurrency      int
 	maxBufferedBytes int64
@@ -36,13 +37,13 @@ type config struct {
 	retryFor         time.Duration
 	stopTimeout      time.Duration
 	deadLetters      string
-	hasDeadLetters   bool
-	findsDropped     bool
-	commitsPastGaps  bool
+	hasDeadLetters   bool // DeadLetters was given, even if with an empty topic
+	findsDropped     bool // DeadLetterDropped was given
+	commitsPastGaps  bool // CommitPastGaps was given
 	waitsForTopics   bool // kgo.UnknownTopicRetries is unlimited
 	producerOpts     []kgo.ProducerOpt
-	defaultTopic     string
-	oneTopic         bool // the producer ignores the Topic of records
+	defaultTopic     string // the value of kgo.DefaultProduceTopic
+	oneTopic         bool   // the producer ignores the Topic of records
 	table            *changelog.Spec
 	hasSecondTable   bool
 }
@@ -136,7 +137,10 @@ func CommitEvery(d time.Duration) Opt {
 // the record as it was read, with Kafka Connect's headers (__connect.errors.*) for its origin and the
 // cause. Without the option, such a record ends Run.
 func DeadLetters(topic string) Opt {
-	return opt(func(c *config) { c.deadLetters, c.hasDeadLetters = topic, true })
+	return opt(func(c *config) {
+		c.deadLetters = topic
+		c.hasDeadLetters = true
+	})
 }
 
 // DeadLetterDropped also dead-letters the records that a share group drops at its delivery limit
@@ -189,10 +193,17 @@ func (c *config) transactionTimeout() txnsession.Opt {
 
 var errNilOption = errors.New("an option is nil")
 
+// newConfig applies options to the defaults. Its error names each option that is invalid.
 func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 	c := config{
-		members: 1, concurrency: 1, maxRecords: 500, maxBufferedBytes: defaultMaxBufferedBytes,
-		handlerTimeout: 30 * time.Second, commitEvery: 100 * time.Millisecond, retryFor: time.Minute, stopTimeout: 10 * time.Second,
+		members:          1,
+		concurrency:      1,
+		maxRecords:       500,
+		maxBufferedBytes: defaultMaxBufferedBytes,
+		handlerTimeout:   30 * time.Second,
+		commitEvery:      100 * time.Millisecond,
+		retryFor:         time.Minute,
+		stopTimeout:      10 * time.Second,
 	}
 	for _, o := range opts {
 		set, ok := o.(opt)
@@ -226,6 +237,7 @@ func newConfig(nc *netclient.Client, opts []Opt) (config, error) {
 	return c, errors.Join(errs...)
 }
 
+// readProducerOpts sets the fields that follow from ProducerOpts, and validates those with a producer that it closes unused.
 func (c *config) readProducerOpts(nc *netclient.Client) error {
 	if err := rejectOwnOptions(c.producerOpts); err != nil {
 		return err

@@ -25,8 +25,8 @@ type postponeError struct{ delay time.Duration }
 
 func (e postponeError) Error() string { return fmt.Sprintf("the record is postponed by %v", e.delay) }
 
-// postponementOf reports whether a handler's error is a postponement, and for how long. If it joins the
-// errors of several records, the first decides: another record's postponement must not hide its failure.
+// postponementOf reports whether a handler's error is a postponement, and for how long. If err joins the errors of
+// several records, only that of the first record counts, so another record's postponement cannot hide its failure.
 func postponementOf(err error) (delay time.Duration, ok bool) {
 	own := err
 	if named, _ := errors.AsType[*RecordError](err); named != nil {

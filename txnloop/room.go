@@ -5,21 +5,22 @@ import "context"
 // room is how much output a concurrent call may hold. It grows in steps that the scheduler grants.
 // Tx.mu guards it.
 type room struct {
-	request func(bytes int64) <-chan struct{} // nil if the call needs no grants
-	step    int64
-	bytes   int64           // including a pending grant
-	pending <-chan struct{} // nil unless a grant is pending
+	request func(bytes int64) <-chan struct{} // see member.Call.RequestRoom; nil if the call needs no grants
+	step    int64                             // the initial room, and what each request adds beyond the bytes that are needed
+	bytes   int64                             // how much the call may hold, including a pending grant
+	pending <-chan struct{}                   // is closed when the last request is granted; nil once the call has seen that
 }
 
-// minRoomStep keeps ordinary calls from ever requesting room.
+// minRoomStep is the smallest step. It keeps ordinary calls from ever requesting room.
 const minRoomStep = 16 << 10
 
-// newRoom gives all concurrent calls together a quarter of the buffer without a request.
+// newRoom returns the room of one call. All concurrent calls together get a quarter of the buffer without a request.
 func (c *config) newRoom(request func(int64) <-chan struct{}) room {
 	step := max(minRoomStep, c.maxBufferedBytes/4/int64(c.concurrency))
 	return room{request: request, step: step, bytes: step}
 }
 
+// isShort reports whether a call that holds that many bytes must wait for a grant.
 func (r *room) isShort(held int64) bool {
 	return r.request != nil && (r.pending != nil || held > r.bytes)
 }
@@ -30,7 +31,8 @@ func (t *Tx) awaitRoom(ctx context.Context) {
 	r := &t.room
 	if r.pending == nil && t.heldBytes > r.bytes {
 		more := t.heldBytes - r.bytes + r.step
-		r.bytes, r.pending = r.bytes+more, r.request(more)
+		r.bytes += more
+		r.pending = r.request(more)
 	}
 	pending := r.pending
 	t.mu.Unlock()

@@ -42,7 +42,7 @@ import (
 // [share groups guide]: https://github.com/ktxn/ktxn/blob/main/docs/share-groups.md
 func ShareGroup(group string, topics []string, opts ...shareconsumer.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
-	return source{group, true, func(l *Loop) (runFunc, error) {
+	return source{group: group, isShareGroup: true, check: func(l *Loop) (runFunc, error) {
 		g := &shareGroup{l: l}
 		return g.run, errors.Join(l.cfg.checkTopics(topics), g.configure(topics, opts))
 	}}
@@ -52,7 +52,7 @@ func ShareGroup(group string, topics []string, opts ...shareconsumer.Opt) Source
 // topic, the claim log and Kafka's own. It looks for new ones every 30 s.
 func ShareGroupMatching(group string, topics *regexp.Regexp, opts ...shareconsumer.Opt) Source {
 	opts = slices.Clone(opts)
-	return source{group, true, func(l *Loop) (runFunc, error) {
+	return source{group: group, isShareGroup: true, check: func(l *Loop) (runFunc, error) {
 		if topics == nil {
 			return nil, errors.New("the regular expression is nil")
 		}
@@ -62,12 +62,14 @@ func ShareGroupMatching(group string, topics *regexp.Regexp, opts ...shareconsum
 	}}
 }
 
+// shareGroup is the source of a loop that reads with ShareGroup or ShareGroupMatching.
 type shareGroup struct {
 	l       *Loop
-	pattern *regexp.Regexp
-	opts    []shareconsumer.Opt
+	pattern *regexp.Regexp      // selects the topics; nil if they were named
+	opts    []shareconsumer.Opt // the options of each member's consumer
 }
 
+// configure builds the options of the members' consumers, and validates them with a consumer that it closes unused.
 func (g *shareGroup) configure(topics []string, opts []shareconsumer.Opt) error {
 	if err := rejectOwnOptions(opts); err != nil {
 		return err
@@ -84,6 +86,7 @@ func (g *shareGroup) configure(topics []string, opts []shareconsumer.Opt) error 
 // a partition, for all members together.
 const maxPendingLocks = 200
 
+// run runs one member.
 func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 	l := g.l
 	app := newApplication(l, contexts, number, func(r *shareconsumer.Record) *kgo.Record { return r.Record })
@@ -93,10 +96,19 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 		return app.startFailed(err)
 	}
 	src, err := door.Of(consumer).OpenSource(contexts, sources.ShareConfig{
-		Client: l.nc, Pattern: g.pattern, DeadLetterTopic: l.cfg.deadLetters, Transactional: true, FindsDropped: l.cfg.findsDropped,
-		ForLoop: true, IDPrefix: idPrefix, AbortsLeftovers: number == 0, MaxBackoff: maxBackoff, Report: app.Failed,
+		Client:          l.nc,
+		Pattern:         g.pattern,
+		DeadLetterTopic: l.cfg.deadLetters,
+		Transactional:   true,
+		FindsDropped:    l.cfg.findsDropped,
+		ForLoop:         true,
+		IDPrefix:        idPrefix,
+		AbortsLeftovers: number == 0,
+		MaxBackoff:      maxBackoff,
+		Report:          app.Failed,
 	})
-	if _, isKnown := errors.AsType[*member.DeadLetterError](err); !isKnown {
+	// The dead-letter topic is checked even after an error, so that Run names both problems, but not the same one twice.
+	if _, isOfDeadLetters := errors.AsType[*member.DeadLetterError](err); !isOfDeadLetters {
 		err = errors.Join(err, app.checkDeadLetters())
 	}
 	if err != nil {
@@ -106,7 +118,8 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 		return app.startFailed(err)
 	}
 	ids := src.IDs()
-	defer app.openTransactions(func() (*sources.IDs, error) { return ids, nil })()
+	closeTransactions := app.openTransactions(func() (*sources.IDs, error) { return ids, nil })
+	defer closeTransactions()
 	// At the first commit, a rejected ID or timeout would cost the fetched records a delivery.
 	if err := app.txns.Initialize(contexts.Run); err != nil {
 		src.Close()

@@ -2,21 +2,14 @@ package txnloop
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/loop/changelog"
-	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Status is the state of a loop, for readiness probes and dashboards.
@@ -116,12 +109,15 @@ func (l *Loop) setPaused(paused bool) {
 // Status returns the current state. It never blocks and sends no request.
 func (l *Loop) Status() Status {
 	started, isComplete, st := l.members.snapshot()
-	st.Ready, st.Paused = isComplete, l.paused.Load()
+	st.Ready = isComplete
+	st.Paused = l.paused.Load()
 	partitions := make(map[scheduler.PartitionID]PartitionStatus)
 	for _, m := range started {
 		sched, health := m.Status()
-		st.Ready, st.Err = st.Ready && health.Joined, cmp.Or(st.Err, health.Err, sched.Err)
-		st.Stuck, st.LastCommit = st.Stuck || sched.Stuck, later(st.LastCommit, sched.LastCommit)
+		st.Ready = st.Ready && health.Joined
+		st.Err = cmp.Or(st.Err, health.Err, sched.Err)
+		st.Stuck = st.Stuck || sched.Stuck
+		st.LastCommit = later(st.LastCommit, sched.LastCommit)
 		st.Running += sched.Running
 		addPartitions(partitions, sched.Partitions, health.Ends)
 		tableErr := addTables(partitions, health.Tables)
@@ -133,7 +129,8 @@ func (l *Loop) Status() Status {
 	return st
 }
 
-// addPartitions keeps the lowest offset of a partition, which several members of a share group may have.
+// addPartitions adds the partitions of one member to all. Several members of a share group may have the same
+// partition, and the one with the lowest offset wins.
 func addPartitions(all map[scheduler.PartitionID]PartitionStatus, of []scheduler.PartitionStatus, ends map[scheduler.PartitionID]int64) {
 	for id := range ends {
 		if _, ok := all[id]; !ok {
@@ -156,15 +153,20 @@ func addPartitions(all map[scheduler.PartitionID]PartitionStatus, of []scheduler
 	}
 }
 
-// addTables returns why the lowest of the partitions whose restores are stalled makes no progress.
+// addTables adds the states of one member's tables to all. If restores are stalled, it returns the error of the lowest
+// such partition.
 func addTables(all map[scheduler.PartitionID]PartitionStatus, tables map[int32]changelog.Status) (err error) {
 	lowest := int32(math.MaxInt32)
 	for id, p := range all {
-		if t, ok := tables[id.Index]; ok {
-			p.Table = &TableStatus{t.Restoring, t.Remaining, t.Keys, t.Bytes}
-			if all[id] = p; t.Err != nil && id.Index < lowest {
-				lowest, err = id.Index, t.Err
-			}
+		t, ok := tables[id.Index]
+		if !ok {
+			continue
+		}
+		p.Table = &TableStatus{Restoring: t.Restoring, Remaining: t.Remaining, Keys: t.Keys, Bytes: t.Bytes}
+		all[id] = p
+		if t.Err != nil && id.Index < lowest {
+			lowest = id.Index
+			err = t.Err
 		}
 	}
 	return err
@@ -175,82 +177,4 @@ func later(a, b time.Time) time.Time {
 		return b
 	}
 	return a
-}
-
-// startedMember is a member.Member of either kind of group.
-type startedMember interface {
-	Wake()
-	Status() (scheduler.Status, member.Health)
-}
-
-// members holds the members of the current Run.
-type members struct {
-	mu         sync.Mutex
-	started    []startedMember
-	wanted     int   // 0 outside of Run
-	err        error // why some have not started, or why Run has ended
-	lastCommit time.Time
-}
-
-func (ms *members) begin(wanted int) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	ms.wanted, ms.err = wanted, nil
-}
-
-func (ms *members) add(m startedMember) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	if ms.started = append(ms.started, m); len(ms.started) == ms.wanted {
-		ms.err = nil
-	}
-}
-
-// stillStarting records why, and reports whether some member has not started.
-func (ms *members) stillStarting(why error) bool {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	if len(ms.started) < ms.wanted {
-		ms.err = why
-	}
-	return len(ms.started) < ms.wanted
-}
-
-func (ms *members) end(err error) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	for _, m := range ms.started {
-		st, _ := m.Status()
-		ms.lastCommit = later(ms.lastCommit, st.LastCommit)
-	}
-	ms.started, ms.wanted, ms.err = nil, 0, err
-}
-
-// snapshot also returns the part of the status that does not come from a running member.
-func (ms *members) snapshot() (started []startedMember, isComplete bool, _ Status) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	return slices.Clone(ms.started), ms.wanted > 0 && len(ms.started) == ms.wanted, Status{Err: ms.err, LastCommit: ms.lastCommit}
-}
-
-var errSlowStart = errors.New("brokers respond, but not to the requests that check the topics, the transactional IDs and the group's settings")
-
-// watchStart reports members that cannot start. Once they have, their sources take over.
-func (l *Loop) watchStart(ctx context.Context) {
-	began := time.Now()
-	for delay := 2 * sources.CheckInterval; wait.Sleep(ctx, delay); delay = sources.CheckInterval {
-		if _, isComplete, _ := l.members.snapshot(); isComplete {
-			return
-		}
-		pingCtx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
-		cause := errSlowStart
-		if err := l.tc.Ping(pingCtx); err != nil {
-			cause = sources.Unreachable(err)
-		}
-		cancel()
-		err := fmt.Errorf("the loop has been starting for %v: %w", time.Since(began).Round(time.Second), cause)
-		if ctx.Err() == nil && l.members.stillStarting(err) {
-			l.reportFailure(0, scheduler.Failure{Op: "start", Err: err})
-		}
-	}
 }

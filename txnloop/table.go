@@ -61,7 +61,8 @@ func (c *config) checkTableInput(topics []string, isRegex bool) error {
 	return nil
 }
 
-// longestTableSpacing leaves ten markers a second in a changelog's partition under steady input, or 67 MB a day.
+// longestTableSpacing is the upper limit of tableSpacing. Under steady input, it leaves ten markers a second in a
+// changelog's partition, or 67 MB a day.
 const longestTableSpacing = 100 * time.Millisecond
 
 // tableSpacing returns the least time between two commits that write the changelog.
@@ -83,7 +84,11 @@ func (a *application[R]) warnOfOldInput(records []*kgo.Record) {
 		hasTimestamp := r.Timestamp.UnixMilli() > 0
 		return hasTimestamp && r.Timestamp.Before(expiredBefore)
 	})
-	if i < 0 || a.l.hasWarnedOfOldInput.Swap(true) {
+	if i < 0 {
+		return
+	}
+	hasWarned := a.l.hasWarnedOfOldInput.Swap(true)
+	if hasWarned {
 		return
 	}
 	old := records[i]
@@ -92,8 +97,8 @@ func (a *application[R]) warnOfOldInput(records []*kgo.Record) {
 		"age", time.Since(old.Timestamp).Round(time.Second))
 }
 
-// openTable returns nil if the loop has no table. It checks the changelog before the member joins, and so before it
-// writes anything.
+// openTable returns the member's table, or nil if the loop has none. It checks the changelog before the member joins, and
+// so before it writes anything.
 func (a *application[R]) openTable(src *group.Source, input string) (*changelog.Table, error) {
 	ctx, l := a.contexts.Run, a.l
 	if l.cfg.table == nil {
@@ -108,18 +113,23 @@ func (a *application[R]) openTable(src *group.Source, input string) (*changelog.
 			"topic", cfg.Changelog, "partition", partition, "keys", keys)
 	}
 	if ctx.Value(loopcall.MadeUpGroup{}) != nil {
-		cfg.AcceptsOffsets, cfg.OnAccepted = true, func(error) {}
+		cfg.AcceptsOffsets = true
+		cfg.OnAccepted = func(error) {}
 	}
 	return changelog.NewTable(cfg), a.checkChangelog(ctx, cfg.Topics)
 }
 
+// checkChangelog checks that the changelog fits the input, and repeats the check after transient errors.
 func (a *application[R]) checkChangelog(ctx context.Context, topics changelog.Topics) error {
 	for failures := 1; ; failures++ {
 		warning, err := topics.Check(ctx)
-		if err == nil && warning != "" {
-			a.l.log(a.l.warnings.Level(warning), a.number, warning, "topic", topics.Changelog)
+		if err == nil {
+			if warning != "" {
+				a.l.log(a.l.warnings.Level(warning), a.number, warning, "topic", topics.Changelog)
+			}
+			return nil
 		}
-		if err == nil || changelog.IsFinal(err) || member.IsPermanent(err) || ctx.Err() != nil {
+		if changelog.IsFinal(err) || member.IsPermanent(err) || ctx.Err() != nil {
 			return err
 		}
 		delay := wait.UpTo(maxBackoff).After(failures)
@@ -155,15 +165,16 @@ func (t *inside) SetValue(table string, r *kgo.Record, value []byte) error {
 // ownRecord returns one of the call's records as it was read. With any other key, concurrent calls could lose each other's
 // updates. t.mu is held.
 func (t *Tx) ownRecord(table string, r *kgo.Record) (*kgo.Record, error) {
-	switch {
-	case !t.running:
+	if !t.running {
 		return nil, ErrTxDone
-	case t.writes == nil, t.outputs != nil && t.changelog() != table:
+	}
+	hasOtherTable := t.outputs != nil && t.changelog() != table // without a loop, any table is accepted
+	if t.writes == nil || hasOtherTable {
 		return nil, t.misused(fmt.Errorf("the loop does not have the table of changelog %q: pass its Opt to txnloop.New", table))
 	}
 	i, ok := t.indexOf(r)
 	if !ok && r != nil {
-		i = slices.IndexFunc(t.read, (&RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}).names)
+		i = t.indexByOffset(r)
 		ok = i >= 0 && bytes.Equal(r.Key, t.read[i].Key)
 	}
 	switch {
@@ -175,7 +186,7 @@ func (t *Tx) ownRecord(table string, r *kgo.Record) (*kgo.Record, error) {
 	return t.read[i], nil
 }
 
-// changelog returns "" if the loop has no table, or there is no loop.
+// changelog returns the topic of the loop's table. It returns "" if the loop has no table, or there is no loop.
 func (t *Tx) changelog() string {
 	if t.writes == nil || t.outputs == nil {
 		return ""

@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/loop/loopcall"
-	"github.com/ktxn/ktxn/internal/loop/looptxn"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/store"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
@@ -25,66 +23,50 @@ import (
 type Tx struct {
 	backDoor
 
-	ctx, values context.Context // of the handler, and the same without its cancellation
+	ctx    context.Context // the context of the call
+	values context.Context // ctx without its cancellation
 
-	read      []*kgo.Record // the input as it was read
-	copies    []kgo.Record  // the input as the handler has it
-	topics    []string      // of the input, to which it must not be forwarded
-	oneTopic  bool          // the producer ignores the Topic of records
-	failures  []int         // of each record in read; nil if none has failed
-	isProbe   bool
-	maxHeld   int64
-	maxWrites int64          // bytes of a table's values after which Each ends the call
-	late      func(error)    // reports a use after the end that has no other way to
-	loop      *loopcall.Loop // nil in txnlooptest
-	group     *group.Source  // nil in a share group
-	outputs   *outputTopics  // likewise
+	read      []*kgo.Record  // the input as it was read
+	copies    []kgo.Record   // the input as the handler has it, in the same order
+	topics    []string       // the topics of the input, to which it must not be forwarded; empty with oneTopic
+	oneTopic  bool           // the producer ignores the Topic of records
+	failures  []int          // how often each record in read has failed; nil if none has
+	isProbe   bool           // see IsProbe
+	maxHeld   int64          // the bytes of output beyond which the call writes early, or else is too large
+	maxWrites int64          // the bytes of a table's values after which Each ends the call
+	onLateUse func(error)    // reports a use after the call that cannot return an error; nil without a loop
+	loop      *loopcall.Loop // the Run as a linked handler sees it; nil in txnlooptest
+	group     *group.Source  // the member's consumer group; nil in a share group, and without a loop
+	outputs   *outputTopics  // the loop's checks of output topics; nil without a loop
 
 	txn          *earlyTxn // nil if the call cannot write before it returns
-	cannotEnlist error     // nil if it can
+	cannotEnlist error     // why the call cannot use Enlist, or nil if it can
 
-	mu           sync.Mutex // guards what follows
-	running      bool
-	held         []member.Output
-	heldBytes    int64
-	writes       *store.Writes // nil without a table
-	snapshots    snapshots
-	room         room
+	mu           sync.Mutex          // guards what follows
+	running      bool                // the call has not ended
+	held         []member.Output     // the output that has not been written
+	heldBytes    int64               // the size of held
+	writes       *store.Writes       // the call's access to the table; nil without a table
+	snapshots    snapshots           // allocates the records in held
+	room         room                // limits held in a concurrent call
 	isTooLarge   bool                // the output exceeds maxHeld, and the call cannot write it
-	checked      int                 // how many of held checkOutput has seen
-	checkedTopic string              // the last of them
-	kept         progress            // see Each
-	index        map[*kgo.Record]int // of copies; created when it is needed
-	rejected     map[int]error
-	skipped      []int         // by a linked handler
-	misuse       error         // ends Run
-	timeLimit    time.Duration // see Each
-	left         int           // records at the end of the input that Each has not begun
-}
-
-// earlyTxn is the transaction of a call that writes before it returns.
-type earlyTxn struct {
-	join     func() error
-	txns     *looptxn.Transactions
-	work     context.Context // is canceled StopTimeout after a stop
-	produced *atomic.Int64
-
-	turn    chan struct{} // guards what follows, and is held while writing
-	joined  bool
-	joinErr error
-}
-
-// err returns why the call could not join the transaction. The call has ended.
-func (e *earlyTxn) err() error {
-	if e == nil {
-		return nil
-	}
-	return e.joinErr
+	checked      int                 // how many records in held checkOutput has seen
+	checkedTopic string              // the last topic that checkOutput has checked
+	kept         progress            // what Each has finished
+	index        map[*kgo.Record]int // the index of each record in copies; indexOf creates it when it is needed
+	rejected     map[int]error       // the causes that were given to Reject, by the index of the record
+	skipped      []int               // the indexes of the records that needed no work, according to a linked handler
+	misuse       error               // the handler's first mistake that no retry fixes; it ends Run
+	timeLimit    time.Duration       // see takeTimeLimit
+	leftRecords  int                 // how many records at the end of the input are left for another call
 }
 
 // begin prepares a new Tx for a call.
 func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
-	t.ctx, t.values, t.read, t.running = ctx, context.WithoutCancel(ctx), read, true
+	t.ctx = ctx
+	t.values = context.WithoutCancel(ctx)
+	t.read = read
+	t.running = true
 }
 
 // IsProbe reports whether this call is a probe: an out-of-order call by which the loop tests for an
@@ -120,7 +102,7 @@ func (t *Tx) Attempt(r *kgo.Record) int {
 	defer t.mu.Unlock()
 	i, ok := t.indexOf(r)
 	if !ok {
-		i = slices.IndexFunc(t.read, (&RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}).names)
+		i = t.indexByOffset(r)
 	}
 	if i < 0 {
 		return 1
@@ -156,50 +138,56 @@ func (t *Tx) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Recor
 	case isFull && t.txn == nil:
 		t.awaitRoom(ctx)
 	case isFull:
-		select {
-		case t.txn.turn <- struct{}{}:
-			go func() {
-				_ = t.write() // Finish reads the error
-				<-t.txn.turn
-			}()
-		case <-ctx.Done():
-		}
+		t.startWrite(ctx)
 	}
 }
 
 var errTooLarge = fmt.Errorf("the output is too large to hold, so the record is processed again in a transaction of its own: %w", kgo.ErrAborting)
 
+// hold adds a copy of r to the held output. isFull reports whether the call now holds too much, and must write its
+// output or wait for room.
 func (t *Tx) hold(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error)) (isFull bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch {
-	case !t.running:
-		return false, ErrTxDone
-	case r == nil:
-		return false, t.misused(errors.New("the record given to Produce is nil"))
-	case t.txn == nil && (t.isTooLarge || t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld):
-		t.isTooLarge = true
-		return false, errTooLarge
-	case t.room.pending != nil && errors.Is(context.Cause(t.ctx), member.ErrUndone):
-		return false, kgo.ErrAborting
-	case r.Topic != "" && r.Topic == t.changelog():
-		return false, t.misused(fmt.Errorf("the handler has produced a record to the changelog %q: use the table's Set", r.Topic))
-	case slices.Contains(t.topics, r.Topic):
-		if i, ok := t.indexOf(r); ok && t.read[i].Topic == r.Topic {
-			return false, t.misused(errorOf(t.read[i], errors.New("the handler has produced the record to the topic that it was read from: set its Topic")))
-		}
+	if err := t.admit(r); err != nil {
+		return false, err
 	}
 	if r.Context != nil {
 		ctx = r.Context
 	}
-	snapshot := t.snapshots.take(r, max(len(t.read)-len(t.held), len(t.held)-len(t.read)))
+	// Expect one output for each input. A call that has produced more probably produces as many extra records again.
+	expected := max(len(t.read)-len(t.held), len(t.held)-len(t.read))
+	snapshot := t.snapshots.take(r, expected)
 	snapshot.Context = t.withoutCancel(ctx)
 	if t.held == nil {
 		t.held = make([]member.Output, 0, len(t.read))
 	}
 	t.held = append(t.held, member.Output{Record: snapshot, Promise: promiseFor(r, promise)})
 	t.heldBytes += int64(member.SizeOf(r))
-	return t.txn != nil && t.heldBytes > t.maxHeld || t.room.isShort(t.heldBytes), nil
+	mustWrite := t.txn != nil && t.heldBytes > t.maxHeld
+	return mustWrite || t.room.isShort(t.heldBytes), nil
+}
+
+// admit returns an error if the call may not produce r. It records a misuse, or that the output is too large. t.mu is held.
+func (t *Tx) admit(r *kgo.Record) error {
+	switch {
+	case !t.running:
+		return ErrTxDone
+	case r == nil:
+		return t.misused(errors.New("the record given to Produce is nil"))
+	case t.txn == nil && (t.isTooLarge || t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld):
+		t.isTooLarge = true
+		return errTooLarge
+	case t.room.pending != nil && errors.Is(context.Cause(t.ctx), member.ErrUndone): // the room will never be granted
+		return kgo.ErrAborting
+	case r.Topic != "" && r.Topic == t.changelog():
+		return t.misused(fmt.Errorf("the handler has produced a record to the changelog %q: use the table's Set", r.Topic))
+	case slices.Contains(t.topics, r.Topic):
+		if i, ok := t.indexOf(r); ok && t.read[i].Topic == r.Topic {
+			return t.misused(errorOf(t.read[i], errors.New("the handler has produced the record to the topic that it was read from: set its Topic")))
+		}
+	}
+	return nil
 }
 
 // withoutCancel returns the values of ctx. A record whose context is canceled fails its transaction,
@@ -211,43 +199,17 @@ func (t *Tx) withoutCancel(ctx context.Context) context.Context {
 	return context.WithoutCancel(ctx)
 }
 
-// write joins the transaction and produces what is held. The caller has the turn.
-func (t *Tx) write() error {
-	e := t.txn
-	t.mu.Lock()
-	running := t.running
-	t.mu.Unlock()
-	if !running {
-		return ErrTxDone
-	}
-	if !e.joined { // only once: if the transaction failed meanwhile, a new one would lack the first part
-		e.joined, e.joinErr = true, e.join()
-	}
-	held, _ := t.takeHeld()
-	if e.joinErr != nil {
-		member.Discard(held)
-		return e.joinErr
-	}
-	// In an outage, Produce waits for buffer space. A stop must end that wait, or the handler counts as
-	// stuck. It must not drop the records afterward, since a call that returns in time is still committed.
-	ctx, cancel := context.WithCancel(context.WithoutCancel(e.work))
-	defer context.AfterFunc(e.work, cancel)()
-	e.produced.Add(int64(len(held)))
-	for _, o := range held {
-		e.txns.Produce(ctx, o.Record, o.Promise)
-	}
-	return nil
-}
-
 // Reject sends r, one of the handler's records, to the [DeadLetters] topic in this transaction, as it
 // was read. What the handler has produced for it is committed too. Without such a topic nothing of the
 // call is committed, and Run ends with a [*RecordError] that has the cause.
 func (t *Tx) Reject(r *kgo.Record, cause error) {
-	if !t.reject(r, member.Usable(cause)) {
+	inTime := t.reject(r, member.Usable(cause))
+	if !inTime {
 		t.reportLate("Reject")
 	}
 }
 
+// reject records the first cause for which r is rejected. It returns false if the call has ended.
 func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -257,7 +219,8 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 	if cause == nil {
 		cause = errors.New("the handler has rejected the record")
 	}
-	switch i, ok := t.indexOf(r); {
+	i, ok := t.indexOf(r)
+	switch {
 	case !ok:
 		_ = t.misused(fmt.Errorf("the record given to Reject is none of this call's: %w", cause))
 	case t.rejected == nil:
@@ -299,21 +262,22 @@ func (t *Tx) Enlist(p txnsession.Participant, phase txnsession.Phase) (*txnsessi
 	return t.txn.txns.Session().Enlist(p, phase)
 }
 
+// reportLate reports that the handler has called a method after it returned.
 func (t *Tx) reportLate(method string) {
-	if t.late != nil {
-		t.late(fmt.Errorf("%s had no effect: %w", method, ErrTxDone))
+	if t.onLateUse != nil {
+		t.onLateUse(fmt.Errorf("%s had no effect: %w", method, ErrTxDone))
 	}
 }
 
-// misused records the first mistake that no retry fixes. t.mu is held.
+// misused records err if it is the handler's first mistake that no retry fixes, and returns it. t.mu is held.
 func (t *Tx) misused(err error) error {
 	t.misuse = cmp.Or(t.misuse, err)
 	return err
 }
 
-// indexOf returns which of the handler's records r is. t.mu is held.
+// indexOf returns the index of r among the handler's copies, which it compares by address. t.mu is held.
 func (t *Tx) indexOf(r *kgo.Record) (int, bool) {
-	if i := t.kept.records; i < len(t.copies) && r == &t.copies[i] { // the usual case needs no map
+	if i := t.kept.records; i < len(t.copies) && r == &t.copies[i] { // Each's current record, the usual case, needs no map
 		return i, true
 	}
 	if t.index == nil {
@@ -324,6 +288,13 @@ func (t *Tx) indexOf(r *kgo.Record) (int, bool) {
 	}
 	i, ok := t.index[r]
 	return i, ok
+}
+
+// indexByOffset returns the index of the input record with r's topic, partition and offset, or -1.
+func (t *Tx) indexByOffset(r *kgo.Record) int {
+	return slices.IndexFunc(t.read, func(read *kgo.Record) bool {
+		return read.Offset == r.Offset && read.Partition == r.Partition && read.Topic == r.Topic
+	})
 }
 
 // end makes the Tx reject further use, and returns the output that it still holds.
@@ -338,9 +309,13 @@ func (t *Tx) end() (held []member.Output, bytes int64) {
 	return t.takeHeld()
 }
 
+// takeHeld removes the held output, and returns it with its size.
 func (t *Tx) takeHeld() (held []member.Output, bytes int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	held, bytes, t.held, t.heldBytes, t.checked = t.held, t.heldBytes, nil, 0, 0
+	held, bytes = t.held, t.heldBytes
+	t.held = nil
+	t.heldBytes = 0
+	t.checked = 0
 	return held, bytes
 }
