@@ -140,7 +140,7 @@ func (*application[R]) BeforeCommit(context.Context, []*scheduler.Call[R]) *sche
 const maxDeniedCommits = 16
 
 // OutputFailed treats it as an error of the handler if a broker has rejected the output because of its topic or its
-// content. For any other error it returns nil, and the member decides.
+// content. For any other error, and once maxDeniedCommits is reached, it returns nil, and the member decides.
 func (a *application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) && !a.l.isShareGroup {
 		denied := a.deniedCommits.Add(1)

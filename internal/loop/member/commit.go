@@ -230,10 +230,3 @@ func countRecords[R comparable](calls []*scheduler.Call[R]) (accepted, rejected 
 	}
 	return accepted, rejected
 }
-
-func count[R comparable](calls []*scheduler.Call[R]) (accepted, rejected int) {
-	for _, c := range calls {
-		accepted, rejected = accepted+len(c.Accepted), rejected+len(c.Rejected)
-	}
-	return accepted, rejected
-}

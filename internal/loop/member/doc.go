@@ -11,9 +11,9 @@
 // and commits run in other goroutines and report back with events. However long one of them blocks, the
 // member can therefore still pause, report its status and allow a rebalance.
 //
-// The goroutine of [Member.Run] is called the driver. It hands polls to the fetch worker, and everything that
-// writes to the destination or ends a transaction to the commit worker. Each of those two goroutines runs one
-// job at a time. Every call has a goroutine of its own, and so has a transaction that is written ahead.
+// The goroutine of [Member.Run] is called the driver. It hands polls to the fetch worker, and operations to
+// the commit worker. Each of those two goroutines runs one job at a time. Every call has a goroutine of its
+// own, and so has a transaction that is written ahead.
 //
 // An operation is a Write, Commit, Abort or Release of the scheduler. The commit worker ends each with a Done
 // event. A call joins the transaction if it writes to it while it is still running; other calls hold their

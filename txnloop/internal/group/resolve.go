@@ -122,7 +122,8 @@ func (r *resolver) boundsOf(key partitionKey) (start, end int64) {
 }
 
 // list looks up a timestamp in each pending partition for which timestampOf returns true. A partition whose leader
-// does not respond becomes unresolved, and is no longer pending.
+// does not respond becomes unresolved, and is no longer pending. The exception is a lookup of the newest timestamp,
+// after which the partition stays pending even without a result.
 func (r *resolver) list(ctx context.Context, timestampOf func(partitionKey, startOffset) (int64, bool)) map[partitionKey]listed {
 	timestamps := make(map[partitionKey]int64)
 	for key, o := range r.pending {
