@@ -11,16 +11,18 @@ import (
 
 // Base is the committed values of a partition. It can outlive its store, to spare the next one most of its restore.
 type Base struct {
-	next    int64      // see Contents.Next
-	entries keymap.Map // without tombstones
-	bytes   int64
+	next    int64      // the changelog's offset to read next, or negative if nothing has been read
+	entries keymap.Map // has the values, and no tombstones
+	bytes   int64      // the total size of the keys and values in entries
 	digests digests
 }
 
-// put leaves the digests to the caller.
+// put stores e, or deletes its key if e is a tombstone or older than the horizon. It returns the key's previous entry,
+// or "". The caller updates the digests.
 func (b *Base) put(e keymap.Entry) (old keymap.Entry) {
 	if b.digests.counts(stampOf(e)) {
-		old, b.bytes = b.entries.Put(e), b.bytes+int64(e.Size())
+		old = b.entries.Put(e)
+		b.bytes += int64(e.Size())
 	} else {
 		old = b.entries.Delete(e.Key())
 	}
@@ -32,12 +34,12 @@ func (b *Base) put(e keymap.Entry) (old keymap.Entry) {
 
 // Store is the base and the pending versions of one assignment. It is safe for concurrent use.
 type Store struct {
-	lifetime time.Duration // of a value; 0 for no limit
+	lifetime time.Duration // how long a value lasts after it was set; 0 for no limit
 
 	mu       sync.Mutex // guards what follows
 	base     *Base
-	pending  map[string]*version // the newest of each key
-	isClosed bool
+	pending  map[string]*version // the newest pending version of each key, which links to the older ones
+	isClosed bool                // Close has given the base away
 }
 
 // New returns a store that continues with a base, or an empty one if that is nil.
@@ -62,7 +64,8 @@ func (s *Store) Close() *Base {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	base := s.base
-	s.base, s.isClosed = &Base{digests: newDigests(s.lifetime, 0)}, true
+	s.base = &Base{digests: newDigests(s.lifetime, 0)}
+	s.isClosed = true
 	return base
 }
 
@@ -74,7 +77,8 @@ func (s *Store) Load(records []*kgo.Record, next int64) {
 	for _, r := range records {
 		if r.Key != nil && !r.Attrs.IsControl() {
 			e := newEntry(r.Key, r.Value, r.Timestamp)
-			b.digests.replace(stampOf(b.put(e)), stampOf(e))
+			old := b.put(e)
+			b.digests.replace(stampOf(old), stampOf(e))
 		}
 	}
 	b.next = next
@@ -95,29 +99,33 @@ func (s *Store) SetHorizon(millis int64) {
 	}
 }
 
+// freeIfExpired deletes one of the base's entries if it is older than the horizon.
 func (b *Base) freeIfExpired(e keymap.Entry) {
 	if !b.digests.counts(stampOf(e)) {
-		b.put(e)
+		b.put(e) // deletes the key
 	}
 }
 
-// sweptTogether entries take about 0.1 ms, for which a handler may have to wait.
+// sweptTogether is how many entries Sweep visits before it briefly releases the lock. They take about 0.1 ms, for which
+// a handler may have to wait.
 const sweptTogether = 1000
 
 // Sweep frees the values that a commit has declared expired.
 func (s *Store) Sweep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b, seen := s.base, 0
+	b := s.base
+	seen := 0
 	for e := range b.entries.All() {
 		b.freeIfExpired(e)
-		if seen++; seen%sweptTogether > 0 {
+		seen++
+		if seen%sweptTogether > 0 {
 			continue
 		}
 		s.mu.Unlock()
 		s.mu.Lock()
 		if s.base != b {
-			return
+			return // Close or Reset has replaced the base meanwhile
 		}
 	}
 }
@@ -128,7 +136,7 @@ type Contents struct {
 
 	// Next is the changelog's offset to read next, or negative if nothing has been read.
 	Next int64
-	// Entries and Bytes include the expired values that have not been swept.
+	// Entries and Bytes are the number and size of the values in memory, including expired ones that have not been swept.
 	Entries int
 	Bytes   int64
 }
@@ -145,10 +153,10 @@ func (s *Store) Contents() Contents {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := s.base
-	return Contents{b.digests.summary(), b.next, b.entries.Len(), b.bytes}
+	return Contents{Summary: b.digests.summary(), Next: b.next, Entries: b.entries.Len(), Bytes: b.bytes}
 }
 
-// get returns a key's newest entry, or "".
+// get returns a key's newest entry, whether pending or committed, or "".
 func (s *Store) get(key string) (_ keymap.Entry, isClosed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

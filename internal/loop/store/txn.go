@@ -8,8 +8,8 @@ import (
 
 // Txn is what one transaction changes in the stores. If it is aborted, it needs no call: its calls are discarded.
 type Txn struct {
-	now     time.Time
-	before  *Txn
+	now     time.Time // the time from which the commit computes its horizons
+	before  *Txn      // the transaction that was being committed when this one was written ahead, or nil
 	changes map[*Store]*Change
 }
 
@@ -18,14 +18,14 @@ type Change struct {
 	// Next is the changelog's offset after the change's records. Whoever writes them sets it.
 	Next int64
 
-	versions []*version
-	digests  digests // of the base afterward
+	versions []*version // in the order of their calls
+	digests  digests    // what the base's digests will be after the commit
 }
 
 // NewTxn returns the transaction of some calls, in the order of their commit. before is the transaction that is being
 // committed while this one is written ahead, or nil.
 func NewTxn(calls []*Writes, before *Txn, now time.Time) *Txn {
-	t := &Txn{now, before, make(map[*Store]*Change)}
+	t := &Txn{now: now, before: before, changes: make(map[*Store]*Change)}
 	for _, w := range calls {
 		for i := range w.versions {
 			v := &w.versions[i]
@@ -42,16 +42,19 @@ func (t *Txn) Change(s *Store) *Change {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	from := s.base.digests
+	previous := s.base.digests
 	if t.before != nil && t.before.changes[s] != nil {
-		from = t.before.changes[s].digests
+		previous = t.before.changes[s].digests // the base may not have that commit yet
 	}
-	t.changes[s] = &Change{digests: from.from(t.now.Add(-s.lifetime).UnixMilli())}
+	expiredBefore := t.now.Add(-s.lifetime).UnixMilli()
+	t.changes[s] = &Change{digests: previous.expiredUpTo(expiredBefore)}
 	return t.changes[s]
 }
 
+// add makes v part of the change. If the key's previous version is part of it too, v replaces that one.
 func (c *Change) add(v *version) {
-	v.change, c.versions = c, append(c.versions, v)
+	v.change = c
+	c.versions = append(c.versions, v)
 	if p := v.previous; p != nil {
 		p.isReplaced = p.change == c
 	}
@@ -75,7 +78,8 @@ func (c *Change) Summary() Summary { return c.digests.summary() }
 // Commit moves the versions to their bases. It returns the stores that need a [Store.Sweep].
 func (t *Txn) Commit() (expired []*Store) {
 	for s, c := range t.changes {
-		if s.commit(c) {
+		hasHorizonMoved := s.commit(c)
+		if hasHorizonMoved {
 			expired = append(expired, s)
 		}
 	}
@@ -83,18 +87,22 @@ func (t *Txn) Commit() (expired []*Store) {
 	return expired
 }
 
-func (s *Store) commit(c *Change) (hasExpired bool) {
+// commit applies a change to the base, and ends its pending versions.
+func (s *Store) commit(c *Change) (hasHorizonMoved bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := s.base
-	hasExpired = c.digests.horizon != b.digests.horizon
-	b.digests, b.next = c.digests, max(b.next, c.Next)
+	hasHorizonMoved = c.digests.horizon != b.digests.horizon
+	b.digests = c.digests
+	b.next = max(b.next, c.Next)
 	for _, v := range c.versions {
-		v.previous, v.change, v.hasEnded = nil, nil, true
+		v.previous = nil
+		v.change = nil
+		v.hasEnded = true
 		if !v.isReplaced {
 			b.put(v.entry)
 			s.endLocked(v)
 		}
 	}
-	return hasExpired
+	return hasHorizonMoved
 }

@@ -14,29 +14,29 @@ import (
 type version struct {
 	store    *Store
 	entry    keymap.Entry
-	replaced stamp // of the key's entry before the call
+	replaced stamp // the stamp of the entry that the key had before the call
 
-	// Until the call returns.
-	step   int          // in which entry was written
+	// These fields let DropStep take back the last step. They are unused after Finish.
+	step   int          // the step in which entry was written
 	before keymap.Entry // what the call's earlier steps had written, or ""
 
-	// From Keep on.
-	previous   *version // the pending version that it replaces, or nil
-	hasEnded   bool     // it is committed or discarded
-	change     *Change  // the one that will commit it, if any
-	isReplaced bool     // by a later version in that change
+	// These fields are used from Keep on.
+	previous   *version // the pending version that this one replaces, or nil
+	hasEnded   bool     // the version is committed or discarded
+	change     *Change  // the change that will commit the version, or nil
+	isReplaced bool     // that change has a later version of the key, so this one is not written to the changelog
 }
 
 // Writes is what one call has written. The caller keeps Get and Set from running concurrently.
 type Writes struct {
 	storeOf  func(partition int32) *Store
-	records  int
-	versions []version // has room for one key per record, so that byKey stays valid
-	byKey    map[storeKey]*version
-	isKept   bool
-	size     atomic.Int64 // see Size
+	records  int                   // how many records the call has, and so the most keys that it can write
+	versions []version             // has room for one key per record, so that the pointers in byKey stay valid
+	byKey    map[storeKey]*version // indexes versions; nil in a call of one record, and after Finish
+	isKept   bool                  // Keep has made the versions pending
+	size     atomic.Int64          // how many bytes of the member's buffer the versions take
 
-	// Set usually follows a Get of the same key, and then needs no lookup in the store.
+	// These fields cache the last lookup in a store. Set usually follows a Get of the same key, and then needs no other.
 	lastStore *Store
 	lastKey   []byte
 	lastEntry keymap.Entry
@@ -47,7 +47,7 @@ type storeKey struct {
 	key   string
 }
 
-// NewWrites prepares for a call with a number of records.
+// NewWrites returns the empty writes of a call with a number of records. storeOf returns the store of a partition.
 func NewWrites(records int, storeOf func(partition int32) *Store) *Writes {
 	return &Writes{storeOf: storeOf, records: records}
 }
@@ -55,29 +55,40 @@ func NewWrites(records int, storeOf func(partition int32) *Store) *Writes {
 // ErrClosed is returned for a partition that the member has lost during the call.
 var ErrClosed = errors.New("the member has lost the partition, and the call will not be committed")
 
-// Get returns "" for a key without a value. The key must not change during the call.
+// Get returns a key's entry as the call sees it, or "" if the key has no value or its value has expired. The key must
+// not change during the call.
 func (w *Writes) Get(partition int32, key []byte, now func() time.Time) (keymap.Entry, error) {
 	s := w.storeOf(partition)
 	var e keymap.Entry
-	var isClosed bool
 	if v := w.find(s, key); v != nil {
 		e = v.entry
-	} else if e, isClosed = w.stored(s, key); isClosed {
-		return "", ErrClosed
+	} else {
+		isClosed := w.lookUp(s, key)
+		if isClosed {
+			return "", ErrClosed
+		}
+		e = w.lastEntry
 	}
-	if !e.HasValue() || s.lifetime > 0 && now().Sub(time.UnixMilli(e.Millis())) > s.lifetime {
+	if !e.HasValue() {
+		return "", nil
+	}
+	hasExpired := s.lifetime > 0 && now().Sub(time.UnixMilli(e.Millis())) > s.lifetime
+	if hasExpired {
 		return "", nil
 	}
 	return e, nil
 }
 
-func (w *Writes) stored(s *Store, key []byte) (_ keymap.Entry, isClosed bool) {
-	w.lastStore, w.lastKey = s, key
+// lookUp reads a key's newest entry in a store into w.lastEntry, and reports whether the store is closed.
+func (w *Writes) lookUp(s *Store, key []byte) (isClosed bool) {
+	w.lastStore = s
+	w.lastKey = key
 	w.lastEntry, isClosed = s.get(string(key))
-	return w.lastEntry, isClosed
+	return isClosed
 }
 
-// find needs no map in a call of one record.
+// find returns the version that the call has written for a key, or nil. A call of one record can reach only one key, so
+// it needs no map.
 func (w *Writes) find(s *Store, key []byte) *version {
 	if w.records == 1 && len(w.versions) == 1 {
 		return &w.versions[0]
@@ -85,27 +96,33 @@ func (w *Writes) find(s *Store, key []byte) *version {
 	return w.byKey[storeKey{s, string(key)}]
 }
 
-// Set copies the key and the value, which is nil to delete the key. Steps never decrease: see [Writes.DropStep].
+// Set writes a copy of the value for a key. A nil value deletes the key. step must not be less than in the previous
+// Set: see [Writes.DropStep].
 func (w *Writes) Set(partition int32, key, value []byte, now time.Time, step int) {
-	s, e := w.storeOf(partition), newEntry(key, value, now)
+	s := w.storeOf(partition)
+	e := newEntry(key, value, now)
 	if v := w.find(s, key); v != nil {
 		if v.step != step {
-			v.step, v.before = step, v.entry
+			v.step = step
+			v.before = v.entry
 		}
 		w.size.Add(int64(e.Size() - v.entry.Size()))
 		v.entry = e
 		return
 	}
 	w.size.Add(sizeOf(e))
-	if w.lastStore != s || !bytes.Equal(w.lastKey, key) {
-		w.stored(s, key)
+	isCached := w.lastStore == s && bytes.Equal(w.lastKey, key)
+	if !isCached {
+		w.lookUp(s, key)
 	}
 	if w.versions == nil {
-		if w.versions = make([]version, 0, w.records); w.records > 1 {
+		w.versions = make([]version, 0, w.records)
+		if w.records > 1 {
 			w.byKey = make(map[storeKey]*version, w.records)
 		}
 	}
-	if w.versions = append(w.versions, version{store: s, entry: e, replaced: stampOf(w.lastEntry), step: step}); w.byKey != nil {
+	w.versions = append(w.versions, version{store: s, entry: e, replaced: stampOf(w.lastEntry), step: step})
+	if w.byKey != nil {
 		w.byKey[storeKey{s, e.Key()}] = &w.versions[len(w.versions)-1]
 	}
 }
@@ -130,9 +147,11 @@ func sizeOf(e keymap.Entry) int64 { return int64(versionOverhead + e.Size()) }
 // Size returns how much of the buffer the writes of a running call take. It may be called concurrently with Set.
 func (w *Writes) Size() int64 { return w.size.Load() }
 
-// Finish follows the call, and returns how much of the buffer its writes take.
+// Finish frees what only a running call needs, and returns how much of the buffer the call's writes take.
 func (w *Writes) Finish() (size int64) {
-	w.byKey, w.lastKey, w.lastEntry = nil, nil, ""
+	w.byKey = nil
+	w.lastKey = nil
+	w.lastEntry = ""
 	if len(w.versions) < cap(w.versions)/2 {
 		w.versions = slices.Clone(w.versions)
 	}
@@ -148,14 +167,16 @@ func (w *Writes) Keep() {
 	w.isKept = true
 	for i := range w.versions {
 		v := &w.versions[i]
-		s, key := v.store, v.entry.Key()
+		s := v.store
+		key := v.entry.Key()
 		s.mu.Lock()
-		v.previous, s.pending[key] = s.pending[key], v
+		v.previous = s.pending[key]
+		s.pending[key] = v
 		s.mu.Unlock()
 	}
 }
 
-// Discard undoes Keep. Without that, it does nothing, and the call may still be running.
+// Discard undoes Keep. If Keep has not been called, Discard does nothing, and the call may still be running.
 func (w *Writes) Discard() {
 	if !w.isKept {
 		return
@@ -168,7 +189,8 @@ func (w *Writes) Discard() {
 	}
 }
 
-// endLocked removes a pending version. One that is not the key's newest is skipped when that is removed.
+// endLocked ends a pending version. If v is the key's newest, the newest version that has not ended takes its place.
+// Otherwise v stays in the key's chain, and is skipped when the newer ones end.
 func (s *Store) endLocked(v *version) {
 	v.hasEnded = true
 	key := v.entry.Key()

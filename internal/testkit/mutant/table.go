@@ -40,7 +40,7 @@ func init() {
 		tableMutant("table/digest-leaves-out-the-commit-in-progress", simulation,
 			storeDir+"txn.go", "if t.before != nil &&", "if false &&").in(scheduler),
 		tableMutant("table/late-commit-changes-the-values-of-the-next-assignment", "TestALateCommitDoesNotReachTheNextAssignment",
-			storeDir+"store.go", "= &Base{digests: newDigests(s.lifetime, 0)}, true", "= base, true").in("internal/loop/store"),
+			storeDir+"store.go", "s.base = &Base{digests: newDigests(s.lifetime, 0)}", "s.base = base").in("internal/loop/store"),
 		tableMutant("table/writes-values-to-the-wrong-changelog-partition", optsTest,
 			"internal/loop/looptxn/changelog.go", "kgo.ManualPartitioner()", "kgo.RoundRobinPartitioner()"),
 		tableMutant("table/empty-value-deletes-its-key", optsTest, "state/table.go", "if data == nil {", "if false {"),
@@ -104,7 +104,7 @@ func init() {
 			changelogDir+"watcher.go", "case now.input.partitions > first.input.partitions:", "case false:"),
 		tableMutant("table/keeps-running-when-the-changelog-is-recreated", changeTest,
 			changelogDir+"watcher.go", "case now.changelogID != first", "case false && now.changelogID != first"),
-		tableMutant("table/returns-expired-values", "TestValuesExpire", storeDir+"writes.go", "|| s.lifetime > 0 &&", "|| false &&"),
+		tableMutant("table/returns-expired-values", "TestValuesExpire", storeDir+"writes.go", ":= s.lifetime > 0 &&", ":= false &&"),
 		tableMutant("table/never-frees-expired-values", "TestValuesExpire", partition, "p.store.Sweep()", ""),
 	)
 }
