@@ -11,25 +11,26 @@ import (
 
 // The names under which a checkpoint is stored. See docs/reference/formats.md.
 const (
-	// Section is in an offset's metadata.
+	// Section is the name of the checkpoint in a committed offset's metadata.
 	Section = "state1"
-	// Header is in a changelog's record.
+	// Header is the key of the checkpoint in a changelog record's headers.
 	Header = "__ktxn.state1"
 )
 
 // Width is the length of every checkpoint's text.
 var Width = len(checkpoint{}.String())
 
-// checkpoint is what a partition's table holds at a place in its input.
+// checkpoint says what a partition's table holds once the input has been processed up to some place.
 type checkpoint struct {
 	input
 	place
 	store.Summary
 }
 
+// input identifies the input topic, so that a restore notices if the topic was recreated or has gained partitions.
 type input struct {
-	idSum      uint32 // of the topic's ID; 0 if it has none
-	partitions uint32
+	idSum      uint32 // the checksum of the topic's ID; 0 if the topic has no ID
+	partitions uint32 // how many partitions the topic has
 }
 
 func inputOf(topicID [16]byte, partitions int) input {
@@ -40,25 +41,31 @@ func inputOf(topicID [16]byte, partitions int) input {
 	return in
 }
 
+// isOtherTopic reports whether both topic IDs are known, and differ.
 func (in input) isOtherTopic(other input) bool {
-	return in.idSum != other.idSum && in.idSum != 0 && other.idSum != 0
+	areKnown := in.idSum != 0 && other.idSum != 0
+	return areKnown && in.idSum != other.idSum
 }
 
+// place says how far a partition of the input has been processed.
 type place struct {
-	offset  int64
-	gapsSum uint32 // of the finished ranges beyond it; 0 if there are none
+	offset  int64  // the group's offset, or negative if it has none
+	gapsSum uint32 // the checksum of the finished ranges beyond offset; 0 if there are none
 }
 
 func placeOf(o scheduler.Offset) place {
 	var bounds []byte
 	for _, r := range o.Finished.Ranges {
-		bounds = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(bounds, uint64(r.From)), uint64(r.To))
+		bounds = binary.BigEndian.AppendUint64(bounds, uint64(r.From))
+		bounds = binary.BigEndian.AppendUint64(bounds, uint64(r.To))
 	}
-	return place{o.Position.Offset, crc32.ChecksumIEEE(bounds)}
+	return place{offset: o.Position.Offset, gapsSum: crc32.ChecksumIEEE(bounds)}
 }
 
+// checkpointBytes is the length of a checkpoint before its base64 encoding.
 const checkpointBytes = 44
 
+// String returns the text under which the checkpoint is stored.
 func (c checkpoint) String() string {
 	raw := make([]byte, 0, checkpointBytes)
 	for _, n := range []uint32{c.idSum, c.partitions, c.gapsSum} {
@@ -70,8 +77,8 @@ func (c checkpoint) String() string {
 	return base64.RawURLEncoding.EncodeToString(raw)
 }
 
-// parseCheckpoint returns nil if the text is none. That never makes a check pass which would otherwise fail, unless the
-// table is empty.
+// parseCheckpoint returns nil if the text is not a checkpoint. Treating a damaged checkpoint as absent never makes a
+// check pass which would otherwise fail, unless the table is empty.
 func parseCheckpoint(text string) *checkpoint {
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || len(raw) != checkpointBytes {
@@ -79,7 +86,12 @@ func parseCheckpoint(text string) *checkpoint {
 	}
 	var c checkpoint
 	order := binary.BigEndian
-	c.idSum, c.partitions, c.gapsSum = order.Uint32(raw), order.Uint32(raw[4:]), order.Uint32(raw[8:])
-	c.offset, c.Horizon, c.Keys, c.Sum = int64(order.Uint64(raw[12:])), int64(order.Uint64(raw[20:])), order.Uint64(raw[28:]), order.Uint64(raw[36:])
+	c.idSum = order.Uint32(raw)
+	c.partitions = order.Uint32(raw[4:])
+	c.gapsSum = order.Uint32(raw[8:])
+	c.offset = int64(order.Uint64(raw[12:]))
+	c.Horizon = int64(order.Uint64(raw[20:]))
+	c.Keys = order.Uint64(raw[28:])
+	c.Sum = order.Uint64(raw[36:])
 	return &c
 }

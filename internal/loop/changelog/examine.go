@@ -19,40 +19,45 @@ type Verdict int
 
 // The verdicts.
 const (
+	// Undecided means that the read has failed, or that the group's commits have kept it from a conclusion.
 	Undecided Verdict = iota
+	// Matches means that a member would accept the values at the group's offset.
 	Matches
 	// MatchesWhileActive means that the group has committed during the read, and the values fit one of those commits.
 	MatchesWhileActive
+	// Mismatch means that a member would fail with [ErrMismatch].
 	Mismatch
 )
 
 // Finding describes one partition of a changelog.
 type Finding struct {
 	Verdict Verdict
-	// Reason is set for Undecided and Mismatch.
+	// Reason explains an Undecided or Mismatch verdict.
 	Reason string
 	// Keys and Bytes count what has been read, which may be only a part if the verdict is Undecided.
 	Keys  int
 	Bytes int64
-	// Deleted is how many keys of the last commit are missing, if that matches because retention can have deleted them.
+	// Deleted is how many keys of the last commit are missing. It is set if the verdict is Matches only because
+	// retention can have deleted those keys.
 	Deleted int
-	// Offset is the group's, or -1 if it has none.
+	// Offset is the group's offset in the input's partition, or -1 if it has none.
 	Offset int64
-	// ResetTo is the offset with which a mismatch would end, or -1.
+	// ResetTo is the offset to which the group can be reset to end a mismatch, or -1.
 	ResetTo int64
-	// Remedy is set for a mismatch that no reset would end.
+	// Remedy says what to do about a mismatch that no reset would end.
 	Remedy string
 }
 
 // OffsetFunc returns the group's offset in a partition of the input, or -1, with the metadata that is valid for it.
-// With isStable, it fails with UNSTABLE_OFFSET_COMMIT if an open transaction has sent another.
+// With isStable, it fails with UNSTABLE_OFFSET_COMMIT if an open transaction has sent another offset.
 type OffsetFunc func(ctx context.Context, index int32, isStable bool) (scheduler.Offset, error)
 
 const (
-	// firstPatience is how long Examine waits for a transaction to end.
-	firstPatience = 3 * time.Second
-	// laterPatience applies once that was in vain, since a killed member leaves a transaction open in many partitions.
-	laterPatience = 300 * time.Millisecond
+	// firstRetryLimit is how long Examine retries a partition, usually to let an open transaction end.
+	firstRetryLimit = 3 * time.Second
+	// laterRetryLimit applies once Examine has given up on a partition, since a killed member leaves a transaction open
+	// in many partitions.
+	laterRetryLimit = 300 * time.Millisecond
 )
 
 // Examine restores each partition as a member would, and returns the findings by partition. It writes nothing, and
@@ -69,24 +74,30 @@ func (t Topics) Examine(ctx context.Context, offsetOf OffsetFunc) ([]Finding, er
 	if l.input.partitions == 0 {
 		return nil, errNoInput
 	}
-	x := examiner{t, l, offsetOf, firstPatience, doubtTime}
+	x := examiner{topics: t, layout: l, offsetOf: offsetOf, retryLimit: firstRetryLimit, recheckFor: staleWatermarkTime}
 	findings := make([]Finding, l.input.partitions)
 	for i := range findings {
-		if findings[i] = x.examine(ctx, int32(i)); ctx.Err() != nil {
+		findings[i] = x.examine(ctx, int32(i))
+		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
 		}
 	}
 	return findings, nil
 }
 
+// examiner is one call of Examine. It waits less for later partitions once waiting has not helped an earlier one.
 type examiner struct {
 	topics   Topics
 	layout   layout
 	offsetOf OffsetFunc
-	patience time.Duration
-	doubtFor time.Duration // 0 after the first mismatch, since its cause usually affects all partitions
+	// retryLimit is how long a partition's failed attempts are repeated before its verdict is Undecided.
+	retryLimit time.Duration
+	// recheckFor is how long a mismatch may be put down to a former leader's high watermark. It is 0 after the first
+	// confirmed mismatch, whose cause usually affects all partitions.
+	recheckFor time.Duration
 }
 
+// examine restores one partition into a new store, and describes the result.
 func (x *examiner) examine(ctx context.Context, index int32) Finding {
 	start, err := x.offsetOf(ctx, index, false)
 	if err != nil {
@@ -95,13 +106,15 @@ func (x *examiner) examine(ctx context.Context, index int32) Finding {
 	start.Partition.Index = index
 	r := newRestore(x.topics, start, store.New(x.topics.Lifetime, nil), semaphore.NewWeighted(1))
 	verdict, err := x.decide(ctx, r)
-	has := r.store.Contents()
-	f := Finding{Verdict: verdict, Keys: has.Entries, Bytes: has.Bytes, Offset: start.Position.Offset, ResetTo: -1}
+	contents := r.store.Contents()
+	f := Finding{Verdict: verdict, Keys: contents.Entries, Bytes: contents.Bytes, Offset: start.Position.Offset, ResetTo: -1}
 	if verdict == Matches && r.evidence.deletedBefore != 0 {
 		f.Deleted = int(r.evidence.missingKeys())
 	}
 	if m, ok := errors.AsType[*mismatchError](err); ok {
-		if f.Reason, f.ResetTo = m.reason, m.resetTo; m.resetTo < 0 {
+		f.Reason = m.reason
+		f.ResetTo = m.resetTo
+		if m.resetTo < 0 {
 			f.Remedy = m.remedy
 		}
 	} else if err != nil {
@@ -115,6 +128,7 @@ var (
 	errUnstable = errors.New(`an open transaction has an offset for this partition; if it does not end, run "ktxn hanging"`)
 )
 
+// decide repeats the attempts of a restore until it has a verdict. The error explains an Undecided or Mismatch verdict.
 func (x *examiner) decide(ctx context.Context, r *restore) (Verdict, error) {
 	var waited time.Duration
 	for {
@@ -124,23 +138,30 @@ func (x *examiner) decide(ctx context.Context, r *restore) (Verdict, error) {
 		}
 		isMismatch := errors.Is(err, ErrMismatch)
 		began := time.Now()
-		switch hasMoved, offsetErr := x.hasMoved(ctx, r.start, isMismatch); {
+		hasMoved, offsetErr := x.hasMoved(ctx, r.start, isMismatch)
+		switch {
 		case hasMoved && r.fitsLaterCommit():
 			return MatchesWhileActive, nil
 		case hasMoved:
 			return Undecided, errActive
 		case offsetErr != nil:
 			err = offsetErr
-		case isMismatch && r.mayBeMistaken(x.doubtFor):
-			r.refreshLeader(ctx)
-			wait.Sleep(ctx, x.doubtFor/20)
-			continue
 		case isMismatch:
-			x.doubtFor = 0
-			return x.decideMismatch(ctx, r)
+			needsRecheck := r.prepareRecheck(x.recheckFor)
+			if !needsRecheck {
+				x.recheckFor = 0
+				return x.decideMismatch(ctx, r)
+			}
+			r.refreshLeader(ctx)
+			wait.Sleep(ctx, x.recheckFor/20)
+			continue
 		}
-		if IsFinal(err) || waited >= x.patience || !wait.Sleep(ctx, laterPatience/3) {
-			x.patience = laterPatience
+		mayRetry := !IsFinal(err) && waited < x.retryLimit
+		if mayRetry {
+			mayRetry = wait.Sleep(ctx, laterRetryLimit/3)
+		}
+		if !mayRetry {
+			x.retryLimit = laterRetryLimit
 			return Undecided, err
 		}
 		waited += time.Since(began)
@@ -149,7 +170,8 @@ func (x *examiner) decide(ctx context.Context, r *restore) (Verdict, error) {
 
 // decideMismatch gives the verdict on a difference that a further read would not change.
 func (x *examiner) decideMismatch(ctx context.Context, r *restore) (Verdict, error) {
-	switch err := r.allowForRetention(ctx, x.layout); {
+	err := r.allowForRetention(ctx, x.layout)
+	switch {
 	case err == nil:
 		return Matches, nil
 	case errors.Is(err, ErrMismatch):
@@ -179,6 +201,10 @@ func (x *examiner) hasMoved(ctx context.Context, start scheduler.Offset, mustBeS
 // there from the offset with which the read began. If not, the read may simply have ended within a transaction.
 func (r *restore) fitsLaterCommit() bool {
 	committed, logged := r.evidence.committed, r.evidence.logged
-	return committed != nil && committed.place == placeOf(r.start) &&
-		logged != nil && logged.offset >= committed.offset && logged.Digest == r.store.Contents().Digest
+	if committed == nil || logged == nil {
+		return false
+	}
+	beganAtCheckpoint := committed.place == placeOf(r.start)
+	logIsNotBehind := logged.offset >= committed.offset
+	return beganAtCheckpoint && logIsNotBehind && logged.Digest == r.store.Contents().Digest
 }

@@ -9,10 +9,11 @@ import (
 // ErrMismatch is state.ErrMismatch.
 var ErrMismatch = errors.New("the changelog does not belong to the group's offsets")
 
-// mismatchError wraps ErrMismatch.
+// mismatchError wraps ErrMismatch with what an operator needs to end it.
 type mismatchError struct {
-	reason, remedy string
-	resetTo        int64 // the offset with which the check would pass, or -1
+	reason  string // what differs, and the likely cause
+	remedy  string // what the operator should do
+	resetTo int64  // the group offset with which the check would pass, or -1
 }
 
 func (e *mismatchError) Error() string {
@@ -20,6 +21,7 @@ func (e *mismatchError) Error() string {
 }
 func (*mismatchError) Unwrap() error { return ErrMismatch }
 
+// The remedies of a mismatchError, and their parts.
 const (
 	orAccept      = "; or start once with state.AcceptOffsets to continue as things are, although records may then be missing or count twice"
 	remedyRebuild = toRebuild + orAccept
@@ -38,7 +40,8 @@ const (
 	seeFailover               = ` (see "Fail over a table to a mirror" in docs/runbooks.md)`
 )
 
-func grown(from, to input) error {
+// inputGrew returns the error for an input topic whose number of partitions has changed.
+func inputGrew(from, to input) error {
 	return &mismatchError{
 		fmt.Sprintf("the input has %d partitions instead of %d", to.partitions, from.partitions),
 		remedyGrown + "; once the values are moved, start once with state.AcceptOffsets", -1,
@@ -53,9 +56,10 @@ func WentBack(from, to int64) error {
 	}
 }
 
-// isAhead reports whether a horizon is in the future. Each value that is written until then would expire immediately.
-func isAhead(horizon int64) bool { return horizon > time.Now().UnixMilli() }
+// isInFuture reports whether a horizon is later than now. Each value that is written until then would expire immediately.
+func isInFuture(horizon int64) bool { return horizon > time.Now().UnixMilli() }
 
+// clockWasAhead returns the error for a horizon that is in the future.
 func clockWasAhead(horizon int64) error {
 	return &mismatchError{
 		fmt.Sprintf("all values until %s count as expired, so a member's clock was ahead or this one's is behind", time.UnixMilli(horizon).UTC().Format(time.RFC3339)),
@@ -63,18 +67,22 @@ func clockWasAhead(horizon int64) error {
 	}
 }
 
-// evidence is what a restore has found.
+// evidence is what a restore has found, and the checkpoints with which it compares that.
 type evidence struct {
-	found     checkpoint  // the group's offset, and the restored table
-	committed *checkpoint // with that offset
-	logged    *checkpoint // the changelog's last
-	loggedAt  time.Time   // the timestamp of the record that has logged
+	// found describes the present: the input topic, the group's offset and the restored values.
+	found checkpoint
+	// committed is the checkpoint in the metadata of the group's offset, or nil.
+	committed *checkpoint
+	// logged is the last checkpoint that the restore has read in the changelog, or nil.
+	logged *checkpoint
+	// loggedAt is the timestamp of the record whose header has logged.
+	loggedAt time.Time
 	// deletedBefore is the time in Unix milliseconds before which retention may have deleted records. It is 0 unless
 	// [restore.allowForRetention] has found that the log's start has moved.
 	deletedBefore int64
 }
 
-// expected returns nil if there is no checkpoint.
+// expected returns the checkpoint that the restored table must match, or nil if there is none.
 func (e *evidence) expected() *checkpoint {
 	if e.committed != nil {
 		return e.committed
@@ -82,14 +90,18 @@ func (e *evidence) expected() *checkpoint {
 	return e.logged
 }
 
-// hasValuesOf reports whether the table is that of a checkpoint, which may be nil, apart from what retention has deleted.
+// hasValuesOf reports whether the restored values are those of c, apart from what retention has deleted. It is false
+// if c is nil.
 func (e *evidence) hasValuesOf(c *checkpoint) bool {
 	return c != nil && (c.Digest == e.found.Digest || e.retentionExplains(c))
 }
 
-// mismatch returns nil if the table belongs to the group's offset.
+// mismatch returns the first difference between what was found and the expected checkpoint, or nil if the table belongs
+// to the group's offset.
 func (e *evidence) mismatch() error {
-	switch want, found := e.expected(), e.found; {
+	want := e.expected()
+	found := e.found
+	switch {
 	case want == nil && found.Keys == 0:
 		return nil
 	case want == nil:
@@ -97,8 +109,8 @@ func (e *evidence) mismatch() error {
 	case want.isOtherTopic(found.input):
 		return e.otherTopic(want)
 	case want.partitions != found.partitions:
-		return grown(want.input, found.input)
-	case isAhead(want.Horizon):
+		return inputGrew(want.input, found.input)
+	case isInFuture(want.Horizon):
 		return clockWasAhead(want.Horizon)
 	case !e.hasValuesOf(want):
 		cause := "it has lost records or has another writer"
@@ -136,6 +148,7 @@ func (e *evidence) otherTopic(want *checkpoint) error {
 	return &mismatchError{reason, fmt.Sprintf(remedyMirror, want.offset), -1}
 }
 
+// describe says where the group is, for the reason of a mismatch.
 func (p place) describe() string {
 	if p.offset < 0 {
 		return "the group has committed nothing"
@@ -143,17 +156,29 @@ func (p place) describe() string {
 	return fmt.Sprint("the group is at offset ", p.offset)
 }
 
-// advise looks for an offset that fits the table. A reset erases the committed checkpoint and any gaps, so the check then
-// passes only at the offset of the logged one.
+// advise returns a mismatch with the given reason, and the mildest remedy. For that, it looks for an offset that fits
+// the table. A reset erases the committed checkpoint and any gaps, so the check then passes only at the offset of the
+// logged checkpoint.
 func (e *evidence) advise(reason string) error {
 	logged, committed := e.logged, e.committed
-	// The restore has skipped the values that have expired since the last write, so it cannot compute that digest.
-	isLoggedAlike := logged != nil && logged.Horizon != e.found.Horizon && e.hasValuesOf(committed)
 	switch {
-	case (e.hasValuesOf(logged) || isLoggedAlike) && logged.gapsSum == 0 && logged.input == e.found.input:
+	case e.wouldPassAtLoggedOffset():
 		return &mismatchError{reason, fmt.Sprintf(remedyReset, logged.offset), logged.offset}
 	case e.hasValuesOf(committed) && committed.gapsSum == 0:
 		return &mismatchError{reason, fmt.Sprintf(remedyResetAndAccept, committed.offset), -1}
 	}
 	return &mismatchError{reason, remedyRebuild, -1}
+}
+
+// wouldPassAtLoggedOffset reports whether the check would pass after the group is reset to the offset of the logged
+// checkpoint.
+func (e *evidence) wouldPassAtLoggedOffset() bool {
+	logged := e.logged
+	if logged == nil || logged.gapsSum != 0 || logged.input != e.found.input {
+		return false
+	}
+	// The restore has skipped the values that have expired since the last write, so it cannot compute the digest at
+	// the logged horizon. A match with the committed checkpoint then stands in.
+	hasOtherHorizon := logged.Horizon != e.found.Horizon
+	return e.hasValuesOf(logged) || hasOtherHorizon && e.hasValuesOf(e.committed)
 }

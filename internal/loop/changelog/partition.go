@@ -15,26 +15,27 @@ type partition struct {
 	*restore
 
 	table      *Table
-	cancel     context.CancelFunc
+	cancel     context.CancelFunc // ends the partition's goroutine
 	isRestored atomic.Bool
-	hasExpired chan struct{} // holds a request for a sweep
+	sweepDue   chan struct{} // gets a value when a commit has moved the horizon, unless it has one
 }
 
 // OpRestore is the Op of a restore's failures.
 const OpRestore = "restore"
 
-var retryBackoff = wait.Doubling(10*time.Millisecond, time.Second)
-
+// run restores the partition, and then sweeps its store on request until ctx is done.
 func (p *partition) run(ctx context.Context) {
-	if !p.keepTrying(ctx) {
+	isRestored := p.restoreWithRetries(ctx)
+	if !isRestored {
 		return
 	}
 	p.isRestored.Store(true)
 	// Without the refresh, a loop that gets no records would still need AcceptOffsets at its next start.
-	p.table.post(scheduler.Restored{Partition: p.start.Partition, Refresh: p.evidence.found.String() != p.start.Checkpoint})
+	isCheckpointOutdated := p.evidence.found.String() != p.start.Checkpoint
+	p.table.post(scheduler.Restored{Partition: p.start.Partition, Refresh: isCheckpointOutdated})
 	for {
 		select {
-		case <-p.hasExpired:
+		case <-p.sweepDue:
 			p.store.Sweep()
 		case <-ctx.Done():
 			return
@@ -42,8 +43,9 @@ func (p *partition) run(ctx context.Context) {
 	}
 }
 
-// keepTrying reports whether the partition is restored.
-func (p *partition) keepTrying(ctx context.Context) bool {
+// restoreWithRetries repeats try until the partition is restored. It returns false if ctx is done first, or if it has
+// posted an error that ends the member.
+func (p *partition) restoreWithRetries(ctx context.Context) bool {
 	var reportedAt time.Time
 	for failures := 1; ; failures++ {
 		err := p.try(ctx)
@@ -53,34 +55,38 @@ func (p *partition) keepTrying(ctx context.Context) bool {
 		case err == nil:
 			return true
 		case IsFinal(err):
-			p.table.post(scheduler.Failed{Failure: *scheduler.Ending(OpRestore, 0, p.describe(err))})
+			p.table.post(scheduler.Failed{Failure: *scheduler.Ending(OpRestore, 0, p.wrap(err))})
 			return false
 		}
-		p.update(func() { p.trouble = err })
-		delay := retryBackoff.After(failures)
-		if p.stalledBy() != nil && time.Since(reportedAt) >= reportAfter {
+		p.setObstacle(err)
+		delay := RetryBackoff.After(failures)
+		if p.stalledBy() != nil && time.Since(reportedAt) >= StalledAfter {
 			reportedAt = time.Now()
-			p.table.post(scheduler.Failed{Failure: scheduler.Failure{Op: OpRestore, Err: p.describe(err), Backoff: delay}})
+			p.table.post(scheduler.Failed{Failure: scheduler.Failure{Op: OpRestore, Err: p.wrap(err), Backoff: delay}})
 		}
 		wait.Sleep(ctx, delay)
 	}
 }
 
+// try makes one attempt at the restore, and returns nil if the partition's calls may start. It reports a failed check
+// as a mismatch only after it has ruled out retention, and the harmless causes in the package's doc.
 func (p *partition) try(ctx context.Context) error {
 	t := p.table
 	l, err := t.watcher.describe(ctx)
 	if err != nil {
 		return err // nothing has been read that could be accepted
 	}
-	if err = p.attempt(ctx, l); !errors.Is(err, ErrMismatch) {
+	err = p.attempt(ctx, l)
+	if !errors.Is(err, ErrMismatch) {
 		return err
 	}
-	if p.mayBeMistaken(doubtTime) {
+	needsRecheck := p.prepareRecheck(staleWatermarkTime)
+	if needsRecheck {
 		p.refreshLeader(ctx)
 		return errCheckingAgain
 	}
-	if moved := t.cfg.ConfirmStart(ctx, p.start.Partition); moved != nil {
-		return moved
+	if err := t.cfg.ConfirmStart(ctx, p.start.Partition); err != nil {
+		return err // another member may have taken over, and written what differs
 	}
 	err = p.allowForRetention(ctx, l)
 	if err == nil {
@@ -90,7 +96,7 @@ func (p *partition) try(ctx context.Context) error {
 	if !errors.Is(err, ErrMismatch) || !t.cfg.AcceptsOffsets {
 		return err
 	}
-	t.cfg.OnAccepted(p.describe(err))
+	t.cfg.OnAccepted(p.wrap(err))
 	return nil
 }
 
@@ -101,19 +107,20 @@ type Status struct {
 	Restoring bool
 	// Remaining is how many offsets of the changelog the restore has yet to read.
 	Remaining int64
-	Keys      int
-	Bytes     int64
+	// Keys and Bytes count the committed values in memory, including expired ones that have not been swept.
+	Keys  int
+	Bytes int64
 	// Err is why the restore makes no progress.
 	Err error
 }
 
 func (p *partition) status() Status {
-	has := p.store.Contents()
-	st := Status{Restoring: !p.isRestored.Load(), Keys: has.Entries, Bytes: has.Bytes}
+	contents := p.store.Contents()
+	st := Status{Restoring: !p.isRestored.Load(), Keys: contents.Entries, Bytes: contents.Bytes}
 	if st.Restoring {
-		p.update(func() { st.Remaining = max(0, p.end-max(0, has.Next)) })
+		st.Remaining = p.remainingFrom(contents.Next)
 		if err := p.stalledBy(); err != nil {
-			st.Err = p.describe(err)
+			st.Err = p.wrap(err)
 		}
 	}
 	return st

@@ -1,7 +1,6 @@
 package changelog
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,26 +20,30 @@ import (
 // restore reads one partition of a changelog into a store, in as many attempts as that takes.
 type restore struct {
 	topics   Topics
-	start    scheduler.Offset // the group's
+	start    scheduler.Offset // the group's offset when the assignment began, with its checkpoint
 	store    *store.Store
-	reads    *semaphore.Weighted // shared with the member's other restores
+	reads    *semaphore.Weighted // limits how many of the member's restores fetch at the same time
 	evidence evidence
 
-	doubtedAt time.Time // when a check first failed
+	firstMismatchAt time.Time // when a check first failed; zero if none has
 
-	mu         sync.Mutex // guards what follows
-	end        int64      // the high watermark at the last attempt
-	progressAt time.Time
-	trouble    error // of the last attempt; nil while it waits for its turn
+	mu       sync.Mutex // guards what follows, which Table.Status reads
+	end      int64      // the changelog's high watermark at the last attempt
+	progress Progress
 }
 
 func newRestore(topics Topics, start scheduler.Offset, s *store.Store, reads *semaphore.Weighted) *restore {
-	return &restore{topics: topics, start: start, store: s, reads: reads, evidence: evidence{committed: parseCheckpoint(start.Checkpoint)}, progressAt: time.Now()}
+	return &restore{
+		topics:   topics,
+		start:    start,
+		store:    s,
+		reads:    reads,
+		evidence: evidence{committed: parseCheckpoint(start.Checkpoint)},
+		progress: Progress{advancedAt: time.Now()},
+	}
 }
 
-var errNoResponse = errors.New("waiting for the brokers")
-
-// attempt continues to read, and checks the result.
+// attempt reads the rest of the changelog, and compares the result with the expected checkpoint.
 func (r *restore) attempt(ctx context.Context, l layout) error {
 	if err := r.read(ctx, query.NewReader(r.topics.Client, r.topics.Changelog, l.changelogID)); err != nil {
 		return err
@@ -50,19 +53,22 @@ func (r *restore) attempt(ctx context.Context, l layout) error {
 	return r.evidence.mismatch()
 }
 
-// doubtTime is how long a former leader may return an old high watermark.
-const doubtTime = 4 * time.Second
+// staleWatermarkTime is how long a former leader may return an old high watermark.
+const staleWatermarkTime = 4 * time.Second
 
-// mayBeMistaken follows a failed check, and prepares another attempt if that may pass: see the package's doc.
-func (r *restore) mayBeMistaken(doubtFor time.Duration) bool {
+// prepareRecheck reports whether another attempt may pass the check that has just failed: see the package's doc.
+//
+// After the first mismatch it empties the store, so that the next attempt reads everything again. After later ones it
+// returns true for up to recheckFor, if the read may only lack the last commits.
+func (r *restore) prepareRecheck(recheckFor time.Duration) bool {
 	e := &r.evidence
-	if r.doubtedAt.IsZero() {
-		r.doubtedAt = time.Now()
+	if r.firstMismatchAt.IsZero() {
+		r.firstMismatchAt = time.Now()
 		r.reset()
 		return true
 	}
 	mayLackLastCommits := e.committed != nil && e.committed.input == e.found.input && !e.hasValuesOf(e.committed)
-	return mayLackLastCommits && time.Since(r.doubtedAt) < doubtFor
+	return mayLackLastCommits && time.Since(r.firstMismatchAt) < recheckFor
 }
 
 // reset makes the next attempt read from the start.
@@ -71,6 +77,7 @@ func (r *restore) reset() {
 	r.evidence.logged = nil
 }
 
+// refreshLeader waits for fresh metadata of the changelog, so that the next attempt does not query a former leader.
 func (r *restore) refreshLeader(ctx context.Context) {
 	select {
 	case <-r.topics.Client.RefreshTopics(r.topics.Changelog):
@@ -78,7 +85,8 @@ func (r *restore) refreshLeader(ctx context.Context) {
 	}
 }
 
-// read returns nil once the store has everything up to the high watermark.
+// read loads the changelog's records into the store. It returns nil once the store has everything up to the high
+// watermark.
 func (r *restore) read(ctx context.Context, log query.Reader) error {
 	from, end, err := r.listBounds(ctx, log)
 	if err != nil {
@@ -92,32 +100,36 @@ func (r *restore) read(ctx context.Context, log query.Reader) error {
 	if errors.Is(err, kerr.OffsetOutOfRange) {
 		r.reset()
 	}
-	if next := r.store.Contents().Next; err == nil && next < end {
-		return r.openTransaction(ctx, log, next)
+	if err != nil {
+		return err
 	}
-	return err
+	if next := r.store.Contents().Next; next < end {
+		return r.openTransactionError(ctx, log, next)
+	}
+	return nil
 }
 
-// listBounds returns the offsets between which the next attempt reads.
+// listBounds returns the offsets between which the next attempt reads. It empties a store that is ahead of the log.
 func (r *restore) listBounds(ctx context.Context, log query.Reader) (from, end int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, reportAfter)
+	ctx, cancel := context.WithTimeout(ctx, StalledAfter)
 	defer cancel()
-	if end, err = log.HighWatermark(ctx, r.start.Partition.Index); err != nil {
+	end, err = log.HighWatermark(ctx, r.start.Partition.Index)
+	if err != nil {
 		return 0, 0, err
 	}
 	if r.store.Contents().Next > end {
 		r.reset()
 	}
 	r.followHorizon()
-	has := r.store.Contents()
-	hasFailedCheck := !r.doubtedAt.IsZero()
+	contents := r.store.Contents()
+	hasFailedCheck := !r.firstMismatchAt.IsZero()
 	switch {
-	case has.Next >= 0:
-		return has.Next, end, nil
-	case has.Horizon == 0, hasFailedCheck:
+	case contents.Next >= 0:
+		return contents.Next, end, nil
+	case contents.Horizon == 0, hasFailedCheck:
 		return query.LogStart, end, nil
 	}
-	from, err = r.skipExpired(ctx, log, has.Horizon, end)
+	from, err = r.skipExpired(ctx, log, contents.Horizon, end)
 	return from, end, err
 }
 
@@ -133,14 +145,22 @@ func (r *restore) skipExpired(ctx context.Context, log query.Reader, horizon, en
 	return from, nil
 }
 
-// awaitTurn keeps the wait from counting as a stall.
+// awaitTurn publishes the high watermark for the status, and acquires r.reads. That wait does not count as a stall.
 func (r *restore) awaitTurn(ctx context.Context, end int64) error {
-	began, trouble := time.Now(), errNoResponse
-	r.update(func() { r.end, trouble, r.trouble = end, cmp.Or(r.trouble, trouble), nil })
-	defer r.update(func() { r.trouble, r.progressAt = trouble, r.progressAt.Add(time.Since(began)) })
-	return r.reads.Acquire(ctx, 1)
+	r.mu.Lock()
+	r.end = end
+	resume := r.progress.pause()
+	r.mu.Unlock()
+
+	err := r.reads.Acquire(ctx, 1)
+
+	r.mu.Lock()
+	resume()
+	r.mu.Unlock()
+	return err
 }
 
+// load applies fetched records, which end before the offset next, and remembers their last checkpoint.
 func (r *restore) load(records []*kgo.Record, next int64) {
 	r.store.Load(records, next)
 	if c, writtenAt := lastCheckpoint(records); c != nil {
@@ -148,7 +168,9 @@ func (r *restore) load(records []*kgo.Record, next int64) {
 		r.evidence.loggedAt = writtenAt
 		r.followHorizon()
 	}
-	r.update(func() { r.progressAt, r.trouble = time.Now(), errNoResponse })
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.progress.Advance()
 }
 
 // lastCheckpoint returns the last checkpoint in some records, or nil, and the timestamp of its record.
@@ -163,46 +185,49 @@ func lastCheckpoint(records []*kgo.Record) (*checkpoint, time.Time) {
 	return nil, time.Time{}
 }
 
-// followHorizon keeps expired values out of the memory, and out of the digest.
+// followHorizon gives the store the horizon of the expected checkpoint. That keeps expired values out of the memory, and
+// out of the digest.
 func (r *restore) followHorizon() {
-	if want := r.evidence.expected(); want != nil && !isAhead(want.Horizon) {
+	if want := r.evidence.expected(); want != nil && !isInFuture(want.Horizon) {
 		r.store.SetHorizon(want.Horizon)
 	}
 }
 
-// reportAfter keeps a leader election or an ordinary transaction out of the status and the log.
-const reportAfter = 5 * time.Second
-
-// openTransaction looks up the producer only of a transaction that has lasted.
-func (r *restore) openTransaction(ctx context.Context, log query.Reader, offset int64) error {
+// openTransactionError returns the error for a read that an open transaction has stopped at an offset. It looks up the
+// transaction's producer only once the restore is stalled.
+func (r *restore) openTransactionError(ctx context.Context, log query.Reader, offset int64) error {
 	of := ""
 	if r.stalledBy() != nil {
-		if producerID, id, err := log.WriterAt(ctx, r.start.Partition.Index, offset); id != "" {
-			of = fmt.Sprintf(" of %q", id)
-		} else if err == nil {
-			of = fmt.Sprint(" of producer ", producerID)
+		if producerID, transactionalID, err := log.WriterAt(ctx, r.start.Partition.Index, offset); err == nil {
+			of = OfProducer(transactionalID, producerID)
 		}
 	}
 	return fmt.Errorf(`waiting for the open transaction%s at offset %d; if it does not end, run "ktxn hanging"`, of, offset)
 }
 
-func (r *restore) update(change func()) {
+// setObstacle records why the last attempt has failed.
+func (r *restore) setObstacle(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	change()
+	r.progress.SetObstacle(err)
 }
 
-// stalledBy returns nil unless the restore has made no progress for a while.
-func (r *restore) stalledBy() (err error) {
-	r.update(func() {
-		if time.Since(r.progressAt) >= reportAfter {
-			err = r.trouble
-		}
-	})
-	return err
+// remainingFrom returns how many offsets lie between next and the last known high watermark. next is negative if
+// nothing has been read.
+func (r *restore) remainingFrom(next int64) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return max(0, r.end-max(0, next))
 }
 
-// describe says which restore an error is about.
-func (r *restore) describe(err error) error {
+// stalledBy returns why the restore has made no progress for [StalledAfter], or nil if it is not stalled.
+func (r *restore) stalledBy() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.progress.StalledBy()
+}
+
+// wrap adds the partition and the changelog to an error.
+func (r *restore) wrap(err error) error {
 	return fmt.Errorf("restoring partition %d from changelog %q: %w", r.start.Partition.Index, r.topics.Changelog, err)
 }

@@ -27,13 +27,13 @@ import (
 // is more than two lifetimes old, and any loss would be excused.
 
 // allowForRetention repeats a check that has failed, now allowing for what retention can have deleted. It must come
-// after all other doubts, because a read that has ended too early also lacks keys.
+// after all rechecks, because a read that has ended too early also lacks keys.
 func (r *restore) allowForRetention(ctx context.Context, l layout) error {
 	e := &r.evidence
 	if r.topics.Lifetime == 0 {
 		return e.mismatch()
 	}
-	ctx, cancel := context.WithTimeout(ctx, reportAfter)
+	ctx, cancel := context.WithTimeout(ctx, StalledAfter)
 	defer cancel()
 	log := query.NewReader(r.topics.Client, r.topics.Changelog, l.changelogID)
 	logStart, err := log.FirstOffset(ctx, r.start.Partition.Index)
@@ -94,7 +94,8 @@ func (r *restore) deletedUnderWriter(ctx context.Context, l layout) (int64, erro
 // The evidence is the age of a commit's horizon at the time of that commit. It exceeds the writer's lifetime by less
 // than one step of the horizon.
 func (r *restore) lifetimeOfWriter(ctx context.Context, l layout) (time.Duration, error) {
-	e, lifetime := &r.evidence, r.topics.Lifetime
+	e := &r.evidence
+	lifetime := r.topics.Lifetime
 	if e.logged != nil && e.logged.Horizon != 0 {
 		longest := e.loggedAt.Sub(time.UnixMilli(e.logged.Horizon))
 		shortest := longest - store.HorizonStep(longest)

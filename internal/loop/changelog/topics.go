@@ -21,9 +21,11 @@ import (
 
 // Spec describes a table.
 type Spec struct {
+	// Changelog is the name of the topic that stores the table.
 	Changelog string
-	// Lifetime is that of a value, or 0 for no limit.
-	Lifetime       time.Duration
+	// Lifetime is how long a value lasts after it was set (state.ExpireAfter), or 0 for no limit.
+	Lifetime time.Duration
+	// AcceptsOffsets makes a restore continue despite a mismatch (state.AcceptOffsets).
 	AcceptsOffsets bool
 	// Err is why the table cannot be used.
 	Err error
@@ -38,7 +40,7 @@ func (s Spec) leastRetentionMillis() int64 {
 	return 2 * max(1, s.Lifetime.Milliseconds())
 }
 
-// Topics looks at a table's changelog and its input.
+// Topics describes and checks a table's changelog and its input topic, and creates the changelog.
 type Topics struct {
 	Spec
 
@@ -51,7 +53,7 @@ type layout struct {
 	input       input // zero while the input does not exist
 	inputID     [16]byte
 	changelogID [16]byte
-	// configs is nil if the user may not see them, or only lookUp was called.
+	// configs has the changelog's settings. It is nil if the user may not read them, or only lookUp was called.
 	configs map[string]string
 }
 
@@ -60,6 +62,7 @@ type defectError struct{ error }
 
 func (e defectError) Unwrap() error { return e.error }
 
+// defectf returns a defectError that names the changelog.
 func (t Topics) defectf(format string, args ...any) error {
 	return defectError{fmt.Errorf("changelog %q: %w", t.Changelog, fmt.Errorf(format, args...))}
 }
@@ -67,22 +70,30 @@ func (t Topics) defectf(format string, args ...any) error {
 // IsFinal reports whether an error of this package would recur until somebody acts.
 func IsFinal(err error) bool {
 	_, isDefect := errors.AsType[defectError](err)
-	return isDefect || errors.Is(err, ErrMismatch) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kgo.ErrClientClosed)
+	return isDefect ||
+		errors.Is(err, ErrMismatch) ||
+		errors.Is(err, kerr.TopicAuthorizationFailed) ||
+		errors.Is(err, kgo.ErrClientClosed)
 }
 
-// spreadTime is how long a new topic or ACL may take to reach all brokers.
-const spreadTime = 3 * time.Second
-
-// patiently repeats a lookup for as long as its failure may only mean that a broker is behind. needs is the ACL
-// that it names if the lookup is denied.
-func (t Topics) patiently(ctx context.Context, needs kmsg.ACLOperation, lookUp func() error) error {
-	for began, failures := time.Now(), 1; ; failures++ {
+// retryUntilPropagated repeats a lookup for up to [PropagationTime] while the topic is missing or access is denied,
+// since a broker may only be behind. needs is the ACL that the error names if access stays denied.
+func (t Topics) retryUntilPropagated(ctx context.Context, needs kmsg.ACLOperation, lookUp func() error) error {
+	began := time.Now()
+	for failures := 1; ; failures++ {
 		err := lookUp()
-		isMissing, isDenied := errors.Is(err, kerr.UnknownTopicOrPartition), errors.Is(err, kerr.TopicAuthorizationFailed)
-		switch {
-		case !isMissing && !isDenied:
+		isMissing := errors.Is(err, kerr.UnknownTopicOrPartition)
+		isDenied := errors.Is(err, kerr.TopicAuthorizationFailed)
+		if !isMissing && !isDenied {
 			return err
-		case time.Since(began) < spreadTime && wait.UpTo(spreadTime/6).Sleep(ctx, failures):
+		}
+		mayRetry := time.Since(began) < PropagationTime
+		if mayRetry {
+			mayRetry = wait.UpTo(PropagationTime/6).Sleep(ctx, failures)
+		}
+		switch {
+		case mayRetry:
+			continue
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case isMissing:
@@ -93,21 +104,23 @@ func (t Topics) patiently(ctx context.Context, needs kmsg.ACLOperation, lookUp f
 	}
 }
 
-// lookUp needs one request. It leaves the rest of the layout to describe.
+// lookUp returns the layout without its configs, and the changelog's number of partitions. It needs one request.
 func (t Topics) lookUp(ctx context.Context) (l layout, changelogPartitions int, _ error) {
-	err := t.patiently(ctx, kmsg.ACLOperationRead, func() error {
+	err := t.retryUntilPropagated(ctx, kmsg.ACLOperationRead, func() error {
 		found, err := query.LookUpTopics(ctx, t.Client, []string{t.Input, t.Changelog})
 		if err != nil {
 			return err
 		}
-		in, own := found[t.Input], found[t.Changelog]
-		l, changelogPartitions = layout{input: inputOf(in.ID, in.Partitions), inputID: in.ID, changelogID: own.ID}, own.Partitions
-		return own.Err
+		in := found[t.Input]
+		log := found[t.Changelog]
+		l = layout{input: inputOf(in.ID, in.Partitions), inputID: in.ID, changelogID: log.ID}
+		changelogPartitions = log.Partitions
+		return log.Err
 	})
 	return l, changelogPartitions, err
 }
 
-// describe fails if the changelog cannot hold the table.
+// describe returns the whole layout. It fails if the changelog's partitions or configs do not fit the table.
 func (t Topics) describe(ctx context.Context) (layout, error) {
 	l, partitions, err := t.lookUp(ctx)
 	if err != nil {
@@ -117,7 +130,7 @@ func (t Topics) describe(ctx context.Context) (layout, error) {
 		return l, t.defectf("it has %d partitions, but the input %q has %d: if the changelog is unused, delete it, and call Table.CreateChangelog; if the input has grown, %s",
 			partitions, t.Input, n, remedyGrown)
 	}
-	err = t.patiently(ctx, kmsg.ACLOperationRead, func() (err error) {
+	err = t.retryUntilPropagated(ctx, kmsg.ACLOperationRead, func() (err error) {
 		l.configs, err = query.ConfigValues(ctx, t.Client, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, t.Changelog)
 		if errors.Is(err, kerr.TopicAuthorizationFailed) {
 			return nil // the checkpoints would still notice what a wrong config deletes
@@ -146,26 +159,32 @@ func limitOf(configs map[string]string, name string) int64 {
 	return limit
 }
 
+// checkConfigs returns a defectError if the changelog's configs could lose values that the table still needs.
 func (t Topics) checkConfigs(configs map[string]string) error {
-	switch policy, millis := configs[cleanupPolicy], limitOf(configs, retentionMs); {
-	case !strings.Contains(policy, "compact"), t.Lifetime == 0 && millis >= 0:
-		return t.defectf("its %s is %q, so retention would delete values: set it to %q", cleanupPolicy, policy, t.configs()[cleanupPolicy])
+	policy := configs[cleanupPolicy]
+	millis := limitOf(configs, retentionMs)
+	deletesByAge := millis >= 0
+	switch {
+	case !strings.Contains(policy, "compact"), t.Lifetime == 0 && deletesByAge:
+		return t.defectf("its %s is %q, so retention would delete values: set it to %q", cleanupPolicy, policy, t.recommendedConfigs()[cleanupPolicy])
 	case limitOf(configs, retentionBytes) >= 0:
 		return t.defectf("its %s is %s, so retention would delete values: set it to -1", retentionBytes, configs[retentionBytes])
-	case millis >= 0 && millis < t.leastRetentionMillis():
-		return t.defectf("its %s is %d, but ExpireAfter(%v) needs at least twice that time: set it to %s", retentionMs, millis, t.Lifetime, t.configs()[retentionMs])
+	case deletesByAge && millis < t.leastRetentionMillis():
+		return t.defectf("its %s is %d, but ExpireAfter(%v) needs at least twice that time: set it to %s", retentionMs, millis, t.Lifetime, t.recommendedConfigs()[retentionMs])
 	case t.Lifetime > 0 && configs[timestampType] == "LogAppendTime":
 		return t.defectf("ExpireAfter needs the records' own timestamps: set %s to CreateTime", timestampType)
 	}
 	return nil
 }
 
-// configs returns those that a new changelog gets.
-func (t Topics) configs() map[string]string {
+// recommendedConfigs returns the configs that a new changelog gets.
+func (t Topics) recommendedConfigs() map[string]string {
 	// Kafka never compacts the segment that it is writing, so with the default, each restore could read a gigabyte more.
 	configs := map[string]string{cleanupPolicy: "compact", "segment.bytes": strconv.Itoa(64 << 20)}
 	if t.Lifetime > 0 {
-		configs[cleanupPolicy], configs[timestampType], configs[retentionBytes] = "compact,delete", "CreateTime", "-1"
+		configs[cleanupPolicy] = "compact,delete"
+		configs[timestampType] = "CreateTime"
+		configs[retentionBytes] = "-1"
 		configs[retentionMs] = strconv.FormatInt(t.leastRetentionMillis()+(24*time.Hour).Milliseconds(), 10)
 	}
 	return configs
@@ -189,7 +208,7 @@ func (t Topics) Check(ctx context.Context) (warning string, _ error) {
 		warning = NoRetention
 	}
 	for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite} {
-		err := t.patiently(ctx, op, func() error {
+		err := t.retryUntilPropagated(ctx, op, func() error {
 			forbidden, err := query.Forbidden(ctx, t.Client, op, t.Changelog)
 			if err == nil && len(forbidden) > 0 {
 				return kerr.TopicAuthorizationFailed
@@ -205,41 +224,59 @@ func (t Topics) Check(ctx context.Context) (warning string, _ error) {
 
 // Create creates the changelog unless it exists, and fails if it cannot hold the table.
 func (t Topics) Create(ctx context.Context) error {
-	var found map[string]query.Topic
-	for began, failures := time.Now(), 1; found[t.Input].Partitions == 0; failures++ {
-		var err error
-		if found, err = query.LookUpTopics(ctx, t.Client, []string{t.Input, t.Changelog}); err != nil {
-			return err
-		}
-		if in := found[t.Input]; in.Partitions == 0 && (time.Since(began) >= spreadTime || !logtopic.Backoff.Sleep(ctx, failures)) {
-			return fmt.Errorf("the input topic %q must exist first: %w", t.Input, errors.Join(transport.DeniedTopic(in.Err, kmsg.ACLOperationDescribe, t.Input), ctx.Err()))
-		}
+	found, err := t.awaitInput(ctx)
+	if err != nil {
+		return err
 	}
-	if found[t.Changelog].Partitions == 0 {
-		replicas, configs, err := logtopic.Plan(ctx, t.Client)
-		if err != nil {
-			return err
-		}
-		maps.Copy(configs, t.configs())
-		if _, err := logtopic.Create(ctx, t.Client, t.Changelog, found[t.Input].Partitions, replicas, configs); err != nil {
-			return err
-		}
-		return t.awaitCreated(ctx)
+	if found[t.Changelog].Partitions != 0 {
+		_, err := t.describe(ctx)
+		return err
 	}
-	_, err := t.describe(ctx)
-	return err
+	replicas, configs, err := logtopic.Plan(ctx, t.Client)
+	if err != nil {
+		return err
+	}
+	maps.Copy(configs, t.recommendedConfigs())
+	if _, err := logtopic.Create(ctx, t.Client, t.Changelog, found[t.Input].Partitions, replicas, configs); err != nil {
+		return err
+	}
+	return t.awaitCreated(ctx)
 }
 
-// createdSpreadTime replaces spreadTime once the controller has confirmed that the topic exists.
-const createdSpreadTime = time.Minute
+// awaitInput looks up both topics until the input exists, for up to [PropagationTime]. It returns them by name.
+func (t Topics) awaitInput(ctx context.Context) (map[string]query.Topic, error) {
+	began := time.Now()
+	for failures := 1; ; failures++ {
+		found, err := query.LookUpTopics(ctx, t.Client, []string{t.Input, t.Changelog})
+		if err != nil {
+			return nil, err
+		}
+		in := found[t.Input]
+		if in.Partitions != 0 {
+			return found, nil
+		}
+		mayRetry := time.Since(began) < PropagationTime
+		if mayRetry {
+			mayRetry = logtopic.Backoff.Sleep(ctx, failures)
+		}
+		if !mayRetry {
+			cause := errors.Join(transport.DeniedTopic(in.Err, kmsg.ACLOperationDescribe, t.Input), ctx.Err())
+			return nil, fmt.Errorf("the input topic %q must exist first: %w", t.Input, cause)
+		}
+	}
+}
 
-// awaitCreated checks a new changelog. A busy broker may take longer than spreadTime to learn of it, and Create would
+// createdPropagationTime replaces PropagationTime once the controller has confirmed that the topic exists.
+const createdPropagationTime = time.Minute
+
+// awaitCreated checks a new changelog. A busy broker may take longer than PropagationTime to learn of it, and Create would
 // then tell its caller to create the topic that it has just created.
 func (t Topics) awaitCreated(ctx context.Context) error {
-	for began := time.Now(); time.Since(began) < createdSpreadTime; {
-		if _, err := t.describe(ctx); !errors.Is(err, kerr.UnknownTopicOrPartition) { // which takes spreadTime
+	for began := time.Now(); time.Since(began) < createdPropagationTime; {
+		_, err := t.describe(ctx) // retries a missing topic for PropagationTime, so this loop needs no backoff
+		if !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return err
 		}
 	}
-	return fmt.Errorf("the topic was created, but a broker does not know it after %v: %w", createdSpreadTime, kerr.UnknownTopicOrPartition)
+	return fmt.Errorf("the topic was created, but a broker does not know it after %v: %w", createdPropagationTime, kerr.UnknownTopicOrPartition)
 }

@@ -15,18 +15,18 @@ import (
 // Txn is a table's part of a transaction.
 type Txn struct {
 	table      *Table
-	partitions map[int32]*partition
-	changes    *store.Txn
-	unwritten  []batch
-	err        atomic.Pointer[error] // the first of a record
+	partitions map[int32]*partition  // the assigned partitions, as of Begin or SetCheckpoints
+	changes    *store.Txn            // what the commit does to the stores
+	unwritten  []batch               // the batches that Write has yet to produce
+	err        atomic.Pointer[error] // the first error of a changelog record
 }
 
-// batch is what a transaction writes to one partition.
+// batch is what a transaction writes to one partition of the changelog.
 type batch struct {
-	index      int32
-	change     *store.Change
-	entries    []keymap.Entry
-	checkpoint string
+	index      int32          // the partition's number
+	change     *store.Change  // gets the offset after the batch, once that is written
+	entries    []keymap.Entry // the last value or tombstone of each changed key
+	checkpoint string         // the text for the header of the last record
 }
 
 // Begin prepares the transaction of some calls. offsets say how far they have got in each of their partitions. before is
@@ -36,11 +36,11 @@ func (t *Table) Begin(calls []*store.Writes, offsets []scheduler.Offset, before 
 	if before != nil {
 		earlier = before.changes
 	}
-	txn := &Txn{table: t, partitions: t.current(), changes: store.NewTxn(calls, earlier, time.Now())}
+	txn := &Txn{table: t, partitions: t.assigned(), changes: store.NewTxn(calls, earlier, time.Now())}
 	for _, o := range offsets {
 		change, text := txn.checkpointAt(o)
 		if entries := change.Entries(); len(entries) > 0 {
-			txn.unwritten = append(txn.unwritten, batch{o.Partition.Index, change, entries, text})
+			txn.unwritten = append(txn.unwritten, batch{index: o.Partition.Index, change: change, entries: entries, checkpoint: text})
 		}
 	}
 	return txn
@@ -48,25 +48,27 @@ func (t *Table) Begin(calls []*store.Writes, offsets []scheduler.Offset, before 
 
 // BeginTrial prepares a transaction that only tests whether the writes of a probe are accepted. It is always aborted.
 func (t *Table) BeginTrial(probe *store.Writes, index int32) *Txn {
-	return t.Begin([]*store.Writes{probe}, []scheduler.Offset{t.current()[index].start}, nil)
+	return t.Begin([]*store.Writes{probe}, []scheduler.Offset{t.assigned()[index].start}, nil)
 }
 
+// checkpointAt returns what the transaction changes in an offset's partition, and the text of the checkpoint that pairs
+// the resulting values with that offset.
 func (txn *Txn) checkpointAt(o scheduler.Offset) (*store.Change, string) {
 	p := txn.partitions[o.Partition.Index]
 	change := txn.changes.Change(p.store)
 	return change, checkpoint{p.evidence.found.input, placeOf(o), change.Summary()}.String()
 }
 
-// SetCheckpoints adds them to the offsets with which the transaction is committed.
+// SetCheckpoints sets the Checkpoint of each offset with which the transaction is committed.
 func (txn *Txn) SetCheckpoints(offsets []scheduler.Offset) {
-	txn.partitions = txn.table.current() // one may have been restored since the transaction was written ahead
+	txn.partitions = txn.table.assigned() // a partition may have been restored since the transaction was written ahead
 	for i, o := range offsets {
 		_, offsets[i].Checkpoint = txn.checkpointAt(o)
 	}
 }
 
-// Write passes the changelog records to produce, unless an earlier call has. They name their partitions. produce calls
-// done for each record, except for those that fail because of another.
+// Write passes the changelog records to produce, one partition at a time. A second Write does nothing. The records have
+// their partition set. produce must call done for each record, except for those that fail because of another record.
 func (txn *Txn) Write(produce func(records []kgo.Record, done func(*kgo.Record, error))) {
 	for _, b := range txn.unwritten {
 		records := b.records(txn.table.cfg.Changelog)
@@ -82,6 +84,7 @@ func (txn *Txn) Write(produce func(records []kgo.Record, done func(*kgo.Record, 
 	txn.unwritten = nil
 }
 
+// records returns the batch's changelog records, with the checkpoint in the last one. It may reorder b.entries.
 func (b batch) records(topic string) []kgo.Record {
 	last := len(b.entries) - 1
 	// The checkpoint goes with a value if there is one, because compaction removes tombstones.
@@ -92,17 +95,22 @@ func (b batch) records(topic string) []kgo.Record {
 	for _, e := range b.entries {
 		size += e.Size()
 	}
-	records, free := make([]kgo.Record, len(b.entries)), make([]byte, size)
-	take := func(s string) (taken []byte) {
+	free := make([]byte, size) // all keys and values share this allocation
+	copyOf := func(s string) []byte {
 		n := copy(free, s)
-		taken, free = free[:n:n], free[n:]
-		return taken
+		copied := free[:n:n]
+		free = free[n:]
+		return copied
 	}
+	records := make([]kgo.Record, len(b.entries))
 	for i, e := range b.entries {
 		r := &records[i]
-		r.Topic, r.Partition, r.Key, r.Timestamp = topic, b.index, take(e.Key()), time.UnixMilli(e.Millis())
+		r.Topic = topic
+		r.Partition = b.index
+		r.Timestamp = time.UnixMilli(e.Millis())
+		r.Key = copyOf(e.Key())
 		if e.HasValue() {
-			r.Value = take(e.Value())
+			r.Value = copyOf(e.Value())
 		}
 	}
 	records[last].Headers = []kgo.RecordHeader{{Key: Header, Value: []byte(b.checkpoint)}}
@@ -117,7 +125,7 @@ func (txn *Txn) Err() error {
 	return nil
 }
 
-// Committed moves the transaction's values to their bases.
+// Committed moves the transaction's values to their bases, and requests a sweep of each store whose horizon has moved.
 func (txn *Txn) Committed() {
 	expired := txn.changes.Commit()
 	if len(expired) == 0 {
@@ -126,7 +134,7 @@ func (txn *Txn) Committed() {
 	for _, p := range txn.partitions {
 		if slices.Contains(expired, p.store) {
 			select {
-			case p.hasExpired <- struct{}{}:
+			case p.sweepDue <- struct{}{}:
 			default:
 			}
 		}

@@ -10,21 +10,22 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// watcher looks at the topics for a member. They must stay as its first restore has seen them, so no base outlives its
-// changelog.
+// watcher describes a member's changelog and input, and notices if they change. They must stay as its first restore has
+// seen them, so that no base outlives its changelog.
 type watcher struct {
 	topics  Topics
-	ctx     context.Context // the member's
-	lookups singleflight.Group
-	first   atomic.Pointer[layout]
+	ctx     context.Context        // lasts as long as the member, so that no single restore can cancel a shared lookup
+	lookups singleflight.Group     // merges concurrent calls of describe
+	first   atomic.Pointer[layout] // the first layout that describe has found, or nil
 }
 
 // lookupTimeout bounds the requests that describe the topics, so that an outage shows in time.
-const lookupTimeout = spreadTime + 5*time.Second
+const lookupTimeout = PropagationTime + 5*time.Second
 
 var errNoInput = errors.New("a broker does not know the input topic")
 
-// describe lets the restores of one rebalance share their requests.
+// describe returns the current layout. It fails if the changelog cannot hold the table, or the topics have changed since
+// the first call. Concurrent calls, such as the restores of one rebalance, share their requests.
 func (w *watcher) describe(ctx context.Context) (layout, error) {
 	lookup := w.lookups.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(w.ctx, lookupTimeout)
@@ -47,7 +48,8 @@ func (w *watcher) describe(ctx context.Context) (layout, error) {
 	}
 }
 
-// findChange needs one request.
+// findChange returns a mismatch if the topics have changed since the first restore. It is cheaper than describe: it
+// sends one request, and does not read the configs.
 func (w *watcher) findChange() error {
 	if w.first.Load() == nil {
 		return nil
@@ -61,12 +63,15 @@ func (w *watcher) findChange() error {
 	return w.compare(now)
 }
 
+// compare returns a mismatch if the input has gained partitions since the first layout, or the changelog was recreated.
 func (w *watcher) compare(now layout) error {
-	var unknown [16]byte
-	switch first := w.first.Load(); {
+	first := w.first.Load()
+	var noID [16]byte
+	areIDsKnown := now.changelogID != noID && first.changelogID != noID
+	switch {
 	case now.input.partitions > first.input.partitions:
-		return grown(first.input, now.input)
-	case now.changelogID != first.changelogID && now.changelogID != unknown && first.changelogID != unknown:
+		return inputGrew(first.input, now.input)
+	case now.changelogID != first.changelogID && areIDsKnown:
 		return &mismatchError{fmt.Sprintf("changelog %q was recreated", w.topics.Changelog), remedyRebuild, -1}
 	}
 	return nil
