@@ -11,14 +11,15 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
-// entry has its partition as its tag.
+// entry is a record as a view stores it. Its tag is the record's partition.
 type entry = keymap.Entry
 
 func newEntry(r *kgo.Record) entry {
 	return keymap.NewEntry(r.Key, r.Value, r.Timestamp.UnixMilli(), uint32(r.Partition))
 }
 
-// compareEntries orders the entries of different partitions, with the one that counts last.
+// compareEntries orders a key's entries from different partitions by timestamp, and then by partition. The greatest
+// entry is the one that readers see.
 func compareEntries(a, b entry) int {
 	return cmp.Or(cmp.Compare(a.Millis(), b.Millis()), cmp.Compare(a.Tag(), b.Tag()))
 }
@@ -32,21 +33,22 @@ func compareEntries(a, b entry) int {
 type contents struct {
 	topicID [16]byte
 
-	mu         sync.RWMutex
-	positions  []int64 // the next offset of each partition
-	epochs     []int32 // the leader epoch of the record just before that, or -1
-	latest     keymap.Map
-	superseded map[string][]entry // of a key's other partitions
-	tombstones []entry            // in the order of their arrival
+	mu         sync.RWMutex       // guards what follows
+	positions  []int64            // the offset to read next in each partition, or query.LogStart
+	epochs     []int32            // the leader epoch of the record just before each position, or -1
+	latest     keymap.Map         // the entry of each key that readers see, which may be a tombstone
+	superseded map[string][]entry // for a key in several partitions, its last entry in each of the others
+	tombstones []entry            // the tombstones that are not forgotten yet, in the order of their arrival
 	holes      int                // how often apply has found offsets without a record
-	keys       int
-	bytes      int64
+	keys       int                // how many entries of latest have a value
+	bytes      int64              // the total size of those entries' keys and values
 }
 
 func newContents(topicID [16]byte) *contents {
 	return &contents{topicID: topicID, superseded: make(map[string][]entry)}
 }
 
+// get returns a key's entry, and whether that has a value. A nil key has none, unlike an empty one.
 func (c *contents) get(key []byte) (_ entry, ok bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -54,6 +56,7 @@ func (c *contents) get(key []byte) (_ entry, ok bool) {
 	return e, key != nil && e.HasValue()
 }
 
+// all returns a snapshot of the entries that have a value.
 func (c *contents) all() []entry {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -92,16 +95,18 @@ func (c *contents) consumerOffsets() map[int32]kgo.Offset {
 	return offsets
 }
 
-// grow adds partitions that have not been read.
+// grow adds unread partitions until there are as many as given.
 func (c *contents) grow(partitions int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for len(c.positions) < partitions {
-		c.positions, c.epochs = append(c.positions, query.LogStart), append(c.epochs, -1)
+		c.positions = append(c.positions, query.LogStart)
+		c.epochs = append(c.epochs, -1)
 	}
 }
 
-// apply takes the records of a partition from its position or earlier, up to the offset next.
+// apply stores fetched records of a partition, and moves its position to next. The fetch must have begun at or before
+// the position. The loader's fetches and the follower's can overlap, so apply skips the records that it has seen.
 func (c *contents) apply(partition int32, records []*kgo.Record, next int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,7 +115,7 @@ func (c *contents) apply(partition int32, records []*kgo.Record, next int64) {
 	}
 	c.epochs[partition] = -1
 	from := max(0, c.positions[partition])
-	absent := next - from
+	absent := next - from // after the loop, how many of the new offsets have no record
 	for _, r := range records {
 		if r.Offset < from {
 			continue
@@ -137,6 +142,7 @@ func (c *contents) countHoles() int {
 	return c.holes
 }
 
+// put stores the newest record of a key in one partition. The caller holds c.mu.
 func (c *contents) put(e entry) {
 	if !e.HasValue() {
 		c.tombstones = append(c.tombstones, e)
@@ -144,20 +150,34 @@ func (c *contents) put(e entry) {
 	key := e.Key()
 	if old := c.latest.Get(key); old != "" {
 		c.count(old, -1)
-		if others := c.superseded[key]; old.Tag() != e.Tag() || len(others) > 0 {
-			isReplaced := func(o entry) bool { return o.Tag() == e.Tag() }
-			all := append(slices.DeleteFunc(append(others, old), isReplaced), e)
-			slices.SortFunc(all, compareEntries)
-			c.superseded[key], e = all[:len(all)-1], all[len(all)-1]
+		isInSeveralPartitions := old.Tag() != e.Tag() || len(c.superseded[key]) > 0
+		if isInSeveralPartitions {
+			e = c.mergePartitions(old, e)
 		}
 	}
 	c.latest.Put(e)
 	c.count(e, 1)
 }
 
+// mergePartitions returns the entry that readers see of a key that is in several partitions, and stores the others in
+// c.superseded. visible is the entry that they have seen so far, and arrived replaces the entry of its own partition.
+func (c *contents) mergePartitions(visible, arrived entry) entry {
+	key := arrived.Key()
+	entries := c.superseded[key]
+	entries = append(entries, visible)
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return e.Tag() == arrived.Tag() })
+	entries = append(entries, arrived)
+	slices.SortFunc(entries, compareEntries)
+	last := len(entries) - 1
+	c.superseded[key] = entries[:last]
+	return entries[last]
+}
+
+// count adds an entry to c.keys and c.bytes if sign is 1, and subtracts it if sign is -1. Tombstones do not count.
 func (c *contents) count(e entry, sign int) {
 	if e.HasValue() {
-		c.keys, c.bytes = c.keys+sign, c.bytes+int64(sign*e.Size())
+		c.keys += sign
+		c.bytes += int64(sign * e.Size())
 	}
 }
 
@@ -167,7 +187,7 @@ func (c *contents) countTombstones() int {
 	return len(c.tombstones)
 }
 
-// forgetTombstones frees the n oldest, except for those that hide a value in another partition.
+// forgetTombstones frees the n oldest tombstones, except for those that hide an entry of another partition.
 func (c *contents) forgetTombstones(n int) {
 	if n == 0 {
 		return

@@ -78,7 +78,7 @@ func invalidf(format string, args ...any) error {
 // a call whose context is done. If the transaction never ends, run "ktxn hanging".
 type OpenTransactionError struct {
 	Partition int32
-	// Offset is that of the transaction's first record.
+	// Offset is the offset of the transaction's first record.
 	Offset int64
 	// ProducerID is -1 if it is not known yet.
 	ProducerID int64
@@ -89,11 +89,8 @@ type OpenTransactionError struct {
 // Error returns the transaction, and what to do.
 func (e *OpenTransactionError) Error() string {
 	of := ""
-	switch {
-	case e.TransactionalID != "":
-		of = fmt.Sprintf(" of %q", e.TransactionalID)
-	case e.ProducerID >= 0:
-		of = fmt.Sprint(" of producer ", e.ProducerID)
+	if e.TransactionalID != "" || e.ProducerID >= 0 {
+		of = changelog.OfProducer(e.TransactionalID, e.ProducerID)
 	}
 	return fmt.Sprintf(`an open transaction%s hides partition %d from offset %d on; if it does not end, run "ktxn hanging"`, of, e.Partition, e.Offset)
 }

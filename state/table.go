@@ -41,7 +41,8 @@ func (opt) tableOpt() {}
 // [View] of the changelog does not know d, and still shows expired values.
 func ExpireAfter(d time.Duration) Opt {
 	return opt(func(s *changelog.Spec) {
-		if s.Lifetime = d; d <= 0 {
+		s.Lifetime = d
+		if d <= 0 {
 			s.Err = invalidf("ExpireAfter is %v; it must be more than 0", d)
 		}
 	})
@@ -104,11 +105,11 @@ func (t *Table[V]) fail(op string, err error) error {
 // of partitions than the input, or lacks an ACL. It fails with [ErrMismatch] if a restored partition does not fit the
 // group's offset.
 func (t *Table[V]) Opt() txnloop.Opt {
-	loop := door.Of(new(txnloop.Tx))
+	tableOpt := door.PackageOf[*txnloop.Tx]().TableOpt
 	if err := t.check(); err != nil {
-		return loop.TableOpt(&changelog.Spec{Err: t.fail("new table", err)})
+		return tableOpt(&changelog.Spec{Err: t.fail("new table", err)})
 	}
-	return loop.TableOpt(&t.spec)
+	return tableOpt(&t.spec)
 }
 
 // Get returns the value of r's key after all earlier records, and whether it has one. The value shares no memory with
@@ -146,7 +147,7 @@ func (t *Table[V]) Set(tx *txnloop.Tx, r *kgo.Record, value V) error {
 	return t.fail("set", err)
 }
 
-// encode never returns nil, which would delete the key.
+// encode returns the bytes of a value. If it succeeds, they are never nil, which would delete the key.
 func (t *Table[V]) encode(value V) ([]byte, error) {
 	if err := t.check(); err != nil {
 		return nil, err
@@ -173,7 +174,8 @@ func (t *Table[V]) Delete(tx *txnloop.Tx, r *kgo.Record) error {
 // If the changelog exists, CreateChangelog only checks it, so every process may call it at its start. It fails if ctx
 // is done first, and the topic may then have been created.
 func (t *Table[V]) CreateChangelog(ctx context.Context, nc *netclient.Client, input string) error {
-	tc, err := door.Of(nc), t.check()
+	tc := door.Of(nc)
+	err := t.check()
 	switch {
 	case err != nil:
 	case tc == nil:

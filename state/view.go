@@ -66,7 +66,8 @@ func (v *View[V]) Run(ctx context.Context) error {
 	if v.tc == nil {
 		return v.fail("run", errNotCreated)
 	}
-	if !v.shared.start() {
+	hasStarted := v.shared.start()
+	if !hasStarted {
 		return v.fail("run", ErrRunning)
 	}
 	transport.CallHooks(v.tc, func(h HookRun) { h.OnViewStart(v) })
@@ -122,9 +123,13 @@ func (v *View[V]) Range(ctx context.Context, f func(key []byte, value V) bool) e
 		if ctx.Err() != nil {
 			return v.fail("range", context.Cause(ctx))
 		}
-		if value, err := decode(v.codec, e); err != nil {
+		value, err := decode(v.codec, e)
+		if err != nil {
 			undecodable = cmp.Or(undecodable, err)
-		} else if !f([]byte(e.Key()), value) {
+			continue
+		}
+		wantsMore := f([]byte(e.Key()), value)
+		if !wantsMore {
 			break
 		}
 	}
@@ -140,7 +145,8 @@ func (v *View[V]) Sync(ctx context.Context) error {
 	if v.tc == nil {
 		return v.fail("sync", errNotCreated)
 	}
-	return v.fail("sync", v.shared.await(ctx, v.shared.requestGoal()))
+	number := v.shared.requestGoal()
+	return v.fail("sync", v.shared.await(ctx, number))
 }
 
 // Topic returns the topic that the view reads.
@@ -153,6 +159,7 @@ func (v *View[V]) Status() ViewStatus {
 	return st
 }
 
+// loaded returns the contents that readers see. It waits for the first load.
 func (v *View[V]) loaded(ctx context.Context) (*contents, error) {
 	if c := v.shared.contents.Load(); c != nil {
 		return c, nil

@@ -22,7 +22,7 @@ import (
 // This file is the loop's side of a state.Table, which comes in through the door.
 
 // TableOpt returns the option that gives a loop a table.
-func (*inside) TableOpt(spec *changelog.Spec) Opt {
+func (opener) TableOpt(spec *changelog.Spec) Opt {
 	return opt(func(c *config) {
 		if c.table != nil && c.table != spec {
 			c.hasSecondTable = true

@@ -32,3 +32,10 @@ func Of[Public interface{ opener() Opener }, Opener interface{ Open(Public) Insi
 	var o Opener
 	return o.Open(p)
 }
+
+// PackageOf returns the opener of a public type. The opener's methods other than Open are the functions of that
+// package which need no value of the type, such as constructors: door.PackageOf[*txnloop.Tx]().TableOpt(spec).
+func PackageOf[Public interface{ opener() Opener }, Opener any]() Opener {
+	var o Opener
+	return o
+}

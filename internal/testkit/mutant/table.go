@@ -113,7 +113,7 @@ func init() {
 func init() {
 	const (
 		restore, retention = changelogDir + "restore.go", changelogDir + "retention.go"
-		loader             = "state/loader.go"
+		loader, attempt    = "state/loader.go", "state/attempt.go"
 		excuseTest         = "TestOnlyRetentionExcusesMissingValues"
 		busyTest           = "TestAViewOfABusyTopicLoadsAfterABoundedNumberOfRounds"
 	)
@@ -140,9 +140,9 @@ func init() {
 			loader, "case holes == l.goal.holes:", "case holes == l.goal.holes, l.shared.contents.Load() != nil:"),
 		tableMutant("table/view-catches-up-without-a-hole", "TestAViewThatPassesNoHoleListsTheEndsOnce", "state/contents.go", "if absent > 0 {", "if absent >= 0 {"),
 		tableMutant("table/view-catches-up-forever", busyTest, loader, "case l.goal.catchUps == maxCatchUps:", "case false:"),
-		tableMutant("table/view-starts-over-in-each-slow-round", busyTest, loader, "l.contact.renewedAt = began", "l.contact.renewedAt, l.wasTooSlow = began, false"),
+		tableMutant("table/view-starts-over-in-each-slow-round", busyTest, attempt, "l.clock.caughtUpAt = began", "l.clock.caughtUpAt, l.wasTooSlow = began, false"),
 		tableMutant("table/view-waits-for-a-transaction-to-catch-up", "TestCatchingUpDoesNotWaitForATransactionThatBeganDuringTheLoad",
-			loader, " && !l.goal.isCatchingUp() {", " {"),
+			attempt, " && !l.goal.isCatchingUp() {", " {"),
 	)
 }
 
