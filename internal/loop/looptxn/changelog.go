@@ -15,10 +15,13 @@ func (t *Transactions) WriteChangelog(ctx context.Context, txn *changelog.Txn) {
 	writeChangelog(ctx, t.Session(), txn)
 }
 
+// WriteChangelog writes a table's records ahead.
 func (n *nextTransaction) WriteChangelog(ctx context.Context, txn *changelog.Txn) {
 	writeChangelog(ctx, n.producer.TransactionSession(), txn)
 }
 
+// writeChangelog produces a table's records in a session's transaction. It reports to txn only the errors that are a
+// record's own.
 func writeChangelog(ctx context.Context, s *txnsession.Session, txn *changelog.Txn) {
 	w, _ := writer.For(s, nil) // only options can conflict
 	// The user's partitioner and topic would send a value to a partition whose owner does not have its key.

@@ -12,7 +12,7 @@ import (
 // earlyOffsets is a call of Acknowledge that runs while the output is being written.
 type earlyOffsets struct {
 	cancel context.CancelFunc
-	result chan error
+	result chan error // gets the error of Acknowledge
 }
 
 // StartOffsets sends the offsets in the background if the output goes to several leaders. With one leader, the
@@ -24,23 +24,25 @@ func (c Destination[R]) StartOffsets(ctx context.Context, progress scheduler.Com
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	result := make(chan error, 1)
-	c.offsets = &earlyOffsets{cancel, result}
+	c.earlyOffsets = &earlyOffsets{cancel: cancel, result: result}
 	go func() {
 		defer cancel()
 		result <- c.Acknowledge(ctx, session, progress)
 	}()
 }
 
+// awaitOffsets waits for the offsets that StartOffsets has sent, and returns their error. t.earlyOffsets must not be nil.
 func (t *Transactions) awaitOffsets() error {
-	err := <-t.offsets.result
-	t.offsets = nil
+	err := <-t.earlyOffsets.result
+	t.earlyOffsets = nil
 	return err
 }
 
-// stopOffsets keeps the offsets of an aborted transaction from being added to the session's next one.
+// stopOffsets cancels what StartOffsets has begun, and waits for it. The offsets of an aborted transaction could
+// otherwise be added to the session's next one.
 func (t *Transactions) stopOffsets() {
-	if t.offsets != nil {
-		t.offsets.cancel()
+	if t.earlyOffsets != nil {
+		t.earlyOffsets.cancel()
 		_ = t.awaitOffsets() // the transaction has failed already
 	}
 }
@@ -48,5 +50,5 @@ func (t *Transactions) stopOffsets() {
 // hasFailedInOffsets reports whether the offsets, rather than the output, have failed the transaction.
 func (t *Transactions) hasFailedInOffsets() bool {
 	e, ok := errors.AsType[*txnsession.Error](t.Session().Err())
-	return ok && e.Op == "send offsets" && t.offsets != nil
+	return ok && e.Op == "send offsets" && t.earlyOffsets != nil
 }

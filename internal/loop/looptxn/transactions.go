@@ -26,7 +26,8 @@ import (
 // Config configures [Transactions].
 type Config struct {
 	Client *netclient.Client
-	// IDs is called before each transaction.
+	// IDs returns the member's transactional IDs. It is called before each transaction, and another result than
+	// before replaces all sessions.
 	IDs          func() (*sources.IDs, error)
 	SessionOpts  []txnsession.Opt
 	ProducerOpts []kgo.ProducerOpt
@@ -45,26 +46,35 @@ type Config struct {
 // IDs. Its methods are those of a member.Destination that do not depend on the type of the input.
 type Transactions struct {
 	cfg  Config
-	opts []kgo.ProducerOpt
+	opts []kgo.ProducerOpt // the options of each producer
 
-	ids       *sources.IDs
-	producers []*producer.Producer // each is nil until it is needed
-	dropped   []bool               // the ID may have an open transaction that only Initialize can end
-	turn      int
-	current   atomic.Pointer[producer.Producer] // of the open transaction, or of the last
-	isOpen    bool                              // from Begin to End or Abort, even if it has failed
+	ids *sources.IDs // the last result of cfg.IDs
+	// producers has the producer of each ID in ids. Each is nil until it is needed.
+	producers []*producer.Producer
+	// dropped is true for each ID whose session Abort has closed. Such an ID may have an open transaction that only
+	// Initialize can end.
+	dropped []bool
+	// turn is the index of the ID that was taken last.
+	turn int
+	// current is the producer of the open transaction, or of the last one. It is nil before the first ID is taken.
+	current atomic.Pointer[producer.Producer]
+	// isOpen is true from a successful Begin until End or Abort, even if the transaction has failed.
+	isOpen bool
 
-	slowCommits int           // see noteCommit
-	offsets     *earlyOffsets // nil unless the open transaction has yet to wait for them
+	// slowCommits is how many commits in a row have been slow, up to slowRun. It decides whether to write ahead.
+	slowCommits int
+	// earlyOffsets is set from StartOffsets until the open transaction has waited for those offsets.
+	earlyOffsets *earlyOffsets
 
-	deadLetterErr atomic.Pointer[member.DeadLetterError] // the transaction's first
+	// deadLetterErr is the first error of a dead letter in the open transaction.
+	deadLetterErr atomic.Pointer[member.DeadLetterError]
 }
 
 // maxDeadLetterBatch is beyond any broker's limit in practice. A dead letter is larger than its
 // record, which may have failed for its size.
 const maxDeadLetterBatch = 64 << 20
 
-// New does no I/O.
+// New returns Transactions that have no session yet. It does no I/O.
 func New(cfg Config) *Transactions {
 	var opts []kgo.ProducerOpt
 	if cfg.LargeTopic != "" {
@@ -76,12 +86,15 @@ func New(cfg Config) *Transactions {
 			return standard(topic)
 		}))
 	}
-	return &Transactions{cfg: cfg, opts: slices.Concat(opts, cfg.ProducerOpts, []kgo.ProducerOpt{producer.SessionOpts(cfg.SessionOpts...)})}
+	opts = append(opts, cfg.ProducerOpts...)
+	opts = append(opts, producer.SessionOpts(cfg.SessionOpts...))
+	return &Transactions{cfg: cfg, opts: opts}
 }
 
 // Session returns the session of the open transaction.
 func (t *Transactions) Session() *txnsession.Session { return t.current.Load().TransactionSession() }
 
+// state returns the state of the current session, or StateClosed if there is none yet.
 func (t *Transactions) state() txnsession.State {
 	if t.current.Load() == nil {
 		return txnsession.StateClosed
@@ -94,7 +107,11 @@ func (t *Transactions) state() txnsession.State {
 func (t *Transactions) Initialize(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		err := t.classify(t.takeNextID(ctx))
-		if err == nil || member.IsCanceled(ctx, err) || member.IsPermanent(err) || t.current.Load() == nil {
+		if err == nil {
+			return nil
+		}
+		hasNoSession := t.current.Load() == nil // the IDs or the options are at fault, and not a request
+		if member.IsCanceled(ctx, err) || member.IsPermanent(err) || hasNoSession {
 			return err
 		}
 		delay := wait.UpTo(t.cfg.MaxBackoff).After(failures)
@@ -114,12 +131,15 @@ func (t *Transactions) takeNextID(ctx context.Context) error {
 	}
 	if ids != t.ids {
 		t.Close(ctx)
-		t.ids, t.producers, t.dropped = ids, make([]*producer.Producer, len(ids.Names)), make([]bool, len(ids.Names))
+		t.ids = ids
+		t.producers = make([]*producer.Producer, len(ids.Names))
+		t.dropped = make([]bool, len(ids.Names))
 	}
 	if !slices.Contains(t.dropped, true) {
 		return t.takeID(ctx, (t.turn+1)%len(ids.Names))
 	}
-	for turn := range t.dropped { // all of them, or one's transaction could block readers until it times out
+	// Take every dropped ID. One that was left out could block readers until its transaction times out.
+	for turn := range t.dropped {
 		if t.dropped[turn] {
 			if err := t.takeID(ctx, turn); err != nil {
 				return err
@@ -130,10 +150,12 @@ func (t *Transactions) takeNextID(ctx context.Context) error {
 	return nil
 }
 
+// takeID makes the ID with an index the current one. It creates and initializes the ID's session if necessary.
 func (t *Transactions) takeID(ctx context.Context, turn int) (err error) {
 	t.turn = turn
 	if t.producers[t.turn] == nil {
-		if t.producers[t.turn], err = producer.NewTransactional(t.cfg.Client, t.ids.Names[t.turn], t.opts...); err != nil {
+		t.producers[t.turn], err = producer.NewTransactional(t.cfg.Client, t.ids.Names[t.turn], t.opts...)
+		if err != nil {
 			return err
 		}
 		session := door.Of(t.producers[t.turn].TransactionSession())
@@ -158,7 +180,7 @@ func (t *Transactions) Begin(ctx context.Context) error {
 		// A new transaction would commit the records without the output that this one had.
 		return t.classify(t.writeErr())
 	}
-	err := t.Abort(ctx) // the last one may have got no response
+	err := t.Abort(ctx) // the previous abort may have had no response
 	if err == nil {
 		err = t.takeNextID(ctx)
 	}
@@ -170,25 +192,34 @@ func (t *Transactions) Begin(ctx context.Context) error {
 	return t.classify(err)
 }
 
-// mayReplace reports whether a new session would fence no successor. That is so in any case if the
-// coordinator has forgotten the ID, as it does after a week without input.
+// mayReplace reports whether a failed session may be replaced by a new one. A loop may always do that: see
+// [Config.ForLoop]. A sink's new session could fence a successor, unless the coordinator has forgotten the ID, as it
+// does after a week without input.
 func (t *Transactions) mayReplace() bool {
-	if t.cfg.ForLoop || t.state() != txnsession.StateFatalError {
-		return t.cfg.ForLoop
+	if t.cfg.ForLoop {
+		return true
+	}
+	if t.state() != txnsession.StateFatalError {
+		return false
 	}
 	err := t.Session().Err()
-	return errors.Is(err, kerr.InvalidProducerIDMapping) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err)
+	hasIDExpired := errors.Is(err, kerr.InvalidProducerIDMapping)
+	return hasIDExpired && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err)
 }
 
-// classify marks the errors after which a session that cannot be replaced is of no use.
+// classify marks err as permanent if it leaves the session unusable, and the session may not be replaced.
 func (t *Transactions) classify(err error) error {
-	if err != nil && !t.mayReplace() && (txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting) {
+	if err == nil || t.mayReplace() {
+		return err
+	}
+	isUnusable := txnsession.IsFatal(err) || txnsession.IsFenced(err) || t.state() == txnsession.StateCommitting
+	if isUnusable {
 		return member.Permanent(err)
 	}
 	return err
 }
 
-// Gather lets the records that are produced until release share one registration.
+// Gather lets the records that are produced until release share one AddPartitionsToTxn request.
 func (t *Transactions) Gather() (release func()) { return gather(t.Session()) }
 
 func gather(s *txnsession.Session) (release func()) {
@@ -214,6 +245,7 @@ func (t *Transactions) ProduceDeadLetters(ctx context.Context, letters []*kgo.Re
 	return nil
 }
 
+// deadLetterDone is the promise of a dead letter. It keeps the first error that is a dead letter's own.
 func (t *Transactions) deadLetterDone(r *kgo.Record, err error) {
 	if err != nil && isOwnFault(err) {
 		t.deadLetterErr.CompareAndSwap(nil, &member.DeadLetterError{Err: &member.OutputError{Topic: r.Topic, Err: err}})
@@ -226,7 +258,8 @@ func isOwnFault(err error) bool { return !writer.Dropped(err) && !errors.Is(err,
 // writeErr returns why a record of the transaction could not be written.
 func (t *Transactions) writeErr() error {
 	err := t.Session().Err()
-	switch letterErr := t.deadLetterErr.Load(); {
+	letterErr := t.deadLetterErr.Load()
+	switch {
 	case err == nil:
 		return txnsession.ErrState // something else has ended the transaction
 	case txnsession.IsFatal(err):
@@ -243,15 +276,16 @@ func (t *Transactions) writeErr() error {
 func (t *Transactions) Flush(ctx context.Context) error {
 	err := t.current.Load().Flush(ctx)
 	if err == nil && t.state() != txnsession.StateInTransaction {
-		if err = t.writeErr(); t.hasFailedInOffsets() {
+		err = t.writeErr()
+		if t.hasFailedInOffsets() {
 			err = cmp.Or(t.awaitOffsets(), err)
 		}
 	}
 	return t.classify(err)
 }
 
-// unknownTries is after how many inconclusive responses a commit is left to the group, whose offsets
-// or deliveries show what is done.
+// unknownTries is how many times a loop tries to learn a commit's outcome. After that it leaves the question to the
+// group, whose offsets or deliveries show what is done.
 const unknownTries = 3
 
 // End commits, and waits to know the outcome until ctx is done.
@@ -260,14 +294,18 @@ func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 	for failures := 1; ; failures++ {
 		began := time.Now()
 		err := t.Session().Commit(ctx)
-		switch {
-		case err == nil:
-			t.noteCommit(time.Since(began))
+		if err == nil {
+			t.countSlowCommits(time.Since(began))
 			return scheduler.Succeeded, nil
-		case !txnsession.IsOutcomeUnknown(err) && (txnsession.IsNotCommitted(err) || txnsession.NeverSent(err)):
+		}
+		isUnresolved := txnsession.IsOutcomeUnknown(err)
+		cannotHaveCommitted := txnsession.IsNotCommitted(err) || txnsession.NeverSent(err)
+		if !isUnresolved && cannotHaveCommitted {
 			return scheduler.Aborted, t.classify(err)
-		case !txnsession.IsOutcomeUnknown(err), txnsession.IsFatal(err), ctx.Err() != nil, errors.Is(err, kgo.ErrClientClosed),
-			t.cfg.ForLoop && failures == unknownTries:
+		}
+		cannotRetry := txnsession.IsFatal(err) || ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed)
+		isLeftToGroup := t.cfg.ForLoop && failures == unknownTries
+		if !isUnresolved || cannotRetry || isLeftToGroup {
 			return scheduler.Unknown, t.classify(err)
 		}
 		delay := wait.UpTo(t.cfg.MaxBackoff).After(failures)
@@ -276,8 +314,8 @@ func (t *Transactions) End(ctx context.Context) (scheduler.Outcome, error) {
 	}
 }
 
-// Abort replaces a session that is not ready afterward. Initializing its successor then ends the
-// transaction, whatever has kept this session from doing so.
+// Abort aborts the open transaction, if there is one. If the session is not ready afterward and may be replaced, Abort
+// drops it. Initializing its successor then ends the transaction, whatever has kept this session from doing so.
 func (t *Transactions) Abort(ctx context.Context) (err error) {
 	t.isOpen = false
 	switch t.state() {
@@ -285,16 +323,17 @@ func (t *Transactions) Abort(ctx context.Context) (err error) {
 		err = t.Session().Abort(ctx)
 	}
 	t.stopOffsets()
-	switch state := t.state(); {
-	case !t.mayReplace(), state == txnsession.StateReady, state == txnsession.StateUninitialized, state == txnsession.StateClosed:
-	default:
+	state := t.state()
+	hasNothingOpen := state == txnsession.StateReady || state == txnsession.StateUninitialized || state == txnsession.StateClosed
+	if t.mayReplace() && !hasNothingOpen {
 		_ = t.current.Load().Close(ctx) // its records have failed with the transaction
-		t.producers[t.turn], t.dropped[t.turn] = nil, true
+		t.producers[t.turn] = nil
+		t.dropped[t.turn] = true
 	}
 	return err
 }
 
-// Close tries once to abort an open transaction.
+// Close closes all producers, each of which tries once to abort its open transaction.
 func (t *Transactions) Close(ctx context.Context) {
 	var closing sync.WaitGroup
 	for _, p := range t.producers {

@@ -20,19 +20,22 @@ const (
 	slowRun    = 3
 )
 
-func (t *Transactions) noteCommit(took time.Duration) {
-	if t.slowCommits = min(t.slowCommits+1, slowRun); took < slowCommit {
+// countSlowCommits adds a successful commit to the run of slow ones, or ends that run if the commit was fast.
+func (t *Transactions) countSlowCommits(took time.Duration) {
+	if took < slowCommit {
 		t.slowCommits = 0
+		return
 	}
+	t.slowCommits = min(t.slowCommits+1, slowRun)
 }
 
-// nextTransaction is a transaction of the ID that is not committing. Until Adopt it shares only that
-// ID's producer with its owner.
+// nextTransaction is the member.NextTransaction: a transaction of the ID that is not committing. Until Adopt it shares
+// only that ID's producer with its owner.
 type nextTransaction struct {
 	owner    *Transactions
-	turn     int
+	turn     int // the index of its ID in owner.ids
 	producer *producer.Producer
-	isOpen   bool
+	isOpen   bool // Begin has succeeded
 }
 
 // Next returns a transaction of the other ID to write ahead in, or nil if that would not pay or the ID is not ready.
@@ -42,7 +45,13 @@ func (t *Transactions) Next() member.NextTransaction {
 	}
 	turn := (t.turn + 1) % len(t.producers)
 	p := t.producers[turn]
-	if ids, err := t.cfg.IDs(); err != nil || ids != t.ids || p == nil || p.TransactionSession().State() != txnsession.StateReady {
+	ids, err := t.cfg.IDs()
+	hasSameIDs := err == nil && ids == t.ids
+	if !hasSameIDs {
+		return nil
+	}
+	isReady := p != nil && p.TransactionSession().State() == txnsession.StateReady
+	if !isReady {
 		return nil
 	}
 	return &nextTransaction{owner: t, turn: turn, producer: p}
@@ -63,10 +72,14 @@ func (n *nextTransaction) Produce(ctx context.Context, r *kgo.Record, promise fu
 
 func (n *nextTransaction) Flush(ctx context.Context) { _ = n.producer.Flush(ctx) }
 
+// Adopt makes n its owner's open transaction, if n has begun.
 func (n *nextTransaction) Adopt() {
-	if t := n.owner; n.isOpen {
-		t.turn, t.isOpen = n.turn, true
-		t.current.Store(n.producer)
-		t.deadLetterErr.Store(nil)
+	if !n.isOpen {
+		return
 	}
+	t := n.owner
+	t.turn = n.turn
+	t.isOpen = true
+	t.current.Store(n.producer)
+	t.deadLetterErr.Store(nil)
 }

@@ -13,15 +13,21 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
-// Require returns an error if [query.Forbidden] returns all of the topics.
+// Require returns an error that names the missing ACLs if the user lacks op on every one of the topics. One permitted
+// topic is enough to pass.
 func Require(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, topics ...string) error {
 	forbidden, err := query.Forbidden(ctx, tc, op, topics...)
-	if err != nil || slices.ContainsFunc(topics, func(t string) bool { return !slices.Contains(forbidden, t) }) {
+	if err != nil {
 		return err
+	}
+	isPermitted := func(topic string) bool { return !slices.Contains(forbidden, topic) }
+	if slices.ContainsFunc(topics, isPermitted) {
+		return nil
 	}
 	return deniedEach(kerr.TopicAuthorizationFailed, op, forbidden)
 }
 
+// deniedEach joins one error per topic, which wraps err and names the missing ACL.
 func deniedEach(err error, op kmsg.ACLOperation, topics []string) error {
 	errs := make([]error, len(topics))
 	for i, topic := range topics {
@@ -39,7 +45,7 @@ func NameReadACL(ctx context.Context, tc *transport.Client, err error, group str
 	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
 	defer cancel()
 	named := transport.DeniedTopic(err, kmsg.ACLOperationRead, topics...)
-	if named == err { //nolint:errorlint // identity comparison: it had a name
+	if named == err { //nolint:errorlint // identity comparison: err names its ACL already
 		return err
 	}
 	if forbidden, _ := query.Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
@@ -57,6 +63,7 @@ func NameIDsACL(err error, base string) error {
 	return &idsError{base + "/", err}
 }
 
+// idsError names the prefixed ACL that a loop's transactional IDs need.
 type idsError struct {
 	prefix string
 	err    error

@@ -45,15 +45,18 @@ func CheckDeadLetters(ctx context.Context, tc *transport.Client, d *member.DeadL
 // creationTime is how long a topic that is being created may be missing before that is reported.
 const creationTime = 1500 * time.Millisecond
 
-// findOrCreate creates a missing topic only with kgo.AllowAutoTopicCreation, and if the brokers allow it.
+// findOrCreate returns nil if a topic exists. It creates a missing topic only with kgo.AllowAutoTopicCreation, and if
+// the brokers allow that.
 func findOrCreate(ctx context.Context, tc *transport.Client, topic string) error {
-	creates, _ := tc.OptValue(kgo.AllowAutoTopicCreation).(bool)
-	for began := time.Now(); ; {
+	mayCreate, _ := tc.OptValue(kgo.AllowAutoTopicCreation).(bool)
+	began := time.Now()
+	for {
 		found, err := query.LookUpTopics(ctx, tc, []string{topic})
 		if err == nil {
 			err = found[topic].Err
 		}
-		if !creates || !errors.Is(err, kerr.UnknownTopicOrPartition) || time.Since(began) >= creationTime {
+		mayAppear := mayCreate && errors.Is(err, kerr.UnknownTopicOrPartition)
+		if !mayAppear || time.Since(began) >= creationTime {
 			return err
 		}
 		tc.RefreshTopics(topic) // creates it
@@ -75,7 +78,7 @@ func maxTimestampAge(ctx context.Context, tc *transport.Client, topic string) ti
 	if kind := settings[timestampType].Value; kind != nil && *kind == "LogAppendTime" {
 		return math.MinInt64
 	}
-	if _, ok := settings.Int(keys[0]); !ok {
+	if _, isReadable := settings.Int("retention.ms"); !isReadable {
 		return time.Minute
 	}
 	millis := int64(math.MaxInt64 / time.Millisecond)

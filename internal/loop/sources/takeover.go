@@ -15,7 +15,9 @@ import (
 )
 
 const (
-	takeoverLimit    = 8 * time.Second
+	// takeoverLimit bounds a whole TakeOver, including the search for the IDs.
+	takeoverLimit = 8 * time.Second
+	// concurrentFences is how many IDs a TakeOver initializes at the same time.
 	concurrentFences = 16
 )
 
@@ -26,8 +28,9 @@ const (
 func TakeOver(ctx context.Context, nc *netclient.Client, find func(context.Context) ([]string, error), report func(scheduler.Failure)) {
 	bounded, cancel := context.WithTimeout(ctx, takeoverLimit)
 	defer cancel()
-	ids, err := find(bounded)
-	if err = errors.Join(err, fence(bounded, nc, ids)); err != nil && ctx.Err() == nil {
+	ids, findErr := find(bounded)
+	fenceErr := fence(bounded, nc, ids)
+	if err := errors.Join(findErr, fenceErr); err != nil && ctx.Err() == nil {
 		report(scheduler.Failure{Op: "take over", Err: fmt.Errorf("a transaction of a member that has died may stay open until it times out: %w", err)})
 	}
 }
