@@ -19,8 +19,8 @@ func (r *runner) onAcks(results shareconsumer.AckResults) {
 	for _, res := range results {
 		n := int(res.Last - res.First + 1)
 		deadLetters := 0
-		if r.direct != nil {
-			deadLetters = r.direct.deadLettered.remove(res.Range)
+		if r.atLeastOnce != nil {
+			deadLetters = r.atLeastOnce.deadLettered.remove(res.Range)
 		}
 		switch {
 		case res.Err != nil:
@@ -35,8 +35,8 @@ func (r *runner) onAcks(results shareconsumer.AckResults) {
 	if failed > 0 {
 		r.Failed(scheduler.Failure{Op: "acknowledge", Records: failed, Err: results.FirstErr()})
 	}
-	if r.direct != nil {
-		c.Age = r.direct.age()
+	if r.atLeastOnce != nil {
+		c.Age = r.atLeastOnce.age()
 		r.reportCommit(c)
 	}
 }
@@ -45,7 +45,7 @@ func (r *runner) onAcks(results shareconsumer.AckResults) {
 // letter, so that onAcks does not count them as taken.
 type deadLetterSet struct {
 	mu sync.Mutex
-	at map[position]bool
+	at map[position]bool // has the positions at which the records were read
 }
 
 func (s *deadLetterSet) add(recs []*shareconsumer.Record) {
@@ -65,7 +65,8 @@ func (s *deadLetterSet) remove(in shareconsumer.Range) int {
 	defer s.mu.Unlock()
 	before := len(s.at)
 	maps.DeleteFunc(s.at, func(p position, _ bool) bool {
-		return p.topic == in.TopicID && p.partition == in.Partition && p.offset >= in.First && p.offset <= in.Last
+		isSamePartition := p.topic == in.TopicID && p.partition == in.Partition
+		return isSamePartition && in.First <= p.offset && p.offset <= in.Last
 	})
 	return before - len(s.at)
 }

@@ -27,15 +27,15 @@ type atLeastOnce struct {
 
 	mu           sync.Mutex // guards the fields below, and those of writes
 	writes       *writes
-	pendingSince time.Time // of the first Put that the current commit covers
-	isPending    bool
+	pendingSince time.Time // when the first Put of the current commit began, or that of the last commit
+	isPending    bool      // a Put has begun since the last commit
 }
 
-// writes are the records that were produced since the last Put that failed.
+// writes tracks the records that were produced since the last Abort.
 type writes struct {
-	inFlight int
-	err      error         // of the first that failed since the last flush
-	idle     chan struct{} // gets a value when none is in flight
+	inFlight int           // how many records have no result yet
+	err      error         // the first error of a record since the last Flush or beginPut
+	idle     chan struct{} // gets a value when inFlight drops to 0, unless it has one
 }
 
 func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
@@ -54,22 +54,26 @@ func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*
 
 func (*atLeastOnce) Begin(context.Context) error { return nil }
 
-// beginPut forgets the failure of what the task has produced between two Puts, for which the next
-// batch must not be put again.
+// beginPut starts the age of a new commit. It also forgets the error of what the task has produced between two Puts,
+// since the next batch must not be put again because of that.
 func (a *atLeastOnce) beginPut(now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.writes.err = nil; !a.isPending {
-		a.pendingSince, a.isPending = now, true
+	a.writes.err = nil
+	if !a.isPending {
+		a.pendingSince = now
+		a.isPending = true
 	}
 }
 
+// age returns the value for [Commit.Age].
 func (a *atLeastOnce) age() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return time.Since(a.pendingSince)
 }
 
+// Produce writes a record, and counts it so that Flush can wait for its result.
 func (a *atLeastOnce) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	a.mu.Lock()
 	writes := a.writes
@@ -165,7 +169,8 @@ func (a *atLeastOnce) Commit(ctx context.Context, commit scheduler.Commit[*share
 	err := a.source.FlushAcks(ctx)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.isPending = false; err != nil {
+	a.isPending = false
+	if err != nil {
 		return scheduler.Aborted, err
 	}
 	return scheduler.Succeeded, nil

@@ -20,9 +20,13 @@ func (r *runner) logDiscards(rejected []rejection) {
 	for len(recs) > 0 {
 		first := recs[0]
 		var offsets []int64
-		for ; len(recs) > 0 && recs[0].Topic == first.Topic && recs[0].Partition == first.Partition; recs = recs[1:] {
-			offsets = append(offsets, recs[0].Offset)
+		for _, rec := range recs {
+			if rec.Topic != first.Topic || rec.Partition != first.Partition {
+				break
+			}
+			offsets = append(offsets, rec.Offset)
 		}
+		recs = recs[len(offsets):]
 		r.w.log.Log(kgo.LogLevelError, "sink discards records, because it has no dead-letter topic",
 			"worker", r.cfg.Name, "task", r.id, "topic", first.Topic, "partition", first.Partition, "offsets", formatRanges(offsets))
 	}

@@ -77,6 +77,7 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
+// stackOf returns the stack of the panic that err wraps, or nil.
 func stackOf(err error) []byte {
 	if p, ok := errors.AsType[*PanicError](err); ok {
 		return p.Stack

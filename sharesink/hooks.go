@@ -77,7 +77,7 @@ type HookRun interface {
 // Committed reports a transaction. Outside of transactions, onAcks reports the acknowledgements.
 func (r *runner) Committed(c member.Commit) {
 	r.retries.committed()
-	if r.direct == nil {
+	if r.atLeastOnce == nil {
 		r.reportCommit(Commit{Accepted: c.Accepted, Rejected: c.Rejected, Age: time.Since(c.Began)})
 	}
 }
@@ -88,9 +88,11 @@ func (r *runner) reportCommit(c Commit) {
 		return
 	}
 	if r.cfg.DeadLetterTopic != "" {
-		c.DeadLettered = c.Rejected // without a dead letter a record is not rejected
+		c.DeadLettered = c.Rejected // a record is rejected only once its dead letter is written
 	}
-	c.Worker, c.Group, c.Task = r.cfg.Name, r.cfg.Group, r.id
+	c.Worker = r.cfg.Name
+	c.Group = r.cfg.Group
+	c.Task = r.id
 	transport.CallHooks(door.Of(r.w.nc), func(h HookCommit) { h.OnSinkCommit(c) })
 }
 
@@ -125,19 +127,22 @@ func (r *runner) Failed(of scheduler.Failure) {
 type retryLog struct {
 	mu      sync.Mutex
 	waiting *transport.WaitLog // nil unless a retry is pending
-	retryAt time.Time
+	retryAt time.Time          // when the backoff of the last failure ends
 }
 
+// failed adds a failure that will be retried to the current streak, or begins a streak.
 func (l *retryLog) failed(log kgo.Logger, f Failure) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.waiting == nil || time.Since(l.retryAt) > time.Minute { // an idle task commits nothing to end a streak
+	isStreakOld := time.Since(l.retryAt) > time.Minute // an idle task commits nothing that would end a streak
+	if l.waiting == nil || isStreakOld {
 		l.waiting = new(transport.NewWaitLog(log, "a share sink's retries to succeed"))
 	}
 	l.retryAt = time.Now().Add(f.Backoff)
 	l.waiting.Failed(f.Err, "worker", f.Worker, "task", f.Task, "op", f.Op, "records", f.Records)
 }
 
+// committed ends the streak, unless a retry is still in its backoff. The commit was then one of other records.
 func (l *retryLog) committed() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

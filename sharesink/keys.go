@@ -39,8 +39,8 @@ var connection = []string{
 
 var converters = []string{"header.converter", "key.converter", "value.converter"}
 
-// unsupported has the consumer settings that a share group does not take from its
-// consumers, with the setting that replaces each.
+// unsupported has the consumer settings that a share group does not take from its consumers. Each value is the part of
+// the error that says what to set instead.
 var unsupported = map[string]string{
 	"group.id":                            "share.group.id names the group",
 	"consumer.override.group.id":          "share.group.id names the group",
@@ -62,10 +62,12 @@ func brokersIn(list string) []string {
 	return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")))
 }
 
+// hasNoEffect reports whether ParseConfig ignores a key. whose is "worker", "connector" or "consumer".
 func hasNoEffect(whose, key string) bool {
 	return slices.ContainsFunc(noEffect[whose], func(entry string) bool { return isAtOrBelow(key, entry) })
 }
 
+// isAtOrBelow reports whether key is parent, or begins with parent and a dot.
 func isAtOrBelow(key, parent string) bool {
 	rest, ok := strings.CutPrefix(key, parent)
 	return ok && (rest == "" || rest[0] == '.')

@@ -41,6 +41,7 @@ func newPatientProducer(cl *kgo.Client, log kgo.Logger, group string) *patientPr
 	return &patientProducer{cl: cl, log: log, group: group, waiting: make(chan struct{}, limit)}
 }
 
+// produce is like kgo's Produce. For a new topic, it first waits for room in p.waiting.
 func (p *patientProducer) produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	if !p.isNewTopic(rec.Topic) {
 		p.cl.Produce(ctx, rec, promise)
@@ -93,7 +94,8 @@ func isLookupFailure(err error) bool {
 func (p *patientProducer) retry(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error), cause error) {
 	const msg = "unable to look up an output topic; its records wait"
 	p.log.Log(p.warnings.Level(msg), msg, "group", p.group, "topic", rec.Topic, "err", cause)
-	previous, buffered := p.lastRetry, make(chan struct{})
+	previous := p.lastRetry
+	buffered := make(chan struct{})
 	p.lastRetry = buffered
 	go func() {
 		defer close(buffered)

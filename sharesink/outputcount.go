@@ -18,7 +18,7 @@ type outputCounter struct {
 
 	group     string
 	observers []member.Observer
-	pending   atomic.Int64
+	pending   atomic.Int64 // how many records were produced since the last report or Abort
 }
 
 // countOutput wraps the destination if there are observers.
@@ -53,6 +53,7 @@ func (c *outputCounter) Abort(ctx context.Context) error {
 	return c.Destination.Abort(ctx)
 }
 
+// report passes the pending count to the observers, and resets it.
 func (c *outputCounter) report() {
 	records := c.pending.Swap(0)
 	for _, o := range c.observers {

@@ -87,9 +87,9 @@ import (
 func ParseConfig(worker, connector map[string]string) (Config, error) {
 	p := parser{consumer: make(map[string]setting), providers: strings.Split(worker["config.providers"], ",")}
 	p.brokers = brokersIn(cmp.Or(worker["consumer.bootstrap.servers"], worker["bootstrap.servers"]))
-	p.each("worker", worker, workerKeys, "consumer.")
-	p.overrides = p.policy == "" || p.policy == "All"
-	p.each("connector", connector, connectorKeys, "consumer.override.")
+	p.readProperties("worker", worker, workerKeys, "consumer.")
+	p.allowsOverrides = p.policy == "" || p.policy == "All"
+	p.readProperties("connector", connector, connectorKeys, "consumer.override.")
 	p.resolve()
 	if err := errors.Join(p.errs...); err != nil {
 		return Config{}, err
@@ -102,14 +102,14 @@ func ParseConfig(worker, connector map[string]string) (Config, error) {
 
 // parser reads the properties of the worker, and then those of the connector.
 type parser struct {
-	cfg       Config
-	policy    string             // connector.client.config.override.policy
-	overrides bool               // whether the policy allows consumer.override.<setting>
-	consumer  map[string]setting // by the name of the setting; the connector's replace the worker's
-	ackMode   *setting           // the connector's own share.acknowledgement.mode
-	providers []string           // the worker's config.providers
-	brokers   []string           // from which the worker reads
-	errs      []error
+	cfg             Config
+	policy          string             // the worker's connector.client.config.override.policy
+	allowsOverrides bool               // the policy allows consumer.override.<setting>
+	consumer        map[string]setting // the consumer settings by name; the connector's replace the worker's
+	ackMode         *setting           // the connector's own share.acknowledgement.mode, or nil
+	providers       []string           // the worker's config.providers
+	brokers         []string           // the sorted bootstrap.servers of the worker's consumers
+	errs            []error            // a *ConfigError for each mistake so far
 }
 
 // setting is a value and the whole key that it was given by.
@@ -123,13 +123,13 @@ var workerKeys = map[string]keyFunc{
 		p.policy = v
 		return oneOf(v, "All", "None", "Principal")
 	},
-	"offset.flush.interval.ms":          func(p *parser, v string) error { return millis(v, &p.cfg.CommitInterval) },
-	"task.shutdown.graceful.timeout.ms": func(p *parser, v string) error { return millis(v, &p.cfg.StopTimeout) },
+	"offset.flush.interval.ms":          func(p *parser, v string) error { return setMillis(v, &p.cfg.CommitInterval) },
+	"task.shutdown.graceful.timeout.ms": func(p *parser, v string) error { return setMillis(v, &p.cfg.StopTimeout) },
 }
 
 var connectorKeys = map[string]keyFunc{
-	"name":           func(p *parser, v string) error { return text(v, &p.cfg.Name) },
-	"share.group.id": func(p *parser, v string) error { return text(v, &p.cfg.Group) },
+	"name":           func(p *parser, v string) error { return setText(v, &p.cfg.Name) },
+	"share.group.id": func(p *parser, v string) error { return setText(v, &p.cfg.Group) },
 	"share.acknowledgement.mode": func(p *parser, v string) error {
 		p.ackMode = &setting{"share.acknowledgement.mode", v}
 		return nil
@@ -139,15 +139,16 @@ var connectorKeys = map[string]keyFunc{
 			return nil
 		}
 		for t := range strings.SplitSeq(v, ",") {
-			if t = strings.TrimSpace(t); t == "" {
+			topic := strings.TrimSpace(t)
+			if topic == "" {
 				return errors.New("contains an empty name")
 			}
-			p.cfg.Topics = append(p.cfg.Topics, strings.TrimSpace(t))
+			p.cfg.Topics = append(p.cfg.Topics, topic)
 		}
 		return nil
 	},
 	"topics.regex":                      func(p *parser, v string) error { p.cfg.TopicsRegex = v; return nil },
-	"tasks.max":                         func(p *parser, v string) error { return count(v, &p.cfg.Tasks) },
+	"tasks.max":                         func(p *parser, v string) error { return setCount(v, &p.cfg.Tasks) },
 	"errors.deadletterqueue.topic.name": func(p *parser, v string) error { p.cfg.DeadLetterTopic = v; return nil },
 	"errors.retry.delay.max.ms": func(p *parser, v string) error {
 		n, err := parseInt32(v, 0)
@@ -166,16 +167,16 @@ var connectorKeys = map[string]keyFunc{
 		}
 		return oneOf(v, AtLeastOnce.String(), ExactlyOnce.String())
 	},
-	"transactional.id.prefix": func(p *parser, v string) error { return text(v, &p.cfg.TransactionalIDPrefix) },
-	"claim.log":               func(p *parser, v string) error { return text(v, &p.cfg.ClaimLog) },
+	"transactional.id.prefix": func(p *parser, v string) error { return setText(v, &p.cfg.TransactionalIDPrefix) },
+	"claim.log":               func(p *parser, v string) error { return setText(v, &p.cfg.ClaimLog) },
 	"errors.deadletterqueue.dropped.enable": func(p *parser, v string) error {
 		p.cfg.DeadLetterDropped = strings.EqualFold(v, "true")
 		return oneOf(strings.ToLower(v), "true", "false")
 	},
-	"transaction.max.records":        func(p *parser, v string) error { return count(v, &p.cfg.TransactionRecords) },
-	"transaction.timeout.ms":         func(p *parser, v string) error { return millis(v, &p.cfg.TransactionTimeout) },
-	"transaction.session.timeout.ms": func(p *parser, v string) error { return millis(v, &p.cfg.TransactionSessionTimeout) },
-	"commit.interval.ms":             func(p *parser, v string) error { return millis(v, &p.cfg.CommitInterval) },
+	"transaction.max.records":        func(p *parser, v string) error { return setCount(v, &p.cfg.TransactionRecords) },
+	"transaction.timeout.ms":         func(p *parser, v string) error { return setMillis(v, &p.cfg.TransactionTimeout) },
+	"transaction.session.timeout.ms": func(p *parser, v string) error { return setMillis(v, &p.cfg.TransactionSessionTimeout) },
+	"commit.interval.ms":             func(p *parser, v string) error { return setMillis(v, &p.cfg.CommitInterval) },
 
 	"errors.deadletterqueue.context.headers.enable":   unusedBool,
 	"errors.deadletterqueue.topic.replication.factor": unusedNumber,
@@ -195,29 +196,34 @@ func unusedNumber(_ *parser, v string) error {
 	return nil
 }
 
+// badf records a mistake in a key or its value.
 func (p *parser) badf(key, format string, args ...any) {
 	p.errs = append(p.errs, &ConfigError{key, fmt.Sprintf(format, args...)})
 }
 
-// each reads the properties of a worker or connector. prefix is that of its consumer
-// settings.
-func (p *parser) each(whose string, props map[string]string, known map[string]keyFunc, prefix string) {
+// readProperties reads the properties of a worker or connector, as whose says. known has the keys that it may set, and
+// prefix begins the keys of its consumer settings.
+func (p *parser) readProperties(whose string, props map[string]string, known map[string]keyFunc, prefix string) {
 	for _, key := range slices.Sorted(maps.Keys(props)) {
 		value := strings.TrimSpace(props[key])
 		reason, isUnsupported := unsupported[key]
 		read := known[key]
 		name, isConsumer := strings.CutPrefix(key, prefix)
-		switch provider := p.providerIn(value); {
-		case whose == "connector" && slices.Contains(brokerOverrides, key) && !slices.Equal(brokersIn(value), p.brokers):
+		namesSetting := isConsumer && name != ""
+		isRead := read != nil || isConsumer && slices.Contains(readConsumerSettings, name)
+		namesOtherCluster := slices.Contains(brokerOverrides, key) && !slices.Equal(brokersIn(value), p.brokers)
+		provider := p.providerIn(value)
+		switch {
+		case whose == "connector" && namesOtherCluster:
 			p.badf(key, "not supported here: a worker reads and writes only the cluster of its netclient; "+
 				"remove the key, and give the brokers to netclient.New")
 		case hasNoEffect(whose, key):
 		case isUnsupported:
 			p.badf(key, "not supported here: %s", reason)
-		case isConsumer && name != "" && whose == "connector" && !p.overrides:
+		case whose == "connector" && namesSetting && !p.allowsOverrides:
 			p.badf(key, "not allowed, because connector.client.config.override.policy is %s", p.policy)
 		case isConsumer && hasNoEffect("consumer", name):
-		case whose == "worker" && read == nil && !(isConsumer && slices.Contains(readConsumerSettings, name)):
+		case whose == "worker" && !isRead:
 			if mistake := workerKeyMistake(key); mistake != "" {
 				p.badf(key, "%s", mistake)
 			}
@@ -227,7 +233,7 @@ func (p *parser) each(whose string, props map[string]string, known map[string]ke
 			if err := read(p, value); err != nil {
 				p.badf(key, "%v", err)
 			}
-		case isConsumer && name != "":
+		case namesSetting:
 			p.consumer[name] = setting{key, value}
 		default:
 			p.passToTask(key, props)
@@ -239,7 +245,8 @@ func (p *parser) each(whose string, props map[string]string, known map[string]ke
 // ${file:/path:key}, or "".
 func (p *parser) providerIn(value string) string {
 	for _, name := range p.providers {
-		if name = strings.TrimSpace(name); name != "" && strings.Contains(value, "${"+name+":") {
+		name = strings.TrimSpace(name)
+		if name != "" && strings.Contains(value, "${"+name+":") {
 			return name
 		}
 	}
@@ -253,10 +260,12 @@ func (p *parser) passToTask(key string, props map[string]string) {
 	explicit, hasExplicit := props["task."+key]
 	section, _, _ := strings.Cut(key, ".")
 	switch {
-	case isExplicit && name != "":
+	case isExplicit && name != "": // a key with the prefix needs no further check
 	case section == "transforms", section == "predicates":
 		// If the list of aliases is given, its error or its being empty covers their settings.
-		if list, hasList := props[section]; !hasList || key == section && strings.TrimSpace(list) != "" {
+		list, hasList := props[section]
+		isNonEmptyList := key == section && strings.TrimSpace(list) != ""
+		if !hasList || isNonEmptyList {
 			p.badf(key, "not supported here: transforms and their predicates are Java classes; change the records in the task's Put")
 		}
 		return
@@ -295,7 +304,8 @@ func (p *parser) resolve() {
 	mode, ok := p.consumer["share.acknowledgement.mode"]
 	delete(p.consumer, "share.acknowledgement.mode")
 	if p.ackMode != nil {
-		mode, ok = *p.ackMode, true
+		mode = *p.ackMode
+		ok = true
 	}
 	if ok && mode.value != "explicit" {
 		p.badf(mode.key, "must be explicit, not %q: otherwise records are accepted before the task has taken them", mode.value)
@@ -333,7 +343,7 @@ func (p *parser) hasError(key string) bool {
 	})
 }
 
-// keyOf has the keys of those fields for which Config.check may return an error.
+// keyOf maps the fields for which Config.check may return an error to their keys in the properties.
 var keyOf = map[string]string{
 	"Topics": "topics", "TopicsRegex": "topics.regex", "DeadLetterTopic": "errors.deadletterqueue.topic.name",
 	"TransactionalIDPrefix": "transactional.id.prefix", "TransactionTimeout": "transaction.timeout.ms",
@@ -357,7 +367,8 @@ func withKeys(err error) error {
 	return errors.Join(errs...)
 }
 
-func text(v string, to *string) error {
+// setText stores a value that must not be empty.
+func setText(v string, to *string) error {
 	if v == "" {
 		return errors.New("must not be empty")
 	}
@@ -365,19 +376,21 @@ func text(v string, to *string) error {
 	return nil
 }
 
-func count(v string, to *int) error {
+// setCount stores a whole number that must be at least 1.
+func setCount(v string, to *int) error {
 	n, err := parseInt32(v, 1)
 	*to = int(n)
 	return err
 }
 
-// millis reads a time in milliseconds; like Kafka's it has 32 bits, or 24 days.
-func millis(v string, to *time.Duration) error {
+// setMillis reads a time in milliseconds; like Kafka's it has 32 bits, or 24 days.
+func setMillis(v string, to *time.Duration) error {
 	n, err := parseInt32(v, 1)
 	*to = time.Duration(n) * time.Millisecond
 	return err
 }
 
+// oneOf returns an error unless v is one of names.
 func oneOf(v string, names ...string) error {
 	if slices.Contains(names, v) {
 		return nil

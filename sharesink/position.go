@@ -18,11 +18,14 @@ type position struct {
 // another topic changes its topic, partition and offset.
 func asRead(recs []*shareconsumer.Record) []*shareconsumer.Record {
 	read := slices.Clone(recs)
-	var firsts []*shareconsumer.Record // of each consumer, since a task's error may name any records
+	// A task's error may name the records of any task, and only a record's own consumer knows how it was read.
+	var firsts []*shareconsumer.Record // the first record of each consumer that has been asked
 	for _, rec := range recs {
 		consumer := door.Of(rec)
-		if consumer != nil && !slices.ContainsFunc(firsts, func(first *shareconsumer.Record) bool { return door.Of(first) == consumer }) {
-			read, firsts = consumer.AsRead(read), append(firsts, rec)
+		hasSameConsumer := func(first *shareconsumer.Record) bool { return door.Of(first) == consumer }
+		if consumer != nil && !slices.ContainsFunc(firsts, hasSameConsumer) {
+			read = consumer.AsRead(read)
+			firsts = append(firsts, rec)
 		}
 	}
 	return read

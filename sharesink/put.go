@@ -28,7 +28,7 @@ type put struct {
 
 // NewInvocation implements member.Application.
 func (r *runner) NewInvocation(call member.Call[*shareconsumer.Record]) member.Invocation[*shareconsumer.Record] {
-	if r.isWrittenAhead(call) {
+	if r.wasWrittenByProbe(call) {
 		return skippedPut{}
 	}
 	return &put{r, call}
@@ -36,17 +36,17 @@ func (r *runner) NewInvocation(call member.Call[*shareconsumer.Record]) member.I
 
 var errNotJoined = errors.New("the transaction could not begin")
 
-// Run joins the transaction first, because a task produces directly.
+// Run calls the task's Put. It joins the transaction first, because a task produces directly to the destination.
 func (p *put) Run() error {
 	r := p.r
-	if slices.ContainsFunc(p.call.Records, func(rec *shareconsumer.Record) bool { return rec.DeliveryCount() > 1 }) {
+	if slices.ContainsFunc(p.call.Records, isRedelivered) {
 		r.sawRedelivery.Store(true)
 	}
-	if p.call.Join() != nil {
+	if err := p.call.Join(); err != nil {
 		return errNotJoined
 	}
-	if r.direct != nil {
-		r.direct.beginPut(p.call.Began)
+	if r.atLeastOnce != nil {
+		r.atLeastOnce.beginPut(p.call.Began)
 	}
 	recs := slices.Clone(p.call.Records)
 	// The task may have changed repeated records. It must not change tagged ones: if it set the topic that a
@@ -54,9 +54,12 @@ func (p *put) Run() error {
 	if p.call.Repeat || slices.ContainsFunc(recs, hasReplayTag) {
 		recs = asRead(recs)
 	}
-	// Not the call's context, which is canceled with the call: records that the task has produced outlive it.
+	// Put does not get the call's context. That is canceled with the call, and the records that the task has produced
+	// outlive the call.
 	return r.call(r.contexts.Work, func(ctx context.Context) error { return r.task.Put(ctx, recs) })
 }
+
+func isRedelivered(rec *shareconsumer.Record) bool { return rec.DeliveryCount() > 1 }
 
 func hasReplayTag(rec *shareconsumer.Record) bool {
 	return slices.ContainsFunc(rec.Headers, func(h kgo.RecordHeader) bool { return h.Key == replaytag.Header })
@@ -64,7 +67,8 @@ func hasReplayTag(rec *shareconsumer.Record) bool {
 
 // Finish settles each record by the task's verdict.
 func (p *put) Finish(err error) (result, []member.Output) {
-	r, recs := p.r, p.call.Records
+	r := p.r
+	recs := p.call.Records
 	if errors.Is(err, errNotJoined) { // the member has reported why
 		return requeued(nil, nil), nil
 	}
@@ -72,12 +76,14 @@ func (p *put) Finish(err error) (result, []member.Output) {
 	switch {
 	case err != nil && r.contexts.Work.Err() != nil:
 		return p.interrupted(v, err), nil
-	case v.fatal && r.isOfTransaction(err):
+	case v.isFatal && r.isTransactionFailure(err):
 		return requeued(err, r.failure("put", len(recs), err)), nil
 	case v.err != nil && p.call.Probe:
 		return failedProbe("put", err), nil
 	}
-	if v = r.retryRejected("put", v); v.fatal || len(v.retry) == len(recs) {
+	v = r.retryRejected("put", v)
+	retriesAll := len(v.retry) == len(recs)
+	if v.isFatal || retriesAll {
 		return r.undone("put", v), nil
 	}
 	if v.isMixed {
@@ -93,31 +99,35 @@ func requeued(why error, f *scheduler.Failure) result {
 	return result{Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Requeue, Err: why}, Failure: f}
 }
 
-// isOfTransaction reports whether a task's error says that the transaction has failed, as the error of
-// a promise does. The records are not at fault then.
-func (r *runner) isOfTransaction(err error) bool {
+// isTransactionFailure reports whether a task's error says that the transaction has failed, as the error of a promise
+// does. The records are not at fault then.
+func (r *runner) isTransactionFailure(err error) bool {
 	_, ok := errors.AsType[*txnsession.Error](err)
 	return ok && r.cfg.Mode == ExactlyOnce && !member.IsUnwritable(err)
 }
 
-// failure ends the task if it is permanent.
+// failure returns the failure to report for an error that is not the task's own. That failure ends the task if err is
+// permanent.
 func (r *runner) failure(op string, records int, err error) *scheduler.Failure {
-	if member.IsPermanent(err) && !r.waitsFor(err) || r.source.IsPermanent(err) || txnsession.IsFatal(err) || txnsession.IsFenced(err) {
+	isPermanent := member.IsPermanent(err) && !r.waitsForTopic(err)
+	isSessionLost := txnsession.IsFatal(err) || txnsession.IsFenced(err)
+	if isPermanent || r.source.IsPermanent(err) || isSessionLost {
 		return scheduler.Ending(op, records, err)
 	}
 	return &scheduler.Failure{Op: op, Records: records, Err: err}
 }
 
-// waitsFor reports whether the task retries output whose topic is missing or may not be written to.
+// waitsForTopic reports whether err says that an output topic is missing or may not be written to, and the task
+// retries instead of ending.
 //
 // Callers rely on Run to return that error. But if it always did, a supervisor would restart the worker
 // until the group had dropped every record. A restarted worker gets redelivered records, so it waits.
-func (r *runner) waitsFor(err error) bool {
+func (r *runner) waitsForTopic(err error) bool {
 	return r.sawRedelivery.Load() && member.IsTopicFault(err)
 }
 
-// resultOf marks the records that the task has not accepted. Rejected ones end the worker as OnFatal
-// says, once their rejection is committed.
+// resultOf returns a result that marks the records that the task has not accepted. Rejected records end the worker as
+// OnFatal says, once their rejection is committed.
 func (r *runner) resultOf(op string, v verdict) (res result) {
 	if v.err == nil {
 		return res
@@ -130,12 +140,18 @@ func (r *runner) resultOf(op string, v verdict) (res result) {
 		res.Marks[rejected.Record] = scheduler.Mark{Verdict: scheduler.Reject, Err: rejected.Err}
 	}
 	if len(v.retry) > 0 {
-		res.Failure, res.Retriable = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}, !v.wasFatal
+		res.Failure = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}
+		res.Retriable = !v.wasFatal
 	}
 	if len(v.reject) > 0 {
+		// RecordErrors fall under OnFatal only if there is no dead-letter topic to take their records.
+		fallsUnderOnFatal := v.isFatal || r.cfg.DeadLetterTopic == ""
 		res.Notice = &scheduler.Failure{
-			Op: op, Records: len(v.reject), Fatal: true, Err: v.errOf(member.RecordsOf(v.reject)),
-			Ends: r.cfg.OnFatal == StopWorker && (v.fatal || r.cfg.DeadLetterTopic == ""),
+			Op:      op,
+			Records: len(v.reject),
+			Fatal:   true,
+			Err:     v.errOf(member.RecordsOf(v.reject)),
+			Ends:    fallsUnderOnFatal && r.cfg.OnFatal == StopWorker,
 		}
 	}
 	return res
@@ -145,7 +161,8 @@ func (r *runner) resultOf(op string, v verdict) (res result) {
 // put again: only the task knows how much of them it has written.
 func (r *runner) undone(op string, v verdict) result {
 	res := r.resultOf(op, v)
-	res.Undo, res.Mark = true, scheduler.Mark{Verdict: scheduler.Requeue, Err: v.err}
+	res.Undo = true
+	res.Mark = scheduler.Mark{Verdict: scheduler.Requeue, Err: v.err}
 	return res
 }
 
@@ -154,8 +171,8 @@ func (p *put) settle(v verdict) result {
 	r := p.r
 	res := r.resultOf("put", v)
 	res.CommitBy = p.commitBy()
-	if r.direct != nil {
-		res = p.settleDirectly(v, res)
+	if r.atLeastOnce != nil {
+		res = p.settleAtLeastOnce(v, res)
 	}
 	if res.Notice != nil && res.Notice.Ends {
 		res.CommitBy = time.Now()
@@ -174,11 +191,12 @@ func (r *runner) reportRejections(res *result) {
 	}
 }
 
-// settleDirectly waits for the output of an at-least-once Put, and acknowledges its records unless
-// they have to wait for Flush. The next fetch then carries the acknowledgements.
-func (p *put) settleDirectly(v verdict, res result) result {
-	r, ctx := p.r, p.r.contexts.Commit
-	if err := r.direct.Flush(ctx); err != nil {
+// settleAtLeastOnce waits for the output of an at-least-once Put, and acknowledges its records unless they have to wait
+// for the commit. The next fetch then carries the acknowledgements. It returns res, updated for what it has done.
+func (p *put) settleAtLeastOnce(v verdict, res result) result {
+	r := p.r
+	ctx := r.contexts.Commit
+	if err := r.atLeastOnce.Flush(ctx); err != nil {
 		if rejected := r.OutputFailed(len(p.call.Records), err); rejected != nil {
 			return *rejected
 		}
@@ -187,50 +205,61 @@ func (p *put) settleDirectly(v verdict, res result) result {
 	r.reportWritten()
 	switch {
 	case r.flusher != nil: // the commit acknowledges them, after Flush
-	case p.call.IsEvidence: // the commit does, or the scheduler would not learn of their success
+	case p.call.IsEvidence: // the commit acknowledges them, or the scheduler would not learn of their success
 		res.CommitBy = time.Now()
 	default:
 		r.source.MarkAcks(kgo.AckAccept, v.accept)
 		res.Mark.Verdict = scheduler.Remove
 	}
+	return r.rejectAtLeastOnce(ctx, v, res)
+}
+
+// rejectAtLeastOnce writes the dead letters of the records that an at-least-once Put has rejected, and acknowledges those
+// records. It returns res, with marks that say what is left to do for them.
+func (r *runner) rejectAtLeastOnce(ctx context.Context, v verdict, res result) result {
 	r.logDiscards(v.reject)
-	rejected := scheduler.Mark{Verdict: scheduler.Remove}
-	err := member.Reject(ctx, r.direct, r.source, &r.deadLetters, v.reject)
-	if r.deadLetters.Correct(err) {
-		err = member.Reject(ctx, r.direct, r.source, &r.deadLetters, slices.DeleteFunc(slices.Clone(v.reject), r.isUnlocked))
+	err := member.Reject(ctx, r.atLeastOnce, r.source, &r.deadLetters, v.reject)
+	isCorrected := r.deadLetters.Correct(err)
+	if isCorrected {
+		remaining := slices.DeleteFunc(slices.Clone(v.reject), r.isNoLongerHeld)
+		err = member.Reject(ctx, r.atLeastOnce, r.source, &r.deadLetters, remaining)
 	}
 	if member.IsUnwritable(err) {
 		// The commit tries the remaining dead letters again, and finds the one that the broker rejects.
 		for _, rejection := range v.reject {
-			if r.isUnlocked(rejection) {
+			if r.isNoLongerHeld(rejection) {
 				res.Marks[rejection.Record] = scheduler.Mark{Verdict: scheduler.Requeue, Err: rejection.Err}
 			}
 		}
 		res.CommitBy = time.Now()
 		return res
 	}
+	mark := scheduler.Mark{Verdict: scheduler.Remove}
 	if err != nil {
-		// Those whose dead letters were written are acknowledged, and the member drops them.
-		rejected = scheduler.Mark{Verdict: scheduler.Requeue, Err: err}
-		res.Notice, res.Failure = nil, member.OutputFailure(len(v.retry)+len(v.reject), err)
+		// The records whose dead letters were written are acknowledged, so the member drops them despite this mark.
+		mark = scheduler.Mark{Verdict: scheduler.Requeue, Err: err}
+		res.Notice = nil
+		res.Failure = member.OutputFailure(len(v.retry)+len(v.reject), err)
 		for _, rec := range v.retry {
-			res.Marks[rec] = rejected
+			res.Marks[rec] = mark
 		}
 	}
 	for _, rejection := range v.reject {
-		res.Marks[rejection.Record] = rejected
+		res.Marks[rejection.Record] = mark
 	}
 	return res
 }
 
-// isUnlocked reports whether a record's dead letter is written, or its lock is lost.
-func (r *runner) isUnlocked(rejected rejection) bool {
+// isNoLongerHeld reports whether a rejected record is acknowledged because its dead letter is written, or has lost its lock.
+func (r *runner) isNoLongerHeld(rejected rejection) bool {
 	return len(r.source.StillLocked([]*shareconsumer.Record{rejected.Record})) == 0
 }
 
-// commitBy returns the end of CommitInterval, or the time at which half of a lock is over.
+// commitBy returns when the Put must be committed: after CommitInterval, or earlier if half of a record's lock is over
+// by then.
 func (p *put) commitBy() time.Time {
-	began, by := p.call.Began, time.Now().Add(p.r.cfg.CommitInterval)
+	began := p.call.Began
+	by := time.Now().Add(p.r.cfg.CommitInterval)
 	for _, rec := range p.call.Records {
 		if half := began.Add(rec.AcquisitionDeadline().Sub(began) / 2); half.Before(by) {
 			by = half
@@ -243,13 +272,13 @@ func (p *put) commitBy() time.Time {
 // has taken the other records: they are committed, or another worker would do their work again. Those
 // that it names are released even if their errors are not retriable, since it had no time for them.
 func (p *put) interrupted(v verdict, err error) result {
-	all := requeued(err, p.r.interruption("put", len(p.call.Records), err))
+	releaseAll := requeued(err, p.r.interruption("put", len(p.call.Records), err))
 	if len(v.accept) == 0 {
-		return all
+		return releaseAll
 	}
 	res := p.settle(verdict{accept: v.accept})
 	if res.Undo {
-		return all
+		return releaseAll
 	}
 	res.Marks = make(map[*shareconsumer.Record]scheduler.Mark)
 	for _, rec := range slices.Concat(v.retry, member.RecordsOf(v.reject)) {
@@ -259,78 +288,11 @@ func (p *put) interrupted(v verdict, err error) result {
 	return res
 }
 
+// interruption returns the failure to report for a Put or Flush whose context is done. That failure ends the task with
+// an error only if the method is stuck.
 func (r *runner) interruption(op string, records int, err error) *scheduler.Failure {
 	if r.stuck.Load() {
 		return scheduler.Ending(op, records, err)
 	}
 	return &scheduler.Failure{Op: op, Records: records, Err: err}
-}
-
-// BeforeCommit implements member.Application.
-func (r *runner) BeforeCommit(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
-	if res := r.flush(ctx, calls); res != nil {
-		return res
-	}
-	for _, c := range calls {
-		r.logDiscards(c.Rejected)
-	}
-	return nil
-}
-
-// flush calls the task's Flush, and returns a result if that fails. What Put has taken by the end of
-// StopTimeout is finished work, and ctx leaves time to flush it.
-func (r *runner) flush(ctx context.Context, calls []*scheduler.Call[*shareconsumer.Record]) *result {
-	if r.flusher == nil {
-		return nil
-	}
-	var accepted []*shareconsumer.Record
-	for _, c := range calls {
-		accepted = append(accepted, slices.DeleteFunc(slices.Clone(c.Accepted), c.IsSkipped)...)
-	}
-	switch {
-	case len(accepted) == 0:
-		return nil
-	case r.stuck.Load(): // a task's methods are never called concurrently
-		return new(requeued(ErrStuck, nil))
-	}
-	err := r.call(ctx, r.flusher.Flush)
-	switch v := verdictOf(accepted, err); {
-	case v.err == nil:
-		return nil
-	case r.contexts.Work.Err() != nil:
-		return new(requeued(err, r.interruption("flush", len(accepted), err)))
-	case r.isOfTransaction(err):
-		return new(requeued(err, r.failure("flush", len(accepted), err)))
-	case calls[0].Probe:
-		return new(failedProbe("flush", err))
-	default:
-		res := r.undone("flush", r.retryRejected("flush", v))
-		if !v.fatal {
-			r.reportRejections(&res)
-		}
-		return &res
-	}
-}
-
-// OutputFailed rejects the records of a transaction if no broker accepts their output, unless
-// RetryFatal or RetryFor applies.
-func (r *runner) OutputFailed(records int, err error) *result {
-	isKept := r.cfg.retriesFatal() && (member.IsUnwritable(err) || r.waitsFor(err))
-	if isSearched := r.cfg.searchesForPoison() && member.IsUnwritable(err); isKept || isSearched {
-		r.logFatalRetry("produce", nil, err)
-		return &result{
-			Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Retry, Err: err},
-			Failure: &scheduler.Failure{Op: "produce", Records: records, Err: err},
-		}
-	}
-	if r.waitsFor(err) {
-		return new(requeued(err, &scheduler.Failure{Op: "produce", Records: records, Err: err}))
-	}
-	if !member.IsUnwritable(err) {
-		return nil
-	}
-	return &result{
-		Undo: true, Mark: scheduler.Mark{Verdict: scheduler.Reject, Err: err},
-		Notice: &scheduler.Failure{Op: "produce", Records: records, Fatal: true, Ends: r.cfg.OnFatal == StopWorker, Err: err},
-	}
 }

@@ -20,20 +20,25 @@ func (c Config) retriesFatal() bool {
 
 // retryRejected turns the rejections of a verdict into retries if RetryFatal or RetryFor applies to them.
 func (r *runner) retryRejected(op string, v verdict) verdict {
-	keepsAll, keepsUnnamed := r.cfg.retriesFatal() && len(v.reject) > 0, r.cfg.searchesForPoison() && v.fatal
-	if !keepsAll && !keepsUnnamed {
+	isKept := r.cfg.retriesFatal() && len(v.reject) > 0
+	isSearched := r.cfg.searchesForPoison() && v.isFatal // records that RecordErrors names need no search
+	if !isKept && !isSearched {
 		return v
 	}
 	recs := member.RecordsOf(v.reject)
 	r.logFatalRetry(op, recs, v.errOf(recs))
-	v.retry, v.reject, v.fatal, v.wasFatal = append(v.retry, recs...), nil, false, v.fatal
+	v.retry = append(v.retry, recs...)
+	v.reject = nil
+	v.wasFatal = v.isFatal
+	v.isFatal = false
 	return v
 }
 
 // logFatalRetry logs a fatal error at most once a minute. Unlike a retriable one, it may need an operator.
 // recs is empty if it is unknown which records have caused it.
 func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err error) {
-	if r.warnings.Level("fatal") == kgo.LogLevelDebug {
+	isDue := r.warnings.IsDue("fatal")
+	if !isDue {
 		return
 	}
 	keyvals := []any{"worker", r.cfg.Name, "task", r.id, "op", op, "err", err}

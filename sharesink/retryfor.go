@@ -24,7 +24,9 @@ func (c Config) searchesForPoison() bool {
 // configureSearch makes the scheduler search for poison records. A Put that returns nil proves nothing yet,
 // because Flush or the output may still fail.
 func (r *runner) configureSearch(cfg *scheduler.Config[*shareconsumer.Record]) {
-	cfg.Retry, cfg.RetryFor, cfg.SucceedsAtCommit = scheduler.Search, r.cfg.RetryFor, true
+	cfg.Retry = scheduler.Search
+	cfg.RetryFor = r.cfg.RetryFor
+	cfg.SucceedsAtCommit = true
 	cfg.CannotUndoCalls = true
 	cfg.DeadLetters = true // without a topic, the record is only rejected
 	cfg.Describe = describe

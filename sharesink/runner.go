@@ -31,7 +31,7 @@ import (
 //     4.4) would receive it too.
 //   - Of Kafka's errors, only permanent ones stop a task, such as a missing ACL or topic, an
 //     unsupported broker, or fencing. A fenced session is not replaced, since the new session would
-//     fence the worker that has taken over. For output topics, see waitsFor.
+//     fence the worker that has taken over. For output topics, see waitsForTopic.
 //   - Without a dead-letter topic, a task's fatal error rejects the batch and so loses it, as KIP-1302
 //     specifies. If the batch were released, the next worker would fail on the same record. For the
 //     alternatives, see retriesFatal and searchesForPoison.
@@ -40,19 +40,20 @@ import (
 type runner struct {
 	w   *Worker
 	cfg Config
-	id  int
+	id  int // the task's number, from 0
 
 	contexts    *member.Contexts
 	source      shareSource
 	destination member.Destination[*shareconsumer.Record]
-	direct      *atLeastOnce // the destination, or nil in exactly-once mode
+	atLeastOnce *atLeastOnce // the destination without its outputCounter, or nil in exactly-once mode
 	deadLetters member.DeadLetters
 
 	task    Task
-	flusher Flusher     // the task, if it is one
-	stuck   atomic.Bool // a method of the task has not returned
+	flusher Flusher     // the task if it implements Flusher, and otherwise nil
+	stuck   atomic.Bool // a method of the task has not returned after its context was done
 
-	sawRedelivery atomic.Bool // see waitsFor
+	// sawRedelivery is set once a Put has had a record that the group had delivered before: see waitsForTopic.
+	sawRedelivery atomic.Bool
 
 	retries  retryLog
 	warnings transport.Warnings
@@ -77,10 +78,16 @@ func (r *runner) run(stop context.Context) error {
 		return r.startFailed(err)
 	}
 	err = member.New(member.Config[*shareconsumer.Record]{
-		Scheduler: r.schedulerConfig(), Contexts: r.contexts, Source: r.source, Destination: r.destination, Application: r,
-		DeadLetters: r.deadLetters, FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker,
-		OnWindowIsFull: r.warnOfFullWindow, OnProbedAhead: r.noteProbedAhead,
-		Record: func(rec *shareconsumer.Record) *kgo.Record { return rec.Record },
+		Scheduler:           r.schedulerConfig(),
+		Contexts:            r.contexts,
+		Source:              r.source,
+		Destination:         r.destination,
+		Application:         r,
+		DeadLetters:         r.deadLetters,
+		FailOnDeliveryLimit: r.cfg.OnFatal == StopWorker,
+		OnWindowIsFull:      r.warnOfFullWindow,
+		OnProbedAhead:       r.rememberProbeWrite,
+		Record:              func(rec *shareconsumer.Record) *kgo.Record { return rec.Record },
 	}).Run()
 	if !r.stuck.Load() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(stop), r.cfg.StopTimeout)
@@ -94,9 +101,14 @@ func (r *runner) run(stop context.Context) error {
 
 func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 	cfg := scheduler.Config[*shareconsumer.Record]{
-		Ordering: scheduler.Unordered, Concurrency: 1, MaxRecords: 500, AtLeastOnce: r.cfg.Mode == AtLeastOnce,
-		MaxBytes: math.MaxInt64 / 2, // the numbers of records are the limit
-		Retry:    scheduler.Postpone, MaxBackoff: r.cfg.MaxBackoff, StopTimeout: r.cfg.StopTimeout,
+		Ordering:       scheduler.Unordered,
+		Concurrency:    1,
+		MaxRecords:     500,
+		AtLeastOnce:    r.cfg.Mode == AtLeastOnce,
+		MaxBytes:       math.MaxInt64 / 2, // a sink limits only the number of its records
+		Retry:          scheduler.Postpone,
+		MaxBackoff:     r.cfg.MaxBackoff,
+		StopTimeout:    r.cfg.StopTimeout,
 		KeepsNearLimit: r.cfg.retriesFatal(),
 		IsForOther:     r.isForOther,
 	}
@@ -104,7 +116,9 @@ func (r *runner) schedulerConfig() scheduler.Config[*shareconsumer.Record] {
 		cfg.MaxRecords = int(n)
 	}
 	if acceptsAtCommit := r.cfg.Mode == ExactlyOnce || r.flusher != nil; acceptsAtCommit {
-		cfg.MaxPending, cfg.CommitRecords, cfg.IsolateRetries = r.cfg.TransactionRecords, r.cfg.TransactionRecords, true
+		cfg.MaxPending = r.cfg.TransactionRecords
+		cfg.CommitRecords = r.cfg.TransactionRecords
+		cfg.IsolateRetries = true
 	}
 	if r.cfg.searchesForPoison() {
 		r.configureSearch(&cfg)
@@ -122,7 +136,8 @@ func (r *runner) open() error {
 	err := r.call(r.contexts.Run, func(context.Context) error {
 		r.w.newTaskMu.Lock()
 		defer r.w.newTaskMu.Unlock()
-		if r.task = r.w.newTask(); r.task == nil {
+		r.task = r.w.newTask()
+		if r.task == nil {
 			return errors.New("newTask returned nil")
 		}
 		return nil
@@ -139,8 +154,13 @@ func (r *runner) open() error {
 		opts = append(opts, shareconsumer.ClaimLog(r.cfg.ClaimLog))
 	}
 	cfg := sources.ShareConfig{
-		Client: r.w.nc, DeadLetterTopic: r.cfg.DeadLetterTopic, Transactional: r.cfg.Mode == ExactlyOnce,
-		FindsDropped: r.cfg.DeadLetterDropped, OnNoRenewals: r.reportNoRenewals, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+		Client:          r.w.nc,
+		DeadLetterTopic: r.cfg.DeadLetterTopic,
+		Transactional:   r.cfg.Mode == ExactlyOnce,
+		FindsDropped:    r.cfg.DeadLetterDropped,
+		OnNoRenewals:    r.reportNoRenewals,
+		MaxBackoff:      r.cfg.MaxBackoff,
+		Report:          r.Failed,
 	}
 	if r.cfg.TopicsRegex != "" {
 		cfg.Pattern = regexp.MustCompile("^(?:" + r.cfg.TopicsRegex + ")$") // New has compiled it
@@ -156,32 +176,39 @@ func (r *runner) open() error {
 	return err
 }
 
-// openDestination returns a function that closes the destination, even with an error.
+// openDestination sets r.destination for the worker's mode. The caller must call closeDestination, even after an error.
 func (r *runner) openDestination() (closeDestination func(), err error) {
 	if r.cfg.Mode == AtLeastOnce {
-		if r.direct, err = newAtLeastOnce(r.w.nc, r.source, r.w.log); err != nil {
+		r.atLeastOnce, err = newAtLeastOnce(r.w.nc, r.source, r.w.log)
+		if err != nil {
 			return func() {}, err
 		}
-		r.destination = r.direct
-		return r.direct.producer.cl.Close, nil
+		r.destination = r.atLeastOnce
+		return r.atLeastOnce.producer.cl.Close, nil
 	}
 	ids := &sources.IDs{Names: []string{fmt.Sprintf("%s-%d", r.cfg.TransactionalIDPrefix, r.id)}}
 	opts := []txnsession.Opt{txnsession.TransactionSessionTimeout(r.cfg.TransactionSessionTimeout)}
-	if !r.source.HasClaimLog() || r.w.hasTimeout { // otherwise the session takes the lock duration
+	if !r.source.HasClaimLog() || r.w.hasTransactionTimeout { // otherwise the session takes the lock duration
 		opts = append(opts, txnsession.TransactionTimeout(r.cfg.TransactionTimeout))
 	}
 	txns := looptxn.New(looptxn.Config{
-		Client: r.w.nc, IDs: func() (*sources.IDs, error) { return ids, nil }, SessionOpts: opts, MaxBackoff: r.cfg.MaxBackoff, Report: r.Failed,
+		Client:      r.w.nc,
+		IDs:         func() (*sources.IDs, error) { return ids, nil },
+		SessionOpts: opts,
+		MaxBackoff:  r.cfg.MaxBackoff,
+		Report:      r.Failed,
 	})
 	r.destination = looptxn.Destination[*shareconsumer.Record]{Transactions: txns, Acknowledge: r.source.Acknowledge}
-	return func() {
+	closeDestination = func() {
 		ctx, cancel := r.contexts.Cleanup()
 		defer cancel()
 		txns.Close(ctx)
-	}, txns.Initialize(r.contexts.Run)
+	}
+	return closeDestination, txns.Initialize(r.contexts.Run)
 }
 
-// call calls a method of the task. One that does not return when ctx is done is left behind.
+// call calls a method of the task in a goroutine, and turns its panic into an error. If the method has not returned
+// scheduler.StuckAfter after ctx is done, call leaves it behind and returns ErrStuck.
 func (r *runner) call(ctx context.Context, fn func(context.Context) error) error {
 	done := make(chan error, 1)
 	member.Go(func() error { return fn(ctx) }, r.Panicked, func(err error) { done <- err })
@@ -223,7 +250,7 @@ func (r *runner) startFailed(err error) error {
 	return r.end("start", err)
 }
 
-// Produce and Config make the runner the task's TaskContext.
+// Produce implements [TaskContext].
 func (r *runner) Produce(ctx context.Context, rec *kgo.Record, promise func(*kgo.Record, error)) {
 	// A Put that is told to stop may produce its last records and return after its context is done.
 	// They must be written all the same, or another worker would do the work again.
@@ -248,5 +275,5 @@ func (c contextWithValues) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Config returns the worker's configuration.
+// Config implements [TaskContext].
 func (r *runner) Config() Config { return r.cfg }

@@ -38,6 +38,7 @@ var consumerSettings = map[string]settingFunc{
 	},
 }
 
+// intSetting returns a settingFunc that passes a whole number, which must be at least from, to option.
 func intSetting(from int32, option func(int32) shareconsumer.Opt) settingFunc {
 	return func(v string) ([]shareconsumer.Opt, error) {
 		n, err := parseInt32(v, from)

@@ -15,6 +15,7 @@ import (
 type shareSource interface {
 	member.Source[*shareconsumer.Record]
 
+	// HasClaimLog reports whether the consumer's transactions use a claim log.
 	HasClaimLog() bool
 	// Acknowledge stages the acknowledgements of a commit.
 	Acknowledge(ctx context.Context, s *txnsession.Session, commit scheduler.Commit[*shareconsumer.Record]) error
@@ -22,8 +23,10 @@ type shareSource interface {
 	StillLocked(recs []*shareconsumer.Record) []*shareconsumer.Record
 	// AckOfRejected returns how rejected records are acknowledged.
 	AckOfRejected() kgo.AckStatus
+	// MarkAcks acknowledges records outside of a transaction. The next fetch or FlushAcks sends the acknowledgements.
 	MarkAcks(status kgo.AckStatus, recs []*shareconsumer.Record)
+	// FlushAcks sends the marked acknowledgements, and waits for their results.
 	FlushAcks(ctx context.Context) error
-	// Close is needed only if Run is never called.
+	// Close closes the consumer. It is needed only if Run is never called.
 	Close()
 }

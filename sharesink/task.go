@@ -132,7 +132,8 @@ func (e RecordErrors) withKeysOf(batch []*shareconsumer.Record) RecordErrors {
 	}
 	var others []*shareconsumer.Record
 	for rec := range e {
-		if !own[rec] && rec != nil && rec.Record != nil {
+		hasPosition := rec != nil && rec.Record != nil
+		if hasPosition && !own[rec] {
 			others = append(others, rec)
 		}
 	}

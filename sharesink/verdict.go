@@ -11,14 +11,20 @@ import (
 // verdict is what a task has returned for a batch: each record is accepted, retried or
 // rejected.
 type verdict struct {
-	accept   []*shareconsumer.Record
-	retry    []*shareconsumer.Record
-	reject   []rejection
-	fatal    bool         // the error rejects the batch as a whole
-	isMixed  bool         // the error is more than RecordErrors, so the records that it does not name are put again
-	wasFatal bool         // the error was fatal, but the batch is retried
-	err      error        // of the task; nil if it has accepted all
-	named    RecordErrors // err, if it names records
+	accept []*shareconsumer.Record
+	retry  []*shareconsumer.Record
+	reject []rejection
+	// isFatal means that the error rejects the batch as a whole.
+	isFatal bool
+	// isMixed means that RecordErrors are joined with another error. The records that they do not name are then in
+	// none of the lists, and are put again.
+	isMixed bool
+	// wasFatal means that the error was fatal, but retryRejected has moved the batch to retry.
+	wasFatal bool
+	// err is the task's error, or nil if the task has accepted all records.
+	err error
+	// named has the RecordErrors in err, merged, with the batch's own records as keys. It is nil if err names no record.
+	named RecordErrors
 }
 
 // verdictOf reads the error of a Put, or of a Flush.
@@ -30,11 +36,11 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 	case !panicked && isRetriable(err):
 		return verdict{retry: recs, err: err}
 	case panicked:
-		return verdict{reject: rejectAll(recs, err), fatal: true, err: err}
+		return verdict{reject: rejectAll(recs, err), isFatal: true, err: err}
 	}
 	errs, hasOther := recordErrorsIn(err)
 	if hasOther && len(errs) == 0 {
-		return verdict{reject: rejectAll(recs, err), fatal: true, err: err}
+		return verdict{reject: rejectAll(recs, err), isFatal: true, err: err}
 	}
 	errs = errs.withKeysOf(recs)
 	v := verdict{isMixed: hasOther}
@@ -53,12 +59,14 @@ func verdictOf(recs []*shareconsumer.Record, err error) verdict {
 			v.reject = append(v.reject, rejection{Record: rec, Err: recErr})
 		}
 	}
-	switch named := len(v.retry) + len(v.reject); {
-	case named < len(errs):
+	namedInBatch := len(v.retry) + len(v.reject)
+	switch {
+	case namedInBatch < len(errs):
 		err = fmt.Errorf("the task returned errors for records that are not in the batch: %w", err)
-		return verdict{reject: rejectAll(recs, err), fatal: true, err: err}
-	case named > 0:
-		v.err, v.named = err, errs
+		return verdict{reject: rejectAll(recs, err), isFatal: true, err: err}
+	case namedInBatch > 0:
+		v.err = err
+		v.named = errs
 	}
 	return v
 }
@@ -75,7 +83,8 @@ func recordErrorsIn(err error) (errs RecordErrors, hasOther bool) {
 		if !isJoined {
 			continue
 		}
-		errs, hasOther = make(RecordErrors), len(joined.Unwrap()) == 0
+		errs = make(RecordErrors)
+		hasOther = len(joined.Unwrap()) == 0 // without branches, link is an error of its own
 		for _, branch := range joined.Unwrap() {
 			named, isOther := recordErrorsIn(branch)
 			hasOther = hasOther || isOther
@@ -92,7 +101,7 @@ func recordErrorsIn(err error) (errs RecordErrors, hasOther bool) {
 	return errs, !isNamed
 }
 
-// errOf returns the task's error for some of the records only.
+// errOf returns the part of the task's error that is about recs. That is all of it, unless it also names other records.
 func (v verdict) errOf(recs []*shareconsumer.Record) error {
 	if len(v.named) == 0 || len(recs) == len(v.named) {
 		return v.err

@@ -19,16 +19,16 @@ import (
 type Worker struct {
 	nc      *netclient.Client
 	cfg     Config
-	opts    []shareconsumer.Opt
+	opts    []shareconsumer.Opt // the options that cfg.Consumer stands for
 	log     kgo.Logger
 	running atomic.Bool
 
-	hasTimeout bool // the user has given a TransactionTimeout
+	hasTransactionTimeout bool // the user has set cfg.TransactionTimeout, so it is not the default
 
-	writtenAhead writtenAhead
+	probeWrites probeWrites
 
-	noRenewals sync.Once // reports that locks cannot be renewed, which each task finds out
-	newTaskMu  sync.Mutex
+	noRenewals sync.Once  // lets only one task report that locks cannot be renewed
+	newTaskMu  sync.Mutex // keeps the calls of newTask from overlapping
 	newTask    func() Task
 }
 
@@ -50,8 +50,14 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 		return nil, err
 	}
 	cfg.Topics = slices.Clone(cfg.Topics)
-	log := door.Of(nc).LoggerOf("sharesink")
-	return &Worker{nc: nc, hasTimeout: cfg.TransactionTimeout > 0, cfg: cfg.withDefaults(), opts: opts, log: log, newTask: newTask}, nil
+	return &Worker{
+		nc:                    nc,
+		cfg:                   cfg.withDefaults(),
+		opts:                  opts,
+		log:                   door.Of(nc).LoggerOf("sharesink"),
+		hasTransactionTimeout: cfg.TransactionTimeout > 0,
+		newTask:               newTask,
+	}, nil
 }
 
 // Run runs the tasks until ctx is done, and then stops them gracefully. It returns
@@ -82,7 +88,8 @@ func (w *Worker) Run(ctx context.Context) error {
 	for i := range errs {
 		r := &runner{w: w, cfg: w.cfg, id: i}
 		tasks.Go(func() {
-			if errs[i] = r.run(ctx); errs[i] != nil {
+			errs[i] = r.run(ctx)
+			if errs[i] != nil {
 				stop()
 			}
 		})
