@@ -54,8 +54,8 @@ func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*
 
 func (*atLeastOnce) Begin(context.Context) error { return nil }
 
-// beginPut starts the age of a new commit. It also forgets the error of what the task has produced between two Puts,
-// since the next batch must not be put again because of that.
+// beginPut starts the age of a commit if this Put is its first. It always forgets the error of what the task has
+// produced between two Puts, since the next batch must not be put again because of that.
 func (a *atLeastOnce) beginPut(now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -36,7 +36,8 @@ import (
 //  7. If offsets were absent on the way to a goal, list the ends again and catch up before reporting it. Compaction may
 //     have removed a record before the goal in favor of one beyond it, and the view would lack that key: see goal.go.
 
-// loader is one Run of a view. Only Run's goroutine changes its fields.
+// loader is one Run of a view. Only Run's goroutine assigns its fields. The follower's goroutine also uses warnings,
+// which has its own mutex.
 type loader struct {
 	tc           *transport.Client
 	topic        string
